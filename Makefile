@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -71,6 +71,12 @@ test:
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(if $(filter ./...,$(PKG)),sh -c '\
 		$(TESTS) -race $$($(GO) list ./... | grep -E "/($(SHARING))$$"); shared=$$?; \
 		$(TESTS) $(LONGEST) $$($(GO) list ./... | grep -vE "/($(SHARING))$$") && exit $$shared',$(TESTS) $(PKG))
+
+# The tests with the real Consul, which make test skips unless the variable is set:
+# LICTOR_TEST_CONSUL=/path/to/consul make test-consul
+test-consul:
+	@test -n "$$LICTOR_TEST_CONSUL" || { echo "Say where Consul is: LICTOR_TEST_CONSUL=/path/to/consul make test-consul"; exit 1; }
+	@$(MAKE) --no-print-directory test PKG=./test/consul/...
 
 # The same tests with the race detector, in them and in all agents that they start.
 race:

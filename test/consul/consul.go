@@ -1,0 +1,39 @@
+// Package consul compares this program with the real Consul. Its tests, and those of the packages below it, run the
+// release that LICTOR_TEST_CONSUL names, and are skipped without one: see make test-consul.
+//
+// A test sends the same requests to both programs, and gives the answers to a Judge. A difference is a fault, unless a
+// Reason says why it stays.
+package consul
+
+import (
+	"os/exec"
+	"regexp"
+	"testing"
+
+	"golang.org/x/mod/semver"
+
+	"lictor/test/harness"
+)
+
+// Release is a release of the real Consul.
+type Release struct {
+	Program string // for Agent.Run
+	Version string // such as "1.7.3"
+}
+
+var versionLine = regexp.MustCompile(`^Consul v(\d+\.\d+\.\d+)`)
+
+// Find returns the release that the tests run. It skips t if there is none.
+func Find(t testing.TB) Release {
+	t.Helper()
+	program := harness.Consul(t)
+	out, err := exec.Command(program, "version").Output()
+	version := versionLine.FindSubmatch(out)
+	if version == nil {
+		t.Fatalf("%s version: %v\n%s", program, err, out)
+	}
+	return Release{program, string(version[1])}
+}
+
+// Before reports whether r is older than a release such as "1.10".
+func (r Release) Before(version string) bool { return semver.Compare("v"+r.Version, "v"+version) < 0 }
