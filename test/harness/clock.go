@@ -16,14 +16,14 @@ type Clocks struct{ program string }
 func WrongClocks(t testing.TB) *Clocks {
 	t.Helper()
 	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
-		t.Skip("test/wrongclock can change the clock of a process only on linux/amd64")
+		t.Skip("test/harness/wrongclock can change the clock of a process only on linux/amd64")
 	}
 	c := &Clocks{program: filepath.Join(t.TempDir(), "wrongclock")}
 	args := []string{"build", "-o", c.program}
 	if Race { // nothing but the link is new then
 		args = append(args, "-race")
 	}
-	if out, err := exec.Command("go", append(args, "lictor/test/wrongclock")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", append(args, "lictor/test/harness/wrongclock")...).CombinedOutput(); err != nil {
 		t.Fatalf("build wrongclock: %v\n%s", err, out)
 	}
 	return c
