@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"strings"
@@ -81,7 +82,14 @@ func (c protocolChange) weakens() []string {
 	if c.to.MinVersion < c.from.MinVersion {
 		out = append(out, c.minVersion())
 	}
+	if c.from.Curves != c.to.Curves && (c.to.OnlyClassical && !c.from.OnlyClassical || c.from.OnlyPostQuantum && !c.to.OnlyPostQuantum) {
+		out = append(out, c.curves())
+	}
 	return out
+}
+
+func (c protocolChange) curves() string {
+	return fmt.Sprintf("%s tls_ecdh_curves: %s -> %s", c.name, cmp.Or(c.from.Curves, "the default"), cmp.Or(c.to.Curves, "the default"))
 }
 
 func (c protocolChange) minVersion() string {
@@ -99,6 +107,9 @@ func (c *tlsChange) Describe(rep *wire.ReloadReport) {
 		}
 		if p.from.MinVersion != p.to.MinVersion {
 			rep.Changed = append(rep.Changed, p.minVersion())
+		}
+		if p.from.Curves != p.to.Curves {
+			rep.Changed = append(rep.Changed, p.curves())
 		}
 		if p.from.Material != p.to.Material {
 			rep.Changed = append(rep.Changed, p.name+" certificates: "+material(p.to))

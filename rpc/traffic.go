@@ -51,7 +51,7 @@ func (s *Server) Traffic() Traffic { return s.ledger.traffic() }
 // Traffic returns a copy of the counts of dialled connections.
 func (p *Pool) Traffic() Traffic { return p.ledger.traffic() }
 
-// WithoutPostQuantum returns the addresses of the verified peers with an open connection whose key
+// WithoutPostQuantum returns the addresses of the peers with an open connection whose key
 // exchange is not post-quantum. Plaintext connections have none, and do not count here.
 func (s *Server) WithoutPostQuantum() []netip.Addr {
 	s.mu.Lock()
@@ -59,7 +59,7 @@ func (s *Server) WithoutPostQuantum() []netip.Addr {
 	s.mu.Unlock()
 	var out []netip.Addr
 	for _, sc := range conns {
-		if p := sc.identified.Load(); p == nil || sc.joining || kindOf(p) != kindVerified {
+		if sc.identified.Load() == nil || sc.joining {
 			continue
 		}
 		if cs := sc.tlsState(); cs != nil && !tlsutil.IsPostQuantum(cs) {

@@ -1,9 +1,11 @@
 package rpc_test
 
 import (
+	"crypto/tls"
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -85,6 +87,25 @@ func TestConnectionsAreCounted(t *testing.T) {
 	expect.Eventually(t, "all to close", func() bool { return s.Open() == rpc.Open{} })
 	if open := verified.Open(); open != (rpc.Open{}) {
 		t.Errorf("a closed pool has open %+v", open)
+	}
+}
+
+// A peer needs no certificate to count as one without a post-quantum key exchange.
+func TestWithoutPostQuantum(t *testing.T) {
+	good := newCA(t)
+	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	for _, row := range []struct {
+		curves []tls.CurveID
+		want   []netip.Addr
+	}{{nil, nil}, {[]tls.CurveID{tls.CurveP256}, []netip.Addr{local}}} {
+		client := good.stanza(nil, false, true, true)
+		client.Curves = row.curves
+		if err := pool(t, configurator(t, client)).Call(withTimeout(t), target, "For.Nobody", echo{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		if got := s.WithoutPostQuantum(); !slices.Equal(got, row.want) {
+			t.Errorf("with the curves %v: %v", row.curves, got)
+		}
 	}
 }
 

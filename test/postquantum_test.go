@@ -48,3 +48,34 @@ func TestRequirePostQuantum(t *testing.T) {
 	}
 	wantMatch(t, "the reload", r.Stderr, `require_post_quantum" is true, so verify_outgoing must be true, and on servers verify_incoming, too`)
 }
+
+// A reload changes the curves of each protocol, but does not give up the post-quantum one unasked.
+func TestCurves(t *testing.T) {
+	t.Parallel()
+	ca := newCA(t, "CA")
+	c := cluster(t)
+	s1, c2 := c.AddServer("s1"), c.AddClient("c2")
+	must(t, c.Strict(ca, keys{"bootstrap": true, "ports": keys{"https": -1}}))
+	must(t, c.StartAll())
+	poll(t, "the first RPC", c2.RPC)
+	says(t, c2, 0, "All RPC over TLS has a post-quantum key exchange.")
+
+	base := keys{"bootstrap": true, "encrypt": harness.GossipKey, "ports": keys{"https": -1}}
+	config(t, s1, base, tlsFiles, verify(true, true, true), keys{"tls": keys{"defaults": keys{"tls_ecdh_curves": "P-384"}}})
+	r, err := s1.CLI(s1.Dir, "reload")
+	must(t, err)
+	wantMatch(t, "the reload", r.Stderr, `would lower security: RPC tls_ecdh_curves: the default -> P-384`)
+	r, err = s1.CLI(s1.Dir, "reload", "-allow-lower-security")
+	must(t, err)
+	wantMatch(t, "the reload", r.Stdout, `RPC tls_ecdh_curves: the default -> P-384`)
+	poll(t, "RPC with the new curve", c2.RPC)
+	says(t, c2, 0, "Agents whose RPC has no post-quantum key exchange: 2 (c2, s1).")
+
+	// The client would be cut off.
+	delete(base, "bootstrap")
+	config(t, c2, base, tlsFiles, verify(true, true, true), keys{"tls": keys{"internal_rpc": keys{"tls_ecdh_curves": "X25519MLKEM768,P-256"}}})
+	r, err = c2.CLI(c2.Dir, "reload")
+	must(t, err)
+	wantMatch(t, "the reload", r.Stderr, `no server would talk to this agent any more.*tls_ecdh_curves`)
+	must(t, c2.RPC())
+}

@@ -28,6 +28,8 @@ type Stanza struct {
 	VerifyIncoming, VerifyOutgoing, VerifyServerHostname bool
 	// RequirePostQuantum refuses connections whose key exchange a quantum computer could break.
 	RequirePostQuantum bool
+	// Curves are the key exchanges of tls_ecdh_curves, as ParseCurves returns them. Nil means Go's default.
+	Curves []tls.CurveID
 }
 
 // Config has the settings for a Configurator.
@@ -46,6 +48,8 @@ type Settings struct {
 	RequirePostQuantum                                   bool
 	MinVersion                                           uint16
 	CipherSuites                                         string // as configured; "" means Go's default
+	Curves                                               string // as in tls_ecdh_curves; "" means Go's default
+	OnlyPostQuantum, OnlyClassical                       bool   // all key exchanges that are permitted are of this kind
 	CertRole                                             Role
 	CertNotAfter, CANotAfter                             time.Time // zero if there is no certificate or CA
 	// Material is a hash of the certificate and the CAs. It changes when one of them does.
@@ -98,13 +102,14 @@ func ParseCipherSuites(names []string) ([]uint16, error) {
 
 // material is a loaded stanza. It is immutable.
 type material struct {
-	pool     *x509.CertPool // nil without a CA
-	cas      []*x509.Certificate
-	cert     *tls.Certificate // nil without a certificate
-	suites   []uint16
-	settings Settings
-	clock    func() time.Time    // see Config.Clock
-	issuers  []*x509.Certificate // see Stanza.Issuers
+	pool         *x509.CertPool // nil without a CA
+	cas          []*x509.Certificate
+	cert         *tls.Certificate // nil without a certificate
+	suites       []uint16
+	keyExchanges []tls.CurveID // see Stanza.KeyExchanges
+	settings     Settings
+	clock        func() time.Time    // see Config.Clock
+	issuers      []*x509.Certificate // see Stanza.Issuers
 }
 
 // load reads and checks one stanza. name is the stanza's key, such as "tls.internal_rpc";
@@ -129,9 +134,10 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 	} else if len(m.suites) > 0 && m.settings.MinVersion == tls.VersionTLS13 {
 		fail("tls_cipher_suites", errors.New("has no effect with tls_min_version = TLSv1_3: remove it"))
 	}
-	if s.RequirePostQuantum {
-		m.settings.MinVersion = tls.VersionTLS13 // older versions have no such key exchange
+	if err := s.CheckCurves(); err != nil {
+		fail("tls_ecdh_curves", err)
 	}
+	m.permitKeyExchanges(s)
 	m.loadCA(s, fail)
 	m.loadCert(s, fail)
 	if len(s.Issuers) > 0 {

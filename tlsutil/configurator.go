@@ -90,7 +90,7 @@ func (m *material) incoming() *tls.Config {
 		Certificates:           []tls.Certificate{*m.cert},
 		MinVersion:             m.settings.MinVersion,
 		CipherSuites:           m.suites,
-		CurvePreferences:       m.keyExchanges(),
+		CurvePreferences:       m.keyExchanges,
 		SessionTicketsDisabled: true,
 		Time:                   m.clock,
 	}
@@ -278,7 +278,7 @@ func (m *material) outgoing() *tls.Config {
 		RootCAs:          m.pool,
 		MinVersion:       m.settings.MinVersion,
 		CipherSuites:     m.suites,
-		CurvePreferences: m.keyExchanges(),
+		CurvePreferences: m.keyExchanges,
 		Time:             m.clock,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			if m.cert == nil {
@@ -443,10 +443,10 @@ func (m *material) recheck(cs *tls.ConnectionState, incoming bool, name string) 
 		name = ""
 	}
 	switch {
-	case cs != nil && cs.Version < m.settings.MinVersion: // even if no certificate is required
-		return Diagnosis{KindVersion, fmt.Sprintf("the connection uses %s, but tls_min_version is now %s", tls.VersionName(cs.Version), tls.VersionName(m.settings.MinVersion)), ""}.Err()
-	case cs != nil && m.checkKeyExchange(cs) != nil:
+	case cs != nil && m.checkKeyExchange(cs) != nil: // even if no certificate is required
 		return m.checkKeyExchange(cs)
+	case cs != nil && cs.Version < m.settings.MinVersion:
+		return Diagnosis{KindVersion, fmt.Sprintf("the connection uses %s, but tls_min_version is now %s", tls.VersionName(cs.Version), tls.VersionName(m.settings.MinVersion)), ""}.Err()
 	case !required:
 		return nil
 	case cs == nil:

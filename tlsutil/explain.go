@@ -68,7 +68,7 @@ var alerts = []struct {
 	{"unknown certificate", true, Diagnosis{KindRefused, "the peer refused our certificate", "its log says why"}},
 	{"access denied", true, Diagnosis{KindRole, "the peer denied access to our certificate", "its log says why"}},
 	{"protocol version not supported", false, Diagnosis{KindVersion, "the peer does not support a TLS version that we allow (tls_min_version)", "compare tls_min_version on both sides, and update the older program"}},
-	{"handshake failure", false, Diagnosis{KindVersion, "the peer found no TLS version, cipher suite or key exchange in common", "compare tls_min_version, tls_cipher_suites and require_post_quantum on both sides, and update the older program"}},
+	{"handshake failure", false, Diagnosis{KindVersion, "the peer found no TLS version, cipher suite or key exchange in common", "compare tls_min_version, tls_cipher_suites, tls_ecdh_curves and require_post_quantum on both sides, and update the older program"}},
 	{"no application protocol", false, Diagnosis{KindNoTLS, "the peer does not support the protocol that we asked for", "check the address and the port"}},
 }
 
@@ -161,7 +161,7 @@ func (d diagnoser) alert(alert string) Diagnosis {
 			g.Fix += "; set cert_file and key_file here"
 		}
 		if a.text == "handshake failure" && d.ours != nil && d.m.settings.RequirePostQuantum {
-			g.Reason, g.Fix = noPostQuantum, "update the program on the peer, or set require_post_quantum = false here"
+			g = noPostQuantum
 		}
 		g.Reason = fmt.Sprintf("%s (alert %.64q)", g.Reason, alert)
 		if a.ours {
@@ -193,8 +193,22 @@ func (d diagnoser) describeOurs(g *Diagnosis) {
 	}
 }
 
-// noPostQuantum is the reason for a refused key exchange while require_post_quantum is on.
-const noPostQuantum = "the peer has no post-quantum key exchange, and require_post_quantum is on here"
+// noPostQuantum explains a refused key exchange while require_post_quantum is on.
+var noPostQuantum = Diagnosis{KindVersion, "the peer has no post-quantum key exchange, and require_post_quantum is on here",
+	"update the program on the peer, add X25519MLKEM768 to its tls_ecdh_curves, or set require_post_quantum = false here"}
+
+// noKeyExchange explains that a peer has offered none of the key exchanges that we permit.
+func (d diagnoser) noKeyExchange() Diagnosis {
+	switch {
+	case d.ours != nil && d.m.settings.RequirePostQuantum:
+		return noPostQuantum
+	case d.ours != nil && d.m.settings.Curves != "":
+		return Diagnosis{KindVersion, "the peer has none of the key exchanges in tls_ecdh_curves here, which is " + d.m.settings.Curves,
+			"compare tls_ecdh_curves and require_post_quantum on both sides, and update the older program"}
+	}
+	return Diagnosis{KindVersion, "the peer accepts only key exchanges that this agent does not have, probably post-quantum ones (require_post_quantum)",
+		"update this program, or change require_post_quantum and tls_ecdh_curves on the peer"}
+}
 
 // local explains an error that crypto/tls found on our side.
 func (d diagnoser) local(text string) Diagnosis {
@@ -207,17 +221,19 @@ func (d diagnoser) local(text string) Diagnosis {
 		return Diagnosis{KindNoCert, "the peer presented no certificate, but verify_incoming is on",
 			"set cert_file and key_file on the peer, or set verify_incoming = false here until all peers have certificates"}
 	case strings.Contains(text, "unsupported protocol version"), strings.Contains(text, "only unsupported versions"), strings.Contains(text, "no supported versions"):
+		if d.ours != nil && d.m.settings.OnlyPostQuantum { // these need TLS 1.3, whatever tls_min_version says
+			return d.noKeyExchange()
+		}
 		least := ""
 		if d.ours != nil {
 			least = ", which is " + tls.VersionName(d.m.settings.MinVersion)
 		}
 		return Diagnosis{KindVersion, fmt.Sprintf("the peer supports only TLS versions below our tls_min_version%s: %s", least, quoted),
 			"update the program on the peer, or lower tls_min_version here"}
-	case strings.Contains(text, "no key exchanges supported by both") && d.ours != nil && d.m.settings.RequirePostQuantum:
-		return Diagnosis{KindVersion, noPostQuantum, "update the program on the peer, or set require_post_quantum = false here"}
 	case strings.Contains(text, "no key exchanges supported by both"):
-		return Diagnosis{KindVersion, "the peer accepts only key exchanges that this agent does not have, probably post-quantum ones (require_post_quantum)",
-			"update this program, or set require_post_quantum = false on the peer"}
+		return d.noKeyExchange()
+	case strings.Contains(text, "cipher suite") && d.ours != nil && d.m.settings.Curves != "": // each suite of TLS 1.2 needs a curve
+		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite or no key exchange in common: " + quoted, "compare tls_cipher_suites and tls_ecdh_curves on both sides"}
 	case strings.Contains(text, "cipher suite"):
 		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite in common: " + quoted, "compare tls_cipher_suites on both sides"}
 	case strings.Contains(text, "tls: "):

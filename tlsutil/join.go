@@ -110,6 +110,7 @@ func IssueForKey(ca *Pair, pub crypto.PublicKey, r CertRequest) ([]byte, error) 
 type JoinTarget struct {
 	CAHash             [sha256.Size]byte // PublicKeyHash of the cluster's CA
 	Datacenter, Domain string
+	KeyExchanges       []tls.CurveID // that the agent permits for RPC: see Stanza.KeyExchanges
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection
@@ -127,6 +128,7 @@ func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
 	}
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
+		CurvePreferences:   t.KeyExchanges,
 		InsecureSkipVerify: true, // VerifyConnection does it
 		VerifyConnection:   t.verify,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -181,7 +183,7 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 	return &tls.Config{
 		Certificates:           []tls.Certificate{cert},
 		MinVersion:             max(m.settings.MinVersion, tls.VersionTLS12),
-		CurvePreferences:       m.keyExchanges(),
+		CurvePreferences:       m.keyExchanges,
 		CipherSuites:           m.suites,
 		SessionTicketsDisabled: true,
 		ClientAuth:             tls.RequestClientCert,

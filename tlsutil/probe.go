@@ -9,7 +9,7 @@ import (
 // ProbeOptions are the options of ProbeConfig.
 type ProbeOptions struct {
 	HTTPS bool // use the certificate and CA for HTTPS, not those for internal RPC
-	// OurVersions offers only the TLS versions and cipher suites that our settings allow. If
+	// OurVersions offers only the TLS versions, cipher suites and key exchanges that our settings allow. If
 	// it is false, the connection offers all that Go has, to find out what the server uses.
 	OurVersions bool
 	PresentCert bool // present our certificate if the server asks for one
@@ -38,7 +38,7 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 		},
 	}
 	if o.OurVersions {
-		tc.MinVersion, tc.CipherSuites = m.settings.MinVersion, m.suites
+		tc.MinVersion, tc.CipherSuites, tc.CurvePreferences = m.settings.MinVersion, m.suites, m.keyExchanges
 		return tc
 	}
 	tc.MinVersion = tls.VersionTLS10

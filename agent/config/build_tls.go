@@ -54,6 +54,14 @@ func (b *builder) stanza(prefix string) TLSStanza {
 			s.CipherSuites = b.suites(suites, text)
 		}
 	}
+	curves := from("tls_ecdh_curves")
+	var err error
+	if s.Curves, err = tlsutil.ParseCurves(b.str(curves)); err == nil {
+		err = s.util().CheckCurves()
+	}
+	if err != nil { // a shorter list than the one that was meant could lack the post-quantum key exchange
+		b.errorOnce(curves, "%s %w", b.keyAt(curves), err)
+	}
 	if (s.CertFile == "") != (s.KeyFile == "") {
 		set, missing := from("cert_file"), from("key_file")
 		if s.CertFile == "" {
@@ -125,17 +133,9 @@ func (b *builder) checkTLS(c *Config) {
 // TLSUtil returns the settings for package tlsutil. With -dev and with auto_encrypt.tls, the
 // caller has to add certificates, which exist only in memory.
 func (c *Config) TLSUtil() tlsutil.Config {
-	stanza := func(s TLSStanza) tlsutil.Stanza {
-		return tlsutil.Stanza{
-			CAFile: s.CAFile, CAPath: s.CAPath, CertFile: s.CertFile, KeyFile: s.KeyFile,
-			MinVersion: s.MinVersion, CipherSuites: slices.Clone(s.CipherSuites),
-			VerifyIncoming: s.VerifyIncoming, VerifyOutgoing: s.VerifyOutgoing, VerifyServerHostname: s.VerifyServerHostname,
-			RequirePostQuantum: s.RequirePostQuantum,
-		}
-	}
 	tc := tlsutil.Config{
-		InternalRPC: stanza(c.TLS.InternalRPC),
-		HTTPS:       stanza(c.TLS.HTTPS),
+		InternalRPC: c.TLS.InternalRPC.util(),
+		HTTPS:       c.TLS.HTTPS.util(),
 		Datacenter:  c.Node.Datacenter,
 		Domain:      c.Node.Domain,
 		Server:      c.Node.Server,
@@ -145,6 +145,16 @@ func (c *Config) TLSUtil() tlsutil.Config {
 		tc.HTTPS.VerifyIncoming = tc.HTTPS.VerifyIncoming && tc.HTTPS.CertFile != ""
 	}
 	return tc
+}
+
+// util returns s for package tlsutil.
+func (s TLSStanza) util() tlsutil.Stanza {
+	return tlsutil.Stanza{
+		CAFile: s.CAFile, CAPath: s.CAPath, CertFile: s.CertFile, KeyFile: s.KeyFile,
+		MinVersion: s.MinVersion, CipherSuites: slices.Clone(s.CipherSuites), Curves: slices.Clone(s.Curves),
+		VerifyIncoming: s.VerifyIncoming, VerifyOutgoing: s.VerifyOutgoing, VerifyServerHostname: s.VerifyServerHostname,
+		RequirePostQuantum: s.RequirePostQuantum,
+	}
 }
 
 // DebugMap returns every setting by its key, for people to read. The value of a secret is

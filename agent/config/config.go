@@ -11,6 +11,7 @@
 package config
 
 import (
+	"crypto/tls"
 	"net/netip"
 	"time"
 
@@ -207,6 +208,7 @@ type TLSStanza struct {
 	CAFile, CAPath, CertFile, KeyFile string
 	MinVersion                        string // TLSv1_2 ...
 	CipherSuites                      []string
+	Curves                            []tls.CurveID // tls_ecdh_curves; nil means Go's default
 	VerifyIncoming                    bool
 	VerifyOutgoing                    bool
 	VerifyServerHostname              bool

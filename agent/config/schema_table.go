@@ -117,6 +117,7 @@ tls.defaults.cert_file s R
 tls.defaults.key_file s R
 tls.defaults.tls_min_version s R
 tls.defaults.tls_cipher_suites s R
+tls.defaults.tls_ecdh_curves s R
 tls.defaults.verify_incoming b R
 tls.defaults.verify_outgoing b R
 tls.defaults.verify_server_hostname b R
@@ -128,6 +129,7 @@ tls.internal_rpc.cert_file s R
 tls.internal_rpc.key_file s R
 tls.internal_rpc.tls_min_version s R
 tls.internal_rpc.tls_cipher_suites s R
+tls.internal_rpc.tls_ecdh_curves s R
 tls.internal_rpc.verify_incoming b R
 tls.internal_rpc.verify_outgoing b R
 tls.internal_rpc.verify_server_hostname b R
@@ -140,6 +142,7 @@ tls.https.cert_file s R
 tls.https.key_file s R
 tls.https.tls_min_version s R
 tls.https.tls_cipher_suites s R
+tls.https.tls_ecdh_curves s R
 tls.https.verify_incoming b R
 tls.https.verify_outgoing b R
 tls.https.verify_server_hostname b R
@@ -151,6 +154,7 @@ tls.grpc.cert_file s
 tls.grpc.key_file s
 tls.grpc.tls_min_version s
 tls.grpc.tls_cipher_suites s
+tls.grpc.tls_ecdh_curves s
 tls.grpc.verify_incoming b
 tls.grpc.verify_outgoing b
 tls.grpc.verify_server_hostname b

@@ -227,7 +227,7 @@ func unique(list []*agent) []*agent {
 }
 
 // withoutPostQuantum returns the agents that are connected to servers without a post-quantum key
-// exchange, as the servers report it.
+// exchange, as the servers report it, and those that permit none.
 func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 	servers := map[string][]*agent{} // by the address of the peer
 	for i := range r.agents {
@@ -242,7 +242,10 @@ func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 	out := []wire.EncryptionFinding{} // JSON would show nil as null
 	for i := range r.agents {
 		a := &r.agents[i]
-		if with := servers[a.host()]; a.Node != "" && len(with) > 0 {
+		if a.asked && a.Report.RPC.OnlyClassical {
+			out = append(out, a.finding("its tls_ecdh_curves has no post-quantum key exchange"))
+			delete(servers, a.host())
+		} else if with := servers[a.host()]; a.Node != "" && len(with) > 0 {
 			out = append(out, a.finding("its RPC with %s has no post-quantum key exchange", agentNames(with)))
 			delete(servers, a.host())
 		}

@@ -506,6 +506,31 @@ func TestWithoutPostQuantum(t *testing.T) {
 	}
 	v := encryption.Judge(rows{row("s1", "strict", "strict", sees("10.0.0.3", "10.9.9.9")), row("s2", "strict", "strict", sees("10.0.0.3")), row("c3", "strict", "strict")}, now)
 	want(t, "agents", v.WithoutPostQuantum, "c3: its RPC with s1 and s2 has no", "10.9.9.9: its RPC with s1 has no")
+
+	v = encryption.Judge(rows{row("s1", "strict", "strict", func(r *wire.EncryptionRow) { r.Report.RPC.OnlyClassical = true })}, now)
+	want(t, "an agent without connections", v.WithoutPostQuantum, "s1: its tls_ecdh_curves has no")
+}
+
+// Only servers know the key exchanges of their connections, so nothing is claimed without their reports.
+func TestPostQuantumIsClaimedOnlyIfKnown(t *testing.T) {
+	s1, c3 := row("s1", "strict", "strict"), row("c3", "strict", "strict")
+	for name, c := range map[string]struct {
+		rows    rows
+		claimed bool
+	}{
+		"all have reported":        {rows{s1, c3}, true},
+		"a client of Consul":       {rows{s1, row("c3", "strict", "strict", silent)}, true},
+		"a server that is down":    {rows{s1, row("s2", "strict", "strict", failed)}, true},
+		"a server of Consul":       {rows{s1, row("s2", "strict", "strict", silent)}, false},
+		"a server without answer":  {rows{s1, row("s2", "strict", "strict", fromTag)}, false},
+		"a datacenter without any": {rows{s1, {Datacenter: "dc2", Source: wire.EncryptionUnreachable}}, false},
+		"a client alone":           {rows{c3}, false},
+	} {
+		said := fmt.Sprint(encryption.Words(&wire.EncryptionStatus{Rows: c.rows, Verdict: encryption.Judge(c.rows, now)}, "lictor"))
+		if strings.Contains(said, "All RPC over TLS has a post-quantum") != c.claimed {
+			t.Errorf("%s: %s", name, said)
+		}
+	}
 }
 
 // A reload says which agents a server is going to refuse. It must not name those for which the status

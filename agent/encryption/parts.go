@@ -36,7 +36,7 @@ func (p *Parts) Report() *wire.EncryptionReport {
 		Clock: now.UTC(), LAN: reportPool(p.LAN, now), API: p.API, Areas: p.Areas, CAKey: p.CAKey, CA: trust.Signer, IssuedBy: trust.Issuer, OlderCAs: trust.Older, Trusts: slices.Concat(trust.CAs, p.TLS.DatacenterCAs()), Certificates: p.certificates(now),
 		RPC: wire.EncryptionRPC{
 			Posture: settings.Posture().String(), Listens: p.Accepted != nil, VerifyIncoming: settings.VerifyIncoming,
-			VerifyOutgoing: settings.VerifyOutgoing, VerifyServerHostname: settings.VerifyServerHostname,
+			VerifyOutgoing: settings.VerifyOutgoing, VerifyServerHostname: settings.VerifyServerHostname, OnlyClassical: settings.OnlyClassical,
 		},
 	}
 	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)

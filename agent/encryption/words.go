@@ -44,7 +44,7 @@ func Words(s *wire.EncryptionStatus, program string) []Line {
 	w := words{program: program, secure: s.Secure}
 	w.areas(s.Rows)
 	w.progress()
-	w.verdict(&s.Verdict)
+	w.verdict(&s.Verdict, s.Rows)
 	if name := onlyAgent(s.Rows); name != "" {
 		w.say(0, "This covers only "+name+", which sees no other live agent. If there should be others, "+program+" members shows why they are missing.")
 	}
@@ -150,14 +150,28 @@ func onlyAgent(rows []wire.EncryptionRow) string {
 	return up[0]
 }
 
-func (w *words) verdict(v *wire.EncryptionVerdict) {
+// serversReported reports whether rows have the report of every live server. Only a server knows the key
+// exchanges of its connections, and a server of Consul does not tell them.
+func serversReported(rows []wire.EncryptionRow) bool {
+	some := false
+	for i := range rows {
+		r := &rows[i]
+		if r.Source == wire.EncryptionUnreachable || r.Server && r.Status != "failed" && r.Report == nil {
+			return false
+		}
+		some = some || r.Server && r.Report != nil
+	}
+	return some
+}
+
+func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	for i := range v.Ladders {
 		w.ladder(&v.Ladders[i], waitsForLAN(v, &v.Ladders[i]))
 	}
 	switch n := len(v.WithoutPostQuantum); {
 	case n > 0:
 		w.add(0, Span{fmt.Sprintf("Agents whose RPC has no post-quantum key exchange: %d (%s).", n, FindingNames(v.WithoutPostQuantum)), Fair})
-	case slices.ContainsFunc(v.Ladders, func(l wire.EncryptionLadder) bool {
+	case serversReported(rows) && slices.ContainsFunc(v.Ladders, func(l wire.EncryptionLadder) bool {
 		return l.Traffic == "rpc" && tlsutil.ParsePosture(l.Step) >= tlsutil.Sending
 	}):
 		w.say(0, "All RPC over TLS has a post-quantum key exchange.")

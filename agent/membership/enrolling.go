@@ -60,7 +60,7 @@ func KeySince(cfg *config.Config) time.Time { return enrolled(cfg).KeySince() }
 func enrolled(cfg *config.Config) enroll.Agent {
 	return enroll.Agent{
 		DataDir: cfg.Node.DataDir, Node: cfg.Node.Name, ChosenNode: cfg.Member.Node, Server: cfg.Node.Server,
-		Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain,
+		Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, KeyExchanges: cfg.TLSUtil().InternalRPC.KeyExchanges(),
 	}
 }
 

@@ -358,7 +358,7 @@ func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, mem
 		if hashErr != nil {
 			return nil, hashErr
 		}
-		conf, confErr := tlsutil.JoinTarget{CAHash: hash, Datacenter: plan.Origin, Domain: cfg.Node.Domain}.Config(member)
+		conf, confErr := tlsutil.JoinTarget{CAHash: hash, Datacenter: plan.Origin, Domain: cfg.Node.Domain, KeyExchanges: cfg.TLSUtil().InternalRPC.KeyExchanges()}.Config(member)
 		if confErr != nil {
 			return nil, confErr
 		}

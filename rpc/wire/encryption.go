@@ -243,6 +243,8 @@ type EncryptionRPC struct {
 	// WithoutPostQuantum are the addresses of peers that are connected to the port now, over TLS but
 	// without a post-quantum key exchange.
 	WithoutPostQuantum []string `codec:"q,omitempty"`
+	// OnlyClassical is true if tls_ecdh_curves of this agent permits no post-quantum key exchange.
+	OnlyClassical bool `codec:"c,omitempty"`
 }
 
 // EncryptionRPCCount counts connections by kind.
@@ -303,7 +305,7 @@ type EncryptionVerdict struct {
 	// Warnings are problems that are about to happen, or may happen.
 	Warnings []EncryptionFinding
 	// WithoutPostQuantum are the agents that are connected to servers without a post-quantum key
-	// exchange. If there is no agent at the address, Node is the address.
+	// exchange, or permit none. If there is no agent at the address, Node is the address.
 	WithoutPostQuantum []EncryptionFinding
 }
 

@@ -44,7 +44,7 @@ func (a Agent) Adopt(ctx context.Context, from netip.Addr, server string, ca [sh
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.path(joiningName), err)
 	}
-	conf, err := tlsutil.JoinTarget{CAHash: ca, Datacenter: a.Datacenter, Domain: a.Domain}.Config(proof)
+	conf, err := tlsutil.JoinTarget{CAHash: ca, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}.Config(proof)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ package enroll
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
@@ -36,6 +37,7 @@ type Agent struct {
 	ChosenNode         string // the node name that the user has set; "" if it is the host name
 	Server             bool
 	Datacenter, Domain string
+	KeyExchanges       []tls.CurveID // that the agent permits for RPC
 	// How the agent's gossip pool encrypts before it becomes a member. It stays as strict.
 	GossipVerifyIncoming, GossipVerifyOutgoing bool
 	// Unnamed means that the agent has a certificate that names no role. The one from the cluster
@@ -116,7 +118,7 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", a.path(joiningName), err)
 	}
-	target := tlsutil.JoinTarget{CAHash: token.CAHash, Datacenter: token.Datacenter, Domain: token.Domain}
+	target := tlsutil.JoinTarget{CAHash: token.CAHash, Datacenter: token.Datacenter, Domain: token.Domain, KeyExchanges: a.KeyExchanges}
 	m, server, err := servers.ask(ctx, []tlsutil.JoinTarget{target}, proof, "Authority.Join",
 		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request})
 	if err != nil {

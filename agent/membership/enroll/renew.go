@@ -191,7 +191,7 @@ func (a Agent) targets() ([]tlsutil.JoinTarget, error) {
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, tlsutil.JoinTarget{CAHash: hash, Datacenter: a.Datacenter, Domain: a.Domain})
+		list = append(list, tlsutil.JoinTarget{CAHash: hash, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges})
 	}
 	return list, nil
 }

@@ -1,0 +1,36 @@
+package config
+
+import (
+	"crypto/tls"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestCurves(t *testing.T) {
+	both := []tls.CurveID{tls.X25519MLKEM768, tls.CurveP256}
+	for text, want := range map[string]struct{ rpc, https []tls.CurveID }{
+		`tls { defaults { tls_ecdh_curves = "X25519MLKEM768, P-256" } }`:                                                           {both, both},
+		`tls { defaults { tls_ecdh_curves = "X25519MLKEM768,P-256" } https { tls_ecdh_curves = "" } }`:                             {both, nil},
+		`tls { defaults { tls_ecdh_curves = "P-521" } internal_rpc { tls_ecdh_curves = "X25519" } }`:                               {[]tls.CurveID{tls.X25519}, []tls.CurveID{tls.CurveP521}},
+		`tls { defaults { tls_ecdh_curves = "P-256,X25519MLKEM768" } https { tls_ecdh_curves = "" tls_min_version = "TLSv1_1" } }`: {both, nil},
+		`tls { grpc { tls_ecdh_curves = "P-256" } }`:                                                                               {},
+	} {
+		c, err := loadText(t, "a.hcl", text)
+		if err != nil {
+			t.Errorf("%s: %v", text, err)
+		} else if tc := c.TLSUtil(); !slices.Equal(tc.InternalRPC.Curves, want.rpc) || !slices.Equal(tc.HTTPS.Curves, want.https) {
+			t.Errorf("%s: RPC %v, HTTPS %v", text, tc.InternalRPC.Curves, tc.HTTPS.Curves)
+		}
+	}
+	for text, want := range map[string]string{
+		`tls { defaults { tls_ecdh_curves = "X25519MLKEM786,X25519" } }`:                              `a.hcl:1: key "tls.defaults.tls_ecdh_curves" has the unknown curve "X25519MLKEM786"`,
+		`tls { https { tls_ecdh_curves = ["P-256"] } }`:                                               `key "tls.https.tls_ecdh_curves" wants a string`,
+		`tls_min_version = "tls11" tls { https { tls_ecdh_curves = "P-256" } }`:                       `key "tls.https.tls_ecdh_curves" cannot be combined with tls_min_version = TLSv1_1`,
+		`tls { defaults { tls_ecdh_curves = "P-256" } internal_rpc { require_post_quantum = true } }`: `key "tls.defaults.tls_ecdh_curves" has no post-quantum key exchange, but require_post_quantum is true`,
+	} {
+		if _, err := loadText(t, "a.hcl", text); err == nil || strings.Count(err.Error(), want) != 1 {
+			t.Errorf("%s: %v, want %q once", text, err, want)
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package tlsutil
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// postQuantum are the key exchanges that combine a classical one with ML-KEM. Somebody who records the
+// traffic now cannot decrypt it later with a quantum computer.
+var postQuantum = []tls.CurveID{tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024}
+
+func isPostQuantum(id tls.CurveID) bool { return slices.Contains(postQuantum, id) }
+func isClassical(id tls.CurveID) bool   { return !isPostQuantum(id) }
+
+// IsPostQuantum reports whether a connection has a post-quantum key exchange.
+func IsPostQuantum(cs *tls.ConnectionState) bool { return isPostQuantum(cs.CurveID) }
+
+// curves are the key exchanges that tls_ecdh_curves may name.
+var curves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+
+// curveNames returns key exchanges as tls_ecdh_curves writes them.
+func curveNames(ids ...tls.CurveID) string {
+	names := make([]string, len(ids))
+	for i, id := range ids {
+		names[i] = strings.Replace(id.String(), "CurveP", "P-", 1)
+	}
+	return strings.Join(names, ",")
+}
+
+// ParseCurves parses a value of tls_ecdh_curves: names with commas between them. It returns nil for "",
+// which means the defaults of crypto/tls. The order of the names has no meaning, because crypto/tls has
+// its own.
+func ParseCurves(text string) ([]tls.CurveID, error) {
+	if strings.TrimSpace(text) == "" {
+		return nil, nil
+	}
+	var ids []tls.CurveID
+	for name := range strings.SplitSeq(text, ",") {
+		name = strings.TrimSpace(name)
+		if i := slices.IndexFunc(curves, func(id tls.CurveID) bool { return curveNames(id) == name }); i >= 0 {
+			ids = append(ids, curves[i])
+		} else if name != "" {
+			return nil, fmt.Errorf("has the unknown curve %.64q: use some of %s", name, curveNames(curves...))
+		}
+	}
+	if len(ids) == 0 {
+		return nil, fmt.Errorf("names no curve: use some of %s, or \"\" for the default", curveNames(curves...))
+	}
+	return slices.DeleteFunc(slices.Clone(curves), func(id tls.CurveID) bool { return !slices.Contains(ids, id) }), nil
+}
+
+// CheckCurves returns an error if Curves contradicts another setting of s.
+func (s Stanza) CheckCurves() error {
+	switch least, known := versions[s.MinVersion]; {
+	case len(s.Curves) == 0:
+	case known && least < tls.VersionTLS12:
+		return fmt.Errorf("cannot be combined with tls_min_version = %s: raise that to TLSv1_2, or remove the curves", s.MinVersion)
+	case s.RequirePostQuantum && !slices.ContainsFunc(s.Curves, isPostQuantum):
+		return errors.New("has no post-quantum key exchange, but require_post_quantum is true: add X25519MLKEM768, or turn that off")
+	}
+	return nil
+}
+
+// KeyExchanges returns the key exchanges that s permits, or nil for those that crypto/tls has by default.
+// The defaults begin with post-quantum ones.
+func (s Stanza) KeyExchanges() []tls.CurveID {
+	if !s.RequirePostQuantum {
+		return slices.Clone(s.Curves)
+	}
+	if both := slices.DeleteFunc(slices.Clone(s.Curves), isClassical); len(both) > 0 {
+		return both
+	}
+	return slices.Clone(postQuantum)
+}
+
+// permitKeyExchanges sets the key exchanges of m to those of s.
+func (m *material) permitKeyExchanges(s Stanza) {
+	m.keyExchanges = s.KeyExchanges()
+	m.settings.Curves = curveNames(s.Curves...)
+	if len(m.keyExchanges) > 0 {
+		m.settings.OnlyPostQuantum = !slices.ContainsFunc(m.keyExchanges, isClassical)
+		m.settings.OnlyClassical = !slices.ContainsFunc(m.keyExchanges, isPostQuantum)
+	}
+	if m.settings.OnlyPostQuantum {
+		m.settings.MinVersion = tls.VersionTLS13 // older versions have no such key exchange
+	}
+}
+
+// checkKeyExchange returns an error if the settings do not permit the key exchange of cs.
+func (m *material) checkKeyExchange(cs *tls.ConnectionState) error {
+	if len(m.keyExchanges) == 0 || slices.Contains(m.keyExchanges, cs.CurveID) {
+		return nil
+	}
+	setting := "tls_ecdh_curves is now " + m.settings.Curves
+	if m.settings.RequirePostQuantum && !IsPostQuantum(cs) {
+		setting = "require_post_quantum is now on"
+	}
+	return Diagnosis{KindVersion, fmt.Sprintf("the connection has the key exchange %s, but %s", curveNames(cs.CurveID), setting), ""}.Err()
+}
