@@ -473,7 +473,7 @@ const (
 const requestMemory = 4
 
 func rpcLimits(l config.Limits) rpc.Limits {
-	body := max(minBody, max(l.KVMaxValueSize, l.TxnMaxReqLen)+bodyRoom)
+	body := max(minBody, max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize)+bodyRoom)
 	total := memory.ForRequests()
 	peer := max(total/4, requestMemory*int64(body))
 	return rpc.Limits{

@@ -3,11 +3,13 @@ package test
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"lictor/test/harness"
 )
@@ -85,4 +87,64 @@ func TestConfigurationsInUse(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A configuration with all keys that Consul 2.0 and 2.1 have added starts, and the keys reach the parts of the agent.
+func TestConfigurationOfConsul21(t *testing.T) {
+	t.Parallel()
+	ca := newCA(t, "CA")
+	c := cluster(t)
+	server, client := c.AddServer("server"), c.AddClient("client")
+	settings := keys{
+		"tls":           keys{"defaults": keys{"tls_ecdh_curves": "X25519MLKEM768,P-256"}, "https": keys{"tls_ecdh_curves": ""}, "grpc": keys{"tls_ecdh_curves": "P-256"}},
+		"feature_gates": keys{"bootstrap": keys{"some-feature": true}},
+		"limits":        keys{"grpc_max_conns_per_client": 100, "http_max_request_body_size": 3 << 20},
+		"http_config":   keys{"read_timeout": "1s", "write_timeout": "1s", "read_header_timeout": "1s", "idle_timeout": "1s"},
+		"telemetry": keys{"certificate": keys{"enabled": true, "cache_duration": "5m", "exclude_auto_renewable": false,
+			"info_threshold_days": 90, "warning_threshold_days": 36500, "critical_threshold_days": 7}},
+	}
+	must(t, c.Strict(ca, keys{"bootstrap": true}))
+	base := keys{"encrypt": harness.GossipKey, "ports": keys{"https": -1}}
+	config(t, server, base, keys{"bootstrap": true}, tlsFiles, verify(true, true, true), settings)
+	config(t, client, base, tlsFiles, verify(true, true, true), settings)
+	must(t, c.StartAll())
+	poll(t, "the first RPC", client.RPC)
+	wantLog(t, server, 0, `key "feature_gates" has no effect`)
+	wantLog(t, client, 0, `\[WARN\].*a certificate expires soon: kind=rpc`)
+	says(t, client, 0, "client: its certificate expires in", "All RPC over TLS has a post-quantum key exchange.")
+
+	// The connection of a request that waits outlives all timeouts: two other connections end meanwhile.
+	register := func(tagBytes int) error {
+		_, err := client.Do(http.MethodPut, "/v1/catalog/register", fmt.Appendf(nil, `{"Node":"n","Address":"10.0.0.1","Service":{"Service":"web","Tags":["%s"]}}`, strings.Repeat("x", tagBytes)))
+		return err
+	}
+	must(t, register(1))
+	var before []struct{ ModifyIndex uint64 }
+	must(t, client.GetJSON("/v1/catalog/service/web", &before))
+	send := func(text string) net.Conn {
+		conn, err := net.Dial("tcp", client.Addr("8500"))
+		must(t, err)
+		t.Cleanup(func() { conn.Close() })
+		_, err = io.WriteString(conn, text)
+		must(t, err)
+		return conn
+	}
+	const header = " HTTP/1.1\r\nHost: localhost\r\n"
+	waiting := send(fmt.Sprintf("GET /v1/health/service/web?index=%d%s\r\n", before[0].ModifyIndex, header))
+	for _, text := range []string{"GET /v1/status/leader" + header, "GET /v1/status/leader" + header + "\r\n"} {
+		conn := send(text)
+		conn.SetDeadline(time.Now().Add(time.Minute)) // half of the default for an idle connection
+		_, err := io.Copy(io.Discard, conn)
+		must(t, err)
+	}
+	must(t, register(2<<20))
+	if answer, err := io.ReadAll(waiting); err != nil || len(answer) < 2<<20 {
+		t.Errorf("the request that waited got %.200q, %v", answer, err)
+	}
+	if _, err := client.Do(http.MethodPut, "/v1/kv/large", make([]byte, 600<<10)); err == nil || !strings.Contains(err.Error(), "limits.kv_max_value_size") {
+		t.Errorf("a key above its own limit: %v", err)
+	}
+	if err := register(3 << 20); err == nil || !strings.Contains(err.Error(), "max size: 3145728 bytes. See limits.http_max_request_body_size") {
+		t.Errorf("a body above the limit: %v", err)
+	}
 }

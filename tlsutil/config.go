@@ -37,6 +37,8 @@ type Config struct {
 	InternalRPC, HTTPS Stanza
 	Datacenter, Domain string
 	Server             bool
+	// Thresholds say when to warn about certificates that expire. Nil means DefaultThresholds.
+	Thresholds *Thresholds
 	// Clock returns the time at which certificates must be valid. Nil means time.Now.
 	Clock func() time.Time
 }
@@ -418,9 +420,6 @@ func (s Stanza) caKey() string {
 	return "ca_file"
 }
 
-// expirySoon is the remaining time at which Check begins to warn about a certificate.
-const expirySoon = 30 * day
-
 // warnings returns the warnings about one stanza. m is nil if the stanza could not be loaded.
 func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (settings, expiry stanzaErrors) {
 	if m == nil {
@@ -432,7 +431,7 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	for _, ca := range m.cas {
 		if err := validAt(ca, now); err != nil {
 			warn(&expiry, s.caKey(), "CA %.64q: %w: remove it from the file", ca.Subject.CommonName, err)
-		} else if left := ca.NotAfter.Sub(now); left < expirySoon {
+		} else if left := ca.NotAfter.Sub(now); left < c.thresholds().Soon() {
 			warn(&expiry, s.caKey(), "CA %.64q expires in %d days", ca.Subject.CommonName, int(left.Hours()/24))
 		}
 	}
@@ -442,7 +441,7 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	if m.cert == nil {
 		return settings, expiry
 	}
-	if left := m.cert.Leaf.NotAfter.Sub(now); left < expirySoon && !isIssued(m.cert.Leaf) {
+	if left := m.cert.Leaf.NotAfter.Sub(now); left < c.thresholds().Soon() && !isIssued(m.cert.Leaf) {
 		warn(&expiry, "cert_file", "%s expires in %d days", s.CertFile, int(left.Hours()/24))
 	}
 	if err := c.checkServerName(name, s, m); err != nil {

@@ -30,36 +30,61 @@ type Expiry struct {
 
 const day = 24 * time.Hour
 
-// Stages of a certificate on the way to its end. WatchExpiry logs one line when a
-// certificate reaches a new stage.
-const (
-	stageFar     = iota // more than 30 days left
-	stageMonth          // 30 days or less
-	stageWeek           // 7 days or less
-	stageDay            // 1 day or less
-	stageExpired        // expired
-)
+// Thresholds say how many days before the end of a certificate the agent speaks of it
+// (telemetry.certificate). 0 means never. A certificate that has expired is always logged.
+type Thresholds struct{ InfoDays, WarningDays, CriticalDays int }
+
+// DefaultThresholds returns the thresholds of an agent that has no others.
+func DefaultThresholds() Thresholds {
+	return Thresholds{InfoDays: 90, WarningDays: 30, CriticalDays: 7}
+}
+
+// Soon returns the remaining time below which a certificate is worth a warning.
+func (t Thresholds) Soon() time.Duration {
+	return time.Duration(max(t.WarningDays, t.CriticalDays)) * day
+}
+
+// expired is the remaining time of a certificate that has just expired. It is valid until the end of
+// its last second.
+const expired = -time.Second
+
+// stages returns the remaining times at which WatchExpiry logs a line, the shortest first. The last
+// day has a warning of its own.
+func (t Thresholds) stages() []time.Duration {
+	stages := []time.Duration{expired, min(day, t.Soon())}
+	for _, days := range []int{t.CriticalDays, t.WarningDays, t.InfoDays} {
+		stages = append(stages, time.Duration(days)*day)
+	}
+	slices.Sort(stages)
+	return slices.DeleteFunc(stages, func(left time.Duration) bool { return left == 0 })
+}
+
+// stage returns the last stage that a certificate with this remaining time has reached, if there is one.
+func (t Thresholds) stage(left time.Duration) (time.Duration, bool) {
+	for _, stage := range t.stages() {
+		if left <= stage {
+			return stage, true
+		}
+	}
+	return 0, false
+}
+
+// thresholds returns Thresholds, or the default.
+func (c Config) thresholds() Thresholds {
+	if c.Thresholds == nil {
+		return DefaultThresholds()
+	}
+	return *c.Thresholds
+}
+
+// Thresholds returns the current thresholds.
+func (c *Configurator) Thresholds() Thresholds { return c.state.Load().cfg.thresholds() }
 
 // isIssued reports whether the servers of a cluster issued the certificate to an agent. The
 // agent then renews it long before it ends.
 func isIssued(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/agent/") })
 }
-
-// expiryStage returns the stage at the time now of a certificate that is valid until notAfter.
-func expiryStage(notAfter, now time.Time) int {
-	left := notAfter.Sub(now)
-	for i, t := range thresholds {
-		if left > t {
-			return stageFar + i
-		}
-	}
-	return stageExpired
-}
-
-// thresholds are the remaining times at which a certificate reaches its next stage. A
-// certificate is valid until the end of its last second.
-var thresholds = [...]time.Duration{30 * day, 7 * day, day, -time.Second}
 
 // expiryCheckInterval is the longest time between two checks of all dates. It matters if
 // somebody changes the clock.
@@ -116,7 +141,10 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	}
 	previous := p.certs[k].cert
 	p.certs[k] = peerCert{leaf, now}
-	if expiryStage(leaf.NotAfter, now) != stageFar && !isIssued(leaf) && (previous == nil || !previous.Equal(leaf)) {
+	if isIssued(leaf) || leaf.Equal(previous) {
+		return
+	}
+	if _, reached := cfg.thresholds().stage(leaf.NotAfter.Sub(now)); reached {
 		c.wakeWatcher()
 	}
 }
@@ -224,8 +252,8 @@ func clipText(s string) string {
 	return s
 }
 
-// WatchExpiry logs a warning when a certificate in Expiries has 30 days, 7 days and 1 day
-// left, and when it has expired. It logs each of these once for a certificate. It returns
+// WatchExpiry logs a line when a certificate in Expiries reaches one of the Thresholds, when it has
+// one day left, and when it has expired. It logs each of these once for a certificate. It returns
 // nil when ctx ends. It must run only once at a time.
 func (c *Configurator) WatchExpiry(ctx context.Context) error {
 	logged := loggedStages{}
@@ -260,7 +288,7 @@ const minCheckPause = 5 * time.Second
 type loggedStages map[[sha256.Size]byte]loggedStage
 
 type loggedStage struct {
-	stage    int
+	stage    time.Duration
 	notAfter time.Time
 }
 
@@ -276,22 +304,26 @@ func (l loggedStages) forget(now time.Time) {
 // warnExpiry logs the certificates that have reached a new stage, and updates logged. It
 // returns the time until the next check.
 func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
-	now := c.Now()
+	now, thresholds := c.Now(), c.Thresholds()
 	logged.forget(now)
 	wait = expiryCheckInterval
 	for _, e := range c.expiring() {
 		left := e.NotAfter.Sub(now)
-		for _, t := range thresholds {
+		for _, t := range thresholds.stages() {
 			if left > t {
 				wait = min(wait, left-t)
 			}
 		}
-		stage := expiryStage(e.NotAfter, now)
-		if e.Issued && stage != stageExpired {
+		stage, reached := thresholds.stage(left)
+		if !reached || e.Issued && stage != expired {
 			continue
 		}
-		if stage > logged[e.fingerprint].stage {
-			logExpiry(c.log, e.Expiry, stage, left)
+		if last, ok := logged[e.fingerprint]; !ok || stage < last.stage {
+			level := hclog.Warn
+			if stage > thresholds.Soon() {
+				level = hclog.Info
+			}
+			logExpiry(c.log, level, e.Expiry, left)
 			logged[e.fingerprint] = loggedStage{stage, e.NotAfter}
 		}
 	}
@@ -337,9 +369,9 @@ func (c *Configurator) MeasureExpiry() {
 const timerDelay = time.Minute
 
 // logExpiry logs that a certificate expires soon or has expired, and what to do.
-func logExpiry(log hclog.Logger, e Expiry, stage int, left time.Duration) {
+func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, left time.Duration) {
 	msg, fix := "a certificate expires soon", "renew it (tls cert renew) and reload the agent"
-	if stage == stageExpired {
+	if left <= expired {
 		msg = "a certificate has expired"
 	}
 	line := []any{"kind", e.Kind}
@@ -353,6 +385,6 @@ func logExpiry(log hclog.Logger, e Expiry, stage int, left time.Duration) {
 	if e.Issued {
 		fix = "the agent renews it as soon as a server answers; its log says why that has failed"
 	}
-	log.Warn(msg, append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial,
+	log.Log(level, msg, append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial,
 		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((left+timerDelay)/day), "fix", fix)...)
 }

@@ -21,20 +21,67 @@ import (
 )
 
 func TestExpiryStage(t *testing.T) {
-	now := time.Date(2031, 5, 6, 7, 8, 9, 0, time.UTC)
-	for _, row := range []struct {
-		left time.Duration
-		want int
-	}{
-		{365 * day, stageFar}, {30*day + time.Second, stageFar},
-		{30 * day, stageMonth}, {7*day + time.Second, stageMonth},
-		{7 * day, stageWeek}, {day + time.Second, stageWeek},
-		{day, stageDay}, {time.Second, stageDay}, {0, stageDay},
-		{-time.Second, stageExpired}, {-400 * day, stageExpired},
+	const none = 0
+	for left, want := range map[time.Duration]time.Duration{
+		365 * day: none, 90*day + time.Second: none,
+		90 * day: 90 * day, 30*day + time.Second: 90 * day,
+		30 * day: 30 * day, 7*day + time.Second: 30 * day,
+		7 * day: 7 * day, day + time.Second: 7 * day,
+		day: day, time.Second: day, 0: day,
+		-time.Second: expired, -400 * day: expired,
 	} {
-		if got := expiryStage(now.Add(row.left), now); got != row.want {
-			t.Errorf("with %s left: stage %d, want %d", row.left, got, row.want)
+		if got, reached := DefaultThresholds().stage(left); got != want || reached != (want != none) {
+			t.Errorf("with %s left: stage %s, want %s", left, got, want)
 		}
+	}
+}
+
+// The log and Check follow the thresholds, also those of a reload.
+func TestThresholds(t *testing.T) {
+	line := regexp.MustCompile(`\[(\w+)\] +a certificate (?:expires soon|has (expired)): kind=rpc .* days_left=(\d+)`)
+	for _, row := range []struct {
+		thresholds *Thresholds
+		log        string
+		checked    bool // Check warns when 40 days are left
+	}{
+		{nil, "INFO 90, WARN 30, WARN 7, WARN 1, WARN expired0", false},
+		{&Thresholds{InfoDays: 60, WarningDays: 45, CriticalDays: 14}, "INFO 60, WARN 45, WARN 14, WARN 1, WARN expired0", true},
+		{&Thresholds{InfoDays: 5, WarningDays: 10, CriticalDays: 50}, "WARN 50, WARN 10, WARN 5, WARN 1, WARN expired0", true},
+		{&Thresholds{InfoDays: 20}, "INFO 20, WARN expired0", false},
+		{&Thresholds{}, "WARN expired0", false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ca, err := CreateCA(CARequest{Domain: "consul", Days: 400})
+			if err != nil {
+				t.Fatal(err)
+			}
+			cert, err := IssueCertificate(ca, CertRequest{Kind: RoleServer, Datacenter: "dc1", Domain: "consul", Days: 100})
+			if err != nil {
+				t.Fatal(err)
+			}
+			var log book
+			cfg := rpcConfig(ca.Cert, cert, false, false, false)
+			c, err := New(cfg, hclog.New(&hclog.LoggerOptions{Output: &log}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			go c.WatchExpiry(t.Context())
+			cfg.Thresholds = row.thresholds
+			if err := c.Update(cfg); err != nil {
+				t.Fatal(err)
+			}
+			if warnings, err := Check(cfg, time.Now().Add(60*day)); err != nil || (len(warnings) > 0) != row.checked {
+				t.Errorf("%+v: Check says %q, %v", row.thresholds, warnings, err)
+			}
+			time.Sleep(101 * day)
+			var got []string
+			for _, m := range line.FindAllStringSubmatch(log.take(), -1) {
+				got = append(got, m[1]+" "+m[2]+m[3])
+			}
+			if strings.Join(got, ", ") != row.log {
+				t.Errorf("%+v: the log has %q, want %s", row.thresholds, got, row.log)
+			}
+		})
 	}
 }
 

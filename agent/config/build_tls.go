@@ -15,10 +15,24 @@ func (b *builder) tls() TLS {
 	if key := "tls.https.verify_server_hostname"; b.boolean(key, false) {
 		b.errorf("%s is not allowed in this stanza; remove it", b.keyAt(key))
 	}
-	t := TLS{InternalRPC: b.stanza("tls.internal_rpc."), HTTPS: b.stanza("tls.https.")}
+	t := TLS{InternalRPC: b.stanza("tls.internal_rpc."), HTTPS: b.stanza("tls.https."), Thresholds: b.thresholds()}
 	t.HTTPS.VerifyServerHostname = false
 	if t.InternalRPC.VerifyServerHostname {
 		t.InternalRPC.VerifyOutgoing = true // a name proves nothing if the chain is not verified (CVE-2018-19653)
+	}
+	return t
+}
+
+// thresholds returns when the agent warns about certificates that expire.
+func (b *builder) thresholds() tlsutil.Thresholds {
+	const prefix, century = "telemetry.certificate.", 36500
+	t := tlsutil.Thresholds{
+		InfoDays:     b.between(prefix+"info_threshold_days", 0, century),
+		WarningDays:  b.between(prefix+"warning_threshold_days", 0, century),
+		CriticalDays: b.between(prefix+"critical_threshold_days", 0, century),
+	}
+	if !b.boolean(prefix+"enabled", true) {
+		return tlsutil.Thresholds{}
 	}
 	return t
 }
@@ -136,6 +150,7 @@ func (c *Config) TLSUtil() tlsutil.Config {
 	tc := tlsutil.Config{
 		InternalRPC: c.TLS.InternalRPC.util(),
 		HTTPS:       c.TLS.HTTPS.util(),
+		Thresholds:  new(c.TLS.Thresholds),
 		Datacenter:  c.Node.Datacenter,
 		Domain:      c.Node.Domain,
 		Server:      c.Node.Server,

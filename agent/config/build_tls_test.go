@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"lictor/tlsutil"
 )
 
 func TestCurves(t *testing.T) {
@@ -31,6 +33,23 @@ func TestCurves(t *testing.T) {
 	} {
 		if _, err := loadText(t, "a.hcl", text); err == nil || strings.Count(err.Error(), want) != 1 {
 			t.Errorf("%s: %v, want %q once", text, err, want)
+		}
+	}
+}
+
+func TestThresholds(t *testing.T) {
+	for text, want := range map[string]tlsutil.Thresholds{
+		``: tlsutil.DefaultThresholds(),
+		`warning_threshold_days = 45 critical_threshold_days = 0 cache_duration = "1m" exclude_auto_renewable = true`: {InfoDays: 90, WarningDays: 45},
+		`info_threshold_days = 60 critical_threshold_days = -1`:                                                       {InfoDays: 60, WarningDays: 30, CriticalDays: 7},
+		`enabled = false warning_threshold_days = 45`:                                                                 {},
+	} {
+		c, err := loadText(t, "a.hcl", "telemetry { certificate { "+text+" } }")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := *c.TLSUtil().Thresholds; got != want || len(c.Warnings) > 0 || (len(c.Faults) > 0) != strings.Contains(text, "-1") {
+			t.Errorf("%s: %+v, warnings %q, faults %q", text, got, c.Warnings, c.Faults)
 		}
 	}
 }

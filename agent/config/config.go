@@ -19,6 +19,7 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
+	"lictor/tlsutil"
 )
 
 // Config is the whole configuration. It is validated, address templates are expanded, and
@@ -200,6 +201,7 @@ type GossipTimers struct {
 type TLS struct {
 	InternalRPC TLSStanza
 	HTTPS       TLSStanza
+	Thresholds  tlsutil.Thresholds // telemetry.certificate
 }
 
 // TLSStanza has the TLS settings of one protocol. If VerifyServerHostname is true, then
@@ -227,6 +229,7 @@ type Limits struct {
 	RPCRate               float64 // per second; 0 = unlimited
 	RPCMaxBurst           int
 	Requests              RequestLimits
+	HTTPMaxBodySize       int           // bytes, of requests other than those for keys and transactions
 	KVMaxValueSize        int           // bytes
 	TxnMaxReqLen          int           // bytes, never less than KVMaxValueSize
 	DefaultQueryTime      time.Duration // for a blocking query that does not say how long to wait
@@ -305,8 +308,10 @@ type HTTP struct {
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
 	AllowWriteHTTPFrom []netip.Prefix
-	AllowedHosts       []string // names such as "ui.example.com" or "*.example.com", in lower case
-	MaxHeaderBytes     int      // 0 = the API's default
+	AllowedHosts       []string      // names such as "ui.example.com" or "*.example.com", in lower case
+	MaxHeaderBytes     int           // 0 = the API's default
+	ReadHeaderTimeout  time.Duration // 0 = the API's default
+	IdleTimeout        time.Duration // between two requests; 0 = the API's default
 	DisablePathFilter  bool
 	CheckKeys          bool    // disable_kv_key_validation is false, and not only unset
 	UseCache           bool    // requests may use ?cached

@@ -54,13 +54,20 @@ limits {
   rpc_rate = -1
   rpc_max_burst = 1000
   request_limits { mode = "disabled" read_rate = -1 write_rate = -1 }
+  http_max_request_body_size = 524288
   kv_max_value_size = 524288
   txn_max_req_len = 524288
 }
 acl { down_policy = "extend-cache" mode = "enforce" token_ttl = "30s" policy_ttl = "30s" role_ttl = "30s" }
 log_level = "INFO"
 syslog_facility = "LOCAL0"
-telemetry { metrics_prefix = "consul" filter_default = true retry_failed_connection = true }
+http_config { read_header_timeout = "10s" idle_timeout = "120s" }
+telemetry {
+  metrics_prefix = "consul"
+  filter_default = true
+  retry_failed_connection = true
+  certificate { enabled = true info_threshold_days = 90 warning_threshold_days = 30 critical_threshold_days = 7 }
+}
 `
 
 // devHCL has the defaults that -dev changes. Files and flags take precedence over them.

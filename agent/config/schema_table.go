@@ -196,12 +196,14 @@ limits.https_handshake_timeout d
 limits.rpc_handshake_timeout d
 limits.rpc_client_timeout d R
 limits.rpc_max_conns_per_client i R
+limits.grpc_max_conns_per_client i later
 limits.rpc_rate f R
 limits.rpc_max_burst i R
 limits.request_limits o
 limits.request_limits.mode s R
 limits.request_limits.read_rate f R
 limits.request_limits.write_rate f R
+limits.http_max_request_body_size i
 limits.kv_max_value_size i
 limits.txn_max_req_len i
 raft_snapshot_threshold i R
@@ -256,10 +258,10 @@ http_config.allow_write_http_from l
 http_config.allowed_hosts l
 http_config.use_cache b
 http_config.max_header_bytes i
-http_config.read_timeout s later
-http_config.read_header_timeout s later
-http_config.write_timeout s later
-http_config.idle_timeout s later
+http_config.read_timeout d later
+http_config.read_header_timeout d
+http_config.write_timeout d later
+http_config.idle_timeout d
 http_api_response_headers m
 disable_http_unprintable_char_filter b
 disable_kv_key_validation b
@@ -344,6 +346,13 @@ telemetry.prefix_filter l R
 telemetry.enable_host_metrics b later
 telemetry.disable_per_tenancy_usage_metrics b later
 telemetry.retry_failed_connection b
+telemetry.certificate o
+telemetry.certificate.enabled b R
+telemetry.certificate.info_threshold_days i R
+telemetry.certificate.warning_threshold_days i R
+telemetry.certificate.critical_threshold_days i R
+telemetry.certificate.cache_duration d quiet
+telemetry.certificate.exclude_auto_renewable b quiet
 telemetry.circonus_api_token x later
 telemetry.circonus_api_app s later
 telemetry.circonus_api_url s later
@@ -450,6 +459,8 @@ license_path s later
 reporting any later
 snapshot_agent any later
 experiments l later
+feature_gates o later
+feature_gates.bootstrap any
 `
 
 // serviceTable has the keys of a service, for service and the elements of services.

@@ -17,9 +17,6 @@ import (
 // without plaintext is proof enough that there is none.
 const recent = time.Minute
 
-// expirySoon is how long before its end a certificate causes a warning.
-const expirySoon = 30 * 24 * time.Hour
-
 // clockOff is how far an agent's clock may differ before a warning. The query itself
 // takes a few seconds.
 const clockOff = 2 * time.Minute
@@ -329,7 +326,7 @@ func warnings(agents []agent, damage []wire.EncryptionFinding, now time.Time) []
 			// The agent has no certificate.
 		} else if left < 0 {
 			out = append(out, a.finding("its certificate expired on %s", day(a.CertNotAfter)))
-		} else if left < expirySoon && !a.CertIssued {
+		} else if left < Thresholds(a.EncryptionRow).Soon() && !a.CertIssued {
 			out = append(out, a.finding("its certificate expires in %d days, on %s", DaysLeft(a.CertNotAfter, now), day(a.CertNotAfter)))
 		}
 		if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
@@ -368,7 +365,7 @@ func warnings(agents []agent, damage []wire.EncryptionFinding, now time.Time) []
 			}
 			if left := c.NotAfter.Sub(now); left < 0 {
 				out = append(out, a.finding("%s expired on %s", what, day(c.NotAfter)))
-			} else if left < expirySoon && !c.Issued {
+			} else if left < Thresholds(a.EncryptionRow).Soon() && !c.Issued {
 				out = append(out, a.finding("%s expires in %d days, on %s", what, DaysLeft(c.NotAfter, now), day(c.NotAfter)))
 			}
 		}
@@ -402,6 +399,15 @@ func UsualTime(rows []wire.EncryptionRow, now time.Time) time.Time {
 }
 
 func day(t time.Time) string { return t.UTC().Format("2006-01-02") }
+
+// Thresholds returns when the certificates of an agent are worth a warning. Each agent has its own.
+func Thresholds(r *wire.EncryptionRow) tlsutil.Thresholds {
+	t := tlsutil.DefaultThresholds()
+	if r.Report != nil && r.Report.Thresholds != nil {
+		t.WarningDays, t.CriticalDays = r.Report.Thresholds.WarningDays, r.Report.Thresholds.CriticalDays
+	}
+	return t
+}
 
 // DaysLeft returns the number of whole days until t. It is negative once t has passed.
 func DaysLeft(t, now time.Time) int {

@@ -511,6 +511,19 @@ func TestWithoutPostQuantum(t *testing.T) {
 	want(t, "an agent without connections", v.WithoutPostQuantum, "s1: its tls_ecdh_curves has no")
 }
 
+// Each agent says itself from when on its certificates are worth a warning.
+func TestThresholdsOfAgents(t *testing.T) {
+	const day = 24 * time.Hour
+	from := func(days int) func(*wire.EncryptionRow) {
+		return func(r *wire.EncryptionRow) { r.Report.Thresholds = &wire.EncryptionThresholds{WarningDays: days} }
+	}
+	v := encryption.Judge(rows{
+		row("s1", "strict", "strict", ends(40*day)), row("c2", "strict", "strict", ends(40*day), from(45)),
+		row("c3", "strict", "strict", ends(20*day)), row("c4", "strict", "strict", ends(20*day), from(10)),
+	}, now)
+	want(t, "warnings", v.Warnings, "c2: its certificate expires in 40 days", "c3: its certificate expires in 20 days")
+}
+
 // Only servers know the key exchanges of their connections, so nothing is claimed without their reports.
 func TestPostQuantumIsClaimedOnlyIfKnown(t *testing.T) {
 	s1, c3 := row("s1", "strict", "strict"), row("c3", "strict", "strict")

@@ -39,6 +39,9 @@ func (p *Parts) Report() *wire.EncryptionReport {
 			VerifyOutgoing: settings.VerifyOutgoing, VerifyServerHostname: settings.VerifyServerHostname, OnlyClassical: settings.OnlyClassical,
 		},
 	}
+	if t := p.TLS.Thresholds(); t != tlsutil.DefaultThresholds() {
+		r.Thresholds = &wire.EncryptionThresholds{WarningDays: t.WarningDays, CriticalDays: t.CriticalDays}
+	}
 	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
 	if p.WAN != nil {
 		wan := reportPool(p.WAN, now)

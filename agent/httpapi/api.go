@@ -114,9 +114,12 @@ type Config struct {
 	MaxConnsPerClient  int // limits.http_max_conns_per_client
 	MaxConns           int // of all clients together; 0: 16384, which is also the maximum
 	HandshakeTimeout   time.Duration
+	HeaderTimeout      time.Duration // for the header of a request to arrive; 0: 10s
+	IdleTimeout        time.Duration // for the next request of a connection to begin; 0: 2m
 	StallTimeout       time.Duration // for a body to arrive, and for a client to accept what is written; 0: 30s
 	DrainTimeout       time.Duration // for running answers when Recheck refuses a connection or a listener is retired; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
+	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. Data has the limits of keys and transactions
 	MaxMemory          int64         // bytes that arriving bodies may use at one time, and running requests as much again; 0: 512 MiB
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
@@ -170,7 +173,7 @@ func (d Data) withDefaults() Data {
 	return d
 }
 
-// Limits that are not settings.
+// Defaults, and limits that are not settings.
 const (
 	headerTimeout   = 10 * time.Second
 	idleTimeout     = 2 * time.Minute
@@ -220,6 +223,7 @@ func New(cfg Config) (*API, error) {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	cfg.StallTimeout = orDefault(cfg.StallTimeout, stallTimeout)
+	cfg.MaxBodyBytes = orDefault(cfg.MaxBodyBytes, maxBodyBytes)
 	cfg.DrainTimeout = orDefault(cfg.DrainTimeout, drainTimeout)
 	cfg.Data = cfg.Data.withDefaults()
 	a := &API{cfg: cfg, log: cfg.Log, conns: newConnLimit(cfg.MaxConnsPerClient, min(orDefault(cfg.MaxConns, maxConns), maxConns)), memory: newMemory(&cfg), encode: newEncoders(), large: largePaths{seed: maphash.MakeSeed()}, secure: map[*tls.Conn]*secureConn{}}
@@ -361,8 +365,8 @@ func (l *Listener) Serve(ctx context.Context) error {
 			}
 			a.handler.ServeHTTP(w, r)
 		}),
-		ReadHeaderTimeout: headerTimeout,
-		IdleTimeout:       idleTimeout,
+		ReadHeaderTimeout: orDefault(a.cfg.HeaderTimeout, headerTimeout),
+		IdleTimeout:       orDefault(a.cfg.IdleTimeout, idleTimeout),
 		MaxHeaderBytes:    a.headerLimit(),
 		// The deadline of a stream (see bound) does not close a connection whose client
 		// reads nothing at all.

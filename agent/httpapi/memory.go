@@ -48,10 +48,10 @@ func newMemory(cfg *Config) memory {
 		all := max(orDefault(cfg.MaxMemory, maxMemory), 2*largest)
 		return rpc.NewBudget(all/2, all)
 	}
-	value, txn := cfg.Data.KVMaxValueSize, cfg.Data.TxnMaxReqLen
+	value, document := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
 	return memory{
-		work:   budget(max(valueMemory*value, jsonMemory*txn, jsonMemory*maxBodyBytes)),
-		bodies: budget(arrivingMemory * max(largestForm(value), txn, maxReportBytes)),
+		work:   budget(max(valueMemory*value, jsonMemory*document)),
+		bodies: budget(arrivingMemory * max(largestForm(value), document, maxReportBytes)),
 	}
 }
 

@@ -157,7 +157,7 @@ type compiled struct {
 }
 
 func (a *API) compile(r route) *compiled {
-	c := &compiled{route: r, allow: []string{allow(r)}, limit: maxBodyBytes, measured: r.labels()}
+	c := &compiled{route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: "limits.http_max_request_body_size", measured: r.labels()}
 	switch r.path {
 	case kvPath:
 		c.limit, c.setting = a.cfg.Data.KVMaxValueSize, "limits.kv_max_value_size"

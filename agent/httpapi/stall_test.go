@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -159,4 +160,43 @@ func TestSilentClient(t *testing.T) {
 			t.Errorf("after %s: %v", took, err)
 		}
 	})
+}
+
+// A connection ends after exactly the time that the settings give it, and never while a request waits.
+func TestHeaderAndIdleTimeouts(t *testing.T) {
+	t.Parallel()
+	const request = "GET /v1/event/list%s HTTP/1.1\r\nHost: localhost\r\n"
+	for _, row := range []struct{ header, idle, wantHeader, wantIdle time.Duration }{
+		{0, 0, 10 * time.Second, 2 * time.Minute},
+		{2 * time.Second, 3 * time.Second, 2 * time.Second, 3 * time.Second},
+		{time.Hour, 2 * time.Hour, time.Hour, 2 * time.Hour},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conf, _ := secure(t, false)
+			_, connect := serveInMemory(t, Config{TLS: conf, Backend: newFake(t, 1), HeaderTimeout: row.header, IdleTimeout: row.idle})
+			ends := func(what string, r io.Reader, want time.Duration) {
+				t.Helper()
+				begun := time.Now()
+				io.Copy(io.Discard, r) // the end of the connection may be an error
+				if took := time.Since(begun); took != want {
+					t.Errorf("%s ends after %s, want %s", what, took, want)
+				}
+			}
+			half := tls.Client(connect(), &tls.Config{InsecureSkipVerify: true})
+			fmt.Fprintf(half, request, "")
+			ends("half a header", half, row.wantHeader)
+
+			c := tls.Client(connect(), &tls.Config{InsecureSkipVerify: true})
+			answers, query := bufio.NewReader(c), ""
+			for range 2 { // the second request waits for longer than the short timeouts
+				fmt.Fprintf(c, request+"\r\n", query)
+				resp, err := http.ReadResponse(answers, nil)
+				must(t, err)
+				_, err = io.Copy(io.Discard, resp.Body)
+				must(t, err)
+				query = "?wait=5m&index=" + resp.Header.Get("X-Consul-Index")
+			}
+			ends("an idle connection", answers, row.wantIdle)
+		})
+	}
 }

@@ -142,7 +142,7 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 			continue
 		}
 		left := r.CertNotAfter.Sub(now)
-		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, X: int(1000 * min(max(left, 0), horizon) / horizon), Mood: moodOfCertificate(left)})
+		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, X: int(1000 * min(max(left, 0), horizon) / horizon), Mood: moodOfCertificate(r, left)})
 	}
 	slices.SortFunc(list, func(a, b certificate) int {
 		return cmp.Or(cmp.Compare(a.Left, b.Left), strings.Compare(a.Node, b.Node))
@@ -150,12 +150,12 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 	return list[:min(len(list), maxCertificates)], issued
 }
 
-// moodOfCertificate returns the class for the time that is left for a certificate.
-func moodOfCertificate(left time.Duration) string {
-	switch {
-	case left < 7*24*time.Hour:
+// moodOfCertificate returns the class for the time that is left for the certificate of an agent.
+func moodOfCertificate(agent *wire.EncryptionRow, left time.Duration) string {
+	switch t := encryption.Thresholds(agent); {
+	case left < time.Duration(t.CriticalDays)*24*time.Hour:
 		return "bad"
-	case left < 30*24*time.Hour:
+	case left < t.Soon():
 		return "fair"
 	}
 	return "good"

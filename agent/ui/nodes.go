@@ -35,7 +35,7 @@ func (p *nodePage) CertificateMood() string {
 	if p.Agent.CertIssued {
 		return "good"
 	}
-	return moodOfCertificate(time.Until(p.Agent.CertNotAfter))
+	return moodOfCertificate(p.Agent, time.Until(p.Agent.CertNotAfter))
 }
 
 // onNode is an instance of a service on the node.

@@ -187,8 +187,16 @@ type EncryptionReport struct {
 	Trusts       []string                `codec:"o,omitempty"`
 	CAKey        string                  `codec:"k,omitempty"` // fingerprint of the cluster's CA if this server has its private key
 	Troubles     []EncryptionTrouble     `codec:"x,omitempty"`
+	// Thresholds is nil if the agent has the default ones.
+	Thresholds *EncryptionThresholds `codec:"e,omitempty" json:",omitempty"`
 	// Cut is true if lists were shortened to make the report fit.
 	Cut bool `codec:"z,omitempty"`
+}
+
+// EncryptionThresholds say from how many days before their end an agent warns about its certificates.
+type EncryptionThresholds struct {
+	WarningDays  int `codec:"w"`
+	CriticalDays int `codec:"c"`
 }
 
 // EncryptionArea says how a server sends the gossip of a network area.
