@@ -30,6 +30,9 @@ type tokenConfig struct {
 	OIDCScopes, OIDCACRValues      []string
 	AllowedRedirectURIs            []string
 	VerboseOIDCLogging             bool // has no effect: it would log credentials
+	// These are kept for Consul, which also ends the session at the provider when somebody logs out.
+	OIDCLogoutURL              string
+	OIDCPostLogoutRedirectURIs []string
 }
 
 // clientAssertion is how a server proves who it is if it has no OIDCClientSecret.
@@ -42,7 +45,8 @@ type clientAssertion struct {
 // jwtOnly and oidcOnly are the keys that only one of the types has.
 var (
 	jwtOnly  = []string{"JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"}
-	oidcOnly = []string{"OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCScopes", "OIDCACRValues", "AllowedRedirectURIs", "VerboseOIDCLogging"}
+	oidcOnly = []string{"OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCScopes", "OIDCACRValues", "AllowedRedirectURIs", "VerboseOIDCLogging",
+		"OIDCLogoutURL", "OIDCPostLogoutRedirectURIs"}
 )
 
 // unset returns an error if one of the keys has a value.

@@ -163,6 +163,7 @@ func TestBadMethods(t *testing.T) {
 		"no client":           {"oidc", map[string]any{"OIDCDiscoveryURL": "https://a"}, "OIDCClientID is missing"},
 		"no redirect":         {"oidc", map[string]any{"OIDCDiscoveryURL": "https://a", "OIDCClientID": "a"}, "AllowedRedirectURIs is missing"},
 		"a redirect to files": {"oidc", map[string]any{"OIDCDiscoveryURL": "https://a", "OIDCClientID": "a", "AllowedRedirectURIs": []any{"file:///a"}}, "not an HTTP address"},
+		"a logout for jwt":    {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "OIDCLogoutURL": "https://a/out"}, `OIDCLogoutURL must not be set for type "jwt"`},
 		"no host":             {"kubernetes", map[string]any{"ServiceAccountJWT": "a.b.c"}, "Host is missing"},
 		"plaintext":           {"kubernetes", map[string]any{"Host": "http://10.0.0.1", "ServiceAccountJWT": "a.b.c"}, "HTTPS"},
 		"no account":          {"kubernetes", map[string]any{"Host": "10.0.0.1", "ServiceAccountJWT": "SECRET"}, "ServiceAccountJWT must be"},
@@ -175,10 +176,14 @@ func TestBadMethods(t *testing.T) {
 	}
 	// The client module sends all keys for each type, most of them with null.
 	all := map[string]any{"JWTValidationPubKeys": []any{key}, "ClockSkewLeeway": 5e9, "ExpirationLeeway": "1m"}
-	for _, k := range []string{"OIDCClientID", "OIDCClientAssertion", "OIDCScopes", "VerboseOIDCLogging"} {
+	for _, k := range []string{"OIDCClientID", "OIDCClientAssertion", "OIDCScopes", "VerboseOIDCLogging", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs"} {
 		all[k] = nil
 	}
 	newMethod(t, "jwt", all)
+	newMethod(t, "oidc", map[string]any{
+		"OIDCDiscoveryURL": "https://a", "OIDCClientID": "a", "OIDCClientSecret": "b", "AllowedRedirectURIs": []any{"https://b/in"},
+		"OIDCLogoutURL": "https://a/out", "OIDCPostLogoutRedirectURIs": []any{"https://b/out"},
+	})
 }
 
 func TestBindingRules(t *testing.T) {
