@@ -49,6 +49,7 @@ type registration struct {
 	Locality          *wire.Locality                 `json:",omitempty"`
 	Token             string                         `json:",omitempty"` // a secret
 	Checks            []checkRegistration            `json:",omitempty"`
+	wire.MeshSettings
 }
 
 // checkRegistration is one check of a registration.
@@ -92,7 +93,7 @@ func registrationOf(s *registry.Service) *registration {
 	r := &registration{
 		Kind: s.Kind, ID: s.ID, Name: s.Service, Tags: s.Tags, Address: s.Address, TaggedAddresses: s.TaggedAddresses,
 		Port: s.Port, SocketPath: s.SocketPath, Meta: s.Meta, Weights: s.Weights, EnableTagOverride: s.EnableTagOverride,
-		Locality: s.Locality, Token: s.Token,
+		Locality: s.Locality, Token: s.Token, MeshSettings: s.MeshSettings,
 	}
 	for _, d := range s.Checks {
 		r.Checks = append(r.Checks, checkRegistrationOf(d))

@@ -31,6 +31,7 @@ type key struct {
 	dc   string
 	text string
 	tag  string
+	port string
 }
 
 // data is the result of a lookup, with the records made from it. Only its atomic fields

@@ -147,7 +147,7 @@ func (s *Server) findInState(g *generation, local State, k key, now time.Time) (
 	default:
 		var all []wire.CheckServiceNode
 		all, d.watch, err = local.Service(k.text, k.tag)
-		d.instances = healthy(all, g.OnlyPassing)
+		d.instances = withPort(healthy(all, g.OnlyPassing), k.port)
 	}
 	if err != nil {
 		return nil, err
@@ -203,7 +203,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, o wire.QueryOpt
 		if err := s.cfg.Source.RPC(ctx, "Health.ServiceNodes", req, &reply); err != nil {
 			return nil, err
 		}
-		d.instances, meta = healthy(reply.Nodes, g.OnlyPassing), &reply.QueryMeta
+		d.instances, meta = withPort(healthy(reply.Nodes, g.OnlyPassing), k.port), &reply.QueryMeta
 	}
 	d.lastContact, d.index = meta.LastContact, max(meta.Index, 1)
 	d.confirmedAt.Store(s.now().UnixNano())
@@ -217,6 +217,29 @@ func noDatacenter(err error) error {
 		return errNoDatacenter
 	}
 	return err
+}
+
+// withPort returns the instances that have a port of this name, with that as their only port. It returns
+// all of them for the name "". It reuses the list, but does not change the services.
+func withPort(all []wire.CheckServiceNode, name string) []wire.CheckServiceNode {
+	if name == "" {
+		return all
+	}
+	out := all[:0]
+	for _, in := range all {
+		i := slices.IndexFunc(in.Service.Ports, func(p wire.ServicePort) bool { return lower(p.Name) == name })
+		if i < 0 {
+			continue
+		}
+		s := *in.Service
+		s.Port, s.TaggedAddresses = s.Ports[i].Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
+		for tag, a := range in.Service.TaggedAddresses { // their ports stand for the main one
+			s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
+		}
+		in.Service = &s
+		out = append(out, in)
+	}
+	return out
 }
 
 // healthy returns the instances without a critical check, or, with onlyPassing, those

@@ -33,6 +33,7 @@ type name struct {
 	form form
 	text string // name of the node, service or prepared query
 	tag  string // "" for any tag
+	port string // name of one of the service's ports; "" for its main port
 	// srvOnly means that the name has only SRV records: _web._tcp without the label "service".
 	srvOnly bool
 	// parent means that names below this one can exist even if it does not: _tcp.service.
@@ -124,7 +125,7 @@ func rfc2782(pair, suffix []string) name {
 }
 
 // withSuffix adds the labels between the keyword and the domain to n: a datacenter, or
-// pairs of a value and its kind, such as dc2.dc or default.ns.
+// pairs of a value and its kind, such as dc2.dc, http.port or default.ns.
 func withSuffix(n name, suffix []string) name {
 	switch {
 	case len(suffix) == 0:
@@ -145,6 +146,8 @@ func withSuffix(n name, suffix []string) name {
 		switch {
 		case kind == "dc":
 			n.dc = value
+		case kind == "port" && n.form == formService:
+			n.port = value
 		case (kind == "ns" || kind == "ap") && value == "default": // the only namespace and the only partition
 		default: // peers, sameness groups and unknown kinds
 			return name{}

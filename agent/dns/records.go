@@ -146,7 +146,7 @@ func instanceAddress(in *wire.CheckServiceNode, wan bool, kind recordKind) addre
 }
 
 func instancePort(s *wire.NodeService, wan bool) uint16 {
-	port := s.Port
+	port := s.MainPort()
 	if t := s.TaggedAddresses[tagWAN]; wan && t.Port != 0 {
 		port = t.Port
 	}

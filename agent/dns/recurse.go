@@ -172,7 +172,7 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 		if n.form == formQuery {
 			d, n, ttl, err = s.runQuery(ctx, q, n, wait)
 		} else {
-			d, err = s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag}, wait)
+			d, err = s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag, port: n.port}, wait)
 			ttl = q.gen.serviceTTL.forService(n.text)
 		}
 		if err != nil || d.empty() {

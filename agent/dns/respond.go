@@ -233,7 +233,7 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait
 }
 
 func (s *Server) respondService(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag}, wait)
+	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag, port: n.port}, wait)
 	if err != nil {
 		return nil, err
 	}

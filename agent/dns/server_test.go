@@ -311,6 +311,40 @@ func TestTTLsOfAnswers(t *testing.T) {
 	}
 }
 
+// A service with several ports has its default one, and each under its name.
+func TestNamedPorts(t *testing.T) {
+	t.Parallel()
+	for _, server := range []bool{true, false} {
+		c := newCatalog(server)
+		c.node("n1", "10.0.0.1", nil)
+		c.node("n2", "10.0.0.2", nil)
+		c.service("n1", "api", 0, func(in *wire.CheckServiceNode) {
+			in.Service.Ports = []wire.ServicePort{{Name: "Metrics", Port: 9090}, {Name: "http", Port: 8080, Default: true}}
+		})
+		c.service("n2", "api", 80)
+		r := start(t, c, func(c *Config) { c.Settings.UseCache = true })
+		for _, row := range []struct {
+			name string
+			want []uint16
+		}{
+			{"api.service.metrics.port.consul.", []uint16{9090}},
+			{"api.service.consul.", []uint16{80, 8080}},
+			{"_api._tcp.service.http.port.dc1.dc.consul.", []uint16{8080}},
+			{"api.service.other.port.consul.", nil},
+			{"n1.node.http.port.consul.", nil},
+		} {
+			m := r.get(row.name, dns.TypeSRV)
+			var got []uint16
+			for _, rr := range m.Answer {
+				got = append(got, rr.(*dns.SRV).Port)
+			}
+			if slices.Sort(got); !slices.Equal(got, row.want) || (m.Rcode == dns.RcodeNameError) != (row.want == nil) {
+				t.Errorf("%s: %v", row.name, m)
+			}
+		}
+	}
+}
+
 func TestOnlyPassing(t *testing.T) {
 	t.Parallel()
 	c := filled(true)

@@ -63,7 +63,7 @@ func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 			out.TaggedAddresses[tag] = api.ServiceAddress(address)
 		}
 	}
-	if s.Proxy != nil || s.Connect != nil || s.Ports != nil {
+	if !s.MeshSettings.IsEmpty() {
 		_ = json.Unmarshal(answers.AppendJSON(nil, s.MeshSettings), out) // the fields have the same names and types
 	}
 	return out

@@ -74,7 +74,11 @@ func serviceFields(f *fields, s *wire.NodeService) {
 	f.texts(4, &s.Tags)
 	f.text(5, &s.Address)
 	dictionary(f, 6, &s.Meta, (*fields).text)
-	integer(f, 7, &s.Port)
+	if f.encoding() { // agents of Consul do not read Ports from meshField
+		integer(f, 7, new(s.MainPort()))
+	} else {
+		integer(f, 7, &s.Port)
+	}
 	optional(f, 8, &s.Weights, func(f *fields, w *wire.Weights) {
 		integer(f, 1, &w.Passing)
 		integer(f, 2, &w.Warning)
@@ -117,7 +121,7 @@ func meshField(f *fields, m *wire.MeshSettings) {
 		}
 		return
 	}
-	if m.Proxy == nil && m.Connect == nil && m.Ports == nil {
+	if m.IsEmpty() {
 		return
 	}
 	if b, err := json.Marshal(m); err == nil { // it cannot fail: the settings were registered as JSON

@@ -124,10 +124,19 @@ func TestMeshSettingsArrive(t *testing.T) {
 		Ports:   []wire.ServicePort{{Name: "http", Port: 80, Default: true}},
 	}
 	event := &subscribe.Event{Health: &subscribe.InstanceChange{Instance: wire.CheckServiceNode{
-		Service: &wire.NodeService{ID: "proxy", Locality: &wire.Locality{Region: "r", Zone: "z"}, MeshSettings: want},
+		Service: &wire.NodeService{ID: "proxy", Port: 80, Locality: &wire.Locality{Region: "r", Zone: "z"}, MeshSettings: want},
 	}}}
 	got, err := subscribe.DecodeEvent(unframe(t, subscribe.AppendEvent(nil, event)))
 	if err != nil || !reflect.DeepEqual(got, event) {
+		t.Errorf("%+v, %v", got, err)
+	}
+}
+
+func TestDefaultPortArrivesAsThePort(t *testing.T) {
+	service := &wire.NodeService{MeshSettings: wire.MeshSettings{Ports: []wire.ServicePort{{Name: "http", Port: 80, Default: true}}}}
+	event := &subscribe.Event{Health: &subscribe.InstanceChange{Instance: wire.CheckServiceNode{Service: service}}}
+	got, err := subscribe.DecodeEvent(unframe(t, subscribe.AppendEvent(nil, event)))
+	if err != nil || got.Health.Instance.Service.Port != 80 || service.Port != 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }

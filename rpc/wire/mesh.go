@@ -7,23 +7,27 @@ import (
 )
 
 // MeshSettings are the settings of a service that only the family's service mesh uses. This
-// program stores them and returns them to clients, and does not act on them. Most services
+// program stores them and returns them to clients, and acts only on Ports. Most services
 // have none. The tag "keys" lets clients send others too (see package decode).
 type MeshSettings struct {
 	Proxy   *ProxySettings   `json:",omitempty" codec:",omitempty" keys:"any"`
 	Connect *ConnectSettings `json:",omitempty" codec:",omitempty" keys:"any"`
 	Ports   []ServicePort    `json:",omitempty" codec:",omitempty" keys:"any"`
+	AI      *AISettings      `json:",omitempty" codec:",omitempty" keys:"any" bexpr:"-"`
 }
 
 // Equal reports whether both have the same settings.
 func (m MeshSettings) Equal(o MeshSettings) bool {
-	if m.isEmpty() && o.isEmpty() {
+	if m.IsEmpty() && o.IsEmpty() {
 		return true
 	}
 	return reflect.DeepEqual(m, o)
 }
 
-func (m MeshSettings) isEmpty() bool { return m.Proxy == nil && m.Connect == nil && m.Ports == nil }
+// IsEmpty reports whether the service has none of the settings.
+func (m MeshSettings) IsEmpty() bool {
+	return m.Proxy == nil && m.Connect == nil && len(m.Ports) == 0 && m.AI == nil
+}
 
 // Native reports whether the service takes part in the mesh without a proxy.
 func (m MeshSettings) Native() bool { return m.Connect != nil && m.Connect.Native }
@@ -36,6 +40,9 @@ var errFreeForm = errors.New("Invalid Service.Proxy: its settings are nested too
 
 // Check returns an error if the settings could be stored, but not read back.
 func (m MeshSettings) Check() error {
+	if m.AI != nil && m.AI.InferenceModel != nil && m.AI.InferenceModel.Defaults != nil && !hasForm(m.AI.InferenceModel.Defaults.Temperature, 0) {
+		return errors.New("Invalid Service.AI: its Temperature has no form in JSON")
+	}
 	if m.Proxy == nil {
 		return nil
 	}
@@ -79,11 +86,41 @@ func hasForm(value any, levels int) bool {
 	return false
 }
 
-// ServicePort is one of several ports of an instance.
-type ServicePort struct {
-	Name    string
-	Port    int
-	Default bool
+// AISettings is the "ai" block of a service: which part it has in a mesh of language models and their tools.
+type AISettings struct {
+	Role           string `json:",omitempty"`
+	InferenceModel *struct {
+		Protocol, Path string `json:",omitempty"`
+		Defaults       *struct {
+			MaxTokens   int     `json:",omitempty"`
+			Temperature float64 `json:",omitempty"`
+		} `json:",omitempty"`
+	} `json:",omitempty"`
+	MCPServer *struct {
+		Transport, Path, ProtocolVersion string `json:",omitempty"`
+	} `json:",omitempty"`
+	Agent *AIAgent `json:",omitempty"`
+}
+
+// AIAgent has the settings of a service that calls models and tools.
+type AIAgent struct {
+	Inference *struct {
+		Specialization []string `json:",omitempty"`
+		Vendor         string   `json:",omitempty"`
+	} `json:",omitempty"`
+	MCP *struct {
+		Port int `json:",omitempty"`
+		HITL *struct {
+			Port            int    `json:",omitempty"`
+			ApprovalTimeout string `json:",omitempty"`
+		} `json:",omitempty"`
+	} `json:",omitempty"`
+	RateLimits *struct {
+		ToolCallsPerMinute, ToolCallsPerHour int `json:",omitempty"`
+	} `json:",omitempty"`
+	Interceptor *struct {
+		Port int `json:",omitempty"`
+	} `json:",omitempty"`
 }
 
 // ConnectSettings is the "connect" block of a service.
@@ -98,6 +135,7 @@ type ProxySettings struct {
 	DestinationServiceID   string           `json:",omitempty"`
 	LocalServiceAddress    string           `json:",omitempty"`
 	LocalServicePort       int              `json:",omitempty"`
+	LocalServicePorts      []ServicePort    `json:",omitempty" codec:",omitempty"`
 	LocalServiceSocketPath string           `json:",omitempty"`
 	Mode                   string
 	MutualTLSMode          string            `json:",omitempty"`
@@ -132,6 +170,7 @@ type ProxyUpstream struct {
 	DestinationPartition string `json:",omitempty"`
 	DestinationPeer      string `json:",omitempty"`
 	DestinationName      string
+	DestinationPort      string `json:",omitempty" codec:",omitempty"`
 	Datacenter           string
 	LocalBindAddress     string         `json:",omitempty"`
 	LocalBindPort        int            `json:",omitempty"`
@@ -169,12 +208,13 @@ func (m MeshSettings) Normal() MeshSettings {
 	if m.Proxy != nil {
 		p := *m.Proxy
 		p.TransparentProxy, p.AccessLogs = unlessZero(p.TransparentProxy), unlessZero(p.AccessLogs)
+		p.LocalServicePorts = unlessEmpty(p.LocalServicePorts)
 		m.Proxy = &p
 		if reflect.DeepEqual(p, ProxySettings{}) {
 			m.Proxy = nil
 		}
 	}
-	m.Connect = unlessZero(m.Connect)
+	m.Connect, m.AI, m.Ports = unlessZero(m.Connect), unlessZero(m.AI), unlessEmpty(m.Ports)
 	return m
 }
 
@@ -184,4 +224,11 @@ func unlessZero[T comparable](p *T) *T {
 		return nil
 	}
 	return p
+}
+
+func unlessEmpty(ports []ServicePort) []ServicePort {
+	if len(ports) == 0 {
+		return nil
+	}
+	return ports
 }

@@ -34,18 +34,17 @@ type body struct {
 		wire.ConnectSettings
 		SidecarService any // would be a service of its own, which the agent does not create
 	} `keys:"any"`
-	AI any
 }
 
 // ParseService reads the registration of a service. Keys may have any spelling that the
-// family accepts. It checks only keys and types; Validate checks the values. Errors never
+// family accepts. It checks keys, types and Ports; Validate checks the other values. Errors never
 // contain values, because they may be secret.
 func ParseService(raw map[string]any) (*Service, error) {
 	var b body
 	if err := decode.Into(raw, &b); err != nil {
 		return nil, err
 	}
-	if err := b.MeshSettings.Check(); err != nil {
+	if err := cmp.Or(b.MeshSettings.Check(), wire.CheckPorts(b.Ports)); err != nil {
 		return nil, err
 	}
 	s := &Service{Token: b.Token, NodeService: wire.NodeService{
@@ -66,9 +65,6 @@ func ParseService(raw map[string]any) (*Service, error) {
 	}
 	for _, c := range b.Checks {
 		s.Checks = append(s.Checks, c.Parsed())
-	}
-	if b.AI != nil {
-		s.Ignored = append(s.Ignored, "ai")
 	}
 	if b.Connect != nil {
 		s.Connect = &b.Connect.ConnectSettings

@@ -47,6 +47,23 @@ func TestParseService(t *testing.T) {
 	}
 }
 
+// The agent refuses the same ports as the client module.
+func TestPorts(t *testing.T) {
+	for _, ports := range []api.ServicePorts{
+		nil, {{Name: "a", Port: 1, Default: true}, {Name: "b", Port: 1}},
+		{{Name: " ", Port: 1, Default: true}}, {{Name: "a", Default: true}}, {{Name: "a", Port: 1}},
+		{{Name: "a", Port: 1, Default: true}, {Name: "a", Port: 2}}, {{Name: "a", Port: 1, Default: true}, {Name: "b", Port: 2, Default: true}},
+	} {
+		text, err := json.Marshal(api.AgentServiceRegistration{Name: "web", Ports: ports})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := parse(t, string(text)); (err == nil) != (ports.Validate() == nil) {
+			t.Errorf("%+v: %v, and the module says %v", ports, err, ports.Validate())
+		}
+	}
+}
+
 func TestParseServiceOfTheClientLibrary(t *testing.T) {
 	b, err := json.Marshal(api.AgentServiceRegistration{ID: "x", Name: "y", Port: 1, Weights: &api.AgentWeights{Passing: 2, Warning: 0},
 		Check: &api.AgentServiceCheck{HTTP: "http://127.0.0.1/", Interval: "5s"}})

@@ -158,7 +158,7 @@ const noMesh = `{"Mode":"","MeshGateway":{},"Expose":{}}`
 
 // appendMesh appends the service mesh settings of a service. prefix is added to the names
 // of the fields.
-func appendMesh(b []byte, prefix string, proxy *wire.ProxySettings, connect *wire.ConnectSettings, ports []wire.ServicePort) []byte {
+func appendMesh(b []byte, prefix string, proxy *wire.ProxySettings, connect *wire.ConnectSettings) []byte {
 	b = append(append(append(b, `,"`...), prefix...), `Proxy":`...)
 	if proxy == nil {
 		b = append(b, noMesh...)
@@ -170,10 +170,6 @@ func appendMesh(b []byte, prefix string, proxy *wire.ProxySettings, connect *wir
 		b = append(b, `{}`...)
 	} else {
 		b = AppendJSON(b, connect)
-	}
-	if len(ports) > 0 {
-		b = append(append(append(b, `,"`...), prefix...), `Ports":`...)
-		b = AppendJSON(b, ports)
 	}
 	return b
 }
@@ -210,13 +206,19 @@ func AppendNodeService(b []byte, s *wire.NodeService) []byte {
 	} else {
 		b = appendStringMap(b, s.Meta, `null`)
 	}
-	b = AppendInt(b, `,"Port":`, s.Port)
+	b = AppendInt(b, `,"Port":`, s.MainPort())
+	if len(s.Ports) > 0 {
+		b = AppendJSON(append(b, `,"Ports":`...), s.Ports)
+	}
 	if s.SocketPath != "" {
 		b = AppendField(b, `,"SocketPath":`, s.SocketPath)
 	}
 	b = appendWeights(append(b, `,"Weights":`...), s.WeightsOrDefault())
 	b = strconv.AppendBool(append(b, `,"EnableTagOverride":`...), s.EnableTagOverride)
-	b = appendMesh(b, "", s.Proxy, s.Connect, s.Ports)
+	b = appendMesh(b, "", s.Proxy, s.Connect)
+	if s.AI != nil {
+		b = AppendJSON(append(b, `,"AI":`...), s.AI)
+	}
 	if s.Locality != nil {
 		b = appendLocality(b, `,"Locality":`, s.Locality)
 	}
@@ -242,10 +244,15 @@ func AppendServiceNode(b []byte, s *wire.ServiceNode) []byte {
 	}
 	b = appendWeights(append(b, `,"ServiceWeights":`...), s.ServiceWeights)
 	b = appendStringMap(append(b, `,"ServiceMeta":`...), s.ServiceMeta, `{}`)
-	b = AppendInt(b, `,"ServicePort":`, s.ServicePort)
+	b = AppendInt(b, `,"ServicePort":`, s.MainPort())
+	if len(s.ServicePorts) > 0 {
+		b = AppendJSON(append(b, `,"ServicePorts":`...), s.ServicePorts)
+	} else {
+		b = append(b, `,"ServicePorts":null`...)
+	}
 	b = AppendField(b, `,"ServiceSocketPath":`, s.ServiceSocketPath)
 	b = strconv.AppendBool(append(b, `,"ServiceEnableTagOverride":`...), s.ServiceEnableTagOverride)
-	b = appendMesh(b, "Service", s.ServiceProxy, s.ServiceConnect, s.ServicePorts)
+	b = appendMesh(b, "Service", s.ServiceProxy, s.ServiceConnect)
 	if s.ServiceLocality != nil {
 		b = appendLocality(b, `,"ServiceLocality":`, s.ServiceLocality)
 	} else {

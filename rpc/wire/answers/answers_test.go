@@ -131,7 +131,7 @@ func TestAppendedAsMarshalled(t *testing.T) {
 }
 
 // Clients tell null from {}, [] and a missing key. These answers are those of Consul 1.21 for objects
-// with as little as possible.
+// with as little as possible, and have ServicePorts as since 1.22.
 func TestEmptyPartsAsInConsul(t *testing.T) {
 	node := &wire.Node{Node: "rack0", Address: "10.9.0.0", Datacenter: "dc1"}
 	service := &wire.NodeService{ID: "cache", Service: "cache", Port: 6379, Meta: map[string]string{}}
@@ -144,12 +144,27 @@ func TestEmptyPartsAsInConsul(t *testing.T) {
 			`"Proxy":{"Mode":"","MeshGateway":{},"Expose":{}},"Connect":{},"PeerName":"","CreateIndex":0,"ModifyIndex":0}`},
 		{AppendServiceNode(nil, &wire.ServiceNode{Node: "rack0", Address: "10.9.0.0", Datacenter: "dc1", ServiceID: "cache", ServiceName: "cache", ServicePort: 6379}),
 			`{"ID":"","Node":"rack0","Address":"10.9.0.0","Datacenter":"dc1","TaggedAddresses":null,"NodeMeta":null,"ServiceKind":"","ServiceID":"cache","ServiceName":"cache",` +
-				`"ServiceTags":[],"ServiceAddress":"","ServiceWeights":{"Passing":0,"Warning":0},"ServiceMeta":{},"ServicePort":6379,"ServiceSocketPath":"","ServiceEnableTagOverride":false,` +
+				`"ServiceTags":[],"ServiceAddress":"","ServiceWeights":{"Passing":0,"Warning":0},"ServiceMeta":{},"ServicePort":6379,"ServicePorts":null,"ServiceSocketPath":"","ServiceEnableTagOverride":false,` +
 				`"ServiceProxy":{"Mode":"","MeshGateway":{},"Expose":{}},"ServiceConnect":{},"ServiceLocality":null,"CreateIndex":0,"ModifyIndex":0}`},
 		{AppendNodeServices(nil, &wire.NodeServices{}), `{"Node":null,"Services":{}}`},
 	} {
 		if string(row.got) != row.want {
 			t.Errorf("%s\nwant %s", row.got, row.want)
+		}
+	}
+}
+
+// Programs that know only one port of a service get the default one.
+func TestDefaultPort(t *testing.T) {
+	ports := []wire.ServicePort{{Name: "metrics", Port: 9090}, {Name: "http", Port: 8080, Default: true}}
+	const list = `[{"Name":"metrics","Port":9090,"Default":false},{"Name":"http","Port":8080,"Default":true}]`
+	for want, got := range map[string][]byte{
+		`"Port":8080,"Ports":` + list:               AppendNodeService(nil, &wire.NodeService{MeshSettings: wire.MeshSettings{Ports: ports}}),
+		`"Port":80,"Ports":` + list:                 AppendNodeService(nil, &wire.NodeService{Port: 80, MeshSettings: wire.MeshSettings{Ports: ports}}),
+		`"ServicePort":8080,"ServicePorts":` + list: AppendServiceNode(nil, &wire.ServiceNode{ServicePorts: ports}),
+	} {
+		if !bytes.Contains(got, []byte(want)) {
+			t.Errorf("%s\nwant %s", got, want)
 		}
 	}
 }
