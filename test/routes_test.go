@@ -37,6 +37,7 @@ var routesOfState = []struct {
 	{"PUT", "/v1/coordinate/update", true}, {"GET", "/v1/operator/raft/configuration", false}, {"DELETE", "/v1/operator/raft/peer", false},
 	{"GET", "/v1/operator/autopilot/configuration", false}, {"PUT", "/v1/operator/autopilot/configuration", true},
 	{"GET", "/v1/operator/autopilot/health", false}, {"GET", "/v1/operator/autopilot/state", false}, {"GET", "/v1/operator/usage", false},
+	{"GET", "/v1/operator/features", false},
 	{"GET", "/v1/operator/encryption", false}, {"GET", "/v1/agent/encryption", false},
 	{"GET", "/v1/agent/connect/ca/leaf/{}", false}, {"PUT", "/v1/event/fire/{}", false}, {"GET", "/v1/event/list", false}, {"GET", "/v1/status/leader", false}, {"GET", "/v1/status/peers", false},
 	{"POST", "/v1/operator/keyring", true}, {"PUT", "/v1/operator/encryption/verify", false}, {"GET", "/v1/internal/ui/nodes", false}, {"GET", "/v1/internal/ui/node/{}", false},

@@ -131,6 +131,7 @@ func (a *API) table() []route {
 		{"/v1/operator/autopilot/state", get, anyone, byServers, a.autopilotState},
 		{areasPath, []string{http.MethodGet, http.MethodPost}, operatorWrites, byServers, a.areas},
 		{areaPath, getPutDelete, operatorWrites, byServers, a.area},
+		{"/v1/operator/features", get, anyone, operatorRights, a.operatorFeatures},
 		{"/v1/operator/usage", get, anyone, byServers, a.operatorUsage},
 		{"/v1/operator/encryption", get, anyone, byServers, a.operatorEncryption},
 		{"/v1/operator/secure", getPut, operatorWrites, byServers, a.operatorSecure},

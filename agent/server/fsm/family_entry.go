@@ -67,6 +67,10 @@ func unknown(t MessageType) error {
 // but stopping would be worse: in a cluster that is taken over, all its servers would stop together.
 func unused(t MessageType) bool { return t >= 35 && t <= 40 || t == 42 }
 
+// featureGates is the type with which leaders of Consul 2.1 turn features on. This program has none of them. Snapshots
+// of Consul have the gates as system metadata, which it keeps.
+const featureGates = 45 | mayIgnore
+
 // openFamily decodes an entry.
 func openFamily(b []byte) (command, error) {
 	t := MessageType(b[0])

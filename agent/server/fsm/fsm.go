@@ -130,6 +130,8 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		switch {
 		case cmd.skip && unused(cmd.t):
 			f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there", "index", entry.Index)
+		case cmd.skip && cmd.t == featureGates:
+			f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", entry.Index)
 		case cmd.skip:
 			f.log.Warn("passed over a log entry of a type that only newer servers know", "index", entry.Index, "type", uint8(cmd.t))
 		case cmd.txn != nil:
