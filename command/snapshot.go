@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/posener/complete"
 
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/atomicfile"
 )
@@ -23,7 +24,8 @@ func snapshotSaveCommand() *command {
 		args:     "FILE",
 		synopsis: "Save the servers' state to a file",
 		about: "Saves the servers' state (nodes, services, checks, keys and sessions) to a file, and verifies the file. " +
-			"It replaces an existing FILE, but only after the new snapshot is verified. The snapshot contains every value of the KV store, so only the file's owner may read it.",
+			"It replaces an existing FILE, but only after the new snapshot is verified. The snapshot contains every value of the KV store, so only the file's owner may read it. " +
+			"Consul can restore it, too: the command names the data that only Lictor uses.",
 		example:     "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
 		usesAPI:     true,
 		picksServer: true,
@@ -51,13 +53,13 @@ func snapshotSaveCommand() *command {
 					return in.fail("Error saving snapshot: %s", c.explain(err))
 				}
 				defer body.Close()
-				saved, err := saveVerified(path, body)
+				index, forConsul, err := saveVerified(path, body)
 				if err != nil {
 					return in.fail("Error saving snapshot: %s", err)
 				}
-				in.ui.Output(fmt.Sprintf("Saved and verified snapshot to index %d", saved.Meta.Index))
-				if !saved.Shared && !asConsul {
-					in.ui.Output("It has data that only Lictor knows: Consul cannot restore it")
+				in.ui.Output(fmt.Sprintf("Saved and verified snapshot to index %d", index))
+				if forConsul != "" && !asConsul {
+					in.ui.Output(forConsul)
 				}
 				if in.stale && (!meta.KnownLeader || !asConsul) { // scripts for Consul may read the errors together with the output
 					in.ui.Warn(snapshotAge(meta))
@@ -118,12 +120,12 @@ func appendFacts(c *httpClient, path string, facts []string) (string, error) {
 }
 
 // saveVerified writes a snapshot to a temporary file, verifies it, and renames it to path. It
-// returns the snapshot's index.
-func saveVerified(path string, body io.Reader) (_ *archive.Archive, err error) {
+// returns the snapshot's index, and the result of inConsul.
+func saveVerified(path string, body io.Reader) (index uint64, forConsul string, err error) {
 	dir := filepath.Dir(path)
 	file, err := os.CreateTemp(dir, filepath.Base(path)+".*.unverified")
 	if err != nil {
-		return nil, err
+		return 0, "", err
 	}
 	defer func() {
 		if err != nil {
@@ -132,22 +134,55 @@ func saveVerified(path string, body io.Reader) (_ *archive.Archive, err error) {
 	}()
 	defer file.Close()
 	if _, err := io.Copy(file, body); err != nil {
-		return nil, fmt.Errorf("receive the snapshot: %w", err)
+		return 0, "", fmt.Errorf("receive the snapshot: %w", err)
 	}
 	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		return nil, err
+		return 0, "", err
 	}
 	a, err := archive.Open(file, dir, archive.MaxState)
 	if err != nil {
-		return nil, fmt.Errorf("verify the snapshot: %w", err)
+		return 0, "", fmt.Errorf("verify the snapshot: %w", err)
 	}
-	if err := a.Close(); err != nil {
-		return nil, err
+	forConsul, err = inConsul(a)
+	if err := errors.Join(err, a.Close()); err != nil {
+		return 0, "", fmt.Errorf("verify the snapshot: %w", err)
 	}
 	if err := errors.Join(file.Sync(), file.Close()); err != nil {
-		return nil, err
+		return 0, "", err
 	}
-	return a, errors.Join(os.Rename(file.Name(), path), atomicfile.SyncDir(dir))
+	return a.Meta.Index, forConsul, errors.Join(os.Rename(file.Name(), path), atomicfile.SyncDir(dir))
+}
+
+// ownData names the kinds of data that only Lictor uses.
+var ownData = []struct{ kind, name string }{
+	{"ca", "the cluster's own CA"},
+	{"secure", "the settings of lictor secure"},
+	{"join-token", "join tokens"},
+	{"revocation", "revoked certificates"},
+	{"area", "network areas"},
+	{"token-uses", "when tokens were last used"},
+}
+
+// inConsul says in one line what Consul would not use of a snapshot. It returns "" if there is nothing to say.
+func inConsul(a *archive.Archive) (string, error) {
+	if !a.Shared {
+		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
+	}
+	state, err := a.State()
+	if err != nil {
+		return "", err
+	}
+	kinds, err := fsm.OwnKinds(state)
+	var names []string
+	for _, d := range ownData {
+		if kinds[d.kind] {
+			names = append(names, d.name)
+		}
+	}
+	if len(names) == 0 {
+		return "", err
+	}
+	return "Consul can restore it, too, and will not use: " + strings.Join(names, ", "), nil
 }
 
 func snapshotRestoreCommand() *command {

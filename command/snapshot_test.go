@@ -80,7 +80,7 @@ func TestSnapshotSave(t *testing.T) {
 	path := filepath.Join(dir, "t.snap")
 	self := `{"Config":{"Version":"0.1.0","Datacenter":"dc1","NodeName":"n1"},"Stats":{"consul":{"leader":"true"}}}`
 	answers := map[string]string{"GET /v1/snapshot": string(packed), "GET /v1/snapshot?dc=dc2&stale=": string(packed), "GET /v1/agent/self": self}
-	const saved = "Saved and verified snapshot to index 7\nIt has data that only Lictor knows: Consul cannot restore it\n"
+	const saved = "Saved and verified snapshot to index 7\nConsul cannot restore it: upgrade all servers of this cluster, and save it again\n"
 	runAPICases(t, []apiCase{
 		{name: "save", args: []string{"snapshot", "save", path}, answers: answers, out: saved},
 		{name: "save elsewhere", args: []string{"snapshot", "save", "-datacenter=dc2", "-stale", path}, answers: answers, out: saved,
@@ -222,5 +222,25 @@ func TestByteText(t *testing.T) {
 		if got := byteText(n); got != want {
 			t.Errorf("%d is %s, want %s", n, got, want)
 		}
+	}
+}
+
+func TestSnapshotSaveSaysWhatConsulWillNotUse(t *testing.T) {
+	_, _, plain := makeSnapshot(t)
+	own := func(key string) string {
+		return "\x1d\x82\xa3Key" + string([]byte{0xa0 + byte(len(key))}) + key + "\xa5Value\xa2{}"
+	}
+	for records, line := range map[string]string{
+		"":                 "",
+		own("lictor/only"): "",
+		own("lictor/join-token/a") + own("lictor/join-token/b") + own("lictor/ca/roots"): "Consul can restore it, too, and will not use: the cluster's own CA, join tokens\n",
+	} {
+		var b bytes.Buffer
+		state := string(plain) + records
+		if err := archive.Write(&b, &raft.SnapshotMeta{Index: 7, Term: 2, Size: int64(len(state))}, strings.NewReader(state), true); err != nil {
+			t.Fatal(err)
+		}
+		apiCase{args: []string{"snapshot", "save", filepath.Join(t.TempDir(), "t.snap")}, answers: map[string]string{"GET /v1/snapshot": b.String()},
+			out: "Saved and verified snapshot to index 7\n" + line}.run(t)
 	}
 }

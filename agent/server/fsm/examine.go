@@ -21,6 +21,8 @@ type Examiner struct {
 	peering  bool
 	kept     map[string]int // what is kept and not used
 	tokens   int
+	undated  bool
+	records  int
 }
 
 // Findings is what an Examiner has found.
@@ -28,6 +30,9 @@ type Findings struct {
 	Refused []string // this program does not serve it: the cluster cannot be taken over
 	Kept    []string // this program keeps it, and does not use it
 	ACLs    bool     // there are tokens: the configuration must turn access control on
+	// UndatedNodes says that a snapshot lacks the indexes of nodes. A server that restores it has other ones than the server that saved it.
+	UndatedNodes bool
+	Records      int // of a snapshot
 }
 
 // NewExaminer returns an Examiner that has seen nothing.
@@ -37,6 +42,7 @@ func NewExaminer() *Examiner { return &Examiner{mesh: map[string]string{}, kept:
 func (x *Examiner) Snapshot(src io.Reader) error {
 	err := Inspect(src, func(r Record) error {
 		x.record(r)
+		x.records++
 		return nil
 	})
 	if errors.Is(err, ErrUnknownEntry) {
@@ -54,8 +60,9 @@ func (x *Examiner) record(r Record) {
 	switch v := f.value.(type) {
 	case *wire.RegisterRequest:
 		x.register(v)
+		x.undated = x.undated || f.undated
 	case *metadata:
-		x.Own = x.Own || strings.HasPrefix(v.Key, state.OwnPrefix)
+		x.Own = x.Own || !f.portable && strings.HasPrefix(v.Key, state.OwnPrefix)
 	case *wire.ACLToken:
 		x.tokens++
 	case *object:
@@ -144,6 +151,6 @@ func (x *Examiner) Findings() (f Findings) {
 	for what, n := range x.kept {
 		f.Kept = append(f.Kept, fmt.Sprintf("%d %s", n, what))
 	}
-	f.ACLs = x.tokens > 0
+	f.ACLs, f.UndatedNodes, f.Records = x.tokens > 0, x.undated, x.records
 	return f
 }

@@ -231,6 +231,10 @@ type familyRecord struct {
 	kind  byte
 	size  int // bytes, with the type
 	value any // a pointer to what newValue returns
+	// portable says that it is own data in the form for archives (see Portable).
+	portable bool
+	// undated says that it has a node without indexes, as Consul 1.7 writes them. They are then that of the snapshot, as in Consul.
+	undated bool
 }
 
 // newValue returns a pointer to the type of the records with a number, or nil if there are none.
@@ -261,7 +265,7 @@ func newValue(kind byte) any {
 	case recordIndex:
 		return new(indexRecordFamily)
 	case recordChunks:
-		return new(raftchunking.State)
+		return new(chunksOrOwn)
 	case byte(systemMetadata):
 		return new(metadata)
 	case byte(intention), byte(connectCA), recordProviderState, recordCAConfig, byte(federationState), recordVirtualIP, recordFreeVirtualIP:
@@ -283,7 +287,7 @@ func readFamily(in *bufio.Reader, see func(n uint64, r familyRecord) error) erro
 	if err := values.next(&head); err != nil {
 		return corrupt(0, err)
 	}
-	if err := see(0, familyRecord{recordIndex, counted.n, &indexRecordFamily{"", head.LastIndex}}); err != nil {
+	if err := see(0, familyRecord{kind: recordIndex, size: counted.n, value: &indexRecordFamily{"", head.LastIndex}}); err != nil {
 		return corrupt(0, err)
 	}
 	for n := uint64(1); ; n++ {
@@ -301,6 +305,15 @@ func readFamily(in *bufio.Reader, see func(n uint64, r familyRecord) error) erro
 		}
 		if err := values.next(r.value); err != nil {
 			return corrupt(n, err)
+		}
+		switch v := r.value.(type) {
+		case *chunksOrOwn:
+			r.kind, r.value = v.meaning()
+			r.portable = r.kind != recordChunks
+		case *wire.RegisterRequest:
+			if r.undated = v.ModifyIndex == 0; r.undated {
+				v.RaftIndex = wire.RaftIndex{CreateIndex: head.LastIndex, ModifyIndex: head.LastIndex}
+			}
 		}
 		r.size = counted.n
 		if err := see(n, r); err != nil {

@@ -52,7 +52,7 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	for a := range now.Areas() {
 		m.linked[a.PeerDatacenter] = true
 	}
-	if _, err := read(saved, m); err != nil {
+	if _, err := read(saved, m, true); err != nil {
 		return err
 	}
 	if m.sameCA {

@@ -206,3 +206,17 @@ func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 		}
 	}
 }
+
+// Consul 1.7 saves nodes without their indexes. An index of 0 would mean to a transaction that there is no such node.
+func TestNodesWithoutIndexes(t *testing.T) {
+	t.Parallel()
+	old := []byte("\x81\xa9LastIndex\x2a" + "\x00\x82\xa4Node\xa2n1\xa7Address\xa810.0.0.1")
+	f, x := newFSM(t), fsm.NewExaminer()
+	load(t, f, old)
+	if got := contents(f)["node n1"]; !strings.Contains(got, `"CreateIndex":42,"ModifyIndex":42`) {
+		t.Errorf("restored %s", got)
+	}
+	if err := x.Snapshot(bytes.NewReader(old)); err != nil || !x.Findings().UndatedNodes {
+		t.Errorf("found %+v, %v", x.Findings(), err)
+	}
+}

@@ -242,7 +242,7 @@ func (r *restoring) Chunks(s raftchunking.State) error {
 // fill restores a snapshot into an empty store. It reports whether the snapshot is of format 1.
 func fill(src io.Reader, to *restoring) (first bool, err error) {
 	defer to.Abort()
-	if first, err = read(src, to); err != nil {
+	if first, err = read(src, to, false); err != nil {
 		return first, err
 	}
 	if err := to.Commit(); err != nil {
@@ -251,8 +251,9 @@ func fill(src io.Reader, to *restoring) (first bool, err error) {
 	return first, nil
 }
 
-// read gives the objects of a snapshot to to. It reports whether the snapshot is of format 1.
-func read(src io.Reader, to target) (first bool, err error) {
+// read gives the objects of a snapshot to to. It reports whether the snapshot is of format 1. Own data in the form
+// for archives is left out, unless an operator restores the archive.
+func read(src io.Reader, to target, archive bool) (first bool, err error) {
 	in := bufio.NewReaderSize(src, 64<<10)
 	if first, err = isFirst(in); err != nil {
 		return first, err
@@ -260,7 +261,12 @@ func read(src io.Reader, to target) (first bool, err error) {
 	if first {
 		return true, readFirst(in, to)
 	}
-	return false, readFamily(in, func(n uint64, r familyRecord) error { return r.into(to) })
+	return false, readFamily(in, func(n uint64, r familyRecord) error {
+		if r.portable && !archive {
+			return nil
+		}
+		return r.into(to)
+	})
 }
 
 func isFirst(in *bufio.Reader) (bool, error) {

@@ -21,6 +21,7 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/state"
 	"lictor/rpc"
@@ -457,10 +458,12 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 	if err != nil {
 		return nil, nil, fmt.Errorf("take a snapshot: %w", err)
 	}
-	now := s.cfg.State().Snapshot()
-	defer now.Close()
-	shared := !s.cfg.Format.First() && !now.HasOwn()
-	archived := s.saves.send(ctx, func(w io.Writer) error { return archive.Write(w, meta, state, shared) }, func() { state.Close(); leave() })
+	portable, shared, err := fsm.Portable(state)
+	if err != nil {
+		state.Close()
+		return nil, nil, fmt.Errorf("read the snapshot: %w", err)
+	}
+	archived := s.saves.send(ctx, func(w io.Writer) error { return archive.Write(w, meta, portable, shared) }, func() { state.Close(); leave() })
 	addr, _ := node.Leader()
 	resp := &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: meta.Index, LastContact: node.Age(), KnownLeader: addr != ""}}
 	return resp, archived, nil

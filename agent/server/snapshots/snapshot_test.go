@@ -101,6 +101,9 @@ func TestASnapshotIsSavedAndRestored(t *testing.T) {
 	n := c.First(nil)
 	e := serveSnapshots(t, n, asServer, dialTCP, nil)
 	n.Put(t, "key", "old")
+	if _, err := n.Apply(t.Context(), fsm.Area, &wire.AreaRequest{Area: wire.Area{ID: "a1", PeerDatacenter: "dc2"}}); err != nil {
+		t.Fatal(err)
+	}
 	saved, resp, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotSave}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -114,6 +117,9 @@ func TestASnapshotIsSavedAndRestored(t *testing.T) {
 	}
 	if a.Meta.Index != resp.Index {
 		t.Errorf("the archive ends with entry %d, and the answer says %d", a.Meta.Index, resp.Index)
+	}
+	if !a.Shared {
+		t.Error("Consul would refuse the archive")
 	}
 	a.Close()
 

@@ -271,16 +271,6 @@ func (s *Snapshot) Own() ([]OwnData, error) {
 	return out, nil
 }
 
-// HasOwn reports whether there is own data.
-func (s *Snapshot) HasOwn() bool {
-	for _, kind := range ownKinds {
-		if first, err := s.tx.First(kind.table, byID); err != nil || first != nil {
-			return true
-		}
-	}
-	return false
-}
-
 // Objects returns the objects in d, as the methods of Restore take them.
 func (d OwnData) Objects() (objects []any, err error) {
 	kind, _, err := kindOf(d.Key)

@@ -4,8 +4,9 @@
 // machine. The file SHA256SUMS has the checksums of the other two, as sha256sum(1) writes
 // them.
 //
-// The state has the format of the family's other programs. If it also has data that only this program
-// has, the Version in meta.json is a number that the others refuse. They would restore the rest, and lose it.
+// The family's other programs do not look at the state before they replace theirs, and a state that they cannot read
+// stops their leader for good. So if the state is not in the form that fsm.Portable gives it, the Version in meta.json is a
+// number that they refuse.
 //
 // Open does not trust the archive. It checks every size before it writes anything, and the
 // checksums before anybody reads the state. A file that is missing, comes twice or follows
@@ -138,11 +139,13 @@ type Archive struct {
 	// Shared says that the family's other programs can restore it, too.
 	Shared bool
 	file   *os.File
+	named  bool // the file could not be removed while it is open
 }
 
 // Open reads a whole archive and checks it. It writes the state, of at most limit bytes, to
 // a temporary file in dir that only this user may read. If dir is "", it uses the system's
-// directory for temporary files. After an error Open leaves no file behind.
+// directory for temporary files. After an error Open leaves no file behind. Except on Windows, the file has no
+// name, so that it is also gone if the process is killed.
 func Open(r io.Reader, dir string, limit int64) (_ *Archive, err error) {
 	packed := &counted{Reader: r}
 	in := bufio.NewReader(packed)
@@ -155,6 +158,7 @@ func Open(r io.Reader, dir string, limit int64) (_ *Archive, err error) {
 	if a.file, err = os.CreateTemp(dir, "snapshot-*.tmp"); err != nil {
 		return nil, fmt.Errorf("archive: %w", err)
 	}
+	a.named = os.Remove(a.file.Name()) != nil
 	defer func() {
 		if err != nil {
 			a.Close()
@@ -322,5 +326,9 @@ func (a *Archive) State() (io.Reader, error) {
 
 // Close removes the temporary file.
 func (a *Archive) Close() error {
-	return errors.Join(a.file.Close(), os.Remove(a.file.Name()))
+	err := a.file.Close()
+	if a.named {
+		err = errors.Join(err, os.Remove(a.file.Name()))
+	}
+	return err
 }

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -61,9 +62,8 @@ func TestAnArchiveIsReadAsItWasWritten(t *testing.T) {
 	if a.Meta.Index != 10 || a.Meta.Term != 2 || len(a.Meta.Configuration.Servers) != 1 {
 		t.Errorf("describes %+v", a.Meta)
 	}
-	files, _ := os.ReadDir(dir)
-	if info, err := files[0].Info(); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the state is in a file of mode %v, %v", info.Mode(), err)
+	if files, _ := os.ReadDir(dir); len(files) > 0 && runtime.GOOS != "windows" {
+		t.Errorf("a process that is killed would leave %s behind", files[0].Name())
 	}
 	for range 2 {
 		r, err := a.State()
@@ -83,8 +83,7 @@ func TestAnArchiveIsReadAsItWasWritten(t *testing.T) {
 }
 
 // The family's other programs accept an archive of Version 1, and stop for good when they
-// cannot read its state. Our own archives must have another version. Older ones of ours have
-// Version 1, and can still be read.
+// cannot read its state. An archive with such a state must have another version.
 func TestOtherProgramsRefuseTheVersion(t *testing.T) {
 	t.Parallel()
 	z, err := gzip.NewReader(bytes.NewReader(make1(t, "state")))

@@ -1,0 +1,127 @@
+package fsm_test
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"testing"
+	"testing/iotest"
+	"time"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
+	"lictor/rpc/wire"
+)
+
+func portable(t *testing.T, snapshot []byte) []byte {
+	t.Helper()
+	r, ok, err := fsm.Portable(bytes.NewReader(snapshot))
+	if err != nil || !ok {
+		t.Fatal(ok, err)
+	}
+	b, err := io.ReadAll(iotest.HalfReader(r))
+	if err != nil || len(b) != len(snapshot) {
+		t.Fatalf("%d bytes became %d, %v", len(snapshot), len(b), err)
+	}
+	return b
+}
+
+// recordTypes returns the types of the records of a snapshot.
+func recordTypes(t *testing.T, snapshot []byte) (types []byte) {
+	t.Helper()
+	in := bytes.NewReader(snapshot)
+	values := codec.NewDecoder(in, &codec.MsgpackHandle{})
+	for {
+		if err := values.Decode(new(codec.Raw)); err != nil {
+			t.Fatal(err)
+		}
+		kind, err := in.ReadByte()
+		if err != nil {
+			return types
+		}
+		types = append(types, kind)
+	}
+}
+
+// withOwnData returns a cluster with a key, and with data that only this program has.
+func withOwnData(t *testing.T) *fsm.FSM {
+	f, now := newFSM(t), time.Unix(1e9, 0).UTC()
+	apply(t, f, 1, fsm.KVS, set("key", "value"))
+	apply(t, f, 2, fsm.CARoots, wire.CARootsRequest{Roots: []*wire.CARoot{{ID: "ca", Active: true}}})
+	apply(t, f, 3, fsm.Revocation, wire.Revocation{Node: "web", Time: now, Until: now.Add(time.Hour)})
+	apply(t, f, 4, fsm.SecurePlan, wire.SecurePlan{Step: wire.SecureSending, Target: wire.SecureStrict})
+	apply(t, f, 5, fsm.Area, wire.AreaRequest{Area: wire.Area{ID: "a1", PeerDatacenter: "dc2"}})
+	finish, err := fsm.FinishTakeover()
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.Apply(&raft.Log{Index: 6, Type: raft.LogCommand, Data: finish})
+	return f
+}
+
+// Consul 1.7 dies of the types above 29.
+func TestPortableHasOnlyTypesThatAllReleasesKnow(t *testing.T) {
+	t.Parallel()
+	stored := snapshotOf(t, withOwnData(t))
+	b := portable(t, stored)
+	if before, after := recordTypes(t, stored), recordTypes(t, b); slices.Max(before) != 31 || slices.Max(after) != 29 {
+		t.Errorf("the types %v became %v", before, after)
+	}
+	kinds, err := fsm.OwnKinds(bytes.NewReader(b))
+	if got := slices.Sorted(maps.Keys(kinds)); err != nil || !slices.Equal(got, []string{"area", "ca", "only", "revocation", "secure"}) {
+		t.Errorf("own data: %v, %v", got, err)
+	}
+	if _, err := fsm.OwnKinds(bytes.NewReader(b[:len(b)-1])); !errors.Is(err, fsm.ErrSnapshotCorrupt) || errors.Is(err, io.EOF) {
+		t.Errorf("a snapshot that is cut off: %v", err)
+	}
+}
+
+func TestPortableIsRestoredWhole(t *testing.T) {
+	t.Parallel()
+	stored, anew := snapshotOf(t, withOwnData(t)), newFSM(t)
+	apply(t, anew, 1, fsm.CARoots, wire.CARootsRequest{Roots: []*wire.CARoot{{ID: "ca", Active: true}}})
+	want, got := contents(restoreInto(t, anew, stored, false, false, 9)), contents(restoreInto(t, anew, portable(t, stored), false, false, 9))
+	if !maps.Equal(got, want) || got["revocation of web"] == "" || got["area a1"] == "" {
+		t.Errorf("got %v\nwant %v", got, want)
+	}
+}
+
+// Consul has restored an archive, and this program gets it as a Raft snapshot. It must come to the same state as Consul.
+func TestPortableFromRaftHasNoOwnData(t *testing.T) {
+	t.Parallel()
+	b, f, x := portable(t, snapshotOf(t, withOwnData(t))), newFSM(t), fsm.NewExaminer()
+	load(t, f, b)
+	if got := slices.Collect(maps.Keys(contents(f))); !slices.Equal(got, []string{"key key"}) {
+		t.Errorf("restored %q", got)
+	}
+	if err := x.Snapshot(bytes.NewReader(b)); err != nil || x.Own {
+		t.Errorf("there is nothing to take over: %t, %v", x.Own, err)
+	}
+}
+
+// What Consul has written stays as it is, with its system metadata.
+func TestPortableKeepsTheRecordsOfConsul(t *testing.T) {
+	t.Parallel()
+	b := capturedState(t, "acl-mesh.snap")
+	if !slices.Contains(recordTypes(t, b), 31) || !bytes.Equal(portable(t, b), b) {
+		t.Error("it has changed, or has no system metadata")
+	}
+}
+
+func TestFormat1IsNotPortable(t *testing.T) {
+	t.Parallel()
+	f := newFSM(t)
+	f.Apply(entry(t, 1, fsm.KVS, set("key", "value")))
+	stored := snapshot(t, f)
+	r, ok, err := fsm.Portable(bytes.NewReader(stored))
+	if ok || err != nil {
+		t.Fatal(ok, err)
+	}
+	if b, err := io.ReadAll(r); err != nil || !bytes.Equal(b, stored) {
+		t.Errorf("it has changed, %v", err)
+	}
+}
