@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -297,11 +298,13 @@ func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.R
 		return snapshotAnswer(a.server.snapshots.Do(ctx, req, in))
 	}
 	dc := a.cfg.Load().Node.Datacenter
+	named := *req
+	named.Datacenter = cmp.Or(req.Datacenter, dc) // servers of Consul need the name
 	err := error(wire.ErrNoServers)
 	for _, addr := range a.membership.ServerAddrs(dc) {
 		var conn net.Conn
 		if conn, err = a.dialServer(ctx, dc, addr, rpc.ByteSnapshot); err == nil {
-			return snapshotAnswer(snapshots.Call(ctx, conn, req, in))
+			return snapshotAnswer(snapshots.Call(ctx, conn, &named, in))
 		}
 	}
 	return nil, nil, fmt.Errorf("no server can be reached for a snapshot: %w", err)
