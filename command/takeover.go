@@ -33,15 +33,16 @@ func takeoverCommand() *command {
 			"Until the end, -back guides the other way.\n" +
 			"It talks to the HTTP API of any agent of the cluster. If it is interrupted, the same command goes on from where the cluster is.\n" +
 			"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
-		example: "takeover\ntakeover -check backup.snap\ntakeover -back",
+		example: "takeover -rehearse\ntakeover\ntakeover -check backup.snap\ntakeover -back",
 		usesAPI: true,
 		define: func(fs *flag.FlagSet) action {
 			t := &takeover{}
 			fs.StringVar(&t.check, "check", "", "Only read this snapshot `file` of Consul, and say what Lictor would not serve. Needs no agent.")
 			fs.StringVar(&t.config, "config-dir", "", "With -check: also read the servers' configuration in this `folder`, and say what would stop it.")
+			rehearse := fs.Bool("rehearse", false, "Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
 			fs.BoolVar(&t.back, "back", false, "Guide the way back to Consul.")
 			fs.BoolVar(&t.yes, "yes", false, "Do not ask.")
-			fs.BoolVar(&t.json, "json", false, "Print only how far the cluster is, as JSON, and change nothing.")
+			fs.BoolVar(&t.json, "json", false, "Print only how far the cluster is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
 			return func(ctx context.Context, in *invocation) int {
 				if len(in.args) > 0 {
 					return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
@@ -49,6 +50,9 @@ func takeoverCommand() *command {
 				t.in = in
 				if t.config != "" && t.check == "" {
 					return in.misuse("-config-dir needs -check")
+				}
+				if *rehearse && (t.check != "" || t.back) {
+					return in.misuse("-rehearse cannot be used with -check or -back")
 				}
 				if t.check != "" {
 					f, err := os.Open(t.check)
@@ -64,6 +68,9 @@ func takeoverCommand() *command {
 				}
 				defer c.Close()
 				t.c, t.servers = c, func() ([]takeoverServer, error) { return serversOf(c) }
+				if *rehearse {
+					return t.rehearse(ctx)
+				}
 				return t.run(ctx)
 			}
 		},
