@@ -28,7 +28,7 @@ func TestACLDefaults(t *testing.T) {
 
 // The old keys of access control mean the same as the new ones, which take precedence.
 func TestOldACLKeys(t *testing.T) {
-	c, err := loadText(t, "a.json", `{"acl_datacenter":"Main","acl_default_policy":"allow","acl_down_policy":"async-cache","acl_ttl":"7s",
+	c, err := loadText(t, "a.json", `{"acl_datacenter":"Main","acl_default_policy":"allow","acl_down_policy":"async-cache","acl_disabled_ttl":"2m","acl_ttl":"7s",
 		"acl_token":"SECRET-default","acl_agent_token":"SECRET-agent","acl_agent_master_token":"SECRET-recovery","acl_master_token":"SECRET-old",
 		"acl_replication_token":"SECRET-replication","acl_enable_key_list_policy":true,"acl_enforce_version_8":true,
 		"acl":{"tokens":{"master":"SECRET-older","initial_management":"SECRET-new"}}}`)

@@ -154,7 +154,7 @@ type guess struct {
 }
 
 // nearest returns the known key that is most similar to an unknown key of parent. It looks first at keys
-// of the same object, then for a similar name in other objects, and then for a similar path.
+// of the same object, then for the same name in other objects, and then for a similar path.
 func nearest(parent *field, key string) guess {
 	key = strings.ToLower(key)
 	siblings := slices.Collect(maps.Keys(parent.children))
@@ -162,28 +162,36 @@ func nearest(parent *field, key string) guess {
 	if name := spelling.Mistyped(key, siblings, isWord); name != "" {
 		return guess{name, true, true}
 	}
-	var paths []string
-	byName := map[string]string{} // the first path that ends with the name
+	// Without bind_addr, an agent whose file says bind would listen on all addresses.
+	for _, name := range slices.Sorted(slices.Values(siblings)) {
+		if f := parent.children[name]; spelling.LacksWord(key, name) && isVital(f.path) && !f.inDefinition() {
+			return guess{name, true, true}
+		}
+	}
+	var paths, namesakes []string
 	schema().walk(func(f *field) {
 		paths = append(paths, f.path)
-		if f.inDefinition() {
-			return
-		}
-		if first, ok := byName[f.name()]; !ok || f.path < first {
-			byName[f.name()] = f.path
+		if f.name() == key && !f.inDefinition() {
+			namesakes = append(namesakes, f.path)
 		}
 	})
-	// Names of one word, such as enabled, belong to many objects.
-	if path := byName[key]; path != "" && len(spelling.Words(key)) > 1 {
-		return guess{path, false, true}
+	slices.Sort(namesakes)
+	// A key above or below its place is a brace too many or too few. Objects side by side may get keys of the
+	// same name, such as idle_timeout, and names of one word, such as enabled, belong to many objects.
+	for _, path := range namesakes {
+		home := strings.TrimSuffix(path, key)
+		here := strings.TrimPrefix(parent.path+".", ".")
+		if len(spelling.Words(key)) > 1 && (strings.HasPrefix(home, here) || strings.HasPrefix(here, home)) {
+			return guess{path, false, true}
+		}
 	}
 	if name := spelling.Nearest(key, siblings); name != "" {
 		return guess{name, true, false}
 	}
-	if name := spelling.Nearest(key, slices.Collect(maps.Keys(byName))); name != "" {
-		return guess{byName[name], false, false}
+	if len(namesakes) > 0 {
+		return guess{path: namesakes[0]}
 	}
-	return guess{path: spelling.Nearest(strings.TrimPrefix(parent.path+"."+key, "."), paths)}
+	return guess{path: spelling.Mistyped(strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_"), paths, isWord)}
 }
 
 // inDefinition reports whether f belongs to a service, a check or a watch.

@@ -246,6 +246,7 @@ sync_coordinate_rate_target f
 ae_interval d later
 check_deregister_interval_min d later
 check_reap_interval d later
+segment_limit i later
 segment_name_limit i later
 consul any later
 cache o
@@ -317,6 +318,8 @@ checks os R
 watches os R
 default_intention_policy s later
 version s quiet
+version_prerelease s quiet
+revision s quiet
 log_level s R
 log_json b
 log_file s
@@ -394,6 +397,7 @@ acl_datacenter s
 acl_default_policy s
 acl_down_policy s
 acl_ttl d
+acl_disabled_ttl s
 acl_token x
 acl_agent_token x
 acl_agent_master_token x
@@ -605,6 +609,7 @@ var oldKeys = []struct{ old, now string }{
 	{"acl.tokens.master", "acl.tokens.initial_management"},
 	{"acl_replication_token", "acl.tokens.replication"},
 	{"acl_enforce_version_8", ""},
+	{"acl_disabled_ttl", ""},
 	{"recursor", "recursors"},
 	{"http_api_response_headers", "http_config.response_headers"},
 	{"statsd_addr", "telemetry.statsd_address"},

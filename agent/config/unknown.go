@@ -51,7 +51,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.errorf("%s%s", text, hint)
 	case isBelow(parent.path, []string{"limits"}):
 		p.limits = append(p.limits, [2]string{text, hint})
-	case !parent.inDefinition() && mayProtect(path, value):
+	case !parent.inDefinition() && (mayProtect(path, value) || meant.sibling && isBelow(meant.path, protecting)):
 		p.errorf("%s%s: it may protect something, and this version cannot do that; to run without it, remove the key", text, hint)
 	default:
 		p.warnOnce(parent.path+" "+key, "%s has no effect%s", text, hint)

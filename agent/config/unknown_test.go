@@ -77,7 +77,18 @@ func TestUnknownKeys(t *testing.T) {
 		{"a.hcl", "\nstorage \"disk\" {\n  path = \"/x\"\n}", "", `a.hcl:2: unknown key "storage" has no effect`},
 		{"a.hcl", "telemetry { sink { url = \"x\" } }", "", `a.hcl:1: unknown key "telemetry.sink" has no effect`},
 		{"a.json", `{"services":[{"name":"a","tagged_addresses":{"lan":{"address":"10.0.0.1","weight":3}}}]}`, "", `unknown key "services[0].tagged_addresses.lan.weight" has no effect`},
+		{"a.hcl", `service { name = "a" namespace = "default" }`, "", `unknown key "service.namespace" has no effect`},
+		{"a.hcl", `telemetry { metrics { otlp = true } }`, "", `unknown key "telemetry.metrics" has no effect`},
+		{"a.hcl", `dns_config { idle_timeout = "1s" }`, "", `unknown key "dns_config.idle_timeout" has no effect`},
+		{"a.hcl", `telemetry { certificate { error_threshold_days = 1 } }`, "", `unknown key "telemetry.certificate.error_threshold_days" has no effect`},
 
+		{"a.hcl", `bind = "127.0.0.1"`, `unknown key "bind" (did you mean "bind_addr"?)`, ""},
+		{"a.hcl", `join_retry = ["a"]`, `did you mean "retry_join"?`, ""},
+		{"a.hcl", `telemetry { disable_host_name = true }`, `did you mean "telemetry.disable_hostname"?`, ""},
+		{"a.hcl", `serf_allowed_cidrs = ["10.0.0.0/8"]`, `did you mean "serf_lan_allowed_cidrs"?`, ""},
+		{"a.hcl", `http_config { allow_write_from = ["10.0.0.0/8"] }`, `did you mean "http_config.allow_write_http_from"?`, ""},
+		{"a.hcl", `http_config { allow_read_http_from = ["10.0.0.0/8"] }`, "it may protect something", ""},
+		{"a.hcl", `dns_config { block_endpoints = ["/v1/kv"] }`, "it may protect something", ""},
 		{"a.json", `{"bind_address":"10.0.0.1"}`, `unknown key "bind_address" (did you mean "bind_addr"?)`, ""},
 		{"a.json", `{"address":{"http":"127.0.0.1"}}`, `did you mean "addresses"?`, ""},
 		{"a.json", `{"ports":{"client_addr":"127.0.0.1"}}`, `unknown key "ports.client_addr" (did you mean "client_addr"?)`, ""},
@@ -91,6 +102,12 @@ func TestUnknownKeys(t *testing.T) {
 	} {
 		c, err := loadText(t, tc.file, tc.text)
 		_, strict := LoadPaths([]string{write(t, tc.file, tc.text), write(t, "b.json", `{"data_dir":"/x"}`)}, "")
+		if err == nil { // what starts is reloaded, with the same warning
+			old, _ := loadText(t, "a.json", `{"data_dir":"/x"}`)
+			if next, _, _, err := Reloaded(old, c); err != nil || !slices.Equal(next.Warnings, c.Warnings) {
+				t.Errorf("%s: a reload says %v", tc.text, err)
+			}
+		}
 		switch {
 		case tc.refused != "":
 			if err == nil || !strings.Contains(err.Error(), tc.refused) || strict == nil || !strings.Contains(strict.Error(), tc.refused) {
@@ -125,5 +142,14 @@ func TestServiceWithANewKey(t *testing.T) {
 	if said := strings.Join(c.Warnings, "\n"); len(c.Warnings) != 3 || !strings.Contains(said, `unknown key "services[0].quantum" has no effect`) ||
 		!strings.Contains(said, `"services[0].check.quantum"`) || !strings.Contains(said, `"check.quantum"`) {
 		t.Errorf("%q", c.Warnings)
+	}
+}
+
+// Consul 1.7 and 1.8 accept these, and later releases do not.
+func TestKeysOfEarlierReleases(t *testing.T) {
+	c, err := loadText(t, "a.hcl", `acl_disabled_ttl = "2m" revision = "a" version_prerelease = "b" segment_limit = 64
+		tls_cipher_suites = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"`)
+	if err != nil || len(c.Faults) > 0 || len(c.TLS.InternalRPC.CipherSuites) != 2 || strings.Contains(fmt.Sprint(c.Warnings), "unknown") {
+		t.Errorf("%+v, %v", c, err)
 	}
 }

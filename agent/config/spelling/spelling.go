@@ -29,33 +29,61 @@ func Nearest(word string, candidates []string) string {
 //
 // Keys consist of words, and a new key often differs from a known one in a single word: grpc_max_conns
 // from rpc_max_conns. So similar letters mean a mistake only if key has a word that no known key has.
-// Other forms of the same words always do, such as port for ports and bind_address for bind_addr.
+// The same words in another form always do: see sameWords.
 func Mistyped(key string, known []string, isWord func(string) bool) string {
 	words := Words(key)
 	strange := slices.ContainsFunc(words, func(word string) bool { return !isWord(word) })
 	best, least := "", max(1, len(key)/4)+1
 	for _, k := range slices.Sorted(slices.Values(known)) {
-		if slices.EqualFunc(words, Words(k), sameWord) {
+		if sameWords(words, Words(k), isWord) {
 			return k
 		}
 		if !strange {
 			continue
 		}
-		if d := distance(key, k); d < least && d < len(key) {
+		// Words that both keys have make no other word a mistake: error_threshold is not info_threshold.
+		own := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return slices.Contains(Words(k), word) })
+		if d := distance(key, k); d < least && d < len(key) && d <= max(1, len(strings.Join(own, "_"))/3) {
 			best, least = k, d
 		}
 	}
 	return best
 }
 
-// Words returns the words of a key: bind_addr has bind and addr.
-func Words(key string) []string {
-	return strings.FieldsFunc(key, func(r rune) bool { return r == '_' || r == '-' || r == ' ' })
+// sameWords reports whether a and b differ only in the order of their words, in where these are divided, or
+// in their endings: port and ports, bind_address and bind_addr.
+func sameWords(a, b []string, isWord func(string) bool) bool {
+	return strings.Join(a, "") == strings.Join(b, "") ||
+		slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b))) ||
+		slices.EqualFunc(a, b, func(x, y string) bool { return sameWord(x, y, isWord) })
 }
 
-// sameWord reports whether one word is the other, or the beginning of it.
-func sameWord(a, b string) bool {
-	return a == b || min(len(a), len(b)) >= 3 && (strings.HasPrefix(a, b) || strings.HasPrefix(b, a))
+// LacksWord reports whether key has all words of the known key but one, as bind has of bind_addr.
+func LacksWord(key, known string) bool {
+	words, all := Words(key), Words(known)
+	for i := range all {
+		if len(words) > 0 && slices.Equal(words, slices.Concat(all[:i], all[i+1:])) {
+			return true
+		}
+	}
+	return false
+}
+
+// Words returns the words of a key: bind_addr has bind and addr.
+func Words(key string) []string {
+	return strings.FieldsFunc(key, func(r rune) bool { return r == '_' || r == '-' || r == ' ' || r == '.' })
+}
+
+// maxEnding is how many letters an ending may have that turns a word into another known one.
+const maxEnding = 3
+
+// sameWord reports whether one word is the other, or the beginning of it. But namespace is not name.
+func sameWord(a, b string, isWord func(string) bool) bool {
+	if len(a) > len(b) {
+		a, b = b, a
+	}
+	ending, ok := strings.CutPrefix(b, a)
+	return a == b || ok && len(a) >= 3 && (len(ending) <= maxEnding || !isWord(a) || !isWord(b))
 }
 
 // distance returns the edit distance between a and b: how many letters have to be inserted,

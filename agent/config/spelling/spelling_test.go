@@ -30,8 +30,8 @@ func TestNearest(t *testing.T) {
 
 func TestMistyped(t *testing.T) {
 	t.Parallel()
-	known := []string{"bind_addr", "node_name", "ports", "rpc_max_conns_per_client", "retry_join"}
-	words := map[string]bool{"grpc": true}
+	known := []string{"bind_addr", "node_name", "ports", "rpc_max_conns_per_client", "retry_join", "info_threshold_days", "data_dir"}
+	words := map[string]bool{"grpc": true, "namespace": true}
 	for _, key := range known {
 		for _, word := range spelling.Words(key) {
 			words[word] = true
@@ -45,6 +45,10 @@ func TestMistyped(t *testing.T) {
 		"retry_jion":                "retry_join",
 		"rpc_max_con_per_clients":   "rpc_max_conns_per_client",
 		"grpc_max_conns_per_client": "", // all its words are known
+		"data_directory":            "data_dir",
+		"join_retry":                "retry_join",
+		"error_threshold_days":      "",
+		"node_namespace":            "",
 		"retry_max":                 "",
 		"telemetry":                 "",
 		"x":                         "",
