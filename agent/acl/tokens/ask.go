@@ -1,6 +1,7 @@
 package tokens
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +58,8 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 	if err := r.cfg.RPC.Call(ctx, "ACL.TokenRead", req, &read); err != nil {
 		return nil, err
 	}
-	if read.Token == nil {
+	// The servers of dc may have sent the question on to the primary datacenter.
+	if read.Token == nil || read.Token.Local && !wire.SameName(cmp.Or(read.SourceDatacenter, dc), r.cfg.Datacenter) {
 		return nil, wire.ErrACLNotFound
 	}
 	if p := read.AgentACLDefaultPolicy; p != "" {

@@ -22,6 +22,7 @@ type servers struct {
 	roles    map[string]*wire.ACLRole
 	policies map[string]*wire.ACLPolicy
 	policy   string // default policy
+	source   string // datacenter that answers
 	fail     error
 	hang     bool
 	away     string        // a datacenter that does not answer
@@ -84,7 +85,7 @@ func (s *servers) Call(ctx context.Context, method string, args, reply any) erro
 		if t == nil || req.Token != req.TokenID || req.TokenIDType != "secret" {
 			return fmt.Errorf("token does not exist: %w", wire.ErrACLNotFound)
 		}
-		*reply.(*wire.ACLTokenReadReply) = wire.ACLTokenReadReply{Token: t, AgentACLDefaultPolicy: s.policy}
+		*reply.(*wire.ACLTokenReadReply) = wire.ACLTokenReadReply{Token: t, AgentACLDefaultPolicy: s.policy, SourceDatacenter: s.source}
 	case *wire.ACLRoleResolveRequest:
 		for _, id := range req.RoleIDs {
 			reply.(*wire.ACLRoleResolveReply).Roles = append(reply.(*wire.ACLRoleResolveReply).Roles, s.roles[id])
@@ -503,6 +504,36 @@ func TestPrimaryDatacenter(t *testing.T) {
 		r := newResolver(t, s, func(c *tokens.ResolverConfig) { c.Ask = []string{"dc1", "dc2"} })
 		if !resolve(t, r, "global").May(acl.Service, "web", acl.Read) || !resolve(t, r, "local").May(acl.Service, "db", acl.Read) {
 			t.Error("a token is not found")
+		}
+	})
+}
+
+// A local token of the primary datacenter is not valid in another one, whoever tells about it.
+func TestLocalTokenOfThePrimary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServers()
+		s.grant("local", "web").Local = true
+		for name, c := range map[string]struct {
+			ask    []string
+			source string
+		}{
+			"a client asks the primary":     {[]string{"dc2", "dc1"}, ""},
+			"a server asks the primary":     {[]string{"dc1"}, "dc1"},
+			"its servers send the question": {[]string{"dc2"}, "dc1"},
+		} {
+			s.with(func() {
+				s.source, s.tokens["dc2 local"] = c.source, nil
+				if c.source != "" {
+					s.tokens["dc2 local"] = s.tokens["dc1 local"]
+				}
+			})
+			r := newResolver(t, s, func(cfg *tokens.ResolverConfig) { cfg.Datacenter, cfg.Ask = "dc2", c.ask })
+			if _, err := r.Resolve(t.Context(), "local"); !errors.Is(err, wire.ErrACLNotFound) {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		if !resolve(t, newResolver(t, s, nil), "local").May(acl.Service, "web", acl.Read) {
+			t.Error("the token does not work in its own datacenter")
 		}
 	})
 }

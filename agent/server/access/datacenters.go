@@ -83,13 +83,31 @@ func atHome[Reply, Req any, P movable[Req]](e *Endpoints, m call.Method, find fu
 		}
 		there := *req
 		P(&there).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
+		if list, ok := any(&there).(*wire.ACLListRequest); ok {
+			list.GlobalOnly = true
+		}
 		err := next(ctx, &there, reply)
+		if err == nil && showsLocalToken(req, reply) {
+			*reply = *new(Reply)
+			return errNoToken
+		}
 		if wire.WithoutACLs(err) {
 			// Client agents would take it for the answer of this datacenter, and permit everything.
 			return fmt.Errorf("%w: the primary datacenter has no access control: set acl.enabled on the servers of %s", wire.ErrACLNotFound, e.cfg.Settings.PrimaryDatacenter)
 		}
 		return err
 	})
+}
+
+// showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not look from
+// which datacenter it is.
+func showsLocalToken(req, reply any) bool {
+	r, ok := req.(*wire.ACLTokenReadRequest)
+	if !ok || r.TokenIDType != "secret" {
+		return false
+	}
+	t := reply.(*wire.ACLTokenReadReply).Token
+	return t != nil && t.Local
 }
 
 // inPrimary is for objects that only the primary datacenter changes.

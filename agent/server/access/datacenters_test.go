@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/server"
@@ -359,6 +358,12 @@ func TestSecondaryWithoutTokens(t *testing.T) {
 	own := wire.QueryOptions{Token: tok.SecretID}
 	if got := servertest.AnswerTo[wire.ACLTokenReadReply](t, west, "ACL.TokenRead", &wire.ACLTokenReadRequest{TokenID: tok.SecretID, TokenIDType: "secret", QueryOptions: own}); got.Token == nil || got.SourceDatacenter != "dc1" {
 		t.Errorf("read %+v", got)
+	}
+	local := newToken(t, d.east.Methods, wire.ACLToken{Local: true})
+	fails(t, west, "ACL.TokenRead", &wire.ACLTokenReadRequest{TokenID: local.SecretID, TokenIDType: "secret"}, "ACL not found")
+	all := &wire.ACLListRequest{QueryOptions: wire.QueryOptions{Token: servertest.RootSecret}}
+	if list := servertest.AnswerTo[wire.ACLListReply[wire.ACLToken]](t, west, "ACL.TokenList", all).Objects; len(list) != 3 {
+		t.Errorf("%d tokens, want the three global ones", len(list))
 	}
 	fails(t, west, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{Local: true}, Create: true, WriteRequest: root()}, "Local tokens are disabled")
 	fails(t, west, "ACL.AuthMethodSet", &wire.ACLSetRequest[wire.ACLAuthMethod]{WriteRequest: root()}, "Token replication is required for auth methods to function")

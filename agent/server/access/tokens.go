@@ -16,6 +16,8 @@ import (
 // minTokenTTL is the shortest life of a token.
 const minTokenTTL = time.Minute
 
+var errNoToken = fmt.Errorf("token %w", wire.ErrNoACLObject)
+
 // tokenSet creates a token, or replaces everything about one that may change.
 func (e *Endpoints) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
@@ -197,7 +199,7 @@ func (e *Endpoints) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, 
 		idx, t = s.ACLToken(ws, req.TokenID)
 	}
 	if t == nil || t.Expired(time.Now()) {
-		return 0, fmt.Errorf("token %w", wire.ErrNoACLObject)
+		return 0, errNoToken
 	}
 	reply.Token, reply.Use = s.ACLTokenWithNames(t), e.tokenUse(s, t)
 	if req.TokenIDType != "secret" && !a.May(acl.ACL, "", acl.Write) {
