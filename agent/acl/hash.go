@@ -18,6 +18,15 @@ func HashToken(t *wire.ACLToken) []byte {
 	return hashOf(t.Description, locality, linkIDs(t.Policies), linkIDs(t.Roles), identityText(&t.ACLIdentities))
 }
 
+// HashRenewedToken is HashToken for a token that has got more time. A secondary datacenter of Consul copies the time only
+// with a new hash.
+func HashRenewedToken(t *wire.ACLToken) []byte {
+	if t.ExpirationTime == nil {
+		return HashToken(t)
+	}
+	return hashOf(string(HashToken(t)), t.ExpirationTime.UTC().String())
+}
+
 // HashPolicy returns the Hash field of a policy.
 func HashPolicy(p *wire.ACLPolicy) []byte {
 	return hashOf(p.Name, p.Description, p.Rules, strings.Join(p.Datacenters, ""))

@@ -323,6 +323,9 @@ func (r *ACLListRequest) SetDatacenter(dc string) { r.Datacenter = dc }
 type ACLListReply[T any] struct {
 	Objects []*T
 	Uses    map[string]ACLTokenUse // by AccessorID; only in the reply of ACL.TokenList
+	// Redacted means that the secrets of tokens are HiddenToken. Without it, a secondary datacenter of Consul takes that
+	// text for the secret.
+	Redacted bool
 	QueryMeta
 }
 

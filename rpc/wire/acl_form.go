@@ -103,6 +103,7 @@ type listReplyForm[T any] struct {
 	Tokens, Policies, Roles, AuthMethods, BindingRules *[]*T                  `codec:",omitempty"`
 	Objects                                            *[]*T                  `codec:",omitempty"` // old form
 	Uses                                               map[string]ACLTokenUse `codec:",omitempty"`
+	Redacted                                           bool                   `codec:",omitempty"`
 	QueryMeta
 }
 
@@ -122,7 +123,7 @@ func (f *listReplyForm[T]) field() **[]*T {
 
 // CodecEncodeSelf writes the reply.
 func (r *ACLListReply[T]) CodecEncodeSelf(e *codec.Encoder) {
-	f := listReplyForm[T]{Uses: r.Uses, QueryMeta: r.QueryMeta}
+	f := listReplyForm[T]{Uses: r.Uses, Redacted: r.Redacted, QueryMeta: r.QueryMeta}
 	objects := r.Objects
 	if objects == nil {
 		objects = []*T{}
@@ -135,7 +136,7 @@ func (r *ACLListReply[T]) CodecEncodeSelf(e *codec.Encoder) {
 func (r *ACLListReply[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f listReplyForm[T]
 	d.MustDecode(&f)
-	*r = ACLListReply[T]{Uses: f.Uses, QueryMeta: f.QueryMeta}
+	*r = ACLListReply[T]{Uses: f.Uses, Redacted: f.Redacted, QueryMeta: f.QueryMeta}
 	if list := cmp.Or(*f.field(), f.Objects); list != nil {
 		for _, o := range *list {
 			if o != nil {

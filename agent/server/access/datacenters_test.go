@@ -551,3 +551,26 @@ func TestSecondaryBecomesThePrimary(t *testing.T) {
 	}
 	servertest.AnswerTo[wire.ACLToken](t, e, "ACL.BootstrapTokens", &wire.ACLBootstrapRequest{Reset: true, ByOperator: true})
 }
+
+// A secondary datacenter of Consul asks for all tokens in one request. It refuses hidden secrets only if the reply says that
+// they are hidden.
+func TestBatchForASecondaryOfConsul(t *testing.T) {
+	t.Parallel()
+	d := startDatacenters(t, nil)
+	reader := newToken(t, d.east.Methods, wire.ACLToken{Policies: []wire.ACLLink{{ID: wire.ACLReadOnlyPolicy}}})
+	ids := []string{reader.AccessorID}
+	for i := range 10000 {
+		ids = append(ids, fmt.Sprintf("%08d-0000-4000-8000-000000000000", i))
+	}
+	for secret, hidden := range map[string]bool{reader.SecretID: true, servertest.RootSecret: false} {
+		var reply struct {
+			Tokens   []wire.ACLToken
+			Redacted bool
+		}
+		req := map[string]any{"AccessorIDs": ids, "Datacenter": "dc1", "Token": secret}
+		err := d.west[0].Pool.Call(servertest.Context(t), d.east.Target, "ACL.TokenBatchRead", req, &reply)
+		if err != nil || len(reply.Tokens) != 1 || reply.Redacted != hidden || (reply.Tokens[0].SecretID == wire.HiddenToken) != hidden {
+			t.Errorf("hidden: %v: %+v, %v", hidden, reply, err)
+		}
+	}
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-uuid"
 
+	"lictor/agent/acl"
 	"lictor/agent/acl/login"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
@@ -227,6 +228,9 @@ func loginEnds(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
 }
 
 func (e *Endpoints) writeLogin(ctx context.Context, t *wire.ACLToken) error {
+	if t.ModifyIndex != 0 {
+		t.Hash = acl.HashRenewedToken(t)
+	}
 	// With CAS, a token that was deleted meanwhile does not come back.
 	_, err := e.calls.WriteAs(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{
 		Tokens: []*wire.ACLToken{t}, ACLTokenOptions: state.ACLTokenOptions{CAS: true, AllowMissingLinks: true, ProhibitUnprivileged: true},
@@ -278,7 +282,6 @@ func (e *Endpoints) renewLogin(ctx context.Context, req *wire.ACLRenewLoginReque
 		if err != nil {
 			return e.loginFailed(m, err)
 		}
-		t.Hash = nil
 		return e.saveLogin(ctx, m, id, &t, reply)
 	}
 	if t.ExpirationTime != nil {

@@ -213,3 +213,20 @@ func TestUnusedLogins(t *testing.T) {
 		}
 	})
 }
+
+// A secondary datacenter of Consul copies a token again only if its hash is new.
+func TestRenewedLoginHasANewHash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, _, _, bearer := loginServer(t, func(m *wire.ACLAuthMethod) { m.TokenLocality, m.MaxTokenTTL = "global", time.Hour })
+		token := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("ann")})
+		for range 2 {
+			time.Sleep(time.Minute)
+			req := &wire.ACLRenewLoginRequest{BearerToken: bearer("ann"), WriteRequest: wire.WriteRequest{Token: token.SecretID}}
+			renewed := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.RenewLogin", req)
+			if !renewed.ExpirationTime.After(*token.ExpirationTime) || bytes.Equal(renewed.Hash, token.Hash) {
+				t.Fatalf("%+v\nbecame %+v", token, renewed)
+			}
+			token = renewed
+		}
+	})
+}

@@ -15,6 +15,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// manyIDs limits the size of a request with IDs. A new secondary datacenter of Consul asks for all objects at once.
+const manyIDs = rpc.AnyBody
+
 func (e *Endpoints) methods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, "ACL.BootstrapTokens", call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens), // it works only once
@@ -23,20 +26,20 @@ func (e *Endpoints) methods() []call.Method {
 		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete),
 		atHome[wire.ACLTokenReadReply](e, call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead), readsTokens(e, readToken)), // who knows the secret of a token may read it
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenList", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
-		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
+		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
 
 		atHome[wire.ACLPolicy](e, call.Routed(e.calls, "ACL.PolicySet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLPolicy]](e), changes(e, e.policySet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLPolicy]]),
 		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.PolicyDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLPolicy]](e), changes(e, e.policyDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLPolicy]]),
 		call.Read(e.calls, "ACL.PolicyRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLPolicy]](e), policyRead),
 		call.Read(e.calls, "ACL.PolicyList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), policyList),
-		call.Read(e.calls, "ACL.PolicyBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead),
+		call.Read(e.calls, "ACL.PolicyBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead).WithBody(manyIDs),
 		atHome[wire.ACLPolicyResolveReply](e, call.ReadAs(e.calls, "ACL.PolicyResolve", call.Own, ifEnabled[wire.ACLPolicyResolveRequest](e), policyResolve), readsTokens(e, tokenOfRequest[wire.ACLPolicyResolveRequest])), // everybody may read the policies of the own token
 
 		atHome[wire.ACLRole](e, call.Routed(e.calls, "ACL.RoleSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLRole]](e), changes(e, e.roleSet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLRole]]),
 		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]]),
 		call.Read(e.calls, "ACL.RoleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
 		call.Read(e.calls, "ACL.RoleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
-		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead),
+		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead).WithBody(manyIDs),
 		atHome[wire.ACLRoleResolveReply](e, call.ReadAs(e.calls, "ACL.RoleResolve", call.Own, ifEnabled[wire.ACLRoleResolveRequest](e), roleResolve), readsTokens(e, tokenOfRequest[wire.ACLRoleResolveRequest])),
 
 		call.Routed(e.calls, "ACL.AuthMethodSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -127,6 +128,8 @@ func copyOnce[T any](ctx context.Context, e *Endpoints, c copier[T], seen uint64
 		}
 		delete(old, id)
 	}
+	// Older releases of Consul have fewer built-in objects.
+	maps.DeleteFunc(old, func(id, _ string) bool { return state.BuiltinACL(id) })
 	if len(changed)+len(old) > 0 {
 		if err := e.checkPrimary(ctx); err != nil {
 			return 0, fmt.Errorf("%s: %w", c.kind, err)
@@ -324,10 +327,6 @@ func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
 			return e.copy(ctx, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: all})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			ids = withoutBuiltin(ids)
-			if len(ids) == 0 {
-				return nil
-			}
 			return e.copy(ctx, fsm.ACLPolicyDelete, &fsm.ACLPolicyDeleteRequest{PolicyIDs: ids})
 		},
 	}
@@ -336,16 +335,6 @@ func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
 // nameUntilCopied returns a name for an object whose name another one has taken. The object gets its
 // own new name a moment later. So two objects can also swap their names.
 func nameUntilCopied(id string) string { return "renamed-" + id }
-
-func withoutBuiltin(ids []string) []string {
-	var out []string
-	for _, id := range ids {
-		if !state.BuiltinACL(id) {
-			out = append(out, id)
-		}
-	}
-	return out
-}
 
 func (e *Endpoints) roleCopier() copier[wire.ACLRole] {
 	return copier[wire.ACLRole]{
@@ -392,13 +381,13 @@ func (e *Endpoints) tokenCopier() copier[wire.ACLToken] {
 		kind: "tokens", list: "ACL.TokenList", batchRead: "ACL.TokenBatchRead", batch: 256,
 		id: func(t *wire.ACLToken) string { return t.AccessorID },
 		// A token can be deleted and made again with another secret, which the lists of Consul 1.7 do not have. A renewed
-		// login gets more time.
+		// login gets more time. The hash leaves out the name.
 		version: func(t *wire.ACLToken) string {
 			ends := ""
 			if t.ExpirationTime != nil {
 				ends = t.ExpirationTime.UTC().String()
 			}
-			return t.CreateTime.UTC().String() + ends + string(t.Hash)
+			return t.CreateTime.UTC().String() + ends + t.Name + string(t.Hash)
 		},
 		check: func(list []*wire.ACLToken) error {
 			if len(list) == 0 {
@@ -433,10 +422,6 @@ func (e *Endpoints) tokenCopier() copier[wire.ACLToken] {
 			})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			ids = withoutBuiltin(ids)
-			if len(ids) == 0 {
-				return nil
-			}
 			return e.copy(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: ids})
 		},
 	}

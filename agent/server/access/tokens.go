@@ -283,6 +283,7 @@ func hideTokenSecrets(a *call.Asker, r *wire.ACLListReply[wire.ACLToken]) bool {
 	if a.May(acl.ACL, "", acl.Write) {
 		return false
 	}
+	r.Redacted = true
 	for i, t := range r.Objects {
 		public := *t
 		public.SecretID = wire.HiddenToken
