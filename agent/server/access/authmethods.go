@@ -50,7 +50,7 @@ func (e *Endpoints) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[w
 func (e *Endpoints) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
-		return nothingToDelete("auth method", req.FromOlder(), wire.ErrNoAuthMethodToDelete)
+		return fmt.Errorf("auth method %w", wire.ErrNoACLObject)
 	}
 	// With a method that gives local tokens now, the state machine leaves the global ones that it gave before. They go first: if
 	// that fails, the command can be repeated.
@@ -138,7 +138,7 @@ func (e *Endpoints) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[
 func (e *Endpoints) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLBindingRule(nil, req.ID)
 	if r == nil {
-		return nothingToDelete("binding rule", req.FromOlder(), nil)
+		return fmt.Errorf("binding rule %w", wire.ErrNoACLObject)
 	}
 	return e.apply(ctx, fsm.ACLBindingRuleDelete, &fsm.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
 }

@@ -23,32 +23,32 @@ func (e *Endpoints) methods() []call.Method {
 		call.Routed(e.calls, "ACL.BootstrapTokens", call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens), // it works only once
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenSet)).WithBody(rpc.AnyBody), e.homeOfSet),
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenClone", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenClone)).WithBody(rpc.AnyBody), e.homeOfClone),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete),
+		forOlder[wire.ACLToken](wire.ErrNoTokenToDelete, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete)),
 		atHome[wire.ACLTokenReadReply](e, call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead), readsTokens(e, readToken)), // who knows the secret of a token may read it
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenList", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
 
 		atHome[wire.ACLPolicy](e, call.Routed(e.calls, "ACL.PolicySet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLPolicy]](e), changes(e, e.policySet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLPolicy]]),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.PolicyDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLPolicy]](e), changes(e, e.policyDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLPolicy]]),
+		forOlder[wire.ACLPolicy](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.PolicyDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLPolicy]](e), changes(e, e.policyDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLPolicy]])),
 		call.Read(e.calls, "ACL.PolicyRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLPolicy]](e), policyRead),
 		call.Read(e.calls, "ACL.PolicyList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), policyList),
 		call.Read(e.calls, "ACL.PolicyBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead).WithBody(manyIDs),
 		atHome[wire.ACLPolicyResolveReply](e, call.ReadAs(e.calls, "ACL.PolicyResolve", call.Own, ifEnabled[wire.ACLPolicyResolveRequest](e), policyResolve), readsTokens(e, tokenOfRequest[wire.ACLPolicyResolveRequest])), // everybody may read the policies of the own token
 
 		atHome[wire.ACLRole](e, call.Routed(e.calls, "ACL.RoleSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLRole]](e), changes(e, e.roleSet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLRole]]),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]]),
+		forOlder[wire.ACLRole](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]])),
 		call.Read(e.calls, "ACL.RoleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
 		call.Read(e.calls, "ACL.RoleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
 		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead).WithBody(manyIDs),
 		atHome[wire.ACLRoleResolveReply](e, call.ReadAs(e.calls, "ACL.RoleResolve", call.Own, ifEnabled[wire.ACLRoleResolveRequest](e), roleResolve), readsTokens(e, tokenOfRequest[wire.ACLRoleResolveRequest])),
 
 		call.Routed(e.calls, "ACL.AuthMethodSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),
-		call.Routed(e.calls, "ACL.AuthMethodDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLAuthMethod]](e), changes(e, e.authMethodDelete)),
+		forOlder[wire.ACLAuthMethod](wire.ErrNoAuthMethodToDelete, call.Routed(e.calls, "ACL.AuthMethodDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLAuthMethod]](e), changes(e, e.authMethodDelete))),
 		call.Read(e.calls, "ACL.AuthMethodRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodSecrets)), ifEnabled[wire.ACLReadRequest[wire.ACLAuthMethod]](e), authMethodRead),
 		call.Read(e.calls, "ACL.AuthMethodList", call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodConfigs)), ifEnabled[wire.ACLListRequest](e), authMethodList),
 
 		call.Routed(e.calls, "ACL.BindingRuleSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleSet)).WithBody(rpc.AnyBody),
-		call.Routed(e.calls, "ACL.BindingRuleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleDelete)),
+		forOlder[wire.ACLBindingRule](nil, call.Routed(e.calls, "ACL.BindingRuleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleDelete))),
 		call.Read(e.calls, "ACL.BindingRuleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLBindingRule]](e), bindingRuleRead),
 		call.Read(e.calls, "ACL.BindingRuleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), bindingRuleList),
 
@@ -56,6 +56,19 @@ func (e *Endpoints) methods() []call.Method {
 		call.Permitted[wire.ACLTokensUsedRequest, wire.Empty](call.Routed(e.calls, "ACL.TokensUsed", call.Free, nil, e.tokensUsed), e.mayTellUses), // only for servers
 		call.Routed(e.calls, "ACL.ReplicationStatus", call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
 	}
+}
+
+// forOlder returns the method m, which deletes an object. If that does not exist, agents with the old form of requests get
+// missing, which may be nil. The server that they call sees to it, because it sends the request on in both forms.
+func forOlder[T any](missing error, m call.Method) call.Method {
+	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
+		next func(context.Context, *wire.ACLDeleteRequest[T], *wire.ACLDeleteReply) error) error {
+		err := next(ctx, req, reply)
+		if req.FromOlder() && errors.Is(err, wire.ErrNoACLObject) {
+			return missing
+		}
+		return err
+	})
 }
 
 // ifEnabled returns a check that fails if there is no access control.

@@ -56,7 +56,7 @@ func (e *Endpoints) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest
 	_, p := e.cfg.State().ACLPolicy(nil, req.ID)
 	switch {
 	case p == nil:
-		return nothingToDelete("policy", req.FromOlder(), nil)
+		return fmt.Errorf("policy %w", wire.ErrNoACLObject)
 	case state.BuiltinACL(p.ID):
 		return fmt.Errorf("Delete operation not permitted on the builtin %s policy", p.Name)
 	}
@@ -119,7 +119,7 @@ func (e *Endpoints) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 func (e *Endpoints) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLRole(nil, req.ID)
 	if r == nil {
-		return nothingToDelete("role", req.FromOlder(), nil)
+		return fmt.Errorf("role %w", wire.ErrNoACLObject)
 	}
 	reply.Deleted = r.Name
 	return e.apply(ctx, fsm.ACLRoleDelete, &fsm.ACLRoleDeleteRequest{RoleIDs: []string{r.ID}})

@@ -167,7 +167,7 @@ func (e *Endpoints) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[
 	_, t := e.cfg.State().ACLToken(nil, req.ID)
 	switch {
 	case t == nil:
-		return nothingToDelete("token", req.FromOlder(), wire.ErrNoTokenToDelete)
+		return errNoToken
 	case t.AccessorID == wire.ACLAnonymousAccessor:
 		return errors.New("Delete operation not permitted on the anonymous token")
 	case t.SecretID == req.Token:
@@ -175,14 +175,6 @@ func (e *Endpoints) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[
 	}
 	reply.Deleted = t.AccessorID
 	return e.apply(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}})
-}
-
-// nothingToDelete is the error for an object that does not exist. Agents with the old form of requests expect before.
-func nothingToDelete(kind string, older bool, before error) error {
-	if older {
-		return before
-	}
-	return fmt.Errorf("%s %w", kind, wire.ErrNoACLObject)
 }
 
 // tokenRead needs no right for the token with a secret that the caller knows.
