@@ -45,6 +45,13 @@ func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 		}
 		all = append(all, c)
 	}
+	if g.Token != nil && g.Token.Legacy() {
+		c, err := shared.legacy(g.Token)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, c)
+	}
 	identities := func(ids *wire.ACLIdentities) {
 		for _, u := range templateUses(ids) {
 			if validIn(u.datacenters, dc) {

@@ -173,3 +173,29 @@ func TestNames(t *testing.T) {
 		}
 	}
 }
+
+func TestLegacyTokens(t *testing.T) {
+	t.Parallel()
+	merge := func(token wire.ACLToken, fallback acl.Level) *acl.Rules {
+		rules, err := (&acl.Grant{Token: &token}).Merge("dc1", fallback)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return rules
+	}
+	client := wire.ACLToken{Type: "client", Rules: `key "a" { policy = "write" } key "a/secret" { policy = "deny" } key_prefix "b" { policy = "write" }
+		service "w" { policy = "write" } operator = "read"`}
+	r := merge(client, acl.Deny)
+	for what, right := range map[string]bool{
+		"a name is a prefix":                 r.Allow(acl.Key, "a/b", acl.Write),
+		"key_prefix has no effect":           !r.Allow(acl.Key, "b", acl.Read),
+		"a service implies its intentions":   r.Allow(acl.Intention, "web", acl.Read),
+		"resources without names":            r.Allow(acl.Operator, "", acl.Read) && !r.Allow(acl.ACL, "", acl.Read),
+		"a denial counts against a default":  !merge(client, acl.Write).Allow(acl.Key, "a/secret/b", acl.Read),
+		"a management token needs no policy": merge(wire.ACLToken{Type: wire.ACLLegacyManagement}, acl.Deny).Allow(acl.ACL, "", acl.Write),
+	} {
+		if !right {
+			t.Error("not so:", what)
+		}
+	}
+}

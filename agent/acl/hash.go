@@ -15,7 +15,7 @@ func HashToken(t *wire.ACLToken) []byte {
 	if t.Local {
 		locality = "local"
 	}
-	return hashOf(t.Description, locality, linkIDs(t.Policies), linkIDs(t.Roles), identityText(&t.ACLIdentities))
+	return hashOf(t.Description, t.Type, t.Rules, locality, linkIDs(t.Policies), linkIDs(t.Roles), identityText(&t.ACLIdentities))
 }
 
 // HashRenewedToken is HashToken for a token that has got more time. A secondary datacenter of Consul copies the time only

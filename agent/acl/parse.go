@@ -26,6 +26,17 @@ func Parse(text string) ([]Rule, error) { return parse(text, readNew, true) }
 // may have accepted unknown names, too. They have no effect. Everything else is as for Parse.
 func ParseStored(text string) ([]Rule, error) { return parse(text, readStored, false) }
 
+// ParseLegacy reads the rules of a legacy token. There, the name in a rule is a prefix, and resources such as key_prefix have no
+// effect.
+func ParseLegacy(text string) ([]Rule, error) {
+	rules, err := ParseStored(text)
+	rules = slices.DeleteFunc(rules, func(r Rule) bool { return r.Prefix })
+	for i := range rules {
+		rules[i].Prefix = rules[i].Resource.Named()
+	}
+	return rules, err
+}
+
 func parse(text string, read func(string) ([]entry, error), strict bool) ([]Rule, error) {
 	entries, err := readSafely(read, text)
 	if err != nil {

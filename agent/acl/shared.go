@@ -41,6 +41,22 @@ func (s *Shared) policy(p *wire.ACLPolicy) (*compiled, error) {
 	})
 }
 
+// legacy returns the rules that a legacy token has itself.
+func (s *Shared) legacy(t *wire.ACLToken) (*compiled, error) {
+	const name = "legacy token"
+	if t.Type == wire.ACLLegacyManagement {
+		return s.policy(&wire.ACLPolicy{Name: name, Rules: ManagementRules})
+	}
+	return s.policies.get(source{rules: t.Rules, template: name}, func() (*compiled, error) {
+		rules, err := ParseLegacy(t.Rules)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		nameRules(rules, name)
+		return compile(rules), nil
+	})
+}
+
 // template returns the rules of a template for a name.
 func (s *Shared) template(u templateUse) *compiled {
 	c, _ := s.policies.get(source{name: u.name, template: u.template.ID}, func() (*compiled, error) {

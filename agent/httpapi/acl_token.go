@@ -43,7 +43,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	}
 	tokens := make([]usedToken, len(reply.Objects))
 	for i, t := range reply.Objects {
-		tokens[i] = usedToken{t, reply.Uses[t.AccessorID]}
+		tokens[i] = withUse(t, reply.Uses[t.AccessorID])
 	}
 	a.writeJSON(w, r, tokens)
 	return nil
@@ -53,6 +53,12 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 type usedToken struct {
 	*wire.ACLToken
 	wire.ACLTokenUse
+	Rules  string `json:",omitempty"` // of a legacy token
+	Legacy bool   `json:",omitempty"`
+}
+
+func withUse(t *wire.ACLToken, use wire.ACLTokenUse) usedToken {
+	return usedToken{t, use, t.Rules, t.Legacy()}
 }
 
 func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
@@ -137,15 +143,15 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 		// would also work elsewhere, and after the agent has another token.
 		public := *reply.Token
 		public.SecretID = wire.HiddenToken
-		a.writeJSON(w, r, usedToken{&public, reply.Use})
+		a.writeJSON(w, r, withUse(&public, reply.Use))
 		return nil
 	case !req.Expanded:
-		a.writeJSON(w, r, usedToken{reply.Token, reply.Use})
+		a.writeJSON(w, r, withUse(reply.Token, reply.Use))
 		return nil
 	}
 	a.writeJSON(w, r, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
-		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, usedToken: usedToken{reply.Token, reply.Use},
+		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, usedToken: withUse(reply.Token, reply.Use),
 	})
 	return nil
 }

@@ -71,7 +71,19 @@ type ACLToken struct {
 	ExpirationTTL  time.Duration `json:",omitempty"` // only in requests
 	CreateTime     time.Time
 	Hash           []byte
+	// Type and Rules are the rights of a legacy token, which Consul makes up to release 1.10. The Type is
+	// ACLLegacyManagement, "client" or "". See acl.ParseLegacy for the Rules.
+	Type  string `json:"-" codec:"Type,omitempty"`
+	Rules string `json:"-" codec:"Rules,omitempty"`
 	RaftIndex
+}
+
+// ACLLegacyManagement is the Type of a legacy token that permits everything.
+const ACLLegacyManagement = "management"
+
+// Legacy reports whether the token has its rights from Type or Rules, and not from links.
+func (t *ACLToken) Legacy() bool {
+	return t.Rules != "" || t.Type == ACLLegacyManagement && len(t.Policies) == 0
 }
 
 // Expired reports whether the token's time is over.

@@ -52,9 +52,6 @@ var aclTypes = map[string]func() (req, reply any){
 
 func types[Req, Reply any]() (req, reply any) { return new(Req), new(Reply) }
 
-// unused has fields of Consul's messages that this program does not have. Type is from the tokens of Consul 1.3.
-var unused = map[string]bool{"Type": true}
-
 // testdata/acl-rpc.jsonl.gz has calls between agents of Consul 1.7.3, 1.21.4 and 2.1.0-dev. Each is read and written again.
 func TestRecordedACLCalls(t *testing.T) {
 	t.Parallel()
@@ -124,7 +121,7 @@ func lost(want, got any) (path string, _ bool) {
 	case map[string]any:
 		got, _ := got.(map[string]any)
 		for key, v := range want {
-			if path, lost := lost(v, got[key]); lost && !unused[key] {
+			if path, lost := lost(v, got[key]); lost {
 				return key + "." + path, true
 			}
 		}

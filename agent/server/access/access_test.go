@@ -561,3 +561,25 @@ func TestMemoryOfTokens(t *testing.T) {
 		}
 	}
 }
+
+// A legacy token keeps its rules until somebody gives it other rights. Nobody makes a new one.
+func TestLegacyToken(t *testing.T) {
+	t.Parallel()
+	e, r := servertest.Bootstrapped(t)
+	legacy := &wire.ACLToken{AccessorID: "a", SecretID: "s", Type: "client", Rules: `key "app/" { policy = "read" }`}
+	write(t, r, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{legacy}})
+	set := &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{AccessorID: "a", Description: "renamed"}, WriteRequest: root()}
+	fails(t, e, "ACL.TokenSet", set, "loses its rules")
+	fails(t, e, "ACL.TokenClone", set, "Cannot clone a legacy ACL")
+	for _, object := range []wire.ACLToken{{Rules: legacy.Rules}, {Type: wire.ACLLegacyManagement}} {
+		fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: object, Create: true, WriteRequest: root()}, "Rules cannot be specified")
+	}
+	if !may(e, "s", "app/a") || may(e, "s", "b") {
+		t.Error("the token does not have its rules")
+	}
+	set.Object.Policies = []wire.ACLLink{{ID: newPolicy(t, e, "b", fmt.Sprintf(readsKeys, "b")).ID}}
+	servertest.AnswerTo[wire.ACLToken](t, e, "ACL.TokenSet", set)
+	if may(e, "s", "app/a") || !may(e, "s", "b") {
+		t.Error("the policy has not replaced the rules")
+	}
+}

@@ -24,6 +24,9 @@ func (e *Endpoints) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.A
 	if t.Local && e.asksPrimary() {
 		return errNoLocalTokens
 	}
+	if t.Rules != "" || t.Type != "" {
+		return errors.New("Rules cannot be specified for this token: make a policy with them")
+	}
 	var err error
 	if t.Policies, err = linkPolicies(s, t.Policies); err != nil {
 		return err
@@ -114,6 +117,8 @@ func updateToken(s *state.Store, t *wire.ACLToken) error {
 		return fmt.Errorf("Cannot change AuthMethod of %s", old.AccessorID)
 	case t.ExpirationTTL != 0 || t.ExpirationTime != nil && !t.ExpirationTime.IsZero() && (old.ExpirationTime == nil || !t.ExpirationTime.Equal(*old.ExpirationTime)):
 		return fmt.Errorf("Cannot change expiration time of %s", old.AccessorID)
+	case old.Legacy() && len(t.Policies)+len(t.Roles)+len(t.ServiceIdentities)+len(t.NodeIdentities)+len(t.TemplatedPolicies) == 0:
+		return fmt.Errorf("%s is a legacy token, and loses its rules with this change: give it a policy in their place", old.AccessorID)
 	}
 	t.AccessorID, t.SecretID, t.AuthMethod = old.AccessorID, old.SecretID, old.AuthMethod
 	t.ExpirationTime, t.CreateTime, t.RaftIndex = old.ExpirationTime, old.CreateTime, old.RaftIndex
@@ -148,6 +153,8 @@ func (e *Endpoints) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire
 		return fmt.Errorf("%w %.64q", wire.ErrNoSuchToken, req.Object.AccessorID)
 	case old.AuthMethod != "":
 		return errors.New("Cannot clone a token created from an auth method")
+	case old.Legacy():
+		return errors.New("Cannot clone a legacy ACL with this endpoint: give it a policy in place of its rules first")
 	}
 	old = s.ACLTokenWithNames(old) // without links to objects that were deleted
 	t := wire.ACLToken{

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"time"
 
 	"lictor/agent/acl"
@@ -125,6 +126,23 @@ var aclEntries = map[MessageType]aclEntry{
 	ACLAuthMethodDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLAuthMethodDeleteRequest) error {
 		return s.ACLAuthMethodDelete(idx, m.AuthMethodNames)
 	}),
+}
+
+// legacyTokenRequest is the body of the entries that Consul writes for /v1/acl/create, update and destroy. ID is the secret.
+type legacyTokenRequest struct {
+	Op  string
+	ACL struct{ ID, Name, Type, Rules string }
+}
+
+func changeLegacyToken(w *state.Write, idx uint64, m *legacyTokenRequest) any {
+	switch m.Op {
+	case "set":
+		return result(w.ACLLegacySet(idx, wire.ACLToken{SecretID: m.ACL.ID, Description: m.ACL.Name, Type: m.ACL.Type, Rules: m.ACL.Rules}))
+	case "delete":
+		w.ACLLegacyDelete(idx, m.ACL.ID)
+		return nil
+	}
+	return fmt.Errorf("the operation %.32q on legacy tokens is not supported", m.Op)
 }
 
 // addHashes completes the objects in a body. Consul's servers find the hash of an object in the log, and store it as it is.

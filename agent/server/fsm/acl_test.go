@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -219,5 +221,44 @@ func TestInspectHidesSecrets(t *testing.T) {
 	}
 	if strings.Contains(seen, "secret ") || !strings.Contains(seen, "public") || !strings.Contains(seen, "root") {
 		t.Errorf("a secret is shown, or nothing: %s", seen)
+	}
+}
+
+// Consul writes a legacy token without an accessor ID, and adds one with a second entry.
+func TestLegacyTokenEntries(t *testing.T) {
+	t.Parallel()
+	f, idx := newFSM(t), uint64(0)
+	apply := func(data []byte) {
+		t.Helper()
+		idx++
+		if err, ok := f.Apply(&raft.Log{Index: idx, Type: raft.LogCommand, Data: data}).(error); ok {
+			t.Fatal(err)
+		}
+	}
+	legacy := func(op, secret, rules string) {
+		t.Helper()
+		text := func(s string) string { return string([]byte{0xa0 + byte(len(s))}) + s }
+		apply([]byte("\x04\x82\xa3ACL\x83\xa2ID" + text(secret) + "\xa5Rules" + text(rules) + "\xa4Type\xa6client\xa2Op" + text(op)))
+	}
+	name := func(secret string, modified uint64) {
+		t.Helper()
+		token := &wire.ACLToken{AccessorID: "of " + secret, SecretID: secret, Type: "client", Rules: "first", RaftIndex: wire.RaftIndex{ModifyIndex: modified}}
+		apply(entry(t, 0, fsm.ACLToken, fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}, ACLTokenOptions: state.ACLTokenOptions{CAS: true}}).Data)
+	}
+	legacy("set", "kept", "first")
+	legacy("set", "gone", "first")
+	name("kept", 1)
+	legacy("delete", "gone", "")
+	name("gone", 2)
+	legacy("set", "kept", "second")
+	restarted := newFSM(t)
+	if err := restore(restarted, snapshot(t, f)); err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range []*fsm.FSM{f, restarted} {
+		_, token := f.State().ACLTokenBySecret(nil, "kept")
+		if got := accessors(f); !reflect.DeepEqual(got, []string{"of kept"}) || token.Rules != "second" || token.Type != "client" || token.CreateIndex != 1 {
+			t.Errorf("tokens %q: %+v", got, token)
+		}
 	}
 }

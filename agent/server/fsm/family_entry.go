@@ -111,7 +111,7 @@ var familyCommands = map[MessageType]opener{
 			return &wire.TxnResponse{Results: results, Errors: errs}
 		}}, nil
 	},
-	oldACL:           entryOf(func(*state.Write, uint64, *any) any { return errOldACL }),
+	oldACL:           entryOf(changeLegacyToken),
 	intention:        entryOf(changeIntention),
 	connectCA:        entryOf(changeCA),
 	connectLeaf:      entryOf(func(_ *state.Write, idx uint64, _ *any) any { return idx }),

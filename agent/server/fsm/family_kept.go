@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"errors"
 	"maps"
 
 	"lictor/agent/server/state"
@@ -24,8 +23,6 @@ const (
 	counterProvider = "connect-ca-builtin"
 	counterSerial   = "connect-ca-builtin-serial"
 )
-
-var errOldACL = errors.New("legacy ACLs have been removed")
 
 // object is a decoded map.
 type object = map[string]any

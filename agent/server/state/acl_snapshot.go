@@ -68,6 +68,9 @@ func (s *Snapshot) ACLBindingRules() iter.Seq[*wire.ACLBindingRule] {
 
 // ACLToken restores a token.
 func (r *Restore) ACLToken(t *wire.ACLToken) error {
+	if t.AccessorID == "" && t.Type != "" {
+		t.AccessorID = provisionalAccessor(t.SecretID, t.CreateIndex)
+	}
 	if t.AccessorID == "" || t.SecretID == "" {
 		return errors.New("a token without an AccessorID or a SecretID")
 	}

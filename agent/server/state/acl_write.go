@@ -72,6 +72,9 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 		return errors.New("a token needs an AccessorID and a SecretID")
 	}
 	old := aclTokens.get(w.Txn, byID, fold(t.AccessorID))
+	if old == nil {
+		old = w.provisionalToken(t.SecretID)
+	}
 	if o.CAS {
 		stored := uint64(0)
 		if old != nil {
@@ -104,6 +107,9 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 	}
 	if len(n.Hash) == 0 {
 		n.Hash = acl.HashToken(&n)
+	}
+	if old != nil && fold(old.AccessorID) != fold(n.AccessorID) {
+		w.deleteACLToken(idx, old.AccessorID)
 	}
 	aclTokens.put(w, idx, old, &n)
 	return nil

@@ -1,0 +1,45 @@
+package state
+
+import (
+	"fmt"
+	"strings"
+
+	"lictor/rpc/wire"
+)
+
+// Consul up to release 1.10 writes legacy tokens by their secrets. Its leader gives such a token an accessor ID with a later
+// entry. Until then the token has a provisional one here, which stays if no such entry comes.
+
+const provisionalPrefix = "00000000-0000-0000-0001-"
+
+// provisionalAccessor returns an accessor ID for the token with a secret that was made at an index.
+func provisionalAccessor(secret string, created uint64) string {
+	if secret == wire.ACLAnonymousSecret {
+		return wire.ACLAnonymousAccessor
+	}
+	return fmt.Sprintf("%s%012x", provisionalPrefix, created)
+}
+
+// provisionalToken returns the token with a secret if its accessor ID is provisional, and otherwise nil.
+func (w *Write) provisionalToken(secret string) *wire.ACLToken {
+	if t := aclTokens.get(w.Txn, bySecret, secret); t != nil && strings.HasPrefix(t.AccessorID, provisionalPrefix) {
+		return t
+	}
+	return nil
+}
+
+// ACLLegacySet writes a legacy token. t has no accessor ID.
+func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
+	t.AccessorID = provisionalAccessor(t.SecretID, idx)
+	if old := aclTokens.get(w.Txn, bySecret, t.SecretID); old != nil {
+		t.AccessorID = old.AccessorID
+	}
+	return w.putACLToken(idx, &t, ACLTokenOptions{})
+}
+
+// ACLLegacyDelete deletes the token with a secret, unless it is the anonymous one.
+func (w *Write) ACLLegacyDelete(idx uint64, secret string) {
+	if t := aclTokens.get(w.Txn, bySecret, secret); t != nil && t.AccessorID != wire.ACLAnonymousAccessor {
+		w.deleteACLToken(idx, t.AccessorID)
+	}
+}
