@@ -268,6 +268,7 @@ func (r *Resolver) caller(grant *acl.Grant, recovery bool) (*acl.Caller, error) 
 		return nil, err
 	}
 	c := acl.NewCaller(grant.Token.AccessorID, rules)
+	c.Policies, c.Roles = grant.Token.Policies, grant.Token.Roles
 	c.Anonymous = grant.Token.AccessorID == wire.ACLAnonymousAccessor
 	return c, nil
 }

@@ -592,3 +592,33 @@ func TestOlderAgentDeletesNothing(t *testing.T) {
 		}
 	}
 }
+
+// While the primary is away, a datacenter without copies of the tokens tells its clients the policies of the tokens that it
+// remembers, and no others.
+func TestPoliciesWhileThePrimaryIsAway(t *testing.T) {
+	t.Parallel()
+	var p wire.ACLPolicy
+	d := startDatacenters(t, func(ac *access.Settings) {
+		ac.ReplicateTokens = false
+		ac.PrimaryKnown = func(secret string) *acl.Caller {
+			if secret != "remembered" {
+				return nil
+			}
+			return &acl.Caller{Policies: []wire.ACLLink{{ID: p.ID}}}
+		}
+	})
+	p = newPolicy(t, d.east.Methods, "a", fmt.Sprintf(readsKeys, "a"))
+	d.lead(d.west[0])
+	expect.Eventually(t, "policies are copied", func() bool { return d.status().Running })
+	west := d.west[1]
+	resolve := func(secret, id string) *wire.ACLPolicyResolveRequest {
+		return &wire.ACLPolicyResolveRequest{PolicyIDs: []string{id}, QueryOptions: wire.QueryOptions{Token: secret, AllowStale: true}}
+	}
+	fails(t, west.Methods, "ACL.PolicyResolve", resolve("remembered", p.ID), "ACL not found") // the primary knows better
+	west.Router.SetServers("dc1", nil)
+	if got := servertest.AnswerTo[wire.ACLPolicyResolveReply](t, west.Methods, "ACL.PolicyResolve", resolve("remembered", p.ID)).Policies; len(got) != 1 || got[0].Rules != p.Rules {
+		t.Errorf("policies: %+v", got)
+	}
+	fails(t, west.Methods, "ACL.PolicyResolve", resolve("remembered", wire.ACLManagementPolicy), "Permission denied")
+	fails(t, west.Methods, "ACL.PolicyResolve", resolve("other", p.ID), string(wire.ErrRemoteDCUnreachable))
+}

@@ -33,14 +33,14 @@ func (e *Endpoints) methods() []call.Method {
 		call.Read(e.calls, "ACL.PolicyRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLPolicy]](e), policyRead),
 		call.Read(e.calls, "ACL.PolicyList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), policyList),
 		call.Read(e.calls, "ACL.PolicyBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead).WithBody(manyIDs),
-		atHome[wire.ACLPolicyResolveReply](e, call.ReadAs(e.calls, "ACL.PolicyResolve", call.Own, ifEnabled[wire.ACLPolicyResolveRequest](e), policyResolve), readsTokens(e, tokenOfRequest[wire.ACLPolicyResolveRequest])), // everybody may read the policies of the own token
+		resolving(e, "ACL.PolicyResolve", policyResolve),
 
 		atHome[wire.ACLRole](e, call.Routed(e.calls, "ACL.RoleSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLRole]](e), changes(e, e.roleSet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLRole]]),
 		forOlder[wire.ACLRole](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]])),
 		call.Read(e.calls, "ACL.RoleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
 		call.Read(e.calls, "ACL.RoleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
 		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead).WithBody(manyIDs),
-		atHome[wire.ACLRoleResolveReply](e, call.ReadAs(e.calls, "ACL.RoleResolve", call.Own, ifEnabled[wire.ACLRoleResolveRequest](e), roleResolve), readsTokens(e, tokenOfRequest[wire.ACLRoleResolveRequest])),
+		resolving(e, "ACL.RoleResolve", roleResolve),
 
 		call.Routed(e.calls, "ACL.AuthMethodSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),
 		forOlder[wire.ACLAuthMethod](wire.ErrNoAuthMethodToDelete, call.Routed(e.calls, "ACL.AuthMethodDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLAuthMethod]](e), changes(e, e.authMethodDelete))),

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -156,12 +157,8 @@ func roleBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequ
 // restarts.
 var errLinkedGone = fmt.Errorf("%w: a policy or role of the token does not exist", wire.ErrPermissionDenied)
 
-// policyResolve returns the policies of the caller's own token. All requested ones must be.
-func policyResolve(_ *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest, reply *wire.ACLPolicyResolveReply) (uint64, error) {
-	t, err := ownToken(s, ws, req.Token)
-	if err != nil {
-		return 0, err
-	}
+// policyResolve returns the policies of the caller's own token t. All requested ones must be.
+func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest, reply *wire.ACLPolicyResolveReply) (uint64, error) {
 	own := map[string]bool{}
 	add := func(links []wire.ACLLink) {
 		for _, l := range links {
@@ -189,12 +186,8 @@ func policyResolve(_ *call.Asker, s *state.Store, ws state.WatchSet, req *wire.A
 	return last, nil
 }
 
-// roleResolve returns the roles of the caller's own token. All requested ones must be.
-func roleResolve(_ *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest, reply *wire.ACLRoleResolveReply) (uint64, error) {
-	t, err := ownToken(s, ws, req.Token)
-	if err != nil {
-		return 0, err
-	}
+// roleResolve returns the roles of the caller's own token t. All requested ones must be.
+func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest, reply *wire.ACLRoleResolveReply) (uint64, error) {
 	last := t.ModifyIndex
 	for _, id := range req.RoleIDs {
 		if !slices.ContainsFunc(t.Roles, func(l wire.ACLLink) bool { return l.ID == id }) {
@@ -210,16 +203,43 @@ func roleResolve(_ *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACL
 	return last, nil
 }
 
-// ownToken returns the token of a request.
-func ownToken(s *state.Store, ws state.WatchSet, secret string) (*wire.ACLToken, error) {
-	if secret == "" {
-		secret = wire.ACLAnonymousSecret
+// resolving returns a method with which everybody may read what the own token refers to.
+//
+// A datacenter without copies of the tokens lets the primary answer. While that is away, it answers from its copies of the
+// policies and roles, for the tokens that it remembers. Client agents of Consul forget a token if they get no answer.
+func resolving[Req, Reply any, P interface {
+	movable[Req]
+	wire.ReadRequest
+	wire.WithToken
+}, R interface {
+	*Reply
+	Meta() *wire.QueryMeta
+}](e *Endpoints, name string, query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
+	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.Own, ifEnabled[Req](e), func(_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+		_, t := s.ACLTokenBySecret(ws, cmp.Or(P(req).RequestToken(), wire.ACLAnonymousSecret))
+		if t == nil {
+			return 0, wire.ErrACLNotFound
+		}
+		return query(t, s, ws, req, reply)
+	})
+	m = atHome[Reply, Req, P](e, m, readsTokens(e, tokenOfRequest[Req, P]))
+	if !e.asksPrimary() || e.cfg.Settings.PrimaryKnown == nil {
+		return m
 	}
-	_, t := s.ACLTokenBySecret(ws, secret)
-	if t == nil {
-		return nil, wire.ErrACLNotFound
-	}
-	return t, nil
+	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next func(context.Context, *Req, *Reply) error) error {
+		err := next(ctx, req, reply)
+		if wire.RefusedByACLs(err) || !e.calls.Here(P(req).RequestDatacenter()) {
+			return err
+		}
+		known := e.cfg.Settings.PrimaryKnown(P(req).RequestToken()) // also after an answer, so that it remembers the token
+		if err == nil || known == nil || len(known.Policies)+len(known.Roles) == 0 {
+			return err
+		}
+		*reply = *new(Reply)
+		idx, err := query(&wire.ACLToken{Policies: known.Policies, Roles: known.Roles}, e.cfg.State(), nil, req, reply)
+		e.calls.Meta(P(req).Options(), R(reply).Meta(), idx)
+		return err
+	})
 }
 
 // authorize answers what the caller's own token permits, and by which rule.
