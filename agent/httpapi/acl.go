@@ -121,7 +121,7 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 }
 
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bool) error {
-	stored, err := aclSet(o.api, r, o.method+"Set", object, create)
+	stored, err := aclSet(o.api, r, o.method, "Set", object, create, o.id)
 	if err != nil {
 		return err
 	}
@@ -180,11 +180,14 @@ func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRe
 	return nil
 }
 
-// aclSet sends an object to the servers and returns it as they have stored it.
-func aclSet[T any](a *API, r *request, method string, object *T, create bool) (*T, error) {
+// aclSet sends an object to the servers and returns it as they have stored it. The method is kind+verb.
+func aclSet[T any](a *API, r *request, kind, verb string, object *T, create bool, id func(*T) *string) (*T, error) {
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)
-	return stored, a.write(r, method, req, stored)
+	if err := a.write(r, kind+verb, req, stored); err != nil {
+		return nil, err
+	}
+	return stored, checkStored(a, r, kind, req, stored, *id(stored))
 }
 
 // aclDelete deletes the object with an ID.

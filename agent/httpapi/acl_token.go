@@ -41,9 +41,11 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	tokens := make([]usedToken, len(reply.Objects))
-	for i, t := range reply.Objects {
-		tokens[i] = withUse(t, reply.Uses[t.AccessorID])
+	tokens := make([]usedToken, 0, len(reply.Objects))
+	for _, t := range reply.Objects {
+		if req.ServiceName == "" || forService(t, req.ServiceName) {
+			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
+		}
 	}
 	a.writeJSON(w, r, tokens)
 	return nil
@@ -66,11 +68,11 @@ func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return a.aclTokenSet(w, r, "ACL.TokenSet", t, true)
+	return a.aclTokenSet(w, r, "Set", t, true)
 }
 
-func (a *API) aclTokenSet(w http.ResponseWriter, r *request, method string, t *wire.ACLToken, create bool) error {
-	stored, err := aclSet(a, r, method, t, create)
+func (a *API) aclTokenSet(w http.ResponseWriter, r *request, verb string, t *wire.ACLToken, create bool) error {
+	stored, err := aclSet(a, r, "ACL.Token", verb, t, create, func(t *wire.ACLToken) *string { return &t.AccessorID })
 	if err != nil {
 		return err
 	}
@@ -98,7 +100,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 		if _, err := decodeObject(w, r, "Token", func(b []byte) (*struct{}, error) { return nil, unmarshal(b, &body) }); err != nil {
 			return err
 		}
-		return a.aclTokenSet(w, r, "ACL.TokenClone", &wire.ACLToken{AccessorID: original, Description: body.Description}, false)
+		return a.aclTokenSet(w, r, "Clone", &wire.ACLToken{AccessorID: original, Description: body.Description}, true)
 	}
 	t, err := decodeObject(w, r, "Token", decodeToken)
 	if err != nil {
@@ -108,7 +110,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 	}
 	t.AccessorID = id
-	return a.aclTokenSet(w, r, "ACL.TokenSet", t, false)
+	return a.aclTokenSet(w, r, "Set", t, false)
 }
 
 // expandedToken is a token with everything that it refers to.
@@ -148,6 +150,8 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	case !req.Expanded:
 		a.writeJSON(w, r, withUse(reply.Token, reply.Use))
 		return nil
+	case reply.ResolvedByAgent == "":
+		return errNotExpanded
 	}
 	a.writeJSON(w, r, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
