@@ -41,11 +41,20 @@ func (a *Agent) openTokens(cfg *config.Config) {
 	a.useReportMode(cfg.ACL)
 	a.access.resolver = tokens.NewResolver(tokens.ResolverConfig{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Ask: ask, Server: cfg.Node.Server,
-		RPC: serverRPC{a}, Unanswered: func(err error) bool { return unanswered(err) || rpc.Lost(err) }, Slots: a.access.slots,
+		RPC: serverRPC{a}, Unanswered: undecided, Slots: a.access.slots,
 		DefaultPolicy: cfg.ACL.DefaultPolicy, DownPolicy: cfg.ACL.DownPolicy,
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
 	})
+}
+
+// undecided reports whether an error says nothing about the token for which it has come. A server that cannot reach the primary
+// datacenter has many words for that, and one of Consul 1.7 does not answer until it has seen the other servers.
+func undecided(err error) bool {
+	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
+		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)
+	}
+	return unanswered(err) || rpc.Lost(err)
 }
 
 // configuredTokens returns the tokens in the configuration by their slots.
