@@ -74,7 +74,12 @@ func policyRead(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[wire
 }
 
 func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLPolicy]) (idx uint64, err error) {
-	idx, reply.Objects = s.ACLPolicies(ws)
+	idx, all := s.ACLPolicies(ws)
+	for _, p := range all {
+		listed := *p
+		listed.Rules = "" // they may be long, and other datacenters get this list after each change
+		reply.Objects = append(reply.Objects, &listed)
+	}
 	return idx, nil
 }
 
