@@ -141,8 +141,9 @@ type ACLAuthMethod struct {
 	Description   string `json:",omitempty"`
 	MaxTokenTTL   time.Duration
 	TokenLocality string `json:",omitempty"` // "" and "local", or "global"
-	// The servers keep these fields of Consul 2.0 and later, and do not use them.
-	TokenNameFormat            string   `json:",omitempty" codec:",omitempty"`
+	// TokenNameFormat is like a BindName. It gives the beginning of the names of the method's tokens.
+	TokenNameFormat string `json:",omitempty" codec:",omitempty"`
+	// The servers keep these two fields of Consul 2.0 and later, and do not use them.
 	OIDCLogoutURL              string   `json:",omitempty" codec:",omitempty"`
 	OIDCPostLogoutRedirectURIs []string `json:",omitempty" codec:",omitempty"`
 	Config                     map[string]any

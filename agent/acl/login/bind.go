@@ -3,6 +3,7 @@ package login
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"regexp"
 	"slices"
 	"strings"
@@ -171,6 +172,16 @@ func (g *Rights) addTemplate(t *acl.Template, vars *wire.ACLTemplateVariables, i
 	}
 	g.TemplatedPolicies = append(g.TemplatedPolicies, p)
 	return nil
+}
+
+// TokenName returns the name of a new token for an identity, or "" if the method has no TokenNameFormat or the identity has no
+// value for one of its variables.
+func (id *Identity) TokenName(m *wire.ACLAuthMethod) string {
+	name, err := id.expand(strings.NewReplacer("${auth_method_type}", m.Type, "${auth_method_name}", m.Name).Replace(m.TokenNameFormat))
+	if name == "" || err != nil {
+		return ""
+	}
+	return fmt.Sprintf("%s-%d", name, rand.Uint64())
 }
 
 // expand replaces the variables in a text.

@@ -166,7 +166,7 @@ func (e *Endpoints) createLogin(ctx context.Context, m *authMethod, id *login.Id
 	}
 	t := &wire.ACLToken{
 		AccessorID: accessor, SecretID: secret, AuthMethod: m.Name, Description: "token created via login",
-		CreateTime: time.Now().UTC(),
+		Name: id.TokenName(m.stored), CreateTime: time.Now().UTC(),
 		// The method may be from a time when this datacenter had its own global tokens.
 		Local: m.stored.TokenLocality != "global" || e.Secondary(),
 	}
