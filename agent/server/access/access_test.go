@@ -583,3 +583,22 @@ func TestLegacyToken(t *testing.T) {
 		t.Error("the policy has not replaced the rules")
 	}
 }
+
+// Consul 1.7 has no rules for mesh and peering in its built-in policy. The one for operator counts for them.
+func TestRulesOfBuiltinPolicyStay(t *testing.T) {
+	t.Parallel()
+	e, r := servertest.Bootstrapped(t)
+	older := strings.NewReplacer("\nmesh = \"write\"", "", "\npeering = \"write\"", "").Replace(acl.ManagementRules)
+	if older == acl.ManagementRules {
+		t.Fatal("the rules have another form")
+	}
+	for stored, want := range map[string]string{older: older, `acl = "write"`: acl.ManagementRules} {
+		write(t, r, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management", Rules: stored}}})
+		if err := e.Access.Seed(servertest.Context(t)); err != nil {
+			t.Fatal(err)
+		}
+		if _, p := r.FSM.State().ACLPolicy(nil, wire.ACLManagementPolicy); p.Rules != want {
+			t.Errorf("%s\nbecame\n%s", stored, p.Rules)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -69,7 +70,7 @@ func (e *Endpoints) Seed(ctx context.Context) error {
 	var policies []*wire.ACLPolicy
 	for _, p := range builtinPolicies() {
 		if _, old := s.ACLPolicy(nil, p.ID); old != nil {
-			if old.Rules == p.Rules || s.MayGoBack() { // the releases of Consul have different texts
+			if covers(old.Rules, p.Rules) || s.MayGoBack() { // the releases of Consul have different texts
 				continue
 			}
 			p.Name, p.Description = old.Name, old.Description // operators may change these
@@ -91,6 +92,18 @@ func (e *Endpoints) Seed(ctx context.Context) error {
 		return err
 	}
 	return errors.Join(e.beginUses(ctx), e.seedManagement(ctx))
+}
+
+// covers reports whether the stored rules of a built-in policy permit all that the wanted ones do. Such rules must stay as they
+// are: a secondary datacenter of Consul refuses another text, and then copies no policy any more.
+func covers(stored, wanted string) bool {
+	has, err1 := acl.ParseStored(stored)
+	needs, err2 := acl.ParseStored(wanted)
+	if errors.Join(err1, err2) != nil {
+		return false
+	}
+	rules := acl.Merge(acl.Deny, has)
+	return !slices.ContainsFunc(needs, func(r acl.Rule) bool { return !rules.Allow(r.Resource, r.Name, r.Level) })
 }
 
 // seedManagement makes the token acl.tokens.initial_management. The first one is also what

@@ -317,10 +317,8 @@ func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
 			}
 			for _, p := range objects {
 				copied := *p
-				for _, builtin := range builtinPolicies() {
-					if builtin.ID == p.ID {
-						copied.Rules = builtin.Rules // those of this version
-					}
+				if _, old := s.ACLPolicy(nil, p.ID); old != nil && state.BuiltinACL(p.ID) {
+					copied.Rules = old.Rules // releases have different texts, and servers of Consul refuse a change
 				}
 				all = append(all, &copied)
 			}
