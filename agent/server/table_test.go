@@ -191,12 +191,13 @@ var want = map[string]wire.Access{
 	"Operator.VerifyEncryption":          withCLI,
 }
 
-// Only methods that store values accept large requests, and transactions that read many
-// keys. Every caller of a method can have many requests in this server's memory.
+// Only methods that store values accept large requests, and those that read many
+// objects. Every caller of a method can have many requests in this server's memory.
 func TestFewMethodsTakeLargeRequests(t *testing.T) {
 	large := []string{
 		"Catalog.Register", "KVS.Apply", "Txn.Apply", "Txn.Read",
 		"ACL.TokenSet", "ACL.TokenClone", "ACL.PolicySet", "ACL.RoleSet", "ACL.AuthMethodSet", "ACL.BindingRuleSet",
+		"ACL.TokenBatchRead", "ACL.PolicyBatchRead",
 	}
 	for name, row := range server.New(server.Config{Log: hclog.NewNullLogger()}).Table() {
 		if row.Body != 0 != slices.Contains(large, name) {

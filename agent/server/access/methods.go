@@ -39,7 +39,7 @@ func (e *Endpoints) methods() []call.Method {
 		forOlder[wire.ACLRole](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]])),
 		call.Read(e.calls, "ACL.RoleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
 		call.Read(e.calls, "ACL.RoleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
-		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead).WithBody(manyIDs),
+		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead),
 		resolving(e, "ACL.RoleResolve", roleResolve),
 
 		call.Routed(e.calls, "ACL.AuthMethodSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),
