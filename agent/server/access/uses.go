@@ -68,6 +68,10 @@ func (e *Endpoints) tellTokenUses(ctx context.Context) {
 			e.log.Debug("could not record which tokens are in use, and tries again later", "error", err)
 		}
 	}
+	// A datacenter of Consul does not tell which tokens it uses, so none may count as unused. The next use begins the records anew.
+	if e.cfg.Consensus.IsLeader() && !e.Secondary() && slices.ContainsFunc(e.cfg.Router.Datacenters(), e.calls.RunsConsul) {
+		e.endUses(ctx)
+	}
 }
 
 // dueUses returns the tokens whose recorded use is old. It leaves out those that do not exist.
@@ -127,9 +131,12 @@ func (e *Endpoints) recordUses(ctx context.Context, now time.Time, accessors []s
 
 // tellPrimary tells the primary datacenter that global tokens are in use here.
 func (e *Endpoints) tellPrimary(ctx context.Context, accessors []string) error {
+	dc := e.cfg.Settings.PrimaryDatacenter
+	if e.calls.RunsConsul(dc) {
+		return nil // it records no uses
+	}
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
-	dc := e.cfg.Settings.PrimaryDatacenter
 	req := &wire.ACLTokensUsedRequest{TokenIDs: accessors, Datacenter: dc}
 	return call.Hop(e.cfg.Router.Call(ctx, "ACL.TokensUsed", req, &wire.Empty{}, rpc.CallOptions{Datacenter: wire.Fold(dc)}))
 }
@@ -163,12 +170,13 @@ func (e *Endpoints) beginUses(ctx context.Context) error {
 	return err
 }
 
-// endUses records that uses are not known while access control is off.
+// endUses records that uses are not known from now on.
 func (e *Endpoints) endUses(ctx context.Context) {
-	for ctx.Err() == nil && !e.cfg.State().ACLTokenLastUse("").IsZero() {
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err != nil {
-			call.Sleep(ctx, retryACL)
+	for ctx.Err() == nil && !e.cfg.State().ACLTokenLastUse("").IsZero() && e.cfg.Consensus.IsLeader() {
+		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err == nil {
+			return
 		}
+		call.Sleep(ctx, retryACL)
 	}
 }
 

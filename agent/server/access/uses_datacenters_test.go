@@ -162,3 +162,22 @@ func TestGuessesInASecondaryAreLimited(t *testing.T) {
 		}
 	}
 }
+
+// Nobody is advised to delete a token that a datacenter of Consul may use.
+func TestUsesInADatacenterOfConsulAreUnknown(t *testing.T) {
+	t.Parallel()
+	d := startDatacenters(t, nil)
+	east := d.east.Methods
+	token := newToken(t, east, wire.ACLToken{})
+	east.Access.LastTokenUses(servertest.Context(t))
+	if _, known := useOf(t, east, token.AccessorID).UnusedSince(); !known {
+		t.Fatal("uses are unknown without Consul, too")
+	}
+	other := servertest.Consul(d.west[0])
+	other.Tags["dc"] = "dc2"
+	d.east.Raft.See(other)
+	east.Access.LastTokenUses(servertest.Context(t))
+	if since, known := useOf(t, east, token.AccessorID).UnusedSince(); known {
+		t.Errorf("the token counts as unused since %v", since)
+	}
+}
