@@ -50,6 +50,9 @@ func (f *objectForm[T]) field() **T {
 	return &f.ACLToken
 }
 
+// olderBody is the size of the largest request that servers with the old form accept.
+const olderBody = 80 << 10
+
 type setForm[T any] struct {
 	objectForm[T]
 	Create     bool
@@ -61,6 +64,9 @@ type setForm[T any] struct {
 func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := setForm[T]{Create: r.Create, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
 	*f.field(), f.Object = &r.Object, &r.Object
+	if p, ok := any(f.Object).(*ACLPolicy); ok && len(p.Rules) > olderBody {
+		f.Object = nil // with the rules twice, the request might be too large for all servers
+	}
 	e.MustEncode(&f)
 }
 

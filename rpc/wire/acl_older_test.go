@@ -2,6 +2,7 @@ package wire_test
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -120,4 +121,12 @@ func TestOldFormOfACLCalls(t *testing.T) {
 	bootstrap := wire.ACLBootstrapRequest{Secret: "s", Datacenter: "dc1", Reset: true}
 	equal(t, send[oldBootstrap](t, &bootstrap), oldBootstrap{"s", "dc1", true})
 	equal(t, send[wire.ACLBootstrapRequest](t, &oldBootstrap{"s", "dc1", true}), bootstrap)
+}
+
+func TestLargePolicyIsSentOnce(t *testing.T) {
+	t.Parallel()
+	set := &wire.ACLSetRequest[wire.ACLPolicy]{Object: wire.ACLPolicy{Rules: strings.Repeat("#", 512<<10)}}
+	if sent := send[map[string]any](t, set); sent["Policy"] == nil || sent["Object"] != nil {
+		t.Errorf("Consul's form: %v, the old form: %v", sent["Policy"] != nil, sent["Object"] != nil)
+	}
 }
