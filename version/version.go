@@ -27,7 +27,10 @@ const inDevelopment = "dev"
 // Level is the release of Consul whose API and protocols this program speaks. Programs
 // that ask an agent for its version get it, and so do other agents: they use an agent,
 // or a feature, only from a certain release on.
-const Level = "1.21.4"
+//
+// It stays below 2.1.0. A leader of Consul turns a feature gate on when all servers have the release
+// that the gate needs, the first of which is 2.1.0, and this program has none of those features.
+const Level = "2.0.0"
 
 // The versions of the gossip protocol that agents speak.
 const (
@@ -116,7 +119,7 @@ func String() string {
 // program with -ldflags "-X lictor/version.tagMark=", whose servers look like Consul's.
 var tagMark = "lictor-"
 
-// Tag is the build as gossip tags carry it: "1.21.4:lictor-0.1.0". Agents of the family
+// Tag is the build as gossip tags carry it: "2.0.0:lictor-0.1.0". Agents of the family
 // read what is before the colon.
 func Tag() string { return Level + ":" + tagMark + String() }
 
