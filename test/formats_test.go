@@ -41,10 +41,21 @@ func TestStoredFormatsOpen(t *testing.T) {
 			for path, want := range expected {
 				var got any
 				must(t, s.GetJSON(path, &got))
-				if !reflect.DeepEqual(got, want) {
+				if !reflect.DeepEqual(withoutNewFields(got), want) {
 					t.Errorf("%s is\n%v, and the old server said\n%v", path, got, want)
 				}
 			}
 		})
 	}
+}
+
+// withoutNewFields removes from an answer the empty fields that the old servers did not have.
+func withoutNewFields(answer any) any {
+	list, _ := answer.([]any)
+	for _, item := range list {
+		if object, ok := item.(map[string]any); ok && object["ServicePorts"] == nil {
+			delete(object, "ServicePorts")
+		}
+	}
+	return answer
 }
