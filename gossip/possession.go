@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
@@ -41,6 +42,20 @@ func (p *Pool) Proves(text string, proof []byte) bool {
 		return false
 	}
 	return slices.ContainsFunc(keys.raw, func(key []byte) bool { return hmac.Equal(proof, prove(key, text)) })
+}
+
+// HasKey reports whether a member has the pool's primary key: it answers a ping that is encrypted with it. This is for
+// members that cannot send a proof. It takes at most three seconds.
+func (p *Pool) HasKey(ctx context.Context, m Member) bool {
+	pr := p.prober(m)
+	if pr.keys == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTCP)
+	defer cancel()
+	ping := pr.attempts()[tryKey]
+	pr.stream(ctx, &ping)
+	return ping.outcome.Answered()
 }
 
 // KeysByFingerprint returns this agent's keys in base64, by fingerprint.

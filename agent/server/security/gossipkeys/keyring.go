@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
@@ -25,7 +27,8 @@ const keyringTimeout = 30 * time.Second
 // a thief who has only the certificate of a client, or of a server of another datacenter.
 // Such a caller sees fingerprints, from which its agent recognizes the keys that it has.
 // It may change keys only if it proves that it has one of them. So a machine that a key
-// rotation has locked out cannot come back with its certificate alone.
+// rotation has locked out cannot come back with its certificate alone. Agents of Consul
+// send no proof and know no fingerprints: see consulWithKey.
 func (k *Endpoints) keyringMethod() call.Method {
 	m := call.Unary(k.calls, "Internal.KeyringOperation", call.Needs(mayUseKeyring), func(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
 		resp, err := k.Keyring(ctx, req)
@@ -41,8 +44,10 @@ func (k *Endpoints) keyringMethod() call.Method {
 			return err
 		}
 		trusted := c.Peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
-		if !trusted {
-			if err := k.mayChangeKeys(c.Peer, &req); err != nil {
+		pool := k.sharedPool(c.Peer)
+		member := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, c.Peer)
+		if !trusted && !member {
+			if err := k.mayChangeKeys(c.Peer, pool, &req); err != nil {
 				return err
 			}
 		}
@@ -52,6 +57,9 @@ func (k *Endpoints) keyringMethod() call.Method {
 		}
 		if !trusted {
 			resp.RenameKeys(gossip.KeyName)
+		}
+		if member { // it could ask any member for the keys of this pool
+			resp.RenameKeys(gossip.KeyFinder("", pool))
 		}
 		return c.Reply(&resp)
 	}
@@ -66,23 +74,38 @@ func mayUseKeyring(a *call.Asker, req *wire.KeyringRequest) error {
 	return a.Require(acl.Keyring, "", level)
 }
 
-// errNoProof means that the caller did not prove that it has a gossip key. Other programs of
-// the family cannot prove it.
+// errNoProof means that the caller did not prove that it has a gossip key.
 var errNoProof = errors.New("the gossip keys were not changed: the agent that asked did not prove that it has one of them; " +
-	"run the command on a server of this datacenter, or on a Lictor agent that is in its gossip")
+	"run the command on a server of this datacenter, or on an agent that is in its gossip")
 
-// mayChangeKeys returns an error if a peer that needs a proof does not have a valid one. The
-// proof is about a key of the pool that the peer shares with this server: the LAN pool for a
-// client agent, the WAN pool for a server of another datacenter.
-func (k *Endpoints) mayChangeKeys(peer rpc.Peer, req *wire.KeyringRequest) error {
+// sharedPool returns the pool that a peer shares with this server: the LAN pool for a client agent, the WAN pool for a
+// server of another datacenter. It may be nil.
+func (k *Endpoints) sharedPool(peer rpc.Peer) *gossip.Pool {
+	if peer.Classes()&wire.AllowRemoteServer != 0 {
+		return k.cfg.WAN
+	}
+	return k.cfg.LAN
+}
+
+// consulWithKey reports whether an agent of Consul at the address of a peer is a member of a pool, and has its present key.
+// That is as good as a proof, because such a member can list and change the keys of the pool by gossip.
+func consulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
+	if pool == nil {
+		return false
+	}
+	all := pool.Members()
+	i := slices.IndexFunc(all, func(m serf.Member) bool {
+		return m.Status == serf.StatusAlive && members.HasAddr(&m, peer.IP()) && !members.Parse(m).IsLictor()
+	})
+	return i >= 0 && pool.HasKey(ctx, all[i])
+}
+
+// mayChangeKeys returns an error if a peer does not prove that it has a key of the pool.
+func (k *Endpoints) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
 	switch req.Operation {
 	case wire.KeyringInstall, wire.KeyringUse, wire.KeyringRemove:
 	default:
 		return nil // other operations change nothing
-	}
-	pool := k.cfg.LAN
-	if peer.Classes()&wire.AllowRemoteServer != 0 {
-		pool = k.cfg.WAN
 	}
 	switch {
 	case pool == nil, !pool.Encrypted():
