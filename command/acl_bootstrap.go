@@ -67,12 +67,9 @@ func secretFile(in *invocation, name string) (string, error) {
 	return readSecret(name)
 }
 
-// errBootstrapped is the error for a cluster that has its first token already.
-const errBootstrapped wire.Error = "ACL bootstrap no longer allowed"
-
 func bootstrap(in *invocation, c *httpClient, secret string, out *aclFormat) int {
 	t, _, err := c.api.ACL().BootstrapWithToken(secret)
-	if isKind(err, errBootstrapped) {
+	if isKind(err, wire.ErrBootstrapped) {
 		return in.fail("Failed ACL bootstrapping: %s\nIf every management token is lost, run this command with -reset as root on the machine of the leader.", err)
 	}
 	if err != nil {

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"errors"
 	"net/http"
 	"strings"
 
@@ -185,7 +186,11 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 		}
 	}
 	t := &wire.ACLToken{}
-	if err := a.write(r, "ACL.BootstrapTokens", req, t); err != nil {
+	err := a.write(r, "ACL.BootstrapTokens", req, t)
+	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
+		return failure(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
+	}
+	if err != nil {
 		return err
 	}
 	a.writeJSON(w, r, struct {

@@ -163,8 +163,20 @@ func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req 
 			o.AllowStale, o.MaxStaleDuration = false, 0
 			continue
 		}
+		reply.Meta().ConsistencyLevel = consistency(o)
 		return reply, nil
 	}
+}
+
+// consistency returns the name of the consistency that a read has asked for. The agent that is asked adds it to the answer.
+func consistency(o *wire.QueryOptions) string {
+	switch {
+	case o.RequireConsistent:
+		return "consistent"
+	case o.AllowStale:
+		return "stale"
+	}
+	return "leader"
 }
 
 // ask reads the options from the request, calls the servers, and sets the headers of the
@@ -312,6 +324,9 @@ func rpcError(err error) error {
 		{wire.ErrACLDisabled, http.StatusUnauthorized},
 		{wire.ErrNoTokenToDelete, http.StatusNotFound},
 		{wire.ErrNoAuthMethodToDelete, http.StatusNotFound},
+		{wire.ErrQueryNotFound, http.StatusNotFound},
+		{wire.ErrNoIntention, http.StatusNotFound},
+		{wire.ErrNoCAConfiguration, http.StatusNotFound},
 		{wire.ErrNoArea, http.StatusNotFound},
 		{wire.ErrBadArea, http.StatusBadRequest},
 		{wire.ErrNoRoom, http.StatusInsufficientStorage},

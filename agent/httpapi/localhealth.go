@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"encoding/json"
 	"maps"
 	"net/http"
 	"slices"
@@ -11,7 +10,6 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const (
@@ -23,7 +21,21 @@ const (
 type localHealth struct {
 	AggregatedStatus string
 	Service          *api.AgentService
-	Checks           []*wire.HealthCheck
+	Checks           []localCheck
+}
+
+// localCheck is a check in the form of the client library, whose definition has all fields.
+type localCheck struct {
+	api.HealthCheck
+	Interval, Timeout string
+	Since             string `json:",omitempty"`
+}
+
+func newLocalCheck(c *wire.HealthCheck) localCheck {
+	return localCheck{api.HealthCheck{
+		Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Notes: c.Notes, Output: c.Output, Type: c.Type,
+		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: append([]string{}, c.ServiceTags...),
+	}, c.Interval, c.Timeout, c.Since}
 }
 
 // bySeverity lists the states from the best to the worst.
@@ -55,29 +67,14 @@ func worst(a, b string) string {
 
 // healthOf returns a service with the checks that apply to it.
 func (a *API) healthOf(s *wire.NodeService, all map[string]*wire.HealthCheck) localHealth {
-	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.shownService(s), Checks: []*wire.HealthCheck{}}
+	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.shownService(s), Checks: []localCheck{}}
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if c := all[id]; c.ServiceID == "" || wire.SameName(c.ServiceID, s.ID) {
-			h.Checks = append(h.Checks, c)
+			h.Checks = append(h.Checks, newLocalCheck(c))
 			h.AggregatedStatus = worst(h.AggregatedStatus, state(c))
 		}
 	}
 	return h
-}
-
-func appendLocalHealth(b []byte, h localHealth) []byte {
-	b = answers.AppendField(b, `{"AggregatedStatus":`, h.AggregatedStatus)
-	b = append(b, `,"Service":`...)
-	if h.Service == nil {
-		return append(b, `null,"Checks":null}`...)
-	}
-	service, err := json.Marshal(h.Service)
-	if err != nil {
-		panic(err) // strings and numbers always have a JSON form
-	}
-	b = append(b, service...)
-	b = answers.AppendChecks(append(b, `,"Checks":`...), h.Checks)
-	return append(b, '}')
 }
 
 // wantsText returns whether the client wants a single word instead of JSON.
@@ -122,7 +119,7 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
 		code, word = healthCode[h.AggregatedStatus], h.AggregatedStatus
 	}
 	if !writeReason(w, r, code, word) {
-		a.writeEncoded(w, r, code, appendLocalHealth(nil, h))
+		a.writeStatus(w, r, code, h)
 	}
 	return nil
 }
@@ -152,7 +149,7 @@ func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
 		code, word = healthCode[total], total
 	}
 	if !writeReason(w, r, code, word) {
-		a.writeEncoded(w, r, code, answers.AppendList(nil, list, appendLocalHealth))
+		a.writeStatus(w, r, code, list)
 	}
 	return nil
 }

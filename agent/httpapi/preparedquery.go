@@ -26,7 +26,7 @@ var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound
 
 func (a *API) queries(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
-		return answer(a, w, r, plain, "PreparedQuery.List", &wire.DCSpecificRequest{Datacenter: r.dc()}, "", appendQueries)
+		return answer(a, w, r, discovery, "PreparedQuery.List", &wire.DCSpecificRequest{Datacenter: r.dc()}, "", appendQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -57,11 +57,11 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		_, err = a.queryApply(w, r, wire.QueryDelete, name)
 		return empty(w, err)
 	}
-	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, plain, "PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
-	if err != nil {
+	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, "PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
+	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
-	if len(reply.Queries) == 0 {
+	if err != nil || len(reply.Queries) == 0 {
 		if _, err := uuid.ParseUUID(name); err != nil {
 			return failure(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute", wire.ErrQueryNotFound, name)
 		}
@@ -138,7 +138,7 @@ func queryError(err error) error {
 }
 
 func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := ask[wire.PreparedQueryExplainResponse](a, w, r, plain, "PreparedQuery.Explain", req)
+	reply, err := ask[wire.PreparedQueryExplainResponse](a, w, r, discovery, "PreparedQuery.Explain", req)
 	if err != nil {
 		return queryError(err)
 	}

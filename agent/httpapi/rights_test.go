@@ -108,7 +108,8 @@ func TestWhatATokenMustPermit(t *testing.T) {
 			/v1/internal/acl/authorize /v1/acl/report /v1/acl/logout /v1/acl/login/renew /v1/acl/tokens /v1/acl/token /v1/acl/token/ /v1/acl/policies /v1/acl/policy
 			/v1/acl/policy/ /v1/acl/policy/name/ /v1/acl/roles /v1/acl/role /v1/acl/role/ /v1/acl/role/name/ /v1/acl/auth-methods
 			/v1/acl/auth-method /v1/acl/auth-method/ /v1/acl/binding-rules /v1/acl/binding-rule /v1/acl/binding-rule/
-			/v1/connect/ca/configuration /v1/connect/intentions /v1/config/ /v1/operator/takeover/finish`,
+			/v1/connect/ca/configuration /v1/connect/intentions /v1/connect/intentions/ /v1/connect/intentions/match /v1/connect/intentions/check
+			/v1/config /v1/config/ /v1/operator/takeover/finish`,
 	}
 	known := map[string]right{}
 	for r, paths := range want {

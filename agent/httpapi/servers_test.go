@@ -147,7 +147,7 @@ func (s *servers) do(method string, args, reply any) error {
 		return s.doSession(method, args, reply)
 	case "PreparedQuery":
 		return s.doQuery(method, args, reply)
-	case "Catalog", "Health", "Internal", "Takeover":
+	case "Catalog", "Health", "Internal", "Takeover", "ConfigEntry", "Intention":
 		return s.doCatalog(method, args, reply)
 	}
 	return s.doOperator(method, args, reply)
@@ -457,6 +457,10 @@ func (s *servers) doCatalog(method string, args, reply any) error {
 		reply.(*wire.IndexedCheckServiceNodes).Nodes = s.instances("")
 	case "Internal.CatalogOverview":
 		reply.(*wire.CatalogOverview).Nodes = []wire.HealthSummary{{Total: len(s.nodes)}}
+	case "Intention.Get":
+		return rpc.RemoteError(wire.ErrNoIntention)
+	case "ConfigEntry.Get", "Intention.List": // as a server that knows only the next call
+		return rpc.RemoteError("the leader is a Lictor server, " + wire.ErrOnlyKept)
 	case "Takeover.Kept": // there are none
 		if r := args.(*wire.KeptRequest); r.What != wire.KeptCA && r.Name == "" {
 			reply.(*wire.EncodedAnswer).Body = []byte("[]")

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"lictor/agent/config/decode"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -50,28 +51,28 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Name, Node, Behavior, TTL string
 		LockDelay                 any
-		NodeChecks, Checks        []string // Checks is the old name
+		NodeChecks, Checks        []string // Checks is the old name; they count in addition
 		ServiceChecks             []wire.ServiceCheckID
-		ID                        string // these have no effect
-		CreateIndex, ModifyIndex  uint64
 	}{Node: a.cfg.Data.Node, Behavior: wire.SessionRelease}
 	if r.Body != http.NoBody && r.ContentLength != 0 {
-		if err := decodeBody(w, r, &body); err != nil {
+		m, err := readObject(w, r)
+		if err != nil {
 			return err
+		}
+		if err := decode.KnownInto(m, &body); err != nil { // Consul ignores unknown fields in this body
+			return decodeFailed(err)
 		}
 	}
 	lockDelay, err := parseLockDelay(body.LockDelay)
 	if err != nil {
 		return err
 	}
-	if body.NodeChecks == nil {
-		body.NodeChecks = body.Checks
-	}
-	if body.NodeChecks == nil {
+	if withoutChecks := body.Checks != nil && len(body.Checks) == 0; body.NodeChecks == nil && !withoutChecks {
 		body.NodeChecks = []string{wire.SerfHealth}
 	}
 	req.Session = wire.Session{
-		Name: body.Name, Node: body.Node, LockDelay: lockDelay, Behavior: body.Behavior, TTL: body.TTL, NodeChecks: body.NodeChecks, ServiceChecks: body.ServiceChecks,
+		Name: body.Name, Node: body.Node, LockDelay: lockDelay, Behavior: body.Behavior, TTL: body.TTL,
+		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
 	var id string
 	if err := a.write(r, "Session.Apply", req, &id); err != nil {

@@ -130,13 +130,12 @@ func TestGolden(t *testing.T) {
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"get","Key":"none"}}]`, 409, ""},
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"dance","Key":"a"}}]`, 409, `{"Results":null,"Errors":[{"OpIndex":0,"What":"unknown verb"}]}`},
 		{"PUT", "/v1/txn", `[{"kv":{"verb":"set","key":"t","value":"eA=="}}]`, 200, ""},
-		{"PUT", "/v1/txn", "[]", 200, `{"Results":[],"Errors":null,"Index":15,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"leader","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
+		{"PUT", "/v1/txn", "[]", 200, `{"Results":[],"Errors":null,"Index":15,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
 
 		// Sessions.
 		{"PUT", "/v1/session/create", "", 200, ""},
 		{"PUT", "/v1/session/create", `{"LockDelay":"x"}`, 400, `Request decode failed: key "LockDelay" has an invalid duration: write it with a unit, such as "15s"`},
 		{"PUT", "/v1/session/create", `{"LockDelay":-1}`, 400, ""},
-		{"PUT", "/v1/session/create", `{"Bogus":1}`, 400, `Request decode failed: json: unknown field "Bogus"`},
 		{"PUT", "/v1/session/create", `{"Behavior":"x"}`, 500, "Invalid Behavior setting 'x'"},
 		{"PUT", "/v1/session/create", `[`, 400, ""},
 		{"PUT", "/v1/session/create", `[]`, 400, "Request decode failed: the body must be a JSON object"},
@@ -180,6 +179,10 @@ func TestGolden(t *testing.T) {
 		{"GET", "/v1/catalog/connect/web", "", 404, unknownEndpoint},
 		{"GET", "/v1/connect/ca/configuration", "", 404, "there is none"},
 		{"GET", "/v1/connect/intentions", "", 200, "[]"},
+		{"GET", "/v1/connect/intentions/exact?source=a&destination=b", "", 404, "Intention not found"},
+		{"GET", "/v1/connect/intentions/match?name=a", "", 400, ""},
+		{"PUT", "/v1/config", `{"Kind":"mesh"}`, 400, string(wire.ErrNoMesh)},
+		{"DELETE", "/v1/connect/intentions/exact?source=a&destination=b", "", 400, string(wire.ErrNoMesh)},
 		{"GET", "/v1/config/", "", 400, "Must provide a kind"},
 		{"GET", "/v1/config/service-defaults/none", "", 404, "there is none"},
 		{"GET", "/v1/namespaces", "", 404, unknownEndpoint},
@@ -307,7 +310,7 @@ func TestBodiesAreBounded(t *testing.T) {
 func TestHeadersOfReads(t *testing.T) {
 	f := newFake(t, 1)
 	_, addr := serve(t, Config{Backend: f}, false)
-	f.servers.meta = wire.QueryMeta{KnownLeader: true, LastContact: 1500 * time.Millisecond, ConsistencyLevel: "stale", Backend: 1}
+	f.servers.meta = wire.QueryMeta{KnownLeader: true, LastContact: 1500 * time.Millisecond, Backend: 1}
 	want := func(path string, code int, headers map[string]string) {
 		t.Helper()
 		h := golden{"GET", path, "", code, ""}.check(t, addr)
@@ -321,8 +324,8 @@ func TestHeadersOfReads(t *testing.T) {
 		"X-Consul-Index": "10", "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "1500", "X-Consul-Effective-Consistency": "stale",
 		"X-Consul-Query-Backend": "streaming", "X-Consul-Default-ACL-Policy": "allow", "Vary": "Accept-Encoding", "X-Cache": "",
 	}
-	want("/v1/health/service/web", 200, all)
-	want("/v1/operator/usage", 200, all)
+	want("/v1/health/service/web?stale", 200, all)
+	want("/v1/operator/usage?stale", 200, all)
 	all["X-Consul-Effective-Consistency"] = ""
 	want("/v1/kv/none", 404, all)
 	want("/v1/kv/?keys", 200, all)
@@ -424,8 +427,10 @@ func TestSessionBody(t *testing.T) {
 		`{"lock_delay":1000}`:              `{"Node":"node-0","LockDelay":1000,"Behavior":"release","NodeChecks":["serfHealth"]}`,
 		`{"LockDelay":0,"node":"n"}`:       `{"Node":"n","LockDelay":0,"Behavior":"release","NodeChecks":["serfHealth"]}`,
 		`{"LockDelay":"1m"}`:               `{"Node":"node-0","LockDelay":60000000000,"Behavior":"release","NodeChecks":["serfHealth"]}`,
-		`{"Checks":["a"]}`:                 `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":["a"]}`,
-		`{"Checks":["a"],"NodeChecks":[]}`: `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":[]}`,
+		`{"Newer":{"a":1}}`:                `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":["serfHealth"]}`,
+		`{"Checks":[]}`:                    `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":null}`,
+		`{"Checks":["a"]}`:                 `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":["serfHealth"],"Checks":["a"]}`,
+		`{"Checks":["a"],"NodeChecks":[]}`: `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":[],"Checks":["a"]}`,
 	} {
 		golden{"PUT", "/v1/session/create", body, 200, ""}.check(t, addr)
 		s := lastCall[*wire.SessionRequest](t, f.servers, "Session.Apply").Session
@@ -434,7 +439,8 @@ func TestSessionBody(t *testing.T) {
 			LockDelay  time.Duration
 			Behavior   string
 			NodeChecks []string
-		}{s.Node, s.LockDelay, s.Behavior, s.NodeChecks})
+			Checks     []string `json:",omitempty"`
+		}{s.Node, s.LockDelay, s.Behavior, s.NodeChecks, s.Checks})
 		if err != nil || string(got) != want {
 			t.Errorf("%s: %s, want %s", body, got, want)
 		}

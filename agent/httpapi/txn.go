@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -129,6 +130,9 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	for _, op := range ops {
+		if op.Node != nil { // servers of Consul store what they get
+			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.dc(), a.cfg.Data.Datacenter)
+		}
 		if op.KV != nil && op.KV.DirEnt.Key != "" && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb) {
 			if err := a.checkKey(op.KV.DirEnt.Key); err != nil {
 				return err
@@ -140,6 +144,7 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		if err != nil {
 			return err
 		}
+		reply.ConsistencyLevel = "" // as Consul answers
 		a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
 		return nil
 	}

@@ -52,6 +52,10 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	if err := r.FSM.State().CoordinateBatchUpdate(900, []*wire.Coordinate{coord}); err != nil {
 		t.Fatal(err)
 	}
+	w := r.FSM.State().Begin()
+	w.Keep(901, state.KeptConfigEntry, "service-defaults/web", map[string]any{"Name": "web"})
+	w.Keep(901, state.KeptConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{map[string]any{"Name": "old"}}})
+	w.Commit()
 	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
 	return server.New(server.Config{
@@ -153,7 +157,7 @@ func needs() map[string]need {
 		"PreparedQuery.Apply": {&wire.PreparedQueryRequest{Op: wire.QueryUpdate, Query: query}, `query "new" { policy = "write" }`, nil, ""},
 		"PreparedQuery.List": {&wire.DCSpecificRequest{}, `query "q" { policy = "read" }`,
 			shown(func(r *wire.IndexedPreparedQueries) int { return len(r.Queries) }), aclWrite},
-		"PreparedQuery.Explain": {&wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, `query "q" { policy = "read" }`, nil, ""},
+		"PreparedQuery.Explain": {&wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, `query "q" { policy = "read" }`, nil, aclWrite},
 		"PreparedQuery.Execute": {&wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, both,
 			shown(func(r *wire.PreparedQueryExecuteResponse) int { return len(r.Nodes) }), ""},
 		"PreparedQuery.ExecuteRemote": {&wire.PreparedQueryExecuteRemoteRequest{Query: query}, both,
@@ -216,6 +220,15 @@ func needs() map[string]need {
 		"Operator.EncryptionStatus":          {&wire.EncryptionRequest{}, operatorRead, nil, ""},
 		"Operator.VerifyEncryption":          {&wire.VerifyEncryptionRequest{}, operatorWrite, nil, ""},
 
+		"ConfigEntry.Get":            {&wire.ConfigEntryQuery{Kind: "service-defaults", Name: "web"}, serviceRead, nil, operatorRead},
+		"ConfigEntry.List":           {&wire.ConfigEntryQuery{Kind: "service-defaults"}, serviceRead, shown(func(r *wire.ConfigEntryList) int { return len(r.Entries) }), operatorRead},
+		"ConfigEntry.ListAll":        {&wire.ConfigEntryQuery{}, serviceRead, shown(func(r *wire.AllConfigEntries) int { return len(r.Entries) }), operatorRead},
+		"Intention.List":             {&wire.IntentionQuery{}, serviceRead, shown(func(r *wire.IndexedIntentions) int { return len(r.Intentions) }), operatorRead},
+		"Intention.Get":              {&wire.IntentionQuery{Exact: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
+		"Intention.Match":            {&wire.IntentionQuery{Match: &wire.IntentionMatch{Type: wire.BySource, Entries: []wire.IntentionService{{Name: "web"}}}}, serviceRead, nil, operatorRead},
+		"Intention.Check":            {&wire.IntentionQuery{Check: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
+		"ConnectCA.ConfigurationGet": {&wire.DCSpecificRequest{}, operatorWrite, nil, ""},
+
 		"Takeover.Kept":   {&wire.KeptRequest{What: wire.KeptIntentions}, operatorRead, nil, ""},
 		"Takeover.Finish": {&wire.FinishTakeoverRequest{}, operatorWrite, nil, ""},
 	}
@@ -229,9 +242,8 @@ var free = []string{
 	"Secure.Plan", "Secure.Confirm", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
 	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.ReplicationStatus", "ACL.TokensUsed",
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
-	// The answer is always the same error.
-	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.Get", "ConfigEntry.List", "ConfigEntry.ListAll", "ConfigEntry.ResolveServiceConfig",
-	"Intention.Apply", "Intention.Get", "Intention.List", "Intention.Match", "Intention.Check",
+	// Only a leader that runs Consul answers these, and it decides.
+	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.ResolveServiceConfig", "Intention.Apply",
 }
 
 // elsewhere has the methods with tests of their own.

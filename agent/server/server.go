@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl"
 	"lictor/agent/members/areas"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
@@ -115,7 +116,7 @@ func New(cfg Config) *Methods {
 	}, e.calls)
 	e.Takeover = takeover.New(takeover.Config{
 		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: cfg.Consensus, State: cfg.State, Raft: cfg.Operator,
-		Members: cfg.Members, Access: cfg.ACL.Enabled, Log: e.log,
+		Members: cfg.Members, Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write, Log: e.log,
 	}, e.calls)
 	return e
 }

@@ -133,9 +133,9 @@ var want = map[string]wire.Access{
 	"ConnectCA.Roots": data,
 
 	"Takeover.Kept": data, "Takeover.Finish": wire.AllowClient | wire.AllowServer | wire.AllowCLI | wire.AllowRemoteServer,
-	"ConfigEntry.Apply": data, "ConfigEntry.Delete": data, "ConfigEntry.Get": data, "ConfigEntry.List": data, "ConfigEntry.ListAll": data,
-	"ConfigEntry.ResolveServiceConfig": data,
-	"Intention.Apply":                  data, "Intention.Get": data, "Intention.List": data, "Intention.Match": data, "Intention.Check": data,
+	"ConfigEntry.Apply": data, "ConfigEntry.Delete": data, "ConfigEntry.Get": data, "ConfigEntry.List": data, "ConfigEntry.ListAll": wire.AllowServer | wire.AllowRemoteServer,
+	"ConfigEntry.ResolveServiceConfig": data, "ConnectCA.ConfigurationGet": data,
+	"Intention.Apply": data, "Intention.Get": data, "Intention.List": data, "Intention.Match": data, "Intention.Check": data,
 	"ConnectCA.Sign":   wire.AllowClient | wire.AllowServer,
 	"AutoEncrypt.Sign": wire.AllowJoining,
 

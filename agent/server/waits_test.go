@@ -88,6 +88,12 @@ var waits = []struct {
 	{"Authority.ListTokens", &wire.DCSpecificRequest{}, []string{"jointoken"}},
 	{"Operator.AreaList", &wire.DCSpecificRequest{}, []string{"area"}},
 	{"Takeover.Kept", &wire.KeptRequest{What: "service-defaults"}, []string{"kept"}},
+	{"ConfigEntry.Get", &wire.ConfigEntryQuery{Kind: "service-defaults", Name: "a"}, []string{"kept"}},
+	{"ConfigEntry.List", &wire.ConfigEntryQuery{Kind: "service-defaults"}, []string{"kept"}},
+	{"ConfigEntry.ListAll", &wire.ConfigEntryQuery{}, []string{"kept"}},
+	{"Intention.List", &wire.IntentionQuery{}, []string{"kept"}},
+	{"Intention.Get", &wire.IntentionQuery{IntentionID: "a"}, []string{"kept"}},
+	{"Intention.Match", &wire.IntentionQuery{Match: &wire.IntentionMatch{Type: wire.BySource, Entries: []wire.IntentionService{{Name: "a"}}}}, []string{"kept"}},
 }
 
 // neverWait has the methods that are made like those in waits, but answer at once.
@@ -186,6 +192,7 @@ var kinds = []struct {
 	}), nil},
 	{"kept", []string{"a", "b"}, committed(func(_ *state.Store, w *state.Write, idx uint64, name, version string) error {
 		w.Keep(idx, state.KeptConfigEntry, "service-defaults/"+name, map[string]any{"Meta": version})
+		w.Keep(idx, state.KeptIntention, name, map[string]any{"ID": name, "SourceName": name, "Description": version})
 		return nil
 	}), nil},
 	{"autopilot", []string{"a"}, func(s *state.Store, idx uint64, _, _ string) error {
@@ -308,7 +315,7 @@ func TestQueriesWakeForNothingElse(t *testing.T) {
 			for _, w := range all {
 				if len(w.ended) == 0 {
 					t.Errorf("%s still waits, though the state was replaced", w.name)
-				} else if err := <-w.ended; err != nil {
+				} else if err := <-w.ended; err != nil && err != wire.ErrQueryNotFound {
 					t.Errorf("%s: %v", w.name, err)
 				}
 			}

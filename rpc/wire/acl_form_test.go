@@ -52,10 +52,17 @@ var aclTypes = map[string]func() (req, reply any){
 
 func types[Req, Reply any]() (req, reply any) { return new(Req), new(Reply) }
 
-// testdata/acl-rpc.jsonl.gz has calls between agents of Consul 1.7.3, 1.21.4 and 2.1.0-dev. Each is read and written again.
-func TestRecordedACLCalls(t *testing.T) {
-	t.Parallel()
-	file, err := os.Open("testdata/acl-rpc.jsonl.gz")
+// recordedCall is a call between agents of Consul 1.7.3, 1.21.4 or 2.1.0-dev.
+type recordedCall struct {
+	Method, From, To, Error string
+	Request                 []byte `json:"request_raw"`
+	Response                []byte `json:"response_raw"`
+}
+
+// recorded returns the calls in a file of testdata.
+func recorded(t *testing.T, name string) (calls []recordedCall) {
+	t.Helper()
+	file, err := os.Open("testdata/" + name + ".jsonl.gz")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,18 +71,22 @@ func TestRecordedACLCalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	calls := 0
-	for lines := json.NewDecoder(plain); ; calls++ {
-		var line struct {
-			Method, From, To, Error string
-			Request                 []byte `json:"request_raw"`
-			Response                []byte `json:"response_raw"`
-		}
-		if err := lines.Decode(&line); errors.Is(err, io.EOF) {
-			break
+	for lines := json.NewDecoder(plain); ; {
+		var c recordedCall
+		if err := lines.Decode(&c); errors.Is(err, io.EOF) {
+			return calls
 		} else if err != nil {
 			t.Fatal(err)
 		}
+		calls = append(calls, c)
+	}
+}
+
+// Each recorded call about access control is read and written again.
+func TestRecordedACLCalls(t *testing.T) {
+	t.Parallel()
+	calls := recorded(t, "acl-rpc")
+	for _, line := range calls {
 		req, reply := aclTypes[line.Method]()
 		keeps(t, line.Method+" from "+line.From, line.Request, req)
 		if older, ok := req.(interface{ FromOlder() bool }); ok && older.FromOlder() {
@@ -85,8 +96,8 @@ func TestRecordedACLCalls(t *testing.T) {
 			keeps(t, "answer to "+line.Method+" from "+line.To, line.Response, wire.ReplyTo(req, reply))
 		}
 	}
-	if calls < 1000 {
-		t.Errorf("%d calls", calls)
+	if len(calls) < 1000 {
+		t.Errorf("%d calls", len(calls))
 	}
 }
 
@@ -117,7 +128,8 @@ func keeps(t *testing.T, name string, message []byte, typed any) {
 
 // lost returns the path of a value in want that got does not have.
 func lost(want, got any) (path string, _ bool) {
-	switch want := want.(type) {
+	got = unpacked(got)
+	switch want := unpacked(want).(type) {
 	case map[string]any:
 		got, _ := got.(map[string]any)
 		for key, v := range want {

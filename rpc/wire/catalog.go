@@ -140,8 +140,8 @@ type HealthCheck struct {
 	PeerName    string `json:",omitempty"`
 	// Since is when the check got its status, in UTC (time.RFC3339). It is empty for a check that passes,
 	// and if no server of this program has seen the change. Only the state store sets it.
-	Since      string `json:",omitempty"`
-	Definition HealthCheckDefinition
+	Since      string                `json:",omitempty"`
+	Definition HealthCheckDefinition `keys:"any"`
 	RaftIndex
 }
 

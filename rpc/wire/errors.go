@@ -61,6 +61,8 @@ const (
 	ErrNoACLObject Error = "does not exist: " + ErrACLNotFound
 	// ErrACLNotBootstrapped is ErrACLNotFound in a cluster that has no management token yet.
 	ErrACLNotBootstrapped Error = "ACL system must be bootstrapped before making any requests that require authorization: " + ErrACLNotFound
+	// ErrBootstrapped means that the first management token exists. Servers of Consul send it without ErrPermissionDenied.
+	ErrBootstrapped Error = "ACL bootstrap no longer allowed"
 	// ErrACLDisabled means that the servers have no access control lists.
 	ErrACLDisabled Error = "ACL support disabled"
 )
@@ -77,6 +79,14 @@ const (
 	ErrTooLarge Error = "too large for the servers"
 	// ErrQueryNotFound means that no prepared query has the name or ID.
 	ErrQueryNotFound Error = "Query not found"
+	// ErrNoIntention means that no intention has the ID, or is between the two services.
+	ErrNoIntention Error = "Intention not found"
+	// ErrNoCAConfiguration means that the CA of the cluster is not one that Consul has made.
+	ErrNoCAConfiguration Error = "the CA of this cluster has no settings of Consul: see lictor authority status"
+	// ErrNoMesh refuses a change of what only Consul's service mesh uses.
+	ErrNoMesh Error = "Lictor has no service mesh, so config entries and intentions can only be read, unless both this agent and the leader run Consul"
+	// ErrOnlyKept is a part of what servers up to commit 83c8b90 answer to Consul's calls for config entries and intentions.
+	ErrOnlyKept Error = "which keeps this data and does not use it"
 	// ErrNoSuchToken means that there is no token with an accessor ID. ErrNoTokenToDelete is such an
 	// error, too.
 	ErrNoSuchToken Error = "Cannot find token"

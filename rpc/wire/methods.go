@@ -148,18 +148,21 @@ var Methods = map[string]Method{
 
 	"Takeover.Kept":   {leader, repeatable, Reads, dataAccess},
 	"Takeover.Finish": {leader, repeatable, Writes, operatorAccess},
-	// What Consul's servers and clients ask the leader. Lictor only keeps this data.
+
+	// The data of Consul's service mesh. Lictor only keeps it, and only a leader that runs Consul changes it.
+	"ConfigEntry.Get":                  {leader, repeatable, Reads, dataAccess},
+	"ConfigEntry.List":                 {leader, repeatable, Reads, dataAccess},
+	"ConfigEntry.ListAll":              {leader, repeatable, Reads, AllowServers},
+	"Intention.Get":                    {leader, repeatable, Reads, dataAccess},
+	"Intention.List":                   {leader, repeatable, Reads, dataAccess},
+	"Intention.Match":                  {leader, repeatable, Reads, dataAccess},
+	"Intention.Check":                  {leader, repeatable, Reads, dataAccess},
+	"ConnectCA.ConfigurationGet":       {leader, repeatable, Reads, dataAccess},
 	"ConfigEntry.Apply":                {anyServer, once, Writes, dataAccess},
 	"ConfigEntry.Delete":               {anyServer, once, Writes, dataAccess},
-	"ConfigEntry.Get":                  {anyServer, repeatable, Reads, dataAccess},
-	"ConfigEntry.List":                 {anyServer, repeatable, Reads, dataAccess},
-	"ConfigEntry.ListAll":              {anyServer, repeatable, Reads, dataAccess},
 	"ConfigEntry.ResolveServiceConfig": {anyServer, repeatable, Reads, dataAccess},
 	"Intention.Apply":                  {anyServer, once, Writes, dataAccess},
-	"Intention.Get":                    {anyServer, repeatable, Reads, dataAccess},
-	"Intention.List":                   {anyServer, repeatable, Reads, dataAccess},
-	"Intention.Match":                  {anyServer, repeatable, Reads, dataAccess},
-	"Intention.Check":                  {anyServer, repeatable, Reads, dataAccess},
+
 	// Agents ask for the certificates of services, and client agents with auto_encrypt for
 	// their own. The method checks the names in the request. The first certificate of such a
 	// client agent comes from AutoEncrypt.Sign.

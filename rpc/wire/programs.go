@@ -22,11 +22,6 @@ func OwnFeature(method string) bool {
 		func(prefix string) bool { return strings.HasPrefix(method, prefix) })
 }
 
-// OnlyConsuls reports whether a method is for data that only Consul uses. This program keeps that data, and has no answers.
-func OnlyConsuls(method string) bool {
-	return strings.HasPrefix(method, "ConfigEntry.") || strings.HasPrefix(method, "Intention.")
-}
-
 // OwnChange reports whether operators change with a method what only this program has.
 func OwnChange(method string) bool {
 	switch method {

@@ -1,7 +1,7 @@
 package wire
 
 // KeptRequest is the request of Takeover.Kept: for config entries (What is their kind), "intentions" or "ca".
-// Only the family's other programs use them.
+// Agents up to commit 83c8b90 know only this call for them, and not Consul's.
 type KeptRequest struct {
 	Datacenter string
 	What, Name string // Name is that of one config entry; "" for all

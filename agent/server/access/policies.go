@@ -242,7 +242,7 @@ func resolving[Req, Reply any, P interface {
 		}
 		*reply = *new(Reply)
 		idx, err := query(&wire.ACLToken{Policies: known.Policies, Roles: known.Roles}, e.cfg.State(), nil, req, reply)
-		e.calls.Meta(P(req).Options(), R(reply).Meta(), idx)
+		e.calls.Meta(R(reply).Meta(), idx)
 		return err
 	})
 }

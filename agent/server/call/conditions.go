@@ -24,8 +24,6 @@ func FilterReply(reply any, expr string) (err error) {
 		kept := &wire.NodeServices{Node: r.NodeServices.Node}
 		kept.Services, err = filter.Map(expr, r.NodeServices.Services)
 		r.NodeServices = kept
-	case *wire.IndexedNodeServiceList:
-		r.NodeServices.Services, err = filter.List(expr, r.NodeServices.Services)
 	case *wire.IndexedHealthChecks:
 		r.HealthChecks, err = filter.List(expr, r.HealthChecks)
 	case *wire.IndexedCheckServiceNodes:
@@ -34,8 +32,36 @@ func FilterReply(reply any, expr string) (err error) {
 		r.Dump, err = filter.List(expr, r.Dump)
 	case *wire.IndexedCoordinates:
 		r.Coordinates, err = filter.List(expr, r.Coordinates)
+	case *wire.IndexedIntentions:
+		r.Intentions, err = filter.List(expr, r.Intentions)
+	case *wire.ConfigEntryList:
+		r.Entries, err = filterEntries(expr, r.Entries)
 	}
 	return err
+}
+
+// entryFields are the fields of config entries that a filter can name.
+type entryFields struct {
+	Kind, Name, Protocol string
+	Meta                 map[string]string
+}
+
+// filterEntries applies a filter to config entries of one kind.
+func filterEntries(expr string, all []wire.ConfigEntry) (kept []wire.ConfigEntry, _ error) {
+	byName := make(map[string]*entryFields, len(all))
+	for _, e := range all {
+		byName[e.Name] = &entryFields{}
+		if err := e.Fields.Into(byName[e.Name]); err != nil {
+			return nil, err
+		}
+	}
+	byName, err := filter.Map(expr, byName)
+	for _, e := range all {
+		if byName[e.Name] != nil {
+			kept = append(kept, e)
+		}
+	}
+	return kept, err
 }
 
 // HasConditions reports whether a request is only for objects with some tags or metadata. A reply then

@@ -67,27 +67,24 @@ func (ms *Methods) askAgain(handle rpc.Handler) rpc.Handler {
 	}
 }
 
-// betweenPrograms returns a handler for calls that may come from agents of Consul. If the leader is a server of Consul, it
-// gets them as they are.
+// betweenPrograms returns a handler for calls that may come from agents of Consul.
 func (ms *Methods) betweenPrograms(method string, handle rpc.Handler) rpc.Handler {
-	switch {
-	case handle == nil:
-		return nil
-	case method == "ACL.PolicyResolve" || method == "ACL.RoleResolve":
+	if method == "ACL.PolicyResolve" || method == "ACL.RoleResolve" {
 		return ms.askAgain(handle)
-	case !wire.OnlyConsuls(method):
-		return handle
 	}
-	return func(ctx context.Context, c *rpc.Call) error {
-		if !ms.fromConsul(c.Peer) {
-			return handle(ctx, c)
-		}
+	return handle
+}
+
+// ForConsul returns a method that only Consul has. A leader that runs Consul gets the requests of Consul's agents as they
+// are, and decides about their tokens. Otherwise the answer is refusal.
+func (ms *Methods) ForConsul(method string, refusal error) Method {
+	return Raw(method, Free, func(ctx context.Context, c *rpc.Call) error {
 		addr, id := ms.cfg.Consensus.Leader()
 		if id == "" {
 			return wire.ErrNoLeader
 		}
-		if !ms.isConsuls(id) {
-			return handle(ctx, c) // which says why there is no answer
+		if !ms.isConsuls(id) || !ms.fromConsul(c.Peer) {
+			return refusal
 		}
 		var body, reply any
 		if err := c.Decode(&body); err != nil {
@@ -97,5 +94,5 @@ func (ms *Methods) betweenPrograms(method string, handle rpc.Handler) rpc.Handle
 			return Hop(err)
 		}
 		return c.Reply(reply)
-	}
+	})
 }

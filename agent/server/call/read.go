@@ -112,7 +112,7 @@ func ReadAs[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods,
 			if err != nil && err != ErrNothing {
 				return err
 			}
-			ms.Meta(o, R(reply).Meta(), idx)
+			ms.Meta(R(reply).Meta(), idx)
 			return nil
 		}
 		answer := func(ctx context.Context) error {
@@ -125,6 +125,17 @@ func ReadAs[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods,
 			return answer(ctx)
 		}
 		return ms.AtLeader(ctx, LeaderCall{name, req, reply, o}, answer)
+	})
+}
+
+// OrError returns the method m of Read, with the error missing in place of a reply in which found finds nothing. For some
+// methods, client agents of Consul expect that. A blocking query still waits for the object.
+func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) Method {
+	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read func(context.Context, *Req, *Reply) error) error {
+		if err := read(ctx, req, reply); err != nil || found(reply) {
+			return err
+		}
+		return missing
 	})
 }
 
@@ -243,7 +254,7 @@ func (ms *Methods) query(ctx context.Context, o *wire.QueryOptions, m *wire.Quer
 		if err != nil && err != ErrNothing {
 			return err
 		}
-		ms.Meta(o, m, idx)
+		ms.Meta(m, idx)
 		return nil
 	}
 	ms.blocking(1)
@@ -261,14 +272,14 @@ func (ms *Methods) query(ctx context.Context, o *wire.QueryOptions, m *wire.Quer
 		if err != nil && err != ErrNothing {
 			return err
 		}
-		ms.Meta(o, m, idx)
+		ms.Meta(m, idx)
 		if last || idx > o.MinQueryIndex && !(nothing && err == ErrNothing) {
 			return nil
 		}
 		nothing = err == ErrNothing
 		over := ws.WatchCtx(timed) != nil
 		if ctx.Err() != nil || over && !ws.Changed() {
-			ms.Meta(o, m, idx) // update LastContact
+			ms.Meta(m, idx) // update LastContact
 			return ctx.Err()
 		}
 		select {
@@ -286,16 +297,8 @@ func (ms *Methods) blocking(n int64) {
 
 // Meta sets the index of an answer, and how fresh it is. The index is never 0, because a
 // blocking query with the index 0 would not wait.
-func (ms *Methods) Meta(o *wire.QueryOptions, m *wire.QueryMeta, idx uint64) {
+func (ms *Methods) Meta(m *wire.QueryMeta, idx uint64) {
 	m.Index = max(idx, 1)
-	switch {
-	case o.RequireConsistent:
-		m.ConsistencyLevel = "consistent"
-	case o.AllowStale:
-		m.ConsistencyLevel = "stale"
-	default:
-		m.ConsistencyLevel = "leader"
-	}
 	if ms.cfg.Consensus.IsLeader() {
 		m.KnownLeader, m.LastContact = true, 0
 		return

@@ -26,7 +26,7 @@ func TestBlockingQueryWakesForWhatItWatches(t *testing.T) {
 		e, _ := servertest.Alone(t)
 		servertest.Set(t, e, "a", "1")
 		first := servertest.Get(t, e, wire.KeyRequest{Key: "a"})
-		if first.Index == 0 || !first.KnownLeader || first.ConsistencyLevel != "leader" {
+		if first.Index == 0 || !first.KnownLeader {
 			t.Fatalf("meta %+v", first.QueryMeta)
 		}
 		ch := blockingGet(e, "a", first.Index, time.Minute)
@@ -299,19 +299,18 @@ func TestConsistency(t *testing.T) {
 	for name, row := range map[string]struct {
 		o     wire.QueryOptions
 		value string
-		level string
 		last  time.Duration
 	}{
-		"default":             {wire.QueryOptions{}, "2", "leader", 0},
-		"consistent":          {wire.QueryOptions{RequireConsistent: true}, "2", "consistent", 0},
-		"stale":               {wire.QueryOptions{AllowStale: true}, "1", "stale", time.Second},
-		"stale enough":        {wire.QueryOptions{AllowStale: true, MaxStaleDuration: time.Minute}, "1", "stale", time.Second},
-		"too stale":           {wire.QueryOptions{AllowStale: true, MaxStaleDuration: time.Millisecond}, "2", "stale", 0},
-		"stale or consistent": {wire.QueryOptions{AllowStale: true, RequireConsistent: true}, "2", "consistent", 0},
+		"default":             {wire.QueryOptions{}, "2", 0},
+		"consistent":          {wire.QueryOptions{RequireConsistent: true}, "2", 0},
+		"stale":               {wire.QueryOptions{AllowStale: true}, "1", time.Second},
+		"stale enough":        {wire.QueryOptions{AllowStale: true, MaxStaleDuration: time.Minute}, "1", time.Second},
+		"too stale":           {wire.QueryOptions{AllowStale: true, MaxStaleDuration: time.Millisecond}, "2", 0},
+		"stale or consistent": {wire.QueryOptions{AllowStale: true, RequireConsistent: true}, "2", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := servertest.Get(t, follower.Methods, wire.KeyRequest{Key: "a", QueryOptions: row.o})
-			if string(got.Entries[0].Value) != row.value || got.ConsistencyLevel != row.level || got.LastContact != row.last || !got.KnownLeader {
+			if string(got.Entries[0].Value) != row.value || got.LastContact != row.last || !got.KnownLeader {
 				t.Errorf("got %q with %+v", got.Entries[0].Value, got.QueryMeta)
 			}
 		})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -31,7 +32,7 @@ func (e *Endpoints) catalogMethods() []call.Method {
 		call.Read(e.calls, "Catalog.ServiceNodes", call.ShowsIf(seesInstancesOf, hideServiceNodes), serviceNamedOrAddressed, e.serviceNodes),
 		call.Read(e.calls, "Catalog.AddressOwners", call.Shows(hideOwners), nil, e.addressOwners),
 		call.ReadAs(e.calls, "Catalog.NodeServices", call.Own, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
-		call.Read(e.calls, "Catalog.NodeServiceList", call.ShowsIf(seesNode, hideNodeServiceList), nodeNamed, e.nodeServiceList),
+		call.ReadAs(e.calls, "Catalog.NodeServiceList", call.Own, nodeNamed, e.nodeServiceList),
 	}
 }
 
@@ -93,6 +94,9 @@ func checkNode(id, node, address string, update bool) error {
 func checkService(s *wire.NodeService) error {
 	if s.Service == "" {
 		return errNoServiceName
+	}
+	if addr, err := netip.ParseAddr(s.Address); err == nil && addr.IsUnspecified() {
+		return fmt.Errorf("Invalid service address: nobody can connect to %s", addr)
 	}
 	return errors.Join(plain("Service.Service", s.Service), plain("Service.ID", s.ID), s.MeshSettings.Check())
 }
@@ -305,12 +309,25 @@ func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint6
 	return idx, out, nil
 }
 
+// nodeName returns the name of the node that a caller means, who may know it by its ID. A name wins over an ID.
+func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) string {
+	if _, err := uuid.ParseUUID(asked); err != nil {
+		return asked
+	}
+	if _, named, _ := s.Node(ws, asked); named == nil {
+		if n := s.NodeByID(ws, asked); n != nil && a.May(acl.Node, n.Node, acl.Read) {
+			return n.Node
+		}
+	}
+	return asked
+}
+
 // maxBelow is how many names IndexedNodeServices.Below has at most. The caller may be permitted to
 // see only some of them, and needs one.
 const maxBelow = 16
 
 func (e *Endpoints) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
-	name := req.Node
+	name := nodeName(a, s, ws, req.Node)
 	if reply.SeesNothing = !a.May(acl.Node, name, acl.Read); reply.SeesNothing {
 		name = "" // no node has this name
 	}
@@ -333,21 +350,15 @@ func (e *Endpoints) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSe
 	return idx, call.FilterReply(reply, req.Filter)
 }
 
-func (e *Endpoints) nodeServiceList(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {
-	idx, ns, err := s.NodeServices(ws, req.Node)
-	reply.NodeServices = wire.NodeServiceList{}
+func (e *Endpoints) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {
+	var found wire.IndexedNodeServices
+	idx, err := e.nodeServices(a, s, ws, req, &found)
+	reply.QueryMeta = found.QueryMeta
 	if err != nil {
-		return 0, err
+		return idx, err
 	}
-	if ns == nil {
-		return idx, call.ErrNothing
-	}
-	all := make([]*wire.NodeService, 0, len(ns.Services))
-	for _, s := range ns.Services {
-		all = append(all, s)
-	}
-	slices.SortFunc(all, func(a, b *wire.NodeService) int { return cmp.Compare(a.ID, b.ID) })
-	reply.NodeServices = wire.NodeServiceList{Node: ns.Node, Services: all}
+	all := slices.SortedFunc(maps.Values(found.NodeServices.Services), func(a, b *wire.NodeService) int { return cmp.Compare(a.ID, b.ID) })
+	reply.NodeServices = wire.NodeServiceList{Node: found.NodeServices.Node, Services: all}
 	return idx, nil
 }
 

@@ -98,7 +98,7 @@ func (p Pool) coordinates() map[string][]*wire.Coordinate {
 	out := map[string][]*wire.Coordinate{}
 	for _, s := range members.Servers(p.Members()) {
 		if c, ok := p.Coordinate(s.Name); ok && s.Alive() {
-			out[s.Datacenter] = append(out[s.Datacenter], &wire.Coordinate{Node: s.Name, Coord: c})
+			out[s.Datacenter] = append(out[s.Datacenter], &wire.Coordinate{Node: strings.TrimSuffix(s.Name, "."+s.Datacenter), Coord: c})
 		}
 	}
 	return out

@@ -20,7 +20,9 @@ import (
 func (e *Endpoints) preparedQueryMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, "PreparedQuery.Apply", call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply),
-		call.Read(e.calls, "PreparedQuery.Get", call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
+		call.OrError[wire.PreparedQuerySpecificRequest](
+			call.Read(e.calls, "PreparedQuery.Get", call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
+			func(r *wire.IndexedPreparedQueries) bool { return len(r.Queries) > 0 }, wire.ErrQueryNotFound),
 		call.Read(e.calls, "PreparedQuery.List", call.Shows(hideQueries), nil, e.preparedQueryList),
 		call.ReadOnce(e.calls, "PreparedQuery.Explain", call.Own, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
 		call.ReadOnce(e.calls, "PreparedQuery.Execute", call.Own, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
@@ -122,6 +124,9 @@ func (e *Endpoints) preparedQueryApply(ctx context.Context, in *wire.PreparedQue
 	if _, now, err := e.cfg.State().PreparedQuery(nil, req.Query.ID); err == nil && now == nil && req.Op != wire.QueryCreate {
 		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID)) // it needs no log entry: see write
 	}
+	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {
+		return fmt.Errorf("raft apply failed: %w", err)
+	}
 	if err := e.setQueryToken(ctx, &req); err != nil {
 		return err
 	}
@@ -138,7 +143,6 @@ func (e *Endpoints) preparedQueryApply(ctx context.Context, in *wire.PreparedQue
 
 func (e *Endpoints) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
 	idx, q, err := s.PreparedQuery(ws, req.QueryID)
-	reply.Queries = []*wire.PreparedQuery{}
 	if err != nil || q == nil {
 		return idx, call.Nothing(err)
 	}

@@ -65,7 +65,7 @@ func (e *Endpoints) explainQuery(ctx context.Context, req *wire.PreparedQueryExe
 		return err
 	}
 	reply.Query = *q.WithoutSecret()
-	e.calls.Meta(&req.QueryOptions, &reply.QueryMeta, q.ModifyIndex)
+	e.calls.Meta(&reply.QueryMeta, q.ModifyIndex)
 	return nil
 }
 
@@ -154,7 +154,7 @@ func (e *Endpoints) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply 
 	}))
 	rand.Shuffle(len(reply.Nodes), func(i, j int) { reply.Nodes[i], reply.Nodes[j] = reply.Nodes[j], reply.Nodes[i] })
 	reply.Service, reply.DNS, reply.Datacenter = want.Service, q.DNS, e.cfg.Datacenter
-	e.calls.Meta(o, &reply.QueryMeta, idx)
+	e.calls.Meta(&reply.QueryMeta, idx)
 	return nil
 }
 

@@ -35,7 +35,11 @@ func TestPreparedQueryLife(t *testing.T) {
 	e, _ := servertest.Alone(t)
 	id := servertest.CreateQuery(t, e, wire.PreparedQuery{Name: "geo", Token: "aaaa-secret", Service: wire.ServiceQuery{Service: "web"}})
 	get := func() []*wire.PreparedQuery {
-		return servertest.AnswerTo[wire.IndexedPreparedQueries](t, e, "PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{QueryID: id}).Queries
+		var reply wire.IndexedPreparedQueries
+		if err := e.Call(t.Context(), "PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{QueryID: id}, &reply); err != nil && err != wire.ErrQueryNotFound {
+			t.Fatal(err)
+		}
+		return reply.Queries
 	}
 	got := get()
 	if len(got) != 1 || got[0].Name != "geo" || got[0].Token != wire.HiddenToken {

@@ -128,19 +128,6 @@ func hideNodeServices(a *call.Asker, r *wire.IndexedNodeServices) bool {
 	return len(services) < len(n.Services)
 }
 
-func hideNodeServiceList(a *call.Asker, r *wire.IndexedNodeServiceList) (hid bool) {
-	n := &r.NodeServices
-	if n.Node == nil {
-		return false
-	}
-	if !a.May(acl.Node, n.Node.Node, acl.Read) {
-		*n = wire.NodeServiceList{}
-		return true
-	}
-	n.Services, hid = keep(n.Services, seesService(a))
-	return hid
-}
-
 func hideChecks(a *call.Asker, r *wire.IndexedHealthChecks) (hid bool) {
 	r.HealthChecks, hid = keep(r.HealthChecks, seesCheck(a))
 	return hid

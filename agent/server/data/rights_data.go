@@ -125,7 +125,7 @@ func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
 
 // maySeeQuery needs query:read for the name of a query, which the caller knows by its name or its ID.
 func maySeeQuery(a *call.Asker, q *wire.PreparedQuery, known string) error {
-	if q == nil || !named(q) || a.May(acl.Query, q.Name, acl.Read) {
+	if q == nil || !named(q) || a.Rules().Allow(acl.ACL, "", acl.Write) || a.May(acl.Query, q.Name, acl.Read) {
 		return nil
 	}
 	return denyQuery(a, known)

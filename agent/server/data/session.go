@@ -105,10 +105,6 @@ func (e *Endpoints) sessionApply(ctx context.Context, in *wire.SessionRequest, i
 		return err
 	}
 	s.Behavior = cmp.Or(s.Behavior, wire.SessionRelease)
-	if len(s.NodeChecks) == 0 {
-		s.NodeChecks = s.Checks
-	}
-	s.Checks = nil
 	if s.ID, err = e.newSessionID(); err != nil {
 		return err
 	}
@@ -148,10 +144,9 @@ func (e *Endpoints) sessionRenew(_ context.Context, req *wire.SessionSpecificReq
 	if err != nil {
 		return err
 	}
-	e.calls.Meta(&req.QueryOptions, &reply.QueryMeta, idx)
-	reply.Sessions = []*wire.Session{}
+	e.calls.Meta(&reply.QueryMeta, idx)
 	if s == nil {
-		return nil
+		return nil // client agents of Consul answer 404 only if the list is nil
 	}
 	reply.Sessions = append(reply.Sessions, s)
 	ttl, err := time.ParseDuration(cmp.Or(s.TTL, "0"))

@@ -74,7 +74,7 @@ func TestTxn(t *testing.T) {
 		t.Errorf("got %+v", in)
 	}
 	read := servertest.AnswerTo[wire.TxnReadResponse](t, e, "Txn.Read", &wire.TxnReadRequest{Ops: []*wire.TxnOp{kv(wire.KVGet, "a", "")}})
-	if read.Errors != nil || len(read.Results) != 1 || string(read.Results[0].KV.Value) != "1" || read.Index == 0 || read.ConsistencyLevel != "leader" {
+	if read.Errors != nil || len(read.Results) != 1 || string(read.Results[0].KV.Value) != "1" || read.Index == 0 {
 		t.Errorf("got %+v", read)
 	}
 	r.Locked(func() { r.Applies = 0 })

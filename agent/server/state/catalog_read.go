@@ -163,16 +163,23 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 // ServiceNode combines an instance and its node into one object. It has the indexes of the
 // instance.
 func ServiceNode(n *wire.Node, svc *wire.NodeService) *wire.ServiceNode {
+	meta := svc.Meta
+	if meta == nil {
+		meta = noMeta
+	}
 	return &wire.ServiceNode{
 		ID: n.ID, Node: n.Node, Address: n.Address, Datacenter: n.Datacenter, TaggedAddresses: n.TaggedAddresses,
 		NodeMeta: n.Meta, ServiceKind: svc.Kind, ServiceID: svc.ID, ServiceName: svc.Service, ServiceTags: svc.Tags,
 		ServiceAddress: svc.Address, ServiceTaggedAddresses: svc.TaggedAddresses, ServiceWeights: svc.WeightsOrDefault(),
-		ServiceMeta: svc.Meta, ServicePort: svc.Port, ServiceSocketPath: svc.SocketPath,
+		ServiceMeta: meta, ServicePort: svc.Port, ServiceSocketPath: svc.SocketPath,
 		ServiceEnableTagOverride: svc.EnableTagOverride, ServiceLocality: svc.Locality, PeerName: svc.PeerName,
 		ServiceProxy: svc.Proxy, ServiceConnect: svc.Connect, ServicePorts: svc.Ports,
 		RaftIndex: svc.RaftIndex,
 	}
 }
+
+// noMeta is the metadata of all instances that have none. Client agents of Consul would show nil as null. Nobody changes it.
+var noMeta = map[string]string{}
 
 // NodeByID returns the node with an ID, or nil if there is none.
 func (s *Store) NodeByID(ws WatchSet, id string) *wire.Node {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -52,8 +54,34 @@ func (w *Write) query(id string) *wire.PreparedQuery {
 	return get[wire.PreparedQuery](w.Txn, tableQueries, byID, fold(id))
 }
 
-// putQuery writes a query. It returns an error if the name is taken by another query. A
-// template may have the same name as a query that is no template; the latter then wins.
+// errQueryName returns the error for a query whose name is taken.
+func errQueryName(q *wire.PreparedQuery) error {
+	return fmt.Errorf("name '%.200s' aliases an existing query name", q.Name)
+}
+
+// otherQuery reports whether another query has the name of q in an index.
+func otherQuery(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
+	other := get[wire.PreparedQuery](tx, tableQueries, index, fold(q.Name))
+	return other != nil && fold(other.ID) != fold(q.ID)
+}
+
+// nameTaken reports whether another query or template has the name of q.
+func nameTaken(tx *memdb.Txn, q *wire.PreparedQuery) bool {
+	return q.Name != "" && (otherQuery(tx, byName, q) || otherQuery(tx, byPattern, q))
+}
+
+// CheckQueryName returns an error if a query would get a name that another query or template has.
+func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
+	tx := s.read(nil)
+	old := get[wire.PreparedQuery](tx, tableQueries, byID, fold(q.ID))
+	if (old == nil || !wire.SameName(old.Name, q.Name)) && nameTaken(tx, q) {
+		return errQueryName(q)
+	}
+	return nil
+}
+
+// putQuery writes a query. It returns an error if the name is taken. The log of a cluster that never ran Consul may have a
+// template with the name of a query that is no template. The latter then wins.
 func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
 	n := *q
 	if n.Name != "" && w.query(n.Name) != nil {
@@ -63,11 +91,8 @@ func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
 	if n.Template.Type != "" {
 		index = byPattern
 	}
-	if n.Name != "" || index == byPattern {
-		other := get[wire.PreparedQuery](w.Txn, tableQueries, index, fold(n.Name))
-		if other != nil && fold(other.ID) != fold(n.ID) {
-			return fmt.Errorf("name '%.200s' aliases an existing query name", n.Name)
-		}
+	if (n.Name != "" || index == byPattern) && otherQuery(w.Txn, index, q) || nameTaken(w.Txn, q) && mayGoBack(w.Txn) {
+		return errQueryName(q)
 	}
 	if n.Session != "" && w.session(n.Session) == nil {
 		return ErrInvalidSession

@@ -8,6 +8,7 @@ import (
 
 // Kinds of kept objects. Those of the CA are in caroots.go.
 const (
+	KeptIntention   byte = 12 // of Consul before 1.9
 	KeptConfigEntry byte = 22 // config entries, which include intentions
 	KeptFederation  byte = 30 // other programs write one at each first election
 	KeptMetadata    byte = 31

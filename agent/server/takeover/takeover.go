@@ -38,6 +38,8 @@ type Config struct {
 	Members    func() []serf.Member // of the LAN pool
 	Access     bool                 // access control is on
 	Log        hclog.Logger
+	// AllowsByDefault is true if access control is off, or permits what no rule denies. Intentions have the same default.
+	AllowsByDefault bool
 }
 
 // Endpoints has the methods. It is safe for concurrent use.
@@ -54,18 +56,7 @@ func New(cfg Config, calls *call.Methods) *Endpoints {
 }
 
 func (e *Endpoints) methods(calls *call.Methods) []call.Method {
-	all := []call.Method{
-		call.Read(calls, "Takeover.Kept", call.Needs(mayReadKept), nil, e.kept),
-		call.Routed(calls, "Takeover.Finish", call.To(acl.Operator, acl.Write), nil, e.finishTakeover),
-	}
-	// Other servers and their clients send these to the leader.
-	for _, name := range []string{
-		"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.Get", "ConfigEntry.List", "ConfigEntry.ListAll", "ConfigEntry.ResolveServiceConfig",
-		"Intention.Apply", "Intention.Get", "Intention.List", "Intention.Match", "Intention.Check",
-	} {
-		all = append(all, call.Unary(calls, name, call.Free, func(context.Context, *wire.Empty, *wire.Empty) error { return errOnlyKept(name) }))
-	}
-	return all
+	return append(e.meshMethods(calls), call.Routed(calls, "Takeover.Finish", call.To(acl.Operator, acl.Write), nil, e.finishTakeover))
 }
 
 // errOthers means that a takeover cannot end yet.

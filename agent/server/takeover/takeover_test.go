@@ -94,15 +94,15 @@ func TestCallsOfConsulsClientsArePassedOn(t *testing.T) {
 	takenOver(t, nodes...)
 	client := serf.Member{Name: "c", Addr: net.IPv4(127, 0, 0, 1), Tags: map[string]string{"role": "node", "build": "1.21.4:deadbeef"}}
 	nodes[1].Raft.See(servertest.Consul(nodes[0]), client)
-	request := map[string]any{"Entry": map[string]any{"Kind": "service-defaults", "Name": "web"}, "Datacenter": "dc1"}
+	request := "\xb0service-defaults\x81\xa2Op\xa6upsert" // a string with msgpack values in it
 	entry := func() error {
 		return nodes[0].Pool.Call(t.Context(), nodes[1].Target, "ConfigEntry.Apply", &request, new(any))
 	}
-	if err := entry(); err == nil || !strings.HasPrefix(err.Error(), "rpc error making call: ConfigEntry.Apply: ") {
+	if err := entry(); err == nil || err.Error() != "rpc error making call: "+string(wire.ErrNoMesh) {
 		t.Errorf("a config entry does not reach the leader: %v", err)
 	}
 	nodes[1].Raft.See(client)
-	if err := entry(); err == nil || !strings.HasPrefix(err.Error(), "ConfigEntry.Apply: the leader is a Lictor server") {
+	if err := entry(); err == nil || err.Error() != string(wire.ErrNoMesh) {
 		t.Errorf("a config entry, with a leader of Lictor: %v", err)
 	}
 }

@@ -200,12 +200,7 @@ func AppendNodeService(b []byte, s *wire.NodeService) []byte {
 	if len(s.TaggedAddresses) > 0 {
 		b = AppendMap(append(b, `,"TaggedAddresses":`...), s.TaggedAddresses, `null`, appendServiceAddress)
 	}
-	b = append(b, `,"Meta":`...)
-	if len(s.Meta) == 0 {
-		b = append(b, `null`...)
-	} else {
-		b = appendStringMap(b, s.Meta, `null`)
-	}
+	b = appendStringMap(append(b, `,"Meta":`...), s.Meta, `null`)
 	b = AppendInt(b, `,"Port":`, s.MainPort())
 	if len(s.Ports) > 0 {
 		b = AppendJSON(append(b, `,"Ports":`...), s.Ports)

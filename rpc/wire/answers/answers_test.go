@@ -134,7 +134,7 @@ func TestAppendedAsMarshalled(t *testing.T) {
 // with as little as possible, and have ServicePorts as since 1.22.
 func TestEmptyPartsAsInConsul(t *testing.T) {
 	node := &wire.Node{Node: "rack0", Address: "10.9.0.0", Datacenter: "dc1"}
-	service := &wire.NodeService{ID: "cache", Service: "cache", Port: 6379, Meta: map[string]string{}}
+	service := &wire.NodeService{ID: "cache", Service: "cache", Port: 6379}
 	for _, row := range []struct {
 		got  []byte
 		want string

@@ -1,0 +1,172 @@
+package httpapi
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"strings"
+
+	"lictor/rpc/wire"
+)
+
+// These routes show the data of Consul's service mesh, which a cluster keeps when it is taken over.
+
+const (
+	configPath     = "/v1/config/"
+	intentionsPath = "/v1/connect/intentions"
+	intentionPath  = intentionsPath + "/"
+)
+
+var errNoMesh = failure(http.StatusBadRequest, "%s", wire.ErrNoMesh)
+
+// onlyReading returns a handler that refuses all changes, and says why.
+func onlyReading(read handler) handler {
+	return func(w http.ResponseWriter, r *request) error {
+		if r.Method != http.MethodGet {
+			return errNoMesh
+		}
+		return read(w, r)
+	}
+}
+
+// configEntries answers with the config entries of a kind, or with one of them.
+func (a *API) configEntries(w http.ResponseWriter, r *request) error {
+	path, err := r.name(configPath, "Must provide a kind")
+	if err != nil {
+		return err
+	}
+	kind, name, _ := strings.Cut(path, "/")
+	req := &wire.ConfigEntryQuery{Datacenter: r.dc(), Kind: kind, Name: name}
+	if name == "" {
+		reply, err := ask[wire.ConfigEntryList](a, w, r, plain, "ConfigEntry.List", req)
+		if err != nil {
+			return a.askOlderServer(w, r, err, kind, "")
+		}
+		a.writeJSON(w, r, append([]wire.ConfigEntry{}, reply.Entries...))
+		return nil
+	}
+	reply, err := ask[wire.ConfigEntryReply](a, w, r, plain, "ConfigEntry.Get", req)
+	switch {
+	case err != nil:
+		return a.askOlderServer(w, r, err, kind, name)
+	case len(reply.Entries) == 0:
+		return failure(http.StatusNotFound, "Config entry not found for %.64q / %.200q", kind, name)
+	}
+	a.writeJSON(w, r, reply.Entries[0])
+	return nil
+}
+
+func (a *API) intentions(w http.ResponseWriter, r *request) error {
+	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, "Intention.List", &wire.IntentionQuery{Datacenter: r.dc()})
+	if err != nil {
+		return a.askOlderServer(w, r, err, wire.KeptIntentions, "")
+	}
+	a.writeJSON(w, r, append([]*wire.Intention{}, reply.Intentions...))
+	return nil
+}
+
+// intention answers with the intention that has the ID in the path, or with the one between two services.
+func (a *API) intention(w http.ResponseWriter, r *request) error {
+	id, err := r.name(intentionPath, "Missing intention ID")
+	req := &wire.IntentionQuery{Datacenter: r.dc(), IntentionID: id}
+	if id == "exact" {
+		req.IntentionID = ""
+		req.Exact, err = intentionEnds(r)
+	}
+	if err != nil {
+		return err
+	}
+	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, "Intention.Get", req)
+	if err != nil || len(reply.Intentions) == 0 {
+		return cmp.Or(err, rpcError(wire.ErrNoIntention))
+	}
+	a.writeJSON(w, r, reply.Intentions[0])
+	return nil
+}
+
+// intentionService returns the service that a parameter names, with or without its namespace.
+func intentionService(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
+
+func intentionEnds(r *request) (*wire.IntentionEnds, error) {
+	source, destination := r.q.get("source"), r.q.get("destination")
+	if source == "" || destination == "" {
+		return nil, failure(http.StatusBadRequest, "The parameters 'source' and 'destination' are required")
+	}
+	ends := &wire.IntentionEnds{
+		SourceNS: wire.DefaultNamespace, SourceName: intentionService(source), SourceType: "consul",
+		DestinationNS: wire.DefaultNamespace, DestinationName: intentionService(destination),
+	}
+	if rest, ok := strings.CutPrefix(source, "peer:"); ok {
+		ends.SourcePeer, _, _ = strings.Cut(rest, "/")
+	}
+	return ends, nil
+}
+
+// intentionMatch answers with the intentions from or to each of some services.
+func (a *API) intentionMatch(w http.ResponseWriter, r *request) error {
+	match, names := &wire.IntentionMatch{Type: r.q.get("by")}, r.q.all("name")
+	if match.Type != wire.BySource && match.Type != wire.ByDestination || len(names) == 0 {
+		return failure(http.StatusBadRequest, "The parameters 'name' and 'by' are required, and 'by' must be 'source' or 'destination'")
+	}
+	for _, name := range names {
+		match.Entries = append(match.Entries, wire.IntentionService{Namespace: wire.DefaultNamespace, Name: intentionService(name)})
+	}
+	reply, err := ask[wire.IntentionMatches](a, w, r, plain, "Intention.Match", &wire.IntentionQuery{Datacenter: r.dc(), Match: match})
+	if err != nil {
+		return err
+	}
+	byName := map[string][]*wire.Intention{}
+	for i, list := range reply.Matches[:min(len(names), len(reply.Matches))] {
+		byName[names[i]] = append([]*wire.Intention{}, list...)
+	}
+	a.writeJSON(w, r, byName)
+	return nil
+}
+
+func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
+	ends, err := intentionEnds(r)
+	if err != nil {
+		return err
+	}
+	var verdict wire.IntentionVerdict
+	if err := a.readOnce(r, "Intention.Check", &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
+		return err
+	}
+	a.writeJSON(w, r, verdict)
+	return nil
+}
+
+func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
+	var c wire.CAConfiguration
+	if err := a.readOnce(r, "ConnectCA.ConfigurationGet", &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
+		return a.askOlderServer(w, r, err, wire.KeptCA, "")
+	}
+	a.writeJSON(w, r, c)
+	return nil
+}
+
+// readOnce calls a method that reads, and whose reply has no index.
+func (a *API) readOnce(r *request, method string, req wire.ReadRequest, reply any) error {
+	if err := a.options(r, plain, req.Options()); err != nil {
+		return err
+	}
+	req.Options().MinQueryIndex = 0
+	return a.write(r, method, req, reply)
+}
+
+// askOlderServer asks again if err is from a server that does not know Consul's calls: see wire.KeptRequest. It returns any
+// other error.
+func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what, name string) error {
+	if !errors.Is(err, wire.ErrOnlyKept) && !errors.Is(err, wire.ErrNoMethod) {
+		return err
+	}
+	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, "Takeover.Kept", &wire.KeptRequest{Datacenter: r.dc(), What: what, Name: name})
+	if err != nil {
+		return err
+	}
+	if len(reply.Body) == 0 {
+		return failure(http.StatusNotFound, "there is none")
+	}
+	a.writeEncoded(w, r, http.StatusOK, reply.Body)
+	return nil
+}

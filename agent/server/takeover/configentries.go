@@ -1,0 +1,202 @@
+package takeover
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file shows the config entries that Consul has left, and the settings of its CA.
+
+// meshMethods returns the methods for the data of Consul's service mesh.
+func (e *Endpoints) meshMethods(calls *call.Methods) []call.Method {
+	return []call.Method{
+		call.Read(calls, "ConfigEntry.Get", call.Needs(mayReadEntry), checkKind, getEntry),
+		call.Read(calls, "ConfigEntry.List", call.ShowsIf(seesEntries, hideList), checkKind, listEntries),
+		call.Read(calls, "ConfigEntry.ListAll", call.ShowsIf(seesEntries, hideAll), nil, listAllEntries),
+		call.Read(calls, "Intention.List", call.ShowsIf(seesIntentions, hideIntentions), nil, listIntentions),
+		call.OrError[wire.IntentionQuery](
+			call.ReadAs(calls, "Intention.Get", call.Own, nil, getIntention), // the right is for the services of what it finds
+			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
+		call.Read(calls, "Intention.Match", call.Needs(mayMatch), checkMatch, matchIntentions),
+		call.ReadOnce(calls, "Intention.Check", call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
+		// These settings say how the CA reaches its keys.
+		call.ReadOnce(calls, "ConnectCA.ConfigurationGet", call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
+		call.Read(calls, "Takeover.Kept", call.Needs(mayReadKept), nil, keptAsJSON),
+
+		calls.ForConsul("ConfigEntry.Apply", wire.ErrNoMesh),
+		calls.ForConsul("ConfigEntry.Delete", wire.ErrNoMesh),
+		calls.ForConsul("ConfigEntry.ResolveServiceConfig", wire.ErrNoMesh),
+		calls.ForConsul("Intention.Apply", wire.ErrNoMesh),
+	}
+}
+
+// kindOf says for each kind of config entries which right the name of an entry needs. The name of an entry with acl.Mesh is
+// not that of a service.
+var kindOf = map[string]acl.Resource{
+	"service-defaults": acl.Service, "service-resolver": acl.Service, "service-router": acl.Service, "service-splitter": acl.Service,
+	"ingress-gateway": acl.Service, "terminating-gateway": acl.Service, "api-gateway": acl.Service, "bound-api-gateway": acl.Service,
+	wire.ServiceIntentions: acl.Intention,
+	wire.ProxyDefaults:     acl.Mesh, "mesh": acl.Mesh, "exported-services": acl.Mesh, "sameness-group": acl.Mesh, "jwt-provider": acl.Mesh,
+	"http-route": acl.Mesh, "tcp-route": acl.Mesh, "inline-certificate": acl.Mesh, "file-system-certificate": acl.Mesh,
+	"control-plane-request-limit": acl.Mesh, "rate-limit": acl.Mesh,
+}
+
+// kindsOfOldReleases are the kinds that ConfigEntry.ListAll means if it names none, as up to Consul 1.8.
+var kindsOfOldReleases = []string{
+	"service-defaults", wire.ProxyDefaults, "service-resolver", "service-router", "service-splitter", "ingress-gateway", "terminating-gateway",
+}
+
+func checkKind(req *wire.ConfigEntryQuery) error {
+	if kindOf[req.Kind] == 0 {
+		return fmt.Errorf("invalid config entry kind: %.64s", req.Kind)
+	}
+	return nil
+}
+
+// seesMesh reports whether the caller may read all data of the service mesh.
+func seesMesh(a *call.Asker) bool { return a.Rules().Allow(acl.Operator, "", acl.Read) }
+
+// requireEntry returns an error if the caller may not read an entry. Those with the settings for all services are for
+// everybody who may read a service.
+func requireEntry(a *call.Asker, kind, name string) error {
+	switch res := kindOf[kind]; {
+	case seesMesh(a), (kind == wire.ProxyDefaults || kind == "mesh") && a.SeesSome(acl.Service):
+		return nil
+	case res.Named():
+		return a.Require(res, name, acl.Read)
+	}
+	return a.Require(acl.Mesh, "", acl.Read)
+}
+
+func mayReadEntry(a *call.Asker, req *wire.ConfigEntryQuery) error {
+	return requireEntry(a, req.Kind, req.Name)
+}
+
+func seesEntries(a *call.Asker, _ *wire.ConfigEntryQuery) bool {
+	return seesMesh(a) || a.Rules().Allow(acl.Mesh, "", acl.Read) || a.SeesSome(acl.Service) || a.SeesSome(acl.Intention)
+}
+
+func hideEntries(a *call.Asker, r *wire.ConfigEntries) bool {
+	all := len(r.Entries)
+	r.Entries = slices.DeleteFunc(r.Entries, func(e wire.ConfigEntry) bool { return requireEntry(a, e.Kind, e.Name) != nil })
+	return len(r.Entries) < all
+}
+
+func hideList(a *call.Asker, r *wire.ConfigEntryList) bool { return hideEntries(a, &r.ConfigEntries) }
+func hideAll(a *call.Asker, r *wire.AllConfigEntries) bool { return hideEntries(a, &r.ConfigEntries) }
+
+// fieldsOf returns the fields of a kept object with its indexes, in a new map.
+func fieldsOf(k *state.Kept) wire.Fields {
+	fields := wire.Fields{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
+	body, _ := k.Body.(map[string]any)
+	maps.Copy(fields, body)
+	return fields
+}
+
+// entries returns the entries of some kinds, with their secrets.
+func entries(s *state.Store, ws state.WatchSet, kinds ...string) (uint64, []wire.ConfigEntry) {
+	idx, all := s.Kept(ws, state.KeptConfigEntry)
+	var found []wire.ConfigEntry
+	for _, k := range all {
+		if kind, name, _ := strings.Cut(k.Key, "/"); slices.Contains(kinds, kind) {
+			found = append(found, wire.ConfigEntry{Kind: kind, Name: name, Fields: fieldsOf(k)})
+		}
+	}
+	return idx, found
+}
+
+// publicEntries returns the entries of a kind without their secrets.
+func publicEntries(s *state.Store, ws state.WatchSet, kind string) (uint64, []wire.ConfigEntry) {
+	idx, found := entries(s, ws, kind)
+	for i := range found {
+		found[i].Fields = wire.HideSecrets(found[i].Fields)
+	}
+	return idx, found
+}
+
+func listEntries(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, reply *wire.ConfigEntryList) (idx uint64, _ error) {
+	reply.Kind = req.Kind
+	idx, reply.Entries = publicEntries(s, ws, req.Kind)
+	return idx, nil
+}
+
+func getEntry(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, reply *wire.ConfigEntryReply) (uint64, error) {
+	idx, all := publicEntries(s, ws, req.Kind)
+	// The only entry of the kind "mesh" has that name in requests, and none of its own.
+	i := slices.IndexFunc(all, func(e wire.ConfigEntry) bool {
+		return wire.SameName(e.Name, req.Name) || e.Name == "" && req.Name == e.Kind
+	})
+	if i < 0 {
+		return idx, call.ErrNothing
+	}
+	reply.Entries = all[i : i+1]
+	return idx, nil
+}
+
+// listAllEntries is for the servers of a secondary datacenter, which replace their entries by these. So it hides no secrets,
+// and only servers may call it.
+func listAllEntries(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, reply *wire.AllConfigEntries) (idx uint64, _ error) {
+	kinds := req.Kinds
+	if len(kinds) == 0 {
+		kinds = kindsOfOldReleases
+	}
+	idx, reply.Entries = entries(s, ws, kinds...)
+	return idx, nil
+}
+
+func (e *Endpoints) caConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.CAConfiguration) error {
+	_, err := readCAConfiguration(e.cfg.State(), nil, reply)
+	return err
+}
+
+func readCAConfiguration(s *state.Store, ws state.WatchSet, to *wire.CAConfiguration) (uint64, error) {
+	idx, all := s.Kept(ws, state.KeptCAConfig)
+	if len(all) == 0 {
+		return idx, wire.ErrNoCAConfiguration
+	}
+	return idx, wire.Fields(wire.HideSecrets(fieldsOf(all[0]))).Into(to)
+}
+
+func mayReadKept(a *call.Asker, req *wire.KeptRequest) error {
+	if req.What == wire.KeptCA {
+		return a.Require(acl.Operator, "", acl.Write)
+	}
+	return a.Require(acl.Operator, "", acl.Read)
+}
+
+// keptAsJSON answers agents that do not know Consul's calls: see wire.KeptRequest.
+func keptAsJSON(s *state.Store, ws state.WatchSet, req *wire.KeptRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
+	var answer any
+	switch query := (&wire.ConfigEntryQuery{Kind: req.What, Name: req.Name}); {
+	case req.What == wire.KeptCA:
+		var c wire.CAConfiguration
+		if idx, err = readCAConfiguration(s, ws, &c); err == wire.ErrNoCAConfiguration {
+			err = call.ErrNothing
+		}
+		answer = c
+	case req.What == wire.KeptIntentions:
+		idx, answer, err = intentions(s, ws, false)
+	case req.Name == "":
+		var list []wire.ConfigEntry
+		idx, list = publicEntries(s, ws, req.What)
+		answer = append([]wire.ConfigEntry{}, list...)
+	default:
+		var one wire.ConfigEntryReply
+		if idx, err = getEntry(s, ws, query, &one); err == nil {
+			answer = one.Entries[0]
+		}
+	}
+	if err == nil {
+		reply.Body, err = json.Marshal(answer)
+	}
+	return idx, err
+}

@@ -1,0 +1,82 @@
+package takeover_test
+
+import (
+	"compress/gzip"
+	"encoding/json"
+	"io"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/snapshots/archive"
+	"lictor/rpc/wire"
+)
+
+// The snapshot is of Consul 1.21.4, and the other file has what its API answered.
+const recording = "../fsm/testdata/family/acl-mesh"
+
+// A server with Consul's data gives Consul's answers about the service mesh, also to agents that ask in the older way.
+func TestMeshDataAsConsulShowsIt(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	open := func(name string) io.Reader {
+		f, err := os.Open(recording + name)
+		must(err)
+		t.Cleanup(func() { f.Close() })
+		return f
+	}
+	e, r := servertest.Alone(t)
+	saved, err := archive.Open(open(".snap"), t.TempDir(), 1<<30)
+	must(err)
+	defer saved.Close()
+	state, err := saved.State()
+	must(err)
+	must(r.FSM.Restore(io.NopCloser(state)))
+	plain, err := gzip.NewReader(open(".expected.json.gz"))
+	must(err)
+	var answers map[string]json.RawMessage
+	must(json.NewDecoder(plain).Decode(&answers))
+
+	check := func(path, what string, typed any) {
+		t.Helper()
+		var want struct{ Body any }
+		must(json.Unmarshal(answers[path], &want))
+		newer, err := json.Marshal(typed)
+		must(err)
+		for _, b := range [][]byte{newer, servertest.AnswerTo[wire.EncodedAnswer](t, e, "Takeover.Kept", &wire.KeptRequest{What: what}).Body} {
+			var got any
+			if must(json.Unmarshal(b, &got)); !reflect.DeepEqual(got, want.Body) {
+				t.Errorf("%s: %s\nwant %s", path, b, answers[path])
+			}
+		}
+	}
+	for _, kind := range []string{"proxy-defaults", "service-defaults", "service-intentions", "service-resolver"} {
+		check("/v1/config/"+kind, kind, servertest.AnswerTo[wire.ConfigEntryList](t, e, "ConfigEntry.List", &wire.ConfigEntryQuery{Kind: kind}).Entries)
+	}
+	check("/v1/connect/intentions", wire.KeptIntentions, servertest.AnswerTo[wire.IndexedIntentions](t, e, "Intention.List", &wire.IntentionQuery{}).Intentions)
+	check("/v1/connect/ca/configuration", wire.KeptCA, servertest.AnswerTo[wire.CAConfiguration](t, e, "ConnectCA.ConfigurationGet", &wire.DCSpecificRequest{}))
+
+	for ends, want := range map[string]bool{"web db": true, "api db": false, "x cache": false, "db web": true} {
+		source, destination, _ := strings.Cut(ends, " ")
+		req := &wire.IntentionQuery{Check: &wire.IntentionEnds{SourceName: source, DestinationName: destination}}
+		if got := servertest.AnswerTo[wire.IntentionVerdict](t, e, "Intention.Check", req); got.Allowed != want {
+			t.Errorf("%s may call %s: %t", source, destination, got.Allowed)
+		}
+	}
+	for expr, name := range map[string]string{"Protocol == tcp": "db", "Meta.a == b": "web"} {
+		req := &wire.ConfigEntryQuery{Kind: "service-defaults", QueryOptions: wire.QueryOptions{Filter: expr}}
+		if got := servertest.AnswerTo[wire.ConfigEntryList](t, e, "ConfigEntry.List", req).Entries; len(got) != 1 || got[0].Name != name {
+			t.Errorf("%s: %v", expr, got)
+		}
+	}
+	// A secondary datacenter of an old release must get no kind that it does not know.
+	if got := servertest.AnswerTo[wire.AllConfigEntries](t, e, "ConfigEntry.ListAll", &wire.ConfigEntryQuery{}).Entries; len(got) != 4 {
+		t.Errorf("all entries for an old release: %v", got)
+	}
+}

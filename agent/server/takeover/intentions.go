@@ -1,0 +1,182 @@
+package takeover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file shows the intentions that Consul has left. Since its release 1.9, they are the sources in config entries of the
+// kind service-intentions. Before, each was an object of its own.
+
+// fromSource says which field of a source is which field of an intention.
+var fromSource = map[string]string{
+	"LegacyID": "ID", "LegacyMeta": "Meta", "LegacyCreateTime": "CreatedAt", "LegacyUpdateTime": "UpdatedAt",
+	"Name": "SourceName", "Peer": "SourcePeer", "SamenessGroup": "SourceSamenessGroup", "Type": "SourceType",
+	"Description": "Description", "Action": "Action", "Permissions": "Permissions", "Precedence": "Precedence",
+}
+
+// intentions returns all intentions, or only those that are objects of their own. Of two that fit a call, the first one counts.
+func intentions(s *state.Store, ws state.WatchSet, onlyLegacy bool) (uint64, []*wire.Intention, error) {
+	var all []wire.Fields
+	idx, legacy := s.Kept(ws, state.KeptIntention)
+	for _, k := range legacy {
+		all = append(all, fieldsOf(k))
+	}
+	if !onlyLegacy {
+		_, entries := publicEntries(s, ws, wire.ServiceIntentions)
+		for _, e := range entries {
+			all = append(all, sourcesOf(e)...)
+		}
+	}
+	out := make([]*wire.Intention, len(all))
+	for i, fields := range all {
+		out[i] = &wire.Intention{SourceNS: wire.DefaultNamespace, DestinationNS: wire.DefaultNamespace}
+		if err := fields.Into(out[i]); err != nil {
+			return idx, nil, fmt.Errorf("an intention cannot be read: %w", err)
+		}
+	}
+	slices.SortFunc(out, func(a, b *wire.Intention) int {
+		return cmp.Or(cmp.Compare(b.Precedence, a.Precedence), cmp.Compare(a.SourcePeer, b.SourcePeer),
+			cmp.Compare(a.SourceName, b.SourceName), cmp.Compare(a.DestinationName, b.DestinationName))
+	})
+	return idx, out, nil
+}
+
+// sourcesOf returns the intentions in a config entry.
+func sourcesOf(e wire.ConfigEntry) (all []wire.Fields) {
+	sources, _ := e.Fields["Sources"].([]any)
+	for _, s := range sources {
+		source, _ := s.(map[string]any)
+		fields := wire.Fields{"DestinationName": e.Name}
+		for _, name := range []string{"Meta", "JWT", "CreateIndex", "ModifyIndex"} {
+			fields[name] = e.Fields[name]
+		}
+		for from, to := range fromSource {
+			if source[from] != nil {
+				fields[to] = source[from]
+			}
+		}
+		all = append(all, fields)
+	}
+	return all
+}
+
+// seesIntention reports whether the caller may read the intentions between two services.
+func seesIntention(a *call.Asker, source, destination string) bool {
+	return seesMesh(a) || a.Rules().Allow(acl.Intention, source, acl.Read) || a.May(acl.Intention, destination, acl.Read)
+}
+
+func seesIntentions(a *call.Asker, _ *wire.IntentionQuery) bool {
+	return seesMesh(a) || a.SeesSome(acl.Intention)
+}
+
+func hideIntentions(a *call.Asker, r *wire.IndexedIntentions) bool {
+	all := len(r.Intentions)
+	r.Intentions = slices.DeleteFunc(r.Intentions, func(i *wire.Intention) bool { return !seesIntention(a, i.SourceName, i.DestinationName) })
+	return len(r.Intentions) < all
+}
+
+func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (idx uint64, err error) {
+	reply.DataOrigin = "legacy"
+	if _, legacy := s.Kept(nil, state.KeptIntention); len(legacy) == 0 && !req.Legacy {
+		reply.DataOrigin = "config"
+	}
+	idx, reply.Intentions, err = intentions(s, ws, req.Legacy)
+	return idx, err
+}
+
+// getIntention does not find an ID that the caller may not see.
+func getIntention(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (uint64, error) {
+	ends := req.Exact
+	if ends != nil && !seesIntention(a, ends.SourceName, ends.DestinationName) {
+		return 0, a.Deny(acl.Intention, ends.DestinationName, acl.Read)
+	}
+	idx, all, err := intentions(s, ws, false)
+	i := slices.IndexFunc(all, func(i *wire.Intention) bool {
+		if ends != nil {
+			return i.SourceName == ends.SourceName && i.SourcePeer == ends.SourcePeer && i.DestinationName == ends.DestinationName
+		}
+		return i.ID != "" && wire.SameName(i.ID, req.IntentionID) && seesIntention(a, i.SourceName, i.DestinationName)
+	})
+	if i < 0 {
+		return idx, call.Nothing(err)
+	}
+	reply.Intentions = all[i : i+1]
+	return idx, nil
+}
+
+// fits reports whether the name in an intention stands for a service.
+func fits(name, service string) bool { return name == "*" || name == service }
+
+// fitsSource is like fits, for a service of this cluster that calls.
+func fitsSource(i *wire.Intention, service string) bool {
+	return i.SourcePeer == "" && i.SourceSamenessGroup == "" && fits(i.SourceName, service)
+}
+
+// maxMatches limits the number of services in one request. Each has its own list in the reply.
+const maxMatches = 128
+
+func checkMatch(req *wire.IntentionQuery) error {
+	switch m := req.Match; {
+	case m == nil || m.Type != wire.BySource && m.Type != wire.ByDestination:
+		return errors.New("Match.Type must be 'source' or 'destination'")
+	case len(m.Entries) > maxMatches:
+		return fmt.Errorf("the request names %d services, and at most %d are allowed", len(m.Entries), maxMatches)
+	}
+	return nil
+}
+
+func mayMatch(a *call.Asker, req *wire.IntentionQuery) error {
+	for _, service := range req.Match.Entries {
+		if err := requireEntry(a, wire.ServiceIntentions, service.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func matchIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IntentionMatches) (uint64, error) {
+	idx, all, err := intentions(s, ws, false)
+	reply.Matches = make([][]*wire.Intention, len(req.Match.Entries))
+	for n, service := range req.Match.Entries {
+		for _, i := range all {
+			if req.Match.Type == wire.BySource && fitsSource(i, service.Name) || req.Match.Type == wire.ByDestination && fits(i.DestinationName, service.Name) {
+				reply.Matches[n] = append(reply.Matches[n], i)
+			}
+		}
+	}
+	return idx, err
+}
+
+var errNoCheck = errors.New("Check must be specified on args")
+
+func mayCheck(a *call.Asker, req *wire.IntentionQuery) error {
+	if req.Check == nil {
+		return errNoCheck
+	}
+	return requireEntry(a, "service-defaults", req.Check.DestinationName)
+}
+
+// checkIntention says whether Consul would let one service call another one. An intention with rules for single requests
+// has no action, and so does not allow a connection.
+func (e *Endpoints) checkIntention(_ context.Context, req *wire.IntentionQuery, reply *wire.IntentionVerdict) error {
+	if req.Check == nil {
+		return errNoCheck
+	}
+	_, all, err := intentions(e.cfg.State(), nil, false)
+	reply.Allowed = e.cfg.AllowsByDefault
+	if i := slices.IndexFunc(all, func(i *wire.Intention) bool {
+		return fitsSource(i, req.Check.SourceName) && fits(i.DestinationName, req.Check.DestinationName)
+	}); i >= 0 {
+		reply.Allowed = all[i].Action == "allow"
+	}
+	return err
+}
