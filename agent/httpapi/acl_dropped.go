@@ -34,8 +34,6 @@ func newerFields(object any) []string {
 		add("MaxTokenTTL", o.MaxTokenTTL != 0)
 		add("TokenLocality", o.TokenLocality == "global")
 		add("TokenNameFormat", o.TokenNameFormat != "")
-		add("OIDCLogoutURL", o.OIDCLogoutURL != "")
-		add("OIDCPostLogoutRedirectURIs", len(o.OIDCPostLogoutRedirectURIs) > 0)
 	}
 	return set
 }

@@ -55,16 +55,17 @@ func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
 
 // authMethodSummary is an auth method in a list.
 type authMethodSummary struct {
-	MaxTokenTTL   string `json:",omitempty"`
-	Name          string
-	Type          string
-	DisplayName   string `json:",omitempty"`
-	Description   string `json:",omitempty"`
-	TokenLocality string `json:",omitempty"`
+	MaxTokenTTL     string `json:",omitempty"`
+	Name            string
+	Type            string
+	DisplayName     string `json:",omitempty"`
+	Description     string `json:",omitempty"`
+	TokenLocality   string `json:",omitempty"`
+	TokenNameFormat string `json:",omitempty"`
 }
 
 func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
-	s := authMethodSummary{Name: m.Name, Type: m.Type, DisplayName: m.DisplayName, Description: m.Description, TokenLocality: m.TokenLocality}
+	s := authMethodSummary{Name: m.Name, Type: m.Type, DisplayName: m.DisplayName, Description: m.Description, TokenLocality: m.TokenLocality, TokenNameFormat: m.TokenNameFormat}
 	if m.MaxTokenTTL != 0 {
 		s.MaxTokenTTL = m.MaxTokenTTL.String()
 	}

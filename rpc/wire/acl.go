@@ -143,10 +143,7 @@ type ACLAuthMethod struct {
 	TokenLocality string `json:",omitempty"` // "" and "local", or "global"
 	// TokenNameFormat is like a BindName. It gives the beginning of the names of the method's tokens.
 	TokenNameFormat string `json:",omitempty" codec:",omitempty"`
-	// The servers keep these two fields of Consul 2.0 and later, and do not use them.
-	OIDCLogoutURL              string   `json:",omitempty" codec:",omitempty"`
-	OIDCPostLogoutRedirectURIs []string `json:",omitempty" codec:",omitempty"`
-	Config                     map[string]any
+	Config          map[string]any
 	RaftIndex
 }
 

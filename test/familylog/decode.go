@@ -371,7 +371,7 @@ func (d *decoder) fields(v reflect.Value, n uint64) error {
 		}
 	}
 	for i, f := range fields {
-		if !there[i] && !slices.Contains([]string{"old", "fork", "ours"}, f.log) && (!d.sparse || f.log == "some" || len(f.one) > 0) {
+		if !there[i] && !slices.Contains([]string{"old", "new", "fork", "ours"}, f.log) && (!d.sparse || f.log == "some" || len(f.one) > 0) {
 			d.in("."+f.name, func() error { d.wrong("is missing"); return nil })
 		}
 	}

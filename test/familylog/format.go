@@ -9,6 +9,7 @@ import "time"
 //	some   it is not empty
 //	fork   only the build that wrote the captures has it
 //	ours   only this program has it, and Consul skips it
+//	new    releases since 1.22 have it, and earlier ones skip it
 //	old    releases before 1.11 have it, later ones do not
 //
 // A tag `one` lists the values that a string may have.
@@ -166,19 +167,28 @@ type service struct {
 		Native                   bool
 		SidecarService, PeerMeta map[string]free
 	}
+	Ports []port          `log:"new"`
+	AI    map[string]free `log:"new"`
+}
+
+type port struct {
+	Name    string
+	Port    int
+	Default bool
 }
 
 type proxy struct {
 	DestinationServiceName, DestinationServiceID, LocalServiceAddress, LocalServiceSocketPath, Mode, MutualTLSMode string
 
-	LocalServicePort int
-	Config           settings
-	Upstreams        []upstream
-	MeshGateway      meshGateway
-	Expose           expose
-	TransparentProxy transparentProxy
-	EnvoyExtensions  []free
-	AccessLogs       accessLogs
+	LocalServicePort  int
+	Config            settings
+	Upstreams         []upstream
+	MeshGateway       meshGateway
+	Expose            expose
+	TransparentProxy  transparentProxy
+	EnvoyExtensions   []free
+	AccessLogs        accessLogs
+	LocalServicePorts []port `log:"new"`
 }
 
 type upstream struct {
@@ -191,6 +201,7 @@ type upstream struct {
 	MeshGateway         meshGateway
 	IngressHosts        []string
 	CentrallyConfigured bool
+	DestinationPort     string `log:"new"`
 }
 
 type meshGateway struct{ Mode string }
@@ -416,6 +427,7 @@ type token struct {
 	CreateTime              time.Time
 	Hash                    []byte `log:"some"`
 	Type, Rules             string `log:"old"`
+	Name                    string `log:"new"`
 }
 
 type tokensRequest struct {
@@ -459,6 +471,7 @@ type authMethod struct {
 	DisplayName, Description, TokenLocality string
 	MaxTokenTTL                             time.Duration
 	Config                                  settings
+	TokenNameFormat                         string `log:"new"`
 }
 
 // The service mesh
