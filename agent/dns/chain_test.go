@@ -49,6 +49,10 @@ func TestChains(t *testing.T) {
 	if got := texts(r.get("ext.service.consul.", dns.TypeAAAA).Answer); !slices.Equal(got, []string{"ext.service.consul. CNAME db.example.net.", "db.example.net. AAAA 2001:db8::1"}) {
 		t.Errorf("%q", got)
 	}
+	if got := strings.Join(texts(r.get("ext.service.consul.", dns.TypeTXT).Answer), "|"); got != "ext.service.consul. CNAME db.example.net.|db.example.net. CNAME real.example.net.|"+
+		`real.example.net. TXT "x"` {
+		t.Errorf("%s", got)
+	}
 	if m := r.get("long.service.consul.", dns.TypeA); len(m.Answer) != 6 {
 		t.Errorf("over TCP: %v", m)
 	}

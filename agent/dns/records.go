@@ -28,7 +28,7 @@ const (
 // its records are immutable.
 type recordSet struct {
 	choices    []choice
-	aliases    []choice // CNAME records, used only if there are no choices
+	aliases    []string // addresses that are host names
 	minSize    int      // size in bytes that even the shortest choice adds to an answer
 	extraCount int      // number of different extras of the choices
 	zone       []byte   // common end of all targets that have extras and of the owners of extras, in wire format
@@ -47,6 +47,14 @@ func (s *recordSet) pick(n, want int) []int {
 		out[i] = i
 	}
 	return out
+}
+
+// host returns a host name of which the service is an alias, or "". It is an alias only if it has no choices.
+func (s *recordSet) host() string {
+	if len(s.choices) > 0 || len(s.aliases) == 0 {
+		return ""
+	}
+	return s.aliases[s.pick(len(s.aliases), 1)[0]]
 }
 
 // choice is one answer record, with its records for the additional section.

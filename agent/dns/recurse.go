@@ -61,6 +61,17 @@ func (s *Server) relay(q *query, shared *dns.Msg) *dns.Msg {
 	return &m
 }
 
+// alias returns the CNAME record of owner, and the records that its target host leads to. An alias is one for
+// every type of question (RFC 1034, section 3.6.2). The other arguments are those of chase.
+func (s *Server) alias(ctx context.Context, q *query, owner, host string, qtype uint16, ttl uint32, depth int, wait bool) ([]dns.RR, error) {
+	records := []dns.RR{&dns.CNAME{Hdr: header(owner, dns.TypeCNAME, ttl), Target: host}}
+	if qtype == dns.TypeCNAME {
+		return records, nil
+	}
+	chain, err := s.chase(ctx, q, host, qtype, ttl, depth+1, wait)
+	return withoutLoop(append(records, chain...)), err
+}
+
 // chase returns the records that a host name leads to: from the catalog if the name is in
 // our zones, and from the recursors otherwise. Without recursors, it returns none for
 // names outside our zones. ttl replaces the TTLs of a recursor's records. depth is the
@@ -80,9 +91,9 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 		return nil, errWouldBlock
 	}
 	question := new(dns.Msg)
-	question.SetQuestion(host, dns.TypeA)
-	if qtype == dns.TypeAAAA {
-		question.Question[0].Qtype = qtype
+	question.SetQuestion(host, qtype)
+	if qtype == dns.TypeANY {
+		question.Question[0].Qtype = dns.TypeA
 	}
 	answer, err := s.askRecursors(ctx, q, question, "udp")
 	if err == nil && answer.Truncated {
@@ -97,7 +108,7 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 }
 
 // follow returns the CNAME chain in a recursor's answer, from the name in the question to
-// its addresses. It ignores all other records, because a malicious server could add false
+// its records. It ignores all other records, because a malicious server could add false
 // ones about names in our zones. If the chain leads into our zones, it continues with the
 // catalog.
 func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
@@ -166,6 +177,9 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 			return nil, chainError(err)
 		}
 		a, ttl = nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(qtype)), q.gen.nodeTTL
+		if qtype == dns.TypeTXT && len(d.node.Meta) > 0 {
+			return metaTXT(host, d.node.Meta, ttl), nil
+		}
 	case formService, formQuery:
 		var d *data
 		var err error
@@ -179,12 +193,10 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 			return nil, chainError(err)
 		}
 		set := s.recordSet(d, z, n, kindOf(qtype), ttl)
-		if len(set.choices) > 0 {
+		if len(set.choices) > 0 && serviceHas(qtype) {
 			return withOwners(set.choices, set.pick(len(set.choices), maxChainNoEDNS), host), nil
 		}
-		if len(set.aliases) > 0 {
-			a = address{host: set.aliases[set.pick(len(set.aliases), 1)[0]].host}
-		}
+		a = address{host: set.host()}
 	}
 	switch {
 	case a.addr.IsValid():
@@ -194,9 +206,7 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 		}
 		return []dns.RR{rr}, nil
 	case a.host != "":
-		chain, err := s.chase(ctx, q, a.host, qtype, ttl, depth+1, wait)
-		alias := &dns.CNAME{Hdr: header(host, dns.TypeCNAME, ttl), Target: a.host}
-		return append([]dns.RR{alias}, chain...), err
+		return s.alias(ctx, q, host, a.host, qtype, ttl, depth, wait)
 	}
 	return nil, nil
 }

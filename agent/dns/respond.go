@@ -190,38 +190,40 @@ func kindOf(qtype uint16) recordKind {
 	}
 }
 
+// asksForAddresses reports whether address records can answer a question of type qtype.
+func asksForAddresses(qtype uint16) bool {
+	return qtype == dns.TypeA || qtype == dns.TypeAAAA || qtype == dns.TypeANY
+}
+
+// serviceHas reports whether the choices of a service can answer a question of type qtype.
+func serviceHas(qtype uint16) bool { return asksForAddresses(qtype) || qtype == dns.TypeSRV }
+
 func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	switch q.Qtype {
-	case dns.TypeA, dns.TypeAAAA, dns.TypeANY, dns.TypeTXT:
-	default:
-		return s.negative(q, z, dns.RcodeSuccess), nil // even if there is no such node
-	}
 	d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text}, wait)
 	if err != nil {
 		return nil, err
 	}
 	if d.node == nil {
+		if !asksForAddresses(q.Qtype) && q.Qtype != dns.TypeTXT {
+			return s.negative(q, z, dns.RcodeSuccess), nil // as in Consul
+		}
 		return s.missing(q, z, d.below), nil
 	}
 	m := q.authoritative()
 	ttl := q.gen.nodeTTL
-	if q.Qtype != dns.TypeTXT {
-		switch a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(q.Qtype)); {
-		case a.host != "":
-			m.Answer = append(m.Answer, &dns.CNAME{Hdr: header(q.Name, dns.TypeCNAME, ttl), Target: a.host})
-			chain, err := s.chase(ctx, q, a.host, q.Qtype, ttl, 1, wait)
-			if err != nil {
-				return nil, err
-			}
-			m.Answer = withoutLoop(append(m.Answer, chain...))
-		case a.addr.IsValid():
-			m.Answer = append(m.Answer, addressRR(q.Name, a.addr, ttl))
+	switch a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(q.Qtype)); {
+	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // also for a node with a host name
+	case a.host != "":
+		if m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, 0, wait); err != nil {
+			return nil, err
 		}
+	case a.addr.IsValid() && asksForAddresses(q.Qtype):
+		m.Answer = []dns.RR{addressRR(q.Name, a.addr, ttl)}
 	}
 	switch {
 	case q.Qtype == dns.TypeTXT || q.Qtype == dns.TypeANY:
 		m.Answer = append(m.Answer, metaTXT(q.Name, d.node.Meta, ttl)...)
-	case q.gen.NodeMetaTXT:
+	case q.gen.NodeMetaTXT && asksForAddresses(q.Qtype):
 		m.Extra = metaTXT(q.Name, d.node.Meta, ttl)
 	}
 	if len(m.Answer) == 0 {
@@ -259,26 +261,23 @@ func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name,
 	if d.empty() {
 		return s.missing(q, z, n.parent), nil
 	}
-	switch {
-	case n.srvOnly && q.Qtype != dns.TypeSRV:
-		return s.negative(q, z, dns.RcodeSuccess), nil
-	case kindOf(q.Qtype) == kindANY && q.Qtype != dns.TypeANY:
+	if n.srvOnly && q.Qtype != dns.TypeSRV {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
 	set := s.recordSet(d, z, n, kindOf(q.Qtype), ttl)
-	if len(set.choices) > 0 {
+	if len(set.choices) > 0 && serviceHas(q.Qtype) {
 		return s.choose(ctx, q, set, ttl, wait)
 	}
-	if len(set.aliases) == 0 {
+	host := set.host()
+	if host == "" {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
-	alias := set.aliases[set.pick(len(set.aliases), 1)[0]]
-	chain, err := s.chase(ctx, q, alias.host, q.Qtype, ttl, 1, wait)
+	chain, err := s.alias(ctx, q, q.Name, host, q.Qtype, ttl, 0, wait)
 	if err != nil {
 		return nil, err
 	}
 	m := q.authoritative()
-	m.Answer = withoutLoop(append([]dns.RR{withOwner(alias.rr, q.Name)}, chain...))
+	m.Answer = chain
 	m.Truncated = s.fit(q, m)
 	return m, nil
 }
@@ -321,7 +320,7 @@ func (s *Server) addressRecords(d *data, n name, kind recordKind, wan bool, ttl 
 		switch {
 		case seen[a]:
 		case a.host != "":
-			out.aliases = append(out.aliases, choice{rr: &dns.CNAME{Hdr: header("", dns.TypeCNAME, ttl), Target: a.host}, host: a.host})
+			out.aliases = append(out.aliases, a.host)
 		case a.addr.IsValid():
 			rr := addressRR("", a.addr, ttl)
 			out.choices = append(out.choices, choice{rr: rr, body: packRR(rr)})

@@ -28,6 +28,7 @@ func filled(server bool) *catalog {
 	c.service("w9", "svcip", 90, withAddress("10.9.9.9"))
 	c.service("w9", "ext", 90, withAddress("db.example.net"))
 	c.service("w9", "loop", 90, withAddress("loop.service.consul"))
+	c.service("w9", "toweb", 90, withAddress("web.service.consul"))
 	c.service("w9", "noport", 0)
 	c.service("two", "dual", 5)
 	c.service("w9", "warned", 1, withWeights(9, 2), withStatus("warning"))
@@ -75,6 +76,10 @@ var rows = []struct {
 	{"a.b.node.consul.", dns.TypeTXT, 0, "a.b.node.consul. TXT \"a`=b=c``d\"|a.b.node.consul. TXT \"plain\"", "", false},
 	{"host.node.consul.", dns.TypeA, 0, "host.node.consul. CNAME node.example.net.", "", false},
 	{"inner.node.consul.", dns.TypeA, 0, "inner.node.consul. CNAME w9.node.consul.|w9.node.consul. A 10.0.0.9", "", false},
+	{"host.node.consul.", dns.TypeHTTPS, 0, "host.node.consul. CNAME node.example.net.", "", false},
+	{"host.node.consul.", dns.TypeSRV, 0, "host.node.consul. CNAME node.example.net.", "", false},
+	{"inner.node.consul.", dns.TypeMX, 0, "inner.node.consul. CNAME w9.node.consul.", "", false},
+	{"inner.node.consul.", dns.TypeTXT, 0, `inner.node.consul. CNAME w9.node.consul.|w9.node.consul. TXT "rack=r9"`, "", false},
 	{"under_score.node.consul.", dns.TypeA, 0, "under_score.node.consul. A 10.0.0.31", "", false},
 
 	{"web.service.consul.", dns.TypeA, 0, "web.service.consul. A 10.0.0.9", "", false},
@@ -96,6 +101,12 @@ var rows = []struct {
 	{"broken.service.consul.", dns.TypeA, 0, "", "", true},
 	{"broken.service.consul.", dns.TypeSRV, 0, "", "", true},
 	{"ext.service.consul.", dns.TypeA, 0, "ext.service.consul. CNAME db.example.net.", "", false},
+	{"ext.service.consul.", dns.TypeHTTPS, 0, "ext.service.consul. CNAME db.example.net.", "", false},
+	{"ext.service.consul.", dns.TypeMX, 0, "ext.service.consul. CNAME db.example.net.", "", false},
+	{"ext.service.consul.", dns.TypeTXT, 0, "ext.service.consul. CNAME db.example.net.", "", false},
+	{"one.service.consul.", dns.TypeCNAME, 0, "one.service.consul. CNAME three.service.consul.", "", false},
+	{"toweb.service.consul.", dns.TypeMX, 0, "toweb.service.consul. CNAME web.service.consul.", "", false},
+	{"mixed.service.consul.", dns.TypeMX, 0, "", "", true},
 	{"mixed.service.consul.", dns.TypeA, 0, "mixed.service.consul. A 10.0.0.9", "", false},
 	{"one.service.consul.", dns.TypeA, 0, "one.service.consul. CNAME three.service.consul.|three.service.consul. CNAME five.service.consul.|" +
 		"five.service.consul. CNAME one.service.consul.", "", false},
