@@ -121,8 +121,8 @@ func (c *alias) remoteHasService(ctx context.Context, id string) bool {
 	return false
 }
 
-// judge returns the worst status among the checks of the node and those of the service.
-// If no service is named, it uses all checks on the node.
+// judge returns the worst status among the checks of the node itself and those of the service,
+// if one is named.
 //
 // It ignores itself, and all aliases that do not belong to the service. Otherwise two
 // aliases that watch each other would stay critical for ever.
@@ -131,7 +131,7 @@ func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool)
 	ofService := func(hc *wire.HealthCheck) bool { return c.service != "" && wire.SameName(hc.ServiceID, c.service) }
 	list = slices.DeleteFunc(slices.Clone(list), func(hc *wire.HealthCheck) bool {
 		other := !ofService(hc)
-		return wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id || c.service != "" && hc.ServiceID != "" && other || hc.Type == KindAlias && other
+		return wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id || other && (hc.ServiceID != "" || hc.Type == KindAlias)
 	})
 	slices.SortFunc(list, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
 	for _, hc := range list {

@@ -5,9 +5,9 @@
 // A check connects to any address and runs any program that its author chose, with the
 // rights of the agent. So whoever may register checks decides what the agent can be made
 // to reach. The answer of a target is limited in time and in size, and appears only as
-// the output of the check. An HTTP check follows redirects only to the same host: a
-// target that redirects elsewhere is critical, and cannot make the agent send requests to
-// others (CVE-2022-29153).
+// the output of the check. With a redirect, the target of an HTTP check can make the agent
+// send its request to another address, unless the check forbids that. Such a request has no
+// secret headers, and the body of its answer is not read (CVE-2022-29153).
 package checks
 
 import (

@@ -3,9 +3,11 @@ package checks_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -105,9 +107,6 @@ func closed(t testing.TB) string {
 }
 
 func TestHTTP(t *testing.T) {
-	elsewhere := 0
-	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { elsewhere++ }))
-	defer other.Close()
 	mux := http.NewServeMux()
 	mux.HandleFunc("/ok", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s %s %s", r.Method, r.Host, r.Header.Get("User-Agent"), r.Header.Get("X-A"), r.Header.Get("Content-Length"))
@@ -115,7 +114,6 @@ func TestHTTP(t *testing.T) {
 	mux.HandleFunc("/201", func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(201) })
 	mux.HandleFunc("/429", func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(429) })
 	mux.HandleFunc("/500", func(w http.ResponseWriter, r *http.Request) { http.Error(w, "broken", 500) })
-	mux.HandleFunc("/away", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, other.URL, http.StatusFound) })
 	mux.HandleFunc("/home", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/201", http.StatusFound) })
 	mux.HandleFunc("/loop", func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/loop", http.StatusFound) })
 	mux.HandleFunc("/big", func(w http.ResponseWriter, r *http.Request) {
@@ -141,10 +139,6 @@ func TestHTTP(t *testing.T) {
 	expect(t, at("/home", ""), checks.Options{}, "passing")
 	expect(t, at("/home", `,"disable_redirects":true`), checks.Options{}, "critical", "302 Found")
 	expect(t, at("/loop", ""), checks.Options{}, "critical", "302 Found")
-	expect(t, at("/away", ""), checks.Options{}, "critical", "302 Found", "not followed", "another host or port")
-	if elsewhere != 0 {
-		t.Errorf("a target sent the agent elsewhere %d times", elsewhere)
-	}
 	expect(t, at("/hang", `,"timeout":"10ms"`), checks.Options{}, "critical", "Timed out (10ms)")
 	expect(t, at("/endless", ""), checks.Options{}, "passing")
 	expect(t, `{"http":"http://user:CANARY@`+closed(t)+`/"}`, checks.Options{}, "critical", "hidden@", "connection refused")
@@ -159,6 +153,50 @@ func TestHTTP(t *testing.T) {
 	}
 	if got := ask(t, `{"http":"http://user:CANARY@`+closed(t)+`/"}`, checks.Options{}); strings.Contains(got.output, "CANARY") {
 		t.Errorf("leaks: %s", got.output)
+	}
+}
+
+// A target can send the check to another address. That gets no secrets, and what it answers is not shown (CVE-2022-29153).
+func TestRedirectToAnotherAddress(t *testing.T) {
+	var mu sync.Mutex
+	got := map[string]http.Header{} // by path
+	serve := func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		got[r.URL.Path] = r.Header
+		switch to := r.URL.Query().Get("to"); {
+		case to != "":
+			http.Redirect(w, r, to, http.StatusFound)
+		case r.URL.Path == "/sick":
+			http.Error(w, "CANARY", http.StatusServiceUnavailable)
+		default:
+			fmt.Fprint(w, "CANARY")
+		}
+	}
+	target, other := httptest.NewServer(http.HandlerFunc(serve)), httptest.NewServer(http.HandlerFunc(serve))
+	defer target.Close()
+	defer other.Close()
+	const secrets = `"Authorization":["a"],"Cookie":["a"],"X-Consul-Token":["a"],"X-Api-Key":["a"],"X-Auth":["a"],"X-Other":["Bearer abcdefg"]`
+	via := func(to, more string) string {
+		return `{"http":"` + target.URL + `/?to=` + to + `","header":{"X-Probe":["1"],` + secrets + `}` + more + `}`
+	}
+
+	expect(t, via(other.URL+"/never", `,"disable_redirects":true`), checks.Options{}, "critical", "302 Found")
+	expect(t, via("/home", ""), checks.Options{}, "passing", "CANARY")
+	for path, status := range map[string]string{"/well": "passing", "/sick": "critical", "/on?to=/second": "passing"} {
+		if r := ask(t, via(other.URL+path, ""), checks.Options{}); r.status != status || strings.Contains(r.output, "CANARY") || !strings.Contains(r.output, other.Listener.Addr().String()) {
+			t.Errorf("%s: %+v, want %s", path, r, status)
+		}
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	if got["/never"] != nil || got["/home"].Get("X-Api-Key") == "" {
+		t.Errorf("headers by path: %v", got)
+	}
+	for _, path := range []string{"/well", "/second"} {
+		if names := slices.Sorted(maps.Keys(got[path])); !slices.Equal(names, []string{"Accept", "Accept-Encoding", "Connection", "User-Agent", checks.Mark, "X-Probe"}) {
+			t.Errorf("%s got the headers %q", path, names)
+		}
 	}
 }
 
@@ -473,6 +511,32 @@ func TestAliasOfThisAgent(t *testing.T) {
 			synctest.Wait()
 			if got := h.last(); got.status != tc.status || !strings.Contains(got.output, tc.word) {
 				t.Errorf("%+v: %+v, want %s %q", tc.set, got, tc.status, tc.word)
+			}
+		}
+	})
+}
+
+func TestAliasOfANodeIgnoresItsServices(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, s := newRegistry(), &servers{changed: make(chan struct{}, 1)}
+		var results [2]recorder
+		for i, node := range []string{"n1", "n2"} {
+			c, err := checks.New(&checks.Definition{ID: "alias", AliasNode: node}, checks.Options{Notify: &results[i], Node: "n1", Registry: r, RPC: s})
+			if err != nil {
+				t.Fatal(err)
+			}
+			go c.Run(t.Context())
+		}
+		ofService := wire.HealthCheck{CheckID: "reports", ServiceID: "reports", Status: "critical"}
+		r.set(new(ofService))
+		for index, status := range []string{"passing", "warning", "critical"} {
+			r.set(&wire.HealthCheck{CheckID: "disk", Status: status})
+			s.put(false, uint64(1+index), &ofService, &wire.HealthCheck{CheckID: "disk", Status: status})
+			synctest.Wait()
+			for i := range results {
+				if got := results[i].last(); got.status != status {
+					t.Errorf("node n%d: %+v, want %s", i+1, got, status)
+				}
 			}
 		}
 	})

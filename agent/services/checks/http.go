@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -46,14 +47,13 @@ func newHTTP(d *Definition, o Options) (Check, error) {
 			MaxResponseHeaderBytes: maxBody,
 		}
 		defer tr.CloseIdleConnections()
-		var notFollowed string
+		left := false // a redirect has led away from the target
 		client := &http.Client{Transport: tr, CheckRedirect: func(req *http.Request, via []*http.Request) error {
-			switch {
-			case d.DisableRedirects || len(via) >= maxRedirects:
+			if d.DisableRedirects || len(via) >= maxRedirects {
 				return http.ErrUseLastResponse
-			case !sameTarget(target, req.URL):
-				notFollowed = fmt.Sprintf(" (not followed: %.256s is another host or port)", req.URL.Host)
-				return http.ErrUseLastResponse
+			}
+			if left = left || !sameTarget(target, req.URL); left {
+				maps.DeleteFunc(req.Header, isSecretHeader)
 			}
 			return nil
 		}}
@@ -66,9 +66,14 @@ func newHTTP(d *Definition, o Options) (Check, error) {
 			return d.failure(ctx, what, unwrapURL(err))
 		}
 		defer resp.Body.Close()
-		out := script.NewOutput(o.MaxOutput)
-		_, _ = io.Copy(out, io.LimitReader(resp.Body, maxBody)) // the status has already decided the result
-		text := fmt.Sprintf("%s: %.256s%s Output: %s", what, resp.Status, notFollowed, out.String())
+		text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
+		if left { // the target has chosen this address, which perhaps only the agent can reach
+			text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", resp.Request.URL.Host)
+		} else {
+			out := script.NewOutput(o.MaxOutput)
+			_, _ = io.Copy(out, io.LimitReader(resp.Body, maxBody)) // the status has already decided the result
+			text += out.String()
+		}
 		switch {
 		case resp.StatusCode >= 200 && resp.StatusCode <= 299:
 			return wire.HealthPassing, text

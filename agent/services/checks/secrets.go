@@ -48,6 +48,15 @@ func (d *Definition) publicOutput() *publicText {
 	return &publicText{all, strings.NewReplacer(pairs...)}
 }
 
+// isSecretHeader reports whether a header is meant for the target of a check alone. Referer has the URL of the target with
+// its query.
+func isSecretHeader(name string, values []string) bool {
+	var found secrets
+	found.inWords(strings.Join(values, " "))
+	name = strings.ToLower(name)
+	return len(found) > 0 || wire.IsSecretName(name) || name == "referer" || strings.Contains(name, "auth") || strings.HasSuffix(name, "key")
+}
+
 // publicText hides secrets in outputs.
 type publicText struct {
 	secrets secrets
