@@ -251,7 +251,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 		return results, nil
 	case wire.KVGetOrEmpty:
 		if cur == nil {
-			cur = &wire.DirEntry{Key: e.Key}
+			return withoutValue(e), nil
 		}
 		return []*wire.TxnResult{{KV: cur}}, nil
 	case wire.KVCheckNotExists:
@@ -264,6 +264,10 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 		return nil, fmt.Errorf("unknown KV verb %q", op.Verb)
 	}
 	switch {
+	case cur == nil && op.Verb == wire.KVCheckSession:
+		return nil, fmt.Errorf("failed to check session, key %q doesn't exist", e.Key)
+	case cur == nil && op.Verb == wire.KVCheckIndex:
+		return nil, fmt.Errorf("failed to check index, key %q doesn't exist", e.Key)
 	case cur == nil:
 		return nil, fmt.Errorf("key %q doesn't exist", e.Key)
 	case op.Verb == wire.KVGet:

@@ -33,6 +33,14 @@ func txnStore(t *testing.T) *state.Store {
 	return s
 }
 
+func TestGetOrEmptyRepeatsTheRequestWithoutItsValue(t *testing.T) {
+	t.Parallel()
+	_, results, errs := txnStore(t).TxnRO([]*wire.TxnOp{kvOp("get-or-empty", wire.DirEntry{Key: "x", Flags: 7, Session: "s", Value: []byte("v")})})
+	if want := []*wire.TxnResult{{KV: &wire.DirEntry{Key: "x", Flags: 7, Session: "s"}}}; errs != nil || !reflect.DeepEqual(results, want) {
+		t.Errorf("%+v, %+v", results[0].KV, errs)
+	}
+}
+
 func TestTxnOperations(t *testing.T) {
 	t.Parallel()
 	node := func(verb string, n wire.Node) *wire.TxnOp {
@@ -67,6 +75,8 @@ func TestTxnOperations(t *testing.T) {
 		{"get no tree", kvOp("get-tree", at("x", 0)), "", ""},
 		{"check index", kvOp("check-index", at("a", 1)), "", "a 1"},
 		{"check index, stale", kvOp("check-index", at("a", 2)), `failed index check for key "a", current modify index 1 != 2`, ""},
+		{"check index of nothing", kvOp("check-index", at("x", 0)), `failed to check index, key "x" doesn't exist`, ""},
+		{"check session of nothing", kvOp("check-session", *held("x", "", "s")), `failed to check session, key "x" doesn't exist`, ""},
 		{"check session", kvOp("check-session", *held("b", "", "s")), "", "b 4"},
 		{"check session, other", kvOp("check-session", *held("b", "", "x")), `failed session check for key "b", current session "s" != "x"`, ""},
 		{"check not exists", kvOp("check-not-exists", at("x", 0)), "", ""},
