@@ -156,6 +156,8 @@ func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *peri
 	if c.tally.needWarning == 0 {
 		c.tally.needWarning = c.tally.needCritical
 	}
+	// The first result counts at once, so that a restart of the agent does not delay it.
+	c.tally.passes, c.tally.failures = c.tally.needPassing, c.tally.needCritical
 	if d.Timeout > 0 {
 		c.timeout = d.Timeout
 	}

@@ -338,10 +338,12 @@ func TestIntervalAndThresholds(t *testing.T) {
 		found, want      []string // "" means no notification
 	}{
 		{"every result counts", 0, 0, 0, []string{p, c, p, w}, []string{p, c, p, w}},
-		{"passing needs three", 3, 0, 0, []string{p, p, c, p, p, p, p}, []string{"", "", c, "", "", p, p}},
+		{"passing needs three", 3, 0, 0, []string{c, p, p, c, p, p, p, p}, []string{c, "", "", c, "", "", p, p}},
+		{"a first success counts at once", 3, 0, 3, []string{p, c, p}, []string{p, "", ""}},
+		{"a first failure counts at once", 3, 2, 3, []string{c, p, c}, []string{c, "", ""}},
 		{"critical needs three", 0, 0, 3, []string{p, c, c, p, c, c, c, c, p}, []string{p, "", "", p, "", "", c, c, p}},
-		{"warning before critical", 0, 2, 4, []string{c, c, c, c, c, w}, []string{"", w, w, c, c, w}},
-		{"a warning is an answer", 2, 0, 0, []string{w, w, p}, []string{"", w, p}},
+		{"warning before critical", 0, 2, 4, []string{p, c, c, c, c, c, w}, []string{p, "", w, w, c, c, w}},
+		{"a warning is an answer", 2, 0, 0, []string{c, w, w, p}, []string{c, "", w, p}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, at := &recorder{}, 0

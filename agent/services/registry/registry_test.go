@@ -250,7 +250,7 @@ func TestChecksRunAndDeregister(t *testing.T) {
 }
 
 // A new check is critical until its first result. That does not count for deregister_critical_service_after: with
-// success_before_passing, the first result can take longer.
+// a long interval, the first result can take longer.
 func TestServiceIsNotRemovedBeforeTheFirstResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRegistry(t, registry.Config{})
