@@ -111,7 +111,7 @@ func TestLockDelay(t *testing.T) {
 		}
 		op := &wire.TxnOp{KV: &wire.TxnKVOp{Verb: wire.KVLock, DirEnt: wire.DirEntry{Key: "l", Session: next}}}
 		got := servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: []*wire.TxnOp{op}})
-		if len(got.Errors) != 1 || !strings.Contains(got.Errors[0].What, "lock-delay") {
+		if len(got.Errors) != 1 || !strings.Contains(got.Errors[0].What, "due to lock delay") {
 			t.Errorf("in a transaction: %+v", got)
 		}
 		r.Locked(func() {

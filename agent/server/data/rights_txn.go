@@ -15,7 +15,7 @@ import (
 type txnOps struct {
 	ops     []*wire.TxnOp
 	places  []int    // of each operation in the request
-	unseen  []string // the error of an operation that must fail, because the caller may not see what it reads; or ""
+	unseen  []string // the error of an operation that reads something else than the request says, if it fails; or ""
 	dropped bool     // some operations are missing: see permittedOps
 }
 
@@ -47,6 +47,15 @@ func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire
 			run.dropped = true
 		case readsHidden(a, op):
 			run.add(readsNothing(op), i, state.NotThere(op).Error())
+		case op != nil && op.Node != nil && op.Node.Node.ID != "" && op.Node.Node.Node != "" && !sets(op.Node.Verb):
+			// The two may mean different nodes. Servers of Consul read by the ID and delete by the name.
+			node, notThere := *op.Node, ""
+			if node.Verb == wire.VerbGet {
+				node.Node.Node, notThere = "", state.NotThere(op).Error()
+			} else {
+				node.Node.ID = ""
+			}
+			run.add(&wire.TxnOp{Node: &node}, i, notThere)
 		case op != nil && op.KV != nil && op.KV.DirEnt.Session != "":
 			kv := *op.KV
 			kv.DirEnt.Session = asGivenOut(a.State, kv.DirEnt.Session)

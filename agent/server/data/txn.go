@@ -184,7 +184,7 @@ func (e *Endpoints) checkKVOp(op *wire.TxnKVOp) error {
 		return errNoKey
 	}
 	if op.Verb == wire.KVLock && e.lockDelayed(&op.DirEnt) {
-		return fmt.Errorf("lock of %q is not possible: its lock-delay has not passed", op.DirEnt.Key)
+		return fmt.Errorf("failed to lock key %q due to lock delay", op.DirEnt.Key)
 	}
 	return nil
 }

@@ -129,3 +129,25 @@ func TestTxn(t *testing.T) {
 		}
 	}
 }
+
+// If the name and the ID of a node do not agree, get goes by the ID, and delete by the name.
+func TestTxnWithTheIDOfAnotherNode(t *testing.T) {
+	const id, unknown = "11111111-2222-3333-4444-555555555555", "99999999-2222-3333-4444-555555555555"
+	e, _ := servertest.Alone(t)
+	run := func(verb, name, id string) wire.TxnResponse {
+		op := &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: verb, Node: wire.Node{Node: name, ID: id, Address: "10.0.0.1"}}}
+		return servertest.AnswerTo[wire.TxnResponse](t, e, "Txn.Apply", &wire.TxnRequest{Ops: []*wire.TxnOp{op}})
+	}
+	run(wire.VerbSet, "a", id)
+	run(wire.VerbSet, "b", "")
+	if got := run(wire.VerbGet, "b", unknown); len(got.Errors) != 1 || got.Errors[0].What != `node "b" doesn't exist` {
+		t.Errorf("get with an unknown ID: %+v", got)
+	}
+	run(wire.VerbDelete, "b", id)
+	if got := run(wire.VerbGet, "b", id); len(got.Results) != 1 || got.Results[0].Node.Node != "a" {
+		t.Errorf("the node with the ID is gone: %+v", got)
+	}
+	if got := run(wire.VerbGet, "b", ""); got.Errors == nil {
+		t.Errorf("the node with the name is still there: %+v", got)
+	}
+}
