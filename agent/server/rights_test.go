@@ -441,6 +441,25 @@ func TestDeleteTreeNeedsTheWholeTree(t *testing.T) {
 	}
 }
 
+// A folder is listed if the caller may read a key in it. The name of the folder does not count.
+func TestFoldersOfKeys(t *testing.T) {
+	e, r := guarded(t, access.Settings{})
+	for i, key := range []string{"d/hidden/x", "d/open/x", "d/open/y"} {
+		if err := r.FSM.State().KVSSet(uint64(2000+i), &wire.DirEntry{Key: key}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, rules := range []string{
+		`key "d/open/y" { policy = "read" }`,
+		`key_prefix "d/" { policy = "read" } key "d/hidden/x" { policy = "deny" }`,
+	} {
+		req := &wire.KeyListRequest{Prefix: "d/", Seperator: "/", QueryOptions: wire.QueryOptions{Token: servertest.GiveToken(t, r, rules, rules)}}
+		if got := servertest.AnswerTo[wire.IndexedKeyList](t, e, "KVS.ListKeys", req); len(got.Keys) != 1 || got.Keys[0] != "d/open/" || !got.ResultsFilteredByACLs {
+			t.Errorf("%s: %+v", rules, got)
+		}
+	}
+}
+
 // A prepared query runs with the rights of its own token, whose secret is not stored.
 func TestQueriesWithTokens(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
@@ -461,6 +480,7 @@ func TestQueriesWithTokens(t *testing.T) {
 	get := &wire.PreparedQuerySpecificRequest{QueryID: id}
 	for token, want := range map[string]string{
 		admin: reader,
+		servertest.GiveToken(t, r, "only acl", aclWrite):                        reader,
 		servertest.GiveToken(t, r, "query", `query "open" { policy = "read" }`): wire.HiddenToken,
 	} {
 		get.Token = token

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
@@ -18,7 +19,7 @@ func (e *Endpoints) kvsMethods() []call.Method {
 		call.Routed(e.calls, "KVS.Apply", call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
 		call.Read(e.calls, "KVS.Get", call.Needs(mayReadKey), nil, e.kvsGet),
 		call.Read(e.calls, "KVS.List", call.Needs(mayListEntries).And(call.ShowsIf(seesEntries, hideEntries)), nil, e.kvsList),
-		call.Read(e.calls, "KVS.ListKeys", call.Needs(mayListKeys).And(call.ShowsIf(seesKeys, hideKeys)), nil, e.kvsListKeys),
+		call.ReadAs(e.calls, "KVS.ListKeys", call.Own, nil, e.kvsListKeys),
 	}
 }
 
@@ -121,8 +122,20 @@ func (e *Endpoints) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequ
 	return idx, nil
 }
 
-func (e *Endpoints) kvsListKeys(s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList) (uint64, error) {
-	idx, keys, err := s.KVSListKeys(ws, req.Prefix, req.Seperator)
+// kvsListKeys looks at the caller's rights itself, because they are for whole keys, and the reply has folders.
+func (e *Endpoints) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList) (uint64, error) {
+	if err := mayList(a, req.Prefix); err != nil {
+		return 0, err
+	}
+	if a.Observe == nil && !a.MaySome(acl.Key, req.Prefix, acl.Read) { // see call.ShowsIf
+		reply.Keys, reply.SeesNothing = []string{}, true
+		return 0, call.ErrNothing
+	}
+	idx, keys, err := s.KVSListKeys(ws, req.Prefix, req.Seperator, func(key string) bool {
+		sees := a.May(acl.Key, key, acl.Read)
+		reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || !sees
+		return sees
+	})
 	reply.Keys = keys
 	if err != nil || len(keys) == 0 {
 		return idx, call.Nothing(err)

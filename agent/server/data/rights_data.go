@@ -33,8 +33,6 @@ func mayReadKey(a *call.Asker, req *wire.KeyRequest) error {
 
 func mayListEntries(a *call.Asker, req *wire.KeyRequest) error { return mayList(a, req.Key) }
 
-func mayListKeys(a *call.Asker, req *wire.KeyListRequest) error { return mayList(a, req.Prefix) }
-
 func mayList(a *call.Asker, prefix string) error {
 	if !a.ListKeys {
 		return nil
@@ -44,11 +42,6 @@ func mayList(a *call.Asker, prefix string) error {
 
 func hideEntries(a *call.Asker, r *wire.IndexedDirEntries) (hid bool) {
 	r.Entries, hid = keep(r.Entries, func(e *wire.DirEntry) bool { return a.May(acl.Key, e.Key, acl.Read) })
-	return hid
-}
-
-func hideKeys(a *call.Asker, r *wire.IndexedKeyList) (hid bool) {
-	r.Keys, hid = keep(r.Keys, func(key string) bool { return a.May(acl.Key, key, acl.Read) })
 	return hid
 }
 
@@ -123,7 +116,7 @@ func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
 	return maySeeQuery(a, q, req.QueryID)
 }
 
-// maySeeQuery needs query:read for the name of a query, which the caller knows by its name or its ID.
+// maySeeQuery needs query:read for the name of a query, or acl:write. The caller knows the query by its name or its ID.
 func maySeeQuery(a *call.Asker, q *wire.PreparedQuery, known string) error {
 	if q == nil || !named(q) || a.Rules().Allow(acl.ACL, "", acl.Write) || a.May(acl.Query, q.Name, acl.Read) {
 		return nil

@@ -31,7 +31,3 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 func seesEntries(a *call.Asker, req *wire.KeyRequest) bool {
 	return a.MaySome(acl.Key, req.Key, acl.Read)
 }
-
-func seesKeys(a *call.Asker, req *wire.KeyListRequest) bool {
-	return a.MaySome(acl.Key, req.Prefix, acl.Read)
-}

@@ -278,16 +278,19 @@ func (s *Store) KVSCount(prefix string, most int) (n int) {
 	return n
 }
 
-// KVSListKeys is like KVSList, but returns only the keys. If separator is not empty, each
-// key is cut after the first separator that follows the prefix, and equal results are
-// listed once.
-func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string) (uint64, []string, error) {
+// KVSListKeys is like KVSList, but returns only the keys that keep permits, or all if keep is
+// nil. If separator is not empty, each key is cut after the first separator that follows the
+// prefix, and equal results are listed once.
+func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key string) bool) (uint64, []string, error) {
 	tx := s.read(ws)
 	var idx uint64
 	out := []string{}
 	for e := range watchList[wire.DirEntry](tx, ws, tableKVS, byPrefix, prefix) {
 		idx = max(idx, e.ModifyIndex)
 		k := e.Key
+		if keep != nil && !keep(k) {
+			continue
+		}
 		if separator != "" {
 			if i := strings.Index(k[len(prefix):], separator); i >= 0 {
 				k = k[:len(prefix)+i+len(separator)]

@@ -129,7 +129,7 @@ func TestTreesAndTheirIndexes(t *testing.T) {
 		if idx != want || !slices.Equal(keysOf(got, keyOf), keys) {
 			t.Errorf("%q: index %d, %v; want %d, %v", prefix, idx, keysOf(got, keyOf), want, keys)
 		}
-		if k, names, _ := s.KVSListKeys(nil, prefix, ""); k != want || !slices.Equal(names, keys) {
+		if k, names, _ := s.KVSListKeys(nil, prefix, "", nil); k != want || !slices.Equal(names, keys) {
 			t.Errorf("keys of %q: index %d, %v; want %d, %v", prefix, k, names, want, keys)
 		}
 	}
@@ -137,11 +137,11 @@ func TestTreesAndTheirIndexes(t *testing.T) {
 	list("", 6, "a", "d/1", "d/2", "d/e/3", "d2", "x/1")
 	list("none", 6)
 	for sep, want := range map[string][]string{"/": {"d/1", "d/2", "d/e/"}, "": {"d/1", "d/2", "d/e/3"}, "e/": {"d/1", "d/2", "d/e/"}} {
-		if _, keys, _ := s.KVSListKeys(nil, "d/", sep); !slices.Equal(keys, want) {
+		if _, keys, _ := s.KVSListKeys(nil, "d/", sep, nil); !slices.Equal(keys, want) {
 			t.Errorf("separator %q: %v", sep, keys)
 		}
 	}
-	if _, keys, _ := s.KVSListKeys(nil, "d", "/"); !slices.Equal(keys, []string{"d/", "d2"}) {
+	if _, keys, _ := s.KVSListKeys(nil, "d", "/", nil); !slices.Equal(keys, []string{"d/", "d2"}) {
 		t.Errorf("%v", keys)
 	}
 
