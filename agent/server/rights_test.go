@@ -400,6 +400,7 @@ func TestRegistrationsStayWithinTheirToken(t *testing.T) {
 		name string
 		req  wire.WithToken
 	}{
+		"the ID of a node":                 {"Catalog.Register", &wire.RegisterRequest{Node: "victim", Address: "10.0.0.5", Service: &wire.NodeService{Service: "mine"}}},
 		"a node with the ID of another":    {"Catalog.Register", &wire.RegisterRequest{Node: "mine", ID: id, Address: "10.0.0.6"}},
 		"a service with the ID of another": {"Catalog.Register", &wire.RegisterRequest{Node: "n1", SkipNodeUpdate: true, Service: &wire.NodeService{ID: "db-1", Service: "mine"}}},
 		"another instance of a service":    {"Catalog.Register", &wire.RegisterRequest{Node: "n1", SkipNodeUpdate: true, Service: &wire.NodeService{ID: "db-2", Service: "db"}}},

@@ -203,7 +203,7 @@ func changesNode(a *call.Asker, req *wire.RegisterRequest) bool {
 		return false
 	}
 	sameLocality := req.Locality == n.Locality || req.Locality != nil && n.Locality != nil && *req.Locality == *n.Locality
-	return req.ID != "" && !wire.SameName(req.ID, n.ID) || req.Node != n.Node || req.Address != n.Address || !sameLocality ||
+	return !wire.SameName(req.ID, n.ID) || req.Node != n.Node || req.Address != n.Address || !sameLocality ||
 		req.PeerName != n.PeerName || !maps.Equal(req.TaggedAddresses, n.TaggedAddresses) || !maps.Equal(req.NodeMeta, n.Meta)
 }
 
