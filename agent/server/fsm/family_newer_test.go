@@ -20,7 +20,7 @@ import (
 func consulEntry(t *testing.T, idx uint64, kind fsm.MessageType, body any) *raft.Log {
 	t.Helper()
 	b := bytes.NewBuffer([]byte{byte(kind)})
-	handle := &codec.MsgpackHandle{BasicHandle: codec.BasicHandle{TypeInfos: codec.NewTypeInfos(nil)}}
+	handle := &codec.MsgpackHandle{}
 	if err := codec.NewEncoder(b, handle).Encode(body); err != nil {
 		t.Fatal(err)
 	}
