@@ -99,6 +99,19 @@ func atHome[Reply, Req any, P movable[Req]](e *Endpoints, m call.Method, find fu
 	})
 }
 
+// keepingLocalTokens returns the method ACL.TokenRead, which does not tell servers of other datacenters the rights of a local
+// token. Those of Consul 1.7 would accept the token, and those of 1.8 would for one request. Agents ask with AllowStale.
+func keepingLocalTokens(m call.Method) call.Method {
+	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
+		err := next(ctx, req, reply)
+		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && showsLocalToken(req, reply) {
+			return errNoToken
+		}
+		return err
+	})
+}
+
 // showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not look from
 // which datacenter it is.
 func showsLocalToken(req, reply any) bool {
