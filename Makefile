@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul test-upgrade race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -77,6 +77,18 @@ test:
 test-consul:
 	@test -n "$$LICTOR_TEST_CONSUL" || { echo "Say where Consul is: LICTOR_TEST_CONSUL=/path/to/consul make test-consul"; exit 1; }
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
+
+# An upgrade from an older commit, agent by agent. It builds that commit, so it needs the history.
+OLD ?= 8190aae
+
+bin/old/$(OLD)/lictor:
+	rm -rf bin/old/$(OLD) && mkdir -p bin/old/$(OLD)/src
+	git archive $(OLD) | tar -x -C bin/old/$(OLD)/src
+	CGO_ENABLED=0 $(GO) build -C bin/old/$(OLD)/src -trimpath -buildvcs=false -o ../lictor .
+	rm -rf bin/old/$(OLD)/src
+
+test-upgrade: build bin/old/$(OLD)/lictor
+	@LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(OLD)/lictor $(PROGRESS) $(TESTS) ./test -run '^(TestUpgradeWithAccessControl|TestLongLivedCluster)$$'
 
 # The same tests with the race detector, in them and in all agents that they start.
 race:

@@ -136,7 +136,7 @@ func newLongLived(t *testing.T) *longLived {
 // old lets an agent run the older program until its upgrade.
 func (l *longLived) old(a *harness.Agent) {
 	if program := os.Getenv("LICTOR_TEST_OLD"); program != "" {
-		a.Wrap("sh", "-c", `shift; exec "$0" "$@"`, program)
+		runOlder(a, program)
 		l.Logs.Before = true
 	}
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"lictor/test/consul/access"
 	"lictor/test/harness"
 )
 
@@ -81,3 +83,65 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 		t.Errorf("of %d requests, these failed: %v", requests, failed)
 	}
 }
+
+// A cluster with access control works while its agents are exchanged for this program one by one. LICTOR_TEST_OLD names the
+// program that it begins with: see make test-upgrade.
+//
+// The leader of dc1 and its follower differ for a time, and so do the two datacenters. In one order the old program forwards
+// to the new one, and in the other the new one to the old.
+func TestUpgradeWithAccessControl(t *testing.T) {
+	old := os.Getenv("LICTOR_TEST_OLD")
+	if old == "" {
+		t.Skip("This test needs an older program: make test-upgrade")
+	}
+	t.Parallel()
+	for name, order := range map[string][][]string{
+		"servers first": {{"follower"}, {"leader"}, {"far"}, {"client", "far-client"}},
+		"clients first": {{"client", "far-client"}, {"far"}, {"leader"}, {"follower"}},
+	} {
+		for _, copyTokens := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s,tokens=%t", name, copyTokens), func(t *testing.T) {
+				t.Parallel()
+				upgradeInOrder(t, old, order, copyTokens)
+			})
+		}
+	}
+}
+
+func upgradeInOrder(t *testing.T, old string, order [][]string, copyTokens bool) {
+	c := access.New(t, copyTokens)
+	c.DeletesTwice = true
+	leader, _, far := c.Server("leader", "dc1", 2), c.Server("follower", "dc1", 2), c.Server("far", "dc2", 1)
+	client, farClient := c.Client("client", "dc1"), c.Client("far-client", "dc2")
+	for _, a := range c.Agents() {
+		runOlder(a, old)
+	}
+	c.Start(c.Agents()...)
+	made := map[string]any{} // secrets, by the stage that made them
+	for i, names := range order {
+		stage := fmt.Sprint("stage", i)
+		made[stage] = c.Grant(client, stage)["SecretID"]
+		for _, name := range names {
+			a, err := c.Agent(name)
+			must(t, err)
+			_, err = a.Stop(syscall.SIGTERM)
+			must(t, err)
+			a.Wrap()
+			c.Start(a)
+		}
+		c.Token(access.Root)
+		mustLead(t, leader)
+		c.Settle()
+		// Old agents of dc2 accept the local tokens of dc1.
+		upgraded := slices.Concat(order[:i+1]...)
+		c.TakesLocalTokens[far] = !slices.Contains(upgraded, far.Name)
+		c.TakesLocalTokens[farClient] = c.TakesLocalTokens[far] || !slices.Contains(upgraded, farClient.Name)
+		c.Tour(stage, c.Agents()...)
+		for name, secret := range made {
+			access.Works(t, c.Agents(), secret, name)
+		}
+	}
+}
+
+// runOlder lets an agent run another program, until its Wrap is called.
+func runOlder(a *harness.Agent, program string) { a.Wrap("sh", "-c", `shift; exec "$0" "$@"`, program) }
