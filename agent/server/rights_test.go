@@ -244,6 +244,7 @@ var free = []string{
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
 	// Only a leader that runs Consul answers these, and it decides.
 	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.ResolveServiceConfig", "Intention.Apply",
+	"ACL.Apply", "ACL.Get", "ACL.List", "ACL.GetPolicy",
 }
 
 // elsewhere has the methods with tests of their own.

@@ -136,6 +136,7 @@ var want = map[string]wire.Access{
 	"ConfigEntry.Apply": data, "ConfigEntry.Delete": data, "ConfigEntry.Get": data, "ConfigEntry.List": data, "ConfigEntry.ListAll": wire.AllowServer | wire.AllowRemoteServer,
 	"ConfigEntry.ResolveServiceConfig": data, "ConnectCA.ConfigurationGet": data,
 	"Intention.Apply": data, "Intention.Get": data, "Intention.List": data, "Intention.Match": data, "Intention.Check": data,
+	"ACL.Apply": data, "ACL.Get": data, "ACL.List": data, "ACL.GetPolicy": data,
 	"ConnectCA.Sign":   wire.AllowClient | wire.AllowServer,
 	"AutoEncrypt.Sign": wire.AllowJoining,
 

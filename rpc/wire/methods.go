@@ -138,6 +138,12 @@ var Methods = map[string]Method{
 	"ACL.Authorize":         {anyServer, repeatable, Reads, dataAccess},
 	"ACL.ReplicationStatus": {leader, repeatable, Reads, dataAccess},
 	// A login needs no token. The credential in the request says who the caller is.
+	// The legacy API for tokens. Only a leader that runs Consul answers.
+	"ACL.Apply":     {anyServer, once, Writes, dataAccess},
+	"ACL.Get":       {anyServer, repeatable, Reads, dataAccess},
+	"ACL.List":      {anyServer, repeatable, Reads, dataAccess},
+	"ACL.GetPolicy": {anyServer, repeatable, Uncounted, dataAccess},
+
 	"ACL.Login":        {leader, once, Writes, dataAccess},
 	"ACL.Logout":       {leader, once, Writes, dataAccess},
 	"ACL.RenewLogin":   {leader, repeatable, Uncounted, dataAccess},

@@ -99,6 +99,7 @@ func (e *Endpoints) AddTo(calls *call.Methods) {
 	calls.Add(e.methods()...)
 	calls.Add(e.loginMethods()...)
 	calls.Add(e.reportMethods()...)
+	calls.Add(e.legacyMethods()...)
 }
 
 // Measure reports the count of what happens with nearly every request. It must be called regularly.

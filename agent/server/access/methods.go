@@ -58,6 +58,20 @@ func (e *Endpoints) methods() []call.Method {
 	}
 }
 
+var errNoLegacyAPI = errors.New("Lictor does not have the legacy API for tokens: use /v1/acl/token and /v1/acl/policy, and see \"Legacy tokens\" in its guide to access control")
+
+// legacyMethods are those for /v1/acl/create and its like, which agents of Consul have up to release 1.10.
+func (e *Endpoints) legacyMethods() (all []call.Method) {
+	refusal := errNoLegacyAPI
+	if !e.cfg.Settings.Enabled {
+		refusal = wire.ErrACLDisabled
+	}
+	for _, name := range []string{"ACL.Apply", "ACL.Get", "ACL.List", "ACL.GetPolicy"} {
+		all = append(all, e.calls.ForConsul(name, refusal))
+	}
+	return all
+}
+
 // forOlder returns the method m, which deletes an object. If that does not exist, agents with the old form of requests get
 // missing, which may be nil. The server that they call sees to it, because it sends the request on in both forms.
 func forOlder[T any](missing error, m call.Method) call.Method {

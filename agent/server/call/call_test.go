@@ -275,7 +275,7 @@ func TestWhatRoutersSendAgain(t *testing.T) {
 		"ACL.TokenSet": true, "ACL.TokenClone": true, "ACL.TokenDelete": true, "ACL.PolicySet": true, "ACL.RoleSet": true, "ACL.BindingRuleSet": true,
 		"ACL.PolicyDelete": true, "ACL.RoleDelete": true, "ACL.AuthMethodDelete": true, "ACL.BindingRuleDelete": true,
 		"Operator.AreaApply": true, "ACL.Observed": true, "ACL.Login": true, "ACL.Logout": true, "ACL.OIDCCallback": true,
-		"ConfigEntry.Apply": true, "ConfigEntry.Delete": true, "Intention.Apply": true,
+		"ConfigEntry.Apply": true, "ConfigEntry.Delete": true, "Intention.Apply": true, "ACL.Apply": true,
 	}
 	for name := range e.Table() {
 		if repeatable := wire.Methods[name].Repeatable; repeatable == writes[name] {

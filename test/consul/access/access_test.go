@@ -119,7 +119,7 @@ func TestServersOfBothPrograms(t *testing.T) {
 	newerFields(c, release, ours)
 	legacy := ""
 	if release.Before("1.11") {
-		legacy = legacyTokens(c, theirs)
+		legacy = legacyTokens(c, theirClient)
 	}
 
 	harness.Must(t, harness.Poll("two voters", func() error {
@@ -142,6 +142,11 @@ func TestServersOfBothPrograms(t *testing.T) {
 	c.Tour("lictor-leads", c.Agents()...)
 	if legacy != "" {
 		Works(t, c.Running(), legacy, "legacy")
+		for _, r := range []consul.Request{Manage("PUT", "create", Object{"Type": "client"}), Manage("GET", "list", nil), Manage("GET", "info/"+legacy, nil)} {
+			if why := Expect(t, theirClient, r, http.StatusInternalServerError); !strings.Contains(fmt.Sprint(why), "does not have the legacy API") {
+				t.Errorf("%s: %v", r.Path, why)
+			}
+		}
 	}
 }
 
