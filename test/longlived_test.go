@@ -243,8 +243,8 @@ func (l *longLived) strict() error {
 	})
 }
 
-// volatile are the fields of answers that a restart may change.
-var volatile = []string{"ModifyIndex", "Output", "Notes", "Leader", "LastIndex", "NotAfter", "NotBefore", "LastUsed", "Index", "LastContact", "ConsistencyLevel", "OpenTokens"}
+// volatile are the fields of answers that a restart or an upgrade may change.
+var volatile = []string{"ModifyIndex", "Output", "Notes", "Leader", "LastIndex", "NotAfter", "NotBefore", "LastUsed", "Index", "LastContact", "ConsistencyLevel", "OpenTokens", "consul-version"}
 
 // answers returns what the API of an agent says about the cluster, by path. A server answers with its own state.
 func (l *longLived) answers(a *harness.Agent) map[string]string {
