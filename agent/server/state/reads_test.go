@@ -71,9 +71,11 @@ var queries = map[string]func(*state.Store, state.WatchSet) (uint64, any){
 	"key k/a":     q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.DirEntry, error) { return s.KVSGet(ws, "k/a") }),
 	"tree k/":     q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry, error) { return s.KVSList(ws, "k/") }),
 	"tree k/b":    q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry, error) { return s.KVSList(ws, "k/b") }),
-	"keys":        q1(func(s *state.Store, ws state.WatchSet) (uint64, []string, error) { return s.KVSListKeys(ws, "", "/", nil) }),
-	"session 1":   q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Session, error) { return s.SessionGet(ws, "s1") }),
-	"sessions":    q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session, error) { return s.SessionList(ws) }),
+	"keys": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string, error) {
+		return s.KVSListKeys(ws, "", "/", nil)
+	}),
+	"session 1": q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Session, error) { return s.SessionGet(ws, "s1") }),
+	"sessions":  q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session, error) { return s.SessionList(ws) }),
 	"sessions a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session, error) {
 		return s.NodeSessions(ws, "a")
 	}),
