@@ -149,6 +149,16 @@ type node struct {
 	Locality                                 *locality
 }
 
+// txnNode is a node in a transaction, which may read one by its ID alone.
+type txnNode struct {
+	indexes
+	ID                                       string
+	Node                                     string
+	Address, Datacenter, Partition, PeerName string
+	TaggedAddresses, Meta                    map[string]string
+	Locality                                 *locality
+}
+
 type service struct {
 	indexes
 	Kind, ID, Service, Address, SocketPath, PeerName string
@@ -327,7 +337,7 @@ type txnRequest struct {
 		}
 		Node *struct {
 			Verb string `one:"get set cas delete delete-cas"`
-			Node node
+			Node txnNode
 		}
 		Service *struct {
 			Verb    string `one:"get set cas delete delete-cas"`
