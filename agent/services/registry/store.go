@@ -2,6 +2,7 @@ package registry
 
 import (
 	"bytes"
+	"crypto/md5"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -31,6 +32,7 @@ const maxStoredSize = 4 << 20
 // Registry.reporting.
 type store struct {
 	services, checks, reports string // directories
+	md5                       bool   // an old release of Consul has named files here
 	log                       hclog.Logger
 }
 
@@ -91,8 +93,49 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 			return nil, fmt.Errorf("data_dir: %w", err)
 		}
 	}
+	for _, dir := range []string{f.services, f.checks} {
+		entries, _ := os.ReadDir(dir) // each reports the error
+		f.md5 = f.md5 || slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+			sum, err := hex.DecodeString(e.Name())
+			return err == nil && len(sum) == md5.Size
+		})
+	}
 	return f, nil
 }
+
+// path returns the file for an ID. Old releases of Consul name files by MD5. They read files with any name, but remove only those
+// with their own. So new files get such names in a directory to which they may come back.
+func (f *store) path(dir, id string) string {
+	current := fileName(dir, id)
+	if !f.md5 {
+		return current
+	}
+	sum := md5.Sum([]byte(id))
+	old := filepath.Join(dir, hex.EncodeToString(sum[:]))
+	if !exists(old) && exists(current) {
+		return current
+	}
+	return old
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// counts reports whether the file at path is the one for an ID. If an old release of Consul has registered the ID again
+// under its own name, it removes the file.
+func (f *store) counts(path, id string) (bool, error) {
+	switch dir := filepath.Dir(path); path {
+	case f.path(dir, id):
+		return true, nil
+	case fileName(dir, id):
+		return false, remove(path)
+	}
+	return false, errOtherName
+}
+
+var errOtherName = errors.New("the file name does not match the ID in the file")
 
 func fileName(dir, id string) string {
 	sum := sha256.Sum256([]byte(id))
@@ -143,7 +186,7 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 		if svc.Source != checks.SourceLocal {
 			v = storedService{svc.Token, &svc.NodeService, svc.Source}
 		}
-		if err := put(fileName(f.services, svc.ID), v); err != nil {
+		if err := put(f.path(f.services, svc.ID), v); err != nil {
 			return fail(err)
 		}
 	}
@@ -152,17 +195,17 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 		if d.Source != checks.SourceLocal {
 			v = storedFrom(d)
 		}
-		if err := put(fileName(f.checks, d.ID), v); err != nil {
+		if err := put(f.path(f.checks, d.ID), v); err != nil {
 			return fail(err)
 		}
 	}
 	if oldService != "" {
-		if err := put(fileName(f.services, oldService), nil); err != nil {
+		if err := put(f.path(f.services, oldService), nil); err != nil {
 			return fail(err)
 		}
 	}
 	for _, id := range drop {
-		if err := errors.Join(put(fileName(f.checks, id), nil), put(fileName(f.reports, id), nil)); err != nil {
+		if err := errors.Join(put(f.path(f.checks, id), nil), put(f.path(f.reports, id), nil)); err != nil {
 			return fail(err)
 		}
 	}
@@ -239,7 +282,7 @@ func fieldsOf(b json.RawMessage) (fields map[string]json.RawMessage) {
 // removeService removes the files of a service and its checks. After an error the file of
 // the service still exists.
 func (f *store) removeService(id string, checkIDs []string) error {
-	if err := remove(fileName(f.services, id)); err != nil {
+	if err := remove(f.path(f.services, id)); err != nil {
 		return err
 	}
 	if err := f.removeChecks(checkIDs); err != nil {
@@ -251,7 +294,7 @@ func (f *store) removeService(id string, checkIDs []string) error {
 func (f *store) removeChecks(ids []string) error {
 	var errs []error
 	for _, id := range ids {
-		errs = append(errs, remove(fileName(f.checks, id)), remove(fileName(f.reports, id)))
+		errs = append(errs, remove(f.path(f.checks, id)), remove(f.path(f.reports, id)))
 	}
 	return errors.Join(errs...)
 }
@@ -268,14 +311,14 @@ func (f *store) saveReport(k storedReport) error {
 	if err != nil {
 		return err
 	}
-	return atomicfile.WriteUnsynced(fileName(f.reports, k.CheckID), b, 0o600)
+	return atomicfile.WriteUnsynced(f.path(f.reports, k.CheckID), b, 0o600)
 }
 
 // report returns the last report to a TTL check, or nil if there is none or it has
 // expired. If the check was critical, that still counts then: the TTL may have expired while
 // the agent was running.
 func (f *store) report(id string) *storedReport {
-	path := fileName(f.reports, id)
+	path := f.path(f.reports, id)
 	if info, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode().IsRegular() && info.Size() == 0 {
 		return nil // an empty file is left if the machine crashes soon after a report
 	}
@@ -322,7 +365,7 @@ func each[T any](f *store, dir string, fn func(path string, v *T) error) {
 
 func (f *store) damaged(path string, err error) {
 	if err == nil {
-		err = errors.New("the file name does not match the ID in the file")
+		err = errOtherName
 	}
 	f.log.Error("ignoring a saved registration that is damaged, repair or remove its file", "file", path, "error", err)
 }
@@ -379,8 +422,11 @@ func (reg *Registry) restore(services []*Service, defs []*checks.Definition) {
 }
 
 func (reg *Registry) restoreService(path string, k *storedService) error {
-	if k.Service == nil || fileName(reg.files.services, k.Service.ID) != path {
-		return errors.New("the file name does not match the ID in the file")
+	if k.Service == nil {
+		return errOtherName
+	}
+	if ok, err := reg.files.counts(path, k.Service.ID); !ok {
+		return err
 	}
 	svc := &Service{NodeService: *k.Service, Token: k.Token, Source: checks.SourceRemote}
 	if err := svc.Validate(); err != nil {
@@ -396,8 +442,11 @@ func (reg *Registry) restoreService(path string, k *storedService) error {
 }
 
 func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
-	if k.Check == nil || fileName(reg.files.checks, k.Check.CheckID) != path {
-		return errors.New("the file name does not match the ID in the file")
+	if k.Check == nil {
+		return errOtherName
+	}
+	if ok, err := reg.files.counts(path, k.Check.CheckID); !ok {
+		return err
 	}
 	d, err := k.definition()
 	if err != nil {

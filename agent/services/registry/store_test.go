@@ -2,6 +2,7 @@ package registry_test
 
 import (
 	"bytes"
+	"crypto/md5"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -310,5 +311,36 @@ func TestRegistrationThatCannotBeSaved(t *testing.T) {
 	}
 	if _, err := os.Stat(hashed(dir, "services", "w1")); err == nil {
 		t.Error("half of it was kept")
+	}
+}
+
+// Old releases of Consul name their files by MD5, and remove no others.
+func TestRegistrationsOfAnOldConsul(t *testing.T) {
+	dir := t.TempDir()
+	old := func(sub, id string) string {
+		sum := md5.Sum([]byte(id))
+		return filepath.Join(dir, sub, hex.EncodeToString(sum[:]))
+	}
+	first := newRegistry(t, registry.Config{DataDir: dir})
+	must(t, first.RegisterService(service("both"), false))
+	must(t, first.RegisterService(service("ours"), false))
+	for path, content := range map[string]string{
+		old("services", "both"):            `{"Service":{"ID":"both","Service":"web","Port":81},"Source":"remote"}`,
+		old("services", "web"):             `{"Service":{"ID":"web","Service":"web","Port":80},"Source":"remote"}`,
+		old("checks", "service:web"):       `{"Check":{"CheckID":"service:web","Name":"n","Status":"critical","ServiceID":"web"},"ChkType":{"TTL":3600000000000},"Source":"remote"}`,
+		old("checks/state", "service:web"): `{"CheckID":"service:web","Status":"passing","Expires":99999999999}`,
+	} {
+		must(t, os.WriteFile(path, []byte(content), 0o600))
+	}
+	s := newRegistry(t, registry.Config{DataDir: dir})
+	if got, check := s.Services(), s.Checks()["service:web"]; len(got) != 3 || got["both"].Port != 81 || check == nil || check.Status != "passing" {
+		t.Fatalf("%v, %+v", got, check)
+	}
+	must(t, s.RegisterService(service("new"), false))
+	for _, id := range []string{"both", "ours", "web"} {
+		must(t, s.DeregisterService(id))
+	}
+	if left, _ := filepath.Glob(filepath.Join(dir, "*", "[0-9a-f]*")); len(left) != 1 || left[0] != old("services", "new") {
+		t.Errorf("these files are left: %q", left)
 	}
 }
