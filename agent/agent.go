@@ -178,7 +178,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	if a.tls, err = tlsutil.New(a.tlsConfig(cfg), a.log.Named("tls")); err != nil {
 		return nil, err
 	}
-	a.autoEncrypt = membership.NewAutoEncrypt(a.tls, a.updateTLS, a.log)
+	a.autoEncrypt = membership.NewAutoEncrypt(a.tls, a.updateTLS, registryTokens{a}.ForNode, a.log)
 	membership.RefuseKnown(cfg, a.tls, a.log)
 	return a, nil
 }

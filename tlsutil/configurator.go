@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -394,6 +395,9 @@ func (c *Configurator) Identify(cs *tls.ConnectionState) Identity {
 		return Identity{}
 	}
 	id := identityOf(cs.PeerCertificates[0], st.cfg.Datacenter, st.cfg.Domain)
+	if s, is := ClientOfConsul(cs.PeerCertificates[0]); is && id.Role == RoleNone && strings.EqualFold(s.Datacenter, st.cfg.Datacenter) {
+		id.Role, id.Datacenter = RoleClient, strings.ToLower(s.Datacenter)
+	}
 	if !st.mayHave(id, cs) {
 		id.Role, id.Datacenter, id.Fits = RoleNone, "", 0
 		return id

@@ -180,16 +180,29 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 			cert.Certificate = append(cert.Certificate, ca.Raw)
 		}
 	}
-	return &tls.Config{
+	tc := &tls.Config{
 		Certificates:           []tls.Certificate{cert},
 		MinVersion:             max(m.settings.MinVersion, tls.VersionTLS12),
 		CurvePreferences:       m.keyExchanges,
 		CipherSuites:           m.suites,
 		SessionTicketsDisabled: true,
-		ClientAuth:             tls.RequestClientCert,
 		Time:                   m.clock,
-	}, nil
+	}
+	asks := tc.Clone()
+	asks.ClientAuth = tls.RequestClientCert
+	// A client of Consul 1.7 that has no certificate yet crashes if it is asked for one. Only agents of this program have
+	// anything to show here. All of them send an extension that the TLS library of old releases of Consul does not have.
+	asks.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !slices.Contains(hello.Extensions, extendedMasterSecret) {
+			return tc, nil
+		}
+		return nil, nil
+	}
+	return asks, nil
 }
+
+// extendedMasterSecret is the number of an extension of TLS (RFC 7627).
+const extendedMasterSecret = 23
 
 // ErrTooLate means that a certificate can no longer be renewed. Agents know it by its text.
 var ErrTooLate = errors.New("the certificate expired too long ago")

@@ -4,7 +4,7 @@
 // A peer is always verified with the CA that is configured now, even on a connection that
 // was opened before the CA changed. For that reason, TLS sessions are never resumed. What a
 // peer may do depends only on its Role, which comes from the DNS names in its verified
-// certificate. If the settings ask for verification and a file for it is missing, the
+// certificate (or, for clients that Consul's CA has signed, from the SPIFFE ID). If the settings ask for verification and a file for it is missing, the
 // package returns an error; it never falls back to less security.
 //
 // A company's CA may sign names of hosts, which say nothing about roles. The address from

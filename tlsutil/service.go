@@ -91,6 +91,10 @@ type NamedRequest struct {
 	IPs      []net.IP
 }
 
+// oldCommonName matches the common name that old releases of Consul make up for an agent or a service. It does not get into the
+// certificate.
+var oldCommonName = regexp.MustCompile(`^[^.]+\.(agnt|svc)\..+\.consul$`)
+
 // maxRequested is the largest number of names, and of addresses, in a certificate request.
 const maxRequested = 16
 
@@ -116,7 +120,7 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 	if len(r.DNSNames) > maxRequested || len(r.IPAddresses) > maxRequested || len(r.EmailAddresses) > 0 {
 		return nil, errors.New("the certificate request has too many names")
 	}
-	if cn := r.Subject.CommonName; cn != "" && !slices.Contains(r.DNSNames, cn) {
+	if cn := r.Subject.CommonName; cn != "" && !slices.Contains(r.DNSNames, cn) && !oldCommonName.MatchString(cn) {
 		return nil, fmt.Errorf("the certificate request has the common name %.80q, which is not one of its DNS names", cn)
 	}
 	for _, e := range r.Extensions {
@@ -210,10 +214,24 @@ const openUnit = "auto_encrypt"
 var errOpen = Diagnosis{KindRole, "the peer presented a certificate from auto_encrypt, which everybody who reaches a server can get",
 	"give it a certificate of its own (tls cert create), or let the agent join with a join token"}.Err()
 
+// ClientOfConsul reports whether a server of Consul has issued leaf to a client agent (auto_encrypt, auto_config), and to which.
+// Such a certificate has no DNS name with a role: only its SPIFFE ID says whose it is.
+func ClientOfConsul(leaf *x509.Certificate) (s Subject, is bool) {
+	if len(leaf.URIs) != 1 {
+		return Subject{}, false
+	}
+	s, err := parseSubject(leaf.URIs[0])
+	prefix := "client." + strings.ToLower(s.Datacenter) + "."
+	if err != nil || s.Node == "" || slices.ContainsFunc(leaf.DNSNames, func(name string) bool { return strings.HasPrefix(strings.ToLower(name), prefix) }) {
+		return Subject{}, false
+	}
+	return s, true
+}
+
 // forMembers returns an error if leaf is a certificate that everybody can get, or that of a
 // service.
 func forMembers(leaf *x509.Certificate) error {
-	if slices.Contains(leaf.Subject.OrganizationalUnit, openUnit) {
+	if _, ofConsul := ClientOfConsul(leaf); ofConsul || slices.Contains(leaf.Subject.OrganizationalUnit, openUnit) {
 		return errOpen
 	}
 	return forAgents(leaf)

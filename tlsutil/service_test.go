@@ -2,9 +2,11 @@ package tlsutil
 
 import (
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
+	"encoding/pem"
 	"net/url"
 	"strings"
 	"testing"
@@ -55,6 +57,9 @@ func TestNamedRequestHasOneOwner(t *testing.T) {
 		if _, err := ParseNamedRequest(request(t, r)); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("%v, want %q", err, text)
 		}
+	}
+	if _, err := ParseNamedRequest(request(t, &x509.CertificateRequest{URIs: uris(web1), Subject: pkix.Name{CommonName: "web1.agnt.dummy.tr.consul"}})); err != nil {
+		t.Errorf("the request of a client of Consul 1.7: %v", err)
 	}
 	for _, uri := range []string{
 		"https://unknown/agent/client/dc/dc1/id/web1", "spiffe://unknown/agent/server/dc/dc1/id/web1", "spiffe://unknown/agent/server/dc/dc1%2Fid%2Fweb1",
@@ -267,6 +272,50 @@ func TestNamesInCertificatesHaveALimit(t *testing.T) {
 		name := strings.Repeat("a", n)
 		if got := [2]bool{IsDNSName(name), FitsInURI(name)}; got != want {
 			t.Errorf("%d letters: fits in a DNS name and in a URI: %v, want %v", n, got, want)
+		}
+	}
+}
+
+// Consul's CA names a client agent only in the SPIFFE ID. Such a certificate is good for RPC, like others from auto_encrypt.
+func TestClientOfConsul(t *testing.T) {
+	t.Parallel()
+	manual, cluster := mustCA(t), mustCA(t)
+	c := mustNew(t, rpcConfig(manual.Cert, mustIssue(t, manual, RoleServer, "dc1"), true, true, true))
+	if err := c.AcceptClients(cluster.Cert); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		by         *Pair
+		path, name string
+		want       Role
+	}{
+		{cluster, "/agent/client/dc/dc1/id/web1", "localhost", RoleClient},
+		{cluster, "/agent/client/dc/dc2/id/web1", "localhost", RoleNone},
+		{cluster, "/agent/client/dc/dc1/id/web1", "server.dc1.consul", RoleNone},
+		{cluster, "/ns/default/dc/dc1/svc/web", "localhost", RoleNone},
+		{cluster, "/agent/server/dc/dc1", "localhost", RoleNone},
+		{mustCA(t), "/agent/client/dc/dc1/id/web1", "localhost", RoleNone},
+	} {
+		key, _, err := newKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := sign(row.by, &x509.Certificate{
+			URIs: uris("spiffe://id.consul" + row.path), DNSNames: []string{row.name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		}, key.Public(), time.Hour)
+		if err != nil {
+			t.Fatal(err)
+		}
+		block, _ := pem.Decode(text)
+		chain, err := x509.ParseCertificates(block.Bytes)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := c.Identify(&tls.ConnectionState{PeerCertificates: chain}).Role; got != row.want {
+			t.Errorf("%s with the name %s is %s, want %s", row.path, row.name, got, row.want)
+		}
+		if id, err := c.IdentifyMember(chain, 0); err == nil {
+			t.Errorf("%s is a member: %s", row.path, id)
 		}
 	}
 }

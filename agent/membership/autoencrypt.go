@@ -24,13 +24,15 @@ import (
 type AutoEncrypt struct {
 	tls    *tlsutil.Configurator
 	update func(*config.Config) error // see Config.UpdateTLS
+	token  func() string
 	log    hclog.Logger
 	issued atomic.Pointer[issued]
 }
 
 // NewAutoEncrypt returns an AutoEncrypt without a certificate. update puts a new one in force: it calls Apply.
-func NewAutoEncrypt(conf *tlsutil.Configurator, update func(*config.Config) error, log hclog.Logger) *AutoEncrypt {
-	return &AutoEncrypt{tls: conf, update: update, log: log}
+// token returns the token of the agent, without which servers of Consul with access control issue nothing.
+func NewAutoEncrypt(conf *tlsutil.Configurator, update func(*config.Config) error, token func() string, log hclog.Logger) *AutoEncrypt {
+	return &AutoEncrypt{tls: conf, update: update, token: token, log: log}
 }
 
 // Apply adds the certificate to TLS settings, if there is one. e may be nil.
@@ -137,7 +139,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *config.Config, s
 		return nil, err
 	}
 	var reply wire.AutoEncryptReply
-	args := &wire.SignRequest{Datacenter: cfg.Node.Datacenter, CSR: string(request)}
+	args := &wire.SignRequest{Datacenter: cfg.Node.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: e.token()}}
 	if err := rpc.CallJoining(ctx, cfg.Network.Source(), s.Addr, conf, "AutoEncrypt.Sign", args, &reply); err != nil {
 		return nil, err
 	}

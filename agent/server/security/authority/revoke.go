@@ -45,6 +45,9 @@ func Revoked(list []*wire.Revocation, dc, domain string) func(*x509.Certificate)
 		if len(times) == 0 {
 			return false
 		}
+		if s, is := tlsutil.ClientOfConsul(cert); is && !times[wire.Fold(s.Node)].IsZero() {
+			return true // like every certificate from auto_encrypt, it is that of no member
+		}
 		for _, role := range []tlsutil.Role{tlsutil.RoleClient, tlsutil.RoleServer} {
 			at, ok := times[wire.Fold(NodeName(cert, role, dc, domain))]
 			if ok && !tlsutil.MemberSince(cert).After(at) {
