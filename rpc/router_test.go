@@ -360,3 +360,28 @@ func TestHoldTimeOfBlockingQueries(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A server of Consul has its own words for a write that it has not begun. One that it may have done is not sent again.
+func TestWritesThatConsulRefuses(t *testing.T) {
+	t.Parallel()
+	for answer, again := range map[string]bool{
+		"raft apply failed: leadership transfer in progress":                                                true,
+		"rpc error making call: node is not the leader":                                                     true,
+		"rpc error getting client: failed to get conn: dial tcp 10.0.0.1:8300: connect: connection refused": true,
+		"leadership lost while committing log":                                                              false,
+		"rpc error making call: EOF":                                                                        false,
+	} {
+		var calls atomic.Int32
+		_, target := serve(t, rpc.ServerConfig{Table: rpc.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+			if calls.Add(1) == 1 {
+				return wire.Error(answer)
+			}
+			return c.Reply(nil)
+		}}}})
+		r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 7 * time.Second})
+		r.SetServers("dc1", []rpc.Target{target})
+		if err := r.Call(withTimeout(t), "KVS.Apply", echo{}, nil, rpc.CallOptions{}); (err == nil) != again {
+			t.Errorf("after %q: %v", answer, err)
+		}
+	}
+}

@@ -20,7 +20,7 @@ import (
 // Retryable reports whether err is the error of a server that did not run the call, so
 // that it may be sent again.
 func Retryable(err error) bool {
-	for _, kind := range [...]wire.Error{wire.ErrNoLeader, wire.ErrLeaderUnknown, wire.ErrNotReady, wire.ErrBusy} {
+	for _, kind := range [...]wire.Error{wire.ErrNoLeader, wire.ErrLeaderUnknown, wire.ErrNotReady, wire.ErrBusy, wire.ErrNotLeader, wire.ErrHandsOver, wire.ErrNotForwarded} {
 		if errors.Is(err, kind) {
 			return true
 		}

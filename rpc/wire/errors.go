@@ -45,6 +45,11 @@ const (
 	// ErrNotReady means that a new leader may not have applied all writes that earlier
 	// leaders acknowledged. Routers try the call again.
 	ErrNotReady Error = "Not ready to serve consistent reads"
+	// ErrNotLeader, ErrHandsOver and ErrNotForwarded are what a server of Consul says where this program says ErrNoLeader: it
+	// has lost the leadership, gives it away, or cannot connect to the leader.
+	ErrNotLeader    Error = "node is not the leader"
+	ErrHandsOver    Error = "leadership transfer in progress"
+	ErrNotForwarded Error = "rpc error getting client: "
 	// ErrNoMethod means that the server does not have the method. It may be older than
 	// the caller.
 	ErrNoMethod Error = "rpc: can't find method"

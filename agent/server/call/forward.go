@@ -129,7 +129,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 	case ctx.Err() != nil:
 		retry = false
 	case errors.As(err, &remote):
-		retry = errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrNotReady)
+		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
 	default:
 		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
 	}
