@@ -259,6 +259,8 @@ func Call(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.R
 			}
 			sent = half.CloseWrite()
 		}
+	} else if half, ok := conn.(interface{ CloseWrite() error }); ok {
+		half.CloseWrite() // a server of Consul ends its archive only after that; a failure shows in the answer
 	}
 	out := bufio.NewReader(conn)
 	resp := &wire.SnapshotResponse{}
