@@ -29,7 +29,7 @@ func (r *FinishTakeoverRequest) RequestDatacenter() string { return r.Datacenter
 // What a server that was taken over says of its state, compared with that of the others. The last one is followed by how many objects differ.
 const (
 	StateUnknown     = "comparing"
-	StateNotCompared = "not compared" // the servers of Consul have no token that may read everything
+	StateNotCompared = "not compared" // no token may read everything, or the state is too large
 	StateSame        = "same"
 	StateDiffers     = "differs:"
 )

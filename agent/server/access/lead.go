@@ -69,8 +69,12 @@ func (e *Endpoints) Seed(ctx context.Context) error {
 	s := e.cfg.State()
 	var policies []*wire.ACLPolicy
 	for _, p := range builtinPolicies() {
-		if _, old := s.ACLPolicy(nil, p.ID); old != nil {
-			if covers(old.Rules, p.Rules) || s.MayGoBack() { // the releases of Consul have different texts
+		_, old := s.ACLPolicy(nil, p.ID)
+		if s.MayGoBack() && (old != nil || p.ID != wire.ACLManagementPolicy) {
+			continue // the releases of Consul have different texts, and old ones have only one built-in policy
+		}
+		if old != nil {
+			if covers(old.Rules, p.Rules) {
 				continue
 			}
 			p.Name, p.Description = old.Name, old.Description // operators may change these

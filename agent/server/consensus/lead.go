@@ -126,7 +126,21 @@ func (n *Node) IsLeader() bool { return n.raft.State() == raft.Leader }
 // Leader returns the address and the id of the leader. Both are "" if it is not known.
 func (n *Node) Leader() (addr, id string) {
 	a, i := n.raft.LeaderWithID()
-	return string(a), string(i)
+	return string(a), string(n.leaderID(a, i))
+}
+
+// leaderID returns the id of the leader at addr. A leader with an old Raft library, such as that of Consul 1.10, sends only its
+// address, and so Raft's own id is "".
+func (n *Node) leaderID(addr raft.ServerAddress, id raft.ServerID) raft.ServerID {
+	if id != "" || addr == "" {
+		return id
+	}
+	for _, s := range n.Servers() {
+		if s.Address == addr {
+			return s.ID
+		}
+	}
+	return ""
 }
 
 // PreviousLeader returns the id of the last leader that was not this server, or "" if none is known.
@@ -139,8 +153,10 @@ func (n *Node) PreviousLeader() string {
 
 // noteLeader is the filter of an observer. Raft calls it at each change, and it lets nothing pass.
 func (n *Node) noteLeader(o *raft.Observation) bool {
-	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" && string(l.LeaderID) != n.cfg.NodeID {
-		n.otherLeader.Store(&l.LeaderID)
+	if l, ok := o.Data.(raft.LeaderObservation); ok {
+		if id := n.leaderID(l.LeaderAddr, l.LeaderID); id != "" && string(id) != n.cfg.NodeID {
+			n.otherLeader.Store(&id)
+		}
 	}
 	return false
 }

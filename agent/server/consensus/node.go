@@ -45,6 +45,7 @@ type Node struct {
 
 	otherLeader atomic.Pointer[raft.ServerID] // see PreviousLeader
 
+	received chan raft.RPC             // what Raft reads; set by start, never changed
 	machine  *machine                  // set by start, never changed
 	running  atomic.Pointer[raft.Raft] // same as raft, for functions that Raft calls while it starts
 	caughtUp atomic.Bool
@@ -151,9 +152,9 @@ func (n *Node) start(rc *raft.Config) (err error) {
 			return fmt.Errorf("consensus: bootstrap: %w", err)
 		}
 	}
-	received := make(chan raft.RPC)
-	n.tasks.Go(func() { n.receive(n.trans.Consumer(), received) })
-	if n.raft, err = raft.NewRaft(rc, fsm, n.store.logs, n.store.stable, n.store.snaps, &transport{n.trans, n.cfg.NoPreVote, received}); err != nil {
+	n.received = make(chan raft.RPC)
+	n.tasks.Go(func() { n.receive(n.trans.Consumer(), n.received) })
+	if n.raft, err = raft.NewRaft(rc, fsm, n.store.logs, n.store.stable, n.store.snaps, &transport{n.trans, n.cfg.NoPreVote, n.received}); err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, n.noteLeader))

@@ -78,6 +78,16 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 	return fmt.Errorf("Could not find address for server id %.64s", id)
 }
 
+// Stand makes this follower stand for election at once, as if the leader had given it the leadership. The others vote although
+// they have not missed the leader yet. Call it only if the leader is gone.
+func (n *Node) Stand(ctx context.Context) {
+	select {
+	case n.received <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:
+	case <-ctx.Done():
+	case <-n.done:
+	}
+}
+
 // Leave prepares this server to leave the cluster. Call it before the server leaves gossip:
 // the leader removes servers that have left gossip. If this server is the leader, Leave
 // transfers the leadership to another one. If that fails, it removes this server from the

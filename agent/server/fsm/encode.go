@@ -31,7 +31,14 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 		if t.Own() {
 			return f.decide(t, msg)
 		}
-		return one(encodeFamily(t, msg))
+		body, err := bodyOf(t, msg)
+		if err == nil {
+			err = checkRelease(f.State(), body)
+		}
+		if err != nil {
+			return nil, err
+		}
+		return one(encodeFamily(t, body))
 	}
 	return one(encodeFirst(t, msg))
 }

@@ -68,6 +68,8 @@ func (x *Examiner) record(r Record) {
 	case *object:
 		if f.kind == recordCAConfig {
 			x.provider = state.Text(*v, "Provider")
+		} else if f.kind == byte(intention) {
+			x.kept["config entries and intentions"]++
 		}
 	case *[]byte:
 		switch f.kind {

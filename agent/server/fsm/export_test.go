@@ -16,7 +16,11 @@ func EncodeFamily(t MessageType, msg any) ([]byte, error) {
 	if t.Own() {
 		return nil, fmt.Errorf("type %d is about own data", t)
 	}
-	p, err := one(encodeFamily(t, msg))
+	body, err := bodyOf(t, msg)
+	if err != nil {
+		return nil, err
+	}
+	p, err := one(encodeFamily(t, body))
 	if err != nil {
 		return nil, err
 	}

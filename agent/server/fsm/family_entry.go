@@ -11,12 +11,8 @@ import (
 // msgpack with the names of the fields. A server of theirs stops for good if it cannot decode an entry.
 // Unknown fields are no problem.
 
-// encodeFamily returns the entry for a request.
-func encodeFamily(t MessageType, msg any) ([]byte, error) {
-	body, err := bodyOf(t, msg)
-	if err != nil {
-		return nil, err
-	}
+// encodeFamily returns the entry for what bodyOf has made of a request.
+func encodeFamily(t MessageType, body any) ([]byte, error) {
 	switch m := body.(type) {
 	case *TombstoneRequest:
 		body = &familyTombstones{Op: "reap", ReapIndex: m.ReapIndex}
@@ -26,7 +22,7 @@ func encodeFamily(t MessageType, msg any) ([]byte, error) {
 	addHashes(body)
 	b, err := encodeWith(&familyEncoders, []byte{byte(t)}, body)
 	if err != nil {
-		return nil, fmt.Errorf("fsm: encode %T: %w", msg, err)
+		return nil, fmt.Errorf("fsm: encode %T: %w", body, err)
 	}
 	return b, nil
 }
@@ -105,6 +101,9 @@ var familyCommands = map[MessageType]opener{
 		m := new(wire.TxnRequest)
 		if err := decode(body, m); err != nil {
 			return command{}, err
+		}
+		if len(m.Ops) > 0 && m.Ops[0] != nil && *m.Ops[0] == (wire.TxnOp{}) {
+			return oldIntentionsCommand(decode, body)
 		}
 		return command{txn: func(s *state.Store, idx uint64) any {
 			results, errs := s.TxnRW(idx, m.Ops)

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
+	"lictor/rpc/wire"
 )
 
 // proxyDefaults is the kind of config entries whose Entry is encoded twice.
@@ -135,8 +136,9 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 }
 
 type intentionRequest struct {
-	Op       string
-	Mutation *struct {
+	Op        string
+	Intention object // of a release before 1.9; later ones have a Mutation
+	Mutation  *struct {
 		ID                  string
 		Source, Destination object
 		Value               object
@@ -147,8 +149,14 @@ type intentionRequest struct {
 // only the family's other programs compute and compare, stays.
 func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	if m.Op == "delete-all" {
+		for _, k := range slices.Collect(w.AllKept(byte(intention))) {
+			w.Drop(idx, k.Kind, k.Key)
+		}
 		w.Keep(idx, byte(systemMetadata), "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
 		return nil
+	}
+	if m.Mutation == nil && m.Intention != nil {
+		return changeOldIntention(w, idx, m.Op, m.Intention)
 	}
 	if m.Mutation == nil {
 		return errors.New("an intention without a change")
@@ -194,6 +202,58 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	entry["Sources"] = sources
 	w.Keep(idx, byte(configEntry), id, entry)
 	return nil
+}
+
+// changeOldIntention changes an intention as Consul keeps them before release 1.9: each is an object of its own.
+func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
+	id := state.Text(o, "ID")
+	switch op {
+	case "delete":
+		w.Drop(idx, byte(intention), id)
+		return nil
+	case "create", "update":
+	default:
+		return fmt.Errorf("Invalid intention operation '%s'", op)
+	}
+	between := func(o object) string {
+		return wire.Fold(state.Text(o, "SourceName") + "\x00" + state.Text(o, "DestinationName"))
+	}
+	for other := range w.AllKept(byte(intention)) {
+		if other.Key != id && between(other.Body.(object)) == between(o) {
+			return fmt.Errorf("duplicate intention found: %s", other.Key)
+		}
+	}
+	o = withoutIndexes(o)
+	if old := w.Kept(byte(intention), id); old != nil {
+		o["CreatedAt"] = old.Body.(object)["CreatedAt"]
+	}
+	if o["Meta"] == nil {
+		o["Meta"] = object{}
+	}
+	w.Keep(idx, byte(intention), id, o)
+	return nil
+}
+
+// oldIntentionsCommand is the command of a transaction with which Consul before release 1.9 copies the intentions of the primary
+// datacenter.
+func oldIntentionsCommand(decode decoder, body []byte) (command, error) {
+	var m struct {
+		Ops []struct{ Intention intentionRequest }
+	}
+	if err := decode(body, &m); err != nil {
+		return command{}, err
+	}
+	return command{txn: func(s *state.Store, idx uint64) any {
+		w := s.Begin()
+		defer w.Abort()
+		for i, op := range m.Ops {
+			if err, failed := changeOldIntention(w, idx, op.Intention.Op, op.Intention.Intention).(error); failed {
+				return &wire.TxnResponse{Errors: []*wire.TxnError{{OpIndex: i, What: err.Error()}}}
+			}
+		}
+		w.Commit()
+		return &wire.TxnResponse{}
+	}}, nil
 }
 
 // precedence says which of several intentions counts: the highest one that fits.

@@ -1,7 +1,9 @@
 package fsm
 
 import (
+	"fmt"
 	"io"
+	"strings"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -24,7 +26,7 @@ import (
 //
 // first says whether the cluster has format 1, and last is the index of its last log entry.
 func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bool, last uint64) error {
-	m := &merging{writer: newWriter(to, first, last), linked: map[string]bool{}, cas: map[string]bool{}, revoked: map[string]bool{}, present: localACL(now)}
+	m := &merging{writer: newWriter(to, first, last), linked: map[string]bool{}, cas: map[string]bool{}, revoked: map[string]bool{}, present: localACL(now), mayGoBack: now.MayGoBack()}
 	for r := range now.CARoots() {
 		m.cas[r.ID] = true
 	}
@@ -44,6 +46,7 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	for k := range now.Kept() {
 		if stays(k) {
 			m.finished = m.finished || state.IsFinished(k)
+			m.founded = m.founded || m.mayGoBack && k.Kind == state.KeptCAConfig
 			if err := m.writer.Kept(k); err != nil {
 				return err
 			}
@@ -55,6 +58,9 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	if _, err := read(saved, m, true); err != nil {
 		return err
 	}
+	if m.mayGoBack && !m.founded { // nothing would say any more that the way back is open
+		return fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
+	}
 	if m.sameCA {
 		for _, r := range m.revocations {
 			if err := m.writer.Revocation(r); err != nil {
@@ -65,7 +71,7 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	if err := m.accessControl(now, withACL); err != nil {
 		return err
 	}
-	if m.founded && !now.MayGoBack() && !m.finished {
+	if m.founded && !m.mayGoBack && !m.finished {
 		// Only the data is from Consul: this cluster goes on with what it has.
 		if err := m.writer.Kept(state.Finished(last)); err != nil {
 			return err
@@ -103,6 +109,7 @@ type merging struct {
 	bootstrap   uint64               // state.Snapshot.ACLBootstrapIndex
 	anonymous   *wire.ACLToken
 	founded     bool // the saved snapshot says that Consul has founded its cluster
+	mayGoBack   bool // the present cluster may go back to Consul, and so gets no data that only this program has
 	finished    bool // the present cluster has ended a takeover
 }
 
@@ -123,6 +130,11 @@ func (m *merging) Index(name string, idx uint64) error {
 func (m *merging) JoinToken(*wire.JoinToken) error   { return nil }
 func (m *merging) SecurePlan(*wire.SecurePlan) error { return nil }
 
+func (m *merging) Service(node string, svc *wire.NodeService) error {
+	m.founded = m.founded || state.RegisteredByOldConsul(svc)
+	return m.writer.Service(node, svc)
+}
+
 func (m *merging) CARoot(r *wire.CARoot) error {
 	m.sameCA = m.sameCA || m.cas[r.ID]
 	return nil
@@ -136,14 +148,14 @@ func (m *merging) Revocation(r *wire.Revocation) error {
 }
 
 func (m *merging) Area(a *wire.Area) error {
-	if m.linked[a.PeerDatacenter] {
+	if m.linked[a.PeerDatacenter] || m.mayGoBack {
 		return nil
 	}
 	return m.writer.Area(a)
 }
 
 func (m *merging) Kept(k *state.Kept) error {
-	if stays(k) {
+	if stays(k) || m.mayGoBack && k.Kind == state.KeptMetadata && strings.HasPrefix(k.Key, state.OwnPrefix) {
 		return nil
 	}
 	m.founded = m.founded || k.Kind == state.KeptFederation
@@ -178,6 +190,9 @@ func (m *merging) ACLBindingRule(r *wire.ACLBindingRule) error {
 }
 
 func (m *merging) ACLTokenUse(u *state.ACLTokenUse) error {
+	if m.mayGoBack {
+		return nil
+	}
 	if u.AccessorID == "" {
 		return nil // nobody knows the uses between the snapshot and its restore
 	}

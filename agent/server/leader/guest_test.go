@@ -1,16 +1,22 @@
 package leader_test
 
 import (
+	"context"
 	"fmt"
+	"maps"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
+	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
 
@@ -50,4 +56,80 @@ func TestALeaderGivesWay(t *testing.T) {
 			t.Error("the server says that it could not give the leadership away, and it has")
 		}
 	})
+}
+
+// oldMeta is the metadata with which Consul 1.7 registers its servers.
+var oldMeta = map[string]string{"raft_version": "3", "version": "1.7.3"}
+
+// foundByOldConsul registers the leader as Consul 1.7 would.
+func foundByOldConsul(t *testing.T, n *servertest.RaftServer) {
+	t.Helper()
+	svc := &wire.NodeService{ID: wire.ConsulService, Service: wire.ConsulService, Meta: oldMeta}
+	if _, err := n.Apply(t.Context(), fsm.Register, &wire.RegisterRequest{Node: "node-" + n.ID, SkipNodeUpdate: true, Service: svc}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The catalog is all that says that Consul 1.7 has founded a cluster. So the leader leaves it in that form until the end.
+func TestServersAreRegisteredAsConsulDoes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		a := c.First(nil)
+		registered := func(name string, old bool) func() bool {
+			return func() bool {
+				found := a.State().ServicesWithID(name, wire.ConsulService)
+				return len(found) == 1 && found[0].Port != 0 && maps.Equal(found[0].Meta, oldMeta) == old
+			}
+		}
+		expect.Eventually(t, "the first server is registered", registered("node-a", false))
+		foundByOldConsul(t, a)
+		c.Join(c.Start("b", nil))
+		expect.Eventually(t, "the first server is registered as before", registered("node-a", true))
+		expect.Eventually(t, "the second server is registered like the first", registered("node-b", true))
+		if meta := c.Node(a, "node-b").Meta; len(meta) > 0 || !a.State().MayGoBack() {
+			t.Errorf("the new node has the metadata %v, and the way back is open: %t", meta, a.State().MayGoBack())
+		}
+		end, err := fsm.FinishTakeover()
+		if err == nil {
+			_, err = a.ApplyEntry(t.Context(), end)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		expect.Eventually(t, "the second server has its own release", registered("node-b", false))
+	})
+}
+
+// The others do not wait for Raft's timers if the process of a leader of Consul has ended. They do if it only does not answer.
+func TestAnElectionFollowsALeaderOfConsul(t *testing.T) {
+	t.Parallel()
+	for _, refused := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			c := servertest.NewRaftCluster(t)
+			seen := servertest.NewGossipPool() // the members as the followers see them
+			nodes := c.Three(func(cc *consensus.Config, lc *leader.Config) {
+				m := servertest.ServerMember("node-"+cc.NodeID, cc.NodeID, cc.Address)
+				if cc.NodeID == "a" {
+					m.Tags["build"] = "1.7.3:"
+				} else {
+					lc.LAN, lc.Events = seen, seen.Subscribe
+				}
+				seen.Set(m, serf.EventMemberJoin)
+				lc.Call = func(ctx context.Context, addr, method string, args, reply any) error {
+					if method == "Status.Ping" && refused {
+						return fmt.Errorf("dial: %w", syscall.ECONNREFUSED)
+					}
+					return c.Call(ctx, addr, method, args, reply)
+				}
+			})
+			foundByOldConsul(t, nodes[0])
+			expect.Eventually(t, "the followers have that", func() bool { return nodes[1].State().MayGoBack() && nodes[2].State().MayGoBack() })
+			c.Stop(nodes[0])
+			time.Sleep(2 * time.Second) // of the fake clock; Raft's timers have at least 5
+			if leads := nodes[1].IsLeader() || nodes[2].IsLeader(); leads != refused {
+				t.Errorf("connections are refused: %t, and there is a leader: %t", refused, leads)
+			}
+		})
+	}
 }

@@ -155,6 +155,11 @@ func New(cfg Config) *Leader {
 // Run does the leader's duties whenever this server is the leader. It returns when ctx has
 // ended and the duties have stopped.
 func (l *Leader) Run(ctx context.Context) error {
+	var follower sync.WaitGroup
+	defer follower.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	follower.Go(func() { l.followConsul(ctx) })
 	l.cfg.Raft.Lead(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {
 			l.lead(ctx)
@@ -197,9 +202,13 @@ func (l *Leader) lead(ctx context.Context) {
 	if err := l.seedAutopilot(ctx); err != nil && ctx.Err() == nil {
 		l.log.Error("could not write autopilot's first configuration", "error", err)
 	}
+	mayGoBack := l.cfg.State().MayGoBack() // before the duties look
 	var tasks sync.WaitGroup
 	tasks.Go(func() { l.seedCA(ctx) })
 	tasks.Go(func() { l.endFirstFormat(ctx) })
+	if mayGoBack {
+		tasks.Go(func() { l.awaitTakeover(ctx) })
+	}
 	tasks.Go(func() { l.reconcileMembers(ctx) })
 	tasks.Go(func() { l.sessions.run(ctx) })
 	tasks.Go(func() { l.tombstones.run(ctx) })

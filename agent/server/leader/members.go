@@ -18,6 +18,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -290,7 +291,9 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 	if req.NodeMeta == nil {
 		req.NodeMeta = map[string]string{}
 	}
-	req.NodeMeta[versionMeta] = member.Release()
+	if _, has := req.NodeMeta[versionMeta]; has || !m.cfg.State().MayGoBack() { // old releases of Consul do not write it
+		req.NodeMeta[versionMeta] = member.Release()
+	}
 	if e.node == nil || e.node.Address != addr {
 		if req.TaggedAddresses == nil {
 			req.TaggedAddresses = map[string]string{}
@@ -354,7 +357,7 @@ func consulService(s members.Member) *wire.NodeService {
 		Weights: &wire.Weights{Passing: 1, Warning: 1},
 		Meta: map[string]string{
 			"non_voter":             "false",
-			"read_replica":          "false",
+			state.ReadReplicaMeta:   "false",
 			"raft_version":          s.RaftProtocol,
 			"serf_protocol_current": strconv.Itoa(int(s.ProtocolCur)),
 			"serf_protocol_min":     strconv.Itoa(int(s.ProtocolMin)),
@@ -362,6 +365,24 @@ func consulService(s members.Member) *wire.NodeService {
 			"version":               s.Release(),
 		},
 	}
+}
+
+// serviceOf returns the service "consul" to register for a server. While the cluster may go back, the metadata stays as
+// Consul writes it: it says which release was there, and a leader of that release would not correct it.
+func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.NodeService {
+	svc, s := consulService(server), m.cfg.State()
+	like := s.OldestServer()
+	if like == nil || !s.MayGoBack() {
+		return svc
+	}
+	if !server.IsLictor() && e.service != nil {
+		like = e.service
+	}
+	svc.Meta = maps.Clone(like.Meta)
+	if !server.IsLictor() && svc.Meta != nil {
+		svc.Meta["version"] = server.Release()
+	}
+	return svc
 }
 
 // registerAlive registers a member that is alive, unless the catalog is up to date.
@@ -375,7 +396,7 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	// if the settings require one.
 	var svc *wire.NodeService
 	if member.RPCAddr.IsValid() && m.inCluster(member) {
-		svc = consulService(member)
+		svc = m.serviceOf(member, e)
 	}
 	if e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) &&
 		(svc == nil || e.service != nil && e.service.Port == svc.Port && maps.Equal(e.service.Meta, svc.Meta)) {

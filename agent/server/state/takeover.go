@@ -1,7 +1,10 @@
 package state
 
 import (
+	"slices"
+
 	"github.com/hashicorp/go-memdb"
+	"golang.org/x/mod/semver"
 
 	"lictor/rpc/wire"
 )
@@ -26,9 +29,57 @@ func (s *Store) MayGoBack() bool { return mayGoBack(s.read(nil)) }
 func (s *Snapshot) MayGoBack() bool { return mayGoBack(s.tx) }
 
 func mayGoBack(tx *memdb.Txn) bool {
-	founded := get[Kept](tx, tableKept, byPrefix, string(KeptFederation)) != nil || get[Kept](tx, tableKept, byPrefix, string(KeptCAConfig)) != nil
-	return founded && get[Kept](tx, tableKept, byID, string(KeptMetadata), finishedKey) == nil
+	return get[Kept](tx, tableKept, byID, string(KeptMetadata), finishedKey) == nil && foundedByConsul(tx)
 }
+
+// foundedByConsul reports whether the state has what only a leader of Consul writes. From release 1.8 on, that is the
+// state of the federation. Consul 1.7 without a CA leaves nothing but the form in which it registers its servers.
+func foundedByConsul(tx *memdb.Txn) bool {
+	if get[Kept](tx, tableKept, byPrefix, string(KeptFederation)) != nil || get[Kept](tx, tableKept, byPrefix, string(KeptCAConfig)) != nil {
+		return true
+	}
+	return get[wire.CARoot](tx, tableCARoots, byID) == nil && slices.ContainsFunc(serverServices(tx), RegisteredByOldConsul)
+}
+
+// ReadReplicaMeta is a key in the metadata of the service "consul". This program writes it, as Consul does from release 1.9 on.
+const ReadReplicaMeta = "read_replica"
+
+// RegisteredByOldConsul reports whether svc stands for a server, and a leader of Consul before 1.9 has registered it.
+func RegisteredByOldConsul(svc *wire.NodeService) bool {
+	return svc.ID == wire.ConsulService && svc.Service == wire.ConsulService && svc.Meta[ReadReplicaMeta] == ""
+}
+
+// serverServices returns the service "consul" of each server.
+func serverServices(tx *memdb.Txn) (all []*wire.NodeService) {
+	for i := range list[instance](tx, tableServices, byName, wire.ConsulService) {
+		if i.svc.ID == wire.ConsulService {
+			all = append(all, i.svc)
+		}
+	}
+	return all
+}
+
+// OldestServer returns the service "consul" that names the oldest release, or nil if the catalog has no server. While
+// the cluster may go back, that is the release of Consul to which it would go: the leader leaves these services as they are.
+func (s *Store) OldestServer() *wire.NodeService {
+	all := serverServices(s.read(nil))
+	if slices.ContainsFunc(all, RegisteredByOldConsul) {
+		all = slices.DeleteFunc(all, func(svc *wire.NodeService) bool { return !RegisteredByOldConsul(svc) })
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return slices.MinFunc(all, func(a, b *wire.NodeService) int { return semver.Compare(releaseOf(a), releaseOf(b)) })
+}
+
+// FromBefore reports whether the cluster may go back to a release of Consul that is older than one such as "1.10".
+func (s *Store) FromBefore(release string) bool {
+	oldest := s.OldestServer()
+	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayGoBack()
+}
+
+// releaseOf returns the release of a server for package semver. Very old ones have none, which sorts first.
+func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
 
 // Finished returns the object that FinishTakeover writes with the log entry at idx.
 func Finished(idx uint64) *Kept {

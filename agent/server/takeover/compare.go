@@ -79,8 +79,8 @@ func (e *Endpoints) CompareState(ctx context.Context, announce func(result strin
 	if some := e.notServed(); len(some) > 0 { // registered since this server was exchanged
 		e.log.Warn("this server does not serve some services, and would refuse this data if Consul had used it since", "services", len(some), "for_example", some[:min(len(some), 20)])
 	}
-	if secret, _ := e.cfg.State().ServersToken(nil); e.cfg.Access && secret == "" {
-		e.log.Warn("cannot compare the state of this server with that of the others: their release of Consul has no token for its servers")
+	if e.cfg.Access && e.managementToken() == "" {
+		e.log.Warn("cannot compare the state of this server with that of the others: the cluster has no management token")
 		announce(wire.StateNotCompared)
 		e.awaitFinish(ctx, announce)
 		return nil
@@ -215,8 +215,9 @@ var comparisons = []func(*Endpoints, caller) ([]difference, error){
 	func(e *Endpoints, call caller) ([]difference, error) {
 		r := new(wire.IndexedNodes)
 		err := call("Catalog.ListNodes", &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
+		inCatalog := e.catalogSum()
 		return compareObjects(e, err, r.Index, slices.Values(r.Nodes), (*state.Snapshot).Nodes, func(n *wire.Node) (string, stateObject) {
-			return "node " + n.Node, summed(n.RaftIndex, n.ID, n.Address)
+			return "node " + n.Node, inCatalog(n.RaftIndex, n.ID, n.Address)
 		})
 	},
 	func(e *Endpoints, call caller) ([]difference, error) {
@@ -224,6 +225,7 @@ var comparisons = []func(*Endpoints, caller) ([]difference, error){
 		if err := call("Internal.NodeDump", &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r); err != nil {
 			return nil, err
 		}
+		inCatalog := e.catalogSum()
 		services := func(yield func(serviceOn) bool) {
 			for _, n := range r.Dump {
 				for _, s := range n.Services {
@@ -239,7 +241,7 @@ var comparisons = []func(*Endpoints, caller) ([]difference, error){
 			}
 		}
 		different, _ := compareObjects(e, nil, r.Index, services, ours, func(s serviceOn) (string, stateObject) {
-			return "service " + s.ID + " on " + s.node, summed(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+			return "service " + s.ID + " on " + s.node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
 		})
 		checks := func(yield func(*wire.HealthCheck) bool) {
 			for _, n := range r.Dump {
@@ -247,7 +249,7 @@ var comparisons = []func(*Endpoints, caller) ([]difference, error){
 			}
 		}
 		more, _ := compareObjects(e, nil, r.Index, checks, (*state.Snapshot).Checks, func(c *wire.HealthCheck) (string, stateObject) {
-			return "check " + c.CheckID + " on " + c.Node, summed(c.RaftIndex, c.Name, c.Status, c.ServiceName)
+			return "check " + c.CheckID + " on " + c.Node, inCatalog(c.RaftIndex, c.Name, c.Status, c.ServiceName)
 		})
 		return append(different, more...), nil
 	},
@@ -338,12 +340,46 @@ func (e *Endpoints) expiringTokens() map[string]bool {
 
 // everything returns the options for a request that reads all objects of another server.
 func (e *Endpoints) everything() wire.QueryOptions {
-	secret, _ := e.cfg.State().ServersToken(nil)
-	return wire.QueryOptions{AllowStale: true, Token: secret}
+	return wire.QueryOptions{AllowStale: true, Token: e.managementToken()}
 }
 
-// stateObject is one object of the state: the index of its last change, and a sum of what it says.
-type stateObject struct{ modified, sum uint64 }
+// managementToken returns a secret that may read everything, or "". Old releases of Consul have none for their servers. Then it
+// is that of the oldest token with the policy global-management and nothing else: every server has it in its state.
+func (e *Endpoints) managementToken() string {
+	if secret, _ := e.cfg.State().ServersToken(nil); secret != "" {
+		return secret
+	}
+	s := e.cfg.State().Snapshot()
+	defer s.Close()
+	var oldest *wire.ACLToken
+	for t := range s.ACLTokens() {
+		all := len(t.Policies) == 1 && t.Policies[0].ID == wire.ACLManagementPolicy && len(t.Roles) == 0
+		if all && !t.Expired(time.Now().Add(maxSkew)) && (oldest == nil || t.CreateIndex < oldest.CreateIndex) {
+			oldest = t
+		}
+	}
+	if oldest == nil {
+		return ""
+	}
+	return oldest.SecretID
+}
+
+// stateObject is one object of the state.
+type stateObject struct {
+	modified uint64 // the index of its last change
+	sum      uint64 // of everything that must be the same on all servers
+}
+
+// catalogSum returns the function that describes nodes, services and checks. A server of Consul before 1.10 gives them new indexes when
+// it starts from a snapshot, so the indexes differ even among those servers.
+func (e *Endpoints) catalogSum() func(wire.RaftIndex, ...any) stateObject {
+	if !e.cfg.State().FromBefore("1.10") {
+		return summed
+	}
+	return func(at wire.RaftIndex, parts ...any) stateObject {
+		return stateObject{at.ModifyIndex, summed(wire.RaftIndex{}, parts...).sum}
+	}
+}
 
 // compareObjects compares the objects of one kind. Another server has sent theirs, with the index of their last change, or
 // err. Objects that have changed since are left out.
@@ -367,7 +403,7 @@ func compareObjects[T any](e *Endpoints, err error, index uint64, theirs iter.Se
 		case mine.modified > both:
 		case !there:
 			different = append(different, difference{name, mine.modified})
-		case other.modified <= both && other != mine:
+		case other.modified <= both && other.sum != mine.sum:
 			different = append(different, difference{name, 0})
 		}
 		delete(known, name)
@@ -398,6 +434,7 @@ func summed(at wire.RaftIndex, parts ...any) stateObject {
 		h.Write(b[:])
 	}
 	number(at.CreateIndex)
+	number(at.ModifyIndex)
 	for _, part := range parts {
 		switch v := part.(type) {
 		case []byte:
