@@ -7,6 +7,8 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
+	"golang.org/x/mod/semver"
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
@@ -27,9 +30,10 @@ import (
 func takeoverCommand() *command {
 	return &command{
 		name:     "takeover",
-		synopsis: "Replace the servers of a running Consul cluster, one by one",
-		about: "Guides you while the servers of a running Consul cluster get Lictor, in place: with their configuration and their data. Programs do not notice. " +
-			"First it reads a snapshot of the cluster, and says what Lictor would not serve. Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
+		synopsis: "Replace the agents of a running Consul cluster: clients, then servers",
+		about: "Guides you while the agents of a running Consul cluster get Lictor, in place: with their configuration and their data. Programs do not notice. " +
+			"First it reads a snapshot of the cluster, and says what Lictor would not serve. Then it waits while you replace the clients, in any order. " +
+			"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
 			"Until the end, -back guides the other way.\n" +
 			"It talks to the HTTP API of any agent of the cluster. If it is interrupted, the same command goes on from where the cluster is.\n" +
 			"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
@@ -41,6 +45,7 @@ func takeoverCommand() *command {
 			fs.StringVar(&t.config, "config-dir", "", "With -check: also read the servers' configuration in this `folder`, and say what would stop it.")
 			rehearse := fs.Bool("rehearse", false, "Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
 			fs.BoolVar(&t.back, "back", false, "Guide the way back to Consul.")
+			fs.BoolVar(&t.serversFirst, "servers-first", false, "Do not wait for the clients. Requests through clients of Consul can fail while a server stops.")
 			fs.BoolVar(&t.yes, "yes", false, "Do not ask.")
 			fs.BoolVar(&t.json, "json", false, "Print only how far the cluster is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
 			return func(ctx context.Context, in *invocation) int {
@@ -68,6 +73,7 @@ func takeoverCommand() *command {
 				}
 				defer c.Close()
 				t.c, t.servers = c, func() ([]takeoverServer, error) { return serversOf(c) }
+				t.clients = func() ([]takeoverClient, error) { return clientsOf(c) }
 				if *rehearse {
 					return t.rehearse(ctx)
 				}
@@ -81,12 +87,14 @@ func takeoverCommand() *command {
 type takeover struct {
 	check, config   string
 	back, yes, json bool
+	serversFirst    bool
 
 	keepsOff bool // the removal of dead servers was off before
 
 	in      *invocation
 	c       *httpClient
 	servers func() ([]takeoverServer, error) // asks which servers there are, and how far each one is
+	clients func() ([]takeoverClient, error)
 	input   *bufio.Reader
 }
 
@@ -98,6 +106,8 @@ type takeoverServer struct {
 	Healthy       bool
 	State         string // how its state compares with that of the others; "" for Consul's servers
 	id            string
+	release       string // of Consul; "" for Lictor's servers
+	raft          string // version of the Raft protocol
 	up            bool
 }
 
@@ -123,6 +133,10 @@ func (t *takeover) run(ctx context.Context) int {
 	}
 	begins := !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Lictor })
 	if begins && !t.back {
+		if err := tooOld(servers); err != nil {
+			t.in.fail("%s. Nothing was changed.", err)
+			return 2
+		}
 		body, _, err := t.c.api.Snapshot().Save(t.in.query())
 		if err != nil {
 			return t.in.fail("Error saving a snapshot of the cluster: %s", t.c.explain(err))
@@ -131,6 +145,11 @@ func (t *takeover) run(ctx context.Context) int {
 		body.Close()
 		if code != 0 {
 			return code
+		}
+		if !t.serversFirst {
+			if servers, err = t.awaitClients(ctx, servers); err != nil {
+				return t.stopped(err)
+			}
 		}
 	}
 	if changed, err := t.setCleanup(false); err != nil {
@@ -150,19 +169,40 @@ func (t *takeover) exchange(ctx context.Context, servers []takeoverServer) int {
 		if servers, err = t.settle(ctx, servers); err == nil {
 			next, left := t.next(servers)
 			if next == nil {
-				return t.finish()
+				return t.finish(servers)
 			}
 			t.tell(*next, left)
 			servers, err = t.await(ctx, next.id)
 		}
-		if errors.Is(err, context.Canceled) {
-			return t.in.fail("\nInterrupted. The cluster works as it is, and the same command goes on from there.")
-		}
 		if err != nil {
-			t.in.fail("%s", err)
-			return 2
+			return t.stopped(err)
 		}
 	}
+}
+
+// stopped says why the command does not go on, and returns its exit status.
+func (t *takeover) stopped(err error) int {
+	if errors.Is(err, context.Canceled) {
+		return t.in.fail("\nInterrupted. The cluster works as it is, and the same command goes on from there.")
+	}
+	t.in.fail("%s", err)
+	return 2
+}
+
+// oldestConsul is the first release of Consul whose clusters can be taken over.
+const oldestConsul = "1.7"
+
+// tooOld returns an error if servers of Lictor cannot work beside one of these.
+func tooOld(servers []takeoverServer) error {
+	for _, s := range servers {
+		if release := "v" + s.release; semver.IsValid(release) && semver.Compare(release, "v"+oldestConsul) < 0 {
+			return fmt.Errorf("%s (%s) runs Consul %s: upgrade the servers to %s or later first", s.Name, s.Address, s.release, oldestConsul)
+		}
+		if s.raft == "1" || s.raft == "2" {
+			return fmt.Errorf("%s (%s) speaks version %s of the Raft protocol: restart one server after the other with raft_protocol = %s first", s.Name, s.Address, s.raft, members.RaftProtocol)
+		}
+	}
+	return nil
 }
 
 // settle waits until the next server can be stopped. The error says what is in the way for longer than awayFor.
@@ -290,11 +330,14 @@ func serversOf(c *httpClient) ([]takeoverServer, error) {
 	}
 	var out []takeoverServer
 	for _, s := range raft.Servers {
-		server := takeoverServer{Name: s.Node, Address: s.Address, Leader: s.Leader, Voter: s.Voter, id: s.ID}
+		server := takeoverServer{Name: s.Node, Address: s.Address, Leader: s.Leader, Voter: s.Voter, id: s.ID, raft: s.ProtocolVersion}
 		for _, m := range list {
 			if m.Tags["id"] == s.ID {
 				server.Name, server.Lictor = m.Name, version.OfMember(m.Tags["build"]) != ""
-				server.State = members.ParseTags(m.Tags).Compared
+				tags := members.ParseTags(m.Tags)
+				if server.State = tags.Compared; !server.Lictor {
+					server.release = tags.Release()
+				}
 				server.up = serf.MemberStatus(m.Status) == serf.StatusAlive
 				server.Healthy = server.up
 			}
@@ -369,17 +412,22 @@ func (t *takeover) tell(s takeoverServer, left int) {
 	if s.Leader {
 		t.giveAway(s)
 	}
+	t.tellHow("that machine")
+	t.say("Waiting until it is back ...")
+}
+
+// tellHow says what to type on a machine, so that it runs the other program.
+func (t *takeover) tellHow(where string) {
 	from, to := "consul", program
 	if t.back {
 		from, to = to, from
-		t.say("On that machine:\n  sudo rm " + dropIn)
+		t.say("On %s:\n  sudo rm "+dropIn, where)
 	} else {
-		t.say("On that machine, if Consul's configuration is in /etc/consul.d:\n  " +
-			`printf '[Service]\nExecStart=\nExecStart=%%s agent -config-dir=/etc/consul.d\n' "$(command -v lictor)" | sudo install -m 644 -D /dev/stdin ` + dropIn)
+		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  "+
+			`printf '[Service]\nExecStart=\nExecStart=%%s agent -config-dir=/etc/consul.d\n' "$(command -v lictor)" | sudo install -m 644 -D /dev/stdin `+dropIn, where)
 	}
 	t.say("  " + restart)
-	t.say("Without systemd: pkill -INT -x %s (not %s leave, which removes the server), and then %s agent with the same arguments.", from, from, to)
-	t.say("Waiting until it is back ...")
+	t.say("Without systemd: pkill -INT -x %s (not %s leave, which removes a server for good), and then %s agent with the same arguments.", from, from, to)
 }
 
 // await waits until a server is replaced, votes, and has the same state as the others.
@@ -463,15 +511,24 @@ func (t *takeover) hint() {
 }
 
 // finish ends the takeover, or the way back.
-func (t *takeover) finish() int {
+func (t *takeover) finish(servers []takeoverServer) int {
 	if t.back {
 		if _, err := t.setCleanup(true); err != nil {
 			return t.in.fail("All servers run Consul again, but autopilot's cleanup could not be turned on: %s", t.c.explain(err))
 		}
 		t.say("\nAll servers run Consul again.")
+		t.tellClientsLeft()
 		return 0
 	}
 	t.say("\nAll servers run Lictor. Until now, the way back is open: %s takeover -back", program)
+	t.tellClientsLeft()
+	if t.asksConsul() {
+		t.in.fail("The agent that answers this command runs Consul, which cannot end the takeover. To end it, ask a server:\n  %s", t.atServer(servers))
+		if t.yes {
+			return 2
+		}
+		return 0
+	}
 	if !t.yes {
 		fmt.Fprint(t.in.env.stdout, "Use everything that Lictor has from now on (secure, evict, join tokens, areas)? Then there is no way back in place. [y/N] ")
 		if t.input == nil {
@@ -490,4 +547,24 @@ func (t *takeover) finish() int {
 	}
 	t.say("The takeover has ended. To encrypt the cluster, run: %s secure", program)
 	return 0
+}
+
+// asksConsul reports whether the agent that answers runs Consul. It asks for a route that only Lictor has.
+func (t *takeover) asksConsul() bool {
+	_, err := t.c.api.Raw().Query(securePath, new(httpapi.SecureStatus), &api.QueryOptions{LocalOnly: true})
+	var status api.StatusError
+	return errors.As(err, &status) && status.Code == http.StatusNotFound
+}
+
+// atServer returns this command for the HTTP API of a server. Gossip does not say where that listens: it is taken to be where
+// that of the agent that answers does.
+func (t *takeover) atServer(servers []takeoverServer) string {
+	s := servers[max(0, slices.IndexFunc(servers, func(s takeoverServer) bool { return s.Healthy }))]
+	scheme, port := "http", "8500"
+	if _, p, err := net.SplitHostPort(t.c.conf.Address); err == nil {
+		scheme, port = t.c.conf.Scheme, p
+	}
+	host, _, _ := net.SplitHostPort(s.Address)
+	return fmt.Sprintf("%s takeover -http-addr=%s\nIf the API of %s listens only on loopback, run %[1]s takeover on that machine.",
+		program, wire.ShellWord(scheme+"://"+net.JoinHostPort(host, port)), s.Name)
 }

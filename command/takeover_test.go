@@ -120,7 +120,7 @@ func TestAbsence(t *testing.T) {
 // lictorCluster answers for a cluster whose only server runs Lictor. Without secure, the agent that answers runs Consul.
 func lictorCluster(state string, secure any, asked *int) http.Handler {
 	answers := map[string]any{
-		"/v1/operator/raft/configuration":      api.RaftConfiguration{Servers: []*api.RaftServer{{ID: "1", Node: "s1", Leader: true, Voter: true}}},
+		"/v1/operator/raft/configuration":      api.RaftConfiguration{Servers: []*api.RaftServer{{ID: "1", Node: "s1", Address: "10.0.0.1:8300", Leader: true, Voter: true}}},
 		"/v1/agent/members":                    []api.AgentMember{{Name: "s1", Status: 1, Tags: map[string]string{"role": "consul", "id": "1", "build": "1.21.4:lictor-0.2.0", "lictor_state": state}}},
 		"/v1/operator/autopilot/health":        api.OperatorHealthReply{Healthy: true},
 		"/v1/operator/autopilot/configuration": api.AutopilotConfiguration{},
@@ -153,7 +153,7 @@ func TestTakeoverOfAFinishedCluster(t *testing.T) {
 		"finished, and back":            {"", secure(""), "takeover -back", "cannot go back"},
 		"finished, without a CA":        {"", secure("the servers have no CA"), "takeover", "There is nothing to take over"},
 		"a server has just started":     {"", secure(string(wire.ErrMayGoBack)), "takeover", "the way back is open"},
-		"an agent of Consul answers":    {wire.StateSame, nil, "takeover", "the way back is open"},
+		"an agent of Consul answers":    {wire.StateSame, nil, "takeover", "lictor takeover -http-addr=http://10.0.0.1:"},
 		"secure, at an agent of Consul": {wire.StateSame, nil, "secure", "run lictor takeover first"},
 	} {
 		asked := 0
@@ -161,8 +161,55 @@ func TestTakeoverOfAFinishedCluster(t *testing.T) {
 		defer s.Close()
 		words := strings.Fields(c.args)
 		o := lictorCtx(t.Context(), nil, "", nil, append([]string{words[0], "-http-addr=" + s.URL}, words[1:]...)...)
-		if asked > 1 || !strings.Contains(o.out+o.errOut, c.want) {
+		// The members are listed once for the servers, and once for the clients.
+		if asked > 2 || !strings.Contains(o.out+o.errOut, c.want) {
 			t.Errorf("%s: asked %d times, exit %d\n%s%s", name, asked, o.status, o.out, o.errOut)
+		}
+	}
+}
+
+// A client that is being replaced is away for a moment. One that stays away does not hold up the others.
+func TestTakeoverWaitsForTheClients(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		back, server time.Duration // when the client c2 is back, and a server has Lictor; 0 is never
+		took         time.Duration
+		want         string
+	}{
+		"all come back":            {back: 70 * time.Second, took: 70 * time.Second, want: "All clients that are alive run Lictor"},
+		"one stays away":           {took: time.Minute + awayFor, want: "no longer waited for: c2."},
+		"a server is replaced now": {server: 30 * time.Second, took: 30 * time.Second, want: "\n1 to go: c2\n"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			begun, ui := time.Now(), cli.NewMockUi()
+			past := func(d time.Duration) bool { return d > 0 && time.Since(begun) >= d }
+			run := &takeover{in: &invocation{ui: ui}}
+			run.servers = func() ([]takeoverServer, error) { return []takeoverServer{{Lictor: past(c.server)}}, nil }
+			run.clients = func() ([]takeoverClient, error) {
+				alive := []takeoverClient{{"c0", true}, {"c1", past(10 * time.Second)}}
+				if !past(time.Minute) || past(c.back) {
+					alive = append(alive, takeoverClient{"c2", past(c.back)})
+				}
+				return alive, nil
+			}
+			_, err := run.awaitClients(t.Context(), nil)
+			out := ui.OutputWriter.String()
+			if err != nil || time.Since(begun) != c.took || !strings.Contains(out, "2 to go: c1, c2") || !strings.Contains(out, c.want) {
+				t.Errorf("%s: %v after %s\n%s", name, err, time.Since(begun), out)
+			}
+		})
+	}
+}
+
+func TestTakeoverRefusesOldServers(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ release, raft, want string }{
+		{"1.7.0", "3", ""}, {"1.10.11", "3", ""}, {"2.1.0dev", "3", ""}, {"", "unknown", ""},
+		{"1.6.10", "3", "upgrade the servers to 1.7"}, {"1.8.7", "2", "raft_protocol = 3"},
+	} {
+		err := tooOld([]takeoverServer{{release: c.release, raft: c.raft}})
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }
