@@ -1,14 +1,13 @@
 package test
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,24 +16,61 @@ import (
 	"lictor/test/harness"
 )
 
-// Servers of Consul are exchanged for servers of this program, and back, while the cluster works. Stand-ins take the
-// part of Consul: this program, built so that it announces a build tag of Consul.
+// test/consul/takeover exchanges servers of the real Consul, of any release. This test has what came after 1.7, for machines that have
+// no later one: a log in the folder wal, and leaders that give the leadership away when they are asked to. Stand-ins with the data of
+// Consul 1.21.4 take its part: this program, built so that it announces a build tag of Consul.
 func TestExchange(t *testing.T) {
 	t.Parallel()
-	standIn := buildStandIn(t)
-	t.Run("under load", func(t *testing.T) {
-		t.Parallel()
-		exchangeUnderLoad(t, newMixed(t, standIn).start())
-	})
-	t.Run("guided", func(t *testing.T) {
-		t.Parallel()
-		exchangeGuided(t, newMixed(t, standIn).start())
-	})
-	t.Run("secured", func(t *testing.T) {
-		t.Parallel()
-		exchangeSecured(t, newMixed(t, standIn))
-	})
+	m := newMixed(t, buildStandIn(t)).start()
+	out := &harness.Log{}
+	cmd := exec.Command(filepath.Join(m.cluster.BinDir(), "lictor"), "takeover", "-http-addr="+m.client.Addr(harness.HTTPPort))
+	cmd.Stdout, cmd.Stderr = out, out
+	must(t, cmd.Start())
+	t.Cleanup(func() { cmd.Process.Kill() })
+	for i := range m.servers {
+		var named [][]string
+		poll(t, "the next server", func() error {
+			if named = nextServer.FindAllStringSubmatch(out.String(), -1); len(named) <= i {
+				return fmt.Errorf("takeover says: %s", out)
+			}
+			return nil
+		})
+		s, err := m.cluster.Agent(named[i][1])
+		must(t, err)
+		switch i {
+		case 1:
+			first, err := m.cluster.Agent(named[0][1])
+			must(t, err)
+			m.givesWay(first)
+		case 2:
+			if m.leader() == s {
+				t.Errorf("%s is the last one to be stopped, and still leads", s.Name)
+			}
+		}
+		m.exchange(s, false)
+	}
+	if err := cmd.Wait(); err != nil || strings.Count(out.String(), "has the same state") != len(m.servers) {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for _, s := range m.servers {
+		m.exchange(s, true)
+	}
+	for _, s := range m.servers {
+		poll(t, "the data of "+s.Name, func() error { _, err := s.Get("/v1/kv/?keys"); return err })
+		expectKeys(t, s, m.dir)
+	}
+	for _, s := range m.servers {
+		_, err := s.Stop(syscall.SIGINT)
+		must(t, err)
+		for file, content := range raftFiles(t, filepath.Join(m.dir, s.Name)) {
+			if strings.Contains(content, "lictor/") { // so begin the keys of all data that only this program has
+				t.Errorf("%s: there is data in %s that Consul does not know", s.Name, file)
+			}
+		}
+	}
 }
+
+var nextServer = regexp.MustCompile(`(?s)Next: (\S+) \(.*?Waiting until it is back`)
 
 // buildStandIn builds the program that takes the part of Consul. It takes every server for one of its own kind, so it
 // never gives the leadership away.
@@ -55,7 +91,6 @@ func buildStandIn(t *testing.T) string {
 type mixed struct {
 	*testing.T
 	cluster *harness.Cluster
-	bin     string // the folder of this program
 	standIn string // the program that takes the part of Consul
 	dir     string // has the data of each server, in a folder with its name
 	servers []*harness.Agent
@@ -66,7 +101,7 @@ type mixed struct {
 func newMixed(t *testing.T, standIn string) *mixed {
 	t.Helper()
 	c := cluster(t)
-	m := &mixed{T: t, cluster: c, bin: c.BinDir(), standIn: standIn, dir: taken(t, "three")}
+	m := &mixed{T: t, cluster: c, standIn: standIn, dir: taken(t, "three")}
 	for _, name := range []string{"t1", "t2", "t3"} {
 		must(t, os.RemoveAll(filepath.Join(m.dir, name, "serf"))) // it has addresses that may be another cluster's
 		s := takeOver(t, c, name, filepath.Join(m.dir, name), 3)
@@ -80,11 +115,11 @@ func newMixed(t *testing.T, standIn string) *mixed {
 	return m
 }
 
-// start starts all agents as those of Consul, and returns m.
+// start starts the servers as those of Consul, and the client, and returns m.
 func (m *mixed) start() *mixed {
 	m.Helper()
 	for _, a := range m.cluster.Agents() {
-		m.use(a, true)
+		m.use(a, a.Server)
 		must(m, a.Launch())
 	}
 	for _, a := range m.cluster.Agents() {
@@ -103,9 +138,11 @@ func (m *mixed) use(a *harness.Agent, consul bool) {
 	}
 }
 
-// exchange starts the other program for a server that was stopped, with the same configuration and data.
+// exchange stops a server, and starts the other program with the same configuration and data.
 func (m *mixed) exchange(s *harness.Agent, consul bool) {
 	m.Helper()
+	_, err := s.Stop(syscall.SIGINT)
+	must(m, err)
 	m.use(s, consul)
 	seenByConsul(m.T, filepath.Join(m.dir, s.Name))
 	must(m, s.Start())
@@ -127,149 +164,6 @@ func (m *mixed) leader() (lead *harness.Agent) {
 		return nil
 	})
 	return lead
-}
-
-// next returns the one of these servers that an operator exchanges next: the leader comes last.
-func (m *mixed) next(left []*harness.Agent) *harness.Agent {
-	m.Helper()
-	lead := m.leader()
-	return left[max(0, slices.IndexFunc(left, func(s *harness.Agent) bool { return s != lead }))]
-}
-
-// same waits until all servers vote, and give the same answers, indexes included. Nobody may write meanwhile.
-func (m *mixed) same() {
-	m.Helper()
-	poll(m, "all servers to vote", func() error {
-		var raft struct {
-			Servers []struct {
-				Node  string
-				Voter bool
-			}
-		}
-		err := m.client.GetJSON("/v1/operator/raft/configuration", &raft)
-		for _, s := range raft.Servers {
-			if !s.Voter {
-				err = errors.Join(err, errors.New(s.Node+" does not"))
-			}
-		}
-		if len(raft.Servers) != len(m.servers) {
-			err = errors.Join(err, fmt.Errorf("%+v", raft))
-		}
-		return err
-	})
-	for _, path := range []string{
-		"/v1/kv/?recurse&stale", "/v1/session/list?stale", "/v1/query?stale", "/v1/catalog/nodes?stale", "/v1/health/state/any?stale",
-		"/v1/catalog/service/consul?stale", "/v1/catalog/service/web?stale", "/v1/catalog/service/exchange?stale",
-	} {
-		poll(m, "equal answers to "+path, func() error {
-			var first []byte
-			for i, s := range m.servers {
-				b, err := s.Get(path)
-				if err != nil {
-					return fmt.Errorf("%s: %w", s.Name, err)
-				}
-				if i == 0 {
-					first = b
-				}
-				for at := range max(len(b), len(first)) {
-					if at >= len(b) || at >= len(first) || b[at] != first[at] {
-						return fmt.Errorf("%s: ...%.500s\n%s: ...%.500s", m.servers[0].Name, first[max(0, at-300):], s.Name, b[max(0, at-300):])
-					}
-				}
-			}
-			return nil
-		})
-	}
-}
-
-// keepDeadServers is what lictor takeover does first: servers that are stopped keep their vote.
-func (m *mixed) keepDeadServers() {
-	m.Helper()
-	poll(m, "a change of autopilot's configuration", func() error {
-		var conf keys
-		if err := m.client.GetJSON("/v1/operator/autopilot/configuration", &conf); err != nil {
-			return err
-		}
-		conf["CleanupDeadServers"] = false
-		b, err := json.Marshal(conf)
-		if err != nil {
-			return err
-		}
-		_, err = m.client.Do(http.MethodPut, "/v1/operator/autopilot/configuration", b)
-		return err
-	})
-}
-
-// Programs use a client agent while all servers are exchanged, and then given back. They lose nothing, and see at most
-// that a request fails while a server has crashed.
-func exchangeUnderLoad(t *testing.T, m *mixed) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
-	for _, large := range []string{"big/500k", "big/524200", "big/524288"} { // the servers are compared often
-		_, err := m.client.Do(http.MethodDelete, "/v1/kv/"+large, nil)
-		must(t, err)
-	}
-	m.keepDeadServers()
-	p := startPrograms(m)
-	for _, consul := range []bool{false, true} {
-		crash := random.IntN(len(m.servers))
-		left := slices.Clone(m.servers)
-		for i := range m.servers {
-			s := m.next(left)
-			left = slices.DeleteFunc(left, func(other *harness.Agent) bool { return other == s })
-			p.await(random.IntN(40))
-			if i == crash {
-				t.Logf("%s crashes", s.Name)
-				p.crashed.Store(true)
-				s.Kill()
-			} else {
-				_, err := s.Stop(syscall.SIGINT)
-				must(t, err)
-			}
-			m.exchange(s, consul)
-			p.pause(func() {
-				m.same()
-				p.crashed.Store(false)
-			})
-			if i == 0 && !consul {
-				m.givesWay(s)
-			}
-			if !consul {
-				m.compares(s)
-			}
-		}
-	}
-	p.stop()
-	m.same()
-	p.check()
-	for _, s := range m.servers {
-		_, err := s.Stop(syscall.SIGINT)
-		must(t, err)
-		for file, content := range raftFiles(t, filepath.Join(m.dir, s.Name)) {
-			if strings.Contains(content, "lictor/") { // so begin the keys of all data that only this program has
-				t.Errorf("%s: there is data in %s that Consul does not know", s.Name, file)
-			}
-		}
-	}
-}
-
-// compares waits until a server of this program has found that it has the same state as the others, although programs
-// write all the time.
-func (m *mixed) compares(s *harness.Agent) {
-	m.Helper()
-	poll(m, s.Name+" to compare its state", func() error {
-		list, err := s.MemberList(false)
-		if err != nil {
-			return err
-		}
-		for _, member := range list {
-			if member.Name == s.Name && member.Tags["lictor_state"] != "same" {
-				return fmt.Errorf("it says %q", member.Tags["lictor_state"])
-			}
-		}
-		return nil
-	})
 }
 
 // givesWay makes a server of this program win an election. It gives the leadership to a server of Consul.

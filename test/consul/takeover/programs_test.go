@@ -1,9 +1,10 @@
-package test
+package takeover_test
 
 import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,33 +17,35 @@ import (
 
 // programs is what programs do with a client agent all the time, and what they know of the result.
 type programs struct {
-	m       *mixed
+	m       *cluster
 	stop    func() // ends all of them
 	done    chan struct{}
 	workers sync.WaitGroup
 	quiet   sync.RWMutex  // held by pause
 	sending chan struct{} // has a value for each request that begins, if somebody waits for it
 	crashed atomic.Bool   // a server was killed and is not back yet, so requests may fail
+	stops   atomic.Bool   // a leader of Consul is being stopped, so a write that it has begun may get no answer
 	holders atomic.Int32  // programs that hold the lock
 
-	mu      sync.Mutex          // guards the fields below
-	values  map[string][]string // what each key may be: the last acknowledged value, and one whose write has failed
-	counted [2]int              // increments that were acknowledged, and those whose write has failed
-	tag     string              // of the service
+	mu           sync.Mutex          // guards the fields below
+	values       map[string][]string // what each key may be: the last acknowledged value, and one whose write has failed
+	counted      [2]int              // increments that were acknowledged, and those whose write has failed
+	tag          string              // of the service
+	sent, failed int                 // requests
+	longest      time.Duration       // that a request has taken
 }
 
-func newPrograms(m *mixed) *programs {
+func newPrograms(m *cluster) *programs {
 	p := &programs{m: m, done: make(chan struct{}), sending: make(chan struct{}), values: map[string][]string{}}
 	p.stop = sync.OnceFunc(func() { close(p.done); p.workers.Wait() })
 	m.Cleanup(p.stop)
 	return p
 }
 
-func startPrograms(m *mixed) *programs {
+func startPrograms(m *cluster) *programs {
 	m.Helper()
 	p := newPrograms(m)
-	_, err := p.do(http.MethodPut, "/v1/kv/"+counter, "0")
-	must(m, err)
+	m.write(m.client, http.MethodPut, "/v1/kv/"+counter, "0")
 	p.repeat(p.writer("a"))
 	p.repeat(p.writer("b"))
 	p.repeat(p.count)
@@ -84,7 +87,7 @@ func (p *programs) await(n int) {
 	}
 }
 
-// do sends a request. It may fail only while a server has crashed.
+// do sends a request. It may fail only while a server has crashed, or if it is a write that a leader of Consul takes along.
 func (p *programs) do(method, path, body string) (string, error) {
 	select {
 	case p.sending <- struct{}{}:
@@ -92,10 +95,29 @@ func (p *programs) do(method, path, body string) (string, error) {
 	}
 	begin, crashed := time.Now(), p.crashed.Load()
 	b, err := p.m.client.Do(method, path, []byte(body))
-	if err != nil && !crashed && !p.crashed.Load() && !harness.Busy(begin) {
+	p.mu.Lock()
+	if p.sent++; err != nil {
+		p.failed++
+	}
+	p.longest = max(p.longest, time.Since(begin))
+	p.mu.Unlock()
+	unanswered := err != nil && method != http.MethodGet && p.stops.Load() && unknownEnd.MatchString(err.Error())
+	if err != nil && !unanswered && !crashed && !p.crashed.Load() && !harness.Busy(begin) {
 		p.m.Errorf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
+	} else if err != nil {
+		p.m.Logf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
 	}
 	return strings.TrimSpace(string(b)), err
+}
+
+// unknownEnd matches the errors of a write that may have been done. Nobody can send it again.
+var unknownEnd = regexp.MustCompile("EOF|connection reset|the server closed the connection|leadership lost while committing log|raft is already shutdown")
+
+// String says how the requests have ended.
+func (p *programs) String() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return fmt.Sprintf("%d of %d requests have failed, and the slowest took %s", p.failed, p.sent, p.longest.Round(100*time.Millisecond))
 }
 
 // writer writes numbers to a key, and reads each one back. After a failure nobody knows whether the number will be
@@ -161,15 +183,12 @@ func (p *programs) read(key string) (uint64, string, error) {
 // locker returns a function that takes a lock and releases it. All programs use the same lock.
 func (p *programs) locker(name string) func(int) {
 	const key = "/v1/kv/exchange/lock"
-	b, err := p.do(http.MethodPut, "/v1/session/create", `{"Name": "`+name+`", "TTL": "60s", "LockDelay": "0s", "NodeChecks": []}`)
-	must(p.m, err)
-	var session struct{ ID string }
-	must(p.m, json.Unmarshal([]byte(b), &session))
+	session := p.m.write(p.m.client, http.MethodPut, "/v1/session/create", `{"Name": "`+name+`", "TTL": "600s", "LockDelay": "0s", "Node": "outside", "NodeChecks": ["up"]}`)
 	return func(n int) {
 		if n%20 == 0 {
-			p.do(http.MethodPut, "/v1/session/renew/"+session.ID, "")
+			p.do(http.MethodPut, "/v1/session/renew/"+session, "")
 		}
-		if got, err := p.do(http.MethodPut, key+"?acquire="+session.ID, name); err != nil || got != "true" {
+		if got, err := p.do(http.MethodPut, key+"?acquire="+session, name); err != nil || got != "true" {
 			return
 		}
 		if p.holders.Add(1) != 1 {
@@ -180,7 +199,7 @@ func (p *programs) locker(name string) func(int) {
 		}
 		p.holders.Add(-1)
 		for tried := 0; ; tried++ {
-			got, err := p.do(http.MethodPut, key+"?release="+session.ID, name)
+			got, err := p.do(http.MethodPut, key+"?release="+session, name)
 			if err == nil && got != "true" && tried == 0 {
 				p.m.Errorf("%s has lost the lock", name)
 			}
