@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi/views"
+	"lictor/agent/members"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -38,6 +40,9 @@ func (a *Agent) openViews(cfg *config.Config) {
 		a.views = views.New(views.Config{
 			Datacenter: cfg.Node.Datacenter,
 			Subscribe: func(ctx context.Context, attempt int, r *subscribe.Request) (views.Stream, error) {
+				if slices.ContainsFunc(members.Servers(a.lan.Members()), func(s members.Member) bool { return s.Alive() && !s.StreamsAll() }) {
+					return nil, subscribe.Status(subscribe.Unimplemented, "the streams of these servers of Consul have more than this program reads")
+				}
 				return a.subscribe(ctx, attempt, r)
 			},
 			Log: a.log.Named("views"),

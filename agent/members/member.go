@@ -2,11 +2,12 @@ package members
 
 import (
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/hashicorp/serf/serf"
+	"golang.org/x/mod/semver"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -83,16 +84,19 @@ func CallsFrom(m *serf.Member, ip netip.Addr) bool {
 func (m Member) IsLictor() bool { return version.OfMember(m.Build) != "" }
 
 // PreVote returns whether the server can be asked whether it would vote. Consul's servers can from release 1.20 on.
-func (m Member) PreVote() bool {
-	if m.IsLictor() {
-		return true
-	}
-	major, rest, _ := strings.Cut(m.Release(), ".")
-	minor, _, _ := strings.Cut(rest, ".")
-	a, _ := strconv.Atoi(major)
-	b, err := strconv.Atoi(minor)
-	return err != nil || a > 1 || a == 1 && b >= 20
+func (m Member) PreVote() bool { return m.IsLictor() || m.since("1.20") }
+
+// StreamsAll returns whether this program understands all that a server sends in a stream. Consul has services with several
+// ports from release 1.22 on, and their form in a stream is not documented.
+func (m Member) StreamsAll() bool { return m.IsLictor() || !m.since("1.22") }
+
+// since returns whether the member announces a release or a later one. One that cannot be read counts as the latest.
+func (m Member) since(release string) bool {
+	announced := semver.MajorMinor("v" + releaseNumber.FindString(m.Release()))
+	return announced == "" || semver.Compare(announced, "v"+release) >= 0
 }
+
+var releaseNumber = regexp.MustCompile(`^\d+\.\d+`)
 
 // Alive returns whether the member is alive according to gossip.
 func (m Member) Alive() bool { return m.Status == serf.StatusAlive }

@@ -71,3 +71,15 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestWhatAReleaseCan(t *testing.T) {
+	for build, want := range map[string]struct{ preVote, streamsAll bool }{
+		"1.7.3:": {false, true}, "1.19.2:abcd": {false, true}, "1.21.4:abcd": {true, true}, "1.22.0rc1:abcd": {true, false},
+		"2.1.0dev:abcd": {true, false}, "unknown": {true, false}, "2.0.0:lictor-0.1.0": {true, true},
+	} {
+		m := members.Parse(serf.Member{Tags: map[string]string{"build": build}})
+		if m.PreVote() != want.preVote || m.StreamsAll() != want.streamsAll {
+			t.Errorf("%s: pre-vote %t, streams %t", build, m.PreVote(), m.StreamsAll())
+		}
+	}
+}
