@@ -523,6 +523,26 @@ func TestQueryTokenForConsul(t *testing.T) {
 	}
 }
 
+// Consul can restore a snapshot, so there, too, a query has the secret of its token. Callers see no more of it than before.
+func TestQueryTokenInASnapshot(t *testing.T) {
+	e, r := guarded(t, access.Settings{})
+	reader := servertest.GiveToken(t, r, "reader", both)
+	create := &wire.PreparedQueryRequest{Op: wire.QueryCreate, Query: wire.PreparedQuery{Name: "open", Token: reader, Service: wire.ServiceQuery{Service: "web"}}}
+	create.Token = servertest.GiveToken(t, r, "writer", `query "open" { policy = "write" }`)
+	id := servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", create)
+	replaceState(t, r)
+	if _, q, err := r.FSM.State().PreparedQuery(nil, id); err != nil || q.OwnSecret() != reader {
+		t.Errorf("the snapshot has %+v, %v", q, err)
+	}
+	get := &wire.PreparedQuerySpecificRequest{QueryID: id, QueryOptions: wire.QueryOptions{Token: create.Token}}
+	if got := servertest.AnswerTo[wire.IndexedPreparedQueries](t, e, "PreparedQuery.Get", get); got.Queries[0].Token != wire.HiddenToken {
+		t.Errorf("a caller without acl:write sees %q", got.Queries[0].Token)
+	}
+	if got := servertest.AnswerTo[wire.PreparedQueryExecuteResponse](t, e, "PreparedQuery.Execute", &wire.PreparedQueryExecuteRequest{QueryIDOrName: "open"}); len(got.Nodes) != 1 {
+		t.Errorf("the query does not run with its own token: %+v", got)
+	}
+}
+
 // The rights of a caller cost little beside the read itself.
 func BenchmarkKeyWithToken(b *testing.B) {
 	e, r := guarded(b, access.Settings{})

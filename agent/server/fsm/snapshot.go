@@ -89,7 +89,9 @@ func each(s *state.Snapshot, to target) error {
 			}
 		},
 		func() { every(s.Sessions(), to.Session, see) },
-		func() { every(s.PreparedQueries(), to.PreparedQuery, see) },
+		func() {
+			every(s.PreparedQueries(), func(q *wire.PreparedQuery) error { return to.PreparedQuery(withSecret(s, q)) }, see)
+		},
 		func() { see(membership(s, to)) },
 		func() { see(accessControl(s, to)) },
 		func() {
@@ -112,6 +114,18 @@ func each(s *state.Snapshot, to target) error {
 		}
 	}
 	return nil
+}
+
+// withSecret returns a query that has the secret of its token in place of the token's public name. Consul knows only that form.
+// A snapshot has the secrets of all tokens anyway.
+func withSecret(s *state.Snapshot, q *wire.PreparedQuery) *wire.PreparedQuery {
+	t := s.ACLToken(q.TokenAccessor)
+	if t == nil {
+		return q
+	}
+	whole := *q
+	whole.Token, whole.TokenAccessor = t.SecretID, ""
+	return &whole
 }
 
 // every gives the objects of a kind to put, until see returns false.

@@ -41,6 +41,11 @@ func (s *Snapshot) ACLAnonymous() *wire.ACLToken {
 	return aclTokens.get(s.tx, byID, wire.ACLAnonymousAccessor)
 }
 
+// ACLToken returns the token with an accessor ID, or nil if there is none.
+func (s *Snapshot) ACLToken(accessor string) *wire.ACLToken {
+	return aclTokens.get(s.tx, byID, fold(accessor))
+}
+
 // ACLTokens returns all tokens, also those that have expired.
 func (s *Snapshot) ACLTokens() iter.Seq[*wire.ACLToken] {
 	return aclTokens.list(s.tx, byID)
