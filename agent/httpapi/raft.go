@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"errors"
 	"net/http"
 
 	"lictor/rpc/wire"
@@ -41,7 +42,11 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
 	var reply wire.TransferLeaderResponse
-	if err := a.write(r, "Operator.TransferLeader", req, &reply); err != nil {
+	err := a.write(r, "Operator.TransferLeader", req, &reply)
+	if errors.Is(err, wire.ErrNoMethod) {
+		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: send it to the HTTP API of the leader")
+	}
+	if err != nil {
 		return err
 	}
 	a.writeJSON(w, r, reply)

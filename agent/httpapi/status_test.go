@@ -128,7 +128,7 @@ func TestGolden(t *testing.T) {
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"set","Kay":"a"}}]`, 400, ""},
 		{"PUT", "/v1/txn", "[" + strings.Repeat(`{"KV":{"Verb":"get","Key":"a"}},`, 128) + `{"KV":{"Verb":"get","Key":"a"}}]`, 413, "Transaction contains too many operations (129 > 128)"},
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"get","Key":"none"}}]`, 409, ""},
-		{"PUT", "/v1/txn", `[{"KV":{"Verb":"dance","Key":"a"}}]`, 409, `{"Results":null,"Errors":[{"OpIndex":0,"What":"unknown verb"}]}`},
+		{"PUT", "/v1/txn", `[{"KV":{"Verb":"dance","Key":"a"}}]`, 409, `{"Results":null,"Errors":[{"OpIndex":0,"What":"unknown verb"}],"Index":14,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
 		{"PUT", "/v1/txn", `[{"kv":{"verb":"set","key":"t","value":"eA=="}}]`, 200, ""},
 		{"PUT", "/v1/txn", "[]", 200, `{"Results":[],"Errors":null,"Index":15,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
 

@@ -18,12 +18,9 @@ const txnPath = "/v1/txn"
 // maxTxnOps is the maximum number of operations in a transaction.
 const maxTxnOps = 128
 
-// txnReads are the verbs that change nothing. Unknown verbs are not included: the servers
-// return the error for them.
-var txnReads = map[string]bool{
-	string(wire.KVGet): true, string(wire.KVGetOrEmpty): true, string(wire.KVGetTree): true,
-	string(wire.KVCheckSession): true, string(wire.KVCheckIndex): true, string(wire.KVCheckNotExists): true,
-}
+// txnWrites are the verbs that change something. An unknown verb is not one of them: the servers refuse it without an entry
+// in their log.
+var txnWrites = []wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree}
 
 // txnBody is an operation as clients send it. It has one of the fields.
 type txnBody struct {
@@ -111,7 +108,7 @@ func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, reads bool, err erro
 			return nil, false, failure(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
 				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue)
 		}
-		reads = reads && txnReads[verb]
+		reads = reads && !slices.Contains(txnWrites, wire.KVOp(verb))
 		ops = append(ops, op)
 	}
 	return ops, reads, nil

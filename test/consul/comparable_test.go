@@ -45,10 +45,32 @@ func (c *caller) comparable(s step, a consul.Answer) consul.Answer {
 		a.Body = "compressed"
 	}
 	a.Body = c.plain("", a.Body)
+	if s.onlyTypes {
+		a.Body = typesOf(a.Body)
+	}
 	if s.unordered != nil {
 		a.Body = byKey(a.Body, s.unordered)
 	}
 	return a
+}
+
+// typesOf replaces each single value by its type, and shortens each list to one element.
+func typesOf(v any) any {
+	switch v := v.(type) {
+	case map[string]any:
+		for name := range v {
+			v[name] = typesOf(v[name])
+		}
+		return v
+	case []any:
+		if len(v) == 0 {
+			return v
+		}
+		return []any{typesOf(v[0])}
+	case nil:
+		return nil
+	}
+	return fmt.Sprintf("%T", v)
 }
 
 // byKey replaces each list of objects that have some of the fields by a map. Its keys are the values of these fields.

@@ -20,9 +20,6 @@ func TestKeptMeshData(t *testing.T) {
 	configure(s, release.Program, "dc1", true)
 	configure(theirs, release.Program, "dc1", true)
 	configure(ours, "", "dc1", true)
-	for _, a := range c.Agents() {
-		a.Set(keys{"connect": keys{"enabled": true}})
-	}
 	harness.Must(t, start(c))
 
 	writer := newCaller(theirs, s, true)

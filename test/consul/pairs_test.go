@@ -38,6 +38,7 @@ func TestPairs(t *testing.T) {
 			} else {
 				steps = append(steps, readScripts(t, release, "acl-off")...)
 			}
+			steps = append(steps, readScripts(t, release, "end")...)
 			compare(t, release, steps, func(c *harness.Cluster, server, client string) (*caller, error) {
 				s, a := c.AddServer("s1"), c.AddClient("c1")
 				configure(s, server, "dc1", access)
@@ -120,6 +121,7 @@ func configure(a *harness.Agent, program, dc string, access bool) {
 		"datacenter": dc, "primary_datacenter": "dc1", "node_id": "00000000-0000-0000-0000-00000000" + fmt.Sprintf("%x", a.Name),
 		"encrypt": gossipKey, "node_meta": keys{"rack": a.Name},
 		"performance": keys{"raft_multiplier": 1, "leave_drain_time": "100ms"},
+		"connect":     keys{"enabled": true},
 		"gossip_wan":  keys{"gossip_interval": "100ms"},
 	}
 	if a.Server {

@@ -18,7 +18,7 @@ const (
 
 	newerHeaders = `X-Consul-(Default-Acl-Policy|Query-Backend|Results-Filtered-By-Acls)|Content-Security-Policy`
 	newerFields  = `consul-version|non_voter|read_replica|ft_fs|ft_si|PrimaryKeys|LastIndex|LastErrorMessage|MaxTokenTTL|SecretID|` +
-		`Locality|ServiceLocality|ServiceSocketPath|ServicePorts|(Service)?Proxy\.Mode|PeerName|ExposedPort|Interval|Timeout|` +
+		`Locality|ServiceLocality|ServiceSocketPath|DaysRemaining|ServicePorts|(Service)?Proxy\.Mode|PeerName|ExposedPort|Interval|Timeout|` +
 		`Definition\.(GRPC|GRPCUseTLS|OSService|TCPUseTLS|TLSServerName|UDP)|Backend|NotModified|ResultsFilteredByACLs|Targets|Peer|SamenessGroup`
 	notAnID = `(GET|PUT) /v1/(session/\w+|query|acl/token|acl/policy)/x|PUT /v1/kv/a\?acquire=x`
 )
@@ -49,9 +49,16 @@ var reasons = []consul.Reason{
 		Why: "later releases of Consul have a second built-in policy, and other words for the first one and its token"},
 	{Request: lictorServer + `GET /v1/catalog/node/full`, Where: `body.Services.db1`, Consul: absent, Before: described,
 		Why: "old releases of Consul look for the right to the ID of a service, and not to its name"},
-	{Request: lictorClient + `GET /v1/agent/members`, Where: `.*\.Tags.acls`, Lictor: absent, Before: "1.11", Why: "only servers need to say which kind of access control they have"},
+	{Request: lictorClient + `GET /v1/agent/(members|self)`, Where: `.*\.Tags.acls`, Lictor: absent, Before: "1.11", Why: "only servers need to say which kind of access control they have"},
+
+	{Request: lictorClient + `GET /v1/agent/host`, Where: `body.(Host|Memory)\..*`, Before: described, Why: "later releases of the library that measures the machine spell these fields in another way"},
+	{Request: anyPair + `GET /v1/operator/keyring\?local-only=true.*`, Where: `body.\(false dc.\)`, Lictor: absent, Before: described,
+		Why: "old releases of Consul list other datacenters in spite of local-only"},
 
 	// Lictor has more.
+	{Request: lictorClient + `GET /v1/agent/(self|metrics)`, Where: `body\..*`, Consul: absent, Why: "an agent says more about itself"},
+	{Request: lictorClient + `POST /v1/internal/acl/authorize .*`, Where: `.*\.(Policy|Rule)`, Consul: absent, Why: "a decision names the rule that has made it"},
+	{Request: lictorClient + `GET /v1/agent/connect/ca/leaf/web`, Where: `header.Cache-Control`, Consul: absent, Why: "no cache may keep a private key"},
 	{Where: `header.(X-Content-Type-Options|Vary|Content-Type)`, Consul: absent, Why: "each answer says what it is, so that browsers do not guess"},
 	{Request: lictorClient + `GET /v1/agent/health/.*`, Where: `header.Content-Type`, Lictor: `"text/plain; charset=utf-8"`, Why: "each text names its encoding"},
 	{Request: lictorClient + `GET /v1/agent/health/.*`, Where: `.*\.(Type|Interval|Timeout|Since)`, Consul: `""|absent`, Why: "the health of a local service has all that /v1/agent/checks says of its checks"},
@@ -63,9 +70,8 @@ var reasons = []consul.Reason{
 	// Lictor does it in another way, on purpose.
 	{Where: `body(.*\.(Services|Checks|Tags|ServiceTags|NodeChecks)|\.[ab])`, Consul: `null`, Lictor: `\[\]`, Why: "an empty list is never null, so that programs need not check"},
 	{Request: lictorServer + `(` + notAnID + `)`, Where: `status|body`, Consul: `"(500 )?error: "`, Why: "something that is no ID is an ID that does not exist, and no fault of the server"},
-	{Request: lictorClient + `GET /v1/connect/intentions/(match|check).*`, Where: `status`, Consul: `"500 .*`, Lictor: `"400 .*`, Why: "a missing parameter is no fault of the server"},
+	{Request: lictorClient + `GET /v1/(connect/intentions/(match|check).*|agent/connect/ca/leaf/)`, Where: `status`, Consul: `"500 .*`, Lictor: `"400 .*`, Why: "a missing parameter is no fault of the server"},
 	{Request: lictorServer + `POST /v1/acl/login .*"BearerToken": "x"\}`, Where: `status`, Consul: `"500 .*`, Lictor: `"403 .*`, Why: "a login that is refused is no fault of the server"},
-	{Request: lictorClient + `PUT /v1/txn \[\{"KV": \{"Verb": "x".*`, Lictor: absent, Why: "a transaction with an unknown verb does not count as a read"},
 	{Request: lictorClient + `GET /v1/session/info/<disk>`, Where: `body\[\].NodeChecks\[\]`, Consul: absent,
 		Why: "an empty list of checks under one name does not drop those that the caller has given under the other name"},
 	{Request: lictorClient + `POST /v1/query/\S+/execute`, Where: `header.Allow`, Why: "all paths of a query are one route"},
@@ -77,6 +83,10 @@ var reasons = []consul.Reason{
 	{Request: lictorServer + `GET /v1/query(/<nameless>)?`, Where: `.*\.Token`, Lictor: `"<hidden>"`, Why: "without access control, nobody has the right to see the token of a query"},
 	{Request: lictorServer + `GET /v1/query/geo-db/execute`, Where: `status`, Consul: `"200 .*Nodes:\[\].*`, Lictor: `.*Query not found"`,
 		Why: "a caller who may read neither a query nor its service does not learn that it exists"},
+	{Request: lictorClient + `GET /v1/agent/self`, Where: `body.DebugConfig\..*`, Why: "DebugConfig shows the inside of each program, and changes with each release"},
+	{Request: lictorClient + `GET /v1/agent/connect/ca/.*`, Where: `header.(X-Cache|Age)`, Lictor: absent, Why: "certificates are not in the cache that ?cached uses"},
+	{Request: `server=(Consul client=Lictor|Lictor client=Consul) POST /v1/operator/raft/transfer-leader`, Where: `body`,
+		Why: "the leadership is transferred through an agent of the leader's program, and the answer says so"},
 	{Request: lictorClient + `GET /v1/internal/ui/services`, Why: "this route is for Consul's own web pages, and changes with each release"},
 	{Request: anyPair + `(PUT|POST|DELETE) /v1/(config|connect/intentions).*`, Where: `status`, Consul: `"200 .*`, Lictor: `"[45]00 error: no service mesh"`,
 		Why: "Lictor keeps config entries and intentions, and does not change them"},

@@ -21,9 +21,10 @@ import (
 //	while TEXT        the request is repeated as long as the answer has this text
 //	token SECRET      the request has this token, or none if SECRET is missing
 //	unordered FIELDS  the order of the objects that these fields identify means nothing
+//	types             only the types of the fields are compared, and the first element of each list
 //	since RELEASE     older releases of Consul lack the feature, and the request is left out for them
 //
-// The line "as SECRET" is like "token", for the rest of the script. The field "index" is the header X-Consul-Index. <dc> is
+// The line "as SECRET" is like "token", for the rest of the script. The field "index" is the header X-Consul-Index, and "body" the whole body. <dc> is
 // the datacenter that answers, <here> that of the agent that is asked, and <server> the address of the server s1.
 
 // step is one request of a script.
@@ -34,6 +35,7 @@ type step struct {
 	until, while string
 	ownToken     bool
 	unordered    []string
+	onlyTypes    bool
 }
 
 func (s step) String() string { return strings.TrimSpace(s.Method + " " + s.Path + " " + s.Body) }
@@ -68,6 +70,8 @@ func readScripts(t *testing.T, release consul.Release, names ...string) []step {
 				s.Token, s.ownToken = rest, true
 			case word == "unordered":
 				s.unordered = strings.Fields(rest)
+			case word == "types":
+				s.onlyTypes = true
 			case word == "since":
 				if release.Before(rest) {
 					steps, s = steps[:len(steps)-1], &step{keep: map[string]string{}}
@@ -147,6 +151,9 @@ func (c *caller) take(s step) (answer consul.Answer, err error) {
 func valueOf(a consul.Answer, field string) string {
 	if field == "index" {
 		return a.Header["X-Consul-Index"]
+	}
+	if field == "body" {
+		return fmt.Sprint(a.Body)
 	}
 	body := a.Body
 	if list, ok := body.([]any); ok && len(list) > 0 {

@@ -299,6 +299,7 @@ type tombstoneRequest struct {
 }
 
 type query struct {
+	TokenAccessor string `log:"ours"`
 	indexes
 	ID                   string `log:"some"`
 	Name, Session, Token string

@@ -241,5 +241,5 @@ func notARead(op *wire.TxnOp) string {
 	if verb == wire.VerbGet {
 		return ""
 	}
-	return fmt.Sprintf("verb %q is not for a transaction that only reads", strings.ToValidUTF8(fmt.Sprintf("%.32s", verb), "?"))
+	return fmt.Sprintf("unknown verb %q, or one that is not for a transaction that only reads", strings.ToValidUTF8(fmt.Sprintf("%.32s", verb), "?"))
 }
