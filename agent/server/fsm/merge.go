@@ -58,6 +58,7 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	if _, err := read(saved, m, true); err != nil {
 		return err
 	}
+	m.founded = m.founded || state.RegisteredByOldConsul(m.consuls)
 	if m.mayGoBack && !m.founded { // nothing would say any more that the way back is open
 		return fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
 	}
@@ -107,6 +108,7 @@ type merging struct {
 	local       []func(target) error // those that a secondary datacenter does not copy, and that the present cluster does not have
 	present     map[string]bool      // IDs and names of such objects in the present cluster
 	bootstrap   uint64               // state.Snapshot.ACLBootstrapIndex
+	consuls     []*wire.NodeService  // the saved instances with the name "consul"
 	anonymous   *wire.ACLToken
 	founded     bool // the saved snapshot says that Consul has founded its cluster
 	mayGoBack   bool // the present cluster may go back to Consul, and so gets no data that only this program has
@@ -131,7 +133,9 @@ func (m *merging) JoinToken(*wire.JoinToken) error   { return nil }
 func (m *merging) SecurePlan(*wire.SecurePlan) error { return nil }
 
 func (m *merging) Service(node string, svc *wire.NodeService) error {
-	m.founded = m.founded || state.RegisteredByOldConsul(svc)
+	if svc.Service == wire.ConsulService {
+		m.consuls = append(m.consuls, svc)
+	}
 	return m.writer.Service(node, svc)
 }
 

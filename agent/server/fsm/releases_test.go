@@ -74,6 +74,36 @@ func TestOnlyWhatTheReleaseKnowsIsWritten(t *testing.T) {
 	}
 }
 
+// Users may register a service "consul", for example for the servers of another cluster. It says nothing about this one.
+func TestServiceConsulOfAUser(t *testing.T) {
+	t.Parallel()
+	register := func(f *fsm.FSM, idx uint64, node string, meta map[string]string) {
+		applyRaw(t, f, idx, 0, &wire.RegisterRequest{Node: node, Address: "10.0.0.1", Service: &wire.NodeService{ID: "consul", Service: "consul", Meta: meta}})
+	}
+	ours, theirs, old := newFSM(t), ofRelease(t, "1.21.4"), ofRelease(t, "1.7.3")
+	for _, f := range []*fsm.FSM{ours, theirs} {
+		register(f, 3, "s1", map[string]string{"version": "1.21.4", state.RaftVersionMeta: "3", state.ReadReplicaMeta: "false"})
+	}
+	register(old, 3, "s1", map[string]string{"version": "1.7.3", state.RaftVersionMeta: "3"})
+	for _, f := range []*fsm.FSM{ours, theirs, old} {
+		register(f, 4, "elsewhere", nil)
+	}
+	if ours.State().MayGoBack() {
+		t.Error("a cluster without a CA counts as one that Consul has founded")
+	}
+	if theirs.State().FromBefore("1.21") {
+		t.Error("a cluster of Consul 1.21 counts as one of an older release")
+	}
+	if s := old.State(); !s.FromBefore("1.8") || s.FromBefore("1.7") {
+		t.Error("a cluster of Consul 1.7 does not count as one")
+	}
+	now := theirs.State().Snapshot()
+	defer now.Close()
+	if err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, ours)), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
+		t.Errorf("a restore that would close the way back: %v", err)
+	}
+}
+
 // A restore neither closes the way back, nor opens one.
 func TestRestoreAndTheWayBack(t *testing.T) {
 	t.Parallel()

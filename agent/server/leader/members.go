@@ -358,7 +358,7 @@ func consulService(s members.Member) *wire.NodeService {
 		Meta: map[string]string{
 			"non_voter":             "false",
 			state.ReadReplicaMeta:   "false",
-			"raft_version":          s.RaftProtocol,
+			state.RaftVersionMeta:   s.RaftProtocol,
 			"serf_protocol_current": strconv.Itoa(int(s.ProtocolCur)),
 			"serf_protocol_min":     strconv.Itoa(int(s.ProtocolMin)),
 			"serf_protocol_max":     strconv.Itoa(int(s.ProtocolMax)),

@@ -38,34 +38,51 @@ func foundedByConsul(tx *memdb.Txn) bool {
 	if get[Kept](tx, tableKept, byPrefix, string(KeptFederation)) != nil || get[Kept](tx, tableKept, byPrefix, string(KeptCAConfig)) != nil {
 		return true
 	}
-	return get[wire.CARoot](tx, tableCARoots, byID) == nil && slices.ContainsFunc(serverServices(tx), RegisteredByOldConsul)
+	return get[wire.CARoot](tx, tableCARoots, byID) == nil && RegisteredByOldConsul(consulServices(tx))
 }
 
-// ReadReplicaMeta is a key in the metadata of the service "consul". This program writes it, as Consul does from release 1.9 on.
-const ReadReplicaMeta = "read_replica"
+// Keys in the metadata of the service "consul". This program writes both.
+const (
+	RaftVersionMeta = "raft_version" // only very old releases of Consul do not write it
+	ReadReplicaMeta = "read_replica" // Consul writes it from release 1.9 on
+)
 
-// RegisteredByOldConsul reports whether svc stands for a server, and a leader of Consul before 1.9 has registered it.
-func RegisteredByOldConsul(svc *wire.NodeService) bool {
-	return svc.ID == wire.ConsulService && svc.Service == wire.ConsulService && svc.Meta[ReadReplicaMeta] == ""
+// RegisteredByOldConsul reports whether a leader of Consul before 1.9 has registered a server. services are all
+// instances with the name "consul".
+func RegisteredByOldConsul(services []*wire.NodeService) bool {
+	return slices.ContainsFunc(ofServers(services), hasOldForm)
 }
 
-// serverServices returns the service "consul" of each server.
-func serverServices(tx *memdb.Txn) (all []*wire.NodeService) {
+func hasOldForm(server *wire.NodeService) bool { return server.Meta[ReadReplicaMeta] == "" }
+
+// consulServices returns all instances with the name "consul".
+func consulServices(tx *memdb.Txn) (all []*wire.NodeService) {
 	for i := range list[instance](tx, tableServices, byName, wire.ConsulService) {
-		if i.svc.ID == wire.ConsulService {
-			all = append(all, i.svc)
-		}
+		all = append(all, i.svc)
 	}
 	return all
+}
+
+// ofServers returns the instances that stand for servers. Users may register others, which lack the metadata of a leader.
+func ofServers(services []*wire.NodeService) []*wire.NodeService {
+	all := slices.DeleteFunc(slices.Clone(services), func(svc *wire.NodeService) bool {
+		return svc.ID != wire.ConsulService || svc.Service != wire.ConsulService
+	})
+	return preferring(all, func(svc *wire.NodeService) bool { return svc.Meta[RaftVersionMeta] != "" })
+}
+
+// preferring returns the instances that fit, or all if none does. It changes all.
+func preferring(all []*wire.NodeService, fits func(*wire.NodeService) bool) []*wire.NodeService {
+	if !slices.ContainsFunc(all, fits) {
+		return all
+	}
+	return slices.DeleteFunc(all, func(svc *wire.NodeService) bool { return !fits(svc) })
 }
 
 // OldestServer returns the service "consul" that names the oldest release, or nil if the catalog has no server. While
 // the cluster may go back, that is the release of Consul to which it would go: the leader leaves these services as they are.
 func (s *Store) OldestServer() *wire.NodeService {
-	all := serverServices(s.read(nil))
-	if slices.ContainsFunc(all, RegisteredByOldConsul) {
-		all = slices.DeleteFunc(all, func(svc *wire.NodeService) bool { return !RegisteredByOldConsul(svc) })
-	}
+	all := preferring(ofServers(consulServices(s.read(nil))), hasOldForm)
 	if len(all) == 0 {
 		return nil
 	}
