@@ -167,6 +167,11 @@ func TestRedirectToAnotherAddress(t *testing.T) {
 		switch to := r.URL.Query().Get("to"); {
 		case to != "":
 			http.Redirect(w, r, to, http.StatusFound)
+		case r.URL.Path == "/greets":
+			if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+				fmt.Fprint(conn, "CANARY\r\n")
+				conn.Close()
+			}
 		case r.URL.Path == "/sick":
 			http.Error(w, "CANARY", http.StatusServiceUnavailable)
 		default:
@@ -183,7 +188,8 @@ func TestRedirectToAnotherAddress(t *testing.T) {
 
 	expect(t, via(other.URL+"/never", `,"disable_redirects":true`), checks.Options{}, "critical", "302 Found")
 	expect(t, via("/home", ""), checks.Options{}, "passing", "CANARY")
-	for path, status := range map[string]string{"/well": "passing", "/sick": "critical", "/on?to=/second": "passing"} {
+	expect(t, via("http://"+closed(t), ""), checks.Options{}, "critical", "connection refused")
+	for path, status := range map[string]string{"/well": "passing", "/sick": "critical", "/greets": "critical", "/on?to=/second": "passing"} {
 		if r := ask(t, via(other.URL+path, ""), checks.Options{}); r.status != status || strings.Contains(r.output, "CANARY") || !strings.Contains(r.output, other.Listener.Addr().String()) {
 			t.Errorf("%s: %+v, want %s", path, r, status)
 		}

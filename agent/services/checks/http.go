@@ -2,10 +2,12 @@ package checks
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -47,12 +49,13 @@ func newHTTP(d *Definition, o Options) (Check, error) {
 			MaxResponseHeaderBytes: maxBody,
 		}
 		defer tr.CloseIdleConnections()
-		left := false // a redirect has led away from the target
+		away := "" // the last host, if a redirect has led away from the target
 		client := &http.Client{Transport: tr, CheckRedirect: func(req *http.Request, via []*http.Request) error {
 			if d.DisableRedirects || len(via) >= maxRedirects {
 				return http.ErrUseLastResponse
 			}
-			if left = left || !sameTarget(target, req.URL); left {
+			if away != "" || !sameTarget(target, req.URL) {
+				away = net.JoinHostPort(req.URL.Hostname(), portOf(req.URL))
 				maps.DeleteFunc(req.Header, isSecretHeader)
 			}
 			return nil
@@ -63,12 +66,15 @@ func newHTTP(d *Definition, o Options) (Check, error) {
 		}
 		resp, err := client.Do(req)
 		if err != nil {
-			return d.failure(ctx, what, unwrapURL(err))
+			if err = unwrapURL(err); away != "" && mayQuoteAnswer(err) {
+				err = fmt.Errorf("no valid answer from %s after a redirect", away)
+			}
+			return d.failure(ctx, what, err)
 		}
 		defer resp.Body.Close()
 		text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
-		if left { // the target has chosen this address, which perhaps only the agent can reach
-			text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", resp.Request.URL.Host)
+		if away != "" { // the target has chosen this address, which perhaps only the agent can reach
+			text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", away)
 		} else {
 			out := script.NewOutput(o.MaxOutput)
 			_, _ = io.Copy(out, io.LimitReader(resp.Body, maxBody)) // the status has already decided the result
@@ -134,6 +140,11 @@ func portOf(u *url.URL) string {
 		return "443"
 	}
 	return "80"
+}
+
+// mayQuoteAnswer reports whether the error of a request may have a part of the answer, as those about its form do.
+func mayQuoteAnswer(err error) bool {
+	return !errors.As(err, new(net.Error)) && !errors.As(err, new(*tls.CertificateVerificationError))
 }
 
 // unwrapURL removes the URL from an error. The output already names the target, and the
