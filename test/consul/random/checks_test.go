@@ -342,6 +342,10 @@ var checkReasons = []consul.Reason{
 		Why: "Lictor sends the method in capital letters, in which servers know it",
 	},
 	{
+		Request: `\{"AliasNode":"[^"]*"\}`, Where: "result", Consul: `"\{critical Service  could not be found .*`, Lictor: `"\{passing No checks found.\}"`,
+		Why: "for the alias of a node without checks, Consul 1.8 misses a service that has no name",
+	},
+	{
 		Request: `.*"AliasService":"unknown".*`, Where: "result", Consul: `"\{(passing|warning) .*`, Lictor: `"\{critical Service unknown could not be found .*`, Before: "1.8",
 		Why: "old releases do not notice that the service of an alias is missing",
 	},

@@ -224,16 +224,21 @@ func (z *zone) resolve(s *side, name string, qtype uint16, transport string) (re
 		return reply{}, err
 	}
 	r := z.replyFrom(s, m)
-	if transport != "udp" || len(m.Answer) < z.limit {
+	// Consul may send fewer SRV records than the limit permits, because it measures them without compression.
+	srv := qtype == dns.TypeSRV && len(m.Answer) > 1
+	if transport != "udp" || len(m.Answer) < z.limit && !srv {
 		return r, nil
 	}
 	whole, err := s.exchange(name, qtype, "tcp")
-	if err != nil || len(whole.Answer) == len(m.Answer) {
+	if err != nil || len(whole.Answer) == len(m.Answer) && !srv {
 		return r, err
 	}
 	all := z.replyFrom(s, whole).Answer
 	if !slices.ContainsFunc(strings.Split(r.Answer, "; "), func(record string) bool { return !slices.Contains(strings.Split(all, "; "), record) }) {
 		r.Answer, r.Additional = fmt.Sprintf("%d of %s", len(m.Answer), all), ""
+		if srv {
+			r.Answer = "some of " + all
+		}
 	}
 	return r, nil
 }
@@ -342,6 +347,10 @@ var nameReasons = []consul.Reason{
 	{
 		Request: `node (SRV|MX|HTTPS|CNAME|PTR) \S*(?i:dc9)\..*`, Where: "Kind", Consul: `"no data: "`, Lictor: `"NXDOMAIN: "`,
 		Why: "for these types, Consul does not look whether the datacenter of a node exists",
+	},
+	{
+		Request: `\w+ (SOA|NS) \S*(?i:dc9)\..*`, Where: "Kind", Consul: `"records: \S+ \d+ (SOA|NS) .*`, Lictor: `"NXDOMAIN: "`,
+		Why: "Consul has the SOA and NS records of the zone also for names above others in an unknown datacenter",
 	},
 	{
 		Request: "reverse SOA .*", Where: "Authority", Consul: `"\S+ \d+ SOA [^;]*"`, Lictor: `""`,

@@ -44,6 +44,7 @@ func (s *store) useTokens() {
 	for i := 0; i < 60 && s.goesOn(); i++ {
 		if i%20 == 0 {
 			token = s.newToken(i / 20)
+			s.lookAround(token)
 		}
 		r := pick(s.dice, s.change, s.change, s.change, s.read, s.read, s.read, s.useQuery, s.useAgent, s.useCluster)()
 		r.token = token
@@ -58,6 +59,18 @@ func (s *store) useTokens() {
 			r.kind = "txn"
 		}
 		s.tally.add(r.kind, outcome)
+	}
+}
+
+// lookAround reads each service with a token. Few random reads meet an instance of which the token may see only the service, or
+// only the node.
+func (s *store) lookAround(token string) {
+	for _, service := range serviceNames {
+		for _, path := range []string{"/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/"} {
+			r := get(path + service)
+			r.token = token
+			s.send(r)
+		}
 	}
 }
 
