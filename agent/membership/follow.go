@@ -75,7 +75,7 @@ func (f *secureFollower) noticeCAs(r *wire.SecurePlanReply) {
 // round asks for the plan once, and follows it. It returns how long to wait before the next round.
 func (f *secureFollower) round(ctx context.Context) time.Duration {
 	k := f.k
-	if slices.ContainsFunc(members.Servers(k.cfg.LAN.Members()), func(m members.Member) bool { return m.Answers() && !m.IsLictor() }) {
+	if k.hasConsulServer() {
 		return secureRetryMax // Consul's servers do not know the question, and the cluster has no plan yet
 	}
 	wait := secureWait
@@ -91,6 +91,9 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	case ctx.Err() != nil:
 		return 0
 	case errors.Is(err, wire.ErrNoMethod), errors.Is(err, wire.ErrNoService):
+		if k.hasConsulServer() { // an agent that has just started did not know the servers before the call
+			return secureRetryMax
+		}
 		return secureNoMethod
 	case err != nil:
 		return f.unanswered(ctx, err)
@@ -136,6 +139,11 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	}
 	f.index, f.failures = reply.Index, 0
 	return 0
+}
+
+// hasConsulServer reports whether a live server of this datacenter runs Consul.
+func (k *Keeper) hasConsulServer() bool {
+	return slices.ContainsFunc(members.Servers(k.cfg.LAN.Members()), func(m members.Member) bool { return m.Answers() && !m.IsLictor() })
 }
 
 // retry returns how long to wait after a failure.

@@ -1,6 +1,8 @@
 package membership
 
 import (
+	"context"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +11,8 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/membership/enroll"
+	"lictor/gossip"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -45,6 +49,32 @@ func TestCertificateThatAllServersRefuse(t *testing.T) {
 	f.unanswered(t.Context(), wire.ErrNoServers)
 	if !k.mustRenew.Load() {
 		t.Error("it keeps the certificate")
+	}
+}
+
+// An agent that has just started asks for the plan before it knows which program the servers run. Servers of Consul may be
+// replaced in a minute, and "lictor secure" then waits for this agent.
+func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
+	t.Parallel()
+	for build, want := range map[string]time.Duration{"1.8.7:": secureRetryMax, "1.21.4:lictor-0.1.0": secureNoMethod} {
+		log := hclog.NewNullLogger()
+		lan, err := gossip.Open(t.Context(), gossip.Config{
+			Node: "s1", Datacenter: "dc1", Tags: map[string]string{"role": "node", "dc": "dc1"}, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Log: log,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer lan.Shutdown()
+		call := func(context.Context, string, any, any) error { // the server appears while the call waits
+			if err := lan.SetTags(map[string]string{"role": "consul", "dc": "dc1", "id": "1", "port": "8300", "vsn": "2", "build": build}); err != nil {
+				t.Fatal(err)
+			}
+			return wire.ErrNoService
+		}
+		f := &secureFollower{k: New(Config{LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
+		if got := f.round(t.Context()); got != want {
+			t.Errorf("with a server of the build %s, the agent asks again after %s, want %s", build, got, want)
+		}
 	}
 }
 
