@@ -29,7 +29,7 @@ func (t *takeover) rehearse(ctx context.Context) int {
 		return t.in.fail("Interrupted. Nothing was changed, and nothing is left on this machine.")
 	}
 	if err != nil {
-		return t.in.fail("Error in the rehearsal: %s", t.c.explain(err))
+		return t.in.fail("Error in the rehearsal: %s", t.explain(err))
 	}
 	if err := t.inTheWay(servers); err != nil {
 		report.InTheWay = append(report.InTheWay, err.Error())
@@ -66,7 +66,7 @@ const maxDifferences = 20
 func (t *takeover) tellRehearsal(r *rehearsal.Report) {
 	if s := r.Snapshot; s.Index > 0 {
 		restore := time.Duration(s.RestoreSeconds * float64(time.Second)).Round(time.Millisecond)
-		t.say("\nThe snapshot has %s, up to index %d. Lictor restored it in %s. Both got %s:\n", byteText(int(s.Bytes)), s.Index, restore, count(r.Questions, "question"))
+		t.say("\nThe snapshot has %s, up to index %d. Lictor restored it in %s. The cluster and Lictor each got %s:\n", byteText(int(s.Bytes)), s.Index, restore, count(r.Questions, "question"))
 		t.in.ui.Output(countsText(r.Objects))
 	}
 	if len(r.Differences) > 0 {

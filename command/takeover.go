@@ -31,11 +31,12 @@ func takeoverCommand() *command {
 	return &command{
 		name:     "takeover",
 		synopsis: "Replace the agents of a running Consul cluster: clients, then servers",
-		about: "Guides you while the agents of a running Consul cluster get Lictor, in place: with their configuration and their data. Programs do not notice. " +
+		about: "Guides you while you replace the agents of a running Consul cluster by Lictor, in place: with their configuration and their data. " +
 			"First it reads a snapshot of the cluster, and says what Lictor would not serve. Then it waits while you replace the clients, in any order. " +
 			"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
 			"Until the end, -back guides the other way.\n" +
-			"It talks to the HTTP API of any agent of the cluster. If it is interrupted, the same command goes on from where the cluster is.\n" +
+			"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
+			"If it is interrupted, the same command goes on from where the cluster is.\n" +
 			"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
 		example: "takeover -rehearse\ntakeover\ntakeover -check backup.snap\ntakeover -back",
 		usesAPI: true,
@@ -46,8 +47,8 @@ func takeoverCommand() *command {
 			rehearse := fs.Bool("rehearse", false, "Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
 			fs.BoolVar(&t.back, "back", false, "Guide the way back to Consul.")
 			fs.BoolVar(&t.serversFirst, "servers-first", false, "Do not wait for the clients. Requests through clients of Consul can fail while a server stops.")
-			fs.BoolVar(&t.yes, "yes", false, "Do not ask.")
-			fs.BoolVar(&t.json, "json", false, "Print only how far the cluster is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
+			fs.BoolVar(&t.yes, "yes", false, "End the takeover without asking when all servers run Lictor.")
+			fs.BoolVar(&t.json, "json", false, "Print only the servers and how far each one is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
 			return func(ctx context.Context, in *invocation) int {
 				if len(in.args) > 0 {
 					return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
@@ -115,10 +116,19 @@ func (t *takeover) say(format string, args ...any) {
 	t.in.ui.Output(cleanText(fmt.Sprintf(format, args...)))
 }
 
+// explain is httpClient.explain, and also says which token the command needs.
+func (t *takeover) explain(err error) error {
+	var status api.StatusError
+	if errors.As(err, &status) && wire.Error(status.Body).Is(wire.ErrPermissionDenied) {
+		return fmt.Errorf("%w\nThe token must have the policy global-management", t.c.explain(err))
+	}
+	return t.c.explain(err)
+}
+
 func (t *takeover) run(ctx context.Context) int {
 	servers, err := t.servers()
 	if err != nil {
-		return t.in.fail("Error asking for the servers of the cluster: %s", t.c.explain(err))
+		return t.in.fail("Error asking for the servers of the cluster: %s", t.explain(err))
 	}
 	if t.json {
 		return t.in.printJSON(servers)
@@ -139,7 +149,7 @@ func (t *takeover) run(ctx context.Context) int {
 		}
 		body, _, err := t.c.api.Snapshot().Save(t.in.query())
 		if err != nil {
-			return t.in.fail("Error saving a snapshot of the cluster: %s", t.c.explain(err))
+			return t.in.fail("Error saving a snapshot of the cluster: %s", t.explain(err))
 		}
 		code := t.examine(body)
 		body.Close()
@@ -151,6 +161,9 @@ func (t *takeover) run(ctx context.Context) int {
 				return t.stopped(err)
 			}
 		}
+	}
+	if next, _ := t.next(servers); next == nil && !t.back { // no server will stop, so Autopilot can stay as it is
+		return t.finish(servers)
 	}
 	if changed, err := t.setCleanup(false); err != nil {
 		return t.in.fail("Error changing the configuration of Autopilot: %s", t.c.explain(err))
@@ -243,16 +256,19 @@ func (t *takeover) inTheWay(servers []takeoverServer) error {
 	return nil
 }
 
-// finished reports whether no server can go back to Consul: all run Lictor, and no feature has to wait. An agent of Consul
-// cannot ask that. Then the servers must not compare their states, and one that has just started takes a moment to begin.
+// finished reports whether the takeover has ended. The leader knows that, but an agent of Consul cannot ask it. Then the
+// servers' tags tell: a server announces how its state compares from a moment after its start until a moment after the end.
 func (t *takeover) finished(ctx context.Context, servers []takeoverServer) bool {
 	for range 10 {
-		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return !s.Lictor || s.State != "" }) {
+		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return !s.Lictor }) {
 			return false
 		}
 		var status httpapi.SecureStatus
 		if _, err := t.c.api.Raw().Query(securePath, &status, &api.QueryOptions{LocalOnly: true}); err == nil {
 			return !slices.ContainsFunc(status.Datacenters, func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) })
+		}
+		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.State != "" }) {
+			return false
 		}
 		select {
 		case <-ctx.Done():
@@ -520,7 +536,7 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		t.tellClientsLeft()
 		return 0
 	}
-	t.say("\nAll servers run Lictor. Until now, the way back is open: %s takeover -back", program)
+	t.say("\nAll servers run Lictor. The way back is open until you end the takeover: %s takeover -back", program)
 	t.tellClientsLeft()
 	if t.asksConsul() {
 		t.in.fail("The agent that answers this command runs Consul, which cannot end the takeover. To end it, ask a server:\n  %s", t.atServer(servers))
@@ -530,12 +546,12 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		return 0
 	}
 	if !t.yes {
-		fmt.Fprint(t.in.env.stdout, "Use everything that Lictor has from now on (secure, evict, join tokens, areas)? Then there is no way back in place. [y/N] ")
+		fmt.Fprint(t.in.env.stdout, "End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a snapshot leads back to Consul. [y/N] ")
 		if t.input == nil {
 			t.input = bufio.NewReader(t.in.env.stdin)
 		}
 		if line, _ := t.input.ReadString('\n'); !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(line))) {
-			t.say("Stay as long as you like. To end the takeover, run the same command again.")
+			t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
 			return 0
 		}
 	}
@@ -556,8 +572,8 @@ func (t *takeover) asksConsul() bool {
 	return errors.As(err, &status) && status.Code == http.StatusNotFound
 }
 
-// atServer returns this command for the HTTP API of a server. Gossip does not say where that listens: it is taken to be where
-// that of the agent that answers does.
+// atServer returns this command with the address of a server. Gossip does not announce the HTTP API, so atServer assumes the
+// scheme and the port of the agent that answers.
 func (t *takeover) atServer(servers []takeoverServer) string {
 	s := servers[max(0, slices.IndexFunc(servers, func(s takeoverServer) bool { return s.Healthy }))]
 	scheme, port := "http", "8500"

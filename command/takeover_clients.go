@@ -59,7 +59,7 @@ func (left clientsLeft) String() string {
 	return fmt.Sprintf("%d to go: %s", len(left), someNames(slices.Collect(maps.Keys(left))))
 }
 
-// mostNames is how many names of clients one line has.
+// mostNames limits the names of clients in one line.
 const mostNames = 10
 
 // someNames returns the first few names in alphabetical order.
@@ -82,7 +82,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 	if left.update(alive, false, time.Now()); len(left) == 0 {
 		return servers, nil
 	}
-	t.say("\nFirst the clients, in any order, several at a time. Then no request fails while the servers are replaced. %s", left)
+	t.say("\nFirst the clients, in any order, several at a time: those of Lictor ask again if their server stops. %s", left)
 	t.tellHow("each of them")
 	t.say("Waiting until they are back ... (to begin with the servers: %s takeover -servers-first)", program)
 	for told := len(left); ; {
@@ -95,7 +95,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 			continue // the agent that answers may be the one that is being replaced
 		}
 		if gone := left.update(alive, false, time.Now()); len(gone) > 0 {
-			t.say("Not back, and no longer waited for: %s. See there why Lictor does not run: journalctl -u consul -n 20", someNames(gone))
+			t.say("Not back, and no longer waited for: %s. To see why Lictor does not run, type there: journalctl -u consul -n 20", someNames(gone))
 		}
 		if len(left) != told && len(left) > 0 {
 			t.say("%s", left)
@@ -114,7 +114,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 	}
 }
 
-// tellClientsLeft names the clients that run the other program than all servers do. They work, and need no guidance.
+// tellClientsLeft names the clients that are not replaced yet. They work as they are, so the command does not wait for them.
 func (t *takeover) tellClientsLeft() {
 	alive, _ := t.clients() // this is only a hint
 	left := clientsLeft{}

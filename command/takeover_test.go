@@ -123,7 +123,7 @@ func lictorCluster(state string, secure any, asked *int) http.Handler {
 		"/v1/operator/raft/configuration":      api.RaftConfiguration{Servers: []*api.RaftServer{{ID: "1", Node: "s1", Address: "10.0.0.1:8300", Leader: true, Voter: true}}},
 		"/v1/agent/members":                    []api.AgentMember{{Name: "s1", Status: 1, Tags: map[string]string{"role": "consul", "id": "1", "build": "1.21.4:lictor-0.2.0", "lictor_state": state}}},
 		"/v1/operator/autopilot/health":        api.OperatorHealthReply{Healthy: true},
-		"/v1/operator/autopilot/configuration": api.AutopilotConfiguration{},
+		"/v1/operator/autopilot/configuration": api.AutopilotConfiguration{CleanupDeadServers: true}, // a change of it fails
 		"/v1/operator/secure":                  secure,
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -150,9 +150,10 @@ func TestTakeoverOfAFinishedCluster(t *testing.T) {
 		args, want string
 	}{
 		"finished":                      {"", secure(""), "takeover", "There is nothing to take over"},
+		"finished a moment ago":         {wire.StateSame, secure(""), "takeover", "There is nothing to take over"},
 		"finished, and back":            {"", secure(""), "takeover -back", "cannot go back"},
 		"finished, without a CA":        {"", secure("the servers have no CA"), "takeover", "There is nothing to take over"},
-		"a server has just started":     {"", secure(string(wire.ErrMayGoBack)), "takeover", "the way back is open"},
+		"a server has just started":     {"", secure(string(wire.ErrMayGoBack)), "takeover", "The way back is open"},
 		"an agent of Consul answers":    {wire.StateSame, nil, "takeover", "lictor takeover -http-addr=http://10.0.0.1:"},
 		"secure, at an agent of Consul": {wire.StateSame, nil, "secure", "run lictor takeover first"},
 	} {
