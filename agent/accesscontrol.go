@@ -48,8 +48,8 @@ func (a *Agent) openTokens(cfg *config.Config) {
 	})
 }
 
-// undecided reports whether an error says nothing about the token for which it has come. A server that cannot reach the primary
-// datacenter has many words for that, and one of Consul 1.7 does not answer until it has seen the other servers.
+// undecided reports whether an error leaves open if the token is valid. A server that cannot reach the primary
+// datacenter reports that with many different errors, and one of Consul 1.7 does not answer until it has seen the other servers.
 func undecided(err error) bool {
 	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
 		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)

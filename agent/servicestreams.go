@@ -41,7 +41,7 @@ func (a *Agent) openViews(cfg *config.Config) {
 			Datacenter: cfg.Node.Datacenter,
 			Subscribe: func(ctx context.Context, attempt int, r *subscribe.Request) (views.Stream, error) {
 				if slices.ContainsFunc(members.Servers(a.lan.Members()), func(s members.Member) bool { return s.Alive() && !s.StreamsAll() }) {
-					return nil, subscribe.Status(subscribe.Unimplemented, "the streams of these servers of Consul have more than this program reads")
+					return nil, subscribe.Status(subscribe.Unimplemented, "servers of Consul 1.22 or later send ports in streams, which Lictor cannot read")
 				}
 				return a.subscribe(ctx, attempt, r)
 			},

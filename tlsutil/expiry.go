@@ -30,7 +30,7 @@ type Expiry struct {
 
 const day = 24 * time.Hour
 
-// Thresholds say how many days before the end of a certificate the agent speaks of it
+// Thresholds say how many days before the end of a certificate the agent logs it
 // (telemetry.certificate). 0 means never. A certificate that has expired is always logged.
 type Thresholds struct{ InfoDays, WarningDays, CriticalDays int }
 

@@ -18,7 +18,7 @@ type Caller struct {
 	From string
 	// DecidedBy is the name of the agent that decides, for denials.
 	DecidedBy string
-	// Policies and Roles are those to which the token refers. They are set only if another agent has told about the token.
+	// Policies and Roles are those to which the token refers. They are set only if the token came from another agent.
 	Policies, Roles []wire.ACLLink
 	// Observe is set in report mode. It is called for each decision, and nothing is refused
 	// except what concerns tokens and policies themselves: otherwise everybody could make a

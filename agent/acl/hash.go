@@ -18,8 +18,8 @@ func HashToken(t *wire.ACLToken) []byte {
 	return hashOf(t.Description, t.Type, t.Rules, locality, linkIDs(t.Policies), linkIDs(t.Roles), identityText(&t.ACLIdentities))
 }
 
-// HashRenewedToken is HashToken for a token that has got more time. A secondary datacenter of Consul copies the time only
-// with a new hash.
+// HashRenewedToken is HashToken for a token whose expiry was extended. A secondary datacenter of Consul copies the new
+// expiry only if the hash changes.
 func HashRenewedToken(t *wire.ACLToken) []byte {
 	if t.ExpirationTime == nil {
 		return HashToken(t)

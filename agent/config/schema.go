@@ -150,7 +150,7 @@ func (f *field) name() string { return f.path[strings.LastIndexByte(f.path, '.')
 type guess struct {
 	path     string // or the name, if sibling is true; "" if no key is similar
 	sibling  bool   // the key belongs to the same object
-	mistyped bool   // surely meant. Otherwise the unknown key may belong to a later release
+	mistyped bool   // a typing error for certain. Otherwise the unknown key may belong to a later release
 }
 
 // nearest returns the known key that is most similar to an unknown key of parent. It looks first at keys

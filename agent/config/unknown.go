@@ -9,14 +9,14 @@ import (
 
 // A key that the schema does not have is a typing error, or a key of a later release of Consul. The
 // agent refuses the first, because a setting would be missing that somebody relies on. The second must
-// not keep an agent from starting whose package was exchanged, so it gives a warning, unless it may
+// not stop an agent after its package was exchanged. So it gives only a warning, unless it may
 // protect something.
 
 // checkKey matches the path of a health check.
 var checkKey = regexp.MustCompile(`(^|\.)checks?(\[\d+\])?\.$`)
 
-// unknownKey judges the key of an object that the schema does not have there. A key that Consul had once
-// is no error: what stands there has no effect in Consul either.
+// unknownKey judges a key that the schema does not have in this object. A key that Consul has removed
+// is no error, because it has no effect in Consul either.
 func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) {
 	at, path := value.place, prefix+key
 	now, removed := removedKeys[prefix+strings.ToLower(key)]
@@ -81,7 +81,7 @@ func hasProtectingName(key string, value *treeNode) bool {
 }
 
 // judgeLimits judges the unknown keys in "limits". They are errors if the agent refuses requests that
-// exceed a limit. Another source than theirs may say so.
+// exceed a limit. That setting may come from another source than the keys.
 func (p *problems) judgeLimits(user *treeNode) {
 	mode := user.get("limits.request_limits.mode")
 	for _, unknown := range p.limits {

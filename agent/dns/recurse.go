@@ -61,7 +61,7 @@ func (s *Server) relay(q *query, shared *dns.Msg) *dns.Msg {
 	return &m
 }
 
-// alias returns the CNAME record of owner, and the records that its target host leads to. An alias is one for
+// alias returns the CNAME record of owner, and the records that its target host leads to. An alias applies to
 // every type of question (RFC 1034, section 3.6.2). The other arguments are those of chase.
 func (s *Server) alias(ctx context.Context, q *query, owner, host string, qtype uint16, ttl uint32, depth int, wait bool) ([]dns.RR, error) {
 	records := []dns.RR{&dns.CNAME{Hdr: header(owner, dns.TypeCNAME, ttl), Target: host}}

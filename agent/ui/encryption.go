@@ -150,7 +150,7 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 	return list[:min(len(list), maxCertificates)], issued
 }
 
-// moodOfCertificate returns the class for the time that is left for the certificate of an agent.
+// moodOfCertificate returns the CSS class for the remaining time of an agent's certificate.
 func moodOfCertificate(agent *wire.EncryptionRow, left time.Duration) string {
 	switch t := encryption.Thresholds(agent); {
 	case left < time.Duration(t.CriticalDays)*24*time.Hour:

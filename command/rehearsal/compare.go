@@ -16,7 +16,7 @@ type mismatch struct {
 	cluster, lictor string // as the report shows them
 }
 
-// freeMaps are the fields whose own fields users name. A release cannot lack those.
+// freeMaps are the maps whose keys users choose. A missing key there is a difference in every release.
 var freeMaps = []string{"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Header", "Config"}
 
 // unsaved has, by the name of a kind, the fields that a snapshot does not bring to the server.
@@ -159,8 +159,8 @@ type suspect struct {
 // maxSkew is how different the clocks of this machine and of the servers may be.
 const maxSkew = time.Minute
 
-// judge finds out why an object is suspect. It is after in a snapshot from after the cluster's answer. saved is the index of the
-// first snapshot. If the result has no mismatches, changed says that no snapshot has the version of which the cluster spoke.
+// judge returns the real mismatches of a suspect. after is the object in the second snapshot, and saved is the index of the
+// first one. If there are none, changed reports whether both snapshots lack the version that the cluster has returned.
 func (u unsaved) judge(k *kind, s suspect, after object, saved uint64) (real []mismatch, changed bool) {
 	later := u.mismatches(k, s.cluster, after)
 	if len(later) == 0 {

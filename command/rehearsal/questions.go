@@ -68,7 +68,7 @@ var (
 	health   = &kind{name: "instances", id: func(o object) string { return text(o, "Service", "ID") + " on " + text(o, "Node", "Node") }}
 	checks   = &kind{name: "checks", id: onNode("CheckID")}
 	sessions = &kind{name: "sessions", id: field("ID")}
-	// Who knows the ID of a query can run it with the token that it has stored.
+	// The ID of a query is a secret: with it, anybody can run the query with its stored token.
 	queries = &kind{name: "queries", id: field("ID"), label: func(o object) string {
 		return strings.TrimSpace(fmt.Sprintf("%s %.8s...", text(o, "Name"), text(o, "ID")))
 	}}

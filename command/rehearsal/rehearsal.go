@@ -54,7 +54,7 @@ type Snapshot struct {
 type Count struct {
 	Kind            string
 	Same, Different int
-	Changing        int // not compared: no snapshot has the version of which the cluster spoke
+	Changing        int // not compared: no snapshot has the version that the cluster has returned
 	Hidden          int // not compared: the cluster does not show them to the token
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 // This file has the form of the requests and replies about tokens, policies, roles, auth methods and binding rules. It is
-// Consul's: the same request has another field for each kind of object, and so has the reply.
+// Consul's: a request or a reply has a different field for each kind of object.
 //
 // Releases of Lictor up to commit 83c8b90 have a form of their own, with fields that are the same for all kinds (Object,
 // Objects, ID, Name, IDs). A request has the fields of both forms, because the caller does not know which server answers it

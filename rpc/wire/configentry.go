@@ -15,7 +15,7 @@ import (
 // Config entries configure Consul's service mesh. This program keeps them, and shows them. It knows nothing of their
 // content, so an entry is a map. Each reply is one msgpack string that holds several msgpack values.
 
-// Kinds of config entries that need a treatment of their own.
+// Kinds of config entries that need special handling.
 const (
 	ProxyDefaults     = "proxy-defaults" // its fields are encoded twice
 	ServiceIntentions = "service-intentions"

@@ -99,8 +99,8 @@ func atHome[Reply, Req any, P movable[Req]](e *Endpoints, m call.Method, find fu
 	})
 }
 
-// keepingLocalTokens returns the method ACL.TokenRead, which does not tell servers of other datacenters the rights of a local
-// token. Those of Consul 1.7 would accept the token, and those of 1.8 would for one request. Agents ask with AllowStale.
+// keepingLocalTokens returns the method ACL.TokenRead, which hides the rights of a local token from servers of other
+// datacenters. Those of Consul 1.7 would accept the token, and those of 1.8 would for one request. Agents ask with AllowStale.
 func keepingLocalTokens(m call.Method) call.Method {
 	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
 		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
@@ -112,8 +112,8 @@ func keepingLocalTokens(m call.Method) call.Method {
 	})
 }
 
-// showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not look from
-// which datacenter it is.
+// showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not check
+// which datacenter it belongs to.
 func showsLocalToken(req, reply any) bool {
 	r, ok := req.(*wire.ACLTokenReadRequest)
 	if !ok || r.TokenIDType != "secret" {

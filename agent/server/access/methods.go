@@ -24,7 +24,7 @@ func (e *Endpoints) methods() []call.Method {
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenSet)).WithBody(rpc.AnyBody), e.homeOfSet),
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenClone", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenClone)).WithBody(rpc.AnyBody), e.homeOfClone),
 		forOlder[wire.ACLToken](wire.ErrNoTokenToDelete, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete)),
-		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)), readsTokens(e, readToken)), // who knows the secret of a token may read it
+		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)), readsTokens(e, readToken)), // the secret of a token permits reading it
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenList", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
 
@@ -60,7 +60,7 @@ func (e *Endpoints) methods() []call.Method {
 
 var errNoLegacyAPI = errors.New("Lictor does not have the legacy API for tokens: use /v1/acl/token and /v1/acl/policy, and see \"Legacy tokens\" in its guide to access control")
 
-// legacyMethods are those for /v1/acl/create and its like, which agents of Consul have up to release 1.10.
+// legacyMethods are those for /v1/acl/create and the related routes, which agents of Consul have up to release 1.10.
 func (e *Endpoints) legacyMethods() (all []call.Method) {
 	refusal := errNoLegacyAPI
 	if !e.cfg.Settings.Enabled {
@@ -73,7 +73,7 @@ func (e *Endpoints) legacyMethods() (all []call.Method) {
 }
 
 // forOlder returns the method m, which deletes an object. If that does not exist, agents with the old form of requests get
-// missing, which may be nil. The server that they call sees to it, because it sends the request on in both forms.
+// missing, which may be nil. The first server has to decide that, because a forwarded request has both forms.
 func forOlder[T any](missing error, m call.Method) call.Method {
 	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
 		next func(context.Context, *wire.ACLDeleteRequest[T], *wire.ACLDeleteReply) error) error {

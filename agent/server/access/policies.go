@@ -162,7 +162,7 @@ func roleBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequ
 // restarts.
 var errLinkedGone = fmt.Errorf("%w: a policy or role of the token does not exist", wire.ErrPermissionDenied)
 
-// policyResolve returns the policies of the caller's own token t. All requested ones must be.
+// policyResolve returns the requested policies. Each must belong to the caller's own token t.
 func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest, reply *wire.ACLPolicyResolveReply) (uint64, error) {
 	own := map[string]bool{}
 	add := func(links []wire.ACLLink) {
@@ -191,7 +191,7 @@ func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wir
 	return last, nil
 }
 
-// roleResolve returns the roles of the caller's own token t. All requested ones must be.
+// roleResolve returns the requested roles. Each must belong to the caller's own token t.
 func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest, reply *wire.ACLRoleResolveReply) (uint64, error) {
 	last := t.ModifyIndex
 	for _, id := range req.RoleIDs {
@@ -208,7 +208,7 @@ func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.
 	return last, nil
 }
 
-// resolving returns a method with which everybody may read what the own token refers to.
+// resolving returns a method with which every caller may read what its own token refers to.
 //
 // A datacenter without copies of the tokens lets the primary answer. While that is away, it answers from its copies of the
 // policies and roles, for the tokens that it remembers. Client agents of Consul forget a token if they get no answer.

@@ -13,8 +13,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While a cluster is taken over, some of its servers and clients are Consul's. This file decides about calls between them
-// and this program whose bodies both do not share.
+// While a cluster is taken over, some of its servers and clients are Consul's. This file handles the calls that only one
+// of the two programs has, and those for which Consul's agents need a special error.
 
 // AfterTakeover returns an error if a method has to wait for the end of the takeover.
 func (ms *Methods) AfterTakeover(method string) error {

@@ -79,7 +79,7 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 }
 
 // Stand makes this follower stand for election at once, as if the leader had given it the leadership. The others vote although
-// they have not missed the leader yet. Call it only if the leader is gone.
+// their heartbeat timeout has not passed. Call it only if the leader is gone.
 func (n *Node) Stand(ctx context.Context) {
 	select {
 	case n.received <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:

@@ -309,7 +309,7 @@ func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint6
 	return idx, out, nil
 }
 
-// nodeName returns the name of the node that a caller means, who may know it by its ID. A name wins over an ID.
+// nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID.
 func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) string {
 	if _, err := uuid.ParseUUID(asked); err != nil {
 		return asked

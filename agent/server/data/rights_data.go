@@ -223,7 +223,7 @@ func (e *Endpoints) queryToken(q *wire.PreparedQuery, caller string) (string, er
 func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
 	showQueryTokens(a, r)
 	if a.Rules().Allow(acl.ACL, "", acl.Write) {
-		return false // who can give himself any right sees all of them, also those without a name
+		return false // this caller could give itself any right, so it sees all queries, also unnamed ones
 	}
 	r.Queries, hid = keep(r.Queries, func(q *wire.PreparedQuery) bool {
 		if !named(q) {

@@ -15,7 +15,7 @@ import (
 type txnOps struct {
 	ops     []*wire.TxnOp
 	places  []int    // of each operation in the request
-	unseen  []string // the error of an operation that reads something else than the request says, if it fails; or ""
+	unseen  []string // the error to report if a rewritten operation fails; or ""
 	dropped bool     // some operations are missing: see permittedOps
 }
 

@@ -49,12 +49,12 @@ func (l *Leader) giveWay(ctx context.Context) bool {
 	return false
 }
 
-// A leader of Consul that is stopped gives the leadership to nobody. With Raft's default timers, the others would miss it after 5 to
+// A leader of Consul that is stopped does not transfer the leadership. With Raft's default timers, the others would notice after 5 to
 // 10 seconds, which is longer than requests wait for a leader.
 
 const (
 	silentFor  = 300 * time.Millisecond // before a follower asks whether its leader is gone; a leader sends something every 100 ms
-	standAfter = 700 * time.Millisecond // between two servers that stand for election, so that they do not share the votes
+	standAfter = 700 * time.Millisecond // between two servers that stand for election, so that they do not split the vote
 )
 
 // followConsul starts an election as soon as a leader of Consul is gone, until ctx ends. It does that once for each leader.
@@ -103,7 +103,7 @@ func (l *Leader) placeAfter(leader string) int {
 	return slices.IndexFunc(voters, func(s raft.Server) bool { return string(s.ID) == l.cfg.NodeID })
 }
 
-// isGone reports whether the machine of a server says that nobody listens at addr. A server that does not answer may still lead.
+// isGone reports whether a connection to addr is refused. A server that does not answer may still lead.
 func (l *Leader) isGone(ctx context.Context, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()

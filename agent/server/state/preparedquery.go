@@ -81,7 +81,7 @@ func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 }
 
 // putQuery writes a query. It returns an error if the name is taken. The log of a cluster that never ran Consul may have a
-// template with the name of a query that is no template. The latter then wins.
+// template with the name of an ordinary query. The ordinary one then wins.
 func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
 	n := *q
 	if n.Name != "" && w.query(n.Name) != nil {

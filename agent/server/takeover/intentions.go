@@ -23,7 +23,7 @@ var fromSource = map[string]string{
 	"Description": "Description", "Action": "Action", "Permissions": "Permissions", "Precedence": "Precedence",
 }
 
-// intentions returns all intentions, or only those that are objects of their own. Of two that fit a call, the first one counts.
+// intentions returns all intentions, or only those that are objects of their own. If two match a call, the first one counts.
 func intentions(s *state.Store, ws state.WatchSet, onlyLegacy bool) (uint64, []*wire.Intention, error) {
 	var all []wire.Fields
 	idx, legacy := s.Kept(ws, state.KeptIntention)

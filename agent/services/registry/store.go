@@ -123,8 +123,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// counts reports whether the file at path is the one for an ID. If an old release of Consul has registered the ID again
-// under its own name, it removes the file.
+// counts reports whether the file at path is the one for an ID. If an old release of Consul has stored the ID again
+// under its MD5 name, counts removes the file at path.
 func (f *store) counts(path, id string) (bool, error) {
 	switch dir := filepath.Dir(path); path {
 	case f.path(dir, id):
