@@ -31,8 +31,10 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	if err != nil {
 		return t.in.fail("Error in the rehearsal: %s", t.explain(err))
 	}
-	if err := t.inTheWay(servers); err != nil {
-		report.InTheWay = append(report.InTheWay, err.Error())
+	for _, err := range []error{tooOld(servers), t.inTheWay(servers)} {
+		if err != nil {
+			report.InTheWay = append(report.InTheWay, err.Error())
+		}
 	}
 	if !t.json {
 		t.tellRehearsal(report)
