@@ -76,6 +76,8 @@ const (
 const (
 	// ErrMissingService means that a check names an unknown service.
 	ErrMissingService Error = "Missing service registration"
+	// ErrUnknownService is ErrMissingService in the words of newer servers of Consul.
+	ErrUnknownService Error = "Unknown service ID"
 	// ErrBadArea means that a network area cannot be as a request wants it.
 	ErrBadArea Error = "Invalid network area"
 	// ErrNoArea means that there is no network area with an ID.

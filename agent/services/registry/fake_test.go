@@ -25,6 +25,7 @@ type catalog struct {
 	log      []string // writes, such as "+service web"
 	old      bool     // does not have the method Catalog.NodeServiceList
 	fail     error
+	newer    bool // names a missing service as Consul 1.21 does
 	requests []*wire.RegisterRequest
 	behind   *catalog // if not nil, a follower that answers stale reads
 }
@@ -100,6 +101,9 @@ func (c *catalog) register(req *wire.RegisterRequest) error {
 	}
 	for _, hc := range list {
 		if hc.ServiceID != "" && c.services[wire.Fold(hc.ServiceID)] == nil {
+			if c.newer {
+				return wire.Error("Unknown service ID '" + hc.ServiceID + "' for check ID '" + hc.CheckID + "'")
+			}
 			return wire.Error("Missing service registration")
 		}
 		c.log = append(c.log, "+check "+hc.CheckID)

@@ -202,7 +202,7 @@ func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
 func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, done func()) error {
 	err := reg.write(ctx, "Catalog.Register", req)
 	if err != nil {
-		if errors.Is(err, wire.ErrMissingService) {
+		if errors.Is(err, wire.ErrMissingService) || errors.Is(err, wire.ErrUnknownService) {
 			reg.SyncNow() // the service was removed from the catalog
 		}
 		return err

@@ -517,10 +517,12 @@ func TestServiceMissingInCatalog(t *testing.T) {
 		stop := start(t, s)
 		defer stop()
 		settle(t, c, "+node", "+service w1", "+check service:w1")
-		c.with(func() { clear(c.services); clear(c.checks) })
-		must(t, s.UpdateTTL("service:w1", "passing", ""))
-		time.Sleep(4 * time.Second)
-		settle(t, c, "+service w1", "+check service:w1")
+		for i, status := range []string{"passing", "warning"} {
+			c.with(func() { clear(c.services); clear(c.checks); c.newer = i > 0 })
+			must(t, s.UpdateTTL("service:w1", status, ""))
+			time.Sleep(4 * time.Second)
+			settle(t, c, "+service w1", "+check service:w1")
+		}
 	})
 }
 
