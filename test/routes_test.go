@@ -117,6 +117,9 @@ func TestEveryRouteWithBadInput(t *testing.T) {
 				if bad == "[]" && path == "/v1/txn" {
 					continue // no operations are none too few
 				}
+				if strings.Contains(bad, "NoSuchField") && path == "/v1/session/create" {
+					continue // as Consul, it ignores unknown fields
+				}
 				code, text, err := ask(operator, row.method, path, []byte(bad))
 				if err != nil || code < 400 && !(bad == "" && strings.HasPrefix(path, "/v1/session")) || code >= 500 && bad != "" {
 					t.Errorf("body %q: %s %s: %d %.100q, %v", bad, row.method, path, code, text, err)
