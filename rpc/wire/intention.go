@@ -16,7 +16,7 @@ type Intention struct {
 	JWT                                   Fields            `json:",omitempty"`
 	DefaultAddr                           string            `json:",omitempty"`
 	DefaultPort                           int               `json:",omitempty"`
-	Meta                                  map[string]string `json:",omitempty"`
+	Meta                                  map[string]string `json:",omitempty" codec:"Meta"`
 	Precedence                            int
 	CreatedAt, UpdatedAt                  time.Time `json:",omitzero"`
 	Hash                                  []byte    `json:",omitempty"`
