@@ -18,7 +18,7 @@ var (
 	moment   = regexp.MustCompile(`^2\d\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d`)
 
 	// measured has the fields and headers of which only the type is compared.
-	measured = regexp.MustCompile(`^(LastContact|X-Consul-Lastcontact|Age|Vec|Error|Adjustment|Height|LTime|ContentHash|X-Consul-Contenthash|Hash|LastError|LastErrorMessage|LastSuccess)$`)
+	measured = regexp.MustCompile(`^(LastContact|X-Consul-Lastcontact|Age|Vec|Error|Adjustment|Height|LTime|ContentHash|X-Consul-Contenthash|Hash|LastError|LastErrorMessage|LastSuccess|Replicated\w*Index)$`)
 	// counted has those of which it is also compared whether they are zero.
 	counted = regexp.MustCompile(`Index$|^LastTerm$`)
 )

@@ -33,6 +33,7 @@ var reasons = []consul.Reason{
 		Why: "later releases of Consul leave out the empty fields of an intention"},
 	{Where: `header.X-Consul-(Index|Knownleader|Lastcontact)`, Consul: absent, Before: described, Why: "later releases of Consul have the headers of a read also if it fails"},
 	{Request: anyPair + `(GET /v1/query/.*|PUT /v1/txn.*)`, Where: `body.Index`, Consul: `0`, Before: described, Why: "later releases of Consul never answer with the index 0"},
+	{Request: anyPair + `GET /v1/(agent/)?connect/ca/roots`, Where: `header.X-Consul-Knownleader`, Consul: `"false"`, Before: described, Why: "Consul 1.8 forgets to say here that there is a leader"},
 	{Request: anyPair + `GET /v1/kv/\S+\?raw`, Where: `header.Content-Type`, Lictor: `"text/plain"`, Before: described, Why: "later releases of Consul do not guess the type of a value"},
 	{Request: lictorServer + `PUT /v1/txn .*|.* /v1/health/service/t`, Where: `.*\.Type`, Consul: `""`, Lictor: `"tcp"`, Before: described,
 		Why: "later releases of Consul take the type of a check from its definition, also in a transaction"},
@@ -52,8 +53,8 @@ var reasons = []consul.Reason{
 	{Request: lictorClient + `GET /v1/agent/(members|self)`, Where: `.*\.Tags.acls`, Lictor: absent, Before: "1.11", Why: "only servers need to say which kind of access control they have"},
 
 	{Request: lictorClient + `GET /v1/agent/host`, Where: `body.(Host|Memory)\..*`, Before: described, Why: "later releases of the library that measures the machine spell these fields in another way"},
-	{Request: anyPair + `GET /v1/operator/keyring\?local-only=true.*`, Where: `body.\(false dc.\)`, Lictor: absent, Before: described,
-		Why: "old releases of Consul list other datacenters in spite of local-only"},
+	{Request: anyPair + `GET /v1/operator/keyring\?local-only=true.*`, Where: `body.\(\w+ dc.\)`, Before: described,
+		Why: "with local-only, Consul 1.7 lists other datacenters, and 1.8 leaves out the WAN pool"},
 
 	// Lictor has more.
 	{Request: lictorClient + `GET /v1/agent/(self|metrics)`, Where: `body\..*`, Consul: absent, Why: "an agent says more about itself"},
@@ -65,6 +66,7 @@ var reasons = []consul.Reason{
 	{Where: `header.X-Lictor-Sees-Nothing|.*\.(Since|UsesKnownSince|LastUsed|Tags.(enc|lictor_\w+))`, Consul: absent, Why: "only Lictor has this, and clients ignore it"},
 	{Request: lictorClient + `PUT /v1/agent/reload`, Where: `body`, Consul: `""`, Why: "a reload says what it has changed"},
 	{Request: lictorClient + `GET /v1/acl/token/self`, Where: `status`, Consul: `"403 .*`, Lictor: `"200 .*Anonymous Token.*`, Why: "a caller without a token may ask who he is"},
+	{Request: anyPair + `GET /v1/agent/metrics`, Where: `body\.\w+\[\](\.Labels\..*)?`, Why: "what an agent has measured depends on the moment"},
 	{Where: `.*\.(version|Version|build|consul-version)`, Why: "each program has its version"},
 
 	// Lictor does it in another way, on purpose.

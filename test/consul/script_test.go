@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,7 +18,7 @@ import (
 // below a request say more about it:
 //
 //	keep NAME FIELD   later requests have the value of this field of the answer in place of <NAME>
-//	until TEXT        the request is repeated until the answer has this text
+//	until TEXT        the request is repeated until the answer has the texts of all such lines
 //	while TEXT        the request is repeated as long as the answer has this text
 //	token SECRET      the request has this token, or none if SECRET is missing
 //	unordered FIELDS  the order of the objects that these fields identify means nothing
@@ -30,12 +31,13 @@ import (
 // step is one request of a script.
 type step struct {
 	consul.Request
-	place        string // file and line
-	keep         map[string]string
-	until, while string
-	ownToken     bool
-	unordered    []string
-	onlyTypes    bool
+	place     string // file and line
+	keep      map[string]string
+	until     []string
+	while     string
+	ownToken  bool
+	unordered []string
+	onlyTypes bool
 }
 
 func (s step) String() string { return strings.TrimSpace(s.Method + " " + s.Path + " " + s.Body) }
@@ -63,7 +65,7 @@ func readScripts(t *testing.T, release consul.Release, names ...string) []step {
 			case word == "keep":
 				s.keep[first] = second
 			case word == "until":
-				s.until = rest
+				s.until = append(s.until, rest)
 			case word == "while":
 				s.while = rest
 			case word == "token":
@@ -131,7 +133,7 @@ func (c *caller) take(s step) (answer consul.Answer, err error) {
 			r.Path += "?dc=" + c.dc
 		}
 	}
-	if s.until == "" && s.while == "" {
+	if s.until == nil && s.while == "" {
 		return consul.Ask(c.agent, r)
 	}
 	err = harness.Poll("the answer to "+s.String(), func() error {
@@ -139,7 +141,8 @@ func (c *caller) take(s step) (answer consul.Answer, err error) {
 			return err
 		}
 		text := fmt.Sprint(answer.Status, " ", asJSON(answer.Body))
-		if !strings.Contains(text, c.fill(s.until)) || s.while != "" && strings.Contains(text, c.fill(s.while)) {
+		lacks := func(part string) bool { return !strings.Contains(text, c.fill(part)) }
+		if slices.ContainsFunc(s.until, lacks) || s.while != "" && !lacks(s.while) {
 			return fmt.Errorf("it is %.1000s", text)
 		}
 		return nil

@@ -140,17 +140,8 @@ type deregister struct {
 
 type locality struct{ Region, Zone string }
 
+// node is a node in a transaction, which may read one by its ID alone.
 type node struct {
-	indexes
-	ID                                       string
-	Node                                     string `log:"some"`
-	Address, Datacenter, Partition, PeerName string
-	TaggedAddresses, Meta                    map[string]string
-	Locality                                 *locality
-}
-
-// txnNode is a node in a transaction, which may read one by its ID alone.
-type txnNode struct {
 	indexes
 	ID                                       string
 	Node                                     string
@@ -338,7 +329,7 @@ type txnRequest struct {
 		}
 		Node *struct {
 			Verb string `one:"get set cas delete delete-cas"`
-			Node txnNode
+			Node node
 		}
 		Service *struct {
 			Verb    string `one:"get set cas delete delete-cas"`
