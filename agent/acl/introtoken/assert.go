@@ -89,7 +89,7 @@ func (c Config) checkNode(part any, bound []string) error {
 		case grammar.MatchEqual, grammar.MatchNotEqual:
 			return nil
 		case grammar.MatchIn, grammar.MatchNotIn, grammar.MatchContains, grammar.MatchNotContains:
-			if p.Selector.Path[0] == "list" {
+			if len(p.Selector.Path) == 2 && p.Selector.Path[0] == "list" {
 				return nil
 			}
 		}
@@ -103,6 +103,9 @@ func (c Config) checkNode(part any, bound []string) error {
 func (c Config) checkSelector(s grammar.Selector, bound []string) error {
 	if len(s.Path) > 0 && slices.Contains(bound, s.Path[0]) {
 		return nil
+	}
+	if len(s.Path) == 1 && (s.Path[0] == "value" || s.Path[0] == "list") {
+		return nil // the map, as in: "name" in value
 	}
 	if len(s.Path) == 2 {
 		kind, name := s.Path[0], s.Path[1]
@@ -122,12 +125,15 @@ func (c Config) assert(claims map[string]any, node string) error {
 	if !tlsutil.FitsInURI(node) {
 		return errors.New("the node has a name that cannot be compared with the token")
 	}
-	values, lists := issuer.Values(claims, c.Claims), issuer.Lists(claims, c.ListClaims)
+	attributes, err := issuer.Attributes(claims, c.Claims, c.ListClaims)
+	if err != nil {
+		return err
+	}
 	for i, a := range c.Assertions {
 		f, err := filter.Parse(withNode(a, node))
 		ok := false
 		if err == nil {
-			ok, err = f.Evaluate(map[string]any{"value": values, "list": lists})
+			ok, err = f.Evaluate(attributes)
 		}
 		if err != nil || !ok {
 			return fmt.Errorf("assertion %d in claim_assertions is not true for a node with this name", i+1)

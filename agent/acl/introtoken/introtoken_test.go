@@ -120,7 +120,7 @@ func TestAssertions(t *testing.T) {
 	}))
 	c := introtoken.Config{
 		PublicKeys: []string{publicPEM(t, key)}, Algorithms: []string{"ES256"},
-		Claims:     map[string]string{"/consul/hostname": "host", "level": "level", "absent": "absent", "path": "path", "groups": "no_scalar"},
+		Claims:     map[string]string{"/consul/hostname": "host", "level": "level", "absent": "absent", "path": "path"},
 		ListClaims: map[string]string{"groups": "groups", "sub": "subject"},
 	}
 	for assertion, want := range map[string]bool{
@@ -133,7 +133,9 @@ func TestAssertions(t *testing.T) {
 		`"web" in list.groups`:                    false,
 		`value.level == 3`:                        true,
 		`value.absent == "${node}"`:               false,
-		`value.no_scalar == ""`:                   false,
+		`"host" in value`:                         true,
+		`"absent" in value`:                       false,
+		`list is not empty`:                       true,
 		`value.path == "/metrics"`:                true,
 		`value.host matches "^web-"`:              true,
 		`any list.groups as g { g == "${node}" }`: true,
@@ -142,6 +144,10 @@ func TestAssertions(t *testing.T) {
 		if err := newVerifier(t, c).Verify(t.Context(), token, "web-1"); want != (err == nil) {
 			t.Errorf("%s: %v", assertion, err)
 		}
+	}
+	c.Claims["groups"], c.Assertions = "group", []string{`value.group != "web-1"`}
+	if newVerifier(t, c).Verify(t.Context(), token, "web-1") == nil {
+		t.Error("a list that is mapped as a single value counts as missing")
 	}
 }
 
@@ -162,6 +168,7 @@ func TestBadSettings(t *testing.T) {
 		"no quotes":          {func(c *introtoken.Config) { c.Assertions = []string{"value.node_name == ${node}"} }, `write "${node}" with quotes`},
 		"a mistyped name":    {func(c *introtoken.Config) { c.Assertions = []string{`value.nodename != "x"`} }, "value.nodename is not known"},
 		"a part of the name": {func(c *introtoken.Config) { c.Assertions = []string{`"${node}" in value.node_name`} }, "would also accept a part"},
+		"a key":              {func(c *introtoken.Config) { c.Assertions = []string{`"${node}" in list`} }, "compare ${node} with =="},
 		"a pattern":          {func(c *introtoken.Config) { c.Assertions = []string{`not value.node_name matches "${node}"`} }, "would also accept a part"},
 		"a segment":          {func(c *introtoken.Config) { c.Assertions = []string{`value.node_name == "${segment}"`} }, "no segments and partitions"},
 		"unknown variable":   {func(c *introtoken.Config) { c.Assertions = []string{`value.node_name == "${host}"`} }, "there is only ${node}"},

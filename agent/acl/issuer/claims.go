@@ -1,40 +1,50 @@
 package issuer
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 
 	"github.com/mitchellh/pointerstructure"
 )
 
-// Values returns the claims that names maps to a name, as texts. The keys of names are names of
-// claims, or JSON pointers. Claims that are missing, or are lists or objects, are left out.
-func Values(claims map[string]any, names map[string]string) map[string]string {
-	values := map[string]string{}
-	for claim, name := range names {
-		if text, ok := scalar(find(claims, claim)); ok {
+// Attributes returns claims as expressions read them: texts in the map "value", and lists of texts in the map
+// "list". The keys of valueNames and listNames are names of claims or JSON pointers, and their values are the
+// keys in these maps. Claims that are missing or null are left out. A single text counts as a list of one.
+//
+// A claim of another form is an *InvalidError. If it were left out, its holder would get what is meant for
+// those without it.
+func Attributes(claims map[string]any, valueNames, listNames map[string]string) (map[string]any, error) {
+	values, lists := map[string]string{}, map[string][]string{}
+	for claim, name := range valueNames {
+		found := find(claims, claim)
+		if text, ok := scalar(found); ok {
 			values[name] = text
+		} else if found != nil {
+			return nil, &InvalidError{Malformed, fmt.Sprintf("its claim %.64q is a list or an object, and is mapped as a single value", claim)}
 		}
 	}
-	return values
-}
-
-// Lists is like Values for claims that are lists. A single text counts as a list of one.
-func Lists(claims map[string]any, names map[string]string) map[string][]string {
-	lists := map[string][]string{}
-	for claim, name := range names {
+	for claim, name := range listNames {
 		found := find(claims, claim)
+		if found == nil {
+			continue
+		}
 		items, ok := found.([]any)
 		if !ok {
 			items = []any{found}
 		}
+		lists[name] = []string{}
 		for _, item := range items {
-			if text, ok := scalar(item); ok {
+			text, ok := scalar(item)
+			if !ok {
+				return nil, &InvalidError{Malformed, fmt.Sprintf("its claim %.64q is not a list of single values", claim)}
+			}
+			if text != "" {
 				lists[name] = append(lists[name], text)
 			}
 		}
 	}
-	return lists
+	return map[string]any{"value": values, "list": lists}, nil
 }
 
 // find returns a claim, or nil. name is its name or a JSON pointer.

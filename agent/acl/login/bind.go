@@ -1,6 +1,7 @@
 package login
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -8,28 +9,20 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hashicorp/go-bexpr/grammar"
-
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/filter"
 )
 
 // BindTypes are the kinds of rights that a binding rule can give.
 var BindTypes = []string{"service", "role", "node", "policy", "templated-policy"}
 
-var (
-	// variable matches a variable in a BindName.
-	variable = regexp.MustCompile(`\$\{([^}]*)\}`)
-	// attributeName matches the names that claims can get.
-	attributeName = regexp.MustCompile(`^[A-Za-z0-9_]+$`)
-)
+// variable matches a variable in a BindName.
+var variable = regexp.MustCompile(`\$\{([^}]*)\}`)
 
 // sample stands for the value of an attribute while a rule is checked.
 const sample = "a"
 
-// CheckRule returns an error if a binding rule of this method is malformed. The rule's selector may
-// have attributes that the method does not have: it then matches nobody.
+// CheckRule returns an error if a binding rule of this method is malformed, or can match nobody.
 func (m *Method) CheckRule(r *wire.ACLBindingRule) error {
 	if err := m.checkRule(r); err != nil {
 		return fmt.Errorf("Invalid Binding Rule: %w", err)
@@ -46,23 +39,18 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 	case r.BindVars != nil && *r.BindVars != (wire.ACLTemplateVariables{}) && r.BindType != "templated-policy":
 		return errors.New("BindVars are only for the BindType templated-policy")
 	}
-	if r.Selector != "" {
-		if len(r.Selector) > filter.MaxLength {
-			return fmt.Errorf("Selector has more than %d bytes", filter.MaxLength)
-		}
-		if _, err := filter.Parse(r.Selector); err != nil {
-			return errors.New(`Selector is not a filter expression, such as value.team == "ops"`)
-		}
+	if _, err := m.attributes.matches(r.Selector, &Identity{}); err != nil {
+		return fmt.Errorf("Selector is invalid: %w", err)
 	}
-	texts := []string{r.BindName}
+	formats := []string{r.BindName}
 	if r.BindVars != nil {
-		texts = append(texts, r.BindVars.Name)
+		formats = append(formats, r.BindVars.Name)
 	}
 	values := map[string]any{}
-	for _, text := range texts {
-		for _, v := range variable.FindAllStringSubmatch(text, -1) {
+	for _, format := range formats {
+		for _, v := range variable.FindAllStringSubmatch(format, -1) {
 			name := strings.TrimSpace(v[1])
-			if !slices.Contains(m.values, name) {
+			if m.attributes[name] != oneText {
 				return fmt.Errorf("%.64q is not a variable of auth method %s: it has %s", v[0], m.Name, m.variables())
 			}
 			group, key, _ := strings.Cut(name, ".")
@@ -77,10 +65,14 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 
 // variables lists the variables that a BindName can have.
 func (m *Method) variables() string {
-	if len(m.values) == 0 {
-		return "none (see ClaimMappings)"
+	var names []string
+	for name, k := range m.attributes {
+		if k == oneText {
+			names = append(names, "${"+name+"}")
+		}
 	}
-	return "${" + strings.Join(slices.Sorted(slices.Values(m.values)), "}, ${") + "}"
+	slices.Sort(names)
+	return cmp.Or(strings.Join(names, ", "), "none (see ClaimMappings)")
 }
 
 // Rights are what a login gives to its token.
@@ -90,14 +82,19 @@ type Rights struct {
 }
 
 // Rights returns the rights that the binding rules of the method give to an identity, in datacenter
-// dc. The error is a *RefusedError if no rule matches.
-func (m *Method) Rights(id *Identity, rules []*wire.ACLBindingRule, dc string) (*Rights, error) {
+// dc. The error is a *RefusedError if no rule matches. A rule whose selector CheckRule would refuse gives
+// nothing, and is passed to invalid.
+func (m *Method) Rights(id *Identity, rules []*wire.ACLBindingRule, dc string, invalid func(*wire.ACLBindingRule, error)) (*Rights, error) {
 	rights, matched := &Rights{}, false
 	for _, r := range rules {
-		if !m.matches(r.Selector, id) {
+		ok, err := m.attributes.matches(r.Selector, id)
+		if err != nil {
+			invalid(r, err)
+		}
+		if !ok {
 			continue
 		}
-		err := rights.add(r, id, dc)
+		err = rights.add(r, id, dc)
 		if errors.Is(err, errNoValue) {
 			continue
 		}
@@ -195,42 +192,4 @@ func (id *Identity) expand(text string) (string, error) {
 		return value
 	})
 	return text, err
-}
-
-// matches reports whether a selector is true for an identity.
-func (m *Method) matches(selector string, id *Identity) bool {
-	if selector == "" {
-		return true
-	}
-	tree, err := grammar.Parse("", []byte(selector))
-	if err != nil || !m.knows(tree, nil) {
-		return false
-	}
-	f, err := filter.Parse(selector)
-	if err != nil {
-		return false
-	}
-	ok, err := f.Evaluate(id.groups)
-	return err == nil && ok
-}
-
-// knows reports whether a part of an expression has only attributes of this method. An expression
-// with != would otherwise be true for a mistyped name. bound are the names that collection
-// expressions around the part have given to their elements.
-func (m *Method) knows(part any, bound []string) bool {
-	selector := func(s grammar.Selector) bool {
-		return len(s.Path) > 0 && slices.Contains(bound, s.Path[0]) || m.has(strings.Join(s.Path, "."))
-	}
-	switch p := part.(type) {
-	case *grammar.UnaryExpression:
-		return m.knows(p.Operand, bound)
-	case *grammar.BinaryExpression:
-		return m.knows(p.Left, bound) && m.knows(p.Right, bound)
-	case *grammar.MatchExpression:
-		return selector(p.Selector)
-	case *grammar.CollectionExpression:
-		b := p.NameBinding
-		return selector(p.Selector) && m.knows(p.Inner, append(slices.Clone(bound), b.Default, b.Index, b.Value))
-	}
-	return false
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 
 	"lictor/agent/config/decode"
 )
@@ -59,18 +58,15 @@ func (c *tokenConfig) unset(keys []string, methodType string) error {
 	return nil
 }
 
-// checkClaims checks the names that claims get, and returns the names of the attributes.
-func checkClaims(key, group string, mappings map[string]string) (attributes []string, err error) {
+// addClaims adds the names that the setting key gives to claims.
+func (a attributes) addClaims(key, group string, k kind, mappings map[string]string) error {
 	for _, name := range mappings {
-		if !attributeName.MatchString(name) {
-			return nil, fmt.Errorf("%s: %.64q cannot be the name of an attribute: use letters, digits and _", key, name)
+		if a[group+"."+name] != 0 {
+			return fmt.Errorf("%s: two claims have the name %.64q", key, name)
 		}
-		if slices.Contains(attributes, group+"."+name) {
-			return nil, fmt.Errorf("%s: two claims have the name %s", key, name)
-		}
-		attributes = append(attributes, group+"."+name)
+		a[group+"."+name] = k
 	}
-	return attributes, nil
+	return nil
 }
 
 // decodeConfig reads the Config of an auth method into a struct. No error has a value, because it

@@ -2,6 +2,7 @@ package login
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"lictor/agent/acl/issuer"
@@ -43,12 +44,11 @@ func (m *Method) useJWT(config map[string]any) error {
 }
 
 // useClaims sets the attributes that identities of the method can have.
-func (m *Method) useClaims(cfg *tokenConfig) (err error) {
-	if m.values, err = checkClaims("ClaimMappings", "value", cfg.ClaimMappings); err != nil {
-		return err
-	}
-	m.lists, err = checkClaims("ListClaimMappings", "list", cfg.ListClaimMappings)
-	return err
+func (m *Method) useClaims(cfg *tokenConfig) error {
+	m.attributes = attributes{"value": textMap, "list": listMap}
+	return errors.Join(
+		m.attributes.addClaims("ClaimMappings", "value", oneText, cfg.ClaimMappings),
+		m.attributes.addClaims("ListClaimMappings", "list", textList, cfg.ListClaimMappings))
 }
 
 func (t *tokens) ask(ctx context.Context) error { return t.issuer.Ask(ctx) }
@@ -62,12 +62,13 @@ func (t *tokens) verify(ctx context.Context, bearer string) (*Identity, error) {
 	if len(t.cfg.BoundAudiences) == 0 && claims["aud"] != nil {
 		return nil, &RefusedError{issuer.Audience, "the bearer token is for an audience (aud), and the auth method has no BoundAudiences"}
 	}
-	return t.cfg.identity(claims), nil
+	return t.cfg.identity(claims)
 }
 
-func (c *tokenConfig) identity(claims map[string]any) *Identity {
-	return &Identity{map[string]any{
-		"value": issuer.Values(claims, c.ClaimMappings),
-		"list":  issuer.Lists(claims, c.ListClaimMappings),
-	}}
+func (c *tokenConfig) identity(claims map[string]any) (*Identity, error) {
+	groups, err := issuer.Attributes(claims, c.ClaimMappings, c.ListClaimMappings)
+	if err != nil {
+		return nil, providerError(err)
+	}
+	return &Identity{groups}, nil
 }

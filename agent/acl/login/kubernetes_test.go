@@ -79,6 +79,11 @@ func TestKubernetes(t *testing.T) {
 	if err := m.CheckRule(rule); err != nil {
 		t.Fatal(err)
 	}
+	for _, selector := range []string{"serviceaccount.namespce == a", "serviceaccount.namespce != a", "a not in value", "serviceaccount != a"} {
+		if m.CheckRule(&wire.ACLBindingRule{BindType: "role", BindName: "a", Selector: selector}) == nil {
+			t.Errorf("the selector %s is accepted", selector)
+		}
+	}
 	for token, row := range map[string]struct{ service, reason string }{
 		"good.AAA.BBB": {"web", ""},
 		"anno.AAA.BBB": {"postgres", ""},
@@ -99,7 +104,7 @@ func TestKubernetes(t *testing.T) {
 			t.Errorf("%s: %v", token, err)
 			continue
 		}
-		rights, err := m.Rights(id, []*wire.ACLBindingRule{rule}, "dc1")
+		rights, err := m.Rights(id, []*wire.ACLBindingRule{rule}, "dc1", nil)
 		if err != nil || rights.ServiceIdentities[0].ServiceName != row.service {
 			t.Errorf("%s: %+v, %v", token, rights, err)
 		}

@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"lictor/agent/acl/issuer"
@@ -20,11 +19,9 @@ import (
 type Method struct {
 	Name, Type string
 
-	// values and lists are the attributes that identities of this method can have, such as
-	// value.team and list.groups.
-	values, lists []string
-	source        source
-	people        *people // nil unless the type is oidc
+	attributes attributes // that identities of this method can have
+	source     source
+	people     *people // nil unless the type is oidc
 }
 
 // source is what differs between the types of auth methods.
@@ -130,9 +127,4 @@ func providerError(err error) error {
 		return &RefusedError{invalid.Reason, "the bearer token is not accepted: " + invalid.Error()}
 	}
 	return err
-}
-
-// has reports whether identities of the method can have an attribute.
-func (m *Method) has(name string) bool {
-	return slices.Contains(m.values, name) || slices.Contains(m.lists, name)
 }

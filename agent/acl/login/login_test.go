@@ -158,7 +158,7 @@ func TestBadMethods(t *testing.T) {
 		"wrong type":          {"jwt", map[string]any{"BoundAudiences": "SECRET"}, `key "BoundAudiences" wants a list of strings, not a string`},
 		"wrong time":          {"jwt", map[string]any{"ClockSkewLeeway": "SECRET"}, `key "ClockSkewLeeway" has an invalid duration`},
 		"wrong algorithm":     {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "JWTSupportedAlgs": []any{"HS256"}}, "JWTSupportedAlgs"},
-		"claim name":          {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "ClaimMappings": map[string]any{"a": "b c"}}, "ClaimMappings"},
+		"claim name":          {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "ClaimMappings": map[string]any{"a": "c", "b": "c"}}, "ClaimMappings: two claims"},
 		"a key of oidc":       {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "OIDCClientSecret": "SECRET"}, "OIDCClientSecret must not be set"},
 		"no client":           {"oidc", map[string]any{"OIDCDiscoveryURL": "https://a"}, "OIDCClientID is missing"},
 		"no redirect":         {"oidc", map[string]any{"OIDCDiscoveryURL": "https://a", "OIDCClientID": "a"}, "AllowedRedirectURIs is missing"},
@@ -212,32 +212,29 @@ func TestBindingRules(t *testing.T) {
 		rule *wire.ACLBindingRule
 		want string // "" if it does not match
 	}{
-		"service in lower case":     {rule("service", "${value.team}-${ value.user }", ""), `"ServiceName":"ops-ann"`},
-		"node":                      {rule("node", "${value.user}", ""), `{"NodeName":"ann","Datacenter":"dc1"}`},
-		"role":                      {rule("role", "${value.user}", ""), `"Roles":["Ann"]`},
-		"policy":                    {rule("policy", "team/${value.team}", ""), `"Policies":["team/ops"]`},
-		"template":                  {template, `"TemplateVariables":{"name":"tp-Ann"}`},
-		"selector":                  {rule("role", "a", `value.team == ops and "g2" in list.groups`), `"a"`},
-		"another team":              {rule("role", "a", `value.team == dev`), ""},
-		"another group":             {rule("role", "a", `"g" in list.groups`), ""},
-		"elements of a list":        {rule("role", "a", `any list.groups as g { g matches "^g" }`), `"a"`},
-		"an unmapped claim":         {rule("role", "a", `value.nope == a`), ""},
-		"an unmapped claim with !=": {rule("role", "a", `value.nope != a`), ""},
-		"an unmapped claim with or": {rule("role", "a", `not (value.nope == a) or value.team == ops`), ""},
+		"service in lower case": {rule("service", "${value.team}-${ value.user }", ""), `"ServiceName":"ops-ann"`},
+		"node":                  {rule("node", "${value.user}", ""), `{"NodeName":"ann","Datacenter":"dc1"}`},
+		"role":                  {rule("role", "${value.user}", ""), `"Roles":["Ann"]`},
+		"policy":                {rule("policy", "team/${value.team}", ""), `"Policies":["team/ops"]`},
+		"template":              {template, `"TemplateVariables":{"name":"tp-Ann"}`},
+		"selector":              {rule("role", "a", `value.team == ops and "g2" in list.groups`), `"a"`},
+		"another team":          {rule("role", "a", `value.team == dev`), ""},
+		"another group":         {rule("role", "a", `"g" in list.groups`), ""},
+		"elements of a list":    {rule("role", "a", `any list.groups as g { g matches "^g" }`), `"a"`},
 	} {
 		if err := m.CheckRule(row.rule); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		rights, err := m.Rights(id, []*wire.ACLBindingRule{row.rule}, "dc1")
+		rights, err := m.Rights(id, []*wire.ACLBindingRule{row.rule}, "dc1", nil)
 		if row.want == "" {
 			checkRefused(t, name, err, "no-matching-rule", "")
 		} else if err != nil || !strings.Contains(show(rights), row.want) {
 			t.Errorf("%s: %s, %v, want %s", name, show(rights), err, row.want)
 		}
 	}
-	_, err = m.Rights(id, nil, "dc1")
+	_, err = m.Rights(id, nil, "dc1", nil)
 	checkRefused(t, "no rules", err, "no-matching-rule", "")
-	all, err := m.Rights(id, []*wire.ACLBindingRule{rule("role", "a", ""), rule("role", "b", "value.team == x"), rule("policy", "c", "")}, "dc1")
+	all, err := m.Rights(id, []*wire.ACLBindingRule{rule("role", "a", ""), rule("role", "b", "value.team == x"), rule("policy", "c", "")}, "dc1", nil)
 	if err != nil || fmt.Sprint(all.Roles, all.Policies) != "[a] [c]" {
 		t.Errorf("all matching rules add up: %+v, %v", all, err)
 	}
@@ -282,7 +279,7 @@ func TestNamesThatBreakOut(t *testing.T) {
 			if kind == "policy" && name == "a/b" || (kind == "policy" || kind == "role") && strings.Trim(name, "-a") == "" && len(name) < 3 {
 				continue // these are valid names
 			}
-			_, err := m.Rights(id, []*wire.ACLBindingRule{r}, "dc1")
+			_, err := m.Rights(id, []*wire.ACLBindingRule{r}, "dc1", nil)
 			checkRefused(t, kind+" "+name, err, "bad-name", "")
 		}
 	}
@@ -290,6 +287,6 @@ func TestNamesThatBreakOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = m.Rights(id, []*wire.ACLBindingRule{{BindType: "role", BindName: "admin${value.user}"}}, "dc1")
+	_, err = m.Rights(id, []*wire.ACLBindingRule{{BindType: "role", BindName: "admin${value.user}"}}, "dc1", nil)
 	checkRefused(t, "a missing claim", err, "no-matching-rule", "")
 }

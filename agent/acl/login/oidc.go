@@ -232,7 +232,8 @@ func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*
 	if err := token.IDToken().Claims(&claims); err != nil {
 		return nil, nil, &RefusedError{issuer.Malformed, "the provider's token has no claims"}
 	}
-	return p.cfg.identity(p.complete(ctx, provider, token, claims)), a.Meta, nil
+	id, err := p.cfg.identity(p.complete(ctx, provider, token, claims))
+	return id, a.Meta, err
 }
 
 // errAttempt is the same for all faults of a state, so it tells a stranger nothing.
@@ -269,8 +270,8 @@ func (p *people) resume(state, clientNonce string) (a attempt, end time.Time, er
 
 // complete adds claims that the provider tells only when asked for them, such as groups.
 func (p *people) complete(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) map[string]any {
-	known := p.cfg.identity(claims)
-	if len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings) && len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings) {
+	known, err := p.cfg.identity(claims)
+	if err != nil || len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings) && len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings) {
 		return claims
 	}
 	subject, _ := claims["sub"].(string)

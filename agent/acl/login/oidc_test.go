@@ -52,7 +52,7 @@ func TestPeople(t *testing.T) {
 	}
 	// The groups come from the userinfo endpoint, and the team from the signed token.
 	rule := &wire.ACLBindingRule{BindType: "role", BindName: "${value.user}-${value.team}", Selector: "g1 in list.groups"}
-	if rights, err := m.Rights(id, []*wire.ACLBindingRule{rule}, "dc1"); err != nil || rights.Roles[0] != "ann-ops" {
+	if rights, err := m.Rights(id, []*wire.ACLBindingRule{rule}, "dc1", nil); err != nil || rights.Roles[0] != "ann-ops" {
 		t.Errorf("%+v, %v", rights, err)
 	}
 	_, _, err = m.Finish(t.Context(), state, code, "nonce")

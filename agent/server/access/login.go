@@ -184,7 +184,11 @@ func (e *Endpoints) createLogin(ctx context.Context, m *authMethod, id *login.Id
 func (e *Endpoints) saveLogin(ctx context.Context, m *authMethod, id *login.Identity, t *wire.ACLToken, reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, rules := s.ACLBindingRules(nil, m.Name)
-	rights, err := m.Rights(id, rules, e.cfg.Datacenter)
+	rights, err := m.Rights(id, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
+		if e.logLimit.Allow("invalid selector", r.ID) {
+			e.log.Warn("a binding rule matches nobody, because its selector is invalid: change or delete it", "method", m.Name, "rule", r.ID, "error", err)
+		}
+	})
 	if err != nil {
 		return e.loginFailed(m, err)
 	}
