@@ -1,8 +1,6 @@
 package introtoken_test
 
 import (
-	"crypto/rand"
-	"crypto/rsa"
 	"encoding/base64"
 	"encoding/json"
 	"encoding/pem"
@@ -90,23 +88,6 @@ func TestVerify(t *testing.T) {
 		if keys := (*introtoken.KeysError)(nil); errors.As(err, &keys) || err != nil && strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: %v", name, err)
 		}
-	}
-}
-
-// Without jwt_supported_algs, only RS256 is accepted.
-func TestDefaultAlgorithm(t *testing.T) {
-	t.Parallel()
-	old, err := rsa.GenerateKey(rand.Reader, 2048)
-	if err != nil {
-		t.Fatal(err)
-	}
-	key := newKey(t)
-	v := newVerifier(t, introtoken.Config{PublicKeys: []string{publicPEM(t, old), publicPEM(t, key)}})
-	if err := v.Verify(t.Context(), sign(t, jose.RS256, old, valid(nil)), "any"); err != nil {
-		t.Error(err)
-	}
-	if err := v.Verify(t.Context(), sign(t, jose.ES256, key, valid(nil)), "any"); err == nil || !strings.Contains(err.Error(), "jwt_supported_algs") {
-		t.Error(err)
 	}
 }
 

@@ -8,8 +8,12 @@ import (
 	"cmp"
 	"context"
 	"crypto"
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -30,7 +34,7 @@ type Config struct {
 	// Without a DiscoveryURL it means any.
 	Issuer     string
 	Audiences  []string // one of them must be in the token; none means any
-	Algorithms []string // none means RS256
+	Algorithms []string // none means RS256 with a DiscoveryURL, as in OpenID Connect, and otherwise all that fit the keys
 	// The leeways are for clocks that differ. 0 means the default of 150s, 150s and 60s, and a
 	// negative number means none.
 	ExpirationLeeway, NotBeforeLeeway, ClockSkewLeeway time.Duration
@@ -53,6 +57,10 @@ const (
 	// retryKeys is how long old keys are used after the issuer did not answer.
 	retryKeys = time.Minute
 )
+
+// algorithms are those that a token can have. All need a private key, so a token cannot choose one with which
+// a public key signs.
+var algorithms = []string{"RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "EdDSA"}
 
 // Verifier verifies tokens. It is safe for concurrent use.
 type Verifier struct {
@@ -79,15 +87,20 @@ func New(cfg Config) (*Verifier, error) {
 		Issuer: cmp.Or(cfg.Issuer, cfg.DiscoveryURL), Audiences: cfg.Audiences,
 		ExpirationLeeway: cfg.ExpirationLeeway, NotBeforeLeeway: cfg.NotBeforeLeeway, ClockSkewLeeway: cfg.ClockSkewLeeway,
 	}}
+	names := cfg.Algorithms
+	switch {
+	case len(names) > 0:
+	case cfg.DiscoveryURL != "":
+		names = []string{"RS256"}
+	default:
+		names = algorithms
+	}
 	var errs []error
-	for _, name := range cfg.Algorithms {
-		if err := jwt.SupportedSigningAlgorithm(jwt.Alg(name)); err != nil {
-			errs = append(errs, fmt.Errorf("%s: %.32q is not one of RS256, RS384, RS512, ES256, ES384, ES512, PS256, PS384, PS512, EdDSA", cfg.Names.Algorithms, name))
+	for _, name := range names {
+		if !slices.Contains(algorithms, name) {
+			errs = append(errs, fmt.Errorf("%s: %.32q is not one of %s", cfg.Names.Algorithms, name, strings.Join(algorithms, ", ")))
 		}
 		v.expected.SigningAlgorithms = append(v.expected.SigningAlgorithms, jwt.Alg(name))
-	}
-	if len(cfg.Algorithms) == 0 {
-		v.expected.SigningAlgorithms = []jwt.Alg{jwt.RS256}
 	}
 	if err := errors.Join(append(errs, v.source())...); err != nil {
 		return nil, err
@@ -118,15 +131,26 @@ func (v *Verifier) source() error {
 	}
 	var keys []crypto.PublicKey
 	for i, text := range c.PublicKeys {
-		key, err := jwt.ParsePublicKeyPEM([]byte(text))
+		key, err := parseKey(text)
 		if err != nil {
-			return fmt.Errorf("%s: entry %d is not an RSA or ECDSA public key in PEM", c.Names.PublicKeys, i+1)
+			return fmt.Errorf("%s: entry %d is not an RSA, ECDSA or Ed25519 public key in PEM", c.Names.PublicKeys, i+1)
 		}
 		keys = append(keys, key)
 	}
 	v.static = true
 	v.open = func() (jwt.KeySet, error) { return jwt.NewStaticKeySet(keys) }
 	return nil
+}
+
+// parseKey reads a public key in PEM. The library verifies with keys of Ed25519, but does not read them.
+func parseKey(text string) (crypto.PublicKey, error) {
+	if block, _ := pem.Decode([]byte(text)); block != nil {
+		key, _ := x509.ParsePKIXPublicKey(block.Bytes)
+		if key, ok := key.(ed25519.PublicKey); ok {
+			return key, nil
+		}
+	}
+	return jwt.ParsePublicKeyPEM([]byte(text))
 }
 
 // KeysError means that the issuer has not told its keys. The token may be valid.

@@ -2,7 +2,12 @@ package issuer_test
 
 import (
 	"cmp"
+	"crypto"
 	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
@@ -17,6 +22,49 @@ import (
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/agent/acl/issuer"
 )
+
+// Without a list of algorithms, a token can have each one that fits a key. A provider of OpenID Connect has RS256.
+func TestAlgorithms(t *testing.T) {
+	t.Parallel()
+	rsaKey, err1 := rsa.GenerateKey(rand.Reader, 2048)
+	p384, err2 := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
+	_, edKey, err3 := ed25519.GenerateKey(rand.Reader)
+	if err := errors.Join(err1, err2, err3); err != nil {
+		t.Fatal(err)
+	}
+	for alg, key := range map[jose.SignatureAlgorithm]crypto.Signer{
+		jose.RS256: rsaKey, jose.RS512: rsaKey, jose.PS256: rsaKey, jose.ES256: tokentest.NewKey(t), jose.ES384: p384, jose.EdDSA: edKey,
+	} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			self := "http://" + r.Host
+			json.NewEncoder(w).Encode(map[string]any{"issuer": self, "jwks_uri": self, "keys": []jose.JSONWebKey{{Key: key.Public()}}})
+		}))
+		t.Cleanup(srv.Close)
+		public := tokentest.PublicPEM(t, key)
+		claims := tokentest.Valid("web-1", func(c tokentest.Claims) { c["iss"] = srv.URL })
+		for name, row := range map[string]struct {
+			cfg   issuer.Config
+			valid bool
+		}{
+			"a key":          {issuer.Config{PublicKeys: []string{tokentest.PublicPEM(t, tokentest.NewKey(t)), public}}, true},
+			"JWKS":           {issuer.Config{JWKSURL: srv.URL}, true},
+			"OpenID Connect": {issuer.Config{DiscoveryURL: srv.URL}, alg == jose.RS256},
+			"only ES256":     {issuer.Config{PublicKeys: []string{public}, Algorithms: []string{"ES256"}}, alg == jose.ES256},
+		} {
+			v, err := issuer.New(row.cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := v.Claims(t.Context(), tokentest.Sign(t, alg, key, claims)); row.valid != (err == nil) {
+				t.Errorf("%s, %s: %v, want valid %v", name, alg, err, row.valid)
+			}
+			invalid := (*issuer.InvalidError)(nil)
+			if _, err := v.Claims(t.Context(), tokentest.Sign(t, jose.HS256, []byte(public), claims)); !errors.As(err, &invalid) || invalid.Reason != issuer.Algorithm {
+				t.Errorf("%s, signed with the public key: %v", name, err)
+			}
+		}
+	}
+}
 
 // A key that the issuer no longer publishes is not trusted for ever. While the issuer does not
 // answer, its last known keys count.
