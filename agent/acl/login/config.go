@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 
 	"lictor/agent/config/decode"
 )
@@ -72,7 +73,13 @@ func (a attributes) addClaims(key, group string, k kind, mappings map[string]str
 // decodeConfig reads the Config of an auth method into a struct. No error has a value, because it
 // can be a secret.
 func decodeConfig(config map[string]any, to any) error {
-	err := decode.Into(config, to)
+	fields := reflect.TypeOf(to).Elem()
+	usual := map[string]any{}
+	for key, value := range config {
+		field, _ := fields.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, key) })
+		usual[key] = usualForm(value, field.Type)
+	}
+	err := decode.Into(usual, to)
 	var unknown *decode.UnknownKey
 	switch {
 	case errors.As(err, &unknown):
@@ -81,4 +88,20 @@ func decodeConfig(config map[string]any, to any) error {
 		return fmt.Errorf("Config: %w", err)
 	}
 	return nil
+}
+
+// usualForm converts two forms that Consul accepts, and stores as they are: one text in place of a list, and
+// a map inside a list, as converters of HCL write it.
+func usualForm(value any, field reflect.Type) any {
+	switch v := value.(type) {
+	case string:
+		if field == reflect.TypeFor[[]string]() {
+			return []any{v}
+		}
+	case []any:
+		if field == reflect.TypeFor[map[string]string]() && len(v) == 1 {
+			return v[0]
+		}
+	}
+	return value
 }

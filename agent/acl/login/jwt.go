@@ -39,7 +39,10 @@ func (m *Method) useJWT(config map[string]any) error {
 		ExpirationLeeway: time.Duration(cfg.ExpirationLeeway), NotBeforeLeeway: time.Duration(cfg.NotBeforeLeeway),
 		ClockSkewLeeway: time.Duration(cfg.ClockSkewLeeway), Names: names,
 	})
-	m.source = &tokens{cfg, v}
+	m.source, m.address = &tokens{cfg, v}, names.DiscoveryURL
+	if cfg.JWKSURL != "" {
+		m.address = names.JWKSURL
+	}
 	return err
 }
 
@@ -51,7 +54,16 @@ func (m *Method) useClaims(cfg *tokenConfig) error {
 		m.attributes.addClaims("ListClaimMappings", "list", textList, cfg.ListClaimMappings))
 }
 
-func (t *tokens) ask(ctx context.Context) error { return t.issuer.Ask(ctx) }
+func (t *tokens) ask(ctx context.Context) error {
+	// New accepts these, because stored methods can have them.
+	switch c := t.cfg; {
+	case c.JWKSCACert != "" && c.JWKSURL == "":
+		return errors.New("Invalid Auth Method: JWKSCACert has no effect without JWKSURL")
+	case c.OIDCDiscoveryCACert != "" && c.OIDCDiscoveryURL == "":
+		return errors.New("Invalid Auth Method: OIDCDiscoveryCACert has no effect without OIDCDiscoveryURL")
+	}
+	return t.issuer.Ask(ctx)
+}
 
 func (t *tokens) verify(ctx context.Context, bearer string) (*Identity, error) {
 	claims, err := t.issuer.Claims(ctx, bearer)

@@ -60,6 +60,7 @@ func (m *Method) useKubernetes(config map[string]any) error {
 	if ip := net.ParseIP(host.Hostname()); host.Scheme != "https" && !ip.IsLoopback() && host.Hostname() != "localhost" {
 		return errors.New("Config: Host must be an HTTPS address, because credentials are sent there")
 	}
+	m.address = "Host"
 	m.attributes = attributes{"serviceaccount": textMap, "serviceaccount.namespace": oneText, "serviceaccount.name": oneText, "serviceaccount.uid": oneText}
 	m.source = &kubernetes{host, cfg.ServiceAccountJWT, &http.Client{Transport: transport}, make(chan struct{}, maxReviews)}
 	return nil

@@ -20,6 +20,7 @@ type Method struct {
 	Name, Type string
 
 	attributes attributes // that identities of this method can have
+	address    string     // the key in the Config that says where the third party is
 	source     source
 	people     *people // nil unless the type is oidc
 }
@@ -55,8 +56,15 @@ func New(m *wire.ACLAuthMethod) (*Method, error) {
 	return method, nil
 }
 
-// Ask asks the third party for something that each login needs. The error is a *ProviderError.
-func (m *Method) Ask(ctx context.Context) error { return providerError(m.source.ask(ctx)) }
+// Ask asks the third party for something that each login needs. The error is for the operator. Nomad looks
+// for the words "error checking JWKSURL" in it.
+func (m *Method) Ask(ctx context.Context) error {
+	err := providerError(m.source.ask(ctx))
+	if provider := (*ProviderError)(nil); errors.As(err, &provider) {
+		return fmt.Errorf("Invalid Auth Method: error checking %s: %w", m.address, provider.Err)
+	}
+	return err
+}
 
 // Verify returns the identity of the holder of a bearer token. The error is a *RefusedError if the
 // token is not valid, and a *ProviderError if the third party did not say.

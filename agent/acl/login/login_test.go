@@ -122,9 +122,15 @@ func TestKeyRotation(t *testing.T) {
 	m := newMethod(t, "jwt", p.config(nil))
 	old := p.sign(nil)
 	p.set(func() { p.down = true })
-	var provider *login.ProviderError
-	if err := m.Ask(t.Context()); !errors.As(err, &provider) || errors.Is(err, wire.ErrPermissionDenied) {
+	if err := m.Ask(t.Context()); err == nil || !strings.Contains(err.Error(), "error checking OIDCDiscoveryURL: ") || errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("the provider is down: %v", err)
+	}
+	if err := newMethod(t, "jwt", map[string]any{"JWKSURL": p.URL, "JWKSCACert": caOf(p.Server)}).Ask(t.Context()); err == nil || !strings.Contains(err.Error(), "error checking JWKSURL: ") {
+		t.Errorf("the keys are not there: %v", err)
+	}
+	var provider *login.ProviderError
+	if _, err := m.Verify(t.Context(), old); !errors.As(err, &provider) {
+		t.Errorf("a login while the provider is down: %v", err)
 	}
 	p.set(func() { p.down = false })
 	if err := m.Ask(t.Context()); err != nil {
@@ -155,7 +161,7 @@ func TestBadMethods(t *testing.T) {
 		"unknown key":         {"jwt", map[string]any{"Zz": 1, "JWTValidationPubKeys": []any{key}}, "has invalid keys: Zz"},
 		"no keys":             {"jwt", nil, "exactly one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL"},
 		"two sources":         {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "JWKSURL": "https://a"}, "exactly one of"},
-		"wrong type":          {"jwt", map[string]any{"BoundAudiences": "SECRET"}, `key "BoundAudiences" wants a list of strings, not a string`},
+		"wrong type":          {"jwt", map[string]any{"BoundIssuer": []any{"SECRET"}}, `key "BoundIssuer" wants a string, not a list`},
 		"wrong time":          {"jwt", map[string]any{"ClockSkewLeeway": "SECRET"}, `key "ClockSkewLeeway" has an invalid duration`},
 		"wrong algorithm":     {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "JWTSupportedAlgs": []any{"HS256"}}, "JWTSupportedAlgs"},
 		"claim name":          {"jwt", map[string]any{"JWTValidationPubKeys": []any{key}, "ClaimMappings": map[string]any{"a": "c", "b": "c"}}, "ClaimMappings: two claims"},
@@ -174,6 +180,11 @@ func TestBadMethods(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, err, row.want)
 		}
 	}
+	for _, ca := range []string{"JWKSCACert", "OIDCDiscoveryCACert"} {
+		if err := newMethod(t, "jwt", map[string]any{"JWTValidationPubKeys": []any{key}, ca: "a"}).Ask(t.Context()); err == nil || !strings.Contains(err.Error(), ca) {
+			t.Errorf("%s without its address: %v", ca, err)
+		}
+	}
 	// The client module sends all keys for each type, most of them with null.
 	all := map[string]any{"JWTValidationPubKeys": []any{key}, "ClockSkewLeeway": 5e9, "ExpirationLeeway": "1m"}
 	for _, k := range []string{"OIDCClientID", "OIDCClientAssertion", "OIDCScopes", "VerboseOIDCLogging", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs"} {
@@ -184,6 +195,24 @@ func TestBadMethods(t *testing.T) {
 		"OIDCDiscoveryURL": "https://a", "OIDCClientID": "a", "OIDCClientSecret": "b", "AllowedRedirectURIs": []any{"https://b/in"},
 		"OIDCLogoutURL": "https://a/out", "OIDCPostLogoutRedirectURIs": []any{"https://b/out"},
 	})
+}
+
+// Consul accepts and stores these forms.
+func TestShortFormsOfSettings(t *testing.T) {
+	t.Parallel()
+	key := tokentest.NewKey(t)
+	m := newMethod(t, "jwt", map[string]any{
+		"JWTValidationPubKeys": tokentest.PublicPEM(t, key), "boundaudiences": "dc1", "ClaimMappings": []any{map[string]any{"sub": "user-name"}},
+	})
+	id, err := m.Verify(t.Context(), tokentest.Sign(t, jose.ES256, key, tokentest.Valid("ann", nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if rights, err := m.Rights(id, []*wire.ACLBindingRule{{BindType: "role", BindName: "${value.user-name}"}}, "dc1", nil); err != nil || rights.Roles[0] != "ann" {
+		t.Errorf("%+v, %v", rights, err)
+	}
+	_, err = m.Verify(t.Context(), tokentest.Sign(t, jose.ES256, key, tokentest.Valid("ann", func(c claims) { c["aud"] = "dc2" })))
+	checkRefused(t, "another audience", err, "wrong-audience", "")
 }
 
 func TestBindingRules(t *testing.T) {

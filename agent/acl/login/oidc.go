@@ -103,7 +103,7 @@ func (m *Method) usePeople(config map[string]any) error {
 		return errors.New("Config: JWTSupportedAlgs has an unknown algorithm")
 	}
 	rand.Read(p.key[:])
-	m.source, m.people = p, p
+	m.source, m.people, m.address = p, p, names.DiscoveryURL
 	return nil
 }
 

@@ -127,7 +127,7 @@ func TestAttacksOnPeople(t *testing.T) {
 		t.Errorf("a wrong client secret is a mistake of the operator: %v", err)
 	}
 	p.Close()
-	if err := newMethod(t, "oidc", p.people(nil)).Ask(t.Context()); !errors.As(err, &failed) {
+	if err := newMethod(t, "oidc", p.people(nil)).Ask(t.Context()); err == nil || !strings.Contains(err.Error(), "error checking OIDCDiscoveryURL") {
 		t.Errorf("no provider: %v", err)
 	}
 }

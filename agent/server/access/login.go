@@ -92,9 +92,6 @@ func (e *Endpoints) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) 
 		return err
 	}
 	err = method.Ask(ctx)
-	if provider := (*login.ProviderError)(nil); errors.As(err, &provider) {
-		err = fmt.Errorf("Invalid Auth Method: its provider gives no usable answer: %w", provider.Err)
-	}
 	if err != nil && m.Type == "kubernetes" {
 		// The account that reviews tokens often gets its rights later.
 		e.log.Warn("saved an auth method that does not work yet", "method", m.Name, "error", err)
