@@ -6,8 +6,8 @@ import (
 )
 
 // Two names mean the same object if Fold returns the same text for them. That holds for the names and IDs of nodes,
-// services, checks, sessions, prepared queries and datacenters, and for the IDs of tokens, policies and roles. Keys and
-// events, and the names of policies and roles, are compared byte by byte.
+// services, checks, sessions, prepared queries, datacenters, policies and roles, and for the IDs of tokens. Keys and
+// events are compared byte by byte.
 //
 // The state store finds objects by this text, and the rights of callers are for it. A second rule anywhere
 // would let a caller change what his token does not permit.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -161,6 +162,17 @@ func TestTokenSetRefuses(t *testing.T) {
 		fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: object, Create: true, WriteRequest: root()}, want)
 	}
 
+	// The secret of one token would be public as the AccessorID of another.
+	fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{AccessorID: newToken(t, e, wire.ACLToken{}).SecretID}, Create: true, WriteRequest: root()}, "AccessorID is already in use")
+	fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{SecretID: newToken(t, e, wire.ACLToken{}).AccessorID}, Create: true, WriteRequest: root()}, "SecretID is already in use")
+
+	local := wire.ACLToken{Local: true}
+	local.ServiceIdentities = []*wire.ACLServiceIdentity{{ServiceName: "web", Datacenters: []string{"dc1"}}}
+	for _, local.AccessorID = range []string{"", newToken(t, e, wire.ACLToken{Local: true}).AccessorID} {
+		fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: local, Create: local.AccessorID == "", WriteRequest: root()},
+			`Service identity "web" cannot specify a list of datacenters on a local token`)
+	}
+
 	old := newToken(t, e, wire.ACLToken{Description: "old", ExpirationTTL: time.Hour})
 	change := func(fn func(*wire.ACLToken)) *wire.ACLSetRequest[wire.ACLToken] {
 		n := wire.ACLToken{AccessorID: old.AccessorID}
@@ -180,6 +192,45 @@ func TestTokenSetRefuses(t *testing.T) {
 	if changed.Description != "new" || changed.SecretID != old.SecretID || !changed.ExpirationTime.Equal(*old.ExpirationTime) ||
 		changed.CreateIndex != old.CreateIndex || changed.ModifyIndex <= old.ModifyIndex || string(changed.Hash) == string(old.Hash) {
 		t.Errorf("changed %+v to %+v", old, changed)
+	}
+}
+
+func TestIdentitiesAreMerged(t *testing.T) {
+	t.Parallel()
+	e, _ := servertest.Bootstrapped(t)
+	type services = []*wire.ACLServiceIdentity
+	type nodes = []*wire.ACLNodeIdentity
+	got := newToken(t, e, wire.ACLToken{ACLIdentities: wire.ACLIdentities{
+		ServiceIdentities: services{
+			{ServiceName: "web", Datacenters: []string{"dc2"}}, {ServiceName: "db"},
+			{ServiceName: "web", Datacenters: []string{"dc2", "dc1"}}, {ServiceName: "db", Datacenters: []string{"dc1"}},
+		},
+		NodeIdentities: nodes{{NodeName: "n", Datacenter: "dc2"}, {NodeName: "n", Datacenter: "dc1"}, {NodeName: "n", Datacenter: "dc2"}},
+	}}).ACLIdentities
+	want := wire.ACLIdentities{
+		ServiceIdentities: services{{ServiceName: "db"}, {ServiceName: "web", Datacenters: []string{"dc1", "dc2"}}},
+		NodeIdentities:    nodes{{NodeName: "n", Datacenter: "dc1"}, {NodeName: "n", Datacenter: "dc2"}},
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+// Upper and lower case make no difference in the name of a policy or a role, unless stored ones differ in nothing else.
+func TestNamesInCapitals(t *testing.T) {
+	t.Parallel()
+	e, r := servertest.Bootstrapped(t)
+	write(t, r, fsm.ACLPolicy, fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p1", Name: "Web"}, {ID: "p2", Name: "ops"}, {ID: "p3", Name: "Ops"}}})
+	write(t, r, fsm.ACLRole, fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "web"}}})
+	token := newToken(t, e, wire.ACLToken{Policies: []wire.ACLLink{{Name: "wEB"}, {Name: "ops"}, {Name: "Ops"}}, Roles: []wire.ACLLink{{Name: "Web"}}})
+	if want := []wire.ACLLink{{ID: "p1", Name: "Web"}, {ID: "p2", Name: "ops"}, {ID: "p3", Name: "Ops"}}; !reflect.DeepEqual(token.Policies, want) || token.Roles[0].ID != "r1" {
+		t.Errorf("policies %v, roles %v", token.Policies, token.Roles)
+	}
+	fails(t, e, "ACL.TokenSet", &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{Policies: []wire.ACLLink{{Name: "OPS"}}}, Create: true, WriteRequest: root()}, "No such ACL policy")
+	fails(t, e, "ACL.PolicySet", &wire.ACLSetRequest[wire.ACLPolicy]{Object: wire.ACLPolicy{Name: "web"}, WriteRequest: root()}, "already exists")
+	fails(t, e, "ACL.RoleSet", &wire.ACLSetRequest[wire.ACLRole]{Object: wire.ACLRole{Name: "WEB"}, WriteRequest: root()}, "already exists")
+	for _, p := range []wire.ACLPolicy{{ID: "p1", Name: "web"}, {ID: "p3", Name: "Ops", Description: "changed"}} {
+		servertest.AnswerTo[wire.ACLPolicy](t, e, "ACL.PolicySet", &wire.ACLSetRequest[wire.ACLPolicy]{Object: p, WriteRequest: root()})
 	}
 }
 

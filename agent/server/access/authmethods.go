@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,8 +28,10 @@ func (e *Endpoints) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[w
 	case m.MaxTokenTTL != 0 && m.MaxTokenTTL < minTokenTTL:
 		return fmt.Errorf("Invalid Auth Method: MaxTokenTTL %s cannot be less than %s", m.MaxTokenTTL, minTokenTTL)
 	}
-	if _, old := e.cfg.State().ACLAuthMethod(nil, m.Name); old != nil && m.Type != old.Type {
-		return errors.New("the Type field of an Auth Method is immutable")
+	if _, old := e.cfg.State().ACLAuthMethod(nil, m.Name); old != nil {
+		if m.Type = cmp.Or(m.Type, old.Type); m.Type != old.Type {
+			return errors.New("the Type field of an Auth Method is immutable")
+		}
 	}
 	if err := e.checkAuthMethod(ctx, &m); err != nil {
 		return err

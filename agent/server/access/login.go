@@ -189,7 +189,7 @@ func (e *Endpoints) saveLogin(ctx context.Context, m *authMethod, id *login.Iden
 	if err != nil {
 		return e.loginFailed(m, err)
 	}
-	t.ACLIdentities = rights.ACLIdentities
+	t.ACLIdentities = mergeIdentities(rights.ACLIdentities)
 	t.Roles, t.Policies = nil, nil
 	var missing []string
 	for _, name := range rights.Roles {

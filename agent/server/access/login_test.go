@@ -230,3 +230,16 @@ func TestRenewedLoginHasANewHash(t *testing.T) {
 		}
 	})
 }
+
+// A stored rule whose selector is invalid gives nothing, and the other rules still count.
+func TestStoredRuleWithAnInvalidSelector(t *testing.T) {
+	t.Parallel()
+	e, r, log, bearer := loginServer(t, nil)
+	write(t, r, fsm.ACLBindingRule, fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{
+		{ID: "b4", AuthMethod: "ci", BindType: "role", BindName: "builders", Selector: "value.usr != ann"},
+	}})
+	token := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("bob")})
+	if len(token.Roles) != 0 || len(token.ServiceIdentities) != 1 || !strings.Contains(log.String(), "rule=b4") {
+		t.Errorf("%+v\n%s", token, log)
+	}
+}

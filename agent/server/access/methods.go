@@ -1,9 +1,12 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/hashicorp/go-uuid"
 
@@ -229,7 +232,33 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 		}
 		out.TemplatedPolicies = append(out.TemplatedPolicies, &n)
 	}
-	return out, nil
+	return mergeIdentities(out), nil
+}
+
+// mergeIdentities returns each identity of a service or a node once, in the order of their names. The rights
+// stay the same.
+func mergeIdentities(in wire.ACLIdentities) wire.ACLIdentities {
+	out := wire.ACLIdentities{TemplatedPolicies: in.TemplatedPolicies}
+	datacenters, everywhere := map[string][]string{}, map[string]bool{}
+	for _, s := range in.ServiceIdentities {
+		datacenters[s.ServiceName] = append(datacenters[s.ServiceName], s.Datacenters...)
+		if len(s.Datacenters) == 0 {
+			everywhere[s.ServiceName] = true
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(datacenters)) {
+		s := &wire.ACLServiceIdentity{ServiceName: name}
+		if !everywhere[name] {
+			slices.Sort(datacenters[name])
+			s.Datacenters = slices.Compact(datacenters[name])
+		}
+		out.ServiceIdentities = append(out.ServiceIdentities, s)
+	}
+	nodes := slices.SortedFunc(slices.Values(in.NodeIdentities), func(a, b *wire.ACLNodeIdentity) int {
+		return cmp.Or(cmp.Compare(a.NodeName, b.NodeName), cmp.Compare(a.Datacenter, b.Datacenter))
+	})
+	out.NodeIdentities = slices.CompactFunc(nodes, func(a, b *wire.ACLNodeIdentity) bool { return *a == *b })
+	return out
 }
 
 // objectReply fills the reply of a method that reads one object.

@@ -309,7 +309,7 @@ func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLPolicy) error {
 			var all []*wire.ACLPolicy
 			for _, p := range objects {
-				if _, other := s.ACLPolicyByName(nil, p.Name); other != nil && !wire.SameName(other.ID, p.ID) {
+				if _, other := s.ACLPolicyByName(nil, p.Name); other != nil && other.Name == p.Name && !wire.SameName(other.ID, p.ID) {
 					renamed := *other
 					renamed.Name, renamed.Hash = nameUntilCopied(other.ID), []byte("renamed")
 					all = append(all, &renamed)
@@ -344,7 +344,7 @@ func (e *Endpoints) roleCopier() copier[wire.ACLRole] {
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLRole) error {
 			var all []*wire.ACLRole
 			for _, r := range objects {
-				if _, other := s.ACLRoleByName(nil, r.Name); other != nil && !wire.SameName(other.ID, r.ID) {
+				if _, other := s.ACLRoleByName(nil, r.Name); other != nil && other.Name == r.Name && !wire.SameName(other.ID, r.ID) {
 					renamed := *other
 					renamed.Name, renamed.Hash = nameUntilCopied(other.ID), []byte("renamed")
 					all = append(all, &renamed)

@@ -50,16 +50,18 @@ func (e *Endpoints) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.A
 
 // completeToken gives a new token what the request leaves out.
 func completeToken(s *state.Store, t *wire.ACLToken, now time.Time) error {
+	// An AccessorID is public, so it must not be the secret of a token either.
+	taken := func(id string) bool {
+		_, byAccessor := s.ACLToken(nil, id)
+		_, bySecret := s.ACLTokenBySecret(nil, id)
+		return byAccessor != nil || bySecret != nil
+	}
 	for _, f := range []struct {
 		name  string
 		value *string
-		taken func(string) bool
-	}{
-		{"AccessorID", &t.AccessorID, func(id string) bool { _, old := s.ACLToken(nil, id); return old != nil }},
-		{"SecretID", &t.SecretID, func(secret string) bool { _, old := s.ACLTokenBySecret(nil, secret); return old != nil }},
-	} {
+	}{{"AccessorID", &t.AccessorID}, {"SecretID", &t.SecretID}} {
 		if *f.value == "" {
-			id, err := newID(f.taken)
+			id, err := newID(taken)
 			if err != nil {
 				return err
 			}
@@ -69,7 +71,7 @@ func completeToken(s *state.Store, t *wire.ACLToken, now time.Time) error {
 		if err := acl.CheckID(*f.value); err != nil {
 			return fmt.Errorf("Invalid Token: %s - %w", f.name, err)
 		}
-		if f.taken(*f.value) {
+		if taken(*f.value) {
 			return fmt.Errorf("Invalid Token: %s is already in use", f.name)
 		}
 	}
@@ -128,6 +130,11 @@ func updateToken(s *state.Store, t *wire.ACLToken) error {
 // writeToken writes a token, and sets reply to it. If the token has changed since the request was
 // checked, by a login or logout, it writes nothing and returns an error.
 func (e *Endpoints) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.ACLToken) error {
+	for _, s := range t.ServiceIdentities {
+		if t.Local && len(s.Datacenters) > 0 {
+			return fmt.Errorf("Service identity %q cannot specify a list of datacenters on a local token", s.ServiceName)
+		}
+	}
 	t.Hash = acl.HashToken(t)
 	if err := e.apply(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{
 		Tokens: []*wire.ACLToken{t}, ACLTokenOptions: state.ACLTokenOptions{CAS: true},

@@ -46,6 +46,7 @@ const (
 	bySecret = "secret" // SHA-256 of the secret
 	byExpiry = "expiry"
 	byMethod = "method"
+	byFolded = "folded" // the name in lower case
 )
 
 // get returns the object with a key in a unique index, or nil if there is none.
@@ -58,6 +59,16 @@ func (k aclKind[T]) find(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64,
 		return lastIndex(tx, nil, k.table), nil
 	}
 	return k.at(obj).ModifyIndex, obj
+}
+
+// named is find for a name. Upper and lower case count only if that is needed to tell two objects apart:
+// stored names can differ in nothing else.
+func (k aclKind[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
+	idx, obj := k.find(tx, ws, byFolded, fold(name))
+	if obj == nil || len(collect(k.list(tx, byFolded, fold(name)))) == 1 {
+		return idx, obj
+	}
+	return k.find(tx, ws, byName, name)
 }
 
 // list returns the objects with a key in an index, or all if there is none, in the order of the index.
@@ -106,10 +117,12 @@ func aclSchema(unique, many func(string, memdb.Indexer) *memdb.IndexSchema, tabl
 		many(byExpiry, indexer[*wire.ACLToken]{keyOf: expiryKey}))
 	table(aclPolicies.table,
 		unique(byID, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }}),
-		unique(byName, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(p.Name) }}))
+		unique(byName, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(p.Name) }}),
+		many(byFolded, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.Name)) }}))
 	table(aclRoles.table,
 		unique(byID, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.ID)) }}),
-		unique(byName, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(r.Name) }}))
+		unique(byName, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(r.Name) }}),
+		many(byFolded, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.Name)) }}))
 	table(aclMethods.table, unique(byID, indexer[*wire.ACLAuthMethod]{keyOf: func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }}))
 	table(aclRules.table,
 		unique(byID, indexer[*wire.ACLBindingRule]{keyOf: func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }}),
@@ -145,7 +158,7 @@ func (s *Store) ACLPolicy(ws WatchSet, id string) (uint64, *wire.ACLPolicy) {
 
 // ACLPolicyByName returns the policy with a name, or nil if there is none.
 func (s *Store) ACLPolicyByName(ws WatchSet, name string) (uint64, *wire.ACLPolicy) {
-	return aclPolicies.find(s.read(ws), ws, byName, name)
+	return aclPolicies.named(s.read(ws), ws, name)
 }
 
 // ACLRole returns the role with an ID, or nil if there is none. It returns the same pointer until
@@ -156,7 +169,7 @@ func (s *Store) ACLRole(ws WatchSet, id string) (uint64, *wire.ACLRole) {
 
 // ACLRoleByName returns the role with a name, or nil if there is none.
 func (s *Store) ACLRoleByName(ws WatchSet, name string) (uint64, *wire.ACLRole) {
-	return aclRoles.find(s.read(ws), ws, byName, name)
+	return aclRoles.named(s.read(ws), ws, name)
 }
 
 // ACLAuthMethod returns the auth method with a name, or nil if there is none.
