@@ -1,6 +1,7 @@
 package command
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -232,7 +233,16 @@ func readTemplates(path string) ([]*api.ACLTemplatedPolicy, error) {
 			Datacenters []string
 		}
 	}
-	err = textfile.Parse(path, b, func(text []byte) error { return hcl.Unmarshal(text, &file) })
+	err = textfile.Parse(path, b, func(text []byte) error {
+		mistake, format := textfile.HCLMistake, "HCL"
+		if bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+			mistake, format = textfile.JSONMistake, "JSON"
+		}
+		if m := mistake(text); m != nil {
+			return m.In(path, format)
+		}
+		return hcl.Unmarshal(text, &file)
+	})
 	if err != nil && !errors.Is(err, textfile.ErrEmpty) {
 		return nil, fmt.Errorf("Failed to read the templates in %s: %w", path, err)
 	}

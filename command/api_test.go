@@ -200,7 +200,7 @@ func TestKV(t *testing.T) {
 		{name: "import below a prefix", args: []string{"kv", "import", "-prefix=x/", document}, answers: map[string]string{"PUT /v1/kv/x/a?flags=42": "true", "PUT /v1/kv/x/a/b": "true"}, out: "Imported: x/a\nImported: x/a/b\n"},
 		{name: "import stops", args: []string{"kv", "import", document}, answers: map[string]string{"PUT /v1/kv/a?flags=42": "true"}, status: 1,
 			out: "Imported: a\n", errOut: "Error! Failed writing data for key a/b: Unexpected response code: 500 (boom)\nImported 1 of 2 keys. To import the others, mend the cause and run the same command again.\n"},
-		{name: "import rubbish", args: words("kv import {"), status: 1, errOut: "The data is not a document of kv export: the argument:1: not valid JSON: the text ends too early\n"},
+		{name: "import rubbish", args: words("kv import {"), status: 1, errOut: "The data is not a document of kv export: the argument:1: not valid JSON: this { has no closing brace } (column 1)\n"},
 		{name: "import what PowerShell saved", args: words("kv import -"), stdin: inUTF16(document), answers: map[string]string{txn: `{"Results":[],"Errors":null}`}, out: "Imported: a\nImported: a/b\n"},
 		{name: "import what somebody edited", args: words("kv import -"), stdin: "[ // mine\n{\"key\": \"a\", \"flags\": 42, \"value\": \"\"},\n]", answers: map[string]string{"PUT /v1/kv/a?flags=42": "true"}, out: "Imported: a\n"},
 		{name: "import in another encoding", args: words("kv import -"), stdin: "[{\"key\": \"Zo\xeb\"}]", status: 1, errOut: "~standard input: not UTF-8, looks like Windows-1252", asked: []string{}},

@@ -31,7 +31,7 @@ var arrows = []struct {
 	{"lictor/gossip", []string{"lictor/atomicfile", "lictor/connlimit", "lictor/loglimit", "lictor/tlsutil", "lictor/version"}, "gossip knows nothing of the agent and nothing of rpc"},
 	{"lictor/agent/telemetry/logs", nil, "a log serves everyone"},
 	{"lictor/rpc/wire/answers", []string{"lictor/rpc/wire"}, "how an object is written depends on the object alone"},
-	{"lictor/agent/acl", []string{"lictor/agent/config/spelling", "lictor/rpc/wire"}, "a decision depends on the token and its rules alone"},
+	{"lictor/agent/acl", []string{"lictor/agent/config/spelling", "lictor/rpc/wire", "lictor/textfile"}, "a decision depends on the token and its rules alone"},
 	{"lictor/agent/acl/tokens", []string{"lictor/agent/acl", "lictor/atomicfile", "lictor/rpc/wire"}, "it keeps tokens, and does not know who shows them"},
 	{"lictor/rpc/wire/filter", nil, "an expression is applied to values of any type"},
 	{"lictor/agent/httpapi/views", []string{"lictor/rpc"}, "it follows servers, and does not know who waits"},

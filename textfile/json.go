@@ -32,53 +32,54 @@ func plainJSON(text []byte) []byte {
 	}))
 }
 
-// Unmarshal is like json.Unmarshal, for a document that people write. Errors begin with name. They contain no
-// value of the document, because that may be secret.
+// Unmarshal is like json.Unmarshal, for a document that people write. It refuses a key that stands twice in
+// an object. Errors begin with name. They contain no value of the document, because that may be secret.
 func Unmarshal(name string, b []byte, v any) error {
 	return Parse(name, b, func(text []byte) error {
-		if err := json.Unmarshal(text, v); err != nil {
-			return JSONError(name, text, err)
+		if m := JSONMistake(text); m != nil {
+			return m.In(name, "JSON")
+		}
+		if key, at := repeatedKey(text); at > 0 {
+			return fmt.Errorf("%s:%d: key %.128q is written twice in one object: remove one", name, lineAt(text, at), key)
+		}
+		var wrongType *json.UnmarshalTypeError
+		switch err := json.Unmarshal(text, v); {
+		case errors.As(err, &wrongType):
+			what := "the document"
+			if wrongType.Field != "" {
+				what = fmt.Sprintf("key %q", wrongType.Field)
+			}
+			kind, _, _ := strings.Cut(wrongType.Value, " ") // a number follows its kind
+			return fmt.Errorf("%s:%d: %s has a value of the wrong type (%s)", name, lineAt(text, int(wrongType.Offset)-1), what, kind)
+		case err != nil:
+			return fmt.Errorf("%s: a value cannot be read", name)
 		}
 		return nil
 	})
 }
 
-// JSONError returns what err, an error of encoding/json, says about a text, with the line. It leaves out what
-// err quotes from the text, because that may be secret.
-func JSONError(name string, text []byte, err error) error {
-	var syntax *json.SyntaxError
-	var wrongType *json.UnmarshalTypeError
-	switch {
-	case errors.As(err, &syntax):
-		at := max(int(syntax.Offset)-1, 0)
-		if before := bytes.TrimSpace(text[:at]); bytes.HasSuffix(before, []byte(",")) && bytes.ContainsAny(text[at:at+1], "}]") {
-			at = bytes.LastIndexByte(text[:at], ',') // a comma too many is the mistake, not the bracket after it
+// repeatedKey returns the first key of a valid JSON text that its object already has, and the offset of its end.
+// The offset is 0 if there is none.
+func repeatedKey(text []byte) (key string, offset int) {
+	dec := json.NewDecoder(bytes.NewReader(text))
+	dec.UseNumber()
+	var objects []map[string]bool // the keys of those that are open
+	for {
+		tok, err := dec.Token()
+		if err != nil {
+			return "", 0
 		}
-		return fmt.Errorf("%s:%d: not valid JSON: %s", name, lineAt(text, at), syntaxReason(syntax))
-	case errors.As(err, &wrongType):
-		what := "the document"
-		if wrongType.Field != "" {
-			what = fmt.Sprintf("key %q", wrongType.Field)
+		end := int(dec.InputOffset())
+		switch key, isString := tok.(string); {
+		case tok == json.Delim('{'):
+			objects = append(objects, map[string]bool{})
+		case tok == json.Delim('}'):
+			objects = objects[:len(objects)-1]
+		case !isString || !bytes.HasPrefix(bytes.TrimSpace(text[end:]), []byte(":")):
+		case objects[len(objects)-1][key]:
+			return key, end
+		default:
+			objects[len(objects)-1][key] = true
 		}
-		kind, _, _ := strings.Cut(wrongType.Value, " ") // a number follows its kind
-		return fmt.Errorf("%s:%d: %s has a value of the wrong type (%s)", name, lineAt(text, int(wrongType.Offset)-1), what, kind)
 	}
-	return fmt.Errorf("%s: a value cannot be read", name)
-}
-
-// syntaxReason returns the reason of a syntax error, without the character that the library quotes.
-func syntaxReason(err *json.SyntaxError) string {
-	text := err.Error()
-	if rest, ok := strings.CutPrefix(text, "invalid character"); ok {
-		for _, mark := range []string{" after ", " looking for ", " in "} {
-			if i := strings.Index(rest, mark); i >= 0 && !strings.ContainsAny(rest[i:], "'\"\n") {
-				return "unexpected character" + rest[i:]
-			}
-		}
-		return "unexpected character"
-	}
-	if strings.Contains(text, "unexpected end") {
-		return "the text ends too early"
-	}
-	return "syntax error"
 }

@@ -81,7 +81,7 @@ func TestParseErrors(t *testing.T) {
 		text, err string
 		stored    bool // a stored policy with this text is an error, too
 	}{
-		{`key "a" { policy = "read"`, failed + "At 1:27: object expected closing RBRACE got: EOF", true},
+		{`key "a" { policy = "read"`, failed + "At 1:9: this { has no closing brace }", true},
 		{"operator = \"read\"\n}", failed + "At 2:1: ", true},
 		{`operator "x" { policy = "read" }`, failed + `At 1:1: operator needs a level, as in operator = "read"`, true},
 		{`operator = true`, failed + `At 1:1: operator needs a level, as in operator = "read"`, true},
@@ -108,18 +108,18 @@ func TestParseErrors(t *testing.T) {
 		{"{\n \"key\": {\"é\": {\"policy\": \"raed\"}}}", `Invalid key policy: "raed" at 2:26`, true},
 		{"{\n \"kye\": {\"a\": {\"policy\": \"read\"}}}", failed + `At 2:2: unknown resource "kye": did you mean "key"?`, false},
 		{`{"key": {"a": {"policy": "read"},}}`, failed + "At 1:3", false},
-		{`{"key": {"a": {"policy": "read"`, failed + "At 1:32: the JSON object has no end", false},
-		{`{"operator": "read"} acl = "write"`, failed + "At 1:22: there is text after the end of the JSON object", false},
+		{`{"key": {"a": {"policy": "read"`, failed + "At 1:15: this { has no closing brace }", false},
+		{`{"operator": "read"} acl = "write"`, failed + "At 1:22: there is text after the end of the document", false},
 		{`{"operator": "read", "operator": "write"}`, failed + `The argument "operator" at 1:22 was already set.`, false},
-		{`operator = # nothing`, failed + "At 1:10: there is no value after =", false},
-		{`service "a" { policy = "read" intentions = } }`, failed + "At 1:46: there is a } without a {", false},
+		{`operator = # nothing`, failed + "At 1:1: a key has no value", false},
+		{`service "a" { policy = "read" intentions = } }`, failed + "At 1:31: a key has no value", false},
 		{"{\x00}", failed, true},
 		{"operator = \"read\" \x00", failed, true},
 		{"operator = \"\xff\"", failed, true},
 
-		{strings.Repeat("a{", 100), failed + "blocks are nested more than 32 levels deep", true},
-		{strings.Repeat("a=[", 100), failed + "blocks are nested more than 32 levels deep", true},
-		{"{" + strings.Repeat(`"a":[{`, 100_000), failed + "At 1:102: blocks are nested more than 32 levels deep", true},
+		{strings.Repeat("a{", 100) + strings.Repeat("}", 100), failed + "blocks are nested more than 32 levels deep", true},
+		{"a=" + strings.Repeat("[", 100) + strings.Repeat("]", 100), failed + "blocks are nested more than 32 levels deep", true},
+		{"{" + strings.Repeat(`"a":[{`, 100_000), failed + "At 1:30001: objects and lists are nested too deeply", true},
 		{strings.Repeat(" ", 1<<20+1), failed + "the text has 1048577 bytes, and at most 1048576 are permitted", false},
 	} {
 		rules, err := acl.Parse(test.text)

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -17,6 +16,8 @@ import (
 	jsonparser "github.com/hashicorp/hcl/json/parser"
 	jsonscanner "github.com/hashicorp/hcl/json/scanner"
 	jsontoken "github.com/hashicorp/hcl/json/token"
+
+	"lictor/textfile"
 )
 
 const (
@@ -59,37 +60,15 @@ func readNew(text string) ([]entry, error) {
 	if isJSON(text) {
 		return readJSON(text)
 	}
-	entries, err := readHCL(text, hclparser.Parse)
-	if err == nil {
-		err = checkTokens(text)
+	if m := textfile.HCLMistake([]byte(text)); m != nil {
+		return nil, mistake(m)
 	}
-	return entries, err
+	return readHCL(text, hclparser.Parse)
 }
 
-// checkTokens finds mistakes in HCL that the library passes over: a key without a value at the
-// end of the text, and a } too many after a key without a value.
-func checkTokens(text string) error {
-	s := hclscanner.New([]byte(text))
-	s.Error = func(token.Pos, string) {} // the parser has found none
-	open, last := 0, token.Token{}
-	for tok := s.Scan(); tok.Type != token.EOF; tok = s.Scan() {
-		switch tok.Type {
-		case token.COMMENT:
-			continue
-		case token.LBRACE:
-			open++
-		case token.RBRACE:
-			open--
-		}
-		last = tok
-		if open < 0 {
-			return &hclparser.PosError{Pos: tok.Pos, Err: errors.New("there is a } without a {")}
-		}
-	}
-	if last.Type == token.ASSIGN {
-		return &hclparser.PosError{Pos: last.Pos, Err: errors.New("there is no value after =")}
-	}
-	return nil
+// mistake returns m in the form of the other errors.
+func mistake(m *textfile.Mistake) error {
+	return &hclparser.PosError{Pos: token.Pos{Line: m.Line, Column: m.Column}, Err: errors.New(m.What)}
 }
 
 // readStored reads the text of a policy that this agent or one of the family has accepted. The
@@ -254,17 +233,13 @@ type jsonReader struct {
 }
 
 func readJSON(text string) ([]entry, error) {
+	if m := textfile.JSONMistake([]byte(text)); m != nil {
+		return nil, mistake(m)
+	}
 	r := &jsonReader{text: text, dec: json.NewDecoder(strings.NewReader(text))}
 	r.dec.UseNumber()
 	v, err := r.value(0)
-	if err != nil {
-		return nil, err
-	}
-	at := r.next()
-	if _, err := r.dec.Token(); err != io.EOF {
-		return nil, &hclparser.PosError{Pos: at, Err: errors.New("there is text after the end of the JSON object")}
-	}
-	return v.block, nil
+	return v.block, err
 }
 
 // next returns the position of the next token.
@@ -281,7 +256,7 @@ func (r *jsonReader) value(depth int) (value, error) {
 	if depth > maxDepth {
 		return v, &hclparser.PosError{Pos: v.at, Err: fmt.Errorf("blocks are nested more than %d levels deep", maxDepth)}
 	}
-	tok, err := r.token(v.at)
+	tok, err := r.dec.Token()
 	if err != nil {
 		return v, err
 	}
@@ -297,7 +272,7 @@ func (r *jsonReader) value(depth int) (value, error) {
 				return v, err
 			}
 		}
-		_, err = r.token(r.next())
+		_, err = r.dec.Token()
 	}
 	return v, err
 }
@@ -306,7 +281,7 @@ func (r *jsonReader) value(depth int) (value, error) {
 func (r *jsonReader) item(v *value, keyed bool, depth int) error {
 	e := entry{at: r.next()}
 	if keyed {
-		tok, err := r.token(e.at)
+		tok, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
@@ -323,17 +298,6 @@ func (r *jsonReader) item(v *value, keyed bool, depth int) error {
 	e.value = item
 	v.block = append(v.block, e)
 	return nil
-}
-
-func (r *jsonReader) token(at token.Pos) (json.Token, error) {
-	tok, err := r.dec.Token()
-	switch {
-	case err == nil:
-		return tok, nil
-	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
-		err = errors.New("the JSON object has no end")
-	}
-	return nil, &hclparser.PosError{Pos: at, Err: err}
 }
 
 // lineCounter finds lines and columns. Offsets must not become smaller from call to call, so

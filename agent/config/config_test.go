@@ -170,7 +170,7 @@ func TestMergeOrder(t *testing.T) {
 func TestAccepted(t *testing.T) {
 	for _, tc := range []struct{ file, text, warning string }{
 		{"a.json", `{"Node_Name":"x","SERVER":true}`, ""},
-		{"a.json", `{"ports":null,"encrypt":null,"server":false,"server":true}`, ""},
+		{"a.json", `{"ports":null,"encrypt":null,"server":false,"server":true}`, "written twice"},
 		{"a.json", `{"ports":{"http":8500.5}}`, ""},
 		{"a.json", `{"dns_config":{"allow_stale":true,"prefer_namespace":true,"soa":{"min_ttl":5}},"recursors":["10.0.0.53","[::1]:5353"],"ports":{"grpc":-1}}`, ""},
 		{"a.json", `{"cache":{"entry_fetch_rate":1}}`, ""},
@@ -183,7 +183,7 @@ func TestAccepted(t *testing.T) {
 		{"a.json", `{"service":{"name":"a_b","tags":["traefik.enable=true"]}}`, ""},
 		{"a.json", `{"service":{"name":"a.b"}}`, `a.json:1: service "a.b" cannot be looked up by DNS`},
 		{"a.json", `{"server":true,"raft_logstore":{"backend":"boltdb"}}`, "a new one uses wal"},
-		{"a.hcl", "# c\n// c\n/* c */\nports = { http = 1 }\nserver = true\nserver = false", ""},
+		{"a.hcl", "# c\n// c\n/* c */\nports = { http = 1 }\nserver = true\nserver = false", "written twice"},
 		{"a.json", `{"client_addr":""}`, "the local RPC are off"},
 		{"a.json", `{"server":true,"bootstrap_expect":1}`, ""},
 		{"a.json", `{"node_name":"a_b.example.com","datacenter":"my_dc"}`, ""},
@@ -235,7 +235,7 @@ func TestRefused(t *testing.T) {
 		{"a.hcl", "node_meta { a = \"1\" }\nnode_meta { b = \"1\" }", "more than once"},
 		{"a.hcl", "\nserver = yes", "a.hcl:2: not valid HCL"},
 		{"a.hcl", `ports { http = 1.5 }`, "wants a whole number"},
-		{"a.json", "{\n\"server\": true,,\n}", "a.json:2: not valid JSON: unexpected character"},
+		{"a.json", "{\n\"server\": true,,\n}", "a.json:2: not valid JSON: there is a comma too many"},
 		{"a.json", `{} x`, "not valid JSON"},
 		{"a.json", `[]`, "must be an object"},
 		{"a.json", `{"bootstrap":true}`, `"bootstrap" needs "server"`},

@@ -140,6 +140,7 @@ func (b *builder) pairs(key string, use func(name, value string) error) {
 func (c *Config) newFaults(old *Config) error {
 	text := func(fault string) string { // without the line, which may have moved
 		_, text, _ := strings.Cut(fault, ": ")
+		text, _, _ = strings.Cut(text, "; the agent ")
 		return text
 	}
 	var added []error

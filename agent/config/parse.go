@@ -13,45 +13,39 @@ import (
 // called .hcl contain it. The result is nil if the source is empty.
 func (p *problems) parse(name, format string, data []byte) (top *treeNode, err error) {
 	err = textfile.Parse(name, data, func(text []byte) (err error) {
-		top, err = parseText(name, format, text)
+		top, err = p.parseText(name, format, text)
 		return err
 	})
 	switch {
 	case errors.Is(err, textfile.ErrEmpty):
 		return nil, nil
-	case err != nil && top != nil: // it has the right form, but is not in UTF-8
-		p.faultf("%w; the agent reads such characters as %c", err, utf8.RuneError)
-		return top, nil
-	}
-	return top, err
-}
-
-func parseText(name, format string, text []byte) (*treeNode, error) {
-	isJSON := bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) // no HCL document begins like that
-	if format == "hcl" && !isJSON {
-		return parseHCL(name, text)
-	}
-	top, err := parseJSON(name, text)
-	if err != nil {
-		if _, asHCL := parseHCL(name, text); !isJSON && asHCL == nil {
-			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl, or set the flag -config-format=hcl", name)
-		}
+	case top == nil:
 		return nil, err
+	case err != nil: // it has the right form, but is not in UTF-8
+		p.faultf("%w; the agent reads such characters as %c", err, utf8.RuneError)
 	}
-	if format == "hcl" {
-		top.asBlocks()
-	}
+	p.settleRepeated(schema(), top, "", format == "hcl")
 	return top, nil
 }
 
-// asBlocks marks all objects below n as HCL blocks, so that one object can stand for a list with
-// one element.
-func (n *treeNode) asBlocks() {
-	n.blocks = n.kind == objectNode
-	for _, child := range n.list {
-		child.asBlocks()
+func (p *problems) parseText(name, format string, text []byte) (*treeNode, error) {
+	isJSON := bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) // no HCL document begins like that
+	if format == "hcl" && !isJSON {
+		top, err := parseHCL(name, text)
+		switch m := textfile.HCLMistake(text); {
+		case m == nil:
+		case err == nil && m.LacksValue(): // Consul starts with such a file
+			p.faultf("%w; the agent runs without it", m.In(name, "HCL"))
+		default:
+			return nil, m.In(name, "HCL")
+		}
+		return top, err
 	}
-	for _, child := range n.obj {
-		child.asBlocks()
+	top, err := parseJSON(name, text)
+	if err != nil && !isJSON {
+		if _, asHCL := parseHCL(name, text); asHCL == nil {
+			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl, or set the flag -config-format=hcl", name)
+		}
 	}
+	return top, err
 }

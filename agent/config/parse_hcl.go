@@ -15,7 +15,7 @@ import (
 // run out of stack.
 const maxBrackets = 100_000
 
-// parseHCL parses an HCL document (version 1). Errors contain the line, but no text of the
+// parseHCL parses an HCL document (version 1). Errors contain no text of the
 // library, because that may quote a secret from the file.
 func parseHCL(file string, data []byte) (n *treeNode, err error) {
 	if bytes.Count(data, []byte("["))+bytes.Count(data, []byte("{")) > maxBrackets {
@@ -28,10 +28,6 @@ func parseHCL(file string, data []byte) (n *treeNode, err error) {
 	}()
 	tree, err := parser.Parse(data)
 	if err != nil {
-		var pos *parser.PosError
-		if errors.As(err, &pos) && pos.Pos.Line > 0 {
-			return nil, fmt.Errorf("%s:%d: not valid HCL: syntax error at column %d", file, pos.Pos.Line, pos.Pos.Column)
-		}
 		return nil, fmt.Errorf("%s: not valid HCL: syntax error", file)
 	}
 	list, ok := tree.Node.(*ast.ObjectList)
@@ -58,9 +54,6 @@ func (c hclConverter) object(list *ast.ObjectList, line int) (*treeNode, error) 
 		if err != nil {
 			return nil, err
 		}
-		if value.kind == objectNode {
-			value.blocks = true
-		}
 		// HCL reads service "web" {} as service { web {} }.
 		for i := len(item.Keys) - 1; i > 0; i-- {
 			label, err := hclKey(item.Keys[i])
@@ -68,26 +61,16 @@ func (c hclConverter) object(list *ast.ObjectList, line int) (*treeNode, error) 
 				return nil, fmt.Errorf("%s: not valid HCL: bad key", at)
 			}
 			outer := newObject(place{c.file, item.Keys[i].Pos().Line})
-			outer.set(label, value)
+			outer.add(label, value)
 			value = outer
-			value.blocks, value.label = true, true
+			value.label = true
 		}
 		name, err := hclKey(item.Keys[0])
 		if err != nil {
 			return nil, fmt.Errorf("%s: not valid HCL: bad key", at)
 		}
 		value.place = at
-		before := n.obj[name]
-		switch {
-		case before == nil || !value.blocks:
-			n.set(name, value)
-		case before.kind == objectNode: // the second block with this name
-			n.set(name, &treeNode{kind: listNode, place: before.place, blocks: true, list: []*treeNode{before, value}})
-		case before.kind == listNode && before.blocks:
-			before.list = append(before.list, value)
-		default:
-			n.set(name, value)
-		}
+		n.add(name, value)
 	}
 	return n, nil
 }

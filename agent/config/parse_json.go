@@ -12,9 +12,8 @@ import (
 // parseJSON parses a JSON document, which must be an object. Errors contain the line and
 // what is wrong, but no text from the file, because that may be secret.
 func parseJSON(file string, data []byte) (*treeNode, error) {
-	var whole json.RawMessage
-	if err := json.Unmarshal(data, &whole); err != nil {
-		return nil, textfile.JSONError(file, data, err)
+	if m := textfile.JSONMistake(data); m != nil {
+		return nil, m.In(file, "JSON")
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
@@ -95,10 +94,8 @@ func (p *jsonParser) value() (*treeNode, error) {
 				if err != nil {
 					return nil, err
 				}
-				if item.kind != objectNode && item.kind != listNode {
-					item.place.line = line
-				}
-				n.set(name, item)
+				item.place.line = line
+				n.add(name, item)
 			}
 		}
 		if _, err := p.token(); err != nil {

@@ -37,11 +37,18 @@ type treeNode struct {
 
 	keys []string // the keys of an object, in the order of the source
 	obj  map[string]*treeNode
+	// written has all keys of an object as a parser has read them, also those that stand twice. See settleRepeated.
+	written []writtenKey
 
 	oldKey string // the key in the source, if it was moved to a newer key
 	json   bool   // a number in a JSON document
-	blocks bool   // an HCL block, or a list of HCL blocks with the same name
+	blocks bool   // a list of HCL blocks with the same name
 	label  bool   // an HCL block with a label, which is its only key
+}
+
+type writtenKey struct {
+	key   string
+	value *treeNode
 }
 
 // place is the position of a value, for error messages.
@@ -80,6 +87,12 @@ func (n *treeNode) set(key string, v *treeNode) {
 		n.keys = append(n.keys, key)
 	}
 	n.obj[key] = v
+}
+
+// add is set for parsers.
+func (n *treeNode) add(key string, v *treeNode) {
+	n.written = append(n.written, writtenKey{key, v})
+	n.set(key, v)
 }
 
 func (n *treeNode) remove(key string) {
