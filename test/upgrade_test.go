@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -44,10 +45,10 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var users sync.WaitGroup
-	var mu sync.Mutex // guards the variables below
+	var mu sync.Mutex // guards failed
 	var failed error
-	requests := 0
-	for i := range 4 {
+	var rounds [4]atomic.Int64 // of each user
+	for i := range rounds {
 		users.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				time.Sleep(harness.Pace)
@@ -60,15 +61,28 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 				if err == nil && string(got) != fmt.Sprint(n) {
 					err = fmt.Errorf("%s is %s, not %d", key, got, n)
 				}
-				mu.Lock()
-				requests += 2
 				if err != nil {
+					mu.Lock()
 					failed = errors.Join(failed, fmt.Errorf("%s %w", time.Now().Format(time.TimeOnly), err))
+					mu.Unlock()
 				}
-				mu.Unlock()
+				rounds[i].Add(1)
 			}
 		})
 	}
+	// A restart can be over in a moment, so the users get their turn before and after each.
+	busy := func() {
+		for i := range rounds {
+			want := rounds[i].Load() + 4
+			poll(t, "more requests", func() error {
+				if n := rounds[i].Load(); n < want {
+					return fmt.Errorf("user %d has made %d of %d rounds", i, n, want)
+				}
+				return nil
+			})
+		}
+	}
+	busy()
 	lead := leaderOf(t, c)
 	followers := slices.DeleteFunc(servers, func(s *harness.Agent) bool { return s == lead })
 	for _, s := range append(followers, lead) {
@@ -76,11 +90,12 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 		must(t, err)
 		must(t, s.Return())
 		poll(t, "a healthy cluster after the restart of "+s.Name, healthy)
+		busy()
 	}
 	stop()
 	users.Wait()
-	if failed != nil || requests < 100 {
-		t.Errorf("of %d requests, these failed: %v", requests, failed)
+	if failed != nil {
+		t.Errorf("these requests failed: %v", failed)
 	}
 }
 
