@@ -23,12 +23,12 @@ type call[V any] struct {
 
 	value     V
 	err       error
-	abandoned bool // the context of the caller ended, so the others need another call
+	abandoned bool // the context of the caller ended, or its fn panicked, so the others need another call
 }
 
 // Do returns the result of fn. If another caller is already running its fn for the same
 // key, Do waits for that result instead. It returns early when ctx ends. The value is
-// shared, so nobody may change it.
+// shared, so nobody may change it. A panic of fn reaches only the caller whose fn it is.
 //
 // If fresh is true, Do returns only the result of a call that began after Do did. All
 // callers that come during one call share the next one.
@@ -61,6 +61,15 @@ func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, e
 
 // run waits for the end of previous, which may be nil, and then sets the result of c.
 func (g *Group[K, V]) run(ctx context.Context, key K, c, previous *call[V], fn func() (V, error)) {
+	c.abandoned = true // until fn has returned
+	defer func() {
+		g.mu.Lock()
+		if g.newest[key] == c {
+			delete(g.newest, key)
+		}
+		g.mu.Unlock()
+		close(c.done)
+	}()
 	if previous != nil {
 		select {
 		case <-previous.done:
@@ -74,10 +83,4 @@ func (g *Group[K, V]) run(ctx context.Context, key K, c, previous *call[V], fn f
 		c.value, c.err = fn()
 	}
 	c.abandoned = c.err != nil && ctx.Err() != nil
-	g.mu.Lock()
-	if g.newest[key] == c {
-		delete(g.newest, key)
-	}
-	g.mu.Unlock()
-	close(c.done)
 }

@@ -103,3 +103,32 @@ func TestErrorsAreShared(t *testing.T) {
 		tasks.Wait()
 	})
 }
+
+// Handlers recover from panics, so the callers that wait and those that come later must get a call of their own.
+func TestAPanicHoldsUpNobodyElse(t *testing.T) {
+	t.Parallel()
+	for _, fresh := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var c calls
+			var tasks sync.WaitGroup
+			tasks.Go(func() {
+				defer func() {
+					if p := recover(); p != "bug" {
+						t.Errorf("the caller got the panic %v", p)
+					}
+				}()
+				c.Do(t.Context(), "a", fresh, func() (int, error) {
+					time.Sleep(time.Second)
+					panic("bug")
+				})
+			})
+			synctest.Wait()
+			for want := 1; want <= 2; want++ {
+				if n, err := c.do(t.Context(), "a", fresh); n != want || err != nil {
+					t.Errorf("fresh=%v: got the result of call %d, %v, want that of call %d", fresh, n, err, want)
+				}
+			}
+			tasks.Wait()
+		})
+	}
+}
