@@ -60,7 +60,7 @@ type Set struct {
 	links  map[string]*Link // by the other datacenter
 	closed bool
 
-	leaving sync.WaitGroup // areas that were deleted
+	leaving sync.WaitGroup // areas that were deleted; grows only while closed is false
 }
 
 // New returns a Set without areas. Use adds them.
@@ -152,10 +152,7 @@ func (s *Set) apply(list []*wire.Area) (complete bool) {
 	complete = true
 	for _, l := range s.Links() {
 		if !slices.ContainsFunc(list, func(a *wire.Area) bool { return a.ID == l.Area().ID }) {
-			s.mu.Lock()
-			delete(s.links, l.Area().PeerDatacenter)
-			s.mu.Unlock()
-			s.leaving.Go(func() { s.forget(l) })
+			s.remove(l)
 		}
 	}
 	for _, area := range list {
@@ -186,6 +183,16 @@ func (s *Set) apply(list []*wire.Area) (complete bool) {
 	}
 	s.cfg.Changed()
 	return complete
+}
+
+// remove begins to leave an area. After Shutdown has begun, that stops the area.
+func (s *Set) remove(l *Link) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.closed {
+		delete(s.links, l.Area().PeerDatacenter)
+		s.leaving.Go(func() { s.forget(l) })
+	}
 }
 
 func (s *Set) open(area wire.Area) (*Link, error) {
