@@ -168,7 +168,7 @@ func isAlert(err error) bool {
 func (p *Pool) explain(t Target, err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "dial" {
-		return fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)
+		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
 	d := p.cfg.TLS.Diagnose(err, false)
 	p.ledger.refused(parseIP(t.Addr), t.Name, d)

@@ -13,3 +13,6 @@ func (l *ledger) opens() Open {
 	defer l.mu.Unlock()
 	return Open{l.open[kindPlaintext], l.open[kindUnverified], l.open[kindVerified]}
 }
+
+// DialPatience exports dialPatience.
+const DialPatience = dialPatience

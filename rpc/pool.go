@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -52,7 +53,9 @@ type Pool struct {
 
 	mu       sync.Mutex // guards the fields below
 	sessions map[string]*entry
-	closed   bool
+	// silent has the errors of the servers for which the last attempt failed only after dialPatience.
+	silent map[string]error
+	closed bool
 }
 
 // entry is a session, or the attempt to open one. All callers of its server wait for it.
@@ -72,7 +75,7 @@ func NewPool(cfg PoolConfig) *Pool {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	p := &Pool{cfg: cfg, log: cfg.Log, ledger: newLedger("out", nil), sessions: map[string]*entry{}}
+	p := &Pool{cfg: cfg, log: cfg.Log, ledger: newLedger("out", nil), sessions: map[string]*entry{}, silent: map[string]error{}}
 	p.base, p.cancel = context.WithCancel(context.Background())
 	p.tlsOnly.Store(&map[string]bool{})
 	p.SetCallTimeout(cfg.CallTimeout)
@@ -104,6 +107,15 @@ func (e lost) Unwrap() error { return e.error }
 // server has taken too long. The call may have run.
 func Lost(err error) bool { return errors.As(err, &lost{}) }
 
+// unreached is the error of a call to a server that takes no connection.
+type unreached struct{ error }
+
+func (e unreached) Unwrap() error { return e.error }
+
+// dialPatience is how long callers wait for a server that has let the attempt before wait in vain, as
+// a machine does that is off. The attempt goes on without them.
+const dialPatience = 250 * time.Millisecond
+
 // session returns the open session to t, or opens one. Callers that need the same session
 // wait for it together.
 func (p *Pool) session(ctx context.Context, t Target) (*session, error) {
@@ -130,10 +142,17 @@ func (p *Pool) session(ctx context.Context, t Target) (*session, error) {
 		p.sessions[key] = e
 		go p.open(e, key, t)
 	}
+	before := p.silent[key]
 	p.mu.Unlock()
+	var giveUp <-chan time.Time
+	if before != nil {
+		giveUp = time.After(dialPatience)
+	}
 	select {
 	case <-e.ready:
 		return e.s, e.err
+	case <-giveUp:
+		return nil, unreached{before}
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -149,12 +168,17 @@ func (s *session) ended() bool {
 // because the end of one call must not fail the others.
 func (p *Pool) open(e *entry, key string, t Target) {
 	defer close(e.ready)
+	begun := time.Now()
 	var err error
 	e.s, err = p.connect(t)
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	delete(p.silent, key)
 	if err != nil {
 		e.err = p.explain(t, err)
+		if time.Since(begun) > dialPatience {
+			p.silent[key] = e.err
+		}
 		if p.sessions[key] == e {
 			delete(p.sessions, key)
 		}
@@ -344,10 +368,11 @@ func (p *Pool) reap() {
 	}
 }
 
-// closeUnused closes the sessions that have ended or were not used for d.
+// closeUnused closes the sessions that have ended or were not used for d, and forgets silent servers that nobody dials.
 func (p *Pool) closeUnused(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	maps.DeleteFunc(p.silent, func(key string, _ error) bool { return p.sessions[key] == nil })
 	for key, e := range p.sessions {
 		select {
 		case <-e.ready:

@@ -277,6 +277,53 @@ func TestCallWithFailFast(t *testing.T) {
 	}
 }
 
+// Nobody waits for another datacenter in which no server takes a connection. One that does is enough.
+func TestADatacenterThatIsDown(t *testing.T) {
+	t.Parallel()
+	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	_, alive := serve(t, rpc.ServerConfig{})
+	alive.Datacenter = "dc2"
+	down := []rpc.Target{{Name: "a", Datacenter: "dc2", Addr: "127.0.0.1:1"}, {Name: "b", Datacenter: "dc2", Addr: "127.0.0.2:1"}}
+	for _, step := range []struct {
+		servers []rpc.Target
+		want    error
+	}{
+		{down, wire.ErrRemoteDCUnreachable},
+		{append(down, alive), nil},
+		{nil, wire.ErrRemoteDCUnreachable}, // gossip says that all have failed
+	} {
+		r.SetServers("dc2", step.servers)
+		ctx := withTimeout(t)
+		if err := r.Call(ctx, "Status.Ping", echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, step.want) || ctx.Err() != nil {
+			t.Errorf("with %d servers: %v, want %v before the caller gives up (%v)", len(step.servers), err, step.want, ctx.Err())
+		}
+	}
+}
+
+// After a machine has let one caller wait in vain, the next attempt goes on beside the callers.
+func TestADatacenterThatIsSilent(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and says nothing
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	go func() {
+		if first, err := ln.Accept(); err == nil {
+			time.Sleep(rpc.DialPatience) // in place of the dial timeout
+			first.Close()
+		}
+	}()
+	p := rpc.NewPool(rpc.PoolConfig{TLS: configurator(t, newCA(t).stanza(nil, false, true, false)), DialTimeout: time.Hour})
+	defer p.Close()
+	r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Second})
+	r.SetServers("dc2", []rpc.Target{{Name: "a", Datacenter: "dc2", Addr: ln.Addr().String()}})
+	ctx := withTimeout(t)
+	if err := r.Call(ctx, "Status.Ping", echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
+		t.Errorf("%v, want an answer before the caller gives up (%v)", err, ctx.Err())
+	}
+}
+
 // A server that hangs is not asked first again by who comes next. One that was given no
 // time, or was asked to wait for news, has not failed.
 func TestAServerThatHangs(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,7 +43,8 @@ type CallOptions struct {
 //
 // Call tries other servers if the call was not sent or is repeatable (see wire.Methods).
 // If there is no leader, it waits and tries again until the hold timeout has passed. It
-// tries each known server once, even after that.
+// tries each known server once, even after that. It does not wait for another datacenter in
+// which no server takes a connection: the caller may have somewhere else to go.
 func (r *Router) Call(ctx context.Context, method string, args, reply any, o CallOptions) error {
 	dc := cmp.Or(o.Datacenter, r.local)
 	if o.FailFast {
@@ -99,10 +101,11 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 	end := time.Now().Add(hold)
 	pause := hold / 16
 	leaderFirst := wantsLeader(dc, method, args)
+	var down []Target // servers of another datacenter that take no connection
 	for tried := 1; ; tried++ {
 		t, known, err := r.pick(dc, leaderFirst, racer)
 		leaderFirst = false // after a failure the leader is a server like the others
-		if errors.Is(err, wire.ErrNoPath) {
+		if errors.Is(err, wire.ErrNoPath) || errors.Is(err, wire.ErrRemoteDCUnreachable) {
 			return err
 		}
 		if err == nil {
@@ -130,6 +133,11 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 			}
 			r.failed(dc, t)
 			metrics.IncrCounter([]string{"client", "rpc", "failed"}, 1)
+			if dc != r.local && errors.As(err, &unreached{}) && !slices.Contains(down, t) {
+				if down = append(down, t); len(down) >= known {
+					return r.unanswered(dc, err)
+				}
+			}
 			stopping := errors.Is(err, wire.ErrStopping)
 			if stopping && isBlocking(args) {
 				end = time.Now().Add(hold) // until now it has waited for changes, not for a server
