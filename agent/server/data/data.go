@@ -22,8 +22,10 @@ import (
 // Duties is the part of the leader's duties that the methods need. They call it only while this server is
 // the leader.
 type Duties interface {
-	// ResetSession restarts the TTL of a session.
+	// ResetSession starts the TTL of a new session.
 	ResetSession(id string, ttl time.Duration)
+	// RenewSession restarts the TTL of a session. It returns false if the session is being ended.
+	RenewSession(id string, ttl time.Duration) bool
 	ClearSession(id string)
 	UpdateCoordinate(req *wire.CoordinateUpdateRequest) error
 }

@@ -148,13 +148,12 @@ func (e *Endpoints) sessionRenew(_ context.Context, req *wire.SessionSpecificReq
 	if s == nil {
 		return nil // client agents of Consul answer 404 only if the list is nil
 	}
-	reply.Sessions = append(reply.Sessions, s)
 	ttl, err := time.ParseDuration(cmp.Or(s.TTL, "0"))
 	if err != nil {
 		return fmt.Errorf("session TTL: %w", err)
 	}
-	if ttl > 0 {
-		e.cfg.Duties.ResetSession(s.ID, ttl)
+	if ttl <= 0 || e.cfg.Duties.RenewSession(s.ID, ttl) {
+		reply.Sessions = append(reply.Sessions, s)
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func TestSessionApply(t *testing.T) {
 		if r.Sessions[id] != 10*time.Second {
 			t.Errorf("the TTL was not started: %v", r.Sessions)
 		}
-		delete(r.Sessions, id)
+		r.Sessions[id] = time.Second
 	})
 
 	renewed := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Renew", &wire.SessionSpecificRequest{SessionID: id, Session: id})
@@ -85,8 +85,11 @@ func TestSessionApply(t *testing.T) {
 			t.Errorf("the TTL was not started anew: %v", r.Sessions)
 		}
 	})
-	if got := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Renew", &wire.SessionSpecificRequest{SessionID: "nobody's"}); len(got.Sessions) != 0 {
-		t.Errorf("renewed %+v", got)
+	r.ClearSession(id) // the leader is ending it
+	for _, id := range []string{id, "nobody's"} {
+		if got := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Renew", &wire.SessionSpecificRequest{SessionID: id}); got.Sessions != nil {
+			t.Errorf("renewed %+v", got)
+		}
 	}
 	forever := servertest.AnswerTo[string](t, e, "Session.Apply", create(wire.Session{Node: "n1", TTL: "0s"}))
 	if got := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Renew", &wire.SessionSpecificRequest{SessionID: forever}); len(got.Sessions) != 1 {

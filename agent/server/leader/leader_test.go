@@ -294,6 +294,36 @@ func TestASessionEndsAfterTwiceItsTTL(t *testing.T) {
 	})
 }
 
+// A session that was renewed stays, however late that was. Otherwise its holder is told that it is over.
+func TestALateRenewalCountsOrFails(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		nodes := c.Three(nil)
+		n, id := nodes[0], "00000000-0000-0000-0000-000000000001"
+		n.Session(t, id, "10s")
+		n.Duties.ResetSession(id, time.Millisecond)
+		free := n.Duties.TakeSessionSlots()
+		time.Sleep(time.Second)
+		if !n.Duties.RenewSession(id, time.Hour) {
+			t.Error("a session that waits for its end cannot be renewed")
+		}
+		free()
+		time.Sleep(time.Second)
+		if !n.HasSession(id) {
+			t.Fatal("the session has ended after it was renewed")
+		}
+
+		c.Stop(nodes[1])
+		c.Stop(nodes[2]) // so the next write waits
+		n.Duties.ResetSession(id, time.Millisecond)
+		time.Sleep(10 * time.Millisecond)
+		if !n.HasSession(id) || n.Duties.RenewSession(id, time.Hour) {
+			t.Errorf("during the write that ends it, the session is renewed, or it is gone (%t)", !n.HasSession(id))
+		}
+	})
+}
+
 // A new leader restarts the TTL of the sessions that it finds in the state.
 func TestANewLeaderKeepsTheTimeOfOldSessions(t *testing.T) {
 	t.Parallel()

@@ -20,6 +20,7 @@ type sessionTimers struct {
 	mu     sync.Mutex             // guards the fields below
 	ctx    context.Context        // ends with the leadership; nil while this server does not lead
 	timers map[string]*time.Timer // by the id of the session
+	ending map[string]bool        // the sessions for which the write that ends them has begun
 	tasks  *sync.WaitGroup        // goroutines that end sessions
 }
 
@@ -30,7 +31,7 @@ const sessionWriters = 16
 const sessionRetryMax = 5 * time.Minute
 
 func newSessionTimers(l *Leader) *sessionTimers {
-	return &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters)}
+	return &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
 }
 
 // run starts the timers of all sessions, and stops them when ctx ends.
@@ -38,17 +39,17 @@ func (s *sessionTimers) run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	s.mu.Lock()
 	s.ctx, s.timers, s.tasks = ctx, map[string]*time.Timer{}, &tasks
-	s.mu.Unlock()
 	// Session.Apply starts the timers of sessions that are created from now on.
-	if _, sessions, err := s.l.cfg.State().SessionList(nil); err != nil {
+	_, sessions, err := s.l.cfg.State().SessionList(nil)
+	if err != nil {
 		s.l.log.Error("could not read the sessions", "error", err)
-	} else {
-		for _, sess := range sessions {
-			if ttl, err := time.ParseDuration(sess.TTL); err == nil {
-				s.reset(sess.ID, ttl)
-			}
+	}
+	for _, sess := range sessions {
+		if ttl, err := time.ParseDuration(sess.TTL); err == nil {
+			s.resetLocked(sess.ID, ttl)
 		}
 	}
+	s.mu.Unlock()
 	<-ctx.Done()
 	s.mu.Lock()
 	for _, t := range s.timers {
@@ -59,16 +60,31 @@ func (s *sessionTimers) run(ctx context.Context) {
 	tasks.Wait()
 }
 
-// ResetSession restarts the TTL of a session that was created or renewed. If ttl is 0, the
-// session does not expire.
-func (l *Leader) ResetSession(id string, ttl time.Duration) { l.sessions.reset(id, ttl) }
-
-// ClearSession stops the timer of a session that has ended.
-func (l *Leader) ClearSession(id string) { l.sessions.reset(id, 0) }
-
-func (s *sessionTimers) reset(id string, ttl time.Duration) {
+// ResetSession starts the TTL of a session that was created. If ttl is 0, the session does not expire.
+func (l *Leader) ResetSession(id string, ttl time.Duration) {
+	s := l.sessions
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.resetLocked(id, ttl)
+}
+
+// RenewSession restarts the TTL of a session. It returns false if it is too late, because the session has
+// ended, or the write that ends it has begun. Even a write that has failed may still take effect.
+func (l *Leader) RenewSession(id string, ttl time.Duration) bool {
+	s := l.sessions
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, sess, err := l.cfg.State().SessionGet(nil, id); err != nil || sess == nil || s.ending[id] {
+		return false
+	}
+	s.resetLocked(id, ttl) // without ctx, the next run starts all timers anew
+	return true
+}
+
+// ClearSession stops the timer of a session that has ended.
+func (l *Leader) ClearSession(id string) { l.ResetSession(id, 0) }
+
+func (s *sessionTimers) resetLocked(id string, ttl time.Duration) {
 	if s.ctx == nil {
 		return
 	}
@@ -84,17 +100,16 @@ func (s *sessionTimers) reset(id string, ttl time.Duration) {
 	s.timers[id] = t
 }
 
-// expire ends a session, unless its timer was restarted meanwhile. t points to the timer
-// that has fired. reset sets *t while it holds the lock, so expire must hold it to read
-// *t.
+// expire ends a session, unless it is renewed before there is a slot for the write. t points to the timer
+// that has fired. resetLocked sets *t while it holds the lock, so expire must hold it to read *t.
 func (s *sessionTimers) expire(id string, t **time.Timer) {
 	s.mu.Lock()
 	ctx, tasks := s.ctx, s.tasks
-	if ctx == nil || s.timers[id] != *t {
+	if ctx == nil {
 		s.mu.Unlock()
 		return
 	}
-	delete(s.timers, id)
+	fired := *t
 	tasks.Add(1)
 	s.mu.Unlock()
 	defer tasks.Done()
@@ -104,6 +119,11 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	case <-ctx.Done():
 		return
 	}
+	if !s.beginEnd(id, fired) {
+		<-s.slots
+		return
+	}
+	defer s.forget(id)
 	err := s.end(ctx, id)
 	<-s.slots
 	for pause := s.l.cfg.Times.SessionRetry; err != nil; pause = min(2*pause, sessionRetryMax) {
@@ -116,18 +136,27 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 			return
 		case <-time.After(pause):
 		}
-		if s.has(id) {
-			return // renewed meanwhile
-		}
 		err = s.end(ctx, id)
 	}
 }
 
-// has reports whether a session has a timer.
-func (s *sessionTimers) has(id string) bool {
+// beginEnd closes a session to renewals. It returns false if the session has another timer than t, or none.
+func (s *sessionTimers) beginEnd(id string, t *time.Timer) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.timers[id] != nil
+	if s.timers[id] != t {
+		return false
+	}
+	delete(s.timers, id)
+	s.ending[id] = true
+	return true
+}
+
+// forget undoes beginEnd when the session or the leadership has ended.
+func (s *sessionTimers) forget(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.ending, id)
 }
 
 // count returns how many sessions have a timer.

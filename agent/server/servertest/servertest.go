@@ -206,6 +206,17 @@ func (n *FakeRaft) CaughtUp() bool {
 func (n *FakeRaft) ResetSession(id string, ttl time.Duration) {
 	n.Locked(func() { n.Sessions[id] = ttl })
 }
+
+// RenewSession fails for a session that is not in Sessions.
+func (n *FakeRaft) RenewSession(id string, ttl time.Duration) (renewed bool) {
+	n.Locked(func() {
+		if _, renewed = n.Sessions[id]; renewed {
+			n.Sessions[id] = ttl
+		}
+	})
+	return renewed
+}
+
 func (n *FakeRaft) Room() (room consensus.Room) {
 	n.Locked(func() { room = n.Space })
 	return room
