@@ -19,6 +19,8 @@ const (
 	// SerfHealth is the node check in which the leader records whether the member is
 	// alive.
 	SerfHealth = "serfHealth"
+	// VoterHealth is the check that the leader gives to the service "consul" of a voter while it does not answer.
+	VoterHealth = "_voter"
 	// NodeMaint is the check of a node in maintenance mode. That of a service has the ID
 	// ServiceMaintPrefix followed by the service's ID.
 	NodeMaint          = "_node_maintenance"

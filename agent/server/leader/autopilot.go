@@ -3,7 +3,6 @@ package leader
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -25,11 +24,15 @@ func raftID(id string) raft.ServerID { return raft.ServerID(id) }
 type pilot struct {
 	l *Leader
 
-	mu       sync.Mutex                  // guards answered
-	answered map[raft.ServerID]time.Time // when a server last answered FetchServerStats
+	mu    sync.Mutex                // guards heard
+	heard map[raft.ServerID]hearing // of the servers that FetchServerStats has last asked
 }
 
-func newPilot(l *Leader) *pilot { return &pilot{l: l, answered: map[raft.ServerID]time.Time{}} }
+// hearing is what has come of asking a server for its state, while this server leads.
+type hearing struct {
+	stats *autopilot.ServerStats // its last answer; nil if it has given none
+	at    time.Time              // of that answer, or else of the first question
+}
 
 var _ autopilot.ApplicationIntegration = (*pilot)(nil)
 
@@ -142,51 +145,77 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 
 // answers reports whether a server has recently answered FetchServerStats.
 func (p *pilot) answers(id raft.ServerID) bool {
+	h := p.hearing(id)
+	return h.stats != nil && time.Since(h.at) < 10*p.l.cfg.Times.AutopilotHealth
+}
+
+func (p *pilot) hearing(id raft.ServerID) hearing {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at, ok := p.answered[id]
-	return ok && time.Since(at) < 10*p.l.cfg.Times.AutopilotHealth
+	return p.heard[id]
+}
+
+// silent reports whether a server has not answered three questions in a row. A single answer can be late.
+func (p *pilot) silent(h hearing) bool {
+	return !h.at.IsZero() && time.Since(h.at) >= 3*p.l.cfg.Times.AutopilotHealth
+}
+
+// setHeard replaces what is known of all servers.
+func (p *pilot) setHeard(heard map[raft.ServerID]hearing) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.heard = heard
 }
 
 // never is the last contact of a server that has not heard from a leader, as text.
 const never = "never"
 
 // FetchServerStats implements autopilot.ApplicationIntegration. It asks all servers at the
-// same time, and returns the answers that arrive before ctx ends.
+// same time, and returns the answers that arrive before ctx ends. Autopilot goes on with the last answer of the
+// others. So that a silent server does not count as healthy, the last contact in that answer grows old.
 func (p *pilot) FetchServerStats(ctx context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
-	out := map[raft.ServerID]*autopilot.ServerStats{}
+	out, heard := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]hearing{}
+	var mu sync.Mutex // guards out and heard
 	var calls sync.WaitGroup
 	for id, s := range servers {
 		calls.Go(func() {
-			var stats wire.RaftStats
-			if string(id) == p.l.cfg.NodeID {
-				stats = raftStats(p.l.cfg.Raft)
-			} else if err := p.l.cfg.Call(ctx, string(s.Address), "Status.RaftStats", &wire.Empty{}, &stats); err != nil {
-				if ctx.Err() == nil {
-					p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
-				}
-				return
+			h, stats := p.hearing(id), p.askStats(ctx, s)
+			switch {
+			case stats != nil || h.at.IsZero():
+				h = hearing{stats, time.Now()}
+			case h.stats != nil && p.silent(h):
+				stats = new(*h.stats)
+				stats.LastContact = time.Since(h.at)
 			}
-			p.l.rooms.note(id, stats.Room)
-			contact := time.Duration(-1)
-			if stats.LastContact != never {
-				d, err := time.ParseDuration(stats.LastContact)
-				if err != nil {
-					return
-				}
-				contact = d
+			mu.Lock()
+			defer mu.Unlock()
+			if heard[id] = h; stats != nil {
+				out[id] = stats
 			}
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.answered[id] = time.Now()
-			out[id] = &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}
 		})
 	}
 	calls.Wait()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	maps.DeleteFunc(p.answered, func(_ raft.ServerID, at time.Time) bool { return time.Since(at) > time.Minute })
+	p.setHeard(heard)
 	return out
+}
+
+// askStats asks a server for the state of its log and disk. It returns nil if there is no answer.
+func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.ServerStats {
+	var stats wire.RaftStats
+	if string(s.ID) == p.l.cfg.NodeID {
+		stats = raftStats(p.l.cfg.Raft)
+	} else if err := p.l.cfg.Call(ctx, string(s.Address), "Status.RaftStats", &wire.Empty{}, &stats); err != nil {
+		if ctx.Err() == nil {
+			p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
+		}
+		return nil
+	}
+	p.l.rooms.note(s.ID, stats.Room)
+	contact, err := time.ParseDuration(stats.LastContact)
+	if err != nil { // it is never
+		contact = -1
+	}
+	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}
 }
 
 // RemoveFailedServer implements autopilot.ApplicationIntegration. It forces the failed
@@ -202,11 +231,7 @@ func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 		if err := p.l.cfg.LAN.ForceLeave(s.Name, false); err != nil {
 			p.l.log.Warn("could not remove a failed server from the LAN pool", "server", s.Name, "error", err)
 		}
-		for _, pool := range p.l.cfg.Remote() {
-			if err := pool.ForceLeave(s.Name+"."+p.l.cfg.Datacenter, false); err != nil {
-				p.l.log.Debug("could not remove a failed server from a pool with other datacenters", "server", s.Name, "error", err)
-			}
-		}
+		p.l.leaveRemote(s.Name)
 	}()
 }
 

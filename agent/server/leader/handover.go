@@ -40,7 +40,7 @@ func (l *Leader) HandOver(ctx context.Context) error {
 func (l *Leader) successor(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
-	p := newPilot(l)
+	p := &pilot{l: l} // a new one, which has no old answers
 	known, voters := p.KnownServers(), 0
 	others := map[raft.ServerID]*autopilot.Server{}
 	for _, s := range l.cfg.Raft.Servers() {

@@ -123,6 +123,7 @@ type Leader struct {
 	tombstones *tombstones
 	coords     *coordinates
 	rooms      *rooms
+	pilot      *pilot
 	autopilot  *autopilot.Autopilot
 	size       stateSize     // belongs to Measure
 	restart    chan struct{} // has a value after the state was replaced
@@ -145,7 +146,8 @@ func New(cfg Config) *Leader {
 	l.sessions = newSessionTimers(l)
 	l.tombstones = newTombstones(l)
 	l.coords = newCoordinates(l)
-	l.autopilot = autopilot.New(pilotRaft{cfg.Raft.Raft()}, newPilot(l),
+	l.pilot = &pilot{l: l}
+	l.autopilot = autopilot.New(pilotRaft{cfg.Raft.Raft()}, l.pilot,
 		autopilot.WithLogger(cfg.Log),
 		autopilot.WithReconcileInterval(cfg.Times.AutopilotLoop),
 		autopilot.WithUpdateInterval(cfg.Times.AutopilotHealth))
@@ -214,6 +216,7 @@ func (l *Leader) lead(ctx context.Context) {
 	tasks.Go(func() { l.tombstones.run(ctx) })
 	tasks.Go(func() { l.coords.run(ctx) })
 	tasks.Go(func() { l.leaveFullDisk(ctx) })
+	tasks.Go(func() { l.nameSilentVoters(ctx) })
 	if l.cfg.Secure != nil {
 		tasks.Go(func() { l.cfg.Secure(ctx) })
 	}
@@ -224,6 +227,7 @@ func (l *Leader) lead(ctx context.Context) {
 		l.autopilot.Start(ctx)
 		<-ctx.Done()
 		<-l.autopilot.Stop()
+		l.pilot.setHeard(nil)
 	})
 	select {
 	case <-ctx.Done():

@@ -108,7 +108,8 @@ func (m *memberSync) checkAll(ctx context.Context) bool {
 	for _, member := range list {
 		known[wire.Fold(member.Name)] = true
 	}
-	ok := m.checkEach(ctx, list, aliveNames(list))
+	ok := m.removeClients(ctx, list) // before the catalog forgets who they were
+	ok = m.checkEach(ctx, list, aliveNames(list)) && ok
 	return m.checkMissing(ctx, known) && ok
 }
 
@@ -128,7 +129,8 @@ func (m *memberSync) checkChanged(ctx context.Context, changed []serf.Member) bo
 		}
 		changed[i] = current
 	}
-	return m.checkEach(ctx, changed, aliveNames(list))
+	ok := m.removeClients(ctx, list)
+	return m.checkEach(ctx, changed, aliveNames(list)) && ok
 }
 
 // aliveNames returns the names of the members that are alive, in lower case.
@@ -398,6 +400,9 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if member.RPCAddr.IsValid() && m.inCluster(member) {
 		svc = m.serviceOf(member, e)
 	}
+	if err := m.removeService(ctx, member, e); err != nil {
+		return err
+	}
 	if e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) &&
 		(svc == nil || e.service != nil && e.service.Port == svc.Port && maps.Equal(e.service.Meta, svc.Meta)) {
 		return nil
@@ -412,6 +417,16 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	req := m.registration(member, e, wire.HealthPassing, serfAlive)
 	req.Service = svc
 	return m.apply(ctx, fsm.Register, req)
+}
+
+// removeService removes the service "consul" from the node of a client agent that was a server. Agents leave this
+// service to the leader.
+func (m *memberSync) removeService(ctx context.Context, member members.Member, e catalogEntry) error {
+	if member.Role != members.RoleClient || e.service == nil || e.service.Meta[state.RaftVersionMeta] == "" ||
+		slices.ContainsFunc(m.cfg.Raft.Servers(), func(peer raft.Server) bool { return string(peer.ID) == e.node.ID }) {
+		return nil
+	}
+	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
 }
 
 // failReplaced marks the node with the name of a member as critical, if it is the node of another

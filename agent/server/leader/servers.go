@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -252,4 +253,46 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	m.changing.Lock()
 	defer m.changing.Unlock()
 	return m.autopilot.RemoveServer(raftID(s.ID))
+}
+
+// removeClients removes the servers from the cluster whose machines are client agents now. Gossip never says
+// that such a server has failed or left. A machine is known by its node ID or, if it was set up anew, by the
+// name that the catalog still has for that ID. removeClients returns false if it must be repeated.
+func (m *memberSync) removeClients(ctx context.Context, list []serf.Member) bool {
+	servers, ok := members.Servers(list), true
+	for _, peer := range m.cfg.Raft.Servers() {
+		id := string(peer.ID)
+		if id == m.cfg.NodeID || slices.ContainsFunc(servers, func(s members.Member) bool { return s.ID == id && s.Answers() }) {
+			continue
+		}
+		node := m.cfg.State().NodeByID(nil, id)
+		i := slices.IndexFunc(list, func(c serf.Member) bool {
+			return c.Status == serf.StatusAlive && c.Tags["role"] == members.RoleClient &&
+				(wire.SameName(c.Tags["id"], id) || node != nil && wire.SameName(c.Name, node.Node))
+		})
+		if i < 0 {
+			continue
+		}
+		if m.place(ctx, id) != placeGone {
+			ok = false // it is about to stop, or gossip is wrong
+			continue
+		}
+		m.log.Info("removing a server that is a client agent now", "member", list[i].Name, "id", id)
+		if err := m.autopilot.RemoveServer(peer.ID); err != nil {
+			m.log.Warn("could not remove a server from the cluster, will try again", "member", list[i].Name, "error", err)
+			ok = false
+			continue
+		}
+		m.leaveRemote(list[i].Name)
+	}
+	return ok
+}
+
+// leaveRemote tells the servers of other datacenters that a server of this one will not come back.
+func (l *Leader) leaveRemote(name string) {
+	for _, pool := range l.cfg.Remote() {
+		if err := pool.ForceLeave(name+"."+l.cfg.Datacenter, false); err != nil {
+			l.log.Debug("could not remove a server from a pool with other datacenters", "server", name, "error", err)
+		}
+	}
 }

@@ -229,7 +229,7 @@ func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool
 		there[k] = true
 		e := reg.checks[k]
 		if e == nil {
-			if _, known := reg.removedChecks[k]; !known && !wire.SameName(r.CheckID, wire.SerfHealth) {
+			if _, known := reg.removedChecks[k]; !known && !wire.SameName(r.CheckID, wire.SerfHealth) && r.CheckID != wire.VoterHealth {
 				reg.removedChecks[k] = removal{id: r.CheckID, service: keyOf(r.ServiceID)}
 			}
 			continue

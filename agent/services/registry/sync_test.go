@@ -80,6 +80,7 @@ func TestSyncCorrectsTheCatalog(t *testing.T) {
 			}
 			c.checks = map[string]*wire.HealthCheck{
 				"serfHealth": {CheckID: "serfHealth", Status: "passing"},
+				"_voter":     {CheckID: "_voter", ServiceID: "consul", Status: "critical"},
 				"old":        {CheckID: "old", Status: "passing"},
 				"strays":     {CheckID: "strays", ServiceID: "stray", Status: "passing"},
 			}
