@@ -200,12 +200,7 @@ func TestProbeOfOthers(t *testing.T) {
 	secure.Config.ErrorLog = discard()
 	secure.StartTLS()
 	defer secure.Close()
-	nobody, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dead := nobody.Addr().String()
-	nobody.Close()
+	const dead = "127.0.0.1:1" // a port that the system gives to no other test
 	silent := listen(func(c net.Conn) { io.Copy(io.Discard, c) })
 	ssh := listen(func(c net.Conn) { io.WriteString(c, "SSH-2.0-OpenSSH_9.6\r\n"); io.Copy(io.Discard, c) })
 	odd := listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); io.Copy(io.Discard, c) })
@@ -222,7 +217,7 @@ func TestProbeOfOthers(t *testing.T) {
 	}{
 		{"nobody", dead, 0, false, rpc.BehindNobody, false, "connection refused"},
 		{"silence", silent, short, false, rpc.BehindSilence, true, "does not answer"},
-		{"a web server", strings.TrimPrefix(web.URL, "http://"), short, false, rpc.BehindHTTP, true, "web server"},
+		{"a web server", strings.TrimPrefix(web.URL, "http://"), 2 * time.Second, false, rpc.BehindHTTP, true, "web server"}, // silent at first, and must answer then
 		{"an HTTPS server", strings.TrimPrefix(secure.URL, "https://"), 0, false, rpc.BehindTLS, true, "HTTPS"},
 		{"SSH", ssh, 0, false, rpc.BehindSSH, true, "SSH"},
 		{"mail", odd, 0, false, rpc.BehindOther, true, "220 mail"},

@@ -26,21 +26,18 @@ func callAll(t *testing.T, agents ...*harness.Agent) (stop func()) {
 	var wg sync.WaitGroup
 	for _, a := range agents {
 		wg.Go(func() {
-			calls := 0
-			for ; ; calls++ {
-				select {
-				case <-done:
-					if t.Logf("%s answered %d calls", a.Name, calls); calls == 0 {
-						t.Errorf("%s had no load", a.Name)
-					}
-					return
-				case <-time.After(2 * harness.Pace): // six clients take a good part of a processor
-				}
+			for calls := 0; ; calls++ {
 				if _, err := a.Do("PUT", "/v1/kv/load/"+a.Name, fmt.Append(nil, calls)); err != nil {
 					t.Errorf("%s, call %d: %v", a.Name, calls, err)
 				}
 				if b, err := a.Get("/v1/kv/load/" + a.Name + "?raw&consistent"); err != nil || string(b) != fmt.Sprint(calls) {
 					t.Errorf("%s, call %d: %q, %v", a.Name, calls, b, err)
+				}
+				select {
+				case <-done:
+					t.Logf("%s answered %d calls", a.Name, calls+1)
+					return
+				case <-time.After(2 * harness.Pace): // six clients take a good part of a processor
 				}
 			}
 		})
