@@ -41,8 +41,11 @@ import (
 
 // Options are the options of New that are not in the configuration.
 type Options struct {
-	// Output receives the log, in addition to the log file and syslog.
+	// Output receives the log, in addition to the log file and syslog. It must not block: see
+	// logs.Options.
 	Output io.Writer
+	// Program is the name by which the program was called, for the log file and syslog.
+	Program string
 	// Load reads the configuration again for a reload. If it is nil, the agent cannot be
 	// reloaded.
 	Load func() (*config.Config, error)
@@ -137,16 +140,12 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 			a.dataDir.Close()
 		}
 	}()
-	a.log, err = openLogger(cfg.Log, o.Output)
-	if a.log == nil {
+	if a.log, err = openLogger(cfg.Log, o); err != nil {
 		return nil, err
-	}
-	if err != nil {
-		a.log.Error("the agent cannot write its log there: correct the setting, and restart the agent", "error", err)
 	}
 	defer func() {
 		if err != nil {
-			a.log.Close()
+			a.log.CloseFailed(err)
 		}
 	}()
 	for _, f := range cfg.Faults {
@@ -183,31 +182,15 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	return a, nil
 }
 
-// openLogger returns the log of the agent. If it cannot write to the log file or to syslog, it
-// returns an error together with a log that writes to out alone.
-func openLogger(cfg config.Log, out io.Writer) (*logs.Log, error) {
-	o := logs.Options{Level: cfg.Level, JSON: cfg.JSON, Output: out}
-	var missing []error
-	if cfg.File != "" {
-		f, err := logs.OpenFile(logs.FileOptions{
-			Path: cfg.File, Duration: cfg.RotateDuration, Bytes: cfg.RotateBytes, MaxFiles: cfg.RotateMaxFiles,
-		})
-		if err != nil {
-			missing = append(missing, err)
-		} else {
-			o.Extra = append(o.Extra, f)
-		}
-	}
+func openLogger(cfg config.Log, o Options) (*logs.Log, error) {
+	facility := ""
 	if cfg.Syslog {
-		w, err := logs.OpenSyslog(cfg.SyslogFacility)
-		if err != nil {
-			missing = append(missing, err)
-		} else {
-			o.Extra = append(o.Extra, w)
-		}
+		facility = cfg.SyslogFacility
 	}
-	l, err := logs.New(o)
-	return l, errors.Join(append(missing, err)...)
+	return logs.New(logs.Options{
+		Level: cfg.Level, JSON: cfg.JSON, Output: o.Output, Program: o.Program, Syslog: facility,
+		File: logs.FileOptions{Path: cfg.File, Duration: cfg.RotateDuration, Bytes: cfg.RotateBytes, MaxFiles: cfg.RotateMaxFiles},
+	})
 }
 
 func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
@@ -232,6 +215,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 		a.life.reload.Unlock()
 		if err != nil {
 			a.halt()
+			a.log.CloseFailed(err)
 		}
 	}()
 	a.serve(run, "gauges about the process", every(telemetry.GaugeInterval, a.metrics.Measure))

@@ -3,6 +3,8 @@ package agent
 import (
 	"strings"
 	"testing"
+
+	"lictor/test/harness/expect"
 )
 
 // An agent runs without what is wrong in its files, and says what it leaves out. A reload does not
@@ -34,7 +36,8 @@ func TestAgentRunsWithoutWhatIsWrong(t *testing.T) {
 	if len(checks) != 1 || checks["kept"] == nil {
 		t.Errorf("checks %v", checks)
 	}
-	for _, want := range []string{"log_file: ", "pid_file: ", `service "bad"`, `service "nothing" does not exist`, "raft_snapshot_interval"} {
+	expect.Eventually(t, "an error about log_file", func() bool { return strings.Contains(n.log.String(), "will try again: output=log_file") })
+	for _, want := range []string{"pid_file: ", `service "bad"`, `service "nothing" does not exist`, "raft_snapshot_interval"} {
 		found := false
 		for line := range strings.Lines(n.log.String()) {
 			found = found || strings.Contains(line, "[ERROR]") && strings.Contains(line, want)

@@ -16,21 +16,15 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/config"
+	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/posener/complete"
 )
 
-const (
-	// leaveTimeout is the least time limit for a graceful leave. A long leave_drain_time
-	// raises it.
-	leaveTimeout = 15 * time.Second
-
-	// gateBytes is the largest size of log lines that are held back until the banner is
-	// printed.
-	gateBytes = 256 << 10
-)
+// leaveTimeout is the least time limit for a graceful leave. A long leave_drain_time raises it.
+const leaveTimeout = 15 * time.Second
 
 func agentCommand() *command {
 	return &command{
@@ -60,6 +54,9 @@ func agentCommand() *command {
 					}
 					return in.fail("==> Unexpected extra arguments: %q.%s", in.args, hint)
 				}
+				out := in.queueOutput()
+				defer out.close()
+				in.env.stdout = out.stdout
 				takeJoinToken(in, flags)
 				super := takeSupervisor(in)
 				removeDir, err := makeDevDir(in, flags)
@@ -97,15 +94,15 @@ func agentCommand() *command {
 					onInt:    !cfg.Join.SkipLeaveOnInterrupt,
 					onTerm:   cfg.Join.LeaveOnTerminate,
 					leaveMax: max(leaveTimeout, cfg.Join.LeaveDrainTime+leaveTimeout/2),
-					gate:     &gate{w: in.env.stdout},
+					stdout:   out.stdout,
 					super:    super,
 				}
 				waits := func() {
-					r.gate.open()
+					r.stdout.Release("")
 					super.waits("Waiting for the servers")
 				}
 				return r.run(ctx, func() (node, error) {
-					n, err := agent.New(cfg, agent.Options{Output: r.gate, Load: load, Waits: waits})
+					n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: program, Load: load, Waits: waits})
 					if err != nil {
 						return nil, err
 					}
@@ -117,14 +114,11 @@ func agentCommand() *command {
 }
 
 // notify returns a channel with the signals that the agent handles, and a function that
-// restores their default handling. It also ignores SIGPIPE, so that the agent goes on if
-// the reader of its output ends.
+// restores their default handling.
 func notify() (<-chan os.Signal, func()) {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	pipe := make(chan os.Signal, 1)
-	signal.Notify(pipe, syscall.SIGPIPE)
-	return signals, func() { signal.Stop(signals); signal.Stop(pipe) }
+	return signals, func() { signal.Stop(signals) }
 }
 
 // node is the part of *agent.Agent that agentRun uses. Tests replace it.
@@ -145,7 +139,7 @@ type agentRun struct {
 	quiet         bool // print no banner and no progress, because the output is JSON
 	onInt, onTerm bool // leave the cluster at an interrupt, at SIGTERM
 	leaveMax      time.Duration
-	gate          *gate
+	stdout        *logs.Queue // has the log, and the messages of in.ui
 	super         *supervisor // nil in tests
 	reloadLater   bool        // a SIGHUP came during the start: the configuration may have changed after the agent had read it
 }
@@ -160,22 +154,22 @@ func (r *agentRun) say(format string, args ...any) {
 // run builds and starts a node, and waits until it has stopped. It returns the exit status.
 func (r *agentRun) run(ctx context.Context, build func() (node, error)) int {
 	r.say("==> Starting %s agent...", product)
+	r.stdout.Hold() // the banner comes before the log
 	n, err := build()
 	if err == nil {
 		var ok bool
 		if ok, err = r.start(ctx, n); err == nil && !ok {
-			r.gate.open()
 			return 1
 		}
 	}
 	if err != nil {
-		r.gate.open()
 		return r.in.fail("==> Error starting agent: %s%s", err, startHint(err))
 	}
+	first := ""
 	if !r.quiet {
-		r.in.ui.Output(banner(n.Banner()))
+		first = banner(n.Banner()) + "\n"
 	}
-	r.gate.open()
+	r.stdout.Release(first)
 	r.super.ready()
 	return r.wait(ctx, n)
 }
@@ -344,46 +338,4 @@ func banner(b agent.Banner) string {
 		text += fmt.Sprintf("%18s: %s\n", line[0], line[1])
 	}
 	return text + "\n==> Log data will now stream in as it occurs:"
-}
-
-// gate holds back output until open is called, up to gateBytes. It drops and counts lines
-// beyond that. It is safe for concurrent use.
-type gate struct {
-	w io.Writer
-
-	mu      sync.Mutex // guards the fields below, and the order of writes to w
-	isOpen  bool
-	held    []byte
-	dropped int
-}
-
-func (g *gate) Write(p []byte) (int, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	switch {
-	case g.isOpen:
-		return g.w.Write(p)
-	case len(g.held)+len(p) > gateBytes:
-		g.dropped++
-	default:
-		g.held = append(g.held, p...)
-	}
-	return len(p), nil
-}
-
-// open writes the output that was held back, and lets later output through. It may be called
-// several times.
-func (g *gate) open() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.isOpen {
-		return
-	}
-	g.isOpen = true
-	// If the output cannot be written, there is no place to report that.
-	_, _ = g.w.Write(g.held)
-	if g.dropped > 0 {
-		fmt.Fprintf(g.w, "(%d log lines before this one were dropped)\n", g.dropped)
-	}
-	g.held = nil
 }

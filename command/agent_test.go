@@ -16,6 +16,7 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/services/script"
+	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
 
 	"github.com/hashicorp/cli"
@@ -93,17 +94,17 @@ func runNode(t *testing.T, n *fakeNode, quiet bool, signals ...os.Signal) (statu
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n.done, n.hang = make(chan struct{}), make(chan struct{})
-		ui := cli.NewMockUi()
-		in := &invocation{ui: ui}
+		var stdout, stderr bytes.Buffer
+		queue := logs.NewQueue("stdout", &stdout)
+		in := &invocation{ui: &cli.BasicUi{Writer: queue, ErrorWriter: &stderr}}
 		ch := make(chan os.Signal)
-		var log bytes.Buffer
-		r := &agentRun{in: in, signals: ch, quiet: quiet, onInt: true, leaveMax: leaveTimeout, gate: &gate{w: &log}}
+		r := &agentRun{in: in, signals: ch, quiet: quiet, onInt: true, leaveMax: leaveTimeout, stdout: queue}
 		exited := make(chan int, 1)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go func() {
 			exited <- r.run(ctx, func() (node, error) {
-				_, _ = r.gate.Write([]byte("early line\n"))
+				_, _ = queue.Write([]byte("early line\n"))
 				return n, nil
 			})
 		}()
@@ -123,9 +124,10 @@ func runNode(t *testing.T, n *fakeNode, quiet bool, signals ...os.Signal) (statu
 			cancel()
 			status = <-exited
 		}
-		out, errOut = ui.OutputWriter.String(), ui.ErrorWriter.String()
-		if log.String() != "early line\n" {
-			t.Errorf("log is %q", log.String())
+		queue.Close()
+		out, errOut = stdout.String(), stderr.String()
+		if !strings.Contains(out, "early line\n") {
+			t.Errorf("log is %q", out)
 		}
 		close(n.hang)
 		synctest.Wait()
@@ -135,11 +137,11 @@ func runNode(t *testing.T, n *fakeNode, quiet bool, signals ...os.Signal) (statu
 
 func TestBannerIsTheGuides(t *testing.T) {
 	status, out, errOut := runNode(t, &fakeNode{}, false, nil)
-	if status != 0 || out != guideBanner || errOut != "" {
+	if status != 0 || out != guideBanner+"early line\n" || errOut != "" {
 		t.Errorf("status %d, output\n%s\nerrors %q", status, out, errOut)
 	}
 	_, out, _ = runNode(t, &fakeNode{}, true, nil)
-	if out != "" {
+	if out != "early line\n" {
 		t.Errorf("with log_json the agent prints %q", out)
 	}
 	noRPC := banner(agent.Banner{RPC: -1})
@@ -156,7 +158,7 @@ func TestSupervisorWaitsForASlowStart(t *testing.T) {
 		defer super.extendStart()()
 		signals := make(chan os.Signal)
 		n := &fakeNode{starts: make(chan struct{}), done: make(chan struct{})}
-		r := &agentRun{in: &invocation{ui: cli.NewMockUi()}, signals: signals, quiet: true, leaveMax: leaveTimeout, gate: &gate{w: io.Discard}, super: super}
+		r := &agentRun{in: &invocation{ui: cli.NewMockUi()}, signals: signals, quiet: true, leaveMax: leaveTimeout, stdout: logs.NewQueue("stdout", io.Discard), super: super}
 		super.waits("Waiting for the servers")
 		exited := make(chan int, 1)
 		go func() { exited <- r.run(t.Context(), func() (node, error) { return n, nil }) }()
@@ -268,7 +270,7 @@ func TestHangupDuringTheStartReloads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &fakeNode{done: make(chan struct{}), starts: make(chan struct{})}
 		signals := make(chan os.Signal)
-		r := &agentRun{in: &invocation{ui: cli.NewMockUi()}, signals: signals, gate: &gate{w: io.Discard}}
+		r := &agentRun{in: &invocation{ui: cli.NewMockUi()}, signals: signals, stdout: logs.NewQueue("stdout", io.Discard)}
 		exited := make(chan int, 1)
 		go func() { exited <- r.run(t.Context(), func() (node, error) { return n, nil }) }()
 		signals <- syscall.SIGHUP
@@ -280,28 +282,4 @@ func TestHangupDuringTheStartReloads(t *testing.T) {
 			t.Errorf("status %d after %d reloads", status, n.reloaded)
 		}
 	})
-}
-
-func TestGateIsBounded(t *testing.T) {
-	var out bytes.Buffer
-	g := &gate{w: &out}
-	line := []byte(strings.Repeat("x", 1023) + "\n")
-	for range gateBytes/len(line) + 5 {
-		if n, err := g.Write(line); n != len(line) || err != nil {
-			t.Fatal(n, err)
-		}
-	}
-	if out.Len() != 0 {
-		t.Fatal("the gate leaks")
-	}
-	g.open()
-	g.open()
-	if !strings.HasSuffix(out.String(), "\n(5 log lines before this one were dropped)\n") || out.Len() > gateBytes+100 {
-		t.Errorf("%d bytes, ending in %q", out.Len(), out.String()[out.Len()-60:])
-	}
-	out.Reset()
-	_, _ = g.Write(line)
-	if out.Len() != len(line) {
-		t.Error("the open gate holds back")
-	}
 }

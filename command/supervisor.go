@@ -22,6 +22,8 @@ const (
 	extendBy = time.Minute
 	// extendEvery is the time between these messages.
 	extendEvery = 10 * time.Second
+	// tellTimeout limits the wait for a supervisor that does not read its socket.
+	tellTimeout = 2 * time.Second
 	// maxStatus limits the text for systemctl status.
 	maxStatus = 500
 )
@@ -48,6 +50,7 @@ func takeSupervisor(in *invocation) *supervisor {
 				return err
 			}
 			defer conn.Close()
+			_ = conn.SetWriteDeadline(time.Now().Add(tellTimeout)) // Write has the same error
 			_, err = conn.Write([]byte(message))
 			return err
 		}

@@ -120,6 +120,9 @@ func copyLog(r *request, w http.ResponseWriter, rc *http.ResponseController, str
 			}
 			buf.WriteString(line)
 			buf.WriteByte('\n')
+			if gap := stream.Gap(); gap != "" {
+				buf.WriteString(gap + "\n")
+			}
 			if len(stream.C) > 0 || buf.Buffered() == 0 {
 				continue
 			}

@@ -140,7 +140,6 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 // sendLines sends log lines until ctx is done. If lines were lost because the client
 // reads too slowly, it sends a line that says how many.
 func sendLines(ctx context.Context, lines *logs.Stream, send func(any) error) {
-	var told uint64
 	for {
 		select {
 		case <-ctx.Done():
@@ -153,12 +152,8 @@ func sendLines(ctx context.Context, lines *logs.Stream, send func(any) error) {
 				return
 			}
 		}
-		if lost := lines.Dropped(); lost > told && len(lines.C) == 0 {
-			notice := fmt.Sprintf("[WARN] %d log lines were dropped here: the reader is too slow", lost-told)
-			if send(&logRecord{Log: notice}) != nil {
-				return
-			}
-			told = lost
+		if gap := lines.Gap(); gap != "" && send(&logRecord{Log: gap}) != nil {
+			return
 		}
 	}
 }

@@ -84,5 +84,8 @@ func (e *Endpoints) monitor(ctx context.Context, c *rpc.Call) error {
 		if err := c.Send(frame); err != nil {
 			return nil // the reader has gone
 		}
+		if gap := stream.Gap(); gap != "" && c.Send(wire.LogFrame{Log: gap}) != nil {
+			return nil
+		}
 	}
 }

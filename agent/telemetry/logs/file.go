@@ -1,148 +1,142 @@
 package logs
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
+	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // FileOptions are the log_file settings.
 type FileOptions struct {
-	Path     string        // if it ends with a separator, "lictor.log" in that folder; without extension, ".log" is added
+	Path     string        // if it ends with a separator, <program>.log in that folder; without extension, ".log" is added
 	Duration time.Duration // maximum age of a file before it is rotated; 0 means no limit
 	Bytes    int           // maximum size of a file before it is rotated; 0 means no limit
 	MaxFiles int           // number of rotated files to keep; 0 means all, -1 means none
 }
 
-// File is a log file that rotates itself: it renames the old file to <base>-<unix
-// nanoseconds><ext> and opens a new one. It is safe for concurrent use. New files have
-// mode 0640, as in the family.
-type File struct {
+// file is a log file that rotates itself: it renames the old file to <base>-<unix
+// nanoseconds><ext> and opens a new one. It also opens a new one if another program, such as
+// logrotate, has renamed or removed the file. New files have mode 0640, as in the family. Only
+// the goroutine of its queue uses it.
+type file struct {
 	opts      FileOptions
-	dir       string
+	log       hclog.Logger
 	base, ext string
 
-	mu      sync.Mutex // guards the fields below
-	f       *os.File
-	size    int
-	created time.Time
+	f           *os.File    // nil while no file is open
+	info        os.FileInfo // of f
+	opened      time.Time
+	rotateFails bool // the log has said that the last rotation failed
 }
 
-// OpenFile opens the log file and appends to it if it exists. The caller must close it.
-func OpenFile(o FileOptions) (*File, error) {
-	if strings.HasSuffix(o.Path, "/") || strings.HasSuffix(o.Path, string(filepath.Separator)) {
-		o.Path = filepath.Join(o.Path, "lictor.log")
+func newFile(o FileOptions, program string, log hclog.Logger) *file {
+	if os.IsPathSeparator(o.Path[len(o.Path)-1]) {
+		o.Path = filepath.Join(o.Path, program+".log")
 	}
 	if filepath.Ext(o.Path) == "" {
 		o.Path += ".log"
 	}
 	ext := filepath.Ext(o.Path)
-	l := &File{
-		opts: o,
-		dir:  filepath.Dir(o.Path),
-		base: strings.TrimSuffix(filepath.Base(o.Path), ext),
-		ext:  ext,
-	}
-	if err := l.openLocked(); err != nil {
-		return nil, fmt.Errorf("log_file: %w", err)
-	}
-	return l, nil
+	return &file{opts: o, log: log, base: strings.TrimSuffix(filepath.Base(o.Path), ext), ext: ext}
 }
 
-func (l *File) openLocked() error {
-	if st, err := os.Lstat(l.opts.Path); err == nil && st.Mode()&os.ModeSymlink != 0 {
+// Write appends p, after rotating the file if that is due. If the rotation fails, it
+// writes to the old file, so that no line is lost.
+func (l *file) Write(p []byte) (int, error) {
+	if err := l.follow(); err != nil {
+		return 0, err
+	}
+	if l.due(len(p)) {
+		err := l.rotate()
+		if err != nil && !l.rotateFails {
+			l.log.Error("cannot rotate log_file", "error", err)
+		}
+		l.rotateFails = err != nil
+		if err := l.follow(); err != nil {
+			return 0, err
+		}
+	}
+	return l.f.Write(p)
+}
+
+// follow makes sure that the open file is the one that the path names, and updates l.info.
+func (l *file) follow() error {
+	info, err := os.Lstat(l.opts.Path)
+	if err == nil && l.f != nil && os.SameFile(info, l.info) {
+		l.info = info
+		return nil
+	}
+	l.Close()
+	if err == nil && info.Mode()&os.ModeSymlink != 0 {
 		return fmt.Errorf("%s is a symlink, which the agent does not follow; set log_file to the real path", l.opts.Path)
 	}
 	f, err := os.OpenFile(l.opts.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY|noFollow, 0o640)
 	if err != nil {
 		return err
 	}
-	st, err := f.Stat()
-	if err != nil {
+	if info, err = f.Stat(); err != nil {
 		f.Close()
 		return err
 	}
-	l.f, l.size, l.created = f, int(st.Size()), time.Now()
+	if l.info == nil || !os.SameFile(info, l.info) || info.Size() == 0 { // not after a rotation that failed
+		l.opened = time.Now()
+	}
+	l.f, l.info = f, info
 	return nil
 }
 
-// Write appends p, after rotating the file if that is due. If the rotation fails, it
-// still writes to the old file, so that no line is lost.
-func (l *File) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.f == nil {
-		return 0, os.ErrClosed
-	}
-	var rotateErr error
-	if l.dueLocked(len(p)) {
-		rotateErr = l.rotateLocked()
-	}
-	n, err := l.f.Write(p)
-	l.size += n
-	return n, errors.Join(err, rotateErr)
-}
-
-func (l *File) dueLocked(next int) bool {
-	if l.size == 0 {
+func (l *file) due(next int) bool {
+	size := l.info.Size()
+	if size == 0 || !l.info.Mode().IsRegular() {
 		return false
 	}
-	return l.opts.Bytes > 0 && l.size+next > l.opts.Bytes ||
-		l.opts.Duration > 0 && time.Since(l.created) >= l.opts.Duration
+	return l.opts.Bytes > 0 && size+int64(next) > int64(l.opts.Bytes) ||
+		l.opts.Duration > 0 && time.Since(l.opened) >= l.opts.Duration
 }
 
-func (l *File) rotateLocked() error {
-	old := filepath.Join(l.dir, l.base+"-"+strconv.FormatInt(time.Now().UnixNano(), 10)+l.ext)
+func (l *file) rotate() error {
+	l.Close() // Windows does not rename an open file
+	dir := filepath.Dir(l.opts.Path)
+	old := filepath.Join(dir, l.base+"-"+strconv.FormatInt(time.Now().UnixNano(), 10)+l.ext)
 	if err := os.Rename(l.opts.Path, old); err != nil {
-		l.created = time.Now() // so that the next attempt is not made for each line
 		return err
 	}
-	was := l.f
-	if err := l.openLocked(); err != nil {
-		return err // l.f is still open; it is the renamed file
-	}
-	was.Close()
-	return l.prune()
+	return l.prune(dir)
 }
 
-// prune removes the oldest rotated files if there are more than MaxFiles.
-func (l *File) prune() error {
+// prune removes the oldest rotated files if there are more than MaxFiles. It leaves files of
+// other programs alone, such as <base>-2<ext> and <base>-20260131<ext>.
+func (l *file) prune(dir string) error {
 	if l.opts.MaxFiles == 0 {
 		return nil
 	}
-	names, err := filepath.Glob(filepath.Join(l.dir, l.base+"-*"+l.ext))
-	if err != nil {
-		return err
-	}
-	names = slices.DeleteFunc(names, func(name string) bool {
-		stamp := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(name), l.base+"-"), l.ext)
-		_, err := strconv.ParseInt(stamp, 10, 64)
-		return err != nil
-	})
-	slices.Sort(names) // by age: the timestamps have the same length until the year 2286
-	for len(names) > max(l.opts.MaxFiles, 0) {
-		if err := os.Remove(names[0]); err != nil {
-			return err
+	entries, err := os.ReadDir(dir) // sorted by age: the timestamps have 19 digits until the year 2262
+	rotated := regexp.MustCompile(`^` + regexp.QuoteMeta(l.base) + `-\d{19}` + regexp.QuoteMeta(l.ext) + `$`)
+	var names []string
+	for _, e := range entries {
+		if rotated.MatchString(e.Name()) {
+			names = append(names, e.Name())
 		}
-		names = names[1:]
 	}
-	return nil
+	for ; len(names) > max(l.opts.MaxFiles, 0); names = names[1:] {
+		err = cmp.Or(err, os.Remove(filepath.Join(dir, names[0])))
+	}
+	return err
 }
 
-// Close closes the file. Later writes fail.
-func (l *File) Close() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.f == nil {
+// Close closes the file. The next write opens it again.
+func (l *file) Close() error {
+	f := l.f
+	l.f = nil
+	if f == nil {
 		return nil
 	}
-	err := l.f.Close()
-	l.f = nil
-	return err
+	return f.Close()
 }

@@ -1,11 +1,12 @@
 // Package logs provides the logger of the agent. It writes to the standard output and, if
 // configured, to a rotated file and to syslog. Monitors can listen to it, each with its
-// own log level. A monitor that reads too slowly loses lines, which are counted, but it
-// never blocks the agent.
+// own log level. The caller of a log line never waits for a disk or a reader: each output and
+// each monitor has a bounded queue, and lines that do not fit are dropped and counted.
 package logs
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -26,15 +27,21 @@ const timeFormat = "2006-01-02T15:04:05.000Z"
 // Log is the logger of the agent, with its monitors. It is safe for concurrent use.
 type Log struct {
 	hclog.InterceptLogger
-	closers []io.Closer
+	json    bool
+	outputs []io.Writer // set by New, never changed
+	own     []*Queue    // those of outputs that Close closes
 }
 
 // Options describe where the logger writes, besides the monitors.
 type Options struct {
-	Level  string // as in ParseLevel
-	JSON   bool
-	Output io.Writer   // usually the standard output
-	Extra  []io.Writer // the log file and syslog; Close closes those that are io.Closers
+	Level string // as in ParseLevel
+	JSON  bool
+	// Output gets each line at once, so it must not block. For the standard output it is a Queue,
+	// which stays the caller's. The log reports the failures of that queue.
+	Output  io.Writer
+	File    FileOptions // no file if Path is ""
+	Syslog  string      // the facility; "" means no syslog
+	Program string      // the tag in syslog, and the name of the file in a folder; "" means lictor
 }
 
 // ParseLevel parses the name of a log level, in upper or lower case. The HTTP API returns
@@ -52,39 +59,74 @@ func ParseLevel(name string) (hclog.Level, error) {
 }
 
 // New returns the logger of the agent. The caller must close it after everything that
-// logs has stopped.
+// logs has stopped. If a file or syslog cannot be opened, the other outputs say so, and the log
+// tries again.
 func New(o Options) (*Log, error) {
 	level, err := ParseLevel(o.Level)
 	if err != nil {
 		return nil, err
 	}
-	l := &Log{}
-	outs := append([]io.Writer{o.Output}, o.Extra...)
-	for _, w := range o.Extra {
-		if c, ok := w.(io.Closer); ok {
-			l.closers = append(l.closers, c)
+	l := &Log{json: o.JSON, outputs: []io.Writer{o.Output}}
+	l.InterceptLogger = hclog.NewInterceptLogger(format((*fanout)(l), level, o.JSON))
+	if q, ok := o.Output.(*Queue); ok {
+		q.reportTo(l)
+	}
+	program := cmp.Or(o.Program, "lictor")
+	if o.File.Path != "" {
+		l.add("log_file", newFile(o.File, program, l))
+	}
+	if o.Syslog != "" {
+		if w, err := newSyslog(o.Syslog, program); err != nil {
+			l.Error("the agent cannot write its log there: correct the setting, and restart the agent", "error", err)
+		} else {
+			l.add("syslog", w)
 		}
 	}
-	l.InterceptLogger = hclog.NewInterceptLogger(&hclog.LoggerOptions{
-		Name:       "agent",
-		Level:      level,
-		Output:     io.MultiWriter(outs...),
-		JSONFormat: o.JSON,
-		TimeFormat: timeFormat,
-		TimeFn:     utcNow,
-	})
+	for _, q := range l.own {
+		_, _ = q.Write(nil) // opens the output, also if the level lets no line through
+	}
 	return l, nil
 }
 
-// Close closes the log file and the syslog connection.
-func (l *Log) Close() error {
-	var first error
-	for _, c := range l.closers {
-		if err := c.Close(); err != nil && first == nil {
-			first = err
+func (l *Log) add(name string, out io.WriteCloser) {
+	q := NewQueue(name, out)
+	q.reportTo(l)
+	l.outputs, l.own = append(l.outputs, q), append(l.own, q)
+}
+
+// fanout writes each line to all outputs of a log, also if one fails.
+type fanout Log
+
+func (f *fanout) Write(p []byte) (int, error) { return f.LevelWrite(hclog.Info, p) }
+
+func (f *fanout) LevelWrite(level hclog.Level, p []byte) (int, error) {
+	for _, w := range f.outputs {
+		_, _ = writeLevel(w, level, p)
+	}
+	return len(p), nil
+}
+
+// Close writes the last lines to the log file and syslog, as Queue.Flush does, and closes both.
+func (l *Log) Close() {
+	var closing sync.WaitGroup
+	for _, q := range l.own {
+		closing.Go(q.Flush) // before any is closed: each may have to report to the other
+	}
+	closing.Wait()
+	for _, q := range l.own {
+		if q.Close(); q.idle() { // otherwise its goroutine may still use the output
+			q.out.(io.Closer).Close()
 		}
 	}
-	return first
+}
+
+// CloseFailed is Close for an agent that could not start. It first writes the reason to the log
+// file and syslog. The caller prints it on the standard error.
+func (l *Log) CloseFailed(reason error) {
+	for _, q := range l.own {
+		hclog.New(format(q, hclog.Error, l.json)).Error("the agent could not start", "error", reason)
+	}
+	l.Close()
 }
 
 // Stream has the lines for one monitor. Close closes C.
@@ -93,10 +135,19 @@ type Stream struct {
 
 	w    *streamWriter
 	stop func()
+	json bool
 }
 
-// Dropped returns how many lines were lost because C was not read fast enough.
-func (s *Stream) Dropped() uint64 { return s.w.dropped.Load() }
+// Gap returns a line that says how many lines were lost since the last such line, because C was
+// not read fast enough. It returns "" if none were, and until the reader has caught up.
+func (s *Stream) Gap() string {
+	if len(s.C) > 0 || s.w.dropped.Load() == 0 {
+		return ""
+	}
+	var line strings.Builder
+	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly", "lines", s.w.dropped.Swap(0))
+	return strings.TrimSuffix(line.String(), "\n")
+}
 
 // Close ends the stream. It may be called more than once.
 func (s *Stream) Close() { s.stop() }
@@ -109,21 +160,21 @@ func (l *Log) Monitor(level string, json bool) (*Stream, error) {
 		return nil, err
 	}
 	w := &streamWriter{ch: make(chan string, streamBuffer)}
-	sink := hclog.NewSinkAdapter(&hclog.LoggerOptions{
-		Level:      lv,
-		Output:     w,
-		JSONFormat: json,
-		TimeFormat: timeFormat,
-		TimeFn:     utcNow,
-	})
+	sink := hclog.NewSinkAdapter(format(w, lv, json))
 	l.RegisterSink(sink)
-	return &Stream{C: w.ch, w: w, stop: sync.OnceFunc(func() {
+	return &Stream{C: w.ch, w: w, json: json, stop: sync.OnceFunc(func() {
 		l.DeregisterSink(sink)
 		w.close()
 	})}, nil
 }
 
-func utcNow() time.Time { return time.Now().UTC() }
+// format returns the options of a logger that writes the agent's lines to w.
+func format(w io.Writer, level hclog.Level, json bool) *hclog.LoggerOptions {
+	return &hclog.LoggerOptions{
+		Name: "agent", Level: level, Output: w, JSONFormat: json,
+		TimeFormat: timeFormat, TimeFn: func() time.Time { return time.Now().UTC() },
+	}
+}
 
 // streamWriter queues the lines that a sink writes.
 type streamWriter struct {
@@ -144,6 +195,7 @@ func (w *streamWriter) Write(p []byte) (int, error) {
 	case w.ch <- string(bytes.TrimRight(p, "\n")):
 	default:
 		w.dropped.Add(1)
+		countDropped("monitor")
 	}
 	return len(p), nil
 }

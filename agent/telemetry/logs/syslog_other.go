@@ -7,7 +7,6 @@ import (
 	"io"
 )
 
-// OpenSyslog returns an error, because this system has no syslog.
-func OpenSyslog(string) (io.WriteCloser, error) {
+func newSyslog(_, _ string) (io.WriteCloser, error) {
 	return nil, errors.New("enable_syslog: this system has no syslog")
 }

@@ -3,10 +3,14 @@
 package logs
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"log/syslog"
 	"strings"
+	"syscall"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 var facilities = map[string]syslog.Priority{
@@ -17,37 +21,58 @@ var facilities = map[string]syslog.Priority{
 	"LOCAL4": syslog.LOG_LOCAL4, "LOCAL5": syslog.LOG_LOCAL5, "LOCAL6": syslog.LOG_LOCAL6, "LOCAL7": syslog.LOG_LOCAL7,
 }
 
-// OpenSyslog connects to the syslog daemon of this machine. The caller must close the
-// connection.
-func OpenSyslog(facility string) (io.WriteCloser, error) {
+// syslogSocket is where the syslog daemon listens. Empty means the usual places; only tests set it.
+var syslogSocket struct{ network, path string }
+
+// syslogWriter sends lines to the syslog daemon of this machine. It connects when it has a line,
+// so the daemon may start later, or restart. Only the goroutine of its queue uses it.
+type syslogWriter struct {
+	facility syslog.Priority
+	tag      string
+	w        *syslog.Writer // nil until the first connection; it connects again by itself
+}
+
+func newSyslog(facility, tag string) (io.WriteCloser, error) {
 	p, ok := facilities[strings.ToUpper(facility)]
 	if !ok {
 		return nil, fmt.Errorf("syslog_facility: unknown facility %.32q", facility)
 	}
-	w, err := syslog.New(p|syslog.LOG_NOTICE, "lictor")
+	return &syslogWriter{facility: p, tag: tag}, nil
+}
+
+func (s *syslogWriter) Write(p []byte) (int, error) { return s.LevelWrite(hclog.Info, p) }
+
+// LevelWrite sends a line with the severity that matches its level.
+func (s *syslogWriter) LevelWrite(level hclog.Level, p []byte) (_ int, err error) {
+	if s.w == nil {
+		if s.w, err = syslog.Dial(syslogSocket.network, syslogSocket.path, s.facility, s.tag); err != nil {
+			return 0, fmt.Errorf("no syslog daemon listens on this machine: %w", err)
+		}
+	}
+	send := s.w.Info
+	switch level {
+	case hclog.Error:
+		send = s.w.Err
+	case hclog.Warn:
+		send = s.w.Warning
+	case hclog.Debug, hclog.Trace:
+		send = s.w.Debug
+	}
+	// A line that is too long for the socket is cut: it would hold up all others for ever.
+	for text := string(p); text != ""; text = text[:len(text)/2] {
+		if err = send(text); !errors.Is(err, syscall.EMSGSIZE) {
+			break
+		}
+	}
 	if err != nil {
-		return nil, fmt.Errorf("enable_syslog: %w", err)
+		return 0, err
 	}
-	return levelWriter{w}, nil
+	return len(p), nil
 }
 
-// levelWriter sends each line with the severity that matches its log level.
-type levelWriter struct{ w *syslog.Writer }
-
-func (l levelWriter) Write(p []byte) (int, error) {
-	line := string(p)
-	var err error
-	switch {
-	case strings.Contains(line, "[ERROR]"):
-		err = l.w.Err(line)
-	case strings.Contains(line, "[WARN]"):
-		err = l.w.Warning(line)
-	case strings.Contains(line, "[DEBUG]"), strings.Contains(line, "[TRACE]"):
-		err = l.w.Debug(line)
-	default:
-		err = l.w.Info(line)
+func (s *syslogWriter) Close() error {
+	if s.w == nil {
+		return nil
 	}
-	return len(p), err
+	return s.w.Close()
 }
-
-func (l levelWriter) Close() error { return l.w.Close() }
