@@ -35,7 +35,7 @@ func agentCommand() *command {
 		about: "Runs an agent until it is stopped. SIGHUP makes it reload its configuration. An interrupt or SIGTERM stops it; " +
 			"skip_leave_on_interrupt and leave_on_terminate decide whether it leaves the cluster first. Before it stops, the agent answers the requests " +
 			"that have arrived, and a leader hands over to another server. A second signal stops the agent at once. " +
-			"The exit status is 0 if the agent stopped or left cleanly, and 1 if that failed, took too long or was interrupted.",
+			"The exit status is 0 if the agent stopped or left cleanly, also during its start, and 1 if that failed, took too long or was interrupted.",
 		ownSignals: true,
 		values: complete.Flags{
 			"-config-format":   complete.PredictSet("hcl", "json"),
@@ -46,71 +46,71 @@ func agentCommand() *command {
 		define: func(fs *flag.FlagSet) action {
 			flags := &config.Flags{}
 			flags.Register(fs)
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) > 0 {
-					hint := ""
-					if in.fs.Lookup(in.args[0]) != nil {
-						hint = " Did you mean -" + in.args[0] + "?"
-					}
-					return in.fail("==> Unexpected extra arguments: %q.%s", in.args, hint)
-				}
-				out := in.queueOutput()
-				defer out.close()
-				in.env.stdout = out.stdout
-				takeJoinToken(in, flags)
-				super := takeSupervisor(in)
-				removeDir, err := makeDevDir(in, flags)
-				if err != nil {
-					return in.fail("==> %s", err)
-				}
-				defer removeDir()
-				load := func() (*config.Config, error) { return config.Load(*flags) }
-				cfg, err := load()
-				if err != nil && in.fs.NFlag() == 0 {
-					return in.fail("==> %s\nTo try an agent without a configuration: %s agent -dev", err, program)
-				}
-				if err != nil {
-					return in.fail("==> %s", err)
-				}
-				if cfg, err = besideOthers(in, flags, cfg); err != nil {
-					return in.fail("==> %s", err)
-				}
-				// The agent has its own log. Some libraries of cloud providers also write to
-				// this one, but only what they have returned as an error already.
-				log.SetOutput(io.Discard)
-				signals, stop := notify()
-				defer stop()
-				defer super.extendStart()()
-				if cfg.Member.Wanted() {
-					super.waits("Joining the cluster")
-				}
-				if cfg, err = enroll(ctx, in, cfg, load); err != nil {
-					return in.fail("==> %s", err)
-				}
-				r := &agentRun{
-					in:       in,
-					signals:  signals,
-					quiet:    cfg.Log.JSON,
-					onInt:    !cfg.Join.SkipLeaveOnInterrupt,
-					onTerm:   cfg.Join.LeaveOnTerminate,
-					leaveMax: max(leaveTimeout, cfg.Join.LeaveDrainTime+leaveTimeout/2),
-					stdout:   out.stdout,
-					super:    super,
-				}
-				waits := func() {
-					r.stdout.Release("")
-					super.waits("Waiting for the servers")
-				}
-				return r.run(ctx, func() (node, error) {
-					n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: program, Load: load, Waits: waits})
-					if err != nil {
-						return nil, err
-					}
-					return n, nil
-				})
-			}
+			return func(ctx context.Context, in *invocation) int { return runAgent(ctx, in, flags) }
 		},
 	}
+}
+
+// runAgent loads the configuration, and runs an agent until it ends. It returns the exit status.
+func runAgent(ctx context.Context, in *invocation, flags *config.Flags) int {
+	if len(in.args) > 0 {
+		hint := ""
+		if in.fs.Lookup(in.args[0]) != nil {
+			hint = " Did you mean -" + in.args[0] + "?"
+		}
+		return in.fail("==> Unexpected extra arguments: %q.%s", in.args, hint)
+	}
+	out := in.queueOutput()
+	defer out.close()
+	in.env.stdout = out.stdout
+	signals, stop := notify()
+	defer stop()
+	takeJoinToken(in, flags)
+	super := takeSupervisor(in)
+	removeDir, err := makeDevDir(in, flags)
+	if err != nil {
+		return in.fail("==> %s", err)
+	}
+	defer removeDir()
+	load := func() (*config.Config, error) { return config.Load(*flags) }
+	cfg, err := load()
+	if err != nil && in.fs.NFlag() == 0 {
+		return in.fail("==> %s\nTo try an agent without a configuration: %s agent -dev", err, program)
+	}
+	if err != nil {
+		return in.fail("==> %s", err)
+	}
+	if cfg, err = besideOthers(in, flags, cfg); err != nil {
+		return in.fail("==> %s", err)
+	}
+	// The agent has its own log. Some libraries of cloud providers also write to
+	// this one, but only what they have returned as an error already.
+	log.SetOutput(io.Discard)
+	defer super.extendStart()()
+	if cfg.Member.Wanted() {
+		super.waits("Joining the cluster")
+	}
+	r := &agentRun{in: in, signals: signals, quiet: cfg.Log.JSON, stdout: out.stdout, super: super}
+	err = r.untilStopped(ctx, func(ctx context.Context) (err error) {
+		cfg, err = enroll(ctx, in, cfg, load)
+		return err
+	}, func() {})
+	if err != nil {
+		return r.notStarted("==> ", err)
+	}
+	r.onInt, r.onTerm = !cfg.Join.SkipLeaveOnInterrupt, cfg.Join.LeaveOnTerminate
+	r.leaveMax = max(leaveTimeout, cfg.Join.LeaveDrainTime+leaveTimeout/2)
+	waits := func() {
+		r.stdout.Release("")
+		super.waits("Waiting for the servers")
+	}
+	return r.run(ctx, func() (node, error) {
+		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: program, Load: load, Waits: waits})
+		if err != nil {
+			return nil, err
+		}
+		return n, nil
+	})
 }
 
 // notify returns a channel with the signals that the agent handles, and a function that
@@ -157,13 +157,10 @@ func (r *agentRun) run(ctx context.Context, build func() (node, error)) int {
 	r.stdout.Hold() // the banner comes before the log
 	n, err := build()
 	if err == nil {
-		var ok bool
-		if ok, err = r.start(ctx, n); err == nil && !ok {
-			return 1
-		}
+		err = r.untilStopped(ctx, n.Start, n.Shutdown)
 	}
 	if err != nil {
-		return r.in.fail("==> Error starting agent: %s%s", err, startHint(err))
+		return r.notStarted("==> Error starting agent: ", err)
 	}
 	first := ""
 	if !r.quiet {
@@ -172,6 +169,14 @@ func (r *agentRun) run(ctx context.Context, build func() (node, error)) int {
 	r.stdout.Release(first)
 	r.super.ready()
 	return r.wait(ctx, n)
+}
+
+// notStarted returns the exit status of an agent whose start has ended with err, and prints why.
+func (r *agentRun) notStarted(prefix string, err error) int {
+	if errors.Is(err, errStopped) {
+		return 0
+	}
+	return r.in.fail("%s%s%s", prefix, err, startHint(err))
 }
 
 // startHint says what to do if the agent cannot listen on an address. It returns "" for
@@ -189,34 +194,37 @@ func startHint(err error) string {
 	return ""
 }
 
-// start runs n.Start. It returns false and no error if a signal interrupted it.
-func (r *agentRun) start(ctx context.Context, n node) (bool, error) {
-	startCtx, cancel := context.WithCancel(ctx)
+// errStopped means that a signal has ended the start.
+var errStopped = errors.New("stopped by a signal")
+
+// untilStopped runs a step of the start. If a signal interrupts it, it returns errStopped, and
+// first calls undo if the step has succeeded all the same. A second signal ends the wait for the step.
+func (r *agentRun) untilStopped(ctx context.Context, step func(context.Context) error, undo func()) error {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	started := make(chan error, 1)
-	go func() { started <- n.Start(startCtx) }()
-	interrupted := false
-	for {
+	ended := make(chan error, 1)
+	go func() { ended <- step(ctx) }()
+	for interrupted := false; ; {
 		select {
-		case err := <-started:
-			if interrupted {
-				if err == nil {
-					n.Shutdown()
-				}
-				return false, nil
+		case err := <-ended:
+			if !interrupted {
+				return err
 			}
-			return err == nil, err
+			if err == nil {
+				undo()
+			}
+			return errStopped
 		case s := <-r.signals:
-			if s == syscall.SIGHUP {
+			switch {
+			case s == syscall.SIGHUP:
 				r.reloadLater = true
-				continue
+			case interrupted:
+				return fmt.Errorf("caught second signal: %s", s)
+			default:
+				r.say("==> Caught signal: %s", s)
+				interrupted = true
+				cancel()
 			}
-			if interrupted {
-				return false, nil
-			}
-			r.say("==> Caught signal: %s", s)
-			interrupted = true
-			cancel()
 		}
 	}
 }

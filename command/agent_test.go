@@ -236,7 +236,7 @@ func TestAgentExit(t *testing.T) {
 		"a hangup is no second one":  {&fakeNode{leaveBlocks: true}, []os.Signal{os.Interrupt, syscall.SIGHUP, os.Interrupt}, 1, 1, "Caught second signal"},
 		"signal during the shutdown": {&fakeNode{shutdownHangs: true}, []os.Signal{os.Interrupt, os.Interrupt}, 1, 1, ""},
 		"start fails":                {&fakeNode{startErr: boom}, nil, 1, 0, "==> Error starting agent: boom"},
-		"signal during the start":    {&fakeNode{startBlocks: true}, []os.Signal{syscall.SIGHUP, os.Interrupt}, 1, 0, ""},
+		"signal during the start":    {&fakeNode{startBlocks: true}, []os.Signal{syscall.SIGHUP, os.Interrupt}, 0, 0, ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -5,8 +5,6 @@ import (
 	"context"
 	"flag"
 	"os"
-	"os/signal"
-	"syscall"
 
 	"lictor/agent"
 	"lictor/agent/config"
@@ -48,8 +46,6 @@ func sayBefore(in *invocation, cfg *config.Config, name string) func(line string
 // enroll makes the agent a member of its cluster, if cfg asks for that. It prints each step. It
 // returns the configuration to start with.
 func enroll(ctx context.Context, in *invocation, cfg *config.Config, load func() (*config.Config, error)) (*config.Config, error) {
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	defer stop()
 	token := func() (string, error) { return enrollToken(in, cfg) }
 	changed, err := agent.Enroll(ctx, cfg, agent.EnrollOptions{Say: sayBefore(in, cfg, "agent.join"), Token: token})
 	if err != nil || !changed {

@@ -20,6 +20,9 @@ import (
 // so long.
 const lockTTL = 15 * time.Second
 
+// childFailed is the exit status with -child-exit-code if the child has failed.
+const childFailed = 2
+
 func lockCommand() *command {
 	return &command{
 		name:     "lock",
@@ -30,8 +33,8 @@ func lockCommand() *command {
 			"CHILD has LICTOR_LOCK_HELD=true and CONSUL_LOCK_HELD=true in its environment.\n" +
 			"If the lock is lost while CHILD runs, CHILD and all processes that it started get SIGTERM, and SIGKILL 5 seconds later. " +
 			"The same happens if lock gets SIGTERM, SIGHUP, SIGQUIT or an interrupt. A second signal kills them at once.\n" +
-			"The exit status is 0 if CHILD ran, even if it failed; 2 if it failed and -child-exit-code is given; and 1 if the lock could not be taken or was lost. " +
-			"If a signal stops lock, it ends as CHILD does: with the same exit status, or by the signal.",
+			"The exit status is 0 if CHILD ran, even if it failed or a signal has stopped lock; 2 if CHILD failed by itself and -child-exit-code is given; " +
+			"and 1 if the lock could not be taken or was lost. If a signal ends the wait for the lock, lock ends by that signal.",
 		example:     "lock service/db/leader 'run-leader --once'\nlock -n=3 -timeout=30s -shell=false batch/slots batch-job -v",
 		usesAPI:     true,
 		picksServer: true,
@@ -80,6 +83,8 @@ func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 		return in.misuse("Neither -timeout nor -monitor-retry may be negative")
 	}
 	prefix := kvKey(in.args[0])
+	out := in.queueOutput()
+	defer out.close()
 	say := func(format string, args ...any) {
 		if o.verbose {
 			in.ui.Output(fmt.Sprintf(format, args...))
@@ -139,6 +144,7 @@ func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 		return in.fail("Lock acquisition failed: it was not free within %s", o.timeout)
 	}
 	say("Starting handler")
+	out.flush()
 	status := o.handle(ctx, kill, in, lost, expired)
 	giveUpSoon()
 	explain := func(err error) error { return cmp.Or(context.Cause(lastCtx), c.explain(err)) }
@@ -156,10 +162,14 @@ func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 	default:
 		say("Cleanup succeeded")
 	}
+	if status == childFailed && ctx.Err() != nil {
+		return 0 // systemd signals the child, too, which may end before we notice our own signal
+	}
 	return status
 }
 
-// stoppedWaiting returns the exit status after a signal has ended the wait for the lock.
+// stoppedWaiting returns the exit status after a signal has ended the wait for the lock. The signal ends the process:
+// that is no failure for systemd, and no success for a script, whose child has not run.
 func stoppedWaiting(ctx context.Context, in *invocation) int {
 	in.ui.Error("Shutdown triggered during lock acquisition")
 	return in.endBy(stopSignal(ctx))
@@ -171,7 +181,7 @@ func (o *lockOptions) session(c *api.Client, args []string) (string, error) {
 		Name: o.name, TTL: lockTTL.String(), LockDelay: 15 * time.Second, Behavior: api.SessionBehaviorRelease,
 	}
 	if s.Name == "" {
-		s.Name = fmt.Sprintf("Lictor lock for '%s' at '%s'", childName(args[1:]), args[0])
+		s.Name = fmt.Sprintf("%s lock for '%s' at '%s'", product, childName(args[1:]), args[0])
 	}
 	if o.limit > 1 {
 		s.Behavior = api.SessionBehaviorDelete
@@ -268,11 +278,12 @@ func (o *lockOptions) handle(ctx, kill context.Context, in *invocation, lost, ex
 	case isLost.Load():
 		return in.fail("Lock lost, the child was stopped")
 	case ctx.Err() != nil:
-		return stopped(in, stopSignal(ctx), kill, err)
+		reportStop(in, kill, err)
+		return 0 // as in Consul; a unit that was stopped has not failed
 	case errors.As(err, &exit):
 		in.ui.Error(fmt.Sprintf("Error running handler: %s", err))
 		if o.exitCode {
-			return 2
+			return childFailed
 		}
 		return 0
 	case err != nil:
@@ -281,33 +292,20 @@ func (o *lockOptions) handle(ctx, kill context.Context, in *invocation, lost, ex
 	return 0
 }
 
-// stopped returns the exit status after the signal s has stopped the child, which ended with err. Supervisors expect
-// the status that the child would have without lock.
-func stopped(in *invocation, s syscall.Signal, kill context.Context, err error) int {
+// reportStop prints how a child has ended after SIGTERM, unless that was as expected.
+func reportStop(in *invocation, kill context.Context, err error) {
 	var exit *exec.ExitError
-	switch {
-	case err == nil, errors.Is(err, exec.ErrWaitDelay): // it may have left its output open, which does not matter any more
-		return 0
-	case !errors.As(err, &exit):
-		return in.fail("Error running handler: %s", err)
+	var by syscall.Signal
+	if errors.As(err, &exit) {
+		by = killedBy(exit)
 	}
-	switch by := killedBy(exit); by {
-	case 0:
+	switch {
+	case err == nil, by == syscall.SIGTERM, errors.Is(err, exec.ErrWaitDelay): // it may have left its output open
+	case by == syscall.SIGKILL && kill.Err() != nil:
+		in.ui.Error("The child was killed, because of the second signal")
+	case by == syscall.SIGKILL:
+		in.ui.Error(fmt.Sprintf("The child was killed, because it had not ended %s after SIGTERM", childGrace))
+	default:
 		in.ui.Error(fmt.Sprintf("Error running handler: %s", err))
-		return exit.ExitCode()
-	case syscall.SIGTERM: // the child always gets SIGTERM
-		return in.endBy(s)
-	case syscall.SIGKILL:
-		if kill.Err() != nil {
-			in.ui.Error("The child was killed, because of the second signal")
-		} else {
-			in.ui.Error(fmt.Sprintf("The child was killed, because it had not ended %s after SIGTERM", childGrace))
-		}
-		return 128 + int(by)
-	case syscall.SIGHUP, syscall.SIGINT:
-		return in.endBy(by)
-	default: // it crashed: this process must not, too
-		in.ui.Error(fmt.Sprintf("Error running handler: %s", err))
-		return 128 + int(by)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +21,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
 )
 
@@ -31,17 +31,18 @@ func lock(ctx context.Context, f *fakeKV, stdin string, args ...string) outcome 
 func TestLock(t *testing.T) {
 	t.Parallel()
 	const verbose = "Setting up lock at path: p/.lock\nAttempting lock acquisition\nStarting handler\nChild terminated, releasing lock\nCleanup succeeded\n"
+	around := func(child string) string { return strings.Replace(verbose, "handler\n", "handler\n"+child, 1) }
 	for _, tt := range []struct {
 		name    string
 		args    []string
 		status  int
-		out     string // without -verbose lines
+		out     string
 		errOut  string
 		session string
 	}{
-		{"runs", []string{"p", "echo $LICTOR_LOCK_HELD $CONSUL_LOCK_HELD"}, 0, verbose + "true true\n", "", "Lictor lock for 'echo' at 'p' 15s release"},
-		{"no shell", []string{"-shell=false", "p", "echo", "$HOME", "a  b"}, 0, verbose + "$HOME a  b\n", "", "Lictor lock for 'echo' at 'p' 15s release"},
-		{"stdin", []string{"-pass-stdin", "p", "cat"}, 0, verbose + "piped", "", "Lictor lock for 'cat' at 'p' 15s release"},
+		{"runs", []string{"p", "echo $LICTOR_LOCK_HELD $CONSUL_LOCK_HELD"}, 0, around("true true\n"), "", "Lictor lock for 'echo' at 'p' 15s release"},
+		{"no shell", []string{"-shell=false", "p", "echo", "$HOME", "a  b"}, 0, around("$HOME a  b\n"), "", "Lictor lock for 'echo' at 'p' 15s release"},
+		{"stdin", []string{"-pass-stdin", "p", "cat"}, 0, around("piped"), "", "Lictor lock for 'cat' at 'p' 15s release"},
 		{"named", []string{"-name=mine", "p", "true"}, 0, verbose, "", "mine 15s release"},
 		{"fails", []string{"p", "exit 7"}, 0, verbose, "Error running handler: exit status 7\n", "Lictor lock for 'exit' at 'p' 15s release"},
 		{"fails, and so do we", []string{"-child-exit-code", "p", "exit 7"}, 2, verbose, "Error running handler: exit status 7\n", "Lictor lock for 'exit' at 'p' 15s release"},
@@ -170,7 +171,7 @@ func TestStoppedLockEndsTheChildAndReleases(t *testing.T) {
 	pid := grandchild()
 	cancel()
 	got := <-done
-	if got.status != 128+15 || got.errOut != "" || !strings.HasSuffix(got.out, "releasing lock\nCleanup succeeded\n") {
+	if got.status != 0 || got.errOut != "" || !strings.HasSuffix(got.out, "releasing lock\nCleanup succeeded\n") {
 		t.Errorf("%+v", got)
 	}
 	isGone(t, pid)
@@ -198,24 +199,23 @@ func startLock(t *testing.T, addr, onTerm string, launcher ...string) (cmd *exec
 	return cmd, readPID(t, fifo), errOut
 }
 
-// If a signal stops the lock, supervisors see that the process ends as the child does.
+// If a signal stops the lock, supervisors see no failure, however the child ends.
 func TestLockUnderASupervisor(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name, onTerm string
 		signal       syscall.Signal
 		again        bool // send the signal until the child is gone
-		want         string
 		errOut       string
 	}{
-		{"ends well", "exit 0", syscall.SIGTERM, false, "exit status 0", ""},
-		{"fails", "exit 7", syscall.SIGTERM, false, "exit status 7", "Error running handler: exit status 7\n"},
-		{"ends by SIGTERM", "trap - TERM; kill $$", syscall.SIGTERM, false, "signal: terminated", ""},
-		{"ends by an interrupt", "trap - TERM; kill $$", syscall.SIGINT, false, "signal: interrupt", ""},
-		{"loses its terminal", "trap - TERM; kill $$", syscall.SIGHUP, false, "signal: hangup", ""},
-		{"quits", "trap - TERM; kill $$", syscall.SIGQUIT, false, "exit status 131", ""},
-		{"crashes", "kill -SEGV $$", syscall.SIGTERM, false, "exit status 139", "Error running handler: signal: segmentation fault\n"},
-		{"does not end", ":", syscall.SIGTERM, true, "exit status 137", "The child was killed, because of the second signal\n"},
+		{"ends well", "exit 0", syscall.SIGTERM, false, ""},
+		{"fails", "exit 7", syscall.SIGTERM, false, "Error running handler: exit status 7\n"},
+		{"ends by SIGTERM", "trap - TERM; kill $$", syscall.SIGTERM, false, ""},
+		{"ends by an interrupt", "trap - TERM; kill $$", syscall.SIGINT, false, ""},
+		{"loses its terminal", "trap - TERM; kill $$", syscall.SIGHUP, false, ""},
+		{"quits", "trap - TERM; kill $$", syscall.SIGQUIT, false, ""},
+		{"crashes", "kill -SEGV $$", syscall.SIGTERM, false, "Error running handler: signal: segmentation fault\n"},
+		{"does not end", ":", syscall.SIGTERM, true, "The child was killed, because of the second signal\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -234,8 +234,8 @@ func TestLockUnderASupervisor(t *testing.T) {
 			}
 			text := strings.ReplaceAll(errOut.String(), "Terminated\n", "") // from the shell, about its sleep
 			text = strings.ReplaceAll(text, " (core dumped)", "")           // if the system wants that
-			if got := cmd.ProcessState.String(); got != tt.want || text != tt.errOut {
-				t.Errorf("it ended with %s and %q, want %s and %q", got, text, tt.want, tt.errOut)
+			if got := cmd.ProcessState.String(); got != "exit status 0" || text != tt.errOut {
+				t.Errorf("it ended with %s and %q, want status 0 and %q", got, text, tt.errOut)
 			}
 			if keys, sessions := f.state(); len(keys) > 0 || len(sessions) > 0 {
 				t.Errorf("left behind: %v %v", keys, sessions)
@@ -290,14 +290,14 @@ func TestLockWithASilentAgent(t *testing.T) {
 				f.ServeHTTP(w, r)
 			}))
 			t.Cleanup(srv.Close)
-			ui := cli.NewMockUi()
+			var stderr strings.Builder
 			in := &invocation{
-				env: &environment{getenv: func(string) string { return "" }, stdout: io.Discard, stderr: io.Discard}, ui: ui,
+				env:  &environment{getenv: func(string) string { return "" }, stdout: io.Discard, stderr: &stderr},
 				args: []string{"p", "true"}, target: &targetFlags{httpAddr: srv.URL},
 			}
 			o := &lockOptions{limit: 1, shell: true, patience: 100 * time.Millisecond}
-			if status := o.run(ctx, t.Context(), in); !strings.Contains(ui.ErrorWriter.String(), errOut) {
-				t.Errorf("status %d, errors %q, want %q", status, ui.ErrorWriter, errOut)
+			if status := o.run(ctx, t.Context(), in); !strings.Contains(stderr.String(), errOut) {
+				t.Errorf("status %d, errors %q, want %q", status, &stderr, errOut)
 			}
 		})
 	}
@@ -350,13 +350,12 @@ func TestSessionExpiresWithoutAnswers(t *testing.T) {
 
 func TestLockIgnoresALostTerminalBelowNohup(t *testing.T) {
 	t.Parallel()
-	cmd, _, errOut := startLock(t, serveKV(t).addr, "trap - TERM; kill $$", "nohup")
-	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGTERM} {
-		if err := cmd.Process.Signal(s); err != nil {
-			t.Fatal(err)
-		}
+	cmd, _, errOut := startLock(t, serveKV(t).addr, "exit 0", "nohup")
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", cmd.Process.Pid))
+	if err == nil && !regexp.MustCompile(`(?m)^SigIgn:.*[13579bdf]$`).Match(status) { // SIGHUP is the lowest bit
+		t.Errorf("it does not ignore SIGHUP:\n%s", status)
 	}
-	if err := cmd.Wait(); err == nil || err.Error() != "signal: terminated" {
+	if err := errors.Join(cmd.Process.Signal(syscall.SIGHUP), cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
 		t.Errorf("it ended with %v and %q", err, errOut)
 	}
 }

@@ -68,7 +68,7 @@ type environment struct {
 // Main runs the command line args (without the program's name) and returns the exit status.
 // It blocks until the command is done. The first interrupt or SIGTERM cancels the command, and
 // a second one kills the process. The commands agent, lock and watch handle signals themselves.
-// If a signal has ended lock, Main does not return, but lets that signal end the process.
+// If a signal has ended the wait for a lock, Main does not return, but lets that signal end the process.
 func Main(ctx context.Context, args []string) int {
 	env := &environment{
 		ctx: ctx,

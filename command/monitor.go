@@ -5,9 +5,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"time"
 
 	"github.com/posener/complete"
 )
+
+// lastLineWait is how long monitor waits for the reader of its output after a signal.
+const lastLineWait = time.Second
 
 func monitorCommand() *command {
 	return &command{
@@ -26,7 +30,17 @@ func monitorCommand() *command {
 					return 1
 				}
 				defer c.Close()
-				err := c.Monitor(ctx, *level, *json, func(line string) { fmt.Fprintln(in.env.stdout, calmText(line)) })
+				ended := make(chan error, 1)
+				go func() {
+					ended <- c.Monitor(ctx, *level, *json, func(line string) { fmt.Fprintln(in.env.stdout, calmText(line)) })
+				}()
+				stuck := make(chan struct{})
+				defer context.AfterFunc(ctx, func() { time.AfterFunc(lastLineWait, func() { close(stuck) }) })()
+				var err error
+				select {
+				case err = <-ended:
+				case <-stuck:
+				}
 				switch {
 				case ctx.Err() != nil, err == nil:
 					return 0

@@ -171,7 +171,10 @@ func (o *watchOptions) run(ctx, kill context.Context, in *invocation) int {
 		in.ui.Output(string(text))
 		return 0
 	}
+	out := in.queueOutput()
+	defer out.close()
 	err = w.follow(ctx, func(index uint64, data []byte) error {
+		out.flush()
 		number := strconv.FormatUint(index, 10)
 		err := child{
 			args: in.args, shell: o.shell, stdin: bytes.NewReader(data),
