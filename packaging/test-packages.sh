@@ -29,6 +29,9 @@ echo "$*" >>/test/calls
 END
 chmod 755 "$root/bin/systemctl"
 
+rm -f "$root/usr/sbin/policy-rc.d" # images of containers have one
+stopped=$'disable lictor.service\nstop lictor.service'
+
 fail() { echo "FAIL: $*" >&2; exit 1; }
 
 # step runs a command in the copy. Then it compares the calls of systemctl with the first argument.
@@ -87,7 +90,7 @@ next_steps no
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl" || fail "the upgrade changed the configuration"
 [ -e "$root/etc/lictor.d/lictor.hcl.dpkg-dist" ] || fail "the upgrade did not leave its new sample configuration"
 
-step "disable --now lictor.service" dpkg --remove lictor
+step "$stopped" dpkg --remove lictor
 [ ! -e "$root/usr/bin/lictor" ] || fail "the program is still there"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl" || fail "the removal changed the configuration"
 
@@ -96,6 +99,14 @@ step "" dpkg --purge lictor
 [ -e "$root/var/lib/lictor/state" ] || fail "the purge deleted the state"
 left=$(cd "$work/changes" && find usr etc -name '*lictor*')
 [ -z "$left" ] || fail "these files are left: $left"
+
+# An administrator forbids packages to start and stop services.
+printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d"
+chmod 755 "$root/usr/sbin/policy-rc.d"
+step "" dpkg --install /test/old.deb
+step "" dpkg --install /test/new.deb
+step "disable lictor.service" dpkg --purge lictor
+rm "$root/usr/sbin/policy-rc.d"
 echo "The .deb is installed, upgraded, removed and purged correctly."
 
 if ! command -v rpm >/dev/null; then
@@ -111,7 +122,7 @@ next_steps yes
 installed
 echo '# My line' >>"$root/etc/lictor.d/lictor.hcl"
 echo state >"$root/var/lib/lictor/state"
-step "disable --now lictor.service" rpm --erase lictor
+step "$stopped" rpm --erase lictor
 [ ! -e "$root/usr/bin/lictor" ] || fail "the program is still there"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl.rpmsave" || fail "the removal deleted the configuration"
 [ -e "$root/var/lib/lictor/state" ] || fail "the removal deleted the state"

@@ -6,7 +6,9 @@
 set -e
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
-	systemctl try-restart lictor.service ||
+	# On Debian, policy-rc.d may forbid the restart, and deb-systemd-invoke asks it.
+	invoke=$(command -v deb-systemd-invoke || echo systemctl)
+	"$invoke" try-restart lictor.service ||
 		echo "lictor: the new version did not start. See: journalctl -u lictor" >&2
 fi
 case "$1 $2" in
