@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -163,7 +164,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		}
 	}
 	a.openTokens(cfg)
-	if a.metrics, err = telemetry.Open(cfg.Telemetry, telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server}); err != nil {
+	if a.metrics, err = telemetry.Open(cfg.Telemetry, telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server}, a.log.Named("telemetry")); err != nil {
 		return nil, err
 	}
 	if a.nodeID, err = nodeID(cfg.Node); err != nil {
@@ -191,6 +192,13 @@ func openLogger(cfg config.Log, o Options) (*logs.Log, error) {
 		Level: cfg.Level, JSON: cfg.JSON, Output: o.Output, Program: o.Program, Syslog: facility,
 		File: logs.FileOptions{Path: cfg.File, Duration: cfg.RotateDuration, Bytes: cfg.RotateBytes, MaxFiles: cfg.RotateMaxFiles},
 	})
+}
+
+// LibraryLog returns a writer for the log of the standard library, which belongs to the process.
+// Libraries write there what nobody has to act on, and those of clouds may quote credentials.
+func (a *Agent) LibraryLog() io.Writer {
+	j := a.cfg.Load().Join
+	return clouds.LogWriter(a.log.Named("library"), slices.Concat(j.CloudLAN, j.CloudWAN)...)
 }
 
 func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
@@ -316,7 +324,7 @@ func (a *Agent) runParts(ctx context.Context, cfg *config.Config) {
 	a.serveClients(ctx)
 	a.serveDNS(ctx)
 	if d := a.metrics.Dogstatsd; d != nil {
-		a.serve(ctx, "dogstatsd", func(ctx context.Context) error { return d.Run(ctx, a.log.Named("telemetry")) })
+		a.serve(ctx, "dogstatsd", d.Run)
 	}
 	a.serve(ctx, "expiry", every(recheckEvery, a.closeRefused))
 	a.serve(ctx, "expiry warnings", a.tls.WatchExpiry)

@@ -16,7 +16,9 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/config"
+	"lictor/agent/config/discover/clouds"
 	"lictor/agent/telemetry/logs"
+	"lictor/command/winservice"
 	"lictor/rpc/wire"
 
 	"github.com/coreos/go-systemd/v22/daemon"
@@ -46,13 +48,20 @@ func agentCommand() *command {
 		define: func(fs *flag.FlagSet) action {
 			flags := &config.Flags{}
 			flags.Register(fs)
-			return func(ctx context.Context, in *invocation) int { return runAgent(ctx, in, flags) }
+			return func(ctx context.Context, in *invocation) int {
+				status, err := winservice.Run(func(requests <-chan os.Signal) int { return runAgent(ctx, in, flags, requests) })
+				if err != nil {
+					return in.fail("==> Cannot run as a service: %s", err)
+				}
+				return status
+			}
 		},
 	}
 }
 
 // runAgent loads the configuration, and runs an agent until it ends. It returns the exit status.
-func runAgent(ctx context.Context, in *invocation, flags *config.Flags) int {
+// signals is nil unless the agent is a service of Windows.
+func runAgent(ctx context.Context, in *invocation, flags *config.Flags, signals <-chan os.Signal) int {
 	if len(in.args) > 0 {
 		hint := ""
 		if in.fs.Lookup(in.args[0]) != nil {
@@ -60,11 +69,19 @@ func runAgent(ctx context.Context, in *invocation, flags *config.Flags) int {
 		}
 		return in.fail("==> Unexpected extra arguments: %q.%s", in.args, hint)
 	}
+	if signals != nil {
+		in.env.stdout, in.env.stderr = io.Discard, io.Discard // a service has neither
+	}
 	out := in.queueOutput()
 	defer out.close()
 	in.env.stdout = out.stdout
-	signals, stop := notify()
-	defer stop()
+	if signals == nil {
+		c := make(chan os.Signal, 8)
+		signal.Notify(c, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+		defer signal.Stop(c)
+		signals = c
+	}
+	clouds.BypassProxy()
 	takeJoinToken(in, flags)
 	super := takeSupervisor(in)
 	removeDir, err := makeDevDir(in, flags)
@@ -83,9 +100,8 @@ func runAgent(ctx context.Context, in *invocation, flags *config.Flags) int {
 	if cfg, err = besideOthers(in, flags, cfg); err != nil {
 		return in.fail("==> %s", err)
 	}
-	// The agent has its own log. Some libraries of cloud providers also write to
-	// this one, but only what they have returned as an error already.
-	log.SetOutput(io.Discard)
+	log.SetFlags(0)
+	log.SetOutput(io.Discard) // until the agent has its log
 	defer super.extendStart()()
 	if cfg.Member.Wanted() {
 		super.waits("Joining the cluster")
@@ -109,16 +125,9 @@ func runAgent(ctx context.Context, in *invocation, flags *config.Flags) int {
 		if err != nil {
 			return nil, err
 		}
+		log.SetOutput(n.LibraryLog())
 		return n, nil
 	})
-}
-
-// notify returns a channel with the signals that the agent handles, and a function that
-// restores their default handling.
-func notify() (<-chan os.Signal, func()) {
-	signals := make(chan os.Signal, 8)
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	return signals, func() { signal.Stop(signals) }
 }
 
 // node is the part of *agent.Agent that agentRun uses. Tests replace it.

@@ -80,7 +80,8 @@ var arrows = []struct {
 	{"lictor/agent/httpapi", []string{"lictor/agent/acl", "lictor/agent/acl/tokens", "lictor/agent/localrpc/peercred", "lictor/rpc/wire/answers", "lictor/rpc/wire/filter", "lictor/rpc/flight", "lictor/agent/httpapi/leaf", "lictor/agent/httpapi/views", "lictor/agent/encryption/proof", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/services/registry", "lictor/agent/config/decode", "lictor/agent/services/script", "lictor/connlimit", "lictor/loglimit", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
 	{"lictor/agent/telemetry", []string{"lictor/agent/config", "lictor/rpc/wire", "lictor/tlsutil", "lictor/version"}, "it sends metrics, and does not know who measures"},
 	{"lictor/agent", []string{"lictor/agent", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it does not know who starts it"},
-	{"lictor/command", []string{"lictor/agent", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/textfile", "lictor/tlsutil", "lictor/version"}, "it is started by main"},
+	{"lictor/command/winservice", nil, "the service manager starts a process, whatever it does"},
+	{"lictor/command", []string{"lictor/command/winservice", "lictor/agent", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/textfile", "lictor/tlsutil", "lictor/version"}, "it is started by main"},
 	{"lictor/test", []string{"lictor/test", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/agent", "lictor/command", "lictor/version"}, "tests may know everything"},
 	{"lictor", []string{"lictor/command", "lictor/version"}, "main only wires"},
 }

@@ -53,8 +53,8 @@ func (c *cleaner) SetGaugeWithLabels(key []string, v float32, labels []metrics.L
 		return
 	}
 	c.prom.SetGaugeWithLabels(key, v, labels)
-	if i := slices.Index(key, c.host); c.host != "" && i >= 0 && i < 2 {
-		c.prom.SetGaugeWithLabels(slices.Delete(slices.Clone(key), i, i+1), v, labels)
+	if short := withoutHost(key, c.host); len(short) < len(key) {
+		c.prom.SetGaugeWithLabels(short, v, labels)
 	}
 }
 

@@ -2,69 +2,137 @@ package telemetry
 
 import (
 	"context"
+	"net"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
+	"github.com/DataDog/datadog-go/statsd"
 	"github.com/hashicorp/go-metrics"
-	"github.com/hashicorp/go-metrics/datadog"
 )
 
-// dogstatsdRetry is the time between attempts to find the address of the DogStatsD server.
-const dogstatsdRetry = 10 * time.Second
+const (
+	// dogstatsdRetry is the time between a failure and the next connection.
+	dogstatsdRetry = 5 * time.Second
+	// dogstatsdTimeout limits a write: a unix socket blocks if the server does not read.
+	dogstatsdTimeout = 100 * time.Millisecond
+)
 
-// Dogstatsd sends metrics to a DogStatsD server. It drops them until Run has found the address of
-// the server, which may not be in DNS yet when the machine boots.
+// Dogstatsd sends metrics to a DogStatsD server while Run runs. It is used in place of the sink of
+// go-metrics, which never reports that the server cannot be reached, and looks its name up only once.
 type Dogstatsd struct {
+	addr   string
+	tags   []string
+	once   bool // give up if the first connection fails
+	log    metrics.SinkLogger
+	client atomic.Pointer[statsd.Client]
+}
+
+// Run sends metrics until ctx ends.
+func (d *Dogstatsd) Run(ctx context.Context) error {
+	conn := &dogstatsdConn{addr: d.addr, log: d.log, ctx: ctx}
+	if conn.connect() != nil && d.once {
+		return nil
+	}
+	client, err := statsd.NewWithWriter(conn, statsd.WithoutTelemetry())
+	if err != nil {
+		return err
+	}
+	client.Tags = d.tags
+	d.client.Store(client)
+	<-ctx.Done()
+	d.client.Store(nil)
+	return client.Close() // sends the last metrics
+}
+
+// dogstatsdConn is the connection for the client, which buffers metrics and writes them from a
+// goroutine of its own.
+type dogstatsdConn struct {
 	addr string
-	tags []string
-	once bool // do not try again
-	sink atomic.Pointer[datadog.DogStatsdSink]
+	log  metrics.SinkLogger
+	ctx  context.Context // ends the search for the address
+
+	mu    sync.Mutex // guards the fields below
+	conn  net.Conn   // nil after a failure
+	retry time.Time  // when to connect again
 }
 
-// Run opens the connection. It returns when that has worked, or when ctx ends.
-func (d *Dogstatsd) Run(ctx context.Context, log hclog.Logger) error {
-	for first := true; ; first = false {
-		s, err := datadog.NewDogStatsdSink(d.addr, "")
-		if err == nil {
-			s.SetTags(d.tags)
-			d.sink.Store(s)
-			return nil
-		}
-		if first {
-			log.Error("no metrics are sent to telemetry.dogstatsd_addr, because the address cannot be used", "error", err)
-		}
-		if d.once {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(dogstatsdRetry):
-		}
+// connect expects the lock, or that the client does not run yet.
+func (c *dogstatsdConn) connect() (err error) {
+	network, addr := "udp", c.addr
+	if path, ok := strings.CutPrefix(addr, "unix://"); ok {
+		network, addr = "unixgram", path
+	}
+	if c.conn, err = new(net.Dialer).DialContext(c.ctx, network, addr); err != nil {
+		c.failed(err)
+	}
+	return err
+}
+
+func (c *dogstatsdConn) failed(err error) {
+	c.conn, c.retry = nil, time.Now().Add(dogstatsdRetry)
+	if c.ctx.Err() == nil {
+		c.log.Error("cannot send metrics", "error", err)
 	}
 }
 
-func (d *Dogstatsd) send(use func(*datadog.DogStatsdSink)) {
-	if s := d.sink.Load(); s != nil {
-		use(s)
+func (c *dogstatsdConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn == nil && (time.Now().Before(c.retry) || c.connect() != nil) {
+		return 0, net.ErrClosed
 	}
+	_ = c.conn.SetWriteDeadline(time.Now().Add(dogstatsdTimeout)) // Write has the same error
+	n, err := c.conn.Write(p)
+	if err != nil {
+		c.conn.Close()
+		c.failed(err)
+	}
+	return n, err
 }
 
-// The methods below implement metrics.MetricSink.
+func (c *dogstatsdConn) SetWriteTimeout(time.Duration) error { return nil }
 
-func (d *Dogstatsd) SetGauge(key []string, v float32) { d.SetGaugeWithLabels(key, v, nil) }
-func (d *Dogstatsd) SetGaugeWithLabels(key []string, v float32, l []metrics.Label) {
-	d.send(func(s *datadog.DogStatsdSink) { s.SetGaugeWithLabels(key, v, l) })
+func (c *dogstatsdConn) Close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn == nil {
+		return nil
+	}
+	return c.conn.Close()
 }
-func (d *Dogstatsd) EmitKey(key []string, v float32) {
-	d.send(func(s *datadog.DogStatsdSink) { s.EmitKey(key, v) })
+
+// dogstatsdWord replaces the characters that separate the parts of a line.
+var dogstatsdWord = strings.NewReplacer(":", "_", " ", "_", "|", "_", ",", "_", "\n", "_").Replace
+
+// send calls a method of the client. Its errors mean that a buffer is full, and the metric is lost.
+func send[V any](d *Dogstatsd, method func(*statsd.Client, string, V, []string, float64) error, key []string, v V, labels []metrics.Label) {
+	client := d.client.Load()
+	if client == nil {
+		return
+	}
+	tags := make([]string, len(labels))
+	for i, l := range labels {
+		if tags[i] = dogstatsdWord(l.Name); l.Value != "" {
+			tags[i] += ":" + dogstatsdWord(l.Value)
+		}
+	}
+	_ = method(client, dogstatsdWord(strings.Join(key, ".")), v, tags, 1)
 }
+
+// The methods below implement metrics.MetricSink. DogStatsD has nothing for EmitKey.
+
+func (d *Dogstatsd) EmitKey([]string, float32)           {}
+func (d *Dogstatsd) SetGauge(key []string, v float32)    { d.SetGaugeWithLabels(key, v, nil) }
 func (d *Dogstatsd) IncrCounter(key []string, v float32) { d.IncrCounterWithLabels(key, v, nil) }
-func (d *Dogstatsd) IncrCounterWithLabels(key []string, v float32, l []metrics.Label) {
-	d.send(func(s *datadog.DogStatsdSink) { s.IncrCounterWithLabels(key, v, l) })
+func (d *Dogstatsd) AddSample(key []string, v float32)   { d.AddSampleWithLabels(key, v, nil) }
+func (d *Dogstatsd) SetGaugeWithLabels(key []string, v float32, l []metrics.Label) {
+	send(d, (*statsd.Client).Gauge, key, float64(v), l)
 }
-func (d *Dogstatsd) AddSample(key []string, v float32) { d.AddSampleWithLabels(key, v, nil) }
+func (d *Dogstatsd) IncrCounterWithLabels(key []string, v float32, l []metrics.Label) {
+	send(d, (*statsd.Client).Count, key, int64(v), l)
+}
 func (d *Dogstatsd) AddSampleWithLabels(key []string, v float32, l []metrics.Label) {
-	d.send(func(s *datadog.DogStatsdSink) { s.AddSampleWithLabels(key, v, l) })
+	send(d, (*statsd.Client).TimeInMilliseconds, key, float64(v), l)
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 	metricsprom "github.com/hashicorp/go-metrics/prometheus"
 	"github.com/prometheus/client_golang/prometheus"
@@ -46,36 +47,32 @@ type Agent struct {
 }
 
 // Open opens the metric sinks and makes them global for the process, because the libraries report
-// to the global ones.
-func Open(cfg config.Telemetry, agent Agent) (*Sinks, error) {
+// to the global ones. log hears about receivers that cannot be reached.
+func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	t := &Sinks{Memory: metrics.NewInmemSink(interval, retention)}
 	out := &cleaner{sinks: metrics.FanoutSink{t.Memory}}
-	add := func(key, addr string, open func(string) (metrics.MetricSink, error)) error {
-		if addr == "" {
-			return nil
-		}
-		s, err := open(addr)
+	mc := metrics.DefaultConfig(cfg.Prefix)
+	if !cfg.DisableHostname {
+		out.host = mc.HostName
+	}
+	if cfg.StatsdAddr != "" {
+		s, err := metrics.NewStatsdSinkWithLogger(cfg.StatsdAddr, newFailureLog(log, "statsd_address"))
 		if err != nil {
-			return fmt.Errorf("telemetry.%s: %w", key, err)
+			return nil, fmt.Errorf("telemetry.statsd_address: %w", err)
 		}
-		out.sinks = append(out.sinks, s)
-		return nil
+		out.sinks = append(out.sinks, absoluteGauges{s})
 	}
-	if err := add("statsd_address", cfg.StatsdAddr, func(a string) (metrics.MetricSink, error) {
-		return metrics.NewStatsdSink(a)
-	}); err != nil {
-		return nil, err
-	}
-	if err := add("statsite_address", cfg.StatsiteAddr, func(a string) (metrics.MetricSink, error) {
-		return metrics.NewStatsiteSink(a)
-	}); err != nil {
-		return nil, err
+	if cfg.StatsiteAddr != "" {
+		s, err := metrics.NewStatsiteSinkWithLogger(cfg.StatsiteAddr, newFailureLog(log, "statsite_address"))
+		if err != nil {
+			return nil, fmt.Errorf("telemetry.statsite_address: %w", err)
+		}
+		out.sinks = append(out.sinks, absoluteGauges{s})
 	}
 	if cfg.DogstatsdAddr != "" {
-		t.Dogstatsd = &Dogstatsd{addr: cfg.DogstatsdAddr, tags: cfg.DogstatsdTags, once: !cfg.RetryFailedConfiguration}
-		out.sinks = append(out.sinks, t.Dogstatsd)
+		t.Dogstatsd = &Dogstatsd{addr: cfg.DogstatsdAddr, tags: cfg.DogstatsdTags, once: !cfg.RetryFailedConfiguration, log: newFailureLog(log, "dogstatsd_addr")}
+		out.sinks = append(out.sinks, hostless{t.Dogstatsd, out.host})
 	}
-	mc := metrics.DefaultConfig(cfg.Prefix)
 	if cfg.PrometheusRetention > 0 {
 		t.prom = prometheus.NewRegistry()
 		t.prom.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -86,9 +83,6 @@ func Open(cfg config.Telemetry, agent Agent) (*Sinks, error) {
 			return nil, fmt.Errorf("telemetry.prometheus_retention_time: %w", err)
 		}
 		out.prom = s
-		if !cfg.DisableHostname {
-			out.host = mc.HostName
-		}
 	}
 	mc.EnableRuntimeMetrics = false // see Measure
 	mc.EnableHostname = !cfg.DisableHostname

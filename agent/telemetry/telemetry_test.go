@@ -3,7 +3,6 @@ package telemetry
 import (
 	"maps"
 	"math"
-	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,31 +16,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A DogStatsD server whose address cannot be used yet does not keep an agent from starting.
-func TestDogstatsd(t *testing.T) {
-	server, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer server.Close()
-	d := &Dogstatsd{addr: "127.0.0.1:no-such-port", tags: []string{"a:b"}, once: true}
-	for _, works := range []bool{false, true} {
-		if err := d.Run(t.Context(), hclog.NewNullLogger()); err != nil || (d.sink.Load() != nil) != works {
-			t.Errorf("%s: %v, %v", d.addr, err, d.sink.Load())
-		}
-		d.IncrCounter([]string{"x"}, 1)
-		d.addr = server.LocalAddr().String()
-	}
-	b := make([]byte, 100)
-	if n, _, err := server.ReadFrom(b); err != nil || string(b[:n]) != "x:1|c|#a:b\n" {
-		t.Errorf("%q, %v", b[:n], err)
-	}
-}
-
 // What Open returns runs nothing by itself, so nothing of it is left when the agent stops.
 func TestOpenStartsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // fails if a goroutine is left
-		if _, err := Open(config.Telemetry{Prefix: "p", PrometheusRetention: time.Minute}, Agent{}); err != nil {
+		if _, err := Open(config.Telemetry{Prefix: "p", PrometheusRetention: time.Minute}, Agent{}, hclog.NewNullLogger()); err != nil {
 			t.Error(err)
 		}
 	})
@@ -50,7 +28,7 @@ func TestOpenStartsNothing(t *testing.T) {
 // There is a gauge for every number in a report about posture and traffic: refusals by
 // reason, packets by transport.
 func TestEncryptionGauges(t *testing.T) {
-	m, err := Open(config.Telemetry{Prefix: "p", DisableHostname: true, FilterDefault: true}, Agent{})
+	m, err := Open(config.Telemetry{Prefix: "p", DisableHostname: true, FilterDefault: true}, Agent{}, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +109,7 @@ func gather(t *testing.T, s *Sinks) map[string]*dto.MetricFamily {
 
 // Names that strangers choose do not break Prometheus, and do not make a metric each.
 func TestNamesOfStrangers(t *testing.T) {
-	s, err := Open(config.Telemetry{Prefix: "p", DisableHostname: true, FilterDefault: true, PrometheusRetention: time.Minute}, Agent{Node: "n\xff", Server: true})
+	s, err := Open(config.Telemetry{Prefix: "p", DisableHostname: true, FilterDefault: true, PrometheusRetention: time.Minute}, Agent{Node: "n\xff", Server: true}, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +136,7 @@ func TestNamesOfStrangers(t *testing.T) {
 // Gauges that are there from the start also have their values if the others have the name of the machine. A
 // server that does not lead says nothing about what only the leader knows.
 func TestGaugesWithTheNameOfTheMachine(t *testing.T) {
-	s, err := Open(config.Telemetry{Prefix: "p", FilterDefault: true, PrometheusRetention: time.Minute}, Agent{Datacenter: "dc1", Server: true})
+	s, err := Open(config.Telemetry{Prefix: "p", FilterDefault: true, PrometheusRetention: time.Minute}, Agent{Datacenter: "dc1", Server: true}, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"strings"
 	"time"
@@ -79,18 +80,28 @@ func (f *Finder) Addrs(ctx context.Context) ([]string, error) {
 }
 
 func (f *Finder) search() (any, error) {
-	addrs, err := f.ask.Addrs(f.query.Args(), log.New(writer{f}, "", 0))
+	addrs, err := f.ask.Addrs(f.query.Args(), log.New(LogWriter(f.log, f.query), "", 0))
 	if err != nil {
 		err = errors.New(f.query.Hide(err.Error())) // the error may contain credentials
 	}
 	return addrs, err
 }
 
-// writer writes the log lines of client libraries to the log of the agent.
-type writer struct{ *Finder }
+// LogWriter returns a writer for the log lines of libraries. It logs them at the level DEBUG,
+// without the credentials in the queries.
+func LogWriter(log hclog.Logger, queries ...*discover.Query) io.Writer { return writer{log, queries} }
+
+type writer struct {
+	log     hclog.Logger
+	queries []*discover.Query
+}
 
 func (w writer) Write(b []byte) (int, error) {
-	w.log.Debug(w.query.Hide(strings.TrimSpace(string(b))))
+	text := strings.TrimSpace(string(b))
+	for _, q := range w.queries {
+		text = q.Hide(text)
+	}
+	w.log.Debug(text)
 	return len(b), nil
 }
 

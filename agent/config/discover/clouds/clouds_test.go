@@ -116,13 +116,14 @@ func TestGoogle(t *testing.T) {
 		t.Fatal(err)
 	}
 	f, _ := finder(t, "provider=gce tag_value=consul zone_pattern=a-.* credentials_file="+file)
-	f.ask = &google{compute: api.URL, metadata: api.URL}
+	t.Setenv(googleMetadataVariable, api.Listener.Addr().String())
+	f.ask = &google{compute: api.URL}
 	addrs, err := f.Addrs(t.Context())
 	if err != nil || !slices.Equal(addrs, []string{"10.0.0.1", "10.0.0.2"}) {
 		t.Errorf("%v %v", addrs, err)
 	}
 	f, _ = finder(t, "provider=gce project_name=other tag_value=consul credentials_file="+file)
-	f.ask = &google{compute: api.URL, metadata: api.URL}
+	f.ask = &google{compute: api.URL}
 	if _, err := f.Addrs(t.Context()); err == nil || !strings.Contains(err.Error(), `list the machines of project "other": the answer was 403`) {
 		t.Error(err)
 	}

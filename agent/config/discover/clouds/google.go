@@ -23,15 +23,17 @@ import (
 // go-discover. That provider is not used because it links Google's client library, which
 // costs every agent 4 MB of memory for two kinds of requests.
 type google struct {
-	compute  string // URL of the API; "" means that of Google
-	metadata string // URL of the metadata server; "" means that of Google
+	compute string // URL of the API; "" means that of Google
 }
 
 const (
 	googleCompute  = "https://compute.googleapis.com"
-	googleMetadata = "http://metadata.google.internal"
+	googleMetadata = "metadata.google.internal"
 	googleScope    = "https://www.googleapis.com/auth/compute.readonly"
 	maxGoogleBody  = 64 << 20
+
+	// googleMetadataVariable names another metadata server, also for Google's library.
+	googleMetadataVariable = "GCE_METADATA_HOST"
 )
 
 // machines is one page of the machines of a project, by zone.
@@ -116,7 +118,7 @@ func googleClient(ctx context.Context, file string) (*http.Client, error) {
 
 // project returns the project that this machine belongs to.
 func (g *google) project(ctx context.Context) (string, error) {
-	b, err := get(ctx, http.DefaultClient, cmp.Or(g.metadata, googleMetadata)+"/computeMetadata/v1/project/project-id")
+	b, err := get(ctx, http.DefaultClient, "http://"+cmp.Or(os.Getenv(googleMetadataVariable), googleMetadata)+"/computeMetadata/v1/project/project-id")
 	return strings.TrimSpace(string(b)), err
 }
 

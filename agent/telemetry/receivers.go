@@ -1,0 +1,63 @@
+package telemetry
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/go-metrics"
+	"golang.org/x/time/rate"
+)
+
+// This file adapts sinks to what their receivers expect.
+
+// absoluteGauges is a sink for statsd or statsite. They take a gauge with a minus sign for a change
+// of the last value, so such a gauge is set to 0 first.
+type absoluteGauges struct{ metrics.MetricSink }
+
+func (s absoluteGauges) SetGaugeWithLabels(key []string, v float32, labels []metrics.Label) {
+	if v < 0 {
+		s.MetricSink.SetGaugeWithLabels(key, 0, labels)
+	}
+	s.MetricSink.SetGaugeWithLabels(key, v, labels)
+}
+
+// hostless is a sink for Datadog, which knows the machine itself. With the machine in its name,
+// a gauge would be another metric on each one.
+type hostless struct {
+	metrics.MetricSink
+	host string
+}
+
+func (s hostless) SetGaugeWithLabels(key []string, v float32, labels []metrics.Label) {
+	s.MetricSink.SetGaugeWithLabels(withoutHost(key, s.host), v, labels)
+}
+
+// withoutHost returns the key of a gauge without the name of the machine, which follows the
+// prefix if there is one. host is "" if gauges do not have it.
+func withoutHost(key []string, host string) []string {
+	if i := slices.Index(key, host); host != "" && i >= 0 && i < 2 {
+		return slices.Delete(slices.Clone(key), i, i+1)
+	}
+	return key
+}
+
+// failureEvery is the time between log lines about a receiver that cannot be reached. The sinks
+// try again every few seconds.
+const failureEvery = 5 * time.Minute
+
+// failureLog is a metrics.SinkLogger. Its lines name the setting, in place of the sink's message.
+type failureLog struct {
+	log       hclog.Logger
+	sometimes rate.Sometimes
+}
+
+func newFailureLog(log hclog.Logger, key string) *failureLog {
+	return &failureLog{log: log.With("key", "telemetry."+key), sometimes: rate.Sometimes{Interval: failureEvery}}
+}
+
+func (l *failureLog) Warn(msg string, args ...any) { l.Error(msg, args...) }
+
+func (l *failureLog) Error(_ string, args ...any) {
+	l.sometimes.Do(func() { l.log.Error("cannot send metrics: check the address, and that its server runs", args...) })
+}
