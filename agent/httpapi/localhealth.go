@@ -66,13 +66,11 @@ func worst(a, b string) string {
 }
 
 // healthOf returns a service with the checks that apply to it.
-func (a *API) healthOf(s *wire.NodeService, all map[string]*wire.HealthCheck) localHealth {
+func (a *API) healthOf(s *wire.NodeService) localHealth {
 	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.shownService(s), Checks: []localCheck{}}
-	for _, id := range slices.Sorted(maps.Keys(all)) {
-		if c := all[id]; c.ServiceID == "" || wire.SameName(c.ServiceID, s.ID) {
-			h.Checks = append(h.Checks, newLocalCheck(c))
-			h.AggregatedStatus = worst(h.AggregatedStatus, state(c))
-		}
+	for _, c := range a.cfg.Backend.Registry().ChecksOf(s.ID) {
+		h.Checks = append(h.Checks, newLocalCheck(c))
+		h.AggregatedStatus = worst(h.AggregatedStatus, state(c))
 	}
 	return h
 }
@@ -115,7 +113,7 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
 	h := localHealth{AggregatedStatus: wire.HealthCritical}
 	code, word := http.StatusNotFound, "ServiceId "+id[:min(len(id), 200)]+" not found"
 	if s != nil {
-		h = a.healthOf(s, c.reg.Checks())
+		h = a.healthOf(s)
 		code, word = healthCode[h.AggregatedStatus], h.AggregatedStatus
 	}
 	if !writeReason(w, r, code, word) {
@@ -134,16 +132,13 @@ func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
 	if err := a.require(r, acl.Service, name, acl.Read); err != nil {
 		return err
 	}
-	reg := a.cfg.Backend.Registry()
-	all, services := reg.Checks(), reg.Services()
+	services := a.cfg.Backend.Registry().Services()
+	maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !wire.SameName(s.Service, name) })
 	code, word := http.StatusNotFound, "ServiceName "+name[:min(len(name), 200)]+" Not Found"
 	list := []localHealth{}
 	total := wire.HealthPassing
 	for _, id := range slices.Sorted(maps.Keys(services)) {
-		if !wire.SameName(services[id].Service, name) {
-			continue
-		}
-		h := a.healthOf(services[id], all)
+		h := a.healthOf(services[id])
 		list = append(list, h)
 		total = worst(total, h.AggregatedStatus)
 		code, word = healthCode[total], total

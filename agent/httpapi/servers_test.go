@@ -670,7 +670,12 @@ func (g *fakeRegistry) Check(id string) (*wire.HealthCheck, bool) {
 	return c, ok
 }
 
-func (g *fakeRegistry) Changed() <-chan struct{} {
+func (g *fakeRegistry) ChecksOf(id string) []*wire.HealthCheck {
+	all := slices.SortedFunc(maps.Values(g.Checks()), func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
+	return slices.DeleteFunc(all, func(c *wire.HealthCheck) bool { return c.ServiceID != "" && c.ServiceID != id })
+}
+
+func (g *fakeRegistry) Changed(string) <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.changed

@@ -25,7 +25,10 @@ type Registry interface {
 	Service(id string) (*wire.NodeService, bool)
 	Checks() map[string]*wire.HealthCheck
 	Check(id string) (*wire.HealthCheck, bool)
-	Changed() <-chan struct{}
+	// ChecksOf returns the checks of a service and those of the node, sorted by ID.
+	ChecksOf(serviceID string) []*wire.HealthCheck
+	// Changed returns a channel that is closed when a service may have changed.
+	Changed(serviceID string) <-chan struct{}
 	// Settle waits until the servers have everything that was registered before the call.
 	Settle(ctx context.Context)
 	RegisterService(svc *registry.Service, replaceChecks bool) error
@@ -128,7 +131,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 		if err != nil {
 			return err
 		}
-		changed := c.reg.Changed() // before the lookup, so that no change is missed
+		changed := c.reg.Changed(id) // before the lookup, so that no change is missed
 		s, err := c.service(id, acl.Read)
 		if err != nil {
 			return err

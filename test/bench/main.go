@@ -50,6 +50,8 @@ func main() {
 		}
 	case "data": // the rows of many keys and services alone
 		run = only(dataRows)
+	case "services": // one agent with thousands of services alone
+		run = only(crowded)
 	case "joining": // the rows of agents that join with a token alone
 		run = only(joining)
 	case "access": // access control alone
@@ -266,8 +268,12 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
+	crowd, err := crowded(dir, bin, key)
+	if err != nil {
+		return nil, err
+	}
 	data, err := dataRows(dir, bin, key)
-	return slices.Concat(rows, more, waits, writes, joins, changes, checks, links, data), err
+	return slices.Concat(rows, more, waits, writes, joins, changes, checks, links, crowd, data), err
 }
 
 // build builds the stripped binary in a folder of its own, which is the caller's

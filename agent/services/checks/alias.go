@@ -41,13 +41,9 @@ func (c *alias) Run(ctx context.Context) {
 func (c *alias) runLocal(ctx context.Context) {
 	var before [2]string
 	for {
-		changed := c.opts.Registry.Changed() // taken first, so that no change is missed
-		var list []*wire.HealthCheck
-		for _, hc := range c.opts.Registry.Checks() {
-			list = append(list, hc)
-		}
-		status, output := c.judge(list, c.opts.Registry.HasService)
-		if now := [2]string{status, output}; now != before { // UpdateCheck below causes a change, too
+		changed := c.opts.Registry.Changed(c.service) // taken first, so that no change is missed
+		status, output := c.judge(c.opts.Registry.ChecksOf(c.service), c.opts.Registry.HasService)
+		if now := [2]string{status, output}; now != before { // UpdateCheck below can cause a change, too
 			before = now
 			c.opts.Notify.UpdateCheck(c.id, status, output)
 		}

@@ -47,9 +47,9 @@ type Reporter interface {
 // Registry has the checks and services of the agent, which alias checks follow. Results
 // must not be changed.
 type Registry interface {
-	Checks() map[string]*wire.HealthCheck
+	ChecksOf(serviceID string) []*wire.HealthCheck // with those of the node
 	HasService(id string) bool
-	Changed() <-chan struct{} // closed at the next change
+	Changed(serviceID string) <-chan struct{} // closed when one of the other results changes
 }
 
 // RPC calls methods of the servers.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/hashicorp/go-hclog"
@@ -38,10 +39,10 @@ func (r *registry) set(hc *wire.HealthCheck) {
 	r.changed = make(chan struct{})
 }
 
-func (r *registry) Checks() map[string]*wire.HealthCheck {
+func (r *registry) ChecksOf(string) []*wire.HealthCheck {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return maps.Clone(r.checks)
+	return slices.Collect(maps.Values(r.checks))
 }
 
 func (r *registry) HasService(string) bool {
@@ -50,7 +51,7 @@ func (r *registry) HasService(string) bool {
 	return r.has
 }
 
-func (r *registry) Changed() <-chan struct{} {
+func (r *registry) Changed(string) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.changed

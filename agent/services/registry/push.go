@@ -115,6 +115,10 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	if taken {
 		return
 	}
+	checksOf := map[key][]string{}
+	for id, g := range checks {
+		checksOf[g.service] = append(checksOf[g.service], id)
+	}
 	sendEach(r, "removal of service", services, func(id string) error {
 		if err := reg.deregisterRemote(ctx, services[id].token, id, ""); err != nil {
 			return err
@@ -123,11 +127,11 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 		defer reg.mu.Unlock()
 		service := keyOf(id)
 		delete(reg.removedServices, service)
-		for k, g := range reg.removedChecks {
-			if g.service == service { // the servers removed it together with the service
+		for _, check := range checksOf[service] { // the servers removed it together with the service
+			if k := keyOf(check); reg.removedChecks[k].service == service {
 				delete(reg.removedChecks, k)
-				delete(checks, g.id)
 			}
+			delete(checks, check)
 		}
 		return nil
 	})
@@ -239,10 +243,8 @@ func (reg *Registry) pushNode(ctx context.Context, r *round) {
 func (reg *Registry) pushServices(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.NodeService{}
-	for _, e := range reg.services {
-		if !e.inSync {
-			pending[e.id] = e.ns
-		}
+	for e := range reg.unsentServices {
+		pending[e.id] = e.ns
 	}
 	reg.mu.Unlock()
 	sendEach(r, "service", pending, func(id string) error { return reg.pushService(ctx, id) })
@@ -262,8 +264,8 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	token := reg.tokenOf(e.svc.Token, e.svc.Source)
 	req := reg.registrationLocked(token)
 	sentChecks := map[*check]*wire.HealthCheck{}
-	for _, c := range reg.checks {
-		if c.service == k && !c.inSync && reg.tokenOf(c.def.Token, c.def.Source) == token {
+	for _, c := range reg.checksOf[k] {
+		if reg.unsentChecks[c] && reg.tokenOf(c.def.Token, c.def.Source) == token {
 			hc := *c.hc
 			req.Checks, sentChecks[c] = append(req.Checks, &hc), c.hc
 		}
@@ -274,7 +276,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		ns, own := *sent, *req // copies, because a server in this process may set empty fields
 		own.Service, own.Token = &ns, token
 		return reg.registerRemote(ctx, &own, func() {
-			e.inCatalog, e.inSync = true, e.ns == sent
+			if e.inCatalog = true; e.ns == sent {
+				reg.unsentServices.put(e, false)
+			}
 			for c, hc := range sentChecks {
 				c.sentLocked(hc)
 			}
@@ -292,7 +296,7 @@ func (c *check) sentLocked(hc *wire.HealthCheck) {
 	if c.hc != hc {
 		return
 	}
-	c.inSync = true
+	c.registry.unsentChecks.put(c, false)
 	if c.outputTimer != nil {
 		c.outputTimer.Stop()
 		c.outputTimer = nil
@@ -304,9 +308,8 @@ func (c *check) sentLocked(hc *wire.HealthCheck) {
 func (reg *Registry) pushChecks(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.HealthCheck{}
-	for _, e := range reg.checks {
-		svc := reg.services[e.service]
-		if !e.inSync && (svc == nil || svc.inCatalog) {
+	for e := range reg.unsentChecks {
+		if svc := reg.services[e.service]; svc == nil || svc.inCatalog {
 			pending[e.id] = e.hc
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"lictor/agent/services/checks"
+	"lictor/rpc/wire"
 )
 
 // RegisterService adds or replaces a service with its checks. A check whose definition
@@ -140,11 +141,11 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	}
 	var drop []string
 	if svc != nil && replaceChecks {
-		k := keyOf(svc.ID)
-		inRegistration := func(old *check) bool {
-			return slices.ContainsFunc(entries, func(e *check) bool { return e.key == old.key })
+		stay := map[key]bool{}
+		for _, e := range entries {
+			stay[e.key] = true
 		}
-		drop = reg.checkIDs(func(e *check) bool { return e.service == k && !inRegistration(e) && !isMaintenance(e.key) })
+		drop = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool { return stay[keyOf(id)] || isMaintenance(keyOf(id)) })
 	}
 	oldService, oldChecks := reg.inAnotherCase(svc, entries)
 	if len(drop)+len(oldChecks) > 0 {
@@ -195,31 +196,25 @@ func (reg *Registry) checkIDs(fn func(*check) bool) []string {
 	return out
 }
 
+// checkIDsOf returns the IDs of the checks of a service.
+func (reg *Registry) checkIDsOf(service key) []string {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	var out []string
+	for _, e := range reg.checksOf[service] {
+		out = append(out, e.id)
+	}
+	return out
+}
+
 // applyLocked changes the registry: it adds or replaces a service and checks, and removes
 // the checks in drop. svc may be nil.
 func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) {
 	for _, id := range drop {
 		reg.dropCheckLocked(id)
 	}
-	var k key // of the service
-	replaced := false
 	if svc != nil {
-		ns := normalized(&svc.NodeService)
-		tagAddresses(ns)
-		k = keyOf(svc.ID)
-		old := reg.services[k]
-		replaced = old != nil
-		if replaced {
-			reg.logReplaced("service", old.id, svc.ID)
-		}
-		if replaced && old.ns.EnableTagOverride && ns.EnableTagOverride && slices.Equal(old.svc.Tags, svc.Tags) {
-			ns.Tags = old.ns.Tags // others may have changed them in the catalog
-		}
-		reg.services[k] = &service{
-			id: svc.ID, svc: svc, ns: ns, inCatalog: replaced && old.inCatalog,
-			inSync: replaced && old.inSync && sameService(old.ns, ns),
-		}
-		delete(reg.removedServices, k)
+		reg.putServiceLocked(svc)
 	}
 	for _, e := range entries {
 		old := reg.checks[e.key]
@@ -233,22 +228,70 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 				hc.Status, hc.Output = old.hc.Status, old.hc.Output
 				e.hc, e.hadOutput, e.criticalSince = &hc, old.hadOutput, old.criticalSince
 			}
-			old.stopLocked()
 		}
-		reg.checks[e.key] = e
-		reg.nameServiceLocked(e)
-		delete(reg.removedChecks, e.key)
-		e.startLocked()
+		reg.putCheckLocked(e)
 	}
-	if replaced {
-		for _, e := range reg.checks {
-			if e.service == k {
-				reg.nameServiceLocked(e)
-			}
-		}
-	}
-	reg.changedLocked()
 	reg.requestPush()
+}
+
+// putServiceLocked adds or replaces a service. Its checks stay.
+func (reg *Registry) putServiceLocked(svc *Service) {
+	k, ns := keyOf(svc.ID), normalized(&svc.NodeService)
+	tagAddresses(ns)
+	e := reg.services[k]
+	if e == nil {
+		e = &service{}
+		reg.services[k] = e
+		delete(reg.removedServices, k)
+		reg.changedLocked(anyNew)
+	} else {
+		reg.logReplaced("service", e.id, svc.ID)
+		if e.ns.EnableTagOverride && ns.EnableTagOverride && slices.Equal(e.svc.Tags, svc.Tags) {
+			ns.Tags = e.ns.Tags // others may have changed them in the catalog
+		}
+	}
+	e.id, e.svc = svc.ID, svc
+	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) { // one that was refused may have a new token
+		reg.unsentServices.put(e, true)
+		reg.setServiceLocked(e, ns)
+	}
+}
+
+// setServiceLocked gives a service a new entry for the catalog.
+func (reg *Registry) setServiceLocked(e *service, ns *wire.NodeService) {
+	k := keyOf(e.id)
+	e.ns = ns
+	for _, c := range reg.checksOf[k] {
+		reg.nameServiceLocked(c)
+	}
+	reg.changedLocked(k)
+}
+
+// putCheckLocked adds or replaces a check, and starts it.
+func (reg *Registry) putCheckLocked(e *check) {
+	if old := reg.checks[e.key]; old != nil {
+		reg.forgetCheckLocked(old)
+	}
+	if reg.checksOf[e.service] == nil {
+		reg.checksOf[e.service] = map[key]*check{}
+	}
+	reg.checks[e.key], reg.checksOf[e.service][e.key] = e, e
+	reg.unsentChecks.put(e, true)
+	delete(reg.removedChecks, e.key)
+	reg.nameServiceLocked(e)
+	reg.changedLocked(e.service)
+	e.startLocked()
+}
+
+// forgetCheckLocked stops a check, and undoes putCheckLocked.
+func (reg *Registry) forgetCheckLocked(e *check) {
+	e.stopLocked()
+	delete(reg.checks, e.key)
+	if delete(reg.checksOf[e.service], e.key); len(reg.checksOf[e.service]) == 0 {
+		delete(reg.checksOf, e.service)
+	}
+	reg.unsentChecks.put(e, false)
+	reg.changedLocked(e.service)
 }
 
 // nameServiceLocked copies the ID, the name and the tags of a service to its check e.
@@ -259,7 +302,8 @@ func (reg *Registry) nameServiceLocked(e *check) {
 	}
 	hc := *e.hc
 	hc.ServiceID, hc.ServiceName, hc.ServiceTags = svc.id, svc.ns.Service, svc.ns.Tags
-	e.hc, e.inSync = &hc, false
+	e.hc = &hc
+	reg.unsentChecks.put(e, true)
 }
 
 // DeregisterService removes a service with its checks. If there is none with this ID, the
@@ -277,7 +321,7 @@ func (reg *Registry) deregister(id string) error {
 		return kindError{fmt.Sprintf("Unknown service ID %q. Ensure that the service ID is passed, not the service name.", id), ErrUnknownService}
 	}
 	id, k := svc.id, keyOf(id)
-	drop := reg.checkIDs(func(e *check) bool { return e.service == k })
+	drop := reg.checkIDsOf(k)
 	reg.reporting.Lock()
 	defer reg.reporting.Unlock()
 	if reg.files != nil {
@@ -293,7 +337,8 @@ func (reg *Registry) deregister(id string) error {
 	reg.removedServices[k] = removal{id: id, token: svc.svc.Token}
 	delete(reg.services, k)
 	delete(reg.deadTokens, keyOf("service "+id))
-	reg.changedLocked()
+	reg.unsentServices.put(svc, false)
+	reg.changedLocked(k)
 	reg.settling.add()
 	reg.requestPush()
 	return nil
@@ -323,7 +368,6 @@ func (reg *Registry) deregisterCheck(id string) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.dropCheckLocked(id)
-	reg.changedLocked()
 	reg.settling.add()
 	reg.requestPush()
 	return nil
@@ -343,8 +387,7 @@ func (reg *Registry) dropCheckLocked(id string) {
 	if e == nil {
 		return
 	}
-	e.stopLocked()
+	reg.forgetCheckLocked(e)
 	reg.removedChecks[e.key] = removal{id: e.id, token: e.def.Token, service: e.service}
-	delete(reg.checks, e.key)
 	delete(reg.deadTokens, keyOf("check "+id))
 }

@@ -18,7 +18,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -120,10 +122,28 @@ type Registry struct {
 	discardOutput   bool
 	services        map[key]*service
 	checks          map[key]*check
+	checksOf        map[key]map[key]*check // the checks by their service; "" has those of the node
+	unsentServices  set[*service]          // the catalog does not have them as they are
+	unsentChecks    set[*check]
 	removedServices map[key]removal
 	removedChecks   map[key]removal
-	deadTokens      map[key]string // services and checks whose token the servers do not know, such as "service web"
-	changed         chan struct{}  // closed and replaced after each change
+	deadTokens      map[key]string        // services and checks whose token the servers do not know, such as "service web"
+	waiting         map[key]chan struct{} // by service; see Changed
+}
+
+// set is a set that is large for a moment, and small most of the time.
+type set[T comparable] map[T]bool
+
+// put adds or removes v. A pass over a map takes as long as for its largest size, so an empty one is dropped.
+func (s *set[T]) put(v T, in bool) {
+	if in {
+		if *s == nil {
+			*s = set[T]{}
+		}
+		(*s)[v] = true
+	} else if delete(*s, v); len(*s) == 0 {
+		*s = nil
+	}
 }
 
 // key is an ID in the form in which the servers compare it. Two services or checks with the same key
@@ -132,12 +152,12 @@ type key string
 
 func keyOf(id string) key { return key(wire.Fold(id)) }
 
-// service is a registered service. svc and ns are immutable, but can be replaced.
+// service is a registered service. svc and ns are immutable, but can be replaced. Who holds
+// Registry.registering may read id and svc without Registry.mu.
 type service struct {
 	id        string   // as it was registered
 	svc       *Service // the registration, with all IDs set
 	ns        *wire.NodeService
-	inSync    bool
 	inCatalog bool // the catalog has the service, maybe in an older version
 }
 
@@ -150,7 +170,6 @@ type check struct {
 	service  key // "" if it is a check of the node
 	def      *checks.Definition
 	hc       *wire.HealthCheck // its ServiceID is written as the service has it
-	inSync   bool
 
 	runner        checks.Check // nil for maintenance, where nothing runs
 	cancel        context.CancelFunc
@@ -184,8 +203,8 @@ func New(cfg Config) (*Registry, error) {
 	reg := &Registry{
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,
 		pushRequested: make(chan struct{}, 1), compareRequested: make(chan struct{}, 1),
-		sending: make(chan struct{}, 1), changed: make(chan struct{}),
-		services: map[key]*service{}, checks: map[key]*check{},
+		sending: make(chan struct{}, 1), waiting: map[key]chan struct{}{},
+		services: map[key]*service{}, checks: map[key]*check{}, checksOf: map[key]map[key]*check{},
 		removedServices: map[key]removal{}, removedChecks: map[key]removal{}, deadTokens: map[key]string{},
 	}
 	if cfg.DataDir != "" {
@@ -248,17 +267,51 @@ func (reg *Registry) Check(id string) (*wire.HealthCheck, bool) {
 	return nil, false
 }
 
-// Changed returns a channel that is closed at the next change of a service or a check.
-func (reg *Registry) Changed() <-chan struct{} {
+// ChecksOf returns the checks that decide the health of a service: its own and those of the node. They are
+// sorted by ID. The caller may change the list, but not the checks.
+func (reg *Registry) ChecksOf(serviceID string) []*wire.HealthCheck {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	return reg.changed
+	var out []*wire.HealthCheck
+	for _, k := range slices.Compact([]key{"", keyOf(serviceID)}) {
+		for _, e := range reg.checksOf[k] {
+			out = append(out, e.hc)
+		}
+	}
+	slices.SortFunc(out, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
+	return out
 }
 
-// changedLocked wakes all that wait for a change.
-func (reg *Registry) changedLocked() {
-	close(reg.changed)
-	reg.changed = make(chan struct{})
+// anyNew stands in Registry.waiting for all services that are not registered, so that callers cannot fill the
+// map with IDs of their choice. No ID has a control character.
+const anyNew key = "\x00"
+
+// Changed returns a channel that is closed at the next change of a service, or of the checks that ChecksOf
+// returns for it. It may also be closed without such a change.
+func (reg *Registry) Changed(serviceID string) <-chan struct{} {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	k := keyOf(serviceID)
+	if k != "" && reg.services[k] == nil {
+		k = anyNew
+	}
+	if reg.waiting[k] == nil {
+		reg.waiting[k] = make(chan struct{})
+	}
+	return reg.waiting[k]
+}
+
+// changedLocked wakes those who wait for a service. A change of the node, whose key is "", wakes all.
+func (reg *Registry) changedLocked(service key) {
+	if service == "" {
+		for _, changed := range reg.waiting {
+			close(changed)
+		}
+		clear(reg.waiting)
+	} else if changed := reg.waiting[service]; changed != nil {
+		close(changed)
+		delete(reg.waiting, service)
+	}
 }
 
 // requestPush makes sync send everything that is not in sync, at once.

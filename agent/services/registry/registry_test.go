@@ -14,9 +14,51 @@ import (
 	"lictor/rpc/wire"
 )
 
+// An agent has thousands of services, each with an alias check or a caller that waits.
+func TestChangeWakesOnlyThoseItConcerns(t *testing.T) {
+	s := newRegistry(t, registry.Config{})
+	ttl := &checks.Definition{TTL: time.Hour}
+	must(t, s.RegisterService(service("a", ttl), false))
+	must(t, s.RegisterService(service("b", ttl), false))
+	for i, step := range []struct {
+		change func() error
+		woken  string
+	}{
+		{func() error { return s.UpdateTTL("service:a", "passing", "") }, "A"},
+		{func() error { return s.RegisterService(service("a", ttl), true) }, ""},
+		{func() error {
+			return s.RegisterCheck(&checks.Definition{Name: "service:a", ServiceID: "b", TTL: time.Hour})
+		}, "A b"},
+		{func() error { return s.RegisterService(service("c"), false) }, "c"},
+		{func() error { return s.DeregisterService("a") }, "A"},
+		{func() error { return s.NodeMaintenance(true, "", "") }, "A b c"},
+	} {
+		waiting := map[string]<-chan struct{}{"A": s.Changed("A"), "b": s.Changed("b"), "c": s.Changed("c")}
+		must(t, step.change())
+		var woken []string
+		for id, changed := range waiting {
+			select {
+			case <-changed:
+				woken = append(woken, id)
+			default:
+			}
+		}
+		if slices.Sort(woken); strings.Join(woken, " ") != step.woken {
+			t.Errorf("step %d wakes %q, want %q", i, woken, step.woken)
+		}
+	}
+	var ids []string
+	for _, c := range s.ChecksOf("B") {
+		ids = append(ids, c.CheckID)
+	}
+	if want := []string{wire.NodeMaint, "service:a", "service:b"}; !slices.Equal(ids, want) {
+		t.Errorf("the checks of b are %q, want %q", ids, want)
+	}
+}
+
 func TestRegisterService(t *testing.T) {
 	s := newRegistry(t, registry.Config{})
-	before := s.Changed()
+	before := s.Changed("w1")
 	must(t, s.RegisterService(service("w1", &checks.Definition{TTL: time.Minute}, &checks.Definition{TTL: time.Hour, Status: "passing", Name: "two"}), false))
 	select {
 	case <-before:

@@ -149,15 +149,15 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 	e.hadOutput = e.hadOutput || first
 	hc.Status, hc.Output = status, output
 	e.hc = &hc
-	reg.changedLocked()
-	if before == status && !first && e.inSync && reg.cfg.UpdateDelay > 0 {
+	reg.changedLocked(e.service)
+	if before == status && !first && !reg.unsentChecks[e] && reg.cfg.UpdateDelay > 0 {
 		e.tellLaterLocked()
 		return e.hc
 	}
 	if before != status {
 		reg.log.Info("the status of a check changed", "check", e.def.ID, "status", status, "was", before)
 	}
-	e.inSync = false
+	reg.unsentChecks.put(e, true)
 	reg.requestPush()
 	return e.hc
 }
@@ -175,7 +175,8 @@ func (e *check) tellLaterLocked() {
 		reg.mu.Lock()
 		defer reg.mu.Unlock()
 		if reg.checks[e.key] == e && e.outputTimer != nil {
-			e.outputTimer, e.inSync = nil, false
+			e.outputTimer = nil
+			reg.unsentChecks.put(e, true)
 			reg.requestPush()
 		}
 	})

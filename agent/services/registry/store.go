@@ -487,8 +487,7 @@ func (reg *Registry) restoreReports() {
 		reg.mu.Lock()
 		e, err := reg.newCheck(reg.checks[keyOf(id)].def, report)
 		if err == nil {
-			reg.checks[e.key] = e
-			reg.nameServiceLocked(e)
+			reg.putCheckLocked(e)
 		}
 		reg.mu.Unlock()
 	}

@@ -105,7 +105,7 @@ func (reg *Registry) sync(ctx context.Context) {
 			}
 			pause, logged = 0, ""
 			if len(refused) > 0 {
-				retry.Reset(time.Until(nextRetry(refused)))
+				retry.Reset(max(time.Until(nextRetry(refused)), syncFirst)) // each round passes over all that were refused
 			}
 		}
 	}
@@ -203,16 +203,14 @@ func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bo
 		if e.ns.EnableTagOverride && !slices.Equal(e.ns.Tags, normalized(r).Tags) {
 			ns := *e.ns
 			ns.Tags = normalized(r).Tags
-			e.ns = &ns
-			for _, c := range reg.checks {
-				reg.nameServiceLocked(c)
-			}
-			reg.changedLocked()
+			reg.setServiceLocked(e, &ns)
 		}
-		e.inSync = sameService(e.ns, r)
+		reg.unsentServices.put(e, !sameService(e.ns, r))
 	}
 	for k, e := range reg.services {
-		e.inCatalog, e.inSync = there[k], e.inSync && there[k]
+		if e.inCatalog = there[k]; !e.inCatalog {
+			reg.unsentServices.put(e, true)
+		}
 	}
 	for k := range reg.removedServices {
 		if !there[k] && !hidden {
@@ -235,10 +233,12 @@ func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool
 			continue
 		}
 		// An output that is sent later does not count as a difference.
-		e.inSync = sameCheck(e.hc, r) && (e.hc.Output == r.Output || e.outputTimer != nil)
+		reg.unsentChecks.put(e, !sameCheck(e.hc, r) || e.hc.Output != r.Output && e.outputTimer == nil)
 	}
 	for k, e := range reg.checks {
-		e.inSync = e.inSync && there[k]
+		if !there[k] {
+			reg.unsentChecks.put(e, true)
+		}
 	}
 	for k := range reg.removedChecks {
 		if !there[k] && !hidden {
@@ -269,7 +269,7 @@ func (reg *Registry) resumeChecksLocked(remote []*wire.HealthCheck) {
 			hc.Output = r.Output
 		}
 		e.hc, e.hadOutput = &hc, hc.Output != ""
-		reg.changedLocked()
+		reg.changedLocked(e.service)
 	}
 	for _, e := range reg.checks {
 		e.resumes = false // a later comparison finds what this agent has sent
