@@ -73,11 +73,14 @@ func newHTTP(d *Definition, o Options) (Check, error) {
 		}
 		defer resp.Body.Close()
 		text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
+		out := script.NewOutput(o.MaxOutput)
+		// A page that never ends comes from a program that hangs. After other errors, the status decides.
+		if _, err := io.Copy(out, io.LimitReader(resp.Body, maxBody)); err != nil && ctx.Err() != nil {
+			return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", what, d.timeoutOutput(networkTimeout), resp.Status)
+		}
 		if away != "" { // the target has chosen this address, which perhaps only the agent can reach
 			text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", away)
 		} else {
-			out := script.NewOutput(o.MaxOutput)
-			_, _ = io.Copy(out, io.LimitReader(resp.Body, maxBody)) // the status has already decided the result
 			text += out.String()
 		}
 		switch {
