@@ -30,10 +30,10 @@ func TestAgentRunsWithoutWhatIsWrong(t *testing.T) {
 	n.build(n.loadMember)
 	n.start()
 	services, checks := n.registry.Services(), n.registry.Checks()
-	if len(services) != 2 || services["good"] == nil || services["everywhere"] == nil || services["everywhere"].Address != "" {
+	if len(services) != 3 || services["good"] == nil || services["everywhere"] == nil || services["everywhere"].Address != "" {
 		t.Errorf("services %v", services)
 	}
-	if len(checks) != 1 || checks["kept"] == nil {
+	if len(checks) != 2 || checks["kept"] == nil || !strings.Contains(checks["service:bad"].Output, "TTL must be > 0") {
 		t.Errorf("checks %v", checks)
 	}
 	expect.Eventually(t, "an error about log_file", func() bool { return strings.Contains(n.log.String(), "will try again: output=log_file") })

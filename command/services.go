@@ -1,13 +1,13 @@
 package command
 
 import (
-	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"net"
 	"strconv"
 
+	"lictor/agent/config"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
 
@@ -64,17 +64,19 @@ func (o *servicesRegisterOptions) run(ctx context.Context, in *invocation) int {
 		if err := o.parseTagged(); err != nil {
 			return in.fail("%s", err)
 		}
+		if err := o.svc.Validate(); err != nil {
+			return in.fail("Error registering service %q: %s", o.svc.Service, err)
+		}
 		services = []*registry.Service{&o.svc}
 	default:
-		var err error
-		if services, err = readServices(in.args); err != nil {
-			return in.fail("%s%s", err, nameHint(err, in.args, "To register a service without a file: %s services register -name=%s -port=8080"))
+		read, warnings, err := config.ServiceFiles(in.args)
+		if err != nil {
+			return in.fail("Error reading service definitions: %s%s", err, nameHint(err, in.args, "To register a service without a file: %s services register -name=%s -port=8080"))
 		}
-	}
-	for _, s := range services {
-		if err := s.Validate(); err != nil {
-			return in.fail("Error registering service %q: %s", s.Service, err)
+		for _, warning := range warnings {
+			in.ui.Warn(warning)
 		}
+		services = read
 	}
 	c, ok := in.api(ctx)
 	if !ok {
@@ -124,18 +126,16 @@ func servicesDeregisterCommand() *command {
 		define: func(fs *flag.FlagSet) action {
 			id := fs.String("id", "", "`id` of the service.")
 			return func(ctx context.Context, in *invocation) int {
-				var services []*registry.Service
+				ids := []string{*id}
 				switch {
 				case len(in.args) == 0 && *id == "":
 					return in.misuse("Service deregistration requires at least one argument or -id.")
 				case len(in.args) > 0 && *id != "":
 					return in.misuse("Service deregistration takes files or -id, not both.")
-				case *id != "":
-					services = []*registry.Service{{NodeService: wire.NodeService{ID: *id}}}
-				default:
+				case *id == "":
 					var err error
-					if services, err = readServices(in.args); err != nil {
-						return in.fail("%s%s", err, nameHint(err, in.args, "To remove a service by its id: %s services deregister -id=%s"))
+					if ids, err = config.ServiceIDs(in.args); err != nil {
+						return in.fail("Error reading service definitions: %s%s", err, nameHint(err, in.args, "To remove a service by its id: %s services deregister -id=%s"))
 					}
 				}
 				c, ok := in.api(ctx)
@@ -143,8 +143,7 @@ func servicesDeregisterCommand() *command {
 					return 1
 				}
 				defer c.Close()
-				for _, s := range services {
-					id := cmp.Or(s.ID, s.Service)
+				for _, id := range ids {
 					if err := c.api.Agent().ServiceDeregister(id); err != nil {
 						return in.fail("Error deregistering service %q: %s", id, c.explain(err))
 					}

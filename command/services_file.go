@@ -7,20 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"lictor/agent/config"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
 )
-
-// readServices reads the services of definition files.
-func readServices(paths []string) ([]*registry.Service, error) {
-	services, err := config.ServiceFiles(paths)
-	if err != nil {
-		return nil, fmt.Errorf("Error reading service definitions: %w", err)
-	}
-	return services, nil
-}
 
 // nameHint returns a line that suggests another command, if err says that a file does not
 // exist and its name looks like the name of a service. format takes the program and that

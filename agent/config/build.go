@@ -183,7 +183,8 @@ func (b *builder) build() *Config {
 	c.RunTime.AutoReload = b.boolean("auto_reload_config", false)
 	c.RunTime.AllowLowerSecurity = b.boolean("reload_allow_lower_security", false)
 	c.Health = b.health()
-	c.Services, c.Checks, c.Watches = b.services(c.Health), b.checks(c.Health), b.watches()
+	c.Services, c.Checks, c.Watches = b.services(c.Health, schema().lookup("services")), b.checks(c.Health), b.watches()
+	b.warnOfSharedIDs(c.Services, c.Checks)
 	b.checkCombinations(c)
 	return c
 }

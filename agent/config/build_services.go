@@ -1,14 +1,16 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
+	"strings"
 
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
+	"lictor/rpc/wire"
 )
 
 // raw converts n to maps, lists and scalars, for the parsers of services, checks and
@@ -46,16 +48,6 @@ func (n *treeNode) raw(f *field) any {
 	return nil
 }
 
-// eachObject calls fn for each object in the list at key, with the place where it was written. It
-// leaves out those for which fn returns an error.
-func (b *builder) eachObject(key string, fn func(at place, raw map[string]any) error) {
-	f := schema().lookup(key)
-	b.each(key, func(item *treeNode) error {
-		raw, _ := item.raw(f).(map[string]any)
-		return fn(item.place, raw)
-	})
-}
-
 func (b *builder) health() Health {
 	h := Health{
 		EnableScripts:  b.boolean("enable_script_checks", false),
@@ -79,44 +71,39 @@ func inDefinition(kind, name string, err error) error {
 	return fmt.Errorf("%s %.64q: %w", kind, name, err)
 }
 
-// dropUnknownStatus removes the initial status of checks if it is not a valid one; they
-// then start as critical. Consul accepts any text in files, but not through the API.
-func dropUnknownStatus(list ...*checks.Definition) {
-	for _, d := range list {
-		if d.Status != "" && !checks.ValidStatus(d.Status) {
-			d.Status = ""
-		}
-	}
-}
+// What Consul runs with gives at most a warning, so that validate and a reload accept it. What Consul refuses is a
+// fault. In both cases a service stays if only one of its checks is wrong.
 
-func (b *builder) services(h Health) []*registry.Service {
+// services returns the services. f is their schema, or nil to keep the keys that have no effect in this agent.
+func (b *builder) services(h Health, f *field) []*registry.Service {
 	var out []*registry.Service
-	b.eachObject("services", func(at place, raw map[string]any) error {
+	b.each("services", func(n *treeNode) error {
+		raw := n.raw(f).(map[string]any)
+		delete(raw, "checks")
+		delete(raw, "check")
 		s, err := registry.ParseService(raw)
 		if err != nil {
 			return err
 		}
-		dropUnknownStatus(s.Checks...)
 		if ip, err := netip.ParseAddr(s.Address); err == nil && ip.IsUnspecified() {
-			b.warnf("%s: service %.64q has the address %s, to which nobody can connect; the agent registers the address of this node", at, s.Service, ip)
+			b.warnf("%s: service %.64q has the address %s, to which nobody can connect; the agent registers the address of this node", n.place, s.Service, ip)
 			s.Address = ""
 		}
+		s.ID = b.usableID(n, s.ID, s.Service, wire.ConsulService)
 		if err := s.Validate(); err != nil {
 			return inDefinition("service", s.Service, err)
 		}
-		for _, d := range s.Checks {
-			if d.RunsPrograms() && !h.EnableLocalScripts {
-				return inDefinition("service", s.Service, errScriptsOff)
-			}
-		}
-		_, ids := s.IDs()
-		for i, id := range ids {
-			if slices.Contains(ids[:i], id) {
-				return inDefinition("service", s.Service, fmt.Errorf("two of its checks have the id %.64q", id))
-			}
-		}
 		if !isDNSLabel(s.Service) {
-			b.warnf("%s: service %.64q cannot be looked up by DNS; use letters, digits, - and _", at, s.Service)
+			b.warnf("%s: service %.64q cannot be looked up by DNS; use letters, digits, - and _", n.place, s.Service)
+		}
+		for _, key := range []string{"checks", "check"} { // the order decides the default IDs
+			if list := n.obj[key]; list != nil {
+				for _, item := range list.list {
+					d := b.healthCheck(item, h, fmt.Sprintf("service %.64q", s.Service))
+					d.ID = b.usableID(item, d.ID, "", wire.SerfHealth)
+					s.Checks = append(s.Checks, d)
+				}
+			}
 		}
 		s.Source = checks.SourceLocal
 		out = append(out, s)
@@ -125,36 +112,99 @@ func (b *builder) services(h Health) []*registry.Service {
 	return out
 }
 
+// checks returns the checks that stand outside of services.
 func (b *builder) checks(h Health) []*checks.Definition {
 	var out []*checks.Definition
-	b.eachObject("checks", func(_ place, raw map[string]any) error {
-		d, err := checks.Parse(raw)
-		if err != nil {
-			return err
+	b.each("checks", func(n *treeNode) error {
+		name := cmp.Or(n.stringAt("name"), n.stringAt("id"))
+		if name == "" && n.stringAt("service_id") == "" {
+			return errors.New("Missing check name")
 		}
-		dropUnknownStatus(d)
-		if err := d.ValidateAlone(); err != nil {
-			return inDefinition("check", d.Name, err)
+		d := b.healthCheck(n, h, fmt.Sprintf("check %.64q", name))
+		if name == "" {
+			d.Name = fmt.Sprintf("Service '%s' check", d.ServiceID)
+			b.faultf("%s: Missing check name; the agent calls it %.80q", n.place, d.Name)
 		}
-		if d.RunsPrograms() && !h.EnableLocalScripts {
-			return inDefinition("check", d.Name, errScriptsOff)
-		}
-		d.Source = checks.SourceLocal
+		d.ID = b.usableID(n, d.ID, d.Name, wire.SerfHealth)
+		d.ServiceID = checks.UsableID(d.ServiceID, wire.ConsulService)
 		out = append(out, d)
 		return nil
 	})
 	return out
 }
 
+// healthCheck returns the check n, with a Fault if it is wrong. owner names it in messages.
+func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Definition {
+	d, err := checks.Parse(n.raw(nil).(map[string]any))
+	if err != nil {
+		d = &checks.Definition{ID: n.stringAt("id"), Name: n.stringAt("name"), ServiceID: n.stringAt("service_id"), Token: n.stringAt("token")}
+	}
+	d.Source, d.Fault = checks.SourceLocal, n.fault
+	if !checks.ValidStatus(d.Status) { // Consul accepts any text in files
+		d.Status = ""
+	}
+	if err = cmp.Or(err, d.Validate()); err == nil && d.RunsPrograms() && !h.EnableLocalScripts {
+		err = errScriptsOff
+	}
+	switch flaw, kinds := d.ValidateTarget(), d.Kinds(); {
+	case d.Fault != "": // it was reported when the file was read
+	case err != nil:
+		d.Fault = err.Error()
+		b.faultf("%s: %s: %w%s", n.place, owner, err, staysCritical)
+	case flaw != nil:
+		b.warnf("%s: %s: %s%s", n.place, owner, flaw, staysCritical)
+	case len(kinds) > 1:
+		b.warnf("%s: %s: a check has the kinds %s, and only the first one runs; write a check for each", n.place, owner, strings.Join(kinds, " and "))
+	}
+	return d
+}
+
+// usableID returns id, or another one if the catalog cannot have it. name is the default of id.
+func (b *builder) usableID(n *treeNode, id, name, reserved string) string {
+	given := cmp.Or(id, name)
+	usable := checks.UsableID(given, reserved)
+	if usable == given {
+		return id
+	}
+	b.warnf("%s: the id %.64q belongs to the servers or has a control character; the agent uses %.64q", n.place, given, usable)
+	return usable
+}
+
+// warnOfSharedIDs warns about checks that replace another one.
+func (b *builder) warnOfSharedIDs(services []*registry.Service, alone []*checks.Definition) {
+	var ids []string
+	for _, s := range services {
+		_, own := s.IDs()
+		ids = append(ids, own...)
+	}
+	for _, d := range alone {
+		ids = append(ids, cmp.Or(d.ID, d.Name))
+	}
+	seen := map[string]bool{}
+	for _, id := range ids {
+		if seen[id] {
+			b.warnOnce("check "+id, "several checks have the id %.64q, and only the last one runs; give each its own id", id)
+		}
+		seen[id] = true
+	}
+}
+
+// stringAt returns the string at key, or "".
+func (n *treeNode) stringAt(key string) string {
+	if value := n.get(key); value != nil {
+		return value.str
+	}
+	return ""
+}
+
 func (b *builder) watches() []*watches.Definition {
 	var out []*watches.Definition
-	b.eachObject("watches", func(_ place, raw map[string]any) error {
-		d, err := watches.Parse(raw)
-		if err != nil {
-			return err
+	b.each("watches", func(n *treeNode) error {
+		d, err := watches.Parse(n.raw(schema().lookup("watches")).(map[string]any))
+		if err == nil {
+			out = append(out, d)
 		}
-		out = append(out, d)
-		return nil
+		return err
 	})
 	return out
 }

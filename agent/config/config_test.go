@@ -323,7 +323,6 @@ func TestFaults(t *testing.T) {
 		{"a.json", `{"auto_encrypt":{"allow_tls":true}}`, "is for servers only"},
 		{"a.json", `{"domain":""}`, `key "domain" is empty; the agent uses "consul."`},
 		{"a.json", `{"retry_join_ec2":{"tag_key":"a"}}`, `key "retry_join_ec2" was removed; use "retry_join"`},
-		{"a.json", `{"services":[{"name":"a","checks":[{"id":"c","ttl":"1s"},{"id":"c","ttl":"1s"}]}]}`, `two of its checks have the id "c"`},
 	} {
 		wantFault(t, tc.file, tc.text, tc.want)
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -85,6 +86,18 @@ func (p *problems) leaveOut(first int) bool {
 	return len(wrong) > 0
 }
 
+// disable turns the errors from number first on into faults of the health check n. The check stays, because its
+// service would count as healthy without it.
+func (p *problems) disable(n *treeNode, first int) {
+	for _, err := range p.errs[first:] {
+		p.faultf("%w%s", err, staysCritical)
+		n.fault = cmp.Or(n.fault, withoutPlace(err.Error()))
+	}
+	p.errs = p.errs[:first]
+}
+
+const staysCritical = "; the agent keeps the check critical"
+
 // fault adds a fault about the value of key, and puts the default in its place.
 func (b *builder) fault(key, format string, args ...any) {
 	at, instead := b.keyAt(key), "runs without it"
@@ -138,17 +151,28 @@ func (b *builder) pairs(key string, use func(name, value string) error) {
 // newFaults returns an error if c has faults that old does not have. A reload refuses them, because
 // the running agent still has what the files had before.
 func (c *Config) newFaults(old *Config) error {
-	text := func(fault string) string { // without the line, which may have moved
-		_, text, _ := strings.Cut(fault, ": ")
-		text, _, _ = strings.Cut(text, "; the agent ")
-		return text
+	text := func(fault string) string { return withoutPlace(refusal(fault).Error()) } // the line may have moved
+	known := map[string]bool{}
+	for _, f := range old.Faults {
+		known[text(f)] = true
 	}
 	var added []error
 	for _, f := range c.Faults {
-		if !slices.ContainsFunc(old.Faults, func(o string) bool { return text(o) == text(f) }) {
-			wrong, _, _ := strings.Cut(f, "; the agent ") // what it does instead is for the start
-			added = append(added, errors.New(wrong))
+		if !known[text(f)] {
+			added = append(added, refusal(f))
 		}
 	}
 	return errors.Join(added...)
+}
+
+// withoutPlace returns a message without the file and the line with which it begins.
+func withoutPlace(message string) string {
+	_, text, _ := strings.Cut(message, ": ")
+	return text
+}
+
+// refusal returns a fault as an error, without what an agent that starts does instead.
+func refusal(fault string) error {
+	wrong, _, _ := strings.Cut(fault, "; the agent ")
+	return errors.New(wrong)
 }

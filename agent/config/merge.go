@@ -14,6 +14,7 @@ type problems struct {
 	errs     []error
 	faults   []string // see faults.go
 	strict   bool     // the validate command reads the files: faults are errors
+	exact    bool     // a command reads definitions to register them: unknown keys are errors
 	warnings []string
 	reported map[string]bool  // keys for warnOnce and errorOnce
 	unread   bool             // a source could not be read, so other keys may seem to be missing
@@ -65,7 +66,10 @@ func (p *problems) first(key string) bool {
 // also checks everything below n, and removes what is null or invalid. silent turns off
 // warnings about keys that have no effect.
 func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
-	if n.kind == nullNode {
+	if f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" {
+		n.unwrap()
+	}
+	if n.kind == nullNode || n.kind == stringNode && n.str == "" && f.kind == kindDuration && f.inService() {
 		return false
 	}
 	if f.later {
@@ -123,7 +127,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 			p.wrongf(f, "%s: key %q wants %s", n.place, path, f.kind.wants())
 			return false
 		}
-		if d < 0 {
+		if d < 0 && !f.inService() {
 			p.wrongf(f, "%s: key %q must not be negative", n.place, path)
 			return false
 		}
@@ -139,6 +143,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 			return wrong()
 		}
 		for _, key := range n.keys {
+			n.obj[key].unwrap()
 			p.checkObject(f, n.obj[key], path+"."+key, silent)
 		}
 	case kindObject:
@@ -157,6 +162,9 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 			n.index = i
 			first := len(p.errs)
 			p.checkObject(f, n, item(i), silent)
+			if f.isCheck() && n.kind == objectNode {
+				p.disable(n, first)
+			}
 			if !f.isDefinition() || !p.leaveOut(first) {
 				kept = append(kept, n)
 			}
@@ -169,9 +177,20 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 // definitions are the keys of services, checks and watches.
 var definitions = []string{"service", "services", "check", "checks", "watches"}
 
-// isDefinition reports whether f is a service, a check or a watch, or a list of them. The checks
-// of a service are a part of its definition: without them, it would always count as healthy.
+// isDefinition reports whether f is a service, a check or a watch, or a list of them.
 func (f *field) isDefinition() bool { return slices.Contains(definitions, f.path) }
+
+// unwrap replaces a list of one object by that object, and an empty list by null. Tools write that for a block when
+// they convert HCL to JSON, and Consul reads it.
+func (n *treeNode) unwrap() {
+	switch {
+	case n.kind != listNode:
+	case len(n.list) == 0:
+		n.kind = nullNode
+	case len(n.list) == 1 && n.list[0].kind == objectNode:
+		*n = *n.list[0]
+	}
+}
 
 // convert changes the kind of n if n has the value that a key of the kind k wants, but in another
 // form: "8500" for 8500, or "a" for ["a"]. It reports whether it did. It does not convert secrets.
@@ -268,8 +287,10 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 			continue
 		}
 		if child == nil {
-			p.unknownKey(f, value, prefix, key)
-			continue
+			name = p.unknownKey(f, value, prefix, key)
+			if child = f.children[name]; child == nil || n.obj[name] != nil { // the right spelling wins
+				continue
+			}
 		}
 		if p.check(child, value, prefix+name, silent) {
 			n.set(name, value)

@@ -22,7 +22,7 @@ func TestJSONInHCLFile(t *testing.T) {
 	if _, err := loadText(t, "a.hcl", "{\n \"server\": yes\n}"); err == nil || !strings.Contains(err.Error(), "a.hcl:2: not valid JSON") {
 		t.Errorf("%v, want the line of the mistake", err)
 	}
-	services, err := ServiceFiles([]string{write(t, "web.hcl", `{"service": {"name": "web"}}`)})
+	services, _, err := ServiceFiles([]string{write(t, "web.hcl", `{"service": {"name": "web"}}`)})
 	if err != nil || len(services) != 1 {
 		t.Errorf("%v %v", services, err)
 	}
@@ -85,7 +85,7 @@ func TestMisreadFile(t *testing.T) {
 
 func TestMisreadServiceFile(t *testing.T) {
 	path := write(t, "a.json", "{\"service\": {\"name\": \"web\", \"meta\": {\"owner\": \"Zo\xeb\"}}}")
-	if _, err := ServiceFiles([]string{path}); err == nil || !strings.Contains(err.Error(), "not UTF-8") {
+	if _, _, err := ServiceFiles([]string{path}); err == nil || !strings.Contains(err.Error(), "not UTF-8") {
 		t.Errorf("nobody would see a warning: %v", err)
 	}
 }

@@ -199,3 +199,9 @@ func (f *field) inDefinition() bool {
 	top, _, _ := strings.Cut(f.path, ".")
 	return slices.Contains(definitions, top)
 }
+
+// inService reports whether f belongs to a service or a check.
+func (f *field) inService() bool { return f.inDefinition() && !isBelow(f.path, []string{"watches"}) }
+
+// isCheck reports whether f is a health check or a list of them, of the node or of a service.
+func (f *field) isCheck() bool { return f.inService() && (f.name() == "check" || f.name() == "checks") }

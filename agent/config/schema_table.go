@@ -484,7 +484,7 @@ weights o
 weights.passing i
 weights.warning i
 enable_tag_override b
-check o
+check os
 checks os
 kind s
 locality o
@@ -502,11 +502,9 @@ id s
 name s
 notes s
 service_id s
-serviceid s
 token x
 status s
 args l
-scriptargs l
 http s
 header any
 method s
@@ -522,7 +520,6 @@ h2ping s
 h2ping_use_tls b
 os_service s
 docker_container_id s
-dockercontainerid s
 shell s
 alias_node s
 alias_service s
@@ -531,12 +528,10 @@ timeout d
 ttl d
 tls_server_name s
 tls_skip_verify b
-tlsskipverify b
 success_before_passing i
 failures_before_warning i
 failures_before_critical i
 deregister_critical_service_after d
-deregistercriticalserviceafter d
 `
 
 // watchTable has the keys of a watch.

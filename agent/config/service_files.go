@@ -1,69 +1,87 @@
 package config
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
+	"lictor/rpc/wire"
 )
 
-// ServiceFiles reads services from files and folders that have the format of configuration
-// files. It does not validate the services, and it ignores other keys. It returns an error
-// if a file defines no service. Errors do not contain values, which may be secret.
-func ServiceFiles(paths []string) ([]*registry.Service, error) {
-	p := &problems{strict: true}
-	var out []*registry.Service
+// ServiceFiles reads the services in files and folders as an agent does, for a command that registers them. It ignores
+// the other settings in the files. Faults and unknown keys are errors, and so is a file without a service. Errors and
+// warnings do not contain values that may be secret.
+func ServiceFiles(paths []string) (services []*registry.Service, warnings []string, err error) {
+	b := readServices(paths, func(*treeNode) {})
+	services = b.services(Health{EnableLocalScripts: true}, nil) // the agent decides about programs
+	b.warnOfSharedIDs(services, nil)
+	return services, b.warnings, b.refusals()
+}
+
+// ServiceIDs is like ServiceFiles, but reads only the IDs. So a service can be removed whatever else is wrong with it.
+func ServiceIDs(paths []string) (ids []string, err error) {
+	b := readServices(paths, func(service *treeNode) { service.keepOnly("id", "name") })
+	b.each("services", func(n *treeNode) error {
+		id := cmp.Or(n.stringAt("id"), n.stringAt("name"))
+		if id == "" {
+			return errors.New("Missing service name")
+		}
+		ids = append(ids, checks.UsableID(id, wire.ConsulService))
+		return nil
+	})
+	return ids, b.refusals()
+}
+
+// readServices returns a builder that has the services of the files. It calls trim with each one before it checks the keys.
+func readServices(paths []string, trim func(service *treeNode)) *builder {
+	b := &builder{problems: &problems{exact: true}, tree: newObject(place{})}
 	for _, path := range paths {
-		for _, src := range p.expand(path, "") {
-			top, err := p.parse(src.path, src.format, src.data)
+		for _, src := range b.expand(path, "") {
+			top, err := b.parse(src.path, src.format, src.data)
 			if top == nil && err == nil {
 				err = fmt.Errorf("%s: the file is empty", src.path)
 			}
 			if err != nil {
-				p.errs = append(p.errs, err)
+				b.errorf("%w", err)
 				continue
 			}
-			found, err := servicesOf(top)
-			if err == nil && len(found) == 0 {
-				err = fmt.Errorf("%s: the file defines no service", src.path)
+			top.keepOnly("service", "services")
+			found := false
+			for _, n := range top.obj {
+				found = found || len(n.list) > 0 || n.kind != listNode && n.kind != nullNode
+				for _, service := range append([]*treeNode{n}, n.list...) {
+					trim(service)
+				}
 			}
-			if err != nil {
-				p.errs = append(p.errs, err)
+			if !found {
+				b.errorf("%s: the file defines no service", src.path)
 			}
-			out = append(out, found...)
+			b.checkObject(schema(), top, "", true) // silent: the API takes the keys of the service mesh
+			b.renameKeys(top)
+			merge(schema(), b.tree, top)
 		}
 	}
-	return out, p.err()
+	return b
 }
 
-// servicesOf returns the services under the keys service and services.
-func servicesOf(top *treeNode) ([]*registry.Service, error) {
-	var out []*registry.Service
-	for _, key := range slices.Sorted(slices.Values(top.keys)) {
-		switch strings.ToLower(key) {
-		case "service", "services":
-		default:
-			continue
-		}
-		items := []*treeNode{top.obj[key]}
-		if items[0].kind == listNode {
-			items = items[0].list
-		}
-		for _, item := range items {
-			if item.kind != objectNode {
-				return nil, fmt.Errorf("%s: key %q wants objects, not %s", item.place, key, item.kind)
-			}
-			raw, _ := item.raw(nil).(map[string]any)
-			if checks, ok := raw["checks"].(map[string]any); ok {
-				raw["checks"] = []any{checks} // a single HCL block is a list with one element
-			}
-			s, err := registry.ParseService(raw)
-			if err != nil {
-				return nil, fmt.Errorf("%s: key %q: %w", item.place, key, err)
-			}
-			out = append(out, s)
+// keepOnly removes all other keys from an object.
+func (n *treeNode) keepOnly(keys ...string) {
+	for _, key := range slices.Clone(n.keys) {
+		if !slices.Contains(keys, strings.ToLower(key)) {
+			n.remove(key)
 		}
 	}
-	return out, nil
+}
+
+// refusals returns the errors and the faults.
+func (p *problems) refusals() error {
+	all := slices.Clip(p.errs)
+	for _, fault := range p.faults {
+		all = append(all, refusal(fault))
+	}
+	return errors.Join(all...)
 }

@@ -1,12 +1,15 @@
 package config
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/agent/services/checks"
 )
 
 func TestDefinitions(t *testing.T) {
@@ -103,16 +106,16 @@ func TestUIPath(t *testing.T) {
 	}
 }
 
-// TestFaultsOfOneDefinition has a service whose port is text, after one that cannot run.
+// TestFaultsOfOneDefinition has a service whose port is text, between one with a mistyped key and one with a wrong check.
 func TestFaultsOfOneDefinition(t *testing.T) {
 	const text = `{"services":[{"name":"a","prot":1},{"name":"b","port":"81"},{"name":"c","check":{}}]}`
 	want := []string{
-		`a.json:1: unknown key "services[0].prot" (did you mean "services[0].port"?); the agent runs without this definition`,
+		`a.json:1: unknown key "services[0].prot" (did you mean "services[0].port"?); the agent reads it as that key`,
 		`a.json:1: key "services[1].port" wants a whole number, not a string; the agent reads it as one`,
-		`a.json:1: key "services[2]": service "c": Invalid check: `,
+		`a.json:1: service "c": TTL must be > 0`,
 	}
 	c, err := loadText(t, "a.json", text)
-	if err != nil || len(c.Services) != 1 || c.Services[0].Port != 81 || len(c.Faults) != len(want) {
+	if err != nil || len(c.Services) != 3 || c.Services[0].Port != 1 || c.Services[1].Port != 81 || len(c.Faults) != len(want) {
 		t.Fatalf("%+v %v", c, err)
 	}
 	_, err = LoadPaths([]string{write(t, "a.json", text), write(t, "b.json", `{"data_dir":"/x"}`)}, "")
@@ -128,7 +131,7 @@ func TestDefinitionsWithFaults(t *testing.T) {
 		`{"service":{}}`: `a.json:1: key "services[0]": Missing service name`,
 		`{"services":[{"name":"a"},{"name":"b","port":"x"}]}`:             `key "services[1].port" wants a whole number`,
 		`{"service":{"name":"a","socket_path":"/x","port":1}}`:            "socket_path cannot be used together",
-		`{"service":{"name":"a","check":{"interval":"1s"}}}`:              `service "a": Invalid check: TTL must be > 0`,
+		`{"service":{"name":"a","check":{"interval":"1s"}}}`:              `service "a": TTL must be > 0`,
 		`{"service":{"name":"a","check":{"args":["x"],"interval":"1s"}}}`: `service "a": a check that runs a program needs "enable_local_script_checks"`,
 		`{"check":{"name":"a","args":["x"],"interval":"1s"}}`:             `check "a": a check that runs a program needs "enable_local_script_checks"`,
 		`{"check":{"ttl":"1s"}}`:                                          "Missing check name",
@@ -139,6 +142,105 @@ func TestDefinitionsWithFaults(t *testing.T) {
 		`{"services":[null,3,"x"]}`:                                       "wants an object",
 	} {
 		wantFault(t, "a.json", text, want)
+	}
+}
+
+// outcome describes the services and checks of c: "web:80 a=http b=! n@web=ttl". ! is a check with a fault.
+func outcome(c *Config) string {
+	var words []string
+	kind := func(d *checks.Definition) string {
+		if d.Fault != "" {
+			return "!"
+		}
+		return d.Kind()
+	}
+	for _, s := range c.Services {
+		id, ids := s.IDs()
+		words = append(words, fmt.Sprint(id, ":", s.Port))
+		for i, d := range s.Checks {
+			words = append(words, strings.TrimPrefix(ids[i], "service:"+id)+"="+kind(d))
+		}
+	}
+	for _, d := range c.Checks {
+		words = append(words, cmp.Or(d.ID, d.Name)+"@"+d.ServiceID+"="+kind(d))
+	}
+	return strings.Join(words, " ")
+}
+
+// No service goes, and none loses a check, because a part of it is odd or wrong. What Consul runs with is no fault, so
+// that validate and a reload accept it.
+func TestOddDefinitions(t *testing.T) {
+	const fine, warning, fault = "fine", "warning", "fault"
+	service := func(keys string) string { return `{"service":{"name":"s",` + keys + `}}` }
+	check := func(keys string) string { return service(`"check":{"interval":"1s",` + keys + `}`) }
+	for _, tc := range []struct{ text, level, want string }{
+		{check(`"http":"localhost:80/health"`), warning, "s:0 =http"},
+		{check(`"tcp":"127.0.0.1"`), warning, "s:0 =tcp"},
+		{check(`"http":"http://:80/"`), fine, "s:0 =http"},
+		{check(`"tcp":"h:1","http":"http://h/"`), warning, "s:0 =http"},
+		{check(`"tcp":"h:1","timeout":"-1s","ttl":"","success_before_passing":-1`), fine, "s:0 =tcp"},
+		{check(`"tcp":"h:1","tls_skip_verify":true,"tlsskipverify":true`), fine, "s:0 =tcp"},
+		{check(`"tcp":"h:1","id":"serfHealth"`), warning, "s:0 serfHealth-local=tcp"},
+		{service(`"checks":[{"id":"a","ttl":"1s"},{"id":"a","ttl":"2s"}]`), warning, "s:0 a=ttl a=ttl"},
+		{service(`"check":{"ttl":"1s"},"checks":[{"alias_node":"n"}]`), fine, "s:0 :1=alias :2=ttl"},
+		{service(`"check":[{"http":"http://h/","interval":"1s","header":[{"A":["b"]}]}],"meta":[],"weights":[{"passing":2}],"tagged_addresses":[{"lan":[{"port":1}]}]`), fine, "s:0 =http"},
+		{service(`"EnableTagOverride":true,"Check":{"CheckID":"a","TTL":"1s"}`), fine, "s:0 a=ttl"},
+		{`{"service":{"name":"consul","port":8500},"check":{"id":"a","service_id":"consul","ttl":"1s"}}`, warning, "consul-local:8500 a@consul-local=ttl"},
+		{`{"check":{"id":"a","ttl":"1s"}}`, fine, "a@=ttl"},
+		{`{"check":{"name":"a","tcp":"h","interval":"1s"}}`, warning, "a@=tcp"},
+
+		{service(`"prot":80,"chekc":{"ttl":"1s"}`), fault, "s:80 =ttl"},
+		{service(`"port":80,"prot":81,"data_dir":"x"`), fault, "s:80"},
+		{check(`"args":["true"]`), fault, "s:0 =!"},
+		{check(`"script":"true"`), fault, "s:0 =!"},
+		{check(`"http":"http://h/","id":"a","header":{"A":1}`), fault, "s:0 a=!"},
+		{service(`"checks":[{"ttl":30},{"ttl":"30s"},{}]`), fault, "s:0 :1=! :2=ttl :3=!"},
+		{`{"check":{"name":"a","service_id":"s","ttl":30}}`, fault, "a@s=!"},
+		{`{"check":{"service_id":"s","ttl":"1s"}}`, fault, "Service 's' check@s=ttl"},
+	} {
+		c, err := loadText(t, "a.json", tc.text)
+		if err != nil {
+			t.Errorf("%s: %v", tc.text, err)
+			continue
+		}
+		level := fine
+		if len(c.Faults) > 0 {
+			level = fault
+		} else if len(c.Warnings) > 0 {
+			level = warning
+		}
+		if got := outcome(c); got != tc.want || level != tc.level {
+			t.Errorf("%s: %s, want %s, %s; faults %q, warnings %q", tc.text, got, tc.want, tc.level, c.Faults, c.Warnings)
+		}
+	}
+}
+
+func TestServiceFilesAreReadAsByTheAgent(t *testing.T) {
+	for _, key := range []string{"ttl", "interval", "timeout", "deregister_critical_service_after", "DeregisterCriticalServiceAfter"} {
+		for _, value := range []string{"30", "0.5", `"30"`} {
+			path := write(t, "a.hcl", "service {\n name = \"web\"\n check {\n"+key+" = "+value+"\n}\n}")
+			if _, _, err := ServiceFiles([]string{path}); err == nil || !strings.Contains(err.Error(), "a.hcl:4: ") || !strings.Contains(err.Error(), "a duration with a unit") {
+				t.Errorf("%s = %s: %v", key, value, err)
+			}
+			if ids, err := ServiceIDs([]string{path}); err != nil || !slices.Equal(ids, []string{"web"}) {
+				t.Errorf("%s = %s: the IDs are %q, %v", key, value, ids, err)
+			}
+		}
+	}
+	services, warnings, err := ServiceFiles([]string{write(t, "a.hcl", `
+encrypt = 1
+service {
+  name = "web"
+  namespace = "default"
+  connect { native = true }
+  check { args = ["true"] interval = "1s" }
+  check { tcp = "localhost" interval = "1s" }
+}`)})
+	if err != nil || len(services) != 1 || !services[0].Connect.Native || len(services[0].Checks) != 2 || len(warnings) != 1 {
+		t.Errorf("%+v, warnings %q, %v", services, warnings, err)
+	}
+	if _, _, err := ServiceFiles([]string{write(t, "a.hcl", `service { name = "web" namespace = "shop" }`)}); err == nil {
+		t.Error("a service of another namespace is accepted")
 	}
 }
 
@@ -182,7 +284,7 @@ func TestNoErrorOfADefinitionHoldsASecret(t *testing.T) {
 		`{"watches":[{"type":"CANARY","token":"CANARY"}]}`, `{"watches":[{"type":"nodes","handler_type":"http","http_handler_config":{"path":"CANARY","header":{"A":["CANARY"]}}}]}`,
 	} {
 		c, err := loadText(t, "a.json", text)
-		if err != nil || len(c.Faults) == 0 || strings.Contains(fmt.Sprint(c.Faults, c.Warnings), "CANARY") {
+		if err != nil || len(c.Faults)+len(c.Warnings) == 0 || strings.Contains(fmt.Sprint(c.Faults, c.Warnings), "CANARY") {
 			t.Errorf("%s: %v, %+v", text, err, c)
 		}
 	}

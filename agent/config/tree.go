@@ -40,6 +40,7 @@ type treeNode struct {
 	// written has all keys of an object as a parser has read them, also those that stand twice. See settleRepeated.
 	written []writtenKey
 
+	fault  string // of a health check: why it cannot be used
 	oldKey string // the key in the source, if it was moved to a newer key
 	json   bool   // a number in a JSON document
 	blocks bool   // a list of HCL blocks with the same name

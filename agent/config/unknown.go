@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -12,24 +11,25 @@ import (
 // not stop an agent after its package was exchanged. So it gives only a warning, unless it may
 // protect something.
 
-// checkKey matches the path of a health check.
-var checkKey = regexp.MustCompile(`(^|\.)checks?(\[\d+\])?\.$`)
-
 // unknownKey judges a key that the schema does not have in this object. A key that Consul has removed
-// is no error, because it has no effect in Consul either.
-func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) {
+// is no error, because it has no effect in Consul either. In a service or a check, it returns the key that
+// is meant, if that is certain: otherwise one letter would take the service out of the catalog.
+func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) (readAs string) {
+	if name := parent.keyOfAPI(key); name != "" {
+		return name
+	}
 	at, path := value.place, prefix+key
 	now, removed := removedKeys[prefix+strings.ToLower(key)]
 	switch {
-	case strings.EqualFold(key, "script") && checkKey.MatchString(prefix):
+	case strings.EqualFold(key, "script") && parent.isCheck():
 		p.errorf("%s: key %q was removed; use \"args\"", at, path)
-		return
+		return ""
 	case removed && now == "":
 		p.warnf("%s: key %q was removed from Consul, and has no effect", at, path)
-		return
+		return ""
 	case removed:
 		p.faultf("%s: key %q was removed; use %q; the agent runs without it", at, path, now)
-		return
+		return ""
 	}
 	meant, ok := p.guesses[parent.path+" "+key]
 	if !ok { // the same key may be in thousands of definitions
@@ -47,6 +47,14 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		hint = fmt.Sprintf(" (did you mean %q?)", meant.path)
 	}
 	switch {
+	case p.exact && slices.Contains([]string{"namespace", "partition"}, strings.ToLower(key)) && (value.str == "" || value.str == "default"):
+	case p.exact:
+		p.errorf("%s%s", text, hint)
+	case meant.mistyped && parent.inService() && meant.sibling:
+		p.faultf("%s%s; the agent reads it as that key", text, hint)
+		return strings.TrimPrefix(meant.path, prefix)
+	case meant.mistyped && parent.inService():
+		p.faultf("%s%s; the agent runs without it", text, hint)
 	case meant.mistyped:
 		p.errorf("%s%s", text, hint)
 	case isBelow(parent.path, []string{"limits"}):
@@ -56,6 +64,27 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	default:
 		p.warnOnce(parent.path+" "+key, "%s has no effect%s", text, hint)
 	}
+	return ""
+}
+
+// keyOfAPI returns the name in files for a key of a service or a check that is spelled as in the HTTP API, such
+// as TLSSkipVerify. It returns "" for other keys.
+func (f *field) keyOfAPI(key string) string {
+	bare := func(key string) string { return strings.ReplaceAll(strings.ToLower(key), "_", "") }
+	switch key = bare(key); {
+	case !f.inService():
+		return ""
+	case key == "checkid" && f.isCheck():
+		return "id"
+	case key == "scriptargs" && f.isCheck():
+		return "args"
+	}
+	for name := range f.children {
+		if bare(name) == key {
+			return name
+		}
+	}
+	return ""
 }
 
 // mayProtect reports whether an unknown key stands among keys that protect something, or has a name like

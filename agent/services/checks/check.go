@@ -7,12 +7,14 @@
 // to reach. The answer of a target is limited in time and in size, and appears only as
 // the output of the check. With a redirect, the target of an HTTP check can make the agent
 // send its request to another address, unless the check forbids that. Such a request has no
-// secret headers, and the body of its answer is not read (CVE-2022-29153).
+// secret headers, and the body of its answer is not shown (CVE-2022-29153).
 package checks
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -107,10 +109,13 @@ var kinds = map[string]func(d *Definition, o Options) (Check, error){
 	KindAlias:     newAlias,
 }
 
-// New returns the check that d defines, or an error if d is invalid. The check does
+// New returns the check that d defines, or the reason why it cannot run. The check does
 // nothing until Run is called.
 func New(d *Definition, o Options) (Check, error) {
-	if err := d.Validate(); err != nil {
+	if d.Fault != "" {
+		return nil, errors.New(d.Fault)
+	}
+	if err := cmp.Or(d.Validate(), d.ValidateTarget()); err != nil {
 		return nil, err
 	}
 	if o.Log == nil {

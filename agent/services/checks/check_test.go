@@ -126,6 +126,10 @@ func TestHTTP(t *testing.T) {
 			}
 		}
 	})
+	mux.HandleFunc("/header-only", func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	})
 	mux.HandleFunc("/hang", func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	srv := httptest.NewServer(mux)
 	defer srv.Close()
@@ -139,6 +143,7 @@ func TestHTTP(t *testing.T) {
 	expect(t, at("/home", ""), checks.Options{}, "passing")
 	expect(t, at("/home", `,"disable_redirects":true`), checks.Options{}, "critical", "302 Found")
 	expect(t, at("/loop", ""), checks.Options{}, "critical", "302 Found")
+	expect(t, at("/header-only", `,"timeout":"100ms"`), checks.Options{}, "critical", "Timed out (100ms)")
 	expect(t, at("/hang", `,"timeout":"10ms"`), checks.Options{}, "critical", "Timed out (10ms)")
 	expect(t, at("/endless", ""), checks.Options{}, "passing")
 	expect(t, `{"http":"http://user:CANARY@`+closed(t)+`/"}`, checks.Options{}, "critical", "hidden@", "connection refused")
@@ -314,20 +319,10 @@ func TestGRPC(t *testing.T) {
 }
 
 func TestUnsupportedKinds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := &recorder{}
-		c, err := checks.New(&checks.Definition{ID: "d", DockerContainer: "x", Args: []string{"true"}, Interval: time.Second}, checks.Options{Notify: h})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		go c.Run(ctx)
-		synctest.Wait()
-		cancel()
-		if got := h.last(); got.status != "critical" || !strings.Contains(got.output, "not supported") {
-			t.Errorf("%+v", got)
-		}
-	})
+	_, err := checks.New(&checks.Definition{ID: "d", DockerContainer: "x", Args: []string{"true"}, Interval: time.Second}, checks.Options{})
+	if err == nil || !strings.Contains(err.Error(), "not supported") {
+		t.Error(err)
+	}
 }
 
 func TestNewWithInvalidDefinition(t *testing.T) {

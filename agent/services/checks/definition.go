@@ -2,8 +2,8 @@ package checks
 
 import "time"
 
-// Definition describes one check, from a configuration file or from the API. Exactly one
-// kind is set; see Kind. Numbers that are 0 get their defaults. A Definition must not be
+// Definition describes one check, from a configuration file or from the API. Its keys
+// decide its kind; see Kind. Numbers that are 0 get their defaults. A Definition must not be
 // changed after it was registered. The tags are for package decode.
 type Definition struct {
 	ID        string // ID of the check; if empty, it is Name, or derived from the ID of the service
@@ -13,6 +13,9 @@ type Definition struct {
 	Status    string // status until the first result; "" means critical
 	Token     string // a secret
 	Source    string `json:"-"` // SourceLocal or SourceRemote
+	// Fault says why the definition in a file cannot be used. Such a check never runs and is always critical,
+	// because its service would count as healthy without it.
+	Fault string `json:"-"`
 
 	Args             []string `also:"ScriptArgs"`
 	Shell            string
@@ -66,20 +69,20 @@ const (
 	KindAlias     = "alias"
 )
 
-// kinds returns the kinds that are set. A valid definition has exactly one.
-func (d *Definition) kinds() []string {
+// Kinds returns the kinds whose keys are set. Only the first one runs: Consul chooses in the same order.
+func (d *Definition) Kinds() []string {
 	var out []string
 	add := func(kind string, set bool) {
 		if set {
 			out = append(out, kind)
 		}
 	}
-	add(KindDocker, d.DockerContainer != "")
-	add(KindScript, d.DockerContainer == "" && len(d.Args) > 0)
 	add(KindHTTP, d.HTTP != "")
 	add(KindTCP, d.TCP != "")
 	add(KindUDP, d.UDP != "")
 	add(KindGRPC, d.GRPC != "")
+	add(KindDocker, d.DockerContainer != "" && len(d.Args) > 0)
+	add(KindScript, d.DockerContainer == "" && len(d.Args) > 0)
 	add(KindH2Ping, d.H2Ping != "")
 	add(KindOSService, d.OSService != "")
 	add(KindAlias, d.AliasNode != "" || d.AliasService != "")
@@ -89,7 +92,7 @@ func (d *Definition) kinds() []string {
 
 // Kind returns the kind of the check, or "" if none is set.
 func (d *Definition) Kind() string {
-	if kinds := d.kinds(); len(kinds) > 0 {
+	if kinds := d.Kinds(); len(kinds) > 0 {
 		return kinds[0]
 	}
 	return ""
@@ -97,4 +100,4 @@ func (d *Definition) Kind() string {
 
 // RunsPrograms reports whether the check runs a program that its author chose. An agent
 // allows that only if it is configured to.
-func (d *Definition) RunsPrograms() bool { return len(d.Args) > 0 || d.DockerContainer != "" }
+func (d *Definition) RunsPrograms() bool { return len(d.Args) > 0 }

@@ -2,10 +2,11 @@
 
 package checks
 
-import "runtime"
+import (
+	"errors"
+	"runtime"
+)
 
-func newOSService(d *Definition, o Options) (Check, error) {
-	const why = "os_service checks are not supported by this agent on " + runtime.GOOS
-	o.Log.Error(why)
-	return unsupported{d.ID, why, o.Notify}, nil
+func newOSService(*Definition, Options) (Check, error) {
+	return nil, errors.New("os_service checks are not supported by this agent on " + runtime.GOOS)
 }

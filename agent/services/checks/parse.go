@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"lictor/agent/config/decode"
 	"lictor/rpc/wire"
@@ -19,6 +20,9 @@ type Body struct {
 	Definition
 	CheckID      string
 	H2PingUseTLS *bool // true unless it is set
+
+	// Consul accepts negative times, which mean the same as 0.
+	TTL, Interval, Timeout, DeregisterCriticalServiceAfter decode.Signed
 }
 
 // Parsed returns the definition. Only its keys and types were checked; Validate checks the values.
@@ -26,6 +30,8 @@ func (b *Body) Parsed() *Definition {
 	d := b.Definition
 	d.ID = cmp.Or(b.CheckID, d.ID)
 	d.H2PingUseTLS = d.H2Ping != "" && (b.H2PingUseTLS == nil || *b.H2PingUseTLS)
+	d.TTL, d.Interval = time.Duration(max(b.TTL, 0)), time.Duration(max(b.Interval, 0))
+	d.Timeout, d.DeregisterCriticalAfter = time.Duration(max(b.Timeout, 0)), time.Duration(max(b.DeregisterCriticalServiceAfter, 0))
 	return &d
 }
 
@@ -93,55 +99,40 @@ func ValidStatus(s string) bool {
 	return s == wire.HealthPassing || s == wire.HealthWarning || s == wire.HealthCritical
 }
 
-// Validate returns an error if d cannot run. It does not check the name, the ID and the
+// Validate returns an error if d cannot be registered. It refuses only what Consul refuses, too, and
+// accepts a definition that has its Fault already. It does not check the name, the ID and the
 // first status, because the rules for them depend on the caller.
 func (d *Definition) Validate() error {
-	kinds := d.kinds()
-	if len(kinds) > 1 {
+	kinds := d.Kinds()
+	switch kind := d.Kind(); {
+	case d.Fault != "":
+		return nil
+	case kind == "" && d.DockerContainer != "":
+		return errors.New("args must name a program for docker checks")
+	case kind == "" && d.Shell != "":
+		return errors.New("shell can only be used for docker checks, with args and docker_container_id")
+	case kind == "":
+		return errors.New("TTL must be > 0 for TTL checks, and other checks need one of args, http, tcp, udp, grpc, h2ping, alias_service and os_service")
+	case len(kinds) > 1 && (d.TTL > 0 || slices.Contains(kinds, KindAlias)):
 		return fmt.Errorf("a check can have only one kind, and this one has several: %s", strings.Join(kinds, " and "))
-	}
-	kind := d.Kind()
-	switch kind {
-	case "":
-		switch {
-		case d.Shell != "":
-			return errors.New("shell can only be used for docker checks, with args and docker_container_id")
-		default:
-			return errors.New("TTL must be > 0 for TTL checks, and other checks need one of args, http, tcp, udp, grpc, h2ping, alias_service and os_service")
-		}
-	case KindTTL:
-		if d.Interval > 0 {
-			return errors.New("interval and ttl cannot be used together")
-		}
-	case KindAlias: // the interval has no effect, because an alias follows every change at once
-	default:
-		if d.Interval <= 0 {
-			return fmt.Errorf("interval must be more than zero for %s checks", kind)
-		}
-		if d.TTL > 0 {
-			return errors.New("interval and ttl cannot be used together")
-		}
-	}
-	for name, n := range map[string]int{
-		"output_max_size": d.OutputMaxSize, "success_before_passing": d.SuccessBeforePassing,
-		"failures_before_warning": d.FailuresBeforeWarning, "failures_before_critical": d.FailuresBeforeCritical,
-	} {
-		if n < 0 {
-			return fmt.Errorf("%s must not be negative", name)
-		}
-	}
-	if d.FailuresBeforeWarning > d.FailuresBeforeCritical {
+	case kind == KindTTL && d.Interval > 0:
+		return errors.New("interval and ttl cannot be used together")
+	case kind != KindTTL && kind != KindAlias && d.Interval <= 0: // an alias follows every change at once
+		return fmt.Errorf("interval must be more than zero for %s checks", kind)
+	case d.OutputMaxSize < 0:
+		return errors.New("output_max_size must not be negative")
+	case d.FailuresBeforeWarning > max(d.FailuresBeforeCritical, 0):
 		return errors.New("failures_before_warning must not be more than failures_before_critical")
 	}
-	return d.validateTarget(kind)
+	return nil
 }
 
 // ValidateAlone is like Validate, but for a check that is registered by itself and not
 // with its service. It also checks name, ID and first status. Its errors have the texts
-// of the family's API.
+// of the family's API. In a file, an ID is enough, and the name may be missing.
 func (d *Definition) ValidateAlone() error {
 	switch {
-	case d.Name == "":
+	case d.Name == "" && (d.ID == "" || d.Source != SourceLocal):
 		return errors.New("Missing check name")
 	case d.Status != "" && !ValidStatus(d.Status):
 		return errors.New("Bad check status")
@@ -166,25 +157,32 @@ func ValidateID(id string) error {
 	return nil
 }
 
-// validateTarget returns an error for a target that can never be reached or run.
-func (d *Definition) validateTarget(kind string) error {
+// UsableID returns id, or one in its place if it belongs to the servers or has a control character.
+// reserved is the ID that the servers have for things of this kind.
+func UsableID(id, reserved string) string {
+	if wire.PlainName(id) && !wire.SameName(id, reserved) {
+		return id
+	}
+	return url.PathEscape(id) + "-local"
+}
+
+// ValidateTarget returns an error for a target that can never be reached or run. Such a check can be
+// registered, and is always critical. The error does not quote the target, which may contain a secret.
+func (d *Definition) ValidateTarget() error {
 	hostPort := func(key, addr string) error {
 		if _, port, err := net.SplitHostPort(addr); err != nil || port == "" {
 			return fmt.Errorf("%s must be host:port", key)
 		}
 		return nil
 	}
-	switch kind {
+	switch d.Kind() {
 	case KindScript, KindDocker:
-		if len(d.Args) == 0 {
-			return errors.New("args must name a program for docker checks")
-		}
 		if slices.ContainsFunc(d.Args, func(s string) bool { return strings.ContainsRune(s, 0) }) || d.Args[0] == "" {
 			return errors.New("args must begin with a program and must not contain NUL bytes")
 		}
 	case KindHTTP:
 		u, err := url.Parse(d.HTTP)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
 			return errors.New("http must be a URL that begins with http:// or https://")
 		}
 		if _, err := http.NewRequest(d.Method, d.HTTP, nil); err != nil {

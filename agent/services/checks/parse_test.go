@@ -1,6 +1,7 @@
 package checks_test
 
 import (
+	"cmp"
 	"encoding/json"
 	"reflect"
 	"strings"
@@ -59,7 +60,6 @@ func TestParseRefuses(t *testing.T) {
 		`{"Bogus":1}`:                    `unknown key "Bogus"`,
 		`{"script":"x"}`:                 `unknown key "script"`,
 		`{"interval":"CANARY"}`:          `key "interval" has an invalid duration`,
-		`{"interval":-1}`:                `must not be negative`,
 		`{"interval":1.5}`:               `has an invalid duration`,
 		`{"args":"CANARY"}`:              `key "args" wants a list of strings, not a string`,
 		`{"args":[1]}`:                   `key "args[0]" wants a string, not a number`,
@@ -98,8 +98,9 @@ func TestKindAndValidate(t *testing.T) {
 		{`{"alias_node":"x","interval":"1s"}`, "alias", ""},
 		{`{"alias_node":"x","ttl":"1s"}`, "alias", "alias and ttl"},
 		{`{"http":"http://x/","ttl":"1s","interval":"1s"}`, "http", "http and ttl"},
-		{`{"http":"http://x/","tcp":"x:1","interval":"1s"}`, "http", "http and tcp"},
-		{`{"docker_container_id":"x","interval":"1s"}`, "docker", "name a program"},
+		{`{"http":"http://x/","tcp":"x:1","interval":"1s"}`, "http", ""},
+		{`{"args":["true"],"tcp":"x:1","interval":"1s","timeout":-1}`, "tcp", ""},
+		{`{"docker_container_id":"x","interval":"1s"}`, "", "name a program"},
 		{`{"http":"ftp://x/","interval":"1s"}`, "http", "must be a URL"},
 		{`{"http":"http://","interval":"1s"}`, "http", "must be a URL"},
 		{`{"http":"http://x/","method":"A B","interval":"1s"}`, "http", "method"},
@@ -117,7 +118,7 @@ func TestKindAndValidate(t *testing.T) {
 		if d.Kind() != tc.kind {
 			t.Errorf("%s: kind %q", tc.text, d.Kind())
 		}
-		err = d.Validate()
+		err = cmp.Or(d.Validate(), d.ValidateTarget())
 		if tc.err == "" && err != nil || tc.err != "" && (err == nil || !strings.Contains(err.Error(), tc.err)) {
 			t.Errorf("%s: %v, want %q", tc.text, err, tc.err)
 		}

@@ -30,3 +30,7 @@ func newScript(d *Definition, o Options) (Check, error) {
 		return wire.HealthCritical, r.Output
 	}), nil
 }
+
+func newDocker(*Definition, Options) (Check, error) {
+	return nil, errors.New("docker checks are not supported by this agent; use a script check that calls docker exec")
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"reflect"
 	"regexp"
 	"strings"
 
@@ -60,8 +61,9 @@ func ParseService(raw map[string]any) (*Service, error) {
 			s.Weights.Warning = *w.Warning
 		}
 	}
-	if b.Check != nil {
-		b.Checks = append(b.Checks, *b.Check)
+	// Clients send an empty Check for none. The order decides the default IDs.
+	if b.Check != nil && !reflect.ValueOf(*b.Check.Parsed()).IsZero() {
+		s.Checks = append(s.Checks, b.Check.Parsed())
 	}
 	for _, c := range b.Checks {
 		s.Checks = append(s.Checks, c.Parsed())

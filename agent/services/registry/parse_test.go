@@ -37,8 +37,8 @@ func TestParseService(t *testing.T) {
 			TaggedAddresses: map[string]wire.ServiceAddress{"lan": {Address: "10.0.0.2", Port: 81}}, Weights: &wire.Weights{Passing: 3, Warning: 1},
 			EnableTagOverride: true, Locality: &wire.Locality{Region: "r", Zone: "z"},
 			MeshSettings: wire.MeshSettings{Connect: &wire.ConnectSettings{Native: true}}}
-		if !reflect.DeepEqual(s.NodeService, want) || s.Token != "t" || len(s.Checks) != 2 || s.Checks[0].TTL != time.Second ||
-			s.Checks[1].TTL != 2*time.Second || !reflect.DeepEqual(s.Ignored, []string{"connect.sidecar_service"}) {
+		if !reflect.DeepEqual(s.NodeService, want) || s.Token != "t" || len(s.Checks) != 2 || s.Checks[0].TTL != 2*time.Second ||
+			s.Checks[1].TTL != time.Second || !reflect.DeepEqual(s.Ignored, []string{"connect.sidecar_service"}) {
 			t.Errorf("%+v", s)
 		}
 		if err := s.Validate(); err != nil {
@@ -60,6 +60,14 @@ func TestPorts(t *testing.T) {
 		}
 		if _, err := parse(t, string(text)); (err == nil) != (ports.Validate() == nil) {
 			t.Errorf("%+v: %v, and the module says %v", ports, err, ports.Validate())
+		}
+	}
+}
+
+func TestEmptyCheckIsNone(t *testing.T) {
+	for _, check := range []string{`{}`, `{"TTL":"0s","HTTP":""}`} {
+		if s, err := parse(t, `{"Name":"web","Check":`+check+`}`); err != nil || len(s.Checks) != 0 {
+			t.Errorf("%s: %+v, %v", check, s, err)
 		}
 	}
 }

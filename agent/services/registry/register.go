@@ -19,13 +19,18 @@ func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
 	if err != nil {
 		return err
 	}
+	for _, d := range ready.Checks {
+		if err := reg.checkScriptsAllowed(d); err != nil {
+			return err
+		}
+	}
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
 	return reg.register(ready, ready.Checks, replaceChecks)
 }
 
-// checkService returns a copy of svc with all defaults set, or an error if it may not be
-// registered.
+// checkService returns a copy of svc with all defaults set, or an error if it is invalid.
+// Of several checks with one ID, the last one counts.
 func (reg *Registry) checkService(svc *Service) (*Service, error) {
 	if err := svc.Validate(); err != nil {
 		return nil, invalid("%s", err)
@@ -41,15 +46,9 @@ func (reg *Registry) checkService(svc *Service) (*Service, error) {
 	for _, d := range ready.Checks {
 		d.Source = ready.Source
 		if other := last[keyOf(d.ID)]; other != nil {
-			if other.ID == d.ID {
-				return nil, invalid("Invalid check: two checks of the service have the ID %q", d.ID)
-			}
 			reg.logReplaced("check", other.ID, d.ID)
 		}
 		last[keyOf(d.ID)] = d
-		if err := reg.checkScriptsAllowed(d); err != nil {
-			return nil, err
-		}
 	}
 	ready.Checks = slices.DeleteFunc(ready.Checks, func(d *checks.Definition) bool { return last[keyOf(d.ID)] != d })
 	return ready, nil
@@ -78,7 +77,10 @@ func (reg *Registry) checkScriptsAllowed(d *checks.Definition) error {
 // RegisterCheck adds or replaces a check. If the definition has a status, the check gets
 // it at once. Only an alias check that is registered again keeps the status of its target.
 func (reg *Registry) RegisterCheck(def *checks.Definition) error {
-	own, err := reg.checkDefinition(def)
+	own, err := checkDefinition(def)
+	if err == nil {
+		err = reg.checkScriptsAllowed(own)
+	}
 	if err != nil {
 		return err
 	}
@@ -102,12 +104,15 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 		e := reg.checks[keyOf(own.ID)]
 		output := e.hc.Output
 		reg.mu.Unlock()
-		e.report(own.Status, output)
+		if !e.unusable {
+			e.report(own.Status, output)
+		}
 	}
 	return nil
 }
 
-func (reg *Registry) checkDefinition(def *checks.Definition) (*checks.Definition, error) {
+// checkDefinition is like checkService, for a check that is registered by itself.
+func checkDefinition(def *checks.Definition) (*checks.Definition, error) {
 	own := *def
 	if err := own.ValidateAlone(); err != nil {
 		return nil, invalid("%s", err)
@@ -118,7 +123,7 @@ func (reg *Registry) checkDefinition(def *checks.Definition) (*checks.Definition
 	if own.Source == "" {
 		own.Source = checks.SourceRemote
 	}
-	return &own, reg.checkScriptsAllowed(&own)
+	return &own, nil
 }
 
 func (reg *Registry) serviceEntry(id string) (*service, bool) {
@@ -131,13 +136,9 @@ func (reg *Registry) serviceEntry(id string) (*service, bool) {
 // register writes the files and then changes the registry. svc is nil if only checks are
 // registered. The caller holds reg.registering.
 func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceChecks bool) error {
-	entries := make([]*check, len(defs)) // first, because this can fail
+	entries := make([]*check, len(defs))
 	for i, d := range defs {
-		e, err := reg.newCheck(d, nil)
-		if err != nil {
-			return invalid("Invalid check: %s", err)
-		}
-		entries[i] = e
+		entries[i] = reg.newCheck(d, nil)
 	}
 	var drop []string
 	if svc != nil && replaceChecks {
@@ -223,10 +224,17 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 		}
 		if old != nil {
 			reg.logReplaced("check", old.id, e.id)
-			if e.def.Status == "" || e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias {
+			aliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
+			if !e.unusable && !old.unusable && (e.def.Status == "" || aliases) {
 				hc := *e.hc
 				hc.Status, hc.Output = old.hc.Status, old.hc.Output
 				e.hc, e.hadOutput, e.criticalSince = &hc, old.hadOutput, old.criticalSince
+			}
+		}
+		if e.unusable {
+			reg.log.Warn("a check cannot run, and stays critical", "check", e.id, "reason", e.hc.Output)
+			if reg.discardOutput {
+				e.hc.Output = "" // nobody else has e yet
 			}
 		}
 		reg.putCheckLocked(e)

@@ -171,7 +171,8 @@ type check struct {
 	def      *checks.Definition
 	hc       *wire.HealthCheck // its ServiceID is written as the service has it
 
-	runner        checks.Check // nil for maintenance, where nothing runs
+	runner        checks.Check // nil if nothing runs: for maintenance, and if it is unusable
+	unusable      bool         // it cannot run, and is critical with the reason as its output
 	cancel        context.CancelFunc
 	outputTimer   *time.Timer // sends a new output to the servers; nil if there is none to send
 	hadOutput     bool        // the check has reported an output before
@@ -186,7 +187,7 @@ type removal struct {
 }
 
 // New returns a registry with the services and checks of cfg and those saved in the data
-// directory. It returns an error if those of cfg are invalid.
+// directory. It logs those that are invalid, and goes on without them.
 func New(cfg Config) (*Registry, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()

@@ -25,7 +25,6 @@ func TestChangeWakesOnlyThoseItConcerns(t *testing.T) {
 		woken  string
 	}{
 		{func() error { return s.UpdateTTL("service:a", "passing", "") }, "A"},
-		{func() error { return s.RegisterService(service("a", ttl), true) }, ""},
 		{func() error {
 			return s.RegisterCheck(&checks.Definition{Name: "service:a", ServiceID: "b", TTL: time.Hour})
 		}, "A b"},
@@ -137,7 +136,6 @@ func TestRefusals(t *testing.T) {
 	must(t, s.RegisterService(service("w1"), false))
 	must(t, s.RegisterCheck(&checks.Definition{Name: "h", TCP: "127.0.0.1:1", Interval: time.Hour}))
 	script := &checks.Definition{Name: "s", Args: []string{"true"}, Interval: time.Hour}
-	same := &checks.Definition{ID: "x", TTL: time.Minute}
 	for _, tc := range []struct {
 		err  error
 		want error
@@ -145,7 +143,6 @@ func TestRefusals(t *testing.T) {
 	}{
 		{s.RegisterService(&registry.Service{}, false), registry.ErrInvalid, "Missing service name"},
 		{s.RegisterService(service("a", script), false), registry.ErrScriptsDisabled, "Scripts are disabled on this agent from remote calls"},
-		{s.RegisterService(service("a", same, same), false), registry.ErrInvalid, "two checks"},
 		{s.RegisterCheck(script), registry.ErrScriptsDisabled, "enable_script_checks"},
 		{s.RegisterCheck(&checks.Definition{Name: "d", DockerContainer: "c", Args: []string{"true"}, Interval: time.Hour}), registry.ErrScriptsDisabled, ""},
 		{s.RegisterCheck(&checks.Definition{TTL: 1}), registry.ErrInvalid, "Missing check name"},
@@ -171,15 +168,6 @@ func TestRefusals(t *testing.T) {
 	file := *script
 	file.Source = checks.SourceLocal
 	must(t, s.RegisterCheck(&file))
-	// If it does not, a reload refuses them, and an agent that starts leaves them out.
-	files := []*checks.Definition{script, {Name: "good", TTL: time.Hour}}
-	s = newRegistry(t, registry.Config{Checks: files})
-	if all := s.Checks(); len(all) != 1 || all["good"] == nil {
-		t.Errorf("%v", all)
-	}
-	if _, err := s.Prepare(nil, files); !errors.Is(err, registry.ErrScriptsDisabled) || !strings.Contains(err.Error(), "enable_local_script_checks") {
-		t.Error(err)
-	}
 }
 
 func TestMaintenance(t *testing.T) {

@@ -13,21 +13,7 @@ import (
 // definitions has the services and checks from configuration files, by ID.
 type definitions struct {
 	services map[key]*Service
-	checks   map[key]*checks.Definition // without those of services
-}
-
-// allChecks returns which checks there are, with those of services.
-func (f definitions) allChecks() map[key]bool {
-	all := map[key]bool{}
-	for k := range f.checks {
-		all[k] = true
-	}
-	for _, svc := range f.services {
-		for _, d := range svc.Checks {
-			all[keyOf(d.ID)] = true
-		}
-	}
-	return all
+	checks   map[key]*checks.Definition // with those of services
 }
 
 // Replacement has services and checks from configuration files that have been checked, but
@@ -91,8 +77,7 @@ func (reg *Registry) replace(next definitions) error {
 			errs = append(errs, reg.deregister(svc.ID))
 		}
 	}
-	stay := next.allChecks()
-	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Source == checks.SourceLocal && !stay[e.key] }) {
+	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Source == checks.SourceLocal && next.checks[e.key] == nil }) {
 		errs = append(errs, reg.deregisterCheck(id))
 	}
 	reg.logLeftOut(errors.Join(append(errs, reg.registerFiles(next))...))
@@ -100,9 +85,16 @@ func (reg *Registry) replace(next definitions) error {
 }
 
 // define returns services and checks from configuration files by ID. If an ID appears
-// several times, the last one counts.
+// several times, the last one counts, as in Consul. A service that appears several times has the
+// checks of all.
 func (reg *Registry) define(services []*Service, defs []*checks.Definition) (definitions, error) {
 	out := definitions{map[key]*Service{}, map[key]*checks.Definition{}}
+	addCheck := func(d *checks.Definition) {
+		if old := out.checks[keyOf(d.ID)]; old != nil {
+			reg.logReplaced("check", old.ID, d.ID)
+		}
+		out.checks[keyOf(d.ID)] = d
+	}
 	var errs []error
 	for _, svc := range services {
 		c := *svc
@@ -116,19 +108,19 @@ func (reg *Registry) define(services []*Service, defs []*checks.Definition) (def
 			reg.logReplaced("service", old.ID, ready.ID)
 		}
 		out.services[keyOf(ready.ID)] = ready
+		for _, d := range ready.Checks {
+			addCheck(d)
+		}
 	}
 	for _, d := range defs {
 		c := *d
 		c.Source = checks.SourceLocal
-		ready, err := reg.checkDefinition(&c)
+		ready, err := checkDefinition(&c)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("check %q: %w", d.Name, err))
 			continue
 		}
-		if old := out.checks[keyOf(ready.ID)]; old != nil {
-			reg.logReplaced("check", old.ID, ready.ID)
-		}
-		out.checks[keyOf(ready.ID)] = ready
+		addCheck(ready)
 	}
 	return out, errors.Join(errs...)
 }
@@ -138,11 +130,20 @@ func (reg *Registry) define(services []*Service, defs []*checks.Definition) (def
 func (reg *Registry) registerFiles(f definitions) error {
 	reg.fromFiles = f
 	var errs []error
-	for _, k := range slices.Sorted(maps.Keys(f.services)) {
-		errs = append(errs, reg.register(f.services[k], f.services[k].Checks, false))
-	}
+	checksOf := map[key][]*checks.Definition{}
+	var others []*checks.Definition
 	for _, k := range slices.Sorted(maps.Keys(f.checks)) {
 		d := f.checks[k]
+		if service := keyOf(d.ServiceID); f.services[service] != nil {
+			checksOf[service] = append(checksOf[service], d)
+		} else {
+			others = append(others, d)
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(f.services)) { // with its checks, so that it is never healthy without them
+		errs = append(errs, reg.register(f.services[k], checksOf[k], false))
+	}
+	for _, d := range others {
 		if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 			errs = append(errs, noService(d))
 			continue

@@ -39,8 +39,9 @@ func (reg *Registry) Run(ctx context.Context) error {
 	return nil
 }
 
-// newCheck returns the entry of a check. The check runs after startLocked.
-func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) (*check, error) {
+// newCheck returns the entry of a check. The check runs after startLocked. One that cannot run, or may not, is
+// critical: without it, its service would count as healthy.
+func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) *check {
 	e := &check{registry: reg, id: d.ID, key: keyOf(d.ID), service: keyOf(d.ServiceID), def: d}
 	hc := &wire.HealthCheck{
 		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: d.Status, Notes: d.Notes, ServiceID: d.ServiceID,
@@ -63,14 +64,23 @@ func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) (*chec
 	}
 	if isMaintenance(e.key) && d.Kind() == "" {
 		hc.Type = kindMaintenance
-		return e, nil
+		return e
 	}
 	if a := d.DeregisterCriticalAfter; a > 0 && a < checks.MinDeregister {
 		reg.log.Warn("raising deregister_critical_service_after to the minimum", "check", d.ID, "minimum", checks.MinDeregister)
 	}
-	var err error
-	e.runner, err = checks.New(d, o)
-	return e, err
+	err := reg.checkScriptsAllowed(d)
+	if err == nil {
+		e.runner, err = checks.New(d, o)
+	}
+	if err != nil {
+		e.unusable, hc.Status, hc.Output = true, wire.HealthCritical, "This check cannot run: "+err.Error()
+		// A wrong target fails in Consul, too. For other reasons no service is removed: it may be well.
+		if d.ValidateTarget() != nil {
+			e.criticalSince = time.Now()
+		}
+	}
+	return e
 }
 
 func durationText(d time.Duration) string {

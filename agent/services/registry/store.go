@@ -2,6 +2,7 @@ package registry
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/md5"
 	"crypto/sha256"
 	"encoding/hex"
@@ -55,18 +56,23 @@ func storedFrom(d *checks.Definition) storedCheck {
 	return storedCheck{&storedNames{d.ID, d.Name, d.Notes, d.ServiceID, d.Status}, d.Stored(), d.Token, d.Source}
 }
 
-// definition returns the check that was stored.
-func (k *storedCheck) definition() (*checks.Definition, error) {
-	if k.Check == nil {
-		return nil, errors.New("it has no check")
-	}
+// definition returns the check that was stored, with a Fault if it is not valid. k.Check must be set.
+func (k *storedCheck) definition() *checks.Definition {
 	d, err := checks.ParseStored(k.ChkType)
 	if err != nil {
-		return nil, err
+		d = &checks.Definition{}
 	}
 	d.ID, d.Name, d.Notes, d.ServiceID = k.Check.CheckID, k.Check.Name, k.Check.Notes, k.Check.ServiceID
 	d.Token, d.Source = k.Token, checks.SourceRemote
-	return d, nil
+	if isMaintenance(keyOf(d.ID)) && d.Kind() == "" {
+		d.Status = wire.HealthCritical
+	} else if err := cmp.Or(err, d.Validate()); err != nil {
+		d.Fault = err.Error()
+	}
+	if !checks.ValidStatus(d.Status) {
+		d.Status = ""
+	}
+	return d
 }
 
 // storedNames has the fields of the check in the catalog that are read from the file.
@@ -232,14 +238,10 @@ func serviceOver(old, next []byte) []byte {
 // kept only if nothing has changed.
 func checkOver(old, next []byte) []byte {
 	var k storedCheck
-	if json.Unmarshal(old, &k) != nil {
+	if json.Unmarshal(old, &k) != nil || k.Check == nil {
 		return next
 	}
-	d, err := k.definition()
-	if err != nil {
-		return next
-	}
-	if read, err := json.Marshal(storedFrom(d)); err == nil && bytes.Equal(read, next) {
+	if read, err := json.Marshal(storedFrom(k.definition())); err == nil && bytes.Equal(read, next) {
 		return old
 	}
 	return next
@@ -442,21 +444,14 @@ func (reg *Registry) restoreService(path string, k *storedService) error {
 }
 
 func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
-	if k.Check == nil {
+	if k.Check == nil || k.Check.CheckID == "" {
 		return errOtherName
 	}
 	if ok, err := reg.files.counts(path, k.Check.CheckID); !ok {
 		return err
 	}
-	d, err := k.definition()
-	if err != nil {
-		return err
-	}
-	if isMaintenance(keyOf(d.ID)) && d.Kind() == "" {
-		d.Status = wire.HealthCritical
-	} else if d, err = reg.checkDefinition(d); err != nil {
-		return err
-	}
+	d := k.definition()
+	d.ID = checks.UsableID(d.ID, wire.SerfHealth)
 	if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 		return errors.New("its service is not registered")
 	}
@@ -467,10 +462,7 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 		}
 		return reg.register(nil, []*checks.Definition{d}, false)
 	}
-	e, err := reg.newCheck(d, nil)
-	if err != nil {
-		return err
-	}
+	e := reg.newCheck(d, nil)
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.applyLocked(nil, []*check{e}, nil)
@@ -479,16 +471,13 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 
 // restoreReports gives TTL checks their last report, unless it has expired.
 func (reg *Registry) restoreReports() {
-	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Kind() == checks.KindTTL }) {
+	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Kind() == checks.KindTTL && !e.unusable }) {
 		report := reg.files.report(id)
 		if report == nil {
 			continue
 		}
 		reg.mu.Lock()
-		e, err := reg.newCheck(reg.checks[keyOf(id)].def, report)
-		if err == nil {
-			reg.putCheckLocked(e)
-		}
+		reg.putCheckLocked(reg.newCheck(reg.checks[keyOf(id)].def, report))
 		reg.mu.Unlock()
 	}
 }

@@ -68,10 +68,7 @@ func TestRegistrationsSurviveARestart(t *testing.T) {
 		all["_node_maintenance"].Notes != "why" || all["_service_maintenance:w1"].Type != "maintenance" || all["run"].Type != "script" {
 		t.Errorf("%v", all)
 	}
-	// If scripts are not allowed any more, a saved script check is not registered.
-	if all := newRegistry(t, registry.Config{DataDir: dir}).Checks(); all["run"] != nil || len(all) != 4 {
-		t.Errorf("%v", all)
-	}
+	must(t, again.DeregisterCheck("run"))
 	must(t, again.DeregisterService("w1"))
 	must(t, again.DeregisterCheck("n"))
 	must(t, again.NodeMaintenance(false, "", ""))
@@ -251,8 +248,6 @@ func TestDamagedFilesAreReportedAndKept(t *testing.T) {
 		hashed(dir, "services", "null"):                    `null`,
 		hashed(dir, "services", "unnamed"):                 `{"Service":{"ID":"unnamed"}}`,
 		hashed(dir, "checks", "x"):                         "\x00\x00",
-		hashed(dir, "checks", "y"):                         `{"Check":{"CheckID":"y","Name":"y"},"ChkType":{"Interval":"CANARY"}}`,
-		hashed(dir, "checks", "z"):                         `{"Check":{"CheckID":"z","Name":"z"},"ChkType":{}}`,
 		hashed(dir, filepath.Join("checks", "state"), "n"): `{"CheckID":"n","Sta`,
 	}
 	for path, text := range damaged {
