@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"unicode/utf8"
 
 	"lictor/rpc/wire"
 	"lictor/textfile"
@@ -51,10 +52,11 @@ func kvExportCommand() *command {
 					return 1
 				}
 				defer c.Close()
-				pairs, _, err := c.api.KV().List(prefix, in.query())
+				pairs, err := c.readKeys(prefix, true, in.query())
 				if err != nil {
 					return in.fail("Error querying agent: %s", c.explain(err))
 				}
+				warnOfChangedKeys(in, pairs)
 				if dir != "" {
 					return exportFolder(in, string(dir), pairs)
 				}
@@ -74,6 +76,19 @@ func kvExportCommand() *command {
 				return 0
 			}
 		},
+	}
+}
+
+// warnOfChangedKeys names the keys that may not be in UTF-8. The API answers in JSON, which replaces such bytes.
+func warnOfChangedKeys(in *invocation, pairs api.KVPairs) {
+	var changed []string
+	for _, p := range pairs {
+		if strings.ContainsRune(p.Key, utf8.RuneError) {
+			changed = append(changed, p.Key)
+		}
+	}
+	if len(changed) > 0 {
+		in.ui.Warn(cleanText(fmt.Sprintf("These keys have %c, which stands for bytes that are not UTF-8. An import cannot restore those bytes, but a snapshot can: %s", utf8.RuneError, someOf(changed))))
 	}
 }
 
@@ -128,7 +143,7 @@ func importEntries(ctx context.Context, in *invocation, entries []kvEntry, prefi
 	defer c.Close()
 	pairs := make([]*api.KVPair, len(entries))
 	for i, e := range entries {
-		pairs[i] = &api.KVPair{Key: kvKey(e.Key), Flags: e.Flags, Value: e.Value}
+		pairs[i] = &api.KVPair{Key: e.Key, Flags: e.Flags, Value: e.Value}
 		if prefix != "" {
 			pairs[i].Key = strings.TrimSuffix(kvKey(prefix), "/") + "/" + pairs[i].Key
 		}
@@ -156,7 +171,7 @@ func importPairs(in *invocation, c *httpClient, pairs []*api.KVPair) int {
 		}
 		// Alone, a key may succeed, and an error is only about this key.
 		for _, p := range pairs[done : done+max(n, 1)] {
-			if err := writeAlone(c, p); err != nil {
+			if _, err := c.writeKey(api.KVSet, p); err != nil {
 				return in.fail("Error! Failed writing data for key %s: %s\nImported %d of %d keys. To import the others, mend the cause and run the same command again.",
 					p.Key, c.explain(err), done, len(pairs))
 			}
@@ -172,20 +187,11 @@ func fitting(pairs []*api.KVPair) int {
 	size := 0
 	for i, p := range pairs[:min(len(pairs), txnOps)] {
 		size += 200 + 2*len(p.Key) + base64.StdEncoding.EncodedLen(len(p.Value))
-		if size > txnBytes || p.Key == "" || p.Key[0] == '/' { // the API module refuses to write such a key alone
+		if size > txnBytes || p.Key == "" || !utf8.ValidString(p.Key) {
 			return i
 		}
 	}
 	return min(len(pairs), txnOps)
-}
-
-func writeAlone(c *httpClient, p *api.KVPair) (err error) {
-	if wire.PlainName(p.Key) {
-		_, err = c.api.KV().Put(p, nil)
-	} else { // no path can name the key, and the answer to a transaction says what is wrong with it
-		_, err = c.inTransaction(&api.KVTxnOp{Verb: api.KVSet, Key: p.Key, Value: p.Value, Flags: p.Flags}, nil)
-	}
-	return err
 }
 
 // writeTogether writes pairs in one transaction. If it returns false, it has written all or nothing.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -60,7 +61,7 @@ func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
 		if o.recurse {
 			separator = ""
 		}
-		keys, _, err := c.api.KV().Keys(key, separator, in.query())
+		keys, err := listKeys(c, key, separator, in.query())
 		if err != nil {
 			return in.fail("Error querying agent: %s", c.explain(err))
 		}
@@ -68,7 +69,7 @@ func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
 			fmt.Fprintln(in.env.stdout, clean(k))
 		}
 	case o.recurse:
-		pairs, err := o.read(c, key, in.query())
+		pairs, err := c.readKeys(key, o.recurse, in.query())
 		if err != nil {
 			return in.fail("Error querying agent: %s", c.explain(err))
 		}
@@ -83,7 +84,7 @@ func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
 			fmt.Fprint(in.env.stdout, o.details(p))
 		}
 	default:
-		pairs, err := o.read(c, key, in.query())
+		pairs, err := c.readKeys(key, o.recurse, in.query())
 		switch {
 		case err != nil:
 			return in.fail("Error querying agent: %s", c.explain(err))
@@ -98,22 +99,25 @@ func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
 	return 0
 }
 
-// read returns the key, or with -recurse all keys that begin with it.
-func (o *kvGetOptions) read(c *httpClient, key string, q *api.QueryOptions) (pairs api.KVPairs, err error) {
-	switch {
-	case !pathNames(key) && o.recurse:
-		return c.inTransaction(&api.KVTxnOp{Verb: api.KVGetTree, Key: key}, q)
-	case !pathNames(key):
-		return c.inTransaction(&api.KVTxnOp{Verb: api.KVGet, Key: key}, q)
-	case o.recurse:
-		pairs, _, err = c.api.KV().List(key, q)
-		return pairs, err
+// listKeys returns the keys that begin with prefix, each cut after the next separator.
+func listKeys(c *httpClient, prefix, separator string, q *api.QueryOptions) (keys []string, err error) {
+	if pathNames(prefix) {
+		keys, _, err = c.api.KV().Keys(prefix, separator, q)
+		return keys, err
 	}
-	p, _, err := c.api.KV().Get(key, q)
-	if p == nil {
-		return nil, err
+	pairs, err := c.readKeys(prefix, true, q)
+	for _, p := range pairs {
+		rest, exact := strings.CutPrefix(p.Key, prefix)
+		if !exact { // the agent has led to another prefix
+			keys, _, err = c.api.KV().Keys(prefix, separator, q)
+			return keys, err
+		}
+		if name, _, cut := strings.Cut(rest, separator); cut && separator != "" {
+			rest = name + separator
+		}
+		keys = append(keys, prefix+rest)
 	}
-	return api.KVPairs{p}, err
+	return slices.Compact(keys), err
 }
 
 // details returns the key's value and metadata, one line for each.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"flag"
+	"strings"
 
 	"github.com/hashicorp/consul/api"
 
@@ -46,6 +47,8 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 	switch {
 	case len(in.args) == 0 || kvKey(in.args[0]) == "":
 		return in.misuse("Error! Missing KEY argument")
+	case strings.HasPrefix(in.args[0], "//"):
+		return in.fail("Error! A new key must not begin with a slash: %s", clean(kvKey(in.args[0])))
 	case len(in.args) > 2:
 		return in.misuse("Too many arguments (expected 1 or 2, got %d)", len(in.args))
 	case o.acquire && o.release, o.cas && (o.acquire || o.release):
@@ -71,10 +74,9 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 		return 1
 	}
 	defer c.Close()
-	kv := c.api.KV()
 	switch {
 	case o.cas:
-		done, _, err := kv.CAS(p, nil)
+		done, err := c.writeKey(api.KVCAS, p)
 		switch {
 		case err != nil:
 			return in.fail("Error! Did not write to %s: %s", p.Key, c.explain(err))
@@ -85,7 +87,7 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 		}
 		in.ui.Output("Success! Data written to: " + p.Key)
 	case o.acquire:
-		done, _, err := kv.Acquire(p, nil)
+		done, err := c.writeKey(api.KVLock, p)
 		if err != nil {
 			return in.fail("Error! Failed writing data: %s", c.explain(err))
 		}
@@ -94,7 +96,7 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 		}
 		in.ui.Output("Success! Lock acquired on: " + p.Key)
 	case o.release:
-		done, _, err := kv.Release(p, nil)
+		done, err := c.writeKey(api.KVUnlock, p)
 		if err != nil {
 			return in.fail("Error! Failed writing data: %s", c.explain(err))
 		}
@@ -103,7 +105,7 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 		}
 		in.ui.Output("Success! Lock released on: " + p.Key)
 	default:
-		if _, err := kv.Put(p, nil); err != nil {
+		if _, err := c.writeKey(api.KVSet, p); err != nil {
 			return in.fail("Error! Failed writing data: %s", c.explain(err))
 		}
 		in.ui.Output("Success! Data written to: " + p.Key)

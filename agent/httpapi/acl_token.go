@@ -19,7 +19,9 @@ import (
 func decodeToken(b []byte) (*wire.ACLToken, error) {
 	var body struct {
 		wire.ACLToken
-		wire.ACLTokenUse // in a token that the client has read before; it changes nothing
+		// These are in a token that the client has read before. They change nothing.
+		wire.ACLTokenUse
+		ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 	}
 	err := unmarshal(b, &body)
 	return &body.ACLToken, err
@@ -97,8 +99,8 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 		return aclDelete[wire.ACLToken](a, w, r, "ACL.TokenDelete", "token", id)
 	}
 	if original, ok := strings.CutSuffix(id, "/clone"); ok {
-		var body struct{ Description string }
-		if _, err := decodeObject(w, r, "Token", func(b []byte) (*struct{}, error) { return nil, unmarshal(b, &body) }); err != nil {
+		body, err := decodeObject(w, r, "Token", decodeToken) // only its description counts
+		if err != nil {
 			return err
 		}
 		return a.aclTokenSet(w, r, "Clone", &wire.ACLToken{AccessorID: original, Description: body.Description}, true)

@@ -276,7 +276,7 @@ func TestRefusals(t *testing.T) {
 	}{
 		{"GET", "/v1/nothing", "", nil, 404, unknownEndpoint},
 		{"GET", "/nothing", "", nil, 404, unknownPath},
-		{"GET", "/v1//agent/self", "", nil, 404, ""},
+		{"GET", "/v1//agent/host", "", nil, 403, "Endpoint is blocked by agent configuration"},
 		{"GET", "/v1/agent/self/..", "", nil, 404, ""},
 		{"GET", "/v1/agent/self;x", "", nil, 404, ""},
 		{"GET", "/v1/agent%2fself%00", "", nil, 400, ""},

@@ -18,13 +18,15 @@ const (
 func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
-		TaggedAddresses, NodeMeta     map[string]string
+		TaggedAddresses               map[string]string
+		NodeMeta                      map[string]string `also:"Meta"` // as in a node that the client has read
 		Locality                      *wire.Locality
 		Service                       *serviceBody
 		Check                         *wire.HealthCheck
 		Checks                        []*wire.HealthCheck
 		SkipNodeUpdate                bool
 		PeerName                      string
+		Token                         ignored `also:"CreateIndex ModifyIndex"`
 	}{Datacenter: r.dc()}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
@@ -45,7 +47,10 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
-	body := struct{ Datacenter, Node, ServiceID, CheckID, Address, PeerName string }{Datacenter: r.dc()}
+	body := struct {
+		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
+		Token                                                   ignored
+	}{Datacenter: r.dc()}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	def, err := checks.Parse(raw)
+	def, err := checks.Parse(checkAsDefined(raw, a.cfg.Data.Node))
 	if err != nil {
 		return decodeFailed(err)
 	}

@@ -97,6 +97,7 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate
+		Token                     ignored
 	}{Datacenter: r.dc()}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err

@@ -35,7 +35,7 @@ func askRaw(t testing.TB, addr, method, target string, endless bool) (*http.Resp
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(patience))
 	fmt.Fprintf(c, "%s %s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n", method, target)
-	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(c), &http.Request{Method: method})
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, target, err)
 	}
@@ -73,7 +73,7 @@ func oddForms(path string) []string {
 	return forms
 }
 
-// For each way to write a path, the answer is 404 or the same as for the normal path.
+// For each way to write a path, the answer is 404, a redirect to the normal path, or the same as for that.
 // Blocked paths are blocked in all forms.
 func TestOddPaths(t *testing.T) {
 	t.Parallel()
@@ -120,6 +120,10 @@ func TestOddPaths(t *testing.T) {
 			switch resp.StatusCode {
 			case http.StatusNotFound, http.StatusBadRequest:
 			case http.StatusMethodNotAllowed: // the path is a name on a shorter route
+			case http.StatusMovedPermanently, http.StatusTemporaryRedirect:
+				if to := resp.Header.Get("Location"); strings.TrimSuffix(strings.TrimSuffix(to, "?"), "/") != strings.TrimSuffix(tg.path, "/") {
+					t.Errorf("%s leads to %s", what, to)
+				}
 			case plain.StatusCode:
 				volatile := slices.ContainsFunc([]string{"host", "metrics", "pprof", "session/create"}, func(s string) bool { return strings.Contains(tg.path, s) })
 				if !tg.name && !volatile && got != body {

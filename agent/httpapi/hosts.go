@@ -31,7 +31,7 @@ var reserved = []string{"*.localhost", "*.local", "*.internal", "*.home.arpa", "
 
 // checkHost returns an error if a browser uses an unknown name for this agent.
 func (a *API) checkHost(r *http.Request) error {
-	if !fromBrowser(r.Header) || a.knownHost(r.Host) {
+	if !fromBrowser(r.Header) || a.knownHost(r.Host) || a.namedSite(r) {
 		return nil
 	}
 	return failure(http.StatusForbidden,
@@ -100,3 +100,36 @@ func (a *API) otherSite(r *http.Request) bool {
 	name, ok := hostName(u.Host)
 	return !ok || !matchHost(a.cfg.Hosts.Allowed, name)
 }
+
+// responseHeader returns a value of http_config.response_headers, or "".
+func (a *API) responseHeader(name string) string {
+	for k, v := range a.cfg.ResponseHeaders {
+		if strings.EqualFold(k, name) {
+			return strings.TrimSpace(v)
+		}
+	}
+	return ""
+}
+
+// namedSite returns whether a request to the API is from a page of the site that response_headers allows by its
+// name (CORS). No page can choose its Origin, but each can have "null".
+func (a *API) namedSite(r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	return strings.Contains(origin, "://") && strings.EqualFold(origin, a.responseHeader("Access-Control-Allow-Origin")) && forAPI(r)
+}
+
+// siteMayWrite returns whether response_headers tells a page of another site that it may send this write to the API.
+// Browsers send POST without asking, so it needs no mention for a named site. "*" alone is no permission to write.
+func (a *API) siteMayWrite(r *http.Request) bool {
+	listed := slices.ContainsFunc(strings.Split(a.responseHeader("Access-Control-Allow-Methods"), ","), func(method string) bool {
+		method = strings.TrimSpace(method)
+		return method == r.Method || method == "*"
+	})
+	if a.namedSite(r) {
+		return listed || r.Method == http.MethodPost
+	}
+	return listed && a.responseHeader("Access-Control-Allow-Origin") == "*" && forAPI(r)
+}
+
+// forAPI returns whether a request is for the API, and not for the web pages, which act for whoever is logged in.
+func forAPI(r *http.Request) bool { return strings.HasPrefix(strings.TrimLeft(r.URL.Path, "/"), "v1/") }

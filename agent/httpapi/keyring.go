@@ -25,6 +25,8 @@ type keyringItem struct {
 // maxRelayFactor is the maximum of ?relay-factor.
 const maxRelayFactor = 5
 
+var errLocalOnly = failure(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
+
 func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
@@ -47,14 +49,21 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 			return failure(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
 		}
 		if local && r.Method != http.MethodGet {
-			return failure(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
+			return errLocalOnly
 		}
 		req.LocalOnly = local
 	}
 	if r.Method != http.MethodGet {
-		var body struct{ Key string }
+		var body struct {
+			Key       string
+			LocalOnly bool
+			Token     ignored `also:"RelayFactor"`
+		}
 		if err := decodeBody(w, r, &body); err != nil {
 			return err
+		}
+		if body.LocalOnly {
+			return errLocalOnly
 		}
 		if req.Key = body.Key; req.Key == "" {
 			return failure(http.StatusBadRequest, "Missing key")

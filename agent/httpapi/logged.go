@@ -51,7 +51,7 @@ func (a *API) loggedURL(u *url.URL) string {
 func (a *API) publicPath(path string) string {
 	row := a.router.find(path)
 	if row == nil {
-		if a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) || strings.HasPrefix(path, "/debug/pprof/") {
+		if a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) || strings.HasPrefix(path, debugPath) {
 			return path
 		}
 		return hideAfter(path, 2)
@@ -69,7 +69,7 @@ func (a *API) publicPath(path string) string {
 	case joinTokenPath:
 		return row.path + wire.HiddenToken
 	case queryPath: // whoever knows the ID of a query without a name may use it
-		id, action, _ := strings.Cut(name, "/")
+		id, action, _ := strings.Cut(strings.TrimLeft(name, "./"), "/")
 		if mayBeID(id) {
 			return row.path + wire.HiddenToken + strings.TrimSuffix("/"+action, "/")
 		}

@@ -25,7 +25,7 @@ func TestSecretsInURLsStaySecret(t *testing.T) {
 	}, false)
 	for _, path := range []string{
 		// The secret of a token, or a whole join token, in place of its ID.
-		"/v1/acl/token/%s", "/v1/acl/token/%s/clone", "/v1/acl/%%74oken/%s", "/v1/acl/token//%s", "/v1/authority/join-token/%s", "/v1/agent/token/default/%s", "/v1/agent/token/%s",
+		"/v1/acl/token/%s", "/v1/acl/token/%s/clone", "/v1/acl/%%74oken/%s", "/v1/acl/token//%s", "/v1/query//%s", "/v1/authority/join-token/%s", "/v1/agent/token/default/%s", "/v1/agent/token/%s",
 		// Whoever knows the ID of a query without a name may use it.
 		"/v1/query/%s", "/v1/query/%s/execute", "/v1/query/%s/explain",
 		// Old programs of the family, and mistakes.

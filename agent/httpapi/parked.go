@@ -114,7 +114,7 @@ func (r *request) resumed() resumed {
 // not possible. The handler must then wait itself.
 func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after uint64, end time.Time) bool {
 	c, ok := r.Context().Value(connKey{}).(*countedConn)
-	if !ok || c.home == nil || r.ProtoMajor != 1 || r.ContentLength != 0 || r.URL.Host != "" {
+	if !ok || c.home == nil || r.ProtoMajor != 1 || r.ContentLength != 0 || r.head || r.URL.Host != "" {
 		return false
 	}
 	var text bytes.Buffer

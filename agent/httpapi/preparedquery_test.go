@@ -86,7 +86,7 @@ func TestPreparedQueryRequests(t *testing.T) {
 			t.Errorf("%s", text)
 		}
 	}
-	ask("GET", path+"/execute", "", 400)
+	ask("GET", path+"/execute", "", 301)
 	ask("GET", path, "", 400)
 	if resp := do(t, "PUT", "http://"+addr+path+"geo/execute", "{}"); resp.StatusCode != http.StatusMethodNotAllowed || resp.Header.Get("Allow") != "OPTIONS,GET" {
 		t.Errorf("%d %v", resp.StatusCode, resp.Header)

@@ -1,6 +1,43 @@
 package httpapi
 
-import "lictor/rpc/wire"
+import (
+	"lictor/agent/config/decode"
+	"lictor/rpc/wire"
+)
+
+// ignored is a field of a body that has no effect: one that the client has read in an answer, or a Token, which
+// counts only in a header or a parameter.
+type ignored = decode.Ignored
+
+// forget removes fields that the client has read in an answer from a body.
+func forget(body map[string]any, fields ...string) {
+	for _, field := range fields {
+		delete(body, field)
+	}
+}
+
+// serviceAsDefined turns a service that the client has read into its definition.
+func serviceAsDefined(body map[string]any) map[string]any {
+	if name, ok := body["Service"].(string); ok && (body["Name"] == nil || body["Name"] == name) {
+		body["Name"] = name
+		forget(body, "Service", "ContentHash", "Datacenter", "PeerName")
+	}
+	forget(body, "CreateIndex", "ModifyIndex")
+	return body
+}
+
+// checkAsDefined turns a check that the client has read from the agent node into its definition. The client has to add
+// what is checked, because no answer has that.
+func checkAsDefined(body map[string]any, node string) map[string]any {
+	if body["Node"] == node {
+		forget(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")
+		if definition, ok := body["Definition"].(map[string]any); ok && len(definition) == 0 {
+			forget(body, "Definition")
+		}
+	}
+	forget(body, "CreateIndex", "ModifyIndex")
+	return body
+}
 
 // serviceBody is a service in a registration or a transaction. Clients send back objects with all
 // fields that they have read, also with those that have no effect.

@@ -17,6 +17,7 @@ type request struct {
 	credential
 	row  *compiled
 	q    params
+	head bool // the client has sent HEAD, and Method is GET
 	held held
 }
 

@@ -187,7 +187,7 @@ const (
 )
 
 // router finds the route of a request. It decodes a path once and compares it exactly, so
-// "//", ".." and ";x" are part of a name and have no special meaning.
+// "%2F%2F", ".." and ";x" are part of a name and have no special meaning. See also meantPath.
 type router struct {
 	exact  map[string]*compiled
 	prefix map[string]*compiled // by path; the longest match counts
@@ -226,9 +226,11 @@ func (rt *router) find(path string) *compiled {
 	return found
 }
 
+const debugPath = "/debug/pprof/"
+
 func (a *API) routes() http.Handler {
 	// These are the handlers of net/http/pprof without cmdline, because the command line
-	// may have a gossip key. There is no http.ServeMux, because it redirects some paths.
+	// may have a gossip key. There is no http.ServeMux, because it resolves ".." in names.
 	debug := map[string]http.HandlerFunc{
 		"/debug/pprof/profile": pprof.Profile, "/debug/pprof/symbol": pprof.Symbol, "/debug/pprof/trace": pprof.Trace,
 	}
@@ -262,12 +264,18 @@ func (a *API) routes() http.Handler {
 			writeError(w, err)
 			return
 		}
+		if to := a.meantPath(r.URL); to != nil {
+			if err := a.redirect(w, r, to); err != nil {
+				writeError(w, err)
+			}
+			return
+		}
 		if row := a.router.find(path); row != nil {
 			a.serve(w, r, row)
 			return
 		}
 		switch {
-		case a.debug.Load() && strings.HasPrefix(path, "/debug/pprof/"):
+		case a.debug.Load() && strings.HasPrefix(path, debugPath):
 			if a.refuseDebug(r) {
 				w.WriteHeader(http.StatusForbidden)
 				return
@@ -390,10 +398,8 @@ func (a *API) admit(r *http.Request, path string) error {
 	if !a.cfg.DisablePathFilter && !wire.PlainName(path) {
 		return failure(http.StatusBadRequest, "The path must have no control characters (disable_http_unprintable_char_filter)")
 	}
-	for _, prefix := range a.cfg.BlockEndpoints {
-		if strings.HasPrefix(path, prefix) {
-			return failure(http.StatusForbidden, "Endpoint is blocked by agent configuration")
-		}
+	if err := a.refuseBlocked(path); err != nil {
+		return err
 	}
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:
@@ -409,8 +415,18 @@ func (a *API) admit(r *http.Request, path string) error {
 			return failure(http.StatusForbidden, "Access is restricted")
 		}
 	}
-	if a.otherSite(r) {
+	if a.otherSite(r) && !a.siteMayWrite(r) {
 		return errOtherSite
+	}
+	return nil
+}
+
+// refuseBlocked returns an error if http_config.block_endpoints has the path.
+func (a *API) refuseBlocked(path string) error {
+	for _, prefix := range a.cfg.BlockEndpoints {
+		if strings.HasPrefix(path, prefix) {
+			return failure(http.StatusForbidden, "Endpoint is blocked by agent configuration")
+		}
 	}
 	return nil
 }
@@ -418,6 +434,12 @@ func (a *API) admit(r *http.Request, path string) error {
 func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
 	h := w.Header()
 	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()
+	// Handlers take HEAD for GET, and net/http drops the body. It would wait for the end of a stream or a snapshot.
+	head := r.Method == http.MethodHead && slices.Contains(row.methods, http.MethodGet) && !row.stream && row.path != snapshotPath
+	if head {
+		r = r.WithContext(r.Context()) // a copy
+		r.Method = http.MethodGet
+	}
 	switch {
 	case r.Method == http.MethodOptions:
 		h["Allow"] = row.allow
@@ -437,7 +459,7 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
 		h["X-Consul-Translate-Addresses"] = valueTrue
 	}
 	begun := time.Now()
-	err := a.run(w, r, row)
+	err := a.run(w, r, row, head)
 	if err != nil {
 		writeError(w, err)
 	}
@@ -445,7 +467,7 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
 }
 
 // run parses the parameters and the limits that all routes share, and calls the handler.
-func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled) error {
+func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bool) error {
 	q, err := parseParams(r.URL.RawQuery)
 	if err != nil {
 		return failure(http.StatusBadRequest, "Invalid query string: %.200s", err)
@@ -460,7 +482,7 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled) error {
 	if a.cfg.Backend.AccessControl().Report {
 		credential.from = remoteAddr(r).String()
 	}
-	req := &request{Request: r, credential: credential, row: row, q: q, held: a.held(r)}
+	req := &request{Request: r, credential: credential, row: row, q: q, head: head, held: a.held(r)}
 	defer req.held.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err

@@ -174,7 +174,7 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	svc, err := registry.ParseService(raw)
+	svc, err := registry.ParseService(serviceAsDefined(raw))
 	if err != nil {
 		return decodeFailed(err)
 	}

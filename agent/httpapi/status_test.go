@@ -92,9 +92,9 @@ func TestGolden(t *testing.T) {
 		{"DELETE", "/v1/kv/?recurse", "", 200, "true"},
 		{"GET", "/v1/kv/?keys", "", 200, "[]"},
 		{"GET", "/v1/kv/?recurse", "", 404, "-"},
-		{"HEAD", "/v1/kv/a", "", 405, ""},
+		{"HEAD", "/v1/kv/a", "", 404, "-"},
 		{"POST", "/v1/kv/a", "", 405, "method POST not allowed"},
-		{"GET", "/v1/kv", "", 404, unknownEndpoint},
+		{"GET", "/v1/kv", "", 301, ""},
 
 		// Parameters of reads.
 		{"GET", "/v1/kv/a?index=x", "", 400, "Invalid index"},

@@ -25,9 +25,11 @@ var txnWrites = []wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, 
 // txnBody is an operation as clients send it. It has one of the fields.
 type txnBody struct {
 	KV *struct {
-		Verb, Key, Session string
-		Value              []byte
-		Flags, Index       uint64
+		Verb, Key, Session     string
+		Value                  []byte
+		Flags                  uint64
+		Index, ModifyIndex     *uint64 // a key that the client has read has ModifyIndex
+		LockIndex, CreateIndex ignored
 	}
 	Node *struct {
 		Verb string
@@ -53,7 +55,7 @@ func (b *txnBody) op() (op *wire.TxnOp, verb string, err error) {
 	n := 0
 	if kv := b.KV; kv != nil {
 		op.KV, verb = &wire.TxnKVOp{Verb: wire.KVOp(kv.Verb), DirEnt: wire.DirEntry{
-			Key: kv.Key, Value: kv.Value, Flags: kv.Flags, Session: kv.Session, RaftIndex: wire.RaftIndex{ModifyIndex: kv.Index},
+			Key: kv.Key, Value: kv.Value, Flags: kv.Flags, Session: kv.Session, RaftIndex: wire.RaftIndex{ModifyIndex: *cmp.Or(kv.Index, kv.ModifyIndex, new(uint64))},
 		}}, kv.Verb
 		n++
 	}

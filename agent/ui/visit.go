@@ -54,6 +54,9 @@ func (v *visit) LoggedIn() bool { return v.token != "" }
 // maxAnswer limits what a page reads from the API.
 const maxAnswer = 64 << 20
 
+// exactPath escapes what the API would remove from a name in a path.
+var exactPath = strings.NewReplacer("//", "/%2F", "/.", "/%2E")
+
 // call asks the API of this agent, for the visitor and with his token. into may be nil, a *[]byte for the answer as it is,
 // or what its JSON describes.
 func (v *visit) call(method, path string, query url.Values, body string, into any) error {
@@ -64,6 +67,7 @@ func (v *visit) call(method, path string, query url.Values, body string, into an
 		query.Set("dc", v.dc)
 	}
 	u := &url.URL{Scheme: "http", Host: "localhost", Path: path, RawQuery: query.Encode()}
+	u.RawPath = exactPath.Replace(u.EscapedPath())
 	// The context has the connection, from which the API sees who the visitor is.
 	req, err := http.NewRequestWithContext(v.r.Context(), method, u.String(), strings.NewReader(body))
 	if err != nil {

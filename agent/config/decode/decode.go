@@ -38,6 +38,9 @@ type UnknownKey struct {
 
 func (e *UnknownKey) Error() string { return fmt.Sprintf("unknown key %q", e.Path) }
 
+// Ignored is the type of a field whose keys may have any value, and have no effect.
+type Ignored struct{}
+
 // Signed is a duration that may be negative.
 type Signed time.Duration
 

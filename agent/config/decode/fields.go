@@ -12,6 +12,7 @@ type field struct {
 	index   []int // for reflect.Value.FieldByIndex; nil for the name of a namespace or partition
 	anyKeys bool  // see the tag "keys"
 	text    bool  // it is a string
+	ignored bool  // see Ignored
 }
 
 // fields has the fields of a struct by their keys, in the spelling of Go and in that of fold.
@@ -31,7 +32,7 @@ func fieldsOf(t reflect.Type) fields {
 			continue
 		}
 		for _, key := range append(strings.Fields(f.Tag.Get("also")), cmp.Or(name, f.Name)) {
-			all.add(key, &field{f.Index, f.Tag.Get("keys") == "any", f.Type.Kind() == reflect.String})
+			all.add(key, &field{f.Index, f.Tag.Get("keys") == "any", f.Type.Kind() == reflect.String, f.Type == reflect.TypeFor[Ignored]()})
 		}
 	}
 	for _, key := range []string{"Namespace", "Partition", "AuthMethodNamespace"} {

@@ -271,7 +271,7 @@ func (d *decoder) object(in *input, to reflect.Value) error {
 		}
 		part := &input{value: raw[key], in: in, key: key, anyKeys: in.anyKeys}
 		switch {
-		case f == nil && in.anyKeys || part.value == nil && f != nil:
+		case f == nil && in.anyKeys || f != nil && (part.value == nil || f.ignored):
 		case f == nil:
 			return d.note(&UnknownKey{part.path()})
 		case f.index == nil:

@@ -1,0 +1,75 @@
+package httpapi
+
+import (
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// This file leads clients to the route that they mean. They put addresses together from parts, and so write
+// /v1/kv?keys, //v1/status/leader or /v1/kv//app. Consul redirects these. A key that really has two slashes in
+// a row is written with %2F.
+
+// meantPath returns the path that a client means with u, if that is another one and this agent serves it. Otherwise it
+// returns nil.
+//
+// Unlike Consul, it does not resolve "..": a name from a stranger must not lead a program to another key or route.
+func (a *API) meantPath(u *url.URL) *url.URL {
+	if !strings.Contains(u.Path, "//") && !strings.Contains(u.Path, "/.") && a.router.find(u.Path) != nil {
+		return nil
+	}
+	written := u.EscapedPath()
+	parts := strings.Split(written, "/")
+	if slices.Contains(strings.Split(u.Path, "/"), "..") || a.namesRegistered(u.Path) {
+		return nil
+	}
+	clean := "/" + strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" || part == "." }), "/")
+	if strings.HasSuffix(written, "/") && clean != "/" {
+		clean += "/"
+	}
+	to, err := url.Parse(clean)
+	if err != nil {
+		return nil
+	}
+	if a.router.find(to.Path) == nil && (a.router.prefix[to.Path+"/"] != nil || to.Path+"/" == debugPath) {
+		to = &url.URL{Path: to.Path + "/"}
+	}
+	served := a.router.find(to.Path) != nil || a.debug.Load() && strings.HasPrefix(to.Path, debugPath)
+	if !served || to.Path == u.Path {
+		return nil
+	}
+	return to
+}
+
+// namesRegistered returns whether a path ends in the ID of a service or a check of this agent. IDs such as /app/web and
+// http://web have the slashes that a path loses.
+func (a *API) namesRegistered(path string) bool {
+	row := a.router.find(path)
+	if row == nil || !strings.HasPrefix(path, "/v1/agent/") {
+		return false
+	}
+	id, registry := strings.TrimPrefix(path, row.path), a.cfg.Backend.Registry()
+	_, service := registry.Service(id)
+	_, check := registry.Check(id)
+	return service || check
+}
+
+// redirect leads the client to another path, with the same parameters.
+func (a *API) redirect(w http.ResponseWriter, r *http.Request, to *url.URL) error {
+	if err := a.refuseBlocked(to.Path); err != nil {
+		return err
+	}
+	// In /v1/kv/$FOLDER/?recurse, an empty variable must not delete everything.
+	if r.Method == http.MethodDelete && slices.ContainsFunc([]string{"//", "/.", "/./"}, func(end string) bool { return strings.HasSuffix(r.URL.EscapedPath(), end) }) {
+		return failure(http.StatusBadRequest, `The last part of the path is empty or ".". To delete a key with such a name, write its slashes as %%2F`)
+	}
+	code := http.StatusMovedPermanently
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		code = http.StatusTemporaryRedirect // after 301, many clients drop the method or the body, and report success
+	}
+	to.RawQuery = r.URL.RawQuery
+	w.Header().Set("Location", to.String())
+	writeText(w, code, "Repeat the request with the path "+to.EscapedPath()+"\n")
+	return nil
+}
