@@ -68,9 +68,6 @@ func New(o Options) (*Log, error) {
 	}
 	l := &Log{json: o.JSON, outputs: []io.Writer{o.Output}}
 	l.InterceptLogger = hclog.NewInterceptLogger(format((*fanout)(l), level, o.JSON))
-	if q, ok := o.Output.(*Queue); ok {
-		q.reportTo(l)
-	}
 	program := cmp.Or(o.Program, "lictor")
 	if o.File.Path != "" {
 		l.add("log_file", newFile(o.File, program, l))
@@ -81,6 +78,9 @@ func New(o Options) (*Log, error) {
 		} else {
 			l.add("syslog", w)
 		}
+	}
+	if q, ok := o.Output.(*Queue); ok {
+		q.reportTo(l)
 	}
 	for _, q := range l.own {
 		_, _ = q.Write(nil) // opens the output, also if the level lets no line through

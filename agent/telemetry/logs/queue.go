@@ -56,7 +56,7 @@ func NewQueue(name string, out io.Writer) *Queue {
 func (q *Queue) reportTo(log hclog.Logger) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.log = log.With("output", q.name)
+	q.log, q.failing = log.With("output", q.name), false // log has not heard of an earlier failure
 }
 
 // Write queues one line. It never fails.
