@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"net/http"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -138,7 +139,8 @@ func copyLog(r *request, w http.ResponseWriter, rc *http.ResponseController, str
 }
 
 func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
-	if r.q.get("format") == "prometheus" {
+	// Prometheus asks with this header, so its configuration need not have the parameter.
+	if r.q.get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
 		if a.cfg.Prometheus == nil {
 			return failure(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
