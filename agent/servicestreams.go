@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi/views"
-	"lictor/agent/members"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -40,7 +38,7 @@ func (a *Agent) openViews(cfg *config.Config) {
 		a.views = views.New(views.Config{
 			Datacenter: cfg.Node.Datacenter,
 			Subscribe: func(ctx context.Context, attempt int, r *subscribe.Request) (views.Stream, error) {
-				if slices.ContainsFunc(members.Servers(a.lan.Members()), func(s members.Member) bool { return s.Alive() && !s.StreamsAll() }) {
+				if !a.directory.StreamsReadable() {
 					return nil, subscribe.Status(subscribe.Unimplemented, "servers of Consul 1.22 or later send ports in streams, which Lictor cannot read")
 				}
 				return a.subscribe(ctx, attempt, r)

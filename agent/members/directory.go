@@ -34,6 +34,7 @@ type Directory struct {
 	cfg        DirectoryConfig
 	refreshing sync.Mutex // so that an old list never replaces a newer one
 	byAddr     atomic.Pointer[map[netip.Addr]entry]
+	unreadable atomic.Bool // see StreamsReadable
 }
 
 // entry is the member at an address.
@@ -81,12 +82,16 @@ func (d *Directory) Role(addr netip.Addr) tlsutil.Role {
 // there is none.
 func (d *Directory) Name(addr netip.Addr) string { return (*d.byAddr.Load())[addr.Unmap()].name }
 
+// StreamsReadable reports whether Member.StreamsAll is true of all live servers of this datacenter.
+func (d *Directory) StreamsReadable() bool { return !d.unreadable.Load() }
+
 // Refresh reads the members of all pools. It must be called after each change.
 func (d *Directory) Refresh() {
 	d.refreshing.Lock()
 	defer d.refreshing.Unlock()
 	lan := d.cfg.LAN.Members()
 	local := Servers(lan)
+	d.unreadable.Store(slices.ContainsFunc(local, func(s Member) bool { return s.Alive() && !s.StreamsAll() }))
 	var remote []Member
 	if d.cfg.Remote != nil {
 		// A server is in one datacenter only. A member that claims to be in another one is

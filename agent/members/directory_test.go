@@ -88,3 +88,25 @@ func TestDirectory(t *testing.T) {
 		t.Error("no address has a role")
 	}
 }
+
+func TestStreamsReadable(t *testing.T) {
+	conns := rpc.NewPool(rpc.PoolConfig{})
+	t.Cleanup(func() { conns.Close() })
+	lan := pool{member("s1", "10.0.0.1", serf.StatusAlive, members.Tags{Role: members.RoleServer, Datacenter: "dc1", RPCPort: 8300})}
+	for tag := range lan[0].Tags { // a server of Consul
+		if strings.HasPrefix(tag, "lictor") {
+			delete(lan[0].Tags, tag)
+		}
+	}
+	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: &lan, Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns})
+	for _, row := range []struct {
+		build  string
+		status serf.MemberStatus
+		want   bool
+	}{{"1.21.4:abc", serf.StatusAlive, true}, {"1.22.0:abc", serf.StatusAlive, false}, {"1.22.0:abc", serf.StatusFailed, true}} {
+		lan[0].Tags["build"], lan[0].Status = row.build, row.status
+		if d.Refresh(); d.StreamsReadable() != row.want {
+			t.Errorf("%+v", row)
+		}
+	}
+}
