@@ -188,22 +188,24 @@ const (
 
 // API serves the routes on any number of listeners.
 type API struct {
-	cfg      Config
-	log      hclog.Logger
-	logLimit loglimit.Limiter // limits log lines that clients can cause
-	handler  http.Handler
-	router   *router
-	conns    *connLimit
-	memory   memory
-	large    largePaths
-	shared   flight.Group[string, *sharedAnswer]
-	encode   encoders
-	streams  *connLimit // requests over HTTP/2
-	members  memberCache
-	cache    cache
-	leaves   *leaf.Certs // certificates of services
-	debug    atomic.Bool // enable_debug
-	unknown  sync.Map    // when a server did not know an RPC method: a time.Time by [2]string{datacenter, method}
+	cfg        Config
+	log        hclog.Logger
+	logLimit   loglimit.Limiter // limits log lines that clients can cause
+	handler    http.Handler
+	router     *router
+	conns      *connLimit
+	memory     memory
+	large      largePaths
+	shared     flight.Group[string, *sharedAnswer]
+	encode     encoders
+	compressor compressor
+	crowds     crowds
+	streams    *connLimit // requests over HTTP/2
+	members    memberCache
+	cache      cache
+	leaves     *leaf.Certs // certificates of services
+	debug      atomic.Bool // enable_debug
+	unknown    sync.Map    // when a server did not know an RPC method: a time.Time by [2]string{datacenter, method}
 	// finishing ends when the agent stops. Requests then no longer wait for changes.
 	finishing context.Context
 	endWaits  context.CancelFunc

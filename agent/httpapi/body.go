@@ -3,14 +3,12 @@ package httpapi
 import (
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -256,34 +254,6 @@ func decodeBody(w http.ResponseWriter, r *request, to any) error {
 	return nil
 }
 
-// gzipAbove is the size in bytes from which an answer is compressed, if the client
-// accepts that.
-const gzipAbove = 1400
-
-// gzipWriters compress at the fastest level, because most clients accept compression but
-// do not need it.
-var gzipWriters = sync.Pool{New: func() any {
-	z, err := gzip.NewWriterLevel(io.Discard, gzip.BestSpeed)
-	if err != nil {
-		panic(err)
-	}
-	return z
-}}
-
-// wantsGzip returns whether an Accept-Encoding header accepts gzip.
-func wantsGzip(header string) bool {
-	for header != "" {
-		var part string
-		part, header, _ = strings.Cut(header, ",")
-		coding, q, _ := strings.Cut(part, ";")
-		if strings.EqualFold(strings.TrimSpace(coding), "gzip") {
-			q = strings.ReplaceAll(q, " ", "")
-			return strings.Trim(strings.TrimPrefix(q, "q="), "0.") != "" || q == ""
-		}
-	}
-	return false
-}
-
 // Header values that never change. All answers share them, because net/http only reads
 // them.
 var (
@@ -310,14 +280,14 @@ func (a *API) writeBody(w http.ResponseWriter, r *request, code int, b []byte) {
 		return
 	}
 	h := w.Header()
+	h["Content-Encoding"] = encodingGzip
+	if len(b) <= compressedBytes {
+		a.writeWhole(w, code, a.compressor.compress(b))
+		return
+	}
 	h["Content-Type"] = typeJSON
-	h.Set("Content-Encoding", "gzip")
 	w.WriteHeader(code)
-	z := gzipWriters.Get().(*gzip.Writer)
-	defer gzipWriters.Put(z)
-	z.Reset(w)
-	z.Write(b)
-	z.Close()
+	compressTo(w, b)
 }
 
 // writeWhole answers with b as it is.

@@ -185,6 +185,7 @@ func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind r
 	if err := a.options(r, kind, req.Options()); err != nil {
 		return nil, err
 	}
+	a.pace(r, req.Options())
 	reply, err := call[R, P](r.Context(), a, method, req)
 	if err != nil {
 		unknownMeta(w.Header())
@@ -198,11 +199,7 @@ func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind r
 // request can have answers in several formats, variant tells them apart in the cache.
 func answer[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, variant string, encode func([]byte, P) []byte) error {
 	if kind == cacheable && r.q.flag("cached") && !a.cfg.Data.NoCache {
-		o := req.Options()
-		if err := a.options(r, kind, o); err != nil {
-			return err
-		}
-		return a.answerCached(w, r, cachedRead{
+		return a.answerBytes(w, r, kind, cachedRead{
 			method: method, req: req, variant: variant, refresh: true,
 			fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
 				reply, err := call[R, P](ctx, a, method, req)
@@ -222,8 +219,11 @@ func answerWith[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request,
 	if err := a.options(r, kind, req.Options()); err != nil {
 		return err
 	}
-	if a.large.has(r.URL.Path) {
-		return answerShared(a, w, r, kind, method, req, missing, encode)
+	a.pace(r, req.Options())
+	if a.shares(r) {
+		return a.answerShared(w, r, kind, method, req, func() (*sharedAnswer, error) {
+			return fetchShared(r.Context(), a, method, req, missing, encode)
+		})
 	}
 	reply, err := call[R, P](r.Context(), a, method, req)
 	if err != nil {
@@ -250,14 +250,25 @@ func (a *API) answerBytes(w http.ResponseWriter, r *request, kind readKind, read
 
 // answerRead is like answerBytes, for a request whose options are already set.
 func (a *API) answerRead(w http.ResponseWriter, r *request, kind readKind, read cachedRead) error {
+	a.pace(r, read.req.Options())
 	if read.req.Options().UseCache {
 		return a.answerCached(w, r, read)
+	}
+	if read.refresh && a.shares(r) { // the answers of other reads are different each time
+		return a.answerShared(w, r, kind, read.method+" "+read.variant, read.req, func() (*sharedAnswer, error) {
+			body, m, err := read.fetch(r.Context(), read.req)
+			if err != nil {
+				return nil, err
+			}
+			return &sharedAnswer{meta: *m, body: a.newSharedBody(body)}, nil
+		})
 	}
 	body, m, err := read.fetch(r.Context(), read.req)
 	if err != nil {
 		unknownMeta(w.Header())
 		return err
 	}
+	a.large.note(r.URL.Path, len(body))
 	if err := r.holdAnswer(len(body)); err != nil {
 		return err
 	}

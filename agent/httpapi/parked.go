@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"net/http"
 	"os"
@@ -125,7 +126,7 @@ func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after ui
 		return false
 	}
 	ticket := a.cfg.Views.Queue(of, after)
-	if ticket == nil {
+	if ticket == nil && !r.place.crowded() {
 		return false
 	}
 	if !c.home.parking.enter(c) {
@@ -143,14 +144,17 @@ func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after ui
 	c.unread = append(text.Bytes(), more...)
 	c.resumed = resumed{end: end, stay: len(more) > 0}
 	c.home.parking.arm(c, end)
-	go c.wait(ticket)
+	go c.wait(a.finishing, ticket, r.place)
+	r.place = nil
 	return true
 }
 
-// wait waits until the service changes or the wait is over, and then gives the connection
-// back to the server.
-func (c *countedConn) wait(ticket *views.Ticket) {
+// wait waits for the turn of the request, and then until the service changes or the wait is over. It leaves the
+// ticket and the place, and gives the connection back to the server. finishing ends when the agent stops.
+func (c *countedConn) wait(finishing context.Context, ticket *views.Ticket, place *place) {
 	defer c.home.parking.tasks.Done()
+	defer place.leave()
+	place.awaitTurn(finishing)
 	ticket.Notify(func() { c.SetReadDeadline(pastTime) })
 	var next [1]byte
 	n, err := c.Conn.Read(next[:])

@@ -15,10 +15,11 @@ import (
 type request struct {
 	*http.Request
 	credential
-	row  *compiled
-	q    params
-	head bool // the client has sent HEAD, and Method is GET
-	held held
+	row   *compiled
+	q     params
+	head  bool // the client has sent HEAD, and Method is GET
+	held  held
+	place *place // among the callers that wait for the same path; nil if it has none
 }
 
 // params are the query parameters of a request, in their order. Names are case-sensitive.

@@ -491,6 +491,7 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bo
 		if err := req.holdHeader(); err != nil {
 			return err
 		}
+		defer func() { req.place.leave() }()
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
 		defer context.AfterFunc(a.finishing, cancel)()

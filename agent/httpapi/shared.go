@@ -86,9 +86,13 @@ func (s *sharedAnswer) sent() {
 	}
 }
 
-// answerShared is answerWith for a read whose last answer was large. The options of req are set. A read that
-// does not wait gets the result of a call that began after it, so it is as fresh as one of its own.
-func answerShared[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, missing func(P) error, encode func([]byte, P) []byte) error {
+// shares reports whether a read is likely to find others with which it can share an answer that is worth it.
+func (a *API) shares(r *request) bool { return r.place.crowded() || a.large.has(r.URL.Path) }
+
+// answerShared answers a read with the result of ask, which sends req to the servers, or with that of another caller who
+// has the same method and request. The options of req are set. A read that does not wait, and a consistent one, gets the
+// result of a call that began after it, so it is as fresh as one of its own.
+func (a *API) answerShared(w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, ask func() (*sharedAnswer, error)) error {
 	o := req.Options()
 	after, end := o.MinQueryIndex, time.Now().Add(o.MaxQueryTime)
 	key, err := shareKey(r, method, req)
@@ -105,11 +109,12 @@ func answerShared[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *reques
 		if after > 0 {
 			o.MaxQueryTime = max(time.Until(end), time.Millisecond)
 		}
-		return fetchShared(r.Context(), a, method, req, missing, encode)
+		return ask()
 	}
 	var got *sharedAnswer
+	var mine bool
 	for {
-		mine := false
+		mine = false
 		got, err = a.shared.Do(wait, key, after == 0, func() (*sharedAnswer, error) {
 			mine = true
 			return fetch()
@@ -125,6 +130,10 @@ func answerShared[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *reques
 		if mine || got.meta.Index != after || wait.Err() != nil {
 			break
 		}
+	}
+	if after > 0 && o.RequireConsistent && !mine && wait.Err() == nil { // the state may have been read before this request came
+		o.MinQueryIndex, o.MaxQueryTime = 0, 0
+		return a.answerShared(w, r, kind, method, req, ask)
 	}
 	setMeta(w.Header(), kind, &got.meta)
 	if got.body.err != nil {
@@ -151,7 +160,7 @@ func fetchShared[R any, P withMeta[R]](ctx context.Context, a *API, method strin
 		got.body.err = missing(reply)
 	}
 	if got.body.err == nil {
-		a.encode.run(weight(reply), func() { got.body = newSharedBody(encode(nil, reply)) })
+		a.encode.run(weight(reply), func() { got.body = a.newSharedBody(encode(nil, reply)) })
 	}
 	return got, nil
 }

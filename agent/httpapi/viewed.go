@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"bytes"
-	"compress/gzip"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -56,9 +54,13 @@ func (a *API) answerViewed(w http.ResponseWriter, r *request, read cachedRead, r
 			after = 0
 		}
 	}
+	if before.end.IsZero() { // otherwise, it has had its turn
+		a.takePlace(r, o)
+	}
 	if after > 0 && !before.stay && time.Now().Before(end) && a.park(w, r, of, after, end) {
 		return true, nil
 	}
+	r.place.awaitTurn(r.Context())
 	revision, err := a.cfg.Views.Get(r.Context(), of, after, time.Until(end))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
 		revision, err = a.cfg.Views.Get(context.WithoutCancel(r.Context()), of, 1, 0)
@@ -116,7 +118,7 @@ func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRe
 		return &sharedBody{err: err}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	return newSharedBody(answers.AppendInstances(nil, nodes, passing))
+	return a.newSharedBody(answers.AppendInstances(nil, nodes, passing))
 }
 
 // sharedBody is an answer that many requests share. It is compressed only once.
@@ -126,16 +128,8 @@ type sharedBody struct {
 	err        error
 }
 
-func newSharedBody(plain []byte) *sharedBody {
-	return &sharedBody{plain: plain, compressed: sync.OnceValue(func() []byte {
-		var out bytes.Buffer
-		z := gzipWriters.Get().(*gzip.Writer)
-		defer gzipWriters.Put(z)
-		z.Reset(&out)
-		z.Write(plain) // cannot fail: it writes to memory
-		z.Close()
-		return out.Bytes()
-	})}
+func (a *API) newSharedBody(plain []byte) *sharedBody {
+	return &sharedBody{plain: plain, compressed: sync.OnceValue(func() []byte { return a.compressor.compress(plain) })}
 }
 
 // writeShared answers with b, compressed if the client accepts that.

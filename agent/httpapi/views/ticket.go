@@ -1,6 +1,7 @@
 package views
 
-// Ticket lets a caller wait for a change of a service without a goroutine in Get.
+// Ticket lets a caller wait for a change of a service without a goroutine in Get. A nil Ticket has
+// nothing to wait for.
 type Ticket struct {
 	set     *Set
 	e       *entry
@@ -30,6 +31,10 @@ func (s *Set) Queue(service Service, after uint64) *Ticket {
 // Notify calls wake at the first change since Queue, possibly before Notify returns. wake
 // must return quickly.
 func (t *Ticket) Notify(wake func()) {
+	if t == nil {
+		wake()
+		return
+	}
 	t.e.mu.Lock()
 	defer t.e.mu.Unlock()
 	if t.e.changed != t.changed {
@@ -44,6 +49,9 @@ func (t *Ticket) Notify(wake func()) {
 // servers was replaced since Queue. Then the instances are new, even if their index is
 // not higher.
 func (t *Ticket) Leave() (replaced bool) {
+	if t == nil {
+		return false
+	}
 	t.e.mu.Lock()
 	delete(t.e.queue, t)
 	replaced = t.e.resets != t.resets

@@ -1,0 +1,116 @@
+package httpapi
+
+import (
+	"bytes"
+	"compress/gzip"
+	"hash/maphash"
+	"io"
+	"strings"
+	"sync"
+	"time"
+)
+
+// gzipAbove is the size in bytes from which an answer is compressed, if the client
+// accepts that.
+const gzipAbove = 1400
+
+// gzipWriters compress at the fastest level, because most clients accept compression but
+// do not need it.
+var gzipWriters = sync.Pool{New: func() any {
+	z, err := gzip.NewWriterLevel(io.Discard, gzip.BestSpeed)
+	if err != nil {
+		panic(err)
+	}
+	return z
+}}
+
+// wantsGzip returns whether an Accept-Encoding header accepts gzip.
+func wantsGzip(header string) bool {
+	for header != "" {
+		var part string
+		part, header, _ = strings.Cut(header, ",")
+		coding, q, _ := strings.Cut(part, ";")
+		if strings.EqualFold(strings.TrimSpace(coding), "gzip") {
+			q = strings.ReplaceAll(q, " ", "")
+			return strings.Trim(strings.TrimPrefix(q, "q="), "0.") != "" || q == ""
+		}
+	}
+	return false
+}
+
+// compressTo writes b to w, compressed. It ignores errors: the client has gone then.
+func compressTo(w io.Writer, b []byte) {
+	z := gzipWriters.Get().(*gzip.Writer)
+	defer gzipWriters.Put(z)
+	z.Reset(w)
+	z.Write(b)
+	z.Close()
+}
+
+// A compressor forgets all answers after keepCompressed, and before they have more than compressedBytes.
+const (
+	keepCompressed  = time.Second
+	compressedBytes = 32 << 20 // counts them as they are before the compression
+)
+
+// compressor compresses equal answers once. After a change, all who have waited for it get the same bytes, and
+// compressing them is most of the work. An answer is found by its content alone, so nobody gets what only another token
+// may read. The zero value is ready to use, and is safe for concurrent use.
+type compressor struct {
+	mu     sync.Mutex             // guards the fields below
+	recent map[uint64]*compressed // by the hash of plain; nil unless a timer runs that drops it
+	bytes  int
+}
+
+type compressed struct {
+	plain []byte
+	gzip  func() []byte // compresses plain with the first call
+}
+
+var compressorSeed = maphash.MakeSeed()
+
+// compress returns b compressed. Nobody may change the result. The caller may reuse b only if it has
+// at most keepBuffer bytes.
+func (c *compressor) compress(b []byte) []byte {
+	hash := maphash.Bytes(compressorSeed, b)
+	found := c.find(hash, b)
+	if !bytes.Equal(found.plain, b) { // another answer with the same hash
+		found = newCompressed(b)
+	}
+	return found.gzip()
+}
+
+// find returns the answer with this hash. If there is none, b becomes that answer.
+func (c *compressor) find(hash uint64, b []byte) *compressed {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if found := c.recent[hash]; found != nil {
+		return found
+	}
+	if c.recent == nil {
+		time.AfterFunc(keepCompressed, c.forget)
+	}
+	if c.recent == nil || c.bytes+len(b) > compressedBytes {
+		c.recent, c.bytes = map[uint64]*compressed{}, 0
+	}
+	if len(b) <= keepBuffer {
+		b = bytes.Clone(b)
+	}
+	c.recent[hash] = newCompressed(b)
+	c.bytes += len(b)
+	return c.recent[hash]
+}
+
+func (c *compressor) forget() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.recent = nil
+}
+
+func newCompressed(plain []byte) *compressed {
+	return &compressed{plain, sync.OnceValue(func() []byte {
+		var out bytes.Buffer
+		compressTo(&out, plain)
+		return out.Bytes()
+	})}
+}

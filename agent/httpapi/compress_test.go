@@ -1,0 +1,68 @@
+package httpapi
+
+import (
+	"bytes"
+	"compress/gzip"
+	"hash/maphash"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+func unzip(t *testing.T, r io.Reader) []byte {
+	t.Helper()
+	z, err := gzip.NewReader(r)
+	must(t, err)
+	b, err := io.ReadAll(z)
+	must(t, err)
+	return b
+}
+
+// Callers with different tokens share the compression if their answers are the same, and only then.
+func TestEqualAnswersAreCompressedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := cachedAPI(t, Data{})
+		for i, value := range []string{"a", "b"} {
+			f.kv["k"] = &wire.DirEntry{Key: "k", Value: bytes.Repeat([]byte(value), gzipAbove)}
+			want, _ := io.ReadAll(serveOne(t, a, "/v1/kv/k").Body)
+			for _, token := range []string{"one", "two"} {
+				if got := unzip(t, serveOne(t, a, "/v1/kv/k", "Accept-Encoding", "gzip", "X-Consul-Token", token).Body); !bytes.Equal(got, want) {
+					t.Errorf("%.100s, want %.100s", got, want)
+				}
+			}
+			if n := len(a.compressor.recent); n != i+1 {
+				t.Errorf("%d compressions for %d different answers", n, i+1)
+			}
+		}
+		time.Sleep(keepCompressed)
+		synctest.Wait()
+		if a.compressor.recent != nil {
+			t.Error("the answers are kept")
+		}
+	})
+}
+
+func TestCompressor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c compressor
+		buffer := []byte("first")
+		first := c.compress(buffer)
+		copy(buffer, "other")
+		if again := c.compress([]byte("first")); &again[0] != &first[0] {
+			t.Error("it compresses again after the caller has reused its buffer")
+		}
+		c.find(maphash.Bytes(compressorSeed, []byte("mine")), []byte("secret"))
+		if got := unzip(t, bytes.NewReader(c.compress([]byte("mine")))); string(got) != "mine" {
+			t.Errorf("with the hash of another answer: %s", got)
+		}
+		large := make([]byte, 1<<20)
+		for hash := range uint64(100) {
+			if c.find(hash, large); c.bytes > compressedBytes || len(c.recent) > 2+compressedBytes/len(large) {
+				t.Fatalf("%d answers with %d bytes are kept", len(c.recent), c.bytes)
+			}
+		}
+	})
+}

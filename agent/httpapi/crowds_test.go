@@ -1,0 +1,190 @@
+package httpapi
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+)
+
+func (s *servers) changeNow() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.change()
+}
+
+// Callers follow something that changes every 2 ms. A few hear of each change. Many are paced, whatever they ask for
+// and whatever their tokens are, and all get the last state.
+func TestCrowdsArePaced(t *testing.T) {
+	const changes, every, many = 50, 2 * time.Millisecond, 3 * smallCrowd
+	for _, row := range []struct {
+		path    string // a format for the number of the caller
+		callers int
+	}{
+		{"/v1/health/service/web?n=%d", smallCrowd},
+		{"/v1/health/service/web?n=%d", many},
+		{"/v1/health/service/web?consistent&n=%d", many},
+		{"/v1/health/service/web?token=%d", many},
+		{"/v1/catalog/service/web?cached&n=%d", many},
+		{"/v1/catalog/nodes?filter=Node!=n%d", many},
+		{"/v1/kv/k?recurse&n=%d", many},
+		{"/v1/kv/k?raw&n=%d", many},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a, f := cachedAPI(t, Data{})
+			f.kv["k"] = &wire.DirEntry{Key: "k"}
+			first, last := f.index, f.index+changes
+			var answers atomic.Int64
+			var callers sync.WaitGroup
+			for i := range row.callers {
+				callers.Go(func() {
+					for index := first; index != last; answers.Add(1) {
+						resp := serveOne(t, a, fmt.Sprintf(row.path+"&index=%d", i, index))
+						if index, _ = strconv.ParseUint(resp.Header.Get("X-Consul-Index"), 10, 64); resp.StatusCode != 200 {
+							t.Errorf("%s: %s", row.path, resp.Status)
+							return
+						}
+					}
+				})
+			}
+			for range changes {
+				time.Sleep(every)
+				f.changeNow()
+			}
+			end := time.Now()
+			callers.Wait()
+			each := int(answers.Load()) / row.callers
+			if late := time.Since(end); late > many*pausePerCaller || row.callers == many && each > changes/5 || row.callers < many && (each != changes || late > 0) {
+				t.Errorf("%d callers of %s: %d answers for each, the last one %s after the change", row.callers, row.path, each, late)
+			}
+			time.Sleep(maxPause)
+			synctest.Wait()
+			if len(a.crowds.byPath) > 0 {
+				t.Errorf("%s: the crowd is not forgotten", row.path)
+			}
+		})
+	}
+}
+
+// A crowd that is waiting hears of a change at once. Those who have the same token and parameters share one call.
+func TestCrowdsShareCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := cachedAPI(t, Data{})
+		const method, groups = "Health.ServiceNodesJSON", 3
+		var callers sync.WaitGroup
+		ask := func(n int, query string) {
+			for range n {
+				callers.Go(func() {
+					if resp := serveOne(t, a, "/v1/health/service/web?index=10&"+query); resp.Header.Get("X-Consul-Index") != "11" {
+						body, _ := io.ReadAll(resp.Body)
+						t.Errorf("%s: %v, %s", query, resp.Header, body)
+					}
+				})
+			}
+			synctest.Wait()
+		}
+		ask(smallCrowd, "token=first")
+		ask(20, "token=one")
+		ask(20, "token=one&passing")
+		ask(20, "token=two")
+		time.Sleep(maxPause)
+		if n := f.count(method) - smallCrowd; n != groups {
+			t.Errorf("%d calls for %d different requests", n, groups)
+		}
+		changed := time.Now()
+		f.changeNow()
+		if callers.Wait(); time.Since(changed) > 0 {
+			t.Errorf("answered after %s", time.Since(changed))
+		}
+	})
+}
+
+// A consistent read does not take the result of a call that began before it.
+func TestSharedConsistentReadIsFresh(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := cachedAPI(t, Data{})
+		f.kv["k"] = &wire.DirEntry{Key: "k", Value: []byte(strings.Repeat("v", largeAnswer))}
+		serveOne(t, a, "/v1/kv/k")
+		for range cap(a.encode) { // an answer that is read from the servers stays on its way
+			a.encode <- struct{}{}
+		}
+		f.kv["k"] = &wire.DirEntry{Key: "k", Value: make([]byte, 2*smallWeight<<10)}
+		var callers sync.WaitGroup
+		for range 2 {
+			want := fmt.Sprint(f.changeNow())
+			callers.Go(func() {
+				if got := serveOne(t, a, "/v1/kv/k?consistent&index=10").Header.Get("X-Consul-Index"); got != want {
+					t.Errorf("index %s, want %s", got, want)
+				}
+			})
+			synctest.Wait()
+		}
+		<-a.encode
+		callers.Wait()
+	})
+}
+
+// The requests of a crowd are parked while they are held, also if the view could answer them at once.
+func TestParkedCrowd(t *testing.T) {
+	t.Parallel()
+	v := viewing(t, Config{})
+	cs, pause := &v.listener.api.crowds, make(chan struct{})
+	const path = "/v1/health/service/web"
+	cs.mu.Lock()
+	cs.byPath = map[string]*crowd{path: {pause: pause}}
+	cs.mu.Unlock()
+	holds := func(n int) func() bool {
+		return func() bool {
+			cs.mu.Lock()
+			defer cs.mu.Unlock()
+			return cs.byPath[path].callers == n && v.listener.inHand.Load() == 0
+		}
+	}
+	behind, current := v.dial(), v.dial()
+	behind.ask(6, "1m")
+	current.ask(7, "1m")
+	expect.Eventually(t, "two parked requests", holds(2))
+	v.set(8)
+	hasty := v.dial()
+	hasty.ask(7, "1s") // too short for a pause
+	hasty.want("8")
+	close(pause)
+	behind.want("8")
+	current.want("8")
+	expect.Eventually(t, "that both have left", holds(0))
+}
+
+// The longer it takes to answer a crowd, the longer is its pause.
+func TestSlowRoundsHaveLongPauses(t *testing.T) {
+	const callers = 101
+	for cost, want := range map[time.Duration]time.Duration{
+		0: callers * pausePerCaller, time.Millisecond: restFactor * (callers - 1) * time.Millisecond, 5 * time.Millisecond: maxPause,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var cs crowds
+			var places []*place
+			for range callers {
+				places = append(places, cs.enter("/"))
+			}
+			time.Sleep(time.Minute)
+			begin := time.Now()
+			places[0].leave()
+			again := cs.enter("/")
+			for _, p := range places[1:] {
+				time.Sleep(cost)
+				p.leave()
+			}
+			if again.awaitTurn(t.Context()); time.Since(begin) != want {
+				t.Errorf("if an answer takes %s, the pause is %s, want %s", cost, time.Since(begin), want)
+			}
+		})
+	}
+}
