@@ -284,6 +284,27 @@ func (s *ruleSet) findPrefix(name string) *Rule {
 	return s.prefix[i]
 }
 
+// RulesID identifies rules within this process. Rules with the same ID are equal. Equal rules may have different IDs.
+// Unlike the rules, it keeps nothing in memory.
+type RulesID struct {
+	sets     [endOfResources]uint64
+	fallback Level
+}
+
+// ID returns the ID of the rules. It takes the same time for any number of rules.
+func (m *Rules) ID() (id RulesID) {
+	if m == nil {
+		return id
+	}
+	for res, set := range m.of {
+		if set != nil {
+			id.sets[res] = set.id
+		}
+	}
+	id.fallback = m.fallback
+	return id
+}
+
 // Equal reports whether two tokens have the same rules, from the same policies.
 func (m *Rules) Equal(other *Rules) bool {
 	if m == other || m == nil || other == nil {

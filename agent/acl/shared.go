@@ -17,13 +17,7 @@ import (
 type Shared struct {
 	policies interned[source, compiled]
 	sets     interned[string, ruleSet] // those merged of several policies, by the policies
-	rules    interned[ruleIDs, Rules]
-}
-
-// ruleIDs are the IDs of the sets in Rules. Unlike the sets, they do not keep anything in memory.
-type ruleIDs struct {
-	sets     [endOfResources]uint64
-	fallback Level
+	rules    interned[RulesID, Rules]
 }
 
 // source is what a policy was compiled from.
@@ -79,13 +73,7 @@ func (s *Shared) merge(fallback Level, policies []*compiled) *Rules {
 		set, _ := s.sets.get(string(key), func() (*ruleSet, error) { return mergeSets(parts), nil })
 		return set
 	})
-	ids := ruleIDs{fallback: merged.fallback}
-	for res, set := range merged.of {
-		if set != nil {
-			ids.sets[res] = set.id
-		}
-	}
-	rules, _ := s.rules.get(ids, func() (*Rules, error) { return merged, nil })
+	rules, _ := s.rules.get(merged.ID(), func() (*Rules, error) { return merged, nil })
 	return rules
 }
 

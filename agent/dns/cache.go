@@ -31,28 +31,48 @@ type key struct {
 	dc   string
 	text string
 	tag  string
-	port string
 }
 
-// data is the result of a lookup, with the records made from it. Only its atomic fields
-// change.
+// data is the result of a lookup, with the records made from it. Only its last group of
+// fields changes.
 type data struct {
 	gen         *generation
 	node        *wire.Node              // nil if there is none
 	below       bool                    // if there is none: other nodes have names below this one
 	instances   []wire.CheckServiceNode // only healthy ones
+	registered  int                     // number of instances, healthy or not
 	sorted      bool                    // answers keep the order of the instances
 	watch       []<-chan struct{}       // one of them is closed when the data may have changed
 	rights      any                     // State.Rights, if watch is set
 	lastContact time.Duration           // age of the server's state when it answered
 	index       uint64
+	epoch       uint64 // see wire.IndexedCheckServiceNodes
 
 	confirmedAt      atomic.Int64 // when servers last confirmed the data, in Unix nanoseconds
 	unreachableSince atomic.Int64 // when servers stopped answering, in Unix nanoseconds; 0 while they answer
-	sets             [2][kindCount]atomic.Pointer[recordSet]
+	sets             [2][kindCount]lazy[*recordSet]
+	tagEnds          lazy[map[string]bool]  // see hasTagBelow
+	ports            lazy[map[string]*data] // see withPort
 }
 
 func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }
+
+// exists reports whether the catalog has the node or the service, even if no instance is healthy.
+func (d *data) exists() bool { return d.node != nil || d.registered > 0 }
+
+// confirmable reports whether it is worth asking a server if d is still right, instead of asking for new data.
+func (d *data) confirmable() bool { return d.epoch != 0 && d.exists() }
+
+// lazy is a value that is computed when a query first needs it. Other queries wait for that one.
+type lazy[T any] struct {
+	once  sync.Once
+	value T
+}
+
+func (l *lazy[T]) get(compute func() T) T {
+	l.once.Do(func() { l.value = compute() })
+	return l.value
+}
 
 // changed reports whether the source has announced a change.
 func (d *data) changed() bool {
@@ -124,8 +144,8 @@ func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context,
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sl := c.slots[k]
-	if sl != nil && refresh != nil && sl.data.Load().gen != d.gen {
-		c.dropLocked(sl) // stored by a lookup that began before a reload: no query would use it
+	if sl != nil && (sl.refresh == nil || sl.data.Load().gen != d.gen) {
+		c.dropLocked(sl) // no task keeps it up to date, or the settings have changed
 		sl = nil
 	}
 	if sl != nil {
@@ -239,7 +259,7 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 	for {
 		old := sl.data.Load()
 		call, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
-		d, err := s.fetch(call, old.gen, sl.key, old.gen.AllowStale, old.index)
+		d, err := s.fetch(call, old.gen, sl.key, read{after: old.index, wait: refreshWait})
 		cancel()
 		if ctx.Err() != nil {
 			return

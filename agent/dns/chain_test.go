@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"lictor/rpc/wire"
 )
 
 func TestChains(t *testing.T) {
@@ -163,5 +165,40 @@ func TestSRVWithSlowTargets(t *testing.T) {
 	defer mu.Unlock()
 	if len(asked) != 4 {
 		t.Errorf("asked for %v", asked)
+	}
+}
+
+// A name whose address is a host name is an alias for every type, wherever that address comes from.
+func TestAliasForEveryType(t *testing.T) {
+	t.Parallel()
+	const host = "db.example.net"
+	tagged := func(tag string) func(*wire.CheckServiceNode) {
+		return func(in *wire.CheckServiceNode) {
+			in.Service.Address, in.Service.TaggedAddresses = "10.1.1.1", map[string]wire.ServiceAddress{tag: {Address: host}}
+		}
+	}
+	c := newCatalog(false)
+	c.node("named", host, nil)
+	c.node("lan", "10.0.0.2", nil, "lan_ipv4", host)
+	c.node("six", "2001:db8::2", nil, "lan_ipv6", host)
+	c.node("wan", "10.0.0.3", nil, "wan", host)
+	c.service("named", "onnamed", 1)
+	c.service("lan", "onlan", 1)
+	c.service("server-1", "named", 1, withAddress(host), withTags("v1"))
+	for _, tag := range []string{"lan_ipv4", "wan", "wan_ipv4"} {
+		c.service("server-1", tag, 1, tagged(tag))
+	}
+	c.queries = map[string]*wire.PreparedQueryExecuteResponse{"named": {Nodes: []wire.CheckServiceNode{instance("n", host)}}}
+	r := start(t, c, func(c *Config) { c.TranslateWAN = true })
+	for _, name := range []string{
+		"named.node", "lan.node", "six.node", "wan.node.dc2", "onnamed.service", "onlan.service", "named.service", "v1.named.service",
+		"lan_ipv4.service", "wan.service.dc2", "wan_ipv4.service.dc2", "named.query",
+	} {
+		name += ".consul."
+		for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA, dns.TypeANY, dns.TypeCNAME, dns.TypeHTTPS, dns.TypeMX, dns.TypeTXT, dns.TypeNS, dns.TypeSOA} {
+			if got := texts(r.get(name, qtype).Answer); !slices.Equal(got, []string{name + " CNAME " + host + "."}) {
+				t.Errorf("%s %s: %q", name, dns.Type(qtype), got)
+			}
+		}
 	}
 }

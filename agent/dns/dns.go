@@ -13,6 +13,9 @@
 // Source reports a change. Only names that exist are cached, in a table of limited size,
 // so queries for millions of random names do not fill memory.
 //
+// On a client agent, each query asks a server whether the cached service has changed, unless
+// use_cache is set. So the answer is as fresh as one without a cache.
+//
 // A query that can be answered without waiting is answered by the goroutine that read it.
 // Queries that have to wait for servers or recursors get goroutines of their own. Their
 // number is limited, and queries beyond the limit are answered with SERVFAIL. Lower
@@ -153,7 +156,7 @@ type Server struct {
 	catalogScans    catalogScans
 	counters        counters
 	cache           *cache
-	lookups         flight.Group[lookup, *data]
+	lookups         flight.Group[lookup, result]
 	upstream        upstreamQuestions
 
 	gen atomic.Pointer[generation]

@@ -2,6 +2,7 @@ package dns
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"strings"
 	"sync"
@@ -30,6 +31,7 @@ type catalog struct {
 	rights        any // if it is "nothing", the state shows nothing; nil if the servers must be asked
 	calls         []string
 	consulServers bool          // the servers have only the methods that Consul has
+	sent          int           // instances in all replies to calls that do not block
 	stall         chan struct{} // if not nil, calls wait until it is closed
 	// queries has the results of prepared queries by name. executed is the last request.
 	queries  map[string]*wire.PreparedQueryExecuteResponse
@@ -277,7 +279,15 @@ func (c *catalog) RPC(ctx context.Context, method string, args, reply any) error
 		if req.TagFilter {
 			tag = req.ServiceTags[0]
 		}
-		r.Nodes, r.QueryMeta = c.serviceLocked(req.ServiceName, tag), meta
+		if r.QueryMeta = meta; !c.consulServers {
+			r.Epoch = uint64(len(fmt.Sprint(c.rights))) // differs with the rights
+		}
+		if c.consulServers || !req.IndexOnly {
+			r.Nodes = c.serviceLocked(req.ServiceName, tag)
+		}
+		if o.MinQueryIndex == 0 {
+			c.sent += len(r.Nodes)
+		}
 	case *wire.IndexedNodeServices:
 		if n := c.nodeLocked(args.(*wire.NodeSpecificRequest).Node); n != nil {
 			r.NodeServices = &wire.NodeServices{Node: n}
@@ -300,6 +310,8 @@ func (c *catalog) RPC(ctx context.Context, method string, args, reply any) error
 			return rpc.RemoteError("rpc error making call: Query not found")
 		}
 		*r = *found
+		r.Nodes = r.Nodes[:min(len(r.Nodes), c.executed.Limit)]
+		c.sent += len(r.Nodes)
 		r.QueryMeta = meta
 	case *wire.AddressOwners:
 		r.Node, r.Services = c.ownersLocked(args.(*wire.ServiceSpecificRequest).ServiceAddress)

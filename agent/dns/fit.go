@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sort"
@@ -20,26 +21,27 @@ const (
 // SRV records.
 const maxHostLookups = 5
 
+// maxRecords returns how many records of this size in bytes the answer to q has at most.
+func (q *query) maxRecords(size int) int {
+	most := maxAnswers
+	switch {
+	case q.smallUDP():
+		most = min(maxSmallUDPAnswers, cmp.Or(q.gen.UDPAnswerLimit, maxSmallUDPAnswers))
+	case q.Qtype == dns.TypeSRV:
+		most = maxSRVAnswers
+	}
+	return min(most, 1+q.maxSize()/size) // more cannot fit
+}
+
 // choose answers q with records from a set: as many as the limits and the size of the
 // message allow. If no host names have to be looked up, it returns no message, and the
 // answer is in q.packed.
 func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint32, wait bool) (*dns.Msg, error) {
 	complete := len(from.choices)
-	srv := q.Qtype == dns.TypeSRV
-	maxRecords := maxAnswers
-	if srv {
-		maxRecords = maxSRVAnswers
-	} else if limit := q.gen.ARecordLimit; limit > 0 {
+	if limit := q.gen.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
 		complete = min(complete, limit)
 	}
-	if q.smallUDP() {
-		maxRecords = maxSmallUDPAnswers
-		if limit := q.gen.UDPAnswerLimit; limit > 0 {
-			maxRecords = min(maxRecords, limit)
-		}
-	}
-	maxRecords = min(maxRecords, 1+q.maxSize()/from.minSize) // more cannot fit
-	p := &packedAnswer{set: from, order: from.pick(len(from.choices), min(complete, maxRecords)), complete: complete}
+	p := &packedAnswer{set: from, order: from.pick(len(from.choices), min(complete, q.maxRecords(from.minSize))), complete: complete}
 	if !from.hasHosts {
 		q.packed = p
 		return nil, nil

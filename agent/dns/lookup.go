@@ -1,9 +1,11 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/rpc/wire"
@@ -20,6 +22,12 @@ var errNoDatacenter = errors.New("dns: no such datacenter")
 type lookup struct {
 	key
 	gen *generation
+}
+
+// result is the result of a lookup.
+type result struct {
+	data        *data
+	lastContact time.Duration // age of the state of the server that has sent or confirmed it
 }
 
 // find looks up a node or a service: in the cache, in this server's own state, and, if
@@ -60,20 +68,63 @@ func (s *Server) find(ctx context.Context, q *query, k key, wait bool) (*data, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	d, err := s.lookups.Do(ctx, lookup{k, g}, !g.AllowStale, func() (*data, error) {
-		d, err := s.fetch(ctx, g, k, g.AllowStale, 0)
-		if err == nil && g.UseCache && !d.empty() && (local == nil || k.dc != "") {
-			s.cache.put(k, d, q.start, s.keepFresh)
+	found, err := s.lookups.Do(ctx, lookup{k, g}, !g.AllowStale, func() (result, error) {
+		if g.UseCache && (local == nil || k.dc != "") {
+			found, err := s.update(ctx, g, k, nil)
+			if err == nil && found.data.exists() {
+				s.cache.put(k, found.data, q.start, s.keepFresh)
+			}
+			return found, err
 		}
-		return d, err
+		found, err := s.update(ctx, g, k, kept)
+		if err == nil && found.data != kept && (kept != nil || found.data.confirmable()) {
+			s.cache.put(k, found.data, q.start, nil)
+		}
+		return found, err
 	})
+	if found.lastContact > staleAfter {
+		s.counters.stale.Add(1)
+	}
+	return found.data, err
+}
+
+// findService is like find, for the service that n names.
+func (s *Server) findService(ctx context.Context, q *query, n name, wait bool) (*data, error) {
+	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag}, wait)
 	if err != nil {
 		return nil, err
 	}
-	if d.lastContact > staleAfter {
-		s.counters.stale.Add(1)
+	return d.withPort(n.port), nil
+}
+
+// A service with largeService instances or more is worth a stream of its changes. If that has not brought a change
+// after streamWait, the servers are asked for all instances.
+const (
+	largeService = 256
+	streamWait   = 250 * time.Millisecond
+)
+
+// update returns what the servers have for k now. kept is the result of an earlier lookup, or nil. If a server confirms
+// that it has not changed, the lookup costs the same for any number of instances.
+func (s *Server) update(ctx context.Context, g *generation, k key, kept *data) (result, error) {
+	r := read{indexOnly: kept != nil && kept.confirmable()}
+	now, err := s.fetch(ctx, g, k, r)
+	switch {
+	case err != nil:
+		return result{}, err
+	case !r.indexOnly || now.epoch == 0: // the server has sent all instances
+		return result{now, now.lastContact}, nil
+	case now.epoch == kept.epoch && now.index == kept.index:
+		return result{kept, now.lastContact}, nil
+	case now.epoch == kept.epoch && now.index > kept.index && kept.registered >= largeService:
+		// The source answers a blocking query from a stream if it can. Whatever has reached this index is fresh enough.
+		d, err := s.call(ctx, g, k, read{after: now.index - 1, wait: streamWait}, true)
+		if err == nil && d.index >= now.index {
+			d.epoch, d.index = now.epoch, now.index
+			return result{d, now.lastContact}, nil
+		}
 	}
-	return d, nil
+	return s.update(ctx, g, k, nil)
 }
 
 // hasDatacenter reports whether the servers know the datacenter dc. "" is this agent's own.
@@ -147,45 +198,42 @@ func (s *Server) findInState(g *generation, local State, k key, now time.Time) (
 	default:
 		var all []wire.CheckServiceNode
 		all, d.watch, err = local.Service(k.text, k.tag)
-		d.instances = withPort(healthy(all, g.OnlyPassing), k.port)
+		d.instances, d.registered = healthy(all, g.OnlyPassing), len(all)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if !d.empty() {
+	if d.exists() {
 		s.cache.put(k, d, now, nil)
 	}
 	return d, nil
 }
 
-// fetch asks the servers. With an index it makes a blocking query, which returns when
-// there is a higher index or after refreshWait.
-func (s *Server) fetch(ctx context.Context, g *generation, k key, stale bool, index uint64) (*data, error) {
-	o := wire.QueryOptions{AllowStale: stale, MinQueryIndex: index}
-	if index > 0 {
-		o.MaxQueryTime = refreshWait
-	}
-	for {
-		d, err := s.call(ctx, g, k, o)
-		if err != nil {
-			return nil, noDatacenter(err)
-		}
-		if o.AllowStale && d.lastContact > g.MaxStale {
-			s.log.warnLimited("Query results too stale, re-requesting", "last_contact", d.lastContact)
-			o.AllowStale, o.MinQueryIndex = false, 0
-			continue
-		}
-		return d, nil
-	}
+// read has the options of a call to the servers.
+type read struct {
+	after     uint64 // makes it a blocking query, which returns when there is a higher index or after wait
+	wait      time.Duration
+	indexOnly bool // see wire.ServiceSpecificRequest
 }
 
-func (s *Server) call(ctx context.Context, g *generation, k key, o wire.QueryOptions) (*data, error) {
+// fetch asks the servers. It asks the leader if the settings do not permit a stale answer, or none as old as the first.
+func (s *Server) fetch(ctx context.Context, g *generation, k key, r read) (*data, error) {
+	d, err := s.call(ctx, g, k, r, g.AllowStale)
+	if err == nil && g.AllowStale && d.lastContact > g.MaxStale {
+		s.log.warnLimited("Query results too stale, re-requesting", "last_contact", d.lastContact)
+		d, err = s.call(ctx, g, k, read{indexOnly: r.indexOnly}, false)
+	}
+	return d, noDatacenter(err)
+}
+
+func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale bool) (*data, error) {
+	o := wire.QueryOptions{AllowStale: stale, MinQueryIndex: r.after, MaxQueryTime: r.wait}
 	d := &data{gen: g}
 	meta := &wire.QueryMeta{}
 	switch k.form {
 	case formNode:
 		var reply wire.IndexedNodeServices
-		req := &wire.NodeSpecificRequest{Datacenter: k.dc, Node: k.text, QueryOptions: o}
+		req := &wire.NodeSpecificRequest{Datacenter: k.dc, Node: k.text, NodeOnly: true, QueryOptions: o}
 		if err := s.cfg.Source.RPC(ctx, "Catalog.NodeServices", req, &reply); err != nil {
 			return nil, err
 		}
@@ -196,14 +244,15 @@ func (s *Server) call(ctx context.Context, g *generation, k key, o wire.QueryOpt
 		meta = &reply.QueryMeta
 	default:
 		var reply wire.IndexedCheckServiceNodes
-		req := &wire.ServiceSpecificRequest{Datacenter: k.dc, ServiceName: k.text, QueryOptions: o}
+		req := &wire.ServiceSpecificRequest{Datacenter: k.dc, ServiceName: k.text, IndexOnly: r.indexOnly, QueryOptions: o}
 		if k.tag != "" {
 			req.TagFilter, req.ServiceTags, req.ServiceTag = true, []string{k.tag}, k.tag
 		}
 		if err := s.cfg.Source.RPC(ctx, "Health.ServiceNodes", req, &reply); err != nil {
 			return nil, err
 		}
-		d.instances, meta = withPort(healthy(reply.Nodes, g.OnlyPassing), k.port), &reply.QueryMeta
+		d.instances, d.registered, d.epoch = healthy(reply.Nodes, g.OnlyPassing), len(reply.Nodes), reply.Epoch
+		meta = &reply.QueryMeta
 	}
 	d.lastContact, d.index = meta.LastContact, max(meta.Index, 1)
 	d.confirmedAt.Store(s.now().UnixNano())
@@ -220,26 +269,50 @@ func noDatacenter(err error) error {
 }
 
 // withPort returns the instances that have a port of this name, with that as their only port. It returns
-// all of them for the name "". It reuses the list, but does not change the services.
-func withPort(all []wire.CheckServiceNode, name string) []wire.CheckServiceNode {
+// all of them for the name "".
+func (d *data) withPort(name string) *data {
 	if name == "" {
-		return all
+		return d
 	}
-	out := all[:0]
-	for _, in := range all {
-		i := slices.IndexFunc(in.Service.Ports, func(p wire.ServicePort) bool { return lower(p.Name) == name })
-		if i < 0 {
-			continue
+	return cmp.Or(d.ports.get(d.byPort)[name], &data{gen: d.gen})
+}
+
+// byPort returns the results of withPort for all names.
+func (d *data) byPort() map[string]*data {
+	all := map[string]*data{}
+	for _, in := range d.instances {
+		for i, port := range in.Service.Ports {
+			name := lower(port.Name)
+			if slices.ContainsFunc(in.Service.Ports[:i], func(p wire.ServicePort) bool { return lower(p.Name) == name }) {
+				continue
+			}
+			s := *in.Service
+			s.Port, s.TaggedAddresses = port.Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
+			for tag, a := range in.Service.TaggedAddresses { // their ports stand for the main one
+				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
+			}
+			if all[name] == nil {
+				all[name] = &data{gen: d.gen}
+			}
+			all[name].instances = append(all[name].instances, wire.CheckServiceNode{Node: in.Node, Service: &s, Checks: in.Checks})
 		}
-		s := *in.Service
-		s.Port, s.TaggedAddresses = s.Ports[i].Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
-		for tag, a := range in.Service.TaggedAddresses { // their ports stand for the main one
-			s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
-		}
-		in.Service = &s
-		out = append(out, in)
 	}
-	return out
+	return all
+}
+
+// hasTagBelow reports whether an instance has a tag that ends in a dot and tag.
+func (d *data) hasTagBelow(tag string) bool {
+	return d.tagEnds.get(func() map[string]bool {
+		ends := map[string]bool{}
+		for _, in := range d.instances {
+			for _, t := range in.Service.Tags {
+				for _, end, ok := strings.Cut(lower(t), "."); ok; _, end, ok = strings.Cut(end, ".") {
+					ends[end] = true
+				}
+			}
+		}
+		return ends
+	})[tag]
 }
 
 // healthy returns the instances without a critical check, or, with onlyPassing, those

@@ -14,7 +14,7 @@ import (
 // respondQuery answers with the instances that a prepared query finds. They may depend on
 // the client's network, so a resolver may cache the answer for that network only.
 func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, n, ttl, err := s.runQuery(ctx, q, n, wait)
+	d, n, ttl, err := s.runQuery(ctx, q, z, n, q.Qtype, wait)
 	if err != nil {
 		return nil, err
 	}
@@ -25,11 +25,26 @@ func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name, wai
 // runQuery runs the prepared query n and returns the instances that it finds, with their
 // TTL. They may be in another datacenter; the returned name has that datacenter. The
 // instances stay in the order that the servers gave them.
-func (s *Server) runQuery(ctx context.Context, q *query, n name, wait bool) (*data, name, uint32, error) {
+//
+// It asks for few instances first. If these do not fill the answer to a question of type qtype, it asks for many.
+func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16, wait bool) (*data, name, uint32, error) {
 	if !wait {
 		return nil, n, 0, errWouldBlock
 	}
-	reply, err := s.execute(ctx, q, n)
+	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one more shows that some were left out
+	few, many := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
+	if few < many {
+		d, found, ttl, err := s.queryInstances(ctx, q, n, few)
+		if err != nil || len(d.instances) < few || len(s.recordSet(d, z, found, kindOf(qtype), ttl).choices) >= wanted {
+			return d, found, ttl, err
+		}
+	}
+	return s.queryInstances(ctx, q, n, many)
+}
+
+// queryInstances is like runQuery, for at most limit instances.
+func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int) (*data, name, uint32, error) {
+	reply, err := s.execute(ctx, q, n, limit)
 	if err != nil {
 		return nil, n, 0, err
 	}
@@ -49,14 +64,14 @@ func (s *Server) runQuery(ctx context.Context, q *query, n name, wait bool) (*da
 	return d, n, ttl, nil
 }
 
-// minQueryLimit is the smallest limit that a prepared query is run with. It is higher
+// manyInstances is the smallest limit with which a prepared query is run again. It is higher
 // than the number of records in an answer, because some instances may have the same
 // address or none of the type that was asked for.
-const minQueryLimit = 512
+const manyInstances = 512
 
 // execute asks the servers to run a prepared query. The result is neither cached nor
 // shared with other clients, because it depends on the client and on chance.
-func (s *Server) execute(ctx context.Context, q *query, n name) (*wire.PreparedQueryExecuteResponse, error) {
+func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wire.PreparedQueryExecuteResponse, error) {
 	if !s.serverLookups.acquire(q.from.Addr()) {
 		return nil, errBusy
 	}
@@ -70,7 +85,7 @@ func (s *Server) execute(ctx context.Context, q *query, n name) (*wire.PreparedQ
 	agent := wire.QuerySource{Datacenter: s.cfg.Datacenter, Node: s.cfg.Node}
 	req := &wire.PreparedQueryExecuteRequest{
 		Datacenter: n.dc, QueryIDOrName: n.text, Agent: agent, Source: wire.QuerySource{Datacenter: s.cfg.Datacenter, Ip: q.clientAddr().String()},
-		Limit: max(minQueryLimit, 1+q.maxSize()/sizeA), QueryOptions: wire.QueryOptions{AllowStale: q.gen.AllowStale},
+		Limit: limit, QueryOptions: wire.QueryOptions{AllowStale: q.gen.AllowStale},
 	}
 	for {
 		reply := &wire.PreparedQueryExecuteResponse{}

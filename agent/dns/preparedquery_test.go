@@ -74,7 +74,7 @@ func TestPreparedQueries(t *testing.T) {
 			r.ask(question("plain.query.dc2.consul.", dns.TypeA), "udp")
 			c.locked(func() {
 				req := c.executed
-				if req.Datacenter != "dc2" || req.QueryIDOrName != "plain" || req.Agent.Node != "agent-1" || req.Source.Ip != "127.0.0.1" || req.Source.Node != "" || !req.AllowStale || req.Limit != minQueryLimit {
+				if req.Datacenter != "dc2" || req.QueryIDOrName != "plain" || req.Agent.Node != "agent-1" || req.Source.Ip != "127.0.0.1" || req.Source.Node != "" || !req.AllowStale || req.Limit > 10 {
 					t.Errorf("%+v", req)
 				}
 			})

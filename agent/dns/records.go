@@ -112,16 +112,22 @@ func pickAddress(def string, tagged func(string) string, wan bool, kind recordKi
 		}
 	}
 	a, a4, a6 := parseAddress(def), parseAddress(v4), parseAddress(v6)
+	// A tagged host name replaces the default address, unless that is one of the other family.
+	if a4.host != "" && !a.addr.Is6() {
+		a = a4
+	} else if a6.host != "" && !a.addr.Is4() {
+		a = a6
+	}
 	switch kind {
 	case kindA:
-		if a4.addr.Is4() {
+		if a4.addr.Is4() || a4.host != "" {
 			return a4
 		}
 		if a.addr.Is4() || a.host != "" {
 			return a
 		}
 	case kindAAAA:
-		if a6.addr.Is6() {
+		if a6.addr.Is6() || a6.host != "" {
 			return a6
 		}
 		if a.addr.Is6() || a.host != "" {

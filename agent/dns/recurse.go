@@ -184,9 +184,9 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 		var d *data
 		var err error
 		if n.form == formQuery {
-			d, n, ttl, err = s.runQuery(ctx, q, n, wait)
+			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype, wait)
 		} else {
-			d, err = s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag, port: n.port}, wait)
+			d, err = s.findService(ctx, q, n, wait)
 			ttl = q.gen.serviceTTL.forService(n.text)
 		}
 		if err != nil || d.empty() {

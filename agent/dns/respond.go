@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"regexp"
-	"slices"
-	"strings"
 
 	"github.com/miekg/dns"
 
@@ -93,15 +91,24 @@ func (s *Server) respondInZone(ctx context.Context, q *query, z zone, rest strin
 		}
 	}
 	// Names that exist only because of those below them have no records. All others have the zone's
-	// SOA and NS records, as in Consul.
-	if rest == "" || n.form != formParent && !n.parent {
-		switch q.Qtype {
-		case dns.TypeSOA:
-			return s.respondSOA(ctx, q, z, wait)
-		case dns.TypeNS:
-			return s.respondNS(ctx, q, z, wait)
+	// SOA and NS records, as in Consul, unless they are aliases.
+	hasZoneRecords := rest == "" || n.form != formParent && !n.parent
+	if !hasZoneRecords || q.Qtype != dns.TypeSOA && q.Qtype != dns.TypeNS {
+		return s.respondName(ctx, q, z, n, wait)
+	}
+	if n.form == formNode || n.form == formService || n.form == formQuery {
+		if m, err := s.respondName(ctx, q, z, n, wait); err != nil || len(m.Answer) > 0 {
+			return m, err
 		}
 	}
+	if q.Qtype == dns.TypeSOA {
+		return s.respondSOA(ctx, q, z, wait)
+	}
+	return s.respondNS(ctx, q, z, wait)
+}
+
+// respondName answers with the records that the name n has itself.
+func (s *Server) respondName(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
 	m := q.authoritative()
 	var err error
 	switch n.form {
@@ -235,7 +242,7 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait
 }
 
 func (s *Server) respondService(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag, port: n.port}, wait)
+	d, err := s.findService(ctx, q, n, wait)
 	if err != nil {
 		return nil, err
 	}
@@ -244,16 +251,9 @@ func (s *Server) respondService(ctx context.Context, q *query, z zone, n name, w
 		if err != nil {
 			return nil, err
 		}
-		n.parent = n.parent || hasTagBelow(whole.instances, n.tag)
+		n.parent = n.parent || whole.hasTagBelow(n.tag)
 	}
 	return s.respondInstances(ctx, q, z, n, d, q.gen.serviceTTL.forService(n.text), wait)
-}
-
-// hasTagBelow reports whether an instance has a tag that ends in a dot and tag.
-func hasTagBelow(instances []wire.CheckServiceNode, tag string) bool {
-	return slices.ContainsFunc(instances, func(in wire.CheckServiceNode) bool {
-		return slices.ContainsFunc(in.Service.Tags, func(t string) bool { return strings.HasSuffix(lower(t), "."+tag) })
-	})
 }
 
 // respondInstances answers a question about the service n with the instances in d.
@@ -285,20 +285,16 @@ func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name,
 // recordSet returns the records for one kind of question about d. The first such question
 // creates them.
 func (s *Server) recordSet(d *data, z zone, n name, kind recordKind, ttl uint32) *recordSet {
-	cached := &d.sets[z.index][kind]
-	if made := cached.Load(); made != nil {
+	return d.sets[z.index][kind].get(func() (made *recordSet) {
+		wan := s.translatesWAN(n.dc)
+		if kind == kindSRV {
+			made = s.srvRecords(d, n, s.targetNames(z, n.dc), wan, ttl)
+		} else {
+			made = s.addressRecords(d, n, kind, wan, ttl)
+		}
+		made.sorted = d.sorted
 		return made
-	}
-	wan, names := s.translatesWAN(n.dc), s.targetNames(z, n.dc)
-	var made *recordSet
-	if kind == kindSRV {
-		made = s.srvRecords(d, n, names, wan, ttl)
-	} else {
-		made = s.addressRecords(d, n, kind, wan, ttl)
-	}
-	made.sorted = d.sorted
-	cached.Store(made)
-	return made
+	})
 }
 
 // Sizes in bytes of address records with a compressed owner name.

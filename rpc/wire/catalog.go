@@ -233,6 +233,8 @@ type ServiceSpecificRequest struct {
 	Connect            bool
 	Ingress            bool
 	MergeCentralConfig bool
+	// IndexOnly asks Health.ServiceNodes to leave out the instances. A server that obeys replies with an Epoch.
+	IndexOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions
 }
 
@@ -310,6 +312,10 @@ type IndexedHealthChecks struct {
 type IndexedCheckServiceNodes struct {
 	Nodes         []CheckServiceNode
 	ImportedNodes []CheckServiceNode `json:",omitempty"`
+	// Epoch stands for what the instances depend on besides the index: the state store of the server, and the rights of
+	// the caller. Replies to equal requests have the same instances if they have the same Epoch and index. It is 0 if the
+	// server makes no such promise, as those of Consul.
+	Epoch uint64 `json:"-" codec:",omitempty"`
 	QueryMeta
 }
 

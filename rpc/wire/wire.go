@@ -79,6 +79,8 @@ type NodeSpecificRequest struct {
 	Node               string
 	PeerName           string
 	MergeCentralConfig bool
+	// NodeOnly asks Catalog.NodeServices to leave out the services. Servers of Consul ignore it.
+	NodeOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions
 }
 

@@ -108,7 +108,10 @@ func (v *view) publish(index uint64, nodes []wire.CheckServiceNode, reset bool) 
 }
 
 func sameInstances(a, b []wire.CheckServiceNode) bool {
-	return slices.EqualFunc(a, b, func(a, b wire.CheckServiceNode) bool { return reflect.DeepEqual(a, b) })
+	return slices.EqualFunc(a, b, func(a, b wire.CheckServiceNode) bool {
+		// Revisions share the instances that have not changed.
+		return a.Node == b.Node && a.Service == b.Service && slices.Equal(a.Checks, b.Checks) || reflect.DeepEqual(a, b)
+	})
 }
 
 // current returns the latest revision, or nil if there is none.

@@ -326,12 +326,24 @@ func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) st
 // see only some of them, and needs one.
 const maxBelow = 16
 
+// readNode returns a node with its services, or with none if nodeOnly is set. It returns nil if there is no such node.
+func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (uint64, *wire.NodeServices, error) {
+	if !nodeOnly {
+		return s.NodeServices(ws, name)
+	}
+	idx, node, err := s.Node(ws, name)
+	if node == nil {
+		return idx, nil, err
+	}
+	return idx, &wire.NodeServices{Node: node}, err
+}
+
 func (e *Endpoints) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
 	name := nodeName(a, s, ws, req.Node)
 	if reply.SeesNothing = !a.May(acl.Node, name, acl.Read); reply.SeesNothing {
 		name = "" // no node has this name
 	}
-	idx, ns, err := s.NodeServices(ws, name)
+	idx, ns, err := readNode(s, ws, name, req.NodeOnly)
 	reply.NodeServices, reply.Below = nil, nil
 	if err != nil {
 		return 0, err

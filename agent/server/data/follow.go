@@ -160,7 +160,7 @@ var errNewRights = subscribe.Status(subscribe.Aborted, "the rights of the token 
 
 // seenBy returns the revision without the instances that a client may not see.
 func (r *revision) seenBy(a *call.Asker, service string) *revision {
-	if a.SeesAll(acl.Node) && a.May(acl.Service, service, acl.Read) {
+	if seesAllInstances(a, service) {
 		return r
 	}
 	if !seesInstancesOf(a, &wire.ServiceSpecificRequest{ServiceName: service}) {

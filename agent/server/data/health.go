@@ -3,6 +3,7 @@ package data
 import (
 	"encoding/binary"
 	"errors"
+	"hash/maphash"
 	"maps"
 	"slices"
 	"strconv"
@@ -19,7 +20,7 @@ func (e *Endpoints) healthMethods() []call.Method {
 		call.Read(e.calls, "Health.ChecksInState", call.ShowsIf(seesSome[wire.ChecksInStateRequest](acl.Node), hideChecks), stateNamed, e.checksInState),
 		call.Read(e.calls, "Health.NodeChecks", call.ShowsIf(seesNode, hideChecks), nodeNamed, e.nodeChecks),
 		call.Read(e.calls, "Health.ServiceChecks", call.ShowsIf(seesInstancesOf, hideChecks), serviceNamed, e.serviceChecks),
-		call.Read(e.calls, "Health.ServiceNodes", call.ShowsIf(seesInstancesOf, hideInstances), serviceNamed, e.healthServiceNodes),
+		call.ReadAs(e.calls, "Health.ServiceNodes", call.Own, serviceNamed, e.healthServiceNodes),
 		call.ReadAs(e.calls, "Health.ServiceNodesJSON", call.Own, func(req *wire.ServiceNodesJSONRequest) error {
 			return serviceNamed(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
@@ -63,13 +64,43 @@ func instanceNode(n wire.CheckServiceNode) string {
 	return n.Node.Node
 }
 
-func (e *Endpoints) healthServiceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
-	idx, nodes, err := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
-	if mesh(req) {
-		nodes = nil
+// seesAllInstances reports whether no instance of a service is hidden from the caller.
+func seesAllInstances(a *call.Asker, service string) bool {
+	return a.SeesAll(acl.Node) && a.May(acl.Service, service, acl.Read)
+}
+
+func (e *Endpoints) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
+	reply.Nodes = []wire.CheckServiceNode{}
+	if !seesInstancesOf(a, req) {
+		reply.SeesNothing = true
+		return 0, nil
 	}
-	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
-	return idx, err
+	if req.Source.Node == "" { // a change of a distance does not change the index
+		reply.Epoch = epoch(a, s)
+		if req.IndexOnly {
+			return s.HealthIndex(ws, req.ServiceName), nil
+		}
+	}
+	idx, nodes, err := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
+	if err != nil {
+		return 0, err
+	}
+	if !mesh(req) {
+		reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
+	}
+	reply.ResultsFilteredByACLs = !seesAllInstances(a, req.ServiceName) && hideInstances(a, reply) && !call.HasConditions(req)
+	return idx, call.FilterReply(reply, req.Filter)
+}
+
+var epochSeed = maphash.MakeSeed()
+
+// epoch returns the value of wire.IndexedCheckServiceNodes.Epoch.
+func epoch(a *call.Asker, s *state.Store) uint64 {
+	return 1 | maphash.Comparable(epochSeed, struct {
+		store      uint64
+		rules      acl.RulesID
+		reportMode bool
+	}{s.ID(), a.Rules().ID(), a.Observe != nil})
 }
 
 // healthServiceNodesJSON is like healthServiceNodes, but replies with the JSON of the HTTP
@@ -81,7 +112,7 @@ func (e *Endpoints) healthServiceNodes(s *state.Store, ws state.WatchSet, req *w
 // not change their index. Requests for the mesh are not kept either: they are always
 // empty.
 func (e *Endpoints) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer) (uint64, error) {
-	kept := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && a.SeesAll(acl.Node) && a.May(acl.Service, req.ServiceName, acl.Read)
+	kept := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && seesAllInstances(a, req.ServiceName)
 	var room [256]byte
 	var key []byte
 	if kept {
@@ -92,20 +123,14 @@ func (e *Endpoints) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws sta
 			return idx, nil
 		}
 	}
-	if !seesInstancesOf(a, &req.ServiceSpecificRequest) {
-		reply.Body, reply.SeesNothing = answers.AppendInstances(nil, nil, req.Passing), true
-		return 0, nil
-	}
 	var plain wire.IndexedCheckServiceNodes
-	idx, err := e.healthServiceNodes(s, ws, &req.ServiceSpecificRequest, &plain)
+	whole := req.ServiceSpecificRequest
+	whole.IndexOnly = false // other callers get this answer, too
+	idx, err := e.healthServiceNodes(a, s, ws, &whole, &plain)
 	if err != nil {
 		return idx, err
 	}
-	reply.ResultsFilteredByACLs = !kept && hideInstances(a, &plain) && !call.HasConditions(&req.ServiceSpecificRequest)
-	if err := call.FilterReply(&plain, req.Filter); err != nil {
-		return 0, err
-	}
-	reply.Body = answers.AppendInstances(nil, plain.Nodes, req.Passing)
+	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, plain.Nodes, req.Passing), plain.QueryMeta
 	if kept {
 		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
 	}

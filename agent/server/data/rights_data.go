@@ -235,6 +235,9 @@ func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
 }
 
 func hideQueryNodes(a *call.Asker, r *wire.PreparedQueryExecuteResponse) (hid bool) {
+	if a.SeesAll(acl.Node, acl.Service) {
+		return false
+	}
 	r.Nodes, hid = keep(r.Nodes, seesInstance(a))
 	return hid
 }

@@ -24,6 +24,7 @@
 package state
 
 import (
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -32,6 +33,7 @@ import (
 
 // Store is the state store. Any goroutine may read; only one may write.
 type Store struct {
+	id        uint64
 	db        *memdb.MemDB
 	waiters   *waiters
 	abandoned chan struct{}
@@ -48,7 +50,7 @@ func New() (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}), delays: new(lockDelays), hook: new(tombstoneHook)}, nil
+	return &Store{id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}), delays: new(lockDelays), hook: new(tombstoneHook)}, nil
 }
 
 // Successor returns an empty store that can replace s after a restore. It shares the lock
@@ -61,6 +63,10 @@ func (s *Store) Successor() (*Store, error) {
 	n.delays, n.hook = s.delays, s.hook
 	return n, nil
 }
+
+// ID is a random number that tells this store from those of other servers, and from the one before a restore. An index
+// may mean different things in different stores.
+func (s *Store) ID() uint64 { return s.id }
 
 // At sets the time of the writes that follow: when the leader made their log entry. It is the same on all
 // servers. The goroutine that writes calls it.

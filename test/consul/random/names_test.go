@@ -337,6 +337,10 @@ var nameReasons = []consul.Reason{
 		Why: "a node with a host name is an alias for every type (RFC 1034)",
 	},
 	{
+		Request: `(node|service|tag|query|rfc2782) (SOA|NS) .*`, Where: "Kind", Consul: `"records: \S+ \d+ (SOA|NS) .*`, Lictor: `"alias: .*`,
+		Why: "an alias is one also for the types of the zone's own records (RFC 1034)",
+	},
+	{
 		Request: `\w+ (A|TXT|SRV|MX|HTTPS|CNAME|PTR) .*`, Where: "Chain", Consul: `"\S+ 0 AAAA [^;]*"`, Lictor: `""|"\S+ 0 (A|TXT) .*`,
 		Why: "Consul follows an alias to addresses, whatever the type of the question",
 	},
