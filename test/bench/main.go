@@ -38,6 +38,10 @@ func main() {
 		run = only(func(dir, bin, _ string) ([]row, error) { return requests(dir, bin) })
 	case "waiting": // the rows of callers that wait alone
 		run = only(waiting)
+	case "crowds": // many callers that wait for a service which changes all the time
+		run = only(crowds)
+	case "lookups": // DNS questions about large services
+		run = only(lookups)
 	case "writing": // writes while others wait
 		run = only(writing)
 	case "loading": // a million keys alone
@@ -248,6 +252,15 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
+	crowded, err := crowds(dir, bin, key)
+	if err != nil {
+		return nil, err
+	}
+	looked, err := lookups(dir, bin, key)
+	if err != nil {
+		return nil, err
+	}
+	waits = slices.Concat(waits, crowded, looked)
 	writes, err := writing(dir, bin, key)
 	if err != nil {
 		return nil, err
@@ -277,10 +290,13 @@ func agents() (rows []row, err error) {
 }
 
 // build builds the stripped binary in a folder of its own, which is the caller's
-// to remove.
+// to remove. If LICTOR_BENCH_BIN is set, it returns the program at that absolute path instead.
 func build() (dir, bin string, err error) {
 	if dir, err = os.MkdirTemp("", "lictor-bench-"); err != nil {
 		return "", "", err
+	}
+	if bin = os.Getenv("LICTOR_BENCH_BIN"); bin != "" {
+		return dir, bin, nil
 	}
 	bin = filepath.Join(dir, "lictor")
 	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", bin, ".")

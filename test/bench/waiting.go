@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"sync"
 	"time"
 )
@@ -22,22 +21,12 @@ const callers = 8000
 // waiting measures what callers cost that wait for a service to change, one server and
 // the client agent that they ask.
 func waiting(dir, bin, key string) ([]row, error) {
-	for _, kind := range []string{"server", "client"} { // what other rows have left
-		if err := os.RemoveAll(filepath.Join(dir, kind)); err != nil {
-			return nil, err
-		}
-	}
-	server, _, err := start(dir, bin, "server", serverIP, key)
+	both, err := startPair(dir, bin, key)
 	if err != nil {
 		return nil, err
 	}
-	defer stop(server)
-	client, _, err := start(dir, bin, "client", clientIP, key)
-	if err != nil {
-		return nil, err
-	}
-	defer stop(client)
-	both := []*exec.Cmd{server, client}
+	defer stop(both[0])
+	defer stop(both[1])
 
 	change := func(round int) error {
 		_, err := ask("PUT", "http://"+serverIP+":8500/v1/catalog/register", fmt.Sprintf(`{"Node": "waited", "Address": "10.0.0.1",
