@@ -252,7 +252,7 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	crowded, err := crowds(dir, bin, key)
+	paced, err := crowds(dir, bin, key)
 	if err != nil {
 		return nil, err
 	}
@@ -260,7 +260,7 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	waits = slices.Concat(waits, crowded, looked)
+	waits = slices.Concat(waits, paced, looked)
 	writes, err := writing(dir, bin, key)
 	if err != nil {
 		return nil, err
