@@ -21,9 +21,6 @@ const (
 	crowdEvery     = 20 * time.Millisecond
 )
 
-// tenTimes is the aim for the cost of ten times the size.
-const tenTimes = 12
-
 // crowds measures what 50 and 500 callers cost that wait for one service which changes all the time.
 func crowds(dir, bin, key string) (rows []row, err error) {
 	both, err := startPair(dir, bin, key)
@@ -45,7 +42,7 @@ func crowds(dir, bin, key string) (rows []row, err error) {
 			return nil, err
 		}
 		rows = append(rows,
-			row{"one of 50 changes a second that 500 callers wait for at " + at.what + "; floor: 50 callers (CPU of both agents)", "ms", many, few, many / few, tenTimes},
+			row{"one of 50 changes a second that 500 callers wait for at " + at.what + "; floor: 50 callers (CPU of both agents)", "ms", many, few, many / few, growthAim},
 			row{"time that the write of such a change takes (median)", "ms", write, 0, 0, 20})
 	}
 	return rows, nil

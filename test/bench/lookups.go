@@ -50,7 +50,7 @@ func lookups(dir, bin, key string) (rows []row, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", l.what, err)
 		}
-		rows = append(rows, row{"DNS at a client agent, " + l.what + ", 5000 instances; floor: 500 instances (CPU of both agents)", "µs", many, few, many / few, tenTimes})
+		rows = append(rows, row{"DNS at a client agent, " + l.what + ", 5000 instances; floor: 500 instances (CPU of both agents)", "µs", many, few, many / few, growthAim})
 	}
 	return rows, nil
 }
