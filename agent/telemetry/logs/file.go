@@ -15,7 +15,7 @@ import (
 
 // FileOptions are the log_file settings.
 type FileOptions struct {
-	Path     string        // if it ends with a separator, <program>.log in that folder; without extension, ".log" is added
+	Path     string        // if it ends with a separator, a file in that folder, see nameIn; without extension, ".log" is added
 	Duration time.Duration // maximum age of a file before it is rotated; 0 means no limit
 	Bytes    int           // maximum size of a file before it is rotated; 0 means no limit
 	MaxFiles int           // number of rotated files to keep; 0 means all, -1 means none
@@ -38,7 +38,7 @@ type file struct {
 
 func newFile(o FileOptions, program string, log hclog.Logger) *file {
 	if os.IsPathSeparator(o.Path[len(o.Path)-1]) {
-		o.Path = filepath.Join(o.Path, program+".log")
+		o.Path = filepath.Join(o.Path, nameIn(o.Path, program)+".log")
 	}
 	if filepath.Ext(o.Path) == "" {
 		o.Path += ".log"
@@ -46,6 +46,24 @@ func newFile(o FileOptions, program string, log hclog.Logger) *file {
 	ext := filepath.Ext(o.Path)
 	return &file{opts: o, log: log, base: strings.TrimSuffix(filepath.Base(o.Path), ext), ext: ext}
 }
+
+// nameIn returns the name for the log files in a folder. In one that only Consul has written to, it stays that of
+// Consul, because log shippers look for it.
+func nameIn(dir, program string) string {
+	entries, _ := os.ReadDir(dir) // opening the file reports the error
+	name := program
+	for _, e := range entries {
+		if e.Name() == program+".log" {
+			return program
+		}
+		if consulsLog.MatchString(e.Name()) {
+			name = "consul"
+		}
+	}
+	return name
+}
+
+var consulsLog = regexp.MustCompile(`^consul(-\d{19})?\.log$`)
 
 // Write appends p, after rotating the file if that is due. If the rotation fails, it
 // writes to the old file, so that no line is lost.

@@ -55,6 +55,26 @@ func TestFileRotates(t *testing.T) {
 	}
 }
 
+func TestFileKeepsTheNameThatAFolderHas(t *testing.T) {
+	for want, folders := range map[string][][]string{
+		"lictor.log": {nil, {"consul-template.log"}, {"consul.log", "lictor.log"}},
+		"consul.log": {{"consul.log"}, {"consul-1500000000000000000.log"}},
+	} {
+		for _, files := range folders {
+			dir := t.TempDir()
+			for _, name := range files {
+				check(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+			}
+			f := newFile(FileOptions{Path: dir + "/"}, "lictor", hclog.NewNullLogger())
+			write(t, f, "line\n")
+			f.Close()
+			if content(filepath.Join(dir, want)) != "line\n" {
+				t.Errorf("beside %q, the line is not in %s", files, want)
+			}
+		}
+	}
+}
+
 func TestFileFollowsLogrotate(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("an open file cannot be renamed")

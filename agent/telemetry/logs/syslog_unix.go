@@ -49,7 +49,7 @@ func (s *syslogWriter) LevelWrite(level hclog.Level, p []byte) (_ int, err error
 			return 0, fmt.Errorf("no syslog daemon listens on this machine: %w", err)
 		}
 	}
-	send := s.w.Info
+	send := s.w.Notice // as in Consul: syslog daemons often drop what is less
 	switch level {
 	case hclog.Error:
 		send = s.w.Err

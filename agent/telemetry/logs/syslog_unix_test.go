@@ -19,7 +19,7 @@ func TestSyslog(t *testing.T) {
 	syslogSocket.network, syslogSocket.path = "unixgram", path
 	for _, json := range []bool{false, true} {
 		l := open(t, Options{Output: &reader{}, JSON: json, Syslog: "local0", Program: "consul"})
-		for level, want := range map[hclog.Level]string{hclog.Error: "<131>", hclog.Warn: "<132>", hclog.Info: "<134>", hclog.Debug: "<135>", hclog.Trace: "<135>"} {
+		for level, want := range map[hclog.Level]string{hclog.Error: "<131>", hclog.Warn: "<132>", hclog.Info: "<133>", hclog.Debug: "<135>", hclog.Trace: "<135>"} {
 			l.Log(level, "too long for a datagram", "text", strings.Repeat("x", 1<<19))
 			l.Log(level, "a check says [ERROR]")
 			l.own[0].Flush()
