@@ -75,6 +75,10 @@ func startPrograms(t *testing.T) *programs {
 	})
 	p.mux.HandleFunc("/early-hints", func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusEarlyHints) })
 	p.mux.HandleFunc("/crash", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	p.mux.HandleFunc("/header-only", func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	})
 	p.mux.HandleFunc("/hang", func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	p.mux.HandleFunc("/grpc.health.v1.Health/Check", grpcHealth)
 	return p
