@@ -20,7 +20,7 @@ const (
 const missingCheck = "Missing check ID"
 
 func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
-	filter, err := filterOf[wire.HealthCheck](r)
+	matches, err := filterOf[wire.HealthCheck](r)
 	if err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 			missing = true
 			continue
 		}
-		ok, err := filter.match(c)
+		ok, err := matches(c)
 		if err != nil {
 			return err
 		}

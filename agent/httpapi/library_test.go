@@ -337,7 +337,10 @@ func TestLibraryAgent(t *testing.T) {
 	if err != nil || services["w1"].Port != 80 || services["w1"].Weights.Warning != 1 || services["w1"].Datacenter != "dc1" {
 		t.Errorf("%+v, %v", services, err)
 	}
-	for filter, want := range map[string]int{`Service == "web"`: 1, `"y" in Tags`: 0, `Port == 80 and Meta is empty`: 1} {
+	for filter, want := range map[string]int{
+		`Service == "web"`: 1, `"y" in Tags`: 0, `Port == 80 and Meta is empty`: 1, `"version" not in Meta`: 1,
+		`TaggedAddresses.wan.Port == 80`: 0, `TaggedAddresses.wan.Address != "10.0.0.1"`: 1,
+	} {
 		if s, err := a.ServicesWithFilter(filter); err != nil || len(s) != want {
 			t.Errorf("%s: %v, %v", filter, s, err)
 		}

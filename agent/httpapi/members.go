@@ -104,23 +104,20 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 		return nil
 	}
 	list := shown(visible(w, c, members, wan))
-	filter, err := filterOf[member](r)
+	matches, err := filterOf[member](r)
 	if err != nil {
 		return err
 	}
-	if filter != nil {
-		kept := []member{}
-		for i := range list {
-			ok, err := filter.match(&list[i])
-			if err != nil {
-				return err
-			}
-			if ok {
-				kept = append(kept, list[i])
-			}
+	kept := list[:0]
+	for i := range list {
+		ok, err := matches(&list[i])
+		if err != nil {
+			return err
 		}
-		list = kept
+		if ok {
+			kept = append(kept, list[i])
+		}
 	}
-	a.writeJSON(w, r, list)
+	a.writeJSON(w, r, kept)
 	return nil
 }

@@ -84,7 +84,7 @@ func hash(s *api.AgentService) error {
 }
 
 func (a *API) agentServices(w http.ResponseWriter, r *request) error {
-	filter, err := filterOf[api.AgentService](r)
+	matches, err := filterOf[api.AgentService](r)
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 			continue
 		}
 		shown := a.shownService(s)
-		ok, err := filter.match(shown)
+		ok, err := matches(shown)
 		if err != nil {
 			return err
 		}

@@ -102,6 +102,19 @@ func Map[T any](expr string, m map[string]T) (map[string]T, error) {
 	return out, nil
 }
 
+// Matcher returns a function that reports whether an element matches the expression. It is for one answer,
+// and its errors are those of List.
+func Matcher[T any](expr string) (func(T) (bool, error), error) {
+	if expr == "" {
+		return func(T) (bool, error) { return true, nil }, nil
+	}
+	f, err := newEvaluator(expr, reflect.TypeFor[T]())
+	if err != nil {
+		return nil, err
+	}
+	return func(v T) (bool, error) { return f.matches(v) }, nil
+}
+
 type evaluator struct {
 	*expression
 	end time.Time // deadline for evaluating elements
