@@ -201,7 +201,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: debugConfig(cfg),
+		DebugConfig: debugConfig(cfg, a.nodeID),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 
 	"lictor/rpc"
@@ -23,6 +25,24 @@ func TestUnanswered(t *testing.T) {
 	} {
 		if got := unanswered(c.err); got != c.want {
 			t.Errorf("%v: %v", c.err, got)
+		}
+	}
+}
+
+// Programs read these fields by name, and expect these types.
+func TestFieldsOfSelf(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, false)
+	text, err := json.Marshal(n.Self().DebugConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		`"ConnectEnabled":false`, `"GRPCPort":-1`, `"ACLsEnabled":false`, `"EnableDebug":false`, `"DNSDomain":"consul."`,
+		`"ClientAddrs":["` + n.ip + `"]`, `"lan":"` + n.ip + `"`, `"NodeID":"` + n.nodeID + `"`,
+	} {
+		if !strings.Contains(string(text), want) {
+			t.Errorf("%s is not in %s", want, text)
 		}
 	}
 }

@@ -7,11 +7,12 @@ import (
 	"strings"
 
 	"lictor/agent/config"
+	"lictor/version"
 )
 
 // debugConfig returns the configuration for people to read: every setting by its key, and
 // some values, mostly addresses, under the names that existing clients read.
-func debugConfig(cfg *config.Config) map[string]any {
+func debugConfig(cfg *config.Config, nodeID string) map[string]any {
 	n, p := cfg.Network, cfg.Ports
 	out := map[string]any{
 		"AdvertiseAddrLAN": n.AdvertiseLAN.String(), "AdvertiseAddrWAN": n.AdvertiseWAN.String(), "BindAddr": n.Bind.String(),
@@ -21,7 +22,11 @@ func debugConfig(cfg *config.Config) map[string]any {
 		"HTTPAddrs": listenURLs("tcp://", cfg.Listeners.HTTP), "HTTPSAddrs": listenURLs("tcp://", cfg.Listeners.HTTPS),
 		"DNSAddrs": append(listenURLs("tcp://", cfg.Listeners.DNS), listenURLs("udp://", cfg.Listeners.DNS)...),
 		"DNSPort":  p.DNS, "HTTPPort": p.HTTP, "HTTPSPort": p.HTTPS, "SerfPortLAN": p.SerfLAN, "SerfPortWAN": p.SerfWAN, "ServerPort": p.Server,
-		"GRPCPort": -1, "GRPCTLSPort": -1, // there is no service mesh
+		"ConnectEnabled": false, "GRPCPort": -1, "GRPCTLSPort": -1, // there is no service mesh
+		"ClientAddrs": n.Client, "TaggedAddresses": n.TaggedAddrs, "DNSDomain": cfg.Node.Domain + ".",
+		"ACLsEnabled": cfg.ACL.Enabled, "EnableDebug": cfg.HTTP.EnableDebug, "DevMode": cfg.Node.Dev,
+		"EnableLocalScriptChecks": cfg.Health.EnableLocalScripts, "EnableRemoteScriptChecks": cfg.Health.EnableScripts,
+		"NodeID": nodeID, "Version": version.Level, "Revision": version.Get().Revision,
 		"Datacenter": cfg.Node.Datacenter, "PrimaryDatacenter": cfg.Node.PrimaryDatacenter, "NodeName": cfg.Node.Name,
 		"NodeMeta": cfg.Node.Meta, "DataDir": cfg.Node.DataDir, "ServerMode": cfg.Node.Server,
 		"Bootstrap": cfg.Server.Bootstrap, "BootstrapExpect": cfg.Server.BootstrapExpect,
