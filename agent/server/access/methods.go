@@ -239,20 +239,20 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 // stay the same.
 func mergeIdentities(in wire.ACLIdentities) wire.ACLIdentities {
 	out := wire.ACLIdentities{TemplatedPolicies: in.TemplatedPolicies}
-	datacenters, everywhere := map[string][]string{}, map[string]bool{}
+	services := map[string]*wire.ACLServiceIdentity{}
 	for _, s := range in.ServiceIdentities {
-		datacenters[s.ServiceName] = append(datacenters[s.ServiceName], s.Datacenters...)
-		if len(s.Datacenters) == 0 {
-			everywhere[s.ServiceName] = true
+		if other := services[s.ServiceName]; other != nil {
+			var both []string // none means all
+			if len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
+				both = slices.Concat(s.Datacenters, other.Datacenters)
+				slices.Sort(both)
+			}
+			s = &wire.ACLServiceIdentity{ServiceName: s.ServiceName, Datacenters: slices.Compact(both)}
 		}
+		services[s.ServiceName] = s
 	}
-	for _, name := range slices.Sorted(maps.Keys(datacenters)) {
-		s := &wire.ACLServiceIdentity{ServiceName: name}
-		if !everywhere[name] {
-			slices.Sort(datacenters[name])
-			s.Datacenters = slices.Compact(datacenters[name])
-		}
-		out.ServiceIdentities = append(out.ServiceIdentities, s)
+	for _, name := range slices.Sorted(maps.Keys(services)) {
+		out.ServiceIdentities = append(out.ServiceIdentities, services[name])
 	}
 	nodes := slices.SortedFunc(slices.Values(in.NodeIdentities), func(a, b *wire.ACLNodeIdentity) int {
 		return cmp.Or(cmp.Compare(a.NodeName, b.NodeName), cmp.Compare(a.Datacenter, b.Datacenter))
