@@ -179,7 +179,7 @@ func TestNomad(t *testing.T) {
 		t.Fatalf("Nomad does not explain that its keys cannot be reached: %v\n%s", err, out)
 	}
 
-	// As root, Nomad would give the folders of tasks to a user that this namespace does not have.
+	// As root, Nomad does not start without cgroups.
 	config := fmt.Sprintf(nomadConfig, filepath.Join(dir, "nomad"), address, token.SecretID)
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "nomad.hcl"), []byte(config), 0o600))
 	daemon := exec.Command("unshare", "--map-user=1000", "--map-group=1000", program, "agent", "-config=nomad.hcl")
