@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul test-upgrade race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -77,6 +77,11 @@ test:
 test-consul:
 	@test -n "$$LICTOR_TEST_CONSUL" || { echo "Say where Consul is: LICTOR_TEST_CONSUL=/path/to/consul make test-consul"; exit 1; }
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
+
+# Nomad runs a job with a workload identity, in namespaces of its own (Linux): LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad
+test-nomad: build
+	@test -n "$$LICTOR_TEST_NOMAD" || { echo "Say where Nomad is: LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad"; exit 1; }
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/api -run '^TestNomad$$'
 
 # An upgrade from an older commit, agent by agent. It builds that commit, so it needs the history.
 OLD ?= 8190aae
