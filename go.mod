@@ -2,6 +2,9 @@ module lictor
 
 go 1.26.7
 
+// Old tools have made certificates with negative serial numbers, and old releases of Consul accept them.
+godebug x509negativeserial=1
+
 tool honnef.co/go/tools/cmd/staticcheck
 
 require (

@@ -1,8 +1,10 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -118,14 +120,22 @@ func dialHTTP(ctx context.Context, h *httpTarget) (*httpClient, error) {
 	return client, nil
 }
 
-// clientTLS makes the TLS settings of a client. The API module would not understand files that begin with a byte
-// order mark.
+// clientTLS makes the TLS settings of a client. It reads files as an agent does: the API module would not understand
+// a byte order mark, or an odd file among the CAs.
 func clientTLS(c api.TLSConfig) (*tls.Config, error) {
+	var roots *x509.CertPool // nil means those of the system
+	if c.CAFile != "" || c.CAPath != "" {
+		cas, _, err := tlsutil.ReadCAs(c.CAFile, c.CAPath)
+		if err != nil {
+			return nil, err
+		}
+		roots, c.CAFile, c.CAPath = tlsutil.Pool(cas), "", ""
+	}
 	var files []string
 	for _, f := range []struct {
 		path *string
 		pem  *[]byte
-	}{{&c.CAFile, &c.CAPem}, {&c.CertFile, &c.CertPEM}, {&c.KeyFile, &c.KeyPEM}} {
+	}{{&c.CertFile, &c.CertPEM}, {&c.KeyFile, &c.KeyPEM}} {
 		if *f.path == "" {
 			continue
 		}
@@ -138,9 +148,13 @@ func clientTLS(c api.TLSConfig) (*tls.Config, error) {
 	}
 	tc, err := api.SetupTLSConfig(&c)
 	if err != nil && len(files) > 0 {
-		return nil, fmt.Errorf("%s: %w", strings.Join(files, ", "), err)
+		err = fmt.Errorf("%s: %w", strings.Join(files, ", "), err)
 	}
-	return tc, err
+	if err != nil {
+		return nil, err
+	}
+	tc.RootCAs = cmp.Or(roots, tc.RootCAs)
+	return tc, nil
 }
 
 func (h *httpClient) Close() error {

@@ -189,6 +189,14 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	if _, err := dialTest(t, &httpTarget{Addr: secure.URL, TLS: api.TLSConfig{CAFile: caFile}}).Members(t.Context(), false); err != nil {
 		t.Errorf("a CA file with a byte order mark: %v", err)
 	}
+	odd := "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+	folder := t.TempDir()
+	if err := errors.Join(os.WriteFile(filepath.Join(folder, "odd.pem"), []byte(odd), 0o600), os.WriteFile(filepath.Join(folder, "ca.pem"), ca, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := dialTest(t, &httpTarget{Addr: secure.URL, TLS: api.TLSConfig{CAPath: folder}}).Members(t.Context(), false); err != nil {
+		t.Errorf("an odd file among the CAs: %v", err)
+	}
 	if err := os.WriteFile(caFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -56,11 +54,21 @@ func ReadPEM(path string) ([]byte, error) {
 // private key.
 var ErrOnlyKey = errors.New("the file has no CERTIFICATE block, only a private key")
 
+var errNoCertificate = errors.New("the file has no CERTIFICATE block (it must be PEM)")
+
 // ParseCertificates returns the certificates in a PEM bundle, in order. It ignores other
 // blocks and the text between blocks, and accepts CRLF line ends. It returns an error if
-// there is no certificate.
+// there is no certificate, or one that cannot be parsed.
 func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
-	var certs []*x509.Certificate
+	certs, odd, err := parseBundle(b)
+	if len(odd) > 0 {
+		return nil, odd[0]
+	}
+	return certs, err
+}
+
+// parseBundle is like ParseCertificates, but odd has the errors of the certificates that cannot be parsed.
+func parseBundle(b []byte) (certs []*x509.Certificate, odd []error, err error) {
 	hasKey := false
 	for rest := bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n")); ; {
 		var block *pem.Block
@@ -71,21 +79,25 @@ func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
 			hasKey = hasKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
 			continue
 		}
-		c, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, fmt.Errorf("certificate %d of the bundle: %w", len(certs)+1, err)
+		number := len(certs) + len(odd) + 1
+		if number > maxBundleCerts {
+			return nil, nil, fmt.Errorf("more than %d certificates in one bundle", maxBundleCerts)
 		}
-		if certs = append(certs, c); len(certs) > maxBundleCerts {
-			return nil, fmt.Errorf("more than %d certificates in one bundle", maxBundleCerts)
+		if c, err := x509.ParseCertificate(block.Bytes); err != nil {
+			odd = append(odd, fmt.Errorf("certificate %d of the bundle: %w", number, err))
+		} else {
+			certs = append(certs, c)
 		}
 	}
-	if len(certs) == 0 && hasKey {
-		return nil, ErrOnlyKey
+	switch {
+	case len(certs)+len(odd) > 0:
+		return certs, odd, nil
+	case bytes.Contains(b, []byte("-----BEGIN CERTIFICATE-----")):
+		return nil, nil, errors.New("the file has no CERTIFICATE block that is whole: it is cut off or damaged")
+	case hasKey:
+		return nil, nil, ErrOnlyKey
 	}
-	if len(certs) == 0 {
-		return nil, errors.New("the file has no CERTIFICATE block (it must be PEM)")
-	}
-	return certs, nil
+	return nil, nil, errNoCertificate
 }
 
 var errEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; write the key without one: openssl pkey -in OLD_FILE -out NEW_FILE")
@@ -130,9 +142,10 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
 // pair returns the certificate that belongs to the key, with its chain. certPEM may contain
-// the certificate and its chain in any order, and also the key.
+// the certificate and its chain in any order, and also the key. The chain lacks the certificates
+// that cannot be parsed, because peers would refuse it with them.
 func pair(certPEM, keyPEM []byte) (*tls.Certificate, error) {
-	certs, err := ParseCertificates(certPEM)
+	certs, odd, err := parseBundle(certPEM)
 	if err != nil {
 		return nil, err
 	}
@@ -145,6 +158,9 @@ func pair(certPEM, keyPEM []byte) (*tls.Certificate, error) {
 		return nil, errors.New("key: this type of key is not supported")
 	}
 	index := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return pub.Equal(c.PublicKey) })
+	if index < 0 && len(odd) > 0 {
+		return nil, odd[0]
+	}
 	if index < 0 {
 		return nil, fmt.Errorf("the key does not belong to the certificate (subject %q)", certs[0].Subject.CommonName)
 	}
@@ -169,19 +185,4 @@ func keyType(pub any) string {
 		return "Ed25519"
 	}
 	return fmt.Sprintf("%T", pub)
-}
-
-// caFiles returns the files in a ca_path and in all folders below it, sorted by name.
-func caFiles(dir string) ([]string, error) {
-	var files []string
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() {
-			files = append(files, path)
-		}
-		return err
-	})
-	if err == nil && len(files) == 0 {
-		err = errors.New("there are no files in this folder")
-	}
-	return files, err
 }

@@ -37,6 +37,7 @@ type Config struct {
 	InternalRPC, HTTPS Stanza
 	Datacenter, Domain string
 	Server             bool
+	ServesHTTPS        bool // the HTTPS port is open
 	// Thresholds say when to warn about certificates that expire. Nil means DefaultThresholds.
 	Thresholds *Thresholds
 	// Clock returns the time at which certificates must be valid. Nil means time.Now.
@@ -110,6 +111,7 @@ func ParseCipherSuites(names []string) ([]uint16, error) {
 type material struct {
 	pool         *x509.CertPool // nil without a CA
 	cas          []*x509.Certificate
+	leftOut      []error          // why other certificates of ca_file or ca_path are not in cas
 	cert         *tls.Certificate // nil without a certificate
 	suites       []uint16
 	keyExchanges []tls.CurveID // see Stanza.KeyExchanges
@@ -258,6 +260,8 @@ func (es stanzaErrors) texts(others stanzaErrors) (list []string) {
 // own CA, because all agents use the same CA.
 const rpcName = "tls.internal_rpc"
 
+const httpsName = "tls.https"
+
 // checkOwnCert adds an error if no other agent would accept this agent's certificate.
 func (c Config) checkOwnCert(name string, s Stanza, m *material, now time.Time, fail func(string, error)) {
 	if m.cert == nil {
@@ -280,6 +284,9 @@ func (c Config) checkOwnCert(name string, s Stanza, m *material, now time.Time, 
 				fail(s.caKey(), fmt.Errorf("CA %.64q: %w", ca.Subject.CommonName, invalid))
 				return
 			}
+		}
+		if len(m.leftOut) > 0 {
+			err = fmt.Errorf("%w; this does not count: %w", err, m.leftOut[0])
 		}
 		fail("cert_file", fmt.Errorf("%s is not signed by the CA in %s%s: %w", s.CertFile, s.CAFile, s.CAPath, err))
 		return
@@ -317,46 +324,26 @@ func (m *material) digest() (sum [sha256.Size]byte) {
 }
 
 func (m *material) loadCA(s Stanza, fail func(string, error)) {
-	add := func(key, file string, b []byte, err error) {
-		var certs []*x509.Certificate
-		if err == nil {
-			if certs, err = ParseCertificates(b); err != nil {
-				err = fmt.Errorf("%s: %w", file, err)
-			}
-		}
-		if err != nil {
-			fail(key, err)
-			return
-		}
-		m.cas = append(m.cas, certs...)
-	}
+	var err error
 	switch {
 	case s.CAPEM != nil:
-		add("ca", "in memory", s.CAPEM, nil)
-	case s.CAFile != "":
-		b, err := ReadPEM(s.CAFile)
-		add("ca_file", s.CAFile, b, err)
-	case s.CAPath != "":
-		files, err := caFiles(s.CAPath)
-		if err != nil {
-			fail("ca_path", fmt.Errorf("%s: %w", s.CAPath, err))
+		if m.cas, m.leftOut, err = parseCAs(s.CAPEM); err != nil {
+			fail("ca", fmt.Errorf("in memory: %w", err))
 		}
-		for _, f := range files {
-			b, err := ReadPEM(f)
-			add("ca_path", f, b, err)
+	case s.CAFile != "" || s.CAPath != "":
+		if m.cas, m.leftOut, err = ReadCAs(s.CAFile, s.CAPath); err != nil {
+			fail(s.caKey(), err)
 		}
 	}
 	if len(s.MoreCAs) > 0 {
-		known := m.cas
-		m.cas = nil
-		add(s.caKey(), "from the servers", s.MoreCAs, nil)
-		m.cas = append(known, slices.DeleteFunc(m.cas, func(ca *x509.Certificate) bool { return slices.ContainsFunc(known, ca.Equal) })...)
+		more, _, err := parseCAs(s.MoreCAs)
+		if err != nil {
+			fail(s.caKey(), fmt.Errorf("from the servers: %w", err))
+		}
+		m.cas = append(m.cas, slices.DeleteFunc(more, func(ca *x509.Certificate) bool { return slices.ContainsFunc(m.cas, ca.Equal) })...)
 	}
 	if len(m.cas) > 0 {
-		m.pool = x509.NewCertPool()
-		for _, c := range m.cas {
-			m.pool.AddCert(c)
-		}
+		m.pool = Pool(m.cas)
 	}
 }
 
@@ -385,6 +372,9 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 		}
 	}
 	cert, err := pair(certPEM, keyPEM)
+	if err == nil {
+		err = checkKey(cert.Leaf)
+	}
 	if err != nil {
 		fail("cert_file", fmt.Errorf("%s with key_file %s: %w", s.CertFile, s.KeyFile, err))
 		return
@@ -392,29 +382,42 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 	m.cert = cert
 }
 
-// Check returns every error that New would return at the time now. It also returns warnings
-// about problems that do not stop the agent, such as certificates that expire soon, or a
-// key file that other users can read.
+// Check returns every error that New would return at the time now, and one for a certificate that
+// peers refuse, about which New only warns. It also returns warnings about problems that do not stop
+// the agent, such as certificates that expire soon, or a key file that other users can read.
 func Check(cfg Config, now time.Time) (warnings []string, err error) {
 	_, _, w, err := cfg.loadAll(now)
-	return w.all(), err
+	return slices.Concat(w.settings, w.expiry), errors.Join(append([]error{err}, w.refused...)...)
 }
 
 // loadAll loads and checks both stanzas. If there is an error, it still returns the
 // warnings about a stanza that could be loaded.
 func (c Config) loadAll(now time.Time) (rpc, https *material, w warnings, err error) {
 	rpc, rpcErrs := c.load(rpcName, c.InternalRPC, now)
-	https, httpsErrs := c.load("tls.https", c.HTTPS, now)
+	https, httpsErrs := c.load(httpsName, c.HTTPS, now)
 	rpcSettings, rpcExpiry := c.warnings(rpcName, c.InternalRPC, rpc, now)
-	httpsSettings, httpsExpiry := c.warnings("tls.https", c.HTTPS, https, now)
-	w = warnings{rpcSettings.texts(httpsSettings), rpcExpiry.texts(httpsExpiry)}
+	httpsSettings, httpsExpiry := c.warnings(httpsName, c.HTTPS, https, now)
+	w = warnings{
+		settings: rpcSettings.texts(httpsSettings), expiry: rpcExpiry.texts(httpsExpiry),
+		refused: c.refusal(rpcName, c.InternalRPC, rpc, now).with(c.refusal(httpsName, c.HTTPS, https, now)),
+	}
 	return rpc, https, w, rpcErrs.join(httpsErrs)
 }
 
-// warnings are about settings, and about certificates that expire soon.
-type warnings struct{ settings, expiry []string }
+// warnings are about settings, about certificates that expire soon, and about those that peers refuse.
+type warnings struct {
+	settings, expiry []string
+	refused          []error
+}
 
-func (w warnings) all() []string { return slices.Concat(w.settings, w.expiry) }
+// lasting returns the warnings that do not depend on the time.
+func (w warnings) lasting() []string {
+	list := slices.Clone(w.settings)
+	for _, err := range w.refused {
+		list = append(list, err.Error())
+	}
+	return list
+}
 
 // caKey returns the key that names the CA.
 func (s Stanza) caKey() string {
@@ -438,6 +441,9 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 		} else if left := ca.NotAfter.Sub(now); left < c.thresholds().Soon() {
 			warn(&expiry, s.caKey(), "CA %.64q expires in %d days", ca.Subject.CommonName, int(left.Hours()/24))
 		}
+	}
+	for _, why := range m.leftOut {
+		warn(&settings, s.caKey(), "%w; the agent trusts the other CAs", why)
 	}
 	if m.settings.MinVersion < tls.VersionTLS12 {
 		warn(&settings, "tls_min_version", "allows old versions of TLS, which are not secure")

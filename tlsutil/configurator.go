@@ -54,7 +54,7 @@ func New(cfg Config, log hclog.Logger) (*Configurator, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range st.warnings.settings { // WatchExpiry logs the warnings about expiry
+	for _, w := range st.warnings.lasting() { // WatchExpiry logs the warnings about expiry
 		log.Warn(w)
 	}
 	c := &Configurator{log: log, changed: make(chan struct{}, 1)}
@@ -169,8 +169,10 @@ func (r *Replacement) Known() bool {
 	return before.pool == nil || cert == nil || verifyChain(cert.Leaf, cert.Certificate[1:], before.pool, r.next.now(), x509.ExtKeyUsageAny) == nil
 }
 
-// Warnings returns the same warnings as Check.
-func (r *Replacement) Warnings() []string { return r.next.warnings.all() }
+// Warnings returns what Check finds in the new settings.
+func (r *Replacement) Warnings() []string {
+	return append(r.next.warnings.lasting(), r.next.warnings.expiry...)
+}
 
 // RPC returns the new settings for internal RPC.
 func (r *Replacement) RPC() Settings { return r.next.rpc.settings }

@@ -68,14 +68,11 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 
 	var roots *x509.CertPool
 	if ca != nil {
-		cas, err := ParseCertificates(ca)
+		cas, _, err := parseCAs(ca)
 		if err != nil {
 			return nil, fmt.Errorf("CA: %w", err)
 		}
-		roots = x509.NewCertPool()
-		for _, c := range cas {
-			roots.AddCert(c)
-		}
+		roots = Pool(cas)
 		r.Chain = verdict(verifyCerts(leaf, certs[1:], roots, now, x509.ExtKeyUsageAny))
 	}
 	if !leaf.IsCA {

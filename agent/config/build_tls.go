@@ -154,6 +154,7 @@ func (c *Config) TLSUtil() tlsutil.Config {
 		Datacenter:  c.Node.Datacenter,
 		Domain:      c.Node.Domain,
 		Server:      c.Node.Server,
+		ServesHTTPS: len(c.Listeners.HTTPS) > 0,
 	}
 	if c.AutoEncrypt.TLS { // the certificate comes from the servers, and verify_incoming needs it
 		tc.InternalRPC.VerifyIncoming = false
