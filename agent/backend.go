@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -163,9 +162,6 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 	}
 	if dc == "" || dc == a.cfg.Load().Node.Datacenter {
 		if err := a.lan.UserEvent(cluster.EventPrefix+ev.Name, blob, false); err != nil {
-			if strings.Contains(err.Error(), "exceeds") { // Serf has no error for its limits
-				err = fmt.Errorf("%w; store the data as a key, and send its name", err)
-			}
 			return fmt.Errorf("error broadcasting event: %w", err)
 		}
 		return nil

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"sync"
@@ -63,6 +64,9 @@ func eventHandle() *codec.MsgpackHandle {
 	return h
 }
 
+// maxUserEvent is the limit for the name, the payload and the filters of an event together, in bytes.
+const maxUserEvent = 512
+
 // encodeUserEvent gives an event an ID and encodes it. It returns an error if one of the
 // event's filters is not a regular expression.
 func encodeUserEvent(ev *wire.UserEvent) ([]byte, error) {
@@ -71,6 +75,9 @@ func encodeUserEvent(ev *wire.UserEvent) ([]byte, error) {
 	}
 	if ev.TagFilter != "" && ev.ServiceFilter == "" {
 		return nil, errors.New("Cannot provide tag filter without service filter")
+	}
+	if size := len(ev.Name) + len(ev.Payload) + len(ev.NodeFilter) + len(ev.ServiceFilter) + len(ev.TagFilter); size > maxUserEvent {
+		return nil, fmt.Errorf("error broadcasting event: user event exceeds configured limit of %d bytes before encoding: it has %d with its name and filters; store the data as a key, and send its name", maxUserEvent, size)
 	}
 	for _, f := range []struct{ name, expr string }{
 		{"node", ev.NodeFilter}, {"service", ev.ServiceFilter}, {"tag", ev.TagFilter},

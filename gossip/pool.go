@@ -310,8 +310,11 @@ func (p *Pool) Leaving() bool {
 	return s == serf.SerfLeaving || s == serf.SerfLeft
 }
 
-// UserEvent sends an event to all members. Name and payload together have at
-// most 512 bytes.
+// maxEventBytes is the size of the largest event, as it is sent. It fits into one packet. Only the sender
+// checks it, so members with Serf's limit of 512 bytes receive such events, too.
+const maxEventBytes = 1200
+
+// UserEvent sends an event to all members. It returns an error if the event does not fit into a packet.
 func (p *Pool) UserEvent(name string, payload []byte, coalesce bool) error {
 	return p.serf().UserEvent(name, payload, coalesce)
 }

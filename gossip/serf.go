@@ -41,6 +41,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	sc.NodeName = c.name()
 	sc.Tags = c.Tags
 	sc.EventCh = events
+	sc.UserEventSizeLimit = maxEventBytes
 	sc.Logger = logger
 	sc.SnapshotPath = c.SnapshotPath
 	sc.RejoinAfterLeave = c.RejoinAfterLeave

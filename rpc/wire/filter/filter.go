@@ -24,8 +24,14 @@ import (
 const (
 	MaxLength      = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
 	maxFilterSteps = 500_000  // steps of the parser; enough for about ten levels of nested parentheses
+	stepsPerByte   = 32       // more steps, so that a long list of comparisons can be read
 	filterDepth    = 1        // maximum nesting of collection expressions (any, all)
 )
+
+// maxSteps returns how many steps the parser may take for an expression.
+func maxSteps(expr string) uint64 {
+	return maxFilterSteps + stepsPerByte*uint64(min(len(expr), MaxLength))
+}
 
 // maxFilterTime limits the time for all elements of one answer. A regular expression of 8
 // KiB could take minutes on the outputs of some thousand checks.
@@ -55,7 +61,7 @@ func quotePaths(expr string) string {
 
 // Parse parses an expression for callers that apply it to single values.
 func Parse(expr string) (*bexpr.Evaluator, error) {
-	return bexpr.CreateEvaluator(quotePaths(expr), bexpr.WithMaxExpressions(maxFilterSteps))
+	return bexpr.CreateEvaluator(quotePaths(expr), bexpr.WithMaxExpressions(maxSteps(expr)))
 }
 
 // List returns a new list with the elements that match the expression. Without an
@@ -133,7 +139,7 @@ func parse(u use) (*expression, error) {
 	if len(u.text) > MaxLength {
 		return nil, fmt.Errorf("expression has %d bytes, at most %d are allowed; \"matches\" with a regular expression may be shorter", len(u.text), MaxLength)
 	}
-	ast, err := grammar.Parse("", []byte(quotePaths(u.text)), grammar.MaxExpressions(maxFilterSteps))
+	ast, err := grammar.Parse("", []byte(quotePaths(u.text)), grammar.MaxExpressions(maxSteps(u.text)))
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +155,7 @@ func parse(u use) (*expression, error) {
 		return nil, err
 	}
 	return &expression{eval, sync.OnceValues(func() (*bexpr.Evaluator, error) {
-		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxFilterSteps), bexpr.WithUnknownValue(""))
+		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
 	})}, nil
 }
 

@@ -32,20 +32,20 @@ import (
 const (
 	MaxName      = 255       // length of a requested name, in bytes, as in DNS
 	maxRegexp    = 1 << 10   // length of a regular expression, in bytes
-	maxSteps     = 500       // size of the compiled expression, in instructions
+	maxSteps     = 500       // instructions of the compiled expression, beyond one for each of its bytes
 	maxGenerated = 128 << 10 // length of all texts in a generated query, in bytes
 )
 
 // Check returns an error if the regular expression or a variable of a template is invalid.
 func Check(q *wire.PreparedQuery) error {
 	if len(q.Template.Regexp) > maxRegexp {
-		return fmt.Errorf("Template.Regexp has %d bytes, at most %d are allowed", len(q.Template.Regexp), maxRegexp)
+		return fmt.Errorf("%w: Template.Regexp has %d bytes, at most %d are allowed", wire.ErrTooLarge, len(q.Template.Regexp), maxRegexp)
 	}
 	tree, err := syntax.Parse(q.Template.Regexp, syntax.Perl)
 	if err != nil {
 		return fmt.Errorf("Template.Regexp: %w", err)
 	}
-	if steps(tree) > maxSteps { // found without writing them out, which takes a second at worst
+	if steps(tree) > len(q.Template.Regexp)+maxSteps { // found without writing them out, which takes a second at worst
 		return errors.New("Template.Regexp is too complex: use smaller numbers in {}")
 	}
 	_, err = Generate(q, q.Name, "")
@@ -53,7 +53,7 @@ func Check(q *wire.PreparedQuery) error {
 }
 
 // steps estimates the number of instructions in the compiled expression. It stops counting
-// above maxSteps.
+// above what any expression may have.
 func steps(re *syntax.Regexp) int {
 	n := 0
 	for _, sub := range re.Sub {
@@ -68,7 +68,7 @@ func steps(re *syntax.Regexp) int {
 	default:
 		n += 1 + len(re.Sub)
 	}
-	return min(n, maxSteps+1)
+	return min(n, maxRegexp+maxSteps+1)
 }
 
 // Generate returns the query that the template q makes for a requested name. It does not
