@@ -52,11 +52,20 @@ func (a *API) limitBody(w http.ResponseWriter, r *request) error {
 		err = tooLarge(r.ContentLength, r.row)
 	}
 	if err != nil {
-		w.Header().Set("Connection", "close")
+		closeGently(w)
 		return err
 	}
 	r.Body = &limitedBody{ReadCloser: http.MaxBytesReader(w, r.Body, r.row.limit), api: a, r: r, permitted: r.ContentLength >= 0}
 	return nil
+}
+
+// closeGently closes the connection a moment after the answer. Otherwise a client that still sends its body would get
+// a reset, and never read the refusal. net/http does this only if a MaxBytesReader has met its limit.
+func closeGently(w http.ResponseWriter) {
+	w.Header().Set("Connection", "close")
+	if t, ok := w.(*timedWriter); ok {
+		io.Copy(io.Discard, http.MaxBytesReader(t.ResponseWriter, io.NopCloser(bytes.NewReader([]byte{0})), 0))
+	}
 }
 
 // requireSomeWrite returns an error if the token of a request permits to write nothing at all. A token may be known only

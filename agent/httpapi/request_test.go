@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -65,4 +66,15 @@ func FuzzParams(f *testing.F) {
 			t.Errorf("%q: %d parameters, want %d", raw, len(p), n)
 		}
 	})
+}
+
+// A client that closes each connection, as the commands do, reads the refusal although it is still sending.
+func TestTooLargeIsNoReset(t *testing.T) {
+	t.Parallel()
+	_, addr := serve(t, Config{}, false)
+	for range 10 {
+		if resp := do(t, "PUT", "http://"+addr+"/v1/kv/a", strings.Repeat("x", 8<<20), "Connection", "close"); resp.StatusCode != http.StatusRequestEntityTooLarge {
+			t.Fatal(resp.Status)
+		}
+	}
 }
