@@ -15,11 +15,13 @@ func (p *problems) fillOldKeys(n *treeNode) {
 			p.warnf("%s: key %q is deprecated, and has no effect", v.place, l.old)
 			continue
 		}
-		p.warnf("%s: key %q is deprecated; use %q", v.place, l.old, l.now)
 		v = clone(v)
 		v.convert(schema().lookup(l.now).kind) // recursor was one string
 		v.oldKey = l.old
-		if n.get(l.now) == nil {
+		if now := n.get(l.now); now != nil {
+			p.warnf("%s: key %q is deprecated; use %q. The agent ignores it, because that is set at %s", v.place, l.old, l.now, now.place)
+		} else {
+			p.warnf("%s: key %q is deprecated; use %q", v.place, l.old, l.now)
 			n.put(l.now, v)
 		}
 		turnsOn := map[string]string{"acl_datacenter": aclEnabled, "acl_replication_token": "acl.enable_token_replication"}[l.old]

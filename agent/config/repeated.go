@@ -24,6 +24,11 @@ func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) 
 		if child != nil && f.kind != kindObjectMap {
 			key = strings.ToLower(key)
 		}
+		if f != nil && f.path == "http_config.response_headers" { // the names of headers are the same in any case, too
+			if i := slices.IndexFunc(n.keys, func(k string) bool { return strings.EqualFold(k, key) }); i >= 0 {
+				key = n.keys[i]
+			}
+		}
 		path := strings.TrimPrefix(path+"."+key, ".")
 		p.settleRepeated(child, value, path, hcl)
 		switch before := n.obj[key]; {

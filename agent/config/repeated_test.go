@@ -35,6 +35,8 @@ func TestNoValueIsDroppedWithoutAWord(t *testing.T) {
 		{"a.hcl", "node_name = \"hush\"\nNODE_NAME = \"b\"", `warning: a.hcl:2: key "node_name" is written twice; the agent ignores the one at a.hcl:1`},
 		{"a.hcl", "node_meta { a = \"hush\"\na = \"b\" }", `warning: a.hcl:2: key "node_meta.a" is written twice`},
 		{"a.hcl", "node_meta { a = \"1\"\nA = \"2\" }", ""},
+		{"a.hcl", "http_config { response_headers { X-A = \"1\"\nx-a = \"2\" } }", `warning: a.hcl:2: key "http_config.response_headers.X-A" is written twice`},
+		{"a.hcl", "recursor = \"10.0.0.1\"\nrecursors = [\"10.0.0.2\"]", `warning: a.hcl:1: key "recursor" is deprecated; use "recursors". The agent ignores it`},
 		{"a.hcl", "server = true\nserver = true", ""},
 		{"a.hcl", "ports { http = 1 }\nPorts { dns = 2 }", `error: a.hcl:1: key "ports" is written more than once`},
 		{"a.hcl", "http_config { block_endpoints = \"/v1/kv\"\nblock_endpoints = [\"/v1/txn\"] }", `error: a.hcl:2: key "http_config.block_endpoints" is written twice`},
