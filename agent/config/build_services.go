@@ -10,7 +10,6 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
-	"lictor/rpc/wire"
 )
 
 // raw converts n to maps, lists and scalars, for the parsers of services, checks and
@@ -89,7 +88,7 @@ func (b *builder) services(h Health, f *field) []*registry.Service {
 			b.warnf("%s: service %.64q has the address %s, to which nobody can connect; the agent registers the address of this node", n.place, s.Service, ip)
 			s.Address = ""
 		}
-		s.ID = b.usableID(n, s.ID, s.Service, wire.ConsulService)
+		s.ID = b.usableID(n, s.ID, s.Service, checks.UsableServiceID)
 		if err := s.Validate(); err != nil {
 			return inDefinition("service", s.Service, err)
 		}
@@ -100,7 +99,7 @@ func (b *builder) services(h Health, f *field) []*registry.Service {
 			if list := n.obj[key]; list != nil {
 				for _, item := range list.list {
 					d := b.healthCheck(item, h, fmt.Sprintf("service %.64q", s.Service))
-					d.ID = b.usableID(item, d.ID, "", wire.SerfHealth)
+					d.ID = b.usableID(item, d.ID, "", checks.UsableID)
 					s.Checks = append(s.Checks, d)
 				}
 			}
@@ -125,8 +124,8 @@ func (b *builder) checks(h Health) []*checks.Definition {
 			d.Name = fmt.Sprintf("Service '%s' check", d.ServiceID)
 			b.faultf("%s: Missing check name; the agent calls it %.80q", n.place, d.Name)
 		}
-		d.ID = b.usableID(n, d.ID, d.Name, wire.SerfHealth)
-		d.ServiceID = checks.UsableID(d.ServiceID, wire.ConsulService)
+		d.ID = b.usableID(n, d.ID, d.Name, checks.UsableID)
+		d.ServiceID = checks.UsableServiceID(d.ServiceID)
 		out = append(out, d)
 		return nil
 	})
@@ -160,9 +159,9 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 }
 
 // usableID returns id, or another one if the catalog cannot have it. name is the default of id.
-func (b *builder) usableID(n *treeNode, id, name, reserved string) string {
+func (b *builder) usableID(n *treeNode, id, name string, replace func(string) string) string {
 	given := cmp.Or(id, name)
-	usable := checks.UsableID(given, reserved)
+	usable := replace(given)
 	if usable == given {
 		return id
 	}

@@ -9,7 +9,6 @@ import (
 
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
-	"lictor/rpc/wire"
 )
 
 // ServiceFiles reads the services in files and folders as an agent does, for a command that registers them. It ignores
@@ -30,7 +29,7 @@ func ServiceIDs(paths []string) (ids []string, err error) {
 		if id == "" {
 			return errors.New("Missing service name")
 		}
-		ids = append(ids, checks.UsableID(id, wire.ConsulService))
+		ids = append(ids, checks.UsableServiceID(id))
 		return nil
 	})
 	return ids, b.refusals()

@@ -157,9 +157,13 @@ func ValidateID(id string) error {
 	return nil
 }
 
-// UsableID returns id, or one in its place if it belongs to the servers or has a control character.
-// reserved is the ID that the servers have for things of this kind.
-func UsableID(id, reserved string) string {
+// UsableID returns the ID of a check, or one in its place if it belongs to the servers or has a control character.
+func UsableID(id string) string { return usable(id, wire.SerfHealth) }
+
+// UsableServiceID is like UsableID, for a service.
+func UsableServiceID(id string) string { return usable(id, wire.ConsulService) }
+
+func usable(id, reserved string) string {
 	if wire.PlainName(id) && !wire.SameName(id, reserved) {
 		return id
 	}

@@ -451,7 +451,7 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 		return err
 	}
 	d := k.definition()
-	d.ID = checks.UsableID(d.ID, wire.SerfHealth)
+	d.ID = checks.UsableID(d.ID)
 	if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 		return errors.New("its service is not registered")
 	}
