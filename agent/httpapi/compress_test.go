@@ -33,7 +33,10 @@ func TestEqualAnswersAreCompressedOnce(t *testing.T) {
 					t.Errorf("%.100s, want %.100s", got, want)
 				}
 			}
-			if n := len(a.compressor.recent); n != i+1 {
+			a.compressor.mu.Lock()
+			n := len(a.compressor.recent)
+			a.compressor.mu.Unlock()
+			if n != i+1 {
 				t.Errorf("%d compressions for %d different answers", n, i+1)
 			}
 		}

@@ -17,8 +17,8 @@ const (
 	smallCrowd     = 32                     // up to so many callers of one path are never held
 	pausePerCaller = 500 * time.Microsecond // several times the cost of a small answer
 	maxPause       = time.Second
-	// If answers are large or the machine is busy, a pause is longer: the crowd is answered in one of restFactor parts of the
-	// time. Answers belong to one round unless there is a gap of roundGap between them.
+	// If answers are large or the machine is busy, a pause is longer: restFactor times as long as the last round of
+	// answers took. Answers belong to one round unless there is a gap of roundGap between them.
 	restFactor = 4
 	roundGap   = 100 * time.Millisecond
 )
@@ -33,7 +33,7 @@ type crowd struct {
 	callers int
 	peak    int           // most callers at one time since the last pause
 	pause   chan struct{} // closed at the end of the pause; nil if there is none
-	// first and last are the times of these answers in the latest round since the last pause.
+	// first and last are when the latest round of answers began and ended. A pause forgets them at its end.
 	first, last time.Time
 }
 
