@@ -46,7 +46,7 @@ const (
 	bySecret = "secret" // SHA-256 of the secret
 	byExpiry = "expiry"
 	byMethod = "method"
-	byFolded = "folded" // the name in lower case
+	byFolded = "folded" // the name in lower case, and as it is
 )
 
 // get returns the object with a key in a unique index, or nil if there is none.
@@ -64,11 +64,11 @@ func (k aclKind[T]) find(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64,
 // named is find for a name. Upper and lower case count only if that is needed to tell two objects apart:
 // stored names can differ in nothing else.
 func (k aclKind[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
-	idx, obj := k.find(tx, ws, byFolded, fold(name))
-	if obj == nil || len(collect(k.list(tx, byFolded, fold(name)))) == 1 {
-		return idx, obj
+	all := collect(watchList[T](tx, ws, k.table, byFolded+"_prefix", fold(name)))
+	if len(all) == 1 {
+		return k.at(all[0]).ModifyIndex, all[0]
 	}
-	return k.find(tx, ws, byName, name)
+	return k.find(tx, nil, byName, name)
 }
 
 // list returns the objects with a key in an index, or all if there is none, in the order of the index.
@@ -118,11 +118,11 @@ func aclSchema(unique, many func(string, memdb.Indexer) *memdb.IndexSchema, tabl
 	table(aclPolicies.table,
 		unique(byID, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }}),
 		unique(byName, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(p.Name) }}),
-		many(byFolded, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.Name)) }}))
+		unique(byFolded, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.Name), p.Name) }}))
 	table(aclRoles.table,
 		unique(byID, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.ID)) }}),
 		unique(byName, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(r.Name) }}),
-		many(byFolded, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.Name)) }}))
+		unique(byFolded, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.Name), r.Name) }}))
 	table(aclMethods.table, unique(byID, indexer[*wire.ACLAuthMethod]{keyOf: func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }}))
 	table(aclRules.table,
 		unique(byID, indexer[*wire.ACLBindingRule]{keyOf: func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }}),
