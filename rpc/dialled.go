@@ -131,13 +131,7 @@ func (c *dialledConn) Close() error {
 }
 
 // CloseWrite tells the server that no more data follows.
-func (c *dialledConn) CloseWrite() error {
-	half, ok := c.Conn.(interface{ CloseWrite() error })
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return half.CloseWrite()
-}
+func (c *dialledConn) CloseWrite() error { return CloseWrite(c.Conn) }
 
 // endError says why a connection ended. Its text is clearer than "EOF", which is its
 // cause.

@@ -269,8 +269,7 @@ const (
 // a socket with unread bytes resets the connection. The reset could arrive before the TLS
 // alert that tells the peer why it was refused.
 func linger(raw net.Conn) {
-	c, ok := raw.(interface{ CloseWrite() error })
-	if !ok || c.CloseWrite() != nil {
+	if CloseWrite(raw) != nil {
 		return
 	}
 	raw.SetDeadline(time.Now().Add(lingerTime))
@@ -397,6 +396,9 @@ type handedConn struct {
 	net.Conn
 	done func()
 }
+
+// CloseWrite tells the peer that no more data follows.
+func (c *handedConn) CloseWrite() error { return CloseWrite(c.Conn) }
 
 // Close does not wait until the connection is closed. TLS first tells the peer, which takes 5 s
 // if the peer does not read. Raft and net/http hold locks meanwhile, which their other

@@ -34,8 +34,11 @@ func (c *prefixConn) Write(p []byte) (int, error) {
 }
 
 // CloseWrite tells the peer that no more data follows. Over TLS it sends an alert.
-func (c *prefixConn) CloseWrite() error {
-	half, ok := c.Conn.(interface{ CloseWrite() error })
+func (c *prefixConn) CloseWrite() error { return CloseWrite(c.Conn) }
+
+// CloseWrite tells the peer of conn that no more data follows. It returns errors.ErrUnsupported if conn cannot.
+func CloseWrite(conn net.Conn) error {
+	half, ok := conn.(interface{ CloseWrite() error })
 	if !ok {
 		return errors.ErrUnsupported
 	}

@@ -115,7 +115,7 @@ const (
 	snapshotRequestTime = 10 * time.Second       // for the request to arrive
 	snapshotStall       = time.Minute            // for each read or write after that
 	snapshotHeader      = 64 << 10               // largest request or answer, in bytes
-	snapshotLinger      = 2 * time.Second        // for refuse to read the rest of an archive
+	snapshotLinger      = 2 * time.Second        // see linger
 	snapshotPause       = 100 * time.Millisecond // between two attempts to find the leader
 )
 
@@ -180,29 +180,32 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	if _, err := p.Write(b); err != nil {
 		return err
 	}
-	_, err = io.Copy(p, out)
-	return err
+	if _, err := io.Copy(p, out); err != nil {
+		return err
+	}
+	if rpc.CloseWrite(conn) == nil {
+		linger(conn)
+	}
+	return nil
 }
 
-// refuse answers with an error, and then reads what the peer still sends. If it closed the
-// connection before, the peer might not receive the answer.
+// refuse answers with an error.
 func (s *Snapshots) refuse(conn net.Conn, cause error) {
 	b, err := rpc.AppendObject(nil, &wire.SnapshotResponse{Error: cause.Error()})
 	if err != nil {
 		return
 	}
 	conn.SetWriteDeadline(time.Now().Add(snapshotStall))
-	if _, err := conn.Write(b); err != nil {
-		return
+	if _, err := conn.Write(b); err == nil {
+		linger(conn)
 	}
-	end := time.Now().Add(snapshotLinger)
-	conn.SetReadDeadline(end)
-	buf := make([]byte, 32<<10)
-	for time.Now().Before(end) {
-		if _, err := conn.Read(buf); err != nil {
-			return
-		}
-	}
+}
+
+// linger reads what the peer still sends, if only the word of TLS that nothing follows. Closing a connection with
+// unread bytes resets it, and the peer loses the end of the answer.
+func linger(conn net.Conn) {
+	conn.SetReadDeadline(time.Now().Add(snapshotLinger))
+	io.Copy(io.Discard, conn)
 }
 
 // patient is a connection that sets a new deadline for each write and, if timed is set,
@@ -253,14 +256,12 @@ func Call(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.R
 		// and the write fails. Read the answer anyway: it says more than the error of the
 		// write.
 		if _, sent = io.Copy(conn, in); sent == nil {
-			half, ok := conn.(interface{ CloseWrite() error })
-			if !ok {
+			if sent = rpc.CloseWrite(conn); errors.Is(sent, errors.ErrUnsupported) {
 				return nil, nil, errors.New("this connection cannot tell the end of an archive")
 			}
-			sent = half.CloseWrite()
 		}
-	} else if half, ok := conn.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite() // a server of Consul ends its archive only after that; a failure shows in the answer
+	} else {
+		rpc.CloseWrite(conn) // a server of Consul ends its archive only after that; a failure shows in the answer
 	}
 	out := bufio.NewReader(conn)
 	resp := &wire.SnapshotResponse{}

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -323,6 +324,21 @@ func TestASnapshotWithoutALeader(t *testing.T) {
 	}
 }
 
+// farConn is the connection of a client that is far away: it reads slowly, and the end of its half arrives
+// after the server has begun to answer.
+type farConn struct {
+	*tls.Conn
+	ends sync.Once
+}
+
+func (c *farConn) CloseWrite() error { return nil }
+
+func (c *farConn) Read(p []byte) (int, error) {
+	defer c.ends.Do(func() { c.Conn.CloseWrite() })
+	time.Sleep(time.Millisecond)
+	return c.Conn.Read(p)
+}
+
 // Megabytes go over TLS. The client marks their end by closing its half of the connection.
 func TestALargeSnapshotOverTLS(t *testing.T) {
 	t.Parallel()
@@ -357,7 +373,7 @@ func TestALargeSnapshotOverTLS(t *testing.T) {
 		}
 		return conn
 	}
-	saved, _, err := exchangeOver(t, over(), &wire.SnapshotRequest{Op: wire.SnapshotSave}, nil)
+	saved, _, err := exchangeOver(t, &farConn{Conn: over().(*tls.Conn)}, &wire.SnapshotRequest{Op: wire.SnapshotSave}, nil)
 	if err != nil || len(saved) < 40*len(random) {
 		t.Fatalf("saved %d bytes, %v", len(saved), err)
 	}
