@@ -183,7 +183,7 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	if _, err := io.Copy(p, out); err != nil {
 		return err
 	}
-	if rpc.CloseWrite(conn) == nil {
+	if !errors.Is(rpc.CloseWrite(conn), errors.ErrUnsupported) { // otherwise, only closing ends the archive
 		linger(conn)
 	}
 	return nil
