@@ -111,6 +111,9 @@ func nextRetry(refused map[string]refusal) time.Time {
 func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	services, checks, taken := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeTaken
+	if len(services)+len(checks) == 0 { // a pass over a map takes as long as for its largest size
+		reg.removedServices, reg.removedChecks = map[key]removal{}, map[key]removal{}
+	}
 	reg.mu.Unlock()
 	if taken {
 		return
