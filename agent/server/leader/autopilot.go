@@ -30,9 +30,14 @@ type pilot struct {
 
 // hearing is what has come of asking a server for its state, while this server leads.
 type hearing struct {
-	stats *autopilot.ServerStats // its last answer; nil if it has given none
-	at    time.Time              // of that answer, or else of the first question
+	stats  *autopilot.ServerStats // its last answer; nil if it has given none
+	at     time.Time              // of that answer
+	missed int                    // questions since then
 }
+
+// silent reports whether the server has not answered three questions in a row. A single answer can be late. Time
+// alone says nothing, because the leader may have been held up.
+func (h hearing) silent() bool { return h.missed >= 3 }
 
 var _ autopilot.ApplicationIntegration = (*pilot)(nil)
 
@@ -155,11 +160,6 @@ func (p *pilot) hearing(id raft.ServerID) hearing {
 	return p.heard[id]
 }
 
-// silent reports whether a server has not answered three questions in a row. A single answer can be late.
-func (p *pilot) silent(h hearing) bool {
-	return !h.at.IsZero() && time.Since(h.at) >= 3*p.l.cfg.Times.AutopilotHealth
-}
-
 // setHeard replaces what is known of all servers.
 func (p *pilot) setHeard(heard map[raft.ServerID]hearing) {
 	p.mu.Lock()
@@ -180,10 +180,10 @@ func (p *pilot) FetchServerStats(ctx context.Context, servers map[raft.ServerID]
 	for id, s := range servers {
 		calls.Go(func() {
 			h, stats := p.hearing(id), p.askStats(ctx, s)
-			switch {
-			case stats != nil || h.at.IsZero():
-				h = hearing{stats, time.Now()}
-			case h.stats != nil && p.silent(h):
+			switch h.missed++; {
+			case stats != nil:
+				h = hearing{stats: stats, at: time.Now()}
+			case h.stats != nil && h.silent():
 				stats = new(*h.stats)
 				stats.LastContact = time.Since(h.at)
 			}

@@ -36,7 +36,7 @@ func (l *Leader) judgeVoter(ctx context.Context, s wire.CheckServiceNode) error 
 	i := slices.IndexFunc(peers, func(p raft.Server) bool { return string(p.ID) == s.Node.ID && p.Suffrage == raft.Voter })
 	named := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
 	h := l.pilot.hearing(raftID(s.Node.ID))
-	switch silent := i >= 0 && l.pilot.silent(h); {
+	switch silent := i >= 0 && h.silent(); {
 	case silent && !named:
 		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peers[i].Address)
 		return l.apply(ctx, fsm.Register, &wire.RegisterRequest{

@@ -1,7 +1,9 @@
 package leader_test
 
 import (
+	"context"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -95,5 +97,29 @@ func TestASilentVoterIsNamed(t *testing.T) {
 		c.Nodes[silent.Addr] = silent
 		c.Mu.Unlock()
 		expect.Eventually(t, "all is well again", is(b, false))
+	})
+}
+
+// A leader that is held up in a round of questions, as on a machine that swaps, blames nobody for that.
+func TestASlowLeaderNamesNobody(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var heldUp atomic.Bool
+		c := servertest.NewRaftCluster(t)
+		a := c.Three(func(_ *consensus.Config, lc *leader.Config) {
+			lc.Call = func(ctx context.Context, addr, method string, args, reply any) error {
+				if method == "Status.RaftStats" && heldUp.CompareAndSwap(true, false) {
+					time.Sleep(2 * time.Second)
+				}
+				return c.Call(ctx, addr, method, args, reply)
+			}
+		})[0]
+		time.Sleep(time.Second)
+		heldUp.Store(true)
+		time.Sleep(time.Second)
+		if _, checks := a.State().FailingChecks(nil); len(checks) > 0 {
+			t.Errorf("%d servers are named", len(checks))
+		}
+		time.Sleep(2 * time.Second)
 	})
 }
