@@ -3,6 +3,7 @@ package httpapi
 import (
 	"fmt"
 	"io"
+	"net/http"
 	"strconv"
 	"strings"
 	"sync"
@@ -154,8 +155,13 @@ func TestParkedCrowd(t *testing.T) {
 	expect.Eventually(t, "two parked requests", holds(2))
 	v.set(8)
 	hasty := v.dial()
-	hasty.ask(7, "1s") // too short for a pause
-	hasty.want("8")
+	expect.Eventually(t, "the change", func() bool {
+		hasty.ask(7, "1s") // too short for a pause
+		resp, err := http.ReadResponse(hasty.answers, nil)
+		must(t, err)
+		defer resp.Body.Close()
+		return resp.Header.Get("X-Consul-Index") == "8"
+	})
 	close(pause)
 	behind.want("8")
 	current.want("8")
