@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"context"
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,7 +45,7 @@ func TestServersAnswerWhatAViewCannot(t *testing.T) {
 			event, err := subscribe.ReadMessage(bytes.NewReader(framed), len(framed))
 			return &quietStream{ctx, event}, err
 		}, 0, 0},
-		"no view": {func(context.Context) (views.Stream, error) { return nil, errors.New("no server") }, after, wait - 3*time.Second},
+		"no view": {func(ctx context.Context) (views.Stream, error) { <-ctx.Done(); return nil, ctx.Err() }, after, wait - 3*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -218,6 +218,8 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 			v.abandon()
 		case errors.As(err, &status) && refuses(status):
 			v.forget()
+		case v.current() == nil:
+			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong
 		}
 		s.cfg.Log.Debug("the stream for a service ended, will retry", "service", service.Name, "error", err)
 		if f.live {

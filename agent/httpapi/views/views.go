@@ -4,7 +4,8 @@
 //
 // A view lives for some minutes after its last caller has left. If it loses its server,
 // it keeps its instances. If it finds no other server within seconds, it becomes
-// unavailable, and callers have to ask the servers themselves.
+// unavailable, and callers have to ask the servers themselves. A view without instances
+// becomes unavailable as soon as a stream fails.
 //
 // The index of a view does not go down, unless the state of the servers was replaced. The view
 // learns that from a server, from a change with a lower index, or when all servers have been

@@ -253,6 +253,21 @@ func TestNoServer(t *testing.T) {
 	}
 }
 
+// If the first stream of a view fails, as for a datacenter that is down, its callers do not wait for
+// the next one. The view answers as soon as a stream works.
+func TestFirstStreamFails(t *testing.T) {
+	t.Parallel()
+	for _, failure := range []error{subscribe.Status(subscribe.Unknown, "%s", wire.ErrNoPath), io.ErrUnexpectedEOF} {
+		s := newServers(t, time.Hour)
+		first, waits := s.ask(0, 0), s.ask(3, time.Hour)
+		s.next().send(failure)
+		s.want(first, result{err: views.ErrNoView})
+		s.want(waits, result{err: views.ErrNoView})
+		s.next().send(change(7, "a", false), end(7), subscribe.Event{})
+		s.want(s.ask(3, time.Hour), result{index: 7, nodes: "a"})
+	}
+}
+
 // If the servers do not permit any more to read the service, the view does not tell what it had.
 func TestLostRights(t *testing.T) {
 	t.Parallel()
