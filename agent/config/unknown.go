@@ -43,7 +43,9 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	if meant.sibling {
 		meant.path = prefix + meant.path
 	}
-	if meant.path != "" {
+	if block, inner, dotted := strings.Cut(key, "."); dotted && parent.children[block] != nil && len(parent.children[block].children) > 0 {
+		hint = fmt.Sprintf(" (a dot does not open a block: write %.128q inside of %q)", inner, block)
+	} else if meant.path != "" {
 		hint = fmt.Sprintf(" (did you mean %q?)", meant.path)
 	}
 	switch {

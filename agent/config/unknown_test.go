@@ -81,7 +81,10 @@ func TestUnknownKeys(t *testing.T) {
 		{"a.hcl", `telemetry { metrics { otlp = true } }`, "", `unknown key "telemetry.metrics" has no effect`},
 		{"a.hcl", `dns_config { idle_timeout = "1s" }`, "", `unknown key "dns_config.idle_timeout" has no effect`},
 		{"a.hcl", `telemetry { certificate { error_threshold_days = 1 } }`, "", `unknown key "telemetry.certificate.error_threshold_days" has no effect`},
+		{"a.hcl", `ports.http = 8501`, "", `unknown key "ports.http" has no effect (a dot does not open a block: write "http" inside of "ports")`},
+		{"a.json", `{"telemetry.disable_hostname":true}`, "", `write "disable_hostname" inside of "telemetry"`},
 
+		{"a.hcl", `acl.enabled = true`, `write "enabled" inside of "acl"`, ""},
 		{"a.hcl", `bind = "127.0.0.1"`, `unknown key "bind" (did you mean "bind_addr"?)`, ""},
 		{"a.hcl", `join_retry = ["a"]`, `did you mean "retry_join"?`, ""},
 		{"a.hcl", `telemetry { disable_host_name = true }`, `did you mean "telemetry.disable_hostname"?`, ""},
