@@ -200,7 +200,7 @@ func (p *problems) expand(path, format string) []source {
 	if !info.IsDir() {
 		kind := cmp.Or(format, formatOf(path))
 		if kind == "" {
-			p.cannotRead("%s: the file name must end in .json or .hcl; for other names, set the flag -config-format to json or hcl", path)
+			p.cannotRead("%s: the file name must end in .json or .hcl%s", path, p.flagAdvice("; for other names, set the flag -config-format to json or hcl"))
 			return nil
 		}
 		return p.read(nil, path, kind)

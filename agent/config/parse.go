@@ -44,7 +44,7 @@ func (p *problems) parseText(name, format string, text []byte) (*treeNode, error
 	top, err := parseJSON(name, text)
 	if err != nil && !isJSON {
 		if _, asHCL := parseHCL(name, text); asHCL == nil {
-			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl, or set the flag -config-format=hcl", name)
+			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl%s", name, p.flagAdvice(", or set the flag -config-format=hcl"))
 		}
 	}
 	return top, err

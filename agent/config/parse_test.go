@@ -90,6 +90,16 @@ func TestMisreadServiceFile(t *testing.T) {
 	}
 }
 
+// The commands that read service files have no flag -config-format.
+func TestServiceFileWithWrongName(t *testing.T) {
+	for _, name := range []string{"web.conf", "web.json"} {
+		_, _, err := ServiceFiles([]string{write(t, name, `service { name = "web" }`)})
+		if err == nil || !strings.HasSuffix(err.Error(), ".hcl") {
+			t.Errorf("%s: %v, want advice that ends with the right name", name, err)
+		}
+	}
+}
+
 func TestEmptyFile(t *testing.T) {
 	for _, text := range []string{"", "\ufeff", " \n"} {
 		for _, name := range []string{"a.json", "a.hcl"} {

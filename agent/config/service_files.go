@@ -67,6 +67,14 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 	return b
 }
 
+// flagAdvice returns advice that names a flag of the agent, or "" for a command that reads service files.
+func (p *problems) flagAdvice(advice string) string {
+	if p.exact {
+		return ""
+	}
+	return advice
+}
+
 // keepOnly removes all other keys from an object.
 func (n *treeNode) keepOnly(keys ...string) {
 	for _, key := range slices.Clone(n.keys) {
