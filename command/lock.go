@@ -136,7 +136,7 @@ func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 	say("Attempting lock acquisition")
 	lost, err := h.acquire(ctx.Done())
 	switch {
-	case !ignoreSignal():
+	case !ignoreSignal(), ctx.Err() != nil: // ctx ends a moment before its AfterFunc starts
 		return stoppedWaiting(ctx, in)
 	case err != nil:
 		return in.fail("Lock acquisition failed: %s", c.explain(err))
