@@ -208,8 +208,8 @@ func TestIdentitiesAreMerged(t *testing.T) {
 		NodeIdentities: nodes{{NodeName: "n", Datacenter: "dc2"}, {NodeName: "n", Datacenter: "dc1"}, {NodeName: "n", Datacenter: "dc2"}},
 	}}).ACLIdentities
 	want := wire.ACLIdentities{
-		ServiceIdentities: services{{ServiceName: "db"}, {ServiceName: "web", Datacenters: []string{"dc1", "dc2"}}},
-		NodeIdentities:    nodes{{NodeName: "n", Datacenter: "dc1"}, {NodeName: "n", Datacenter: "dc2"}},
+		ServiceIdentities: services{{ServiceName: "web", Datacenters: []string{"dc1", "dc2"}}, {ServiceName: "db"}},
+		NodeIdentities:    nodes{{NodeName: "n", Datacenter: "dc2"}, {NodeName: "n", Datacenter: "dc1"}},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

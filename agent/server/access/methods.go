@@ -1,11 +1,9 @@
 package access
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/hashicorp/go-uuid"
@@ -235,29 +233,32 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 	return mergeIdentities(out), nil
 }
 
-// mergeIdentities returns each identity of a service or a node once, in the order of their names. The rights
-// stay the same.
+// mergeIdentities returns each identity of a service or a node once. The rights stay the same, and so does the
+// order: programs compare an object with what they have written.
 func mergeIdentities(in wire.ACLIdentities) wire.ACLIdentities {
 	out := wire.ACLIdentities{TemplatedPolicies: in.TemplatedPolicies}
-	services := map[string]*wire.ACLServiceIdentity{}
+	places := map[string]int{} // in out.ServiceIdentities, by name
 	for _, s := range in.ServiceIdentities {
-		if other := services[s.ServiceName]; other != nil {
-			var both []string // none means all
-			if len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
-				both = slices.Concat(s.Datacenters, other.Datacenters)
-				slices.Sort(both)
-			}
-			s = &wire.ACLServiceIdentity{ServiceName: s.ServiceName, Datacenters: slices.Compact(both)}
+		i, seen := places[s.ServiceName]
+		if !seen {
+			places[s.ServiceName] = len(out.ServiceIdentities)
+			out.ServiceIdentities = append(out.ServiceIdentities, s)
+			continue
 		}
-		services[s.ServiceName] = s
+		var both []string // none means all
+		if other := out.ServiceIdentities[i]; len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
+			both = slices.Concat(s.Datacenters, other.Datacenters)
+			slices.Sort(both)
+		}
+		out.ServiceIdentities[i] = &wire.ACLServiceIdentity{ServiceName: s.ServiceName, Datacenters: slices.Compact(both)}
 	}
-	for _, name := range slices.Sorted(maps.Keys(services)) {
-		out.ServiceIdentities = append(out.ServiceIdentities, services[name])
+	nodes := map[wire.ACLNodeIdentity]bool{}
+	for _, n := range in.NodeIdentities {
+		if !nodes[*n] {
+			nodes[*n] = true
+			out.NodeIdentities = append(out.NodeIdentities, n)
+		}
 	}
-	nodes := slices.SortedFunc(slices.Values(in.NodeIdentities), func(a, b *wire.ACLNodeIdentity) int {
-		return cmp.Or(cmp.Compare(a.NodeName, b.NodeName), cmp.Compare(a.Datacenter, b.Datacenter))
-	})
-	out.NodeIdentities = slices.CompactFunc(nodes, func(a, b *wire.ACLNodeIdentity) bool { return *a == *b })
 	return out
 }
 
