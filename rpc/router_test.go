@@ -300,6 +300,34 @@ func TestADatacenterThatIsDown(t *testing.T) {
 	}
 }
 
+// While the servers of this datacenter take no connection, only those wait who need a leader or wait anyway.
+func TestOwnServersThatAreDown(t *testing.T) {
+	t.Parallel()
+	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	r.SetServers("dc1", []rpc.Target{{Name: "a", Datacenter: "dc1", Addr: "127.0.0.1:1"}})
+	for _, row := range []struct {
+		method string
+		o      wire.QueryOptions
+		waits  bool
+	}{
+		{"Status.Leader", wire.QueryOptions{}, false},
+		{"Catalog.ListNodes", wire.QueryOptions{AllowStale: true}, false},
+		{"Catalog.ListNodes", wire.QueryOptions{AllowStale: true, MinQueryIndex: 1}, true},
+		{"Catalog.ListNodes", wire.QueryOptions{}, true},
+		{"KVS.Apply", wire.QueryOptions{}, true},
+	} {
+		ctx, cancel := context.WithCancel(withTimeout(t))
+		if row.waits {
+			time.AfterFunc(100*time.Millisecond, cancel)
+		}
+		err := r.Call(ctx, row.method, &wire.DCSpecificRequest{QueryOptions: row.o}, nil, rpc.CallOptions{})
+		if waited := ctx.Err() != nil; err == nil || waited != row.waits {
+			t.Errorf("%s with %+v: %v, waited: %t", row.method, row.o, err, waited)
+		}
+		cancel()
+	}
+}
+
 // After a machine has let one caller wait in vain, the next attempt goes on beside the callers.
 func TestADatacenterThatIsSilent(t *testing.T) {
 	t.Parallel()

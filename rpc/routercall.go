@@ -43,8 +43,8 @@ type CallOptions struct {
 //
 // Call tries other servers if the call was not sent or is repeatable (see wire.Methods).
 // If there is no leader, it waits and tries again until the hold timeout has passed. It
-// tries each known server once, even after that. It does not wait for another datacenter in
-// which no server takes a connection: the caller may have somewhere else to go.
+// tries each known server once, even after that. If no server takes a connection, it waits
+// only as waitsForServers says.
 func (r *Router) Call(ctx context.Context, method string, args, reply any, o CallOptions) error {
 	dc := cmp.Or(o.Datacenter, r.local)
 	if o.FailFast {
@@ -101,7 +101,7 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 	end := time.Now().Add(hold)
 	pause := hold / 16
 	leaderFirst := wantsLeader(dc, method, args)
-	var down []Target // servers of another datacenter that take no connection
+	var down []Target // servers that take no connection
 	for tried := 1; ; tried++ {
 		t, known, err := r.pick(dc, leaderFirst, racer)
 		leaderFirst = false // after a failure the leader is a server like the others
@@ -133,7 +133,7 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 			}
 			r.failed(dc, t)
 			metrics.IncrCounter([]string{"client", "rpc", "failed"}, 1)
-			if dc != r.local && errors.As(err, &unreached{}) && !slices.Contains(down, t) {
+			if errors.As(err, &unreached{}) && !slices.Contains(down, t) && !r.waitsForServers(dc, method, args) {
 				if down = append(down, t); len(down) >= known {
 					return r.unanswered(dc, err)
 				}
@@ -160,6 +160,13 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 		case <-time.After(wait):
 		}
 	}
+}
+
+// waitsForServers reports whether a call waits for servers of dc that take no connection. It does for those of
+// this datacenter, which may be restarting, unless it is a read that wants an answer now from any server.
+// The caller of another datacenter may have somewhere else to go.
+func (r *Router) waitsForServers(dc, method string, args any) bool {
+	return dc == r.local && (wantsLeader(dc, method, args) || isBlocking(args) || !wire.Methods[method].Repeatable)
 }
 
 // unanswered returns the error of a call that no server of dc has answered.
