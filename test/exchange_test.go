@@ -97,6 +97,13 @@ type mixed struct {
 	client  *harness.Agent
 }
 
+// nobodyFails keeps gossip from marking a server as failed, however long its restart takes. That would end the sessions
+// of its node, and one of those in the data deletes its keys then.
+var nobodyFails = keys{
+	"gossip_lan": keys{"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1000},
+	"gossip_wan": quickProbes["gossip_wan"],
+}
+
 // newMixed makes three stand-ins with the data of a cluster of Consul, and a client agent. They do not run yet.
 func newMixed(t *testing.T, standIn string) *mixed {
 	t.Helper()
@@ -105,12 +112,12 @@ func newMixed(t *testing.T, standIn string) *mixed {
 	for _, name := range []string{"t1", "t2", "t3"} {
 		must(t, os.RemoveAll(filepath.Join(m.dir, name, "serf"))) // it has addresses that may be another cluster's
 		s := takeOver(t, c, name, filepath.Join(m.dir, name), 3)
-		s.Set(quickProbes)
+		s.Set(nobodyFails)
 		s.Set(keys{"raft_snapshot_threshold": 100, "raft_snapshot_interval": "1s", "raft_trailing_logs": 50, "raft_logstore": keys{"wal": keys{"segment_size_mb": 1}}})
 		m.servers = append(m.servers, s)
 	}
 	m.client = c.AddClient("c1")
-	m.client.Set(quickProbes)
+	m.client.Set(nobodyFails)
 	m.client.Set(keys{"performance": keys{"rpc_hold_timeout": "1m"}}) // on a busy machine, an election can take long
 	return m
 }
