@@ -1,7 +1,6 @@
 package command
 
 import (
-	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -235,7 +234,7 @@ func readTemplates(path string) ([]*api.ACLTemplatedPolicy, error) {
 	}
 	err = textfile.Parse(path, b, func(text []byte) error {
 		mistake, format := textfile.HCLMistake, "HCL"
-		if bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+		if textfile.IsJSON(text) {
 			mistake, format = textfile.JSONMistake, "JSON"
 		}
 		if m := mistake(text); m != nil {

@@ -83,3 +83,6 @@ func repeatedKey(text []byte) (key string, offset int) {
 		}
 	}
 }
+
+// IsJSON reports whether a text that may be HCL or JSON is meant as JSON. No HCL document begins with a brace.
+func IsJSON(text []byte) bool { return bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) }

@@ -57,7 +57,7 @@ func readNew(text string) ([]entry, error) {
 	if len(text) > maxSize {
 		return nil, fmt.Errorf("the text has %d bytes, and at most %d are permitted", len(text), maxSize)
 	}
-	if isJSON(text) {
+	if textfile.IsJSON([]byte(text)) {
 		return readJSON(text)
 	}
 	if m := textfile.HCLMistake([]byte(text)); m != nil {
@@ -74,17 +74,13 @@ func mistake(m *textfile.Mistake) error {
 // readStored reads the text of a policy that this agent or one of the family has accepted. The
 // family's parser for JSON also accepts a comma after the last value, and text without an end.
 func readStored(text string) ([]entry, error) {
-	if !isJSON(text) {
+	if !textfile.IsJSON([]byte(text)) {
 		return readHCL(text, hclparser.Parse)
 	}
 	if entries, err := readJSON(text); err == nil {
 		return entries, nil
 	}
 	return readHCL(text, jsonparser.Parse)
-}
-
-func isJSON(text string) bool {
-	return strings.HasPrefix(strings.TrimSpace(text), "{")
 }
 
 func readHCL(text string, parse func([]byte) (*ast.File, error)) ([]entry, error) {
@@ -122,7 +118,7 @@ func tooDeep(text string) bool {
 		return false
 	}
 	var next func() string // returns the type of the next token
-	if isJSON(text) {
+	if textfile.IsJSON([]byte(text)) {
 		s := jsonscanner.New([]byte(text))
 		s.Error = func(jsontoken.Pos, string) {} // the parser reports it
 		next = func() string { return s.Scan().Type.String() }

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"unicode/utf8"
@@ -29,7 +28,7 @@ func (p *problems) parse(name, format string, data []byte) (top *treeNode, err e
 }
 
 func (p *problems) parseText(name, format string, text []byte) (*treeNode, error) {
-	isJSON := bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) // no HCL document begins like that
+	isJSON := textfile.IsJSON(text)
 	if format == "hcl" && !isJSON {
 		top, err := parseHCL(name, text)
 		switch m := textfile.HCLMistake(text); {
