@@ -199,7 +199,7 @@ func startLock(t *testing.T, addr, onTerm string, launcher ...string) (cmd *exec
 	return cmd, readPID(t, fifo), errOut
 }
 
-// If a signal stops the lock, supervisors see no failure, however the child ends.
+// If a signal stops the command, a supervisor such as systemd sees no failure. The exit status of the child does not count.
 func TestLockUnderASupervisor(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

@@ -300,7 +300,7 @@ func TestADatacenterThatIsDown(t *testing.T) {
 	}
 }
 
-// While the servers of this datacenter take no connection, only those wait who need a leader or wait anyway.
+// If all servers of this datacenter refuse connections, a stale read fails at once. Blocking queries and calls that need a leader wait.
 func TestOwnServersThatAreDown(t *testing.T) {
 	t.Parallel()
 	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})

@@ -162,9 +162,9 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 	}
 }
 
-// waitsForServers reports whether a call waits for servers of dc that take no connection. It does for those of
-// this datacenter, which may be restarting, unless it is a read that wants an answer now from any server.
-// The caller of another datacenter may have somewhere else to go.
+// waitsForServers reports whether a call is tried again although no server of dc takes a connection. The servers of
+// this datacenter may be restarting, so calls wait for them, except reads that any server can answer at once.
+// No call waits for another datacenter: a prepared query, for example, can ask the next one.
 func (r *Router) waitsForServers(dc, method string, args any) bool {
 	return dc == r.local && (wantsLeader(dc, method, args) || isBlocking(args) || !wire.Methods[method].Repeatable)
 }

@@ -26,8 +26,8 @@ func serviceAsDefined(body map[string]any) map[string]any {
 	return body
 }
 
-// checkAsDefined turns a check that the client has read from the agent node into its definition. The client has to add
-// what is checked, because no answer has that.
+// checkAsDefined turns a check that the client has read from this agent into its definition. node is the agent's name.
+// The client must add the target, such as HTTP or TTL, because answers do not contain it.
 func checkAsDefined(body map[string]any, node string) map[string]any {
 	if body["Node"] == node {
 		forget(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")

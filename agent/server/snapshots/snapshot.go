@@ -201,7 +201,7 @@ func (s *Snapshots) refuse(conn net.Conn, cause error) {
 	}
 }
 
-// linger reads what the peer still sends, if only the word of TLS that nothing follows. Closing a connection with
+// linger reads what the peer still sends, such as the alert with which TLS ends. Closing a connection with
 // unread bytes resets it, and the peer loses the end of the answer.
 func linger(conn net.Conn) {
 	conn.SetReadDeadline(time.Now().Add(snapshotLinger))

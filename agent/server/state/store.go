@@ -64,7 +64,7 @@ func (s *Store) Successor() (*Store, error) {
 	return n, nil
 }
 
-// ID is a random number that tells this store from those of other servers, and from the one before a restore. An index
+// ID is a random number. It differs between servers, and changes with a restore. The same index
 // may mean different things in different stores.
 func (s *Store) ID() uint64 { return s.id }
 

@@ -152,7 +152,7 @@ type key string
 
 func keyOf(id string) key { return key(wire.Fold(id)) }
 
-// service is a registered service. svc and ns are immutable, but can be replaced. Who holds
+// service is a registered service. svc and ns are immutable, but can be replaced. A goroutine that holds
 // Registry.registering may read id and svc without Registry.mu.
 type service struct {
 	id        string   // as it was registered
