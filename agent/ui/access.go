@@ -58,22 +58,27 @@ func (u *UI) access(v *visit, rest string) (any, error) {
 
 // changeLogin begins or ends a session.
 func (u *UI) changeLogin(v *visit, rest string) (string, error) {
-	if err := v.r.ParseForm(); err != nil {
-		return "", failure{http.StatusBadRequest, "The form could not be read."}
-	}
 	v.logOut()
 	if rest == "logout" {
 		v.remember("")
-		return u.cfg.Path + "access", nil
+		return u.address("access", "", v.dc), nil
 	}
 	v.token = strings.TrimSpace(v.r.PostForm.Get("token"))
 	if v.token == "" || v.token == wire.ACLAnonymousSecret {
-		return "", failure{http.StatusBadRequest, "Give a token to log in."}
+		return "", v.notLoggedIn(failure{http.StatusBadRequest, "Give a token to log in."})
 	}
 	if err := v.get("/v1/acl/token/self", nil, nil); err != nil {
-		v.token = ""
-		return "", err
+		return "", v.notLoggedIn(err)
 	}
 	v.remember(u.sessions.begin(v.token, v.from()))
-	return u.cfg.Path + "access", nil
+	return u.address("access", "", v.dc), nil
+}
+
+// notLoggedIn returns why a login has failed, together with the form for another try.
+func (v *visit) notLoggedIn(err error) error {
+	v.token = ""
+	if denied(err) && strings.Contains(err.Error(), string(wire.ErrACLNotFound)) {
+		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). Look for a typing mistake, and give its SecretID, not its AccessorID."}
+	}
+	return notSaved{err, &accessPage{Hidden: "Log in to see them."}}
 }

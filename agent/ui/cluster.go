@@ -65,7 +65,6 @@ type serverRow struct {
 }
 
 type clusterPage struct {
-	Datacenters []string
 	Servers     []serverRow
 	Clients     []dot
 	Failing     []failingNode
@@ -167,9 +166,6 @@ func (u *UI) cluster(v *visit, rest string) (any, error) {
 	})
 	p.MoreFailing = max(0, len(p.Failing)-perPage)
 	p.Failing = p.Failing[:len(p.Failing)-p.MoreFailing]
-	if err := v.get("/v1/catalog/datacenters", nil, &p.Datacenters); err != nil {
-		return nil, err
-	}
 	if v.atHome() { // this agent knows only the members of its own datacenter
 		_, members, err := v.agents()
 		if err != nil && statusOf(err) != http.StatusForbidden {

@@ -28,6 +28,14 @@ type keysPage struct {
 	MayWrite      bool
 }
 
+// Subject returns what the tab is about if that is more than the name in the address.
+func (p *keysPage) Subject() string {
+	if p.Delete != nil {
+		return "Delete " + p.Folder + "?"
+	}
+	return ""
+}
+
 type keyLink struct {
 	Name, Key string
 	Folder    bool
@@ -223,21 +231,9 @@ func isText(b []byte) bool {
 	return utf8.Valid(b) && pairs == cr && (pairs == 0 || pairs == lf) && !bytes.ContainsFunc(b, func(r rune) bool { return !unicode.IsPrint(r) && !unicode.IsSpace(r) })
 }
 
-// notSaved is an error with the page that has what somebody has typed.
-type notSaved struct {
-	error
-	page *keysPage
-}
-
-func (n notSaved) Unwrap() error { return n.error }
-
 // changeKey writes or deletes a key. If somebody else has changed it since the page was made, nothing happens.
 func (u *UI) changeKey(v *visit, key string) (string, error) {
-	if err := v.r.ParseForm(); err != nil {
-		return "", failure{http.StatusBadRequest, "The form could not be read: " + err.Error()}
-	}
 	form := v.r.PostForm
-	v.dc = form.Get("dc")
 	may := v.mayWrite()
 	if may != nil && (form.Has("folder") || form.Has("delete")) { // there is no text to keep
 		return "", may

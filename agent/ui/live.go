@@ -21,6 +21,7 @@ const (
 // event is the HTML as a JSON string, because events have lines.
 func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) {
 	w.Header().Set("Content-Type", "text/event-stream")
+	w.Header().Set("X-Accel-Buffering", "no") // nginx would keep events until its buffer is full
 	rc := http.NewResponseController(w)
 	var last []byte
 	index := ""
@@ -37,7 +38,7 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 			u.log.Error("a page could not be made", "page", p.title, "error", err)
 			return
 		}
-		line := []byte(": still here\n\n")
+		line := []byte("event: alive\ndata:\n\n")
 		took := time.Since(start)
 		pause := max(minPause, shareOfTime*min(took, before))
 		before = took

@@ -17,13 +17,12 @@ import (
 
 // overview is the front page: what is not healthy, where, and since when.
 type overview struct {
-	Datacenters []string
-	Servers     int // 0 if the visitor may not see them
-	Clients     int
-	Others      int  // nodes of another datacenter that are no servers
-	Unknown     bool // nobody knows the agents now
-	Leader      string
-	Silent      string // why the servers did not answer; "" if they did
+	Servers int // 0 if the visitor may not see them
+	Clients int
+	Others  int  // nodes of another datacenter that are no servers
+	Unknown bool // nobody knows the agents now
+	Leader  string
+	Silent  string // why the servers did not answer; "" if they did
 
 	Encryption string // how the cluster encrypts, in words; "" if this agent does not know it
 	Mood       string // of Encryption
@@ -92,8 +91,7 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 	p.Services, p.Nodes = f.Services[:min(len(f.Services), maxTroubles)], f.Nodes[:min(len(f.Nodes), maxTroubles)]
 	p.MoreServices, p.MoreNodes, p.NodesNotRead = len(f.Services)-len(p.Services), len(f.Nodes)-len(p.Nodes), f.NodesNotRead
 	var leader string
-	if p.Silent == "" { // the page is worth reading without these answers, too
-		v.get("/v1/catalog/datacenters", nil, &p.Datacenters)
+	if p.Silent == "" { // the page is worth reading without this answer, too
 		v.get("/v1/status/leader", nil, &leader)
 	}
 	if !v.atHome() {

@@ -182,16 +182,12 @@ func (p *servicePage) reach(v *visit) {
 		return
 	}
 	cfg, dc, query := v.u.cfg, "", ""
-	if v.dc != "" && v.dc != cfg.Datacenter {
+	if !v.atHome() {
 		dc, query = v.dc+".", "&dc="+v.dc
 	}
 	p.DNS = p.Name + ".service." + dc + cfg.Domain
 	if cfg.DNSPort > 0 {
 		p.Dig = fmt.Sprintf("dig @%s -p %d %s SRV", (&url.URL{Host: v.r.Host}).Hostname(), cfg.DNSPort, p.DNS)
 	}
-	scheme := "http"
-	if v.r.TLS != nil {
-		scheme = "https"
-	}
-	p.Curl = fmt.Sprintf("curl '%s://%s/v1/health/service/%s?passing%s'", scheme, v.r.Host, p.Name, query)
+	p.Curl = fmt.Sprintf("curl '%s://%s/v1/health/service/%s?passing%s'", v.scheme(), v.r.Host, p.Name, query)
 }

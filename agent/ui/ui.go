@@ -19,6 +19,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -49,6 +50,8 @@ type UI struct {
 	pages    []*page // in the order of the menu
 	sessions sessions
 	proofs   proofs
+
+	datacenters atomic.Value // []string: the last answer of the servers
 }
 
 // page is one kind of page. Its name is the first part of the path.
@@ -57,7 +60,7 @@ type page struct {
 	template    *template.Template
 	// load returns what the template shows. rest is the path after the name.
 	load func(v *visit, rest string) (any, error)
-	// act does what a form asks for, and returns the address of the page to go to.
+	// act does what the form in v.r.PostForm asks for, and returns the address of the page to go to.
 	act func(v *visit, rest string) (to string, err error)
 	// news returns a request to the API with a short answer, whose index rises when the page may have changed. It is nil
 	// if there is none.
@@ -176,16 +179,28 @@ func (s shown) Title() string   { return s.Page.title }
 func (s shown) Current() string { return cmp.Or(s.Page.in, s.Page.name) }
 func (s shown) Config() Config  { return s.cfg }
 
+// Tab returns the title of the browser's tab. What differs most between tabs comes first. Contents that have a method
+// Subject say themselves what they are about.
+func (s shown) Tab() string {
+	subject := cmp.Or(s.Rest, s.Query)
+	if named, ok := s.Content.(interface{ Subject() string }); ok {
+		subject = cmp.Or(named.Subject(), subject)
+	}
+	parts := []string{subject, s.Page.title, s.Shown(), "Lictor"}
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), " · ")
+}
+
 // To returns the address of a page in the same datacenter.
 func (s shown) To(page string) string { return s.address(page, "", s.DC) }
 
-// In returns the address of this page of the menu in another datacenter.
-func (s shown) In(dc string) string { return s.address(s.Current(), "", dc) }
+// Link returns the address of something on a page, in the same datacenter and with more parameters. It is for links and
+// for the actions of forms.
+func (s shown) Link(page, name string, params ...string) string {
+	return s.address(page, name, s.DC, params...)
+}
 
 // ToKey returns the address of a key or a folder, with more parameters.
-func (s shown) ToKey(key string, params ...string) string {
-	return s.address("keys", key, s.DC, params...)
-}
+func (s shown) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
 
 // ToService and ToNode return the address of a service and of a node.
 func (s shown) ToService(name string) string    { return s.address("services", name, s.DC) }
@@ -225,9 +240,6 @@ type with struct {
 
 // With returns a part together with the page around it.
 func (s shown) With(part any) with { return with{s, part} }
-
-// Shown returns the datacenter that the page shows.
-func (s shown) Shown() string { return cmp.Or(s.DC, s.cfg.Datacenter) }
 
 // File returns the address of a file that pages need. It changes with the contents, so that browsers can keep the file.
 func (s shown) File(name string) (string, error) {
@@ -304,6 +316,14 @@ func statusOf(err error) int {
 	return http.StatusInternalServerError
 }
 
+// notSaved is an error with the contents of a page that has the form again, with what somebody has typed.
+type notSaved struct {
+	error
+	page any
+}
+
+func (n notSaved) Unwrap() error { return n.error }
+
 // fail shows an error, and below it what somebody has typed, if the error has that.
 func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 	s := u.shown(v, p)
@@ -329,7 +349,11 @@ func (u *UI) write(w http.ResponseWriter, s shown, code int) {
 
 // do runs the action of a form, and then redirects the browser to a page.
 func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
-	v.w = w
+	if err := v.r.ParseForm(); err != nil {
+		u.fail(w, v, p, failure{http.StatusBadRequest, "The form could not be read: " + err.Error()})
+		return
+	}
+	v.w, v.dc = w, cmp.Or(v.r.PostForm.Get("dc"), v.dc)
 	to, err := p.act(v, rest)
 	if err != nil {
 		u.fail(w, v, p, err)

@@ -329,7 +329,7 @@ func TestFoldersAreDeletedAsNamed(t *testing.T) {
 	index := "7"
 	a.index = func(*http.Request) string { return index }
 	question := ask(u, near, "GET", "keys/f/?delete", nil, nil)
-	wants(t, question, "its 2 keys?", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
+	wants(t, question, "Delete f/ in dc1?", "its 2 keys:", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
 	form := url.Values{"folder": {"1"}, "index": {"7"}}
 	index = "8"
 	a.answers["GET /v1/kv/f/"] = `["f/a","f/b","f/new"]`
@@ -420,7 +420,7 @@ func TestTypedTextIsNotLost(t *testing.T) {
 		if w.Code != c.code {
 			t.Errorf("%s: %d, want %d", c.what, w.Code, c.code)
 		}
-		wants(t, w, "what I typed</textarea>", "<button>", c.has)
+		wants(t, w, "what I typed</textarea>", " in dc1</button>", c.has)
 	}
 }
 

@@ -3,6 +3,8 @@ package ui
 import (
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
+	"hash/crc32"
 	"io"
 	"net"
 	"net/http"
@@ -31,7 +33,7 @@ type visit struct {
 
 func (u *UI) visit(r *http.Request) *visit {
 	v := &visit{u: u, r: r, dc: r.URL.Query().Get("dc")}
-	if c, err := r.Cookie(cookieName); err == nil {
+	if c, err := r.Cookie(v.cookieName()); err == nil {
 		v.login = c.Value
 		// A page that is only open does not keep the session alive.
 		v.token = u.sessions.token(v.login, v.from(), !r.URL.Query().Has("live"))
@@ -106,9 +108,6 @@ func (v *visit) get(path string, query url.Values, into any) error {
 	return v.call(http.MethodGet, path, query, "", into)
 }
 
-// atHome reports whether the page shows the datacenter of this agent.
-func (v *visit) atHome() bool { return v.dc == "" || v.dc == v.u.cfg.Datacenter }
-
 // mayWrite returns an error if the visitor may not change anything. Without access control, everybody who can reach the
 // API may change keys with a program. A browser must not become such a program for somebody else.
 func (v *visit) mayWrite() error {
@@ -148,7 +147,6 @@ func (v *visit) onMachine() bool {
 func (v *visit) Overheard() bool { return v.r.TLS == nil && !v.onMachine() }
 
 const (
-	cookieName  = "lictor_session"
 	sessionIdle = time.Hour
 	maxSessions = 1000
 	maxOfOne    = 50 // sessions of one address, so that nobody can end those of others
@@ -225,10 +223,26 @@ func (s *sessions) end(id string) {
 	delete(s.list, id)
 }
 
+// scheme returns the scheme by which the request has reached the agent.
+func (v *visit) scheme() string {
+	if v.r.TLS != nil {
+		return "https"
+	}
+	return "http"
+}
+
+// cookieName returns a name for this scheme, port and agent. A browser keeps one cookie of a name for all ports of a host,
+// and does not let HTTP replace one that HTTPS has set. The agent is in the name because a proxy may hide the port.
+func (v *visit) cookieName() string {
+	port := (&url.URL{Host: v.r.Host}).Port()
+	agent := crc32.ChecksumIEEE([]byte(v.u.cfg.Node + "." + v.u.cfg.Datacenter))
+	return fmt.Sprintf("lictor_session_%s_%s_%08x", v.scheme(), port, agent)
+}
+
 // remember sets the cookie for a session. The browser forgets it when it is closed, and sends it only with requests from
 // the agent's own pages.
 func (v *visit) remember(id string) {
-	c := &http.Cookie{Name: cookieName, Value: id, Path: v.u.cfg.Path, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.r.TLS != nil}
+	c := &http.Cookie{Name: v.cookieName(), Value: id, Path: v.u.cfg.Path, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.r.TLS != nil}
 	if id == "" {
 		c.MaxAge = -1
 	}

@@ -80,7 +80,7 @@ func contents(t *testing.T, client *harness.Agent) {
 		"services/none":                    {`There is no service "none"`},
 		"keys":                             {"folder/"},
 		"keys/folder/":                     {"text", "<script>attacked=1", "2 entries"},
-		"keys/folder/?delete":              {"its 2 keys?", "folder/text"},
+		"keys/folder/?delete":              {"Delete folder/ in dc1?", "its 2 keys", "folder/text"},
 		"keys/folder/text":                 {"folder/text", "download"},
 		"keys/folder/%3Cscript%3Eattacked=1%3C%2Fscript%3E": {"00 01"},
 		"access":                     {"Access control is off"},
@@ -213,7 +213,7 @@ func keysInForms(t *testing.T, client *harness.Agent) {
 	b.visit("keys/forms/new%20key")
 	b.do(use(css(`summary`), "e.click()")) // the question
 	b.reads("This deletes forms/new key and its 16 bytes")
-	b.click("Delete forms/new key")
+	b.click("Delete forms/new key in dc1")
 	b.reads("1 entry", "old")
 	if _, err := client.Get("/v1/kv/forms/new%20key"); err == nil {
 		t.Error("the key was not deleted")
@@ -238,13 +238,13 @@ func folders(t *testing.T, client *harness.Agent) {
 	b.visit("keys")
 	b.click("old/")
 	b.click("Delete this folder")
-	b.reads("Delete old/ with its 150 keys?", "old/below/0", "old/below/149")
+	b.reads("Delete old/ in dc1?", "its 150 keys", "old/below/0", "old/below/149")
 	b.click("Keep them")
 	b.reads("below/")
 	b.click("Delete this folder")
 	write("old/new") // the page names it before it can go
-	b.reads("its 151 keys?", "old/new")
-	b.click("Delete these 151 keys")
+	b.reads("its 151 keys", "old/new")
+	b.click("Delete these 151 keys in dc1")
 	b.reads("older")
 	b.gone("old/")
 	if left, err := client.Get("/v1/kv/old?keys"); err != nil || string(left) != `["older"]` {
@@ -280,8 +280,7 @@ func TestLogin(t *testing.T) {
 	b.click("log in with a token")
 	b.fill(`input[name=token]`, "11111111-2222-3333-4444-555555555555")
 	b.click("Log in")
-	b.reads("ACL not found")
-	b.click("Access")
+	b.reads("This token is not known in dc1")
 	b.fill(`input[name=token]`, rootToken)
 	b.click("Log in")
 	b.reads("You are logged in", "global-management")

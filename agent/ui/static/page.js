@@ -75,14 +75,39 @@ function show() {
   if (!left) news = undefined;
 }
 
+const stale = document.getElementById("stale");
+const retryPause = 2000;
+const maxSilence = 75000; // the agent sends something at least every 30 s, unless it is very busy
+let retry; // the timer of the next try
+let heard = new Date(); // when the page was last known to be up to date
+
+// lost makes the page grey, and says since when.
+function lost(since) {
+  if (!stale.hidden) return;
+  stale.querySelector("time").textContent = since.toISOString().replace("T", " ").slice(0, 19) + " UTC";
+  stale.hidden = false;
+}
+
+// follow asks for the news at an address, or for none. It tries again by itself: an EventSource gives up for good when a
+// proxy answers with an error, and does not notice a machine that is switched off.
 function follow(address) {
   source?.close();
+  clearTimeout(retry);
   if (!address) return;
   source = new EventSource(address);
-  const stale = document.getElementById("stale");
-  source.onopen = () => { stale.hidden = true; };
-  source.onerror = () => { stale.hidden = false; };
-  source.onmessage = (event) => { news = JSON.parse(event.data); show(); searched = false; };
+  const later = (pause, action) => { clearTimeout(retry); retry = setTimeout(action, pause); };
+  const watch = () => later(maxSilence, () => { lost(heard); follow(address); });
+  let connected = false;
+  const alive = () => { connected = true; heard = new Date(); stale.hidden = true; watch(); };
+  watch();
+  source.onopen = alive;
+  source.addEventListener("alive", alive);
+  source.onmessage = (event) => { alive(); news = JSON.parse(event.data); show(); searched = false; };
+  source.onerror = () => {
+    source.close();
+    lost(connected ? new Date() : heard);
+    later(retryPause, () => follow(address));
+  };
 }
 
 document.addEventListener("focusout", () => setTimeout(show));
