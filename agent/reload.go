@@ -12,6 +12,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/members"
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -279,7 +280,7 @@ func (r *reloading) warnOfEarlyStep(before, after map[string]string) {
 	early := slices.DeleteFunc(slices.Sorted(maps.Keys(after)), func(node string) bool { return before[node] != "" })
 	for i, node := range early {
 		if i == maxEarly {
-			r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("this step was too early for %d more agents: run lictor encryption status", len(early)-i))
+			r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("this step was too early for %s: run lictor encryption status", plural.Count(len(early)-i, "more agent")))
 			return
 		}
 		r.report.Warnings = append(r.report.Warnings, "this step was too early: "+after[node])

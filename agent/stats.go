@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"lictor/agent/members"
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -98,7 +99,7 @@ func (a *Agent) encryptionStats() map[string]string {
 	number("rpc_dialled_verified", r.RPC.Dialled.Verified)
 	number("rpc_dialled_refused", r.RPC.Dialled.Refused)
 	for i, t := range r.Troubles {
-		s[fmt.Sprintf("trouble_%02d", i+1)] = fmt.Sprintf("%s with %s (%s, %d times): %s", t.Traffic, strings.TrimSpace(t.Node+" "+t.Peer), lastSeen(t.Last), t.Count, t.Reason)
+		s[fmt.Sprintf("trouble_%02d", i+1)] = fmt.Sprintf("%s with %s (%s, %s): %s", t.Traffic, strings.TrimSpace(t.Node+" "+t.Peer), lastSeen(t.Last), plural.Count(t.Count, "time"), t.Reason)
 	}
 	if settings.HasCert {
 		s["certificate_role"] = settings.CertRole.String()

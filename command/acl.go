@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-uuid"
 	"github.com/posener/complete"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -242,11 +243,8 @@ func (k *aclKind[T, E]) deleteCommand() *command {
 
 func (k *aclKind[T, E]) listCommand() *command {
 	name := k.name()
-	plural := name + "s"
-	if stem, ok := strings.CutSuffix(name, "y"); ok {
-		plural = stem + "ies"
-	}
-	return k.command("list", "List the "+plural, "Lists the "+plural+" of the cluster.", "", func(fs *flag.FlagSet) action {
+	many := plural.Of(name)
+	return k.command("list", "List the "+many, "Lists the "+many+" of the cluster.", "", func(fs *flag.FlagSet) action {
 		var out aclFormat
 		out.register(fs)
 		return askAPI(func(in *invocation, c *httpClient) int {

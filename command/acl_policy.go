@@ -11,6 +11,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/agent/acl"
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/textfile"
 )
@@ -107,7 +108,7 @@ func aclPolicyValidateCommand() *command {
 						status = in.fail("%s", err)
 						continue
 					}
-					in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, count(n, "rule"))))
+					in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
 				}
 				return status
 			}
@@ -138,12 +139,4 @@ func validateRules(in *invocation, file string) (int, error) {
 		err = nil
 	}
 	return n, err
-}
-
-// count returns a number with its noun, such as "2 rules".
-func count(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
 }

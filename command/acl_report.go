@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -60,7 +61,7 @@ func warnOfGaps(in *invocation, r *wire.ACLReportReply) {
 		in.ui.Warn("These servers did not answer, and what they have seen is missing: " + clean(strings.Join(r.Missing, ", ")))
 	}
 	if r.Dropped > 0 {
-		in.ui.Warn(fmt.Sprintf("The servers had no room for %d requests of other callers.", r.Dropped))
+		in.ui.Warn(fmt.Sprintf("The servers had no room for %s of other callers.", plural.Count(r.Dropped, "request")))
 	}
 }
 
@@ -128,7 +129,7 @@ func suggest(in *invocation, all []acl.Suggestion, only string) int {
 	for _, s := range all {
 		switch {
 		case only == "":
-			text = append(text, fmt.Sprintf("# %s: %d requests would be refused now\n%s", clean(callerName(s.Accessor, s.From)), s.Refused, cleanCode(s.Rules)))
+			text = append(text, fmt.Sprintf("# %s: %s would be refused now\n%s", clean(callerName(s.Accessor, s.From)), plural.Count(s.Refused, "request"), cleanCode(s.Rules)))
 		case only == s.Accessor || only == s.From || only == callerName(s.Accessor, s.From):
 			text = append(text, cleanCode(s.Rules))
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/posener/complete"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -113,7 +114,7 @@ func templatedPolicyPreviewCommand() *command {
 				return in.fail("%s", err)
 			}
 			if len(templates) > 1 {
-				return in.fail("%s has %d templates: give a file with one of them", *file, len(templates))
+				return in.fail("%s has %s: give a file with exactly one", *file, plural.Count(len(templates), "template"))
 			}
 			p, _, err := c.api.ACL().TemplatedPolicyPreview(templates[0], nil)
 			if err != nil {

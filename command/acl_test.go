@@ -362,7 +362,7 @@ func TestACLCheck(t *testing.T) {
 		{name: "denied", args: words("acl check operator:read"), answers: map[string]string{ask: `[{"Resource":"operator","Access":"read","Allow":false,"Rule":"operator = \"deny\""}]`}, status: 2,
 			out: "Denied: operator:read, by the default policy, because no rule of the token matches\n"},
 		{name: "an agent of Consul", args: words("acl check key:list app/"), answers: map[string]string{ask: `[{"Resource":"key","Segment":"app/","Access":"list","Allow":true}]`}, out: "Allowed: key:list on \"app/\"\n"},
-		{name: "no answer", args: words("acl check operator:read"), answers: map[string]string{ask: "[]"}, status: 1, errOut: "Error checking the token: got 0 answers to 1 questions\n"},
+		{name: "no answer", args: words("acl check operator:read"), answers: map[string]string{ask: "[]"}, status: 1, errOut: "Error checking the token: got 0 answers to 1 question\n"},
 		{name: "nothing", args: words("acl check"), status: 1, errOut: "~Give a permission and a name"},
 		{name: "unknown resource", args: words("acl check keys:read x"), status: 1, errOut: "~Unknown resource \"keys\": give one of acl, agent"},
 		{name: "unknown access", args: words("acl check service:list x"), status: 1, errOut: "~Unknown access \"list\": give service:read or service:write"},

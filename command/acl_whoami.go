@@ -11,6 +11,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/agent/acl"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -117,7 +118,7 @@ func (h *httpClient) authorize(questions []question) ([]wire.ACLAuthorization, e
 	var answers []wire.ACLAuthorization
 	_, err = c.Raw().Write("/v1/internal/acl/authorize", questions, &answers, nil)
 	if err == nil && len(answers) != len(questions) {
-		err = fmt.Errorf("got %d answers to %d questions", len(answers), len(questions))
+		err = fmt.Errorf("got %s to %s", plural.Count(len(answers), "answer"), plural.Count(len(questions), "question"))
 	}
 	return answers, err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/agent/httpapi"
+	"lictor/plural"
 	"lictor/tlsutil"
 )
 
@@ -187,7 +188,7 @@ func trustText(agents []httpapi.AuthorityAgent) string {
 func someOf(names []string) string {
 	const limit = 10
 	if len(names) > limit {
-		names = append(names[:limit:limit], fmt.Sprintf("%d others", len(names)-limit))
+		names = append(names[:limit:limit], plural.Count(len(names)-limit, "other"))
 	}
 	return clean(enumerate(names))
 }

@@ -211,7 +211,7 @@ func TestOutputs(t *testing.T) {
 		{"members, of another pool", "members", &fakeAgent{members: threeMembers(), status: troubled()}, 0, "*",
 			"far (not in this list): rpc with 10.0.0.31 failed (0 times, last 5s ago): their CA", "encryption"},
 		{"members, alive and refused", "members -status alive", &fakeAgent{members: threeMembers(), status: troubled()}, 0, "*",
-			"b-server: rpc with 10.0.0.2 failed (1 times, last 59s ago): no certificate", "encryption"},
+			"b-server: rpc with 10.0.0.2 failed (1 time, last 59s ago): no certificate", "encryption"},
 		{"members wan, extra arguments", "members -wan x y", &fakeAgent{members: threeMembers()[1:2]}, 0, "*", "", "members wan"},
 		{"members filter", "members -filter Name==web", &fakeAgent{members: threeMembers()}, 0, "*", "", "encryption"},
 		{"members filter by tag that one lacks", "members -filter Tags.segment==x", &fakeAgent{members: threeMembers()}, 2, "", "", "members"},

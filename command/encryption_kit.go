@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"lictor/gossip"
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -91,7 +92,7 @@ func (k *kit) run(ctx context.Context, in *invocation) int {
 	if err := k.write(dir, agents); err != nil {
 		return in.fail("%s", errors.Join(err, os.RemoveAll(dir)))
 	}
-	in.ui.Output(fmt.Sprintf("==> Saved the files of %d agents in %s. Read %s next.", len(agents), dir, filepath.Join(dir, "README")))
+	in.ui.Output(fmt.Sprintf("==> Saved the files of %s in %s. Read %s next.", plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README")))
 	return 0
 }
 

@@ -62,10 +62,10 @@ const mixedText = "Node               DC   Gossip             Key               
 	"datacenter dc2: it could not be asked: no path\n" +
 	"\n" +
 	"Gossip LAN dc1: every known live agent is at least ready.\n" +
-	"  The next step is \"sending\": set encrypt_verify_outgoing = true. 1 of 2 agents have done that. It is safe.\n" +
+	"  The next step is \"sending\": set encrypt_verify_outgoing = true. 1 of 2 agents has done that. It is safe.\n" +
 	"Gossip LAN dc2: unknown.\n" +
 	"Gossip WAN: all agents are plain.\n" +
-	"  The next step is \"ready\": set encrypt. 0 of 1 agents have done that. It is NOT safe yet:\n" +
+	"  The next step is \"ready\": set encrypt. 0 of 1 agent has done that. It is NOT safe yet:\n" +
 	"    datacenter dc2: it could not be asked\n" +
 	"Gossip LAN dc3: strict.\n" +
 	"Gossip LAN dc4: strict, except for:\n" +
@@ -144,7 +144,7 @@ func TestWANWaitsForLAN(t *testing.T) {
 	} {
 		v := &wire.EncryptionVerdict{Ladders: []wire.EncryptionLadder{c.lan, c.wan}}
 		_, text, _ := strings.Cut(strings.Join(linesText(encryption.Words(&wire.EncryptionStatus{Verdict: *v}, program), false), "\n"), "Gossip WAN: ")
-		if !strings.Contains(text, "agents have done that. "+c.want) {
+		if !strings.Contains(text, " done that. "+c.want) {
 			t.Errorf("%s: want %q in\n%s", c.name, c.want, text)
 		}
 	}
@@ -166,7 +166,7 @@ func TestEncryptionStatusOfSecure(t *testing.T) {
 			"  It does not wait for old (-except).\n  It waits for:\n    c2\\x1b: it is down\n" +
 			"  s1 has an old setting, which has no effect. a.hcl:1: set verify_incoming to true, or remove it\n",
 		"lictor secure, dc2: done. The agents have reached \"ready\".\n",
-		"lictor secure, dc3: takes the last step, \"strict\". 1 of 3 agents have taken it.\n",
+		"lictor secure, dc3: takes the last step, \"strict\". 1 of 3 agents has taken it.\n",
 		"The next step is \"sending\": lictor secure takes it. 1 of 2",
 	} {
 		if !strings.Contains(got.out, want) {

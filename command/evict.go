@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -120,11 +121,12 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines, "The cluster accepts certificates that were made by hand. If "+node+" has one without its name in it, that one still works. Then change the CA: "+program+" authority rotate")
 	}
 	if e.Tokens > 0 {
-		lines = append(lines, fmt.Sprintf("%d tokens for this node are deleted.", e.Tokens))
+		lines = append(lines, fmt.Sprintf("%s for this node %s deleted.", plural.Count(e.Tokens, "token"), plural.Pick(e.Tokens, "is", "are")))
 	}
 	if e.TokensLeft > 0 {
 		complete = false
-		lines = append(lines, fmt.Sprintf("%d tokens for this node are still valid, because they belong to the primary datacenter. Find and delete them there: %s acl token list, %s acl token delete", e.TokensLeft, program, program))
+		lines = append(lines, fmt.Sprintf("The primary datacenter still has %s for this node. Find and delete %s there: %s acl token list, %s acl token delete",
+			plural.Count(e.TokensLeft, "valid token"), plural.Pick(e.TokensLeft, "it", "them"), program, program))
 	}
 	if e.KnowsAll {
 		complete = false
@@ -137,7 +139,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		}
 	}
 	if e.GossipKey.Done {
-		lines = append(lines, fmt.Sprintf("All %d other agents use only the new gossip key %s.", e.GossipKey.Agents, e.GossipKey.Key))
+		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
+		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))
 	} else {
 		complete = false
 		lines = append(lines, rotationWaits(e.GossipKey, "Until then, "+node+" can read gossip. If you do not know one of them, or can do without it: "+program+" evict -force "+wire.ShellArgument(node)))

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -101,7 +102,7 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	if f.NodesNotRead > 0 {
 		atLeast = "at least "
 	}
-	title := fmt.Sprintf("Not healthy: %s and %s%s", count(len(f.Nodes), "node"), atLeast, count(len(f.Services), "service"))
+	title := fmt.Sprintf("Not healthy: %s and %s%s", plural.Count(len(f.Nodes), "node"), atLeast, plural.Count(len(f.Services), "service"))
 	return &healthReport{title, []healthTable{nodes, services}}, nil
 }
 
@@ -164,9 +165,9 @@ func (t *healthTable) summary(noun string) string {
 		}
 	}
 	if failing == 0 {
-		return count(len(t.rows), noun) + ", all healthy"
+		return plural.Count(len(t.rows), noun) + ", all healthy"
 	}
-	return fmt.Sprintf("%d of %s not healthy", failing, count(len(t.rows), noun))
+	return fmt.Sprintf("%d of %s not healthy", failing, plural.Count(len(t.rows), noun))
 }
 
 // sinceText returns a time of wire.HealthCheck.Since for people, in the zone of now, and how long ago it is.

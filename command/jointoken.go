@@ -17,6 +17,7 @@ import (
 
 	"lictor/agent/httpapi"
 	"lictor/agent/server/security/authority"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -102,7 +103,7 @@ func (h *httpClient) joinAddress() string {
 func (o *joinTokenOptions) holder() string {
 	text := "one " + agentKind(o.server)
 	if o.uses > 1 {
-		text = fmt.Sprintf("%d %ss", o.uses, agentKind(o.server))
+		text = plural.Count(o.uses, agentKind(o.server))
 	}
 	if o.node != "" {
 		text += " with the name " + o.node

@@ -12,6 +12,7 @@ import (
 
 	"lictor/agent/httpapi"
 	"lictor/gossip"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -160,7 +161,7 @@ func rotateKeys(ctx context.Context, in *invocation) int {
 		in.ui.Error(cleanText(rotationWaits(&done, "Every agent understands all others meanwhile.")))
 		return 2
 	}
-	in.ui.Output(fmt.Sprintf("%d of %d agents use the new gossip key %s. The old one is removed.", done.Agents, done.Agents, clean(done.Key)))
+	in.ui.Output(fmt.Sprintf("%d of %s %s the new gossip key %s. The old one is removed.", done.Agents, plural.Count(done.Agents, "agent"), plural.Pick(done.Agents, "uses", "use"), clean(done.Key)))
 	return 0
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/textfile"
 
@@ -172,8 +173,8 @@ func importPairs(in *invocation, c *httpClient, pairs []*api.KVPair) int {
 		// Alone, a key may succeed, and an error is only about this key.
 		for _, p := range pairs[done : done+max(n, 1)] {
 			if _, err := c.writeKey(api.KVSet, p); err != nil {
-				return in.fail("Error! Failed writing data for key %s: %s\nImported %d of %d keys. To import the others, mend the cause and run the same command again.",
-					p.Key, c.explain(err), done, len(pairs))
+				return in.fail("Error! Failed writing data for key %s: %s\nImported %d of %s. To import the others, mend the cause and run the same command again.",
+					p.Key, c.explain(err), done, plural.Count(len(pairs), "key"))
 			}
 			in.ui.Output("Imported: " + clean(p.Key))
 			done++

@@ -13,6 +13,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/hashicorp/consul/api"
+
+	"lictor/plural"
 )
 
 // kv import and kv export can use a folder in place of a JSON document. Each file is a key: its
@@ -110,7 +112,7 @@ func exportFolder(in *invocation, dir string, pairs api.KVPairs) int {
 			flagged = append(flagged, p.Key)
 		}
 	}
-	in.ui.Output(cleanText(fmt.Sprintf("Exported %d of %d keys to %s", len(pairs)-len(missing)-len(markers), len(pairs), dir)))
+	in.ui.Output(cleanText(fmt.Sprintf("Exported %d of %s to %s", len(pairs)-len(missing)-len(markers), plural.Count(len(pairs), "key"), dir)))
 	if len(flagged) > 0 {
 		in.ui.Warn(cleanText("Files have no flags. These keys have some, which are not in the folder: " + someOf(flagged)))
 	}
@@ -220,7 +222,7 @@ func pathReason(err error) error {
 func firstLines(lines []string) string {
 	const limit = 20
 	if len(lines) > limit {
-		lines = append(lines[:limit:limit], fmt.Sprintf("and %d others", len(lines)-limit))
+		lines = append(lines[:limit:limit], "and "+plural.Count(len(lines)-limit, "other"))
 	}
 	return strings.Join(lines, "\n\t")
 }

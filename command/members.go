@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"lictor/agent/members"
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 	"lictor/version"
@@ -140,7 +141,7 @@ func (o *membersOptions) troubles(ctx context.Context, c agentClient, all, shown
 			}
 		}
 		if name != "" {
-			out = append(out, clean(fmt.Sprintf("%s: %s with %s failed (%d times, last %s ago): %s", name, t.Traffic, t.Peer, t.Count, ago, t.Reason)))
+			out = append(out, clean(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s", name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), ago, t.Reason)))
 		}
 	}
 	return out

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -100,16 +101,12 @@ func quorum(list []*api.AgentMember, voters []*api.RaftServer) string {
 	if up >= need {
 		return fmt.Sprintf("%s, which is enough to elect a leader. Try again in a few seconds. If the error stays, read the servers' logs.", isUp(up, total))
 	}
-	return fmt.Sprintf("%s, %d are needed. Start %s.", isUp(up, total), need, enumerate(down))
+	return fmt.Sprintf("%s, %d %s needed. Start %s.", isUp(up, total), need, plural.Pick(need, "is", "are"), enumerate(down))
 }
 
 // isUp returns a text such as "1 of 3 servers is up".
 func isUp(up, total int) string {
-	verb := "are"
-	if up == 1 {
-		verb = "is"
-	}
-	return fmt.Sprintf("%d of %d servers %s up", up, total, verb)
+	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
 }
 
 // enumerate returns the names as "a, b and c".

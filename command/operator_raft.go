@@ -8,6 +8,8 @@ import (
 	"strconv"
 
 	"github.com/hashicorp/consul/api"
+
+	"lictor/plural"
 )
 
 func raftListPeersCommand() *command {
@@ -45,7 +47,7 @@ func raftPeers(servers []*api.RaftServer) [][]string {
 		case s.Leader:
 			state = "leader"
 		case known && s.LastIndex <= leader:
-			trails = fmt.Sprintf("%d commits", leader-s.LastIndex)
+			trails = plural.Count(leader-s.LastIndex, "commit")
 		case known:
 			trails = "0 commits" // the leader's index was read earlier than this server's
 		}

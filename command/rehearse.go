@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/command/rehearsal"
+	"lictor/plural"
 )
 
 // rehearse is "takeover -rehearse". It returns the exit status.
@@ -68,7 +69,7 @@ const maxDifferences = 20
 func (t *takeover) tellRehearsal(r *rehearsal.Report) {
 	if s := r.Snapshot; s.Index > 0 {
 		restore := time.Duration(s.RestoreSeconds * float64(time.Second)).Round(time.Millisecond)
-		t.say("\nThe snapshot has %s, up to index %d. Lictor restored it in %s. The cluster and Lictor each got %s:\n", byteText(int(s.Bytes)), s.Index, restore, count(r.Questions, "question"))
+		t.say("\nThe snapshot has %s, up to index %d. Lictor restored it in %s. The cluster and Lictor each got %s:\n", byteText(int(s.Bytes)), s.Index, restore, plural.Count(r.Questions, "question"))
 		t.in.ui.Output(countsText(r.Objects))
 	}
 	if len(r.Differences) > 0 {
@@ -89,7 +90,7 @@ func (t *takeover) tellRehearsal(r *rehearsal.Report) {
 	}
 	switch {
 	case len(r.Differences) > 0:
-		t.say("Lictor would answer differently in %s. Nothing was changed.", count(len(r.Differences), "place"))
+		t.say("Lictor would answer differently in %s. Nothing was changed.", plural.Count(len(r.Differences), "place"))
 	case r.Passed():
 		t.say("Lictor gives the same answers. Nothing was changed. To take the cluster over, run: %s takeover", program)
 	default:

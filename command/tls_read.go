@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/atomicfile"
+	"lictor/plural"
 	"lictor/tlsutil"
 )
 
@@ -60,7 +61,7 @@ func tlsCertInspectCommand() *command {
 					}
 					in.ui.Output(report(file, r, now))
 					if *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
-						in.ui.Error(cleanText(fmt.Sprintf("%s: expires within %d days: %s", file, *days, r.FirstToExpire)))
+						in.ui.Error(cleanText(fmt.Sprintf("%s: expires within %s: %s", file, plural.Count(*days, "day"), r.FirstToExpire)))
 						status = 1
 					}
 				}
@@ -73,9 +74,9 @@ func tlsCertInspectCommand() *command {
 // report returns the text that inspect prints for a file.
 func report(file string, r *tlsutil.Report, now time.Time) string {
 	left := r.Left(now)
-	validity := fmt.Sprintf("%d days", int(left.Hours()/hoursPerDay))
+	validity := plural.Count(int(left.Hours()/hoursPerDay), "day")
 	if left < 0 {
-		validity = fmt.Sprintf("EXPIRED %d days ago", int(-left.Hours()/hoursPerDay))
+		validity = fmt.Sprintf("EXPIRED %s ago", plural.Count(int(-left.Hours()/hoursPerDay), "day"))
 	}
 	var b strings.Builder
 	row := func(name, format string, args ...any) {
@@ -100,7 +101,7 @@ func report(file string, r *tlsutil.Report, now time.Time) string {
 	row("Valid", "%s to %s", r.NotBefore.UTC().Format(time.RFC3339), r.NotAfter.UTC().Format(time.RFC3339))
 	row("Left", "%s", validity)
 	if r.Intermediates > 0 {
-		row("More in the file", "%d certificates", r.Intermediates)
+		row("More in the file", "%s", plural.Count(r.Intermediates, "certificate"))
 	}
 	if r.Chain != "" {
 		row("Signed by the CA", "%s", r.Chain)

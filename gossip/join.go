@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/plural"
 )
 
 // AddrError says why joining through an address has failed.
@@ -147,7 +149,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 			}
 		}
 		if o.Max > 0 && failures >= o.Max {
-			return fmt.Errorf("no address could be joined in %d rounds", failures)
+			return fmt.Errorf("no address could be joined in %s", plural.Count(failures, "round"))
 		}
 		pause := o.pause(round)
 		switch {

@@ -12,6 +12,8 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/plural"
 )
 
 // This file changes the keyrings of all members, with Serf's own queries. Serf's key
@@ -76,7 +78,7 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 func (p *Pool) mayRemove(key string, relay uint8) error {
 	r, err := p.askKeyrings("list", nil, relay)
 	if n := r.PrimaryKeys[key]; n > 0 {
-		return fmt.Errorf("Removing the primary key is not allowed: %d of %d nodes encrypt with it", n, r.NumNodes)
+		return fmt.Errorf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 	}
 	if err != nil {
 		return fmt.Errorf("cannot tell whether every node has stopped using the key: %w", err)

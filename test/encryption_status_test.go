@@ -59,7 +59,7 @@ func TestEncryptionStatus(t *testing.T) {
 	impatient(c3)
 	poll(t, "the first RPC", c2.RPC)
 	for _, a := range []*harness.Agent{s1, c2} { // a client says the same as a server
-		says(t, a, 2, "plain", "Gossip LAN dc1: some agents are still plain.", "1 of 2 agents have done that. It is safe.", "The lowest step is c2: gossip plain, RPC plain.")
+		says(t, a, 2, "plain", "Gossip LAN dc1: some agents are still plain.", "1 of 2 agents has done that. It is safe.", "The lowest step is c2: gossip plain, RPC plain.")
 	}
 	s, _, _ := encryptionStatus(t, s1, "-local-only")
 	if len(s.Rows) != 2 || s.Rows[0].Source != wire.EncryptionFromReport || s.Rows[1].Source != wire.EncryptionFromReport {

@@ -304,7 +304,7 @@ func TestEvictClient(t *testing.T) {
 		wantMatch(t, "the error", strings.Join(strings.Fields(r.Stderr), " "), "ghost does not call the servers over TLS.* If you do not know that agent, or can do without it, run this command with -force")
 		r = evict("-force", next.Name)
 		t.Logf("exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
-		wantMatch(t, "the answer", r.Stdout, "other agents use only the new gossip key")
+		wantMatch(t, "the answer", r.Stdout, "other agents? uses? only the new gossip key")
 		oneNewKey(t, others[:len(others)-1], used)
 		th.refused(th.member, s1)
 	})

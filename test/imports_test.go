@@ -21,6 +21,7 @@ var arrows = []struct {
 }{
 	{"lictor/tlsutil", []string{"lictor/textfile"}, "it is at the bottom"},
 	{"lictor/version", nil, "it is a fact, not a part"},
+	{"lictor/plural", nil, "a noun follows its number, whatever it names"},
 	{"lictor/atomicfile", nil, "a file is written the same way, whatever is in it"},
 	{"lictor/textfile", nil, "text is read the same way, whatever it says"},
 	{"lictor/connlimit", nil, "who has to go depends on addresses alone"},
@@ -144,7 +145,7 @@ func TestImportsPointDown(t *testing.T) {
 		}
 		used[i] = true
 		for _, imp := range p.Imports {
-			if !below(imp, "lictor") || below(imp, path) {
+			if !below(imp, "lictor") || below(imp, path) || imp == "lictor/plural" { // every package has messages
 				continue
 			}
 			if !slices.ContainsFunc(arrows[i].may, func(may string) bool { return below(imp, may) }) {

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"lictor/plural"
 )
 
 // Stanza has the TLS settings of one protocol: internal RPC or HTTPS. If CAPEM or CertPEM
@@ -439,7 +441,7 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 		if err := validAt(ca, now); err != nil {
 			warn(&expiry, s.caKey(), "CA %.64q: %w: remove it from the file", ca.Subject.CommonName, err)
 		} else if left := ca.NotAfter.Sub(now); left < c.thresholds().Soon() {
-			warn(&expiry, s.caKey(), "CA %.64q expires in %d days", ca.Subject.CommonName, int(left.Hours()/24))
+			warn(&expiry, s.caKey(), "CA %.64q expires in %s", ca.Subject.CommonName, plural.Count(int(left.Hours()/24), "day"))
 		}
 	}
 	for _, why := range m.leftOut {
@@ -452,7 +454,7 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 		return settings, expiry
 	}
 	if left := m.cert.Leaf.NotAfter.Sub(now); left < c.thresholds().Soon() && !isIssued(m.cert.Leaf) {
-		warn(&expiry, "cert_file", "%s expires in %d days", s.CertFile, int(left.Hours()/24))
+		warn(&expiry, "cert_file", "%s expires in %s", s.CertFile, plural.Count(int(left.Hours()/24), "day"))
 	}
 	if err := c.checkServerName(name, s, m); err != nil {
 		warn(&settings, "cert_file", "%w", err)

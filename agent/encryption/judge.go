@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -296,7 +297,7 @@ func troubles(agents []agent, damage []wire.EncryptionFinding) (apart, rest []wi
 			} else if t.Apart && !known {
 				apart = append(apart, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s", with, when, t.Reason))
 			} else {
-				rest = append(rest, a.finding("%s with %s failed (%d times, last %s): %s", t.Traffic, with, t.Count, when, t.Reason))
+				rest = append(rest, a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, with, plural.Count(t.Count, "time"), when, t.Reason))
 			}
 		}
 	}
@@ -327,7 +328,7 @@ func warnings(agents []agent, damage []wire.EncryptionFinding, now time.Time) []
 		} else if left < 0 {
 			out = append(out, a.finding("its certificate expired on %s", day(a.CertNotAfter)))
 		} else if left < Thresholds(a.EncryptionRow).Soon() && !a.CertIssued {
-			out = append(out, a.finding("its certificate expires in %d days, on %s", DaysLeft(a.CertNotAfter, now), day(a.CertNotAfter)))
+			out = append(out, a.finding("its certificate expires in %s, on %s", plural.Count(DaysLeft(a.CertNotAfter, now), "day"), day(a.CertNotAfter)))
 		}
 		if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
 			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), so somebody with a client's certificate can pretend to be a server"))
@@ -366,7 +367,7 @@ func warnings(agents []agent, damage []wire.EncryptionFinding, now time.Time) []
 			if left := c.NotAfter.Sub(now); left < 0 {
 				out = append(out, a.finding("%s expired on %s", what, day(c.NotAfter)))
 			} else if left < Thresholds(a.EncryptionRow).Soon() && !c.Issued {
-				out = append(out, a.finding("%s expires in %d days, on %s", what, DaysLeft(c.NotAfter, now), day(c.NotAfter)))
+				out = append(out, a.finding("%s expires in %s, on %s", what, plural.Count(DaysLeft(c.NotAfter, now), "day"), day(c.NotAfter)))
 			}
 		}
 	}

@@ -3,6 +3,7 @@ package encryption
 import (
 	"slices"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -158,15 +159,15 @@ func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFindin
 		}
 		if key, from := p.missing(m); key != "" && !m.catchesUp() {
 			if _, certain := m.holds(key); certain {
-				out = append(out, m.finding("it has key %s but not %s, which %s %s", m.key, key, agentNames(from), singularOrPlural(from, "has", "have")))
+				out = append(out, m.finding("it has key %s but not %s, which %s %s", m.key, key, agentNames(from), plural.Pick(len(from), "has", "have")))
 			} else {
-				out = append(out, m.finding("its key is %s, and %s %s %s: it is unknown whether it also has that one", m.key, agentNames(from), singularOrPlural(from, "has", "have"), key))
+				out = append(out, m.finding("its key is %s, and %s %s %s: it is unknown whether it also has that one", m.key, agentNames(from), plural.Pick(len(from), "has", "have"), key))
 			}
 		}
 		if next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
 			if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
 				out = append(out, m.finding("it already refuses plaintext, which %s still %s: set encrypt_verify_incoming = false on it first",
-					agentNames(behind), singularOrPlural(behind, "sends", "send")))
+					agentNames(behind), plural.Pick(len(behind), "sends", "send")))
 			}
 		}
 		if next < tlsutil.Strict || !toTake {
@@ -184,13 +185,6 @@ func (p *pool) agents() (out []agent) {
 		out = append(out, *p.members[i].agent)
 	}
 	return out
-}
-
-func singularOrPlural(list []*agent, one, many string) string {
-	if len(list) == 1 {
-		return one
-	}
-	return many
 }
 
 // unknownReason explains why a member with an unknown posture blocks a step.
@@ -253,7 +247,7 @@ func (p *pool) damage() []wire.EncryptionFinding {
 		if m.sendsPlaintext() {
 			if ahead := p.othersThat(m, func(o *member) bool { return o.refuses }); len(ahead) > 0 {
 				out = append(out, m.finding("%sit sends plaintext, and %s %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					seen, agentNames(ahead), singularOrPlural(ahead, "refuses", "refuse"), where, agentNames(ahead), m.name()))
+					seen, agentNames(ahead), plural.Pick(len(ahead), "refuses", "refuse"), where, agentNames(ahead), m.name()))
 			}
 		}
 		if m.posture == tlsutil.Plain {
@@ -269,7 +263,7 @@ func (p *pool) damage() []wire.EncryptionFinding {
 		})
 		if len(lacks) > 0 {
 			out = append(out, m.finding("%sit does not have the key that %s %s (%s), and cannot read that %s; give %s the key, with the keyring command or in its configuration",
-				seen, agentNames(lacks), singularOrPlural(lacks, "encrypts with", "encrypt with"), p.keyOf(lacks[0]), where, m.name()))
+				seen, agentNames(lacks), plural.Pick(len(lacks), "encrypts with", "encrypt with"), p.keyOf(lacks[0]), where, m.name()))
 		}
 	}
 	return out
@@ -281,7 +275,7 @@ func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
 			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s %s; set encrypt_verify_incoming = false on %s",
-				agentNames(behind), singularOrPlural(behind, "sends", "send"), m.name())}
+				agentNames(behind), plural.Pick(len(behind), "sends", "send"), m.name())}
 		}
 	}
 	if m.posture < tlsutil.Sending || m.catchesUp() {
@@ -295,7 +289,7 @@ func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 		return nil
 	}
 	return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because %s %s not have key %s and cannot read its %s",
-		agentNames(cannot), singularOrPlural(cannot, "does", "do"), m.key, where)}
+		agentNames(cannot), plural.Pick(len(cannot), "does", "do"), m.key, where)}
 }
 
 // othersThat returns the live agents of the pool, except m, that match.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -96,7 +97,7 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
 		if strangers := r.strangers(a, func(o *agent) bool { return next == tlsutil.Sending || o.Server }); len(strangers) > 0 {
-			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s)", agentNames(strangers), singularOrPlural(strangers, "does", "do"), a.CA))
+			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s)", agentNames(strangers), plural.Pick(len(strangers), "does", "do"), a.CA))
 		}
 		if next < tlsutil.Strict || a.refuses {
 			continue
@@ -177,29 +178,29 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 		case a.CertNotAfter.IsZero():
 			if len(refusers) > 0 {
 				out = append(out, a.finding("it has no certificate, and %s %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
-					agentNames(refusers), singularOrPlural(refusers, "refuses", "refuse"), agentNames(refusers), a.name()))
+					agentNames(refusers), plural.Pick(len(refusers), "refuses", "refuse"), agentNames(refusers), a.name()))
 			}
 			if len(diallers) > 0 {
 				out = append(out, a.finding("it has no certificate, and %s %s only TLS: calls to it fail; give %s a certificate, or put %s back to ready",
-					agentNames(diallers), singularOrPlural(diallers, "dials", "dial"), a.name(), agentNames(diallers)))
+					agentNames(diallers), plural.Pick(len(diallers), "dials", "dial"), a.name(), agentNames(diallers)))
 			}
 			continue
 		case ended:
 			all := slices.Concat(refusers, diallers)
 			if all = unique(all); len(all) > 0 {
-				out = append(out, a.finding("its certificate expired on %s: %s %s it", day(a.CertNotAfter), agentNames(all), singularOrPlural(all, "refuses", "refuse")))
+				out = append(out, a.finding("its certificate expired on %s: %s %s it", day(a.CertNotAfter), agentNames(all), plural.Pick(len(all), "refuses", "refuse")))
 			}
 			continue
 		}
 		if a.Server && a.Certificate != "server" {
 			if verifiers := r.othersThat(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname }); len(verifiers) > 0 {
 				out = append(out, a.finding("its certificate is not a server's (role %s), and %s %s host names: calls to it fail",
-					a.Certificate, agentNames(verifiers), singularOrPlural(verifiers, "verifies", "verify")))
+					a.Certificate, agentNames(verifiers), plural.Pick(len(verifiers), "verifies", "verify")))
 			}
 		}
 		strangers := r.strangers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && a.Server || o.refuses && o.Server })
 		if len(strangers) > 0 {
-			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s), and %s RPC with it", agentNames(strangers), singularOrPlural(strangers, "does", "do"), a.CA, singularOrPlural(strangers, "refuses", "refuse")))
+			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s), and %s RPC with it", agentNames(strangers), plural.Pick(len(strangers), "does", "do"), a.CA, plural.Pick(len(strangers), "refuses", "refuse")))
 		}
 	}
 	return out

@@ -424,7 +424,7 @@ func TestWarnings(t *testing.T) {
 		"c7: other agents see it as down, but it may be running: repair what is broken, and force-leave it only if it does not come back then",
 		"s1: it serves the API in plaintext on 10.0.0.1:8500: set addresses.http (or client_addr) to 127.0.0.1, or ports.http = -1 with ports.https",
 		"s1: its clock is 2m1s off",
-		"s1: its certificate for HTTPS expired on 2026-05-01", "s1: a CA that it trusts expires in 1 days, on 2026-05-03",
+		"s1: its certificate for HTTPS expired on 2026-05-01", "s1: a CA that it trusts expires in 1 day, on 2026-05-03",
 		"s1: gossip with 10.0.0.9 failed (3 times, last 4 s ago): the peer's gossip is plaintext")
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -116,9 +117,9 @@ func (w *words) progressOf(s *wire.SecureSummary) {
 	case s.Done:
 		w.add(0, Span{Text: head}, Span{fmt.Sprintf("done. The agents have reached %q.", s.Target), Good})
 	case s.Step == s.Target:
-		w.say(0, fmt.Sprintf("%stakes the last step, %q. %d of %d agents have taken it.", head, s.Step, s.Taken, s.Agents))
+		w.say(0, fmt.Sprintf("%stakes the last step, %q. %s taken it.", head, s.Step, agentsHave(s.Taken, s.Agents)))
 	default:
-		w.say(0, fmt.Sprintf("%stakes the step %q, on the way to %q. %d of %d agents have taken it.", head, s.Step, s.Target, s.Taken, s.Agents))
+		w.say(0, fmt.Sprintf("%stakes the step %q, on the way to %q. %s taken it.", head, s.Step, s.Target, agentsHave(s.Taken, s.Agents)))
 	}
 	if len(s.Except) > 0 {
 		w.say(1, "It does not wait for "+strings.Join(s.Except, ", ")+" (-except).")
@@ -270,7 +271,7 @@ func (w *words) ladder(l *wire.EncryptionLadder, waits bool) {
 			safe = Span{"It is safe.", Good}
 		}
 		w.say(0, name+": "+how+l.Step+".")
-		next := Span{Text: fmt.Sprintf("The next step is %q: %s. %d of %d agents have done that.", l.Next, w.howToTake(l), l.AtNext, l.Agents)}
+		next := Span{Text: fmt.Sprintf("The next step is %q: %s. %s done that.", l.Next, w.howToTake(l), agentsHave(l.AtNext, l.Agents))}
 		if safe.Text == "" {
 			w.add(1, next)
 		} else {
@@ -352,4 +353,9 @@ func PlaintextSeen(r *wire.EncryptionRow) string {
 		out = append(out, text)
 	}
 	return strings.Join(out, ", ")
+}
+
+// agentsHave returns a text such as "1 of 3 agents has".
+func agentsHave(n, all int) string {
+	return fmt.Sprintf("%d of %s %s", n, plural.Count(all, "agent"), plural.Pick(n, "has", plural.Pick(all, "has", "have")))
 }

@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/plural"
 )
 
 //go:embed templates static
@@ -93,6 +95,7 @@ func New(cfg Config) (*UI, error) {
 
 // functions are for the templates.
 var functions = template.FuncMap{
+	"count": plural.Count[int],
 	"join":  strings.Join,
 	"days":  func(d time.Duration) int { return int(d / (24 * time.Hour)) },
 	"utc":   func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") },

@@ -18,6 +18,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -267,16 +268,17 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	}
 	switch {
 	case r.Strict:
-		say("Strict: all %d live members that were tested refuse plaintext, other keys and callers without a certificate.", len(live))
+		say("Strict: %s plaintext, other keys and callers without a certificate.",
+			plural.Pick(len(live), "the only live member that was tested refuses", "all "+plural.Count(len(live), "live member")+" that were tested refuse"))
 		if len(live) == 1 {
 			say("That is only this agent: it sees no other live member. If there should be others, lictor members shows why they are missing.")
 		}
 	case len(bad) > 0 || len(live) == 0:
-		say("Not strict: %d of %d live members: %s.", len(bad), len(live), nameList(slices.Sorted(maps.Keys(bad))))
+		say("Not strict: %d of %s: %s.", len(bad), plural.Count(len(live), "live member"), nameList(slices.Sorted(maps.Keys(bad))))
 	}
 	if len(unproven) > 0 {
-		say("Not proven: %d of %d live members passed all probes, but have not confirmed that their settings are strict: %s.",
-			len(unproven), len(live), nameList(slices.Sorted(maps.Keys(unproven))))
+		say("Not proven: %d of %s passed all probes, but %s settings are strict: %s.",
+			len(unproven), plural.Count(len(live), "live member"), plural.Pick(len(unproven), "has not confirmed that its", "have not confirmed that their"), nameList(slices.Sorted(maps.Keys(unproven))))
 	}
 	if len(absent) > 0 {
 		say("Not reachable, so not tested: %s.", nameList(absent))

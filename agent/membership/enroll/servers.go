@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -111,7 +112,7 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 			last = errors.New("there is no address to ask")
 		}
 		if s.Max > 0 && round >= s.Max {
-			return nil, none, fmt.Errorf("no server has answered in %d rounds: %w", round, cmp.Or(foreign, last))
+			return nil, none, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(foreign, last))
 		}
 		pause := s.pause(round)
 		s.Say(fmt.Sprintf("Trying again in %s", pause))

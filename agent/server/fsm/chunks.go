@@ -8,6 +8,8 @@ import (
 	"github.com/hashicorp/go-raftchunking/types"
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
+
+	"lictor/plural"
 )
 
 // A large command is written in pieces, each of which is a log entry. The extensions of an entry say which
@@ -32,7 +34,7 @@ func (p *pieces) join(entry *raft.Log) ([]byte, error) {
 	if all == nil {
 		// A stranger cannot write to the log, but a damaged number must not take all memory.
 		if info.NumChunks > maxPieces {
-			return nil, fmt.Errorf("%w: a command of %d pieces", ErrCorruptEntry, info.NumChunks)
+			return nil, fmt.Errorf("%w: a command of %s", ErrCorruptEntry, plural.Count(info.NumChunks, "piece"))
 		}
 		all = make([]*raftchunking.ChunkInfo, info.NumChunks)
 		p.store[info.OpNum] = all

@@ -6,6 +6,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/plural"
 )
 
 // maxDepth limits the nesting of a body.
@@ -81,7 +83,7 @@ func encodeWith(pool *sync.Pool, b []byte, v any) (_ []byte, err error) {
 func decodeWhole(b []byte, v any) error {
 	n, err := decodeWith(&decoders, b, v)
 	if err == nil && n != len(b) {
-		return fmt.Errorf("%d bytes too many", len(b)-n)
+		return fmt.Errorf("%s too many", plural.Count(len(b)-n, "byte"))
 	}
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lictor/agent/server/state"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -73,7 +74,7 @@ func (t MessageType) SaysWhoBelongs() bool {
 // CheckEntry returns an error if this program cannot apply a log entry. It does not decode the body.
 func CheckEntry(b []byte) error {
 	if len(b) < 2 {
-		return fmt.Errorf("%w: %d bytes", ErrCorruptEntry, len(b))
+		return fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
 	}
 	if t := MessageType(b[0]); b[1] != firstVersion && t&mayIgnore == 0 && !readable(t) && !unused(t) {
 		return unknown(t)
@@ -93,7 +94,7 @@ func newerVersion(b []byte) error {
 // open decodes the command of a log entry.
 func open(b []byte) (command, error) {
 	if len(b) < 2 {
-		return command{}, fmt.Errorf("%w: %d bytes", ErrCorruptEntry, len(b))
+		return command{}, fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
 	}
 	if b[1] == firstVersion {
 		return openFirst(b)

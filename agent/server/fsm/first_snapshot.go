@@ -12,6 +12,7 @@ import (
 	raftchunking "github.com/hashicorp/go-raftchunking"
 
 	"lictor/agent/server/state"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -244,7 +245,7 @@ func checkEnd(b []byte, count uint64, crc uint32) error {
 		return errors.New("the end has the wrong length")
 	}
 	if n := binary.BigEndian.Uint64(b); n != count {
-		return fmt.Errorf("%d records where there should be %d", count, n)
+		return fmt.Errorf("%s where there should be %d", plural.Count(count, "record"), n)
 	}
 	if sum := binary.BigEndian.Uint32(b[8:]); sum != crc {
 		return fmt.Errorf("checksum %08x where it should be %08x", crc, sum)

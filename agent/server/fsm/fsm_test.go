@@ -375,10 +375,10 @@ func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 		{"a type to ignore", edit(0, 0x80|77), ""},
 		{"a known type is not to be ignored", edit(0, 0x80|2), ""},
 		{"nothing", nil, "corrupt log entry: 0 bytes"},
-		{"a type only", good[:1], "corrupt log entry: 1 bytes"},
+		{"a type only", good[:1], "corrupt log entry: 1 byte"},
 		{"no body", good[:2], "corrupt log entry: type 2"},
 		{"half a body", good[:len(good)-3], "corrupt log entry: type 2"},
-		{"more than a body", append(bytes.Clone(good), 0), "corrupt log entry: type 2 of format 1: 1 bytes too many"},
+		{"more than a body", append(bytes.Clone(good), 0), "corrupt log entry: type 2 of format 1: 1 byte too many"},
 		{"a number for a body", append(bytes.Clone(good[:2]), 7), "corrupt log entry: type 2"},
 		{"an unknown operation", bytes.Replace(good, []byte("set"), []byte("sot"), 1), `unknown log entry: KVS operation "sot"`},
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -147,7 +148,7 @@ func (r familyRecord) withoutSecrets() any {
 	case *object:
 		return wire.HideSecrets(*v)
 	case *[]byte:
-		return fmt.Sprintf("%d bytes", len(*v))
+		return plural.Count(len(*v), "byte")
 	}
 	return r.value
 }

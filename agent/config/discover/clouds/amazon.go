@@ -9,6 +9,8 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials"
+
+	"lictor/plural"
 )
 
 // amazon finds machines of Amazon EC2. It has the same settings as the provider of
@@ -83,6 +85,6 @@ func (amazon) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 			break
 		}
 	}
-	l.Printf("found %d addresses in %s", len(addrs), cfg.Region)
+	l.Printf("found %s in %s", plural.Count(len(addrs), "address"), cfg.Region)
 	return addrs, nil
 }

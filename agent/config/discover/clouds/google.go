@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/oauth2"
 	oauth "golang.org/x/oauth2/google"
+
+	"lictor/plural"
 )
 
 // google finds machines of Google Cloud. It has the same settings as the provider of
@@ -95,7 +97,7 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 		}
 	}
 	slices.Sort(addrs)
-	l.Printf("found %d machines of project %q", len(addrs), project)
+	l.Printf("found %s of project %q", plural.Count(len(addrs), "machine"), project)
 	return addrs, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/gossip"
+	"lictor/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -155,7 +156,7 @@ func (k *Endpoints) mayRemove(ctx context.Context, req *wire.KeyringRequest) (*w
 		case r.Error != "":
 			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
 		case n > 0:
-			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %d nodes encrypt with it", n, r.NumNodes)
+			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 		default:
 			continue
 		}
