@@ -238,6 +238,9 @@ func (r *Router) Run(ctx context.Context) error {
 			r.rebalance(ctx)
 			r.askLeader(ctx)
 		case <-r.leaderLost:
+			if len(r.Servers(r.local)) < 2 {
+				continue // there is no choice yet, and the question that comes with the next server must not wait
+			}
 			r.askLeader(ctx)
 			select {
 			case <-ctx.Done():

@@ -3,7 +3,7 @@
 // Without -json, go test prints the result of a package only after those of all packages
 // before it: a run of minutes is silent for most of them. Progress prints a line when a
 // package starts, one when it has ended, and in between what it waits for. As go test does,
-// it prints the output of a test only if the test fails. The last line counts the tests that
+// it prints the output of a test only if the test fails, and repeats its messages at the end. The last line counts the tests that
 // passed, failed and were skipped, and says why. Its exit status is that of the command.
 //
 // With -runs, it repeats the command, and ends with a table of the tests that failed and of those
@@ -69,6 +69,7 @@ func progress(command []string, runs int, busy bool, w io.Writer) error {
 	}
 	s := newScreen(w, false)
 	err := run(command, s.show, s.wait)
+	fmt.Fprint(w, s.said.String())
 	s.line("%s", s.tally.summary())
 	return err
 }

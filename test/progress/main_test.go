@@ -17,7 +17,7 @@ func TestProgress(t *testing.T) {
 	}{
 		{good, 1, false, []string{`(?m)^ +\d+s  m/a$`, `(?m)^ +\d+s  m/a: ok, `, `  2 tests passed, 0 failed, 1 skipped \(TestAway: no moon\)\n$`}},
 		{bad, 1, true, []string{`(?m)^ +\d+s  m/a: ok, `, `b_test.go:4: why\n--- FAIL: TestBad`, `m/b: FAILED, `, `undefined: undefined`,
-			`  3 tests passed, 2 failed \(m/c; m/b TestBad\), 1 skipped .*\n$`}},
+			`\nTestBad: b_test.go:4: why\n +\d+s  3 tests passed, 2 failed \(m/c; m/b TestBad\), 1 skipped .*\n$`}},
 		{bad, 2, true, []string{`run 1 of 2: 3 tests passed, 2 failed`, `(?m)^ +2/2 +[\d.]+s +[\d.]+s  m/b TestBad$`,
 			`(?m)^ +0/2 .* m/a TestGood$`, `\n0 of 2 runs passed\n$`}},
 		{crash, 1, true, []string{`b_test.go:5: before\npanic: a goroutine\n`, `  0 tests passed, 1 failed \(m/b\)`}},

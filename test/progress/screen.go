@@ -18,6 +18,7 @@ type screen struct {
 	began   time.Time
 	running []string               // packages
 	output  map[test]*bytes.Buffer // of tests that run
+	said    strings.Builder        // the messages of tests that failed, without the logs of their agents
 	tally   *tally
 }
 
@@ -72,11 +73,23 @@ func (s *screen) show(e event) {
 		}
 		if e.Action == "fail" {
 			_, _ = s.w.Write(out)
+			s.keep(t, out)
 		}
 		delete(s.output, t)
 		s.tally.add(e, string(out))
 		if e.Test == "" {
 			s.end(e)
+		}
+	}
+}
+
+// keep notes the first and the last messages of a test that failed. Whoever sees only the end of the output needs them.
+func (s *screen) keep(t test, out []byte) {
+	const each = 4
+	said := slices.DeleteFunc(why.FindAll(out, -1), func(line []byte) bool { return bytes.Contains(line, []byte("---- log of ")) })
+	for i, line := range said {
+		if i < each || i >= len(said)-each {
+			fmt.Fprintf(&s.said, "%s: %.400s\n", t.name, bytes.TrimSpace(line))
 		}
 	}
 }

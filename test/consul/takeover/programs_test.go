@@ -24,7 +24,7 @@ type programs struct {
 	quiet   sync.RWMutex  // held by pause
 	sending chan struct{} // has a value for each request that begins, if somebody waits for it
 	crashed atomic.Bool   // a server was killed and is not back yet, so requests may fail
-	stops   atomic.Bool   // a leader of Consul is being stopped, so a write that it has begun may get no answer
+	stops   atomic.Bool   // a server of Consul that gets writes is being stopped, so one that it has begun may get no answer
 	holders atomic.Int32  // programs that hold the lock
 
 	mu           sync.Mutex          // guards the fields below
@@ -87,7 +87,7 @@ func (p *programs) await(n int) {
 	}
 }
 
-// do sends a request. It may fail only while a server has crashed, or if it is a write that a leader of Consul takes along.
+// do sends a request. It may fail only while a server has crashed, or if it is a write that a server of Consul takes along.
 func (p *programs) do(method, path, body string) (string, error) {
 	select {
 	case p.sending <- struct{}{}:
@@ -111,7 +111,7 @@ func (p *programs) do(method, path, body string) (string, error) {
 }
 
 // unknownEnd matches the errors of a write that may have been done. Nobody can send it again.
-var unknownEnd = regexp.MustCompile("EOF|connection reset|the server closed the connection|leadership lost while committing log|raft is already shutdown")
+var unknownEnd = regexp.MustCompile("EOF|connection reset|stream closed|the server closed the connection|leadership lost while committing log|raft is already shutdown")
 
 // String says how the requests have ended.
 func (p *programs) String() string {
@@ -180,16 +180,14 @@ func (p *programs) read(key string) (uint64, string, error) {
 	return found[0].ModifyIndex, string(found[0].Value), nil
 }
 
-// locker returns a function that takes a lock and releases it. All programs use the same lock.
+// locker returns a function that takes a lock and releases it. All programs use the same lock. A request that has failed can
+// still be done later, when a server has held it for the next leader: the program goes on with another session.
 func (p *programs) locker(name string) func(int) {
 	const key = "/v1/kv/exchange/lock"
-	session := p.m.write(p.m.client, http.MethodPut, "/v1/session/create", `{"Name": "`+name+`", "TTL": "600s", "LockDelay": "0s", "Node": "outside", "NodeChecks": ["up"]}`)
-	return func(n int) {
-		if n%20 == 0 {
-			p.do(http.MethodPut, "/v1/session/renew/"+session, "")
-		}
-		if got, err := p.do(http.MethodPut, key+"?acquire="+session, name); err != nil || got != "true" {
-			return
+	var session struct{ ID string }
+	use := func() error {
+		if got, err := p.do(http.MethodPut, key+"?acquire="+session.ID, name); err != nil || got != "true" {
+			return err
 		}
 		if p.holders.Add(1) != 1 {
 			p.m.Error("two programs hold the lock")
@@ -198,13 +196,25 @@ func (p *programs) locker(name string) func(int) {
 			p.m.Errorf("%s holds the lock, and its value is of %s", name, got)
 		}
 		p.holders.Add(-1)
-		for tried := 0; ; tried++ {
-			got, err := p.do(http.MethodPut, key+"?release="+session, name)
-			if err == nil && got != "true" && tried == 0 {
-				p.m.Errorf("%s has lost the lock", name)
-			}
-			if err == nil || p.m.Failed() {
+		got, err := p.do(http.MethodPut, key+"?release="+session.ID, name)
+		if err == nil && got != "true" {
+			p.m.Errorf("%s has lost the lock", name)
+		}
+		return err
+	}
+	return func(n int) {
+		if session.ID == "" {
+			b, err := p.do(http.MethodPut, "/v1/session/create", `{"Name": "`+name+`", "TTL": "600s", "LockDelay": "0s", "Node": "outside", "NodeChecks": ["up"]}`)
+			if err != nil || json.Unmarshal([]byte(b), &session) != nil {
 				return
+			}
+		}
+		if n%20 == 0 {
+			p.do(http.MethodPut, "/v1/session/renew/"+session.ID, "")
+		}
+		for err := use(); err != nil && !p.m.Failed(); {
+			if _, err = p.do(http.MethodPut, "/v1/session/destroy/"+session.ID, ""); err == nil {
+				session.ID = ""
 			}
 		}
 	}

@@ -144,7 +144,9 @@ func TestInterruptions(t *testing.T) {
 	}
 	p := startPrograms(m)
 	p.await(rand.IntN(40))
+	p.stops.Store(true) // the client has just started, and may not know the leader yet
 	m.exchange(lictor, first)
+	p.pause(func() { p.stops.Store(false) })
 	g = m.guide(m.client)
 	second := g.next()
 	g.interrupt()
