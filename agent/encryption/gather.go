@@ -284,12 +284,11 @@ func memberRow(m serf.Member) wire.EncryptionRow {
 	r.RefusesGossip, r.RefusesRPC, r.PlainAPI = t.RefusesGossip, t.RefusesRPC, t.PlainAPI
 	if t.NotAfter > 0 {
 		// The tag has only the day. The certificate may end at any time of that day.
-		// One that the agent renews is short, so assume the end of the day.
-		day := t.NotAfter
+		// One that the agent renews is short, so assume the last second of the day.
+		r.CertNotAfter = time.Unix(int64(t.NotAfter)*24*3600, 0).UTC()
 		if r.CertIssued = t.Issued; t.Issued {
-			day++
+			r.CertNotAfter = r.CertNotAfter.Add(24*time.Hour - time.Second)
 		}
-		r.CertNotAfter = time.Unix(int64(day)*24*3600, 0).UTC()
 	}
 	if t.PlaintextGossip {
 		r.PlaintextGossip = &wire.EncryptionSeen{AgoSeconds: -1}
