@@ -85,6 +85,9 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 				if slices.ContainsFunc(i.Checks, func(c *wire.HealthCheck) bool { return c.Status != wire.HealthPassing }) {
 					s.Failing++
 				}
+				if inMaintenance(i.Checks) {
+					s.Maintenance++
+				}
 			}
 		})
 	})

@@ -48,9 +48,8 @@ var healthCode = map[string]int{
 
 // state returns the state that a check counts as.
 func state(c *wire.HealthCheck) string {
-	id := wire.Fold(c.CheckID)
 	switch {
-	case id == wire.NodeMaint, strings.HasPrefix(id, wire.ServiceMaintPrefix):
+	case wire.IsMaintenance(c.CheckID):
 		return wire.HealthMaint
 	case c.Status == wire.HealthPassing, c.Status == wire.HealthWarning:
 		return c.Status

@@ -46,12 +46,13 @@ type serviceSummary struct {
 	ChecksCritical int
 
 	// These fields are only Lictor's. An instance has the worst state of its checks and those of its node.
-	InstancesPassing  int
-	InstancesWarning  int
-	InstancesCritical int
-	Since             string `json:",omitempty"` // see wire.HealthCheck
+	InstancesPassing     int
+	InstancesWarning     int
+	InstancesCritical    int
+	InstancesMaintenance int    `json:",omitempty"` // of the critical ones
+	Since                string `json:",omitempty"` // see wire.HealthCheck
 
-	worst wire.Trouble // of all instances
+	worst wire.Trouble // of the instances that are not in maintenance mode
 }
 
 func (a *API) uiServices(w http.ResponseWriter, r *request) error {
@@ -118,8 +119,18 @@ func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 	return out
 }
 
+// inMaintenance reports whether an instance with these checks, its own and those of its node, is in maintenance mode.
+func inMaintenance(checks []*wire.HealthCheck) bool {
+	return slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool { return c.Status != wire.HealthPassing && wire.IsMaintenance(c.CheckID) })
+}
+
 // addInstance counts an instance with these checks.
 func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
+	if inMaintenance(checks) {
+		s.InstancesCritical++
+		s.InstancesMaintenance++
+		return
+	}
 	var worst wire.Trouble
 	for _, c := range checks {
 		if c.Status != wire.HealthPassing {

@@ -42,9 +42,10 @@ type FailingNode struct {
 type FailingService struct {
 	Service string
 	Trouble
-	Instances int `json:",omitempty"` // how many there are; 0 if they were not counted
-	Failing   int `json:",omitempty"` // how many of them fail
-	OnNodes   int `json:",omitempty"` // how many nodes the checks are on, with those that are left out
+	Instances   int `json:",omitempty"` // how many there are; 0 if they were not counted
+	Failing     int `json:",omitempty"` // how many of them fail
+	Maintenance int `json:",omitempty"` // how many of those that fail are in maintenance mode
+	OnNodes     int `json:",omitempty"` // how many nodes the checks are on, with those that are left out
 
 	nodes map[string]bool // these nodes
 }
@@ -55,9 +56,23 @@ type FailingCheck struct {
 	Since                       string `json:",omitempty"`
 	Output, Notes               string
 	ServiceID                   string `json:",omitempty"`
+	Maintenance                 bool   `json:",omitempty"` // its node or its instance is in maintenance mode
 }
 
-// Add adds a check that does not pass. At most so many are kept. If there is no room, a critical check replaces another one.
+// weight returns how much a check tells a reader. During maintenance, the check with the reason tells most.
+func (c FailingCheck) weight() int {
+	switch {
+	case IsMaintenance(c.CheckID):
+		return 1
+	case c.Maintenance:
+		return 0
+	case c.Status != HealthCritical:
+		return 2
+	}
+	return 3
+}
+
+// Add adds a check that does not pass. At most so many are kept. If there is no room, it replaces one with less weight.
 func (t *Trouble) Add(c FailingCheck, most int) {
 	t.Note(c.Status, c.Since)
 	if len(t.Checks) < most {
@@ -65,9 +80,14 @@ func (t *Trouble) Add(c FailingCheck, most int) {
 		return
 	}
 	t.MoreChecks++
-	milder := slices.IndexFunc(t.Checks, func(kept FailingCheck) bool { return kept.Status != HealthCritical })
-	if milder >= 0 && c.Status == HealthCritical {
-		t.Checks[milder] = c
+	lightest := 0
+	for i, kept := range t.Checks {
+		if kept.weight() < t.Checks[lightest].weight() {
+			lightest = i
+		}
+	}
+	if len(t.Checks) > 0 && t.Checks[lightest].weight() < c.weight() {
+		t.Checks[lightest] = c
 	}
 }
 
@@ -99,11 +119,12 @@ const maxFailingChecks = 20
 // get the worst first.
 func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count func([]*FailingService)) *Failing {
 	nodes, services := map[string]*FailingNode{}, map[string]*FailingService{}
+	maintenance := MaintenanceOf(checks)
 	addTo := func(service string, c *HealthCheck) {
 		if services[service] == nil {
 			services[service] = &FailingService{Service: service}
 		}
-		services[service].Add(c.failing(), maxFailingChecks)
+		services[service].Add(c.failing(&maintenance), maxFailingChecks)
 	}
 	for _, c := range checks {
 		if c.ServiceID != "" {
@@ -113,7 +134,7 @@ func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count f
 		if nodes[c.Node] == nil {
 			nodes[c.Node] = &FailingNode{Node: c.Node, Services: []string{}}
 		}
-		nodes[c.Node].Add(c.failing(), maxFailingChecks)
+		nodes[c.Node].Add(c.failing(&maintenance), maxFailingChecks)
 	}
 	f := &Failing{Nodes: worstFirst(nodes, func(n *FailingNode) *Trouble { return &n.Trouble })}
 	setServices(f.Nodes)
@@ -129,8 +150,9 @@ func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count f
 	return f
 }
 
-func (c *HealthCheck) failing() FailingCheck {
-	return FailingCheck{Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Since: c.Since, Output: c.Output, Notes: c.Notes, ServiceID: c.ServiceID}
+func (c *HealthCheck) failing(m *Maintenance) FailingCheck {
+	return FailingCheck{Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Since: c.Since, Output: c.Output, Notes: c.Notes, ServiceID: c.ServiceID,
+		Maintenance: m.Covers(c.Node, c.ServiceID)}
 }
 
 // SetServices sets what runs on the node. A name may be there several times.

@@ -24,6 +24,7 @@ func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.D
 	for _, c := range seen.HealthChecks {
 		fails[key(c.Node, c.ServiceID)] = true
 	}
+	maintenance := wire.MaintenanceOf(seen.HealthChecks)
 	if err := call.FilterReply(&seen, req.Filter); err != nil {
 		return 0, err
 	}
@@ -48,6 +49,9 @@ func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.D
 				svc.Instances++
 				if fails[key(node, "")] || fails[key(node, id)] {
 					svc.Failing++
+				}
+				if maintenance.Covers(node, id) {
+					svc.Maintenance++
 				}
 			}
 		}

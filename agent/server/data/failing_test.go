@@ -2,6 +2,7 @@ package data_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"lictor/agent/server/servertest"
@@ -40,5 +41,13 @@ func TestFailing(t *testing.T) {
 	}
 	if got, want := fmt.Sprintf("%q", failing("Node == n1")), `["web warning 2 of 3"]`; got != want {
 		t.Errorf("with a filter: got %s, want %s", got, want)
+	}
+	servertest.AnswerTo[wire.Empty](t, e, "Catalog.Register", &wire.RegisterRequest{
+		Node: "n3", SkipNodeUpdate: true, Check: &wire.HealthCheck{CheckID: wire.NodeMaint, Status: wire.HealthCritical},
+	})
+	for _, s := range servertest.AnswerTo[wire.IndexedFailing](t, e, "Health.Failing", &wire.DCSpecificRequest{}).Services {
+		if s.Maintenance != 1 || slices.ContainsFunc(s.Checks, func(c wire.FailingCheck) bool { return c.Maintenance != (c.Node == "n3") }) {
+			t.Errorf("with n3 in maintenance mode: %+v", s)
+		}
 	}
 }
