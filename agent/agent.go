@@ -20,6 +20,7 @@ import (
 	"lictor/agent/config/discover"
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
 	"lictor/agent/httpapi/views"
@@ -97,6 +98,7 @@ type Agent struct {
 
 	cfg       atomic.Pointer[config.Config]
 	verifying sync.Mutex // held while VerifyEncryption runs
+	proofs    proof.Latest
 	life      lifecycle
 }
 

@@ -35,6 +35,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		EnableDebug:        cfg.HTTP.EnableDebug,
 		Pretty:             cfg.Node.Dev,
 		Metrics:            a.metrics.Memory,
+		Proofs:             &a.proofs,
 		Prometheus:         a.metrics.Gatherer(),
 		Data: httpapi.Data{
 			Datacenter:        cfg.Node.Datacenter,

@@ -62,6 +62,7 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	if err != nil {
 		return nil, err
 	}
+	a.proofs.Keep(cfg.Node.Datacenter, report)
 	a.log.Info("encryption verified from outside", "strict", report.Strict, "members", len(report.Members))
 	return report, nil
 }

@@ -132,6 +132,9 @@ type Config struct {
 	Metrics    *metrics.InmemSink
 	Prometheus prometheus.Gatherer // nil: off
 
+	// Proofs has the last verifications of the backend. The API adds those that it asks servers for. It may be nil.
+	Proofs *proof.Latest
+
 	// Pages serves the web pages, below PagesPath, such as /ui/. If it is nil, there are none.
 	Pages     http.Handler
 	PagesPath string

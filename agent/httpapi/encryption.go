@@ -1,9 +1,11 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"strconv"
 
+	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 )
 
@@ -31,6 +33,13 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.Encryp
 	if err != nil {
 		return rpcError(err)
 	}
-	a.writeJSON(w, r, status)
+	var verified *proof.Outcome
+	if !self { // it is about other agents, too
+		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
+	}
+	a.writeJSON(w, r, struct {
+		*wire.EncryptionStatus
+		Verified *proof.Outcome `json:",omitempty"`
+	}{status, verified})
 	return nil
 }

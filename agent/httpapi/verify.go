@@ -20,6 +20,7 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error
 	if err := json.Unmarshal(reply.Report, &report); err != nil {
 		return failure(http.StatusBadGateway, "datacenter %s has sent a report that cannot be read", dc)
 	}
+	a.cfg.Proofs.Keep(wire.Fold(dc), &report)
 	a.writeJSON(w, r, &report)
 	return nil
 }
