@@ -73,7 +73,8 @@ var arrows = []struct {
 	{"lictor/agent/services/registry", []string{"lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/atomicfile", "lictor/rpc/wire"}, "what is registered here does not know who registers it"},
 	{"lictor/agent/services/watches", []string{"lictor/agent/config/decode", "lictor/agent/httpapi/inprocess", "lictor/agent/services/script", "lictor/tlsutil"}, "a watch asks the API as any client does"},
 	{"lictor/agent/httpapi/inprocess", nil, "a handler is called, whatever it serves"},
-	{"lictor/agent/ui", []string{"lictor/agent/encryption", "lictor/agent/httpapi/inprocess", "lictor/rpc/wire", "lictor/tlsutil"}, "a page shows what the API gives to its visitor, and no more"},
+	{"lictor/docs", nil, "it is text"},
+	{"lictor/agent/ui", []string{"lictor/agent/encryption", "lictor/docs", "lictor/agent/httpapi/inprocess", "lictor/rpc/wire", "lictor/tlsutil"}, "a page shows what the API gives to its visitor, and no more"},
 	{"lictor/agent/dns", []string{"lictor/rpc/flight", "lictor/connlimit", "lictor/rpc"}, "it asks a source, and does not know whose"},
 	{"lictor/agent/localrpc/peercred", nil, "the kernel tells it all"},
 	{"lictor/agent/localrpc", []string{"lictor/agent/localrpc/peercred", "lictor/agent/telemetry/logs", "lictor/agent/members", "lictor/agent/encryption/proof", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
@@ -122,7 +123,7 @@ func TestImportsPointDown(t *testing.T) {
 	rooms := map[string]map[string]bool{} // by the folder that they are in
 	used := make([]bool, len(arrows))
 	for path, p := range ours {
-		for room := path; strings.Contains(room, "/"); {
+		for room := path; strings.Contains(room, "/") && path != "lictor/docs"; { // the manual is no room of the code
 			folder := room[:strings.LastIndex(room, "/")]
 			if rooms[folder] == nil {
 				rooms[folder] = map[string]bool{}

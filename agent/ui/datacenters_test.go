@@ -34,7 +34,7 @@ func TestEachPageStaysInItsDatacenter(t *testing.T) {
 		title     = regexp.MustCompile(`<title>(.*)</title>`)
 	)
 	tabs := map[string]bool{}
-	for _, page := range []string{"?", "services?", "services/web?", "cluster?", "nodes/c1?", "keys?", "keys/f/?", "keys/f/?delete&", "keys/f/a?", "encryption?", "access?"} {
+	for _, page := range []string{"?", "services?", "services/web?", "cluster?", "nodes?", "docs?", "docs/guides/dns.md?", "nodes/c1?", "keys?", "keys/f/?", "keys/f/?delete&", "keys/f/a?", "encryption?", "access?"} {
 		w := ask(u, near, "GET", page+"dc=dc2", nil, nil)
 		text := w.Body.String()
 		if names := theSwitch.FindString(text); w.Code != http.StatusOK || !regexp.MustCompile(`>dc1</a>.*aria-current="true">dc2</a>.*>dc3</a>`).MatchString(names) {

@@ -5,10 +5,10 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -56,22 +56,27 @@ type encryptionPage struct {
 	Certificates []certificate // the next ones to end
 	Issued       int           // certificates that agents renew by themselves
 	Refusals     []refusal
-	Proof        *proved
+	Proof        *proof.Outcome
 	MayProve     bool
+	Everywhere   bool // the page has agents of other datacenters, too
 }
 
 func (u *UI) encryption(v *visit, rest string) (any, error) {
 	if rest != "" {
 		return nil, failure{http.StatusNotFound, "There is no such page."}
 	}
-	var s wire.EncryptionStatus
+	var s struct {
+		wire.EncryptionStatus
+		Verified *proof.Outcome
+	}
 	if err := v.get("/v1/operator/encryption", nil, &s); err != nil {
 		return nil, err
 	}
 	p := &encryptionPage{
-		Words: encryption.Words(&s, u.cfg.Program), Rungs: rungs(s.Rows), Refusals: refusals(s.Rows),
-		Proof: u.proofs.last(v), MayProve: v.mayWrite() == nil,
+		Words: encryption.Words(&s.EncryptionStatus, u.cfg.Program), Rungs: rungs(s.Rows), Refusals: refusals(s.Rows),
+		Proof: s.Verified, MayProve: v.mayWrite() == nil,
 	}
+	p.Everywhere = slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != v.datacenter() })
 	p.Certificates, p.Issued = certificates(s.Rows)
 	p.Headline, p.Mood = headline(&s.Verdict)
 	if !s.Verdict.Strict && len(s.Verdict.Damage) == 0 && s.Verdict.Weakest != "" {
@@ -198,49 +203,13 @@ func refusals(rows []wire.EncryptionRow) []refusal {
 	return out
 }
 
-// proved is the result of a test of all agents.
-type proved struct {
-	Strict  bool
-	Verdict []string
-	At      time.Time
-}
-
-// proofs keeps the last result of each visitor, because not everybody may start a test.
-type proofs struct {
-	mu      sync.Mutex // guards results
-	results map[prover]*proved
-}
-
-// prover is a visitor who may test the agents. Those on the agent's machine who have no token count as one.
-type prover struct{ token, dc string }
-
-func (p *proofs) last(v *visit) *proved {
-	if v.mayWrite() != nil {
-		return nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.results[prover{v.token, v.dc}]
-}
-
-func (p *proofs) keep(v *visit, result *proved) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.results == nil || len(p.results) >= maxSessions {
-		p.results = map[prover]*proved{}
-	}
-	p.results[prover{v.token, v.dc}] = result
-}
-
 // prove tests the ports of all agents, as "lictor encryption verify" does.
 func (u *UI) prove(v *visit, _ string) (string, error) {
 	if err := v.mayWrite(); err != nil {
 		return "", err
 	}
-	result := &proved{At: time.Now()}
-	if err := v.call(http.MethodPut, "/v1/operator/encryption/verify", nil, "", result); err != nil {
+	if err := v.call(http.MethodPut, "/v1/operator/encryption/verify", nil, "", nil); err != nil {
 		return "", err
 	}
-	u.proofs.keep(v, result)
 	return u.address("encryption", "", v.dc) + "#proof", nil
 }

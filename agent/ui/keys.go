@@ -59,7 +59,8 @@ type keyValue struct {
 	Index   uint64
 	Flags   uint64
 	Session string
-	CRLF    bool // the lines of Text end in CR LF, which forms change to LF
+	Holder  *holder // of the lock; nil if there is none that the visitor may see
+	CRLF    bool    // the lines of Text end in CR LF, which forms change to LF
 }
 
 // Limits of what the page shows of a value, in bytes.
@@ -91,7 +92,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 	case query.Has("raw"):
 		var b []byte
 		err := v.get(keyPath+key, url.Values{"raw": {""}}, &b)
-		return download(b), err
+		return download{data: b}, err
 	case isValue(v, key):
 		value, err := u.value(v, key)
 		if err != nil {
@@ -216,6 +217,9 @@ func (u *UI) value(v *visit, key string) (*keyValue, error) {
 	}
 	e := list[0]
 	out := &keyValue{Key: key, Size: len(e.Value), Index: e.ModifyIndex, Flags: e.Flags, Session: e.Session}
+	if e.Session != "" {
+		out.Holder = v.holder(e.Session)
+	}
 	if isText(e.Value) {
 		out.CRLF = bytes.Contains(e.Value, []byte("\r\n"))
 		out.Text, out.Cut = string(e.Value[:min(len(e.Value), maxText)]), len(e.Value) > maxText

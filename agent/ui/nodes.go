@@ -3,9 +3,12 @@ package ui
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,27 +18,181 @@ import (
 	"lictor/rpc/wire"
 )
 
+// node is a node of a datacenter, as the catalog has it.
+type node struct {
+	Node, Address string
+	Meta          map[string]string
+	Checks        []check
+	Services      []nodeService
+}
+
+type nodeService struct {
+	ID, Service, Address string
+	Port                 int
+}
+
+// own returns the checks of the node itself.
+func (n *node) own() []check {
+	return slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" })
+}
+
+// health returns the worst state of the node's own checks. It is "" if the node is not an agent and has no checks.
+func (n *node) health() (status string, failed []check) {
+	own := n.own()
+	if len(own) == 0 {
+		return "", nil
+	}
+	return worst(own), failing(own)
+}
+
+// rpc returns the address of a server for RPC, or "" if the node is not a server.
+func (n *node) rpc() string {
+	for _, s := range n.Services {
+		if s.Service == wire.ConsulService {
+			return net.JoinHostPort(n.Address, strconv.Itoa(s.Port))
+		}
+	}
+	return ""
+}
+
+// version returns the version that the catalog has. Old agents of Consul have none there.
+func (n *node) version() string { return n.Meta["consul-version"] }
+
+func (n *node) isAgent() bool {
+	return n.version() != "" || slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth })
+}
+
+func (n *node) role() string {
+	switch {
+	case n.rpc() != "":
+		return "server"
+	case n.isAgent():
+		return "client"
+	}
+	return "not an agent"
+}
+
+// ownMeta returns the metadata without what agents set for other programs.
+func (n *node) ownMeta() map[string]string {
+	meta := maps.Clone(n.Meta)
+	maps.DeleteFunc(meta, func(name, _ string) bool { return strings.HasPrefix(name, "consul-") })
+	return meta
+}
+
+const nodesPath = "/v1/internal/ui/nodes"
+
+// catalog returns all nodes.
+func (v *visit) catalog() (nodes []node, err error) {
+	err = v.get(nodesPath, nil, &nodes)
+	for _, n := range nodes {
+		markMaintenance(n.Checks)
+	}
+	return nodes, err
+}
+
+// announcements returns what the agents that have not left say of themselves, by name. Gossip knows only those of the
+// datacenter of this agent.
+func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
+	if !v.atHome() {
+		return nil, nil
+	}
+	_, members, err := v.agents()
+	if err != nil && !denied(err) {
+		return nil, err
+	}
+	byName := map[string]*wire.EncryptionRow{}
+	for _, row := range encryption.Announced(members) {
+		byName[row.Node] = &row
+	}
+	return byName, nil
+}
+
+// nodesPage is the list of all nodes.
+type nodesPage struct {
+	Nodes         []nodeRow
+	Found, All    int
+	Before, After string
+}
+
+// IsList tells the template which of the two pages it shows.
+func (*nodesPage) IsList() bool { return true }
+func (*nodePage) IsList() bool  { return false }
+
+type nodeRow struct {
+	*node
+	Role, Version string
+	Status        string  // of its own checks; "" if it has none
+	Failed        []check // of its own
+}
+
+func (r nodeRow) Mood() string { return moods[r.Status] }
+
+func (r nodeRow) texts() []string {
+	texts := []string{r.Node, r.Address, r.Role, r.Version}
+	for _, s := range r.Services {
+		texts = append(texts, s.Service)
+	}
+	for name, value := range r.ownMeta() {
+		texts = append(texts, name+"="+value)
+	}
+	return texts
+}
+
+func (u *UI) nodes(v *visit, name string) (any, error) {
+	if name != "" {
+		return u.node(v, name)
+	}
+	all, err := v.catalog()
+	if err != nil {
+		return nil, err
+	}
+	agents, err := v.announcements()
+	if err != nil {
+		return nil, err
+	}
+	list := make([]nodeRow, len(all))
+	for i := range all {
+		n := &all[i]
+		list[i] = nodeRow{node: n, Role: n.role(), Version: n.version()}
+		list[i].Status, list[i].Failed = n.health()
+		if a := agents[n.Node]; a != nil {
+			list[i].Version = cmp.Or(a.Build, n.version())
+		}
+	}
+	list = search(v, list)
+	slices.SortFunc(list, func(a, b nodeRow) int {
+		return cmp.Or(byState(a.Status, b.Status), trueFirst(a.Role == "server", b.Role == "server"), strings.Compare(a.Node, b.Node))
+	})
+	p := &nodesPage{All: len(all), Found: len(list)}
+	p.Nodes, p.Before, p.After = turn(v.r.URL, list)
+	return p, nil
+}
+
 // nodePage is a node with everything that runs on it.
 type nodePage struct {
 	Name, Address, Version string
 	Status                 string // the worst of all checks; "" if there are none
-	Server                 bool
+	Role                   string
 	Round                  string              // round-trip time from this agent; "" if it is unknown
 	Agent                  *wire.EncryptionRow // what the agent announces; nil if this agent does not know it
 	Failed                 []check             // of the node and its services
 	Checks                 []check             // of the node itself
 	Services               []onNode
 	Meta                   map[string]string
+	Sessions               []holder
+	NoSessions             string // why they are not known
+	Before, After          string // of Sessions
 }
 
 func (p *nodePage) Mood() string { return moods[p.Status] }
 
 // CertificateMood returns the class for the time that is left for a certificate that nobody renews by itself.
 func (p *nodePage) CertificateMood() string {
-	if p.Agent.CertIssued {
+	left := time.Until(p.Agent.CertNotAfter)
+	if p.Agent.CertIssued && left > 0 {
 		return "good"
 	}
-	return moodOfCertificate(p.Agent, time.Until(p.Agent.CertNotAfter))
+	return moodOfCertificate(p.Agent, left)
 }
 
 // onNode is an instance of a service on the node.
@@ -45,12 +202,14 @@ func (s onNode) Mood() string { return moods[s.Status] }
 
 const nodePath = "/v1/internal/ui/node/"
 
-func nodeNews(_ *visit, name string) (string, url.Values) { return nodePath + name, without("Node") }
+func nodesNews(_ *visit, name string) (string, url.Values) {
+	if name != "" {
+		return nodePath + name, without("Node")
+	}
+	return nodesPath, without("Node")
+}
 
 func (u *UI) node(v *visit, name string) (any, error) {
-	if name == "" {
-		return nil, failure{http.StatusNotFound, "There is no such page. The page Cluster has a link to each node."}
-	}
 	var n node
 	switch err := v.get(nodePath+name, nil, &n); {
 	case statusOf(err) == http.StatusNotFound && v.Filtered:
@@ -60,39 +219,31 @@ func (u *UI) node(v *visit, name string) (any, error) {
 	case err != nil:
 		return nil, err
 	}
-	p := &nodePage{Name: n.Node, Address: n.Address, Version: n.Meta["consul-version"], Server: n.rpc() != "", Meta: map[string]string{}}
+	markMaintenance(n.Checks)
+	p := &nodePage{Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.ownMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.own())}
 	if len(n.Checks) > 0 {
-		p.Status = worst(n.Checks)
+		p.Status = worstFirst(n.Checks)[0].counts()
 	}
-	own := n.own()
-	p.Failed = failing(n.Checks)
-	p.Checks = slices.Concat(failing(own), slices.DeleteFunc(own, func(c check) bool { return c.Status != wire.HealthPassing }))
 	for _, s := range n.Services {
 		checks := slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" && c.ServiceID != s.ID })
 		p.Services = append(p.Services, onNode{s.ID, s.Service, hostPort(cmp.Or(s.Address, n.Address), s.Port), worst(checks)})
 	}
-	slices.SortFunc(p.Services, func(a, b onNode) int { return cmp.Or(strings.Compare(a.Mood(), b.Mood()), strings.Compare(a.ID, b.ID)) })
-	for name, value := range n.Meta {
-		if !strings.HasPrefix(name, "consul-") { // those that agents set for other programs
-			p.Meta[name] = value
-		}
+	slices.SortFunc(p.Services, func(a, b onNode) int { return cmp.Or(byState(a.Status, b.Status), strings.Compare(a.ID, b.ID)) })
+	sessions, err := v.holdersOn(n.Node)
+	if err != nil {
+		p.NoSessions = err.Error()
 	}
-	if !v.atHome() {
-		return p, nil // what follows is only known of this datacenter
-	}
-	_, members, err := v.agents()
-	if err != nil && !denied(err) {
+	p.Sessions, p.Before, p.After = turn(v.r.URL, sessions)
+	agents, err := v.announcements()
+	if err != nil {
 		return nil, err
 	}
-	for _, row := range encryption.Announced(members) { // without agents that have left
-		if row.Node == n.Node {
-			p.Agent = &row
-		}
-	}
-	if p.Agent != nil {
+	if p.Agent = agents[n.Node]; p.Agent != nil {
 		p.Version = cmp.Or(p.Agent.Build, p.Version)
 	}
-	p.Round = v.distance(n.Node)
+	if v.atHome() {
+		p.Round = v.distance(n.Node)
+	}
 	return p, nil
 }
 

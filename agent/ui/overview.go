@@ -30,6 +30,9 @@ type overview struct {
 	Services, Nodes         []trouble
 	MoreServices, MoreNodes int // that are not shown
 	NodesNotRead            int // of Nodes: services that fail only because they run there are missing
+
+	Maintenance     []trouble // nodes, then services. None of them is in Nodes or Services
+	MoreMaintenance int
 }
 
 // Count returns the number of things that are not healthy.
@@ -54,10 +57,46 @@ type trouble struct {
 	Checks                       []check
 	MoreChecks                   int // that fail and are not in Checks
 	Instances, Failing           int
+	Maintenance                  int // instances; withoutMaintenance takes them out of Failing
 	Services                     []string
 }
 
 func (t trouble) Mood() string { return moods[t.Status] }
+
+// withoutMaintenance returns the troubles that nobody has wanted, the worst first, each with the state and the checks
+// that are not about maintenance. It adds the others to p.Maintenance.
+func (p *overview) withoutMaintenance(all []trouble) (outages []trouble) {
+	for _, t := range all {
+		// Older servers mark no check, and may have left out a failure in favour of maintenance.
+		unsure := t.Service != "" && t.MoreChecks > 0 && !slices.ContainsFunc(t.Checks, func(c check) bool { return c.Maintenance })
+		markMaintenance(t.Checks)
+		checks := failing(t.Checks)
+		unwanted := slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.Maintenance })
+		t.Failing -= t.Maintenance
+		switch {
+		case unsure || len(unwanted) == len(checks):
+			outages = append(outages, t)
+		case len(unwanted) == 0 || t.Maintenance > 0 && t.Failing == 0:
+			t.Status, t.Checks = wire.HealthMaint, slices.DeleteFunc(checks, func(c check) bool { return !c.Maintenance })
+			t.Maintenance, t.Since = t.Maintenance+t.Failing, t.Checks[0].Since
+			p.Maintenance = append(p.Maintenance, t)
+		default:
+			var state wire.Trouble
+			for _, c := range unwanted {
+				state.Note(c.Status, c.Since)
+			}
+			t.Status, t.Since, t.Checks, t.MoreChecks = state.Status, state.Since, unwanted, 0 // those that are left out weigh less
+			outages = append(outages, t)
+		}
+	}
+	slices.SortStableFunc(outages, func(a, b trouble) int { return byState(a.Status, b.Status) })
+	return outages
+}
+
+// first returns the troubles that the page shows, and the number of the others.
+func first(all []trouble) (list []trouble, more int) {
+	return all[:min(len(all), maxTroubles)], max(0, len(all)-maxTroubles)
+}
 
 // maxReasons is how many checks the front page shows of one node or service, so that all troubles fit on a screen.
 const maxReasons = 3
@@ -88,8 +127,10 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 		}
 		p.Silent = err.Error() // gossip still knows something
 	}
-	p.Services, p.Nodes = f.Services[:min(len(f.Services), maxTroubles)], f.Nodes[:min(len(f.Nodes), maxTroubles)]
-	p.MoreServices, p.MoreNodes, p.NodesNotRead = len(f.Services)-len(p.Services), len(f.Nodes)-len(p.Nodes), f.NodesNotRead
+	p.Nodes, p.MoreNodes = first(p.withoutMaintenance(f.Nodes))
+	p.Services, p.MoreServices = first(p.withoutMaintenance(f.Services))
+	p.Maintenance, p.MoreMaintenance = first(p.Maintenance)
+	p.NodesNotRead = f.NodesNotRead
 	var leader string
 	if p.Silent == "" { // the page is worth reading without this answer, too
 		v.get("/v1/status/leader", nil, &leader)

@@ -19,29 +19,31 @@ type serviceRow struct {
 	Name                                                                 string
 	Tags, Nodes                                                          []string
 	InstanceCount, InstancesPassing, InstancesWarning, InstancesCritical int
+	InstancesMaintenance                                                 int    // of the critical ones
 	Since                                                                string // when the service got its state; "" if it passes, or if that is unknown
 }
 
-// Mood returns the worst state of the instances.
-func (s serviceRow) Mood() string {
-	switch {
-	case s.InstancesCritical > 0:
-		return "bad"
-	case s.InstancesWarning > 0:
-		return "fair"
-	}
-	return "good"
-}
+// Broken returns how many instances are critical without being in maintenance mode.
+func (s serviceRow) Broken() int { return s.InstancesCritical - s.InstancesMaintenance }
 
 // Status returns the worst state of the instances.
 func (s serviceRow) Status() string {
-	return map[string]string{"bad": wire.HealthCritical, "fair": wire.HealthWarning, "good": wire.HealthPassing}[s.Mood()]
+	switch {
+	case s.Broken() > 0:
+		return wire.HealthCritical
+	case s.InstancesWarning > 0:
+		return wire.HealthWarning
+	case s.InstancesMaintenance > 0:
+		return wire.HealthMaint
+	}
+	return wire.HealthPassing
 }
+
+func (s serviceRow) Mood() string { return moods[s.Status()] }
 
 type servicesPage struct {
 	Services   []serviceRow
 	Found, All int
-	Status     string
 	Before     string // address of the page before; "" if there is none
 	After      string
 }
@@ -70,24 +72,33 @@ func (u *UI) services(v *visit, name string) (any, error) {
 	if err := v.get("/v1/internal/ui/services", nil, &all); err != nil {
 		return nil, err
 	}
-	q := v.r.URL.Query()
-	p := &servicesPage{All: len(all), Status: q.Get("status")}
-	words := strings.Fields(strings.ToLower(q.Get("q")))
-	list := slices.DeleteFunc(all, func(s serviceRow) bool {
-		return p.Status != "" && s.Mood() != p.Status || slices.ContainsFunc(words, func(w string) bool { return !s.matches(w) })
-	})
-	slices.SortFunc(list, func(a, b serviceRow) int { // "bad" sorts before "fair", and that before "good"
-		return cmp.Or(strings.Compare(a.Mood(), b.Mood()), strings.Compare(a.Name, b.Name))
+	p := &servicesPage{All: len(all)}
+	list := search(v, all)
+	slices.SortFunc(list, func(a, b serviceRow) int {
+		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Name, b.Name))
 	})
 	p.Found = len(list)
 	p.Services, p.Before, p.After = turn(v.r.URL, list)
 	return p, nil
 }
 
-// matches reports whether a word is in the name, a tag or the name of a node.
-func (s serviceRow) matches(word string) bool {
-	in := func(text string) bool { return strings.Contains(strings.ToLower(text), word) }
-	return in(s.Name) || slices.ContainsFunc(s.Tags, in) || slices.ContainsFunc(s.Nodes, in)
+func (s serviceRow) texts() []string { return slices.Concat([]string{s.Name}, s.Tags, s.Nodes) }
+
+// row is a line of a list with a search form.
+type row interface {
+	Mood() string
+	texts() []string // in which the search looks
+}
+
+// search removes the rows that lack the state or one of the words of the search form.
+func search[R row](v *visit, rows []R) []R {
+	q := v.r.URL.Query()
+	mood, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
+	return slices.DeleteFunc(rows, func(r R) bool {
+		return mood != "" && r.Mood() != mood || slices.ContainsFunc(words, func(word string) bool {
+			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
+		})
+	})
 }
 
 // turn returns the page of a list that an address asks for, and the addresses of the pages before and after it.
@@ -141,7 +152,8 @@ type servicePage struct {
 	Name          string
 	Mood          string // of the worst instance
 	Count         int
-	Failing       int // instances
+	Failing       int // instances, without those in maintenance mode
+	Maintenance   int
 	Instances     []instance
 	Before, After string
 	DNS, Dig      string
@@ -157,15 +169,18 @@ func (u *UI) service(v *visit, name string) (any, error) {
 		return nil, failure{http.StatusNotFound, fmt.Sprintf("There is no service %q.", name)}
 	}
 	for _, i := range list {
-		slices.SortStableFunc(i.Checks, func(a, b check) int { return strings.Compare(a.Mood(), b.Mood()) })
+		markMaintenance(i.Checks)
+		worstFirst(i.Checks)
 	}
 	slices.SortFunc(list, func(a, b instance) int {
-		return cmp.Or(strings.Compare(a.Mood(), b.Mood()), strings.Compare(a.Node.Node, b.Node.Node), strings.Compare(a.Service.ID, b.Service.ID))
+		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Node.Node, b.Node.Node), strings.Compare(a.Service.ID, b.Service.ID))
 	})
 	p := &servicePage{Name: name, Mood: list[0].Mood(), Count: len(list)}
 	for _, i := range list {
-		if i.Mood() != "good" {
+		if status := i.Status(); isOutage(status) {
 			p.Failing++
+		} else if status == wire.HealthMaint {
+			p.Maintenance++
 		}
 	}
 	p.Instances, p.Before, p.After = turn(v.r.URL, list)

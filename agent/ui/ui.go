@@ -1,5 +1,5 @@
-// Package ui has the web pages of an agent: what is not healthy in the cluster, its agents, services and keys, and how it
-// encrypts.
+// Package ui has the web pages of an agent: what is not healthy in the cluster, its agents, services and keys, how it
+// encrypts, and the manual.
 //
 // A page is made on the agent, and can be read without JavaScript. It shows only what the agent's HTTP API gives to the
 // visitor, and of agents that it names as gone, the time. No page loads anything from other machines.
@@ -25,6 +25,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/plural"
+	"lictor/rpc/wire"
 )
 
 //go:embed templates static
@@ -51,7 +52,6 @@ type UI struct {
 	log      hclog.Logger
 	pages    []*page // in the order of the menu
 	sessions sessions
-	proofs   proofs
 
 	datacenters atomic.Value // []string: the last answer of the servers
 }
@@ -68,20 +68,21 @@ type page struct {
 	// if there is none.
 	news  func(v *visit, rest string) (path string, query url.Values)
 	every time.Duration // the longest time between two looks, while somebody watches; 0: the page does not change
-	in    string        // the page of the menu to which this one belongs; "" if it is in the menu itself
+	guide string        // the file in docs/guides that explains its subject; "" if there is none
 }
 
 // New returns a UI. It returns an error only if a template is wrong.
 func New(cfg Config) (*UI, error) {
 	u := &UI{cfg: cfg, log: cfg.Log}
 	u.pages = []*page{
-		{name: "", title: "Overview", load: u.overview, act: u.prove, news: failingNews, every: 10 * time.Second},
-		{name: "services", title: "Services", load: u.services, news: servicesNews, every: 30 * time.Second},
-		{name: "cluster", title: "Cluster", load: u.cluster, news: clusterNews, every: 10 * time.Second},
-		{name: "nodes", title: "Node", load: u.node, news: nodeNews, every: 10 * time.Second, in: "cluster"},
-		{name: "keys", title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second},
-		{name: "encryption", title: "Encryption", load: u.encryption, act: u.prove, every: 5 * time.Second},
-		{name: "access", title: "Access", load: u.access, act: u.changeLogin},
+		{name: "", title: "Overview", load: u.overview, act: u.prove, news: failingNews, every: 10 * time.Second, guide: "web-pages.md"},
+		{name: "services", title: "Services", load: u.services, news: servicesNews, every: 30 * time.Second, guide: "dns.md"},
+		{name: "nodes", title: "Nodes", load: u.nodes, news: nodesNews, every: 10 * time.Second, guide: "web-pages.md"},
+		{name: "cluster", title: "Cluster", load: u.cluster, news: nodesNews, every: 10 * time.Second, guide: "servers.md"},
+		{name: "keys", title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second, guide: "web-pages.md"},
+		{name: "encryption", title: "Encryption", load: u.encryption, act: u.prove, every: 5 * time.Second, guide: "encryption.md"},
+		{name: "access", title: "Access", load: u.access, act: u.changeLogin, guide: "access-control.md"},
+		{name: "docs", title: "Guides", load: u.guides},
 	}
 	for _, p := range u.pages {
 		var err error
@@ -179,7 +180,7 @@ type shown struct {
 
 // Title, Current and the others are for the templates.
 func (s shown) Title() string   { return s.Page.title }
-func (s shown) Current() string { return cmp.Or(s.Page.in, s.Page.name) }
+func (s shown) Current() string { return s.Page.name }
 func (s shown) Config() Config  { return s.cfg }
 
 // Tab returns the title of the browser's tab. What differs most between tabs comes first. Contents that have a method
@@ -204,6 +205,12 @@ func (s shown) Link(page, name string, params ...string) string {
 
 // ToKey returns the address of a key or a folder, with more parameters.
 func (s shown) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
+
+// ToState returns the address of a list with only the rows of one class.
+func (s shown) ToState(page, mood string) string {
+	to, query, _ := strings.Cut(s.To(page), "?")
+	return to + "?" + strings.TrimSuffix("status="+mood+"&"+query, "&")
+}
 
 // ToService and ToNode return the address of a service and of a node.
 func (s shown) ToService(name string) string    { return s.address("services", name, s.DC) }
@@ -250,9 +257,9 @@ func (s shown) File(name string) (string, error) {
 	return fmt.Sprintf("%sstatic/%s?%08x", s.cfg.Path, name, crc32.ChecksumIEEE(b)), err
 }
 
-// States returns the states that a list of services can be filtered by, and Status the chosen one.
+// States returns the states that a list can be filtered by, and Status the chosen one.
 func (s shown) States() []struct{ Value, Text string } {
-	return []struct{ Value, Text string }{{"good", "passing"}, {"fair", "warning"}, {"bad", "critical"}}
+	return []struct{ Value, Text string }{{"good", "passing"}, {"fair", "warning"}, {"bad", "critical"}, {"planned", "maintenance"}}
 }
 
 func (s shown) Status() string { return s.Visitor.r.URL.Query().Get("status") }
@@ -260,9 +267,6 @@ func (s shown) Status() string { return s.Visitor.r.URL.Query().Get("status") }
 // Nav returns the pages, in order.
 func (s shown) Nav() (list []struct{ Name, Title string }) {
 	for _, p := range s.pages {
-		if p.in != "" {
-			continue
-		}
 		list = append(list, struct{ Name, Title string }{p.name, p.title})
 	}
 	return list
@@ -288,15 +292,20 @@ func (u *UI) load(v *visit, p *page, rest string) (s shown, err error) {
 	return s, err
 }
 
-// download is a page that the browser saves and does not show.
-type download []byte
+// download is what a page sends in place of HTML. The browser saves it, unless it has a type.
+type download struct {
+	contentType string
+	data        []byte
+}
 
 func (u *UI) show(w http.ResponseWriter, v *visit, p *page, rest string) {
 	s, err := u.load(v, p, rest)
-	if b, ok := s.Content.(download); ok {
-		w.Header().Set("Content-Type", "application/octet-stream")
-		w.Header().Set("Content-Disposition", "attachment")
-		w.Write(b)
+	if d, ok := s.Content.(download); ok {
+		w.Header().Set("Content-Type", cmp.Or(d.contentType, "application/octet-stream"))
+		if d.contentType == "" {
+			w.Header().Set("Content-Disposition", "attachment")
+		}
+		w.Write(d.data)
 		return
 	}
 	u.write(w, s, statusOf(err))
@@ -356,7 +365,7 @@ func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
 		u.fail(w, v, p, failure{http.StatusBadRequest, "The form could not be read: " + err.Error()})
 		return
 	}
-	v.w, v.dc = w, cmp.Or(v.r.PostForm.Get("dc"), v.dc)
+	v.w, v.dc = w, cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
 	to, err := p.act(v, rest)
 	if err != nil {
 		u.fail(w, v, p, err)

@@ -258,7 +258,7 @@ func TestOverviewOfAnotherDatacenter(t *testing.T) {
 func TestWayBackFromAnotherDatacenter(t *testing.T) {
 	u, a := pagesOf(t, small())
 	for page, c := range map[string]struct{ broken, back string }{
-		"?dc=dc2": {"/v1/health/failing", "/ui/"}, "cluster?dc=dc2": {"/v1/internal/ui/nodes", "/ui/cluster"}, "nodes/x?dc=dc2": {"/v1/internal/ui/node/x", "/ui/cluster"},
+		"?dc=dc2": {"/v1/health/failing", "/ui/"}, "cluster?dc=dc2": {"/v1/internal/ui/nodes", "/ui/cluster"}, "nodes/x?dc=dc2": {"/v1/internal/ui/node/x", "/ui/nodes"},
 	} {
 		a.broken = c.broken
 		wants(t, ask(u, near, "GET", page, nil, nil), "No cluster leader", `<a href="`+c.back+`">Go back to dc1</a>`)
@@ -280,7 +280,7 @@ func TestNodePage(t *testing.T) {
 	a.answers["GET /v1/coordinate/node/n1"] = `[{"Coord":{"Vec":[0],"Height":0.001}}]`
 	a.answers["GET /v1/coordinate/node/c1"] = `[{"Coord":{"Vec":[0.01],"Height":0.001}}]`
 	wants(t, ask(u, near, "GET", "nodes/c1", nil, nil), "192.0.2.2", "client", "12ms from n1", `<a href="/ui/services/web">web</a> <span class="quiet">web-1</span>`, "<code>refused</code>", "<dt>rack</dt><dd>7</dd>",
-		`<a href="/ui/cluster" aria-current="page">`)
+		`<a href="/ui/nodes" aria-current="page">`)
 	// An agent that has left stays in the catalog until the leader removes it.
 	a.answers["GET /v1/internal/ui/node/old"] = `{"Node":"old","Address":"192.0.2.3"}`
 	wants(t, ask(u, near, "GET", "nodes/old", nil, nil), "<h1>old</h1>")
@@ -486,7 +486,7 @@ func large() map[string]string {
 
 func BenchmarkLargeCluster(b *testing.B) {
 	u, _ := pagesOf(b, large())
-	for _, page := range []string{"services", "cluster"} {
+	for _, page := range []string{"services", "nodes", "cluster"} {
 		b.Run(page, func(b *testing.B) {
 			for b.Loop() {
 				if w := ask(u, near, "GET", page, nil, nil); w.Code != http.StatusOK {

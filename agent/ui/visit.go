@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/inprocess"
+	"lictor/rpc/wire"
 )
 
 // visit is one request of a visitor.
@@ -32,7 +33,7 @@ type visit struct {
 }
 
 func (u *UI) visit(r *http.Request) *visit {
-	v := &visit{u: u, r: r, dc: r.URL.Query().Get("dc")}
+	v := &visit{u: u, r: r, dc: wire.Fold(r.URL.Query().Get("dc"))}
 	if c, err := r.Cookie(v.cookieName()); err == nil {
 		v.login = c.Value
 		// A page that is only open does not keep the session alive.

@@ -86,12 +86,18 @@ type browser struct {
 // or asked anybody but the agent.
 func open(t testing.TB, a *harness.Agent) *browser {
 	t.Helper()
+	return openAt(t, "http://"+a.Addr(harness.HTTPPort))
+}
+
+// openAt is open for the address of a proxy.
+func openAt(t testing.TB, root string) *browser {
+	t.Helper()
 	ctx, err := chromium()
 	if errors.Is(err, exec.ErrNotFound) {
 		t.Skip("there is no Chromium on this machine: install the package chromium to test the web pages")
 	}
 	must(t, err)
-	b := &browser{t: t, root: "http://" + a.Addr(harness.HTTPPort)}
+	b := &browser{t: t, root: root}
 	var cancel context.CancelFunc
 	b.ctx, cancel = chromedp.NewContext(ctx, chromedp.WithNewBrowserContext(), chromedp.WithListener(func(ev any) {
 		switch ev := ev.(type) {

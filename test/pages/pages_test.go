@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -53,7 +57,7 @@ func TestPages(t *testing.T) {
 	_, client := start(t)
 	for name, test := range map[string]func(*testing.T, *harness.Agent){
 		"contents": contents, "from the front page to a node": clicks, "following the cluster": following, "keys": keysInForms, "folders": folders,
-		"forms of other sites": otherSites, "phone": phone,
+		"forms of other sites": otherSites, "phone": phone, "maintenance and locks": maintenanceAndLocks, "proof": proofOfTheCommand, "a proxy": behindAProxy,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -68,7 +72,8 @@ func contents(t *testing.T, client *harness.Agent) {
 		"":                                 {"1 server and 1 client", "The leader is server", "Not all traffic is encrypted yet", "printer", "critical", "stranger" + script},
 		"?dc=dc1":                          {"The leader is server"},
 		"encryption":                       {"The next step", "lictor secure", "server", "client"},
-		"cluster":                          {"server", "leader", "client", "stranger" + script, "paper"},
+		"cluster":                          {"server", "leader", "1 client and 1 node without an agent", "stranger" + script, "paper"},
+		"nodes":                            {"server", "client", "lictor-", "stranger" + script, "192.0.2.1" + script},
 		"nodes/client":                     {"client", "gossip plain", "web" + script},
 		"nodes/stranger" + escaped(script): {"192.0.2.1" + script, "not an agent", "paper", "printer"},
 		"nodes/none":                       {`There is no node "none"`},
@@ -112,7 +117,7 @@ func clicks(t *testing.T, client *harness.Agent) {
 	b.reads("1 server and 1 client")
 	b.click("server")
 	b.reads("Role", "Certificate", "none")
-	b.click("Cluster")
+	b.click("Nodes")
 	b.click("client")
 	b.reads("Role", "client", "gossip plain")
 	b.click("Services")
@@ -125,7 +130,7 @@ func clicks(t *testing.T, client *harness.Agent) {
 func phone(t *testing.T, client *harness.Agent) {
 	b := open(t, client)
 	b.do(chromedp.EmulateViewport(360, 740))
-	for _, page := range []string{"", "services", "services/printer", "cluster", "nodes/client", "keys/folder/", "encryption", "access"} {
+	for _, page := range []string{"", "services", "services/printer", "cluster", "nodes", "nodes/client", "docs", "keys/folder/", "encryption", "access"} {
 		b.visit(page)
 		if wide := eval[string](b, `[...document.querySelectorAll("body *")].filter((e) => e.checkVisibility() && !e.closest(".skip, thead") && e.getBoundingClientRect().right > innerWidth)
 			.map((e) => e.outerHTML.slice(0, 200)).join("\n")`); wide != "" {
@@ -250,6 +255,79 @@ func folders(t *testing.T, client *harness.Agent) {
 	if left, err := client.Get("/v1/kv/old?keys"); err != nil || string(left) != `["older"]` {
 		t.Errorf("%v, and what is left is %s", err, left)
 	}
+}
+
+func maintenanceAndLocks(t *testing.T, client *harness.Agent) {
+	put(t, client, "/v1/agent/service/register", keys{"Name": "resting"})
+	put(t, client, "/v1/agent/service/maintenance/resting?enable=true&reason=new+disk"+escaped(script), nil)
+	b := open(t, client)
+	b.visit("")
+	b.reads("In maintenance", "resting", "new disk"+script)
+	if text := eval[string](b, `document.querySelector(".card.planned").innerText`); !strings.Contains(text, "1 of 1 instance") {
+		t.Errorf("in maintenance is: %s", text)
+	}
+
+	var session struct{ ID string }
+	answer, err := client.Do("PUT", "/v1/session/create", []byte(`{"Name":"backup"}`))
+	must(t, errors.Join(err, json.Unmarshal(answer, &session)))
+	put(t, client, "/v1/kv/lock?acquire="+session.ID, nil)
+	b.visit("keys/lock")
+	b.click("backup on client")
+	b.reads("Sessions", session.ID, "if serfHealth fails")
+}
+
+func proofOfTheCommand(t *testing.T, client *harness.Agent) {
+	if result, err := client.CLI(t.TempDir(), "encryption", "verify"); err != nil {
+		t.Fatal(result, err)
+	}
+	b := open(t, client)
+	b.visit("encryption")
+	b.reads("Not proven by client")
+}
+
+// behindAProxy takes the agent away from a page, and gives it back.
+func behindAProxy(t *testing.T, client *harness.Agent) {
+	var down atomic.Bool
+	var refused, unbuffered atomic.Int32
+	pass := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: client.Addr(harness.HTTPPort)})
+	pass.ModifyResponse = func(r *http.Response) error {
+		if r.Header.Get("X-Accel-Buffering") == "no" {
+			unbuffered.Add(1)
+		}
+		return nil
+	}
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if down.Load() {
+			refused.Add(1)
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		pass.ServeHTTP(w, r)
+	}))
+	t.Cleanup(func() { proxy.CloseClientConnections(); proxy.Close() })
+	b := openAt(t, proxy.URL)
+	b.visit("keys/proxy/")
+	grey := func() bool { return eval[bool](b, `getComputedStyle(document.querySelector("main")).filter != "none"`) }
+	until := func(what string, ok func() bool) {
+		t.Helper()
+		poll(t, what, func() error {
+			if !ok() {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+	}
+	until("news that a proxy does not keep", func() bool { return unbuffered.Load() > 0 })
+	down.Store(true)
+	proxy.CloseClientConnections()
+	until("a grey page, and an error of the proxy", func() bool { return grey() && refused.Load() > 0 })
+	if text := eval[string](b, `document.getElementById("stale").innerText`); !strings.Contains(text, "agent client since 2") {
+		t.Errorf("the page says: %s", text)
+	}
+	put(t, client, "/v1/kv/proxy/meanwhile", nil)
+	down.Store(false)
+	b.reads("meanwhile")
+	until("a page with colours", func() bool { return !grey() })
 }
 
 const rootToken = "9f3c0a52-6b1e-4c7d-8e2f-5a4b3c2d1e0f"

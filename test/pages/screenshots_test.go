@@ -2,18 +2,25 @@ package pages
 
 import (
 	"cmp"
+	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"html"
+	"io"
+	"maps"
+	"math/rand/v2"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/test/harness"
 )
@@ -27,6 +34,9 @@ func TestScreenshots(t *testing.T) {
 	}
 	t.Run("secure", secureScreenshot)
 	t.Run("pages", pageScreenshots)
+	t.Run("lost", lostScreenshots)
+	t.Run("clients", clientScreenshots)
+	t.Run("datacenters", datacenterScreenshots)
 	t.Run("large", largeScreenshots)
 	t.Run("access", accessScreenshots)
 }
@@ -96,7 +106,7 @@ func (b *browser) shootAll(scene string, pages ...string) {
 			b.do(chromedp.EmulateViewport(width, 844))
 			for _, page := range pages {
 				b.visit(page)
-				name := strings.NewReplacer("/", "-", "?", "").Replace(cmp.Or(page, "overview"))
+				name := strings.NewReplacer("/", "-", "?", "-", "=", "-", "&", "-").Replace(cmp.Or(page, "overview"))
 				b.shoot(fmt.Sprintf("%s-%s-%s-%d", scene, name, scheme, width), chromedp.FullScreenshot(100))
 			}
 		}
@@ -139,8 +149,121 @@ func pageScreenshots(t *testing.T) {
 	put(t, agent("db-1"), "/v1/agent/check/update/answers", keys{"Status": "warning", "Output": "the oldest backup that can be read is from yesterday"})
 	agent("worker-1").Kill()
 	b.shootFront("overview-broken", "3 services and 1 node")
-	b.shootAll("broken", "", "services", "services/web", "cluster", "nodes/web-2", "nodes/worker-1", "keys", "keys/config/", "keys/config/?delete", "keys/config/web/title", "encryption", "access")
+	b.shootAll("broken", "", "services", "services/web", "nodes", "cluster", "nodes/web-2", "nodes/worker-1", "keys", "keys/config/", "keys/config/?delete", "keys/config/web/title", "encryption", "access")
 	must(t, agent("worker-1").Start()) // the test ends with a healthy cluster
+}
+
+// eachPage returns a page of each kind, for what furnish has made on an agent.
+func eachPage(a *harness.Agent) []string {
+	return []string{"", "services", "services/web", "nodes", "nodes/" + a.Name, "cluster", "keys/prod/", "keys/prod/?delete", "keys/prod/leader", "encryption", "access"}
+}
+
+// furnish gives an agent a service, and a session that locks one of some keys.
+func furnish(t *testing.T, a *harness.Agent) {
+	t.Helper()
+	put(t, a, "/v1/agent/service/register", keys{"Name": "web", "Port": 8080, "Check": keys{"Name": "answers", "TTL": "1h", "Status": "passing"}})
+	put(t, a, "/v1/kv/prod/workers", 8)
+	var session struct{ ID string }
+	poll(t, "a session", func() error {
+		answer, err := a.Do("PUT", "/v1/session/create", []byte(`{"Name":"leader of web","TTL":"1h"}`))
+		return errors.Join(err, json.Unmarshal(answer, &session))
+	})
+	put(t, a, "/v1/kv/prod/leader?acquire="+session.ID, a.Name)
+}
+
+// lostScreenshots shows a cluster that has lost one of three servers, with a node in maintenance. At last the agent that
+// serves the pages goes, too.
+func lostScreenshots(t *testing.T) {
+	c := cluster(t)
+	servers := []*harness.Agent{c.AddServer("server-1"), c.AddServer("server-2"), c.AddServer("server-3")}
+	for _, s := range servers {
+		config(t, s, keys{"bootstrap_expect": 3})
+	}
+	a, resting := c.AddClient("web-1"), c.AddClient("web-2")
+	must(t, c.StartAll())
+	put(t, a, "/v1/kv/prod/workers", 8) // there is a leader
+	_, err := servers[0].Do("PUT", "/v1/operator/secure", []byte(`{"Target":"strict"}`))
+	must(t, err)
+	furnish(t, a)
+	furnish(t, resting)
+	put(t, resting, "/v1/agent/maintenance?enable=true&reason=new+disk,+back+at+noon", nil)
+	b := open(t, a)
+	b.visit("")
+	b.reads("All traffic is encrypted", "new disk")
+	b.shootAll("maintenance", "", "nodes/web-2")
+	put(t, a, "/v1/operator/encryption/verify", keys{})
+	servers[2].Kill()
+	b.visit("")
+	b.reads("server-3 is gone")
+	b.shootAll("lost", append(eachPage(a), "nodes/server-3", "docs", "docs/guides/servers.md")...)
+
+	b.scheme("light")
+	b.visit("")
+	a.Kill()
+	b.do(use(css("#stale"), ""))
+	for _, width := range []int64{1280, 390} {
+		b.do(chromedp.EmulateViewport(width, 844))
+		b.shoot(fmt.Sprint("no-agent-light-", width), chromedp.FullScreenshot(100))
+	}
+}
+
+// clientScreenshots shows 200 clients. One is a whole agent. The others only gossip, with its tags, so that a small machine
+// can run them.
+func clientScreenshots(t *testing.T) {
+	c := cluster(t)
+	server, a := c.AddServer("server"), c.AddClient("web-000")
+	config(t, server, keys{"bootstrap_expect": 1})
+	must(t, c.StartAll())
+	furnish(t, a)
+	var self struct{ Member serf.Member }
+	must(t, a.GetJSON("/v1/agent/self", &self))
+	for i := 1; i < 200; i++ {
+		cfg := serf.DefaultConfig()
+		cfg.Init()
+		cfg.NodeName, cfg.LogOutput = fmt.Sprintf("%s-%03d", []string{"web", "db", "worker"}[i%3], i), io.Discard
+		maps.Copy(cfg.Tags, self.Member.Tags)
+		cfg.Tags["id"] = fmt.Sprintf("00000000-0000-0000-0000-%012d", i)
+		m := cfg.MemberlistConfig
+		m.BindAddr, m.BindPort, m.LogOutput, m.ProbeInterval, m.GossipInterval = c.IP(10+i), int(self.Member.Port), io.Discard, time.Hour, time.Hour
+		member, err := serf.Create(cfg)
+		must(t, err)
+		t.Cleanup(func() { member.Shutdown() })
+		poll(t, cfg.NodeName+" to join", func() error {
+			_, err := member.Join([]string{server.IP, a.IP}, true)
+			return err
+		})
+		place := []float64{0.002*float64(i%3) + rand.NormFloat64()/3000, rand.NormFloat64() / 3000, 0, 0, 0, 0, 0, 0}
+		put(t, server, "/v1/coordinate/update", keys{"Node": cfg.NodeName, "Coord": keys{"Vec": place, "Error": 0.1, "Height": 0.0001}})
+	}
+	b := open(t, a)
+	b.visit("cluster")
+	b.reads("200 clients", "Distances")
+	b.shootAll("clients", append(eachPage(a), "nodes?q=db-01")...)
+}
+
+// datacenterScreenshots shows dc2 through an agent of dc1.
+func datacenterScreenshots(t *testing.T) {
+	c := cluster(t)
+	near, far := c.AddServer("a1"), c.AddServer("b1")
+	far.Set(keys{"datacenter": "dc2", "retry_join_wan": []string{near.IP}, "retry_interval_wan": "500ms"})
+	for _, a := range c.Agents() {
+		config(t, a, keys{"bootstrap_expect": 1})
+	}
+	must(t, c.StartAll())
+	furnish(t, far)
+	b := open(t, near)
+	b.visit("?dc=dc2")
+	b.reads("The leader is b1")
+	b.shootAll("dc1", "", "encryption")
+	pages := eachPage(far)
+	for i, page := range pages {
+		if strings.Contains(page, "?") {
+			pages[i] += "&dc=dc2"
+		} else {
+			pages[i] += "?dc=dc2"
+		}
+	}
+	b.shootAll("dc2", pages...)
 }
 
 // largeScreenshots shows 5,000 services on 100 nodes. Some fail, and some have long names.
@@ -168,7 +291,7 @@ func largeScreenshots(t *testing.T) {
 		put(t, a, "/v1/txn", ops[:n])
 		ops = ops[n:]
 	}
-	open(t, a).shootAll("large", "", "services", "cluster")
+	open(t, a).shootAll("large", "", "services", "nodes", "cluster")
 }
 
 func accessScreenshots(t *testing.T) {

@@ -1,0 +1,103 @@
+package ui
+
+import (
+	"bytes"
+	"html/template"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"path"
+	"strings"
+
+	"github.com/yuin/goldmark"
+	"github.com/yuin/goldmark/ast"
+	"github.com/yuin/goldmark/extension"
+	"github.com/yuin/goldmark/parser"
+	"github.com/yuin/goldmark/text"
+
+	"lictor/docs"
+)
+
+// This file shows the manual that is built into the program. A browser does not follow a link from a web page to a file,
+// and often runs on another machine than the package.
+
+type guidesPage struct {
+	Guides, Reference []guideLink // if no text is shown
+	Title             string
+	Text              template.HTML
+}
+
+type guideLink struct{ File, Title string }
+
+// Subject returns the title for the browser's tab.
+func (p *guidesPage) Subject() string { return p.Title }
+
+// Guide returns the address of the guide for this page, or "" if there is none.
+func (s shown) Guide() string {
+	if s.Page.guide == "" {
+		return ""
+	}
+	return s.Link("docs", "guides/"+s.Page.guide)
+}
+
+func (u *UI) guides(v *visit, file string) (any, error) {
+	if file == "" {
+		return &guidesPage{Guides: guidesIn("guides"), Reference: guidesIn("reference")}, nil
+	}
+	source, err := docs.Files.ReadFile(file)
+	if err != nil {
+		return nil, failure{http.StatusNotFound, "There is no such guide."}
+	}
+	if path.Ext(file) == ".png" {
+		return download{"image/png", source}, nil
+	}
+	// goldmark leaves out HTML that is in the source.
+	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
+	tree := markdown.Parser().Parse(text.NewReader(source))
+	v.resolveLinks(tree, path.Dir(file))
+	var b bytes.Buffer
+	err = markdown.Renderer().Render(&b, source, tree)
+	return &guidesPage{Title: titleOf(source), Text: template.HTML(b.String())}, err
+}
+
+// resolveLinks gives each link between texts the address of its page. Of a link to a file that the program does not
+// have, only the words stay.
+func (v *visit) resolveLinks(parent ast.Node, folder string) {
+	for n := parent.FirstChild(); n != nil; n = n.NextSibling() {
+		v.resolveLinks(n, folder)
+		link, ok := n.(*ast.Link)
+		if !ok {
+			continue
+		}
+		to, err := url.Parse(string(link.Destination))
+		if err != nil || to.IsAbs() || to.Path == "" {
+			continue
+		}
+		file := path.Join(folder, to.Path)
+		if _, err := fs.Stat(docs.Files, file); err == nil {
+			link.Destination = []byte(strings.TrimSuffix(v.u.address("docs", file, v.dc)+"#"+to.Fragment, "#"))
+			continue
+		}
+		words := ast.NewEmphasis(1)
+		for link.HasChildren() {
+			words.AppendChild(words, link.FirstChild())
+		}
+		parent.ReplaceChild(parent, link, words)
+		n = words
+	}
+}
+
+func guidesIn(folder string) (list []guideLink) {
+	files, _ := fs.Glob(docs.Files, folder+"/*.md") // only a wrong pattern is an error
+	for _, file := range files {
+		source, _ := docs.Files.ReadFile(file)
+		list = append(list, guideLink{file, titleOf(source)})
+	}
+	return list
+}
+
+// titleOf returns the heading in the first line of a text.
+func titleOf(source []byte) string {
+	line, _, _ := bytes.Cut(source, []byte("\n"))
+	return strings.ReplaceAll(strings.TrimPrefix(string(line), "# "), "`", "")
+}

@@ -1,0 +1,43 @@
+package ui
+
+import (
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// Each link in the manual, and each link to it, leads to a text that the program has.
+func TestGuidesCanBeFollowed(t *testing.T) {
+	u, _ := pagesOf(t, twoDatacenters())
+	var todo []string
+	for _, p := range u.pages {
+		todo = append(todo, p.name)
+	}
+	seen := map[string]bool{}
+	links := regexp.MustCompile(`<a href="([^"#]+)`)
+	for ; len(todo) > 0; todo = todo[1:] {
+		w := ask(u, near, "GET", todo[0], nil, nil)
+		if w.Code != http.StatusOK {
+			t.Errorf("%s: %d", todo[0], w.Code)
+		}
+		for _, found := range links.FindAllStringSubmatch(w.Body.String(), -1) {
+			switch to := found[1]; {
+			case strings.HasPrefix(to, "/ui/docs/") && !seen[to]:
+				seen[to], todo = true, append(todo, strings.TrimPrefix(to, "/ui/"))
+			case strings.HasPrefix(todo[0], "docs/") && !strings.HasPrefix(to, "/ui/") && !strings.HasPrefix(to, "http"):
+				t.Errorf("%s leads to %s", todo[0], to)
+			}
+		}
+	}
+	if !seen["/ui/docs/guides/servers.md"] || !seen["/ui/docs/reference/cli.md"] {
+		t.Errorf("the links lead only to %v", seen)
+	}
+	wants(t, ask(u, near, "GET", "docs/guides/web-pages.md?dc=dc2", nil, nil), "<title>Web pages · Guides", "<table>", `<h2 id="settings">`, `href="/ui/docs/reference/http-api.md?dc=dc2#browsers"`)
+	if w := ask(u, near, "GET", "docs/pictures/overview-healthy.png", nil, nil); w.Header().Get("Content-Type") != "image/png" {
+		t.Errorf("a picture: %d %v", w.Code, w.Header())
+	}
+	for _, none := range []string{"docs/guides", "docs/none.md", "docs?name=../go.mod"} {
+		wants(t, ask(u, near, "GET", none, nil, nil), "There is no such guide")
+	}
+}

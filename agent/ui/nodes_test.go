@@ -1,0 +1,79 @@
+package ui
+
+import (
+	"fmt"
+	"image"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lictor/agent/members"
+	"lictor/tlsutil"
+)
+
+func TestListOfNodes(t *testing.T) {
+	u, a := pagesOf(t, small())
+	a.answers["GET /v1/internal/ui/nodes"] = `[
+		{"Node":"c1","Address":"192.0.2.2","Meta":{"rack":"7","consul-version":"1.2.3"},"Services":[{"Service":"web"}],"Checks":[{"CheckID":"serfHealth","Status":"passing"}]},
+		{"Node":"ancient","Address":"192.0.2.9","Checks":[{"CheckID":"serfHealth","Status":"critical"}]},
+		{"Node":"printer","Address":"198.51.100.1"},
+		{"Node":"s1","Address":"192.0.2.1","Services":[{"Service":"consul"}],"Checks":[{"CheckID":"serfHealth","Status":"passing"}]}]`
+	for query, want := range map[string]string{
+		"": "ancient s1 c1 printer", "q=PRINT": "printer", "q=192.0.2.": "ancient s1 c1", "q=1.2.3": "c1", "q=client": "ancient c1", "q=server": "s1",
+		"q=rack%3D7+web": "c1", "q=rack+printer": "", "status=bad": "ancient",
+	} {
+		var got []string
+		for _, found := range regexp.MustCompile(`href="/ui/nodes/(\w+)"`).FindAllStringSubmatch(ask(u, near, "GET", "nodes?"+query, nil, nil).Body.String(), -1) {
+			got = append(got, found[1])
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q finds %q, want %q", query, got, want)
+		}
+	}
+}
+
+func TestFromALockToItsHolder(t *testing.T) {
+	u, a := pagesOf(t, twoDatacenters())
+	a.answers["GET /v1/kv/lock"] = `[{"ModifyIndex":7,"Session":"abc"}]`
+	wants(t, ask(u, near, "GET", "keys/lock", nil, nil), "Locked by the session <code>abc</code>")
+	a.answers["GET /v1/session/info/abc"] = `[{"ID":"abc","Name":"backup","Node":"c1","TTL":"30s","LockDelay":15000000000,"Behavior":"delete","NodeChecks":["serfHealth"]}]`
+	a.answers["GET /v1/session/node/c1"] = a.answers["GET /v1/session/info/abc"]
+	wants(t, ask(u, near, "GET", "keys/lock?dc=dc2", nil, nil), `<a href="/ui/nodes/c1?dc=dc2#session-abc">backup on c1</a>`, "Its holder loses the lock")
+	wants(t, ask(u, near, "GET", "nodes/c1", nil, nil), `id="session-abc"`, "backup", "within 30s", "if serfHealth fails", "deleted, and cannot be locked for 15s")
+}
+
+func TestDayOfTheCertificate(t *testing.T) {
+	u, a := pagesOf(t, twoDatacenters())
+	for _, issued := range []bool{false, true} {
+		day := members.Day(time.Date(2031, 3, 5, 13, 0, 0, 0, time.UTC))
+		tag := members.Encryption{Gossip: tlsutil.Plain, RPC: tlsutil.Strict, Role: "client", NotAfter: day, Issued: issued}
+		a.answers["GET /v1/agent/members"] = fmt.Sprintf(`[{"Name":"c1","Status":1,"Tags":{"role":"node",%q:%q}}]`, members.EncryptionTag, tag.String())
+		wants(t, ask(u, near, "GET", "nodes/c1", nil, nil), "5 Mar 2031")
+	}
+}
+
+func TestLabelsDoNotOverlap(t *testing.T) {
+	var points []point
+	for i := range 20 { // a crowd, and one at each edge
+		points = append(points, point{Name: fmt.Sprint("client-", i), X: 200 + i*3, Y: 150 + i%3})
+	}
+	points = append(points, point{Name: "at-the-left-edge", X: mapEdge, Y: mapEdge}, point{Name: "at-the-right-edge", X: mapWidth - mapEdge, Y: 300},
+		point{Name: "server", X: 230, Y: 151, Server: true})
+	label(points)
+	var boxes []image.Rectangle
+	for _, p := range points {
+		if p.Label == nil {
+			if !strings.HasPrefix(p.Name, "client") {
+				t.Errorf("%s has no label", p.Name)
+			}
+			continue
+		}
+		box := image.Rect(0, descent-lineHeight, len(p.Name)*letterWidth, descent).Add(*p.Label)
+		if slices.ContainsFunc(boxes, box.Overlaps) || !box.In(image.Rect(0, 0, mapWidth, mapHeight)) {
+			t.Errorf("the label of %s is at %v, and others are at %v", p.Name, box, boxes)
+		}
+		boxes = append(boxes, box)
+	}
+}
