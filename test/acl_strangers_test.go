@@ -47,7 +47,7 @@ func TestStrangersChangeNothing(t *testing.T) {
 		var all strings.Builder
 		for _, path := range []string{
 			"/v1/kv/?recurse", "/v1/catalog/nodes", "/v1/internal/ui/nodes", "/v1/health/state/any", "/v1/agent/services", "/v1/agent/checks", "/v1/session/list", "/v1/query",
-			"/v1/acl/tokens", "/v1/acl/policies", "/v1/acl/roles", "/v1/acl/auth-methods", "/v1/operator/autopilot/configuration", "/v1/operator/area", "/v1/event/list", "/v1/authority/join-tokens",
+			"/v1/acl/tokens", "/v1/acl/policies", "/v1/acl/roles", "/v1/acl/permitted?resource=key", "/v1/acl/auth-methods", "/v1/operator/autopilot/configuration", "/v1/operator/area", "/v1/event/list", "/v1/authority/join-tokens",
 		} {
 			b, err := a.Get(path)
 			must(t, err)

@@ -37,6 +37,7 @@ func (a *API) aclTable() []route {
 		{"/v1/acl/logout", post, anyone, byServers, a.aclLogout},
 		{"/v1/acl/replication", get, anyone, free, a.aclReplication},
 		{"/v1/acl/report", get, anyone, byServers, a.aclReport},
+		{"/v1/acl/permitted", get, anyone, byServers, a.aclPermitted},
 		{"/v1/internal/acl/authorize", post, anyone, byServers, a.aclAuthorize},
 
 		{"/v1/acl/tokens", get, anyone, byServers, a.aclTokens},

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"time"
 
@@ -90,6 +91,29 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	a.writeJSON(w, r, append([]wire.ACLAuthorization{}, answers...))
+	return nil
+}
+
+// aclPermitted answers which tokens may use an object, and by which rule.
+func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
+	req := wire.ACLPermittedRequest{Resource: r.q.get("resource"), Segment: r.q.get("segment"), Without: r.q.get("without"), Datacenter: r.dc()}
+	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
+		return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
+	}
+	there := req
+	reply, err := ask[wire.ACLPermittedReply](a, w, r, plain, "ACL.Permitted", &req)
+	if err != nil {
+		return err
+	}
+	answer := reply.ACLPermitted
+	if reply.TokensIn != "" {
+		there.Datacenter, there.For, there.DefaultPolicy = reply.TokensIn, cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
+		if reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, "ACL.Permitted", &there); err != nil {
+			return err
+		}
+	}
+	answer.Tokens = append([]wire.ACLPermit{}, reply.Tokens...)
+	a.writeJSON(w, r, answer)
 	return nil
 }
 

@@ -181,6 +181,7 @@ func needs() map[string]need {
 		"ACL.RoleSet":           {&wire.ACLSetRequest[wire.ACLRole]{}, aclWrite, nil, ""},
 		"ACL.RoleDelete":        {&wire.ACLDeleteRequest[wire.ACLRole]{}, aclWrite, nil, ""},
 		"ACL.RoleRead":          {&wire.ACLReadRequest[wire.ACLRole]{}, aclRead, nil, ""},
+		"ACL.Permitted":         {&wire.ACLPermittedRequest{Resource: "key"}, aclRead, nil, ""},
 		"ACL.RoleList":          {&wire.ACLListRequest{}, aclRead, nil, ""},
 		"ACL.RoleBatchRead":     {&wire.ACLBatchReadRequest[wire.ACLRole]{}, aclRead, nil, ""},
 		"ACL.AuthMethodSet":     {&wire.ACLSetRequest[wire.ACLAuthMethod]{}, aclWrite, nil, ""},

@@ -111,6 +111,7 @@ var want = map[string]wire.Access{
 	"ACL.RoleSet":           data,
 	"ACL.RoleDelete":        data,
 	"ACL.RoleRead":          data,
+	"ACL.Permitted":         data,
 	"ACL.RoleList":          data,
 	"ACL.RoleBatchRead":     data,
 	"ACL.RoleResolve":       data,

@@ -398,6 +398,44 @@ type ACLAuthorizeRequest struct {
 // RequestDatacenter returns the datacenter that must answer.
 func (r *ACLAuthorizeRequest) RequestDatacenter() string { return r.Datacenter }
 
+// ACLPermittedRequest is the request of ACL.Permitted: which tokens may use an object?
+type ACLPermittedRequest struct {
+	Resource string // "" asks only for the settings in the reply
+	Segment  string // name of the object
+	Without  string // ID of a policy or a role, which counts as deleted
+	// For is a datacenter without copies of the tokens, for which the primary one answers. DefaultPolicy is that of For.
+	For, DefaultPolicy string
+	Datacenter         string
+	QueryOptions
+}
+
+// RequestDatacenter returns the datacenter that must answer.
+func (r *ACLPermittedRequest) RequestDatacenter() string { return r.Datacenter }
+
+// ACLPermitted is the answer of /v1/acl/permitted.
+type ACLPermitted struct {
+	DefaultPolicy string
+	ReportMode    bool // nothing is refused, except what needs a right for acl
+	Tokens        []ACLPermit
+}
+
+// ACLPermit is a token that may use an object. Rule and Policy are as in ACLAuthorization, and both are "" for the
+// default policy. PolicyID is "" for the rules of a template or a legacy token.
+type ACLPermit struct {
+	AccessorID, Description string
+	Local                   bool
+	ExpirationTime          *time.Time `json:",omitempty"`
+	Access                  string     // read or write
+	Rule, Policy, PolicyID  string     `json:",omitempty"`
+}
+
+// ACLPermittedReply is the reply of ACL.Permitted.
+type ACLPermittedReply struct {
+	ACLPermitted
+	TokensIn string // the primary datacenter, if only that has the tokens
+	QueryMeta
+}
+
 // ACLReplicationStatus is the reply of ACL.ReplicationStatus, and the answer of
 // /v1/acl/replication.
 type ACLReplicationStatus struct {

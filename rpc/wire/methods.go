@@ -135,6 +135,7 @@ var Methods = map[string]Method{
 	"ACL.BindingRuleDelete": {leader, once, Writes, dataAccess},
 	"ACL.BindingRuleRead":   {leader, repeatable, Reads, dataAccess},
 	"ACL.BindingRuleList":   {leader, repeatable, Reads, dataAccess},
+	"ACL.Permitted":         {leader, repeatable, Reads, dataAccess},
 	"ACL.Authorize":         {anyServer, repeatable, Reads, dataAccess},
 	"ACL.ReplicationStatus": {leader, repeatable, Reads, dataAccess},
 	// A login needs no token. The credential in the request says who the caller is.

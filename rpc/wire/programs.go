@@ -9,7 +9,7 @@ import (
 func OnlyLictors(method string) bool {
 	switch method {
 	case "Catalog.AddressOwners", "Health.Failing",
-		"ACL.TokensUsed", "ACL.Observed", "ACL.Report", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback":
+		"ACL.TokensUsed", "ACL.Observed", "ACL.Report", "ACL.Permitted", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback":
 		return true
 	}
 	return OwnFeature(method)

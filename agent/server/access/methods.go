@@ -53,6 +53,7 @@ func (e *Endpoints) methods() []call.Method {
 		call.Read(e.calls, "ACL.BindingRuleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLBindingRule]](e), bindingRuleRead),
 		call.Read(e.calls, "ACL.BindingRuleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), bindingRuleList),
 
+		call.Read(e.calls, "ACL.Permitted", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLPermittedRequest](e), e.permitted),
 		call.ReadOnce(e.calls, "ACL.Authorize", call.Own, e.calls.MayAnswer, e.authorize),                                                          // it tells what the own token permits
 		call.Permitted[wire.ACLTokensUsedRequest, wire.Empty](call.Routed(e.calls, "ACL.TokensUsed", call.Free, nil, e.tokensUsed), e.mayTellUses), // only for servers
 		call.Routed(e.calls, "ACL.ReplicationStatus", call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),

@@ -103,20 +103,7 @@ func (e *Endpoints) resolve(s *state.Store, secret string) (*resolvedCaller, err
 	case token == nil || token.Expired(time.Now()):
 		return nil, wire.ErrACLNotFound
 	}
-	grant := acl.Grant{Token: token, Shared: &e.shared}
-	policies := token.Policies
-	for _, link := range token.Roles {
-		if _, role := s.ACLRole(ws, link.ID); role != nil {
-			grant.Roles = append(grant.Roles, role)
-			policies = append(policies[:len(policies):len(policies)], role.Policies...)
-		}
-	}
-	for _, link := range policies {
-		if _, policy := s.ACLPolicy(ws, link.ID); policy != nil {
-			grant.Policies = append(grant.Policies, policy)
-		}
-	}
-	rules, err := grant.Merge(e.cfg.Datacenter, e.cfg.Settings.Default)
+	rules, err := e.grantOf(s, ws, token, "").Merge(e.cfg.Datacenter, e.cfg.Settings.Default)
 	if err != nil {
 		return nil, fmt.Errorf("%w: the rules of token %s cannot be read, so it permits nothing: %w", wire.ErrPermissionDenied, token.AccessorID, err)
 	}
@@ -130,6 +117,24 @@ func (e *Endpoints) resolve(s *state.Store, secret string) (*resolvedCaller, err
 		}
 	}
 	return known, nil
+}
+
+// grantOf returns a token with its roles and policies. It leaves out the one with the ID without.
+func (e *Endpoints) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, without string) *acl.Grant {
+	grant := &acl.Grant{Token: token, Shared: &e.shared}
+	policies := token.Policies
+	for _, link := range token.Roles {
+		if _, role := s.ACLRole(ws, link.ID); role != nil && role.ID != without {
+			grant.Roles = append(grant.Roles, role)
+			policies = append(policies[:len(policies):len(policies)], role.Policies...)
+		}
+	}
+	for _, link := range policies {
+		if _, policy := s.ACLPolicy(ws, link.ID); policy != nil && policy.ID != without {
+			grant.Policies = append(grant.Policies, policy)
+		}
+	}
+	return grant
 }
 
 // elsewhereKnown looks for a token that this server does not have. A token that was made a moment

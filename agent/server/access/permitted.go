@@ -1,0 +1,45 @@
+package access
+
+import (
+	"lictor/agent/acl"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// permitted answers which tokens may use an object. It finds their rights in the same way as resolve.
+func (e *Endpoints) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest, reply *wire.ACLPermittedReply) (uint64, error) {
+	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.cfg.Settings.Report.Observer() != nil
+	res := acl.ParseResource(req.Resource)
+	if res == 0 {
+		return 0, nil
+	}
+	if e.asksPrimary() {
+		reply.TokensIn = e.cfg.Settings.PrimaryDatacenter
+		return 0, nil
+	}
+	dc, fallback := e.cfg.Datacenter, e.cfg.Settings.Default
+	if req.For != "" {
+		dc, fallback = req.For, acl.Deny
+		if req.DefaultPolicy == defaultPolicy(acl.Write) {
+			fallback = acl.Write
+		}
+	}
+	idx, tokens := s.ACLTokens(ws, &wire.ACLListRequest{GlobalOnly: req.For != ""})
+	for _, t := range tokens {
+		rules, err := e.grantOf(s, nil, t, req.Without).Merge(dc, fallback)
+		if err != nil || !rules.Allow(res, req.Segment, acl.Read) { // rules that cannot be read permit nothing
+			continue
+		}
+		p := wire.ACLPermit{AccessorID: t.AccessorID, Description: t.Description, Local: t.Local, ExpirationTime: t.ExpirationTime, Access: acl.Read.String()}
+		if rules.Allow(res, req.Segment, acl.Write) {
+			p.Access = acl.Write.String()
+		}
+		if rule := rules.Find(res, req.Segment); rule.Policy != "" {
+			_, policy := s.ACLPolicyByName(nil, rule.Policy)
+			p.Rule, p.Policy = rule.String(), rule.Policy
+			p.PolicyID, _ = policyLink(policy)
+		}
+		reply.Tokens = append(reply.Tokens, p)
+	}
+	return idx, nil
+}
