@@ -3,6 +3,9 @@ package test
 import (
 	"encoding/json"
 	"fmt"
+	"io"
+	"net/http"
+	"net/url"
 	"strings"
 	"testing"
 
@@ -79,6 +82,23 @@ func TestAccessControlInTwoDatacenters(t *testing.T) {
 	refused(west, "PUT", "/v1/acl/policy?token="+local, "only valid in datacenter dc2")
 	refused(east, "GET", "/v1/kv/a?token="+local, "ACL not found")
 	refused(east, "PUT", "/v1/acl/policy?dc=dc2", "only datacenter dc1 can do this")
+
+	// The web pages send a change to the primary datacenter, and show it at once. They judge by the tokens of their own.
+	page := func(want string, resp *http.Response, err error) {
+		t.Helper()
+		must(t, err)
+		defer resp.Body.Close()
+		if b, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK || !strings.Contains(string(b), want) {
+			t.Errorf("%s lacks %q:\n%s", resp.Request.URL, want, b)
+		}
+	}
+	for _, a := range []*harness.Agent{east, west} {
+		pages := "http://" + a.Addr(harness.HTTPPort) + "/ui/access/"
+		resp, err := http.PostForm(pages+"policies?dc=dc2", url.Values{"Name": {a.Name}})
+		page("The policy "+a.Name, resp, err)
+		resp, err = http.Get(pages + "who?dc=dc2&q=a")
+		page("write and read it: <strong>3<", resp, err) // rootToken, global and local
+	}
 
 	mustLead(t, west2)
 	replicates(true)

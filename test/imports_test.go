@@ -74,7 +74,7 @@ var arrows = []struct {
 	{"lictor/agent/services/watches", []string{"lictor/agent/config/decode", "lictor/agent/httpapi/inprocess", "lictor/agent/services/script", "lictor/tlsutil"}, "a watch asks the API as any client does"},
 	{"lictor/agent/httpapi/inprocess", nil, "a handler is called, whatever it serves"},
 	{"lictor/docs", nil, "it is text"},
-	{"lictor/agent/ui", []string{"lictor/agent/encryption", "lictor/docs", "lictor/agent/httpapi/inprocess", "lictor/rpc/wire", "lictor/tlsutil"}, "a page shows what the API gives to its visitor, and no more"},
+	{"lictor/agent/ui", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/docs", "lictor/agent/httpapi/inprocess", "lictor/rpc/wire", "lictor/tlsutil"}, "a page shows what the API gives to its visitor, and no more"},
 	{"lictor/agent/dns", []string{"lictor/rpc/flight", "lictor/connlimit", "lictor/rpc"}, "it asks a source, and does not know whose"},
 	{"lictor/agent/localrpc/peercred", nil, "the kernel tells it all"},
 	{"lictor/agent/localrpc", []string{"lictor/agent/localrpc/peercred", "lictor/agent/telemetry/logs", "lictor/agent/members", "lictor/agent/encryption/proof", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},

@@ -76,6 +76,7 @@ var waits = []struct {
 	{"ACL.RoleRead", &wire.ACLReadRequest[wire.ACLRole]{ID: "r1"}, []string{"role r1"}},
 	{"ACL.RoleRead", &wire.ACLReadRequest[wire.ACLRole]{Name: "r1"}, []string{"role r1"}},
 	{"ACL.RoleList", &wire.ACLListRequest{}, []string{"role", "policy"}},
+	{"ACL.Permitted", &wire.ACLPermittedRequest{Resource: "key"}, []string{"token", "policy", "role"}},
 	{"ACL.RoleBatchRead", &wire.ACLBatchReadRequest[wire.ACLRole]{IDs: []string{"r1"}}, []string{"role r1"}},
 	{"ACL.RoleResolve", &wire.ACLRoleResolveRequest{}, nil},
 	{"ACL.AuthMethodRead", &wire.ACLReadRequest[wire.ACLAuthMethod]{Name: "m1"}, []string{"method m1"}},

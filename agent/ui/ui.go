@@ -81,7 +81,7 @@ func New(cfg Config) (*UI, error) {
 		{name: "cluster", title: "Cluster", load: u.cluster, news: nodesNews, every: 10 * time.Second, guide: "servers.md"},
 		{name: "keys", title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second, guide: "web-pages.md"},
 		{name: "encryption", title: "Encryption", load: u.encryption, act: u.prove, every: 5 * time.Second, guide: "encryption.md"},
-		{name: "access", title: "Access", load: u.access, act: u.changeLogin, guide: "access-control.md"},
+		{name: "access", title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{name: "docs", title: "Guides", load: u.guides},
 	}
 	for _, p := range u.pages {
@@ -369,6 +369,12 @@ func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
 	to, err := p.act(v, rest)
 	if err != nil {
 		u.fail(w, v, p, err)
+		return
+	}
+	if v.once != nil {
+		s := u.shown(v, p)
+		s.Content = v.once
+		u.write(w, s, http.StatusOK)
 		return
 	}
 	w.Header().Set("Location", to) // http.Redirect would change keys with two slashes

@@ -27,6 +27,9 @@ type visit struct {
 	login string              // ID of the session; "" if there is none
 	dc    string              // the datacenter that was asked for; "" is the agent's own
 
+	// once is what the answer to a form shows in place of a redirect, because no address may lead to it again.
+	once any
+
 	// Filtered is true if an answer of the API lacks something that the visitor may not see.
 	Filtered bool
 	index    string // of the last answer, for the next request that waits for news

@@ -303,4 +303,7 @@ func accessScreenshots(t *testing.T) {
 	b.fill(`input[name=token]`, rootToken)
 	b.click("Log in")
 	b.shootAll("logged-in", pages...)
+	policy, role, token := someRights(t, a)
+	b.shootAll("rights", "access", "access/policies", "access/roles", "access/who?q=app/db", "access/tokens?new",
+		policy, policy+"?edit", policy+"?delete", role, token, token+"?edit", token+"?delete")
 }

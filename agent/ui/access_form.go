@@ -1,0 +1,279 @@
+package ui
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/go-uuid"
+
+	"lictor/agent/acl"
+	"lictor/rpc/wire"
+)
+
+// This file has the one form that makes and changes tokens, policies and roles. The servers check all values.
+
+// aclField is a field of the form. It is a text, or a list if it has item.
+type aclField struct {
+	Name        string // in the form and in the API
+	Label, Hint string
+	Rows        int // of a text with lines
+	kinds       []aclKind
+	values      func(*aclObject) []string
+	item        func(text string) any // returns the item of a list that one of its values stands for
+}
+
+var aclFields = []aclField{
+	{Name: "Name", Label: "Name", kinds: []aclKind{policies, roles}, values: func(o *aclObject) []string { return []string{o.Name} }},
+	{Name: "Description", Label: "Description", Rows: 2, kinds: []aclKind{tokens, policies, roles}, values: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
+	{Name: "Rules", Label: "Rules, in HCL or JSON", Hint: `key_prefix "app/" { policy = "read" }`, Rows: 14, kinds: []aclKind{policies},
+		values: func(o *aclObject) []string { return []string{lineFeeds(o.Rules)} }},
+	{Name: "Datacenters", Label: "Only in these datacenters; none means all", Hint: "dc1 dc2", kinds: []aclKind{policies},
+		values: func(o *aclObject) []string { return o.Datacenters }, item: func(dc string) any { return dc }},
+	{Name: "Policies", Label: "Policies", Hint: "names of policies", kinds: []aclKind{tokens, roles},
+		values: func(o *aclObject) []string { return linkNames(o.Policies) }, item: linkTo},
+	{Name: "Roles", Label: "Roles", Hint: "names of roles", kinds: []aclKind{tokens},
+		values: func(o *aclObject) []string { return linkNames(o.Roles) }, item: linkTo},
+	{Name: "ServiceIdentities", Label: "Service identities", Hint: "web api:dc1,dc2", kinds: []aclKind{tokens, roles},
+		values: func(o *aclObject) []string {
+			return textsOf(o.ServiceIdentities, func(s *wire.ACLServiceIdentity) string {
+				return joinItem(s.ServiceName, strings.Join(s.Datacenters, ","))
+			})
+		},
+		item: func(text string) any {
+			name, datacenters := cutDatacenters(text)
+			return wire.ACLServiceIdentity{ServiceName: name, Datacenters: datacenters}
+		}},
+	{Name: "NodeIdentities", Label: "Node identities", Hint: "web-1:dc1", kinds: []aclKind{tokens, roles},
+		values: func(o *aclObject) []string {
+			return textsOf(o.NodeIdentities, func(n *wire.ACLNodeIdentity) string { return joinItem(n.NodeName, n.Datacenter) })
+		},
+		item: func(text string) any {
+			name, dc, _ := strings.Cut(text, ":")
+			return wire.ACLNodeIdentity{NodeName: name, Datacenter: dc}
+		}},
+	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "builtin/api-gateway:NAME builtin/dns::dc1", kinds: []aclKind{tokens, roles},
+		values: func(o *aclObject) []string {
+			return textsOf(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
+				return joinItem(t.TemplateName, variableOf(t), strings.Join(t.Datacenters, ","))
+			})
+		},
+		item: func(text string) any {
+			template, rest, _ := strings.Cut(text, ":")
+			name, datacenters := cutDatacenters(rest)
+			return &wire.ACLTemplatedPolicy{TemplateName: template, TemplateVariables: &wire.ACLTemplateVariables{Name: name}, Datacenters: datacenters}
+		}},
+}
+
+func linkTo(name string) any { return wire.ACLLink{Name: name} }
+
+func joinItem(parts ...string) string { return strings.TrimRight(strings.Join(parts, ":"), ":") }
+
+// cutDatacenters reads NAME or NAME:DC1,DC2.
+func cutDatacenters(text string) (name string, datacenters []string) {
+	name, rest, _ := strings.Cut(text, ":")
+	return name, strings.FieldsFunc(rest, func(r rune) bool { return r == ',' })
+}
+
+// lineFeeds returns a text with one kind of line end. Browsers change them.
+var lineFeeds = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace
+
+// Version changes with everything that a form can change. Unlike an index, it is the same in all datacenters.
+func (o *aclObject) Version() string {
+	sum := sha256.New()
+	for _, f := range aclFields {
+		fmt.Fprintf(sum, "%q", f.values(o))
+	}
+	return fmt.Sprintf("%x", sum.Sum(nil))
+}
+
+// aclForm is the form with its values.
+type aclForm struct {
+	ID      string // of the object; "" for a new one
+	Version string // of the object from which the form was made
+	Inputs  []aclInput
+	// These are for a new token. With its ID in the form, a browser that sends the form again makes no second token.
+	AccessorID, TTL string
+	Local           bool
+}
+
+// aclInput is a field with its values. A list has a box for each, and takes more as words.
+type aclInput struct {
+	aclField
+	Values, Choices []string // Choices are not among Values
+}
+
+// IsList tells the template which kind of field it shows.
+func (f aclField) IsList() bool { return f.item != nil }
+
+// maxChoices is how many policies or roles the form offers. With more, people type the names.
+const maxChoices = 60
+
+// form returns the form for an object, which may be empty.
+func (p *accessPage) form(v *visit, o *aclObject) *aclForm {
+	f := &aclForm{ID: o.Key(), Version: o.Version(), Inputs: p.inputs(v, func(f aclField) []string { return f.values(o) })}
+	f.AccessorID, _ = uuid.GenerateUUID() // without one, the servers choose it
+	return f
+}
+
+// typed returns the form as the visitor has sent it.
+func (p *accessPage) typed(v *visit, id string) *aclForm {
+	sent := v.r.PostForm
+	inputs := p.inputs(v, func(f aclField) []string {
+		if !f.IsList() {
+			return []string{lineFeeds(sent.Get(f.Name))}
+		}
+		return slices.Concat(sent[f.Name], strings.Fields(strings.ReplaceAll(sent.Get("more"+f.Name)+" ", ", ", " ")))
+	})
+	return &aclForm{ID: id, Version: sent.Get("version"), Inputs: inputs,
+		AccessorID: sent.Get("AccessorID"), TTL: strings.TrimSpace(sent.Get("ExpirationTTL")), Local: sent.Has("Local")}
+}
+
+func (p *accessPage) inputs(v *visit, values func(aclField) []string) (inputs []aclInput) {
+	for _, f := range aclFields {
+		if slices.Contains(f.kinds, p.Kind) {
+			in := aclInput{aclField: f, Values: values(f)}
+			in.Choices = slices.DeleteFunc(p.choices(v, f), func(choice string) bool { return slices.Contains(in.Values, choice) })
+			inputs = append(inputs, in)
+		}
+	}
+	return inputs
+}
+
+// choices returns what a list offers. The form also works without them.
+func (p *accessPage) choices(v *visit, f aclField) (names []string) {
+	switch f.Name {
+	case "Policies", "Roles":
+		if list, _ := p.objects(v, aclKind(strings.ToLower(f.Name)), nil); len(list) <= maxChoices {
+			return textsOf(list, (*aclObject).Title)
+		}
+	case "TemplatedPolicies":
+		for _, t := range acl.Templates() {
+			if !t.HasVariable {
+				names = append(names, t.Name)
+			}
+		}
+	}
+	return names
+}
+
+// body returns the request that writes the form over an object. The API replaces all fields. So the request has what the
+// API has sent, except for the texts and items that the visitor has changed.
+func (f *aclForm) body(old *aclObject) (string, error) {
+	fields := map[string]any{}
+	if old.json != nil {
+		if err := json.Unmarshal(old.json, &fields); err != nil {
+			return "", err
+		}
+	}
+	for _, name := range []string{"SecretID", "CreateIndex", "ModifyIndex", "Legacy"} {
+		delete(fields, name)
+	}
+	if old.Legacy { // its rules go when it gets other rights
+		delete(fields, "Rules")
+	}
+	for _, in := range f.Inputs {
+		before := in.values(old)
+		if !in.IsList() {
+			if in.Values[0] != before[0] {
+				fields[in.Name] = in.Values[0]
+			}
+			continue
+		}
+		stored, _ := fields[in.Name].([]any)
+		var items []any
+		for _, text := range in.Values {
+			if i := slices.Index(before, text); i >= 0 {
+				items = append(items, stored[i])
+			} else {
+				items = append(items, in.item(text))
+			}
+		}
+		if delete(fields, in.Name); items != nil {
+			fields[in.Name] = items
+		}
+	}
+	for name, value := range map[string]any{"AccessorID": f.AccessorID, "ExpirationTTL": f.TTL, "Local": f.Local} {
+		if f.ID == "" && value != "" && value != false {
+			fields[name] = value
+		}
+	}
+	b, err := json.Marshal(fields)
+	return string(b), err
+}
+
+// save makes or changes an object. If that fails, the error has the form with what was typed.
+func (p *accessPage) save(v *visit, id string) (string, error) {
+	p.Form = p.typed(v, id)
+	var saved struct{ ID, AccessorID, SecretID string }
+	if err := p.write(v, &saved); err != nil {
+		text := "Nothing was saved. " + err.Error()
+		switch {
+		case statusOf(err) == http.StatusConflict:
+			text = err.Error()
+		case denied(err):
+			text = strings.TrimSuffix(text, ".") + ". Log in from another tab, and then save again."
+		case p.Kind == policies:
+			text += wrongLine(err, v.r.PostForm)
+		}
+		return "", notSaved{failure{statusOf(err), text}, p}
+	}
+	if p.Kind == tokens && id == "" {
+		v.once = &accessPage{Kind: tokens, Secret: saved.SecretID, Object: &aclObject{AccessorID: saved.AccessorID, Description: v.r.PostForm.Get("Description")}}
+	}
+	return v.u.address("access", string(p.Kind)+"/"+cmp.Or(saved.ID, saved.AccessorID), v.dc), nil
+}
+
+// write sends the form to the API, unless somebody else has changed the object since the form was made.
+func (p *accessPage) write(v *visit, saved any) (err error) {
+	if err := v.mayWrite(); err != nil {
+		return err
+	}
+	f, old := p.Form, &aclObject{Local: p.Form.Local}
+	if _, err := time.ParseDuration(f.TTL); f.TTL != "" && err != nil {
+		return failure{http.StatusBadRequest, fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
+	}
+	if f.ID != "" {
+		if old, err = p.read(v, p.Kind, f.ID, false); err != nil {
+			return err
+		}
+		if old.Version() != f.Version {
+			f.Version, p.Current = old.Version(), old
+			return failure{http.StatusConflict, "Somebody has changed this " + p.Kind.One() + " in the meantime. Nothing was saved. " +
+				"Below are that version and yours: save again to replace it."}
+		}
+	}
+	body, err := f.body(old)
+	if err != nil {
+		return err
+	}
+	err = p.keeper(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
+	if err != nil && strings.Contains(err.Error(), "AccessorID is already in use") {
+		made := f.AccessorID
+		f.AccessorID, _ = uuid.GenerateUUID()
+		return failure{http.StatusConflict, "This form has made the token " + made + " already, and its secret is shown only once. " +
+			"If you have lost it, delete that token and make another one."}
+	}
+	return err
+}
+
+var lineInError = regexp.MustCompile(`\b[Aa]t (\d+):\d+`)
+
+// wrongLine quotes the line of the rules that an error names, because a form has no line numbers.
+func wrongLine(err error, form url.Values) string {
+	lines := strings.Split(lineFeeds(form.Get("Rules")), "\n")
+	if m := lineInError.FindStringSubmatch(err.Error()); m != nil {
+		if n, _ := strconv.Atoi(m[1]); n >= 1 && n <= len(lines) && strings.TrimSpace(lines[n-1]) != "" {
+			return fmt.Sprintf(". Line %d is: %.200s", n, lines[n-1])
+		}
+	}
+	return ""
+}
