@@ -97,7 +97,7 @@ func TestAccessControlInTwoDatacenters(t *testing.T) {
 		resp, err := http.PostForm(pages+"policies?dc=dc2", url.Values{"Name": {a.Name}})
 		page("The policy "+a.Name, resp, err)
 		resp, err = http.Get(pages + "who?dc=dc2&q=a")
-		page("write and read it: <strong>3<", resp, err) // rootToken, global and local
+		page("<strong>3 tokens</strong> may write", resp, err) // rootToken, global and local
 	}
 
 	mustLead(t, west2)

@@ -121,8 +121,8 @@ func TestAccess(t *testing.T) {
 		v.reads("access/tokens?q=CART+shop", nil, "1 of 3")
 		v.reads("access/tokens?q="+shopSecret[:8], nil, "0 of 3")
 		v.reads("access/tokens/nothing", nil, "There is no such token in dc1")
-		v.reads("access/who?q=app/db", nil, "write and read it: 2", "only read it: 0", `policy app-keys: key_prefix "app/" { policy = "write" }`)
-		v.reads("access/who?q=other", nil, "write and read it: 1", "only read it: 1")
+		v.reads("access/who?q=app/db", nil, "2 tokens may write and read it, and 0 more", `policy app-keys: key_prefix "app/" { policy = "write" }`)
+		v.reads("access/who?q=other", nil, "1 token may write and read it, and 1 more")
 	})
 
 	t.Run("a change loses nothing", func(t *testing.T) {
