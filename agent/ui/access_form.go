@@ -36,13 +36,13 @@ var aclFields = []aclField{
 	{Name: "Description", Label: "Description", Rows: 2, kinds: []aclKind{tokens, policies, roles}, values: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
 	{Name: "Rules", Label: "Rules, in HCL or JSON", Hint: `key_prefix "app/" { policy = "read" }`, Rows: 14, kinds: []aclKind{policies},
 		values: func(o *aclObject) []string { return []string{lineFeeds(o.Rules)} }},
-	{Name: "Datacenters", Label: "Only in these datacenters; none means all", Hint: "dc1 dc2", kinds: []aclKind{policies},
+	{Name: "Datacenters", Label: "Only in these datacenters; none means all", Hint: "names of datacenters", kinds: []aclKind{policies},
 		values: func(o *aclObject) []string { return o.Datacenters }, item: func(dc string) any { return dc }},
 	{Name: "Policies", Label: "Policies", Hint: "names of policies", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string { return linkNames(o.Policies) }, item: linkTo},
 	{Name: "Roles", Label: "Roles", Hint: "names of roles", kinds: []aclKind{tokens},
 		values: func(o *aclObject) []string { return linkNames(o.Roles) }, item: linkTo},
-	{Name: "ServiceIdentities", Label: "Service identities", Hint: "web api:dc1,dc2", kinds: []aclKind{tokens, roles},
+	{Name: "ServiceIdentities", Label: "Service identities", Hint: "SERVICE or SERVICE:DC1,DC2", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
 			return textsOf(o.ServiceIdentities, func(s *wire.ACLServiceIdentity) string {
 				return joinItem(s.ServiceName, strings.Join(s.Datacenters, ","))
@@ -52,7 +52,7 @@ var aclFields = []aclField{
 			name, datacenters := cutDatacenters(text)
 			return wire.ACLServiceIdentity{ServiceName: name, Datacenters: datacenters}
 		}},
-	{Name: "NodeIdentities", Label: "Node identities", Hint: "web-1:dc1", kinds: []aclKind{tokens, roles},
+	{Name: "NodeIdentities", Label: "Node identities", Hint: "NODE:DC", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
 			return textsOf(o.NodeIdentities, func(n *wire.ACLNodeIdentity) string { return joinItem(n.NodeName, n.Datacenter) })
 		},
@@ -60,7 +60,7 @@ var aclFields = []aclField{
 			name, dc, _ := strings.Cut(text, ":")
 			return wire.ACLNodeIdentity{NodeName: name, Datacenter: dc}
 		}},
-	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "builtin/api-gateway:NAME builtin/dns::dc1", kinds: []aclKind{tokens, roles},
+	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "TEMPLATE:NAME or TEMPLATE:NAME:DC1,DC2", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
 			return textsOf(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
 				return joinItem(t.TemplateName, variableOf(t), strings.Join(t.Datacenters, ","))
@@ -215,7 +215,7 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 	p.Form = p.typed(v, id)
 	var saved struct{ ID, AccessorID, SecretID string }
 	if err := p.write(v, &saved); err != nil {
-		text := "Nothing was saved. " + err.Error()
+		text := "Saving has failed. " + err.Error()
 		switch {
 		case statusOf(err) == http.StatusConflict:
 			text = err.Error()

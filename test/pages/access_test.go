@@ -116,12 +116,12 @@ func TestAccess(t *testing.T) {
 			"node identity web-1 in dc1", "template builtin/dns in dc1", "template builtin/api-gateway for door"}
 		v.reads("access", nil, append(rights, "none: the default policy decides", "The default policy of dc1 is deny")...)
 		v.reads(token, nil, append(rights, `key_prefix "app/"`, "only in dc1, dc2", `service "cart-sidecar-proxy"`, `node "web-1"`)...)
-		v.reads(policy, nil, "Roles: shop", "Tokens in dc1: 1", shopToken)
+		v.reads(policy, nil, "Roles: shop", "1 token in dc1", shopToken)
 		v.reads(role, nil, shopToken, `key_prefix "app/"`)
 		v.reads("access/tokens?q=CART+shop", nil, "1 of 3")
 		v.reads("access/tokens?q="+shopSecret[:8], nil, "0 of 3")
 		v.reads("access/tokens/nothing", nil, "There is no such token in dc1")
-		v.reads("access/who?q=app/db", nil, "2 tokens may write and read it, and 0 more", `policy app-keys: key_prefix "app/" { policy = "write" }`)
+		v.reads("access/who?q=app/db", nil, "2 tokens may write and read it.", `policy app-keys: key_prefix "app/" { policy = "write" }`)
 		v.reads("access/who?q=other", nil, "1 token may write and read it, and 1 more")
 	})
 
@@ -149,7 +149,7 @@ func TestAccess(t *testing.T) {
 	t.Run("mistakes keep the form", func(t *testing.T) {
 		v := logIn(t, a, rootToken)
 		const rules = "operator = \"read\"\r\nkey \"a\" { policy = \"wirte\" }"
-		page := v.reads("access/policies", url.Values{"Name": {"p"}, "Rules": {rules}, "moreDatacenters": {"dc1, dc2"}}, "Nothing was saved", `Line 2 is: key "a"`)
+		page := v.reads("access/policies", url.Values{"Name": {"p"}, "Rules": {rules}, "moreDatacenters": {"dc1, dc2"}}, "Saving has failed", `Line 2 is: key "a"`)
 		if form := formIn(page); form.Get("Rules") != rules || form.Get("Name") != "p" || len(form["Datacenters"]) != 2 {
 			t.Errorf("the form has %v", form)
 		}
@@ -161,14 +161,14 @@ func TestAccess(t *testing.T) {
 		v := logIn(t, a, shopSecret) // it has acl:read
 		v.reads(policy+"?edit", nil, `log in with a token that has acl = "write"`)
 		form := formIn(logIn(t, a, rootToken).reads(policy+"?edit", nil))
-		v.reads(policy, form, "Nothing was saved", "lacks permission 'acl:write'")
+		v.reads(policy, form, "Saving has failed", "lacks permission 'acl:write'")
 		form.Set("delete", "1")
 		v.reads(policy, form, "lacks permission 'acl:write'")
 		v.reads("access/logout", url.Values{})
 		for _, page := range []string{"access", policy, token + "?delete", "access/who?q=a", "access/tokens?new"} {
 			v.reads(page, nil, "Log in", "You may not see tokens")
 		}
-		v.reads("access/tokens", url.Values{"morePolicies": {"global-management"}}, "Nothing was saved", "anonymous token lacks")
+		v.reads("access/tokens", url.Values{"morePolicies": {"global-management"}}, "Saving has failed", "anonymous token lacks")
 	})
 
 	t.Run("a secret is shown once", func(t *testing.T) {
