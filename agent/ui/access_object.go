@@ -89,7 +89,7 @@ func (k aclKind) path(id string) string { return strings.TrimSuffix("/v1/acl/"+k
 func (v *visit) object(kind aclKind, id string) (*aclObject, error) {
 	o := &aclObject{}
 	err := v.get(kind.path(id), nil, &o.json)
-	if statusOf(err) == http.StatusNotFound || denied(err) && strings.HasPrefix(err.Error(), "token does not exist") {
+	if statusOf(err) == http.StatusNotFound || denied(err) && strings.Contains(err.Error(), "token does not exist") {
 		return nil, failure{http.StatusNotFound, fmt.Sprintf("There is no such %s in %s. It may have been deleted.", kind.One(), v.datacenter())}
 	}
 	if err != nil {
