@@ -92,7 +92,7 @@ func (u *UI) access(v *visit, rest string) (any, error) {
 	case query.Has("new") && p.MayChange:
 		p.Form = p.form(v, &aclObject{})
 	default:
-		err = p.list(v, query.Get("q"))
+		err = p.list(v)
 	}
 	switch {
 	case err != nil && strings.Contains(err.Error(), string(wire.ErrACLDisabled)):
@@ -169,7 +169,7 @@ func (p *accessPage) readRoles(v *visit) ([]*aclObject, error) {
 }
 
 // list finds the objects that have all words of a search.
-func (p *accessPage) list(v *visit, search string) error {
+func (p *accessPage) list(v *visit) error {
 	list, err := p.readRoles(v)
 	if err == nil && p.Kind != roles {
 		list, err = p.objects(v, p.Kind, nil)
@@ -178,27 +178,24 @@ func (p *accessPage) list(v *visit, search string) error {
 		return err
 	}
 	p.All = len(list)
-	if words := strings.Fields(strings.ToLower(search)); len(words) > 0 {
-		list = slices.DeleteFunc(list, func(o *aclObject) bool {
-			text := strings.ToLower(p.textOf(o))
-			return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
-		})
+	for _, o := range list {
+		o.roles = p.Roles
 	}
+	list = search(v, list)
 	p.Found = len(list)
 	p.Rows, p.Before, p.After = turn(v.r.URL, list)
 	_ = v.get(permittedPath, nil, &p.Permitted) // servers of Consul cannot tell
 	return nil
 }
 
-// textOf returns what a search looks at.
-func (p *accessPage) textOf(o *aclObject) string {
+// Mood and texts make objects the rows of a search. It also looks at what the roles of a token hold.
+func (o *aclObject) Mood() string { return "" }
+func (o *aclObject) texts() []string {
 	texts := slices.Concat([]string{o.Key(), o.Name, o.Description, o.AuthMethod}, o.Identities(), linkNames(o.Policies))
 	for _, link := range o.Roles {
-		if role := p.Roles[link.ID]; role != nil {
-			texts = append(texts, p.textOf(role))
-		}
+		texts = append(texts, cmp.Or(o.roles[link.ID], &aclObject{}).texts()...)
 	}
-	return strings.Join(texts, " ")
+	return texts
 }
 
 const permittedPath = "/v1/acl/permitted"

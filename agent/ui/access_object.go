@@ -26,7 +26,8 @@ type aclObject struct {
 	ExpirationTime       *time.Time
 	CreateTime, LastUsed time.Time
 
-	json []byte // as the API has sent it; only of an object that was read alone
+	roles map[string]*aclObject // all, by ID; only in a search
+	json  []byte                // as the API has sent it; only of an object that was read alone
 }
 
 // Key returns the ID in the object's addresses, and Title what people call the object.
