@@ -360,10 +360,13 @@ func after(log, mark string) string {
 	return log[i:min(len(log), i+4000)]
 }
 
-// dumpLogs prints the end of every agent's log.
+// dumpLogs prints the end of every agent's log, and the last errors before that.
 func (c *Cluster) dumpLogs() {
 	for _, a := range c.Agents() {
-		c.t.Logf("---- log of %s (%s) ----\n%s", a.Name, a.IP, a.log.Tail(80))
+		lines := strings.SplitAfter(a.log.String(), "\n")
+		end := max(0, len(lines)-80)
+		before := slices.DeleteFunc(lines[:end:end], func(line string) bool { return !strings.Contains(line, "[ERROR]") })
+		c.t.Logf("---- log of %s (%s) ----\n%s", a.Name, a.IP, strings.Join(append(before[max(0, len(before)-20):], lines[end:]...), ""))
 	}
 }
 
