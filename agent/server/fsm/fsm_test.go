@@ -683,6 +683,41 @@ func TestMergeKeepsRevocationsOfTheSameCA(t *testing.T) {
 	}
 }
 
+// A datacenter that was founded anew with its old CA must trust the other datacenters again.
+func TestMergeKeepsTheStrictPlanOfTheSameCA(t *testing.T) {
+	t.Parallel()
+	start := func(ca string, plans ...wire.SecurePlan) *fsm.FSM {
+		f := newFSM(t)
+		f.Apply(entry(t, 1, fsm.CARoots, wire.CARootsRequest{Roots: []*wire.CARoot{{ID: ca, Active: true}}}))
+		for _, p := range plans {
+			f.Apply(entry(t, 2, fsm.SecurePlan, p))
+		}
+		return f
+	}
+	strict := wire.SecurePlan{
+		Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true,
+		Datacenters: []wire.SecureDatacenter{{Name: "dc2", CAs: "its CA"}}, Keys: wire.KeyChange{Phase: wire.KeysInstall, Key: "old"},
+	}
+	ready := wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady, Settled: true}
+	for _, first := range []bool{true, false} {
+		plan := func(now *fsm.FSM, saved wire.SecurePlan) (uint64, *wire.SecurePlan) {
+			return restoreInto(t, now, snapshot(t, start("old", saved)), false, first, 9).State().SecurePlan(nil)
+		}
+		if idx, p := plan(start("old"), strict); idx < 2 || p == nil || !reflect.DeepEqual(p.Datacenters, strict.Datacenters) || p.Keys.Key != "" {
+			t.Errorf("first format %t: the same CA: index %d, %+v", first, idx, p)
+		}
+		if _, p := plan(start("new"), strict); p != nil {
+			t.Errorf("first format %t: the plan of another cluster counts: %+v", first, p)
+		}
+		if _, p := plan(start("old"), ready); p != nil {
+			t.Errorf("first format %t: a plan that accepts plaintext counts: %+v", first, p)
+		}
+		if _, p := plan(start("old", ready), strict); p == nil || p.Step != wire.SecureReady {
+			t.Errorf("first format %t: the present plan is lost: %+v", first, p)
+		}
+	}
+}
+
 // A server must start with every entry that it has passed over or applied while it ran.
 func TestWhatIsAppliedIsAcceptedAtTheStart(t *testing.T) {
 	t.Parallel()

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -21,6 +22,8 @@ import (
 // has none, and copies most of it from the primary one. It gets only its local tokens, auth methods and binding rules.
 //
 // If a lost cluster was founded anew with its old CA, its certificates are valid again. So are its revocations then.
+// It has no plan for encryption of its own, and gets the saved one if that had reached strict: the plan has the CAs of
+// the other datacenters, and says whether the API uses HTTPS.
 //
 // A network area that exists now stays as it is, because an old snapshot could turn off its TLS.
 //
@@ -69,6 +72,12 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 			}
 		}
 	}
+	if p := m.plan; m.sameCA && now.SecurePlan() == nil && p != nil && p.Settled && p.Step == wire.SecureStrict {
+		p.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
+		if err := errors.Join(m.writer.Index(state.SecurePlanScope, last), m.writer.SecurePlan(p)); err != nil {
+			return err
+		}
+	}
 	if err := m.accessControl(now, withACL); err != nil {
 		return err
 	}
@@ -104,6 +113,7 @@ type merging struct {
 	revoked     map[string]bool      // nodes with a present revocation, in lower case
 	sameCA      bool                 // the saved snapshot has one of the present CAs
 	revocations []*wire.Revocation   // saved ones of other nodes
+	plan        *wire.SecurePlan     // the saved one
 	acl         []func(target) error // the objects of access control
 	local       []func(target) error // those that a secondary datacenter does not copy, and that the present cluster does not have
 	present     map[string]bool      // IDs and names of such objects in the present cluster
@@ -129,8 +139,12 @@ func (m *merging) Index(name string, idx uint64) error {
 	return m.writer.Index(name, idx)
 }
 
-func (m *merging) JoinToken(*wire.JoinToken) error   { return nil }
-func (m *merging) SecurePlan(*wire.SecurePlan) error { return nil }
+func (m *merging) JoinToken(*wire.JoinToken) error { return nil }
+
+func (m *merging) SecurePlan(p *wire.SecurePlan) error {
+	m.plan = p
+	return nil
+}
 
 func (m *merging) Service(node string, svc *wire.NodeService) error {
 	if svc.Service == wire.ConsulService {

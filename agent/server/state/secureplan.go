@@ -9,6 +9,9 @@ func (s *Store) SecurePlan(ws WatchSet) (uint64, *wire.SecurePlan) {
 	return lastIndex(tx, ws, scopeSecurePlan), get[wire.SecurePlan](tx, tableSecurePlan, byID, "")
 }
 
+// SecurePlanScope is the scope of the plan.
+const SecurePlanScope = scopeSecurePlan
+
 // SecurePlanCAS replaces the plan if its ModifyIndex is that of p, and reports whether it did.
 // If there is no plan yet, the ModifyIndex of p must be 0.
 func (w *Write) SecurePlanCAS(idx uint64, p *wire.SecurePlan) bool {
