@@ -1,0 +1,138 @@
+# Alert rules for Prometheus. ../guides/monitoring.md has the scrape job that they need.
+groups:
+  - name: lictor
+    rules:
+      - alert: LictorNoLeader
+        expr: count by (datacenter) (up{job="lictor"}) unless count by (datacenter) (consul_server_isLeader{job="lictor"} == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No server of {{ $labels.datacenter }} says that it leads"
+          description: "Without a leader, writes fail. Start the servers that are off: more than half of them must run."
+
+      - alert: LictorServerLost
+        expr: max by (datacenter, server) (consul_members_server_lost_seconds{job="lictor"}) > 120
+        labels: { severity: critical }
+        annotations:
+          summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} is gone for {{ $value | humanizeDuration }}"
+          description: "Start it, or start a new server. If it is gone for good: lictor force-leave {{ $labels.server }}"
+
+      - alert: LictorNoServerMayFail
+        expr: max by (datacenter) (consul_autopilot_failure_tolerance{job="lictor"}) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.datacenter }} stops if one more server fails"
+          description: "It needs three healthy servers. See: lictor operator autopilot state"
+
+      - alert: LictorServerUnhealthy
+        expr: max by (datacenter) (consul_autopilot_healthy{job="lictor"}) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A server of {{ $labels.datacenter }} does not keep up with the leader"
+          description: "See: lictor operator autopilot state"
+
+      - alert: LictorLeaderChanges
+        expr: sum by (datacenter) (increase(consul_raft_state_leader{job="lictor"}[15m])) > 4
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader of {{ $labels.datacenter }} changes often"
+          description: "Look at the processors, the disks and the network of the servers."
+
+      - alert: LictorSlowWrites
+        expr: rate(consul_raft_commitTime_sum{job="lictor"}[5m]) / rate(consul_raft_commitTime_count{job="lictor"}[5m]) > 200
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A write on {{ $labels.instance }} takes {{ $value | humanize }} ms"
+          description: "Look at the disks of the servers, and at the network between them."
+
+      - alert: LictorDiskFillsUp
+        expr: consul_raft_disk_free{job="lictor"} < 2e9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The server {{ $labels.instance }} has {{ $value | humanize }}B free for its data"
+          description: "Free some space. The cluster refuses writes when the disks of most servers are full."
+
+      - alert: LictorClientLost
+        expr: max by (datacenter) (consul_members_clients_lost{job="lictor"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Client agents of {{ $labels.datacenter }} are gone without having left: {{ $value }}"
+          description: "lictor health names them. If one is gone for good: lictor force-leave NAME"
+
+      - alert: LictorAgentNotScraped
+        expr: up{job="lictor"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus gets no metrics from {{ $labels.instance }}"
+          description: "The page Targets of Prometheus has the reason."
+
+      - alert: LictorOutOfFiles
+        expr: process_open_fds{job="lictor"} / process_max_fds{job="lictor"} > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files that it may open"
+          description: "Find the program that opens so many connections, or raise LimitNOFILE."
+
+      # Certificates from the cluster are valid for 3 days, and are renewed while more than one day is left.
+      - alert: LictorCertificateEnds
+        expr: min by (datacenter, instance) (consul_tls_certificate_days_left{job="lictor", kind=~"rpc|https"}) < 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} has less than a day left"
+          description: "If the agent should renew it by itself, its log says why it cannot."
+
+      - alert: LictorCertificateNeedsRenewal
+        expr: 3 < consul_tls_certificate_days_left{job="lictor", kind=~"rpc|https"} < 30
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} for {{ $labels.kind }} has {{ $value | humanize }} days left"
+          description: "Renew it with lictor tls cert renew, and reload the agent."
+
+      - alert: LictorCAEnds
+        expr: min by (datacenter) (consul_tls_certificate_days_left{job="lictor", kind="ca"}) < 90
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "A CA of {{ $labels.datacenter }} has {{ $value | humanize }} days left"
+          description: "If it is the cluster's own CA: lictor authority rotate"
+
+      - alert: LictorAcceptsPlaintext
+        expr: count by (datacenter) (consul_encryption_gossip_lan_posture{job="lictor"} < 3 or consul_encryption_rpc_posture{job="lictor"} < 3)
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Agents of {{ $labels.datacenter }} accept plaintext: {{ $value }}"
+          description: "lictor encryption status names them, and the next step."
+
+      - alert: LictorGossipRefused
+        expr: sum by (datacenter, reason) (increase(consul_encryption_gossip_lan_refused{job="lictor"}[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Agents of {{ $labels.datacenter }} refuse gossip, with the reason {{ $labels.reason }}"
+          description: "lictor members says who sends it: an agent with wrong settings, or a stranger."
+
+      - alert: LictorAgentTokenUnknown
+        expr: consul_acl_dead_tokens{job="lictor"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The servers do not know a token of {{ $labels.instance }}"
+          description: "lictor info names it. Give the agent a new one with lictor acl set-agent-token."
+
+      - alert: LictorReplicationFails
+        expr: consul_leader_replication_acl_policies_status{job="lictor"} == 0 or consul_leader_replication_acl_tokens_status{job="lictor"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.datacenter }} gets no policies or tokens from the primary datacenter"
+          description: "/v1/acl/replication has the reason."
