@@ -16,24 +16,32 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade test-guides race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
+# The compiler is silent while it works.
+PATIENCE = @test -e bin/lictor || echo "Building bin/lictor. A first build takes a few minutes, and prints nothing meanwhile."
+
 build:
+	$(PATIENCE)
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/lictor .
 
 # release is build without symbols: the binary whose size docs/benchmarks.md gives.
 release:
+	$(PATIENCE)
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w $(LDFLAGS)' -o bin/lictor .
 
 # dist writes archives, Linux packages and container images to dist/. The program that makes them
 # is a module of its own, so that its dependencies are not Lictor's.
 PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 freebsd/amd64 freebsd/arm64 windows/amd64 windows/arm64
+# The packages name somebody to write to: by default the committer of the last commit.
+MAINTAINER ?= $(shell git log -1 --format='%cn <%ce>' 2>/dev/null)
+export MAINTAINER
 
 dist: release
 	rm -rf dist
-	$(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' $(PLATFORMS)
+	$(GO) run -C packaging . -ldflags '-s -w $(LDFLAGS)' -maintainer "$$MAINTAINER" $(PLATFORMS)
 
 # test-dist checks that a second make dist gives the same bytes. Then it installs, upgrades and
 # removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.
@@ -44,7 +52,7 @@ test-dist:
 	mv dist/SHA256SUMS bin/SHA256SUMS
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	cmp bin/SHA256SUMS dist/SHA256SUMS
-	packaging/test-packages.sh dist/*.deb dist/*.rpm
+	packaging/test-packages.sh dist/*.deb dist/*.rpm dist/*.oci.tar
 
 run: build
 	./bin/lictor agent -dev
@@ -94,6 +102,10 @@ bin/old/$(OLD)/lictor:
 
 test-upgrade: build bin/old/$(OLD)/lictor
 	@LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(OLD)/lictor $(PROGRESS) $(TESTS) ./test -run '^(TestUpgradeWithAccessControl|TestLongLivedCluster)$$'
+
+# The commands of the guides for operators, as they stand there. Most of the time goes to waiting.
+test-guides: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestOperatorGuides$$' -guides
 
 # The same tests with the race detector, in them and in all agents that they start.
 race:

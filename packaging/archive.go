@@ -35,6 +35,10 @@ func (r *release) writeArchive(name string, p platform, binary string, licenses 
 		{name: "LICENSE", mode: 0o644, data: license},
 		{name: "THIRD-PARTY-LICENSES", mode: 0o644, data: licenses},
 	}
+	for _, d := range r.documents {
+		d.name = "doc/" + d.name
+		entries = append(entries, d)
+	}
 	if p.os == "windows" {
 		entries[0].name = "lictor.exe"
 		return createFile(name+".zip", func(w io.Writer) error { return writeZip(w, r.date, entries) })

@@ -14,6 +14,11 @@ import (
 // imageUser is the user and the group that the agent runs as in a container.
 const imageUser = 65532
 
+// imageName is the name of the image, without its tag. If an image is missing, Docker asks the
+// host in its name for it. For a name without a host it asks a public registry, where the name
+// may belong to a stranger.
+const imageName = "localhost/lictor"
+
 // writeImage writes a container image as a tar archive in the OCI image layout. The image
 // has only the program and its folders. The file manifest.json is for versions of Docker
 // that do not read this layout.
@@ -74,12 +79,13 @@ func (r *release) writeImage(name string, p platform, binary string, licenses []
 		"schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": []any{layerBlob},
 	}))
 	manifest["platform"] = map[string]any{"os": p.os, "architecture": p.arch}
-	manifest["annotations"] = map[string]any{"org.opencontainers.image.ref.name": r.version}
+	tagged := imageName + ":" + r.version
+	manifest["annotations"] = map[string]any{"org.opencontainers.image.ref.name": r.version, "io.containerd.image.name": tagged}
 	image = append(image,
 		entry{name: "oci-layout", mode: 0o644, data: encode(map[string]any{"imageLayoutVersion": "1.0.0"})},
 		entry{name: "index.json", mode: 0o644, data: encode(map[string]any{"schemaVersion": 2, "manifests": []any{manifest}})},
 		entry{name: "manifest.json", mode: 0o644, data: encode([]any{map[string]any{
-			"Config": configName, "RepoTags": []string{"lictor:" + r.version}, "Layers": []string{layerName},
+			"Config": configName, "RepoTags": []string{tagged}, "Layers": []string{layerName},
 		}})},
 	)
 	return createFile(name, func(w io.Writer) error { return writeTar(w, r.date, image) })

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"net/mail"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,12 +23,14 @@ const repository = ".."
 
 // release is what all files of a release have in common.
 type release struct {
-	version string
-	date    time.Time
-	out     string // the folder for the finished files
-	ldflags string
-	manPage []byte
-	shells  map[string][]byte // the completion script of each shell
+	version    string
+	date       time.Time
+	out        string // the folder for the finished files
+	ldflags    string
+	maintainer string // a name and a mail address
+	documents  []entry
+	manPage    []byte
+	shells     map[string][]byte // the completion script of each shell
 }
 
 // platform is one operating system and processor, as Go names them.
@@ -37,23 +40,27 @@ func main() {
 	out := flag.String("out", "../dist", "Write the files to this `folder`.")
 	program := flag.String("program", "../bin/lictor", "Take the version and the help texts from this `file`, which runs on this machine.")
 	ldflags := flag.String("ldflags", "", "Build with these `flags` for the linker.")
+	maintainer := flag.String("maintainer", "", "Write this `contact` into the packages: NAME <ADDRESS>.")
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "Usage: packaging [options] OS/ARCH...")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if err := run(*out, *program, *ldflags, flag.Args()); err != nil {
+	if err := run(*out, *program, *ldflags, *maintainer, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "packaging:", err)
 		os.Exit(1)
 	}
 }
 
-func run(out, program, ldflags string, platforms []string) error {
+func run(out, program, ldflags, maintainer string, platforms []string) error {
+	if contact, err := mail.ParseAddress(maintainer); err != nil || contact.Name == "" {
+		return fmt.Errorf("the maintainer %q is not a name with a mail address: make dist MAINTAINER='NAME <ADDRESS>'", maintainer)
+	}
 	r, err := newRelease(program)
 	if err != nil {
 		return err
 	}
-	r.out, r.ldflags = out, ldflags
+	r.out, r.ldflags, r.maintainer = out, ldflags, maintainer
 	if err := os.MkdirAll(out, 0o755); err != nil {
 		return err
 	}
@@ -101,6 +108,9 @@ func newRelease(program string) (*release, error) {
 		if r.shells[shell], err = completion(program, shell); err != nil {
 			return nil, err
 		}
+	}
+	if r.documents, err = documents(); err != nil {
+		return nil, err
 	}
 	r.manPage, err = manPage(program, r.version, r.date)
 	return r, err

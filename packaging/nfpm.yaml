@@ -1,10 +1,10 @@
-# The .deb and the .rpm. The program in this folder sets VERSION, ARCH and WORK, the folder
-# with the generated files.
+# The .deb and the .rpm. The program in this folder sets VERSION, ARCH, MAINTAINER and WORK, the
+# folder with the generated files.
 name: lictor
 version: ${VERSION}
 arch: ${ARCH}
 section: net
-maintainer: The authors of Lictor
+maintainer: ${MAINTAINER}
 description: |-
   Cluster agent with encrypted and authenticated traffic
   Knows which machines and services of a cluster are healthy, and stores shared
@@ -16,25 +16,33 @@ rpm:
 deb:
   predepends: [passwd]
 overrides:
+  deb:
+    scripts: { preremove: scripts/preremove-deb.sh }
   rpm:
     depends: [shadow-utils]
+    scripts: { preremove: scripts/preremove-rpm.sh }
 
 scripts:
   preinstall: scripts/preinstall.sh
   postinstall: scripts/postinstall.sh
-  preremove: scripts/preremove.sh
   postremove: scripts/postremove.sh
 
 contents:
   - { src: "${WORK}/lictor", dst: /usr/bin/lictor, expand: true, file_info: { mode: 0755 } }
   - { src: files/lictor.service, dst: /usr/lib/systemd/system/lictor.service, file_info: { mode: 0644 } }
-  - { dst: /etc/lictor.d, type: dir, file_info: { mode: 0750, group: lictor } }
-  - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, file_info: { mode: 0640, group: lictor } }
-  - { dst: /var/lib/lictor, type: dir, file_info: { mode: 0700, owner: lictor, group: lictor } }
-  - { src: "${WORK}/lictor.1", dst: /usr/share/man/man1/lictor.1, expand: true, file_info: { mode: 0644 } }
+  - { dst: /etc/lictor.d, type: dir, packager: rpm, file_info: { mode: 0750, group: lictor } }
+  - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, packager: rpm, file_info: { mode: 0640, group: lictor } }
+  - { dst: /var/lib/lictor, type: dir, packager: rpm, file_info: { mode: 0700, owner: lictor, group: lictor } }
+  # postinstall.sh gives these two, and /etc/lictor.d, the modes and owners that they have in the .rpm.
+  - { src: files/lictor.hcl, dst: /etc/lictor.d/lictor.hcl, type: config|noreplace, packager: deb, file_info: { mode: 0644 } }
+  - { dst: /var/lib/lictor, type: dir, packager: deb, file_info: { mode: 0755 } }
+  - { src: "${WORK}/lictor.1.gz", dst: /usr/share/man/man1/lictor.1.gz, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.bash", dst: /usr/share/bash-completion/completions/lictor, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_lictor, packager: deb, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.zsh", dst: /usr/share/zsh/site-functions/_lictor, packager: rpm, expand: true, file_info: { mode: 0644 } }
   - { src: "${WORK}/completion.fish", dst: /usr/share/fish/vendor_completions.d/lictor.fish, expand: true, file_info: { mode: 0644 } }
-  - { src: ../LICENSE, dst: /usr/share/doc/lictor/copyright, file_info: { mode: 0644 } }
-  - { src: "${WORK}/THIRD-PARTY-LICENSES", dst: /usr/share/doc/lictor/THIRD-PARTY-LICENSES, expand: true, file_info: { mode: 0644 } }
+  - { src: "${WORK}/doc/", dst: /usr/share/doc/lictor, expand: true, file_info: { mode: 0644 } }
+  - { src: ../LICENSE, dst: /usr/share/doc/lictor/copyright, packager: rpm, file_info: { mode: 0644 } }
+  - { src: files/copyright, dst: /usr/share/doc/lictor/copyright, packager: deb, file_info: { mode: 0644 } }
+  - { src: "${WORK}/changelog.gz", dst: /usr/share/doc/lictor/changelog.gz, packager: deb, expand: true, file_info: { mode: 0644 } }
+  - { src: files/lintian-overrides, dst: /usr/share/lintian/overrides/lictor, packager: deb, file_info: { mode: 0644 } }

@@ -1,31 +1,57 @@
 package main
 
 import (
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
 	"io"
+	"maps"
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/goreleaser/nfpm/v2"
 	_ "github.com/goreleaser/nfpm/v2/deb"
+	"github.com/goreleaser/nfpm/v2/files"
 	_ "github.com/goreleaser/nfpm/v2/rpm"
 )
 
 // writePackages writes name.deb and name.rpm, as nfpm.yaml describes them. work is the
 // folder with the program; the other generated files are added to it.
 func (r *release) writePackages(name string, p platform, work string, licenses []byte) error {
-	generated := map[string][]byte{"lictor.1": r.manPage, "THIRD-PARTY-LICENSES": licenses}
+	generated := map[string][]byte{
+		"lictor.1.gz": compressed(r.manPage), "changelog.gz": compressed(r.debianChangelog()), "doc/THIRD-PARTY-LICENSES": licenses,
+	}
+	for _, d := range r.documents {
+		generated["doc/"+d.name] = d.data
+	}
 	for shell, script := range r.shells {
 		generated["completion."+shell] = script
 	}
 	for file, b := range generated {
-		if err := os.WriteFile(filepath.Join(work, file), b, 0o644); err != nil {
+		file = filepath.Join(work, file)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, b, 0o644)); err != nil {
 			return err
 		}
 	}
-	variables := map[string]string{"VERSION": r.version, "ARCH": p.arch, "WORK": work}
+	variables := map[string]string{"VERSION": r.version, "ARCH": p.arch, "MAINTAINER": r.maintainer, "WORK": work}
 	config, err := nfpm.ParseFileWithEnvMapping("nfpm.yaml", func(key string) string { return variables[key] })
 	if err != nil {
 		return err
+	}
+	// rpm removes only the folders that a package names.
+	folders := map[string]bool{}
+	for _, d := range r.documents {
+		for dir := path.Dir(d.name); !folders[dir]; dir = path.Dir(dir) {
+			folders[dir] = true
+		}
+	}
+	for _, dir := range slices.Sorted(maps.Keys(folders)) {
+		config.Contents = append(config.Contents, &files.Content{Destination: path.Join("/usr/share/doc/lictor", dir), Type: files.TypeDir})
 	}
 	for _, format := range []string{"deb", "rpm"} {
 		info, err := config.Get(format)
@@ -42,4 +68,19 @@ func (r *release) writePackages(name string, p platform, work string, licenses [
 		}
 	}
 	return nil
+}
+
+// debianChangelog returns the changelog that Debian asks of each package, in Debian's format.
+func (r *release) debianChangelog() []byte {
+	return fmt.Appendf(nil, "lictor (%s) stable; urgency=medium\n\n  * The changes are in /usr/share/doc/lictor/CHANGELOG.md.\n\n -- %s  %s\n",
+		strings.Replace(r.version, "-", "~", 1), r.maintainer, r.date.Format(time.RFC1123Z))
+}
+
+// compressed returns b as "gzip -9n" writes it.
+func compressed(b []byte) []byte {
+	var out bytes.Buffer
+	z, _ := gzip.NewWriterLevel(&out, gzip.BestCompression) // the level is valid, and a buffer takes every write
+	z.Write(b)
+	z.Close()
+	return out.Bytes()
 }

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Installs, upgrades, removes and purges a .deb, and checks what each step leaves behind. Then it
 # installs and removes an .rpm, if the machine has the program rpm. All this happens in a copy of
-# this machine's root that is thrown away. It needs root, and a machine with dpkg.
+# this machine's root that is thrown away. It needs root, and a machine with dpkg. It also asks
+# lintian about the .deb, and checks the name of the container image.
 #
-#   packaging/test-packages.sh dist/lictor_0.1.0_linux_amd64.deb dist/lictor_0.1.0_linux_amd64.rpm
+#   packaging/test-packages.sh dist/lictor_0.1.0_linux_amd64.{deb,rpm,oci.tar}
 set -euo pipefail
 
-package=$(realpath "$1") rpm=$(realpath "$2")
+package=$(realpath "$1") rpm=$(realpath "$2") image=$(realpath "$3")
 if [ "${ISOLATED:-}" != yes ]; then
 	# The mounts below are in a namespace of their own, and end with it.
-	exec env ISOLATED=yes unshare --mount "$0" "$package" "$rpm"
+	exec env ISOLATED=yes unshare --mount "$0" "$package" "$rpm" "$image"
 fi
 
 # The copy is an overlay: what the test writes goes to memory.
@@ -30,7 +31,8 @@ END
 chmod 755 "$root/bin/systemctl"
 
 rm -f "$root/usr/sbin/policy-rc.d" # images of containers have one
-stopped=$'disable lictor.service\nstop lictor.service'
+rm -f "$root"/etc/dpkg/dpkg.cfg.d/* # and some leave out all documents
+enabled=/etc/systemd/system/multi-user.target.wants/lictor.service
 
 fail() { echo "FAIL: $*" >&2; exit 1; }
 
@@ -59,6 +61,18 @@ installed() {
 	owned /etc/lictor.d/lictor.hcl "640 root:lictor"
 	owned /var/lib/lictor "700 lictor:lictor"
 	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate /etc/lictor.d
+	local file page section variable
+	for file in README.md guides/servers.md reference/cli.md monitoring/alerts.yml monitoring/dashboard.json; do
+		owned "/usr/share/doc/lictor/$file" "644 root:root"
+	done
+	grep -q '](guides/servers.md' "$root/usr/share/doc/lictor/README.md" || fail "the README has no link to the installed guides"
+	page=$(zcat "$root/usr/share/man/man1/lictor.1.gz")
+	for section in SYNOPSIS ENVIRONMENT FILES "SEE ALSO"; do
+		grep -qx ".SH $section" <<<"$page" || fail "the manual page has no $section"
+	done
+	for variable in $(grep -o 'LICTOR_[A-Z_]\+' <<<"$page" | sort -u); do
+		grep -q "^\.BR\? .*\b$variable\b" <<<"$page" || fail "a help text has $variable, and ENVIRONMENT in files/lictor.1.in does not"
+	done
 }
 
 # next_steps checks whether the last step has printed how to start the agent. It must do that only
@@ -68,6 +82,15 @@ next_steps() {
 	grep -q 'systemctl enable --now lictor$' "$root/test/log" && got=yes
 	[ "$got" = "$1" ] || fail "the package has printed the next steps: $got, not $1"
 }
+
+if command -v lintian >/dev/null; then
+	lintian --allow-root --fail-on error,warning "$package" || fail "lintian has objections"
+else
+	echo "There is no program lintian on this machine: it is not asked."
+fi
+for index in index.json manifest.json; do
+	grep -Eq '("io.containerd.image.name":|"RepoTags":\[)"localhost/lictor:[0-9]' <<<"$(tar -xOf "$image" $index)" || fail "$index does not name the image"
+done
 
 # The next version of the package has another sample configuration too.
 cp "$package" "$root/test/old.deb"
@@ -85,12 +108,21 @@ installed
 echo '# My line' >>"$root/etc/lictor.d/lictor.hcl"
 echo secret >"$root/etc/lictor.d/key.pem"
 echo state >"$root/var/lib/lictor/state"
+chmod 600 "$root/etc/lictor.d/lictor.hcl"
+[ ! -L "$root$enabled" ] || fail "the package has enabled the agent"
+mkdir -p "$root${enabled%/*}"
+ln -s /usr/lib/systemd/system/lictor.service "$root$enabled"
 step "try-restart lictor.service" dpkg --force-confold --install /test/new.deb
 next_steps no
+owned /etc/lictor.d "750 root:lictor"
+owned /etc/lictor.d/lictor.hcl "600 root:lictor"
+owned /var/lib/lictor "700 lictor:lictor"
+[ -L "$root$enabled" ] || fail "the upgrade has disabled the agent"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl" || fail "the upgrade changed the configuration"
 [ -e "$root/etc/lictor.d/lictor.hcl.dpkg-dist" ] || fail "the upgrade did not leave its new sample configuration"
 
-step "$stopped" dpkg --remove lictor
+step "stop lictor.service" dpkg --remove lictor
+[ ! -L "$root$enabled" ] || fail "the agent is still enabled"
 [ ! -e "$root/usr/bin/lictor" ] || fail "the program is still there"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl" || fail "the removal changed the configuration"
 
@@ -105,7 +137,7 @@ printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d"
 chmod 755 "$root/usr/sbin/policy-rc.d"
 step "" dpkg --install /test/old.deb
 step "" dpkg --install /test/new.deb
-step "disable lictor.service" dpkg --purge lictor
+step "" dpkg --purge lictor
 rm "$root/usr/sbin/policy-rc.d"
 echo "The .deb is installed, upgraded, removed and purged correctly."
 
@@ -122,7 +154,8 @@ next_steps yes
 installed
 echo '# My line' >>"$root/etc/lictor.d/lictor.hcl"
 echo state >"$root/var/lib/lictor/state"
-step "$stopped" rpm --erase lictor
+step $'disable lictor.service\nstop lictor.service' rpm --erase lictor
+[ ! -e "$root/usr/share/doc/lictor" ] || fail "the documents are still there"
 [ ! -e "$root/usr/bin/lictor" ] || fail "the program is still there"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl.rpmsave" || fail "the removal deleted the configuration"
 [ -e "$root/var/lib/lictor/state" ] || fail "the removal deleted the state"

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	_ "embed"
 	"fmt"
 	"regexp"
 	"strings"
@@ -36,12 +37,15 @@ var (
 // reaching begins the last section of many help texts.
 const reaching = "\nReaching the agent\n"
 
+// manFrame is the manual page without the commands.
+//
+//go:embed files/lictor.1.in
+var manFrame string
+
 // manPage returns the manual page lictor(1). It has the help texts of all commands as they
 // are printed, because they are made for 80 columns.
 func manPage(program, version string, date time.Time) ([]byte, error) {
 	var page strings.Builder
-	fmt.Fprintf(&page, ".TH LICTOR 1 %s \"Lictor %s\"\n", date.Format(time.DateOnly), version)
-	page.WriteString(".SH NAME\nlictor \\- cluster agent with encrypted and authenticated traffic\n.nh\n.ad l\n")
 	reachedLike := map[string]string{} // the first command that has a section "Reaching the agent"
 
 	var add func(command ...string) error
@@ -58,7 +62,7 @@ func manPage(program, version string, date time.Time) ([]byte, error) {
 				reachedLike[section] = title
 			}
 		}
-		fmt.Fprintf(&page, ".SH %s\n.in 0\n.nf\n%s.fi\n", strings.ToUpper(strings.TrimSpace("lictor "+title)), roff(text))
+		fmt.Fprintf(&page, ".SS %s\n.in 0\n.nf\n%s.fi\n", strings.ReplaceAll(strings.TrimSpace("lictor "+title), "-", `\-`), roff(text))
 		if usage, _, _ := strings.Cut(text, "\n"); !strings.Contains(usage, "command>") {
 			return nil
 		}
@@ -73,7 +77,8 @@ func manPage(program, version string, date time.Time) ([]byte, error) {
 		return nil
 	}
 	err := add()
-	return []byte(page.String()), err
+	fill := strings.NewReplacer("@DATE@", date.Format(time.DateOnly), "@VERSION@", version, "@COMMANDS@\n", page.String())
+	return []byte(fill.Replace(manFrame)), err
 }
 
 // roff escapes a text for the manual page, and makes its titles and flags bold.

@@ -4,6 +4,24 @@
 # The arguments are "configure" and the version before with dpkg, and the number of installed
 # versions with rpm.
 set -e
+
+# protect gives a file its mode and its owner, unless an administrator has chosen them.
+protect() {
+	if [ -e "$3" ] && ! dpkg-statoverride --list "$3" >/dev/null; then
+		case $(stat -c '%a %U:%G' "$3") in
+		"755 root:root" | "644 root:root") chmod "$1" "$3" && chown "$2" "$3" ;;
+		esac
+	fi
+}
+
+if [ "$1" = configure ]; then
+	# All files of a .deb belong to root, and everybody may read them.
+	protect 750 root:lictor /etc/lictor.d
+	protect 640 root:lictor /etc/lictor.d/lictor.hcl
+	protect 700 lictor:lictor /var/lib/lictor
+	# This enables nothing. It notes which links to delete when the package is removed.
+	deb-systemd-helper update-state lictor.service || true
+fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	# On Debian, policy-rc.d may forbid the restart, and deb-systemd-invoke asks it.

@@ -6,6 +6,7 @@ if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 fi
 if [ "$1" = purge ]; then
+	deb-systemd-helper purge lictor.service || true
 	rm -rf /etc/lictor.d
 	if [ -d /var/lib/lictor ]; then
 		echo "lictor: the agent's state and private keys are still in /var/lib/lictor"
