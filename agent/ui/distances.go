@@ -122,16 +122,19 @@ func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 	first := longest(centred, nil)
 	second := longest(centred, first)
 	xy := make([][2]float64, len(list))
-	scale := math.Inf(1)
+	low, high := [2]float64{math.Inf(1), math.Inf(1)}, [2]float64{math.Inf(-1), math.Inf(-1)}
 	for i, c := range centred {
 		xy[i] = [2]float64{dot2(c, first), dot2(c, second)}
-		scale = min(scale, (mapWidth/2-mapEdge)/math.Abs(xy[i][0]), (mapHeight/2-mapEdge)/math.Abs(xy[i][1]))
+		for d, at := range xy[i] {
+			low[d], high[d] = min(low[d], at), max(high[d], at)
+		}
 	}
+	scale := min((mapWidth-2*mapEdge)/(high[0]-low[0]), (mapHeight-2*mapEdge)/(high[1]-low[1]))
 	if scale == 0 || math.IsNaN(scale) || math.IsInf(scale, 0) {
 		scale = 1
 	}
 	for _, p := range xy {
-		out = append(out, [2]int{int(mapWidth/2 + scale*p[0]), int(mapHeight/2 + scale*p[1])})
+		out = append(out, [2]int{int(mapWidth/2 + scale*(p[0]-(low[0]+high[0])/2)), int(mapHeight/2 + scale*(p[1]-(low[1]+high[1])/2))})
 	}
 	return out, mapWidth / scale
 }

@@ -22,8 +22,8 @@ type rung struct {
 
 type standing struct{ Name, Datacenter, Title, Mood string }
 
-// maxOnRung is how many agents of a rung the page names.
-const maxOnRung = 120
+// maxOnRung is how many agents of a rung the page names. Those that are down come first.
+const maxOnRung = 18
 
 // certificate is a certificate on the time line.
 type certificate struct {
@@ -110,10 +110,6 @@ func rungs(rows []wire.EncryptionRow) []rung {
 			continue
 		}
 		at := min(max(int(encryption.Lowest(r))-int(tlsutil.Plain), 0), len(list)-1)
-		if len(list[at].Agents) == maxOnRung {
-			list[at].More++
-			continue
-		}
 		s := standing{Name: r.Node, Datacenter: r.Datacenter, Title: "gossip " + cmp.Or(r.Gossip, "unknown") + ", RPC " + cmp.Or(r.RPC, "unknown")}
 		if seen := encryption.PlaintextSeen(r); seen != "" {
 			s.Title += "; accepted plaintext: " + seen
@@ -123,6 +119,11 @@ func rungs(rows []wire.EncryptionRow) []rung {
 			s.Title += "; " + r.Status
 		}
 		list[at].Agents = append(list[at].Agents, s)
+	}
+	for i := range list {
+		r := &list[i]
+		slices.SortStableFunc(r.Agents, func(a, b standing) int { return trueFirst(a.Mood != "", b.Mood != "") })
+		r.Agents, r.More = r.Agents[:min(len(r.Agents), maxOnRung)], max(0, len(r.Agents)-maxOnRung)
 	}
 	return list
 }

@@ -55,8 +55,13 @@ func (n *node) rpc() string {
 	return ""
 }
 
-// version returns the version that the catalog has. Old agents of Consul have none there.
-func (n *node) version() string { return n.Meta["consul-version"] }
+// version returns what the catalog has: the release of Consul that the agent is, or works like. Old ones have none there.
+func (n *node) version() string {
+	if level := n.Meta["consul-version"]; level != "" {
+		return "API " + level
+	}
+	return ""
+}
 
 func (n *node) isAgent() bool {
 	return n.version() != "" || slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth })

@@ -106,7 +106,8 @@ func (b *browser) shootAll(scene string, pages ...string) {
 			b.do(chromedp.EmulateViewport(width, 844))
 			for _, page := range pages {
 				b.visit(page)
-				name := strings.NewReplacer("/", "-", "?", "-", "=", "-", "&", "-").Replace(cmp.Or(page, "overview"))
+				words := strings.FieldsFunc(strings.TrimSuffix(page, "dc=dc2"), func(r rune) bool { return strings.ContainsRune("/?=&", r) })
+				name := cmp.Or(strings.Join(words, "-"), "overview")
 				b.shoot(fmt.Sprintf("%s-%s-%s-%d", scene, name, scheme, width), chromedp.FullScreenshot(100))
 			}
 		}
