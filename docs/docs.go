@@ -5,5 +5,5 @@ import "embed"
 
 // Files are the guides and the reference in Markdown, and what they link to.
 //
-//go:embed guides/*.md reference/*.md benchmarks.md pictures/overview-*.png
+//go:embed guides/*.md reference/*.md benchmarks.md monitoring pictures/overview-*.png
 var Files embed.FS

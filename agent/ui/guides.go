@@ -48,8 +48,8 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 	if err != nil {
 		return nil, failure{http.StatusNotFound, "There is no such guide."}
 	}
-	if path.Ext(file) == ".png" {
-		return download{"image/png", source}, nil
+	if ext := path.Ext(file); ext != ".md" {
+		return download{types[ext], source}, nil
 	}
 	// goldmark leaves out HTML that is in the source.
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))

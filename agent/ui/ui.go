@@ -143,7 +143,7 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // types are the types of the files.
-var types = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+var types = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml", ".png": "image/png"}
 
 func (u *UI) file(w http.ResponseWriter, r *http.Request, name string) {
 	b, err := fs.ReadFile(files, path.Join("static", path.Clean("/"+name)))
