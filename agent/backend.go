@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -70,9 +71,9 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 }
 
 // ForceLeave marks a failed member as left. With prune, it also removes the member from
-// the list. If no pool has the member, the error text is the one that existing clients
-// know.
-func (a *Agent) ForceLeave(node string, prune, wan bool) error {
+// the list. The leader also removes what only it knows of the node. If nobody knows the node, the error text is the one that
+// existing clients know.
+func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
 	pools := []*gossip.Pool{a.lan}
 	if wan {
 		pool, err := a.pool(true)
@@ -96,10 +97,35 @@ func (a *Agent) ForceLeave(node string, prune, wan bool) error {
 			return err
 		}
 	}
+	if !wan {
+		known, err := a.forceLeaveAtLeader(ctx, token, node)
+		switch {
+		case err != nil && !found:
+			return fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
+		case err != nil: // operators also need force-leave while there is no leader
+			a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node", "node", node, "error", err)
+		}
+		found = found || known
+	}
 	if !found {
 		return fmt.Errorf("agent: No node found with name '%s'", node)
 	}
 	return nil
+}
+
+// forceLeaveTimeout limits the wait for the leader, which may first have to ask a server that does not answer.
+const forceLeaveTimeout = 4 * time.Second
+
+// forceLeaveAtLeader tells the leader that a node is gone for good, and returns whether it knew the node. A leader that
+// lacks the method knows none.
+func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (known bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, forceLeaveTimeout)
+	defer cancel()
+	req := wire.ForceLeaveRequest{Datacenter: a.cfg.Load().Node.Datacenter, Node: node, WriteRequest: wire.WriteRequest{Token: token}}
+	if err = a.RPC(ctx, "Operator.ForceLeave", &req, &known); errors.Is(err, wire.ErrNoMethod) {
+		return false, nil
+	}
+	return known, err
 }
 
 // Keyring runs a keyring operation on the LAN and WAN pools of all datacenters. On a

@@ -55,7 +55,7 @@ func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune,
 	if err := b.require(ctx, b.orDefault(token), acl.Operator, ""); err != nil {
 		return err
 	}
-	return b.Agent.ForceLeave(node, prune, wan)
+	return b.Agent.ForceLeave(ctx, b.orDefault(token), node, prune, wan)
 }
 
 // FireEvent implements localrpc.Backend.

@@ -235,6 +235,7 @@ func (a *Agent) leaderConfig(cfg *config.Config, s *serverPart) leader.Config {
 		Secure:    func(ctx context.Context) { s.parts.Security.Lead(ctx) }, // the endpoints come later
 		ACL:       func(ctx context.Context) { s.parts.Access.Lead(ctx) },
 		Ended:     telemetry.NotLeading,
+		Times:     leader.Times{Reconnect: cfg.Join.ReconnectTimeoutLAN},
 		Log:       a.log,
 	}
 	if s.authority != nil {

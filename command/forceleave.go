@@ -12,6 +12,7 @@ func forceLeaveCommand() *command {
 		synopsis: "Remove a failed member from the cluster",
 		example:  "force-leave -prune web-1",
 		about: "Marks a failed member as left, so that the other members stop trying to reach it. A member that is still alive joins again by itself. " +
+			"A lost server no longer shows in \"" + program + " health\", and a node that only the catalog knows is removed with its services. " +
 			"Members of the WAN pool are named NODE.DATACENTER.",
 		reachesAgent: true,
 		define: func(fs *flag.FlagSet) action {

@@ -27,6 +27,8 @@ func TestHealth(t *testing.T) {
 			out: "Not healthy: 0 nodes and 1 service\n\nService  State    Since  Failing  On  Why\nweb      warning  -      -        a   disk\n"},
 		{name: "services of unknown nodes", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"a","Status":"critical"}],"NodesNotRead":1}`},
 			out: "Not healthy: 1 node and at least 0 services\n\nNode  State     Since  Runs  Why\na     critical  -      -     -\n"},
+		{name: "a lost server", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s4","Back":true},{"Node":"s3"}]}}`},
+			out: "s4 is back, and has no vote yet\ns3 is gone since -; no other server may fail.\nStart it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
 		{name: "as JSON", args: words("health -json"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Services":[{"Status":"warning"}]}`}, out: `{"Services":[{"Status":"warning"}]}` + "\n"},
 		{name: "an error", args: words("health"), status: 1, errOut: "Error asking for the health: Unexpected response code: 500 (boom)\n"},
 		{name: "a service", args: words("health web"), status: 2, answers: map[string]string{"GET /v1/health/service/web": "[" + web("a", "passing") + "," + web("b", "warning") + "]"},
@@ -66,7 +68,7 @@ web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer`
 	for range maxHealthRows + 5 {
 		long.rows = append(long.rows, healthRow{wire.Trouble{Status: wire.HealthCritical}, []string{strings.Repeat("é", 100)}})
 	}
-	r = &healthReport{"x", []healthTable{long}}
+	r = &healthReport{nil, "x", []healthTable{long}}
 	short, all := r.text(false), r.text(true)
 	if strings.Count(short, "\n") != maxHealthRows+3 || !strings.Contains(short, "and 5 more: -all") || strings.Contains(short, strings.Repeat("é", maxHealthWhy+1)) {
 		t.Errorf("without -all:\n%s", short)

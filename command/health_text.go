@@ -15,6 +15,7 @@ import (
 
 // healthReport is what lictor health shows.
 type healthReport struct {
+	lost   []string // lines about lost servers
 	title  string
 	tables []healthTable
 }
@@ -37,11 +38,17 @@ const (
 )
 
 func (r *healthReport) fails() bool {
-	return slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
+	return len(r.lost) > 0 || slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
 }
 
 func (r *healthReport) text(all bool) string {
-	parts := []string{clean(r.title)}
+	var parts []string
+	if len(r.lost) > 0 {
+		parts = append(parts, strings.Join(r.lost, "\n"))
+	}
+	if r.title != "" {
+		parts = append(parts, clean(r.title))
+	}
 	for _, t := range r.tables {
 		if len(t.rows) == 0 {
 			continue
@@ -78,7 +85,12 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	if err := json.Unmarshal(body, &f); err != nil {
 		return nil, err
 	}
+	lost := lostText(f.Lost, now)
+	f.Nodes = slices.DeleteFunc(f.Nodes, func(n *wire.FailingNode) bool { return f.Lost != nil && n.OnlyLost() })
 	if len(f.Nodes)+len(f.Services) == 0 {
+		if len(lost) > 0 {
+			return &healthReport{lost: lost}, nil
+		}
 		return &healthReport{title: "Everything is healthy."}, nil
 	}
 	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
@@ -103,7 +115,31 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 		atLeast = "at least "
 	}
 	title := fmt.Sprintf("Not healthy: %s and %s%s", plural.Count(len(f.Nodes), "node"), atLeast, plural.Count(len(f.Services), "service"))
-	return &healthReport{title, []healthTable{nodes, services}}, nil
+	return &healthReport{lost, title, []healthTable{nodes, services}}, nil
+}
+
+// lostText returns a line for each lost server, and one that says what to do.
+func lostText(l *wire.Losses, now time.Time) (lines []string) {
+	if l == nil || len(l.Servers) == 0 {
+		return nil
+	}
+	var gone []string
+	for _, s := range l.Servers {
+		if s.Back {
+			lines = append(lines, clean(s.Node)+" is back, and has no vote yet")
+			continue
+		}
+		lines = append(lines, clean(s.Node)+" is gone since "+sinceText(s.Since, now))
+		gone = append(gone, clean(wire.ShellArgument(s.Node)))
+	}
+	lines[len(lines)-1] += "; " + l.Margin() + "."
+	switch {
+	case len(gone) == 1:
+		lines = append(lines, "Start it again, or start a new server. If it is gone for good: "+program+" force-leave "+gone[0])
+	case len(gone) > 1:
+		lines = append(lines, "Start them again, or start new servers. If one is gone for good: "+program+" force-leave NAME")
+	}
+	return lines
 }
 
 func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
@@ -123,7 +159,7 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 		trouble := troubleOf(i.Checks)
 		t.rows = append(t.rows, healthRow{trouble, []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing), sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{instances[0].Service.Service + ": " + t.summary("instance"), []healthTable{t}}, nil
+	return &healthReport{nil, instances[0].Service.Service + ": " + t.summary("instance"), []healthTable{t}}, nil
 }
 
 func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
@@ -139,7 +175,7 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 		trouble := troubleOf([]wire.FailingCheck{c})
 		t.rows = append(t.rows, healthRow{trouble, []string{c.Name, cmp.Or(c.ServiceID, "-"), c.Status, sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{n.Node + " (" + n.Address + "): " + t.summary("check"), []healthTable{t}}, nil
+	return &healthReport{nil, n.Node + " (" + n.Address + "): " + t.summary("check"), []healthTable{t}}, nil
 }
 
 // troubleOf returns what is wrong with an instance or a node that has these checks.

@@ -73,7 +73,7 @@ func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return empty(w, a.cfg.Backend.ForceLeave(node, r.q.flag("prune"), r.q.flag("wan")))
+	return empty(w, a.cfg.Backend.ForceLeave(r.Context(), r.token(), node, r.q.flag("prune"), r.q.flag("wan")))
 }
 
 func (a *API) agentReload(w http.ResponseWriter, r *request) error {

@@ -49,7 +49,7 @@ type Backend interface {
 	LocalMember() serf.Member
 	Join(ctx context.Context, addrs []string, wan bool) (int, error)
 	Leave(ctx context.Context) error
-	ForceLeave(node string, prune, wan bool) error
+	ForceLeave(ctx context.Context, token, node string, prune, wan bool) error
 	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
 	Stats() map[string]map[string]string
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)

@@ -75,10 +75,10 @@ func (f *fake) Members(wan bool) []serf.Member {
 	}
 	return f.members
 }
-func (f *fake) LocalMember() serf.Member                          { return f.members[0] }
-func (f *fake) Join(context.Context, []string, bool) (int, error) { return 1, f.err }
-func (f *fake) Leave(context.Context) error                       { return f.err }
-func (f *fake) ForceLeave(string, bool, bool) error               { return f.err }
+func (f *fake) LocalMember() serf.Member                                     { return f.members[0] }
+func (f *fake) Join(context.Context, []string, bool) (int, error)            { return 1, f.err }
+func (f *fake) Leave(context.Context) error                                  { return f.err }
+func (f *fake) ForceLeave(context.Context, string, string, bool, bool) error { return f.err }
 func (f *fake) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
 	f.reloaded.Store(&req)
 	return &wire.ReloadReport{Changed: []string{"RPC: plain -> ready"}}, f.err

@@ -207,6 +207,7 @@ func needs() map[string]need {
 
 		"Operator.RaftGetConfiguration":      {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
 		"Operator.RaftRemovePeerByAddress":   {&wire.RaftRemovePeerRequest{}, operatorWrite, nil, ""},
+		"Operator.ForceLeave":                {&wire.ForceLeaveRequest{}, operatorWrite, nil, ""},
 		"Operator.RaftRemovePeerByID":        {&wire.RaftRemovePeerRequest{}, operatorWrite, nil, ""},
 		"Operator.TransferLeader":            {&wire.TransferLeaderRequest{}, operatorWrite, nil, ""},
 		"Operator.AutopilotGetConfiguration": {&wire.DCSpecificRequest{}, operatorRead, nil, ""},

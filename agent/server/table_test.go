@@ -176,6 +176,7 @@ var want = map[string]wire.Access{
 
 	"Operator.RaftGetConfiguration":      data,
 	"Operator.RaftRemovePeerByAddress":   data,
+	"Operator.ForceLeave":                data,
 	"Operator.RaftRemovePeerByID":        data,
 	"Operator.TransferLeader":            data,
 	"Operator.AutopilotGetConfiguration": data,

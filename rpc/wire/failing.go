@@ -14,6 +14,8 @@ type Failing struct {
 	Services []*FailingService
 	// NodesNotRead is how many of the nodes lack their Services. What fails only because it runs there is missing.
 	NodesNotRead int `json:",omitempty"`
+	// Lost is nil if no server is lost.
+	Lost *Losses `json:",omitempty"`
 }
 
 // IndexedFailing is the reply of Health.Failing.
@@ -161,12 +163,15 @@ func (n *FailingNode) SetServices(names []string) {
 	n.Services = slices.Compact(names)
 }
 
+// compare gives the order of Failing. "critical" sorts before "warning".
+func (t *Trouble) compare(other *Trouble) int {
+	return cmp.Or(strings.Compare(t.Status, other.Status), strings.Compare(other.Since, t.Since))
+}
+
 // worstFirst returns the values of a map in the order of Failing.
 func worstFirst[T any](byName map[string]T, trouble func(T) *Trouble) []T {
 	names := slices.SortedFunc(maps.Keys(byName), func(a, b string) int {
-		x, y := trouble(byName[a]), trouble(byName[b])
-		// "critical" sorts before "warning".
-		return cmp.Or(strings.Compare(x.Status, y.Status), strings.Compare(y.Since, x.Since), strings.Compare(a, b))
+		return cmp.Or(trouble(byName[a]).compare(trouble(byName[b])), strings.Compare(a, b))
 	})
 	list := make([]T, len(names))
 	for i, name := range names {

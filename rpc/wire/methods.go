@@ -212,6 +212,7 @@ var Methods = map[string]Method{
 	"Operator.RaftGetConfiguration":      {leader, repeatable, Reads, dataAccess},
 	"Operator.RaftRemovePeerByAddress":   {leader, once, Uncounted, dataAccess},
 	"Operator.RaftRemovePeerByID":        {leader, once, Uncounted, dataAccess},
+	"Operator.ForceLeave":                {leader, once, Uncounted, dataAccess},
 	"Operator.TransferLeader":            {leader, once, Uncounted, dataAccess},
 	"Operator.AutopilotGetConfiguration": {leader, repeatable, Reads, dataAccess},
 	"Operator.AutopilotSetConfiguration": {leader, once, Writes, dataAccess},

@@ -8,7 +8,7 @@ import (
 // OnlyLictors reports whether only this program has a method.
 func OnlyLictors(method string) bool {
 	switch method {
-	case "Catalog.AddressOwners", "Health.Failing",
+	case "Catalog.AddressOwners", "Health.Failing", "Operator.ForceLeave",
 		"ACL.TokensUsed", "ACL.Observed", "ACL.Report", "ACL.Permitted", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback":
 		return true
 	}

@@ -63,6 +63,7 @@ func (r *SessionSpecificRequest) RequestDatacenter() string    { return r.Datace
 func (r *TxnRequest) RequestDatacenter() string                { return r.Datacenter }
 func (r *TxnReadRequest) RequestDatacenter() string            { return r.Datacenter }
 func (r *CoordinateUpdateRequest) RequestDatacenter() string   { return r.Datacenter }
+func (r *ForceLeaveRequest) RequestDatacenter() string         { return r.Datacenter }
 func (r *RaftRemovePeerRequest) RequestDatacenter() string     { return r.Datacenter }
 func (r *TransferLeaderRequest) RequestDatacenter() string     { return r.Datacenter }
 func (r *AutopilotSetConfigRequest) RequestDatacenter() string { return r.Datacenter }

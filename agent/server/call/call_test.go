@@ -270,7 +270,7 @@ func TestWhatRoutersSendAgain(t *testing.T) {
 	e, _ := servertest.Alone(t)
 	writes := map[string]bool{
 		"Catalog.Register": true, "Catalog.Deregister": true, "KVS.Apply": true, "Session.Apply": true, "PreparedQuery.Apply": true, "Txn.Apply": true,
-		"Operator.RaftRemovePeerByAddress": true, "Operator.RaftRemovePeerByID": true, "Operator.TransferLeader": true,
+		"Operator.RaftRemovePeerByAddress": true, "Operator.RaftRemovePeerByID": true, "Operator.TransferLeader": true, "Operator.ForceLeave": true,
 		"Operator.AutopilotSetConfiguration": true, "Internal.EventFire": true, "Agent.Monitor": true, "Authority.CreateToken": true, "Authority.RotateCA": true, "Secure.RotateKeys": true,
 		"ACL.TokenSet": true, "ACL.TokenClone": true, "ACL.TokenDelete": true, "ACL.PolicySet": true, "ACL.RoleSet": true, "ACL.BindingRuleSet": true,
 		"ACL.PolicyDelete": true, "ACL.RoleDelete": true, "ACL.AuthMethodDelete": true, "ACL.BindingRuleDelete": true,

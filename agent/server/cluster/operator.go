@@ -23,6 +23,7 @@ type Operator interface {
 	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error
 	RaftRemovePeerByAddress(ctx context.Context, req *wire.RaftRemovePeerRequest, reply *wire.Empty) error
 	RaftRemovePeerByID(ctx context.Context, req *wire.RaftRemovePeerRequest, reply *wire.Empty) error
+	ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, known *bool) error
 	TransferLeader(ctx context.Context, req *wire.TransferLeaderRequest, reply *wire.TransferLeaderResponse) error
 
 	AutopilotGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error
@@ -49,10 +50,24 @@ func (e *Endpoints) operatorMethods() []call.Method {
 		call.Routed(e.calls, "Operator.AutopilotState", call.To(acl.Operator, acl.Read), nil, operator(e, Operator.AutopilotState)),
 		e.removePeerMethod("Operator.RaftRemovePeerByAddress", Operator.RaftRemovePeerByAddress),
 		e.removePeerMethod("Operator.RaftRemovePeerByID", Operator.RaftRemovePeerByID),
+		call.Routed(e.calls, "Operator.ForceLeave", call.Needs(e.mayForceLeave), nil, operator(e, Operator.ForceLeave)),
 		call.Routed(e.calls, "Operator.TransferLeader", call.To(acl.Operator, acl.Write), nil, operator(e, Operator.TransferLeader)),
 		call.Routed(e.calls, "Operator.AutopilotSetConfiguration", call.To(acl.Operator, acl.Write), nil, operator(e, Operator.AutopilotSetConfiguration)),
 		e.usageMethod(),
 	}
+}
+
+// mayForceLeave lets operators remove the nodes of agents. A node that somebody has registered by hand also needs the
+// right that its deregistration needs.
+func (e *Endpoints) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) error {
+	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
+		return err
+	}
+	s := e.cfg.State()
+	if _, n, err := s.Node(nil, req.Node); err != nil || n == nil || len(s.ChecksWithID(req.Node, wire.SerfHealth)) > 0 {
+		return err
+	}
+	return a.Require(acl.Node, req.Node, acl.Write)
 }
 
 // mayListServers is like call.Methods.MayAnswer. But the Raft configuration is in the log and not in the state, and

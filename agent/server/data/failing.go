@@ -1,6 +1,8 @@
 package data
 
 import (
+	"slices"
+
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -10,12 +12,14 @@ import (
 // healthFailing replies with everything that is not healthy. The filter of the request is for the checks. What a reply
 // costs grows with the number of checks that fail, and with that of the instances of the services that fail.
 //
-// A query that waits is only woken by checks, and not by each change of the catalog.
+// A query that waits is only woken by checks and lost servers, and not by each change of the catalog.
 func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
 	var idx uint64
 	var all []*wire.HealthCheck
+	var lost state.Lost
 	if reply.SeesNothing = !a.SeesSome(acl.Node); !reply.SeesNothing {
 		idx, all = s.FailingChecks(ws)
+		lost = s.Lost()
 	}
 	seen := wire.IndexedHealthChecks{HealthChecks: all}
 	reply.ResultsFilteredByACLs = hideChecks(a, &seen)
@@ -56,5 +60,9 @@ func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.D
 			}
 		}
 	})
+	n := len(lost.Servers)
+	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
+	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || len(lost.Servers) < n
+	reply.SetLost(lost.Losses)
 	return idx, nil
 }

@@ -103,6 +103,9 @@ func encodeMetadata(c state.OwnChange) ([]byte, error) {
 // FinishTakeover returns the entry that lets a cluster use everything that only this program has.
 func FinishTakeover() ([]byte, error) { return encodeMetadata(state.FinishTakeover()) }
 
+// NoteLost returns the entry that replaces the lost servers.
+func NoteLost(l state.Lost) ([]byte, error) { return encodeMetadata(l.Change()) }
+
 // ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
 func ForgetServersToken() ([]byte, error) {
 	return encodeMetadata(state.OwnChange{Key: state.ManagementToken})

@@ -25,7 +25,8 @@ import (
 // It has no plan for encryption of its own, and gets the saved one if that had reached strict: the plan has the CAs of
 // the other datacenters, and says whether the API uses HTTPS.
 //
-// A network area that exists now stays as it is, because an old snapshot could turn off its TLS.
+// A network area that exists now stays as it is, because an old snapshot could turn off its TLS. So do the
+// lost servers, because a restore does not change which servers there are.
 //
 // first says whether the cluster has format 1, and last is the index of its last log entry.
 func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bool, last uint64) error {
@@ -102,7 +103,7 @@ func stays(k *state.Kept) bool {
 	case byte(connectCA), recordProviderState, recordCAConfig:
 		return true
 	}
-	return k.Kind == byte(systemMetadata) && k.Key == state.ManagementToken || state.IsFinished(k)
+	return k.Kind == byte(systemMetadata) && k.Key == state.ManagementToken || state.IsFinished(k) || state.IsLost(k)
 }
 
 // merging passes on what a restore takes from the saved snapshot.

@@ -170,6 +170,34 @@ func TestSnapshotOfNamesInAnotherCase(t *testing.T) {
 	}
 }
 
+// A restore does not change which servers there are.
+func TestRestoreKeepsTheLostServers(t *testing.T) {
+	with := func(names ...string) *fsm.FSM {
+		var lost state.Lost
+		for _, name := range names {
+			lost.Servers = append(lost.Servers, wire.LostServer{Node: name})
+		}
+		entry, err := fsm.NoteLost(lost)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f := newFSM(t)
+		f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: entry})
+		return f
+	}
+	for _, test := range []struct{ now, saved []string }{{now: []string{"s3"}}, {saved: []string{"s2"}}, {[]string{"s3"}, []string{"s2"}}} {
+		var merged bytes.Buffer
+		if err := fsm.Merge(&merged, bytes.NewReader(snapshotOf(t, with(test.saved...))), with(test.now...).State().Snapshot(), false, false, 9); err != nil {
+			t.Fatal(err)
+		}
+		f := newFSM(t)
+		load(t, f, merged.Bytes())
+		if got := f.State().Lost(); len(got.Servers) != len(test.now) || len(got.Servers) > 0 && got.Servers[0].Node != test.now[0] {
+			t.Errorf("%+v: after the restore, %+v are lost", test, got.Servers)
+		}
+	}
+}
+
 // A restore of old data decides neither that the cluster may go back to Consul, nor that it may not.
 func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 	taken := newFSM(t)

@@ -120,7 +120,7 @@ func pilotServer(s members.Member, leads bool) *autopilot.Server {
 
 // KnownServers implements autopilot.ApplicationIntegration. A server of the cluster that is
 // not in gossip counts as alive while it answers. It also counts as alive in the first
-// minutes of a leader, because the server may not have joined gossip yet.
+// minutes of a leader, because the server may not have joined gossip yet, unless another one has come for it.
 func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 	_, leader := p.l.cfg.Raft.Leader()
 	out := map[raft.ServerID]*autopilot.Server{}
@@ -138,7 +138,7 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 		return out
 	}
 	for _, s := range p.l.cfg.Raft.Servers() {
-		if out[s.ID] == nil && (d < p.l.cfg.Times.Forget || p.answers(s.ID)) {
+		if out[s.ID] == nil && (d < p.l.cfg.Times.Forget && !p.isReplaced(s.ID, out) || p.answers(s.ID)) {
 			out[s.ID] = &autopilot.Server{
 				ID: s.ID, Name: string(s.ID), Address: s.Address, NodeStatus: autopilot.NodeAlive,
 				IsLeader: string(s.ID) == leader, NodeType: autopilot.NodeVoter,
@@ -146,6 +146,24 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 		}
 	}
 	return out
+}
+
+// isReplaced reports whether a server that is not in gossip is silent, and one of the known servers has come for it: that
+// one has its name, or is new since it was lost.
+func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.Server) bool {
+	if !p.hearing(id).silent() {
+		return false
+	}
+	lost := p.l.cfg.State().Lost()
+	if !hasLost(lost.Servers, string(id)) {
+		return p.l.mayNoteLost() && p.l.cfg.State().NodeByID(nil, string(id)) == nil // the catalog has given its name away
+	}
+	for _, s := range known {
+		if s.NodeStatus == autopilot.NodeAlive && !slices.Contains(lost.Voters, string(s.ID)) && p.answers(s.ID) {
+			return true
+		}
+	}
+	return false
 }
 
 // answers reports whether a server has recently answered FetchServerStats.
@@ -218,20 +236,16 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.Se
 	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}
 }
 
-// RemoveFailedServer implements autopilot.ApplicationIntegration. It forces the failed
-// member out of gossip, after which the leader removes it from the cluster. A server that
-// still answers stays.
+// RemoveFailedServer implements autopilot.ApplicationIntegration. A server that still answers stays.
 func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 	go func() {
 		if p.l.place(context.Background(), string(s.ID)) != placeGone {
 			p.l.log.Warn("not removing a server that has failed as gossip says: it answers", "server", s.Name, "id", s.ID)
 			return
 		}
-		p.l.log.Info("removing a failed server", "server", s.Name, "id", s.ID)
-		if err := p.l.cfg.LAN.ForceLeave(s.Name, false); err != nil {
-			p.l.log.Warn("could not remove a failed server from the LAN pool", "server", s.Name, "error", err)
+		if err := p.l.removeFailed(context.Background(), string(s.ID), s.Name); err != nil {
+			p.l.log.Warn("could not remove a failed server, will try again", "server", s.Name, "error", err)
 		}
-		p.l.leaveRemote(s.Name)
 	}()
 }
 

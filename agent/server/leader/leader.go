@@ -71,6 +71,7 @@ type Times struct {
 	Reconcile       time.Duration // between two checks of all members; 60s
 	Retry           time.Duration // before the next check if one has failed; 3s
 	Forget          time.Duration // before a node that is not in gossip is deleted; 5m
+	Reconnect       time.Duration // before gossip forgets a failed member; 72h
 	TombstoneTTL    time.Duration // before a tombstone is deleted; 15m
 	TombstoneGrain  time.Duration // to which TombstoneTTL is rounded up; 30s
 	CoordinateFlush time.Duration // between two writes of coordinates; 5s
@@ -87,6 +88,7 @@ func (t Times) withDefaults() Times {
 		{&t.Reconcile, time.Minute},
 		{&t.Retry, 3 * time.Second},
 		{&t.Forget, 5 * time.Minute},
+		{&t.Reconnect, 72 * time.Hour},
 		{&t.TombstoneTTL, 15 * time.Minute},
 		{&t.TombstoneGrain, 30 * time.Second},
 		{&t.CoordinateFlush, 5 * time.Second},
@@ -125,9 +127,13 @@ type Leader struct {
 	rooms      *rooms
 	pilot      *pilot
 	autopilot  *autopilot.Autopilot
-	size       stateSize     // belongs to Measure
-	restart    chan struct{} // has a value after the state was replaced
-	gaveWay    []time.Time   // belongs to giveWay
+	size       stateSize         // belongs to Measure
+	gone       map[string]string // the lost servers that have a gauge; belongs to Measure
+	restart    chan struct{}     // has a value after the state was replaced
+	gaveWay    []time.Time       // belongs to giveWay
+
+	added  sync.Map   // when this leader has added a server to the cluster, by ID
+	noting sync.Mutex // held while the note about lost servers is changed, or a server in it is removed
 
 	mu    sync.Mutex // guards since
 	since time.Time  // when this server became the leader; zero while it is not
@@ -194,6 +200,7 @@ func (l *Leader) lead(ctx context.Context) {
 	l.log.Info("this server leads now", "node", l.cfg.Node)
 	l.setSince(time.Now())
 	defer l.setSince(time.Time{})
+	defer l.added.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
 	if err := l.cfg.LAN.UserEvent(ElectedEvent, []byte(l.cfg.Node), false); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)
@@ -217,6 +224,7 @@ func (l *Leader) lead(ctx context.Context) {
 	tasks.Go(func() { l.coords.run(ctx) })
 	tasks.Go(func() { l.leaveFullDisk(ctx) })
 	tasks.Go(func() { l.nameSilentVoters(ctx) })
+	tasks.Go(func() { l.watchLost(ctx) })
 	if l.cfg.Secure != nil {
 		tasks.Go(func() { l.cfg.Secure(ctx) })
 	}

@@ -1,7 +1,10 @@
 package leader
 
 import (
+	"cmp"
 	"math"
+	"strings"
+	"time"
 
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/serf/serf"
@@ -39,6 +42,9 @@ func (l *Leader) Measure() {
 	}
 	setCount(servers, "members", "servers")
 	setCount(clients, "members", "clients")
+	servers, clients = l.measureLost()
+	setCount(servers, "members", "servers_lost")
+	setCount(clients, "members", "clients_lost")
 
 	l.size.update(l.cfg.State())
 	setCount(l.size.usage.Nodes, "state", "nodes")
@@ -46,6 +52,40 @@ func (l *Leader) Measure() {
 	setCount(l.size.usage.ServiceInstances, "state", "service_instances")
 	setCount(l.size.usage.BillableServiceInstances, "state", "billable_service_instances")
 	setCount(l.size.keys, "state", "kv_entries")
+}
+
+// measureLost sets the gauge of each lost server, and returns how many servers and clients are gone without having left.
+func (l *Leader) measureLost() (servers, clients int) {
+	s, gone := l.cfg.State(), map[string]string{} // since when, by name
+	_, checks := s.FailingChecks(nil)
+	for _, c := range checks {
+		switch {
+		case c.CheckID != wire.SerfHealth:
+		case len(s.ServicesWithID(c.Node, wire.ConsulService)) > 0:
+			gone[c.Node] = cmp.Or(c.Since, strings.TrimPrefix(c.Notes, failedSince))
+		default:
+			clients++
+		}
+	}
+	lost := s.Lost()
+	for _, server := range lost.Servers {
+		gone[server.Node] = server.Since
+	}
+	set := func(name string, seconds float64) {
+		metrics.SetGaugeWithLabels([]string{"members", "server_lost_seconds"}, float32(seconds), []metrics.Label{{Name: "server", Value: name}})
+	}
+	for name := range l.gone {
+		if _, still := gone[name]; !still {
+			set(name, 0)
+		}
+	}
+	for name, text := range gone {
+		if since, err := time.Parse(time.RFC3339, text); err == nil {
+			set(name, max(1, time.Since(since).Seconds()))
+		}
+	}
+	l.gone = gone
+	return len(gone), clients
 }
 
 // stateSize is how much is in the state. It is counted again only after a change.

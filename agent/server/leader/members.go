@@ -29,6 +29,12 @@ const (
 	serfName   = "Serf Health Status"
 )
 
+// The notes of a failed member's check say since when it has failed. If the member has its own reconnect timeout, that follows.
+const (
+	failedSince = "since "
+	failedFor   = ", is forgotten after "
+)
+
 // versionMeta is the key in a node's metadata that has the version of its agent.
 const versionMeta = "consul-version"
 
@@ -200,7 +206,10 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 			err = errors.Join(err, m.registerAlive(ctx, member))
 		}
 	case serf.StatusFailed:
-		err = m.markFailed(ctx, member)
+		if member.Role == members.RoleServer {
+			err = m.noteLost(ctx, nil) // first, so that health does not show a failed server beside an old margin
+		}
+		err = errors.Join(err, m.markFailed(ctx, member))
 	case serf.StatusLeft:
 		err = m.removeLeft(ctx, member)
 	}
@@ -468,7 +477,10 @@ func (m *memberSync) markFailed(ctx context.Context, member members.Member) erro
 	m.log.Info("member failed, marking health critical", "member", member.Name)
 	req := m.registration(member, e, wire.HealthCritical, serfFailed)
 	req.ID = "" // its machine may register a new name at this moment
-	req.Check.Notes = "since " + time.Now().UTC().Format(time.RFC3339)
+	req.Check.Notes = failedSince + time.Now().UTC().Format(time.RFC3339)
+	if member.ReconnectTimeout > 0 {
+		req.Check.Notes += failedFor + member.ReconnectTimeout.String()
+	}
 	req.SkipNodeUpdate = e.node != nil
 	return m.apply(ctx, fsm.Register, req)
 }
@@ -496,18 +508,18 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 	return m.deregister(ctx, member.Name, "member left")
 }
 
-func (m *memberSync) deregister(ctx context.Context, node, why string) error {
-	if _, n, err := m.cfg.State().Node(nil, node); err != nil || n == nil {
+func (l *Leader) deregister(ctx context.Context, node, why string) error {
+	if _, n, err := l.cfg.State().Node(nil, node); err != nil || n == nil {
 		return err
 	}
-	m.log.Info("deregistering a node", "node", node, "reason", why)
-	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: node})
+	l.log.Info("deregistering a node", "node", node, "reason", why)
+	return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: node})
 }
 
 // checkMissing checks the nodes of the catalog that were members once and are no longer in
 // gossip. Either gossip removed them while there was no leader, or this server has just
 // started and has not heard of them yet. At the second check they are marked as failed.
-// They are deleted after Times.Forget.
+// They are deleted after Times.Forget, but a client that had crashed stays as long as gossip would have kept it.
 func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bool {
 	_, checks, err := m.cfg.State().ChecksInState(nil, wire.HealthAny, nil)
 	if err != nil {
@@ -527,7 +539,7 @@ func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bo
 		case !before:
 			m.unknown[name] = time.Now()
 			continue
-		case time.Since(since) >= m.cfg.Times.Forget:
+		case time.Since(since) >= m.cfg.Times.Forget && !m.isAwaited(c):
 			err = m.deregister(ctx, c.Node, "it is not a member any more")
 		case !sameCheck(c, wire.HealthCritical, serfFailed):
 			err = m.markMissing(ctx, c)
@@ -545,6 +557,17 @@ func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bo
 		}
 	}
 	return ok
+}
+
+// isAwaited reports whether c is the check of a client that has failed, and whose reconnect timeout is not over.
+func (m *memberSync) isAwaited(c *wire.HealthCheck) bool {
+	at, own, _ := strings.Cut(strings.TrimPrefix(c.Notes, failedSince), failedFor)
+	timeout, err := time.ParseDuration(own)
+	if err != nil {
+		timeout = m.cfg.Times.Reconnect
+	}
+	since, err := time.Parse(time.RFC3339, at)
+	return err == nil && time.Since(since) < timeout && len(m.cfg.State().ServicesWithID(c.Node, wire.ConsulService)) == 0
 }
 
 func (m *memberSync) markMissing(ctx context.Context, c *wire.HealthCheck) error {

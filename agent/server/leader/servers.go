@@ -116,11 +116,15 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	m.log.Info("adding a server to the cluster", "member", s.Name, "id", s.ID, "addr", s.RPCAddr)
 	m.changing.Lock()
 	defer m.changing.Unlock()
+	before := m.cfg.Raft.Servers()
 	if err := m.autopilot.AddServer(pilotServer(s, false)); err != nil {
 		return err
 	}
 	if m.revokedAfter(s, since) { // and it was not in the cluster then, so nobody has removed it
 		return cmp.Or(m.autopilot.RemoveServer(raftID(s.ID)), errRevokedServer)
+	}
+	if !listed {
+		return m.welcome(ctx, s, before)
 	}
 	return nil
 }

@@ -98,10 +98,15 @@ func (p *GossipPool) Tell(m serf.Member, e serf.EventType) {
 	}
 }
 
-func (p *GossipPool) Reap(m serf.Member) {
+// Forget removes a member without an event, as a restart does.
+func (p *GossipPool) Forget(name string) {
 	p.Mu.Lock()
-	delete(p.members, m.Name)
-	p.Mu.Unlock()
+	defer p.Mu.Unlock()
+	delete(p.members, name)
+}
+
+func (p *GossipPool) Reap(m serf.Member) {
+	p.Forget(m.Name)
 	p.Tell(m, serf.EventMemberReap)
 }
 

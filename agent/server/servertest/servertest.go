@@ -260,6 +260,8 @@ func (o *Operators) RaftRemovePeerByID(_ context.Context, req *wire.RaftRemovePe
 	o.Removed = append(o.Removed, req.ID)
 	return nil
 }
+func (o *Operators) ForceLeave(context.Context, *wire.ForceLeaveRequest, *bool) error { return nil }
+
 func (o *Operators) TransferLeader(_ context.Context, req *wire.TransferLeaderRequest, reply *wire.TransferLeaderResponse) error {
 	reply.Success = o.KeepLead == nil
 	if o.HandOver != nil {

@@ -43,7 +43,14 @@ func (w *Write) Keep(idx uint64, kind byte, id string, body any) {
 	}
 	stamp(&n.RaftIndex, created, idx)
 	w.insert(tableKept, n)
+	w.touchKept(idx, n)
+}
+
+func (w *Write) touchKept(idx uint64, k *Kept) {
 	w.touch(idx, tableKept) // the scope of the table has its name
+	if IsLost(k) {
+		w.touch(idx, scopeStatus+wire.HealthCritical)
+	}
 }
 
 // Drop removes an object, if there is one, and reports whether there was.
@@ -53,7 +60,7 @@ func (w *Write) Drop(idx uint64, kind byte, id string) bool {
 		return false
 	}
 	w.remove(tableKept, old)
-	w.touch(idx, tableKept)
+	w.touchKept(idx, old)
 	return true
 }
 
