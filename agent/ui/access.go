@@ -212,6 +212,9 @@ func (p *accessPage) askWho(v *visit, key string) error {
 		query = url.Values{"resource": {"key"}, "segment": {key}}
 	}
 	if err := v.get(permittedPath, query, &p.Permitted); err != nil {
+		if strings.Contains(err.Error(), string(wire.ErrNoMethod)) {
+			return failure{statusOf(err), "The servers cannot tell who may use a key: they run Consul, or an older release of Lictor."}
+		}
 		return err
 	}
 	list := p.Permitted.Tokens

@@ -215,7 +215,7 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 	p.Form = p.typed(v, id)
 	var saved struct{ ID, AccessorID, SecretID string }
 	if err := p.write(v, &saved); err != nil {
-		text := "Saving has failed. " + err.Error()
+		text := "Saving has failed. " + strings.ReplaceAll(err.Error(), "rpc error making call: ", "")
 		switch {
 		case statusOf(err) == http.StatusConflict:
 			text = err.Error()
