@@ -84,3 +84,15 @@
   delay: 5
   changed_when: false
   when: lictor_is_server
+
+# After a slow restart, autopilot has removed the server, and calls the others healthy.
+- name: Wait until the server has its vote again
+  ansible.builtin.command: lictor health -json
+  environment: "{{ lictor_environment }}"
+  register: lictor_health
+  until: lictor_health.rc in [0, 2] and 'Lost' not in (lictor_health.stdout | from_json)
+  failed_when: lictor_health.rc not in [0, 2]
+  retries: 60
+  delay: 5
+  changed_when: false
+  when: lictor_is_server
