@@ -22,6 +22,7 @@ type serverRow struct {
 }
 
 type clusterPage struct {
+	Lost        *losses
 	Servers     []serverRow
 	Clients     int
 	Others      int // nodes that are not agents
@@ -58,6 +59,7 @@ func (u *UI) cluster(v *visit, rest string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	p.Lost = v.losses()
 	var health struct {
 		Servers []struct {
 			Name, Address, SerfStatus string
@@ -111,7 +113,7 @@ func (u *UI) cluster(v *visit, rest string) (any, error) {
 			return nil, err
 		}
 		for _, m := range members {
-			if m.Status == serf.StatusLeft {
+			if m.Status == serf.StatusLeft && !p.Lost.has(m.Name) {
 				p.Left = append(p.Left, left{m.Name, u.cfg.LeftAt(m.Name)})
 			}
 		}

@@ -85,7 +85,8 @@ func clip(line string) string {
 // Begun returns since when the check fails, or "" if that is unknown.
 func (c check) Begun() string {
 	if c.CheckID == wire.SerfHealth { // servers that do not note the time write it here
-		return cmp.Or(c.Since, strings.TrimPrefix(c.Notes, "since "))
+		noted, _, _ := strings.Cut(strings.TrimPrefix(c.Notes, "since "), ",")
+		return cmp.Or(c.Since, noted)
 	}
 	return c.Since
 }

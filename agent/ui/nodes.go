@@ -114,6 +114,7 @@ func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
 
 // nodesPage is the list of all nodes.
 type nodesPage struct {
+	Lost          *losses
 	Nodes         []nodeRow
 	Found, All    int
 	Before, After string
@@ -168,15 +169,16 @@ func (u *UI) nodes(v *visit, name string) (any, error) {
 	slices.SortFunc(list, func(a, b nodeRow) int {
 		return cmp.Or(byState(a.Status, b.Status), trueFirst(a.Role == "server", b.Role == "server"), strings.Compare(a.Node, b.Node))
 	})
-	p := &nodesPage{All: len(all), Found: len(list)}
+	p := &nodesPage{Lost: v.losses(), All: len(all), Found: len(list)}
 	p.Nodes, p.Before, p.After = turn(v.r.URL, list)
 	return p, nil
 }
 
 // nodePage is a node with everything that runs on it.
 type nodePage struct {
-	Name, Address, Version string
-	Status                 string // the worst of all checks; "" if there are none
+	Lost                   *losses // if this node is one of them
+	Name, Address, Version string  // "" for a lost server that the catalog no longer has
+	Status                 string  // the worst of all checks; "" if there are none
 	Role                   string
 	Round                  string              // round-trip time from this agent; "" if it is unknown
 	Agent                  *wire.EncryptionRow // what the agent announces; nil if this agent does not know it
@@ -215,8 +217,14 @@ func nodesNews(_ *visit, name string) (string, url.Values) {
 }
 
 func (u *UI) node(v *visit, name string) (any, error) {
+	lost := v.losses()
+	if !lost.has(name) {
+		lost = nil
+	}
 	var n node
 	switch err := v.get(nodePath+name, nil, &n); {
+	case statusOf(err) == http.StatusNotFound && lost != nil:
+		return &nodePage{Lost: lost}, nil
 	case statusOf(err) == http.StatusNotFound && v.Filtered:
 		return nil, failure{http.StatusForbidden, fmt.Sprintf("There is no node %q, or you may not see it.", name)}
 	case statusOf(err) == http.StatusNotFound:
@@ -225,7 +233,7 @@ func (u *UI) node(v *visit, name string) (any, error) {
 		return nil, err
 	}
 	markMaintenance(n.Checks)
-	p := &nodePage{Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.ownMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.own())}
+	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.ownMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.own())}
 	if len(n.Checks) > 0 {
 		p.Status = worstFirst(n.Checks)[0].counts()
 	}

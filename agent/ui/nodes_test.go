@@ -34,6 +34,19 @@ func TestListOfNodes(t *testing.T) {
 	}
 }
 
+// Raft and the catalog have forgotten the server, and gossip counts it as left.
+func TestEachListOfServersNamesALostOne(t *testing.T) {
+	u, a := pagesOf(t, twoDatacenters())
+	a.answers["GET /v1/health/failing"] = `{"Lost":{"Servers":[{"Node":"old"}]}}`
+	for _, page := range []string{"", "cluster", "nodes", "nodes/old"} {
+		w := ask(u, near, "GET", page, nil, nil)
+		wants(t, w, "old is gone; no other server may fail", "for good: <code>lictor force-leave old")
+		lacks(t, w, "Agents that have left")
+	}
+	lacks(t, ask(u, near, "GET", "nodes/c1", nil, nil), "is gone")
+	wants(t, ask(u, near, "GET", "cluster?dc=dc2", nil, nil), "on an agent of dc2: <code>lictor force-leave")
+}
+
 func TestFromALockToItsHolder(t *testing.T) {
 	u, a := pagesOf(t, twoDatacenters())
 	a.answers["GET /v1/kv/lock"] = `[{"ModifyIndex":7,"Session":"abc"}]`

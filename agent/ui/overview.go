@@ -27,7 +27,7 @@ type overview struct {
 	Encryption string // how the cluster encrypts, in words; "" if this agent does not know it
 	Mood       string // of Encryption
 
-	Lost                    *wire.Losses // nil if no server is lost
+	Lost                    *losses // nil if no server is lost
 	Services, Nodes         []trouble
 	MoreServices, MoreNodes int // that are not shown
 	NodesNotRead            int // of Nodes: services that fail only because they run there are missing
@@ -51,14 +51,6 @@ func (p *overview) Worst() string {
 	}
 	return "fair"
 }
-
-// Gone returns the lost servers that are not back.
-func (p *overview) Gone() []wire.LostServer {
-	return slices.DeleteFunc(slices.Clone(p.Lost.Servers), func(s wire.LostServer) bool { return s.Back })
-}
-
-// Argument returns the name of a node for a command that people paste into a shell.
-func (*overview) Argument(node string) string { return wire.ShellArgument(node) }
 
 // trouble is a node or a service that is not healthy, as the API shows it.
 type trouble struct {
@@ -129,7 +121,7 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 	var f struct {
 		Services, Nodes []trouble
 		NodesNotRead    int
-		Lost            *wire.Losses
+		Lost            *losses
 	}
 	if err := v.get(failingPath, nil, &f); err != nil {
 		if statusOf(err) < http.StatusInternalServerError || !v.atHome() {
