@@ -128,10 +128,11 @@ bench:
 	$(GO) run ./test/bench
 	$(GO) test -run '^$$' -bench Packet -benchtime 200x -count 3 ./gossip
 
-# Pictures of all web pages, for docs/pictures. It needs Chromium.
+# Pictures of all web pages, wide and on a phone: with failures, a lost server, 200 clients and two
+# datacenters. Some are for docs/pictures. It needs Chromium.
 screenshots:
 	mkdir -p bin/screenshots
-	$(GO) test -count 1 ./test/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
+	$(GO) test -count 1 -timeout 30m ./test/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
 
 # A long run of the fault tests; make test has a short one of them. TURNS is how often a
 # cluster goes from plaintext to strict, or back, while its agents are killed.

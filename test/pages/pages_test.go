@@ -57,7 +57,7 @@ func TestPages(t *testing.T) {
 	_, client := start(t)
 	for name, test := range map[string]func(*testing.T, *harness.Agent){
 		"contents": contents, "from the front page to a node": clicks, "following the cluster": following, "keys": keysInForms, "folders": folders,
-		"forms of other sites": otherSites, "phone": phone, "maintenance and locks": maintenanceAndLocks, "proof": proofOfTheCommand, "a proxy": behindAProxy,
+		"forms of other sites": otherSites, "phone": phone, "what operators do": operating, "a proxy": behindAProxy,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -257,7 +257,8 @@ func folders(t *testing.T, client *harness.Agent) {
 	}
 }
 
-func maintenanceAndLocks(t *testing.T, client *harness.Agent) {
+// operating looks at what an operator has done elsewhere: maintenance, a lock, and a test of the ports.
+func operating(t *testing.T, client *harness.Agent) {
 	put(t, client, "/v1/agent/service/register", keys{"Name": "resting"})
 	put(t, client, "/v1/agent/service/maintenance/resting?enable=true&reason=new+disk"+escaped(script), nil)
 	b := open(t, client)
@@ -274,13 +275,10 @@ func maintenanceAndLocks(t *testing.T, client *harness.Agent) {
 	b.visit("keys/lock")
 	b.click("backup on client")
 	b.reads("Sessions", session.ID, "if serfHealth fails")
-}
 
-func proofOfTheCommand(t *testing.T, client *harness.Agent) {
 	if result, err := client.CLI(t.TempDir(), "encryption", "verify"); err != nil {
 		t.Fatal(result, err)
 	}
-	b := open(t, client)
 	b.visit("encryption")
 	b.reads("Not proven by client")
 }
