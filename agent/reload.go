@@ -42,6 +42,7 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	if len(r.report.RestartNeeded) > 0 {
 		a.log.Warn("settings have changed that only a restart applies", "keys", strings.Join(r.report.RestartNeeded, ", "))
 	}
+	r.report.Node, r.report.Paths = r.old.Node.Name, r.next.Paths()
 	a.log.Info("configuration reloaded", "changed", strings.Join(r.report.Changed, ", "))
 	return r.report, nil
 }

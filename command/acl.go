@@ -45,6 +45,8 @@ type aclKind[T, E any] struct {
 	// secret returns the field of an object that holds its secret. If it is not nil, the create
 	// command can write the secret to a file.
 	secret func(*T) *string
+	// hide replaces the secrets in an object, and reports whether it had any. It is nil for kinds without secrets.
+	hide func(*T) bool
 	// describe writes the lines about an object.
 	describe func(d *description, obj *T)
 	// heading is the line of describe that becomes the heading of a list entry. If it is "",
@@ -64,6 +66,8 @@ type aclChange[T any] func(in *invocation, c *httpClient, obj *T) error
 type aclFormat struct {
 	format outputFormat
 	meta   bool
+	hides  bool   // the output has no secrets, unless the user asks for them
+	show   bool   // -show-secrets
 	sink   string // file for the secret of a new object; "" if the output has it
 }
 
@@ -85,6 +89,30 @@ func (o *aclFormat) register(fs *flag.FlagSet) {
 	o.format = "pretty"
 	fs.Var(&o.format, "format", "Output `format`: pretty or json.")
 	fs.BoolVar(&o.meta, "meta", false, "Also print the hash and the indexes.")
+}
+
+// registerShow registers the flag without which the output has no secrets. Scripts for Consul expect them.
+func (o *aclFormat) registerShow(fs *flag.FlagSet) {
+	o.hides = true
+	fs.BoolVar(&o.show, "show-secrets", asConsul, "Print secrets, and not "+wire.HiddenToken+" in their place.")
+}
+
+func (o *aclFormat) hidesSecrets() bool { return o.hides && !o.show }
+
+// hideSecret replaces the secret of a token. It reports whether there was one.
+func hideSecret(secret *string) bool {
+	if *secret == "" || *secret == wire.HiddenToken || *secret == wire.ACLAnonymousSecret {
+		return false
+	}
+	*secret = wire.HiddenToken
+	return true
+}
+
+// noteHidden says how to get the secrets. In text, people see what is missing; a script that reads JSON would not.
+func (o *aclFormat) noteHidden(in *invocation) {
+	if o.format == "json" {
+		in.ui.Warn("Secrets are hidden. To print them, give -show-secrets.")
+	}
 }
 
 // registerSink registers the flag for the file that gets the secret.
@@ -137,6 +165,8 @@ func (k *aclKind[T, E]) createCommand() *command {
 		out.register(fs)
 		if k.secret != nil {
 			out.registerSink(fs)
+		} else if k.hide != nil { // the user has given the secrets
+			out.registerShow(fs)
 		}
 		change := k.define(fs, false)
 		return func(ctx context.Context, in *invocation) int {
@@ -164,8 +194,12 @@ func (k *aclKind[T, E]) readCommand() *command {
 	return k.command("read", "Show "+k.noun, "Prints "+k.noun+".", k.sample(), func(fs *flag.FlagSet) action {
 		var out aclFormat
 		out.register(fs)
+		if k.hide != nil {
+			out.registerShow(fs)
+		}
 		which := k.selector(fs, true)
 		return askAPI(func(in *invocation, c *httpClient) int {
+			out.show = out.show || out.format == "json" // scripts change the JSON, and write it back
 			if problem := which.check(in); problem != "" {
 				return in.misuse("%s", problem)
 			}
@@ -184,6 +218,9 @@ func (k *aclKind[T, E]) updateCommand() *command {
 		var out aclFormat
 		var replace bool
 		out.register(fs)
+		if k.hide != nil {
+			out.registerShow(fs)
+		}
 		which := k.selector(fs, false)
 		change := k.define(fs, true)
 		if k.bare != nil {
@@ -272,6 +309,9 @@ const aclIndent = "    "
 
 // print prints one object and returns the exit status.
 func (k *aclKind[T, E]) print(in *invocation, out *aclFormat, obj *T) int {
+	if out.hidesSecrets() && k.hide(obj) {
+		out.noteHidden(in)
+	}
 	if out.format == "json" {
 		return in.printIndented(obj, aclIndent)
 	}

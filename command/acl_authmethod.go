@@ -5,11 +5,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 	"github.com/posener/complete"
 
+	"lictor/rpc/wire"
 	"lictor/textfile"
 )
 
@@ -22,6 +24,7 @@ func aclAuthMethods() *aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry] {
 		remove: (*api.ACL).AuthMethodDelete, list: (*api.ACL).AuthMethodList,
 		define: defineAuthMethod, required: []string{"name", "type"},
 		bare:     func(m *api.ACLAuthMethod) *api.ACLAuthMethod { return &api.ACLAuthMethod{Name: m.Name, Type: m.Type} },
+		hide:     hideAuthMethod,
 		describe: describeAuthMethod, heading: "Name",
 		about:   "An auth method lets people and programs log in with a credential of another system, such as a signed JWT. Binding rules say which rights they get.",
 		example: "-name=ci -type=jwt -config=@jwt.json",
@@ -89,6 +92,12 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 		}
 		return nil
 	}
+}
+
+func hideAuthMethod(m *api.ACLAuthMethod) bool {
+	before := m.Config
+	m.Config = wire.HideSecrets(before)
+	return len(before) > 0 && !reflect.DeepEqual(before, m.Config)
 }
 
 func describeAuthMethod(d *description, m *api.ACLAuthMethod) {

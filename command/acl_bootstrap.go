@@ -155,9 +155,10 @@ func aclSetAgentTokenCommand() *command {
 			"  config_file_service_registration\n" +
 			"               services and checks in configuration files\n" +
 			"TOKEN is the secret of the token. Other users of this machine may see it in the process list: prefer @FILE, or - for standard input. An empty TOKEN removes it.",
-		example:    "acl set-agent-token agent @agent-token",
-		usesAPI:    true,
-		positional: complete.PredictSet(types...),
+		example:      "acl set-agent-token agent @agent-token",
+		usesAPI:      true,
+		positional:   complete.PredictSet(types...),
+		changesAgent: true,
 		define: func(fs *flag.FlagSet) action {
 			enterpriseFlags(fs)
 			return func(ctx context.Context, in *invocation) int {

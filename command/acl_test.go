@@ -123,14 +123,14 @@ func TestACLTokens(t *testing.T) {
 			"\",\n    \"Description\": \"d\",\n    \"Policies\": [\n        {\n            \"ID\": \"" + policyID + "\",\n            \"Name\": \"kv-read\"\n        }\n    ],\n    \"Local\": false,\n    \"CreateTime\": \"2026-01-02T03:04:05Z\"\n}\n"},
 		{name: "create, unknown format", args: words("acl token create -policy-name=p -format=xml"), answers: create, status: 1, errOut: "~-format: Unknown format: xml. Give pretty or json\nUsage", asked: []string{}},
 
-		{name: "update description", args: words("acl token update -accessor-id=" + tokenID + " -description=d"), answers: update, out: smallTokenText,
+		{name: "update description", args: words("acl token update -accessor-id=" + tokenID + " -description=d"), answers: update, out: hiddenText,
 			asked: []string{"GET /v1/acl/token/" + tokenID, put + " " + stored}},
-		{name: "update replaces", args: words("acl token update -policy-name=a -accessor-id=" + tokenID), answers: update, out: smallTokenText, asked: updated(`"Policies":[{"ID":"","Name":"a"}]`)},
-		{name: "update adds", args: words("acl token update -append-policy-name=a -append-policy-name=kv-read -accessor-id=" + tokenID), answers: update, out: smallTokenText,
+		{name: "update replaces", args: words("acl token update -policy-name=a -accessor-id=" + tokenID), answers: update, out: hiddenText, asked: updated(`"Policies":[{"ID":"","Name":"a"}]`)},
+		{name: "update adds", args: words("acl token update -append-policy-name=a -append-policy-name=kv-read -accessor-id=" + tokenID), answers: update, out: hiddenText,
 			asked: updated(`"Policies":[{"ID":"` + policyID + `","Name":"kv-read"},{"ID":"","Name":"a"}]`)},
-		{name: "update adds, old flag", args: words("acl token update -merge-policies -policy-name=a -accessor-id=" + tokenID), answers: update, out: smallTokenText,
+		{name: "update adds, old flag", args: words("acl token update -merge-policies -policy-name=a -accessor-id=" + tokenID), answers: update, out: hiddenText,
 			errOut: "-merge-policies is outdated: use the flags that begin with -append.\n", asked: updated(`"Policies":[{"ID":"` + policyID + `","Name":"kv-read"},{"ID":"","Name":"a"}]`)},
-		{name: "update leaves other lists", args: words("acl token update -service-identity=web -accessor-id=" + tokenID), answers: update, out: smallTokenText,
+		{name: "update leaves other lists", args: words("acl token update -service-identity=web -accessor-id=" + tokenID), answers: update, out: hiddenText,
 			asked: updated(`"Policies":[{"ID":"` + policyID + `","Name":"kv-read"}],"ServiceIdentities":[{"ServiceName":"web"}]`)},
 		{name: "update nothing", args: words("acl token update -description=x"), status: 1, errOut: "~Missing required '-accessor-id' flag"},
 
@@ -140,7 +140,8 @@ func TestACLTokens(t *testing.T) {
 		{name: "create, secret to no file", args: words("acl token create -policy-name=p -token-sink-file=" + sink + "/none"), answers: create, status: 1, out: smallTokenText, errOut: "~Error writing the secret: "},
 		{name: "delete", args: words("acl token delete -accessor-id=" + tokenID), answers: map[string]string{"DELETE /v1/acl/token/" + tokenID: "true"}, out: "Token \"" + tokenID + "\" deleted successfully\n"},
 		{name: "delete, an error", args: words("acl token delete -accessor-id=" + tokenID), status: 1, errOut: "Error deleting token \"" + tokenID + "\": Unexpected response code: 500 (boom)\n"},
-		{name: "list", args: words("acl token list"), answers: map[string]string{"GET /v1/acl/tokens": "[" + smallToken + "," + fullToken + "]"}, out: smallTokenText + fullTokenText},
+		{name: "list", args: words("acl token list"), answers: map[string]string{"GET /v1/acl/tokens": "[" + smallToken + "]"}, out: hiddenText},
+		{name: "list with secrets", args: words("acl token list -show-secrets"), answers: map[string]string{"GET /v1/acl/tokens": "[" + smallToken + "," + fullToken + "]"}, out: smallTokenText + fullTokenText},
 		{name: "list none as JSON", args: words("acl token list -format=json"), answers: map[string]string{"GET /v1/acl/tokens": "[]"}, out: "[]\n"},
 		{name: "group", args: words("acl token"), status: 1, errOut: "~Usage: lictor acl token <subcommand>"},
 	})
@@ -525,4 +526,25 @@ func TestErrorsNameTheToken(t *testing.T) {
 			errOut: "Error reading token \"" + tokenID + "\": Unexpected response code: 403 (token does not exist: ACL not found)\n"},
 		{name: "off", args: words("acl policy list"), answers: map[string]string{"GET /v1/acl/policies": "401 ACL support disabled"}, status: 1, errOut: "~401 (ACL support disabled)\nTo turn on access control"},
 	})
+}
+
+func TestSecretsOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	const method = `{"Name":"m","Type":"oidc","Config":{"OIDCClientID":"id","OIDCClientSecret":"` + secretID + `"}}`
+	agent := serveAPI(t, map[string]string{
+		"GET /v1/acl/tokens": "[" + smallToken + "]", "GET /v1/acl/token/" + tokenID: smallToken, "PUT /v1/acl/token/" + tokenID: smallToken,
+		"GET /v1/acl/auth-method/m": method, "PUT /v1/acl/auth-method/m": method, "PUT /v1/acl/auth-method": method,
+	})
+	for _, line := range []string{"token list", "token update -accessor-id=" + tokenID, "auth-method read -name=m", "auth-method update -name=m", "auth-method create -name=m -type=oidc"} {
+		for _, flags := range []string{"", "-format=json", "-show-secrets", "-format=json -show-secrets"} {
+			got := lictor(t, nil, map[string]string{"LICTOR_HTTP_ADDR": agent.addr}, words("acl "+line+" "+flags)...)
+			shown := strings.Contains(flags, "-show-secrets") || flags == "-format=json" && strings.Contains(line, "read")
+			if got.status != 0 || strings.Contains(got.out, secretID) != shown || strings.Contains(got.errOut, "-show-secrets") != (!shown && flags != "") {
+				t.Errorf("%s %s: %+v", line, flags, got)
+			}
+		}
+	}
+	if sent := strings.Join(agent.requests(), "\n"); strings.Contains(sent, "hidden") {
+		t.Errorf("an update has replaced a secret:\n%s", sent)
+	}
 }

@@ -22,6 +22,7 @@ func aclTokens() *aclKind[api.ACLToken, *api.ACLTokenListEntry] {
 		create: (*api.ACL).TokenCreate, update: (*api.ACL).TokenUpdate, read: (*api.ACL).TokenRead,
 		remove: (*api.ACL).TokenDelete, list: (*api.ACL).TokenList,
 		secret: func(t *api.ACLToken) *string { return &t.SecretID },
+		hide:   func(t *api.ACLToken) bool { return hideSecret(&t.SecretID) },
 		define: defineToken, describe: describeToken,
 		about:       "A token has the rights of its policies, roles and identities together.",
 		aboutUpdate: "Flags such as -policy-name replace all policies of the token. Flags such as -append-policy-name add one.",

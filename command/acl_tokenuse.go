@@ -80,11 +80,12 @@ func (a *age) Set(text string) error {
 
 func aclTokenListCommand() *command {
 	k := aclTokens()
-	about := "Lists the tokens of the cluster. With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
+	about := "Lists the tokens of the cluster, without their secrets unless you give -show-secrets. With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
 		"Uses are recorded to about an hour."
 	return k.command("list", "List the tokens", about, "-unused-for=30d", func(fs *flag.FlagSet) action {
 		var out aclFormat
 		out.register(fs)
+		out.registerShow(fs)
 		var unused age
 		fs.Var(&unused, "unused-for", "List only tokens that were not used for this `time`, such as 30d or 12h.")
 		return askAPI(func(in *invocation, c *httpClient) int {
@@ -98,6 +99,13 @@ func aclTokenListCommand() *command {
 				for _, p := range problems {
 					in.ui.Warn(p)
 				}
+			}
+			hidden := false
+			for i := range tokens {
+				hidden = out.hidesSecrets() && hideSecret(&tokens[i].SecretID) || hidden
+			}
+			if hidden {
+				out.noteHidden(in)
 			}
 			if out.format == "json" {
 				return in.printIndented(tokens, aclIndent)

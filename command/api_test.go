@@ -85,7 +85,9 @@ func (tt apiCase) run(t *testing.T) {
 	if part, ok := strings.CutPrefix(tt.errOut, "~"); ok && !strings.Contains(got.errOut, part) || !ok && got.errOut != tt.errOut {
 		t.Errorf("standard error is\n%q\nwant\n%q", got.errOut, tt.errOut)
 	}
-	if asked := api.requests(); tt.asked != nil && !slices.Equal(asked, tt.asked) {
+	// Commands for one agent ask for its name.
+	asked := slices.DeleteFunc(api.requests(), func(r string) bool { return r == "GET /v1/agent/self" && !slices.Contains(tt.asked, r) })
+	if tt.asked != nil && !slices.Equal(asked, tt.asked) {
 		t.Errorf("asked\n%q\nwant\n%q", asked, tt.asked)
 	}
 }

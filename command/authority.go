@@ -14,7 +14,6 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/agent/httpapi"
-	"lictor/plural"
 	"lictor/tlsutil"
 )
 
@@ -41,7 +40,7 @@ func authorityStatusCommand() *command {
 				if format == "json" {
 					return in.printJSON(status)
 				}
-				in.ui.Output(authorityText(&status))
+				in.ui.Output(authorityText(&status, in.env.terminal()))
 				return 0
 			})
 		},
@@ -107,7 +106,7 @@ func (h *httpClient) isPrivate() bool {
 	return scheme == "unix" || host == "localhost" || err == nil && ip.IsLoopback()
 }
 
-func authorityText(s *httpapi.AuthorityStatus) string {
+func authorityText(s *httpapi.AuthorityStatus, term terminal) string {
 	cas := [][]string{{"CA", "Fingerprint", "Expires", "Signs new certificates"}}
 	for _, ca := range s.CAs {
 		signs := "no"
@@ -116,15 +115,15 @@ func authorityText(s *httpapi.AuthorityStatus) string {
 		}
 		cas = append(cas, []string{ca.Name, ca.Fingerprint, formatTime(ca.NotAfter), signs})
 	}
-	trust := trustText(s.Agents)
+	trust := trustText(s.Agents, term)
 	if len(s.CAs) > 1 { // agents accept certificates from the new CA before they trust it
-		trust = oldCAText(s.Agents)
+		trust = oldCAText(s.Agents, term)
 	}
 	return strings.Join([]string{table(cas), table(certificateRows(s.Agents)), trust + "\n" + openTokensText(s.OpenTokens)}, "\n\n")
 }
 
 // oldCAText says which agents still need an old CA.
-func oldCAText(agents []httpapi.AuthorityAgent) string {
+func oldCAText(agents []httpapi.AuthorityAgent, term terminal) string {
 	var need []string
 	for _, a := range agents {
 		if a.NeedsOldCA != "" {
@@ -134,7 +133,7 @@ func oldCAText(agents []httpapi.AuthorityAgent) string {
 	if len(need) == 0 {
 		return "The CA is being changed, and no agent needs the old one any more. The servers keep it for machines that are switched off now. To drop it at once: " + program + " authority rotate -finish"
 	}
-	return cleanText("The CA is being changed. These agents still need the old one: " + someOf(need) + ".")
+	return cleanText("The CA is being changed. These agents still need the old one: " + term.someOf(need) + ".")
 }
 
 // certificateRows counts the agents with each kind of certificate.
@@ -164,7 +163,7 @@ func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
 }
 
 // trustText says which agents do not trust the active CA.
-func trustText(agents []httpapi.AuthorityAgent) string {
+func trustText(agents []httpapi.AuthorityAgent, term terminal) string {
 	var no, unknown []string
 	for _, a := range agents {
 		switch {
@@ -176,21 +175,12 @@ func trustText(agents []httpapi.AuthorityAgent) string {
 	}
 	text := fmt.Sprintf("Agents that trust the CA for new certificates: %d of %d.", len(agents)-len(no)-len(unknown), len(agents))
 	if len(no) > 0 {
-		text += "\nThese do not: " + someOf(no) + "."
+		text += "\nThese do not: " + term.someOf(no) + "."
 	}
 	if len(unknown) > 0 {
-		text += "\nThese have not said: " + someOf(unknown) + "."
+		text += "\nThese have not said: " + term.someOf(unknown) + "."
 	}
 	return cleanText(text)
-}
-
-// someOf returns the first names of a list, and how many there are beyond them.
-func someOf(names []string) string {
-	const limit = 10
-	if len(names) > limit {
-		names = append(names[:limit:limit], plural.Count(len(names)-limit, "other"))
-	}
-	return clean(enumerate(names))
 }
 
 func openTokensText(n *int) string {

@@ -55,7 +55,7 @@ func authorityCreateCommand() *command {
 					}
 				}
 				in.ui.Output(cleanText(fmt.Sprintf("The certificate of the CA is in %s. These agents do not trust it yet: %s.\n"+
-					"Add it to the file in their tls.internal_rpc.ca_file, and reload them (%s reload). After that, the servers issue certificates from this CA.", *out, someOf(distrust), program)))
+					"Add it to the file in their tls.internal_rpc.ca_file, and reload them (%s reload). After that, the servers issue certificates from this CA.", *out, in.env.terminal().someOf(distrust), program)))
 				return 0
 			})
 		},

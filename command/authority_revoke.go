@@ -19,6 +19,7 @@ func authorityRevokeCommand() *command {
 			"The machine still knows the gossip key: change that next. A certificate without a node name cannot be revoked in this way: change the CA. So it is with the machine of a server, which has the private key of the CA.\n" +
 			"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 		usesAPI: true,
+		names:   nameSources{"1": memberNames},
 		define: func(*flag.FlagSet) action {
 			return func(ctx context.Context, in *invocation) int {
 				if len(in.args) != 1 || in.args[0] == "" {

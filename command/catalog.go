@@ -40,6 +40,7 @@ func catalogNodesCommand() *command {
 		example:     "catalog nodes -service=web\ncatalog nodes -detailed -node-meta=rack=r1 -near=_agent",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"-near": nodeNames, "-service": serviceNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &catalogNodesOptions{}
 			fs.BoolVar(&o.detailed, "detailed", false, "Show whole ids, all addresses and the metadata.")
@@ -109,6 +110,7 @@ func catalogServicesCommand() *command {
 		example:     "catalog services -tags\ncatalog services -node=web-1",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"-node": nodeNames},
 		define: func(fs *flag.FlagSet) action {
 			var meta pairs
 			node := fs.String("node", "", "Only services on the node with this `name` or id.")

@@ -77,6 +77,7 @@ type httpTarget struct {
 	// Agent is the local RPC that the user chose, if he gave no address of an HTTP API. Its agent
 	// then says where its API is. Else Agent is nil.
 	Agent      *target
+	OnlyAgent  bool   // if Agent does not answer, the agent at the default address must not take its place
 	TokenFrom  string // the flag or the variable that Token comes from
 	Datacenter string // for every request; "" is the agent's own
 	SSL        bool
@@ -261,7 +262,7 @@ func (f *targetFlags) http(getenv func(string) string) (*httpTarget, error) {
 	if h.Token, h.TokenFrom, err = f.findToken(getenv); err != nil {
 		return nil, err
 	}
-	if f.httpAddr == "" && env(getenv, "HTTP_ADDR") == "" {
+	if f.httpAddr == "" && (f.rpcAddr != "" || env(getenv, "HTTP_ADDR") == "") {
 		if rpc, err := f.localRPC(getenv); err != nil {
 			return nil, err
 		} else if rpc.RPCAddr != "" {

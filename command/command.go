@@ -33,6 +33,7 @@ type command struct {
 	usesAPI      bool // has the flags of the HTTP API
 	picksServer  bool // has -datacenter, -stale, and the flags of enterpriseFlags; needs usesAPI
 	ownSignals   bool // handles signals itself
+	changesAgent bool // changes one agent, and not the cluster, so it says which one
 	anyArgs      bool // arguments may begin with a dash: they are data, or are passed to a program
 
 	// define registers the command's own flags and returns its action. It is called once
@@ -41,6 +42,7 @@ type command struct {
 	// values completes the values of flags, and positional completes arguments.
 	values     complete.Flags
 	positional complete.Predictor
+	names      nameSources // completes flags and arguments with names from the cluster
 }
 
 // invocation is one call of a command.
@@ -60,11 +62,7 @@ type invocation struct {
 // nothing yet; ctx ends every later request. If it fails, it prints why, and ok is false. The
 // caller closes the client.
 func (in *invocation) api(ctx context.Context) (c *httpClient, ok bool) {
-	h, err := in.target.http(in.env.getenv)
-	if err == nil {
-		h.Datacenter = in.datacenter
-		c, err = dialHTTP(ctx, h)
-	}
+	c, err := in.dialAPI(ctx)
 	if err != nil {
 		in.fail("Error connecting to the agent: %s", err)
 		return nil, false
@@ -72,6 +70,16 @@ func (in *invocation) api(ctx context.Context) (c *httpClient, ok bool) {
 	c.elsewhere = elsewhereHTTP
 	in.useHTTP(ctx, c)
 	return c, true
+}
+
+// dialAPI is like api, but prints nothing.
+func (in *invocation) dialAPI(ctx context.Context) (*httpClient, error) {
+	h, err := in.target.http(in.env.getenv)
+	if err != nil {
+		return nil, err
+	}
+	h.Datacenter, h.OnlyAgent = in.datacenter, in.cmd.changesAgent
+	return dialHTTP(ctx, h)
 }
 
 // askAPI returns the action of a command that takes no arguments and uses the HTTP API. The
@@ -113,6 +121,9 @@ func (in *invocation) query() *api.QueryOptions { return &api.QueryOptions{Allow
 // prints why, and ok is false. The caller closes the client.
 func (in *invocation) connect(ctx context.Context) (c agentClient, ok bool) {
 	t, err := in.target.resolve(in.fs, in.env.getenv)
+	if t.HTTP != nil {
+		t.HTTP.OnlyAgent = in.cmd.changesAgent
+	}
 	if err == nil {
 		c, err = in.env.dial(ctx, t)
 	}
@@ -125,6 +136,7 @@ func (in *invocation) connect(ctx context.Context) (c agentClient, ok bool) {
 		in.useHTTP(ctx, c)
 	case *rpcClient:
 		c.beforeChange = sync.OnceFunc(func() { in.nameRPC(ctx, t) })
+		in.warnOfTwoAgents(ctx, false)
 	}
 	return c, true
 }
@@ -132,6 +144,7 @@ func (in *invocation) connect(ctx context.Context) (c agentClient, ok bool) {
 func (in *invocation) useHTTP(ctx context.Context, c *httpClient) {
 	in.http = c
 	c.beforeChange = sync.OnceFunc(func() { in.nameHTTP(ctx, c) })
+	in.warnOfTwoAgents(ctx, true)
 }
 
 // hintFiltered tells the user if results are missing because of the token. Consul does not say
@@ -291,10 +304,7 @@ var noDefault = []string{"0", "0s", "-1", ".*"}
 
 // AutocompleteArgs completes positional arguments.
 func (c *command) AutocompleteArgs() complete.Predictor {
-	if c.positional == nil {
-		return complete.PredictNothing
-	}
-	return c.positional
+	return complete.PredictFunc(c.predictArgument)
 }
 
 // AutocompleteFlags completes flags and their values.
@@ -305,6 +315,10 @@ func (c *command) AutocompleteFlags() complete.Flags {
 		switch p, ok := c.values["-"+f.Name]; {
 		case ok:
 			all["-"+f.Name] = p
+		case c.names["-"+f.Name] != nil:
+			all["-"+f.Name] = c.predictNames(c.names["-"+f.Name])
+		case f.Name == "datacenter" && (c.usesAPI || c.reachesAgent):
+			all["-"+f.Name] = c.predictNames(datacenterNames)
 		case isBool(f):
 			all["-"+f.Name] = complete.PredictNothing
 		case strings.HasSuffix(f.Name, "-file"), f.Name == "client-cert", f.Name == "client-key":

@@ -31,7 +31,7 @@ func completionCommand() *command {
 		args:     "bash|zsh|fish",
 		synopsis: "Print a script that completes commands in your shell",
 		example:  "completion bash > /etc/bash_completion.d/" + program,
-		about: "Prints a script for your shell that completes this program's commands and flags. To use it in this shell:\n" +
+		about: "Prints a script for your shell that completes this program's commands and flags and, if an agent answers, the names of nodes, services and keys. To use it in this shell:\n" +
 			"  eval \"$(" + program + " completion bash)\"\n" +
 			"  " + program + " completion fish | source\n" +
 			program + " -autocomplete-install adds the script to your shell's start file, and " + program + " -autocomplete-uninstall removes it.",

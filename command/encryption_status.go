@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -118,23 +117,6 @@ func (o *encryptionStatusOptions) ask(ctx context.Context, in *invocation) (*wir
 	}
 	defer c.Close()
 	return c.Encryption(ctx, wire.EncryptionRequest{Datacenter: o.dc, LocalOnly: o.local}, false)
-}
-
-// terminal says what the output may contain: colours, and escapes that clear the screen.
-type terminal struct{ colour, redraw bool }
-
-// terminal returns what standard output supports; nothing if it is not a terminal. NO_COLOR
-// turns colours off (https://no-color.org).
-func (e *environment) terminal() terminal {
-	f, ok := e.stdout.(*os.File)
-	if !ok {
-		return terminal{}
-	}
-	st, err := f.Stat()
-	if err != nil || st.Mode()&os.ModeCharDevice == 0 || e.getenv("TERM") == "dumb" {
-		return terminal{}
-	}
-	return terminal{redraw: true, colour: e.getenv("NO_COLOR") == ""}
 }
 
 // Escapes for the colours of a good, a doubtful and a bad state, and to end a colour.

@@ -17,6 +17,7 @@ func eventCommand() *command {
 		example:      "event -name=deploy -service=web 1.4.2",
 		about:        "Sends an event with an optional payload to the agents of a datacenter and prints the event's id. -node, -service and -tag are regular expressions; agents that do not match ignore the event.",
 		reachesAgent: true,
+		names:        nameSources{"-node": nodeNames, "-service": serviceNames},
 		define: func(fs *flag.FlagSet) action {
 			ev := &wire.UserEvent{Version: 1}
 			dc := fs.String("datacenter", "", "Send the event to this `datacenter`. The default is the agent's own.")

@@ -28,6 +28,7 @@ func evictCommand() *command {
 			"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
 			"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 		usesAPI: true,
+		names:   nameSources{"1": memberNames},
 		define: func(fs *flag.FlagSet) action {
 			yes := fs.Bool("yes", false, "Do not ask.")
 			force := fs.Bool("force", false, "Do not wait for agents that do not answer. Somebody with the gossip key can invent some.")

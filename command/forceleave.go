@@ -15,6 +15,7 @@ func forceLeaveCommand() *command {
 			"A lost server no longer shows in \"" + program + " health\", and a node that only the catalog knows is removed with its services. " +
 			"Members of the WAN pool are named NODE.DATACENTER.",
 		reachesAgent: true,
+		names:        nameSources{"1": memberNames},
 		define: func(fs *flag.FlagSet) action {
 			prune := fs.Bool("prune", false, "Remove the member from the list at once.")
 			wan := fs.Bool("wan", false, "Remove the member from the WAN pool only.")

@@ -23,10 +23,11 @@ func healthCommand() *command {
 		example:     "health\nhealth web\nhealth -node=web-3\nhealth -watch",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"1": serviceNames, "-node": nodeNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &healthOptions{}
 			fs.StringVar(&o.node, "node", "", "Show the checks of this `node`.")
-			fs.BoolVar(&o.all, "all", false, "Show all that fails and whole lines, even if they do not fit on a screen.")
+			fs.BoolVar(&o.all, "all", false, "Show all that fails and whole lines, even if they do not fit on a screen. This is the default if the output is no terminal.")
 			fs.BoolVar(&o.json, "json", false, "Print the answer of the HTTP API.")
 			fs.BoolVar(&o.watch, "watch", false, "Show each change until interrupted.")
 			return o.run
@@ -64,10 +65,13 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 	case len(in.args) == 1:
 		path, read = "/v1/health/service/"+in.args[0], readServiceHealth
 	}
-	term := in.env.terminal()
 	q := in.query()
 	var last []byte
 	for {
+		term := in.env.terminal() // its width may change
+		if o.all {
+			term.width = 0
+		}
 		c.filtered.Store(false) // the token may have got more rights since the last look
 		var body json.RawMessage
 		meta, err := c.api.Raw().Query(path, &body, q)
@@ -93,7 +97,7 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 		if err == nil && (term.redraw || !bytes.Equal(body, last)) {
 			text := string(body)
 			if !o.json {
-				text = report.text(o.all)
+				text = report.text(term.width)
 			}
 			if o.watch && term.redraw {
 				fmt.Fprint(in.env.stdout, "\x1b[H\x1b[2J")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,24 +54,24 @@ func TestHealthText(t *testing.T) {
 	const want = `Not healthy: 1 node and 1 service
 
 Node   State     Since           Runs      Why
-web-3  critical  04:05:06 (10m)  api, web  alive: no answer
+web-3  critical  04:05:06 (10m)  api, web  alive: no answer …
 
 Service  State     Since           Failing  On            Why
-web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer`
-	if got := r.text(false); got != want {
+web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer …`
+	if got := r.text(120); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 	r, err = readFailing([]byte(`{"Services":[{"Service":"web","Status":"critical","Checks":[{"Node":"a"},{"Node":"b"},{"Node":"c"},{"Node":"d"}],"MoreChecks":96,"OnNodes":90}]}`), now)
-	if err != nil || !strings.Contains(r.text(false), "a, b, c and 87 more") {
-		t.Errorf("an answer without all nodes: %v\n%s", err, r.text(false))
+	if err != nil || !strings.Contains(r.text(80), "a, b, c and 87 more") || !strings.Contains(r.text(0), "a, b, c, d and 86 more") {
+		t.Errorf("an answer without all nodes: %v\n%s", err, r.text(80))
 	}
 	long := healthTable{head: []string{"Why"}}
 	for range maxHealthRows + 5 {
-		long.rows = append(long.rows, healthRow{wire.Trouble{Status: wire.HealthCritical}, []string{strings.Repeat("é", 100)}})
+		long.rows = append(long.rows, healthRow{Trouble: wire.Trouble{Status: wire.HealthCritical}, cells: []string{strings.Repeat("é", 100)}})
 	}
 	r = &healthReport{nil, "x", []healthTable{long}}
-	short, all := r.text(false), r.text(true)
-	if strings.Count(short, "\n") != maxHealthRows+3 || !strings.Contains(short, "and 5 more: -all") || strings.Contains(short, strings.Repeat("é", maxHealthWhy+1)) {
+	short, all := r.text(80), r.text(0)
+	if strings.Count(short, "\n") != 2*maxHealthRows+3 || !strings.Contains(short, "and 5 more: -all") || strings.Contains(short, strings.Repeat("é", 80)) {
 		t.Errorf("without -all:\n%s", short)
 	}
 	if strings.Count(all, strings.Repeat("é", 100)) != len(long.rows) {
@@ -82,6 +83,34 @@ web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer`
 		if got := sinceText(now.Add(-ago).Format(time.RFC3339), now); got != want {
 			t.Errorf("%s ago: %q, want %q", ago, got, want)
 		}
+	}
+}
+
+// The cause of a failure is shown at each width, and no line is longer than the terminal.
+func TestHealthKeepsTheCause(t *testing.T) {
+	t.Parallel()
+	const url = "http://127.0.0.1:8080/a/long/path/to/the/page/that/says/whether/this/service/is/well"
+	for why, cause := range map[string]string{
+		`Get "` + url + `": dial tcp 127.0.0.1:8080: connect: connection refused`:            "connection refused",
+		`Get "` + url + `": context deadline exceeded`:                                       "context deadline exceeded",
+		"HTTP GET " + url + ": 503 Service Unavailable Output: " + strings.Repeat("<p>", 99): "503 Service Unavailable",
+		strings.Repeat("a long way ", 30) + "disk full\nsecond line":                         "disk full",
+	} {
+		why = "Service 'web' check: " + why
+		table := healthTable{
+			head: []string{"Service", "State", "Since", "Why"},
+			rows: []healthRow{{cells: []string{"web", "critical", "04:05:06 (10m)", why}}},
+		}
+		for _, width := range []int{60, 80, 120} {
+			text := table.text(width)
+			if !strings.Contains(text, cause) || slices.ContainsFunc(strings.Split(text, "\n"), func(l string) bool { return len([]rune(l)) > width }) {
+				t.Errorf("width %d:\n%s", width, text)
+			}
+		}
+		if text := table.text(0); !strings.HasSuffix(text, strings.ReplaceAll(why, "\n", " ")) {
+			t.Errorf("without a terminal:\n%s", text)
+		}
+		table.text(1) // does not panic
 	}
 }
 

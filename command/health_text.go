@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"lictor/plural"
 	"lictor/rpc/wire"
@@ -26,14 +28,17 @@ type healthTable struct {
 }
 
 type healthRow struct {
-	wire.Trouble // Status is "" if everything passes
-	cells        []string
+	wire.Trouble          // Status is "" if everything passes
+	cells        []string // the last one says why
+
+	// names are for the cell before the last one. allNames is their number if some are missing, or 0.
+	names    []string
+	allNames int
 }
 
-// Limits without -all, so that everything fits on a screen.
+// Limits on a terminal, so that everything fits on a screen.
 const (
 	maxHealthRows = 20 // of a table
-	maxHealthWhy  = 80 // letters
 	maxHealthList = 3  // names in one cell
 )
 
@@ -41,7 +46,8 @@ func (r *healthReport) fails() bool {
 	return len(r.lost) > 0 || slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
 }
 
-func (r *healthReport) text(all bool) string {
+// text returns the report for a terminal with this width. With the width 0, nothing is left out.
+func (r *healthReport) text(width int) string {
 	var parts []string
 	if len(r.lost) > 0 {
 		parts = append(parts, strings.Join(r.lost, "\n"))
@@ -50,32 +56,81 @@ func (r *healthReport) text(all bool) string {
 		parts = append(parts, clean(r.title))
 	}
 	for _, t := range r.tables {
-		if len(t.rows) == 0 {
-			continue
+		if len(t.rows) > 0 {
+			parts = append(parts, t.text(width))
 		}
-		lines := [][]string{t.head}
-		for i, row := range t.rows {
-			if i == maxHealthRows && !all {
-				break
-			}
-			lines = append(lines, row.shown(all))
-		}
-		text := table(lines)
-		if more := len(t.rows) - len(lines) + 1; more > 0 {
-			text += fmt.Sprintf("\nand %d more: -all shows them", more)
-		}
-		parts = append(parts, text)
 	}
 	return strings.Join(parts, "\n\n")
 }
 
-// shown returns the cells. Without all, the last one, which says why, is cut.
-func (r healthRow) shown(all bool) []string {
-	last := len(r.cells) - 1
-	if why := []rune(r.cells[last]); !all && len(why) > maxHealthWhy {
-		return append(slices.Clone(r.cells[:last]), string(why[:maxHealthWhy])+"…")
+// text returns the table. On a terminal, a reason that does not fit behind its row gets the next line.
+func (t healthTable) text(width int) string {
+	rows := t.rows
+	if width > 0 {
+		rows = rows[:min(len(rows), maxHealthRows)]
 	}
-	return r.cells
+	last := len(t.head) - 1
+	cells := [][]string{append(slices.Clone(t.head[:last]), "")}
+	for _, row := range rows {
+		shown := append(slices.Clone(row.cells[:last]), "")
+		if row.names != nil {
+			shown[last-1] = firstNames(row.names, row.allNames, width)
+		}
+		cells = append(cells, shown)
+	}
+	lines := strings.Split(table(cells), "\n")
+	lines[0] += t.head[last]
+	for i, row := range rows {
+		line, why := lines[i+1], row.cells[last]
+		room := width - utf8.RuneCountInString(line)
+		switch short := shortReason(why, room); {
+		case width == 0:
+			line += clean(strings.Join(strings.Fields(why), " "))
+		case utf8.RuneCountInString(short) <= max(room, 1):
+			line += short
+		default:
+			line = strings.TrimRight(line, " ") + "\n  " + cutMiddle(shortReason(why, width-2), width-2)
+		}
+		lines[i+1] = line
+	}
+	if more := len(t.rows) - len(rows); more > 0 {
+		lines = append(lines, fmt.Sprintf("and %d more: -all shows them", more))
+	}
+	return strings.Join(lines, "\n")
+}
+
+// reasonShortcuts leave out what a failed check says beside the cause, the least important first.
+var reasonShortcuts = []struct {
+	pattern *regexp.Regexp
+	with    string
+}{
+	{regexp.MustCompile(` Output: .*`), " …"},                                                     // the page behind a status
+	{regexp.MustCompile(`\b(?:HTTP [A-Z]+|[A-Z][a-z]+) "?\w+://\S*: ((dial|read|write) )`), "$1"}, // the address follows again
+	{regexp.MustCompile(`\bdial (?:tcp|udp)[46]? (\S+): (?:connect: )?`), "$1: "},
+	{regexp.MustCompile(`\b\w+://([^/\s"]+)/[^\s"]*[^\s":]`), "$1/…"},
+}
+
+// shortReason returns the first line of why. It takes shortcuts while that is longer than room.
+func shortReason(why string, room int) string {
+	short, _, more := strings.Cut(why, "\n")
+	if short = clean(strings.TrimSpace(short)); more {
+		short += " …"
+	}
+	for _, s := range reasonShortcuts {
+		if utf8.RuneCountInString(short) > room {
+			short = s.pattern.ReplaceAllString(short, s.with)
+		}
+	}
+	return short
+}
+
+// cutMiddle shortens a text to width letters. It keeps more of the end, where an error has its cause.
+func cutMiddle(text string, width int) string {
+	letters, keep := []rune(text), max(width-1, 0)
+	if len(letters) <= width {
+		return text
+	}
+	return string(letters[:keep/3]) + "…" + string(letters[len(letters)-(keep-keep/3):])
 }
 
 const failingPath = "/v1/health/failing"
@@ -95,7 +150,7 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	}
 	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
 	for _, n := range f.Nodes {
-		nodes.rows = append(nodes.rows, healthRow{n.Trouble, []string{n.Node, n.Status, sinceText(n.Since, now), firstNames(n.Services, 0), whyText(n.Trouble)}})
+		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services, cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
 	}
 	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
 	for _, s := range f.Services {
@@ -108,7 +163,10 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 			on = append(on, c.Node)
 		}
 		slices.Sort(on)
-		services.rows = append(services.rows, healthRow{s.Trouble, []string{s.Service, s.Status, sinceText(s.Since, now), failing, firstNames(slices.Compact(on), s.OnNodes), whyText(s.Trouble)}})
+		services.rows = append(services.rows, healthRow{
+			Trouble: s.Trouble, names: slices.Compact(on), allNames: s.OnNodes,
+			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
+		})
 	}
 	atLeast := ""
 	if f.NodesNotRead > 0 {
@@ -157,7 +215,7 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 	t := healthTable{head: []string{"Instance", "Node", "State", "Since", "Why"}}
 	for _, i := range instances {
 		trouble := troubleOf(i.Checks)
-		t.rows = append(t.rows, healthRow{trouble, []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing), sinceText(trouble.Since, now), whyText(trouble)}})
+		t.rows = append(t.rows, healthRow{Trouble: trouble, cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing), sinceText(trouble.Since, now), whyText(trouble)}})
 	}
 	return &healthReport{nil, instances[0].Service.Service + ": " + t.summary("instance"), []healthTable{t}}, nil
 }
@@ -173,7 +231,7 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 	t := healthTable{head: []string{"Check", "Service", "State", "Since", "Why"}}
 	for _, c := range n.Checks {
 		trouble := troubleOf([]wire.FailingCheck{c})
-		t.rows = append(t.rows, healthRow{trouble, []string{c.Name, cmp.Or(c.ServiceID, "-"), c.Status, sinceText(trouble.Since, now), whyText(trouble)}})
+		t.rows = append(t.rows, healthRow{Trouble: trouble, cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), c.Status, sinceText(trouble.Since, now), whyText(trouble)}})
 	}
 	return &healthReport{nil, n.Node + " (" + n.Address + "): " + t.summary("check"), []healthTable{t}}, nil
 }
@@ -229,11 +287,11 @@ func sinceText(since string, now time.Time) string {
 	return t.Format(layout) + " (" + text + ")"
 }
 
-// whyText returns the first line of what the worst check says.
+// whyText returns what the worst check says.
 func whyText(t wire.Trouble) string {
 	for _, c := range t.Checks {
 		if c.Status == t.Status {
-			why, _, _ := strings.Cut(strings.TrimSpace(cmp.Or(strings.TrimSpace(c.Output), c.Notes)), "\n")
+			why := strings.TrimSpace(cmp.Or(strings.TrimSpace(c.Output), c.Notes))
 			return strings.TrimSuffix(c.Name+": "+why, ": ")
 		}
 	}
@@ -241,10 +299,14 @@ func whyText(t wire.Trouble) string {
 }
 
 // firstNames returns the first names of a list, and how many more there are. all is their number if the list does not have
-// all of them, or 0.
-func firstNames(names []string, all int) string {
-	text := strings.Join(names[:min(len(names), maxHealthList)], ", ")
-	if more := max(len(names), all) - min(len(names), maxHealthList); more > 0 {
+// all of them, or 0. With the width 0, it returns the whole list.
+func firstNames(names []string, all, width int) string {
+	shown := len(names)
+	if width > 0 {
+		shown = min(shown, maxHealthList)
+	}
+	text := strings.Join(names[:shown], ", ")
+	if more := max(len(names), all) - shown; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return cmp.Or(text, "-")

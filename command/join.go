@@ -16,6 +16,7 @@ func joinCommand() *command {
 		about: "Tells a running agent to join the cluster of the agents at the given addresses. One address of the cluster is enough. " +
 			"The exit status is 0 if at least one of the agents answered.",
 		reachesAgent: true,
+		changesAgent: true,
 		define: func(fs *flag.FlagSet) action {
 			wan := fs.Bool("wan", false, "Join the WAN pool: servers of other datacenters.")
 			enterpriseFlags(fs)

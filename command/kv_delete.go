@@ -16,6 +16,7 @@ func kvDeleteCommand() *command {
 		example:     "kv delete redis/config/connections\nkv delete -recurse redis/\nkv delete -cas -modify-index=844 redis/config/connections",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"1": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &kvDeleteOptions{}
 			fs.BoolVar(&o.recurse, "recurse", false, "Delete all keys that begin with the prefix.")

@@ -36,6 +36,7 @@ func kvExportCommand() *command {
 		example:     "kv export redis/ > redis.json\nkv export -dir=backup redis/",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"1": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			var dir destination
 			fs.Var(&dir, "dir", "Write the keys to files in this `folder`, which must be new or empty.")
@@ -89,7 +90,7 @@ func warnOfChangedKeys(in *invocation, pairs api.KVPairs) {
 		}
 	}
 	if len(changed) > 0 {
-		in.ui.Warn(cleanText(fmt.Sprintf("These keys have %c, which stands for bytes that are not UTF-8. An import cannot restore those bytes, but a snapshot can: %s", utf8.RuneError, someOf(changed))))
+		in.ui.Warn(cleanText(fmt.Sprintf("These keys have %c, which stands for bytes that are not UTF-8. An import cannot restore those bytes, but a snapshot can: %s", utf8.RuneError, in.env.terminal().someOf(changed))))
 	}
 }
 
@@ -103,6 +104,7 @@ func kvImportCommand() *command {
 		example:     "kv import @redis.json\nkv import -prefix=copy - < redis.json\nkv import -prefix=app/ @folder/",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"-prefix": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			prefix := fs.String("prefix", "", "Add this `prefix` and a slash to all keys.")
 			return func(ctx context.Context, in *invocation) int {

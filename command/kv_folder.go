@@ -38,7 +38,7 @@ func importFolder(ctx context.Context, in *invocation, dir, prefix string) int {
 	case err != nil:
 		return in.fail("Error! Failed to read the folder: %s", err)
 	case len(wrong) > 0:
-		return in.fail("Error! Nothing was imported, because these files cannot be keys:\n\t%s", firstLines(wrong))
+		return in.fail("Error! Nothing was imported, because these files cannot be keys:\n\t%s", strings.Join(in.env.terminal().first(wrong), "\n\t"))
 	case len(entries) == 0:
 		in.ui.Warn(cleanText(fmt.Sprintf("%s has no files, so nothing was imported", dir)))
 		return 0
@@ -114,13 +114,13 @@ func exportFolder(in *invocation, dir string, pairs api.KVPairs) int {
 	}
 	in.ui.Output(cleanText(fmt.Sprintf("Exported %d of %s to %s", len(pairs)-len(missing)-len(markers), plural.Count(len(pairs), "key"), dir)))
 	if len(flagged) > 0 {
-		in.ui.Warn(cleanText("Files have no flags. These keys have some, which are not in the folder: " + someOf(flagged)))
+		in.ui.Warn(cleanText("Files have no flags. These keys have some, which are not in the folder: " + in.env.terminal().someOf(flagged)))
 	}
 	if len(markers) > 0 {
-		in.ui.Warn(cleanText("These keys are not in the folder, because they only stand for folders and have no value: " + someOf(markers)))
+		in.ui.Warn(cleanText("These keys are not in the folder, because they only stand for folders and have no value: " + in.env.terminal().someOf(markers)))
 	}
 	if len(missing) > 0 {
-		return in.fail("Error! These keys are not in the folder:\n\t%s\nWithout -dir, kv export prints all keys as JSON.", firstLines(missing))
+		return in.fail("Error! These keys are not in the folder:\n\t%s\nWithout -dir, kv export prints all keys as JSON.", strings.Join(in.env.terminal().first(missing), "\n\t"))
 	}
 	return 0
 }
@@ -216,13 +216,4 @@ func pathReason(err error) error {
 		return pe.Err
 	}
 	return err
-}
-
-// firstLines joins the first lines of a list, and says how many there are beyond them.
-func firstLines(lines []string) string {
-	const limit = 20
-	if len(lines) > limit {
-		lines = append(lines[:limit:limit], "and "+plural.Count(len(lines)-limit, "other"))
-	}
-	return strings.Join(lines, "\n\t")
 }

@@ -21,6 +21,7 @@ func kvGetCommand() *command {
 		example:     "kv get redis/config/connections\nkv get -recurse redis/\nkv get -keys -separator='/' redis/",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"1": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &kvGetOptions{}
 			fs.BoolVar(&o.base64, "base64", false, "Print values in base64.")

@@ -23,6 +23,7 @@ func kvPutCommand() *command {
 		example:     "kv put redis/config/connections 5\nkv put redis/config.json @config.json\nkv put -cas -modify-index=844 redis/config/connections 6",
 		usesAPI:     true,
 		picksServer: true,
+		names:       nameSources{"1": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &kvPutOptions{}
 			fs.BoolVar(&o.acquire, "acquire", false, "Lock the key for -session.")

@@ -12,6 +12,7 @@ func leaveCommand() *command {
 		example:      "leave",
 		about:        "Makes the agent leave the cluster gracefully and stop. The other members then list it as left, not as failed.",
 		reachesAgent: true,
+		changesAgent: true,
 		define: func(*flag.FlagSet) action {
 			return askAgent(func(ctx context.Context, in *invocation, c agentClient) int {
 				if err := c.Leave(ctx); err != nil {

@@ -40,6 +40,7 @@ func lockCommand() *command {
 		picksServer: true,
 		ownSignals:  true,
 		positional:  complete.PredictFiles("*"),
+		names:       nameSources{"1": keyNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &lockOptions{patience: lockTTL}
 			fs.IntVar(&o.limit, "n", 1, "Let up to this `number` of holders have the lock at the same time. All users of PREFIX must give the same number.")

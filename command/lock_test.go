@@ -292,6 +292,7 @@ func TestLockWithASilentAgent(t *testing.T) {
 			t.Cleanup(srv.Close)
 			var stderr strings.Builder
 			in := &invocation{
+				cmd:  lockCommand(),
 				env:  &environment{getenv: func(string) string { return "" }, stdout: io.Discard, stderr: &stderr},
 				args: []string{"p", "true"}, target: &targetFlags{httpAddr: srv.URL},
 			}

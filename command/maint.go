@@ -17,8 +17,10 @@ func maintCommand() *command {
 		about: "Puts the agent's node, or one of its services, into maintenance mode, or ends it. During maintenance the node or service counts as critical, " +
 			"so DNS and queries for healthy services leave it out. The mode survives a restart of the agent.\n" +
 			"Without flags, maint prints what is in maintenance on this agent, and why.",
-		example: "maint -enable -reason='new disk'\nmaint -enable -service=web\nmaint -disable",
-		usesAPI: true,
+		example:      "maint -enable -reason='new disk'\nmaint -enable -service=web\nmaint -disable",
+		usesAPI:      true,
+		changesAgent: true,
+		names:        nameSources{"-service": localServiceIDs},
 		define: func(fs *flag.FlagSet) action {
 			o := &maintOptions{}
 			fs.BoolVar(&o.enable, "enable", false, "Enter maintenance mode.")

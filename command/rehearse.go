@@ -73,7 +73,7 @@ func (t *takeover) tellRehearsal(r *rehearsal.Report) {
 		t.in.ui.Output(countsText(r.Objects))
 	}
 	if len(r.Differences) > 0 {
-		t.in.ui.Output("\n" + differencesText(r.Differences))
+		t.in.ui.Output("\n" + differencesText(r.Differences, t.in.env.terminal()))
 	}
 	t.say("")
 	for _, what := range r.NotAsked {
@@ -119,10 +119,10 @@ func countsText(counts []rehearsal.Count) string {
 	return table(rows)
 }
 
-func differencesText(all []rehearsal.Difference) string {
+func differencesText(all []rehearsal.Difference, term terminal) string {
 	rows, seen := [][]string{{"Kind", "Object", "Field", "Cluster", "Lictor"}}, map[string]int{}
 	for _, d := range all {
-		if seen[d.Kind]++; seen[d.Kind] <= maxDifferences {
+		if seen[d.Kind]++; seen[d.Kind] <= maxDifferences || term.width == 0 {
 			rows = append(rows, []string{d.Kind, d.Object, d.Field, d.Cluster, d.Lictor})
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"flag"
+	"fmt"
 	"os"
 	"syscall"
 
@@ -15,9 +16,10 @@ func reloadCommand() *command {
 		name:     "reload",
 		synopsis: "Make an agent read its configuration again",
 		example:  "reload\nreload -allow-lower-security",
-		about: "Makes the agent read its configuration again, waits until the agent has applied it, and prints what changed and what needs a restart. If the new configuration is invalid, nothing changes and the error says why.\n\n" +
+		about: "Makes the agent read its configuration again, waits until the agent has applied it, and prints which agent it is, what changed and what needs a restart. If the new configuration is invalid, nothing changes and the error says why.\n\n" +
 			"In a systemd unit, write ExecReload=/usr/bin/lictor reload -pid=$MAINPID. Then systemctl reload fails if the agent refuses the new configuration.",
 		reachesAgent: true,
+		changesAgent: true,
 		define: func(fs *flag.FlagSet) action {
 			allow := fs.Bool("allow-lower-security", false, "Allow the reload to turn off encryption or verification. Without this flag the agent refuses such a reload and says what it would turn off.")
 			pid := fs.Int("pid", 0, "Reload the agent with this process `id`. If the local RPC cannot be used, the agent gets a SIGHUP, and only its log has the result.")
@@ -70,6 +72,9 @@ func (in *invocation) signalReload(pid int, rpcAddr string) int {
 }
 
 func (in *invocation) printReload(r *wire.ReloadReport) {
+	if r.Node != "" {
+		in.ui.Output(clean(fmt.Sprintf("The agent %s has read %s", r.Node, cmp.Or(enumerate(r.Paths), "no file: it has only its flags"))))
+	}
 	for _, part := range []struct {
 		title string
 		lines []string

@@ -25,7 +25,7 @@ type reloader struct {
 func (r reloader) Describe() *localrpc.Agent { return &localrpc.Agent{PID: r.pid} }
 
 func (r reloader) Reload(context.Context, wire.ReloadRequest) (*wire.ReloadReport, error) {
-	return &wire.ReloadReport{Changed: []string{"settings: log_level"}}, r.refusal
+	return &wire.ReloadReport{Node: "n1", Paths: []string{"/etc/lictor.d"}, Changed: []string{"settings: log_level"}}, r.refusal
 }
 
 // systemctl reload runs this command. It must reach the agent of the unit, and fail if that agent
@@ -40,7 +40,7 @@ func TestReloadOfAProcess(t *testing.T) {
 		says   string
 		signal bool
 	}{
-		"accepted":                 {reloader{pid: os.Getpid()}, 0, "settings: log_level", false},
+		"accepted":                 {reloader{pid: os.Getpid()}, 0, "The agent n1 has read /etc/lictor.d\nChanged:\n    settings: log_level", false},
 		"refused":                  {reloader{pid: os.Getpid(), refusal: errors.New("unknown key")}, 1, "unknown key", false},
 		"the RPC of another one":   {reloader{pid: os.Getpid() + 1, refusal: errors.New("not me")}, 0, "only its log says", true},
 		"an agent that is no more": {reloader{pid: 0}, 1, "Error reloading the process", false},

@@ -20,6 +20,7 @@ func rttCommand() *command {
 			"With -wan, the nodes are servers of any datacenter and are named NODE.DATACENTER.",
 		example: "rtt web-1 web-2\nrtt -wan s1.dc1 s1.dc2",
 		usesAPI: true,
+		names:   nameSources{"1": nodeNames, "2": nodeNames},
 		define: func(fs *flag.FlagSet) action {
 			wan := fs.Bool("wan", false, "Use the coordinates of the WAN pool.")
 			return func(ctx context.Context, in *invocation) int {

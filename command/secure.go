@@ -31,6 +31,7 @@ func secureCommand() *command {
 			"The exit status is 0 if the cluster has reached the target, 2 if it still waits for agents, and 1 after an error.",
 		usesAPI: true,
 		values:  complete.Flags{"-to": complete.PredictSet(secureTargets...)},
+		names:   nameSources{"-except": memberNames},
 		define: func(fs *flag.FlagSet) action {
 			s := &securing{}
 			fs.StringVar(&s.to, "to", wire.SecureStrict.String(), "The `step` to reach: ready (agents have certificates, and accept both plaintext and encryption), sending (they encrypt what they send), strict (they refuse plaintext), or plain.")

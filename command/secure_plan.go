@@ -95,9 +95,6 @@ func (f *foundCluster) start(target wire.SecureStep) wire.SecureStep {
 	return f.Lowest
 }
 
-// maxListed is how many servers a text names. Of clients, it gives only the number.
-const maxListed = 30
-
 // text describes the cluster, what is going to happen and what is in the way.
 func (f *foundCluster) text(target wire.SecureStep) string {
 	var b strings.Builder
@@ -126,13 +123,8 @@ func (f *foundCluster) text(target wire.SecureStep) string {
 		return b.String()
 	}
 	if f.Lowest < wire.SecureReady && target > wire.SecurePlain {
-		more := ""
-		if len(servers) > maxListed {
-			more = fmt.Sprintf(" and %d more", len(servers)-maxListed)
-			servers = servers[:maxListed]
-		}
-		fmt.Fprintf(&b, "\nServers: %s%s.\nEach of them gets the key of the cluster's new CA, and each client gets a certificate.\n"+
-			"Make sure that you know them all: somebody who is in the cluster now stays in it.\n", strings.Join(servers, ", "), more)
+		fmt.Fprintf(&b, "\nServers: %s.\nEach of them gets the key of the cluster's new CA, and each client gets a certificate.\n"+
+			"Make sure that you know them all: somebody who is in the cluster now stays in it.\n", strings.Join(servers, ", "))
 	}
 	b.WriteString("\nThe way to " + target.String() + ":\n")
 	for step := f.start(target); step != target; {

@@ -21,10 +21,11 @@ func servicesRegisterCommand() *command {
 		synopsis: "Register services with an agent",
 		about: "Registers services with the agent: all services in definition files, written in HCL or JSON as in the agent's configuration, or one service that you describe with flags. " +
 			"The agent keeps them until you deregister them, even if it restarts.",
-		example:     "services register web.hcl\nservices register -name=web -port=8080 -tag=v1",
-		usesAPI:     true,
-		picksServer: true,
-		positional:  complete.PredictFiles("*"),
+		example:      "services register web.hcl\nservices register -name=web -port=8080 -tag=v1",
+		usesAPI:      true,
+		picksServer:  true,
+		positional:   complete.PredictFiles("*"),
+		changesAgent: true,
 		define: func(fs *flag.FlagSet) action {
 			o := &servicesRegisterOptions{}
 			fs.StringVar(&o.svc.ID, "id", "", "`id` of the service. The default is its name.")
@@ -115,14 +116,16 @@ func (o *servicesRegisterOptions) parseTagged() error {
 
 func servicesDeregisterCommand() *command {
 	return &command{
-		name:        "services deregister",
-		args:        "[FILE...]",
-		synopsis:    "Remove services from an agent",
-		about:       "Removes services from the agent: one service by its id, or all services in definition files. A service in the agent's configuration files is registered again when the agent restarts.",
-		example:     "services deregister -id=web\nservices deregister web.hcl",
-		usesAPI:     true,
-		picksServer: true,
-		positional:  complete.PredictFiles("*"),
+		name:         "services deregister",
+		args:         "[FILE...]",
+		synopsis:     "Remove services from an agent",
+		about:        "Removes services from the agent: one service by its id, or all services in definition files. A service in the agent's configuration files is registered again when the agent restarts.",
+		example:      "services deregister -id=web\nservices deregister web.hcl",
+		usesAPI:      true,
+		picksServer:  true,
+		positional:   complete.PredictFiles("*"),
+		changesAgent: true,
+		names:        nameSources{"-id": localServiceIDs},
 		define: func(fs *flag.FlagSet) action {
 			id := fs.String("id", "", "`id` of the service.")
 			return func(ctx context.Context, in *invocation) int {

@@ -309,6 +309,9 @@ func (t *takeover) examine(src io.Reader) int {
 		for _, w := range cfg.Warnings {
 			t.say("In the configuration: %s", w)
 		}
+		for _, m := range cfg.Missing {
+			t.say("In the configuration: an agent would not start on this machine: %s", m)
+		}
 		if cfg.Node.Server && cfg.Join.LeaveOnTerminate {
 			t.say("Set leave_on_terminate = false before you stop a server: it would leave the cluster, and lose its vote.")
 		}

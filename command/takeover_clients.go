@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -54,21 +53,9 @@ func (left clientsLeft) update(alive []takeoverClient, back bool, now time.Time)
 	return gone
 }
 
-// String returns how many clients are left, and some of their names.
-func (left clientsLeft) String() string {
-	return fmt.Sprintf("%d to go: %s", len(left), someNames(slices.Collect(maps.Keys(left))))
-}
-
-// mostNames limits the names of clients in one line.
-const mostNames = 10
-
-// someNames returns the first few names in alphabetical order.
-func someNames(names []string) string {
-	slices.Sort(names)
-	if len(names) > mostNames {
-		names = append(names[:mostNames], "...")
-	}
-	return strings.Join(names, ", ")
+// text returns how many clients are left, and some of their names.
+func (left clientsLeft) text(term terminal) string {
+	return fmt.Sprintf("%d to go: %s", len(left), term.someOf(slices.Sorted(maps.Keys(left))))
 }
 
 // awaitClients waits until the clients run Lictor, or the operator begins with the servers anyway. It returns the servers as
@@ -82,7 +69,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 	if left.update(alive, false, time.Now()); len(left) == 0 {
 		return servers, nil
 	}
-	t.say("\nFirst the clients, in any order, several at a time: those of Lictor ask again if their server stops. %s", left)
+	t.say("\nFirst the clients, in any order, several at a time: those of Lictor ask again if their server stops. %s", left.text(t.in.env.terminal()))
 	t.tellHow("each of them")
 	t.say("Waiting until they are back ... (to begin with the servers: %s takeover -servers-first)", program)
 	for told := len(left); ; {
@@ -95,10 +82,10 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 			continue // the agent that answers may be the one that is being replaced
 		}
 		if gone := left.update(alive, false, time.Now()); len(gone) > 0 {
-			t.say("Not back, and no longer waited for: %s. To see why Lictor does not run, type there: journalctl -u consul -n 20", someNames(gone))
+			t.say("Not back, and no longer waited for: %s. To see why Lictor does not run, type there: journalctl -u consul -n 20", t.in.env.terminal().someOf(slices.Sorted(slices.Values(gone))))
 		}
 		if len(left) != told && len(left) > 0 {
-			t.say("%s", left)
+			t.say("%s", left.text(t.in.env.terminal()))
 		}
 		told = len(left)
 		if servers, err = t.servers(); err != nil {
@@ -119,7 +106,7 @@ func (t *takeover) tellClientsLeft() {
 	alive, _ := t.clients() // this is only a hint
 	left := clientsLeft{}
 	if left.update(alive, t.back, time.Now()); len(left) > 0 {
-		t.say("Replace the clients when you like, in any order, several at a time. %s", left)
+		t.say("Replace the clients when you like, in any order, several at a time. %s", left.text(t.in.env.terminal()))
 		t.tellHow("each of them")
 	}
 }

@@ -22,7 +22,7 @@ func TestTakeoverSaysWhereToLook(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		begun, ui := time.Now(), cli.NewMockUi()
-		run := &takeover{in: &invocation{ui: ui}}
+		run := &takeover{in: &invocation{env: &environment{}, ui: ui}}
 		run.servers = func() ([]takeoverServer, error) {
 			s := takeoverServer{Name: "s1", id: "1", Voter: true, up: true}
 			switch at := time.Since(begun); {
@@ -74,7 +74,7 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				begun, ui := time.Now(), cli.NewMockUi()
-				run := &takeover{in: &invocation{ui: ui}, back: c.back}
+				run := &takeover{in: &invocation{env: &environment{}, ui: ui}, back: c.back}
 				run.servers = func() ([]takeoverServer, error) {
 					first := c.first
 					if c.later != nil && time.Since(begun) > 10*time.Second {
@@ -184,7 +184,7 @@ func TestTakeoverWaitsForTheClients(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			begun, ui := time.Now(), cli.NewMockUi()
 			past := func(d time.Duration) bool { return d > 0 && time.Since(begun) >= d }
-			run := &takeover{in: &invocation{ui: ui}}
+			run := &takeover{in: &invocation{env: &environment{}, ui: ui}}
 			run.servers = func() ([]takeoverServer, error) { return []takeoverServer{{Lictor: past(c.server)}}, nil }
 			run.clients = func() ([]takeoverClient, error) {
 				alive := []takeoverClient{{"c0", true}, {"c1", past(10 * time.Second)}}
@@ -195,7 +195,7 @@ func TestTakeoverWaitsForTheClients(t *testing.T) {
 			}
 			_, err := run.awaitClients(t.Context(), nil)
 			out := ui.OutputWriter.String()
-			if err != nil || time.Since(begun) != c.took || !strings.Contains(out, "2 to go: c1, c2") || !strings.Contains(out, c.want) {
+			if err != nil || time.Since(begun) != c.took || !strings.Contains(out, "2 to go: c1 and c2") || !strings.Contains(out, c.want) {
 				t.Errorf("%s: %v after %s\n%s", name, err, time.Since(begun), out)
 			}
 		})

@@ -33,6 +33,7 @@ func watchCommand() *command {
 		ownSignals:  true,
 		values:      complete.Flags{"-type": complete.PredictSet("key", "keyprefix", "services", "nodes", "service", "checks", "event")},
 		positional:  complete.PredictFiles("*"),
+		names:       nameSources{"-key": keyNames, "-prefix": keyNames, "-service": serviceNames},
 		define: func(fs *flag.FlagSet) action {
 			o := &watchOptions{}
 			fs.StringVar(&o.kind, "type", "", "The `type` of data: key, keyprefix, services, nodes, service, checks or event; required.")

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ import (
 
 // Several agents can run on one machine. Then one may have the default port of the local RPC,
 // and another that of the HTTP API. The functions in this file make all commands use the same
-// agent, and name it before it changes something.
+// agent, and name it before they change something.
 
 // askTimeout limits a question to an agent of this machine, because another program may have
 // the port and never answer.
@@ -65,6 +66,9 @@ func apiIsElsewhere(ctx context.Context, t target, h *httpTarget) bool {
 // that agent does not say where its API is, h keeps the default address.
 func findAPI(ctx context.Context, h *httpTarget) (*httpTarget, error) {
 	a, err := identify(ctx, *h.Agent)
+	if h.OnlyAgent && isDialError(err) {
+		return nil, unreachable(h.Agent.RPCAddr, elsewhereHTTP, err)
+	}
 	if err != nil || !h.SSL && servesAPI(a, h.Addr) {
 		return h, nil
 	}
@@ -164,28 +168,81 @@ func (in *invocation) otherAgents(ctx context.Context, addr string) []string {
 	return ids
 }
 
-// nameAgent prints which agent a command is about to change, if other agents run on this
-// machine. It prints to standard error, because scripts read the output.
-func (in *invocation) nameAgent(others []string, name, id, addr string) {
-	if id != "" && slices.ContainsFunc(others, func(other string) bool { return other != id }) {
+// nameAgent prints which agent a command is about to change, if the command is for one agent, or if
+// other agents run on this machine. It prints to standard error, because scripts read the output.
+// variable is the one that has chosen the agent, or "".
+func (in *invocation) nameAgent(others []string, name, id, addr, variable string) {
+	if variable != "" {
+		addr += " (" + variable + ")"
+	}
+	switch {
+	case id != "" && slices.ContainsFunc(others, func(other string) bool { return other != id }):
 		in.ui.Warn(clean(fmt.Sprintf("Several agents run on this machine. This command goes to %s at %s.", name, addr)))
+	case name != "" && in.cmd.changesAgent && !asConsul:
+		in.ui.Warn(clean(fmt.Sprintf("This command goes to %s at %s.", name, addr)))
 	}
 }
 
 // nameHTTP calls nameAgent for the agent whose API c uses.
 func (in *invocation) nameHTTP(ctx context.Context, c *httpClient) {
-	if !isOnThisMachine(c.addr) {
-		return
+	var others []string
+	if isOnThisMachine(c.addr) {
+		others = in.otherAgents(ctx, strings.TrimPrefix(c.addr, "http://"))
 	}
-	if others := in.otherAgents(ctx, strings.TrimPrefix(c.addr, "http://")); len(others) > 0 {
+	if len(others) > 0 || in.cmd.changesAgent && !asConsul {
 		name, id := c.identity()
-		in.nameAgent(others, name, id, c.addr)
+		in.nameAgent(others, name, id, c.addr, cmp.Or(in.addressVariable("HTTP_ADDR"), in.addressVariable("RPC_ADDR")))
 	}
 }
 
 // nameRPC calls nameAgent for the agent whose local RPC is at t.
 func (in *invocation) nameRPC(ctx context.Context, t target) {
 	if a, err := identify(ctx, t); err == nil {
-		in.nameAgent(in.otherAgents(ctx, ""), a.Name, a.ID, t.RPCAddr)
+		in.nameAgent(in.otherAgents(ctx, ""), cmp.Or(a.Name, "the agent"), a.ID, t.RPCAddr, in.addressVariable("RPC_ADDR"))
 	}
+}
+
+// addressVariable returns the whole name of a variable with an address. It returns "" if none is set, or if a
+// flag has the address.
+func (in *invocation) addressVariable(name string) string {
+	if in.target.httpAddr != "" || in.target.rpcAddr != "" {
+		return ""
+	}
+	_, variable := lookupEnv(in.env.getenv, name)
+	return variable
+}
+
+// warnOfTwoAgents says which variable counts, if those for the HTTP API and for the local RPC name
+// different agents. People set one of them for a command, and forget that they have exported the other.
+func (in *invocation) warnOfTwoAgents(ctx context.Context, usesHTTP bool) {
+	used, unused := in.addressVariable("RPC_ADDR"), in.addressVariable("HTTP_ADDR")
+	if used == "" || unused == "" || asConsul || !in.namesTwoAgents(ctx) {
+		return
+	}
+	if usesHTTP {
+		used, unused = unused, used
+	}
+	in.ui.Warn(clean(fmt.Sprintf("%s and %s name different agents. This command uses %[1]s (%[3]s). To use the other agent, unset it.", used, unused, in.env.getenv(used))))
+}
+
+// namesTwoAgents reports whether an agent answers at the local RPC, and the HTTP API is not its own.
+func (in *invocation) namesTwoAgents(ctx context.Context) bool {
+	t, rpcErr := in.target.localRPC(in.env.getenv)
+	h, httpErr := in.target.http(in.env.getenv)
+	if rpcErr != nil || httpErr != nil {
+		return false
+	}
+	a, err := identify(ctx, t)
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	if c, err := dialHTTP(ctx, h); err == nil && a.ID != "" {
+		defer c.Close()
+		if _, id := c.identity(); id != "" {
+			return id != a.ID
+		}
+	}
+	return !servesAPI(a, strings.NewReplacer("http://", "", "https://", "", "localhost:", "127.0.0.1:").Replace(h.Addr))
 }

@@ -125,7 +125,7 @@ func TestAllCommandsUseOneAgent(t *testing.T) {
 				}
 				got := run(change)
 				named := strings.Contains(got.errOut, "This command goes to "+c.want.name+" at ")
-				if got.status != 0 || named != c.several || !named && got.errOut != "" {
+				if got.status != 0 || named != (c.several || change == "leave") || strings.Contains(got.errOut, "Several") != c.several || !named && got.errOut != "" {
 					t.Errorf("%s: %+v", change, got)
 				}
 			}
@@ -136,5 +136,28 @@ func TestAllCommandsUseOneAgent(t *testing.T) {
 	}
 	if production.hasLeft() {
 		t.Error("an agent left that nobody meant")
+	}
+}
+
+func TestVariablesThatNameTwoAgents(t *testing.T) {
+	a, b := startNode(t, "a", true), startNode(t, "b", true)
+	for _, tt := range []struct {
+		vars         map[string]string
+		args, errOut string
+	}{
+		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": a.rpc}, "members", ""},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members -rpc-addr=" + b.rpc, ""},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "LICTOR_HTTP_ADDR and LICTOR_RPC_ADDR name different agents. This command uses LICTOR_HTTP_ADDR"},
+		{map[string]string{"CONSUL_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "This command uses LICTOR_RPC_ADDR"},
+		{map[string]string{"CONSUL_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "kv get who", "This command uses CONSUL_HTTP_ADDR"},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "CONSUL_HTTP_ADDR": b.addr}, "reload", "This command goes to a at " + a.addr + " (LICTOR_HTTP_ADDR)."},
+		// The agent at the default address must not take the place of one that is down.
+		{map[string]string{"LICTOR_RPC_ADDR": "127.0.0.1:1"}, "maint -enable", "No agent answers at 127.0.0.1:1"},
+		{map[string]string{"LICTOR_RPC_ADDR": "127.0.0.1:1"}, "leave -token=t", "No agent answers at 127.0.0.1:1"},
+	} {
+		env := &environment{ctx: t.Context(), dial: dial, usual: addresses{a.rpc, strings.TrimPrefix(a.addr, "http://")}}
+		if got := runIn(env, tt.vars, words(tt.args)...); !strings.Contains(got.errOut, tt.errOut) || tt.errOut == "" && got.errOut != "" {
+			t.Errorf("%v %s: %+v", tt.vars, tt.args, got)
+		}
 	}
 }

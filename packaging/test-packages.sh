@@ -60,7 +60,7 @@ installed() {
 	owned /etc/lictor.d "750 root:lictor"
 	owned /etc/lictor.d/lictor.hcl "640 root:lictor"
 	owned /var/lib/lictor "700 lictor:lictor"
-	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate /etc/lictor.d
+	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate -partial /etc/lictor.d
 	local file page section variable
 	for file in README.md guides/servers.md reference/cli.md monitoring/alerts.yml monitoring/dashboard.json; do
 		owned "/usr/share/doc/lictor/$file" "644 root:root"

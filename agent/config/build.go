@@ -30,6 +30,9 @@ type builder struct {
 	joining  Member            // what load knows: File, Step and Token
 	sources  sources           // for Config.Follow
 	resolved map[string]string // addresses after templates and defaults, by key
+
+	missing         []string // for Config.Missing
+	foreignTemplate bool     // a template finds no single address on this machine
 }
 
 func (b *builder) isSet(key string) bool { return b.tree.get(key) != nil }

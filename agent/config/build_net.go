@@ -44,11 +44,11 @@ func (b *builder) words(key string) []string {
 	return words
 }
 
-// machineErrorf adds an error about a setting that does not fit this machine. It is only a
-// warning if the configuration may be for another machine.
+// machineErrorf adds an error about a setting that does not fit this machine. If the
+// configuration may be for another machine, it adds to Config.Missing instead.
 func (b *builder) machineErrorf(format string, args ...any) {
 	if b.env.elsewhere {
-		b.warnf("an agent would not start on this machine: "+format, args...)
+		b.missing = append(b.missing, fmt.Sprintf(format, args...))
 	} else {
 		b.errorf(format, args...)
 	}
@@ -83,6 +83,7 @@ func (b *builder) ipAddr(key string) netip.Addr {
 		return netip.Addr{}
 	}
 	if len(words) != 1 && b.isTemplate(key) {
+		b.foreignTemplate = true
 		b.machineErrorf("%s must be exactly one IP address, but the template finds %d", b.keyAt(key), len(words))
 		return netip.Addr{}
 	}

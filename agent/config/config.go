@@ -13,6 +13,8 @@ package config
 import (
 	"crypto/tls"
 	"net/netip"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"lictor/agent/config/discover"
@@ -57,6 +59,8 @@ type Config struct {
 	// Warnings are other problems that did not make Load fail. Each names the file and the key.
 	// None contains the value of a secret.
 	Warnings []string
+	// Missing says what else an agent would need to start on this machine. Only LoadPaths sets it; for Load, these are errors.
+	Missing []string
 	// Outdated are lines in the user's files that say less than the cluster has decided (lictor
 	// secure), with what to write. They have no effect.
 	Outdated []string
@@ -391,4 +395,15 @@ type RunTime struct {
 	// Files are the configuration files that were read, in order. Dirs are the folders
 	// that were given in place of files.
 	Files, Dirs []string
+}
+
+// Paths returns the folders that were read, and the files outside of them.
+func (c *Config) Paths() []string {
+	paths := slices.Clone(c.RunTime.Dirs)
+	for _, file := range c.RunTime.Files {
+		if !slices.ContainsFunc(c.RunTime.Dirs, func(dir string) bool { return filepath.Clean(dir) == filepath.Dir(file) }) {
+			paths = append(paths, file)
+		}
+	}
+	return paths
 }

@@ -430,10 +430,10 @@ func TestDetectAdvertise(t *testing.T) {
 		if !strings.Contains(got, want) {
 			t.Errorf("%s: %s, want %q", addrs, got, want)
 		}
-		// For another machine, a missing address is only a warning.
+		// For another machine, a missing address is no error.
 		e.elsewhere = true
 		c, err = loadArgs(t, e, "-data-dir", t.TempDir())
-		if err != nil || strings.Contains(want, "private") != strings.Contains(fmt.Sprint(c.Warnings), want) {
+		if err != nil || strings.Contains(want, "private") != strings.Contains(fmt.Sprint(c.Missing), want) {
 			t.Errorf("%s, for another machine: %v", addrs, err)
 		}
 	}

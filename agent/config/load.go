@@ -153,7 +153,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 		return nil, err
 	}
 	c.RunTime.Files, c.RunTime.Dirs = src.files, src.dirs
-	c.Faults, c.Warnings, c.Outdated = p.faults, p.warnings, p.outdated
+	c.Faults, c.Warnings, c.Outdated, c.Missing = p.faults, p.warnings, p.outdated, b.missing
 	c.settings, c.builder = b.flatten(), b
 	return c, nil
 }

@@ -49,6 +49,12 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 	return warnings, errors.Join(errs...)
 }
 
+// ForAnotherMachine reports whether c names addresses that this machine does not have.
+func ForAnotherMachine(c *Config) bool {
+	foreign, _ := foreignAddrs(c, realEnv())
+	return len(foreign) > 0 || c.builder.foreignTemplate
+}
+
 // usesFiles reports whether s names any file. With -dev, certificates are usually only in
 // memory.
 func usesFiles(s TLSStanza) bool {

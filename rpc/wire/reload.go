@@ -9,6 +9,8 @@ type ReloadRequest struct {
 
 // ReloadReport describes for people what a reload has done.
 type ReloadReport struct {
+	Node          string   // the name of the agent
+	Paths         []string // the folders and files that it has read
 	Changed       []string // such as a posture, a listener, a certificate or a key
 	Unchanged     []string // postures that are the same as before
 	RestartNeeded []string // settings whose new values apply only after a restart

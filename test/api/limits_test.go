@@ -87,7 +87,7 @@ func TestLimitsAsStated(t *testing.T) {
 	validate := func(text string) error {
 		file := filepath.Join(t.TempDir(), "a.json")
 		harness.Must(t, os.WriteFile(file, []byte(text), 0o600))
-		_, err := c.OK(c.Dir, "validate", file)
+		_, err := c.OK(c.Dir, "validate", "-partial", file)
 		return err
 	}
 	const header = "GET /v1/agent/version HTTP/1.1\r\nHost: localhost\r\nX: "

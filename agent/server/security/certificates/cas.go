@@ -19,8 +19,8 @@ var (
 	// ErrNoAuthority has a fixed text, which clients match.
 	ErrNoAuthority = errors.New("Connect must be enabled in order to use this endpoint")
 	ErrNoCA        = errors.New("the cluster has no CA yet: try again in a few seconds")
-	errNotTrusted  = errors.New("the servers do not trust the cluster's own CA: add its certificate (/v1/connect/ca/roots?pem=true) " +
-		"to the file in tls.internal_rpc.ca_file of every agent, and reload the agents")
+	errNotTrusted  = errors.New("the servers do not trust the cluster's own CA. Give the cluster the CA of your certificates: lictor authority import CA.pem CA-key.pem. " +
+		"If you do not have its key, run lictor authority create, add the certificate that it writes to the file in tls.internal_rpc.ca_file of every agent, and reload the agents")
 	errPlaintext = errors.New("the servers call each other without TLS, so secrets would cross the network in plaintext: " +
 		"run lictor secure, or set tls.internal_rpc.verify_outgoing = true on all servers and reload them")
 )

@@ -29,7 +29,7 @@
     owner: root
     group: lictor
     mode: "0640"
-    validate: lictor validate -config-format=hcl %s
+    validate: lictor validate -partial -config-format=hcl %s
   register: lictor_configuration
 
 - name: See whether the agent is a member of the cluster
