@@ -69,16 +69,23 @@ func (a *Agent) findToken(slot tokens.Slot, secret string) error {
 	}
 	var err error
 	for _, dc := range slices.Compact(dcs) {
-		req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
-		req.Token, req.AllowStale = secret, true
-		var reply wire.ACLTokenReadReply
-		err = a.RPC(ctx, "ACL.TokenRead", req, &reply)
-		if err == nil && reply.Token == nil {
-			err = wire.ErrACLNotFound
+		if err = a.readToken(ctx, dc, secret, true); errors.Is(err, wire.ErrACLNotFound) {
+			err = a.readToken(ctx, dc, secret, false) // a server that has just started may be behind
 		}
 		if !errors.Is(err, wire.ErrACLNotFound) {
 			break
 		}
+	}
+	return err
+}
+
+func (a *Agent) readToken(ctx context.Context, dc, secret string, stale bool) error {
+	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
+	req.Token, req.AllowStale = secret, stale
+	var reply wire.ACLTokenReadReply
+	err := a.RPC(ctx, "ACL.TokenRead", req, &reply)
+	if err == nil && reply.Token == nil {
+		return wire.ErrACLNotFound
 	}
 	return err
 }

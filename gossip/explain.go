@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"net/netip"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -118,6 +119,9 @@ type joinRefused struct {
 
 func (e *joinRefused) Unwrap() error { return e.error }
 
+// noAnswer begins the error of a join if nothing accepts the connection.
+const noAnswer = "no agent answers at "
+
 // explainUnreachable explains memberlist's error about a join if no agent could be reached.
 // It returns "" for all other errors.
 func explainUnreachable(text string) string {
@@ -130,7 +134,7 @@ func explainUnreachable(text string) string {
 	case strings.Contains(text, "failed to resolve "):
 		return "its address cannot be found: " + cause
 	case strings.Contains(text, ": dial tcp ") && addr.IsValid():
-		return fmt.Sprintf("no agent answers at %s: %s", addr, cause)
+		return fmt.Sprintf(noAnswer+"%s: %s", addr, cause)
 	}
 	return ""
 }
@@ -175,9 +179,10 @@ func (l *link) streamFailed(peer netip.Addr, addr string, err error) {
 // logWriter writes the log lines of Serf and memberlist to the log of the pool. It limits
 // the lines that peers can cause.
 type logWriter struct {
-	log   hclog.Logger
-	link  *link
-	limit *loglimit.Limiter // for lines that name a peer
+	log     hclog.Logger
+	link    *link
+	limit   *loglimit.Limiter // for lines that name a peer
+	started time.Time
 
 	others  *rate.Limiter // for other warnings and errors
 	omitted atomic.Int64  // lines that others has refused since the last one it allowed
@@ -190,7 +195,7 @@ const (
 )
 
 func newLogWriter(log hclog.Logger, l *link) *logWriter {
-	return &logWriter{log: log, link: l, limit: new(loglimit.Limiter), others: rate.NewLimiter(othersRate, othersBurst)}
+	return &logWriter{log: log, link: l, limit: new(loglimit.Limiter), started: time.Now(), others: rate.NewLimiter(othersRate, othersBurst)}
 }
 
 // newLogger returns the logger for Serf and memberlist.
@@ -211,6 +216,18 @@ const (
 // the link encrypts, so it also gives the warning for encrypted pools.
 const linePublic = "memberlist: Binding to public address without encryption!"
 
+// routineLine matches the warnings and errors that follow if this node or a peer stops or restarts. Serf has its own
+// line for a member that stays away.
+var routineLine = regexp.MustCompile(`^serf: (Shutdown without a Leave|Failed to re-join any previously known node)$|` +
+	`^memberlist: (Push/Pull with|Failed to send|Failed fallback TCP ping).*: (connection refused|operation was canceled|use of closed network connection)$`)
+
+// lineRefuting begins the warnings with which memberlist corrects what others know of this node. They are routine
+// for rejoinTime after the start. Later they mean that others get no answers, or that somebody lies.
+const (
+	lineRefuting = "memberlist: Refuting a"
+	rejoinTime   = 30 * time.Second
+)
+
 var levels = []struct {
 	prefix string
 	level  hclog.Level
@@ -230,6 +247,9 @@ func (w *logWriter) Write(b []byte) (int, error) {
 	}
 	if line == linePublic && w.link.encryption.Load().keys != nil {
 		return len(b), nil
+	}
+	if level > hclog.Info && (routineLine.MatchString(line) || strings.HasPrefix(line, lineRefuting) && time.Since(w.started) < rejoinTime) && w.others.Allow() {
+		level = hclog.Info
 	}
 	line, peer := cutPeer(cutMeta(oneLine(line)))
 	// Only the beginning says what a line is about. The rest may contain a peer's words.

@@ -639,6 +639,19 @@ func TestLogLineAfterRestart(t *testing.T) {
 	if got := out.String(); !strings.Contains(got, "for 'n1' (127.0.0.1:8301)\"") || strings.Contains(got, "255") {
 		t.Errorf("logged %s", got)
 	}
+	for line, level := range map[string]string{
+		"[WARN] serf: Shutdown without a Leave": "info",
+		"[ERR] memberlist: Push/Pull with n2 failed: dial tcp 127.0.0.2:8301: connect: connection refused": "info",
+		"[ERR] memberlist: Push/Pull with n2 failed: dial tcp 127.0.0.2:8301: i/o timeout":                 "error",
+		"[WARN] memberlist: Refuting a suspect message (from: n2)":                                         "warn",
+	} {
+		out.Reset()
+		late := newLogWriter(log, testLink())
+		late.started = late.started.Add(-rejoinTime)
+		if late.Write([]byte(line)); !strings.Contains(out.String(), `"@level":"`+level) {
+			t.Errorf("logged %s, want the level %s", &out, level)
+		}
+	}
 	out.Reset()
 	c, _ := config("json", nil)
 	c.Log = log

@@ -8,10 +8,13 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/loglimit"
 	"lictor/plural"
 )
 
@@ -122,6 +125,7 @@ func (o RetryOptions) pause(round int) time.Duration {
 func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	p.log.Info("joining", "pool", p.cfg.Kind.String(), "addrs", o.Addrs)
 	failures, alone := 0, false
+	var waiting loglimit.Streak // the others may still be starting
 	for round := 1; ; round++ {
 		if alone && p.NumAlive() > 1 {
 			return nil // the others have found this agent
@@ -143,9 +147,10 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if alone = n > 0 || len(addrs) == 0 && err == nil; !alone {
 			failures++
 		}
+		level := waiting.Failed()
 		for _, f := range failed {
 			if p.allowJoinFailed(f) {
-				p.log.Warn("join failed", "pool", p.cfg.Kind.String(), "addr", f.Addr, "error", f.Err)
+				p.log.Log(joinLevel(f.Err, level), "join failed", "pool", p.cfg.Kind.String(), "addr", f.Addr, "error", f.Err)
 			}
 		}
 		if o.Max > 0 && failures >= o.Max {
@@ -156,7 +161,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		case alone && !before:
 			p.log.Info("no other agent is there yet; this one goes on looking", "pool", p.cfg.Kind.String())
 		case !alone && p.link.limit.Allow("no join", ""):
-			p.log.Warn("no address could be joined, will try again", "pool", p.cfg.Kind.String(), "in", pause)
+			p.log.Log(level, "no address could be joined, will try again", "pool", p.cfg.Kind.String(), "in", pause)
 		}
 		select {
 		case <-ctx.Done():
@@ -185,8 +190,11 @@ func Flood(ctx context.Context, lan, to *Pool) error {
 	defer sub.Close()
 	tick := time.NewTicker(floodInterval)
 	defer tick.Stop()
+	var failing loglimit.Streak // a server may be restarting
 	for {
-		flood(ctx, lan, to)
+		if flood(ctx, lan, to, &failing) {
+			failing.End()
+		}
 		for again := false; !again; {
 			select {
 			case <-ctx.Done():
@@ -203,7 +211,9 @@ func Flood(ctx context.Context, lan, to *Pool) error {
 	}
 }
 
-func flood(ctx context.Context, lan, to *Pool) {
+// flood reports whether all servers are in the pool.
+func flood(ctx context.Context, lan, to *Pool, failing *loglimit.Streak) (complete bool) {
+	complete = true
 	tag := "wan_join_port"
 	if to.cfg.Kind == Area {
 		tag = "port" // that of RPC
@@ -223,7 +233,17 @@ func flood(ctx context.Context, lan, to *Pool) {
 		}
 		addr := name + "/" + net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(port)))
 		if _, failed := to.Join(ctx, []string{addr}); len(failed) > 0 && ctx.Err() == nil {
-			to.log.Warn("could not bring a server of this datacenter into the pool", "pool", to.cfg.Kind.String(), "server", m.Name, "error", failed[0].Err)
+			complete = false
+			to.log.Log(joinLevel(failed[0].Err, failing.Failed()), "could not bring a server of this datacenter into the pool", "pool", to.cfg.Kind.String(), "server", m.Name, "error", failed[0].Err)
 		}
 	}
+	return complete
+}
+
+// joinLevel returns the level for a failed join: absent if no agent answers, and Warn if one has refused.
+func joinLevel(err error, absent hclog.Level) hclog.Level {
+	if strings.HasPrefix(err.Error(), noAnswer) {
+		return absent
+	}
+	return hclog.Warn
 }

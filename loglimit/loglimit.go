@@ -1,5 +1,5 @@
 // Package loglimit limits the log lines that peers can cause, so that an attacker cannot
-// flood the log.
+// flood the log. It also keeps a short failure from being a warning.
 package loglimit
 
 import (

@@ -40,7 +40,7 @@ var rightAsTheyAre = []string{
 	// Scripts search for these texts of Consul.
 	"by contacting %d nodes", "%d/%d nodes reported",
 	// The word is no noun.
-	"%d selects", "%d has",
+	"%d selects", "%d has", "}} has", "}} was", "}} does",
 }
 
 // No message and no page can say "1 tokens".

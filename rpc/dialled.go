@@ -144,13 +144,16 @@ func (e *endError) Error() string { return e.Diagnosis.String() }
 func (e *endError) Unwrap() error { return e.cause }
 
 // refusedPlaintext is the most likely reason why a plaintext connection ends without an
-// answer.
+// answer. A crash looks the same, so it does not advise to turn anything off.
 var refusedPlaintext = tlsutil.Diagnosis{
 	Kind: tlsutil.KindPlaintext,
 	Reason: "the server closed the connection without an answer: its log says why" +
 		" (this connection is plaintext: the server may have verify_incoming on, and verify_outgoing is off here)",
-	Fix: "set verify_outgoing = true here, with ca_file, cert_file and key_file, or verify_incoming = false there while the cluster is being changed",
+	Fix: "if the server has not just stopped, set verify_outgoing = true here, with ca_file, cert_file and key_file",
 }
+
+// serverStopped is why a connection ends that has worked. That is routine: the caller opens another one.
+var serverStopped = tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection: it has stopped, or its settings have changed"}
 
 // isAlert reports whether err is a TLS alert that the peer has sent.
 func isAlert(err error) bool {
@@ -176,6 +179,10 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	line := []any{"server", t.Name, "addr", t.Addr, "reason", clip(d.Reason, maxTroubleText)}
 	if d.Fix != "" {
 		line = append(line, "fix", d.Fix)
+	}
+	if d == serverStopped {
+		p.log.Info(msg, line...)
+		return
 	}
 	p.log.Warn(msg, line...)
 }

@@ -74,6 +74,9 @@ type peerCounts struct {
 	tried map[tlsutil.Kind]time.Time
 	// pinged says when the peer last began a connection in plaintext with Status.Ping, as a Probe does.
 	pinged time.Time
+	// announced says when the peer began a Probe with its certificate. excused has the refusals that were part of it.
+	announced time.Time
+	excused   []tlsutil.Kind
 }
 
 // probeSpan is the longest time from the first refusal of a Probe to its end.
@@ -242,10 +245,10 @@ func (l *ledger) probed(ip netip.Addr, verified bool) (moved int) {
 }
 
 // refused counts a connection that was refused because of encryption or identity, and
-// remembers the reason. It ignores other reasons.
-func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) {
+// remembers the reason. It ignores other reasons. It reports whether a Probe has asked for the refusal.
+func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
 	if !d.Kind.Encryption() {
-		return
+		return false
 	}
 	l.mu.Lock()
 	for _, c := range []*Counts{&l.total, l.countLocked(ip, weightStranger, time.Now())} {
@@ -259,6 +262,9 @@ func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) {
 			e.tried = map[tlsutil.Kind]time.Time{}
 		}
 		e.tried[d.Kind] = time.Now()
+		if expected = time.Since(e.announced) < probeSpan && !slices.Contains(e.excused, d.Kind); expected {
+			e.excused = append(e.excused, d.Kind)
+		}
 	}
 	probes := d.Kind == tlsutil.KindNoTLS && e != nil && time.Since(e.pinged) < probeSpan
 	l.mu.Unlock()
@@ -266,16 +272,24 @@ func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) {
 	if probes { // plaintext works, and the peer only tries whether TLS does
 		l.recovered(ip, false)
 	}
+	return expected || probes
 }
 
-// pinged notes that a peer has begun a connection in plaintext with Status.Ping.
-func (l *ledger) pinged(ip netip.Addr) {
+// pinged notes that a peer has begun a connection with Status.Ping. A verified peer does that before
+// the tests of a Probe, and after them.
+func (l *ledger) pinged(ip netip.Addr, k kind) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.countLocked(ip, weightStranger, now)
-	if e := l.peers[l.key(ip)]; e != nil {
+	switch e := l.peers[l.key(ip)]; {
+	case e == nil:
+	case k == kindPlaintext:
 		e.pinged = now
+	case k == kindVerified && len(e.excused) > 0 && now.Sub(e.announced) < probeSpan:
+		e.announced, e.excused = time.Time{}, nil
+	case k == kindVerified:
+		e.announced, e.excused = now, nil
 	}
 }
 

@@ -104,6 +104,26 @@ func TestRefusedProbes(t *testing.T) {
 	}
 }
 
+// A Probe excuses one refusal of each kind that it asks for, from its own address, until it ends.
+func TestOnlyTheTestsOfAProbeAreExpected(t *testing.T) {
+	l := newLedger("in", func(netip.Addr) string { return "" })
+	want := func(from int, kind tlsutil.Kind, expected bool) {
+		t.Helper()
+		if l.refused(addr(from), "", tlsutil.Diagnosis{Kind: kind}) != expected {
+			t.Errorf("%s from %d: expected is not %t", kind, from, expected)
+		}
+	}
+	l.pinged(addr(1), kindUnverified)
+	want(1, tlsutil.KindPlaintext, false)
+	l.pinged(addr(1), kindVerified)
+	want(2, tlsutil.KindPlaintext, false)
+	want(1, tlsutil.KindCA, false)
+	want(1, tlsutil.KindPlaintext, true)
+	want(1, tlsutil.KindPlaintext, false)
+	l.pinged(addr(1), kindVerified)
+	want(1, tlsutil.KindNoCert, false)
+}
+
 func hasTrouble(l *ledger, ip netip.Addr) bool {
 	for _, t := range l.listTroubles() {
 		if t.Peer == ip {

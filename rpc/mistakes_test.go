@@ -149,6 +149,9 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if err == nil {
 				t.Fatal("it worked")
 			}
+			if strings.Contains(row.serverSays, "this agent has no certificate") { // the first attempt of a member is no warning
+				call(t, p, target, row.method)
+			}
 			if !regexp.MustCompile(row.poolSays).MatchString(strings.ReplaceAll(err.Error(), `\"`, `"`)) || bareEnd.MatchString(err.Error()) {
 				t.Errorf("the caller is told %q, want %q", err, row.poolSays)
 			}

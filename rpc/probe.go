@@ -118,8 +118,8 @@ type Verdict struct {
 // or a HEAD request if the port may be a web server. It tries connections that the
 // settings of cfg.TLS would not allow, and then judges the results by these settings. The
 // other end logs what it refuses. Servers of this program count the connections as probes
-// (Counts.Probes). They recognize the refused ones by the last connection, which shows
-// our certificate. Probe returns when it has finished, or when ctx ends, with what it has
+// (Counts.Probes). They recognize the refused ones by the first and the last connection, which
+// show our certificate, and do not warn about them. Probe returns when it has finished, or when ctx ends, with what it has
 // seen.
 func Probe(ctx context.Context, cfg ProbeConfig) ProbeResult {
 	setDefault(&cfg.Timeout, 5*time.Second)
@@ -320,7 +320,14 @@ func (p *prober) unreachable(o outcome) bool {
 }
 
 func (p *prober) rpc(ctx context.Context) {
-	o := p.plain(ctx, ping)
+	var o outcome
+	announce := p.cfg.TLS.RPC().HasCert
+	if announce { // so that the server expects the refusals
+		o, _, _ = p.secure(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, []byte{ByteTLS}, ping)
+	}
+	if !announce || p.r.Reachable && !o.silent() {
+		o = p.plain(ctx, ping)
+	}
 	if p.unreachable(o) {
 		return
 	}

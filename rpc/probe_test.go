@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,8 @@ import (
 	"lictor/rpc"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 func probe(t *testing.T, c rpc.ProbeConfig) rpc.ProbeResult {
@@ -52,7 +55,10 @@ func TestProbeOfServers(t *testing.T) {
 		{"strict", good.stanza(serverCert, true, true, true), false, true, false, true, true, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, row.server)})
+			var log expect.Log
+			s, target := serve(t, rpc.ServerConfig{
+				TLS: configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
+			})
 			r := probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: strict})
 			if r.Behind != rpc.BehindRPC || !r.Reachable || r.Err != "" {
 				t.Fatalf("%+v", r)
@@ -64,17 +70,20 @@ func TestProbeOfServers(t *testing.T) {
 				t.Errorf("usable %v, why %q", r.Usable, r.Why)
 			}
 			expect.Eventually(t, "the probe's connections to be gone", func() bool { return s.Stats().Conns == 0 })
+			if log.Len() > 0 {
+				t.Errorf("the server warns:\n%s", log.String())
+			}
 			counts := s.Traffic().Total
 			if !row.tls { // it sees no certificate, and cannot tell who tried TLS
-				if counts != (rpc.Counts{Probes: 1, Refused: 1}) {
-					t.Errorf("the server counts %+v, want a probe and a refusal", counts)
+				if counts != (rpc.Counts{Probes: 1, Refused: 2}) {
+					t.Errorf("the server counts %+v, want a probe and two refusals", counts)
 				}
 				if tr := s.Troubles(); len(tr) != 1 || !tr[0].Over {
 					t.Errorf("the server keeps the trouble %+v", tr)
 				}
 				return
 			}
-			if counts != (rpc.Counts{Probes: 3}) {
+			if counts != (rpc.Counts{Probes: 4}) {
 				t.Errorf("the server counts %+v, want probes only", counts)
 			}
 			for _, tr := range s.Troubles() {
@@ -298,5 +307,26 @@ func TestProbeOfHTTPS(t *testing.T) {
 	}
 	if r = probe(t, rpc.ProbeConfig{Addr: ln.Addr().String(), TLS: client(good.stanza(nil, false, false, false)), HTTPS: true, ServerName: "localhost"}); r.Usable || !strings.Contains(r.Why, "requires a certificate") {
 		t.Errorf("got %+v", r)
+	}
+}
+
+// A member may open a connection and not need it any more. A stranger who stays silent is logged.
+func TestUnusedConnection(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"member", ""} {
+		var log expect.Log
+		_, target := serve(t, rpc.ServerConfig{
+			Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return name },
+			Limits: rpc.Limits{HandshakeTimeout: time.Millisecond},
+		})
+		conn, err := net.Dial("tcp", target.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		io.Copy(io.Discard, conn) // until the server gives up
+		conn.Close()
+		if strings.Contains(log.String(), "no complete request") != (name == "") {
+			t.Errorf("about the peer %q, the server logs %q", name, log.String())
+		}
 	}
 }

@@ -40,7 +40,15 @@ func (s *Server) countRefusal(reason string) {
 func (s *Server) refusedTLS(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
 	name := s.ledger.name(ip)
-	s.ledger.refused(ip, name, d)
+	expected := s.ledger.refused(ip, name, d)
+	// While a cluster gets certificates, one member has its own first. If that lasts, the member tries again.
+	if expected || d.Kind == tlsutil.KindNoTLS && name != "" && s.mayLog("first with TLS", ip) {
+		s.countRefusal(reason)
+		if s.mayLog("expected "+string(d.Kind), ip) {
+			s.log.Info("refused a connection that tests this port", "from", peer, "reason", d.Reason, "node", name)
+		}
+		return
+	}
 	s.refusedWith(reason, peer, name, msg, d, args...)
 }
 
@@ -82,6 +90,8 @@ func (s *Server) handshakeFailed(sc *serverConn, err error) {
 	switch {
 	case sc.evicted.Load():
 		return // admit has logged the reason
+	case errors.Is(err, net.ErrClosed):
+		return // this server stops
 	case errors.Is(err, errSilent), errors.Is(err, errNoRequest) && errors.Is(err, io.EOF):
 		s.log.Trace("connection closed before its first byte", "from", peer)
 		return
@@ -116,7 +126,7 @@ func (s *Server) ended(sc *serverConn, err error) {
 	var timeout net.Error
 	switch {
 	case err == nil, errors.Is(err, io.EOF), errors.Is(err, errRefused), errors.Is(err, net.ErrClosed):
-	case err == errNoRequest: // the peer opened the connection in advance, and then got other settings
+	case err == errNoRequest: // the peer does not need it any more
 		s.log.Debug("connection closed before its first request", "from", peer)
 	case sc.pending():
 		s.handshakeFailed(sc, fmt.Errorf("%w: %w", errNoRequest, err))

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -291,8 +292,7 @@ var (
 // returns the connection inside TLS, and the byte that selects its protocol.
 func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 	kind, err := firstByte(sc.raw)
-	var timeout net.Error
-	if err != nil && !(errors.As(err, &timeout) && timeout.Timeout()) {
+	if err != nil && (!errors.Is(err, os.ErrDeadlineExceeded) || s.unused(sc, err)) {
 		err = errSilent // for example a check that the port is open
 	}
 	if err != nil {
@@ -318,7 +318,7 @@ func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 	if err := conn.Handshake(); err != nil {
 		return nil, 0, fmt.Errorf("TLS handshake: %w", err)
 	}
-	if kind, err = firstByte(conn); errors.Is(err, io.EOF) {
+	if kind, err = firstByte(conn); errors.Is(err, io.EOF) || s.unused(sc, err) {
 		err = errSilent
 	}
 	if err != nil {
@@ -328,6 +328,12 @@ func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 		return nil, 0, errNested
 	}
 	return conn, kind, known(kind)
+}
+
+// unused reports whether err is the timeout of a connection that a member has opened and not used. A member
+// opens a session for a call, and the caller may give up before it is open.
+func (s *Server) unused(sc *serverConn, err error) bool {
+	return errors.Is(err, os.ErrDeadlineExceeded) && s.cfg.NameOf(sc.ip) != ""
 }
 
 // openJoining does the handshake of an agent that joins. The agent needs no certificate.

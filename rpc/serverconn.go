@@ -155,8 +155,8 @@ func (sc *serverConn) asked(method string) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.pinged = sc.counted == kindNone
-	if sc.pinged && kindOf(sc.identified.Load()) == kindPlaintext {
-		sc.s.ledger.pinged(sc.ip)
+	if sc.pinged {
+		sc.s.ledger.pinged(sc.ip, kindOf(sc.identified.Load()))
 	}
 }
 
@@ -258,10 +258,10 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 		cancel()
 		streams.Wait()
 	}()
-	for {
+	for asked := false; ; asked = true {
 		stream, err := session.AcceptStream()
 		if err != nil {
-			if err == io.EOF && sc.pending() {
+			if sc.pending() && (err == io.EOF || !asked && s.unused(sc, err)) {
 				return errNoRequest
 			}
 			return err

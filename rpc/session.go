@@ -372,7 +372,7 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 		}
 		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection without an answer: its log says why"}, *cause}, false
 	case hungUp(*cause):
-		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection: it has stopped, or its settings have changed"}, *cause}, false
+		return &endError{serverStopped, *cause}, false
 	}
 	return *cause, false
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -74,6 +75,9 @@ func TestClusterFromNothing(t *testing.T) {
 	}
 	for _, a := range c.Agents() {
 		poll(t, a.Name+" to read after the restart", func() error { _, err := a.Get("/v1/kv/kept"); return err })
+		if line := needlessWarning.FindString(a.Log().String()); line != "" {
+			t.Errorf("%s warns about what is normal: %s", a.Name, line)
+		}
 	}
 
 	// The leader is frozen while it should answer, and then dies.
@@ -135,6 +139,9 @@ func TestClusterFromNothing(t *testing.T) {
 		secrets.in(t, path, unpacked(t, b))
 	}
 }
+
+// needlessWarning matches warnings about joins and restarts. A busy machine causes others.
+var needlessWarning = regexp.MustCompile(`\[(WARN|ERROR)\].*(sending older logs|log not found|Shutdown without a Leave|Failed to re-join|raft: .*(error=EOF|connect: connection refused)|verify_outgoing = false).*`)
 
 // proveStrict has the cluster prove that its live members accept nothing unencrypted.
 func proveStrict(t *testing.T, c *harness.Cluster, from *harness.Agent, members int) {

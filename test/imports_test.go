@@ -70,7 +70,7 @@ var arrows = []struct {
 	{"lictor/agent/config/decode", nil, "reading keys in any spelling needs no meaning"},
 	{"lictor/agent/services/script", nil, "it runs a program, whoever asks"},
 	{"lictor/agent/services/checks", []string{"lictor/agent/config/decode", "lictor/agent/services/script", "lictor/rpc/wire", "lictor/tlsutil"}, "a check knows its target and whom it tells"},
-	{"lictor/agent/services/registry", []string{"lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/atomicfile", "lictor/rpc/wire"}, "what is registered here does not know who registers it"},
+	{"lictor/agent/services/registry", []string{"lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/atomicfile", "lictor/loglimit", "lictor/rpc/wire"}, "what is registered here does not know who registers it"},
 	{"lictor/agent/services/watches", []string{"lictor/agent/config/decode", "lictor/agent/httpapi/inprocess", "lictor/agent/services/script", "lictor/tlsutil"}, "a watch asks the API as any client does"},
 	{"lictor/agent/httpapi/inprocess", nil, "a handler is called, whatever it serves"},
 	{"lictor/docs", nil, "it is text"},

@@ -140,12 +140,13 @@ func (d diagnoser) diagnose(err error) Diagnosis {
 	return d.local(text)
 }
 
+// closed explains a connection that has ended. A crash causes that too, so it does not advise to turn anything off.
 func (d diagnoser) closed() Diagnosis {
 	if d.incoming {
 		return Diagnosis{KindClosed, "the peer closed the connection during the TLS handshake: its log says why", ""}
 	}
 	return Diagnosis{KindClosed, "the peer closed the connection during the TLS handshake: its log says why (it may not accept TLS on this port)",
-		"if it has no certificate yet, set cert_file and key_file there, or set verify_outgoing = false here until that is done"}
+		"if it has not just stopped and has no certificate yet, set cert_file and key_file there"}
 }
 
 // alert explains a TLS alert from the peer.

@@ -274,7 +274,7 @@ func (p *pool) damage() []wire.EncryptionFinding {
 func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s %s; set encrypt_verify_incoming = false on %s",
+			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s %s; if it runs, set encrypt_verify_incoming = false on %s",
 				agentNames(behind), plural.Pick(len(behind), "sends", "send"), m.name())}
 		}
 	}

@@ -222,7 +222,7 @@ func TestJudgeGossip(t *testing.T) {
 			hurt:   []string{"c2: it last reported ready: it sends plaintext, and s1 refuses"}},
 		{name: "strict too early, and the strict agent is seen as down", rows: rows{row("s1", "ready", "plain"), row("c2", "strict", "plain", failed)},
 			step: "ready", next: "sending", safeTo: "sending", atNext: 1,
-			hurt: []string{"c2: other agents see it as down, perhaps because it refuses plaintext, which s1 sends; set encrypt_verify_incoming = false on c2"}},
+			hurt: []string{"c2: other agents see it as down, perhaps because it refuses plaintext, which s1 sends; if it runs, set encrypt_verify_incoming = false on c2"}},
 		{name: "an agent is seen as down because the others lack its key", rows: rows{row("s1", "plain", "plain"), row("s2", "sending", "plain", key(keyB)), row("c3", "sending", "plain", failed)},
 			step: "plain", next: "ready", atNext: 2, blocks: []string{"c3: its key is " + keyA}, hurt: []string{
 				"c3: other agents see it as down, perhaps because s1 and s2 do not have key " + keyA,
@@ -237,7 +237,7 @@ func TestJudgeGossip(t *testing.T) {
 			hurt: []string{"c2: it sends plaintext, and c3 refuses its gossip; set encrypt_verify_incoming = false on c3, or", "s1: it sends plaintext, and c3 refuses its gossip"}},
 		{name: "verify_incoming set first, and the agent is seen as down", rows: rows{row("s1", "ready", "plain"), row("c3", "ready", "plain", failed, swapped)},
 			step: "ready", next: "sending", blocks: []string{"c3: it already refuses plaintext, which s1 still sends"},
-			hurt: []string{"c3: other agents see it as down, perhaps because it refuses plaintext, which s1 sends; set encrypt_verify_incoming = false on c3"}},
+			hurt: []string{"c3: other agents see it as down, perhaps because it refuses plaintext, which s1 sends; if it runs, set encrypt_verify_incoming = false on c3"}},
 		{name: "verify_incoming set first, after all others encrypt", rows: rows{row("s1", "sending", "plain"), row("c3", "ready", "plain", swapped)},
 			step: "ready", next: "sending", safeTo: "sending", atNext: 1},
 		{name: "no agent reports", rows: rows{row("s1", "", "", silent)}, blocks: []string{"s1: it is unknown whether it can decrypt"}},

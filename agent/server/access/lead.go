@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"crypto/subtle"
 	"errors"
 	"slices"
 	"sync"
@@ -172,4 +173,33 @@ func (e *Endpoints) deleteExpired(ctx context.Context) {
 		ctx = timed
 	}
 	ws.WatchCtx(ctx)
+}
+
+// awaitInitial waits for the token acl.tokens.initial_management, if secret is its secret and the first leader
+// has not made it yet. It reports whether the token has come.
+func (e *Endpoints) awaitInitial(ctx context.Context, secret string) bool {
+	initial := e.cfg.Settings.InitialManagement
+	if initial == "" || e.Secondary() || subtle.ConstantTimeCompare([]byte(secret), []byte(initial)) != 1 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, e.cfg.Router.HoldTimeout())
+	defer cancel()
+	for ctx.Err() == nil {
+		s, ws := e.cfg.State(), state.NewWatchSet()
+		made := s.ACLBootstrapIndex() != 0
+		if _, t := s.ACLTokenBySecret(ws, secret); t != nil || made {
+			return t != nil
+		}
+		ws.WatchCtx(ctx)
+	}
+	return false
+}
+
+// afterInitial returns the method ACL.TokenRead, which does not miss the first token of a new cluster.
+func (e *Endpoints) afterInitial(m call.Method) call.Method {
+	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
+		e.awaitInitial(ctx, req.TokenID)
+		return next(ctx, req, reply)
+	})
 }

@@ -25,7 +25,7 @@ func (e *Endpoints) methods() []call.Method {
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenSet)).WithBody(rpc.AnyBody), e.homeOfSet),
 		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenClone", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenClone)).WithBody(rpc.AnyBody), e.homeOfClone),
 		forOlder[wire.ACLToken](wire.ErrNoTokenToDelete, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete)),
-		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)), readsTokens(e, readToken)), // the secret of a token permits reading it
+		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(e.afterInitial(call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead))), readsTokens(e, readToken)), // the secret of a token permits reading it
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenList", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
 		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
 

@@ -48,6 +48,9 @@ func (e *Endpoints) Caller(ctx context.Context, ws state.WatchSet, secret string
 		return acl.Unrestricted(), nil
 	}
 	c, err := e.resolved(e.cfg.State(), ws, secret)
+	if errors.Is(err, wire.ErrACLNotFound) && e.awaitInitial(ctx, secret) {
+		c, err = e.resolved(e.cfg.State(), ws, secret)
+	}
 	if errors.Is(err, wire.ErrACLNotFound) {
 		c, err = e.elsewhereKnown(ctx, ws, secret)
 	}

@@ -20,7 +20,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -191,7 +190,7 @@ const (
 func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(c.NodeID)
-	rc.Logger = raftLog{log}
+	rc.Logger = raftLog{log, time.Now()}
 	rc.PreVoteDisabled = c.PreVoteDisabled
 	rc.NoLegacyTelemetry = true
 	// A leader that is removed from the cluster goes on as a follower without a vote. It can
@@ -210,18 +209,4 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc.SnapshotInterval = c.Settings.SnapshotInterval
 	rc.TrailingLogs = c.Settings.TrailingLogs
 	return rc
-}
-
-// raftLog is the logger of Raft. Raft logs an error if it loses a connection that this server has closed
-// itself, as it does when its TLS settings change. That is no error: Raft opens another one.
-type raftLog struct{ hclog.Logger }
-
-func (l raftLog) Error(msg string, args ...any) {
-	for _, arg := range args {
-		if err, ok := arg.(error); ok && strings.Contains(err.Error(), net.ErrClosed.Error()) { // the decoder wraps only the text
-			l.Debug(msg, args...)
-			return
-		}
-	}
-	l.Logger.Error(msg, args...)
 }

@@ -84,7 +84,7 @@ func (n *Node) Start() (err error) {
 	cfg := &n.cfg
 	n.streams = newStreams(cfg)
 	tc := &raft.NetworkTransportConfig{
-		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout, Logger: cfg.Log.Named("transport"),
+		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout, Logger: raftLog{cfg.Log.Named("transport"), time.Now()},
 		// With two messages on their way, Raft can stop sending entries to a follower that has refused one, for
 		// good: github.com/hashicorp/raft/issues/612. Its leader could not even be stopped.
 		MaxRPCsInFlight: 1,

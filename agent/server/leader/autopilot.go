@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
 	autopilot "github.com/hashicorp/raft-autopilot"
@@ -240,7 +241,7 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.Se
 func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 	go func() {
 		if p.l.place(context.Background(), string(s.ID)) != placeGone {
-			p.l.log.Warn("not removing a server that has failed as gossip says: it answers", "server", s.Name, "id", s.ID)
+			p.l.log.Info("not removing a server that has failed as gossip says: it answers", "server", s.Name, "id", s.ID)
 			return
 		}
 		if err := p.l.removeFailed(context.Background(), string(s.ID), s.Name); err != nil {
@@ -259,4 +260,15 @@ func (l *Leader) pilotState() (*autopilot.State, error) {
 		return nil, errNoAutopilot
 	}
 	return s, nil
+}
+
+// pilotLog is the logger of autopilot, which logs an error if the leadership ends while it works.
+type pilotLog struct{ hclog.Logger }
+
+func (l pilotLog) Named(name string) hclog.Logger { return pilotLog{l.Logger.Named(name)} }
+
+func (l pilotLog) Error(msg string, args ...any) {
+	if !slices.ContainsFunc(args, func(arg any) bool { err, _ := arg.(error); return errors.Is(err, context.Canceled) }) {
+		l.Logger.Error(msg, args...)
+	}
 }

@@ -154,7 +154,7 @@ func New(cfg Config) *Leader {
 	l.coords = newCoordinates(l)
 	l.pilot = &pilot{l: l}
 	l.autopilot = autopilot.New(pilotRaft{cfg.Raft.Raft()}, l.pilot,
-		autopilot.WithLogger(cfg.Log),
+		autopilot.WithLogger(pilotLog{cfg.Log}),
 		autopilot.WithReconcileInterval(cfg.Times.AutopilotLoop),
 		autopilot.WithUpdateInterval(cfg.Times.AutopilotHealth))
 	return l

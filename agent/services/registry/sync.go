@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/loglimit"
 	"lictor/rpc/wire"
 )
 
@@ -53,7 +54,8 @@ func (reg *Registry) sync(ctx context.Context) {
 		compared bool          // everything was compared since the servers last became reachable
 		soon     bool          // a comparison is already planned because a server joined
 		pause    time.Duration // pause before the last attempt to reach a server; 0 if they answer
-		logged   string        // last logged reason why no server answered
+		logged   string        // level and reason of the last line about servers that do not answer
+		failing  loglimit.Streak
 	)
 	for compare := true; ; compare = false { // at first at once, even if a server has just joined
 		if !compare {
@@ -95,15 +97,17 @@ func (reg *Registry) sync(ctx context.Context) {
 		case err != nil:
 			compared, pause = false, backoff(pause)
 			comparison.Reset(jitter(pause))
-			if err.Error() != logged {
-				logged = err.Error()
-				reg.log.Warn("could not register services and checks with the servers, will retry", "error", err)
+			level := failing.Failed()
+			if line := level.String() + err.Error(); line != logged {
+				logged = line
+				reg.log.Log(level, "could not register services and checks with the servers, will retry", "error", err)
 			}
 		case compared:
 			if logged != "" {
 				reg.log.Info("registering with the servers works again")
 			}
 			pause, logged = 0, ""
+			failing.End()
 			if len(refused) > 0 {
 				retry.Reset(max(time.Until(nextRetry(refused)), syncFirst)) // each round passes over all that were refused
 			}

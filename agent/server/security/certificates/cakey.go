@@ -11,9 +11,12 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
+	"lictor/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // This file gives the private key of the cluster's CA to all servers, so that no server is the only one that can
@@ -77,6 +80,9 @@ const (
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst
 	var older []*wire.CARoot // CAs that must be gone before this server uses the key that it keeps
+	// A server that starts passes through the old CAs in its log, and may not know the other servers yet.
+	var missing loglimit.Streak
+	warned := false
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		root := ActiveRoot(iss.cfg.State(), ws)
@@ -84,7 +90,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 		case iss.cfg.Authority == nil:
 			return nil
 		case root == nil || iss.cfg.Authority.Has(root.ID):
-			pause = keyRetryFirst
+			pause, warned = keyRetryFirst, false
+			missing.End()
 			ws.WatchCtx(ctx)
 			continue
 		case !iss.calls.HasCertificate(): // the others would refuse; a reload may change that
@@ -103,10 +110,13 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 				older = iss.OlderCAs()
 				break
 			}
-			if pause == keyRetryFirst && ctx.Err() == nil {
-				if _, own := iss.cfg.Authority.Export(root.ID); own != nil && !errors.Is(own, authority.ErrNoKey) { // its file is damaged
-					err = fmt.Errorf("%w; %w", own, err)
-				}
+			_, own := iss.cfg.Authority.Export(root.ID)
+			damaged := own != nil && !errors.Is(own, authority.ErrNoKey)
+			if damaged {
+				err = fmt.Errorf("%w; %w", own, err)
+			}
+			if (missing.Failed() == hclog.Warn || damaged) && !warned && ctx.Err() == nil {
+				warned = true
 				iss.log.Warn("no other server gives this one the private key of the cluster's CA; it cannot issue certificates yet, and goes on trying. If the server that had the key is lost, run lictor authority rotate", "error", err)
 			}
 		}

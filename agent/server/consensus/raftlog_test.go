@@ -1,0 +1,35 @@
+package consensus
+
+import (
+	"errors"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+func TestRaftWarnsOnlyOfFaults(t *testing.T) {
+	for _, tt := range []struct {
+		msg     string
+		err     error
+		running time.Duration
+		fault   bool
+	}{
+		{"failed to heartbeat to", io.EOF, 0, false},
+		{"failed to heartbeat to", errors.New("dial tcp: connect: connection refused"), 0, false},
+		{"failed to heartbeat to", errors.New("the peer's certificate has expired"), 0, true},
+		{"failed to heartbeat to", errors.New("i/o timeout"), 0, true},
+		{"failed to get log", raft.ErrLogNotFound, 0, false},
+		{"failed to get log", io.ErrUnexpectedEOF, 0, true},
+		{"failed to contact quorum of nodes, stepping down", nil, 0, true},
+		{"heartbeat timeout reached, starting election", nil, -time.Hour, false},
+		{"heartbeat timeout reached, starting election", nil, time.Hour, true},
+	} {
+		l := raftLog{started: time.Now().Add(-tt.running)}
+		if got := l.level(hclog.Error, tt.msg, []any{"error", tt.err}); (got == hclog.Error) != tt.fault {
+			t.Errorf("%s (%v) after %s has the level %s", tt.msg, tt.err, tt.running, got)
+		}
+	}
+}
