@@ -36,7 +36,7 @@ var neverOne = regexp.MustCompile(`\bmax[A-Z]|at most|%d (bytes|bits|times (its|
 var rightAsTheyAre = []string{
 	// The number is never 1.
 	"a cluster of %d servers", "of the %d servers that bootstrap_expect", "may open %d files", "already %d join tokens", "%d addresses to join are too many",
-	"longer than %d characters", "has %d keys already", "first %d of %d keys", "%d errors occurred", "%d join tokens are open",
+	"longer than %d characters", "has %d keys already", "first %d of %d keys", "%d errors occurred", "%d join tokens are open", "%d more servers may fail",
 	// Scripts search for these texts of Consul.
 	"by contacting %d nodes", "%d/%d nodes reported",
 	// The word is no noun.
