@@ -105,7 +105,7 @@ func TestStepsTakenTooEarly(t *testing.T) {
 		w := f.watch()
 		early(t, f.to(c2, rungs{"strict", "plain"}, false, strict), c1.Name+": it sends plaintext, and "+c2.Name+" refuses its gossip")
 		broken(t, s1, c2.Name, "perhaps because it refuses plaintext, which "+c1.Name+" and "+s1.Name+" send")
-		broken(t, c1, c2.Name, " send; set encrypt_verify_incoming = false on "+c2.Name)
+		broken(t, c1, c2.Name, " send; if it runs, set encrypt_verify_incoming = false on "+c2.Name)
 		// The probe of the other tests would see such a fault. It judges nothing while the machine is busy.
 		harness.Must(t, harness.Poll("the probe to see "+c2.Name+" as failed", func() error {
 			if seen := w.probe.Faults(); !strings.Contains(strings.Join(seen, "\n"), "sees "+c2.Name+" as failed") {
