@@ -38,7 +38,7 @@ var renumbered = []consul.Reason{{
 func thereAndBack(m *cluster) {
 	before := m.kept(m.leader())
 	g := m.guide(m.client)
-	g.await("First the clients.*2 to go: c1, c2", 1)
+	g.await("First the clients.*2 to go: c1 and c2", 1)
 	if !m.cleanup() {
 		m.Error("autopilot's cleanup is off while the clients are replaced, which can take weeks")
 	}
@@ -66,7 +66,7 @@ func thereAndBack(m *cluster) {
 
 	g = m.guide(m.client, "-back")
 	m.exchangeServers(g, p, m.release.Program)
-	g.end(0, "2 to go: c1, c2")
+	g.end(0, "2 to go: c1 and c2")
 	p.stop()
 	m.exchange(m.release.Program, m.clients...)
 	m.write(newcomer, http.MethodPut, "/v1/kv/newcomer", "to Consul")
