@@ -7,6 +7,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"io"
+	"slices"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
@@ -110,6 +111,17 @@ func parseReply(b []byte, depth int) (r probeReply, err error) {
 // take the packet for an indirect ping with the nonce as its body. Because of this byte
 // it cannot decode that, and does nothing. 88 random bits remain in the nonce.
 const neverMsgpack = 0xc1
+
+// sealProbe is like seal, with a nonce that begins with neverMsgpack. The cipher chooses the
+// nonce, so this takes 256 tries on average. The other results never leave the process.
+func (k *keys) sealProbe(dst, msg, aad []byte) []byte {
+	dst = slices.Grow(dst, sealOverhead+len(msg))
+	for {
+		if sealed := k.seal(dst, msg, aad); sealed[len(dst)+1] == neverMsgpack {
+			return sealed
+		}
+	}
+}
 
 // otherKey is a key that no member has. A Probe encrypts the ping with it that should be
 // refused. The key is public, so that a member can recognize the ping.

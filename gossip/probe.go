@@ -117,8 +117,7 @@ func (p prober) run(ctx context.Context) ProbeResult {
 // attempt is one kind of ping.
 type attempt struct {
 	seq     uint32
-	seal    *keys // to encrypt the ping, with nonce; nil for plaintext
-	nonce   [nonceBytes]byte
+	seal    *keys // to encrypt the ping; nil for plaintext
 	outcome Outcome
 	key     string // fingerprint of the key that encrypted the answer
 }
@@ -134,10 +133,6 @@ const (
 // ping that the member should answer is the last one. When its answer arrives, the member
 // has already seen the others.
 func (p prober) attempts() (a [tries]attempt) {
-	for i := range a {
-		rand.Read(a[i].nonce[:])
-		a[i].nonce[0] = neverMsgpack
-	}
 	var seqs [4 * tries]byte
 	for distinct := false; !distinct; {
 		rand.Read(seqs[:])
@@ -182,7 +177,7 @@ func (p prober) udp(ctx context.Context) Pings {
 		case t.seal == nil:
 			packets[i] = ping
 		default:
-			packets[i] = t.seal.sealWith(t.nonce, nil, ping, nil)
+			packets[i] = t.seal.sealProbe(nil, ping, nil)
 		}
 	}
 	l := listener{prober: p, conn: conn, a: &a, buf: make([]byte, probeBytes)}
@@ -332,7 +327,7 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	frame, err := encodePing(t.seq, p.node, p.from)
 	if err == nil && t.seal != nil {
 		header := frameFor(frame)
-		frame = t.seal.sealWith(t.nonce, header, frame, header[:frameHeader:frameHeader])
+		frame = t.seal.sealProbe(header, frame, header[:frameHeader:frameHeader])
 	}
 	if err != nil {
 		t.outcome = Unreachable

@@ -382,7 +382,7 @@ func TestProbeIsNoPlaintextMessage(t *testing.T) {
 	t.Parallel()
 	for range 100 {
 		a := prober{keys: newKeys(keyA)}.attempts()
-		box := a[tryKey].seal.sealWith(a[tryKey].nonce, nil, []byte("x"), nil)
+		box := a[tryKey].seal.sealProbe(nil, []byte("x"), nil)
 		if box[0] != sealVersion || box[1] != neverMsgpack {
 			t.Fatalf("box %x", box)
 		}
@@ -408,7 +408,7 @@ func TestIsRefusedProbe(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := prober{keys: newKeys(keyA)}.attempts()
-	box := func(t attempt, msg, aad []byte) []byte { return t.seal.sealWith(t.nonce, nil, msg, aad) }
+	box := func(t attempt, msg, aad []byte) []byte { return t.seal.sealProbe(nil, msg, aad) }
 	made := box(a[tryOther], ping, []byte("aad"))
 	if !isRefusedProbe(made, []byte("aad")) {
 		t.Error("the ping is not recognized")

@@ -5,7 +5,6 @@ import (
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hmac"
-	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -73,7 +72,7 @@ func newKeys(raw ...[]byte) *keys {
 		if err != nil {
 			panic("gossip: a key was not checked: " + err.Error())
 		}
-		aead, err := cipher.NewGCM(block)
+		aead, err := cipher.NewGCMWithRandomNonce(block) // the only GCM that FIPS 140-3 approves here
 		if err != nil {
 			panic("gossip: AES without GCM: " + err.Error())
 		}
@@ -136,16 +135,8 @@ func (k *keys) without(key []byte) (*keys, error) {
 
 // seal appends an encrypted message to dst.
 func (k *keys) seal(dst, msg, aad []byte) []byte {
-	var nonce [nonceBytes]byte
-	rand.Read(nonce[:]) // never fails
-	return k.sealWith(nonce, dst, msg, aad)
-}
-
-// sealWith is like seal, with a nonce that was never used before.
-func (k *keys) sealWith(nonce [nonceBytes]byte, dst, msg, aad []byte) []byte {
 	dst = append(slices.Grow(dst, sealOverhead+len(msg)), sealVersion)
-	dst = append(dst, nonce[:]...)
-	return k.aeads[0].Seal(dst, nonce[:], msg, aad)
+	return k.aeads[0].Seal(dst, nil, msg, aad) // it writes the nonce, too
 }
 
 // open decrypts a message, and returns the key that fitted.
@@ -153,9 +144,8 @@ func (k *keys) open(sealed, aad []byte) (plain, key []byte, err error) {
 	if len(sealed) < sealOverhead || sealed[0] > sealVersion {
 		return nil, nil, errUndecryptable
 	}
-	nonce, box := sealed[1:1+nonceBytes], sealed[1+nonceBytes:]
 	for i, aead := range k.aeads {
-		plain, err := aead.Open(nil, nonce, box, aad)
+		plain, err := aead.Open(nil, nil, sealed[1:], aad)
 		if err != nil {
 			continue
 		}

@@ -84,11 +84,11 @@ func opens(packet, key []byte) bool {
 	if err != nil {
 		return false
 	}
-	aead, err := cipher.NewGCM(block)
-	if err != nil || len(packet) < 1+aead.NonceSize() {
+	aead, err := cipher.NewGCMWithRandomNonce(block)
+	if err != nil || len(packet) == 0 {
 		return false
 	}
-	_, err = aead.Open(nil, packet[1:1+aead.NonceSize()], packet[1+aead.NonceSize():], nil)
+	_, err = aead.Open(nil, nil, packet[1:], nil)
 	return err == nil
 }
 

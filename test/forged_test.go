@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -43,7 +42,7 @@ func newLiar(t *testing.T, c *harness.Cluster, n int) *liar {
 	block, err := aes.NewCipher(key)
 	must(t, err)
 	f := &liar{t: t}
-	f.aead, err = cipher.NewGCM(block)
+	f.aead, err = cipher.NewGCMWithRandomNonce(block)
 	must(t, err)
 	f.conn, err = net.ListenPacket("udp", net.JoinHostPort(c.IP(n), "0"))
 	must(t, err)
@@ -91,9 +90,7 @@ func gossipMessage(body any, kind ...byte) []byte {
 func (f *liar) tell(msg []byte, to ...*harness.Agent) {
 	f.t.Helper()
 	for _, a := range to {
-		nonce := make([]byte, f.aead.NonceSize())
-		rand.Read(nonce)
-		sealed := f.aead.Seal(append([]byte{1}, nonce...), nonce, msg, nil)
+		sealed := f.aead.Seal([]byte{1}, nil, msg, nil)
 		addr := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(a.Addr("8301")))
 		if _, err := f.conn.WriteTo(sealed, addr); err != nil {
 			f.t.Fatal(err)
