@@ -60,6 +60,10 @@ func usableCAs(b []byte) (cas []*x509.Certificate, odd []error, err error) {
 			odd = append(odd, fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey)))
 			continue
 		}
+		if err := checkApprovedKey(ca); err != nil {
+			odd = append(odd, err)
+			continue
+		}
 		cas = append(cas, ca)
 	}
 	return cas, odd, err

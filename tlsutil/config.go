@@ -147,6 +147,7 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 	if err := s.CheckCurves(); err != nil {
 		fail("tls_ecdh_curves", err)
 	}
+	s.checkApproved(fail)
 	m.permitKeyExchanges(s)
 	m.loadCA(s, fail)
 	m.loadCert(s, fail)

@@ -368,10 +368,13 @@ func verifyCerts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.
 	for _, c := range chain[:min(len(chain), maxIntermediates)] {
 		inter.AddCert(c)
 	}
-	_, err := leaf.Verify(x509.VerifyOptions{
+	chains, err := leaf.Verify(x509.VerifyOptions{
 		Roots: roots, Intermediates: inter, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage},
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	return checkApprovedChains(chains)
 }
 
 // verifyChain is verifyCerts for a chain in DER.

@@ -57,6 +57,9 @@ func RequestedKey(request []byte) (crypto.PublicKey, error) {
 	default:
 		return nil, errors.New("this type of key is not supported")
 	}
+	if err := checkApprovedRequest(r); err != nil {
+		return nil, err
+	}
 	if err := r.CheckSignature(); err != nil {
 		return nil, errors.New("the certificate request is not signed with its own key")
 	}

@@ -35,7 +35,7 @@ func checkKey(leaf *x509.Certificate) error {
 	if rsaBits(leaf.PublicKey) < minRSABits || ec != nil && ec.Curve == elliptic.P224() {
 		return fmt.Errorf("TLS cannot work with this key (%s): make a certificate with an ECDSA key on P-256, or an RSA key of 2048 bits", keyType(leaf.PublicKey))
 	}
-	return nil
+	return checkApprovedKey(leaf)
 }
 
 // refusal returns why the peers that use this stanza refuse its certificate, or nil. An agent without peers works

@@ -2,6 +2,7 @@ package issuer
 
 import (
 	"context"
+	"crypto/fips140"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -96,6 +97,11 @@ func (l limited) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	resp.Body = &answer{io.LimitReader(resp.Body, askBytes), resp.Body, cancel}
+	if fips140.Enforced() {
+		if err := dropCertificates(resp); err != nil {
+			return nil, err
+		}
+	}
 	return resp, nil
 }
 

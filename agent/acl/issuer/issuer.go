@@ -9,6 +9,8 @@ import (
 	"context"
 	"crypto"
 	"crypto/ed25519"
+	"crypto/fips140"
+	"crypto/rsa"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -135,6 +137,9 @@ func (v *Verifier) source() error {
 		if err != nil {
 			return fmt.Errorf("%s: entry %d is not an RSA, ECDSA or Ed25519 public key in PEM", c.Names.PublicKeys, i+1)
 		}
+		if k, ok := key.(*rsa.PublicKey); ok && k.N.BitLen() < 2048 && fips140.Enabled() {
+			return fmt.Errorf("%s: entry %d is an RSA key of less than 2048 bits, which FIPS 140-3 mode excludes", c.Names.PublicKeys, i+1)
+		}
 		keys = append(keys, key)
 	}
 	v.static = true
@@ -200,7 +205,7 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 		return nil, &InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxToken)}
 	}
 	// A token that cannot be valid does not make the server ask the issuer.
-	if _, err := jose.ParseSignedCompact(token, v.algorithms()); err != nil {
+	if err := checkForm(token, joseAlgorithms(v.expected.SigningAlgorithms)); err != nil {
 		return nil, v.explain(err)
 	}
 	claims, err := v.validate(ctx, token)
@@ -210,8 +215,8 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 	return claims, nil
 }
 
-func (v *Verifier) algorithms() (all []jose.SignatureAlgorithm) {
-	for _, a := range v.expected.SigningAlgorithms {
+func joseAlgorithms[Name ~string](names []Name) (all []jose.SignatureAlgorithm) {
+	for _, a := range names {
 		all = append(all, jose.SignatureAlgorithm(a))
 	}
 	return all
@@ -288,6 +293,9 @@ func (v *Verifier) explain(err error) error {
 	}
 	if notFetched(err) {
 		return noKeys(err)
+	}
+	if errors.Is(err, errCertificates) {
+		return &InvalidError{Malformed, err.Error()}
 	}
 	n := &v.cfg.Names
 	issuer := "another issuer (iss) than " + n.Issuer + " has signed it"

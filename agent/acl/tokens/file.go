@@ -1,12 +1,14 @@
 package tokens
 
 import (
+	"crypto/fips140"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"io/fs"
 	"os"
@@ -64,7 +66,9 @@ type source struct {
 // tag returns a hash of a token in the configuration. It cannot be compared with other hashes of
 // this token, because the key is the token that was set with the API.
 func tag(set, configured string) string {
-	h := hmac.New(sha256.New, []byte(set))
+	// A token may be shorter than FIPS 140-3 permits for a key. The hash only shows that a token has changed.
+	var h hash.Hash
+	fips140.WithoutEnforcement(func() { h = hmac.New(sha256.New, []byte(set)) })
 	h.Write([]byte(configured))
 	return hex.EncodeToString(h.Sum(nil))
 }

@@ -11,6 +11,7 @@
 package discover
 
 import (
+	"crypto/fips140"
 	"errors"
 	"fmt"
 	"maps"
@@ -65,6 +66,8 @@ func Parse(text string) (*Query, error) {
 	case !slices.Contains(Providers, q.provider):
 		return nil, fmt.Errorf("provider %q is not part of Lictor, which has %s; give addresses instead, or a DNS name that has them",
 			q.provider[:min(len(q.provider), 20)], strings.Join(Providers, ", "))
+	case q.provider == "aliyun" && fips140.Enabled():
+		return nil, errors.New("provider aliyun signs its requests with SHA-1, which FIPS 140-3 mode excludes; give addresses instead, or a DNS name that has them")
 	}
 	return q, nil
 }

@@ -3,6 +3,7 @@ package registry
 import (
 	"bytes"
 	"cmp"
+	"crypto/fips140"
 	"crypto/md5"
 	"crypto/sha256"
 	"encoding/hex"
@@ -116,7 +117,8 @@ func (f *store) path(dir, id string) string {
 	if !f.md5 {
 		return current
 	}
-	sum := md5.Sum([]byte(id))
+	var sum [md5.Size]byte
+	fips140.WithoutEnforcement(func() { sum = md5.Sum([]byte(id)) }) // a name, which protects nothing
 	old := filepath.Join(dir, hex.EncodeToString(sum[:]))
 	if !exists(old) && exists(current) {
 		return current

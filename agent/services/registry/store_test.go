@@ -2,6 +2,7 @@ package registry_test
 
 import (
 	"bytes"
+	"crypto/fips140"
 	"crypto/md5"
 	"crypto/sha256"
 	"encoding/hex"
@@ -313,7 +314,8 @@ func TestRegistrationThatCannotBeSaved(t *testing.T) {
 func TestRegistrationsOfAnOldConsul(t *testing.T) {
 	dir := t.TempDir()
 	old := func(sub, id string) string {
-		sum := md5.Sum([]byte(id))
+		var sum [md5.Size]byte
+		fips140.WithoutEnforcement(func() { sum = md5.Sum([]byte(id)) })
 		return filepath.Join(dir, sub, hex.EncodeToString(sum[:]))
 	}
 	first := newRegistry(t, registry.Config{DataDir: dir})

@@ -79,8 +79,14 @@ func (f *Finder) Addrs(ctx context.Context) ([]string, error) {
 	}
 }
 
-func (f *Finder) search() (any, error) {
-	addrs, err := f.ask.Addrs(f.query.Args(), log.New(LogWriter(f.log, f.query), "", 0))
+func (f *Finder) search() (addrs any, err error) {
+	defer func() {
+		// With fips140=only, libraries panic for credentials that need SHA-1, and for short secrets.
+		if p := recover(); p != nil {
+			err = errors.New(f.query.Hide(fmt.Sprint("the library of the cloud cannot work with these settings or credentials: ", p)))
+		}
+	}()
+	addrs, err = f.ask.Addrs(f.query.Args(), log.New(LogWriter(f.log, f.query), "", 0))
 	if err != nil {
 		err = errors.New(f.query.Hide(err.Error())) // the error may contain credentials
 	}
