@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade test-guides race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -28,6 +28,14 @@ build:
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/lictor .
 
 # release is build without symbols: the binary whose size docs/benchmarks.md gives.
+# With FIPS=1 it has Go's frozen cryptographic module, and FIPS 140-3 mode is on by default.
+FIPS_MODULE ?= v1.0.0
+ifeq ($(FIPS),1)
+release dist: export GOFIPS140 = $(FIPS_MODULE)
+else ifneq ($(filter-out 0,$(FIPS)),)
+$(error FIPS must be 1 or 0)
+endif
+
 release:
 	$(PATIENCE)
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w $(LDFLAGS)' -o bin/lictor .
@@ -106,6 +114,11 @@ test-upgrade: build bin/old/$(OLD)/lictor
 # The commands of the guides for operators, as they stand there. Most of the time goes to waiting.
 test-guides: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestOperatorGuides$$' -guides
+
+# The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
+# A test that needs such an algorithm skips itself, and says which. The go command itself runs as always.
+test-fips: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
 
 # The same tests with the race detector, in them and in all agents that they start.
 race:

@@ -20,6 +20,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/winservice"
 	"lictor/rpc/wire"
+	"lictor/version"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/posener/complete"
@@ -353,6 +354,9 @@ func banner(b agent.Banner) string {
 		{"Gossip encrypt", fmt.Sprintf("%t, RPC-TLS: %t, TLS-Incoming: %t", b.GossipEncrypt, b.RPCTLS, b.TLSIncoming)},
 	} {
 		text += fmt.Sprintf("%18s: %s\n", line[0], line[1])
+	}
+	if crypto := version.Crypto(); crypto.InFIPSMode() {
+		text += fmt.Sprintf("%18s: %s\n", "Cryptography", crypto)
 	}
 	return text + "\n==> Log data will now stream in as it occurs:"
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -88,6 +89,9 @@ const guideBanner = `==> Starting Lictor agent...
 ==> Log data will now stream in as it occurs:
 `
 
+// fipsLine finds the line that the banner has only in FIPS 140-3 mode.
+var fipsLine = regexp.MustCompile(` +Cryptography: .* mode (on|only)\n`)
+
 // runNode runs n and sends it the signals. It sends each signal after the agent has handled
 // the previous one completely.
 func runNode(t *testing.T, n *fakeNode, quiet bool, signals ...os.Signal) (status int, out, errOut string) {
@@ -137,7 +141,7 @@ func runNode(t *testing.T, n *fakeNode, quiet bool, signals ...os.Signal) (statu
 
 func TestBannerIsTheGuides(t *testing.T) {
 	status, out, errOut := runNode(t, &fakeNode{}, false, nil)
-	if status != 0 || out != guideBanner+"early line\n" || errOut != "" {
+	if status != 0 || fipsLine.ReplaceAllString(out, "") != guideBanner+"early line\n" || errOut != "" {
 		t.Errorf("status %d, output\n%s\nerrors %q", status, out, errOut)
 	}
 	_, out, _ = runNode(t, &fakeNode{}, true, nil)

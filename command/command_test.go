@@ -394,7 +394,7 @@ func TestVersion(t *testing.T) {
 	for _, args := range [][]string{{"version"}, {"-v"}, {"-version"}, {"--version"}} {
 		got := lictor(t, nil, nil, args...)
 		lines := strings.Split(got.out, "\n")
-		if got.status != 0 || len(lines) != 5 || !strings.HasPrefix(lines[0], "Lictor v") ||
+		if got.status != 0 || len(lines) != 6 || !strings.HasPrefix(lines[0], "Lictor v") || !strings.Contains(lines[3], ", FIPS 140-3 mode ") ||
 			!strings.HasPrefix(lines[1], "Build Date ") || !strings.HasPrefix(lines[2], "Protocol 2 spoken by default, understands 2 to 3 (") {
 			t.Errorf("%v: %+v", args, got)
 		}

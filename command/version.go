@@ -16,7 +16,7 @@ func versionCommand() *command {
 		name:     "version",
 		synopsis: "Print the version",
 		example:  "version -format=json",
-		about:    "Prints the version of this program, the date on which it was built, and the versions of the gossip protocol that it supports.",
+		about:    "Prints the version of this program, the date on which it was built, the versions of the gossip protocol that it supports, and its cryptographic module with the mode of FIPS 140-3.",
 		values:   complete.Flags{"-format": complete.PredictSet("pretty", "json")},
 		define: func(fs *flag.FlagSet) action {
 			format := fs.String("format", "pretty", "Output `format`: pretty or json.")
@@ -34,11 +34,13 @@ func versionCommand() *command {
 					in.ui.Output("Build Date " + v.BuildDate)
 					in.ui.Output(fmt.Sprintf("Protocol %d spoken by default, understands %d to %d (agents use the highest that all of them speak)",
 						version.ProtocolDefault, version.ProtocolMin, version.ProtocolMax))
+					in.ui.Output(version.Crypto().String())
 					in.ui.Output("")
 				case "json":
 					text := versionJSON{
 						Version: v.Version, Revision: v.Revision, Prerelease: v.Prerelease, BuildDate: v.BuildDate,
-						RPC: protocolRange{version.ProtocolDefault, version.ProtocolMin, version.ProtocolMax},
+						RPC:    protocolRange{version.ProtocolDefault, version.ProtocolMin, version.ProtocolMax},
+						Crypto: version.Crypto(),
 					}
 					if asConsul {
 						text.Version, text.Prerelease, text.Lictor = version.Level, "", version.String()
@@ -63,6 +65,7 @@ type versionJSON struct {
 	Prerelease string
 	BuildDate  string
 	RPC        protocolRange
+	Crypto     version.Cryptography
 	Lictor     string `json:",omitempty"` // our version, if Version is Consul's
 }
 

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"os"
 	"testing"
 
 	"lictor/test/harness"
@@ -13,7 +14,7 @@ func TestRequirePostQuantum(t *testing.T) {
 	ca := newCA(t, "CA")
 	c := cluster(t)
 	s1, c2, old := c.AddServer("s1"), c.AddClient("c2"), c.AddClient("old")
-	old.Env("GODEBUG=tlsmlkem=0,tlssecpmlkem=0")
+	old.Env("GODEBUG=tlsmlkem=0,tlssecpmlkem=0," + os.Getenv("GODEBUG"))
 	impatient(old)
 	must(t, c.Strict(ca, keys{"bootstrap": true, "ports": keys{"https": -1}}))
 	must(t, c.StartAll())

@@ -48,5 +48,8 @@ func cryptoModule(settings []debug.BuildSetting) Cryptography {
 	return Cryptography{Module: name + "of " + runtime.Version()}
 }
 
+// InFIPSMode reports whether the mode is FIPSOn or FIPSOnly.
+func (c Cryptography) InFIPSMode() bool { return c.FIPS == FIPSOn || c.FIPS == FIPSOnly }
+
 // String returns one line: "Go Cryptographic Module v1.0.0-c2097c7c, FIPS 140-3 mode on".
 func (c Cryptography) String() string { return c.Module + ", FIPS 140-3 mode " + c.FIPS }

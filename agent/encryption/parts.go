@@ -13,6 +13,7 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
+	"lictor/version"
 )
 
 // Parts has the parts of this agent that encrypt.
@@ -41,6 +42,9 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	}
 	if t := p.TLS.Thresholds(); t != tlsutil.DefaultThresholds() {
 		r.Thresholds = &wire.EncryptionThresholds{WarningDays: t.WarningDays, CriticalDays: t.CriticalDays}
+	}
+	if crypto := version.Crypto(); crypto.InFIPSMode() {
+		r.FIPS = crypto.String()
 	}
 	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
 	if p.WAN != nil {

@@ -60,6 +60,7 @@ func boundOwn(r *wire.EncryptionReport) { bound(r, maxOwnText, maxOwnText) }
 // bound shortens the lists of r, its texts to limit bytes, and its reasons to reason
 // bytes. It replaces the lists with copies.
 func bound(r *wire.EncryptionReport, limit, reason int) {
+	r.FIPS = clip(r.FIPS, limit)
 	r.API = truncate(r.API, maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
 	r.Troubles = truncate(r.Troubles, maxTroubles, &r.Cut)

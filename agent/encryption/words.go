@@ -177,6 +177,7 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	}):
 		w.say(0, "All RPC over TLS has a post-quantum key exchange.")
 	}
+	w.fips(rows)
 	list := func(title string, mood Mood, findings []wire.EncryptionFinding) {
 		if len(findings) == 0 {
 			return
@@ -203,6 +204,24 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	w.say(0, "Not everything is strict. The lowest step is "+v.Weakest+".")
 	if len(w.secure) == 0 && slices.ContainsFunc(v.Ladders, func(l wire.EncryptionLadder) bool { return l.Step == tlsutil.Plain.String() }) {
 		w.say(0, "To take all steps with one command: "+w.program+" secure")
+	}
+}
+
+// fips names the cryptographic modules and their modes, if any agent is in FIPS 140-3 mode.
+func (w *words) fips(rows []wire.EncryptionRow) {
+	agents := map[string][]wire.EncryptionFinding{} // by EncryptionReport.FIPS
+	for _, a := range newAgents(rows) {
+		if a.Report != nil {
+			agents[a.Report.FIPS] = append(agents[a.Report.FIPS], a.finding(""))
+		}
+	}
+	without := agents[""]
+	delete(agents, "")
+	for _, module := range slices.Sorted(maps.Keys(agents)) {
+		w.say(0, fmt.Sprintf("Agents with %s: %d (%s).", module, len(agents[module]), FindingNames(agents[module])))
+	}
+	if len(agents) > 0 && len(without) > 0 {
+		w.add(0, Span{fmt.Sprintf("Agents that report no FIPS 140-3 mode: %d (%s).", len(without), FindingNames(without)), Fair})
 	}
 }
 

@@ -48,8 +48,12 @@ func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
+	fips := ""
+	if crypto := version.Crypto(); crypto.InFIPSMode() {
+		fips = crypto.String()
+	}
 	a.writeJSON(w, r, map[string]string{
-		"SHA": version.Get().Revision, "BuildDate": version.Get().BuildDate, "HumanVersion": version.Level, "FIPS": "",
+		"SHA": version.Get().Revision, "BuildDate": version.Get().BuildDate, "HumanVersion": version.Level, "FIPS": fips,
 		"Lictor": version.String(),
 	})
 	return nil

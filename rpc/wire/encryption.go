@@ -189,6 +189,8 @@ type EncryptionReport struct {
 	Troubles     []EncryptionTrouble     `codec:"x,omitempty"`
 	// Thresholds is nil if the agent has the default ones.
 	Thresholds *EncryptionThresholds `codec:"e,omitempty" json:",omitempty"`
+	// FIPS names the cryptographic module and its mode. It is "" if FIPS 140-3 mode is off.
+	FIPS string `codec:"f,omitempty" json:",omitempty"`
 	// Cut is true if lists were shortened to make the report fit.
 	Cut bool `codec:"z,omitempty"`
 }

@@ -1,0 +1,23 @@
+package test
+
+import (
+	"testing"
+
+	"lictor/test/harness/expect"
+)
+
+// Agents with fips140=only encrypt gossip and RPC, also with an agent in another mode, and say which module they have.
+func TestFIPSOnly(t *testing.T) {
+	t.Parallel()
+	c := cluster(t)
+	s1, c2, other := c.AddServer("s1"), c.AddClient("c2"), c.AddClient("other")
+	s1.Env(expect.FIPSOnly)
+	c2.Env(expect.FIPSOnly)
+	other.Env("GODEBUG=fips140=off")
+	must(t, c.Strict(newCA(t, "CA"), keys{"bootstrap": true, "ports": keys{"https": -1}}))
+	must(t, c.StartAll())
+	poll(t, "RPC in the same mode", c2.RPC)
+	poll(t, "RPC from another mode", other.RPC)
+	wantLog(t, s1, 0, `Cryptography: Go Cryptographic Module .*, FIPS 140-3 mode only`)
+	says(t, c2, 0, "FIPS 140-3 mode only: 2 (c2, s1).", "Agents that report no FIPS 140-3 mode: 1 (other).", "Everything is strict.")
+}
