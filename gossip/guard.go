@@ -22,6 +22,8 @@ import (
 //     clocks start again at 0, and later messages would then look old.
 //   - Serf contradicts a leave of its own node only if that is later than its join. If both have the same time, others
 //     that hear of the leave first would see the node as leaving for ever. So this file makes the leave later.
+//   - Serf makes up a leave for each member that another one lists as left. If that list is out of date, a member that
+//     is back would be seen as leaving for ever. It notices the time of that leave in a push/pull, and joins again.
 //   - A member that is said to have left gets no more messages, so it cannot contradict.
 //     Some of the other members ask it.
 //   - A client that is said to be at another address asks all members where it is, and stops
@@ -31,13 +33,14 @@ import (
 // guard is memberlist's delegate. It passes on to Serf's.
 type guard struct {
 	memberlist.Delegate
-	pool *Pool
+	pool     *Pool
+	compared atomic.Uint64 // the latest time that compare has seen
 }
 
 // interpose puts this pool in front of Serf's delegates and event handlers. Serf has set
 // them at this point, and memberlist has not started anything yet.
 func (p *Pool) interpose(conf *serf.Config) {
-	p.delegates.Delegate = &guard{p.delegates.Delegate, p}
+	p.delegates.Delegate = &guard{Delegate: p.delegates.Delegate, pool: p}
 	p.delegates.Conflict = &conflicts{p.delegates.Conflict, p}
 	p.local.EventDelegate, p.local.name = p.delegates.Events, p.cfg.name()
 	p.delegates.Events = &p.local
@@ -106,16 +109,19 @@ func (g *guard) leaveOf(b []byte) []byte {
 	return b
 }
 
+// serfState is what members exchange in a push/pull, with Serf's fields in Serf's order: see aliveMsg.
+type serfState struct {
+	LTime        uint64
+	StatusLTimes map[string]uint64 // of the last join or leave of each member
+	LeftMembers  []string
+	EventLTime   uint64
+	Events       []*struct{ LTime uint64 }
+	QueryLTime   uint64
+}
+
 // MergeRemoteState implements memberlist.Delegate.
 func (g *guard) MergeRemoteState(b []byte, join bool) {
-	var state struct { // with Serf's fields in Serf's order: see aliveMsg
-		LTime        uint64
-		StatusLTimes map[string]uint64
-		LeftMembers  []string
-		EventLTime   uint64
-		Events       []*struct{ LTime uint64 }
-		QueryLTime   uint64
-	}
+	var state serfState
 	if len(b) > 0 && codec.NewDecoderBytes(b[1:], &msgpack).Decode(&state) == nil {
 		ok := plausible(state.LTime) && plausible(state.EventLTime) && plausible(state.QueryLTime)
 		for _, t := range state.StatusLTimes {
@@ -128,8 +134,25 @@ func (g *guard) MergeRemoteState(b []byte, join bool) {
 			g.refuse("the state of a member")
 			return
 		}
+		g.compare(state.StatusLTimes[g.pool.cfg.name()])
 	}
 	g.Delegate.MergeRemoteState(b, join)
+}
+
+// compare looks at the time that another member has for this node's last join or leave. If this node does not know of
+// one so late, it has to say again that it has joined.
+func (g *guard) compare(theirs uint64) {
+	if theirs <= g.compared.Load() {
+		return
+	}
+	var own serfState
+	if b := g.LocalState(false); len(b) == 0 || codec.NewDecoderBytes(b[1:], &msgpack).Decode(&own) != nil {
+		return
+	}
+	g.compared.Store(theirs)
+	if theirs > own.StatusLTimes[g.pool.cfg.name()] {
+		g.pool.doubted.Store(true)
+	}
 }
 
 func (g *guard) refuse(what string) {

@@ -72,6 +72,23 @@ func TestLeaveAtTheTimeOfTheJoin(t *testing.T) {
 	})
 }
 
+// A member has left and is back. One that has heard only half of that tells another one, which then sees it as leaving.
+func TestOutdatedListOfLeftMembers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		ca, _ := config("a", keyA)
+		cb, _ := config("b", keyA)
+		a, b := open(t, ca), open(t, cb)
+		join(t, b, a)
+		time.Sleep(2 * newFor) // of the fake clock
+		a.delegates.Delegate.MergeRemoteState(message(2, serfState{StatusLTimes: map[string]uint64{"b": 50}, LeftMembers: []string{"b"}}), false)
+		if got := status(a, "b"); got != serf.StatusLeaving {
+			t.Fatalf("b is seen as %v, so this test shows nothing", got)
+		}
+		a.pushPull(false)
+		expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
+	})
+}
+
 // A member that was forgotten comes back by its snapshot, and another one has heard meanwhile that it has to go.
 func TestForgottenMemberRejoins(t *testing.T) {
 	simulate(t, func(t *testing.T) {

@@ -123,6 +123,7 @@ type Pool struct {
 	leaving atomic.Pointer[Member]
 	local   ownAddress
 	joined  joinTime
+	doubted atomic.Bool   // somebody may see this node as leaving, so it has to say again that it has joined
 	left    sync.Map      // name of a member that has left -> time.Time at which this node heard of it
 	joins   atomic.Int32  // number of running calls of Join. Their failures are not logged, because Join returns them
 	joining chan struct{} // full while Serf joins, and when this node leaves

@@ -43,7 +43,12 @@ func (p *Pool) pushPullAfterJoins() {
 		case <-wait.C:
 			wait.Reset(countInterval)
 		}
-		if joins.pushPullDue(p.NumAlive()) {
+		due := joins.pushPullDue(p.NumAlive())
+		if p.doubted.Swap(false) {
+			if !p.pushPull(true) {
+				p.doubted.Store(true)
+			}
+		} else if due {
 			p.pushPull(time.Since(begun) < newFor)
 		}
 	}
@@ -84,7 +89,8 @@ func (c *joinCounter) pushPullDue(members int) bool {
 const newFor = time.Minute
 
 // pushPull exchanges member lists with a random other member. With again, it also tells all that this node has joined.
-func (p *Pool) pushPull(again bool) {
+// It reports whether that member has answered.
+func (p *Pool) pushPull(again bool) bool {
 	var others []Member
 	for _, m := range p.Members() {
 		if m.Status == serf.StatusAlive && m.Name != p.cfg.name() {
@@ -92,7 +98,7 @@ func (p *Pool) pushPull(again bool) {
 		}
 	}
 	if len(others) == 0 {
-		return
+		return false
 	}
 	m := others[rand.N(len(others))]
 	// To join through a member that is already known is nothing but a push/pull.
@@ -101,7 +107,9 @@ func (p *Pool) pushPull(again bool) {
 		// Events that are still on their way must not count as old.
 		exchange = func(addrs []string) (int, error) { return p.joinSerf(addrs, false) }
 	}
-	if _, err := exchange([]string{memberAddr(m)}); err != nil {
+	_, err := exchange([]string{memberAddr(m)})
+	if err != nil {
 		p.log.Debug("could not exchange member lists", "member", m.Name, "error", err)
 	}
+	return err == nil
 }
