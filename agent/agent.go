@@ -32,6 +32,7 @@ import (
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
 	"lictor/agent/telemetry"
+	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/atomicfile"
 	"lictor/gossip"
@@ -64,6 +65,7 @@ type Agent struct {
 	dataDir    *os.File // locked; nil if nothing is kept on disk
 	nodeID     string
 	log        *logs.Log
+	audit      *audit.Log // nil if it is off
 	metrics    *telemetry.Sinks
 	dev        *dev // nil unless the agent runs with -dev
 	tls        *tlsutil.Configurator
@@ -245,6 +247,9 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 // build does not run any of them, and nothing is served yet. Only gossip and Raft begin to
 // speak with other agents: gossip calls no other part, and Raft only those that exist before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
+	if err := a.openAudit(cfg); err != nil {
+		return err
+	}
 	if cfg.AutoEncrypt.TLS {
 		if err := a.autoEncrypt.First(ctx, cfg, a.waits); err != nil {
 			return err

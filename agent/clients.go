@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 
+	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
@@ -18,6 +19,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 	return httpapi.Config{
 		Backend:            a,
 		Log:                a.log.Named("http"),
+		Audit:              a.audit,
 		TLS:                a.tls,
 		MaxConnsPerClient:  cfg.Limits.HTTPMaxConnsPerClient,
 		MaxConns:           cfg.Limits.HTTPMaxConns,
@@ -97,6 +99,14 @@ func (a *Agent) newClients(cfg *config.Config) (err error) {
 		Backend: localBackend{a},
 		AuthKey: cfg.HTTP.RPCAuthKey.Bytes(),
 		Log:     a.log.Named("local_rpc"),
+		Audit:   a.audit,
+		DefaultToken: func() (string, string) {
+			secret, slot := a.TokenFor(tokens.Default)
+			if secret == "" {
+				return "", ""
+			}
+			return secret, string(slot)
+		},
 	})
 	return err
 }

@@ -190,6 +190,7 @@ func (a *Agent) halt() {
 		a.server.stop()
 	}
 	a.life.tasks.Wait()
+	a.audit.Close()
 	if a.views != nil {
 		a.views.Close()
 	}

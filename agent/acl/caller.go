@@ -3,6 +3,7 @@ package acl
 import (
 	"cmp"
 	"fmt"
+	"time"
 
 	"lictor/rpc/wire"
 )
@@ -12,6 +13,11 @@ import (
 type Caller struct {
 	// Accessor is the public id of the token.
 	Accessor string
+	// Description and Created are those of the token, for the audit log.
+	Description string
+	Created     time.Time
+	// Unknown is true if no server has said whose the token is.
+	Unknown bool
 	// Anonymous is true if the request had no token.
 	Anonymous bool
 	// From is the address of the program that sent the request, if it is known. Only reports have it.
@@ -49,7 +55,7 @@ var unrestricted = func() *Caller {
 // accepts such tokens: before access control, an agent accepted any text as a token.
 func (c *Caller) AsUnknown() *Caller {
 	unknown := *c
-	unknown.Accessor, unknown.Anonymous = "an unknown token", false
+	unknown.Accessor, unknown.Anonymous, unknown.Unknown = "an unknown token", false, true
 	return &unknown
 }
 

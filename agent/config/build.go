@@ -182,6 +182,7 @@ func (b *builder) build() *Config {
 	c.Gossip = b.gossip()
 	c.Limits = b.limits()
 	c.Log = b.log()
+	c.Audit = b.audit()
 	c.Telemetry = b.telemetry()
 	c.RunTime.AutoReload = b.boolean("auto_reload_config", false)
 	c.RunTime.AllowLowerSecurity = b.boolean("reload_allow_lower_security", false)

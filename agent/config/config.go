@@ -21,6 +21,7 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
+	"lictor/agent/telemetry/audit"
 	"lictor/tlsutil"
 )
 
@@ -43,6 +44,7 @@ type Config struct {
 	HTTP        HTTP
 	DNS         DNS
 	Log         Log
+	Audit       []audit.Sink // nil if the audit log is off
 	Telemetry   Telemetry
 	RunTime     RunTime
 	Health      Health

@@ -74,6 +74,8 @@ func (b *builder) flatten() map[string]value {
 				continue
 			case kindObjects:
 				v.text, v.digest = names(item), digest(child, item)
+			case kindObjectMap:
+				v.text, v.digest = slices.Sorted(slices.Values(item.keys)), digest(nil, item)
 			case kindSecret:
 				v.hidden, v.secret = true, NewSecret([]byte(item.str))
 			case kindBool:

@@ -87,6 +87,7 @@ func load(f Flags, e env) (*Config, error) {
 		}
 	}
 	p.judgeLimits(user)
+	p.judgeAudit(user)
 	p.fillLegacyTLS(user)
 	p.fillOldKeys(user)
 	if n := user.get("encrypt"); n != nil && n.str == "" { // it must not replace the key that the agent got from its cluster

@@ -41,6 +41,7 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 	if f := c.Log.File; f != "" {
 		errs = append(errs, parentExists("log_file", f))
 	}
+	errs = append(errs, checkAuditSinks(c)...)
 	for _, l := range slices.Concat(c.Listeners.HTTP, c.Listeners.HTTPS, c.Listeners.RPC) {
 		if path, ok := strings.CutPrefix(l, "unix://"); ok {
 			errs = append(errs, parentExists("addresses", path))

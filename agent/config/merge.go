@@ -22,6 +22,7 @@ type problems struct {
 	empty    []string         // the sources that contain nothing
 	guesses  map[string]guess // for unknownKey, by the object and the key
 	limits   [][2]string      // messages and hints about unknown keys that may be limits; see judgeLimits
+	audit    []error          // mistakes that matter only if the audit log is on; see judgeAudit
 }
 
 // cannotRead adds an error about a source that could not be read.
@@ -66,6 +67,9 @@ func (p *problems) first(key string) bool {
 // also checks everything below n, and removes what is null or invalid. silent turns off
 // warnings about keys that have no effect.
 func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
+	if f.kind == kindObjectMap {
+		n.joinBlocks()
+	}
 	if f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" {
 		n.unwrap()
 	}
@@ -192,6 +196,24 @@ func (n *treeNode) unwrap() {
 	}
 }
 
+// joinBlocks turns a list of objects into one object, if no key stands twice. Blocks with labels, such as
+// sink "a" {} sink "b" {}, are such a list.
+func (n *treeNode) joinBlocks() {
+	if n.kind != listNode || len(n.list) < 2 {
+		return
+	}
+	joined := newObject(n.place)
+	for _, block := range n.list {
+		if block.kind != objectNode || slices.ContainsFunc(block.keys, func(key string) bool { return joined.obj[key] != nil }) {
+			return
+		}
+		for _, key := range block.keys {
+			joined.set(key, block.obj[key])
+		}
+	}
+	*n = *joined
+}
+
 // convert changes the kind of n if n has the value that a key of the kind k wants, but in another
 // form: "8500" for 8500, or "a" for ["a"]. It reports whether it did. It does not convert secrets.
 func (n *treeNode) convert(k valueKind) bool {
@@ -292,8 +314,12 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 				continue
 			}
 		}
+		first := len(p.errs)
 		if p.check(child, value, prefix+name, silent) {
 			n.set(name, value)
+		}
+		if child.path == "audit.sink" {
+			p.audit, p.errs = append(p.audit, p.errs[first:]...), p.errs[:first]
 		}
 	}
 	return true
@@ -314,7 +340,7 @@ func merge(f *field, dst, src *treeNode) {
 		case kindList, kindObjects:
 			old.list = append(old.list, value.list...)
 			old.place = value.place
-		case kindMap:
+		case kindMap, kindObjectMap:
 			for _, k := range value.keys {
 				old.set(k, value.obj[k])
 			}

@@ -458,7 +458,17 @@ non_voting_server b later
 segment s quiet
 segments os quiet
 partition s quiet
-audit any quiet
+audit o
+audit.enabled b
+audit.sink mo
+audit.sink.type s
+audit.sink.format s
+audit.sink.path s
+audit.sink.delivery_guarantee s
+audit.sink.mode s
+audit.sink.rotate_duration d
+audit.sink.rotate_bytes i
+audit.sink.rotate_max_files i
 license_path s later
 reporting any later
 snapshot_agent any later

@@ -59,6 +59,8 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.faultf("%s%s; the agent runs without it", text, hint)
 	case meant.mistyped:
 		p.errorf("%s%s", text, hint)
+	case parent.path == "audit" && !meant.sibling:
+		p.audit = append(p.audit, fmt.Errorf("%s%s", text, hint))
 	case isBelow(parent.path, []string{"limits"}):
 		p.limits = append(p.limits, [2]string{text, hint})
 	case !parent.inDefinition() && (mayProtect(path, value) || meant.sibling && isBelow(meant.path, protecting)):
@@ -122,5 +124,16 @@ func (p *problems) judgeLimits(user *treeNode) {
 		} else {
 			p.warnf("%s has no effect%s", text, hint)
 		}
+	}
+}
+
+// judgeAudit judges the mistakes in "audit". They are errors if the log is on, which another source may say.
+func (p *problems) judgeAudit(user *treeNode) {
+	if on := user.get("audit.enabled"); on != nil && on.boolean {
+		p.errs = append(p.errs, p.audit...)
+		return
+	}
+	for _, err := range p.audit {
+		p.warnf("%s (the audit log is off)", err)
 	}
 }

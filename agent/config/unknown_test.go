@@ -26,7 +26,7 @@ func TestKeysOfLaterReleases(t *testing.T) {
 			text := value
 			parts := strings.Split(object+key, ".")
 			for i := len(parts) - 1; i >= 0; i-- {
-				if parts[i] == "tagged_addresses" && i < len(parts)-1 && strings.Contains(object, "service") {
+				if parts[i] == "tagged_addresses" && i < len(parts)-1 && strings.Contains(object, "service") || parts[i] == "sink" {
 					text = `{"lan":` + text + `}`
 				}
 				text = `{"` + parts[i] + `":` + text + `}`
@@ -35,6 +35,7 @@ func TestKeysOfLaterReleases(t *testing.T) {
 				p, user := &problems{}, newObject(place{})
 				p.foldText(user, file, strings.TrimPrefix(file, "a."), []byte(text))
 				p.judgeLimits(user)
+				p.judgeAudit(user)
 				said := fmt.Sprint(p.errs)
 				if !refused {
 					said = fmt.Sprint(p.warnings)

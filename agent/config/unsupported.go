@@ -1,9 +1,6 @@
 package config
 
-import (
-	"slices"
-	"strings"
-)
+import "strings"
 
 // Some settings of Consul have no effect in Lictor yet. If such a setting protects
 // something, the agent refuses to start: otherwise the operator would believe in a
@@ -40,25 +37,9 @@ func (n *treeNode) requests() bool {
 	return false
 }
 
-// isOn reports whether n, or one of several blocks, has "enabled": true.
-func (n *treeNode) isOn() bool {
-	if n.kind == listNode {
-		return slices.ContainsFunc(n.list, (*treeNode).isOn)
-	}
-	for _, key := range n.keys {
-		if strings.EqualFold(key, "enabled") {
-			return n.obj[key].requests()
-		}
-	}
-	return false
-}
-
 // checkUnsupported adds an error for each setting that should protect something but has no
 // effect.
 func (b *builder) checkUnsupported(c *Config) {
-	if audit := b.tree.get("audit"); audit != nil && audit.isOn() {
-		b.errorf("%s: this version cannot write an audit log; to run without one, remove the key", b.keyAt("audit"))
-	}
 	for _, key := range []string{"segment", "segments", "partition"} {
 		n := b.tree.get(key)
 		if n != nil && n.requests() && !strings.EqualFold(n.str, "default") {

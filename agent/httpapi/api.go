@@ -34,6 +34,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/leaf"
+	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/loglimit"
 	"lictor/rpc/flight"
@@ -109,6 +110,7 @@ type SelfConfig struct {
 type Config struct {
 	Backend Backend
 	Log     hclog.Logger
+	Audit   *audit.Log            // nil: off
 	TLS     *tlsutil.Configurator // for HTTPS listeners
 
 	MaxConnsPerClient  int // limits.http_max_conns_per_client

@@ -367,6 +367,9 @@ func (a *API) writeAppended(w http.ResponseWriter, r *request, weight int, fill 
 
 // writeBool answers a write request with true or false.
 func (a *API) writeBool(w http.ResponseWriter, r *request, done bool) {
+	if !done {
+		r.audit.Reject()
+	}
 	a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, done))
 }
 

@@ -279,7 +279,11 @@ func (a *API) answerRead(w http.ResponseWriter, r *request, kind readKind, read 
 
 // write calls a method of the servers that changes data or has no metadata.
 func (a *API) write(r *request, method string, args, reply any) error {
-	return rpcError(a.cfg.Backend.RPC(r.Context(), method, args, reply))
+	err := a.cfg.Backend.RPC(r.Context(), method, args, reply)
+	if r.audit != nil {
+		auditCall(r.audit, args, reply, err == nil)
+	}
+	return rpcError(err)
 }
 
 // setMeta sets the headers of an answer from the metadata of the servers' reply.

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 
 	"lictor/agent/acl"
@@ -56,6 +57,7 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return decodeFailed(err)
 	}
+	r.audit.Object("check", cmp.Or(def.ID, def.Name), "")
 	def.Source = checks.SourceRemote
 	def.Token = r.sentToken()
 	return a.register(w, r, func(c registrant) error { return c.registerCheck(def) }, func(reg Registry) error {

@@ -8,9 +8,11 @@ import (
 	"net/http"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/localrpc/peercred"
+	"lictor/agent/telemetry/audit"
 	"lictor/connlimit"
 	"lictor/tlsutil"
 )
@@ -227,6 +229,10 @@ type countedConn struct {
 	unread  []byte         // bytes that the server reads before those of Conn
 	taken   func()         // called when the server has read unread or closes the connection; may be nil
 	resumed resumed        // state of the request in unread
+
+	audit    atomic.Pointer[audit.Entry] // of the request in unread; may be nil
+	identify sync.Once                   // sets userName
+	userName string
 }
 
 func (c *countedConn) Read(p []byte) (int, error) {
@@ -249,6 +255,7 @@ func (c *countedConn) Close() error {
 	if c.taken != nil {
 		c.taken()
 	}
+	c.audit.Swap(nil).End(statusHungUp)
 	defer c.done()
 	c.headers.handling(0)
 	return c.Conn.Close()

@@ -23,6 +23,11 @@ var publicParams = func() map[string]bool {
 	return public
 }()
 
+// isPublicParam reports whether the log may show the value of a parameter. A filter can compare secrets.
+func isPublicParam(path, name string) bool {
+	return publicParams[name] && (name != "filter" || !strings.Contains(path, "/acl/"))
+}
+
 // loggedPath returns the path of a URL for the log, without what may be a secret.
 func (a *API) loggedPath(u *url.URL) string {
 	public := a.publicPath(u.Path)
@@ -39,8 +44,7 @@ func (a *API) loggedURL(u *url.URL) string {
 	}
 	q := u.Query()
 	for name := range q {
-		// A filter can compare secrets.
-		if !publicParams[name] || name == "filter" && strings.HasPrefix(u.Path, "/v1/acl/") {
+		if !isPublicParam(u.Path, name) {
 			q[name] = []string{wire.HiddenToken}
 		}
 	}
@@ -51,7 +55,9 @@ func (a *API) loggedURL(u *url.URL) string {
 func (a *API) publicPath(path string) string {
 	row := a.router.find(path)
 	if row == nil {
-		if a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) || strings.HasPrefix(path, debugPath) {
+		if page := a.isPage(path); page && strings.HasPrefix(path, a.cfg.PagesPath+"access/") {
+			return hideAfter(path, strings.Count(a.cfg.PagesPath, "/")+1)
+		} else if page || strings.HasPrefix(path, debugPath) {
 			return path
 		}
 		return hideAfter(path, 2)
@@ -64,6 +70,10 @@ func (a *API) publicPath(path string) string {
 		}
 	case agentTokenPath:
 		if tokens.ParseSlot(name) == "" {
+			return row.path + wire.HiddenToken
+		}
+	case joinPath:
+		if strings.Contains(name, "=") { // a query for a cloud may have credentials
 			return row.path + wire.HiddenToken
 		}
 	case joinTokenPath:

@@ -20,13 +20,8 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 		return errOtherSite
 	}
 	row := &compiled{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
-	req := &request{Request: r, credential: a.ownCredential(), row: row, held: a.held(r)}
+	req := &request{Request: r, credential: a.pageCredential(r), row: row, held: a.held(r)}
 	defer req.held.release()
-	if a.cfg.PageToken != nil {
-		if secret := a.cfg.PageToken(r); secret != "" {
-			req.credential = credential{secret: secret}
-		}
-	}
 	if err := a.limitBody(w, req); err != nil {
 		return err
 	}
@@ -41,6 +36,22 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	a.cfg.Pages.ServeHTTP(w, r)
 	return nil
+}
+
+// isPage reports whether a path belongs to the web pages.
+func (a *API) isPage(path string) bool {
+	return a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) && !strings.HasPrefix(path, "/v1/") &&
+		!(a.debug.Load() && strings.HasPrefix(path, debugPath))
+}
+
+// pageCredential returns the token of a visitor of the web pages.
+func (a *API) pageCredential(r *http.Request) credential {
+	if a.cfg.PageToken != nil {
+		if secret := a.cfg.PageToken(r); secret != "" {
+			return credential{secret: secret}
+		}
+	}
+	return a.ownCredential()
 }
 
 // formGrowth is how much longer a value can get when a browser sends it in a form.

@@ -143,6 +143,11 @@ func (a *API) park(w http.ResponseWriter, r *request, of views.Service, after ui
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
 	c.unread = append(text.Bytes(), more...)
 	c.resumed = resumed{end: end, stay: len(more) > 0}
+	if t, ok := w.(*timedWriter); ok && t.audit != nil {
+		t.audit.Shrink()
+		c.audit.Store(t.audit)
+		t.audit, r.audit = nil, nil
+	}
 	c.home.parking.arm(c, end)
 	go c.wait(a.finishing, ticket, r.place)
 	r.place = nil

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"lictor/agent/telemetry/audit"
 )
 
 // request is an HTTP request with its parsed query parameters.
@@ -19,7 +21,8 @@ type request struct {
 	q     params
 	head  bool // the client has sent HEAD, and Method is GET
 	held  held
-	place *place // among the callers that wait for the same path; nil if it has none
+	place *place       // among the callers that wait for the same path; nil if it has none
+	audit *audit.Entry // nil without an audit log
 }
 
 // params are the query parameters of a request, in their order. Names are case-sensitive.

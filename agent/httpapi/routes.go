@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
 )
 
@@ -235,8 +237,9 @@ func (a *API) routes() http.Handler {
 		"/debug/pprof/profile": pprof.Profile, "/debug/pprof/symbol": pprof.Symbol, "/debug/pprof/trace": pprof.Trace,
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer a.logPanic(r)
 		bounded := a.bound(w, r)
+		defer bounded.endAudit(r)
+		defer a.logPanic(bounded, r)
 		defer bounded.finish()
 		w = bounded
 		h := w.Header()
@@ -250,6 +253,12 @@ func (a *API) routes() http.Handler {
 			defer func() {
 				a.log.Debug("request", "method", r.Method, "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
 			}()
+		}
+		if a.cfg.Audit != nil {
+			if err := a.beginAudit(bounded, r); err != nil {
+				writeError(w, err)
+				return
+			}
 		}
 		if r.ProtoMajor > 1 {
 			done, ok := a.admitStream(r)
@@ -287,7 +296,7 @@ func (a *API) routes() http.Handler {
 			serve(w, r)
 		case strings.HasPrefix(path, "/v1/"):
 			writeText(w, http.StatusNotFound, unknownEndpoint)
-		case a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath):
+		case a.isPage(path):
 			if err := a.servePage(w, r); err != nil {
 				writeError(w, err)
 			}
@@ -303,11 +312,12 @@ func (a *API) routes() http.Handler {
 
 // logPanic logs the panic of a handler, and aborts the request. net/http would log it only for
 // debugging, and callers in this process not at all.
-func (a *API) logPanic(r *http.Request) {
+func (a *API) logPanic(w *timedWriter, r *http.Request) {
 	p := recover()
 	if p == nil {
 		return
 	}
+	w.status = http.StatusInternalServerError
 	if p != http.ErrAbortHandler {
 		a.log.Error("panic in the HTTP API", "method", r.Method, "url", a.loggedURL(r.URL), "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 	}
@@ -339,10 +349,14 @@ type timedWriter struct {
 	// stream, so each is removed after its write.
 	stream    bool
 	finishing context.Context
+
+	status int          // of the answer; 0 until that begins
+	audit  *audit.Entry // nil without an audit log, and after the request was parked
 }
 
 // WriteHeader tells the client to use another connection if the agent stops.
 func (w *timedWriter) WriteHeader(code int) {
+	w.status = cmp.Or(w.status, code)
 	w.lastAnswer()
 	w.ResponseWriter.WriteHeader(code)
 }
@@ -373,6 +387,7 @@ func (w *timedWriter) timed(write func()) {
 const timedPart = 64 << 10
 
 func (w *timedWriter) Write(b []byte) (n int, err error) {
+	w.status = cmp.Or(w.status, http.StatusOK)
 	w.lastAnswer()
 	for {
 		part := b[n:min(n+timedPart, len(b))]
@@ -482,7 +497,7 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bo
 	if a.cfg.Backend.AccessControl().Report {
 		credential.from = remoteAddr(r).String()
 	}
-	req := &request{Request: r, credential: credential, row: row, q: q, head: head, held: a.held(r)}
+	req := &request{Request: r, credential: credential, row: row, q: q, head: head, held: a.held(r), audit: auditOf(w)}
 	defer req.held.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err

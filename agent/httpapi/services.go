@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -178,6 +179,7 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return decodeFailed(err)
 	}
+	r.audit.Object("service", cmp.Or(svc.ID, svc.Service), "")
 	svc.Source = checks.SourceRemote
 	// The agent needs the token later, to register the service with the servers. Agents of the
 	// family ignore a token in the body.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"sync"
 	"time"
@@ -194,11 +195,18 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 			}
 		}
 	}
+	entry, unlogged := c.beginAudit(ctx, head, row.access, body)
 	if row.access != open && !c.ready() {
+		entry.End(http.StatusUnauthorized)
 		c.s.warn("command before authentication", "command", head.Command, "from", c.caller.Name)
 		return c.answer(head, errors.New(errAuthRequired), nil) // this answer has no body
 	}
+	if unlogged != nil {
+		entry.End(http.StatusServiceUnavailable)
+		return c.answer(head, unlogged, row.empty)
+	}
 	if err := c.allowed(ctx, head, row.access); err != nil {
+		entry.End(http.StatusForbidden)
 		c.s.warn("command refused", "command", head.Command, "from", c.caller.Name, "addr", c.nc.RemoteAddr(), "err", err)
 		return c.answer(head, err, row.empty)
 	}
@@ -206,6 +214,7 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 		c.s.log.Info("command", "command", head.Command, "from", c.caller.Name)
 	}
 	res, err := row.run(ctx, c, head, body)
+	entry.End(auditStatus(err))
 	if errors.Is(err, errHangUp) {
 		return err
 	}

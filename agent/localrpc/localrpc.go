@@ -38,6 +38,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -85,6 +86,9 @@ type Config struct {
 	AuthKey []byte
 	Log     hclog.Logger // nil: no log
 	Limits  Limits
+	Audit   *audit.Log // nil: off
+	// DefaultToken returns the token for callers that send none, and the name of its slot, for the audit log. It may be nil.
+	DefaultToken func() (secret, slot string)
 }
 
 // Limits limits what callers may use. A zero field means its default.
@@ -134,6 +138,9 @@ type Server struct {
 	limits   Limits
 	logLimit *rate.Limiter // limits log lines that callers can cause
 
+	audit        *audit.Log
+	defaultToken func() (secret, slot string)
+
 	mu        sync.Mutex // guards the fields below
 	conns     int
 	untrusted int
@@ -145,10 +152,12 @@ func New(cfg Config) (*Server, error) {
 		return nil, errors.New("localrpc: no backend")
 	}
 	s := &Server{
-		backend:  cfg.Backend,
-		log:      cfg.Log,
-		limits:   cfg.Limits,
-		logLimit: rate.NewLimiter(1, 10),
+		backend:      cfg.Backend,
+		log:          cfg.Log,
+		limits:       cfg.Limits,
+		logLimit:     rate.NewLimiter(1, 10),
+		audit:        cfg.Audit,
+		defaultToken: cfg.DefaultToken,
 	}
 	s.limits.defaults()
 	if s.log == nil {

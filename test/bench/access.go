@@ -2,11 +2,12 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 )
 
-// What access control costs: the same read at a server that checks a token, and at one that does
-// not.
+// What access control and the audit log cost: the same read at a server with the feature, and at one
+// without it.
 
 // Addresses of the two servers; the ports are the defaults.
 const (
@@ -17,15 +18,31 @@ const (
 // rootToken is the token with which the server with access control is asked.
 const rootToken = "5c1f0a52-93f7-4d62-8a3f-0c2f4f3c9a11"
 
+var guard = fmt.Sprintf(`acl { enabled = true default_policy = "deny" tokens { initial_management = %q default = %q } }`, rootToken, rootToken)
+
 func accessing(dir, bin, _ string) ([]row, error) {
-	guard := fmt.Sprintf(`acl { enabled = true default_policy = "deny" tokens { initial_management = %q default = %q } }`, rootToken, rootToken)
+	return featureCost(dir, bin, guard, "", "KV get with a token at a server with access control; floor: the same without access control (CPU of both)", 1.02)
+}
+
+func auditing(dir, bin, _ string) ([]row, error) {
+	dir, err := os.MkdirTemp(dir, "audit")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	log := fmt.Sprintf(`audit { enabled = true sink "file" { path = %q rotate_bytes = 25165824 rotate_max_files = 3 } }`, dir+"/audit.json")
+	return featureCost(dir, bin, guard+"\n"+log, guard, "KV get with a token at a server with an audit log; floor: the same without the log (CPU of both)", 1.05)
+}
+
+// featureCost compares a read at two servers with these configurations.
+func featureCost(dir, bin, with, without, what string, aim float64) ([]row, error) {
 	var servers []*exec.Cmd
 	defer func() {
 		for _, s := range servers {
 			stop(s)
 		}
 	}()
-	for ip, hcl := range map[string]string{openIP: "", guardedIP: guard} {
+	for ip, hcl := range map[string]string{openIP: without, guardedIP: with} {
 		s, err := single(dir, bin, ip, "-hcl", hcl)
 		if s != nil {
 			servers = append(servers, s)
@@ -47,8 +64,5 @@ func accessing(dir, bin, _ string) ([]row, error) {
 		}
 		values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
 	}
-	return []row{{
-		"KV get with a token at a server with access control; floor: the same without access control (CPU of both)",
-		"µs", median(values), median(floors), median(ratios), 1.02,
-	}}, nil
+	return []row{{what, "µs", median(values), median(floors), median(ratios), aim}}, nil
 }

@@ -60,6 +60,8 @@ func main() {
 		run = only(joining)
 	case "access": // access control alone
 		run = only(accessing)
+	case "audit": // the audit log alone
+		run = only(auditing)
 	case "areas": // network areas alone
 		run = only(linked)
 	case "changing": // lictor secure and keyring -rotate alone
@@ -277,6 +279,11 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
+	audited, err := auditing(dir, bin, key)
+	if err != nil {
+		return nil, err
+	}
+	checks = append(checks, audited...)
 	links, err := linked(dir, bin, key)
 	if err != nil {
 		return nil, err

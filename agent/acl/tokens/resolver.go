@@ -189,6 +189,15 @@ func (r *Resolver) Known(secret string) *acl.Caller {
 	return nil
 }
 
+// Last returns the holder of a token as the servers have last described him, however long ago, or nil. It is
+// for naming him, not for decisions.
+func (r *Resolver) Last(secret string) *acl.Caller {
+	if old, _ := r.lookup(cmp.Or(secret, wire.ACLAnonymousSecret)); old != nil {
+		return old.caller
+	}
+	return nil
+}
+
 // lookup returns what is known of a token, or nil. It is fresh if the servers need not be asked again
 // yet. lookup forgets tokens that have expired.
 func (r *Resolver) lookup(secret string) (k *known, fresh bool) {
@@ -268,6 +277,7 @@ func (r *Resolver) caller(grant *acl.Grant, recovery bool) (*acl.Caller, error) 
 		return nil, err
 	}
 	c := acl.NewCaller(grant.Token.AccessorID, rules)
+	c.Description, c.Created = grant.Token.Description, grant.Token.CreateTime
 	c.Policies, c.Roles = grant.Token.Policies, grant.Token.Roles
 	c.Anonymous = grant.Token.AccessorID == wire.ACLAnonymousAccessor
 	return c, nil
@@ -344,7 +354,7 @@ func (r *Resolver) otherwise(secret string, old *known) (*acl.Caller, time.Durat
 		level = acl.Deny
 	}
 	c := acl.NewCaller(primaryDown, acl.Merge(level))
-	c.DecidedBy = r.cfg.Node
+	c.DecidedBy, c.Unknown = r.cfg.Node, true
 	if level == acl.Deny {
 		return c, askTimeout
 	}

@@ -111,6 +111,7 @@ func (e *Endpoints) resolve(s *state.Store, secret string) (*resolvedCaller, err
 		return nil, fmt.Errorf("%w: the rules of token %s cannot be read, so it permits nothing: %w", wire.ErrPermissionDenied, token.AccessorID, err)
 	}
 	c := acl.NewCaller(token.AccessorID, rules)
+	c.Description, c.Created = token.Description, token.CreateTime
 	c.Anonymous, c.DecidedBy = anonymous, e.cfg.Settings.Node
 	known := &resolvedCaller{caller: c, store: s, depends: ws, changed: ws.Channels()}
 	if token.ExpirationTime != nil {

@@ -23,12 +23,15 @@ type FileOptions struct {
 
 // file is a log file that rotates itself: it renames the old file to <base>-<unix
 // nanoseconds><ext> and opens a new one. It also opens a new one if another program, such as
-// logrotate, has renamed or removed the file. New files have mode 0640, as in the family. Only
-// the goroutine of its queue uses it.
+// logrotate, has renamed or removed the file. Only the goroutine
+// of its queue uses it.
 type file struct {
-	opts      FileOptions
-	log       hclog.Logger
-	base, ext string
+	opts  FileOptions
+	log   hclog.Logger
+	name  string      // of its setting
+	flags int         // for os.OpenFile, besides the usual ones
+	mode  os.FileMode // of new files
+	chmod bool        // every file gets mode, whatever the umask is
 
 	f           *os.File    // nil while no file is open
 	info        os.FileInfo // of f
@@ -43,8 +46,7 @@ func newFile(o FileOptions, program string, log hclog.Logger) *file {
 	if filepath.Ext(o.Path) == "" {
 		o.Path += ".log"
 	}
-	ext := filepath.Ext(o.Path)
-	return &file{opts: o, log: log, base: strings.TrimSuffix(filepath.Base(o.Path), ext), ext: ext}
+	return &file{opts: o, log: log, name: "log_file", mode: 0o640} // as in the family
 }
 
 // nameIn returns the name for the log files in a folder. In one that only Consul has written to, it stays that of
@@ -74,7 +76,7 @@ func (l *file) Write(p []byte) (int, error) {
 	if l.due(len(p)) {
 		err := l.rotate()
 		if err != nil && !l.rotateFails {
-			l.log.Error("cannot rotate log_file", "error", err)
+			l.log.Error("cannot rotate "+l.name, "error", err)
 		}
 		l.rotateFails = err != nil
 		if err := l.follow(); err != nil {
@@ -93,13 +95,16 @@ func (l *file) follow() error {
 	}
 	l.Close()
 	if err == nil && info.Mode()&os.ModeSymlink != 0 {
-		return fmt.Errorf("%s is a symlink, which the agent does not follow; set log_file to the real path", l.opts.Path)
+		return fmt.Errorf("%s is a symlink, which the agent does not follow; use the real path", l.opts.Path)
 	}
-	f, err := os.OpenFile(l.opts.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY|noFollow, 0o640)
+	f, err := os.OpenFile(l.opts.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY|noFollow|l.flags, l.mode)
 	if err != nil {
 		return err
 	}
-	if info, err = f.Stat(); err != nil {
+	if info, err = f.Stat(); err == nil && l.chmod && info.Mode().IsRegular() && info.Mode().Perm() != l.mode {
+		err = f.Chmod(l.mode)
+	}
+	if err != nil {
 		f.Close()
 		return err
 	}
@@ -121,22 +126,23 @@ func (l *file) due(next int) bool {
 
 func (l *file) rotate() error {
 	l.Close() // Windows does not rename an open file
-	dir := filepath.Dir(l.opts.Path)
-	old := filepath.Join(dir, l.base+"-"+strconv.FormatInt(time.Now().UnixNano(), 10)+l.ext)
+	dir, ext := filepath.Dir(l.opts.Path), filepath.Ext(l.opts.Path)
+	base := strings.TrimSuffix(filepath.Base(l.opts.Path), ext)
+	old := filepath.Join(dir, base+"-"+strconv.FormatInt(time.Now().UnixNano(), 10)+ext)
 	if err := os.Rename(l.opts.Path, old); err != nil {
 		return err
 	}
-	return l.prune(dir)
+	return l.prune(dir, base, ext)
 }
 
 // prune removes the oldest rotated files if there are more than MaxFiles. It leaves files of
 // other programs alone, such as <base>-2<ext> and <base>-20260131<ext>.
-func (l *file) prune(dir string) error {
+func (l *file) prune(dir, base, ext string) error {
 	if l.opts.MaxFiles == 0 {
 		return nil
 	}
 	entries, err := os.ReadDir(dir) // sorted by age: the timestamps have 19 digits until the year 2262
-	rotated := regexp.MustCompile(`^` + regexp.QuoteMeta(l.base) + `-\d{19}` + regexp.QuoteMeta(l.ext) + `$`)
+	rotated := regexp.MustCompile(`^` + regexp.QuoteMeta(base) + `-\d{19}` + regexp.QuoteMeta(ext) + `$`)
 	var names []string
 	for _, e := range entries {
 		if rotated.MatchString(e.Name()) {

@@ -1,0 +1,91 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"lictor/agent/telemetry/audit"
+	"lictor/agent/telemetry/logs"
+)
+
+// audit returns the sinks of the audit log, by name, or nil if it is off.
+func (b *builder) audit() []audit.Sink {
+	if !b.boolean("audit.enabled", false) {
+		return nil
+	}
+	all := b.tree.get("audit.sink")
+	if all == nil || len(all.keys) == 0 {
+		b.errorf(`%s needs a sink, such as: sink "file" { path = "/var/log/lictor/audit.json" }`, b.keyAt("audit.enabled"))
+		return nil
+	}
+	var sinks []audit.Sink
+	for _, name := range slices.Sorted(slices.Values(all.keys)) {
+		s := b.auditSink(name, all.obj[name])
+		same := func(other audit.Sink) bool { return filepath.Clean(other.File.Path) == filepath.Clean(s.File.Path) }
+		if i := slices.IndexFunc(sinks, same); i >= 0 && s.File.Path != "" {
+			b.errorf("%s: the audit sinks %q and %q have the same path; give each its own file", all.obj[name].place, sinks[i].Name, name)
+		}
+		sinks = append(sinks, s)
+	}
+	return sinks
+}
+
+// auditSink reads one sink. Its name may have dots, so its keys have no path in the tree.
+func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
+	value := func(key string) *treeNode { return cmp.Or(n.obj[key], &treeNode{place: n.place}) }
+	wrong := func(key, text string) {
+		b.errorf("%s: key %q %s", value(key).place, fmt.Sprintf("audit.sink.%s.%s", name, key), text)
+	}
+	s := audit.Sink{Name: name, File: logs.FileOptions{
+		Path: value("path").str, Bytes: int(value("rotate_bytes").integer), MaxFiles: int(value("rotate_max_files").integer),
+	}}
+	s.File.Duration, _ = time.ParseDuration(value("rotate_duration").str) // problems.check has found a wrong one
+	if s.File.Duration <= 0 && s.File.Bytes <= 0 {
+		s.File.Duration = 24 * time.Hour
+	}
+	if cmp.Or(value("type").str, "file") != "file" {
+		wrong("type", `must be "file"`)
+	}
+	if cmp.Or(value("format").str, "json") != "json" {
+		wrong("format", `must be "json"`)
+	}
+	if s.File.Path == "" {
+		wrong("path", "must name a file, or /dev/stdout")
+	} else if log := b.str("log_file"); log != "" && filepath.Clean(log) == filepath.Clean(s.File.Path) {
+		wrong("path", `is the same as "log_file"; give each its own file`)
+	}
+	switch value("delivery_guarantee").str {
+	case "", "best-effort":
+	case "enforced":
+		s.Enforced = true
+	default:
+		wrong("delivery_guarantee", `must be "best-effort" or "enforced"`)
+	}
+	if text := value("mode").str; text != "" {
+		mode, err := strconv.ParseUint(text, 8, 9)
+		if s.Mode = fs.FileMode(mode); err != nil || mode&0o200 == 0 {
+			wrong("mode", `must be permissions in quotes that let the owner write, such as "0600"`)
+		}
+	}
+	return s
+}
+
+// checkAuditSinks returns an error for each sink that an agent could not open.
+func checkAuditSinks(c *Config) (errs []error) {
+	for _, s := range c.Audit {
+		err := logs.CheckRecords(s.File.Path)
+		if errors.Is(err, fs.ErrNotExist) && filepath.Dir(s.File.Path) == filepath.Clean(c.Node.DataDir) {
+			continue // the agent creates this folder
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("key %q: %w", "audit.sink."+s.Name+".path", err))
+		}
+	}
+	return errs
+}
