@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/fips140"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -325,7 +326,11 @@ func TestReloadRefusalsKeepTheOldState(t *testing.T) {
 		lax["verify_incoming"] = false
 		n.refuses([]string{"RPC verify_incoming: true -> false", "HTTPS verify_incoming: true -> false", "-allow-lower-security"}, files, lax)
 		n.refuses([]string{"RPC certificate: one -> none"}, keys{"ports": keys{"https": -1}})
-		n.refuses([]string{"TLS 1.2", "reload_allow_lower_security"}, files, strict, keys{"tls_min_version": "tls11"})
+		old := []string{"TLS 1.2", "reload_allow_lower_security"}
+		if fips140.Enabled() {
+			old = []string{"TLSv1_1 is not approved in FIPS 140-3 mode"}
+		}
+		n.refuses(old, files, strict, keys{"tls_min_version": "tls11"})
 
 		n.put(files, lax)
 		r, err := n.Reload(t.Context(), wire.ReloadRequest{AllowLowerSecurity: true})

@@ -3,6 +3,7 @@ package gossip
 import (
 	"bytes"
 	"context"
+	"crypto/fips140"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -185,7 +186,7 @@ func TestProbeLabel(t *testing.T) {
 	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = "member", "127.78.0.1", 0, 0
 	mc.Label, mc.SecretKey = "other", keyA
 	mc.Logger = log.New(io.Discard, "", 0)
-	list, err := memberlist.Create(mc)
+	list, err := otherProgram(mc)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +211,7 @@ func TestProbeMemberlist(t *testing.T) {
 	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = "member", "127.78.0.2", 0, 0
 	mc.SecretKey, mc.ProtocolVersion = keyB, 5
 	mc.Logger = log.New(io.Discard, "", 0)
-	list, err := memberlist.Create(mc)
+	list, err := otherProgram(mc)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -481,4 +482,10 @@ func FuzzParseReply(f *testing.F) {
 		prober{keys: newKeys(keyA)}.openStream(b)
 		isProbe(b)
 	})
+}
+
+// otherProgram starts a member that encrypts with memberlist's own code, which fips140=only would refuse.
+func otherProgram(mc *memberlist.Config) (list *memberlist.Memberlist, err error) {
+	fips140.WithoutEnforcement(func() { list, err = memberlist.Create(mc) })
+	return list, err
 }

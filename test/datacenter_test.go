@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 // Somebody with the gossip key invents servers of other datacenters at the addresses of
@@ -84,6 +85,7 @@ func TestInventedDatacenters(t *testing.T) {
 // inventServer joins a member to the WAN pool that says it is a server of dc, with the RPC
 // port of a.
 func inventServer(t *testing.T, a *harness.Agent, name, dc string) {
+	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	t.Helper()
 	id, err := uuid.GenerateUUID()
 	must(t, err)

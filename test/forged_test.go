@@ -23,6 +23,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 // Lies in gossip. Whoever has the gossip key can say anything about any member; it
@@ -258,6 +259,7 @@ func TestForgedGossip(t *testing.T) {
 // newGhosts makes a member that answers the question where an agent is in the name of
 // fifty others, which do not exist.
 func newGhosts(t *testing.T, c *harness.Cluster, victim *harness.Agent) *liar {
+	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	f := newLiar(t, c, 201)
 	key, err := base64.StdEncoding.DecodeString(harness.GossipKey)
 	must(t, err)

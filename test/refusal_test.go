@@ -17,6 +17,7 @@ import (
 
 	"lictor/gossip"
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 // mistake is what two agents say of one deliberate mistake.
@@ -229,6 +230,7 @@ func TestGossipRefusals(t *testing.T) {
 	// A cluster with a label (of another program: this one has none) and the same
 	// key.
 	t.Run("label", func(t *testing.T) {
+		expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 		conf := memberlist.DefaultLANConfig()
 		conf.Name, conf.BindAddr, conf.BindPort = "labelled", c.IP(150), 8301
 		key, err := base64.StdEncoding.DecodeString(guideKey)

@@ -1,6 +1,7 @@
 package tlsutil
 
 import (
+	"crypto/fips140"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -117,11 +118,13 @@ func TestRequestedKeyRefusesBadRequests(t *testing.T) {
 	}
 	forged := append([]byte{}, good...)
 	forged[len(forged)-1] ^= 1
-	short, err := rsa.GenerateKey(rand.Reader, 1024)
-	if err != nil {
-		t.Fatal(err)
-	}
-	weak, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, short)
+	var weak []byte
+	fips140.WithoutEnforcement(func() { // as another program would make it
+		var short *rsa.PrivateKey
+		if short, err = rsa.GenerateKey(rand.Reader, 1024); err == nil {
+			weak, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, short)
+		}
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"lictor/test/harness/expect"
 )
 
 func mustCurves(t *testing.T, text string) []tls.CurveID {
@@ -48,6 +50,7 @@ func TestCurvesThatContradict(t *testing.T) {
 
 // Every tls.Config of a protocol has the curves of that protocol, whichever side opens the connection.
 func TestCurvesOfEveryConnection(t *testing.T) {
+	expect.NotApproved(t, "X25519")
 	ca := mustCA(t)
 	cert := mustIssue(t, ca, RoleServer, "dc1")
 	hash, err := PublicKeyHash(leafOf(t, ca).PublicKey)

@@ -17,11 +17,13 @@ import (
 
 	"lictor/rpc/wire"
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 // foreignAgent is a client agent of another program, as far as gossip is concerned. It does not know the
 // plan of the cluster. Without a key it sends plaintext; sends says whether it encrypts what it sends.
 func foreignAgent(t testing.TB, ip, join string, key []byte, sends bool) *serf.Serf {
+	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	t.Helper()
 	id, err := uuid.GenerateUUID()
 	harness.Must(t, err)
