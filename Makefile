@@ -116,7 +116,9 @@ test-guides: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestOperatorGuides$$' -guides
 
 # The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
-# A test that needs such an algorithm skips itself, and says which. The go command itself runs as always.
+# A test that needs such an algorithm skips itself, and says which. They have the frozen module of a release:
+# the toolchain's own takes its entropy from the clock, and panics in tests whose clock stands still.
+test-fips: export GOFIPS140 = $(FIPS_MODULE)
 test-fips: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
 

@@ -45,7 +45,7 @@ func TestAddressOfAmazonsAPI(t *testing.T) {
 				key, value, _ := strings.Cut(setting, "=")
 				t.Setenv(key, value)
 			}
-			cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion(row.region), config.WithCredentialsProvider(credentials.NewStaticCredentialsProvider("id", "key", "")))
+			cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion(row.region), config.WithCredentialsProvider(credentials.NewStaticCredentialsProvider("id", "a secret key", "")))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,7 +76,7 @@ func TestAmazonIsAskedAgain(t *testing.T) {
 	}))
 	t.Cleanup(api.Close)
 	c := &ec2{url: api.URL, Options: sts.Options{
-		Region: "eu-west-1", HTTPClient: api.Client(), Credentials: credentials.NewStaticCredentialsProvider("id", "key", ""),
+		Region: "eu-west-1", HTTPClient: api.Client(), Credentials: credentials.NewStaticCredentialsProvider("id", "a secret key", ""),
 		Retryer: retry.NewStandard(func(o *retry.StandardOptions) {
 			o.Backoff = retry.BackoffDelayerFunc(func(int, error) (time.Duration, error) { return 0, nil })
 		}),
