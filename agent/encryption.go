@@ -25,15 +25,21 @@ func (a *Agent) encryptionReport() *wire.EncryptionReport {
 	for _, l := range a.areas.Links() {
 		parts.Areas = append(parts.Areas, wire.EncryptionArea{Datacenter: l.Area().PeerDatacenter, TLS: l.Encrypts()})
 	}
+	parts.API = a.apiListeners()
+	return parts.Report()
+}
+
+// apiListeners describes the listeners of the HTTP API.
+func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
 	for _, kind := range apiKinds {
 		for _, ln := range a.listeners.ofKind(kind) {
 			addr := ln.Addr().String()
-			parts.API = append(parts.API, wire.EncryptionListener{
+			list = append(list, wire.EncryptionListener{
 				Kind: string(kind), Addr: addr, Local: isLocal(addr), VerifyIncoming: kind == listenHTTPS && a.tls.HTTPS().VerifyIncoming,
 			})
 		}
 	}
-	return parts.Report()
+	return list
 }
 
 // isLocal returns whether an address of the API can be reached only from this machine.

@@ -3,10 +3,13 @@ package agent
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
 	"os"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/encryption/proof"
 	"lictor/agent/localrpc"
 	"lictor/rpc/wire"
 )
@@ -40,6 +43,20 @@ func (b localBackend) MayRead(ctx context.Context, token string, agent bool) err
 		return c.Require(acl.Agent, b.cfg.Load().Node.Name, acl.Read)
 	}
 	return c.RequireAll(acl.Node, "", acl.Read)
+}
+
+// VerifyDatacenter implements localrpc.Backend.
+func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {
+	req.Token = b.orDefault(req.Token)
+	var reply wire.VerifyEncryptionReply
+	if err := b.RPC(ctx, "Operator.VerifyEncryption", &req, &reply); err != nil {
+		return nil, err
+	}
+	var report proof.Report
+	if err := json.Unmarshal(reply.Report, &report); err != nil {
+		return nil, fmt.Errorf("datacenter %s has sent a report that cannot be read", req.Datacenter)
+	}
+	return &report, nil
 }
 
 // Describe implements localrpc.Backend.

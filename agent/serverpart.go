@@ -152,7 +152,7 @@ func (a *Agent) serverSecurity(cfg *config.Config, s *serverPart, tokens *introt
 		Datacenters:      datacenters,
 		RotateKeysEvery:  func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:       a.encryptionRows,
-		OwnEncryption:    func() wire.EncryptionRow { return a.gatherer.Own() },
+		OwnEncryption:    a.ownRow,
 		VerifyEncryption: a.verifyForOthers,
 	}
 }

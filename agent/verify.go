@@ -81,30 +81,42 @@ const reportTimeout = 5 * time.Second
 
 // memberReports returns what a member reports about its own encryption, to a receiver to
 // which it has shown its certificate. This agent asks servers itself. Client agents have
-// sent their statements to the servers; if that failed, failed has the reason.
-func (a *Agent) memberReports(ctx context.Context, m gossip.Member, statements []wire.EncryptionStatement, failed error) ([]wire.EncryptionReport, error) {
-	settings := a.tls.RPC()
-	s := members.Parse(m)
-	switch {
+// sent their statements to the servers; if that failed, failed has the reason. Reports that
+// come with an error prove nothing: anybody may have sent them.
+func (a *Agent) memberReports(ctx context.Context, m gossip.Member, statements []wire.EncryptionStatement, failed error) (reports []wire.EncryptionReport, err error) {
+	switch s := members.Parse(m); {
 	case m.Name == a.lan.LocalMember().Name:
-		return []wire.EncryptionReport{*a.encryptionReport()}, nil
-	case !settings.VerifyOutgoing || !settings.VerifyServerHostname:
-		return nil, errors.New("this agent does not verify the servers that it calls, so it cannot believe what they say (verify_outgoing and verify_server_hostname are off)")
+		return []wire.EncryptionReport{*a.ownRow().Report}, nil
 	case s.RPCAddr.IsValid():
-		return a.serverReport(ctx, s)
+		reports, err = a.serverReport(ctx, s)
 	case failed != nil:
-		return nil, fmt.Errorf("the servers did not ask it: %w", failed)
+		err = fmt.Errorf("the servers did not ask it: %w", failed)
+	default:
+		reports, err = statedBy(m.Name, statements)
 	}
-	var reports []wire.EncryptionReport
+	if settings := a.tls.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
+		err = errors.New("this agent does not verify the servers that it calls, so it cannot believe what they say (verify_outgoing and verify_server_hostname are off)")
+	}
+	return reports, err
+}
+
+// statedBy returns the reports that a client agent has sent with a certificate. If there are none, it
+// returns an error, and those that came without one.
+func statedBy(node string, statements []wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
+	var proven, others []wire.EncryptionReport
 	for _, st := range statements {
-		if st.Node == m.Name && st.Certificate != "" {
-			reports = append(reports, st.Report)
+		switch {
+		case st.Node != node:
+		case st.Certificate != "":
+			proven = append(proven, st.Report)
+		default:
+			others = append(others, st.Report)
 		}
 	}
-	if len(reports) == 0 {
-		return nil, errors.New("it has not sent its report to a server with its certificate; it may be an older version or another program")
+	if len(proven) == 0 {
+		return others, errors.New("it has not sent its report to a server with its certificate; it may be an older version or another program")
 	}
-	return reports, nil
+	return proven, nil
 }
 
 // serverReport asks a server over RPC. The server must show a certificate for a server of
@@ -145,6 +157,7 @@ func (a *Agent) sendStatement(query string, payload []byte) {
 	a.life.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(a.life.run, reportTimeout)
 		defer cancel()
+		statement.Report.Inventory = a.inventory()
 		if err := a.router.Call(ctx, "Internal.StateEncryption", &statement, nil, rpc.CallOptions{}); err != nil {
 			a.log.Debug("could not send this agent's encryption report to a server", "error", err)
 		}

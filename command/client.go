@@ -38,6 +38,8 @@ type agentClient interface {
 	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption makes the agent test what the ports of every live member accept.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
+	// VerifyDatacenter has a server of a datacenter do that.
+	VerifyDatacenter(ctx context.Context, dc string) (*proof.Report, error)
 	// FireEvent returns the event's id.
 	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
 	// Monitor calls line for each log line. It returns nil when ctx is done, and

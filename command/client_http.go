@@ -284,6 +284,12 @@ func (h *httpClient) VerifyEncryption(_ context.Context, lanOnly bool) (*proof.R
 	return &out, h.explain(err)
 }
 
+func (h *httpClient) VerifyDatacenter(_ context.Context, dc string) (*proof.Report, error) {
+	var out proof.Report
+	_, err := h.api.Raw().Write("/v1/operator/encryption/verify", struct{}{}, &out, &api.WriteOptions{Datacenter: dc})
+	return &out, h.explain(err)
+}
+
 func (h *httpClient) FireEvent(_ context.Context, dc string, ev *wire.UserEvent) (string, error) {
 	id, _, err := h.api.Event().Fire(&api.UserEvent{
 		Name: ev.Name, Payload: ev.Payload,

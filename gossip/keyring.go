@@ -169,6 +169,15 @@ func (p *Pool) Fingerprints() (primary string, others []string) {
 	return Fingerprint(keys.primary()), others
 }
 
+// AddKeyBits adds the length of each key to bits, by fingerprint.
+func (p *Pool) AddKeyBits(bits map[string]int) {
+	if keys := p.link.encryption.Load().keys; keys != nil {
+		for _, k := range keys.raw {
+			bits[Fingerprint(k)] = 8 * len(k)
+		}
+	}
+}
+
 // InstallKey adds a key to this agent's keyring. The pool can then decrypt with it.
 func (p *Pool) InstallKey(key []byte) error {
 	return p.changeKeys(func(k *keys) (*keys, error) { return k.with(key) })

@@ -71,7 +71,8 @@ type ProbeResult struct {
 	// with our settings, if there was one.
 	Version, CipherSuite, Curve string
 
-	Chain []CertSummary // the certificates that were shown, the leaf first
+	Chain []CertSummary       // the certificates that were shown, the leaf first
+	Leaf  tlsutil.Description `json:"-"` // more about the first of them
 	// CertificateOK means that the certificate is valid, signed by our CA and for a
 	// server, so that verify_outgoing accepts it. CertificateWhy says why not.
 	CertificateOK  bool
@@ -437,6 +438,9 @@ func (p *prober) judge() {
 			Issuer: clip(c.Issuer.String(), maxTroubleText), Serial: c.SerialNumber.Text(16),
 			NotBefore: c.NotBefore.UTC(), NotAfter: c.NotAfter.UTC(), DaysLeft: daysLeft(c.NotAfter, now),
 		})
+	}
+	if len(p.chain) > 0 {
+		r.Leaf = tlsutil.Describe(p.chain[0])
 	}
 	r.NameWanted = p.cfg.ServerName
 	switch {

@@ -185,8 +185,17 @@ func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, sel
 
 // VerifyEncryption makes the agent probe what the ports of every live member accept.
 func (c *Client) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {
+	return c.verify(ctx, &verifyRequest{LANOnly: lanOnly})
+}
+
+// VerifyDatacenter has a server of a datacenter do that.
+func (c *Client) VerifyDatacenter(ctx context.Context, dc string) (*proof.Report, error) {
+	return c.verify(ctx, &verifyRequest{Datacenter: dc})
+}
+
+func (c *Client) verify(ctx context.Context, req *verifyRequest) (*proof.Report, error) {
 	var res proof.Report
-	if err := c.call(ctx, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly}, &res); err != nil {
+	if err := c.call(ctx, verifyTimeout, cmdVerify, req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil

@@ -58,6 +58,9 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if err != nil || len(res.Responses) != 1 || res.Responses[0].PrimaryKeys[testKey] != 1 || res.Responses[0].NumNodes != 1 {
 		t.Fatal(res, err)
 	}
+	if remote, err := c.VerifyDatacenter(ctx, "dc2"); err != nil || remote.Datacenter != "dc2" {
+		t.Errorf("VerifyDatacenter: %+v, %v", remote, err)
+	}
 	proved, err := c.VerifyEncryption(ctx, true)
 	if err != nil || !proved.Strict || len(proved.Members) != 1 || !slices.Equal(proved.Members[0].Checks, []proof.Check{{Probe: proof.HTTP, Saw: "closed", OK: true}}) {
 		t.Fatal(proved, err)

@@ -196,7 +196,10 @@ func encryption(ctx context.Context, c *session, h *requestHeader, req *encrypti
 	return res, nil
 }
 
-func verifyEncryption(ctx context.Context, c *session, _ *requestHeader, req *verifyRequest) (any, error) {
+func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {
+	if req.Datacenter != "" {
+		return c.s.backend.VerifyDatacenter(ctx, wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}})
+	}
 	report, err := c.s.backend.VerifyEncryption(ctx, req.LANOnly)
 	if err != nil {
 		return nil, err

@@ -116,6 +116,10 @@ func (f *fakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, se
 	return &wire.EncryptionStatus{Rows: []wire.EncryptionRow{row}}, nil
 }
 
+func (f *fakeAgent) VerifyDatacenter(_ context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {
+	return &proof.Report{Datacenter: req.Datacenter}, nil
+}
+
 func (f *fakeAgent) VerifyEncryption(_ context.Context, lanOnly bool) (*proof.Report, error) {
 	f.called(fmt.Sprintf("verify %t", lanOnly))
 	return &proof.Report{Node: "node-a", Strict: true, Members: []proof.Member{{Name: "b", Checks: []proof.Check{{Probe: proof.HTTP, Saw: "closed", OK: true}}}}}, nil

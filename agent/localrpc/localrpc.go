@@ -70,6 +70,8 @@ type Backend interface {
 	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption probes what the ports of every live member accept.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
+	// VerifyDatacenter has a server of a datacenter do that.
+	VerifyDatacenter(ctx context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error)
 	// FireEvent sends ev to a datacenter and sets its ID. dc is "" for the agent's own
 	// datacenter.
 	FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error

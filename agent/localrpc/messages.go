@@ -289,4 +289,7 @@ type encryptionRequest struct {
 	Self       bool
 }
 
-type verifyRequest struct{ LANOnly bool }
+type verifyRequest struct {
+	LANOnly    bool
+	Datacenter string `codec:",omitempty"` // a server of this datacenter tests, and not the agent
+}

@@ -191,6 +191,8 @@ type EncryptionReport struct {
 	Thresholds *EncryptionThresholds `codec:"e,omitempty" json:",omitempty"`
 	// FIPS names the cryptographic module and its mode. It is "" if FIPS 140-3 mode is off.
 	FIPS string `codec:"f,omitempty" json:",omitempty"`
+	// Inventory is nil in an answer to a gossip query.
+	Inventory *EncryptionInventory `codec:"inventory,omitempty" json:",omitempty"`
 	// Cut is true if lists were shortened to make the report fit.
 	Cut bool `codec:"z,omitempty"`
 }

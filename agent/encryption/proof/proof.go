@@ -47,6 +47,24 @@ type Member struct {
 	Strict           bool
 	Why              []string `json:",omitempty"` // why the member is not strict
 	Checks           []Check  `json:",omitempty"`
+	// RPC and HTTPS are nil if no handshake with that port has succeeded.
+	RPC, HTTPS *Handshake `json:",omitempty"`
+	// Inventory is what the member has stated, or nil. The check Settings says whether it has proved who it is.
+	Inventory *wire.EncryptionInventory `json:",omitempty"`
+}
+
+// Handshake is what a TLS port has negotiated with the agent that tested it.
+type Handshake struct {
+	Version, CipherSuite, KeyExchange string
+	RequiresCert                      bool // it has refused a caller without a certificate
+	Certificate                       wire.CertificateDescription
+}
+
+func handshakeOf(r *rpc.ProbeResult) *Handshake {
+	if r == nil || !r.AcceptsTLS || r.Curve == "" {
+		return nil
+	}
+	return &Handshake{r.Version, r.CipherSuite, r.Curve, r.RequiresCert, wire.CertificateDescription(r.Leaf)}
 }
 
 // Check is the result of one probe.
@@ -55,6 +73,23 @@ type Check struct {
 	Saw   string // a word or two
 	OK    bool   // a strict member would do the same
 	Why   string `json:",omitempty"` // why OK is false; "" if another check has the reason
+}
+
+// SawPlaintext returns whether the member has accepted or sent plaintext in this probe, where other machines can reach it.
+func (c Check) SawPlaintext() bool {
+	switch c.Probe {
+	case GossipPlain, RPCPlain:
+		return strings.Contains(c.Saw, accepted)
+	case GossipKey:
+		return strings.Contains(c.Saw, answeredPlain)
+	}
+	return c.Saw == open || c.Saw == plainHTTP
+}
+
+// Disproves returns whether the check shows that the member is not strict. Other checks that fail leave that open: the
+// network, or the agent that tested, may be the reason.
+func (c Check) Disproves() bool {
+	return !c.OK && (c.SawPlaintext() || c.Saw == notStrict || strings.Contains(c.Saw, accepted) || c.Probe == RPCTLS && c.Why != "")
 }
 
 // The names of the probes, in the order in which they appear in Member.Checks.
@@ -81,6 +116,8 @@ const (
 	unreachable = "unreachable"
 	notGossip   = "not gossip"
 	closed      = "closed"
+	open        = "open"
+	plainHTTP   = "plain HTTP"
 	strict      = "strict"
 	notStrict   = "not strict"
 	notProven   = "not proven"
@@ -94,6 +131,8 @@ type evidence struct {
 	// One result for each port that may serve plain HTTP or HTTPS.
 	http, https []*rpc.ProbeResult
 	selfReport  *selfReport
+	// apiHandshake is also set if this agent cannot judge the certificate.
+	apiHandshake *Handshake
 }
 
 // selfReport is what a member reports about its own settings, or why it did not report
@@ -119,7 +158,11 @@ func (m *Member) judge(s evidence) {
 	}
 	if s.selfReport != nil {
 		m.Checks = append(m.Checks, judgeSettings(*s.selfReport))
+		if len(s.selfReport.reports) > 0 {
+			m.Inventory = s.selfReport.reports[0].Inventory
+		}
 	}
+	m.RPC, m.HTTPS = handshakeOf(s.rpc), s.apiHandshake
 	m.Strict = len(m.Checks) > 0
 	for _, c := range m.Checks {
 		m.Strict = m.Strict && c.OK
@@ -372,7 +415,7 @@ func judgeHTTP(r rpc.ProbeResult) Check {
 	case loopback(r.Addr):
 		c.Saw = "open, on loopback"
 	default:
-		c = Check{Probe: HTTP, Saw: "open", Why: "plain HTTP is open to the network at " + r.Addr}
+		c = Check{Probe: HTTP, Saw: open, Why: "plain HTTP is open to the network at " + r.Addr}
 	}
 	return c
 }
@@ -384,7 +427,7 @@ func judgeHTTPS(r rpc.ProbeResult) Check {
 	case r.Behind == rpc.BehindNobody:
 		return Check{Probe: HTTPS, Saw: closed, OK: true}
 	case r.Behind == rpc.BehindHTTP && !loopback(r.Addr):
-		return Check{Probe: HTTPS, Saw: "plain HTTP", Why: "plain HTTP is open to the network at " + r.Addr}
+		return Check{Probe: HTTPS, Saw: plainHTTP, Why: "plain HTTP is open to the network at " + r.Addr}
 	case r.Behind != rpc.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
 	case !r.CertificateOK:

@@ -59,7 +59,7 @@ func verified() *rpc.ProbeResult {
 // reason. The other checks still pass.
 func TestJudge(t *testing.T) {
 	t.Parallel()
-	all := evidence{strictGossip(), strictRPC(), []*rpc.ProbeResult{behind("10.0.0.1:8500", rpc.BehindNobody)}, []*rpc.ProbeResult{verified()}, nil}
+	all := evidence{strictGossip(), strictRPC(), []*rpc.ProbeResult{behind("10.0.0.1:8500", rpc.BehindNobody)}, []*rpc.ProbeResult{verified()}, nil, nil}
 	for _, row := range []struct {
 		name   string
 		change func(*evidence)
@@ -113,7 +113,7 @@ func TestJudge(t *testing.T) {
 		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpc.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			s := evidence{new(gossip.ProbeResult), new(rpc.ProbeResult), []*rpc.ProbeResult{{}}, []*rpc.ProbeResult{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}}
+			s := evidence{new(gossip.ProbeResult), new(rpc.ProbeResult), []*rpc.ProbeResult{{}}, []*rpc.ProbeResult{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}
 			*s.gossip, *s.rpc, *s.http[0], *s.https[0] = *all.gossip, *all.rpc, *all.http[0], *all.https[0]
 			row.change(&s)
 			m := Member{}

@@ -55,7 +55,8 @@ type Config struct {
 	Apart []string
 	// Says returns what a member reports about its own encryption. The member must have
 	// shown its certificate to whoever received the report. There are several reports if
-	// it is not clear which one is the member's. If Says is nil, no member is strict.
+	// it is not clear which one is the member's. Reports that come with an error are only
+	// used for their inventory. If Says is nil, no member is strict.
 	Says func(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	// Probe probes a TCP port. Nil means rpc.Probe.
 	Probe func(context.Context, rpc.ProbeConfig) rpc.ProbeResult
@@ -99,7 +100,7 @@ func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 	if cfg.Areas != nil && !lanOnly {
 		for _, gm := range cfg.Areas() {
 			m := memberOf(gm, gossip.Area)
-			probed := slices.ContainsFunc(jobs, func(j *job) bool { return j.m.node() == m.node() })
+			probed := slices.ContainsFunc(jobs, func(j *job) bool { return j.m.Node() == m.Node() })
 			if gm.Status != serf.StatusLeft && !probed {
 				jobs = append(jobs, &job{nil, gm, m})
 			}
@@ -198,6 +199,7 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	}
 	wg.Wait()
 	for i, r := range api {
+		s.apiHandshake = cmp.Or(s.apiHandshake, handshakeOf(r))
 		switch {
 		case ports[i] == cfg.HTTPSPort, r.Behind == rpc.BehindHTTPS && cfg.judgesHTTPS():
 			s.https = append(s.https, r)
@@ -248,12 +250,12 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 		case m.Status != serf.StatusAlive.String():
 			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
 		default:
-			live[m.node()] = true
+			live[m.Node()] = true
 			switch {
 			case m.Unproven():
-				unproven[m.node()] = true
+				unproven[m.Node()] = true
 			case !m.Strict:
-				bad[m.node()] = true
+				bad[m.Node()] = true
 			}
 		}
 	}
@@ -304,8 +306,8 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	}
 }
 
-// node returns a name that is the same for a member in both pools.
-func (m Member) node() string {
+// Node returns a name that is the same for a member in both pools.
+func (m Member) Node() string {
 	if m.Pool == gossip.LAN.String() {
 		return m.Name + "." + m.Datacenter
 	}

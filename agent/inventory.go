@@ -1,0 +1,61 @@
+package agent
+
+import (
+	"lictor/gossip"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+	"lictor/version"
+)
+
+// maxInventoryCAs keeps an inventory within the size of a request, even if ca_path has all CAs of the system.
+const maxInventoryCAs = 16
+
+// inventory lists this agent's keys, certificates and listeners.
+func (a *Agent) inventory() *wire.EncryptionInventory {
+	inv := &wire.EncryptionInventory{Module: version.Crypto().String(), KeyBits: map[string]int{}, Listeners: a.apiListeners()}
+	for _, pool := range []*gossip.Pool{a.lan, a.wan} {
+		if pool != nil {
+			pool.AddKeyBits(inv.KeyBits)
+		}
+	}
+	describe := func(list []tlsutil.Description) (out []wire.CertificateDescription) {
+		inv.Cut = inv.Cut || len(list) > maxInventoryCAs
+		for _, d := range list[:min(len(list), maxInventoryCAs)] {
+			out = append(out, wire.CertificateDescription(d))
+		}
+		return out
+	}
+	protocol := func(https bool) wire.TLSInventory {
+		t := a.tls.Inventory(https)
+		return wire.TLSInventory{Chain: describe(t.Chain), CAs: describe(t.CAs), MinVersion: t.MinVersion, CipherSuites: t.CipherSuites, KeyExchanges: t.KeyExchanges}
+	}
+	inv.RPC = protocol(false)
+	if len(a.listeners.ofKind(listenHTTPS)) > 0 {
+		inv.HTTPS = protocol(true)
+	}
+	for _, l := range a.dns.listeners {
+		addr := l.Addr().String()
+		inv.Listeners = append(inv.Listeners, wire.EncryptionListener{Kind: "dns", Addr: addr, Local: isLocal(addr)})
+	}
+	hasKey := !a.cfg.Load().HTTP.RPCAuthKey.Empty()
+	for _, addr := range a.listeners.addrs(listenLocalRPC) {
+		inv.Listeners = append(inv.Listeners, wire.EncryptionListener{Kind: "local", Addr: addr, Local: isLocal(addr), VerifyIncoming: hasKey})
+	}
+	if a.server == nil {
+		return inv
+	}
+	if root, err := a.server.parts.Security.Certificates.Signer(); err == nil {
+		inv.ClusterID = root.ExternalTrustDomain
+		if certs, err := tlsutil.ParseCertificates([]byte(root.RootCert)); err == nil {
+			inv.ClusterSigner = new(wire.CertificateDescription(tlsutil.Describe(certs[0], certs[0])))
+		}
+	}
+	return inv
+}
+
+// ownRow describes this agent, with its inventory.
+func (a *Agent) ownRow() wire.EncryptionRow {
+	row := a.gatherer.Own()
+	row.Report.Inventory = a.inventory()
+	return row
+}

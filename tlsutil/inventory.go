@@ -1,0 +1,85 @@
+package tlsutil
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Description has the public facts of a certificate.
+type Description struct {
+	Subject, Issuer     string
+	Fingerprint         string // SHA-256 of the certificate, as in Inspect
+	KeyID               string // identifies its public key, as in Trust
+	SignerID            string // KeyID of the CA that has signed it; "" if unknown
+	Key, Signature      string // algorithms
+	NotBefore, NotAfter time.Time
+	Issued              bool // by the servers of the cluster; the agent renews it
+}
+
+// Describe describes a certificate. It looks for its signer among cas.
+func Describe(cert *x509.Certificate, cas ...*x509.Certificate) Description {
+	sum := sha256.Sum256(cert.Raw)
+	d := Description{
+		Subject: clipText(cert.Subject.String()), Issuer: clipText(cert.Issuer.String()), Fingerprint: hex.EncodeToString(sum[:]),
+		KeyID: caFingerprint(cert), Key: keyType(cert.PublicKey), Signature: cert.SignatureAlgorithm.String(),
+		NotBefore: cert.NotBefore.UTC(), NotAfter: cert.NotAfter.UTC(), Issued: isIssued(cert),
+	}
+	for _, ca := range cas {
+		if slices.Equal(cert.RawIssuer, ca.RawSubject) && cert.CheckSignatureFrom(ca) == nil {
+			d.SignerID = caFingerprint(ca)
+			break
+		}
+	}
+	return d
+}
+
+// Inventory lists what one protocol uses and permits.
+type Inventory struct {
+	Chain        []Description // our certificate, and the intermediate ones that follow it
+	CAs          []Description // that are trusted, those of other datacenters included
+	MinVersion   string
+	CipherSuites []string // nil means Go's default
+	KeyExchanges []string // nil means Go's default
+}
+
+// Inventory returns the present inventory of HTTPS or of internal RPC.
+func (c *Configurator) Inventory(https bool) Inventory {
+	st := c.state.Load()
+	m, cas := st.https, st.https.cas
+	if !https {
+		m, cas = st.rpc, slices.Concat(st.rpc.cas, st.callers.cas)
+		for _, dc := range slices.Sorted(maps.Keys(st.datacenters)) {
+			cas = append(cas, st.datacenters[dc].cas...)
+		}
+	}
+	inv := Inventory{MinVersion: tls.VersionName(m.settings.MinVersion)}
+	for _, id := range m.suites {
+		inv.CipherSuites = append(inv.CipherSuites, tls.CipherSuiteName(id))
+	}
+	for _, id := range m.keyExchanges {
+		inv.KeyExchanges = append(inv.KeyExchanges, id.String())
+	}
+	for i, ca := range cas {
+		if !slices.ContainsFunc(cas[:i], ca.Equal) {
+			inv.CAs = append(inv.CAs, Describe(ca, ca))
+		}
+	}
+	if m.cert == nil {
+		return inv
+	}
+	var chain []*x509.Certificate
+	for _, raw := range m.cert.Certificate {
+		if cert, err := x509.ParseCertificate(raw); err == nil {
+			chain = append(chain, cert)
+		}
+	}
+	for _, cert := range chain {
+		inv.Chain = append(inv.Chain, Describe(cert, slices.Concat(cas, m.issuers, chain)...))
+	}
+	return inv
+}
