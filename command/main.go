@@ -139,7 +139,7 @@ func commands(env *environment) map[string]cli.CommandFactory {
 		autopilotGetConfigCommand, autopilotSetConfigCommand, autopilotStateCommand, usageInstancesCommand,
 		areaCreateCommand, areaDeleteCommand, areaJoinCommand, areaListCommand, areaMembersCommand, areaUpdateCommand,
 		snapshotSaveCommand, snapshotRestoreCommand, snapshotInspectCommand, snapshotDecodeCommand,
-		secureCommand, takeoverCommand, evictCommand, encryptionVerifyCommand, encryptionKitCommand,
+		secureCommand, takeoverCommand, evictCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
 		authorityStatusCommand, authorityCreateCommand, authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
 		loginCommand, logoutCommand,

@@ -59,7 +59,7 @@ func tlsCertInspectCommand() *command {
 						status = 1
 						continue
 					}
-					in.ui.Output(report(file, r, now))
+					in.ui.Output(inspectText(file, r, now))
 					if *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
 						in.ui.Error(cleanText(fmt.Sprintf("%s: expires within %s: %s", file, plural.Count(*days, "day"), r.FirstToExpire)))
 						status = 1
@@ -71,8 +71,8 @@ func tlsCertInspectCommand() *command {
 	}
 }
 
-// report returns the text that inspect prints for a file.
-func report(file string, r *tlsutil.Report, now time.Time) string {
+// inspectText returns the text that inspect prints for a file.
+func inspectText(file string, r *tlsutil.Report, now time.Time) string {
 	left := r.Left(now)
 	validity := plural.Count(int(left.Hours()/hoursPerDay), "day")
 	if left < 0 {

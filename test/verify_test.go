@@ -161,6 +161,7 @@ func TestEncryptionVerify(t *testing.T) {
 	wantMatch(t, "the verdict", text, `Not strict: 1 of 3 live members: c2\.dc1\.`)
 	wantMatch(t, "the reason", text, `c2 LAN it accepts plaintext gossip over UDP and TCP`)
 	others(r, "c2")
+	checkReport(t, c, s1)
 	must(t, c.WaitMembers())
 
 	// The server goes back a step on RPC, by a reload.
@@ -197,6 +198,30 @@ func TestEncryptionVerify(t *testing.T) {
 	if m := entry(r, "c2"); len(m.Checks) > 0 || m.Strict {
 		t.Errorf("a dead member: %+v", m)
 	}
+}
+
+// checkReport checks that the facts of real agents reach the report. c2 accepts plaintext gossip, and c1 has no HTTPS.
+func checkReport(t *testing.T, c *harness.Cluster, from *harness.Agent) {
+	t.Helper()
+	want := []string{
+		"1 of 3 members is not strict: c2.dc1.", "**c2.dc1:** LAN gossip is sent encrypted, but plaintext is accepted too.",
+		"**Protocol:** TLS 1.3", "X25519MLKEM768", "| HTTPS | off | c1.dc1 |", "| DNS | plaintext within the machine | all 3 members |",
+	}
+	poll(t, "a report with the facts of every member", func() error {
+		r, err := from.CLI(c.Dir, "encryption", "report")
+		must(t, err)
+		if r.Code != 0 || strings.Contains(r.Stdout, harness.GossipKey) {
+			t.Fatalf("exit %d, or the gossip key is in the report:\n%s%s", r.Code, r.Stdout, r.Stderr)
+		}
+		for _, text := range want {
+			if !strings.Contains(r.Stdout, text) {
+				return fmt.Errorf("no %q in:\n%s", text, r.Stdout)
+			}
+		}
+		wantMatch(t, "the certificates", r.Stdout, `(?m)^\| c1\.dc1 \|.* RPC \|.* [0-9a-f]{64} \| stated \|$`)
+		wantMatch(t, "the certificates", r.Stdout, `(?m)^\| s1\.dc1 \|.* [0-9a-f]{64} \| tested \|$`)
+		return nil
+	})
 }
 
 // echo sends what it gets back, until the end of the test.

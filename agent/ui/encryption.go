@@ -2,13 +2,16 @@ package ui
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
+	"lictor/agent/encryption/report"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -202,6 +205,41 @@ func refusals(rows []wire.EncryptionRow) []refusal {
 		out = append(out, *r)
 	}
 	return out
+}
+
+// testEncryption answers the forms of the page Encryption.
+func (u *UI) testEncryption(v *visit, rest string) (string, error) {
+	if rest == "report" {
+		return "", u.downloadReport(v)
+	}
+	return u.prove(v, rest)
+}
+
+// reportFormats has the formats of the report, by the extension of the file.
+var reportFormats = map[string]func(*report.Report) ([]byte, error){"html": (*report.Report).HTML, "md": (*report.Report).Markdown, "json": (*report.Report).JSON}
+
+// downloadReport makes the document of "lictor encryption report". If the visitor may not run the tests, it says so.
+func (u *UI) downloadReport(v *visit) error {
+	extension := v.r.PostForm.Get("format")
+	write := reportFormats[extension]
+	if write == nil {
+		return failure{http.StatusBadRequest, "The format of the report must be html, md or json."}
+	}
+	v.dc = "" // it covers all datacenters
+	var status wire.EncryptionStatus
+	if err := v.get("/v1/operator/encryption", nil, &status); err != nil {
+		return err
+	}
+	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status, Verify: func(dc string) (p *proof.Report, err error) {
+		if err := v.mayWrite(); err != nil {
+			return nil, errors.New("the visitor of the web page had not logged in, and was not on the agent's machine")
+		}
+		p = &proof.Report{}
+		return p, v.call(http.MethodPut, "/v1/operator/encryption/verify", url.Values{"dc": {dc}}, "", p)
+	}}, time.Now())
+	text, err := write(r)
+	v.once = download{name: "encryption-report-" + r.Time.Format(time.DateOnly) + "." + extension, data: text}
+	return err
 }
 
 // prove tests the ports of all agents, as "lictor encryption verify" does.

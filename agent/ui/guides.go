@@ -49,7 +49,7 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 		return nil, failure{http.StatusNotFound, "There is no such guide."}
 	}
 	if ext := path.Ext(file); ext != ".md" {
-		return download{types[ext], source}, nil
+		return download{contentType: types[ext], data: source}, nil
 	}
 	// goldmark leaves out HTML that is in the source.
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))

@@ -80,7 +80,7 @@ func New(cfg Config) (*UI, error) {
 		{name: "nodes", title: "Nodes", load: u.nodes, news: nodesNews, every: 10 * time.Second, guide: "web-pages.md"},
 		{name: "cluster", title: "Cluster", load: u.cluster, news: nodesNews, every: 10 * time.Second, guide: "servers.md"},
 		{name: "keys", title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second, guide: "web-pages.md"},
-		{name: "encryption", title: "Encryption", load: u.encryption, act: u.prove, every: 5 * time.Second, guide: "encryption.md"},
+		{name: "encryption", title: "Encryption", load: u.encryption, act: u.testEncryption, every: 5 * time.Second, guide: "encryption.md"},
 		{name: "access", title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{name: "docs", title: "Guides", load: u.guides},
 	}
@@ -296,16 +296,23 @@ func (u *UI) load(v *visit, p *page, rest string) (s shown, err error) {
 type download struct {
 	contentType string
 	data        []byte
+	name        string // of the file; "" leaves it to the browser
+}
+
+func (d download) send(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", cmp.Or(d.contentType, "application/octet-stream"))
+	if d.name != "" {
+		w.Header().Set("Content-Disposition", `attachment; filename="`+d.name+`"`)
+	} else if d.contentType == "" {
+		w.Header().Set("Content-Disposition", "attachment")
+	}
+	w.Write(d.data)
 }
 
 func (u *UI) show(w http.ResponseWriter, v *visit, p *page, rest string) {
 	s, err := u.load(v, p, rest)
 	if d, ok := s.Content.(download); ok {
-		w.Header().Set("Content-Type", cmp.Or(d.contentType, "application/octet-stream"))
-		if d.contentType == "" {
-			w.Header().Set("Content-Disposition", "attachment")
-		}
-		w.Write(d.data)
+		d.send(w)
 		return
 	}
 	u.write(w, s, statusOf(err))
@@ -369,6 +376,10 @@ func (u *UI) do(w http.ResponseWriter, v *visit, p *page, rest string) {
 	to, err := p.act(v, rest)
 	if err != nil {
 		u.fail(w, v, p, err)
+		return
+	}
+	if d, ok := v.once.(download); ok {
+		d.send(w)
 		return
 	}
 	if v.once != nil {

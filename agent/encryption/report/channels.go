@@ -1,0 +1,365 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"lictor/agent/encryption/proof"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Channel is one kind of traffic.
+type Channel struct {
+	Name, Purpose string
+	Uses          []Use // the worst first
+}
+
+// Use says how some members use a channel.
+type Use struct {
+	Properties
+	Members []string
+}
+
+// Properties are those of a channel at one member. Texts are "" if they do not apply, or are unknown.
+type Properties struct {
+	Protection     Protection
+	Detail         string `json:",omitempty"`
+	Protocol       string `json:",omitempty"`
+	CipherSuite    string `json:",omitempty"`
+	KeyExchange    string `json:",omitempty"`
+	Permitted      string `json:",omitempty"` // what the settings permit for TLS
+	Authentication string `json:",omitempty"`
+	Tested         string `json:",omitempty"` // what a test has shown
+	Stated         string `json:",omitempty"` // where the rest is from
+}
+
+// Protection says how well a channel is protected.
+type Protection string
+
+// The kinds of protection.
+const (
+	Plaintext      Protection = "plaintext"
+	Partly         Protection = "partly encrypted"
+	Unknown        Protection = "unknown"
+	PlaintextLocal Protection = "plaintext within the machine"
+	Encrypted      Protection = "encrypted"
+	Off            Protection = "off"
+)
+
+// protections has the worst first.
+var protections = []Protection{Plaintext, Partly, Unknown, PlaintextLocal, Encrypted, Off}
+
+// members returns the members that have this protection.
+func (c *Channel) members(p Protection) (names []string) {
+	for _, u := range c.Uses {
+		if u.Protection == p {
+			names = append(names, u.Members...)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// channels lists the kinds of traffic. A function returns the zero value for an agent that has no such channel.
+var channels = []struct {
+	name, purpose string
+	properties    func(*agent) Properties
+}{
+	{"LAN gossip", "The agents of one datacenter tell each other who is a member and who is alive, and pass on events. UDP and TCP, port 8301 by default.", lanGossip},
+	{"WAN gossip", "The same between the servers of all datacenters. UDP and TCP, port 8302 by default.", wanGossip},
+	{"Area gossip", "The same between the servers of two datacenters that a network area links. It uses the port of RPC.", areaGossip},
+	{"RPC", "Agents call servers, and servers copy the cluster's data to each other. It carries all stored data and access tokens. TCP, port 8300 of servers by default.", rpcTraffic},
+	{"HTTPS", "Programs and people use the API and the web pages of an agent, over TLS. TCP, usually port 8501.", httpsAPI},
+	{"HTTP", "The same API and web pages without TLS. It carries stored data and access tokens. TCP, port 8500 by default.", httpAPI},
+	{"DNS", "Programs look up the addresses of machines and services. UDP and TCP, port 8600 by default.", dnsPort},
+	{"Local port", "The command line controls the agent, and can read its gossip keys. TCP port 8400 by default, or a unix socket.", localPort},
+}
+
+func (r *Report) listChannels(agents []*agent) {
+	for _, kind := range channels {
+		c := Channel{Name: kind.name, Purpose: kind.purpose}
+		for _, a := range agents {
+			p := kind.properties(a)
+			if p.Protection == "" {
+				continue
+			}
+			if p.Protection == Unknown || p.Protection == Off {
+				p = Properties{Protection: p.Protection}
+			} else {
+				p.Stated = a.stated()
+			}
+			i := slices.IndexFunc(c.Uses, func(u Use) bool { return u.Properties == p })
+			if i < 0 {
+				i, c.Uses = len(c.Uses), append(c.Uses, Use{Properties: p})
+			}
+			c.Uses[i].Members = append(c.Uses[i].Members, a.name)
+		}
+		slices.SortStableFunc(c.Uses, func(a, b Use) int {
+			return cmp.Or(slices.Index(protections, a.Protection)-slices.Index(protections, b.Protection), len(a.Members)-len(b.Members))
+		})
+		if len(c.Uses) > 0 {
+			r.Channels = append(r.Channels, c)
+		}
+	}
+}
+
+// listPlaintext lists what crosses the network in plaintext first.
+func (r *Report) listPlaintext() {
+	for _, p := range []Protection{Plaintext, Partly, PlaintextLocal} {
+		for _, c := range r.Channels {
+			for _, u := range c.Uses {
+				for _, name := range u.Members {
+					if u.Protection == p {
+						note(&r.Plaintext, c.Name+" "+u.Detail, name)
+					}
+				}
+			}
+		}
+	}
+}
+
+// Details of channels that are not encrypted. They follow the name of the channel.
+const (
+	notEncrypted = "is not encrypted: whoever is on the network path can read and change it"
+	sendsPlain   = "can be encrypted, but is sent in plaintext"
+	acceptsPlain = "is sent encrypted, but plaintext is accepted too"
+	nobody       = "nobody proves an identity"
+)
+
+func lanGossip(a *agent) Properties {
+	return gossipPool(a, lan, a.Gossip, a.RefusesGossip, cmp.Or(a.Key, a.testKey))
+}
+
+func wanGossip(a *agent) Properties {
+	if !a.Server || a.Report != nil && a.Report.WAN == nil {
+		return Properties{}
+	}
+	return gossipPool(a, wan, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN)
+}
+
+func gossipPool(a *agent, pool, stated string, refuses bool, key string) Properties {
+	posture := tlsutil.ParsePosture(stated)
+	plain, keyed := a.check(proof.GossipPlain, pool), a.check(proof.GossipKey, pool)
+	p := Properties{
+		Protection: Encrypted, Protocol: "Serf (memberlist), each message encrypted by itself", CipherSuite: "AES-GCM, length of the key unknown",
+		KeyExchange: "none: the members share a key", Authentication: "the key proves that the sender is a member, but not which one",
+	}
+	if bits := a.keyBits[key]; bits > 0 {
+		p.CipherSuite = fmt.Sprintf("AES-%d-GCM", bits)
+	}
+	var tested []string
+	if keyed.OK {
+		tested = append(tested, "it answered a message with the key, encrypted")
+	}
+	if plain.OK {
+		tested = append(tested, "it refused plaintext")
+	} else if plain.SawPlaintext() {
+		tested = append(tested, "it accepted plaintext")
+	}
+	p.Tested = strings.Join(tested, "; ")
+	accepts := plain.SawPlaintext() || posture != tlsutil.Unknown && !refuses
+	switch {
+	case posture == tlsutil.Plain:
+		return Properties{Protection: Plaintext, Detail: notEncrypted, Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
+	case posture == tlsutil.Ready || keyed.SawPlaintext():
+		p.Protection, p.Detail = Plaintext, sendsPlain
+	case posture == tlsutil.Unknown && !keyed.OK && accepts:
+		return Properties{Protection: Plaintext, Detail: "is accepted in plaintext; how it is sent is unknown", Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
+	case accepts:
+		p.Protection, p.Detail = Partly, acceptsPlain
+	case posture == tlsutil.Unknown && !(keyed.OK && plain.OK):
+		p.Protection = Unknown
+	}
+	if accepts {
+		p.Authentication = "a sender of plaintext proves nothing"
+	}
+	return p
+}
+
+func areaGossip(a *agent) Properties {
+	switch {
+	case a.Report == nil || len(a.Report.Areas) == 0:
+		return Properties{}
+	case slices.ContainsFunc(a.Report.Areas, func(area wire.EncryptionArea) bool { return !area.TLS }):
+		return Properties{Protection: Plaintext, Detail: "is sent in plaintext", Protocol: "Serf (memberlist)"}
+	}
+	p := rpcTraffic(a)
+	if p.Protection == Plaintext {
+		p.Protection, p.Detail = Partly, acceptsPlain
+	}
+	return p
+}
+
+func rpcTraffic(a *agent) Properties {
+	posture := tlsutil.ParsePosture(a.RPC)
+	plain, noCert := a.check(proof.RPCPlain, pools...), a.check(proof.RPCNoCert, pools...)
+	handshake, _ := a.handshakes()
+	var inventory wire.TLSInventory
+	if a.inventory != nil {
+		inventory = a.inventory.RPC
+	}
+	p := overTLS(handshake, inventory)
+	if !a.Server {
+		p.Detail = "has no port on a client agent, which only calls servers"
+	}
+	if plain.OK {
+		p.Tested = joinTexts("; ", p.Tested, "it refused plaintext")
+	} else if plain.SawPlaintext() {
+		p.Tested = joinTexts("; ", p.Tested, "it accepted plaintext")
+	}
+	accepts := a.Server && (plain.SawPlaintext() || posture != tlsutil.Unknown && !a.RefusesRPC)
+	var proves []string
+	switch {
+	case !a.Server && a.Certificate != "":
+		proves = append(proves, "it shows a certificate to servers that ask for one")
+	case !a.Server:
+		proves = append(proves, "it has no certificate to show")
+	case accepts || noCert.Disproves():
+		proves = append(proves, "callers need no certificate")
+	case noCert.OK || a.RefusesRPC:
+		proves = append(proves, "it shows a certificate, and requires one of callers (mutual TLS)")
+	}
+	switch {
+	case posture >= tlsutil.Sending && a.VerifyServerHostname:
+		proves = append(proves, "it verifies the certificate and the name of each server that it calls")
+	case posture >= tlsutil.Sending:
+		proves = append(proves, "it verifies the certificate of each server that it calls, but not the name")
+	case posture == tlsutil.Unknown:
+		proves = append(proves, "whether it verifies the servers that it calls is unknown")
+	}
+	p.Authentication = strings.Join(proves, "; ")
+	switch {
+	case posture == tlsutil.Plain:
+		return Properties{Protection: Plaintext, Detail: notEncrypted, Authentication: nobody, Tested: p.Tested}
+	case posture == tlsutil.Ready:
+		p.Protection, p.Detail = Plaintext, sendsPlain+", except to servers that refuse that"
+	case posture == tlsutil.Unknown && accepts && handshake == nil:
+		return Properties{Protection: Plaintext, Detail: "is accepted in plaintext; how it is sent is unknown", Authentication: p.Authentication, Tested: p.Tested}
+	case posture == tlsutil.Unknown && accepts:
+		p.Protection, p.Detail = Partly, "is accepted in plaintext and over TLS; how it is sent is unknown"
+	case accepts:
+		p.Protection, p.Detail = Partly, acceptsPlain
+	case posture == tlsutil.Unknown && plain.OK && handshake != nil:
+		p.Detail = "is accepted only over TLS; how it is sent is unknown"
+	case posture == tlsutil.Unknown:
+		p.Protection = Unknown
+	}
+	return p
+}
+
+// overTLS returns the properties of an encrypted channel. h is nil if it was not tested.
+func overTLS(h *proof.Handshake, t wire.TLSInventory) Properties {
+	const notSeen = "not observed"
+	p := Properties{Protection: Encrypted, Protocol: "TLS, version " + notSeen, CipherSuite: notSeen, KeyExchange: notSeen}
+	if h != nil {
+		p.Protocol, p.CipherSuite, p.KeyExchange = h.Version, h.CipherSuite, h.KeyExchange
+		p.Tested = "protocol, cipher suite and key exchange are those that a test connection negotiated"
+		if strings.Contains(h.KeyExchange, "MLKEM") {
+			p.KeyExchange += " (post-quantum hybrid)"
+		} else if strings.HasPrefix(h.CipherSuite, "TLS_RSA_") {
+			p.KeyExchange = "RSA"
+		}
+	}
+	if t.MinVersion != "" {
+		suites, exchanges := "the default cipher suites of Go", "the default key exchanges of Go"
+		if len(t.CipherSuites) > 0 {
+			suites = "below TLS 1.3, the cipher suites " + strings.Join(t.CipherSuites, ", ")
+		}
+		if len(t.KeyExchanges) > 0 {
+			exchanges = "the key exchanges " + strings.Join(t.KeyExchanges, ", ")
+		}
+		p.Permitted = t.MinVersion + " or newer; " + suites + "; " + exchanges
+	}
+	return p
+}
+
+// listeners returns the listeners of a kind, and whether the list is known to be complete.
+func (a *agent) listeners(kind string) (list []wire.EncryptionListener, known bool) {
+	switch {
+	case a.inventory != nil:
+		list, known = a.inventory.Listeners, true
+	case a.Report != nil && (kind == "http" || kind == "https"):
+		list, known = a.Report.API, !a.Report.Cut
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(l wire.EncryptionListener) bool { return l.Kind != kind }), known
+}
+
+func httpsAPI(a *agent) Properties {
+	list, known := a.listeners("https")
+	_, handshake := a.handshakes()
+	switch {
+	case handshake == nil && len(list) == 0 && known:
+		return Properties{Protection: Off}
+	case handshake == nil && len(list) == 0:
+		return Properties{Protection: Unknown}
+	}
+	var inventory wire.TLSInventory
+	if a.inventory != nil {
+		inventory = a.inventory.HTTPS
+	}
+	p := overTLS(handshake, inventory)
+	if handshake == nil && !slices.ContainsFunc(list, func(l wire.EncryptionListener) bool { return !l.Local }) {
+		p.Detail = "listens only to its own machine, where the tests do not reach it"
+	}
+	p.Authentication = "it shows a certificate; callers need none"
+	if handshake != nil && handshake.RequiresCert || handshake == nil && list[0].VerifyIncoming {
+		p.Authentication = "it shows a certificate, and requires one of callers (mutual TLS)"
+	}
+	return p
+}
+
+func httpAPI(a *agent) Properties {
+	p := plainPort(a, "http", "HTTP", "the agent proves nothing; callers show a token if access control is on")
+	seen := a.check(proof.HTTP, lan).SawPlaintext() || a.check(proof.HTTPS, lan).SawPlaintext()
+	if (seen || a.PlainAPI) && p.Protection != Plaintext {
+		p = Properties{Protection: Plaintext, Detail: "is not encrypted, and other machines can reach it", Protocol: "HTTP"}
+	}
+	if seen {
+		p.Tested = "it answered in plaintext at its address in the network"
+	}
+	return p
+}
+
+func dnsPort(a *agent) Properties {
+	return plainPort(a, "dns", "DNS, without TLS and without signatures", nobody)
+}
+
+func localPort(a *agent) Properties {
+	proves := "the operating system names the caller's user; only root and the agent's own user may change anything"
+	if list, _ := a.listeners("local"); len(list) > 0 && list[0].VerifyIncoming {
+		proves = "callers send a shared secret (rpc_auth_key), in plaintext"
+	}
+	return plainPort(a, "local", "the RPC of the Serf agent (MessagePack)", proves)
+}
+
+// plainPort returns the properties of listeners that never encrypt.
+func plainPort(a *agent, kind, protocol, proves string) Properties {
+	list, known := a.listeners(kind)
+	var open []string
+	for _, l := range list {
+		if addr, err := netip.ParseAddrPort(l.Addr); err == nil && !l.Local {
+			include(&open, fmt.Sprint(addr.Port()))
+		}
+	}
+	p := Properties{Protection: PlaintextLocal, Protocol: protocol, Authentication: proves}
+	switch {
+	case len(open) > 0:
+		p.Protection, p.Detail = Plaintext, "is not encrypted, and listens to the network, at port "+strings.Join(open, ", ")
+	case !known:
+		return Properties{Protection: Unknown}
+	case len(list) == 0:
+		return Properties{Protection: Off}
+	default:
+		p.Detail = "is not encrypted, but listens only to its own machine (loopback or a unix socket)"
+	}
+	return p
+}
+
+// joinTexts joins the texts that are not "".
+func joinTexts(sep string, texts ...string) string {
+	return strings.Join(slices.DeleteFunc(texts, func(s string) bool { return s == "" }), sep)
+}

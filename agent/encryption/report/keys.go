@@ -1,0 +1,138 @@
+package report
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/encryption/proof"
+	"lictor/rpc/wire"
+)
+
+// Key is a gossip key. Agents do not record when a key was made, and it has no end.
+type Key struct {
+	Fingerprint string
+	Bits        int      // 0 if unknown
+	Pools       []string // LAN, WAN
+	Primary     []string // members that encrypt with it, if they encrypt
+	Accepted    []string // other members that have it
+}
+
+// Certificate is the certificate of a member or of a CA.
+type Certificate struct {
+	wire.CertificateDescription
+	Kind    string   // one of the constants below
+	Uses    []string // RPC, HTTPS
+	SignsIn []string `json:",omitempty"` // the datacenters whose servers sign new certificates with this CA
+	Members []string // that show it or, if it is a CA, trust it
+	Seen    bool     // a port has shown it in a test
+}
+
+// Values of Certificate.Kind.
+const (
+	kindCA           = "CA"
+	kindIntermediate = "intermediate"
+	kindMember       = "member"
+)
+
+func (r *Report) listKeys(agents []*agent) {
+	keys := map[string]*Key{}
+	for _, a := range agents {
+		if a.Gossip == "" && a.check(proof.GossipKey, lan).OK { // it states nothing, but has answered
+			include(&keyOf(keys, a.testKey, lan).Accepted, a.name)
+		}
+		for pool, ring := range map[string][]string{lan: append([]string{a.Key}, a.OtherKeys...), wan: append([]string{a.KeyWAN}, a.OtherWAN...)} {
+			for i, fingerprint := range ring {
+				if fingerprint == "" {
+					continue
+				}
+				k := keyOf(keys, fingerprint, pool)
+				k.Bits = a.keyBits[fingerprint]
+				if i == 0 {
+					include(&k.Primary, a.name)
+				} else {
+					include(&k.Accepted, a.name)
+				}
+			}
+		}
+	}
+	r.Keys = sortedValues(keys, func(a, b Key) int { return len(b.Primary) - len(a.Primary) })
+}
+
+// keyOf returns the entry of a key that is used in a pool, which it adds if there is none.
+func keyOf(keys map[string]*Key, fingerprint, pool string) *Key {
+	if keys[fingerprint] == nil {
+		keys[fingerprint] = &Key{Fingerprint: fingerprint}
+	}
+	include(&keys[fingerprint].Pools, pool)
+	return keys[fingerprint]
+}
+
+func (r *Report) listCertificates(agents []*agent) {
+	all := map[string]*Certificate{}
+	add := func(d wire.CertificateDescription, kind, use, member string) *Certificate {
+		c := all[d.Fingerprint]
+		if c == nil {
+			c = &Certificate{CertificateDescription: d, Kind: kind, Uses: []string{}, Members: []string{}}
+			all[d.Fingerprint] = c
+		}
+		c.SignerID = cmp.Or(c.SignerID, d.SignerID)
+		if member != "" {
+			include(&c.Uses, use)
+			include(&c.Members, member)
+		}
+		return c
+	}
+	for _, a := range agents {
+		rpc, https := a.handshakes()
+		inventory := cmp.Or(a.inventory, &wire.EncryptionInventory{})
+		for _, p := range []struct {
+			use    string
+			seen   *proof.Handshake
+			stated wire.TLSInventory
+		}{{"RPC", rpc, inventory.RPC}, {"HTTPS", https, inventory.HTTPS}} {
+			if p.seen != nil && p.seen.Certificate.Fingerprint != "" {
+				add(p.seen.Certificate, kindMember, p.use, a.name).Seen = true
+			}
+			for _, d := range p.stated.CAs {
+				add(d, kindCA, p.use, a.name)
+			}
+			kind := kindMember
+			for _, d := range p.stated.Chain {
+				add(d, kind, p.use, a.name)
+				kind = kindIntermediate
+			}
+		}
+		if d := inventory.ClusterSigner; d != nil {
+			include(&add(*d, kindCA, "", "").SignsIn, a.Datacenter)
+		}
+	}
+	r.Certificates = sortedValues(all, func(a, b Certificate) int {
+		return cmp.Or(strings.Compare(a.Kind, b.Kind), a.NotAfter.Truncate(day).Compare(b.NotAfter.Truncate(day)), slices.Compare(a.Members, b.Members))
+	})
+	r.noteSeveralCAs(agents)
+}
+
+const day = 24 * time.Hour
+
+// noteSeveralCAs warns about each datacenter that seems to be changing its CA.
+func (r *Report) noteSeveralCAs(agents []*agent) {
+	signers, replaced := map[string][]string{}, map[string]bool{}
+	for _, a := range agents {
+		if a.CA != "" {
+			list := signers[a.Datacenter]
+			for _, ca := range append([]string{a.CA}, a.OlderCAs...) {
+				include(&list, ca)
+			}
+			signers[a.Datacenter], replaced[a.Datacenter] = list, replaced[a.Datacenter] || len(a.OlderCAs) > 0
+		}
+	}
+	for _, d := range r.Datacenters {
+		if cas := strings.Join(signers[d.Name], ", "); replaced[d.Name] {
+			note(&r.Warnings, "The datacenter "+d.Name+" is changing its CA. Until that is done, the old CA is still trusted. Key IDs: "+cas, "")
+		} else if len(signers[d.Name]) > 1 {
+			note(&r.Warnings, "The members of the datacenter "+d.Name+" have certificates from several CAs. Key IDs: "+cas, "")
+		}
+	}
+}

@@ -1,0 +1,230 @@
+package report
+
+import (
+	"cmp"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+	"lictor/version"
+)
+
+// Member is the result for one agent.
+type Member struct {
+	Name, ID, Address string
+	Server            bool
+	Program, Module   string // "" if unknown
+	Result            Result
+	Tests             []Test
+}
+
+// Test is one thing that was tried on a member.
+type Test struct {
+	Pool   string // LAN, WAN or area
+	Probe  string // as in "lictor encryption verify -json"
+	Saw    string
+	Passed bool
+}
+
+// agent has all facts about one member.
+type agent struct {
+	wire.EncryptionRow
+	name      string
+	tests     map[string]*proof.Member // by pool; only if it was tested there
+	testKey   string                   // the key of the test in the LAN pool
+	inventory *wire.EncryptionInventory
+	keyBits   map[string]int // of the gossip keys that any member has listed, by fingerprint
+}
+
+var (
+	lan, wan = gossip.LAN.String(), gossip.WAN.String()
+	pools    = []string{lan, wan, gossip.Area.String()}
+)
+
+// merge returns the agents that the status or a proof knows, by name.
+func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
+	byName, keyBits := map[string]*agent{}, map[string]int{}
+	add := func(row wire.EncryptionRow) *agent {
+		a := &agent{EncryptionRow: row, name: row.Node + "." + row.Datacenter, tests: map[string]*proof.Member{}, keyBits: keyBits}
+		byName[a.name], list = a, append(list, a)
+		return a
+	}
+	for _, row := range rows {
+		if row.Node != "" {
+			add(row)
+		}
+	}
+	for _, p := range proofs {
+		for i := range p.Members {
+			m := &p.Members[i]
+			a := byName[m.Node()]
+			if a == nil {
+				a = add(wire.EncryptionRow{
+					Node: strings.TrimSuffix(m.Node(), "."+m.Datacenter), Datacenter: m.Datacenter, Address: m.Address, Server: m.Server, Status: m.Status,
+				})
+			}
+			// Several datacenters test the WAN pool. A failure counts, wherever it was seen from.
+			if known := a.tests[m.Pool]; len(m.Checks) > 0 && (known == nil || known.Strict && (!m.Strict || len(m.Checks) > len(known.Checks))) {
+				a.tests[m.Pool] = m
+			}
+			if m.Pool == lan {
+				a.testKey = p.Key
+			}
+			if m.Inventory != nil {
+				a.inventory = cmp.Or(a.inventory, m.Inventory)
+				maps.Copy(keyBits, m.Inventory.KeyBits)
+			}
+		}
+	}
+	slices.SortFunc(list, func(a, b *agent) int { return strings.Compare(a.name, b.name) })
+	return list
+}
+
+// check returns the result of a probe in the first of the pools that has it, or the zero value.
+func (a *agent) check(probe string, pools ...string) proof.Check {
+	for _, pool := range pools {
+		if m := a.tests[pool]; m != nil {
+			if i := slices.IndexFunc(m.Checks, func(c proof.Check) bool { return c.Probe == probe }); i >= 0 {
+				return m.Checks[i]
+			}
+		}
+	}
+	return proof.Check{}
+}
+
+// handshakes returns what its ports have negotiated. Each is nil if no test got that far.
+func (a *agent) handshakes() (rpc, https *proof.Handshake) {
+	for _, pool := range pools {
+		if m := a.tests[pool]; m != nil {
+			rpc, https = cmp.Or(rpc, m.RPC), cmp.Or(https, m.HTTPS)
+		}
+	}
+	return rpc, https
+}
+
+// confirmed returns whether it has stated its settings with a certificate, and they agree with its answer in gossip.
+func (a *agent) confirmed() bool {
+	c := a.check(proof.Settings, pools...)
+	return a.Report != nil && a.Certificate != "" && (c.OK || c.Disproves()) && c.OK == (len(a.weaknesses()) == 0)
+}
+
+// stated says how its own word has arrived.
+func (a *agent) stated() string {
+	switch {
+	case a.confirmed():
+		return "stated by the member itself"
+	case a.Report != nil || a.inventory != nil:
+		return "stated by the member, without proof of who it is"
+	case a.Gossip != "" || a.RPC != "":
+		return "last announced by the member, which did not answer"
+	}
+	return ""
+}
+
+// weaknesses returns why it is not strict by its own word.
+func (a *agent) weaknesses() []string {
+	if a.Report != nil {
+		if list := encryption.Weaknesses(a.Report); len(list) > 0 {
+			return list
+		}
+	}
+	lowest := encryption.Lowest(&a.EncryptionRow)
+	if a.PlainAPI || lowest != tlsutil.Unknown && (lowest != tlsutil.Strict || !a.VerifyServerHostname) {
+		return []string{"it has last announced settings that are not strict"}
+	}
+	return nil
+}
+
+// general removes its address from a text, so that the same finding about several members is one.
+func (a *agent) general(text string) string {
+	host, _, _ := net.SplitHostPort(a.Address)
+	return strings.ReplaceAll(text, " "+net.JoinHostPort(host, ""), " port ")
+}
+
+// addMember judges an agent, and adds it with its findings.
+func (r *Report) addMember(a *agent) {
+	m := Member{Name: a.name, ID: a.ID, Address: a.Address, Server: a.Server, Program: program(a.Build), Result: Strict, Tests: []Test{}}
+	worsen := func(to Result) {
+		m.Result = results[min(slices.Index(results, m.Result), slices.Index(results, to))]
+	}
+	d := r.datacenter(a.Datacenter)
+	if a.Server {
+		d.Servers++
+	} else {
+		d.Clients++
+	}
+	if a.inventory != nil {
+		m.Module, d.ClusterID = a.inventory.Module, cmp.Or(d.ClusterID, a.inventory.ClusterID)
+	}
+	weaknesses := a.weaknesses()
+	for _, why := range weaknesses {
+		worsen(NotStrict)
+		note(&r.Findings, "Its own settings: "+a.general(why), a.name)
+	}
+	for _, pool := range pools {
+		if a.tests[pool] == nil {
+			continue
+		}
+		for _, c := range a.tests[pool].Checks {
+			isGossip := strings.HasPrefix(c.Probe, "gossip.")
+			if pool != lan && !isGossip && c == a.check(c.Probe, lan) {
+				continue // another datacenter has seen the same
+			}
+			m.Tests = append(m.Tests, Test{pool, c.Probe, c.Saw, c.OK})
+			switch {
+			case c.Disproves():
+				worsen(NotStrict)
+			case !c.OK:
+				worsen(NotProven)
+			}
+			why := strings.ReplaceAll(a.general(c.Why), "this agent", "the testing agent")
+			switch plain := tlsutil.Plain.String(); {
+			case why == "":
+			case c.Probe == proof.Settings && len(weaknesses) > 0, c.Probe == proof.GossipKey && a.Gossip == plain, c.Probe == proof.RPCCall && a.RPC == plain:
+				// Its own settings have said it.
+			case c.Probe == proof.Settings:
+				note(&r.Findings, capital(why), a.name)
+			case isGossip:
+				note(&r.Findings, "Test of "+pool+" gossip: "+why, a.name)
+			default:
+				note(&r.Findings, "Test of its ports: "+why, a.name)
+			}
+		}
+	}
+	switch {
+	case a.Status == "failed" && len(a.tests) == 0:
+		worsen(Down)
+		note(&r.NotTested, "The member is down, or the others cannot reach it", a.name)
+	case a.tests[lan] == nil:
+		worsen(NotProven)
+		note(&r.NotTested, "The member was not tested from within its datacenter", a.name)
+	case a.Server && a.GossipWAN != "" && a.tests[wan] == nil:
+		note(&r.NotTested, "WAN gossip was not tested, because only a server can do that. To include it, make the report on a server", a.name)
+	}
+	switch {
+	case a.Source == wire.EncryptionFromNothing:
+		note(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, keys and certificates", a.name)
+	case a.inventory == nil:
+		note(&r.NotTested, "The member has not listed its certificates, the length of its keys, its DNS and its local port", a.name)
+	case a.inventory.Cut:
+		note(&r.NotTested, "The member trusts more CAs than are listed here", a.name)
+	}
+	r.Members = append(r.Members, m)
+}
+
+// program names the program of a member, given EncryptionRow.Build.
+func program(build string) string {
+	if v := version.OfMember(":" + build); v != "" {
+		return "Lictor " + v
+	}
+	if build == "" {
+		return ""
+	}
+	return "Consul " + build
+}

@@ -1,0 +1,296 @@
+// Package report makes the document of "lictor encryption report": an inventory of the channels, keys and certificates
+// of a cluster, with the results of its tests, for a reader who does not know Lictor.
+//
+// Make asks for the facts and returns a Report, which can be written as JSON, Markdown or HTML. A fact is either tested
+// (package proof) or stated by the member that it is about, and the report says which. What is neither is unknown, and
+// never counts as good. All texts in a Report are plain text that members may have chosen: the writers escape them.
+package report
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
+	"lictor/plural"
+	"lictor/rpc/wire"
+	"lictor/version"
+)
+
+// format marks the JSON of a report. Fields may be added without a new number.
+const format = "lictor-encryption-report/1"
+
+// Report says how a cluster encrypts at one moment. It has no secrets. Members are named NODE.DATACENTER.
+type Report struct {
+	Format          string
+	Time            time.Time
+	From            string // the agent that was asked; "" if unknown
+	Program, Module string // that made the report
+	Result          Result // Strict, NotStrict or NotProven
+	Summary         []string
+	Changes         *Changes `json:",omitempty"`
+	Datacenters     []Datacenter
+	Findings        []Finding // why members are not strict, or not proven to be
+	Warnings        []Finding
+	Plaintext       []Finding
+	NotTested       []Finding
+	Channels        []Channel
+	Keys            []Key
+	Certificates    []Certificate
+	Members         []Member
+}
+
+// Result is the conclusion about a member or a cluster.
+type Result string
+
+// The results. Only a member can be Down.
+const (
+	NotStrict Result = "not strict"
+	NotProven Result = "not proven"
+	Down      Result = "down"
+	Strict    Result = "strict"
+)
+
+// results has the worst first.
+var results = []Result{NotStrict, NotProven, Down, Strict}
+
+// Datacenter is one datacenter of the cluster.
+type Datacenter struct {
+	Name             string
+	ClusterID        string // "" if no server has stated it
+	Answered         bool   // otherwise its client agents are missing from the report
+	Servers, Clients int
+	TestedFrom       string // "" if its members were not tested
+}
+
+// Finding is a sentence about some members, or about the cluster if it names none.
+type Finding struct {
+	Text    string
+	Members []string `json:",omitempty"`
+}
+
+// Source gives the facts for a report.
+type Source struct {
+	From   string // the agent that is asked, as NODE.DATACENTER; "" if unknown
+	Status *wire.EncryptionStatus
+	// Verify has a server of a datacenter test its members. With "", the agent that is asked tests those of its own.
+	Verify func(dc string) (*proof.Report, error)
+}
+
+// Make tests each datacenter, and returns the report. If a test cannot be run, the report says so and why.
+func Make(s Source, now time.Time) *Report {
+	r := &Report{
+		Format: format, Time: now.UTC().Truncate(time.Second), From: s.From, Program: "Lictor " + version.String(), Module: version.Crypto().String(),
+		Findings: []Finding{}, Warnings: []Finding{}, Plaintext: []Finding{}, NotTested: []Finding{},
+	}
+	r.listDatacenters(s.Status.Rows)
+	proofs := r.test(s.Verify)
+	agents := merge(s.Status.Rows, proofs)
+	for _, a := range agents {
+		r.addMember(a)
+	}
+	r.listChannels(agents)
+	r.listPlaintext()
+	r.listKeys(agents)
+	r.listCertificates(agents)
+	r.addVerdict(&s.Status.Verdict, agents)
+	r.conclude(&s.Status.Verdict, proofs)
+	return r
+}
+
+// JSON returns the report for programs, and for Parse.
+func (r *Report) JSON() ([]byte, error) {
+	b, err := json.MarshalIndent(r, "", "  ")
+	return append(b, '\n'), err
+}
+
+// datacenter returns the entry of a datacenter, which it adds if there is none.
+func (r *Report) datacenter(name string) *Datacenter {
+	i, found := slices.BinarySearchFunc(r.Datacenters, name, func(d Datacenter, name string) int { return strings.Compare(d.Name, name) })
+	if !found {
+		r.Datacenters = slices.Insert(r.Datacenters, i, Datacenter{Name: name})
+	}
+	return &r.Datacenters[i]
+}
+
+func (r *Report) listDatacenters(rows []wire.EncryptionRow) {
+	for _, row := range rows {
+		switch {
+		case row.Node == "" && row.Datacenter == "":
+			note(&r.NotTested, "It is unknown whether there are other datacenters: "+row.Note, "")
+		case row.Node == "":
+			r.datacenter(row.Datacenter)
+			note(&r.NotTested, "The client agents of the datacenter "+row.Datacenter+" are missing from this report: "+row.Note, "")
+		case row.Source != wire.EncryptionUnreachable:
+			r.datacenter(row.Datacenter).Answered = true
+		}
+	}
+}
+
+// test returns the proofs of all datacenters that could be tested.
+func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*proof.Report) {
+	keep := func(p *proof.Report) {
+		proofs = append(proofs, p)
+		r.datacenter(p.Datacenter).TestedFrom = p.Node + "." + p.Datacenter
+	}
+	if p, err := verify(""); err == nil { // otherwise a server tries, and its error is reported
+		keep(p)
+		r.From = p.Node + "." + p.Datacenter
+	}
+	for _, d := range slices.Clone(r.Datacenters) {
+		if d.TestedFrom != "" || !d.Answered {
+			continue
+		}
+		p, err := verify(d.Name)
+		switch {
+		case err != nil:
+			why, _, _ := strings.Cut(err.Error(), "\n") // the rest is advice for the command line
+			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+why, "")
+		case p.Datacenter != d.Name:
+			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": the agent that was asked is too old to pass the request on", "")
+		default:
+			keep(p)
+		}
+	}
+	return proofs
+}
+
+// addVerdict adds what only follows from all members together.
+func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
+	add := func(to *[]Finding, list []wire.EncryptionFinding, before string) {
+		for _, f := range list {
+			name := f.Node + "." + f.Datacenter
+			if rest, found := strings.CutPrefix(f.Why, "rpc "); found {
+				f.Why = "RPC " + rest
+			}
+			if i := slices.IndexFunc(agents, func(a *agent) bool { return a.name == name }); i >= 0 {
+				note(to, capital(before+agents[i].general(f.Why)), name)
+			} else if more, shortened := strings.CutPrefix(f.Why, "and "); shortened {
+				note(to, "This list is shortened. There are "+more+", and other members may be concerned too", "")
+			} else {
+				note(to, capital(before+encryption.FindingText(f)), "")
+			}
+		}
+	}
+	add(&r.Findings, v.Damage, "traffic fails: ")
+	add(&r.Warnings, v.Warnings, "")
+}
+
+// conclude sets the result and the summary. The result is never better than that of the status, or of any proof.
+func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
+	agreed := v.Strict && !slices.ContainsFunc(proofs, func(p *proof.Report) bool { return !p.Strict })
+	by := map[Result][]string{}
+	for _, m := range r.Members {
+		by[m.Result] = append(by[m.Result], m.Name)
+	}
+	say := func(format string, args ...any) { r.Summary = append(r.Summary, fmt.Sprintf(format, args...)) }
+	share := func(result Result) string {
+		if n := len(r.Members); n > 1 && len(by[result]) == n {
+			return "All " + plural.Count(n, "member") + " are"
+		}
+		return fmt.Sprintf("%d of %s %s", len(by[result]), plural.Count(len(r.Members), "member"), plural.Pick(len(by[result]), "is", "are"))
+	}
+	switch {
+	case len(by[NotStrict]) > 0:
+		r.Result = NotStrict
+		say("%s not strict%s.", share(NotStrict), r.which(by[NotStrict]))
+	case !agreed || len(r.Members) == 0 || len(by[Strict]) < len(r.Members) || slices.ContainsFunc(r.Datacenters, func(d Datacenter) bool { return d.TestedFrom == "" }):
+		r.Result = NotProven
+		say("No member was found that is not strict, but the evidence is not complete.")
+	default:
+		r.Result = Strict
+	}
+	if n := len(by[NotProven]); n > 0 {
+		say("%s not proven to be strict%s.", share(NotProven), r.which(by[NotProven]))
+	}
+	if n := len(by[Down]); n > 0 {
+		say("%s down, and %s not tested%s.", share(Down), plural.Pick(n, "was", "were"), r.which(by[Down]))
+	}
+	if n := len(by[Strict]); n > 0 {
+		say("%s strict: %s passed every test that was run, and confirmed %s settings.", share(Strict), plural.Pick(n, "it", "they"), plural.Pick(n, "its", "their"))
+	}
+	for _, d := range r.Datacenters {
+		if !d.Answered {
+			say("The datacenter %s did not answer. Its client agents are not counted.", d.Name)
+		} else if d.TestedFrom == "" {
+			say("The tests could not be run in the datacenter %s.", d.Name)
+		}
+	}
+	for _, kind := range []struct {
+		Protection
+		lead string
+	}{
+		{Plaintext, "In plaintext on the network"}, {Partly, "Encrypted, but plaintext is accepted too"}, {Unknown, "Unknown"},
+		{PlaintextLocal, "In plaintext within one machine"},
+	} {
+		var list []string
+		for _, c := range r.Channels {
+			if n := len(c.members(kind.Protection)); n > 0 {
+				list = append(list, c.Name+" ("+plural.Count(n, "member")+")")
+			}
+		}
+		if len(list) > 0 {
+			say("%s: %s.", kind.lead, strings.Join(list, ", "))
+		}
+	}
+	if len(v.Damage) > 0 {
+		say("Some members cannot talk to each other now.")
+	}
+	if n := len(r.Warnings); n > 0 {
+		say("There %s %s.", plural.Pick(n, "is", "are"), plural.Count(n, "warning"))
+	}
+}
+
+// which names members at the end of a sentence, unless they are all.
+func (r *Report) which(members []string) string {
+	if len(members) == len(r.Members) && len(members) > 1 {
+		return ""
+	}
+	return ": " + shortList(members)
+}
+
+// maxNamed is how many members a sentence names.
+const maxNamed = 8
+
+func shortList(names []string) string {
+	if len(names) > maxNamed {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
+	}
+	return strings.Join(names, ", ")
+}
+
+// note adds a member to the finding with this text, which it adds if there is none. member may be "".
+func note(list *[]Finding, text, member string) {
+	text = strings.TrimSuffix(text, ".") + "."
+	i := slices.IndexFunc(*list, func(f Finding) bool { return f.Text == text })
+	if i < 0 {
+		i, *list = len(*list), append(*list, Finding{Text: text})
+	}
+	if member != "" {
+		include(&(*list)[i].Members, member)
+	}
+}
+
+// include adds a name to a sorted set.
+func include(set *[]string, name string) {
+	if i, found := slices.BinarySearch(*set, name); !found {
+		*set = slices.Insert(*set, i, name)
+	}
+}
+
+// sortedValues returns the values of m in the order of compare, and otherwise in that of their keys. It is never nil.
+func sortedValues[T any](m map[string]*T, compare func(a, b T) int) []T {
+	list := make([]T, 0, len(m))
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		list = append(list, *m[key])
+	}
+	slices.SortStableFunc(list, compare)
+	return list
+}
+
+func orUnknown(s string) string { return cmp.Or(s, "unknown") }
