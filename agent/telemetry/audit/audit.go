@@ -121,6 +121,7 @@ type Entry struct {
 	request  []byte         // the rest of it, and the object "request" without its closing brace
 	objects  []byte         // items of the list "objects"
 	unknown  string         // the secret of a token that was not known at the beginning
+	writes   bool           // the operation is not GET
 	rejected bool
 	admitted bool // Begin has returned no error
 	line     []byte
@@ -132,7 +133,7 @@ var entries = sync.Pool{New: func() any { return new(Entry) }}
 // line, and the caller must refuse the request with that text. In both cases, the caller must call End.
 func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	e := entries.Get().(*Entry)
-	*e = Entry{log: l, kind: r.Type, auth: e.auth[:0], request: e.request[:0], objects: e.objects[:0], line: e.line}
+	*e = Entry{log: l, kind: r.Type, writes: r.Operation != "GET", auth: e.auth[:0], request: e.request[:0], objects: e.objects[:0], line: e.line}
 	token, known := l.identify(ctx, r.Secret, true)
 	if known {
 		e.auth = appendToken(e.auth, token)
@@ -177,13 +178,13 @@ func (e *Entry) Reject() {
 	}
 }
 
-// End writes the last line, with an HTTP status. It never waits. The entry must not be used again.
+// End writes the last line, with an HTTP status. It never waits for a sink. The entry must not be used again.
 func (e *Entry) End(status int) {
 	if e == nil {
 		return
 	}
-	if e.unknown != "" && status < 400 { // the servers may have answered in the meantime
-		if token, known := e.log.identify(context.Background(), e.unknown, false); known {
+	if e.unknown != "" && status < 400 { // the servers were slow, and a change must have its author
+		if token, known := e.log.identify(context.Background(), e.unknown, e.writes); known {
 			e.auth = appendToken(e.auth[:0], token)
 		}
 	}

@@ -152,3 +152,24 @@ func BenchmarkRequest(b *testing.B) {
 		e.End(200)
 	}
 }
+
+// If the servers are too slow for the first line of a write, the last one has its author.
+func TestLateAuthor(t *testing.T) {
+	path, asked := filepath.Join(t.TempDir(), "audit"), 0
+	l, err := audit.Open(audit.Config{
+		Sinks: []audit.Sink{{File: logs.FileOptions{Path: path}}}, Log: hclog.NewNullLogger(),
+		Identify: func(_ context.Context, _ string, wait bool) (audit.Token, bool) {
+			asked++
+			return audit.Token{Accessor: "late"}, wait && asked > 1
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, _ := l.Begin(t.Context(), &audit.Request{Operation: "PUT", Secret: secret})
+	e.End(200)
+	l.Close()
+	if got := read(t, path); len(got) != 2 || got[0].Auth["fingerprint"] == "" || got[1].Auth["accessor_id"] != "late" {
+		t.Errorf("%+v", got)
+	}
+}
