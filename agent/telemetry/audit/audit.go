@@ -114,35 +114,54 @@ type Param struct{ Name, Value string }
 
 // Entry is a request that has begun. One goroutine at a time may use it. The methods of a nil Entry do nothing.
 type Entry struct {
-	log      *Log
 	kind     string
-	id       [idLength]byte // of the first line
-	auth     []byte         // the object "auth", up to what is known without the token
-	request  []byte         // the rest of it, and the object "request" without its closing brace
+	id       [idLength]byte // of the line that is written
+	request  []byte         // what follows auth, up to the closing brace of the object "request"
 	objects  []byte         // items of the list "objects"
-	unknown  string         // the secret of a token that was not known at the beginning
 	writes   bool           // the operation is not GET
 	rejected bool
 	admitted bool // Begin has returned no error
 	line     []byte
+
+	// The next request that gets this Entry from the pool may use these again.
+	log        *Log
+	secret     string
+	auth       []byte // what the object "auth" says about the token
+	known      bool   // the result of Config.Identify
+	valid      bool   // the token has an accessor
+	identified time.Time
+	clock      clock
 }
 
 var entries = sync.Pool{New: func() any { return new(Entry) }}
+
+// authLife is how long reads with the same token use one answer of Config.Identify.
+const authLife = time.Second
+
+func (e *Entry) identify(ctx context.Context, wait bool) {
+	token, known := e.log.identify(ctx, e.secret, wait)
+	if e.known, e.valid = known, known && token.Accessor != ""; known {
+		e.auth = appendToken(e.auth[:0], token)
+	} else {
+		e.auth = appendUnknown(e.auth[:0], e.secret)
+	}
+}
 
 // Begin writes the first line of a request. If it returns an error, an enforced sink does not have the
 // line, and the caller must refuse the request with that text. In both cases, the caller must call End.
 func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	e := entries.Get().(*Entry)
-	*e = Entry{log: l, kind: r.Type, writes: r.Operation != "GET", auth: e.auth[:0], request: e.request[:0], objects: e.objects[:0], line: e.line}
-	token, known := l.identify(ctx, r.Secret, true)
-	if known {
-		e.auth = appendToken(e.auth, token)
-	} else {
-		e.auth, e.unknown = appendUnknown(e.auth, r.Secret), r.Secret
+	now := time.Now()
+	e.writes, e.rejected, e.admitted = r.Operation != "GET", false, false
+	if e.writes || e.log != l || e.secret != r.Secret || !e.known || now.Sub(e.identified) > authLife {
+		e.log, e.secret, e.identified = l, r.Secret, now
+		e.identify(ctx, true)
+		now = time.Now()
 	}
 	newID(&e.id)
-	e.request = appendRequest(e.request, r, &e.id, token.Accessor != "")
-	e.line = append(e.appendEvent(e.line[:0], &e.id), `},"stage":"OperationStart"}}`+"\n"...)
+	e.kind, e.objects = r.Type, e.objects[:0]
+	e.request = appendRequest(e.request[:0], r, &e.id, e.valid)
+	e.line = append(e.appendEvent(e.line[:0], now), `},"stage":"OperationStart"}}`+"\n"...)
 
 	positions := make([]uint64, 0, 4)
 	for _, s := range l.sinks {
@@ -183,18 +202,15 @@ func (e *Entry) End(status int) {
 	if e == nil {
 		return
 	}
-	if e.unknown != "" && status < 400 { // the servers were slow, and a change must have its author
-		if token, known := e.log.identify(context.Background(), e.unknown, e.writes); known {
-			e.auth = appendToken(e.auth[:0], token)
-		}
+	if !e.known && status < 400 { // the servers were slow, and a change must have its author
+		e.identify(context.Background(), e.writes)
 	}
-	var id [idLength]byte
-	newID(&id)
-	e.line = e.appendEnd(e.appendEvent(e.line[:0], &id), status)
+	e.id[0] = nextDigit(e.id[0]) // each line has its own ID
+	e.line = e.appendEnd(e.appendEvent(e.line[:0], time.Now()), status)
 	for _, s := range e.log.sinks {
 		s.Add(e.line, s.Enforced && e.admitted)
 	}
-	if e.unknown = ""; cap(e.line) <= maxPooled {
+	if cap(e.line) <= maxPooled {
 		entries.Put(e)
 	}
 }

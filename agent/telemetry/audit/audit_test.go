@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -36,6 +37,7 @@ func open(t testing.TB, sinks ...audit.Sink) *audit.Log {
 
 type payload struct {
 	ID, Stage string
+	Timestamp time.Time
 	Auth      map[string]string
 	Request   struct{ ID, Endpoint string }
 	Response  struct{ Status string }
@@ -63,6 +65,7 @@ func read(t *testing.T, pattern string) (all []payload) {
 func TestTextStaysText(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit")
 	l := open(t, audit.Sink{File: logs.FileOptions{Path: path}})
+	begun := time.Now().Round(0)
 	const text = "a\"}\n{\\\x00\u2028"
 	for _, token := range []string{secret, "wrong"} {
 		r := &audit.Request{Endpoint: text, Secret: token, Host: "\xff", Params: []audit.Param{{Name: text, Value: text}, {Name: "b"}}}
@@ -80,6 +83,9 @@ func TestTextStaysText(t *testing.T) {
 	}
 	if first, last := got[0], got[1]; last.Request.Endpoint != text || last.Request.ID != first.ID || last.ID == first.ID || last.Auth["description"] != description {
 		t.Errorf("%+v", got[:2])
+	}
+	if at := got[3].Timestamp; at.Before(begun) || at.After(time.Now()) {
+		t.Errorf("the time is %s, and the test began at %s", at, begun)
 	}
 	if auth := got[3].Auth; auth["accessor_id"] != "" || auth["fingerprint"] != "8810ad581e59" {
 		t.Errorf("an unknown token is %v", auth)

@@ -52,6 +52,31 @@ func newID(id *[idLength]byte) {
 	id[8], id[13], id[18], id[23] = '-', '-', '-', '-'
 }
 
+// nextDigit returns another hexadecimal digit than d.
+func nextDigit(d byte) byte {
+	const digits = "0123456789abcdef0"
+	return digits[strings.IndexByte(digits, d)+1]
+}
+
+const timeLayout = "2006-01-02T15:04:05.000000000Z"
+
+// clock writes times as in RFC 3339, in UTC. All have nine decimals, so they can be sorted as text.
+type clock struct {
+	second int64
+	text   [len(timeLayout)]byte // of a time in that second
+}
+
+func (c *clock) append(b []byte, t time.Time) []byte {
+	if second := t.Unix(); second != c.second || c.text[0] == 0 {
+		c.second = second
+		copy(c.text[:], t.UTC().Format(timeLayout))
+	}
+	for i, n := len(c.text)-2, t.Nanosecond(); c.text[i] != '.'; i, n = i-1, n/10 {
+		c.text[i] = '0' + byte(n%10)
+	}
+	return append(b, c.text[:]...)
+}
+
 func appendToken(b []byte, t Token) []byte {
 	b = appendText(b, `"accessor_id":`, t.Accessor, maxText)
 	b = appendText(b, `,"description":`, t.Description, maxText)
@@ -106,12 +131,12 @@ func appendObject(b []byte, kind, name, verb string) []byte {
 }
 
 // appendEvent appends what both lines of a request begin with.
-func (e *Entry) appendEvent(b []byte, id *[idLength]byte) []byte {
+func (e *Entry) appendEvent(b []byte, at time.Time) []byte {
 	b = append(b, `{"created_at":"`...)
 	start := len(b)
-	b = time.Now().UTC().AppendFormat(b, time.RFC3339Nano)
+	b = e.clock.append(b, at)
 	now := b[start:]
-	b = append(append(b, `","event_type":"audit","payload":{"id":"`...), id[:]...)
+	b = append(append(b, `","event_type":"audit","payload":{"id":"`...), e.id[:]...)
 	b = append(append(b, `","version":"1","type":"`...), e.kind...)
 	b = append(append(b, `","timestamp":"`...), now...)
 	return append(append(append(b, `","auth":{`...), e.auth...), e.request...)
