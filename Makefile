@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul test-nomad test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-consul test-nomad test-backup test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -98,6 +98,11 @@ test-consul:
 test-nomad: build
 	@test -n "$$LICTOR_TEST_NOMAD" || { echo "Say where Nomad is: LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad"; exit 1; }
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/api -run '^TestNomad$$'
+
+# Backups in a real server with the protocol of S3, and in folders: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup
+test-backup: build
+	@test -n "$$LICTOR_TEST_SEAWEEDFS" || { echo "Say where SeaweedFS is: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup"; exit 1; }
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestBackupIn'
 
 # An upgrade from an older commit, agent by agent. It builds that commit, so it needs the history.
 OLD ?= 8190aae

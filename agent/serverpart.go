@@ -26,6 +26,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/snapshots"
+	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry"
 	"lictor/rpc"
@@ -93,7 +94,7 @@ func (a *Agent) openServer(cfg *config.Config, s *serverPart) (err error) {
 	s.snapshots = snapshots.New(snapshots.Config{
 		Format:     s.machine,
 		DataDir:    cfg.Node.StateDir(),
-		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, Raft: s.raft, State: s.state,
+		Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name, NodeID: a.nodeID, Raft: s.raft, State: s.state,
 		Servers: func(dc string) []string { return a.membership.ServerAddrs(dc) },
 		Dial: func(ctx context.Context, dc, addr string) (net.Conn, error) {
 			return a.dialServer(ctx, dc, addr, rpc.ByteSnapshot)
@@ -108,6 +109,7 @@ func (a *Agent) openServer(cfg *config.Config, s *serverPart) (err error) {
 		HoldTimeout: cfg.Limits.RPCHoldTimeout,
 		Log:         a.log,
 	})
+	s.snapshots.Backups.Use(backup.Settings(cfg.Server.Backup))
 	s.parts = server.New(server.Config{
 		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID,
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Router: a.router, Log: a.log,
@@ -118,7 +120,7 @@ func (a *Agent) openServer(cfg *config.Config, s *serverPart) (err error) {
 		Security:      a.serverSecurity(cfg, s, tokens),
 		Members:       a.lan.Members,
 		NoStreaming:   !cfg.Server.Streaming, Subscribe: a.subscribe,
-		Monitor: a.log.Monitor, Info: a.info,
+		Monitor: a.log.Monitor, Info: a.info, BackupTrouble: s.snapshots.Backups.Trouble,
 	})
 	s.streams = data.NewSubscriptions(s.parts.Data)
 	s.rpc, err = rpc.NewServer(rpc.ServerConfig{
@@ -175,6 +177,7 @@ func (s *serverPart) measure() {
 	s.leader.Measure()
 	s.parts.Measure()
 	s.streams.Measure()
+	s.snapshots.Backups.Measure()
 }
 
 // stop stops Raft, running snapshots, and the streams of clients. The RPC server owns
@@ -234,6 +237,7 @@ func (a *Agent) leaderConfig(cfg *config.Config, s *serverPart) leader.Config {
 		Autopilot: autopilotConfig(cfg.Server.Autopilot),
 		Secure:    func(ctx context.Context) { s.parts.Security.Lead(ctx) }, // the endpoints come later
 		ACL:       func(ctx context.Context) { s.parts.Access.Lead(ctx) },
+		Backup:    func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) },
 		Ended:     telemetry.NotLeading,
 		Times:     leader.Times{Reconnect: cfg.Join.ReconnectTimeoutLAN},
 		Log:       a.log,
@@ -323,6 +327,7 @@ func (s *serverPart) use(cfg *config.Config) error {
 	if err := s.raft.Reload(raftSettings(cfg.Server.Raft)); err != nil {
 		return err
 	}
+	s.snapshots.Backups.Use(backup.Settings(cfg.Server.Backup))
 	s.rpc.SetLimits(rpcLimits(cfg.Limits))
 	s.parts.SetRequestLimits(requestLimits(cfg.Limits.Requests))
 	return nil

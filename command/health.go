@@ -18,7 +18,7 @@ func healthCommand() *command {
 		name:     "health",
 		args:     "[SERVICE]",
 		synopsis: "Show what is not healthy, since when, and why",
-		about: "Shows lost servers, and the nodes and services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; with -node, the checks of that node and of what runs there.\n" +
+		about: "Shows lost servers, backups that are overdue, and the nodes and services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; with -node, the checks of that node and of what runs there.\n" +
 			"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent could not be asked, or if there is no such service or node.",
 		example:     "health\nhealth web\nhealth -node=web-3\nhealth -watch",
 		usesAPI:     true,

@@ -30,6 +30,8 @@ func TestHealth(t *testing.T) {
 			out: "Not healthy: 1 node and at least 0 services\n\nNode  State     Since  Runs  Why\na     critical  -      -     -\n"},
 		{name: "a lost server", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s4","Back":true},{"Node":"s3"}]}}`},
 			out: "s4 is back, and has no vote yet\ns3 is gone since -; no other server may fail.\nStart it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
+		{name: "no backup", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Backup":{"Interval":"1h0m0s","Error":"the disk is full"}}`},
+			out: "There is no good backup yet; one is due every 1h0m0s.\nWhy: the disk is full\n"},
 		{name: "as JSON", args: words("health -json"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Services":[{"Status":"warning"}]}`}, out: `{"Services":[{"Status":"warning"}]}` + "\n"},
 		{name: "an error", args: words("health"), status: 1, errOut: "Error asking for the health: Unexpected response code: 500 (boom)\n"},
 		{name: "a service", args: words("health web"), status: 2, answers: map[string]string{"GET /v1/health/service/web": "[" + web("a", "passing") + "," + web("b", "warning") + "]"},

@@ -17,7 +17,7 @@ import (
 
 // healthReport is what lictor health shows.
 type healthReport struct {
-	lost   []string // lines about lost servers
+	lost   []string // lines about lost servers and missing backups
 	title  string
 	tables []healthTable
 }
@@ -140,7 +140,7 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	if err := json.Unmarshal(body, &f); err != nil {
 		return nil, err
 	}
-	lost := lostText(f.Lost, now)
+	lost := append(lostText(f.Lost, now), backupText(f.Backup, now)...)
 	f.Nodes = slices.DeleteFunc(f.Nodes, func(n *wire.FailingNode) bool { return f.Lost != nil && n.OnlyLost() })
 	if len(f.Nodes)+len(f.Services) == 0 {
 		if len(lost) > 0 {
@@ -198,6 +198,18 @@ func lostText(l *wire.Losses, now time.Time) (lines []string) {
 		lines = append(lines, "Start them again, or start new servers. If one is gone for good: "+program+" force-leave NAME")
 	}
 	return lines
+}
+
+// backupText returns lines that say since when there is no backup, and why.
+func backupText(b *wire.BackupTrouble, now time.Time) []string {
+	if b == nil {
+		return nil
+	}
+	line := "There is no good backup yet"
+	if b.LastGood != "" {
+		line = "The last good backup is from " + sinceText(b.LastGood, now)
+	}
+	return []string{line + "; one is due every " + clean(b.Interval) + ".", "Why: " + clean(cmp.Or(b.Error, "see the log of the leader"))}
 }
 
 func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {

@@ -138,7 +138,7 @@ func commands(env *environment) map[string]cli.CommandFactory {
 		raftListPeersCommand, raftRemovePeerCommand, raftTransferLeaderCommand,
 		autopilotGetConfigCommand, autopilotSetConfigCommand, autopilotStateCommand, usageInstancesCommand,
 		areaCreateCommand, areaDeleteCommand, areaJoinCommand, areaListCommand, areaMembersCommand, areaUpdateCommand,
-		snapshotSaveCommand, snapshotRestoreCommand, snapshotInspectCommand, snapshotDecodeCommand,
+		snapshotSaveCommand, snapshotListCommand, snapshotRestoreCommand, snapshotInspectCommand, snapshotDecodeCommand,
 		secureCommand, takeoverCommand, evictCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
 		authorityStatusCommand, authorityCreateCommand, authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/agent/server/snapshots/backup"
 	"lictor/atomicfile"
 )
 
@@ -189,34 +190,65 @@ func snapshotRestoreCommand() *command {
 	return &command{
 		name:     "snapshot restore",
 		args:     "FILE",
-		synopsis: "Restore the servers' state from a file",
+		synopsis: "Restore the servers' state from a file or a backup",
 		about: "Replaces the servers' state with the state in a snapshot. Everything that was written after the snapshot was saved is lost, except tokens and policies. If the snapshot is damaged, nothing changes. " +
-			"Use it to rebuild a cluster after a disaster.",
-		example:     "snapshot restore backup.snap",
+			"Use it to rebuild a cluster after a disaster.\n" +
+			"If there is no such file, FILE may be \"latest\" or another name from snapshot list. The command then gets that backup from the servers, and asks before it restores it.",
+		example:     "snapshot restore backup.snap\nsnapshot restore -identity=backup-key.txt latest",
 		usesAPI:     true,
 		picksServer: true,
+		values:      complete.Flags{"-identity": complete.PredictFiles("*")},
 		positional:  complete.PredictFiles("*"),
-		define: func(*flag.FlagSet) action {
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 1 || in.args[0] == "" {
-					return in.oneFile()
-				}
-				file, err := os.Open(in.args[0])
-				if err != nil {
-					return in.fail("Error opening snapshot file: %s", err)
-				}
-				defer file.Close()
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				if err := c.api.Snapshot().Restore(nil, file); err != nil {
-					return in.fail("Error restoring snapshot: %s", c.explain(err))
-				}
-				in.ui.Output("Restored snapshot")
-				return 0
-			}
+		define: func(fs *flag.FlagSet) action {
+			o := &restoreOptions{}
+			identityFlag(fs, &o.identity)
+			fs.BoolVar(&o.yes, "yes", false, "Do not ask before a backup is restored.")
+			return o.run
 		},
 	}
+}
+
+type restoreOptions struct {
+	identity string
+	yes      bool
+}
+
+func (o *restoreOptions) run(ctx context.Context, in *invocation) int {
+	if len(in.args) != 1 || in.args[0] == "" {
+		return in.oneFile()
+	}
+	name := in.args[0]
+	var source io.ReadCloser
+	switch file, err := os.Open(name); {
+	case err == nil:
+		source = file
+		defer file.Close()
+	case !errors.Is(err, os.ErrNotExist) || name != latestBackup && !backup.IsName(name):
+		return in.fail("Error opening snapshot file: %s", err)
+	}
+	c, ok := in.api(ctx)
+	if !ok {
+		return 1
+	}
+	defer c.Close()
+	if source == nil {
+		if source = o.openBackup(in, c, name); source == nil {
+			return 1
+		}
+		defer source.Close()
+	} else if name == latestBackup && !asConsul {
+		in.ui.Warn("Restoring the file ./latest, and not the newest backup of the servers")
+	}
+	snapshot, encrypted, err := decrypted(source, o.identity)
+	if err != nil {
+		return in.fail("Error reading snapshot: %s", err)
+	}
+	if !encrypted && o.identity != "" {
+		in.ui.Warn("This snapshot is not encrypted, so -identity is not used")
+	}
+	if err := c.api.Snapshot().Restore(nil, snapshot); err != nil {
+		return in.fail("Error restoring snapshot: %s", c.explain(err))
+	}
+	in.ui.Output("Restored snapshot")
+	return 0
 }

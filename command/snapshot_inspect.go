@@ -41,15 +41,17 @@ func snapshotInspectCommand() *command {
 			fs.IntVar(&o.kv.Depth, "kvdepth", 2, "Group keys by their first `number` of parts between slashes. Needs -kvdetails.")
 			fs.StringVar(&o.kv.Filter, "kvfilter", "", "Count only keys that begin with this `prefix`. Needs -kvdetails.")
 			fs.StringVar(&o.format, "format", "pretty", "Output `format`: pretty or json.")
+			identityFlag(fs, &o.identity)
 			return o.run
 		},
 	}
 }
 
 type inspectOptions struct {
-	details bool
-	kv      archive.KVDetails
-	format  string
+	details  bool
+	kv       archive.KVDetails
+	format   string
+	identity string
 }
 
 // inspected is the output of -format=json.
@@ -77,7 +79,7 @@ func (o *inspectOptions) run(_ context.Context, in *invocation) int {
 	case !o.details && (in.given("kvdepth") || in.given("kvfilter")):
 		return in.fail("-kvdepth and -kvfilter need -kvdetails")
 	}
-	meta, state, done, err := openSnapshot(in.args[0])
+	meta, state, done, err := openSnapshot(in.args[0], o.identity)
 	if err != nil {
 		return in.fail("Error reading snapshot: %s", err)
 	}
@@ -143,7 +145,7 @@ func byteText(n int) string {
 
 // openSnapshot opens an archive, or the state in a server's data directory. The caller must
 // call done, which closes it.
-func openSnapshot(path string) (meta *raft.SnapshotMeta, state io.Reader, done func(), err error) {
+func openSnapshot(path, identity string) (meta *raft.SnapshotMeta, state io.Reader, done func(), err error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, nil, nil, err
@@ -157,7 +159,11 @@ func openSnapshot(path string) (meta *raft.SnapshotMeta, state io.Reader, done f
 		return meta, file, func() { file.Close() }, nil
 	}
 	defer file.Close()
-	a, err := archive.Open(file, "", archive.MaxState)
+	plain, _, err := decrypted(file, identity)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	a, err := archive.Open(plain, "", archive.MaxState)
 	if errors.Is(err, gzip.ErrHeader) {
 		return nil, nil, nil, fmt.Errorf("%s is not a snapshot: %w", path, err)
 	}
@@ -193,12 +199,14 @@ func snapshotDecodeCommand() *command {
 			"The output contains every value of the KV store.",
 		example:    "snapshot decode backup.snap | jq 'select(.Type == \"KVs\") | .Data.Key'",
 		positional: complete.PredictFiles("*"),
-		define: func(*flag.FlagSet) action {
+		define: func(fs *flag.FlagSet) action {
+			var identity string
+			identityFlag(fs, &identity)
 			return func(ctx context.Context, in *invocation) int {
 				if len(in.args) != 1 || in.args[0] == "" {
 					return in.oneFile()
 				}
-				meta, state, done, err := openSnapshot(in.args[0])
+				meta, state, done, err := openSnapshot(in.args[0], identity)
 				if err != nil {
 					return in.fail("Error reading snapshot: %s", err)
 				}

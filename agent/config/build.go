@@ -242,6 +242,7 @@ func (b *builder) server(n Node) ServerOptions {
 		Raft:            b.raft(),
 		Autopilot:       b.autopilot(),
 		Authority:       b.authority(),
+		Backup:          b.backup(),
 		SessionTTLMin:   b.duration("session_ttl_min"),
 		Streaming:       b.boolean("rpc.enable_streaming", true),
 	}

@@ -264,6 +264,7 @@ type ServerOptions struct {
 	Raft            Raft
 	Autopilot       Autopilot
 	Authority       Authority
+	Backup          Backup
 	SessionTTLMin   time.Duration
 	Streaming       bool // rpc.enable_streaming: client agents may follow services
 }

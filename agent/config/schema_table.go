@@ -227,6 +227,17 @@ rpc o
 rpc.enable_streaming b
 rpc_auth_key x
 use_streaming_backend b
+backup o
+backup.interval d R
+backup.keep i R
+backup.path s R
+backup.encrypt_to s R
+backup.s3 o
+backup.s3.bucket s R
+backup.s3.endpoint s R
+backup.s3.region s R
+backup.s3.prefix s R
+
 autopilot o
 autopilot.cleanup_dead_servers b
 autopilot.last_contact_threshold d

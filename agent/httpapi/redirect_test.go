@@ -63,7 +63,7 @@ func TestHeadIsGetWithoutABody(t *testing.T) {
 		if strings.HasSuffix(path, "/") {
 			path += "x"
 		}
-		if slices.Contains(row.methods, http.MethodGet) && !slices.Contains(endless, path) && path != snapshotPath {
+		if slices.Contains(row.methods, http.MethodGet) && !slices.Contains(endless, path) && path != snapshotPath && row.path != backupPath {
 			get := do(t, "GET", "http://"+addr+path, "")
 			io.Copy(io.Discard, get.Body)
 			want = get.StatusCode

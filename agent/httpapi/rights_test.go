@@ -104,7 +104,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 			/v1/coordinate/update /v1/operator/keyring /v1/operator/keyring/rotate /v1/operator/evict/ /v1/operator/raft/configuration
 			/v1/operator/raft/peer /v1/operator/raft/transfer-leader /v1/operator/autopilot/configuration /v1/operator/autopilot/health
 			/v1/operator/autopilot/state /v1/operator/usage /v1/operator/area /v1/operator/area/ /v1/operator/encryption /v1/operator/secure /v1/operator/secure/lower
-			/v1/snapshot /v1/internal/ui/nodes /v1/internal/ui/node/ /v1/internal/ui/services /v1/internal/ui/catalog-overview
+			/v1/snapshot /v1/snapshot/backups /v1/snapshot/backup/ /v1/internal/ui/nodes /v1/internal/ui/node/ /v1/internal/ui/services /v1/internal/ui/catalog-overview
 			/v1/internal/acl/authorize /v1/acl/report /v1/acl/permitted /v1/acl/logout /v1/acl/login/renew /v1/acl/tokens /v1/acl/token /v1/acl/token/ /v1/acl/policies /v1/acl/policy
 			/v1/acl/policy/ /v1/acl/policy/name/ /v1/acl/roles /v1/acl/role /v1/acl/role/ /v1/acl/role/name/ /v1/acl/auth-methods
 			/v1/acl/auth-method /v1/acl/auth-method/ /v1/acl/binding-rules /v1/acl/binding-rule /v1/acl/binding-rule/

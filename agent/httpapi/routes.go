@@ -143,6 +143,8 @@ func (a *API) table() []route {
 		{"/v1/operator/secure", getPut, operatorWrites, byServers, a.operatorSecure},
 		{"/v1/operator/secure/lower", put, authority, byServers, a.secureLower},
 		{snapshotPath, getPut, operatorWrites, byServers, a.snapshot},
+		{"/v1/snapshot/backups", get, anyone, byServers, a.backupList},
+		{backupPath, get, anyone, byServers, a.backup},
 
 		{"/v1/internal/ui/nodes", get, anyone, byServers, a.uiNodes},
 		{uiNodePath, get, anyone, byServers, a.uiNode},
@@ -450,7 +452,7 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
 	h := w.Header()
 	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()
 	// Handlers take HEAD for GET, and net/http drops the body. It would wait for the end of a stream or a snapshot.
-	head := r.Method == http.MethodHead && slices.Contains(row.methods, http.MethodGet) && !row.stream && row.path != snapshotPath
+	head := r.Method == http.MethodHead && slices.Contains(row.methods, http.MethodGet) && !row.stream && row.path != snapshotPath && row.path != backupPath
 	if head {
 		r = r.WithContext(r.Context()) // a copy
 		r.Method = http.MethodGet

@@ -599,6 +599,9 @@ func (s *servers) Snapshot(_ context.Context, req *wire.SnapshotRequest, in io.R
 	if s.err != nil {
 		return nil, nil, s.err
 	}
+	if req.Op == wire.SnapshotList || req.Op == wire.SnapshotFetch {
+		return &wire.QueryMeta{}, io.NopCloser(strings.NewReader("{}")), nil
+	}
 	if req.Op == wire.SnapshotSave {
 		meta := s.meta
 		meta.Index = s.index

@@ -1,14 +1,19 @@
 package httpapi
 
 import (
+	"encoding/json"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"lictor/rpc/wire"
 )
 
-const snapshotPath = "/v1/snapshot"
+const (
+	snapshotPath = "/v1/snapshot"
+	backupPath   = "/v1/snapshot/backup/"
+)
 
 func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: wire.SnapshotSave}
@@ -34,16 +39,56 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 		return rpcError(err)
 	}
 	defer archive.Close()
-	h := w.Header()
-	setMeta(h, plain, meta)
-	h.Set("Content-Type", "application/x-gzip")
+	setMeta(w.Header(), plain, meta)
+	a.sendSnapshot(w, r, "application/x-gzip", archive)
+	return nil
+}
+
+func (a *API) backupList(w http.ResponseWriter, r *request) error {
+	answer, err := a.askAboutBackups(r, wire.SnapshotList, "")
+	if err != nil {
+		return err
+	}
+	defer answer.Close()
+	var list wire.BackupList
+	if err := json.NewDecoder(answer).Decode(&list); err != nil {
+		return err
+	}
+	a.writeJSON(w, r, list)
+	return nil
+}
+
+// backup answers with a backup as it is stored, so perhaps encrypted.
+func (a *API) backup(w http.ResponseWriter, r *request) error {
+	answer, err := a.askAboutBackups(r, wire.SnapshotFetch, strings.TrimPrefix(r.URL.Path, backupPath))
+	if err != nil {
+		return err
+	}
+	defer answer.Close()
+	a.sendSnapshot(w, r, "application/octet-stream", answer)
+	return nil
+}
+
+func (a *API) askAboutBackups(r *request, op int, name string) (io.ReadCloser, error) {
+	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: op, Name: name}
+	_, answer, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
+	switch {
+	case err == nil:
+		return answer, nil
+	case strings.Contains(err.Error(), wire.NoSuchBackup), strings.Contains(err.Error(), wire.NoBackups):
+		return nil, failure(http.StatusNotFound, "%s", err)
+	}
+	return nil, rpcError(err)
+}
+
+func (a *API) sendSnapshot(w http.ResponseWriter, r *request, contentType string, archive io.Reader) {
+	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {
 		a.log.Warn("a snapshot was not sent to its end", "to", r.RemoteAddr, "error", err)
 		// Abort the answer, so that half an archive does not look complete.
 		panic(http.ErrAbortHandler)
 	}
-	return nil
 }
 
 // uploadLinger is how long to read the rest of a body after its request was refused.

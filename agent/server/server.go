@@ -78,6 +78,8 @@ type Config struct {
 	Monitor func(level string, json bool) (*logs.Stream, error)
 	// Info describes this agent.
 	Info func() wire.NodeStatus
+	// BackupTrouble is that of data.Config.
+	BackupTrouble func() *wire.BackupTrouble
 }
 
 // Methods has the RPC methods of one server, by subject. Its methods are safe for concurrent use.
@@ -104,6 +106,7 @@ func New(cfg Config) *Methods {
 	e.Data = data.New(data.Config{
 		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: cfg.Consensus, State: cfg.State, Duties: cfg.Duties, Access: e.Access, Remote: e.remotePools, Log: e.log,
 		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe, FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
+		BackupTrouble: cfg.BackupTrouble,
 	}, e.calls)
 	cluster.New(cluster.Config{
 		Datacenter: cfg.Datacenter, Node: cfg.ACL.Node, NodeID: cfg.NodeID, TLS: cfg.Security.TLS, LAN: cfg.LAN, Members: cfg.Members, Areas: cfg.Areas,

@@ -101,6 +101,8 @@ var documented = []metric{
 	{gauge, servers, "members.servers_lost", "datacenter", "Servers that are gone without having left, and that nobody has replaced."},
 	{gauge, servers, "members.clients_lost", "datacenter", "Client agents that are gone without having left."},
 	{gauge, servers, "members.server_lost_seconds", "", "For how long the server in the label has been lost."},
+	{gauge, servers, "backup.age_seconds", "", "For how long there has been no good backup. 0 if backups are off."},
+	{gauge, servers, "backup.interval_seconds", "", "The interval of backups. 0 if they are off."},
 	{gauge, servers, "state.nodes", "datacenter", "Nodes in the catalog."},
 	{gauge, servers, "state.services", "datacenter", "Names of services in the catalog."},
 	{gauge, servers, "state.service_instances", "datacenter", "Instances of services in the catalog."},

@@ -27,7 +27,8 @@ type overview struct {
 	Encryption string // how the cluster encrypts, in words; "" if this agent does not know it
 	Mood       string // of Encryption
 
-	Lost                    *losses // nil if no server is lost
+	Lost                    *losses             // nil if no server is lost
+	Backup                  *wire.BackupTrouble // nil unless a backup is overdue
 	Services, Nodes         []trouble
 	MoreServices, MoreNodes int // that are not shown
 	NodesNotRead            int // of Nodes: services that fail only because they run there are missing
@@ -122,6 +123,7 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 		Services, Nodes []trouble
 		NodesNotRead    int
 		Lost            *losses
+		Backup          *wire.BackupTrouble
 	}
 	if err := v.get(failingPath, nil, &f); err != nil {
 		if statusOf(err) < http.StatusInternalServerError || !v.atHome() {
@@ -129,7 +131,7 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 		}
 		p.Silent = err.Error() // gossip still knows something
 	}
-	p.Lost = f.Lost
+	p.Lost, p.Backup = f.Lost, f.Backup
 	f.Nodes = slices.DeleteFunc(f.Nodes, func(t trouble) bool {
 		return f.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})

@@ -235,6 +235,9 @@ func TestOverview(t *testing.T) {
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s3","Since":%q}]}}`, begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is gone <time", "since "+since{begun, time.Now()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
 
+		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Backup":{"LastGood":%q,"Interval":"1h0m0s","Error":"the disk is full"}}`, begun.Format(time.RFC3339))
+		wants(t, ask(u, near, "GET", "", nil, nil), "There is no good backup <time", "the disk is full")
+
 		// Without the servers, gossip still says who is down.
 		a.answers["GET /v1/agent/members"] = `[{"Name":"s1","Addr":"192.0.2.1","Status":4,"Tags":{"role":"consul","port":"8300"}}]`
 		a.broken = "/v1/health/failing"

@@ -56,6 +56,14 @@ groups:
           summary: "The server {{ $labels.instance }} has {{ $value | humanize }}B free for its data"
           description: "Free some space. The cluster refuses writes when the disks of most servers are full."
 
+      - alert: LictorBackupOld
+        expr: max by (datacenter) (consul_backup_age_seconds{job="lictor"} > 2 * consul_backup_interval_seconds{job="lictor"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.datacenter }} has had no good backup for {{ $value | humanizeDuration }}"
+          description: "lictor health says why."
+
       - alert: LictorClientLost
         expr: max by (datacenter) (consul_members_clients_lost{job="lictor"}) > 0
         for: 10m

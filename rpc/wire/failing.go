@@ -16,6 +16,8 @@ type Failing struct {
 	NodesNotRead int `json:",omitempty"`
 	// Lost is nil if no server is lost.
 	Lost *Losses `json:",omitempty"`
+	// Backup is nil if backups are off, or if the last good one is recent.
+	Backup *BackupTrouble `json:",omitempty"`
 }
 
 // IndexedFailing is the reply of Health.Failing.

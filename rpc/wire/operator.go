@@ -203,6 +203,10 @@ type SnapshotRequest struct {
 	// since the snapshot then work again, and later ones are lost, perhaps that of the caller.
 	// Without it, a cluster keeps its own.
 	RestoreACL bool `codec:",omitempty"`
+	// Name is the backup that SnapshotFetch asks for.
+	Name string `codec:",omitempty"`
+	// Local asks a server only about the backups that it has itself. Only servers of the same datacenter may set it.
+	Local bool `codec:",omitempty"`
 	// From is as in WriteRequest.
 	From string `codec:",omitempty"`
 }

@@ -59,6 +59,8 @@ type Config struct {
 	// FailoverNext is how long a prepared query waits for a datacenter before it asks the next one, too. The
 	// default is 1s. After FailoverTotal, it gives up; the default is 7s.
 	FailoverNext, FailoverTotal time.Duration
+	// BackupTrouble returns what Health.Failing says about backups. It may be nil.
+	BackupTrouble func() *wire.BackupTrouble
 }
 
 // Endpoints has the methods. It is safe for concurrent use.

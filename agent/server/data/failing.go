@@ -13,7 +13,7 @@ import (
 // costs grows with the number of checks that fail, and with that of the instances of the services that fail.
 //
 // A query that waits is only woken by checks and lost servers, and not by each change of the catalog.
-func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
+func (e *Endpoints) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
 	var idx uint64
 	var all []*wire.HealthCheck
 	var lost state.Lost
@@ -64,5 +64,10 @@ func healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.D
 	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
 	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || len(lost.Servers) < n
 	reply.SetLost(lost.Losses)
+	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
+		if reply.Backup = e.cfg.BackupTrouble(); reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
+			reply.Backup.Error = "" // it names folders and buckets
+		}
+	}
 	return idx, nil
 }

@@ -24,7 +24,7 @@ func (e *Endpoints) healthMethods() []call.Method {
 		call.ReadAs(e.calls, "Health.ServiceNodesJSON", call.Own, func(req *wire.ServiceNodesJSONRequest) error {
 			return serviceNamed(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
-		call.ReadAs(e.calls, "Health.Failing", call.Own, nil, healthFailing),
+		call.ReadAs(e.calls, "Health.Failing", call.Own, nil, e.healthFailing),
 	}
 }
 

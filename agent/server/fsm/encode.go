@@ -106,6 +106,9 @@ func FinishTakeover() ([]byte, error) { return encodeMetadata(state.FinishTakeov
 // NoteLost returns the entry that replaces the lost servers.
 func NoteLost(l state.Lost) ([]byte, error) { return encodeMetadata(l.Change()) }
 
+// NoteBackups returns the entry that replaces the note about backups.
+func NoteBackups(b state.Backups) ([]byte, error) { return encodeMetadata(b.Change()) }
+
 // ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
 func ForgetServersToken() ([]byte, error) {
 	return encodeMetadata(state.OwnChange{Key: state.ManagementToken})

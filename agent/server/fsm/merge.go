@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -26,7 +27,8 @@ import (
 // the other datacenters, and says whether the API uses HTTPS.
 //
 // A network area that exists now stays as it is, because an old snapshot could turn off its TLS. So do the
-// lost servers, because a restore does not change which servers there are.
+// lost servers, because a restore does not change which servers there are. So does the note about backups: a cluster that
+// is restored for a trial must not take the backups of the original for its own.
 //
 // first says whether the cluster has format 1, and last is the index of its last log entry.
 func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bool, last uint64) error {
@@ -47,11 +49,16 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	if err := membership(now, m.writer); err != nil {
 		return err
 	}
+	var metadata []*state.Kept // in a snapshot, it comes after the nodes
 	for k := range now.Kept() {
 		if stays(k) {
+			m.ownBackups = cmp.Or(m.ownBackups, state.BackupsIn(k).Cluster)
+			m.marked = m.marked || state.IsRestoredMark(k)
 			m.finished = m.finished || state.IsFinished(k)
 			m.founded = m.founded || m.mayGoBack && k.Kind == state.KeptCAConfig
-			if err := m.writer.Kept(k); err != nil {
+			if k.Kind == state.KeptMetadata {
+				metadata = append(metadata, k)
+			} else if err := m.writer.Kept(k); err != nil {
 				return err
 			}
 		}
@@ -88,6 +95,14 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 			return err
 		}
 	}
+	if m.savedBackups != m.ownBackups && !m.marked && !m.mayGoBack && !first {
+		metadata = append(metadata, state.RestoredMark(last))
+	}
+	for _, k := range metadata {
+		if err := m.writer.Kept(k); err != nil {
+			return err
+		}
+	}
 	return m.writer.end()
 }
 
@@ -103,7 +118,7 @@ func stays(k *state.Kept) bool {
 	case byte(connectCA), recordProviderState, recordCAConfig:
 		return true
 	}
-	return k.Kind == byte(systemMetadata) && k.Key == state.ManagementToken || state.IsFinished(k) || state.IsLost(k)
+	return k.Kind == byte(systemMetadata) && k.Key == state.ManagementToken || state.IsFinished(k) || state.IsLost(k) || state.IsAboutBackups(k)
 }
 
 // merging passes on what a restore takes from the saved snapshot.
@@ -124,6 +139,9 @@ type merging struct {
 	founded     bool // the saved snapshot says that Consul has founded its cluster
 	mayGoBack   bool // the present cluster may go back to Consul, and so gets no data that only this program has
 	finished    bool // the present cluster has ended a takeover
+
+	ownBackups, savedBackups string // state.Backups.Cluster of the present cluster, and of the saved one
+	marked                   bool   // the present cluster has state.RestoredMark
 }
 
 func (m *merging) Index(name string, idx uint64) error {
@@ -174,6 +192,7 @@ func (m *merging) Area(a *wire.Area) error {
 }
 
 func (m *merging) Kept(k *state.Kept) error {
+	m.savedBackups = cmp.Or(m.savedBackups, state.BackupsIn(k).Cluster)
 	if stays(k) || m.mayGoBack && k.Kind == state.KeptMetadata && strings.HasPrefix(k.Key, state.OwnPrefix) {
 		return nil
 	}

@@ -60,7 +60,9 @@ type Config struct {
 	Ended func()
 	// ACL does the leader's work for access control until ctx ends. It may be nil.
 	ACL func(ctx context.Context)
-	Log hclog.Logger
+	// Backup makes backups until ctx ends. It may be nil.
+	Backup func(ctx context.Context)
+	Log    hclog.Logger
 
 	Times Times
 }
@@ -227,6 +229,9 @@ func (l *Leader) lead(ctx context.Context) {
 	tasks.Go(func() { l.watchLost(ctx) })
 	if l.cfg.Secure != nil {
 		tasks.Go(func() { l.cfg.Secure(ctx) })
+	}
+	if l.cfg.Backup != nil {
+		tasks.Go(func() { l.cfg.Backup(ctx) })
 	}
 	if l.cfg.ACL != nil {
 		tasks.Go(func() { l.cfg.ACL(ctx) })

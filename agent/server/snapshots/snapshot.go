@@ -23,6 +23,7 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -30,11 +31,11 @@ import (
 
 // Config configures Snapshots.
 type Config struct {
-	Datacenter string
-	NodeID     string
-	Raft       *consensus.Node
-	State      func() *state.Store       // returns the current store
-	Format     interface{ First() bool } // of this server's log and snapshots
+	Datacenter   string
+	Node, NodeID string
+	Raft         *consensus.Node
+	State        func() *state.Store       // returns the current store
+	Format       interface{ First() bool } // of this server's log and snapshots
 	// Servers returns the addresses of another datacenter's servers, the best one first.
 	Servers func(dc string) []string
 	// Dial opens a connection with first byte 5 to the server at addr.
@@ -60,6 +61,9 @@ type Config struct {
 // whose first byte is 5. This is called an exchange: a request, the archive of a restore,
 // an answer, and the archive of a save. This process can call Do instead.
 type Snapshots struct {
+	// Backups are the snapshots that the leader saves by itself.
+	Backups *backup.Backups
+
 	cfg Config
 	log hclog.Logger
 
@@ -88,6 +92,7 @@ func New(cfg Config) *Snapshots {
 			s.log.Warn("could not remove what a restore has left that ended with the process", "error", err)
 		}
 	}
+	s.Backups = s.newBackups()
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -158,6 +163,11 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	p.timed = true
 	if peer.Classes()&snapshotAccess == 0 {
 		err := fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s", wire.ErrPermissionDenied, snapshotAccess, peer.Classes())
+		s.refuse(conn, err)
+		return err
+	}
+	if req.Local && peer.Classes()&wire.AllowServer == 0 { // it has no token
+		err := fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s", wire.ErrPermissionDenied, wire.AllowServer, peer.Classes())
 		s.refuse(conn, err)
 		return err
 	}
@@ -296,6 +306,10 @@ func (e *exchanged) Close() error {
 // io.EOF.
 func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	switch {
+	case aboutBackups(req) && req.Local:
+		return s.answerAboutBackups(ctx, req)
+	case aboutBackups(req):
+		in = nil
 	case req.Op != wire.SnapshotSave && req.Op != wire.SnapshotRestore:
 		return nil, nil, fmt.Errorf("unknown snapshot operation %d", req.Op)
 	case req.Op == wire.SnapshotSave:
@@ -420,6 +434,9 @@ func (s *Snapshots) here(ctx context.Context, req *wire.SnapshotRequest, in io.R
 		if err != nil {
 			return nil, nil, err
 		}
+	}
+	if aboutBackups(req) {
+		return s.answerAboutBackups(ctx, req)
 	}
 	if req.Op == wire.SnapshotRestore {
 		resp, err := s.restore(ctx, in, req.RestoreACL)

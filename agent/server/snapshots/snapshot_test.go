@@ -233,6 +233,9 @@ func TestWhoMaySaveAndRestore(t *testing.T) {
 				t.Errorf("%s, operation %d: %v", role, op, err)
 			}
 		}
+		if _, _, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotList, Local: true}, nil); (err == nil) != (role == tlsutil.RoleServer) {
+			t.Errorf("%s asks for the backups without a token: %v", role, err)
+		}
 	}
 }
 

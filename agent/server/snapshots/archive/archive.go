@@ -30,6 +30,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
 )
 
 // Names in the archive.
@@ -146,69 +148,96 @@ type Archive struct {
 // a temporary file in dir that only this user may read. If dir is "", it uses the system's
 // directory for temporary files. After an error Open leaves no file behind. Except on Windows, the file has no
 // name, so that it is also gone if the process is killed.
-func Open(r io.Reader, dir string, limit int64) (_ *Archive, err error) {
-	packed := &counted{Reader: r}
-	in := bufio.NewReader(packed)
-	z, err := gzip.NewReader(in)
-	if err != nil {
-		return nil, invalidf(err, "failed to decompress snapshot")
-	}
-	z.Multistream(false)
+func Open(r io.Reader, dir string, limit int64) (*Archive, error) {
 	a := &Archive{}
-	if a.file, err = os.CreateTemp(dir, "snapshot-*.tmp"); err != nil {
-		return nil, fmt.Errorf("archive: %w", err)
-	}
-	a.named = os.Remove(a.file.Name()) != nil
-	defer func() {
-		if err != nil {
+	err := a.read(r, limit, func(state io.Reader) (err error) {
+		if a.file, err = os.CreateTemp(dir, "snapshot-*.tmp"); err != nil {
+			return err
+		}
+		a.named = os.Remove(a.file.Name()) != nil
+		return copyTo(a.file)(state)
+	})
+	if err != nil {
+		if a.file != nil {
 			a.Close()
 		}
-	}()
-	t := tar.NewReader(&unpacked{z: z, packed: packed})
-	var head, sums bytes.Buffer
-	metaSum, err := readFile(t, metaName, maxMeta, &head)
-	if err != nil {
 		return nil, err
-	}
-	if err := a.readMeta(head.Bytes(), limit); err != nil {
-		return nil, err
-	}
-	stateSum, err := readFile(t, stateName, a.Meta.Size, a.file)
-	if err != nil {
-		return nil, err
-	}
-	if n, err := a.file.Seek(0, io.SeekCurrent); err != nil {
-		return nil, fmt.Errorf("archive: %w", err)
-	} else if n != a.Meta.Size {
-		return nil, invalidf(nil, "%s has %d bytes, and should have %d", stateName, n, a.Meta.Size)
-	}
-	if _, err := readFile(t, sumsName, maxSums, &sums); err != nil {
-		return nil, err
-	}
-	if err := compare(sums.String(), map[string][]byte{metaName: metaSum.Sum(nil), stateName: stateSum.Sum(nil)}); err != nil {
-		return nil, err
-	}
-	switch _, err := t.Next(); {
-	case err == nil:
-		return nil, invalidf(nil, "there is more than %s, %s and %s in it", metaName, stateName, sumsName)
-	case err != io.EOF:
-		return nil, invalidf(err, "failed to read the archive")
-	}
-	// The gzip stream goes on after the end of the tar, with padding and its own checksum.
-	if _, err := io.CopyN(io.Discard, z, maxTrail); err == nil {
-		return nil, invalidf(ErrTooLarge, "too much follows the last file")
-	} else if err != io.EOF {
-		return nil, invalidf(err, "failed to decompress snapshot")
-	}
-	if _, err := in.ReadByte(); err == nil {
-		return nil, invalidf(nil, "something follows the end of the archive")
-	} else if err != io.EOF {
-		return nil, invalidf(err, "failed to read the archive")
 	}
 	return a, nil
 }
 
-// counted counts the compressed bytes that are read.
+// Check reads a whole archive as Open does, and decodes each record of its state. It writes nothing to disk, and keeps
+// one record in memory at a time.
+func Check(r io.Reader, limit int64) (*raft.SnapshotMeta, error) {
+	a := &Archive{}
+	return &a.Meta, a.read(r, limit, func(state io.Reader) error {
+		return fsm.Inspect(state, func(fsm.Record) error { return nil })
+	})
+}
+
+// read reads and checks an archive. It passes the state to use, before the checksums are known.
+func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error) error {
+	packed := &counted{Reader: r}
+	in := bufio.NewReader(packed)
+	z, err := gzip.NewReader(in)
+	if err != nil {
+		return invalidf(err, "failed to decompress snapshot")
+	}
+	z.Multistream(false)
+	t := tar.NewReader(&unpacked{z: z, packed: packed})
+	var head, sums bytes.Buffer
+	metaSum, err := readFile(t, metaName, maxMeta, copyTo(&head))
+	if err != nil {
+		return err
+	}
+	if err := a.readMeta(head.Bytes(), limit); err != nil {
+		return err
+	}
+	state := &counted{}
+	stateSum, err := readFile(t, stateName, a.Meta.Size, func(r io.Reader) error {
+		state.Reader = r
+		return use(state)
+	})
+	if err != nil {
+		return err
+	}
+	if state.n != a.Meta.Size {
+		return invalidf(nil, "%s has %d bytes, and should have %d", stateName, state.n, a.Meta.Size)
+	}
+	if _, err := readFile(t, sumsName, maxSums, copyTo(&sums)); err != nil {
+		return err
+	}
+	if err := compare(sums.String(), map[string][]byte{metaName: metaSum.Sum(nil), stateName: stateSum.Sum(nil)}); err != nil {
+		return err
+	}
+	switch _, err := t.Next(); {
+	case err == nil:
+		return invalidf(nil, "there is more than %s, %s and %s in it", metaName, stateName, sumsName)
+	case err != io.EOF:
+		return invalidf(err, "failed to read the archive")
+	}
+	// The gzip stream goes on after the end of the tar, with padding and its own checksum.
+	if _, err := io.CopyN(io.Discard, z, maxTrail); err == nil {
+		return invalidf(ErrTooLarge, "too much follows the last file")
+	} else if err != io.EOF {
+		return invalidf(err, "failed to decompress snapshot")
+	}
+	if _, err := in.ReadByte(); err == nil {
+		return invalidf(nil, "something follows the end of the archive")
+	} else if err != io.EOF {
+		return invalidf(err, "failed to read the archive")
+	}
+	return nil
+}
+
+func copyTo(w io.Writer) func(io.Reader) error {
+	return func(r io.Reader) error {
+		_, err := io.Copy(w, r)
+		return err
+	}
+}
+
+// counted counts the bytes that are read.
 type counted struct {
 	io.Reader
 	n int64
@@ -239,9 +268,9 @@ func (u *unpacked) Read(b []byte) (int, error) {
 // maxTrail is the largest padding that a tar may end with, in bytes.
 const maxTrail = 1 << 20
 
-// readFile copies the next file of the archive to to, and returns its hash. The file must
+// readFile passes the next file of the archive to use, which reads all of it, and returns its hash. The file must
 // have this name and at most limit bytes.
-func readFile(t *tar.Reader, name string, limit int64, to io.Writer) (hash.Hash, error) {
+func readFile(t *tar.Reader, name string, limit int64, use func(io.Reader) error) (hash.Hash, error) {
 	h, err := t.Next()
 	if err == io.EOF {
 		return nil, invalidf(io.ErrUnexpectedEOF, "%s is missing", name)
@@ -258,7 +287,7 @@ func readFile(t *tar.Reader, name string, limit int64, to io.Writer) (hash.Hash,
 		return nil, invalidf(ErrTooLarge, "%s has %d bytes, and may have %d", name, h.Size, limit)
 	}
 	sum := sha256.New()
-	if _, err := io.CopyN(io.MultiWriter(to, sum), t, h.Size); err != nil {
+	if err := use(io.TeeReader(t, sum)); err != nil {
 		return nil, invalidf(err, "failed to read %s", name)
 	}
 	return sum, nil

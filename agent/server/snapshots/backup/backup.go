@@ -1,0 +1,309 @@
+// Package backup makes the leader save a snapshot at each interval, to a folder or to a bucket.
+//
+// A backup is written under a name that does not count, read back from there, and checked. Only then it gets its name, the
+// leader notes it in Raft, and old ones are deleted. The note lets the next leader go on with the schedule.
+//
+// Each name has an ID of the cluster, which a restore does not change. A cluster deletes only files with its own ID. A new
+// cluster that finds the backups of another one makes none until it is restored: its empty state must not become the latest.
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// Settings is the backup block of the configuration. The zero value turns backups off.
+type Settings struct {
+	Interval  time.Duration
+	Keep      int
+	EncryptTo string // a public key of age, or ""
+
+	Path string // either this is set, or Bucket
+
+	Bucket, Endpoint, Region, Prefix string
+}
+
+func (s Settings) on() bool { return s.Path != "" || s.Bucket != "" }
+
+// place names the folder or the bucket.
+func (s Settings) place() string {
+	if s.Bucket != "" {
+		return "s3://" + s.Bucket + "/" + s.Prefix
+	}
+	return s.Path
+}
+
+// target changes if the last backup says nothing about the next one.
+func (s Settings) target() string { return s.Endpoint + " " + s.place() + " " + s.EncryptTo }
+
+// Server is a server of this datacenter.
+type Server struct{ Name, Addr string }
+
+// Config configures Backups.
+type Config struct {
+	Datacenter, Node string
+	TempDir          string // where a backup waits for its upload; "" is the system's folder
+	MaxState         int64  // the largest state that a restore accepts, in bytes
+	State            func() *state.Store
+	// Save takes a snapshot on the leader, and returns its index and its archive.
+	Save func(ctx context.Context) (uint64, io.ReadCloser, error)
+	// Note writes the note to Raft. MayNote is false while some server could not read it.
+	Note    func(ctx context.Context, note state.Backups) error
+	MayNote func() bool
+	// Others returns the other servers. Ask sends a request with Local set to one of them.
+	Others func() []Server
+	Ask    func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error)
+	Log    hclog.Logger
+}
+
+// Times of the leader's duty.
+const (
+	retryPause  = time.Minute      // after a failure, unless the interval is shorter
+	attemptTime = 15 * time.Minute // for one backup, unless the interval is longer
+	listTime    = 20 * time.Second // for the list of a folder or a bucket
+)
+
+// Backups makes, lists and reads the backups of one server. Its methods are safe for concurrent use.
+type Backups struct {
+	cfg  Config
+	open func(context.Context, Settings) (store, error)
+	busy chan struct{} // has a value while a call of detach runs
+
+	mu       sync.Mutex // guards the fields below
+	settings Settings
+	since    time.Time          // when this server got them
+	restart  context.CancelFunc // ends what the leader does with them; nil before it has led
+}
+
+// New returns Backups that are off. It starts no goroutine.
+func New(cfg Config) *Backups {
+	b := &Backups{cfg: cfg, busy: make(chan struct{}, 1)}
+	b.open = func(ctx context.Context, s Settings) (store, error) {
+		if s.Bucket != "" {
+			return openBucket(ctx, s, cfg.TempDir)
+		}
+		return folder(s.Path), nil
+	}
+	return b
+}
+
+// Use replaces the settings. If they differ, a backup that is being written is given up.
+func (b *Backups) Use(s Settings) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if s == b.settings {
+		return
+	}
+	b.settings, b.since = s, time.Now()
+	if b.restart != nil {
+		b.restart()
+	}
+}
+
+func (b *Backups) current() (Settings, time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.settings, b.since
+}
+
+// Lead makes backups until ctx ends. It does not wait for a disk or a bucket that hangs.
+func (b *Backups) Lead(ctx context.Context) {
+	for ctx.Err() == nil {
+		round, cancel := context.WithCancel(ctx)
+		b.mu.Lock()
+		s := b.settings
+		b.restart = cancel
+		b.mu.Unlock()
+		for round.Err() == nil {
+			select {
+			case <-time.After(b.step(round, s)):
+			case <-round.Done():
+			}
+		}
+		cancel()
+	}
+}
+
+var errNoNote = errors.New("backups begin when all servers run this release and the takeover from Consul has ended. Until then, use: lictor snapshot save")
+
+// step makes a backup if one is due, and returns how long to wait for the next step.
+func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
+	if !s.on() {
+		b.standBy(ctx)
+		return retryPause
+	}
+	retry := min(retryPause, s.Interval)
+	if !b.cfg.MayNote() {
+		b.cfg.Log.Warn(errNoNote.Error())
+		return retry
+	}
+	err := b.note(ctx, func(n *state.Backups) {
+		if n.Cluster == "" {
+			n.Cluster = newClusterID()
+		}
+		if n.Interval == 0 {
+			n.Since = time.Now().UTC()
+		}
+		n.Interval = s.Interval
+	})
+	if err == nil {
+		n := b.cfg.State().Backups()
+		// The age is negative if the clock of the last leader was ahead.
+		if age := time.Since(n.LastGood); n.Target == s.target() && n.Error == "" && age > -retry && age < s.Interval {
+			return s.Interval - age
+		}
+		err = b.attempt(ctx, s, n)
+	}
+	if err == nil || ctx.Err() != nil {
+		return 0
+	}
+	b.cfg.Log.Error("no backup was made, will try again", "to", s.place(), "in", retry, "error", err)
+	b.noteFailure(ctx, err)
+	return retry
+}
+
+func newClusterID() string {
+	var id [6]byte
+	rand.Read(id[:])
+	return hex.EncodeToString(id[:])
+}
+
+// note changes the note in Raft, if edit changes something.
+func (b *Backups) note(ctx context.Context, edit func(*state.Backups)) error {
+	before := b.cfg.State().Backups()
+	n := before
+	if edit(&n); n == before {
+		return nil
+	}
+	return b.cfg.Note(ctx, n)
+}
+
+func (b *Backups) noteFailure(ctx context.Context, cause error) {
+	err := b.note(ctx, func(n *state.Backups) { n.Error, n.Held = cause.Error(), errors.Is(cause, errHeld) })
+	if err != nil && ctx.Err() == nil {
+		b.cfg.Log.Warn("could not note why there is no backup", "error", err)
+	}
+}
+
+// standBy is the step of a leader without a backup block. Backups count as off only when no server has one.
+func (b *Backups) standBy(ctx context.Context) {
+	if b.cfg.State().Backups().Interval == 0 {
+		return
+	}
+	switch list, err := b.list(ctx, Settings{}); {
+	case err != nil:
+	case list.Place != "":
+		err := fmt.Errorf("the leader, %s, has no backup block: give all servers the same one", b.cfg.Node)
+		b.cfg.Log.Error("no backup was made", "error", err)
+		b.noteFailure(ctx, err)
+	case len(list.Missing) == 0:
+		if b.note(ctx, func(n *state.Backups) { n.Interval, n.Error, n.Held = 0, "", false }) == nil {
+			b.cfg.Log.Info("backups are off")
+		}
+	}
+}
+
+var errHeld = errors.New("this cluster is new, and makes no backups beside those of another one")
+
+// attempt makes one backup, and then deletes old ones.
+func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups) error {
+	limit := max(attemptTime, s.Interval)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.place(), limit))
+	defer cancel()
+	made := wire.Backup{Time: time.Now().UTC(), Cluster: n.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
+	var to store
+	err := b.detach(ctx, func() (err error) {
+		if n.Newest == "" && !made.Restored {
+			if err := b.mayBegin(ctx, s, n); err != nil {
+				return err
+			}
+		}
+		if to, err = b.open(ctx, s); err != nil {
+			return err
+		}
+		return b.write(ctx, to, s.EncryptTo, &made)
+	})
+	if err != nil {
+		return err
+	}
+	// This also proves that the server still leads, before it deletes anything.
+	if err := b.note(ctx, func(n *state.Backups) {
+		n.LastGood, n.Newest, n.Target, n.Error, n.Held = made.Time, made.Name, s.target(), "", false
+	}); err != nil {
+		return err
+	}
+	b.cfg.Log.Info("saved a backup and read it back", "to", s.place(), "name", made.Name, "bytes", made.Size)
+	if err := b.detach(ctx, func() error { return b.prune(ctx, to, made, s.Keep) }); err != nil && !errors.Is(err, context.Canceled) {
+		b.cfg.Log.Warn("could not delete old backups", "from", s.place(), "error", err)
+	}
+	return nil
+}
+
+// detach calls work, and returns when that or ctx has ended: nothing can interrupt a call to a disk that hangs. The next work
+// waits for this one, so that they do not pile up.
+func (b *Backups) detach(ctx context.Context, work func() error) error {
+	select {
+	case b.busy <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	done := make(chan error, 1)
+	go func() {
+		defer func() { <-b.busy }()
+		done <- work()
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// mayBegin returns an error if the backups of another cluster are where the first one of this cluster would go.
+func (b *Backups) mayBegin(ctx context.Context, s Settings, n state.Backups) error {
+	list, err := b.list(ctx, s)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(list.Backups, func(x wire.Backup) bool { return x.Cluster != n.Cluster }) {
+		return fmt.Errorf("%w in %s. To go on with their data: lictor snapshot restore latest. Otherwise, set another backup.path or backup.s3.prefix", errHeld, s.place())
+	}
+	if len(list.Missing) > 0 && time.Since(n.Since) < retryPause { // a server that stays away must not prevent all backups
+		return fmt.Errorf("the first backup waits for the list of %s", list.Missing[0])
+	}
+	return nil
+}
+
+// prune deletes the backups of this cluster from before made, except for so many that keep are left. The index gives their
+// order, because the clocks of the servers may differ.
+func (b *Backups) prune(ctx context.Context, from store, made wire.Backup, keep int) error {
+	all, _, err := b.files(ctx, from)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(all, func(x wire.Backup) bool { return x.Name == made.Name && x.Size == made.Size }) {
+		return fmt.Errorf("the list lacks the new one, %s", made.Name)
+	}
+	old := slices.DeleteFunc(all, func(x wire.Backup) bool { return x.Cluster != made.Cluster || x.Index >= made.Index })
+	slices.SortFunc(old, func(x, y wire.Backup) int { return cmp.Compare(y.Index, x.Index) })
+	for _, x := range old[min(keep-1, len(old)):] {
+		if err := cmp.Or(ctx.Err(), from.remove(ctx, x.Name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

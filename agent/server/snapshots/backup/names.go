@@ -1,0 +1,47 @@
+package backup
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// The name of a backup says all that is known about it, so that a file is enough:
+//
+//	lictor-DATACENTER-TIME-CLUSTER-INDEX[-r].snap[.age]
+//
+// "-r" means that the cluster had been restored from another one.
+var namePattern = regexp.MustCompile(`^lictor-([^/\\]+)-(\d{8}T\d{6}Z)-([0-9a-f]{12})-(\d+)(-r)?\.snap(\.age)?$`)
+
+const (
+	timeInName = "20060102T150405Z"
+	partial    = ".partial" // follows the name until the backup has been read back
+)
+
+func nameOf(dc string, x wire.Backup) string {
+	name := fmt.Sprintf("lictor-%s-%s-%s-%d", dc, x.Time.UTC().Format(timeInName), x.Cluster, x.Index)
+	if x.Restored {
+		name += "-r"
+	}
+	if x.Encrypted {
+		return name + ".snap.age"
+	}
+	return name + ".snap"
+}
+
+// parseName returns false if name is not that of a backup of this datacenter.
+func parseName(dc, name string) (wire.Backup, bool) {
+	m := namePattern.FindStringSubmatch(name)
+	if m == nil || m[1] != dc {
+		return wire.Backup{}, false
+	}
+	at, badTime := time.Parse(timeInName, m[2])
+	index, badIndex := strconv.ParseUint(m[4], 10, 64)
+	return wire.Backup{Name: name, Time: at, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != ""}, badTime == nil && badIndex == nil
+}
+
+// IsName reports whether name is that of a backup.
+func IsName(name string) bool { return namePattern.MatchString(name) }

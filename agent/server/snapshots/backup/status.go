@@ -1,0 +1,46 @@
+package backup
+
+import (
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// status returns the leader's note, and for how long there has been no good backup. If the leader has noted nothing and this
+// server has a backup block, the time counts from when it got the block.
+func (b *Backups) status() (n state.Backups, age time.Duration) {
+	n = b.cfg.State().Backups()
+	if s, since := b.current(); n.Interval == 0 && s.on() {
+		n.Interval, n.Since = s.Interval, since
+		if !b.cfg.MayNote() {
+			n.Error, n.Held = errNoNote.Error(), true
+		}
+	}
+	if n.Interval == 0 {
+		return n, 0
+	}
+	return n, min(time.Since(n.LastGood), time.Since(n.Since))
+}
+
+// Trouble returns nil if backups are off, or if the last good one is not older than two intervals.
+func (b *Backups) Trouble() *wire.BackupTrouble {
+	n, age := b.status()
+	if !n.Held && age/2 <= n.Interval {
+		return nil
+	}
+	t := &wire.BackupTrouble{Interval: n.Interval.String(), Error: n.Error}
+	if !n.LastGood.IsZero() {
+		t.LastGood = n.LastGood.Format(time.RFC3339)
+	}
+	return t
+}
+
+// Measure sets the gauges about backups, which are 0 while backups are off. It must be called regularly.
+func (b *Backups) Measure() {
+	n, age := b.status()
+	metrics.SetGauge([]string{"backup", "age_seconds"}, float32(max(age, 0).Seconds()))
+	metrics.SetGauge([]string{"backup", "interval_seconds"}, float32(n.Interval.Seconds()))
+}

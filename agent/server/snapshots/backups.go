@@ -1,0 +1,65 @@
+package snapshots
+
+import (
+	"context"
+	"io"
+
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/snapshots/backup"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// newBackups gives the backups what they need of this server.
+func (s *Snapshots) newBackups() *backup.Backups {
+	return backup.New(backup.Config{
+		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState, State: s.cfg.State, Log: s.cfg.Log.Named("backup"),
+		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
+			resp, saved, err := s.save(ctx, false)
+			if err != nil {
+				return 0, nil, err
+			}
+			return resp.Index, saved, nil
+		},
+		Note: func(ctx context.Context, note state.Backups) error {
+			entry, err := fsm.NoteBackups(note)
+			if err == nil {
+				_, err = s.cfg.Raft.ApplyEntry(ctx, entry)
+			}
+			return err
+		},
+		MayNote: func() bool { return !s.cfg.Format.First() && !s.cfg.State().MayGoBack() },
+		Others:  s.otherServers,
+		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
+			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
+			if err != nil {
+				return nil, err
+			}
+			_, answer, err := Call(ctx, conn, req, nil)
+			return answer, err
+		},
+	})
+}
+
+func (s *Snapshots) otherServers() (others []backup.Server) {
+	for _, p := range s.cfg.Raft.Servers() {
+		server := backup.Server{Name: string(p.Address), Addr: string(p.Address)}
+		if n := s.cfg.State().NodeByID(nil, string(p.ID)); n != nil {
+			server.Name = n.Node
+		}
+		if string(p.ID) != s.cfg.NodeID {
+			others = append(others, server)
+		}
+	}
+	return others
+}
+
+// aboutBackups reports whether a request is for the list of backups, or for one of them.
+func aboutBackups(req *wire.SnapshotRequest) bool {
+	return req.Op == wire.SnapshotList || req.Op == wire.SnapshotFetch
+}
+
+func (s *Snapshots) answerAboutBackups(ctx context.Context, req *wire.SnapshotRequest) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	answer, err := s.Backups.Answer(ctx, req)
+	return &wire.SnapshotResponse{}, answer, err
+}
