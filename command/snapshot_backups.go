@@ -3,6 +3,7 @@ package command
 import (
 	"bufio"
 	"context"
+	"crypto/fips140"
 	"errors"
 	"flag"
 	"fmt"
@@ -178,6 +179,9 @@ func decrypted(r io.Reader, identityFile string) (_ io.Reader, encrypted bool, e
 	in := bufio.NewReader(r)
 	if head, _ := in.Peek(len(ageMagic)); string(head) != ageMagic {
 		return in, false, nil
+	}
+	if fips140.Enabled() {
+		return nil, true, errors.New("it is encrypted with age, which FIPS 140-3 mode excludes: run this command with GODEBUG=fips140=off")
 	}
 	if identityFile == "" {
 		return nil, true, errNoIdentity

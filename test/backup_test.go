@@ -14,6 +14,7 @@ import (
 
 	"lictor/rpc/wire"
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 const s3Key, s3Secret = "AKIATESTACCESSKEY123", "the-secret-key-of-the-test"
@@ -93,6 +94,7 @@ func backupAfterNow(t *testing.T, a *harness.Agent, flags ...string) (list wire.
 }
 
 func TestBackupInS3OutlivesTheCluster(t *testing.T) {
+	expect.NotApproved(t, "age")
 	t.Parallel()
 	c := cluster(t)
 	endpoint := startS3(t, c)

@@ -78,8 +78,8 @@ func (b *builder) checkBackup(c Backup) {
 	if !b.isSet("backup.encrypt_to") {
 		return
 	}
-	if fips140.Enforced() {
-		refuse("backup.encrypt_to", "age uses algorithms that fips140=only forbids: let the bucket or the disk encrypt the backups")
+	if fips140.Enabled() {
+		refuse("backup.encrypt_to", "age uses algorithms that FIPS 140-3 mode excludes: let the bucket or the disk encrypt the backups")
 	} else if keys, err := age.ParseRecipients(strings.NewReader(c.EncryptTo)); err != nil || len(keys) != 1 {
 		refuse("backup.encrypt_to", `must be one public key of age, which begins with "age1". To get it: age-keygen -y KEY-FILE`)
 	}

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/test/harness/expect"
 )
 
 func TestBackup(t *testing.T) {
@@ -29,4 +31,13 @@ func TestBackup(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", block, err, want)
 		}
 	}
+}
+
+func TestBackupInFIPSMode(t *testing.T) {
+	expect.WithFIPSOnly(t, func(t *testing.T) {
+		_, err := loadText(t, "a.hcl", `server = true backup { path = "/b" encrypt_to = "age1" }`)
+		if err == nil || !strings.Contains(err.Error(), "FIPS 140-3 mode excludes") {
+			t.Errorf("encrypt_to: %v", err)
+		}
+	})
 }

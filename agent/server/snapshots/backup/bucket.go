@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"crypto/fips140"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,9 @@ import (
 
 // answerTime is how long a bucket may take to begin its answer.
 const answerTime = time.Minute
+
+// minFIPSSecret makes the key of a signature, which is "AWS4" and the secret, 112 bits long. With fips140=only, a shorter one panics.
+const minFIPSSecret = 10
 
 // bucket is a store with the protocol of Amazon S3.
 type bucket struct {
@@ -56,6 +60,9 @@ func openBucket(ctx context.Context, s Settings, tempDir string) (store, error) 
 	credentials, err := cfg.Credentials.Retrieve(ctx)
 	if err != nil {
 		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials, or give the machine a role")
+	}
+	if fips140.Enforced() && len(credentials.SecretAccessKey) < minFIPSSecret {
+		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %d characters", minFIPSSecret)
 	}
 	source := cfg.Credentials
 	cfg.Credentials = aws.CredentialsProviderFunc(func(ctx context.Context) (aws.Credentials, error) {
