@@ -313,20 +313,24 @@ func TestProbeOfHTTPS(t *testing.T) {
 // A member may open a connection and not need it any more. A stranger who stays silent is logged.
 func TestUnusedConnection(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"member", ""} {
-		var log expect.Log
-		_, target := serve(t, rpc.ServerConfig{
-			Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return name },
-			Limits: rpc.Limits{HandshakeTimeout: time.Millisecond},
-		})
-		conn, err := net.Dial("tcp", target.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		io.Copy(io.Discard, conn) // until the server gives up
-		conn.Close()
-		if strings.Contains(log.String(), "no complete request") != (name == "") {
-			t.Errorf("about the peer %q, the server logs %q", name, log.String())
+	const openStream = "\x00\x01\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00" // yamux: a window update with SYN for stream 1
+	for _, sent := range []string{"", string(rpc.ByteRPC), string(rpc.ByteMux), string(rpc.ByteMux) + openStream} {
+		for _, name := range []string{"member", ""} {
+			var log expect.Log
+			_, target := serve(t, rpc.ServerConfig{
+				Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Trace}), NameOf: func(netip.Addr) string { return name },
+				Limits: rpc.Limits{HandshakeTimeout: 50 * time.Millisecond},
+			})
+			conn, err := net.Dial("tcp", target.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			io.WriteString(conn, sent)
+			expect.Eventually(t, "the server gives up", func() bool { return strings.Contains(log.String(), "connection closed") })
+			conn.Close()
+			if strings.Contains(log.String(), "[WARN]") != (name == "") {
+				t.Errorf("about the peer %q, which sent %q, the server logs %q", name, sent, log.String())
+			}
 		}
 	}
 }

@@ -126,7 +126,7 @@ func (s *Server) ended(sc *serverConn, err error) {
 	var timeout net.Error
 	switch {
 	case err == nil, errors.Is(err, io.EOF), errors.Is(err, errRefused), errors.Is(err, net.ErrClosed):
-	case err == errNoRequest: // the peer does not need it any more
+	case err == errNoRequest, sc.pending() && s.unused(sc, err): // the peer does not need it any more
 		s.log.Debug("connection closed before its first request", "from", peer)
 	case sc.pending():
 		s.handshakeFailed(sc, fmt.Errorf("%w: %w", errNoRequest, err))

@@ -331,7 +331,7 @@ func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 }
 
 // unused reports whether err is the timeout of a connection that a member has opened and not used. A member
-// opens a session for a call, and the caller may give up before it is open.
+// opens a session and a stream for a call, and the caller may give up before it has sent the request.
 func (s *Server) unused(sc *serverConn, err error) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded) && s.cfg.NameOf(sc.ip) != ""
 }

@@ -258,10 +258,10 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 		cancel()
 		streams.Wait()
 	}()
-	for asked := false; ; asked = true {
+	for {
 		stream, err := session.AcceptStream()
 		if err != nil {
-			if sc.pending() && (err == io.EOF || !asked && s.unused(sc, err)) {
+			if sc.pending() && err == io.EOF {
 				return errNoRequest
 			}
 			return err
