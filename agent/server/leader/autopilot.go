@@ -253,13 +253,26 @@ func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 // errNoAutopilot means that autopilot has not checked the servers yet.
 var errNoAutopilot = errors.New("autopilot has no state yet: this server has just become leader")
 
-// pilotState returns the result of autopilot's last check.
-func (l *Leader) pilotState() (*autopilot.State, error) {
-	s := l.autopilot.GetState()
-	if s == nil || len(s.Servers) == 0 {
-		return nil, errNoAutopilot
+// How long a request waits for the first check of a new leader, and how often it looks.
+const (
+	firstCheckWait = 5 * time.Second
+	firstCheckPoll = 20 * time.Millisecond
+)
+
+// pilotState returns the result of autopilot's last check. On a new leader, it waits for the first one.
+func (l *Leader) pilotState(ctx context.Context) (*autopilot.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, firstCheckWait)
+	defer cancel()
+	for {
+		if s := l.autopilot.GetState(); s != nil && len(s.Servers) > 0 {
+			return s, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, errNoAutopilot
+		case <-time.After(firstCheckPoll):
+		}
 	}
-	return s, nil
 }
 
 // pilotLog is the logger of autopilot, which logs an error if the leadership ends while it works.

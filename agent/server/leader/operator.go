@@ -156,8 +156,8 @@ var serfStatus = map[autopilot.NodeStatus]serf.MemberStatus{
 }
 
 // ServerHealth returns the health of the servers, as autopilot on the leader sees it.
-func (c *Operator) ServerHealth(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotHealth) error {
-	state, err := c.l.pilotState()
+func (c *Operator) ServerHealth(ctx context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotHealth) error {
+	state, err := c.l.pilotState(ctx)
 	if err != nil {
 		return err
 	}
@@ -178,8 +178,8 @@ func (c *Operator) ServerHealth(_ context.Context, _ *wire.DCSpecificRequest, re
 }
 
 // AutopilotState returns everything that autopilot knows about the servers.
-func (c *Operator) AutopilotState(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotState) error {
-	state, err := c.l.pilotState()
+func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotState) error {
+	state, err := c.l.pilotState(ctx)
 	if err != nil {
 		return err
 	}

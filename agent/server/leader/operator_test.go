@@ -200,6 +200,26 @@ func TestAServerComesBackWithAnotherAddress(t *testing.T) {
 	})
 }
 
+// A request may reach a new leader before autopilot has run there.
+func TestTheStateOfANewLeaderIsAwaited(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		nodes := c.Three(nil)
+		old, next := nodes[0], nodes[1]
+		var st wire.AutopilotState
+		answer := make(chan error, 1)
+		go func() { answer <- leader.NewOperator(next.Duties).AutopilotState(t.Context(), nil, &st) }()
+		synctest.Wait()
+		if err := old.TransferLeadership(t.Context(), next.ID); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-answer; err != nil || st.Leader != next.ID {
+			t.Errorf("state: %+v, %v", st, err)
+		}
+	})
+}
+
 func TestOperatorAnswers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
