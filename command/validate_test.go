@@ -7,6 +7,17 @@ import (
 	"testing"
 )
 
+func TestValidateOfServicesAlone(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "web.hcl"), []byte(`service { name = "web" }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := lictor(t, nil, nil, "validate", dir); got.status != 1 || !strings.Contains(got.errOut, "also give a file that has data_dir") {
+		t.Errorf("%+v", got)
+	}
+}
+
 // The last line and the exit status agree with the warnings before them.
 func TestValidateOfWhatWouldNotStart(t *testing.T) {
 	t.Parallel()

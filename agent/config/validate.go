@@ -77,7 +77,11 @@ func (b *builder) checkDataDir(n *Node) {
 		return
 	}
 	if n.DataDir == "" {
-		b.errorf("key \"data_dir\" must be set, or the flag -data-dir")
+		hint := ""
+		if b.env.elsewhere {
+			hint = ". To check a part of a configuration, such as files with services, also give a file that has data_dir"
+		}
+		b.errorf("key \"data_dir\" must be set, or the flag -data-dir%s", hint)
 		return
 	}
 	if info, err := os.Stat(n.DataDir); err == nil && !info.IsDir() {
