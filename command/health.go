@@ -19,7 +19,7 @@ func healthCommand() *command {
 		args:     "[SERVICE]",
 		synopsis: "Show what is not healthy, since when, and why",
 		about: "Shows lost servers, backups that are overdue, and the nodes and services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; with -node, the checks of that node and of what runs there.\n" +
-			"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent could not be asked, or if there is no such service or node.",
+			"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node.",
 		example:     "health\nhealth web\nhealth -node=web-3\nhealth -watch",
 		usesAPI:     true,
 		picksServer: true,
@@ -74,12 +74,15 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 		}
 		c.filtered.Store(false) // the token may have got more rights since the last look
 		var body json.RawMessage
+		read := read
 		meta, err := c.api.Raw().Query(path, &body, q)
 		if ctx.Err() != nil && o.watch {
 			return 0 // interrupted
 		}
 		if e := (api.StatusError{}); o.node != "" && errors.As(err, &e) && e.Code == http.StatusNotFound {
-			err = errors.New("there is no such node. To list them: " + program + " catalog nodes")
+			// A lost server is not in the catalog.
+			meta, err = c.api.Raw().Query(failingPath, &body, in.query())
+			read = o.readLostServer
 		}
 		code := 0
 		var report *healthReport

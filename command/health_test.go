@@ -19,13 +19,15 @@ const failingAnswer = `{"Nodes":[{"Node":"web-3","Status":"critical","Since":"20
 
 func TestHealth(t *testing.T) {
 	const instance = `{"Node":{"Node":"%"},"Service":{"ID":"web-%","Service":"web"},"Checks":[{"Name":"up","Status":"passing"},{"Name":"disk","Status":"@","Definition":{"Interval":"10s"}}]}`
+	const reason = `{"Node":"a","CheckID":"_node_maintenance","Name":"Maintenance","Status":"critical","Notes":"new disk","Maintenance":true}`
+	const stopped = `{"Node":"a","Name":"up","Status":"critical","Maintenance":true}`
 	web := func(node, status string) string {
 		return strings.NewReplacer("%", node, "@", status).Replace(instance)
 	}
 	runAPICases(t, []apiCase{
 		{name: "all well", args: words("health"), answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[],"Services":[]}`}, out: "Everything is healthy.\n"},
 		{name: "something fails", args: words("health -datacenter=dc2"), status: 2, answers: map[string]string{"GET /v1/health/failing?dc=dc2": `{"Services":[{"Service":"web","Status":"warning","Checks":[{"Node":"a","Name":"disk","Status":"warning"}]}]}`},
-			out: "Not healthy: 0 nodes and 1 service\n\nService  State    Since  Failing  On  Why\nweb      warning  -      -        a   disk\n"},
+			out: "Not healthy: 1 service\n\nService  State    Since  Failing  On  Why\nweb      warning  -      -        a   disk\n"},
 		{name: "services of unknown nodes", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"a","Status":"critical"}],"NodesNotRead":1}`},
 			out: "Not healthy: 1 node and at least 0 services\n\nNode  State     Since  Runs  Why\na     critical  -      -     -\n"},
 		{name: "a lost server", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s4","Back":true},{"Node":"s3"}]}}`},
@@ -41,7 +43,16 @@ func TestHealth(t *testing.T) {
 		{name: "no such service", args: words("health wbe"), status: 1, answers: map[string]string{"GET /v1/health/service/wbe": "[]"}, errOut: "~no such service. To list them"},
 		{name: "a node", args: words("health -node=n/1"), status: 2, answers: map[string]string{"GET /v1/internal/ui/node/n/1": `{"Node":"n/1","Address":"192.0.2.1","Checks":[{"Name":"up","Status":"passing"},{"Name":"q","ServiceID":"web","Status":"critical","Notes":"reason"}]}`},
 			out: "n/1 (192.0.2.1): 1 of 2 checks not healthy\n\nCheck  Service  State     Since  Why\nq      web      critical  -      q: reason\nup     -        passing   -      -\n"},
-		{name: "no such node", args: words("health -node=x"), status: 1, answers: map[string]string{"GET /v1/internal/ui/node/x": "404 "}, errOut: "~no such node. To list them"},
+		{name: "no such node", args: words("health -node=x"), status: 1, answers: map[string]string{"GET /v1/internal/ui/node/x": "404 ", "GET /v1/health/failing": `{"Lost":{"Servers":[{"Node":"s3"}]}}`}, errOut: "~no such node. To list them"},
+		{name: "the node is a lost server", args: words("health -node=s3"), status: 2, answers: map[string]string{"GET /v1/internal/ui/node/s3": "404 ", "GET /v1/health/failing": `{"Lost":{"Servers":[{"Node":"s3"}]}}`},
+			out: "s3 is gone since -; no other server may fail.\nStart it again, or start a new server. If it is gone for good: lictor force-leave s3\n"},
+		{name: "maintenance", args: words("health"), answers: map[string]string{"GET /v1/health/failing": `{"Services":[{"Service":"web","Status":"critical","Instances":2,"Failing":1,"Maintenance":1,"Checks":[` + stopped + `,` + reason + `]}]}`},
+			out: "Everything that is not in maintenance is healthy.\n\nService  State        Since  Failing  On  Why\nweb      maintenance  -      1 of 2   a   Maintenance: new disk\n"},
+		{name: "a failure beside maintenance", args: words("health"), status: 2, answers: map[string]string{"GET /v1/health/failing": `{"Nodes":[{"Node":"a","Status":"critical","Checks":[` + reason + `]}],
+			"Services":[{"Service":"web","Status":"critical","Instances":2,"Failing":2,"Maintenance":1,"OnNodes":2,"Checks":[` + reason + `,{"Node":"b","Name":"disk","Status":"warning"}]}]}`},
+			out: "Not healthy: 1 service\n\nNode  State        Since  Runs  Why\na     maintenance  -      -     Maintenance: new disk\n\nService  State    Since  Failing  On  Why\nweb      warning  -      1 of 2   b   disk\n"},
+		{name: "a service in maintenance", args: words("health web"), status: 2, answers: map[string]string{"GET /v1/health/service/web": `[{"Node":{"Node":"a"},"Service":{"ID":"web","Service":"web"},"Checks":[` + stopped + `,` + reason + `]}]`},
+			out: "web: 1 of 1 instance in maintenance\n\nInstance  Node  State        Since  Why\nweb       a     maintenance  -      Maintenance: new disk\n"},
 		{name: "both", args: words("health -node=x y"), status: 1, errOut: "~Give either a service or -node"},
 	})
 }
@@ -71,7 +82,7 @@ web      critical  04:05:06 (10m)  2 of 5   web-2, web-3  alive: no answer …`
 	for range maxHealthRows + 5 {
 		long.rows = append(long.rows, healthRow{Trouble: wire.Trouble{Status: wire.HealthCritical}, cells: []string{strings.Repeat("é", 100)}})
 	}
-	r = &healthReport{nil, "x", []healthTable{long}}
+	r = &healthReport{title: "x", tables: []healthTable{long}}
 	short, all := r.text(80), r.text(0)
 	if strings.Count(short, "\n") != 2*maxHealthRows+3 || !strings.Contains(short, "and 5 more: -all") || strings.Contains(short, strings.Repeat("é", 80)) {
 		t.Errorf("without -all:\n%s", short)

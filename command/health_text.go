@@ -20,6 +20,7 @@ type healthReport struct {
 	lost   []string // lines about lost servers and missing backups
 	title  string
 	tables []healthTable
+	wanted bool // nothing fails but what is in maintenance mode, and the question was about the whole datacenter
 }
 
 type healthTable struct {
@@ -43,7 +44,7 @@ const (
 )
 
 func (r *healthReport) fails() bool {
-	return len(r.lost) > 0 || slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
+	return len(r.lost) > 0 || !r.wanted && slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
 }
 
 // text returns the report for a terminal with this width. With the width 0, nothing is left out.
@@ -150,10 +151,15 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 	}
 	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
 	for _, n := range f.Nodes {
+		n.Trouble = withoutMaintenance(n.Trouble, false)
 		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services, cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
 	}
 	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
 	for _, s := range f.Services {
+		s.Trouble = withoutMaintenance(s.Trouble, s.Maintenance > 0 && s.Maintenance == s.Failing)
+		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
+			s.Failing, s.OnNodes = s.Failing-s.Maintenance, 0 // OnNodes counts those in maintenance, too
+		}
 		failing := "-"
 		if s.Instances > 0 {
 			failing = fmt.Sprintf("%d of %d", s.Failing, s.Instances)
@@ -168,12 +174,61 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
 		})
 	}
-	atLeast := ""
-	if f.NodesNotRead > 0 {
-		atLeast = "at least "
+	var counts []string
+	if n, _ := nodes.sort(); n > 0 {
+		counts = append(counts, plural.Count(n, "node"))
 	}
-	title := fmt.Sprintf("Not healthy: %s and %s%s", plural.Count(len(f.Nodes), "node"), atLeast, plural.Count(len(f.Services), "service"))
-	return &healthReport{lost, title, []healthTable{nodes, services}}, nil
+	if n, _ := services.sort(); f.NodesNotRead > 0 && len(counts)+n > 0 {
+		counts = append(counts, "at least "+plural.Count(n, "service"))
+	} else if n > 0 {
+		counts = append(counts, plural.Count(n, "service"))
+	}
+	r := &healthReport{lost: lost, tables: []healthTable{nodes, services}, wanted: len(counts) == 0}
+	switch {
+	case !r.wanted:
+		r.title = "Not healthy: " + strings.Join(counts, " and ")
+	case len(lost) == 0:
+		r.title = "Everything that is not in maintenance is healthy."
+	}
+	return r, nil
+}
+
+// withoutMaintenance returns t with the checks that fail outside of maintenance mode. If there is none, or if all
+// says that maintenance mode covers everything, it returns t with the state HealthMaint and the checks that give the reason.
+func withoutMaintenance(t wire.Trouble, all bool) wire.Trouble {
+	var unwanted, reasons wire.Trouble
+	for _, c := range t.Checks {
+		switch {
+		case !c.Maintenance:
+			unwanted.Add(c, len(t.Checks))
+		case wire.IsMaintenance(c.CheckID):
+			c.Status = wire.HealthMaint
+			reasons.Add(c, len(t.Checks))
+		}
+	}
+	switch {
+	case len(reasons.Checks) > 0 && (all || len(unwanted.Checks) == 0):
+		return reasons
+	case len(unwanted.Checks) > 0 && len(unwanted.Checks) < len(t.Checks):
+		return unwanted
+	}
+	return t
+}
+
+// readLostServer reads the answer of failingPath for a node that the catalog does not have.
+func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthReport, error) {
+	var f wire.Failing
+	if err := json.Unmarshal(body, &f); err != nil {
+		return nil, err
+	}
+	if f.Lost != nil {
+		for _, s := range f.Lost.Servers {
+			if strings.EqualFold(s.Node, o.node) {
+				return &healthReport{lost: lostText(f.Lost, now)}, nil
+			}
+		}
+	}
+	return nil, errors.New("there is no such node. To list them: " + program + " catalog nodes")
 }
 
 // lostText returns a line for each lost server, and one that says what to do.
@@ -229,7 +284,7 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 		trouble := troubleOf(i.Checks)
 		t.rows = append(t.rows, healthRow{Trouble: trouble, cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing), sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{nil, instances[0].Service.Service + ": " + t.summary("instance"), []healthTable{t}}, nil
+	return &healthReport{title: instances[0].Service.Service + ": " + t.summary("instance"), tables: []healthTable{t}}, nil
 }
 
 func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
@@ -243,37 +298,49 @@ func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
 	t := healthTable{head: []string{"Check", "Service", "State", "Since", "Why"}}
 	for _, c := range n.Checks {
 		trouble := troubleOf([]wire.FailingCheck{c})
-		t.rows = append(t.rows, healthRow{Trouble: trouble, cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), c.Status, sinceText(trouble.Since, now), whyText(trouble)}})
+		t.rows = append(t.rows, healthRow{Trouble: trouble, cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(trouble.Status, c.Status), sinceText(trouble.Since, now), whyText(trouble)}})
 	}
-	return &healthReport{nil, n.Node + " (" + n.Address + "): " + t.summary("check"), []healthTable{t}}, nil
+	return &healthReport{title: n.Node + " (" + n.Address + "): " + t.summary("check"), tables: []healthTable{t}}, nil
 }
 
-// troubleOf returns what is wrong with an instance or a node that has these checks.
+// troubleOf returns what is wrong with an instance or a node that has these checks. Maintenance mode comes before all else.
 func troubleOf(checks []wire.FailingCheck) (t wire.Trouble) {
 	for _, c := range checks {
 		if c.Status != wire.HealthPassing {
+			c.Maintenance = wire.IsMaintenance(c.CheckID)
 			t.Add(c, len(checks))
 		}
 	}
-	return t
+	return withoutMaintenance(t, true)
+}
+
+// sort puts the worst and the newest rows first. It returns how many fail, and how many are in maintenance mode.
+func (t *healthTable) sort() (failing, maintenance int) {
+	order := []string{wire.HealthCritical, wire.HealthWarning, wire.HealthMaint, ""}
+	slices.SortStableFunc(t.rows, func(a, b healthRow) int {
+		return cmp.Or(slices.Index(order, a.Status)-slices.Index(order, b.Status), strings.Compare(b.Since, a.Since))
+	})
+	for _, r := range t.rows {
+		if r.Status == wire.HealthMaint {
+			maintenance++
+		} else if r.Status != "" {
+			failing++
+		}
+	}
+	return failing, maintenance
 }
 
 // summary sorts the rows, and says how many of them fail.
 func (t *healthTable) summary(noun string) string {
-	slices.SortStableFunc(t.rows, func(a, b healthRow) int {
-		// "critical" sorts before "warning".
-		return cmp.Or(strings.Compare(cmp.Or(a.Status, "~"), cmp.Or(b.Status, "~")), strings.Compare(b.Since, a.Since))
-	})
-	failing := 0
-	for _, r := range t.rows {
-		if r.Status != "" {
-			failing++
-		}
+	failing, maintenance := t.sort()
+	all := plural.Count(len(t.rows), noun)
+	switch {
+	case failing > 0:
+		return fmt.Sprintf("%d of %s not healthy", failing, all)
+	case maintenance > 0:
+		return fmt.Sprintf("%d of %s in maintenance", maintenance, all)
 	}
-	if failing == 0 {
-		return plural.Count(len(t.rows), noun) + ", all healthy"
-	}
-	return fmt.Sprintf("%d of %s not healthy", failing, plural.Count(len(t.rows), noun))
+	return all + ", all healthy"
 }
 
 // sinceText returns a time of wire.HealthCheck.Since for people, in the zone of now, and how long ago it is.
