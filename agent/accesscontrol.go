@@ -7,10 +7,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
+	"lictor/agent/members"
+	"lictor/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -24,6 +28,7 @@ type accessPart struct {
 	report   acl.Report               // what this agent would refuse; on in report mode
 	changed  chan struct{}            // has a value if a token in a slot has changed
 	dead     atomic.Pointer[[]string] // slots whose tokens the servers do not know; set by checkTokens
+	warned   loglimit.Limiter
 }
 
 // openTokens makes the slots for the tokens that this agent uses, and, on client agents, what
@@ -46,6 +51,21 @@ func (a *Agent) openTokens(cfg *config.Config) {
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
 	})
+}
+
+// warnOfOpenServers makes a server that enforces access control name the servers of its datacenter that have none. They
+// have the same data, and give it to anybody. Old servers of Consul announce access control only a while after their start.
+func (a *Agent) warnOfOpenServers(e serf.MemberEvent) {
+	cfg := a.cfg.Load()
+	if !cfg.Node.Server || !cfg.ACL.Enabled || cfg.ACL.Mode == config.ACLReport {
+		return
+	}
+	for _, s := range members.Servers(e.Members) {
+		if s.Alive() && s.IsLictor() && !s.ACLs && s.Datacenter == cfg.Node.Datacenter && a.access.warned.Allow("open", s.ID) {
+			a.log.Warn("a server has no access control, and answers requests without a token", "server", s.Name,
+				"fix", "give it the acl block of the other servers, and restart it")
+		}
+	}
 }
 
 // undecided reports whether an error leaves open if the token is valid. A server that cannot reach the primary

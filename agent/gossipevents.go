@@ -70,6 +70,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 	switch e := ev.(type) {
 	case serf.MemberEvent:
 		a.directory.Refresh()
+		a.warnOfOpenServers(e)
 		if serverJoined(e) {
 			a.registry.SyncNow()
 			signal(a.joinedServer)
