@@ -21,6 +21,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
+
+	"lictor/plural"
 )
 
 // answerTime is how long a bucket may take to begin its answer.
@@ -62,7 +64,7 @@ func openBucket(ctx context.Context, s Settings, tempDir string) (store, error) 
 		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials, or give the machine a role")
 	}
 	if fips140.Enforced() && len(credentials.SecretAccessKey) < minFIPSSecret {
-		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %d characters", minFIPSSecret)
+		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %s", plural.Count(minFIPSSecret, "character"))
 	}
 	source := cfg.Credentials
 	cfg.Credentials = aws.CredentialsProviderFunc(func(ctx context.Context) (aws.Credentials, error) {
