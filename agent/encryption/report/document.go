@@ -309,6 +309,7 @@ var probes = map[string][2]string{
 func (d *document) tests() {
 	d.heading(2, "Tests and their results for each member")
 	d.text("For the tests, an agent connects to the ports of the running members of its datacenter, and tries what they have to refuse and to accept. " +
+		"It tries only the address that a member has for gossip: a port that is closed there can be open at another address, as the section Channels says. " +
 		"Members with the same results are listed together. To repeat the tests, run: lictor encryption verify")
 	var groups [][]Member
 	for _, m := range d.Members {

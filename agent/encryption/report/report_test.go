@@ -132,6 +132,7 @@ func TestSaysWhatWasShown(t *testing.T) {
 		{"strict", func(*cluster, *member) {}, report.Strict, []string{
 			"All 2 members are strict", "AES-128-GCM", "**Cipher suite:** TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", "**Cipher suite:** not observed", "!post-quantum",
 			"In plaintext within one machine: DNS (2 members)", "2026-02-19 (10 days ago) | 2026-06-09 (in 100 days) | sum-CN=c1", "lists 2 certificates",
+			"closed there can be open at another address",
 		}},
 		{"a test contradicts the settings", func(_ *cluster, m *member) {
 			m.fail(proof.GossipPlain, "UDP accepted, TCP refused", "it accepts plaintext gossip over UDP")
