@@ -120,18 +120,24 @@ func TestAuditLogHasEveryAuthor(t *testing.T) {
 		{client, bob.SecretID, "PUT /v1/agent/check/register", `{"Name":"disk","TTL":"1m"}`, "bob: PUT /v1/agent/check/register check=disk 200"},
 		{server, bob.SecretID, "PUT /v1/catalog/register", `{"Node":"db","Address":"10.0.0.1","Service":{"Service":"pg"}}`, "bob: PUT /v1/catalog/register node=db service=pg 200"},
 		{server, ann.SecretID, "PUT /v1/catalog/deregister", `{"Node":"db"}`, "ann: PUT /v1/catalog/deregister node=db 200"},
-		{client, ann.SecretID, "PUT /v1/acl/policy", `{"Name":"shop"}`, "ann: PUT /v1/acl/policy policy=shop 200"},
 		{server, bob.SecretID, "POST /v1/query", `{"Name":"near","Service":{"Service":"web"}}`, "bob: POST /v1/query query=near 200"},
 		{server, ann.SecretID, "DELETE /v1/acl/token/" + eve.AccessorID, "", "ann: DELETE /v1/acl/token/<hidden> token=" + eve.AccessorID + " 200"},
 		{server, eve.SecretID, "PUT /v1/kv/late", "", "unknown token: PUT /v1/kv/late 403"},
 		{client, wrong, "PUT /v1/kv/guess", "", "unknown token: PUT /v1/kv/guess 403"},
 		{client, "", "PUT /v1/kv/nobody", "", "Anonymous Token: PUT /v1/kv/nobody 403"},
 		{server, root, "PUT /v1/acl/destroy/" + ann.SecretID + "?" + bob.SecretID + "&password=hunter2", "", admin + ": PUT /v1/acl/<hidden> 404"},
+		{server, "", "PUT /v1/kv/typo&token=" + bob.SecretID, "", "Anonymous Token: PUT /v1/kv/typo&token=<hidden> 403"},
+		{server, "", "PUT /v1/kv/typo?tag=a?token=" + bob.SecretID, "", "Anonymous Token: PUT /v1/kv/typo 403"},
+		{server, "", "PUT /v1/agent/join/lictor-join-hunter2", "", "Anonymous Token: PUT /v1/agent/join/<hidden> 403"},
 		{server, "", "POST /ui/access", "token=" + ann.SecretID, "Anonymous Token: POST /ui/access 303"},
 		{server, "", "POST /ui/keys/form", "value=hunter2&index=0", "ann: PUT /v1/kv/form 200"},
 	} {
 		do(row.at, row.secret, row.request, row.body)
 		want = append(want, row.line)
+	}
+	for _, kind := range []string{"policy", "role"} { // only the ID leads from a deletion to the name
+		id := do(client, ann.SecretID, "PUT /v1/acl/"+kind, `{"Name":"shop"}`).ID
+		want = append(want, fmt.Sprintf("ann: PUT /v1/acl/%s %[1]s=shop %[1]s=%s 200", kind, id))
 	}
 	do(server, root, "DELETE /v1/acl/token/"+bob.SecretID, "") // the secret in place of the accessor
 	if r, err := client.CLI(client.Dir, "reload", "-rpc-addr", client.Addr(harness.LocalPort), "-token", bob.SecretID); err != nil || r.Code != 0 {

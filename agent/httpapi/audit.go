@@ -80,6 +80,7 @@ func (c *countedConn) user() string {
 // auditedParams returns the parameters without what may be a secret. Of two with one name, it keeps the first.
 func auditedParams(path string, q params) (list []audit.Param) {
 	for _, p := range q {
+		p.value = hideStrayToken(p.value)
 		if !isPublicParam(path, p.name) {
 			p.value = wire.HiddenToken
 			if len(p.name) > 24 || strings.Trim(p.name, "abcdefghijklmnopqrstuvwxyz-_") != "" { // somebody has left out "token="
@@ -140,8 +141,10 @@ func auditCall(e *audit.Entry, args, reply any, done bool) {
 		e.Object("token", stored.AccessorID, "")
 	case *wire.ACLPolicy:
 		e.Object("policy", stored.Name, "")
+		e.Object("policy", stored.ID, "") // the path of its deletion has nothing else
 	case *wire.ACLRole:
 		e.Object("role", stored.Name, "")
+		e.Object("role", stored.ID, "")
 	case *wire.ACLAuthMethod:
 		e.Object("auth-method", stored.Name, "")
 	case *wire.ACLBindingRule:

@@ -43,7 +43,10 @@ func (a *API) loggedURL(u *url.URL) string {
 		return a.loggedPath(u)
 	}
 	q := u.Query()
-	for name := range q {
+	for name, values := range q {
+		for i, value := range values {
+			values[i] = hideStrayToken(value)
+		}
 		if !isPublicParam(u.Path, name) {
 			q[name] = []string{wire.HiddenToken}
 		}
@@ -53,6 +56,7 @@ func (a *API) loggedURL(u *url.URL) string {
 
 // publicPath replaces what may be a secret in a path.
 func (a *API) publicPath(path string) string {
+	path = hideStrayToken(path)
 	row := a.router.find(path)
 	if row == nil {
 		if page := a.isPage(path); page && strings.HasPrefix(path, a.cfg.PagesPath+"access/") {
@@ -73,7 +77,7 @@ func (a *API) publicPath(path string) string {
 			return row.path + wire.HiddenToken
 		}
 	case joinPath:
-		if strings.Contains(name, "=") { // a query for a cloud may have credentials
+		if strings.Contains(name, "=") || strings.Contains(name, wire.JoinTokenPrefix) { // a query for a cloud may have credentials
 			return row.path + wire.HiddenToken
 		}
 	case joinTokenPath:
@@ -85,6 +89,16 @@ func (a *API) publicPath(path string) string {
 		}
 	}
 	return path
+}
+
+// hideStrayToken hides a token in a path or a value. It gets there if a script appends it to a URL with the wrong one of ? and &.
+func hideStrayToken(text string) string {
+	for _, mark := range []string{"?token=", "&token="} {
+		if before, _, found := strings.Cut(text, mark); found {
+			text = before + mark + wire.HiddenToken
+		}
+	}
+	return text
 }
 
 // hideAfter hides what follows the first parts of a path.

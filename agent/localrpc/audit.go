@@ -35,7 +35,8 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	}
 	switch req := body.(type) {
 	case *joinRequest:
-		if addrs := strings.Join(req.Existing, ","); !strings.Contains(addrs, "=") { // a query for a cloud may have credentials
+		addrs := strings.Join(req.Existing, ",")
+		if !strings.Contains(addrs, "=") && !strings.Contains(addrs, wire.JoinTokenPrefix) { // a query for a cloud may have credentials
 			param("address", addrs)
 		}
 	case *forceLeaveRequest:

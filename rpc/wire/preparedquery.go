@@ -7,6 +7,9 @@ const TemplateNamePrefix = "name_prefix_match"
 // HiddenToken replaces a secret that the caller may not see, or that is not stored.
 const HiddenToken = "<hidden>"
 
+// JoinTokenPrefix begins each join token.
+const JoinTokenPrefix = "lictor-join-"
+
 // PreparedQuery is a stored query for instances of a service. Clients run it by its ID or
 // its name.
 type PreparedQuery struct {

@@ -9,12 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"lictor/rpc/wire"
 )
 
 // A join token is tokenPrefix and base64url of: the hash of the CA's public key, the ID,
 // the secret, "<datacenter> <domain>", and a checksum of all that.
 const (
-	tokenPrefix   = "lictor-join-"
+	tokenPrefix   = wire.JoinTokenPrefix
 	tokenIDBytes  = 8
 	secretBytes   = 16
 	checksumBytes = 4
