@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -142,11 +143,12 @@ func TestBackupInS3OutlivesTheCluster(t *testing.T) {
 	prints(t, a, 0, "swordfish", "kv", "get", asOld, "db/password")
 	prints(t, a, 0, "this cluster", "snapshot", "list", asOld)
 	list := backupAfterNow(t, a, asOld)
-	if oldest := list.Backups[len(list.Backups)-1]; oldest.Cluster == list.Cluster {
-		t.Errorf("the backups of the lost cluster are gone: %+v", list)
+	last := slices.IndexFunc(list.Backups, func(b wire.Backup) bool { return b.Cluster != list.Cluster })
+	if last < 0 {
+		t.Fatalf("the backups of the lost cluster are gone: %+v", list)
 	}
 
-	file, err := a.Get("/v1/snapshot/backup/" + list.Backups[len(list.Backups)-1].Name)
+	file, err := a.Get("/v1/snapshot/backup/" + list.Backups[last].Name)
 	must(t, err)
 	must(t, a.Put(map[string][]byte{"copy.age": file}))
 	prints(t, a, 0, "KVs", "snapshot", "inspect", "-identity=key.txt", "copy.age")
