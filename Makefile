@@ -16,7 +16,7 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-consul test-nomad test-backup test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
+.PHONY: all run build release dist test-dist test test-long test-consul test-nomad test-backup test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
 
 all: build
 
@@ -86,7 +86,13 @@ test:
 	@$(MAKE) --no-print-directory build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(if $(filter ./...,$(PKG)),sh -c '\
 		$(TESTS) -race $$($(GO) list ./... | grep -E "/($(SHARING))$$"); shared=$$?; \
-		$(TESTS) $(LONGEST) $$($(GO) list ./... | grep -vE "/($(SHARING))$$") && exit $$shared',$(TESTS) $(PKG))
+		$(TESTS) -short $(LONGEST) $$($(GO) list ./... | grep -vE "/($(SHARING))$$") && exit $$shared',$(TESTS) $(PKG))
+
+# The tests that make test leaves out for their length (see harness.Long). make race has them, too.
+LONG = TestAccessControlInARunningCluster|TestExchange|TestLongLivedCluster|TestClientModule
+
+test-long: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test ./test/family -run '^($(LONG))$$'
 
 # The tests with the real Consul, which make test skips unless the variable is set:
 # LICTOR_TEST_CONSUL=/path/to/consul make test-consul

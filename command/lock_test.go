@@ -386,9 +386,6 @@ func TestUntilSignals(t *testing.T) {
 
 // A child that ignores SIGTERM is killed after childGrace. This test waits for that time.
 func TestChildThatDoesNotListenIsKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes as long as the grace")
-	}
 	t.Parallel()
 	fifo := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(fifo, 0o600); err != nil {

@@ -25,6 +25,7 @@ func aclMode(mode string) keys {
 // programs do, and the suggested policies permit just that. No request fails until the end, when only
 // callers without a token are refused.
 func TestAccessControlInARunningCluster(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := cluster(t)
 	s1, s2, s3 := c.AddServer("s1"), c.AddServer("s2"), c.AddServer("s3")

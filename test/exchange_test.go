@@ -20,6 +20,7 @@ import (
 // no later one: a log in the folder wal, and leaders that give the leadership away when they are asked to. Stand-ins with the data of
 // Consul 1.21.4 take its part: this program, built so that it announces a build tag of Consul.
 func TestExchange(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	m := newMixed(t, buildStandIn(t)).start()
 	out := &harness.Log{}

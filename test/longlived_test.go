@@ -27,6 +27,7 @@ import (
 //
 // If LICTOR_TEST_OLD names an older program, the cluster runs that until its upgrade.
 func TestLongLivedCluster(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	l := newLongLived(t)
 	l.useEverything()

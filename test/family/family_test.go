@@ -39,6 +39,7 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // TestClientModule has a subtest for each test of the module that is not in leftOut.
 func TestClientModule(t *testing.T) {
+	harness.Long(t)
 	dir := moduleDir(t)
 	names := testNames(t, dir)
 	left := leftOutNames()

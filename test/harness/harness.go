@@ -112,6 +112,14 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
+// Long skips a test under -short, which keeps make test within five minutes. The Makefile names these tests in LONG.
+func Long(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("make test-long runs it")
+	}
+}
+
 // Parallel is for TestMain, before Main: n tests that call t.Parallel run at once, unless the command
 // line says how many. It suits tests that wait for agents much more than they compute.
 func Parallel(n int) {
