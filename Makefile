@@ -1,6 +1,6 @@
 # Two commands do everything on a machine that has only Go and make:
 #   make run    builds bin/lictor and starts an encrypted -dev agent
-#   make test   runs every test, in a few minutes
+#   make test   runs the tests, in a few minutes
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
