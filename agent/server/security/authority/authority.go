@@ -59,7 +59,7 @@ type Authority struct {
 
 	mu   sync.Mutex // guards the fields below
 	ca   *ca        // nil until it is needed
-	next *ca        // see Prepare
+	next []*ca      // see Prepare; only without a file
 	kept *ca        // see Keep
 }
 

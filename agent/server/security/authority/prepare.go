@@ -3,7 +3,6 @@ package authority
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,7 +35,8 @@ func (a *Authority) PrepareUnsigned(present *wire.CARoot) (*wire.CARoot, error) 
 
 // Prepare returns the certificate of a CA that will take the place of the present one, and keeps
 // its private key. b has both in PEM. The present CA stays in use until somebody asks for the
-// new one by its ID. A crash therefore loses no key.
+// new one by its ID. A crash therefore loses no key. Nor does a second call: a write of Raft whose
+// caller has given up may still make the first CA the cluster's.
 //
 // If signer is not nil, that CA also signs the certificate of the new one: see
 // tlsutil.CrossSign. Prepare returns ErrNoKey if this server does not have the key of signer.
@@ -65,40 +65,66 @@ func (a *Authority) Prepare(b []byte, signer *wire.CARoot) (*wire.CARoot, error)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.file != "" {
-		if err := store(a.nextFile(), b); err != nil {
-			return nil, fmt.Errorf("authority: %w", err)
+	public := *root
+	if a.file == "" {
+		a.next = append(a.next, &ca{slices.Clone(b), root})
+		return &public, nil
+	}
+	for _, file := range a.nextFiles() {
+		if info, err := os.Lstat(file); err == nil && time.Since(info.ModTime()) > preparedFor {
+			_ = os.Remove(file) // if it stays, the next call tries again
 		}
 	}
-	public := *root
-	a.next = &ca{slices.Clone(b), root}
+	if err := store(a.file+nextSuffix+"-"+strings.ReplaceAll(root.ID, ":", "")[:16], b); err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
 	return &public, nil
 }
 
-func (a *Authority) nextFile() string { return a.file + ".next" }
+const (
+	// nextSuffix follows the name of the key's file in the names of prepared ones.
+	nextSuffix = ".next"
+	// preparedFor is how long a prepared CA is kept at least. No write of Raft takes so long.
+	preparedFor = time.Hour
+)
 
-// useNextLocked puts the CA of Prepare in the place of the present one if it has this ID, and
+// nextFiles returns the files of the prepared CAs.
+func (a *Authority) nextFiles() (files []string) {
+	if a.file == "" {
+		return nil
+	}
+	dir, name := filepath.Split(a.file)
+	entries, _ := os.ReadDir(dir) // without the folder there are none
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), name+nextSuffix) {
+			files = append(files, filepath.Join(dir, e.Name()))
+		}
+	}
+	return files
+}
+
+// useNextLocked puts a CA of Prepare in the place of the present one if it has this ID, and
 // reports whether it did.
 func (a *Authority) useNextLocked(id string) (bool, error) {
-	next := a.next
-	if next == nil && a.file != "" { // Prepare may have run before a restart
-		var err error
-		if next, err = load(a.nextFile()); errors.Is(err, fs.ErrNotExist) {
-			return false, nil
-		} else if err != nil {
+	if i := slices.IndexFunc(a.next, func(c *ca) bool { return c.root.ID == id }); i >= 0 {
+		a.ca = a.next[i]
+		a.next = slices.Delete(a.next, i, i+1)
+		return true, nil
+	}
+	var damaged error
+	for _, file := range a.nextFiles() {
+		next, err := load(file)
+		if err != nil || next.root.ID != id {
+			damaged = errors.Join(damaged, err)
+			continue
+		}
+		if err := os.Rename(file, a.file); err != nil {
 			return false, err
 		}
+		a.ca = next
+		return true, nil
 	}
-	if next == nil || next.root.ID != id {
-		return false, nil
-	}
-	if a.file != "" {
-		if err := os.Rename(a.nextFile(), a.file); err != nil {
-			return false, err
-		}
-	}
-	a.ca, a.next = next, nil
-	return true, nil
+	return false, damaged
 }
 
 func store(file string, b []byte) error {

@@ -3,6 +3,8 @@ package authority_test
 import (
 	"crypto/x509"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -62,6 +64,59 @@ func TestPrepare(t *testing.T) {
 	}
 	if authority.New(dir, "").Has(before.ID) {
 		t.Error("the key of the old CA is still there")
+	}
+}
+
+// A leader prepares a second CA while Raft still works on the first one, for example because its duties begin again. The
+// cluster may get the first, or both, one after the other.
+func TestPrepareTwice(t *testing.T) {
+	t.Parallel()
+	for _, dir := range []string{"", t.TempDir()} {
+		a := authority.New(dir, clusterID)
+		present := root(t, a)
+		first, err := a.PrepareSuccessor(present)
+		if err != nil {
+			t.Fatal(err)
+		}
+		second, err := a.PrepareUnsigned(present)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if dir != "" {
+			a = authority.New(dir, "") // after a restart
+		}
+		for i, r := range []*wire.CARoot{present, first, second} {
+			if !a.Has(r.ID) {
+				t.Errorf("in %q, the key of CA %d is lost", dir, i)
+			}
+		}
+	}
+}
+
+// Keys of CAs that the cluster has not taken do not pile up. One that an older release has prepared is found.
+func TestPreparedFiles(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	a := authority.New(dir, clusterID)
+	present := root(t, a)
+	prepare := func() (*wire.CARoot, string) {
+		r, err := a.PrepareUnsigned(present)
+		files, _ := filepath.Glob(filepath.Join(dir, "authority", "*.next*"))
+		if err != nil || len(files) != 1 {
+			t.Fatalf("%q, %v", files, err)
+		}
+		return r, files[0]
+	}
+	_, file := prepare()
+	if err := os.Chtimes(file, time.Time{}, time.Now().Add(-2*time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	last, file := prepare()
+	if err := os.Rename(file, filepath.Join(dir, "authority", "ca-key.pem.next")); err != nil {
+		t.Fatal(err)
+	}
+	if !authority.New(dir, "").Has(last.ID) {
+		t.Error("the key is lost")
 	}
 }
 
