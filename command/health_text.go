@@ -47,7 +47,7 @@ func (r *healthReport) fails() bool {
 	return len(r.lost) > 0 || !r.wanted && slices.ContainsFunc(r.tables, func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" })
 }
 
-// text returns the report for a terminal with this width. With the width 0, nothing is left out.
+// text returns the report for a terminal with this width. If width is 0, it shortens nothing.
 func (r *healthReport) text(width int) string {
 	var parts []string
 	if len(r.lost) > 0 {

@@ -168,7 +168,7 @@ func (r *guideReader) allFollowed() {
 	}
 }
 
-// block returns the first block of code in the open guide that contains part.
+// block searches the open guide for the text part, and returns the first block of code that has it.
 func (r *guideReader) block(part string) string {
 	r.t.Helper()
 	for _, m := range sample.FindAllStringSubmatch(r.text, -1) {

@@ -35,8 +35,8 @@ func (a *Authority) PrepareUnsigned(present *wire.CARoot) (*wire.CARoot, error) 
 
 // Prepare returns the certificate of a CA that will take the place of the present one, and keeps
 // its private key. b has both in PEM. The present CA stays in use until somebody asks for the
-// new one by its ID. A crash therefore loses no key. Nor does a second call: a write of Raft whose
-// caller has given up may still make the first CA the cluster's.
+// new one by its ID. A crash therefore loses no key. A second call keeps the key of the first one,
+// because Raft may still finish the write that makes the first CA active.
 //
 // If signer is not nil, that CA also signs the certificate of the new one: see
 // tlsutil.CrossSign. Prepare returns ErrNoKey if this server does not have the key of signer.

@@ -198,7 +198,7 @@ func (b *Backups) noteFailure(ctx context.Context, cause error) {
 	}
 }
 
-// standBy is the step of a leader without a backup block. Backups count as off only when no server has one.
+// standBy runs in place of a backup if the leader has no backup block. It turns backups off only if no server has such a block.
 func (b *Backups) standBy(ctx context.Context) {
 	if b.cfg.State().Backups().Interval == 0 {
 		return

@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// write saves a snapshot, reads it back, and gives it its name if it is good. It sets the index, name and size of made.
+// write saves a snapshot and reads it back. Only a good file gets its final name. write sets made.Index, made.Name and made.Size.
 func (b *Backups) write(ctx context.Context, to store, encryptTo string, made *wire.Backup) (err error) {
 	_, unfinished, err := b.files(ctx, to)
 	if err != nil {
