@@ -154,7 +154,7 @@ func (a *Agent) serverSecurity(cfg *config.Config, s *serverPart, tokens *introt
 		Datacenters:      datacenters,
 		RotateKeysEvery:  func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:       a.encryptionRows,
-		OwnEncryption:    a.ownRow,
+		LocalEncryption:  a.ownRow,
 		VerifyEncryption: a.verifyForOthers,
 	}
 }

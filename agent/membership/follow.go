@@ -287,9 +287,9 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	own := k.cfg.TLS.RPC()
 	who.Unnamed = own.HasCert && own.CertRole == tlsutil.RoleNone
 	if k.cfg.Server != nil && k.cfg.Server.Security.GivesCertificates(plan) {
-		return who.AdoptOwn(
+		return who.AdoptSelf(
 			func(request []byte) (*wire.Membership, error) {
-				return k.cfg.Server.Security.Certificates.AdoptOwn(who.Node, request)
+				return k.cfg.Server.Security.Certificates.AdoptSelf(who.Node, request)
 			},
 			func(member []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, member) },
 			k.joinAddrs(),

@@ -50,7 +50,7 @@ type Config struct {
 
 // Server has the parts of a server agent that a Keeper needs.
 type Server struct {
-	Security *security.Endpoints
+	Security *security.Enforcer
 	Raft     *consensus.Node
 	RPC      *rpc.Server
 	State    func() *state.Store // returns the current store

@@ -106,7 +106,7 @@ func (r *renewal) run(ctx context.Context) {
 	var m *wire.Membership
 	err := error(wire.ErrNoCAKey)
 	if k.cfg.Server != nil {
-		m, err = who.RenewWith(k.cfg.Server.Security.Certificates.RenewOwn)
+		m, err = who.RenewWith(k.cfg.Server.Security.Certificates.RenewSelf)
 	}
 	if errors.Is(err, wire.ErrNoCAKey) {
 		m, err = who.Renew(ctx, k.anyServer(cfg), k.joinAddrs())

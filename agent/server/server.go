@@ -90,7 +90,7 @@ type Methods struct {
 	// Access finds out what callers may do.
 	Access   *access.Endpoints
 	Data     *data.Endpoints
-	Security *security.Endpoints
+	Security *security.Enforcer
 	Takeover *takeover.Endpoints
 }
 

@@ -75,10 +75,10 @@ func (a Agent) adopt(key, request []byte, ask func(*wire.AdoptRequest, *wire.Ado
 	return a.adopted(&reply.Membership, key, retryJoin)
 }
 
-// AdoptOwn is like Adopt, for the server that gives the others their certificates: it makes its own one, and
+// AdoptSelf is like Adopt, for the server that gives the others their certificates: it makes its own one, and
 // calls nobody. issue gets a certificate request in DER. keys returns the gossip keys of the cluster if the membership has none;
 // it gets the new certificate with its key, in PEM.
-func (a Agent) AdoptOwn(issue func(request []byte) (*wire.Membership, error), keys func(member []byte) ([][]byte, error), retryJoin []string) error {
+func (a Agent) AdoptSelf(issue func(request []byte) (*wire.Membership, error), keys func(member []byte) ([][]byte, error), retryJoin []string) error {
 	key, request, err := a.request()
 	if err != nil {
 		return fmt.Errorf("make a key: %w", err)

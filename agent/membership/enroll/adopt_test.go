@@ -43,7 +43,7 @@ func TestAdoptKeepsStrictGossip(t *testing.T) {
 		}
 		return m, err
 	}
-	if err := a.AdoptOwn(issue, nil, nil); err != nil {
+	if err := a.AdoptSelf(issue, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	text := read(t, a, "member.json")

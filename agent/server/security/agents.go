@@ -20,7 +20,7 @@ const keyCopiesWait = 20 * time.Second
 // awaitKeyCopies waits until all live servers have the private key of the CA that signs new certificates. It
 // returns an error with the names of those that do not get it. Only servers in Raft count: somebody with the gossip
 // key can invent others.
-func (e *Endpoints) awaitKeyCopies(ctx context.Context) error {
+func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
 	if err != nil || !e.calls.HasCertificate() { // nobody gives it the key
 		return err
@@ -53,7 +53,7 @@ func (e *Endpoints) awaitKeyCopies(ctx context.Context) error {
 
 // agentsFor returns what is needed to ask who trusts a CA, or has its key: its fingerprint, and how the
 // agents encrypt.
-func (e *Endpoints) agentsFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
 	if fingerprint, err = tlsutil.CAFingerprint(ca); err == nil {
 		agents, err = e.cfg.Encryption(ctx)
 	}
@@ -62,7 +62,7 @@ func (e *Endpoints) agentsFor(ctx context.Context, ca []byte) (fingerprint strin
 
 // refusedAbroad returns the servers of other datacenters that would refuse those of this one if it had no CA but active, each
 // with the reason.
-func (e *Endpoints) refusedAbroad(ctx context.Context, active *wire.CARoot) (list []string, err error) {
+func (e *Enforcer) refusedAbroad(ctx context.Context, active *wire.CARoot) (list []string, err error) {
 	if !e.planned() {
 		ca, agents, err := e.agentsFor(ctx, []byte(active.RootCert))
 		if err != nil || !slices.ContainsFunc(agents, func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }) {
@@ -80,14 +80,14 @@ func (e *Endpoints) refusedAbroad(ctx context.Context, active *wire.CARoot) (lis
 }
 
 // planned reports whether this datacenter follows a plan for its encryption. If not, operators have told its agents whom to trust.
-func (e *Endpoints) planned() bool {
+func (e *Enforcer) planned() bool {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	return plan.Decides()
 }
 
 // refuseCA returns the servers of this datacenter that refuse agents with a certificate from a CA. Those that do not say whom
 // they trust are not among them.
-func (e *Endpoints) refuseCA(ctx context.Context, ca []byte) (names []string, err error) {
+func (e *Enforcer) refuseCA(ctx context.Context, ca []byte) (names []string, err error) {
 	fingerprint, agents, err := e.agentsFor(ctx, ca)
 	for i := range agents {
 		a := &agents[i]
@@ -100,7 +100,7 @@ func (e *Endpoints) refuseCA(ctx context.Context, ca []byte) (names []string, er
 }
 
 // needOldCAs returns the agents that need another CA than active, each with the reason.
-func (e *Endpoints) needOldCAs(ctx context.Context, active *wire.CARoot) ([]string, error) {
+func (e *Enforcer) needOldCAs(ctx context.Context, active *wire.CARoot) ([]string, error) {
 	ca, rows, err := e.agentsFor(ctx, []byte(active.RootCert))
 	if err != nil {
 		return nil, err
@@ -123,7 +123,7 @@ func (e *Endpoints) needOldCAs(ctx context.Context, active *wire.CARoot) ([]stri
 
 // awaitAgents waits until missing returns "" for all live agents except node, or until ctx ends. It returns
 // the others, each with the reason: those that are alive, and those that are off.
-func (e *Endpoints) awaitAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
+func (e *Enforcer) awaitAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
 	for {
 		nowLive, nowOff, err := e.askAgents(ctx, node, missing)
 		switch {
@@ -149,7 +149,7 @@ func (e *Endpoints) awaitAgents(ctx context.Context, node string, missing func(*
 	}
 }
 
-func (e *Endpoints) askAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
+func (e *Enforcer) askAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
 	rows, err := e.cfg.Encryption(ctx)
 	for i := range rows {
 		reason := missing(&rows[i])

@@ -21,7 +21,7 @@ import (
 // accept certificates from the new one at once. They renew their own, and trust both CAs. The
 // old CA goes when no agent needs it any more.
 
-func (e *Endpoints) caMethods() []call.Method {
+func (e *Enforcer) caMethods() []call.Method {
 	return []call.Method{
 		call.WithCertificate(call.Routed(e.calls, "Authority.UseCA", call.Free, nil, e.useCA)), // only for servers
 		call.WithCertificate(call.Routed(e.calls, "Authority.RotateCA", call.To(acl.Operator, acl.Write), nil, e.rotateCAEverywhere)),
@@ -42,7 +42,7 @@ var (
 // cross the network on the way here. The other servers fetch it as they fetch any key of the
 // CA. If ImportCA returns an error, the cluster keeps its present CA. caller has the token of the
 // operator.
-func (e *Endpoints) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
+func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
 	if e.cfg.Authority == nil {
 		return certificates.ErrNoAuthority
 	}
@@ -65,7 +65,7 @@ func (e *Endpoints) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRe
 
 // leadIfUnknown makes this server the leader if the present leader could not see from a certificate who
 // calls it. That is so while only some servers have certificates.
-func (e *Endpoints) leadIfUnknown(ctx context.Context, caller wire.WriteRequest) error {
+func (e *Enforcer) leadIfUnknown(ctx context.Context, caller wire.WriteRequest) error {
 	if addr, _ := e.cfg.Consensus.Leader(); addr == "" || e.cfg.Consensus.IsLeader() || e.calls.HasCertificate() && !e.calls.LacksTLS(addr) {
 		return nil
 	}
@@ -82,13 +82,13 @@ func (e *Endpoints) leadIfUnknown(ctx context.Context, caller wire.WriteRequest)
 
 // accepts reports whether this server would accept certificates from a CA. Without any CA, it verifies
 // nobody, and gets the CA with its first certificate.
-func (e *Endpoints) accepts(ca []byte) bool {
+func (e *Enforcer) accepts(ca []byte) bool {
 	return !e.cfg.TLS.RPC().HasCA || e.cfg.TLS.Trusts(ca)
 }
 
 // prepareImport lets the present CA sign the new one. If that is of no use, because agents do not
 // trust the present CA, they must trust the new one already.
-func (e *Endpoints) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, error) {
+func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, error) {
 	known := e.accepts(ca)
 	if present, err := e.Certificates.MemberSigner(); err == nil {
 		if root, err := e.cfg.Authority.Prepare(ca, present); err == nil || !known {
@@ -112,7 +112,7 @@ func (e *Endpoints) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot,
 }
 
 // rotateCAEverywhere is rotateCA. It also waits until all live servers have the private key.
-func (e *Endpoints) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequest, _ *wire.Empty) error {
+func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequest, _ *wire.Empty) error {
 	e.Certificates.AwaitCA(ctx)
 	if err := e.rotateCA(ctx); err != nil {
 		return err
@@ -121,7 +121,7 @@ func (e *Endpoints) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequ
 }
 
 // rotateCA makes a new CA, and lets it sign new certificates.
-func (e *Endpoints) rotateCA(ctx context.Context) error {
+func (e *Enforcer) rotateCA(ctx context.Context) error {
 	present, err := e.Certificates.MemberSigner()
 	if err != nil {
 		return err
@@ -145,7 +145,7 @@ const sharedCARetry = 10 * time.Second
 
 // followTakeover replaces the CA of Consul when the takeover has ended. Servers of Consul in other datacenters may have
 // certificates from it, so it waits for them. It returns when that is done, or ctx ends.
-func (e *Endpoints) followTakeover(ctx context.Context) {
+func (e *Enforcer) followTakeover(ctx context.Context) {
 	for ctx.Err() == nil && e.cfg.Authority != nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		root := certificates.ActiveRoot(s, ws) // while this is Consul's, the end of the takeover wakes ws, too
@@ -166,7 +166,7 @@ func (e *Endpoints) followTakeover(ctx context.Context) {
 // replaceSharedCA gives the cluster a CA of its own in the place of Consul's, whose private key is in the log and in all
 // snapshots. The state loses that key with the old CA, when no agent needs that any more. It returns the CA that signs new
 // certificates.
-func (e *Endpoints) replaceSharedCA(ctx context.Context) (*wire.CARoot, error) {
+func (e *Enforcer) replaceSharedCA(ctx context.Context) (*wire.CARoot, error) {
 	e.securing.replacing.Lock()
 	defer e.securing.replacing.Unlock()
 	present, err := e.Certificates.Signer()
@@ -190,13 +190,13 @@ func (e *Endpoints) replaceSharedCA(ctx context.Context) (*wire.CARoot, error) {
 
 // mustKeep reports whether agents may have certificates from a CA. With auto_encrypt and auto_config, clients have them
 // although the servers themselves trust only a CA that was made by hand.
-func (e *Endpoints) mustKeep(root *wire.CARoot) bool {
+func (e *Enforcer) mustKeep(root *wire.CARoot) bool {
 	return e.cfg.AutoEncrypt || e.cfg.AutoConfig != nil || e.cfg.TLS.Trusts(root.Bundle())
 }
 
 // succeedOlder makes a CA that an old one signs, because no server has the key of the present one.
 // This happens if a server is lost that has just changed the CA.
-func (e *Endpoints) succeedOlder() (*wire.CARoot, error) {
+func (e *Enforcer) succeedOlder() (*wire.CARoot, error) {
 	_, roots, err := e.cfg.State().CARoots(nil)
 	if err != nil {
 		return nil, err
@@ -210,7 +210,7 @@ func (e *Endpoints) succeedOlder() (*wire.CARoot, error) {
 }
 
 // useCA makes a CA the active one that another server has prepared.
-func (e *Endpoints) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Empty) error {
+func (e *Enforcer) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Empty) error {
 	if req.Root == nil || !e.accepts(req.Root.Bundle()) {
 		return wire.ErrCANotTrusted
 	}
@@ -218,7 +218,7 @@ func (e *Endpoints) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.E
 }
 
 // activate makes root the active CA. CAs from which agents may have certificates stay in the list.
-func (e *Endpoints) activate(ctx context.Context, root *wire.CARoot) error {
+func (e *Enforcer) activate(ctx context.Context, root *wire.CARoot) error {
 	next := *root
 	next.Active = true
 	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
@@ -245,7 +245,7 @@ func (e *Endpoints) activate(ctx context.Context, root *wire.CARoot) error {
 }
 
 // changeCAs replaces the cluster's CAs by what change makes of them.
-func (e *Endpoints) changeCAs(ctx context.Context, change func([]*wire.CARoot) ([]*wire.CARoot, error)) error {
+func (e *Enforcer) changeCAs(ctx context.Context, change func([]*wire.CARoot) ([]*wire.CARoot, error)) error {
 	_, roots, err := e.cfg.State().CARoots(nil)
 	if err != nil {
 		return err
@@ -266,7 +266,7 @@ func (e *Endpoints) changeCAs(ctx context.Context, change func([]*wire.CARoot) (
 
 // dropOldCAs ends a change of the CA, if no agent needs an old one any more or the operator
 // insists.
-func (e *Endpoints) dropOldCAs(ctx context.Context, req *wire.DropOldCAsRequest, _ *wire.Empty) error {
+func (e *Enforcer) dropOldCAs(ctx context.Context, req *wire.DropOldCAsRequest, _ *wire.Empty) error {
 	active, err := e.Certificates.Signer()
 	if err != nil {
 		return err
@@ -292,7 +292,7 @@ func (e *Endpoints) dropOldCAs(ctx context.Context, req *wire.DropOldCAsRequest,
 }
 
 // keepOnly removes all CAs but the active one.
-func (e *Endpoints) keepOnly(ctx context.Context, active *wire.CARoot) error {
+func (e *Enforcer) keepOnly(ctx context.Context, active *wire.CARoot) error {
 	err := e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
 		for _, r := range roots {
 			if r.ID == active.ID && r.Active {
@@ -314,7 +314,7 @@ const dropEvery = 10 * time.Minute
 
 // ExpireCAs drops old CAs when the last certificate from them has ended, and no agent needs
 // them. It works only while this server is the leader. It returns when ctx ends.
-func (e *Endpoints) ExpireCAs(ctx context.Context) error {
+func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 	logged := ""
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
@@ -334,7 +334,7 @@ func (e *Endpoints) ExpireCAs(ctx context.Context) error {
 
 // oldCAsEnded reports whether there are old CAs, and no agent that is off now could come back with a certificate from them.
 // With auto_encrypt, an agent needs none to come back: it is enough that all had the time to renew theirs.
-func (e *Endpoints) oldCAsEnded(ws state.WatchSet, now time.Time) bool {
+func (e *Enforcer) oldCAsEnded(ws state.WatchSet, now time.Time) bool {
 	_, roots, err := e.cfg.State().CARoots(ws)
 	if err != nil || len(roots) < 2 {
 		return false
@@ -354,7 +354,7 @@ func (e *Endpoints) oldCAsEnded(ws state.WatchSet, now time.Time) bool {
 // ownCA makes sure that this server has the private key of the cluster's CA. Servers without
 // certificates cannot hand it over. If another one has it, that one has to lead. As long as nobody has a
 // certificate from the CA, a new one is as good.
-func (e *Endpoints) ownCA(ctx context.Context) error {
+func (e *Enforcer) ownCA(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
 	if err != nil {
 		return err

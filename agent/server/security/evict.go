@@ -29,7 +29,7 @@ const EvictedEvent = "lictor:evicted"
 
 // evictMethod returns the method that shuts out a machine. If that is the leader, it makes another server
 // the leader first.
-func (e *Endpoints) evictMethod() call.Method {
+func (e *Enforcer) evictMethod() call.Method {
 	const name = "Secure.Evict"
 	run := func(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 		if err := certificates.CheckMemberName(req.Node); err != nil {
@@ -78,7 +78,7 @@ func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
 
 // awaitRevocation waits until this server knows that the certificates of a node are revoked. If the machine that
 // is to be shut out is the leader after all, it may only say so.
-func (e *Endpoints) awaitRevocation(ctx context.Context, node string) error {
+func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	for {
@@ -99,7 +99,7 @@ var errEvictSelf = errors.New("a server cannot shut itself out: run the command 
 
 // leadWithout waits until another server than node is the leader. If node leads, it must hand that over. If it has
 // just died, the others need some time to notice that, and to elect a leader.
-func (e *Endpoints) leadWithout(ctx context.Context, node string, caller wire.WriteRequest) error {
+func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.WriteRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	var failed error // why node has not handed it over
@@ -140,7 +140,7 @@ func refuses(err error) bool {
 
 // maybeLeads reports whether a node is the leader. It says in gossip where its RPC port is and which ID it has,
 // and it may lie. So its address alone is enough, unless that also belongs to another server, which leads.
-func (e *Endpoints) maybeLeads(node string) bool {
+func (e *Enforcer) maybeLeads(node string) bool {
 	addr, id := e.cfg.Consensus.Leader()
 	m := members.Named(e.cfg.Members(), node)
 	if addr == "" || m == nil {
@@ -167,7 +167,7 @@ const (
 // evict shuts out a machine that was stolen or broken into. It assumes that somebody has all files of
 // the machine, and the machine itself on the network. The order matters: the machine must not be able
 // to use what it still has to get what is new.
-func (e *Endpoints) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
+func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
 	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
 	reply.Known, reply.Server = members.Named(e.cfg.Members(), req.Node) != nil, e.wasServer(ctx, req.Node)
 	if err := e.cfg.LAN.UserEvent(EvictedEvent, []byte(req.Node), false); err != nil { // other agents hear of it later
@@ -212,7 +212,7 @@ func (e *Endpoints) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Ev
 
 // cannotEvict says why a machine could still use the cluster after its certificates were revoked, or why
 // others could not follow. It returns "" if neither is so.
-func (e *Endpoints) cannotEvict(req *wire.EvictRequest) string {
+func (e *Enforcer) cannotEvict(req *wire.EvictRequest) string {
 	switch {
 	case !e.refusesPlaintext():
 		return "the servers accept callers without a certificate, or gossip without a key. Run lictor secure first"
@@ -229,7 +229,7 @@ func (e *Endpoints) cannotEvict(req *wire.EvictRequest) string {
 
 // replaceCA gives the cluster a new CA, and drops the old one when no live agent needs it. If some still do
 // after a while, it drops the CA only with force. Otherwise it returns an error.
-func (e *Endpoints) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
+func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
 	old, err := e.Certificates.Signer()
 	if err != nil {
 		return err
@@ -293,7 +293,7 @@ const (
 
 // awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
 // whether the node is gone.
-func (e *Endpoints) awaitForgotten(ctx context.Context, node string) bool {
+func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, forgetWait)
 	defer cancel()
 	for {
@@ -311,7 +311,7 @@ func (e *Endpoints) awaitForgotten(ctx context.Context, node string) bool {
 
 // announceLeave tells the servers of all datacenters that a server leaves. Gossip between datacenters is slow, and
 // they would take it for a live member for half a minute. The machine cannot contradict without the new gossip key.
-func (e *Endpoints) announceLeave(node string) {
+func (e *Enforcer) announceLeave(node string) {
 	for _, p := range e.cfg.Remote() {
 		m := members.Named(p.Members(), node+"."+e.cfg.Datacenter)
 		if m == nil || m.Status != serf.StatusAlive {
@@ -325,7 +325,7 @@ func (e *Endpoints) announceLeave(node string) {
 
 // forgetRevoked removes machines whose certificates were revoked from the gossip pools and from the
 // catalog, as soon as the others have noticed that they are gone. It returns when ctx ends.
-func (e *Endpoints) forgetRevoked(ctx context.Context) {
+func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, revoked, err := e.cfg.State().Revocations(ws)
@@ -344,14 +344,14 @@ func (e *Endpoints) forgetRevoked(ctx context.Context) {
 }
 
 // isBack reports whether a machine has joined again with a join token since its certificates were revoked.
-func (e *Endpoints) isBack(r *wire.Revocation) bool {
+func (e *Enforcer) isBack(r *wire.Revocation) bool {
 	_, tokens, _ := e.cfg.State().JoinTokens(nil)
 	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
 		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time) })
 	})
 }
 
-func (e *Endpoints) forgetNode(ctx context.Context, node string) {
+func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 	prune := func(pool *gossip.Pool, name string) {
 		m := members.Named(pool.Members(), name)
 		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member contradicts

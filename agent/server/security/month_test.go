@@ -62,7 +62,7 @@ func TestAMonthPasses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			m, err := e.Security.Certificates.RenewOwn(certs, n.request)
+			m, err := e.Security.Certificates.RenewSelf(certs, n.request)
 			if err != nil {
 				return n, "", err
 			}

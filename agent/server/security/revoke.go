@@ -17,14 +17,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) revokeMethod() call.Method {
+func (e *Enforcer) revokeMethod() call.Method {
 	return call.WithCertificate(call.Routed(e.calls, "Authority.Revoke", call.To(acl.Operator, acl.Write), checkRevoke, e.revoke))
 }
 
 func checkRevoke(req *wire.RevokeRequest) error { return certificates.CheckMemberName(req.Node) }
 
 // revoke revokes all certificates that a node has now.
-func (e *Endpoints) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
+func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
 	until, err := e.Certificates.CertificatesEnd()
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func (e *Endpoints) revoke(ctx context.Context, req *wire.RevokeRequest, reply *
 
 // wasServer reports whether a node is or was a server, as far as this datacenter knows. Gossip alone does not
 // count: a machine can leave it, and can say there that it is a client.
-func (e *Endpoints) wasServer(ctx context.Context, node string) bool {
+func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 	s := e.cfg.State()
 	if r := s.Revocation(node); r != nil && r.Server {
 		return true
@@ -88,7 +88,7 @@ func hides(m *serf.Member, s *wire.RaftServer) bool {
 
 // removeServer removes a server from the Raft cluster, if there is one with this name.
 // Otherwise it would still count when the servers need a majority.
-func (e *Endpoints) removeServer(ctx context.Context, node string) error {
+func (e *Enforcer) removeServer(ctx context.Context, node string) error {
 	var raft wire.RaftConfiguration
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return err

@@ -27,7 +27,7 @@ import (
 // This file has the methods for "lictor secure": an operator sets the target, and the agents follow
 // the plan. See secure_lead.go for the leader, which takes the steps.
 
-func (e *Endpoints) secureMethods() []call.Method {
+func (e *Enforcer) secureMethods() []call.Method {
 	set := call.Routed(e.calls, "Secure.Set", call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
 	set.Handle = func(ctx context.Context, c *rpc.Call) error {
 		var req wire.SecureSetRequest
@@ -69,7 +69,7 @@ func (e *Endpoints) secureMethods() []call.Method {
 }
 
 // speaksFor reports whether a peer is the agent node, or a server that forwards its call.
-func (e *Endpoints) speaksFor(peer rpc.Peer, node string) bool {
+func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
 	}
@@ -80,7 +80,7 @@ func (e *Endpoints) speaksFor(peer rpc.Peer, node string) bool {
 	return m != nil && members.CallsFrom(m, peer.IP())
 }
 
-func (e *Endpoints) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecurePlanRequest, reply *wire.SecurePlanReply) (idx uint64, err error) {
+func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecurePlanRequest, reply *wire.SecurePlanReply) (idx uint64, err error) {
 	revoked, list, err := s.Revocations(ws)
 	if err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 }
 
 // encryptingCA returns the CA for a change of the encryption, or why nobody can change it now.
-func (e *Endpoints) encryptingCA() (*wire.CARoot, error) {
+func (e *Enforcer) encryptingCA() (*wire.CARoot, error) {
 	if err := e.calls.AfterTakeover("Secure.Set"); err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (e *Endpoints) encryptingCA() (*wire.CARoot, error) {
 
 // secureSet changes the target of this datacenter. If the request comes from an operator, it also
 // sets that of all others.
-func (e *Endpoints) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
+func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
 	e.Certificates.AwaitCA(ctx)
 	root, err := e.encryptingCA()
 	if err != nil {
@@ -204,7 +204,7 @@ func (e *Endpoints) secureSet(ctx context.Context, req *wire.SecureSetRequest, r
 }
 
 // agentsTrust returns an error if an agent would refuse the certificates that the others are going to get.
-func (e *Endpoints) agentsTrust(ctx context.Context, root *wire.CARoot) error {
+func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
 		return enc.Role != "" && !enc.Issued
@@ -228,7 +228,7 @@ func (e *Endpoints) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 
 // presentStep returns the highest step that all live agents have taken already, as they announce
 // it in gossip.
-func (e *Endpoints) presentStep() wire.SecureStep {
+func (e *Enforcer) presentStep() wire.SecureStep {
 	lowest := tlsutil.Strict
 	for _, m := range members.Live(e.cfg.Members()) {
 		t := members.ParseTags(m.Tags)
@@ -257,7 +257,7 @@ func (e *Endpoints) presentStep() wire.SecureStep {
 
 // secureConfirm notes on the leader what an agent says about its step. It also compares the clocks: with a
 // wrong one, the next step can work, and the agent is cut off hours later, when certificates are renewed.
-func (e *Endpoints) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
+func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
 	if off := tlsutil.DescribeClock(req.Clock, time.Now()); off != "" && !req.Clock.IsZero() {
 		noted := *req
 		noted.Ahead = append(slices.Clone(req.Ahead), fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: set the clock that is wrong, or leave it out (-except=%s)", off, wire.ShellWord(req.Node)))
@@ -323,9 +323,9 @@ func (s *securing) counts(m *members.Member, lowering bool) bool {
 
 // secureStatus says how far this datacenter is. Unless the request is only about this one, it also asks the
 // others how far they are.
-func (e *Endpoints) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
+func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
 	_, plan := e.cfg.State().SecurePlan(nil)
-	own := wire.SecureProgress{Datacenter: e.cfg.Datacenter, Plan: plan, CAs: e.Plan.OwnCAs()}
+	own := wire.SecureProgress{Datacenter: e.cfg.Datacenter, Plan: plan, CAs: e.Plan.LocalCAs()}
 	if plan != nil {
 		own.Agents, own.Taken, own.Waiting = e.standing(plan)
 		if plan.Settled {

@@ -39,7 +39,7 @@ var (
 //
 // An agent whose certificate names no role calls over TLS like any other method. The certificate proves that it may
 // take part, and the address who it is.
-func (e *Endpoints) adopt(_ context.Context, c *rpc.Call) error {
+func (e *Enforcer) adopt(_ context.Context, c *rpc.Call) error {
 	var req wire.AdoptRequest
 	if err := c.Decode(&req); err != nil {
 		return err
@@ -54,14 +54,14 @@ func (e *Endpoints) adopt(_ context.Context, c *rpc.Call) error {
 }
 
 // GivesCertificates reports whether this server gives the agents their first certificates now.
-func (e *Endpoints) GivesCertificates(plan *wire.SecurePlan) bool {
+func (e *Enforcer) GivesCertificates(plan *wire.SecurePlan) bool {
 	if plan.Step == wire.SecureServers {
 		return plan.Issuer == e.cfg.NodeID
 	}
 	return e.cfg.Consensus.IsLeader()
 }
 
-func (e *Endpoints) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+func (e *Enforcer) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	m := members.Named(members.Live(e.cfg.Members()), req.Node)
 	switch {
@@ -128,7 +128,7 @@ func adoptsFrom(m *serf.Member, ip netip.Addr) bool {
 
 // giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the
 // same keys.
-func (e *Endpoints) giveWANKeys(_ context.Context, c *rpc.Call) error {
+func (e *Enforcer) giveWANKeys(_ context.Context, c *rpc.Call) error {
 	var req wire.Empty
 	if err := c.Decode(&req); err != nil {
 		return err

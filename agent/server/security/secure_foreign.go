@@ -25,7 +25,7 @@ type foreignAgent struct {
 }
 
 // testForeign tests the agents that do not follow the plan, if the next step depends on them.
-func (e *Endpoints) testForeign(ctx context.Context, plan *wire.SecurePlan) {
+func (e *Enforcer) testForeign(ctx context.Context, plan *wire.SecurePlan) {
 	if max(plan.Step, plan.Step.Towards(plan.Target)) < wire.SecureSending {
 		return
 	}

@@ -29,7 +29,7 @@ const (
 
 // Lead does the leader's part in keeping the cluster private: it takes the steps of the plan, changes the gossip key, and
 // removes machines that were shut out. It returns when ctx ends.
-func (e *Endpoints) Lead(ctx context.Context) {
+func (e *Enforcer) Lead(ctx context.Context) {
 	e.securing.reset()
 	e.Keys.Reset()
 	e.Plan.Reset()
@@ -116,7 +116,7 @@ func (s *securing) whileLeading(ctx context.Context) (_ context.Context, cancel 
 }
 
 // logSecure logs an error, and reports whether there was none. It is true, too, if this server no longer leads.
-func (e *Endpoints) logSecure(ctx context.Context, err error) bool {
+func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
 	if err == nil || ctx.Err() != nil {
 		return true
 	}
@@ -125,7 +125,7 @@ func (e *Endpoints) logSecure(ctx context.Context, err error) bool {
 }
 
 // takeStep writes the next step into the plan, or that it is done.
-func (e *Endpoints) takeStep(ctx context.Context, now *wire.SecurePlan) error {
+func (e *Enforcer) takeStep(ctx context.Context, now *wire.SecurePlan) error {
 	next := now.Step.Towards(now.Target)
 	if next == wire.SecureServers {
 		if err := e.ownCA(ctx); err != nil {
@@ -157,7 +157,7 @@ func (e *Endpoints) takeStep(ctx context.Context, now *wire.SecurePlan) error {
 
 // replaceIssuer lets another server give certificates to the servers if the one that does so is gone for
 // good: the operator has left it out or removed it.
-func (e *Endpoints) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
+func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
 	next, unknown := "", false
 	for _, s := range members.Servers(e.cfg.Members()) {
 		left := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed || plan.Excepts(s.Name)
@@ -192,14 +192,14 @@ func (e *Endpoints) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) er
 
 // waitingFor returns the agents that have to take the step of the plan, or to prepare for the next
 // one, before the cluster can go on.
-func (e *Endpoints) waitingFor(plan *wire.SecurePlan) []wire.SecureWaiting {
+func (e *Enforcer) waitingFor(plan *wire.SecurePlan) []wire.SecureWaiting {
 	_, _, waiting := e.standing(plan)
 	return waiting
 }
 
 // standing returns how many agents have to take the step of the plan, how many have taken it, and
 // for which the cluster waits.
-func (e *Endpoints) standing(plan *wire.SecurePlan) (agents, taken int, waiting []wire.SecureWaiting) {
+func (e *Enforcer) standing(plan *wire.SecurePlan) (agents, taken int, waiting []wire.SecureWaiting) {
 	for _, m := range e.cfg.Members() {
 		member := members.Parse(m)
 		if plan.Excepts(m.Name) || !e.securing.counts(&member, plan.Lowering) {
@@ -227,7 +227,7 @@ func (e *Endpoints) standing(plan *wire.SecurePlan) (agents, taken int, waiting 
 
 // blockedBy returns the datacenters that would be cut off by the next step, or that this one needs
 // for it.
-func (e *Endpoints) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
+func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
 	sharing := e.Plan.GossipDatacenters()
 	for _, dc := range e.Plan.Known(plan) {
 		if plan.Excepts(dc.Name) {

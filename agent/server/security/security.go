@@ -27,14 +27,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Raft tells which servers form the cluster, and changes that. Only the leader can change it.
-type Raft interface {
+// RaftOperator tells which servers form the cluster, and changes that. Only the leader can change it.
+type RaftOperator interface {
 	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error
 	RaftRemovePeerByID(ctx context.Context, req *wire.RaftRemovePeerRequest, reply *wire.Empty) error
 	TransferLeader(ctx context.Context, req *wire.TransferLeaderRequest, reply *wire.TransferLeaderResponse) error
 }
 
-// Config configures Endpoints. All fields are required, except WAN, which is nil if federation is off.
+// Config configures an Enforcer. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
 	Datacenter string
 	NodeID     string
@@ -48,7 +48,7 @@ type Config struct {
 
 	Router    *rpc.Router
 	Consensus call.Consensus
-	Raft      Raft
+	Raft      RaftOperator
 	State     func() *state.Store // returns the current store; a restore replaces it
 	Access    *access.Endpoints
 	// Refuse returns an error if the disks of the servers have no room for a write.
@@ -68,15 +68,15 @@ type Settings struct {
 	// Encryption reports how the agents of this datacenter encrypt. It may take some
 	// seconds.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
-	// OwnEncryption reports how this agent encrypts. It is required with Encryption.
-	OwnEncryption func() wire.EncryptionRow
+	// LocalEncryption reports how this agent encrypts. It is required with Encryption.
+	LocalEncryption func() wire.EncryptionRow
 	// VerifyEncryption tests the ports of all agents of this datacenter, and returns a proof.Report
 	// as JSON. It takes some seconds.
 	VerifyEncryption func(context.Context) ([]byte, error)
 }
 
-// Endpoints has the methods that use all the parts. It is safe for concurrent use.
-type Endpoints struct {
+// Enforcer has the methods that use all the parts. It is safe for concurrent use.
+type Enforcer struct {
 	cfg      Config
 	log      hclog.Logger
 	logLimit loglimit.Limiter // limits log lines that callers can cause
@@ -84,7 +84,7 @@ type Endpoints struct {
 	calls    *call.Methods
 
 	Certificates *certificates.Issuer
-	Keys         *gossipkeys.Endpoints
+	Keys         *gossipkeys.Manager
 	Plan         *secureplan.Keeper
 
 	// statements collects the answers of client agents that this server has asked how they
@@ -93,9 +93,9 @@ type Endpoints struct {
 	securing   *securing
 }
 
-// New returns the endpoints, and adds their methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Endpoints {
-	e := &Endpoints{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls, securing: newSecuring()}
+// New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Enforcer {
+	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls, securing: newSecuring()}
 	e.Certificates = certificates.New(certificates.Config{
 		Datacenter: cfg.Datacenter, LAN: cfg.LAN, Members: cfg.Members, Router: cfg.Router, Consensus: cfg.Consensus, Raft: cfg.Raft,
 		State: cfg.State, Refuse: cfg.Refuse, Settings: cfg.Settings.Settings, Log: cfg.Log,
@@ -118,7 +118,7 @@ func New(cfg Config, calls *call.Methods) *Endpoints {
 
 // refusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a
 // certificate.
-func (e *Endpoints) refusesPlaintext() bool {
+func (e *Enforcer) refusesPlaintext() bool {
 	gossip, _ := e.cfg.LAN.Verifies()
 	return gossip && e.cfg.TLS.RPC().VerifyIncoming
 }

@@ -24,8 +24,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// Raft tells which servers form the cluster.
-type Raft interface {
+// RaftReader tells which servers form the cluster.
+type RaftReader interface {
 	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error
 }
 
@@ -40,7 +40,7 @@ type Config struct {
 
 	Router    *rpc.Router
 	Consensus call.Consensus
-	Raft      Raft
+	Raft      RaftReader
 	State     func() *state.Store // returns the current store; a restore replaces it
 	// Refuse returns an error if the disks of the servers have no room for a write.
 	Refuse func(msg any) error

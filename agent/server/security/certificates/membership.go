@@ -60,9 +60,9 @@ func (iss *Issuer) NewMember(node string, server bool) authority.Member {
 	return m
 }
 
-// AdoptOwn gives this server its first certificate, if it is the one that gives them to the others.
+// AdoptSelf gives this server its first certificate, if it is the one that gives them to the others.
 // request is a certificate request in DER. The result has no gossip key if there is none yet.
-func (iss *Issuer) AdoptOwn(node string, request []byte) (*wire.Membership, error) {
+func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, error) {
 	pub, err := tlsutil.RequestedKey(request)
 	if err != nil {
 		return nil, err

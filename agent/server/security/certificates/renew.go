@@ -72,9 +72,9 @@ func (iss *Issuer) isInRaft(ctx context.Context, peer rpc.Peer) bool {
 	})
 }
 
-// RenewOwn gives this server a new certificate in place of its own, which is certs[0]. request
-// is a certificate request in DER. RenewOwn returns wire.ErrNoCAKey if another server must do it.
-func (iss *Issuer) RenewOwn(certs []*x509.Certificate, request []byte) (*wire.Membership, error) {
+// RenewSelf gives this server a new certificate in place of its own, which is certs[0]. request
+// is a certificate request in DER. RenewSelf returns wire.ErrNoCAKey if another server must do it.
+func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.Membership, error) {
 	return iss.renewed(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
 }
 
@@ -100,7 +100,7 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	}
 	m := authority.Member{Role: id.Role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Since: tlsutil.MemberSince(peer.Presented[0])}
 	if m.Node = authority.IssuedName(peer.Presented[0], m.Role, m.Datacenter, m.Domain); m.Node == "" && peer.Local {
-		m.Node = iss.cfg.LAN.LocalMember().Name // RenewOwn: an earlier release may have left out the name
+		m.Node = iss.cfg.LAN.LocalMember().Name // RenewSelf: an earlier release may have left out the name
 	}
 	if m.Node == "" {
 		return nil, errByHand

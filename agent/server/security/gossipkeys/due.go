@@ -19,7 +19,7 @@ const (
 )
 
 // Await waits for a change in ws or the end of ctx. Meanwhile it starts a change of the gossip key whenever that is due.
-func (k *Endpoints) Await(ctx context.Context, ws state.WatchSet) {
+func (k *Manager) Await(ctx context.Context, ws state.WatchSet) {
 	for {
 		awaitsOther := k.endForgotten(ctx)
 		wait, begun := k.untilDue(ctx)
@@ -40,7 +40,7 @@ func (k *Endpoints) Await(ctx context.Context, ws state.WatchSet) {
 
 // untilDue returns how long the leader can wait before it looks again whether the gossip key is due. If it is due now, untilDue
 // starts the change, and reports whether that has worked.
-func (k *Endpoints) untilDue(ctx context.Context) (wait time.Duration, begun bool) {
+func (k *Manager) untilDue(ctx context.Context) (wait time.Duration, begun bool) {
 	if k.cfg.RotateEvery == nil {
 		return rotationCheck, false
 	}
@@ -67,7 +67,7 @@ const forgottenCheck = 10 * time.Second
 // endForgotten ends a change that another datacenter leads, if that one says that it is over. It tells that only once, and this
 // datacenter may not have heard it. Agents that start would then remove all keys but those of that change. endForgotten reports
 // whether it must ask again.
-func (k *Endpoints) endForgotten(ctx context.Context) (again bool) {
+func (k *Manager) endForgotten(ctx context.Context) (again bool) {
 	_, plan := k.cfg.State().SecurePlan(nil)
 	if plan == nil || plan.Keys.Phase != wire.KeysRemove || plan.Keys.Origin == k.cfg.Datacenter || !slices.Contains(k.cfg.Plan.GossipDatacenters(), plan.Keys.Origin) {
 		return false
@@ -94,7 +94,7 @@ func (k *Endpoints) endForgotten(ctx context.Context) (again bool) {
 }
 
 // rotateDue starts a change of the gossip key that is due. It reports whether that has worked.
-func (k *Endpoints) rotateDue(ctx context.Context) bool {
+func (k *Manager) rotateDue(ctx context.Context) bool {
 	var err error
 	if why := k.NeedGossip(""); why != "" {
 		err = fmt.Errorf("not all agents can get a new key over TLS: %s. Run lictor secure", why)

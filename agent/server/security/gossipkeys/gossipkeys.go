@@ -22,7 +22,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Config configures Endpoints. All fields are required, except WAN, which is nil if federation is off.
+// Config configures a Manager. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
 	Datacenter string
 	Log        hclog.Logger
@@ -42,8 +42,8 @@ type Config struct {
 	RotateEvery func() time.Duration
 }
 
-// Endpoints manages the gossip keys. It is safe for concurrent use.
-type Endpoints struct {
+// Manager manages the gossip keys. It is safe for concurrent use.
+type Manager struct {
 	cfg      Config
 	log      hclog.Logger
 	logLimit loglimit.Limiter // limits log lines that callers can cause
@@ -59,9 +59,9 @@ type Endpoints struct {
 	lastPhase *wire.KeyPhaseReply // who has done the last phase that was tried
 }
 
-// New returns the endpoints, and adds its methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Endpoints {
-	k := &Endpoints{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+// New returns a Manager, and adds its methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Manager {
+	k := &Manager{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	calls.Add(
 		k.keyringMethod(),
 		call.Raw("Secure.GossipKey", call.Free, k.giveGossipKey),
@@ -84,7 +84,7 @@ func New(cfg Config, calls *call.Methods) *Endpoints {
 }
 
 // Reset forgets what the agents have answered. A server calls it when it becomes the leader.
-func (k *Endpoints) Reset() {
+func (k *Manager) Reset() {
 	k.Confirmed.Reset()
 	k.setResult(nil)
 }

@@ -30,7 +30,7 @@ const keyringTimeout = 30 * time.Second
 // It may change keys only if it proves that it has one of them. So a machine that a key
 // rotation has locked out cannot come back with its certificate alone. Agents of Consul
 // send no proof and know no fingerprints: see consulWithKey.
-func (k *Endpoints) keyringMethod() call.Method {
+func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, "Internal.KeyringOperation", call.Needs(mayUseKeyring), func(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
 		resp, err := k.Keyring(ctx, req)
 		if err != nil {
@@ -81,7 +81,7 @@ var errNoProof = errors.New("the gossip keys were not changed: the agent that as
 
 // sharedPool returns the pool that a peer shares with this server: the LAN pool for a client agent, the WAN pool for a
 // server of another datacenter. It may be nil.
-func (k *Endpoints) sharedPool(peer rpc.Peer) *gossip.Pool {
+func (k *Manager) sharedPool(peer rpc.Peer) *gossip.Pool {
 	if peer.Classes()&wire.AllowRemoteServer != 0 {
 		return k.cfg.WAN
 	}
@@ -102,7 +102,7 @@ func consulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
 }
 
 // mayChangeKeys returns an error if a peer does not prove that it has a key of the pool.
-func (k *Endpoints) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
+func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
 	switch req.Operation {
 	case wire.KeyringInstall, wire.KeyringUse, wire.KeyringRemove:
 	default:
@@ -125,7 +125,7 @@ func (k *Endpoints) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.Ke
 // are in the responses. Keyring itself returns an error only if the request is invalid or
 // could not be run at all. It waits for the slowest datacenter, but not longer than
 // keyringTimeout.
-func (k *Endpoints) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
+func (k *Manager) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 	switch req.Operation {
 	case wire.KeyringList, wire.KeyringInstall, wire.KeyringUse, wire.KeyringRemove:
 	default:
@@ -146,7 +146,7 @@ func (k *Endpoints) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wir
 // mayRemove checks that no node of any pool still encrypts with the key. Without this check,
 // some pools would remove a key that others still need. It returns nil if the key can be
 // removed, and otherwise the responses that say why not.
-func (k *Endpoints) mayRemove(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
+func (k *Manager) mayRemove(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 	list := *req
 	list.Operation = wire.KeyringList
 	found := k.everywhere(ctx, &list)
@@ -172,7 +172,7 @@ func (k *Endpoints) mayRemove(ctx context.Context, req *wire.KeyringRequest) (*w
 }
 
 // everywhere runs an operation on all pools at the same time.
-func (k *Endpoints) everywhere(ctx context.Context, req *wire.KeyringRequest) *wire.KeyringResponses {
+func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) *wire.KeyringResponses {
 	others := k.otherDatacenters(req)
 	results := make([]*wire.KeyringResponse, 2, 2+len(others))
 	remote := make([][]*wire.KeyringResponse, len(others))
@@ -194,7 +194,7 @@ func (k *Endpoints) everywhere(ctx context.Context, req *wire.KeyringRequest) *w
 }
 
 // otherDatacenters returns the datacenters to which a request is forwarded, sorted by name.
-func (k *Endpoints) otherDatacenters(req *wire.KeyringRequest) []string {
+func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
 	if req.Forwarded || req.LocalOnly || k.cfg.WAN == nil {
 		return nil
 	}
@@ -208,7 +208,7 @@ func (k *Endpoints) otherDatacenters(req *wire.KeyringRequest) []string {
 	return slices.Compact(dcs)
 }
 
-func (k *Endpoints) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRequest) *wire.KeyringResponse {
+func (k *Manager) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRequest) *wire.KeyringResponse {
 	r, err := pool.Keyring(req.Operation, req.Key, req.RelayFactor)
 	resp := &wire.KeyringResponse{WAN: wan, Datacenter: k.cfg.Datacenter}
 	if r != nil {
@@ -220,7 +220,7 @@ func (k *Endpoints) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRe
 	return resp
 }
 
-func (k *Endpoints) remoteKeyring(ctx context.Context, dc string, req *wire.KeyringRequest) []*wire.KeyringResponse {
+func (k *Manager) remoteKeyring(ctx context.Context, dc string, req *wire.KeyringRequest) []*wire.KeyringResponse {
 	ctx, cancel := context.WithTimeout(ctx, keyringTimeout)
 	defer cancel()
 	fwd := *req

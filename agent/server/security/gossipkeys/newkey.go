@@ -27,7 +27,7 @@ var errNoNewKey = errors.New("this server does not have the new gossip key: ask 
 var errShutOut = errors.New("this machine was shut out (lictor evict): if it is yours, let its agent join again with a new join token")
 
 // giveGossipKey gives the new gossip key to an agent.
-func (k *Endpoints) giveGossipKey(ctx context.Context, c *rpc.Call) error {
+func (k *Manager) giveGossipKey(ctx context.Context, c *rpc.Call) error {
 	var req wire.GossipKeyRequest
 	if err := c.Decode(&req); err != nil {
 		return err
@@ -62,7 +62,7 @@ func (k *Endpoints) giveGossipKey(ctx context.Context, c *rpc.Call) error {
 // isLeftOut reports whether an identity is that of a machine that does not get the new key. Its certificate
 // is revoked, too. But this server may not have closed its connections yet, and other datacenters do not
 // know revocations.
-func (k *Endpoints) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool {
+func (k *Manager) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool {
 	return id.Datacenter == change.Origin && slices.ContainsFunc(change.Without, func(node string) bool {
 		return slices.ContainsFunc(id.Names, func(name string) bool {
 			rest, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(node)+".")
@@ -73,7 +73,7 @@ func (k *Endpoints) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool
 
 // FetchKey returns the new gossip key with this fingerprint, from this server or from the one that
 // leads the change.
-func (k *Endpoints) FetchKey(ctx context.Context, fingerprint string) ([]byte, error) {
+func (k *Manager) FetchKey(ctx context.Context, fingerprint string) ([]byte, error) {
 	_, plan := k.cfg.State().SecurePlan(nil)
 	return k.fetchKey(ctx, plan, fingerprint, false)
 }
@@ -81,7 +81,7 @@ func (k *Endpoints) FetchKey(ctx context.Context, fingerprint string) ([]byte, e
 // fetchKey returns the new gossip key with this fingerprint. If this server does not have it, it asks its
 // leader, and a leader asks the datacenter that leads the change. forServer means that another server of this
 // datacenter asks: then a server that does not lead asks nobody, so that a question does not go in circles.
-func (k *Endpoints) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, forServer bool) ([]byte, error) {
+func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, forServer bool) ([]byte, error) {
 	if k.made.matches(fingerprint) {
 		return k.made.get(), nil
 	}

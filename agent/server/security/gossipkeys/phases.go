@@ -23,7 +23,7 @@ import (
 // mayLeadKeys returns an error if a peer may not make the agents of this datacenter do a phase. A server
 // of another datacenter must prove that it has a key of the pool that it shares with this one, and can
 // only lead a change of its own datacenter: the new key comes from there.
-func (k *Endpoints) mayLeadKeys(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
+func (k *Manager) mayLeadKeys(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
 	tells := req.Change.Key == "" && req.Change.Phase == wire.KeysSettled // it only tells its CAs
 	_, plan := k.cfg.State().SecurePlan(nil)
 	switch {
@@ -41,7 +41,7 @@ func (k *Endpoints) mayLeadKeys(peer rpc.Peer, req *wire.KeyPhaseRequest) error 
 
 // Lead does the present phase of a change of the gossip key in all datacenters, and writes the
 // next one into the plan if all agents have done it.
-func (k *Endpoints) Lead(ctx context.Context, plan *wire.SecurePlan) error {
+func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	change := plan.Keys
 	if _, err := k.fetchKey(ctx, plan, change.Key, true); err != nil && change.Phase == wire.KeysInstall {
 		// The server that made the key has gone, and nobody uses it yet.
@@ -78,16 +78,16 @@ func (k *Endpoints) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 }
 
 // phaseEverywhere starts a phase at the same time in all datacenters that share the gossip key.
-func (k *Endpoints) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
+func (k *Manager) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	return k.askEverywhere(ctx, &wire.KeyPhaseRequest{Change: *change}, k.cfg.Plan.GossipDatacenters())
 }
 
 // askEverywhere gives a request to this datacenter and to others, with the CAs of this one.
-func (k *Endpoints) askEverywhere(ctx context.Context, all *wire.KeyPhaseRequest, others []string) *wire.KeyPhaseReply {
+func (k *Manager) askEverywhere(ctx context.Context, all *wire.KeyPhaseRequest, others []string) *wire.KeyPhaseReply {
 	replies := make([]wire.KeyPhaseReply, 1+len(others))
 	var asked sync.WaitGroup
 	asked.Go(func() { replies[0] = *k.awaitPhase(ctx, &all.Change) })
-	cas := k.cfg.Plan.OwnCAs()
+	cas := k.cfg.Plan.LocalCAs()
 	for i, dc := range others {
 		asked.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, phaseWait+secureplan.RemoteTimeout)
@@ -122,7 +122,7 @@ const (
 )
 
 // keyPhase makes the agents of this datacenter do a phase, for the datacenter that leads the change.
-func (k *Endpoints) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply *wire.KeyPhaseReply) error {
+func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply *wire.KeyPhaseReply) error {
 	if err := k.useCAs(ctx, req.Change.Origin, req.CAs); err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (k *Endpoints) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, rep
 // TellCAs tells the other datacenters which CAs this one has, and that all but one are about to go. It returns those servers and
 // datacenters that do not trust that one: afterwards they would refuse the servers of this datacenter, and could not hear of it
 // any more. If they do not follow a plan, their operators tell the servers whom to trust, and TellCAs only asks whether they do.
-func (k *Endpoints) TellCAs(ctx context.Context, only string) []wire.SecureWaiting {
+func (k *Manager) TellCAs(ctx context.Context, only string) []wire.SecureWaiting {
 	req := &wire.KeyPhaseRequest{Change: wire.KeyChange{Origin: k.cfg.Datacenter}, OnlyCA: only}
 	refusing := k.askEverywhere(ctx, req, k.cfg.Plan.Datacenters()).Waiting
 	_, plan := k.cfg.State().SecurePlan(nil)
@@ -172,7 +172,7 @@ func (k *Endpoints) TellCAs(ctx context.Context, only string) []wire.SecureWaiti
 
 // useCAs notes which CAs another datacenter has. If a server was shut out there, this datacenter must not give
 // the new gossip key to somebody with a certificate from the old CA.
-func (k *Endpoints) useCAs(ctx context.Context, dc, cas string) error {
+func (k *Manager) useCAs(ctx context.Context, dc, cas string) error {
 	is := func(d wire.SecureDatacenter) bool { return d.Name == dc }
 	_, plan := k.cfg.State().SecurePlan(nil)
 	if cas == "" || !plan.Decides() || slices.ContainsFunc(plan.Datacenters, func(d wire.SecureDatacenter) bool { return is(d) && d.CAs == cas }) {
@@ -192,7 +192,7 @@ func (k *Endpoints) useCAs(ctx context.Context, dc, cas string) error {
 }
 
 // awaitPhase waits until the agents of this datacenter have done a phase that is in the plan.
-func (k *Endpoints) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
+func (k *Manager) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	if change.Phase == wire.KeysSettled {
 		return &wire.KeyPhaseReply{}
 	}
@@ -216,7 +216,7 @@ func (k *Endpoints) awaitPhase(ctx context.Context, change *wire.KeyChange) *wir
 }
 
 // phaseStanding returns which agents of this datacenter have done a phase.
-func (k *Endpoints) phaseStanding(change *wire.KeyChange) *wire.KeyPhaseReply {
+func (k *Manager) phaseStanding(change *wire.KeyChange) *wire.KeyPhaseReply {
 	reply := &wire.KeyPhaseReply{}
 	for _, m := range k.cfg.Members() {
 		t := members.ParseTags(m.Tags)
@@ -248,14 +248,14 @@ func (k *Endpoints) phaseStanding(change *wire.KeyChange) *wire.KeyPhaseReply {
 	return reply
 }
 
-func (k *Endpoints) setResult(r *wire.KeyPhaseReply) {
+func (k *Manager) setResult(r *wire.KeyPhaseReply) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.lastPhase = r
 }
 
 // result returns who has done the last phase that was tried.
-func (k *Endpoints) result() *wire.KeyPhaseReply {
+func (k *Manager) result() *wire.KeyPhaseReply {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.lastPhase == nil {

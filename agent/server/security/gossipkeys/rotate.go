@@ -23,7 +23,7 @@ var errKeysChange = errors.New("the gossip key is being changed already: wait un
 
 // startRotation makes a new gossip key, and begins to give it to all agents except some. An eviction
 // takes the place of a change that is not finished. It then leaves out those that the other has left out.
-func (k *Endpoints) startRotation(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) startRotation(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
 	}
@@ -39,7 +39,7 @@ func (k *Endpoints) startRotation(ctx context.Context, without []string, force b
 }
 
 // beginChange replaces the change in the plan, which may be nil, by one with a new key.
-func (k *Endpoints) beginChange(ctx context.Context, plan *wire.SecurePlan, without []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, without []string, force bool) (*wire.KeyChange, error) {
 	key := gossip.NewKey()
 	change := wire.KeyChange{Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: without, Force: force}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
@@ -65,7 +65,7 @@ func (k *Endpoints) beginChange(ctx context.Context, plan *wire.SecurePlan, with
 
 // isForgotten reports whether the datacenter that leads a change does not know it any more. Then the
 // message was lost that tells this one that it is over.
-func (k *Endpoints) isForgotten(ctx context.Context, change *wire.KeyChange) bool {
+func (k *Manager) isForgotten(ctx context.Context, change *wire.KeyChange) bool {
 	if change.Origin == k.cfg.Datacenter {
 		return false
 	}
@@ -81,7 +81,7 @@ const rotationWait = 20 * time.Second
 
 // rotateKeys changes the gossip key, and waits until that is done. If agents are missing, it answers
 // after some time, and the change goes on.
-func (k *Endpoints) rotateKeys(ctx context.Context, _ *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
+func (k *Manager) rotateKeys(ctx context.Context, _ *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
 	why := k.NeedGossip("")
 	if why == "" {
 		err := k.Replace(ctx, nil, false, reply)
@@ -98,7 +98,7 @@ func (k *Endpoints) rotateKeys(ctx context.Context, _ *wire.RotateKeysRequest, r
 }
 
 // AwaitEnd waits until this datacenter leads no change of the gossip key. If that takes long, the error says for whom the change waits.
-func (k *Endpoints) AwaitEnd(ctx context.Context) error {
+func (k *Manager) AwaitEnd(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, rotationWait)
 	defer cancel()
 	for {
@@ -113,12 +113,12 @@ func (k *Endpoints) AwaitEnd(ctx context.Context) error {
 }
 
 // Leads reports whether this datacenter leads a change of the gossip key. plan may be nil.
-func (k *Endpoints) Leads(plan *wire.SecurePlan) bool {
+func (k *Manager) Leads(plan *wire.SecurePlan) bool {
 	return plan != nil && plan.Keys.Phase != wire.KeysSettled && plan.Keys.Origin == k.cfg.Datacenter
 }
 
 // busy says that the gossip key changes, and for whom that waits.
-func (k *Endpoints) busy() error {
+func (k *Manager) busy() error {
 	waiting := k.result().Waiting
 	if len(waiting) == 0 {
 		return errKeysChange
@@ -128,7 +128,7 @@ func (k *Endpoints) busy() error {
 
 // Replace is rotateKeys for agents that get the key over TLS. The arguments are those of
 // startRotation.
-func (k *Endpoints) Replace(ctx context.Context, without []string, force bool, reply *wire.RotateKeysReply) error {
+func (k *Manager) Replace(ctx context.Context, without []string, force bool, reply *wire.RotateKeysReply) error {
 	ctx, cancel := context.WithTimeout(ctx, rotationWait)
 	defer cancel()
 	change, err := k.awaitTurn(ctx, without, force)
@@ -163,7 +163,7 @@ func (k *Endpoints) Replace(ctx context.Context, without []string, force bool, r
 }
 
 // awaitTurn is startRotation. An eviction waits until a change that another datacenter leads is over.
-func (k *Endpoints) awaitTurn(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) awaitTurn(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
 	for {
 		ws := state.NewWatchSet()
 		k.cfg.State().SecurePlan(ws)
@@ -175,7 +175,7 @@ func (k *Endpoints) awaitTurn(ctx context.Context, without []string, force bool)
 }
 
 // NeedGossip says why agents other than the node without cannot get a new key over TLS. It returns "" if all can.
-func (k *Endpoints) NeedGossip(without string) string {
+func (k *Manager) NeedGossip(without string) string {
 	_, plan := k.cfg.State().SecurePlan(nil)
 	followed := plan.Decides() && plan.Settled && plan.Step >= wire.SecureSending // gossip tells it some seconds later
 	for _, m := range members.Live(k.cfg.Members()) {
@@ -189,7 +189,7 @@ func (k *Endpoints) NeedGossip(without string) string {
 
 // rotateOverGossip changes the key with the operations of the keyring command. They work for all agents
 // of the family, but send the new key under the old one.
-func (k *Endpoints) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysReply) error {
+func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysReply) error {
 	raw, _ := k.cfg.LAN.Keys()
 	if raw == nil {
 		return gossip.ErrNotEncrypted

@@ -177,8 +177,8 @@ func (k *Keeper) Progress(ctx context.Context, dc string) *wire.SecureProgress {
 	return &reply.Datacenters[0]
 }
 
-// OwnCAs returns the CAs of this datacenter, in PEM.
-func (k *Keeper) OwnCAs() (cas string) {
+// LocalCAs returns the CAs of this datacenter, in PEM.
+func (k *Keeper) LocalCAs() (cas string) {
 	_, roots, err := k.cfg.State().CARoots(nil)
 	if err != nil {
 		return ""

@@ -16,7 +16,7 @@ import (
 	"lictor/tlsutil"
 )
 
-func (e *Endpoints) encryptionMethods() []call.Method {
+func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, "Operator.EncryptionStatus", call.Needs(mayReadEncryption), e.encryptionStatus),
 		call.Unary(e.calls, "Operator.EncryptionStatements", call.Free, e.encryptionStatements), // client agents have told their servers
@@ -40,7 +40,7 @@ func mayReadEncryption(a *call.Asker, req *wire.EncryptionRequest) error {
 // encryptionStatus reports how agents encrypt: those of the requested datacenter, or
 // those of all datacenters if the request names none. If a datacenter does not answer,
 // its rows say so.
-func (e *Endpoints) encryptionStatus(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
+func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	if !e.calls.Here(req.Datacenter) {
 		only := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: true, Self: req.Self, WriteRequest: req.WriteRequest}
 		if rpc.FromRemote(ctx) {
@@ -53,7 +53,7 @@ func (e *Endpoints) encryptionStatus(ctx context.Context, req *wire.EncryptionRe
 		return nil
 	}
 	if req.Self {
-		reply.Rows = []wire.EncryptionRow{e.cfg.OwnEncryption()}
+		reply.Rows = []wire.EncryptionRow{e.cfg.LocalEncryption()}
 		return nil
 	}
 	var others []string
@@ -74,7 +74,7 @@ func (e *Endpoints) encryptionStatus(ctx context.Context, req *wire.EncryptionRe
 	return nil
 }
 
-func (e *Endpoints) remoteEncryption(ctx context.Context, dc, token string) []wire.EncryptionRow {
+func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wire.EncryptionRow {
 	ctx, cancel := context.WithTimeout(ctx, encryptionTimeout)
 	defer cancel()
 	req := &wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: wire.WriteRequest{Token: token}}
@@ -94,7 +94,7 @@ func (e *Endpoints) remoteEncryption(ctx context.Context, dc, token string) []wi
 
 // encryptionStatements asks the client agents of this datacenter how they encrypt, and
 // returns their answers, the statements. The agents send them over RPC.
-func (e *Endpoints) encryptionStatements(ctx context.Context, _ *wire.EncryptionRequest, reply *wire.EncryptionStatements) (err error) {
+func (e *Enforcer) encryptionStatements(ctx context.Context, _ *wire.EncryptionRequest, reply *wire.EncryptionStatements) (err error) {
 	if e.cfg.LAN == nil {
 		return nil
 	}
@@ -103,7 +103,7 @@ func (e *Endpoints) encryptionStatements(ctx context.Context, _ *wire.Encryption
 }
 
 // verifyEncryption tests the ports of all agents of this datacenter, for an operator in another one.
-func (e *Endpoints) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptionRequest, reply *wire.VerifyEncryptionReply) (err error) {
+func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptionRequest, reply *wire.VerifyEncryptionReply) (err error) {
 	if e.cfg.VerifyEncryption != nil {
 		reply.Report, err = e.cfg.VerifyEncryption(ctx)
 	}
@@ -114,7 +114,7 @@ func (e *Endpoints) verifyEncryption(ctx context.Context, _ *wire.VerifyEncrypti
 // server has asked for it. The first server adds the certificate that the client agent
 // has shown. A client agent cannot name a certificate itself; only a server that forwards
 // a statement can.
-func (e *Endpoints) stateEncryption(ctx context.Context, c *rpc.Call) error {
+func (e *Enforcer) stateEncryption(ctx context.Context, c *rpc.Call) error {
 	var s wire.EncryptionStatement
 	if err := c.Decode(&s); err != nil {
 		return err
