@@ -241,7 +241,7 @@ func (a *Agent) sendUses() {
 	all := a.access.report.Take()
 	for len(all) > 0 {
 		some := all[:min(len(all), maxUsesSent)]
-		if err := a.RPC(a.life.run, "ACL.Observed", &wire.ACLObservedRequest{Uses: some}, &wire.Empty{}); err != nil {
+		if err := a.RPC(a.life.run, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: some}, &wire.Empty{}); err != nil {
 			a.log.Debug("could not send the report about tokens to the servers, will retry", "error", err)
 			a.access.report.Add(all...)
 			return

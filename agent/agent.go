@@ -94,7 +94,7 @@ type Agent struct {
 	announceNow  chan struct{}              // has a value if the gossip tags have to change now
 	joinedServer chan struct{}              // has a value if a server has joined a pool a moment ago
 	callsFrom    atomic.Pointer[callerAddr] // see followCallerAddr
-	compared     atomic.Value               // a string: see takeover.Endpoints.CompareState
+	compared     atomic.Value               // a string: see takeover.Manager.CompareState
 	tagging      sync.Mutex                 // held while the gossip tags change
 	warnedNoRoom atomic.Bool                // whether the log has said that the tags have no room for a posture
 

@@ -122,7 +122,7 @@ func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (kno
 	ctx, cancel := context.WithTimeout(ctx, forceLeaveTimeout)
 	defer cancel()
 	req := wire.ForceLeaveRequest{Datacenter: a.cfg.Load().Node.Datacenter, Node: node, WriteRequest: wire.WriteRequest{Token: token}}
-	if err = a.RPC(ctx, "Operator.ForceLeave", &req, &known); errors.Is(err, wire.ErrNoMethod) {
+	if err = a.RPC(ctx, wire.MethodOperatorForceLeave, &req, &known); errors.Is(err, wire.ErrNoMethod) {
 		return false, nil
 	}
 	return known, err
@@ -138,7 +138,7 @@ func (a *Agent) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.Ke
 		proven.Proof = a.lan.Prove(req.Claim())
 		req = &proven
 	}
-	err := a.RPC(ctx, "Internal.KeyringOperation", req, reply)
+	err := a.RPC(ctx, wire.MethodInternalKeyringOperation, req, reply)
 	reply.DropNil()
 	if a.server == nil {
 		reply.RenameKeys(gossip.KeyFinder(req.Key, a.lan))
@@ -152,7 +152,7 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 	if a.server == nil {
 		req.Proof = a.lan.Prove(req.Claim())
 	}
-	return reply, a.RPC(ctx, "Secure.RotateKeys", req, reply)
+	return reply, a.RPC(ctx, wire.MethodSecureRotateKeys, req, reply)
 }
 
 // RPC calls a method of this agent's own server or, on a client agent, of a server of its
@@ -193,7 +193,7 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 		return nil
 	}
 	req := &wire.EventFireRequest{Datacenter: dc, Name: ev.Name, Payload: blob, QueryOptions: wire.QueryOptions{AllowStale: true, Token: token}}
-	return a.RPC(ctx, "Internal.EventFire", req, &wire.EventFireResponse{})
+	return a.RPC(ctx, wire.MethodInternalEventFire, req, &wire.EventFireResponse{})
 }
 
 // Events returns the user events that this agent has received, the oldest first.

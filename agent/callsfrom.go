@@ -70,9 +70,9 @@ func (a *Agent) askCallerAddr(ctx context.Context) (addr netip.Addr, err error) 
 	var text string
 	dc := a.cfg.Load().Node.Datacenter
 	if a.server == nil {
-		err = a.router.Call(ctx, "Status.CallerAddress", &wire.Empty{}, &text, rpc.CallOptions{FailFast: true})
+		err = a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, &text, rpc.CallOptions{FailFast: true})
 	} else if others := a.router.Servers(dc); len(others) > 0 {
-		err = a.router.CallServer(ctx, dc, others[0].Addr, "Status.CallerAddress", &wire.Empty{}, &text)
+		err = a.router.CallServer(ctx, dc, others[0].Addr, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
 	} else {
 		return addr, wire.ErrNoServers
 	}

@@ -32,7 +32,7 @@ func (a *Agent) sendCoordinates(ctx context.Context) error {
 		}
 		req := &wire.CoordinateUpdateRequest{Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name, Coord: c}
 		req.Token, _ = a.TokenFor(tokens.Agent)
-		err := a.RPC(ctx, "Coordinate.Update", req, &wire.Empty{})
+		err := a.RPC(ctx, wire.MethodCoordinateUpdate, req, &wire.Empty{})
 		denied := wire.RefusedByACLs(err)
 		switch {
 		case err == nil:

@@ -83,7 +83,7 @@ func (a *Agent) readToken(ctx context.Context, dc, secret string, stale bool) er
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
 	req.Token, req.AllowStale = secret, stale
 	var reply wire.ACLTokenReadReply
-	err := a.RPC(ctx, "ACL.TokenRead", req, &reply)
+	err := a.RPC(ctx, wire.MethodACLTokenRead, req, &reply)
 	if err == nil && reply.Token == nil {
 		return wire.ErrACLNotFound
 	}

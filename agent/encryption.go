@@ -85,12 +85,12 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 	go func() { secure <- a.secureProgress(progress, &req) }()
 	switch {
 	case a.server != nil:
-		if err := a.server.parts.Call(ctx, encryptionMethod, &req, reply); err != nil {
+		if err := a.server.parts.Call(ctx, wire.MethodOperatorEncryptionStatus, &req, reply); err != nil {
 			return nil, err
 		}
 	default:
 		call, cancel := context.WithTimeout(ctx, serversTimeout)
-		err := a.router.Call(call, encryptionMethod, &req, reply, rpc.CallOptions{FailFast: true})
+		err := a.router.Call(call, wire.MethodOperatorEncryptionStatus, &req, reply, rpc.CallOptions{FailFast: true})
 		cancel()
 		if err == nil {
 			break
@@ -132,7 +132,7 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 	var status wire.SecureStatus
 	ask := &wire.SecureStatusRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly || req.Datacenter != ""}
 	ask.SetToken(req.Token)
-	if err := a.RPC(ctx, "Secure.Status", ask, &status); err != nil {
+	if err := a.RPC(ctx, wire.MethodSecureStatus, ask, &status); err != nil {
 		a.log.Debug("could not ask how far lictor secure is", "error", err)
 		return nil
 	}
@@ -144,8 +144,6 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 	}
 	return out
 }
-
-const encryptionMethod = "Operator.EncryptionStatus"
 
 // encryptionRows collects the rows of this server's datacenter.
 func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error) {

@@ -49,7 +49,7 @@ func (b localBackend) MayRead(ctx context.Context, token string, agent bool) err
 func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {
 	req.Token = b.orDefault(req.Token)
 	var reply wire.VerifyEncryptionReply
-	if err := b.RPC(ctx, "Operator.VerifyEncryption", &req, &reply); err != nil {
+	if err := b.RPC(ctx, wire.MethodOperatorVerifyEncryption, &req, &reply); err != nil {
 		return nil, err
 	}
 	var report proof.Report

@@ -51,7 +51,7 @@ func newRaftAddrs(a *Agent, dc string) *raftAddrs {
 		members: func() []gossip.Member { return a.lan.Members() },
 		ask: func(ctx context.Context, addr string) (string, error) {
 			var s wire.NodeStatus
-			err := a.router.CallServer(ctx, dc, addr, "Internal.AgentInfo", &wire.DCSpecificRequest{Datacenter: dc}, &s)
+			err := a.router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &s)
 			return s.ID, err
 		},
 		asked: map[question]movedTo{},

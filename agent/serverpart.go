@@ -103,8 +103,8 @@ func (a *Agent) openServer(cfg *config.Config, s *serverPart) (err error) {
 		Authorize: func(ctx context.Context, token string) (*acl.Caller, error) {
 			return s.parts.Access.Authorize(ctx, token)
 		},
-		TokenAbroad: func(ctx context.Context, token string) (string, bool, error) {
-			return s.parts.Access.TokenAbroad(ctx, token)
+		RemoteToken: func(ctx context.Context, token string) (string, bool, error) {
+			return s.parts.Access.RemoteToken(ctx, token)
 		},
 		HoldTimeout: cfg.Limits.RPCHoldTimeout,
 		Log:         a.log,
@@ -203,14 +203,14 @@ func (a *Agent) raftConfig(cfg *config.Config, machine *fsm.FSM) consensus.Confi
 		},
 		LastIndex: func(ctx context.Context, addr string) (uint64, error) {
 			var stats wire.RaftStats
-			err := a.router.CallServer(ctx, dc, addr, "Status.RaftStats", &wire.Empty{}, &stats)
+			err := a.router.CallServer(ctx, dc, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
 			return stats.LastIndex, err
 		},
 		Bootstrap: consensus.Bootstrap{
 			Alone: cfg.Server.Bootstrap || cfg.Node.Dev, Expect: cfg.Server.BootstrapExpect,
 			Servers: a.candidates,
 			Peers: func(ctx context.Context, addr string) (peers []string, err error) {
-				err = a.router.CallServer(ctx, dc, addr, "Status.Peers", &wire.DCSpecificRequest{}, &peers)
+				err = a.router.CallServer(ctx, dc, addr, wire.MethodStatusPeers, &wire.DCSpecificRequest{}, &peers)
 				return peers, err
 			},
 		},

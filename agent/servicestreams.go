@@ -52,7 +52,7 @@ func (a *Agent) openViews(cfg *config.Config) {
 // false if it cannot. The caller then sends args to the servers, for the rest of the wait.
 func (a *Agent) viewedForDNS(ctx context.Context, method string, args, reply any) bool {
 	req, ok := args.(*wire.ServiceSpecificRequest)
-	if a.views == nil || !ok || method != "Health.ServiceNodes" || req.MinQueryIndex == 0 || !req.AllowStale {
+	if a.views == nil || !ok || method != wire.MethodHealthServiceNodes || req.MinQueryIndex == 0 || !req.AllowStale {
 		return false
 	}
 	end := time.Now().Add(req.MaxQueryTime)

@@ -33,7 +33,9 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	var statements wire.EncryptionStatements
 	var stated error
 	var asked sync.WaitGroup
-	asked.Go(func() { stated = a.RPC(ctx, statementsMethod, &wire.EncryptionRequest{}, &statements) })
+	asked.Go(func() {
+		stated = a.RPC(ctx, wire.MethodOperatorEncryptionStatements, &wire.EncryptionRequest{}, &statements)
+	})
 	rows, err := a.gatherer.Rows(ctx)
 	asked.Wait()
 	if err != nil {
@@ -126,7 +128,7 @@ func (a *Agent) serverReport(ctx context.Context, s members.Member) ([]wire.Encr
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	var status wire.EncryptionStatus
-	err := a.conns.Call(ctx, s.Target(), encryptionMethod, &wire.EncryptionRequest{Datacenter: s.Datacenter, Self: true}, &status)
+	err := a.conns.Call(ctx, s.Target(), wire.MethodOperatorEncryptionStatus, &wire.EncryptionRequest{Datacenter: s.Datacenter, Self: true}, &status)
 	if err != nil {
 		return nil, err
 	}
@@ -142,9 +144,6 @@ func (a *Agent) serverReport(ctx context.Context, s members.Member) ([]wire.Encr
 	return nil, errors.New("the server at its address does not report its name")
 }
 
-// statementsMethod makes the client agents send their reports to the servers.
-const statementsMethod = "Operator.EncryptionStatements"
-
 // sendStatement sends this agent's report to a server, if a gossip query asks for it.
 func (a *Agent) sendStatement(query string, payload []byte) {
 	if a.server != nil {
@@ -158,7 +157,7 @@ func (a *Agent) sendStatement(query string, payload []byte) {
 		ctx, cancel := context.WithTimeout(a.life.run, reportTimeout)
 		defer cancel()
 		statement.Report.Inventory = a.inventory()
-		if err := a.router.Call(ctx, "Internal.StateEncryption", &statement, nil, rpc.CallOptions{}); err != nil {
+		if err := a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{}); err != nil {
 			a.log.Debug("could not send this agent's encryption report to a server", "error", err)
 		}
 	})

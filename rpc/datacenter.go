@@ -9,7 +9,7 @@ import (
 // withDatacenter returns args with the name of the called server's datacenter, if args is a request that names none. That is
 // what "" means to servers of Lictor. Those of Consul look for a datacenter with this name, and find no path to it.
 func withDatacenter(method string, args any, dc string) any {
-	if dc == "" || wire.OnlyLictors(method) { // for some of those, "" means all datacenters
+	if dc == "" || wire.Methods[method].Program >= wire.LictorMethod { // for some of those, "" means all datacenters
 		return args
 	}
 	v := reflect.Indirect(reflect.ValueOf(args))

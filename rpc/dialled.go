@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -20,7 +21,7 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 	if err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil {
 		var s *session
 		if s, err = p.session(ctx, t); err == nil && !s.hasAnswered() { // a session without a request would look like an attack there
-			err = p.Call(ctx, t, pingMethod, struct{}{}, nil)
+			err = p.Call(ctx, t, wire.MethodStatusPing, struct{}{}, nil)
 		}
 		if err == nil && s.tls != nil {
 			conf = p.cfg.TLS.FallbackRPC()

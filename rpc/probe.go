@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -250,7 +251,7 @@ func (c *firstBytes) Read(b []byte) (int, error) {
 
 // ping calls Status.Ping over c.
 func ping(c net.Conn) outcome {
-	out := appendRequestHeader([]byte{ByteRPC}, pingMethod, 1)
+	out := appendRequestHeader([]byte{ByteRPC}, wire.MethodStatusPing, 1)
 	if _, err := c.Write(append(out, emptyMap)); err != nil {
 		// The error of a read says more.
 		if _, rerr := io.ReadFull(c, make([]byte, 1)); rerr != nil {

@@ -24,7 +24,7 @@ func (p *Pool) Rehearse(ctx context.Context, t Target) error {
 	if err == nil {
 		defer conn.Close()
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		err = ask(conn, "Status.Ping", &wire.Empty{}, nil)
+		err = ask(conn, wire.MethodStatusPing, &wire.Empty{}, nil)
 	}
 	if err != nil {
 		return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, false))

@@ -269,7 +269,7 @@ func (r *Router) askLeader(ctx context.Context) {
 	var addr string
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	err := r.pool.Call(ctx, list[0], "Status.Leader", wire.DCSpecificRequest{Datacenter: r.local}, &addr)
+	err := r.pool.Call(ctx, list[0], wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: r.local}, &addr)
 	if i := slices.IndexFunc(list, func(t Target) bool { return t.Addr == addr }); err == nil && i >= 0 {
 		r.SetLeader(list[i].Name)
 	}
@@ -284,7 +284,7 @@ func (r *Router) rebalance(ctx context.Context) {
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	for _, t := range list {
 		ping, cancel := context.WithTimeout(ctx, pingTimeout)
-		err := r.pool.Call(ping, t, pingMethod, struct{}{}, nil)
+		err := r.pool.Call(ping, t, wire.MethodStatusPing, struct{}{}, nil)
 		cancel()
 		if err != nil {
 			continue

@@ -260,7 +260,7 @@ func (r *Router) firstToAnswer(ctx context.Context, dc string) (Target, error) {
 	servers := r.Servers(dc)
 	answers := make(chan answer, len(servers))
 	for _, t := range servers {
-		pings.Go(func() { answers <- answer{t, r.pool.Call(ctx, t, pingMethod, struct{}{}, nil)} })
+		pings.Go(func() { answers <- answer{t, r.pool.Call(ctx, t, wire.MethodStatusPing, struct{}{}, nil)} })
 	}
 	err := error(wire.ErrNoServers) // if they left a moment ago
 	for range servers {

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
 
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -139,16 +140,13 @@ func (sc *serverConn) countOut() {
 	}
 }
 
-// pingMethod is a method that does nothing. Anybody may call it.
-const pingMethod = "Status.Ping"
-
 // asked records the method of a request on a connection that is one conversation. The
-// connection of a Probe calls only pingMethod, and does not count as accepted.
+// connection of a Probe calls only wire.MethodStatusPing, and does not count as accepted.
 func (sc *serverConn) asked(method string) {
 	if sc.joining { // says nothing about how the members encrypt
 		return
 	}
-	if method != pingMethod {
+	if method != wire.MethodStatusPing {
 		sc.countIn(false)
 		return
 	}

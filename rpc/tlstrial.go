@@ -23,7 +23,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 		}
 		defer conn.Close()
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		return ask(conn, "Status.Ping", &wire.Empty{}, nil)
+		return ask(conn, wire.MethodStatusPing, &wire.Empty{}, nil)
 	}
 	if err = call(); err == nil {
 		return tlsutil.Diagnosis{}, nil

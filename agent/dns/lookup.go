@@ -142,7 +142,7 @@ func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string, wait bo
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	var known []string
-	err := s.cfg.Source.RPC(ctx, "Catalog.ListDatacenters", &wire.DatacentersRequest{}, &known)
+	err := s.cfg.Source.RPC(ctx, wire.MethodCatalogListDatacenters, &wire.DatacentersRequest{}, &known)
 	return slices.Contains(known, dc), err
 }
 
@@ -234,7 +234,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale b
 	case formNode:
 		var reply wire.IndexedNodeServices
 		req := &wire.NodeSpecificRequest{Datacenter: k.dc, Node: k.text, NodeOnly: true, QueryOptions: o}
-		if err := s.cfg.Source.RPC(ctx, "Catalog.NodeServices", req, &reply); err != nil {
+		if err := s.cfg.Source.RPC(ctx, wire.MethodCatalogNodeServices, req, &reply); err != nil {
 			return nil, err
 		}
 		if reply.NodeServices != nil {
@@ -248,7 +248,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale b
 		if k.tag != "" {
 			req.TagFilter, req.ServiceTags, req.ServiceTag = true, []string{k.tag}, k.tag
 		}
-		if err := s.cfg.Source.RPC(ctx, "Health.ServiceNodes", req, &reply); err != nil {
+		if err := s.cfg.Source.RPC(ctx, wire.MethodHealthServiceNodes, req, &reply); err != nil {
 			return nil, err
 		}
 		d.instances, d.registered, d.epoch = healthy(reply.Nodes, g.OnlyPassing), len(reply.Nodes), reply.Epoch

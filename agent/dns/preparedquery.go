@@ -89,7 +89,7 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 	}
 	for {
 		reply := &wire.PreparedQueryExecuteResponse{}
-		err := s.cfg.Source.RPC(ctx, "PreparedQuery.Execute", req, reply)
+		err := s.cfg.Source.RPC(ctx, wire.MethodPreparedQueryExecute, req, reply)
 		switch {
 		case errors.Is(err, wire.ErrQueryNotFound):
 			return reply, nil

@@ -154,7 +154,7 @@ const retryMethodAfter = time.Minute
 func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
 	if s.now().UnixNano() >= s.catalogScans.methodMissingUntil.Load() {
 		found := &wire.AddressOwners{}
-		err := s.cfg.Source.RPC(ctx, "Catalog.AddressOwners", &wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}, found)
+		err := s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners, &wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}, found)
 		if !errors.Is(err, wire.ErrNoMethod) {
 			return found, err
 		}
@@ -175,7 +175,7 @@ func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.Qu
 func (s *Server) scan(ctx context.Context, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
 	var nodes wire.IndexedNodes
 	o.Filter = `Address == "` + addr.String() + `"`
-	if err := s.cfg.Source.RPC(ctx, "Catalog.ListNodes", &wire.DCSpecificRequest{QueryOptions: o}, &nodes); err != nil {
+	if err := s.cfg.Source.RPC(ctx, wire.MethodCatalogListNodes, &wire.DCSpecificRequest{QueryOptions: o}, &nodes); err != nil {
 		return nil, err
 	}
 	if len(nodes.Nodes) > 0 {
@@ -184,7 +184,7 @@ func (s *Server) scan(ctx context.Context, addr netip.Addr, o wire.QueryOptions)
 	var reply wire.IndexedServiceNodes
 	o.Filter = ""
 	req := &wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}
-	if err := s.cfg.Source.RPC(ctx, "Catalog.ServiceNodes", req, &reply); err != nil {
+	if err := s.cfg.Source.RPC(ctx, wire.MethodCatalogServiceNodes, req, &reply); err != nil {
 		return nil, err
 	}
 	found := &wire.AddressOwners{QueryMeta: reply.QueryMeta}

@@ -16,7 +16,7 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.dc()}
-	return a.aclLoginReply(w, r, "ACL.Login", req)
+	return a.aclLoginReply(w, r, wire.MethodACLLogin, req)
 }
 
 // aclLogout deletes the token of the request, if a login has made it.
@@ -25,7 +25,7 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	if err := a.write(r, "ACL.Logout", req, nil); err != nil {
+	if err := a.write(r, wire.MethodACLLogout, req, nil); err != nil {
 		return err
 	}
 	a.writeBool(w, r, true)
@@ -42,7 +42,7 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return a.aclLoginReply(w, r, "ACL.RenewLogin", req)
+	return a.aclLoginReply(w, r, wire.MethodACLRenewLogin, req)
 }
 
 // aclAuthURL begins the login of a person. The answer is the address to open in a browser.
@@ -56,7 +56,7 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.ACLOIDCAuthURLRequest{AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc()}
 	var answer struct{ AuthURL string }
-	if err := a.write(r, "ACL.OIDCAuthURL", req, &answer.AuthURL); err != nil {
+	if err := a.write(r, wire.MethodACLOIDCAuthURL, req, &answer.AuthURL); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, answer)
@@ -72,7 +72,7 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLOIDCCallbackRequest{AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc()}
-	return a.aclLoginReply(w, r, "ACL.OIDCCallback", req)
+	return a.aclLoginReply(w, r, wire.MethodACLOIDCCallback, req)
 }
 
 // aclLoginReply calls a method that makes or renews a token, and answers with the token.

@@ -87,7 +87,7 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	}
 	r.putToken(req)
 	var answers []wire.ACLAuthorization
-	if err := a.write(r, "ACL.Authorize", req, &answers); err != nil {
+	if err := a.write(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, append([]wire.ACLAuthorization{}, answers...))
@@ -101,14 +101,14 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
 	there := req
-	reply, err := ask[wire.ACLPermittedReply](a, w, r, plain, "ACL.Permitted", &req)
+	reply, err := ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
 	answer := reply.ACLPermitted
 	if reply.TokensIn != "" {
 		there.Datacenter, there.For, there.DefaultPolicy = reply.TokensIn, cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
-		if reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, "ACL.Permitted", &there); err != nil {
+		if reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &there); err != nil {
 			return err
 		}
 	}
@@ -120,7 +120,7 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 // aclReport answers what callers have done in report mode, and what they would be refused.
 func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only")}
-	reply, err := ask[wire.ACLReportReply](a, w, r, plain, "ACL.Report", req)
+	reply, err := ask[wire.ACLReportReply](a, w, r, plain, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 // aclReplication answers how a secondary datacenter copies tokens and policies.
 func (a *API) aclReplication(w http.ResponseWriter, r *request) error {
 	var status wire.ACLReplicationStatus
-	if err := a.write(r, "ACL.ReplicationStatus", &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
+	if err := a.write(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
 		return err
 	}
 	for _, t := range []*time.Time{&status.LastSuccess, &status.LastError} {

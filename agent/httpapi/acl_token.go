@@ -40,7 +40,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	if filters > 1 {
 		return failure(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := ask[wire.ACLListReply[wire.ACLToken]](a, w, r, plain, "ACL.TokenList", req)
+	reply, err := ask[wire.ACLListReply[wire.ACLToken]](a, w, r, plain, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 	case http.MethodGet:
 		return a.aclTokenRead(w, r, id)
 	case http.MethodDelete:
-		return aclDelete[wire.ACLToken](a, w, r, "ACL.TokenDelete", "token", id)
+		return aclDelete[wire.ACLToken](a, w, r, wire.MethodACLTokenDelete, "token", id)
 	}
 	if original, ok := strings.CutSuffix(id, "/clone"); ok {
 		body, err := decodeObject(w, r, "Token", decodeToken) // only its description counts
@@ -137,7 +137,7 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 			req.TokenID = wire.ACLAnonymousSecret
 		}
 	}
-	reply, err := ask[wire.ACLTokenReadReply](a, w, r, plain, "ACL.TokenRead", req)
+	reply, err := ask[wire.ACLTokenReadReply](a, w, r, plain, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
@@ -188,7 +188,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 		}
 	}
 	t := &wire.ACLToken{}
-	err := a.write(r, "ACL.BootstrapTokens", req, t)
+	err := a.write(r, wire.MethodACLBootstrapTokens, req, t)
 	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
 		return failure(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
 	}

@@ -43,7 +43,7 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
-	err := a.write(r, "Operator.AreaList", req, &reply)
+	err := a.write(r, wire.MethodOperatorAreaList, req, &reply)
 	return reply.Areas, err
 }
 
@@ -71,7 +71,7 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodDelete {
 		var deleted string
 		req := &wire.AreaRequest{Datacenter: r.dc(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.withToken()}
-		return empty(w, a.write(r, "Operator.AreaApply", req, &deleted))
+		return empty(w, a.write(r, wire.MethodOperatorAreaApply, req, &deleted))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -104,7 +104,7 @@ func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.A
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, now.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
-	if err := a.write(r, "Operator.AreaApply", req, &reply.ID); err != nil {
+	if err := a.write(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, reply)
@@ -120,7 +120,7 @@ func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
 		return err
 	}
 	var reply wire.AreaMembersReply
-	if err := a.write(r, "Operator.AreaMembers", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodOperatorAreaMembers, req, &reply); err != nil {
 		return err
 	}
 	type member struct {
@@ -155,7 +155,7 @@ func (a *API) areaJoin(w http.ResponseWriter, r *request, id string) error {
 		return decodeFailed(err)
 	}
 	var reply wire.AreaJoinReply
-	if err := a.write(r, "Operator.AreaJoin", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, reply.Joined)

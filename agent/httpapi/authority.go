@@ -38,7 +38,7 @@ func (a *API) agentCARoots(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
-	reply, err := ask[wire.IndexedCARoots](a, w, r, plain, "ConnectCA.Roots", &wire.DCSpecificRequest{Datacenter: dc})
+	reply, err := ask[wire.IndexedCARoots](a, w, r, plain, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ const (
 // agents need to report their certificates.
 func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	dc := r.dc()
-	roots, err := ask[wire.IndexedCARoots](a, w, r, plain, "ConnectCA.Roots", &wire.DCSpecificRequest{Datacenter: dc})
+	roots, err := ask[wire.IndexedCARoots](a, w, r, plain, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.putToken(list)
-		if err := a.write(r, "Authority.ListTokens", list, &tokens); err != nil {
+		if err := a.write(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
 		open, now := 0, time.Now()
@@ -209,7 +209,7 @@ var errRotateOnServers = failure(http.StatusForbidden, "%s: only the servers of 
 
 // authorityRotate gives the cluster a new CA, which signs new certificates from now on.
 func (a *API) authorityRotate(w http.ResponseWriter, r *request) error {
-	return a.changeCA(w, r, "Authority.RotateCA", &wire.RotateCARequest{Datacenter: r.dc(), WriteRequest: r.withToken()})
+	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.dc(), WriteRequest: r.withToken()})
 }
 
 // authorityFinish ends the trust in old CAs. Unless the body has "Force", no agent may need them.
@@ -222,7 +222,7 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 		}
 		req.Force = body.Force
 	}
-	return a.changeCA(w, r, "Authority.DropOldCAs", req)
+	return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 }
 
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {

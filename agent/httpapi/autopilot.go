@@ -37,7 +37,7 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var c wire.AutopilotConfig
-	if err := a.write(r, "Operator.AutopilotGetConfiguration", req, &c); err != nil {
+	if err := a.write(r, wire.MethodOperatorAutopilotGetConfiguration, req, &c); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, autopilotConfig{
@@ -69,7 +69,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 		req.CAS, c.ModifyIndex = true, index
 	}
 	var done bool
-	if err := a.write(r, "Operator.AutopilotSetConfiguration", req, &done); err != nil {
+	if err := a.write(r, wire.MethodOperatorAutopilotSetConfiguration, req, &done); err != nil {
 		return err
 	}
 	a.writeBool(w, r, done)
@@ -87,7 +87,7 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var reply wire.AutopilotHealth
-	if err := a.write(r, "Operator.ServerHealth", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodOperatorServerHealth, req, &reply); err != nil {
 		return err
 	}
 	type shown struct {
@@ -130,7 +130,7 @@ func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var reply wire.AutopilotState
-	if err := a.write(r, "Operator.AutopilotState", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodOperatorAutopilotState, req, &reply); err != nil {
 		return err
 	}
 	type shown struct {

@@ -75,7 +75,7 @@ func (a *API) requireSomeWrite(r *request) error {
 	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && dc != "" && dc != a.cfg.Data.Datacenter {
 		req := &wire.ACLTokenReadRequest{TokenID: r.token(), TokenIDType: "secret", Datacenter: dc}
 		r.putToken(req)
-		if known, err := call[wire.ACLTokenReadReply](r.Context(), a, "ACL.TokenRead", req); err != nil {
+		if known, err := call[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req); err != nil {
 			return rpcError(err)
 		} else if known.Token != nil {
 			return nil

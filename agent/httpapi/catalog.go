@@ -39,7 +39,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 		req.Service = body.Service.service()
 	}
 	r.putToken(req)
-	if err := a.write(r, "Catalog.Register", req, &wire.Empty{}); err != nil {
+	if err := a.write(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
 		return err
 	}
 	a.writeBool(w, r, true)
@@ -56,7 +56,7 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.DeregisterRequest{Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName}
 	r.putToken(req)
-	if err := a.write(r, "Catalog.Deregister", req, &wire.Empty{}); err != nil {
+	if err := a.write(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
 		return err
 	}
 	a.writeBool(w, r, true)
@@ -71,10 +71,10 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	read := cachedRead{
-		method: "Catalog.ListDatacenters", req: req,
+		method: wire.MethodCatalogListDatacenters, req: req,
 		fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
 			var dcs []string
-			if err := a.cfg.Backend.RPC(ctx, "Catalog.ListDatacenters", req, &dcs); err != nil {
+			if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
 				return nil, nil, rpcError(err)
 			}
 			return answers.AppendStrings(nil, dcs), &wire.QueryMeta{}, nil
@@ -99,13 +99,13 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answer(a, w, r, discovery, "Catalog.ListNodes", a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodes) []byte {
+	return answer(a, w, r, discovery, wire.MethodCatalogListNodes, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode)
 	})
 }
 
 func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, cacheable, "Catalog.ListServices", a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedServices) []byte {
+	return answer(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedServices) []byte {
 		return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
 	})
 }
@@ -116,7 +116,7 @@ func (a *API) catalogService(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, cacheable, "Catalog.ServiceNodes", req, "", func(b []byte, reply *wire.IndexedServiceNodes) []byte {
+	return answer(a, w, r, cacheable, wire.MethodCatalogServiceNodes, req, "", func(b []byte, reply *wire.IndexedServiceNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode)
 	})
 }
@@ -127,7 +127,7 @@ func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, discovery, "Catalog.NodeServices", req, "", func(b []byte, reply *wire.IndexedNodeServices) []byte {
+	return answer(a, w, r, discovery, wire.MethodCatalogNodeServices, req, "", func(b []byte, reply *wire.IndexedNodeServices) []byte {
 		return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 	})
 }
@@ -139,7 +139,7 @@ func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
 	}
 	req.MergeCentralConfig = r.q.flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, discovery, "Catalog.NodeServiceList", req, "", func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
+	return answer(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, "", func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
 		list := reply.NodeServices
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(true, list.Services, wanService)

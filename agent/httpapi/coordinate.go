@@ -42,7 +42,7 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var maps []wire.DatacenterMap
-	if err := a.write(r, "Coordinate.ListDatacenters", &wire.Empty{}, &maps); err != nil {
+	if err := a.write(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
 	type shown struct {
@@ -62,7 +62,7 @@ func (a *API) coordinateNodes(w http.ResponseWriter, r *request) error {
 	if err := a.coordinatesOff(); err != nil {
 		return err
 	}
-	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, "Coordinate.ListNodes", a.ofDatacenter(r))
+	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateListNodes, a.ofDatacenter(r))
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (a *API) coordinateNode(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, "Coordinate.Node", req)
+	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateNode, req)
 	if err != nil {
 		return err
 	}
@@ -110,5 +110,5 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.putToken(req)
-	return empty(w, a.write(r, "Coordinate.Update", req, &wire.Empty{}))
+	return empty(w, a.write(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

@@ -40,7 +40,7 @@ func (a *API) evict(w http.ResponseWriter, r *request) error {
 		}
 		req.Force = body.Force
 	}
-	if err := a.write(r, "Secure.Evict", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodSecureEvict, req, &reply); err != nil {
 		if refusesAgent(err) {
 			return errEvictOnServers
 		}

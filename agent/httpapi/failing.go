@@ -20,7 +20,7 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	if err := a.options(r, discovery, &req.QueryOptions); err != nil {
 		return err
 	}
-	reply, err := callOwn[wire.IndexedFailing](r.Context(), a, "Health.Failing", new(req))
+	reply, err := callOwn[wire.IndexedFailing](r.Context(), a, wire.MethodHealthFailing, new(req))
 	if errors.Is(err, wire.ErrNoMethod) {
 		reply, err = a.gatherFailing(r.Context(), wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
 	}
@@ -60,7 +60,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	var read atomic.Int64
 	f := wire.NewFailing(checks.HealthChecks, func(nodes []*wire.FailingNode) {
 		inParallel(nodes, func(n *wire.FailingNode) {
-			reply, err := call[wire.IndexedNodeServices](details, a, "Catalog.NodeServices", &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o})
+			reply, err := call[wire.IndexedNodeServices](details, a, wire.MethodCatalogNodeServices, &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o})
 			if err != nil {
 				return
 			}
@@ -76,7 +76,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 		})
 	}, func(services []*wire.FailingService) {
 		inParallel(services, func(s *wire.FailingService) {
-			reply, err := call[wire.IndexedCheckServiceNodes](details, a, "Health.ServiceNodes", &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o})
+			reply, err := call[wire.IndexedCheckServiceNodes](details, a, wire.MethodHealthServiceNodes, &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o})
 			if err != nil {
 				return
 			}
@@ -108,7 +108,7 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 		each := req
 		waits.Go(func() {
 			defer cancel() // a change of one state is enough
-			call[wire.IndexedHealthChecks](ctx, a, "Health.ChecksInState", &each)
+			call[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &each)
 		})
 	}
 	waits.Wait()
@@ -121,7 +121,7 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
 		each := req
 		each.State = state
-		return call[wire.IndexedHealthChecks](ctx, a, "Health.ChecksInState", &each)
+		return call[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &each)
 	}
 	before, err := read(wire.HealthWarning)
 	if err != nil {

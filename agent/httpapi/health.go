@@ -27,7 +27,7 @@ func (a *API) healthNode(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return answer(a, w, r, discovery, "Health.NodeChecks", req, "", appendIndexedChecks)
+	return answer(a, w, r, discovery, wire.MethodHealthNodeChecks, req, "", appendIndexedChecks)
 }
 
 func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
@@ -35,7 +35,7 @@ func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return answer(a, w, r, discovery, "Health.ServiceChecks", req, "", appendIndexedChecks)
+	return answer(a, w, r, discovery, wire.MethodHealthServiceChecks, req, "", appendIndexedChecks)
 }
 
 func (a *API) healthState(w http.ResponseWriter, r *request) error {
@@ -44,7 +44,7 @@ func (a *API) healthState(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ChecksInStateRequest{Datacenter: r.dc(), State: state, NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r)}
-	return answer(a, w, r, discovery, "Health.ChecksInState", req, "", appendIndexedChecks)
+	return answer(a, w, r, discovery, wire.MethodHealthChecksInState, req, "", appendIndexedChecks)
 }
 
 func (a *API) healthService(w http.ResponseWriter, r *request) error {
@@ -64,7 +64,7 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 		return answers.AppendInstances(b, reply.Nodes, passing)
 	}
 	read := cachedRead{
-		method: "Health.ServiceNodes", req: req, variant: variant, refresh: true,
+		method: wire.MethodHealthServiceNodes, req: req, variant: variant, refresh: true,
 		fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
 			return a.serviceNodes(ctx, req.(*wire.ServiceSpecificRequest), passing, encode)
 		},
@@ -72,7 +72,7 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 	if req.Datacenter != "" && req.Datacenter != a.cfg.Data.Datacenter {
 		wan := a.translates(req.Datacenter)
 		read.fetch = func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
-			reply, err := call[wire.IndexedCheckServiceNodes](ctx, a, "Health.ServiceNodes", req)
+			reply, err := call[wire.IndexedCheckServiceNodes](ctx, a, wire.MethodHealthServiceNodes, req)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -112,14 +112,14 @@ func callOwn[R any, P withMeta[R]](ctx context.Context, a *API, method string, r
 // this agent does if the servers cannot.
 func (a *API) serviceNodes(ctx context.Context, req *wire.ServiceSpecificRequest, passing bool,
 	encode func([]byte, *wire.IndexedCheckServiceNodes) []byte) ([]byte, *wire.QueryMeta, error) {
-	encoded, err := callOwn[wire.EncodedAnswer](ctx, a, "Health.ServiceNodesJSON", &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req, Passing: passing})
+	encoded, err := callOwn[wire.EncodedAnswer](ctx, a, wire.MethodHealthServiceNodesJSON, &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req, Passing: passing})
 	if err == nil {
 		return encoded.Body, encoded.Meta(), nil
 	}
 	if !errors.Is(err, wire.ErrNoMethod) {
 		return nil, nil, err
 	}
-	reply, err := call[wire.IndexedCheckServiceNodes](ctx, a, "Health.ServiceNodes", req)
+	reply, err := call[wire.IndexedCheckServiceNodes](ctx, a, wire.MethodHealthServiceNodes, req)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -66,7 +66,7 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Uses must not be negative")
 	}
 	var reply wire.CreateJoinTokenReply
-	if err := a.write(r, "Authority.CreateToken", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
 		return onlyServers(err)
 	}
 	a.writeJSON(w, r, NewJoinToken{reply.ID, reply.Token, reply.Expires})
@@ -78,7 +78,7 @@ func (a *API) joinTokens(w http.ResponseWriter, r *request) error {
 	if !a.isServer() {
 		return errOnlyServers
 	}
-	reply, err := ask[wire.IndexedJoinTokens](a, w, r, plain, "Authority.ListTokens", &wire.DCSpecificRequest{Datacenter: r.dc()})
+	reply, err := ask[wire.IndexedJoinTokens](a, w, r, plain, wire.MethodAuthorityListTokens, &wire.DCSpecificRequest{Datacenter: r.dc()})
 	if err != nil {
 		return onlyServers(err)
 	}
@@ -105,7 +105,7 @@ func (a *API) joinTokenRevoke(w http.ResponseWriter, r *request) error {
 	if !a.isServer() {
 		return errOnlyServers
 	}
-	err = a.write(r, "Authority.RevokeToken", &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}, nil)
+	err = a.write(r, wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}, nil)
 	if err != nil && wire.Error(err.Error()).Is(wire.ErrNoJoinToken) {
 		return failure(http.StatusNotFound, "There is no join token %.64q", id)
 	}

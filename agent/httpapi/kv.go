@@ -33,9 +33,9 @@ func (a *API) kv(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
-	method, recurse := "KVS.Get", r.q.flag("recurse")
+	method, recurse := wire.MethodKVSGet, r.q.flag("recurse")
 	if recurse {
-		method = "KVS.List"
+		method = wire.MethodKVSList
 	} else if key == "" {
 		return errNoKey
 	}
@@ -88,7 +88,7 @@ func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 		}
 		return nil
 	}
-	return answerWith(a, w, r, plain, "KVS.ListKeys", req, missing, func(b []byte, reply *wire.IndexedKeyList) []byte {
+	return answerWith(a, w, r, plain, wire.MethodKVSListKeys, req, missing, func(b []byte, reply *wire.IndexedKeyList) []byte {
 		return answers.AppendStrings(b, reply.Keys)
 	})
 }
@@ -197,7 +197,7 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 // it was applied, any other with true.
 func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) error {
 	var done bool
-	if err := a.write(r, "KVS.Apply", req, &done); err != nil {
+	if err := a.write(r, wire.MethodKVSApply, req, &done); err != nil {
 		return err
 	}
 	switch req.Op {

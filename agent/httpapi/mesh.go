@@ -38,14 +38,14 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 	kind, name, _ := strings.Cut(path, "/")
 	req := &wire.ConfigEntryQuery{Datacenter: r.dc(), Kind: kind, Name: name}
 	if name == "" {
-		reply, err := ask[wire.ConfigEntryList](a, w, r, plain, "ConfigEntry.List", req)
+		reply, err := ask[wire.ConfigEntryList](a, w, r, plain, wire.MethodConfigEntryList, req)
 		if err != nil {
 			return a.askOlderServer(w, r, err, kind, "")
 		}
 		a.writeJSON(w, r, append([]wire.ConfigEntry{}, reply.Entries...))
 		return nil
 	}
-	reply, err := ask[wire.ConfigEntryReply](a, w, r, plain, "ConfigEntry.Get", req)
+	reply, err := ask[wire.ConfigEntryReply](a, w, r, plain, wire.MethodConfigEntryGet, req)
 	switch {
 	case err != nil:
 		return a.askOlderServer(w, r, err, kind, name)
@@ -57,7 +57,7 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) intentions(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, "Intention.List", &wire.IntentionQuery{Datacenter: r.dc()})
+	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.dc()})
 	if err != nil {
 		return a.askOlderServer(w, r, err, wire.KeptIntentions, "")
 	}
@@ -76,7 +76,7 @@ func (a *API) intention(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, "Intention.Get", req)
+	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionGet, req)
 	if err != nil || len(reply.Intentions) == 0 {
 		return cmp.Or(err, rpcError(wire.ErrNoIntention))
 	}
@@ -111,7 +111,7 @@ func (a *API) intentionMatch(w http.ResponseWriter, r *request) error {
 	for _, name := range names {
 		match.Entries = append(match.Entries, wire.IntentionService{Namespace: wire.DefaultNamespace, Name: intentionService(name)})
 	}
-	reply, err := ask[wire.IntentionMatches](a, w, r, plain, "Intention.Match", &wire.IntentionQuery{Datacenter: r.dc(), Match: match})
+	reply, err := ask[wire.IntentionMatches](a, w, r, plain, wire.MethodIntentionMatch, &wire.IntentionQuery{Datacenter: r.dc(), Match: match})
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var verdict wire.IntentionVerdict
-	if err := a.readOnce(r, "Intention.Check", &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
+	if err := a.readOnce(r, wire.MethodIntentionCheck, &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, verdict)
@@ -138,7 +138,7 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 
 func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	var c wire.CAConfiguration
-	if err := a.readOnce(r, "ConnectCA.ConfigurationGet", &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
+	if err := a.readOnce(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
 		return a.askOlderServer(w, r, err, wire.KeptCA, "")
 	}
 	a.writeJSON(w, r, c)
@@ -160,7 +160,7 @@ func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what,
 	if !errors.Is(err, wire.ErrOnlyKept) && !errors.Is(err, wire.ErrNoMethod) {
 		return err
 	}
-	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, "Takeover.Kept", &wire.KeptRequest{Datacenter: r.dc(), What: what, Name: name})
+	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverKept, &wire.KeptRequest{Datacenter: r.dc(), What: what, Name: name})
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound
 
 func (a *API) queries(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
-		return answer(a, w, r, discovery, "PreparedQuery.List", &wire.DCSpecificRequest{Datacenter: r.dc()}, "", appendQueries)
+		return answer(a, w, r, discovery, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, "", appendQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -57,7 +57,7 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		_, err = a.queryApply(w, r, wire.QueryDelete, name)
 		return empty(w, err)
 	}
-	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, "PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
+	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, wire.MethodPreparedQueryGet, &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
@@ -83,7 +83,7 @@ func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (stri
 		req.Query.ID = id
 	}
 	var reply string
-	err := a.write(r, "PreparedQuery.Apply", req, &reply)
+	err := a.write(r, wire.MethodPreparedQueryApply, req, &reply)
 	return reply, err
 }
 
@@ -138,7 +138,7 @@ func queryError(err error) error {
 }
 
 func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := ask[wire.PreparedQueryExplainResponse](a, w, r, discovery, "PreparedQuery.Explain", req)
+	reply, err := ask[wire.PreparedQueryExplainResponse](a, w, r, discovery, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
@@ -148,10 +148,10 @@ func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.Prepared
 
 func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
 	return queryError(a.answerBytes(w, r, cacheable, cachedRead{
-		method: "PreparedQuery.Execute", req: req,
+		method: wire.MethodPreparedQueryExecute, req: req,
 		fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
 			req.Options().MinQueryIndex = 0 // this request never waits for a change
-			reply, err := call[wire.PreparedQueryExecuteResponse](ctx, a, "PreparedQuery.Execute", req)
+			reply, err := call[wire.PreparedQueryExecuteResponse](ctx, a, wire.MethodPreparedQueryExecute, req)
 			if err != nil {
 				return nil, nil, err
 			}

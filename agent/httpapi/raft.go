@@ -13,7 +13,7 @@ func (a *API) raftConfiguration(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	var reply wire.RaftConfiguration
-	if err := a.write(r, "Operator.RaftGetConfiguration", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodOperatorRaftGetConfiguration, req, &reply); err != nil {
 		return err
 	}
 	if reply.Servers == nil {
@@ -27,14 +27,14 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 	req := &wire.RaftRemovePeerRequest{
 		Datacenter: r.dc(), ID: r.q.get("id"), Address: r.q.get("address"), WriteRequest: r.withToken(),
 	}
-	method := "Operator.RaftRemovePeerByID"
+	method := wire.MethodOperatorRaftRemovePeerByID
 	switch {
 	case req.ID != "" && req.Address != "":
 		return failure(http.StatusBadRequest, "Must specify only one of ?id and ?address")
 	case req.ID == "" && req.Address == "":
 		return failure(http.StatusBadRequest, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
 	case req.Address != "":
-		method = "Operator.RaftRemovePeerByAddress"
+		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
 	return empty(w, a.write(r, method, req, &wire.Empty{}))
 }
@@ -42,7 +42,7 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
 	var reply wire.TransferLeaderResponse
-	err := a.write(r, "Operator.TransferLeader", req, &reply)
+	err := a.write(r, wire.MethodOperatorTransferLeader, req, &reply)
 	if errors.Is(err, wire.ErrNoMethod) {
 		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: send it to the HTTP API of the leader")
 	}
@@ -57,7 +57,7 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 // all.
 func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
 	req := &wire.UsageRequest{Datacenter: r.dc(), Global: r.q.flag("global")}
-	reply, err := ask[wire.UsageResponse](a, w, r, discovery, "Operator.Usage", req)
+	reply, err := ask[wire.UsageResponse](a, w, r, discovery, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func (a *API) authorityRevoke(w http.ResponseWriter, r *request) error {
 		return errRevokeOnServers
 	}
 	var reply wire.RevokeReply
-	if err := a.write(r, "Authority.Revoke", &wire.RevokeRequest{Datacenter: r.dc(), Node: node, WriteRequest: r.withToken()}, &reply); err != nil {
+	if err := a.write(r, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Datacenter: r.dc(), Node: node, WriteRequest: r.withToken()}, &reply); err != nil {
 		if refusesAgent(err) {
 			return errRevokeOnServers
 		}

@@ -10,7 +10,7 @@ import (
 func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
-		if err := a.write(r, "Secure.Status", &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
+		if err := a.write(r, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
 			return err
 		}
 		answer := SecureStatus{[]wire.SecureSummary{}}
@@ -48,7 +48,7 @@ func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
 		return failure(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
-	if err := a.write(r, "Secure.Set", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{waitingList(reply.Unreachable)})

@@ -75,7 +75,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
 	var id string
-	if err := a.write(r, "Session.Apply", req, &id); err != nil {
+	if err := a.write(r, wire.MethodSessionApply, req, &id); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, struct{ ID string }{id})
@@ -91,7 +91,7 @@ func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
 		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: id}, WriteRequest: r.withToken(),
 	}
 	var reply string
-	if err := a.write(r, "Session.Apply", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodSessionApply, req, &reply); err != nil {
 		return err
 	}
 	a.writeBool(w, r, true)
@@ -113,7 +113,7 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	}
 	r.putToken(req)
 	reply := &wire.IndexedSessions{}
-	if err := a.write(r, "Session.Renew", req, reply); err != nil {
+	if err := a.write(r, wire.MethodSessionRenew, req, reply); err != nil {
 		return err
 	}
 	if len(reply.Sessions) == 0 {
@@ -132,11 +132,11 @@ func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return answer(a, w, r, plain, "Session.Get", req, "", appendSessions)
+	return answer(a, w, r, plain, wire.MethodSessionGet, req, "", appendSessions)
 }
 
 func (a *API) sessionList(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, plain, "Session.List", &wire.SessionSpecificRequest{Datacenter: r.dc()}, "", appendSessions)
+	return answer(a, w, r, plain, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, "", appendSessions)
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
@@ -144,5 +144,5 @@ func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return answer(a, w, r, plain, "Session.NodeSessions", req, "", appendSessions)
+	return answer(a, w, r, plain, wire.MethodSessionNodeSessions, req, "", appendSessions)
 }

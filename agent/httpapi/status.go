@@ -8,7 +8,7 @@ import (
 
 func (a *API) statusLeader(w http.ResponseWriter, r *request) error {
 	var leader string // an address, or "" if there is no leader
-	if err := a.write(r, "Status.Leader", &wire.DCSpecificRequest{Datacenter: r.dc()}, &leader); err != nil {
+	if err := a.write(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.dc()}, &leader); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, leader)
@@ -17,7 +17,7 @@ func (a *API) statusLeader(w http.ResponseWriter, r *request) error {
 
 func (a *API) statusPeers(w http.ResponseWriter, r *request) error {
 	peers := []string{}
-	if err := a.write(r, "Status.Peers", &wire.DCSpecificRequest{Datacenter: r.dc()}, &peers); err != nil {
+	if err := a.write(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.dc()}, &peers); err != nil {
 		return err
 	}
 	a.writeJSON(w, r, peers)

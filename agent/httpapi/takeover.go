@@ -8,5 +8,5 @@ import (
 
 // takeoverFinish lets the cluster use everything that only this program has.
 func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
-	return empty(w, a.write(r, "Takeover.Finish", &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
+	return empty(w, a.write(r, wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
 }

@@ -139,7 +139,7 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		}
 	}
 	if reads {
-		reply, err := ask[wire.TxnReadResponse](a, w, r, plain, "Txn.Read", &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops})
+		reply, err := ask[wire.TxnReadResponse](a, w, r, plain, wire.MethodTxnRead, &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops})
 		if err != nil {
 			return err
 		}
@@ -149,7 +149,7 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
 	var reply wire.TxnResponse
-	if err := a.write(r, "Txn.Apply", req, &reply); err != nil {
+	if err := a.write(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
 	a.writeTxn(w, r, &reply, nil)

@@ -12,7 +12,7 @@ import (
 const uiNodePath = "/v1/internal/ui/node/"
 
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, plain, "Internal.NodeDump", a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodeDump) []byte {
+	return answer(a, w, r, plain, wire.MethodInternalNodeDump, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodeDump) []byte {
 		return answers.AppendList(b, reply.Dump, answers.AppendNodeInfo)
 	})
 }
@@ -22,7 +22,7 @@ func (a *API) uiNode(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	reply, err := ask[wire.IndexedNodeDump](a, w, r, plain, "Internal.NodeInfo", req)
+	reply, err := ask[wire.IndexedNodeDump](a, w, r, plain, wire.MethodInternalNodeInfo, req)
 	if err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ type serviceSummary struct {
 
 func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.dc(), Source: a.near(r)}
-	reply, err := ask[wire.IndexedCheckServiceNodes](a, w, r, plain, "Internal.ServiceDump", req)
+	reply, err := ask[wire.IndexedCheckServiceNodes](a, w, r, plain, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 }
 
 func (a *API) uiCatalogOverview(w http.ResponseWriter, r *request) error {
-	reply, err := ask[wire.CatalogOverview](a, w, r, plain, "Internal.CatalogOverview", a.ofDatacenter(r))
+	reply, err := ask[wire.CatalogOverview](a, w, r, plain, wire.MethodInternalCatalogOverview, a.ofDatacenter(r))
 	if err != nil {
 		return err
 	}

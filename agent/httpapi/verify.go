@@ -12,7 +12,7 @@ import (
 // verifyByServer lets a server of a datacenter test the members of its pools.
 func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error {
 	var reply wire.VerifyEncryptionReply
-	err := a.write(r, "Operator.VerifyEncryption", &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
+	err := a.write(r, wire.MethodOperatorVerifyEncryption, &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
 	if err != nil {
 		return err
 	}

@@ -62,7 +62,7 @@ type Tags struct {
 	// and of other programs.
 	LogFormat int
 	// Compared says whether this server has the same state as the others. Only a cluster that is being taken over
-	// from Consul has it: see takeover.Endpoints.CompareState.
+	// from Consul has it: see takeover.Manager.CompareState.
 	Compared string
 }
 

@@ -140,7 +140,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *config.Config, s
 	}
 	var reply wire.AutoEncryptReply
 	args := &wire.SignRequest{Datacenter: cfg.Node.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: e.token()}}
-	if err := rpc.CallJoining(ctx, cfg.Network.Source(), s.Addr, conf, "AutoEncrypt.Sign", args, &reply); err != nil {
+	if err := rpc.CallJoining(ctx, cfg.Network.Source(), s.Addr, conf, wire.MethodAutoEncryptSign, args, &reply); err != nil {
 		return nil, err
 	}
 	cert := reply.IssuedCert

@@ -31,7 +31,7 @@ func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange)
 		k.log.Warn("could not take part in a change of the gossip key; will try again", "key", change.Key, "error", err)
 		c.Error = err.Error()
 	}
-	told := k.cfg.Call(ctx, "Secure.Confirm", c, &wire.SecureConfirmReply{})
+	told := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &wire.SecureConfirmReply{})
 	if told != nil && ctx.Err() == nil {
 		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", told)
 	}
@@ -79,7 +79,7 @@ func (k *Keeper) newGossipKey(ctx context.Context, fingerprint string) ([]byte, 
 	req := &wire.GossipKeyRequest{Key: fingerprint}
 	req.Proof = k.cfg.LAN.Prove(req.Claim())
 	var reply wire.GossipKeyReply
-	if err := k.cfg.Router.Call(ctx, "Secure.GossipKey", req, &reply, rpc.CallOptions{}); err != nil {
+	if err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpc.CallOptions{}); err != nil {
 		return nil, err
 	}
 	if gossip.Fingerprint(reply.Key) != fingerprint {

@@ -85,7 +85,7 @@ func (f *secureFollower) round(ctx context.Context) time.Duration {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: f.index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: secureStale}}
 	var reply wire.SecurePlanReply
 	call, cancel := context.WithTimeout(ctx, secureWait+secureWait/16+k.cfg.Router.HoldTimeout()) // a server may add a sixteenth
-	err := k.cfg.Call(call, "Secure.Plan", req, &reply)
+	err := k.cfg.Call(call, wire.MethodSecurePlan, req, &reply)
 	cancel()
 	switch {
 	case ctx.Err() != nil:
@@ -217,7 +217,7 @@ func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (a
 		c.Ahead, c.Clock = k.rehearse(ctx), time.Now()
 	}
 	var reply wire.SecureConfirmReply
-	if told := k.cfg.Call(ctx, "Secure.Confirm", c, &reply); told != nil {
+	if told := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &reply); told != nil {
 		return true, told
 	}
 	f.outdated = len(c.Outdated) > 0
@@ -305,7 +305,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	}
 	if who.Unnamed && own.VerifyOutgoing { // the servers may refuse everybody without a certificate
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-			return k.cfg.Router.CallServer(ctx, cfg.Node.Datacenter, addr, "Secure.Adopt", req, reply)
+			return k.cfg.Router.CallServer(ctx, cfg.Node.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
 		}
 		if err := who.AdoptVerified(ask, k.joinAddrs(), keepCA); err != nil {
 			return fmt.Errorf("get a certificate with a role from the server at %s: %w", addr, err)
@@ -322,7 +322,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 func (k *Keeper) giver(ctx context.Context, plan *wire.SecurePlan) (string, error) {
 	if plan.Step > wire.SecureServers {
 		var leader string
-		err := k.cfg.Call(ctx, "Status.Leader", &wire.DCSpecificRequest{}, &leader)
+		err := k.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
 		if err == nil && leader == "" {
 			err = wire.ErrNoLeader
 		}
@@ -372,7 +372,7 @@ func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, mem
 		}
 		for _, addr := range k.ServerAddrs(plan.Origin) {
 			var reply wire.WANKeysReply
-			if err = rpc.CallJoining(ctx, cfg.Network.Source(), addr, conf, "Secure.WANKeys", &wire.Empty{}, &reply); err == nil {
+			if err = rpc.CallJoining(ctx, cfg.Network.Source(), addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply); err == nil {
 				return reply.Keys, nil
 			}
 		}

@@ -105,7 +105,7 @@ func (k *Keeper) heardOf(ctx context.Context, dc, addr, node string) bool {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true}}
 	for end := time.Now().Add(evictionWait); time.Now().Before(end) && !k.revoked.has(node); {
 		var reply wire.SecurePlanReply
-		if k.cfg.Router.CallServer(ctx, dc, addr, "Secure.Plan", req, &reply) != nil {
+		if k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
 			return false
 		}
 		k.revoked.refuse(k, reply.Revoked)

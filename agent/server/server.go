@@ -88,10 +88,10 @@ type Methods struct {
 	log   hclog.Logger
 	calls *call.Methods
 	// Access finds out what callers may do.
-	Access   *access.Endpoints
-	Data     *data.Endpoints
+	Access   *access.Control
+	Data     *data.API
 	Security *security.Enforcer
-	Takeover *takeover.Endpoints
+	Takeover *takeover.Manager
 }
 
 // New makes the RPC methods of a server. It starts no goroutines.
@@ -129,8 +129,8 @@ func (e *Methods) callConfig() call.Config {
 	c := call.Config{
 		Datacenter: e.cfg.Datacenter, NodeID: e.cfg.NodeID, Router: e.cfg.Router, Consensus: e.cfg.Consensus, State: e.cfg.State, Log: e.log,
 		Members: e.cfg.Members, Everyone: e.everyMember, HasCertificate: e.hasServerCertificate,
-		ListKeys: e.cfg.ACL.ListKeys, Report: e.cfg.ACL.Report, Abroad: e.Access.CallAbroad, Refuse: e.refuse,
-		DefaultQueryTime: e.cfg.DefaultQueryTime, MaxQueryTime: e.cfg.MaxQueryTime, Metrics: measured,
+		ListKeys: e.cfg.ACL.ListKeys, Report: e.cfg.ACL.Report, CallRemote: e.Access.CallRemote, Refuse: e.refuse,
+		DefaultQueryTime: e.cfg.DefaultQueryTime, MaxQueryTime: e.cfg.MaxQueryTime,
 	}
 	if e.cfg.ACL.Enabled {
 		c.Caller = e.Access.Caller

@@ -14,9 +14,23 @@ type Method struct {
 	Counted Counted
 	// Access says who may call the method.
 	Access Access
+	// Program says how the method is treated while some servers of a cluster are Consul's.
+	Program Program
+	// Metric is the name, as Consul documents it, of the metric for how long the method takes on
+	// the server that runs it. Most methods have none.
+	Metric []string
 }
 
-// Names for the first two columns of Methods.
+// Methods has the facts about every RPC method, by its name. A method without a row cannot be called.
+var Methods = map[string]Method{}
+
+// row adds a method to Methods, and returns its name.
+func row(name string, leader, repeatable bool, counted Counted, access Access, program Program, metric ...string) string {
+	Methods[name] = Method{leader, repeatable, counted, access, program, metric}
+	return name
+}
+
+// Names for the columns Leader and Repeatable.
 const (
 	leader, anyServer = true, false
 	repeatable, once  = true, false
@@ -35,200 +49,212 @@ const (
 	Uncounted
 )
 
-// Methods has the facts about every RPC method. A method without a row cannot be called.
+// Program says which program has a method. Each value includes those before it, except AnyProgram.
+type Program uint8
+
+// Values of Program.
+const (
+	AnyProgram    Program = iota // is sent to Consul's servers like to ours
+	LictorMethod                 // is not forwarded to a leader that runs Consul
+	LictorFeature                // belongs to a feature that waits for the end of the takeover
+	LictorChange                 // changes such a feature, and is refused until then
+)
+
+// The names of the RPC methods, each with its facts. A search for the uses of a name finds
+// the callers of the method, and the function of the server that answers it.
 //
 // Every member learns from gossip what Status.* and Internal.AgentInfo tell, so anybody
 // may call them. Status.RaftStats is for autopilot. All agents may call Operator.* for
 // the users of their HTTP API. The user's token decides. Without access control, these users
 // count as operators.
-var Methods = map[string]Method{
-	"Status.Ping":          {anyServer, repeatable, Uncounted, AllowAll},
-	"Status.CallerAddress": {anyServer, repeatable, Uncounted, AllowAll},
-	"Status.Leader":        {anyServer, repeatable, Uncounted, AllowAll},
-	"Status.Peers":         {anyServer, repeatable, Uncounted, AllowAll},
-	"Status.RaftStats":     {anyServer, repeatable, Uncounted, AllowServer},
+var (
+	MethodStatusPing          = row("Status.Ping", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
+	MethodStatusCallerAddress = row("Status.CallerAddress", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
+	MethodStatusLeader        = row("Status.Leader", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
+	MethodStatusPeers         = row("Status.Peers", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
+	MethodStatusRaftStats     = row("Status.RaftStats", anyServer, repeatable, Uncounted, AllowServer, AnyProgram)
 
-	"Agent.Monitor":             {anyServer, once, Uncounted, AllowServer | AllowCLI},
-	"Internal.AgentInfo":        {anyServer, repeatable, Uncounted, AllowAll},
-	"Internal.EventFire":        {anyServer, once, Writes, operatorAccess},
-	"Internal.KeyringOperation": {anyServer, repeatable, Uncounted, operatorAccess},
-	"Internal.StateEncryption":  {anyServer, repeatable, Uncounted, AllowAgents},
-	"Internal.NodeInfo":         {leader, repeatable, Reads, dataAccess},
-	"Internal.NodeDump":         {leader, repeatable, Reads, dataAccess},
-	"Internal.ServiceDump":      {leader, repeatable, Reads, dataAccess},
-	"Internal.CatalogOverview":  {leader, repeatable, Reads, dataAccess},
+	MethodAgentMonitor             = row("Agent.Monitor", anyServer, once, Uncounted, AllowServer|AllowCLI, AnyProgram)
+	MethodInternalAgentInfo        = row("Internal.AgentInfo", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
+	MethodInternalEventFire        = row("Internal.EventFire", anyServer, once, Writes, operatorAccess, AnyProgram)
+	MethodInternalKeyringOperation = row("Internal.KeyringOperation", anyServer, repeatable, Uncounted, operatorAccess, AnyProgram)
+	MethodInternalStateEncryption  = row("Internal.StateEncryption", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
+	MethodInternalNodeInfo         = row("Internal.NodeInfo", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodInternalNodeDump         = row("Internal.NodeDump", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodInternalServiceDump      = row("Internal.ServiceDump", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodInternalCatalogOverview  = row("Internal.CatalogOverview", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	"ACL.Report":   {anyServer, repeatable, Reads, operatorAccess},
-	"ACL.Observed": {anyServer, once, Uncounted, AllowAgents},
+	MethodACLReport   = row("ACL.Report", anyServer, repeatable, Reads, operatorAccess, LictorMethod)
+	MethodACLObserved = row("ACL.Observed", anyServer, once, Uncounted, AllowAgents, LictorMethod)
 
-	"Catalog.Register":        {leader, once, Writes, dataAccess},
-	"Catalog.Deregister":      {leader, once, Writes, dataAccess},
-	"Catalog.ListDatacenters": {anyServer, repeatable, Reads, dataAccess},
-	"Catalog.ListNodes":       {leader, repeatable, Reads, dataAccess},
-	"Catalog.ListServices":    {leader, repeatable, Reads, dataAccess},
-	"Catalog.ServiceList":     {leader, repeatable, Reads, dataAccess},
-	"Catalog.ServiceNodes":    {leader, repeatable, Reads, dataAccess},
-	"Catalog.AddressOwners":   {leader, repeatable, Reads, dataAccess},
-	"Catalog.NodeServices":    {leader, repeatable, Reads, dataAccess},
-	"Catalog.NodeServiceList": {leader, repeatable, Reads, dataAccess},
+	MethodCatalogRegister        = row("Catalog.Register", leader, once, Writes, dataAccess, AnyProgram, "catalog", "register")
+	MethodCatalogDeregister      = row("Catalog.Deregister", leader, once, Writes, dataAccess, AnyProgram, "catalog", "deregister")
+	MethodCatalogListDatacenters = row("Catalog.ListDatacenters", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogListNodes       = row("Catalog.ListNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogListServices    = row("Catalog.ListServices", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogServiceList     = row("Catalog.ServiceList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogServiceNodes    = row("Catalog.ServiceNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogAddressOwners   = row("Catalog.AddressOwners", leader, repeatable, Reads, dataAccess, LictorMethod)
+	MethodCatalogNodeServices    = row("Catalog.NodeServices", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCatalogNodeServiceList = row("Catalog.NodeServiceList", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	"Health.ChecksInState":    {leader, repeatable, Reads, dataAccess},
-	"Health.NodeChecks":       {leader, repeatable, Reads, dataAccess},
-	"Health.ServiceChecks":    {leader, repeatable, Reads, dataAccess},
-	"Health.ServiceNodes":     {leader, repeatable, Reads, dataAccess},
-	"Health.ServiceNodesJSON": {leader, repeatable, Reads, dataAccess},
-	"Health.Failing":          {leader, repeatable, Reads, dataAccess},
+	MethodHealthChecksInState    = row("Health.ChecksInState", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodHealthNodeChecks       = row("Health.NodeChecks", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodHealthServiceChecks    = row("Health.ServiceChecks", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodHealthServiceNodes     = row("Health.ServiceNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodHealthServiceNodesJSON = row("Health.ServiceNodesJSON", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodHealthFailing          = row("Health.Failing", leader, repeatable, Reads, dataAccess, LictorMethod)
 
-	"KVS.Apply":    {leader, once, Writes, dataAccess},
-	"KVS.Get":      {leader, repeatable, Reads, dataAccess},
-	"KVS.List":     {leader, repeatable, Reads, dataAccess},
-	"KVS.ListKeys": {leader, repeatable, Reads, dataAccess},
-	"Txn.Apply":    {leader, once, Writes, dataAccess},
-	"Txn.Read":     {leader, repeatable, Reads, dataAccess},
+	MethodKVSApply    = row("KVS.Apply", leader, once, Writes, dataAccess, AnyProgram, "kvs", "apply")
+	MethodKVSGet      = row("KVS.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodKVSList     = row("KVS.List", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodKVSListKeys = row("KVS.ListKeys", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodTxnApply    = row("Txn.Apply", leader, once, Writes, dataAccess, AnyProgram, "txn", "apply")
+	MethodTxnRead     = row("Txn.Read", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	"Session.Apply":        {leader, once, Writes, dataAccess},
-	"Session.Renew":        {leader, repeatable, Writes, dataAccess},
-	"Session.Get":          {leader, repeatable, Reads, dataAccess},
-	"Session.List":         {leader, repeatable, Reads, dataAccess},
-	"Session.NodeSessions": {leader, repeatable, Reads, dataAccess},
+	MethodSessionApply        = row("Session.Apply", leader, once, Writes, dataAccess, AnyProgram, "session", "apply")
+	MethodSessionRenew        = row("Session.Renew", leader, repeatable, Writes, dataAccess, AnyProgram, "session", "renew")
+	MethodSessionGet          = row("Session.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodSessionList         = row("Session.List", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodSessionNodeSessions = row("Session.NodeSessions", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	"PreparedQuery.Apply":   {leader, once, Writes, dataAccess},
-	"PreparedQuery.Get":     {leader, repeatable, Reads, dataAccess},
-	"PreparedQuery.List":    {leader, repeatable, Reads, dataAccess},
-	"PreparedQuery.Explain": {leader, repeatable, Reads, dataAccess},
-	"PreparedQuery.Execute": {leader, repeatable, Reads, dataAccess},
+	MethodPreparedQueryApply   = row("PreparedQuery.Apply", leader, once, Writes, dataAccess, AnyProgram, "prepared-query", "apply")
+	MethodPreparedQueryGet     = row("PreparedQuery.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodPreparedQueryList    = row("PreparedQuery.List", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodPreparedQueryExplain = row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram, "prepared-query", "explain")
+	MethodPreparedQueryExecute = row("PreparedQuery.Execute", leader, repeatable, Reads, dataAccess, AnyProgram, "prepared-query", "execute")
 	// A server asks another datacenter to run a query.
-	"PreparedQuery.ExecuteRemote": {leader, repeatable, Reads, AllowServers},
+	MethodPreparedQueryExecuteRemote = row("PreparedQuery.ExecuteRemote", leader, repeatable, Reads, AllowServers, AnyProgram, "prepared-query", "execute_remote")
 
-	"Coordinate.Update":          {leader, repeatable, Writes, dataAccess},
-	"Coordinate.ListDatacenters": {anyServer, repeatable, Reads, dataAccess},
-	"Coordinate.ListNodes":       {leader, repeatable, Reads, dataAccess},
-	"Coordinate.Node":            {leader, repeatable, Reads, dataAccess},
+	MethodCoordinateUpdate          = row("Coordinate.Update", leader, repeatable, Writes, dataAccess, AnyProgram)
+	MethodCoordinateListDatacenters = row("Coordinate.ListDatacenters", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCoordinateListNodes       = row("Coordinate.ListNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodCoordinateNode            = row("Coordinate.Node", leader, repeatable, Reads, dataAccess, AnyProgram)
 
 	// The rows in agent/server/access say what the caller's token must permit. If the first
 	// management token exists, a call with the same secret returns it.
-	"ACL.BootstrapTokens":   {leader, repeatable, Writes, dataAccess},
-	"ACL.TokensUsed":        {leader, repeatable, Uncounted, AllowServers},
-	"ACL.TokenSet":          {leader, once, Writes, dataAccess},
-	"ACL.TokenClone":        {leader, once, Writes, dataAccess},
-	"ACL.TokenDelete":       {leader, once, Writes, dataAccess},
-	"ACL.TokenRead":         {leader, repeatable, Uncounted, dataAccess},
-	"ACL.TokenList":         {leader, repeatable, Reads, dataAccess},
-	"ACL.TokenBatchRead":    {leader, repeatable, Reads, dataAccess},
-	"ACL.PolicySet":         {leader, once, Writes, dataAccess},
-	"ACL.PolicyDelete":      {leader, once, Writes, dataAccess},
-	"ACL.PolicyRead":        {leader, repeatable, Reads, dataAccess},
-	"ACL.PolicyList":        {leader, repeatable, Reads, dataAccess},
-	"ACL.PolicyBatchRead":   {leader, repeatable, Reads, dataAccess},
-	"ACL.PolicyResolve":     {leader, repeatable, Uncounted, dataAccess},
-	"ACL.RoleSet":           {leader, once, Writes, dataAccess},
-	"ACL.RoleDelete":        {leader, once, Writes, dataAccess},
-	"ACL.RoleRead":          {leader, repeatable, Reads, dataAccess},
-	"ACL.RoleList":          {leader, repeatable, Reads, dataAccess},
-	"ACL.RoleBatchRead":     {leader, repeatable, Reads, dataAccess},
-	"ACL.RoleResolve":       {leader, repeatable, Uncounted, dataAccess},
-	"ACL.AuthMethodSet":     {leader, repeatable, Writes, dataAccess},
-	"ACL.AuthMethodDelete":  {leader, once, Writes, dataAccess},
-	"ACL.AuthMethodRead":    {leader, repeatable, Reads, dataAccess},
-	"ACL.AuthMethodList":    {leader, repeatable, Reads, dataAccess},
-	"ACL.BindingRuleSet":    {leader, once, Writes, dataAccess},
-	"ACL.BindingRuleDelete": {leader, once, Writes, dataAccess},
-	"ACL.BindingRuleRead":   {leader, repeatable, Reads, dataAccess},
-	"ACL.BindingRuleList":   {leader, repeatable, Reads, dataAccess},
-	"ACL.Permitted":         {leader, repeatable, Reads, dataAccess},
-	"ACL.Authorize":         {anyServer, repeatable, Reads, dataAccess},
-	"ACL.ReplicationStatus": {leader, repeatable, Reads, dataAccess},
-	// A login needs no token. The credential in the request says who the caller is.
+	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, repeatable, Writes, dataAccess, AnyProgram)
+	MethodACLTokensUsed        = row("ACL.TokensUsed", leader, repeatable, Uncounted, AllowServers, LictorMethod)
+	MethodACLTokenSet          = row("ACL.TokenSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
+	MethodACLTokenClone        = row("ACL.TokenClone", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "clone")
+	MethodACLTokenDelete       = row("ACL.TokenDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "delete")
+	MethodACLTokenRead         = row("ACL.TokenRead", leader, repeatable, Uncounted, dataAccess, AnyProgram)
+	MethodACLTokenList         = row("ACL.TokenList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLTokenBatchRead    = row("ACL.TokenBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLPolicySet         = row("ACL.PolicySet", leader, once, Writes, dataAccess, AnyProgram, "acl", "policy", "upsert")
+	MethodACLPolicyDelete      = row("ACL.PolicyDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "policy", "delete")
+	MethodACLPolicyRead        = row("ACL.PolicyRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLPolicyList        = row("ACL.PolicyList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLPolicyBatchRead   = row("ACL.PolicyBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLPolicyResolve     = row("ACL.PolicyResolve", leader, repeatable, Uncounted, dataAccess, AnyProgram)
+	MethodACLRoleSet           = row("ACL.RoleSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "role", "upsert")
+	MethodACLRoleDelete        = row("ACL.RoleDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "role", "delete")
+	MethodACLRoleRead          = row("ACL.RoleRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLRoleList          = row("ACL.RoleList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLRoleBatchRead     = row("ACL.RoleBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLRoleResolve       = row("ACL.RoleResolve", leader, repeatable, Uncounted, dataAccess, AnyProgram)
+	MethodACLAuthMethodSet     = row("ACL.AuthMethodSet", leader, repeatable, Writes, dataAccess, AnyProgram, "acl", "authmethod", "upsert")
+	MethodACLAuthMethodDelete  = row("ACL.AuthMethodDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "authmethod", "delete")
+	MethodACLAuthMethodRead    = row("ACL.AuthMethodRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLAuthMethodList    = row("ACL.AuthMethodList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLBindingRuleSet    = row("ACL.BindingRuleSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "upsert")
+	MethodACLBindingRuleDelete = row("ACL.BindingRuleDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "delete")
+	MethodACLBindingRuleRead   = row("ACL.BindingRuleRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLBindingRuleList   = row("ACL.BindingRuleList", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLPermitted         = row("ACL.Permitted", leader, repeatable, Reads, dataAccess, LictorMethod)
+	MethodACLAuthorize         = row("ACL.Authorize", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLReplicationStatus = row("ACL.ReplicationStatus", leader, repeatable, Reads, dataAccess, AnyProgram)
 	// The legacy API for tokens. Only a leader that runs Consul answers.
-	"ACL.Apply":     {anyServer, once, Writes, dataAccess},
-	"ACL.Get":       {anyServer, repeatable, Reads, dataAccess},
-	"ACL.List":      {anyServer, repeatable, Reads, dataAccess},
-	"ACL.GetPolicy": {anyServer, repeatable, Uncounted, dataAccess},
+	MethodACLApply     = row("ACL.Apply", anyServer, once, Writes, dataAccess, AnyProgram)
+	MethodACLGet       = row("ACL.Get", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLList      = row("ACL.List", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLGetPolicy = row("ACL.GetPolicy", anyServer, repeatable, Uncounted, dataAccess, AnyProgram)
 
-	"ACL.Login":        {leader, once, Writes, dataAccess},
-	"ACL.Logout":       {leader, once, Writes, dataAccess},
-	"ACL.RenewLogin":   {leader, repeatable, Uncounted, dataAccess},
-	"ACL.OIDCAuthURL":  {leader, repeatable, Reads, dataAccess},
-	"ACL.OIDCCallback": {leader, once, Writes, dataAccess},
+	// A login needs no token. The credential in the request says who the caller is.
+	MethodACLLogin        = row("ACL.Login", leader, once, Writes, dataAccess, AnyProgram, "acl", "login")
+	MethodACLLogout       = row("ACL.Logout", leader, once, Writes, dataAccess, AnyProgram, "acl", "logout")
+	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, repeatable, Uncounted, dataAccess, LictorMethod)
+	MethodACLOIDCAuthURL  = row("ACL.OIDCAuthURL", leader, repeatable, Reads, dataAccess, LictorMethod)
+	MethodACLOIDCCallback = row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login")
 
-	"ConnectCA.Roots": {leader, repeatable, Uncounted, dataAccess},
+	MethodConnectCARoots = row("ConnectCA.Roots", leader, repeatable, Uncounted, dataAccess, AnyProgram)
 
-	"Takeover.Kept":   {leader, repeatable, Reads, dataAccess},
-	"Takeover.Finish": {leader, repeatable, Writes, operatorAccess},
+	MethodTakeoverKept   = row("Takeover.Kept", leader, repeatable, Reads, dataAccess, LictorFeature)
+	MethodTakeoverFinish = row("Takeover.Finish", leader, repeatable, Writes, operatorAccess, LictorFeature)
 
 	// The data of Consul's service mesh. Lictor only keeps it, and only a leader that runs Consul changes it.
-	"ConfigEntry.Get":                  {leader, repeatable, Reads, dataAccess},
-	"ConfigEntry.List":                 {leader, repeatable, Reads, dataAccess},
-	"ConfigEntry.ListAll":              {leader, repeatable, Reads, AllowServers},
-	"Intention.Get":                    {leader, repeatable, Reads, dataAccess},
-	"Intention.List":                   {leader, repeatable, Reads, dataAccess},
-	"Intention.Match":                  {leader, repeatable, Reads, dataAccess},
-	"Intention.Check":                  {leader, repeatable, Reads, dataAccess},
-	"ConnectCA.ConfigurationGet":       {leader, repeatable, Reads, dataAccess},
-	"ConfigEntry.Apply":                {anyServer, once, Writes, dataAccess},
-	"ConfigEntry.Delete":               {anyServer, once, Writes, dataAccess},
-	"ConfigEntry.ResolveServiceConfig": {anyServer, repeatable, Reads, dataAccess},
-	"Intention.Apply":                  {anyServer, once, Writes, dataAccess},
+	MethodConfigEntryGet                  = row("ConfigEntry.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodConfigEntryList                 = row("ConfigEntry.List", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodConfigEntryListAll              = row("ConfigEntry.ListAll", leader, repeatable, Reads, AllowServers, AnyProgram)
+	MethodIntentionGet                    = row("Intention.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodIntentionList                   = row("Intention.List", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodIntentionMatch                  = row("Intention.Match", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodIntentionCheck                  = row("Intention.Check", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodConnectCAConfigurationGet       = row("ConnectCA.ConfigurationGet", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodConfigEntryApply                = row("ConfigEntry.Apply", anyServer, once, Writes, dataAccess, AnyProgram)
+	MethodConfigEntryDelete               = row("ConfigEntry.Delete", anyServer, once, Writes, dataAccess, AnyProgram)
+	MethodConfigEntryResolveServiceConfig = row("ConfigEntry.ResolveServiceConfig", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodIntentionApply                  = row("Intention.Apply", anyServer, once, Writes, dataAccess, AnyProgram)
 
 	// Agents ask for the certificates of services, and client agents with auto_encrypt for
 	// their own. The method checks the names in the request. The first certificate of such a
 	// client agent comes from AutoEncrypt.Sign.
-	"ConnectCA.Sign":   {anyServer, repeatable, Uncounted, AllowAgents},
-	"AutoEncrypt.Sign": {anyServer, repeatable, Uncounted, AllowJoining},
+	MethodConnectCASign   = row("ConnectCA.Sign", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
+	MethodAutoEncryptSign = row("AutoEncrypt.Sign", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
 	// A new client agent proves with a token who it is.
-	"AutoConfig.InitialConfiguration": {anyServer, repeatable, Uncounted, AllowJoining},
+	MethodAutoConfigInitialConfiguration = row("AutoConfig.InitialConfiguration", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
 
 	// A new agent has no certificate yet, and an agent that was off has one that has
 	// expired. Both prove who they are in the request. A server forwards Authority.Join to
 	// the leader.
-	"Authority.Join":  {leader, repeatable, Uncounted, AllowJoining | AllowServer},
-	"Authority.Renew": {anyServer, repeatable, Uncounted, AllowJoining},
+	MethodAuthorityJoin  = row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature)
+	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// Client agents may not make join tokens: a token for a server would give them the
 	// rights of one.
-	"Authority.CreateToken": {leader, once, Uncounted, AllowServer | AllowCLI},
-	"Authority.RevokeToken": {leader, repeatable, Uncounted, AllowServer | AllowCLI},
-	"Authority.Revoke":      {leader, repeatable, Uncounted, AllowServer | AllowCLI},
-	"Authority.ListTokens":  {leader, repeatable, Uncounted, AllowServer | AllowCLI},
-	"Authority.Key":         {anyServer, repeatable, Uncounted, AllowServer},
-	"Authority.UseCA":       {leader, repeatable, Uncounted, AllowServer},
-	"Authority.RotateCA":    {leader, once, Uncounted, AllowServer | AllowCLI},
-	"Authority.DropOldCAs":  {leader, repeatable, Uncounted, AllowServer | AllowCLI},
+	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityRevoke      = row("Authority.Revoke", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityListTokens  = row("Authority.ListTokens", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
+	MethodAuthorityKey         = row("Authority.Key", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
+	MethodAuthorityUseCA       = row("Authority.UseCA", leader, repeatable, Uncounted, AllowServer, LictorChange)
+	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
 
 	// Every agent follows the plan of its datacenter. An agent without a certificate gets one with
 	// Secure.Adopt, while the plan changes, and so does one whose certificate names no role. A server of another datacenter gets the gossip key with
 	// Secure.WANKeys. Secure.Set checks who may lower the encryption.
-	"Secure.Plan":    {leader, repeatable, Uncounted, AllowAgents | AllowUnasked},
-	"Secure.Confirm": {leader, repeatable, Uncounted, AllowAgents},
-	"Secure.Adopt":   {anyServer, repeatable, Uncounted, AllowJoining | AllowAgents},
-	"Secure.WANKeys": {anyServer, repeatable, Uncounted, AllowJoining},
-	"Secure.Set":     {leader, repeatable, Uncounted, operatorAccess},
-	"Secure.Status":  {leader, repeatable, Uncounted, operatorAccess},
+	MethodSecurePlan    = row("Secure.Plan", leader, repeatable, Uncounted, AllowAgents|AllowUnasked, LictorFeature)
+	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
+	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)
+	MethodSecureWANKeys = row("Secure.WANKeys", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
+	MethodSecureSet     = row("Secure.Set", leader, repeatable, Uncounted, operatorAccess, LictorChange)
+	MethodSecureStatus  = row("Secure.Status", leader, repeatable, Uncounted, operatorAccess, LictorFeature)
 	// The gossip key is given only to callers with a certificate that have a gossip key already.
-	"Secure.GossipKey":  {anyServer, repeatable, Uncounted, AllowAgents | AllowRemoteServer},
-	"Secure.KeyPhase":   {leader, repeatable, Uncounted, AllowServers},
-	"Secure.RotateKeys": {leader, once, Uncounted, AllowAgents | AllowCLI},
-	"Secure.Evict":      {leader, repeatable, Uncounted, AllowServer | AllowCLI},
+	MethodSecureGossipKey  = row("Secure.GossipKey", anyServer, repeatable, Uncounted, AllowAgents|AllowRemoteServer, LictorFeature)
+	MethodSecureKeyPhase   = row("Secure.KeyPhase", leader, repeatable, Uncounted, AllowServers, LictorFeature)
+	MethodSecureRotateKeys = row("Secure.RotateKeys", leader, once, Uncounted, AllowAgents|AllowCLI, LictorFeature)
+	MethodSecureEvict      = row("Secure.Evict", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
 
-	"Operator.RaftGetConfiguration":      {leader, repeatable, Reads, dataAccess},
-	"Operator.RaftRemovePeerByAddress":   {leader, once, Uncounted, dataAccess},
-	"Operator.RaftRemovePeerByID":        {leader, once, Uncounted, dataAccess},
-	"Operator.ForceLeave":                {leader, once, Uncounted, dataAccess},
-	"Operator.TransferLeader":            {leader, once, Uncounted, dataAccess},
-	"Operator.AutopilotGetConfiguration": {leader, repeatable, Reads, dataAccess},
-	"Operator.AutopilotSetConfiguration": {leader, once, Writes, dataAccess},
-	"Operator.ServerHealth":              {leader, repeatable, Reads, dataAccess},
-	"Operator.AutopilotState":            {leader, repeatable, Reads, dataAccess},
-	"Operator.Usage":                     {leader, repeatable, Reads, dataAccess},
-	"Operator.AreaApply":                 {leader, once, Writes, dataAccess},
-	"Operator.AreaList":                  {leader, repeatable, Reads, dataAccess},
-	"Operator.AreaMembers":               {anyServer, repeatable, Reads, dataAccess},
-	"Operator.AreaJoin":                  {anyServer, repeatable, Writes, dataAccess},
-	"Operator.AreaTryTLS":                {anyServer, repeatable, Uncounted, AllowServer},
+	MethodOperatorRaftGetConfiguration      = row("Operator.RaftGetConfiguration", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodOperatorRaftRemovePeerByAddress   = row("Operator.RaftRemovePeerByAddress", leader, once, Uncounted, dataAccess, AnyProgram)
+	MethodOperatorRaftRemovePeerByID        = row("Operator.RaftRemovePeerByID", leader, once, Uncounted, dataAccess, AnyProgram)
+	MethodOperatorForceLeave                = row("Operator.ForceLeave", leader, once, Uncounted, dataAccess, LictorMethod)
+	MethodOperatorTransferLeader            = row("Operator.TransferLeader", leader, once, Uncounted, dataAccess, AnyProgram)
+	MethodOperatorAutopilotGetConfiguration = row("Operator.AutopilotGetConfiguration", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodOperatorAutopilotSetConfiguration = row("Operator.AutopilotSetConfiguration", leader, once, Writes, dataAccess, AnyProgram)
+	MethodOperatorServerHealth              = row("Operator.ServerHealth", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodOperatorAutopilotState            = row("Operator.AutopilotState", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodOperatorUsage                     = row("Operator.Usage", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodOperatorAreaApply                 = row("Operator.AreaApply", leader, once, Writes, dataAccess, LictorChange)
+	MethodOperatorAreaList                  = row("Operator.AreaList", leader, repeatable, Reads, dataAccess, LictorFeature)
+	MethodOperatorAreaMembers               = row("Operator.AreaMembers", anyServer, repeatable, Reads, dataAccess, LictorFeature)
+	MethodOperatorAreaJoin                  = row("Operator.AreaJoin", anyServer, repeatable, Writes, dataAccess, LictorFeature)
+	MethodOperatorAreaTryTLS                = row("Operator.AreaTryTLS", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
 	// This one changes nothing, and is useful if the API of no agent can be reached.
-	"Operator.EncryptionStatus":     {anyServer, repeatable, Reads, operatorAccess},
-	"Operator.EncryptionStatements": {anyServer, repeatable, Uncounted, AllowAgents},
-	"Operator.VerifyEncryption":     {anyServer, repeatable, Reads, operatorAccess},
-}
+	MethodOperatorEncryptionStatus     = row("Operator.EncryptionStatus", anyServer, repeatable, Reads, operatorAccess, LictorFeature)
+	MethodOperatorEncryptionStatements = row("Operator.EncryptionStatements", anyServer, repeatable, Uncounted, AllowAgents, LictorFeature)
+	MethodOperatorVerifyEncryption     = row("Operator.VerifyEncryption", anyServer, repeatable, Reads, operatorAccess, LictorFeature)
+)
 
 // Access is a set of classes of callers. If verify_incoming is off, callers have no
 // certificate. A caller then counts as an agent if its address is that of an agent in

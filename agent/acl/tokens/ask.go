@@ -55,7 +55,7 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 	options := wire.QueryOptions{Token: secret, AllowStale: true}
 	var read wire.ACLTokenReadReply
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc, QueryOptions: options}
-	if err := r.cfg.RPC.Call(ctx, "ACL.TokenRead", req, &read); err != nil {
+	if err := r.cfg.RPC.Call(ctx, wire.MethodACLTokenRead, req, &read); err != nil {
 		return nil, err
 	}
 	// The servers of dc may have sent the question on to the primary datacenter.
@@ -72,7 +72,7 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 	if len(read.Token.Roles) > 0 {
 		var roles wire.ACLRoleResolveReply
 		req := &wire.ACLRoleResolveRequest{RoleIDs: linked(read.Token.Roles), Datacenter: dc, QueryOptions: options}
-		if err := r.cfg.RPC.Call(ctx, "ACL.RoleResolve", req, &roles); err != nil {
+		if err := r.cfg.RPC.Call(ctx, wire.MethodACLRoleResolve, req, &roles); err != nil {
 			return nil, err
 		}
 		for _, role := range roles.Roles {
@@ -88,7 +88,7 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 	slices.Sort(ids)
 	var policies wire.ACLPolicyResolveReply
 	resolve := &wire.ACLPolicyResolveRequest{PolicyIDs: slices.Compact(ids), Datacenter: dc, QueryOptions: options}
-	if err := r.cfg.RPC.Call(ctx, "ACL.PolicyResolve", resolve, &policies); err != nil {
+	if err := r.cfg.RPC.Call(ctx, wire.MethodACLPolicyResolve, resolve, &policies); err != nil {
 		return nil, err
 	}
 	for _, p := range policies.Policies {

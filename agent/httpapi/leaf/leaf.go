@@ -156,7 +156,7 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	roots := wire.DCSpecificRequest{Datacenter: c.cfg.Datacenter}
 	roots.AllowStale = true
 	var trusted wire.IndexedCARoots
-	if err := c.cfg.RPC(ctx, "ConnectCA.Roots", &roots, &trusted); err != nil {
+	if err := c.cfg.RPC(ctx, wire.MethodConnectCARoots, &roots, &trusted); err != nil {
 		return nil, err
 	}
 	owner := tlsutil.Subject{Datacenter: c.cfg.Datacenter, Service: service}
@@ -166,7 +166,7 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	}
 	cert := &Cert{key: &key}
 	sign := &wire.SignRequest{Datacenter: c.cfg.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: token}}
-	err = c.cfg.RPC(ctx, "ConnectCA.Sign", sign, &cert.IssuedCert)
+	err = c.cfg.RPC(ctx, wire.MethodConnectCASign, sign, &cert.IssuedCert)
 	if err != nil {
 		return nil, err
 	}

@@ -49,7 +49,7 @@ func (a Agent) Adopt(ctx context.Context, from netip.Addr, server string, ca [sh
 		return err
 	}
 	ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-		return rpc.CallJoining(ctx, from, server, conf, "Secure.Adopt", req, reply)
+		return rpc.CallJoining(ctx, from, server, conf, wire.MethodSecureAdopt, req, reply)
 	}
 	return a.adopt(key, request, ask, retryJoin, keepCA)
 }

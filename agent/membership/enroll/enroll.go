@@ -119,7 +119,7 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 		return nil, fmt.Errorf("%s: %w", a.path(joiningName), err)
 	}
 	target := tlsutil.JoinTarget{CAHash: token.CAHash, Datacenter: token.Datacenter, Domain: token.Domain, KeyExchanges: a.KeyExchanges}
-	m, server, err := servers.ask(ctx, []tlsutil.JoinTarget{target}, proof, "Authority.Join",
+	m, server, err := servers.ask(ctx, []tlsutil.JoinTarget{target}, proof, wire.MethodAuthorityJoin,
 		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request})
 	if err != nil {
 		return nil, err

@@ -39,7 +39,7 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) 
 	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: in.Token, CSR: string(request)}
 	m, server, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
 		var reply wire.AutoConfigReply
-		if err := rpc.CallJoining(ctx, servers.From, addr, in.TLS, "AutoConfig.InitialConfiguration", args, &reply); err != nil {
+		if err := rpc.CallJoining(ctx, servers.From, addr, in.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
 			return nil, err
 		}
 		return member(&reply), nil

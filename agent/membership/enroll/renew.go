@@ -113,7 +113,7 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 		return nil, err
 	}
 	return a.renew(retryJoin, func(member, request []byte) (*wire.Membership, error) {
-		m, _, err := servers.ask(ctx, targets, member, "Authority.Renew", &wire.RenewRequest{Request: request})
+		m, _, err := servers.ask(ctx, targets, member, wire.MethodAuthorityRenew, &wire.RenewRequest{Request: request})
 		return m, err
 	})
 }

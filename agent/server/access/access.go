@@ -20,7 +20,7 @@ import (
 	"lictor/rpc/flight"
 )
 
-// Config configures Endpoints. All fields are required.
+// Config configures Control. All fields are required.
 type Config struct {
 	Datacenter string
 	NodeID     string
@@ -69,8 +69,8 @@ type Settings struct {
 	Memory int
 }
 
-// Endpoints has the RPC methods about access control. Its methods are safe for concurrent use after AddTo.
-type Endpoints struct {
+// Control has the RPC methods about access control. Its methods are safe for concurrent use after AddTo.
+type Control struct {
 	cfg         Config
 	log         hclog.Logger
 	logLimit    loglimit.Limiter // limits log lines that callers can cause
@@ -87,14 +87,14 @@ type Endpoints struct {
 }
 
 // New returns the endpoints. It starts no goroutines.
-func New(cfg Config) *Endpoints {
-	e := &Endpoints{cfg: cfg, log: cfg.Log, changing: make(chan struct{}, 1)}
+func New(cfg Config) *Control {
+	e := &Control{cfg: cfg, log: cfg.Log, changing: make(chan struct{}, 1)}
 	e.callers.limit = cfg.Settings.Memory
 	return e
 }
 
 // AddTo adds the methods to those of the server. No other method may be called before.
-func (e *Endpoints) AddTo(calls *call.Methods) {
+func (e *Control) AddTo(calls *call.Methods) {
 	e.calls = calls
 	calls.Add(e.methods()...)
 	calls.Add(e.loginMethods()...)
@@ -103,9 +103,9 @@ func (e *Endpoints) AddTo(calls *call.Methods) {
 }
 
 // Measure reports the count of what happens with nearly every request. It must be called regularly.
-func (e *Endpoints) Measure() {
+func (e *Control) Measure() {
 	metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, float32(e.knownTokens.Swap(0)))
 }
 
 // Enabled reports whether there is access control.
-func (e *Endpoints) Enabled() bool { return e.cfg.Settings.Enabled }
+func (e *Control) Enabled() bool { return e.cfg.Settings.Enabled }

@@ -15,7 +15,7 @@ import (
 
 // authMethodSet creates or replaces an auth method. It first asks the method's provider whether logins
 // can work, which may take some seconds.
-func (e *Endpoints) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLAuthMethod], reply *wire.ACLAuthMethod) error {
+func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLAuthMethod], reply *wire.ACLAuthMethod) error {
 	m := req.Object
 	if err := acl.CheckAuthMethodName(m.Name); err != nil {
 		return fmt.Errorf("Invalid Auth Method: %w", err)
@@ -50,7 +50,7 @@ func (e *Endpoints) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[w
 }
 
 // authMethodDelete also deletes the binding rules of the method, and the tokens that it gave.
-func (e *Endpoints) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
+func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
 		return fmt.Errorf("auth method %w", wire.ErrNoACLObject)
@@ -106,7 +106,7 @@ func hideMethodConfigs(_ *call.Asker, r *wire.ACLListReply[wire.ACLAuthMethod]) 
 	return false
 }
 
-func (e *Endpoints) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLBindingRule], reply *wire.ACLBindingRule) error {
+func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLBindingRule], reply *wire.ACLBindingRule) error {
 	s, r := e.cfg.State(), req.Object
 	if r.ID == "" {
 		var err error
@@ -138,7 +138,7 @@ func (e *Endpoints) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[
 	return nil
 }
 
-func (e *Endpoints) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
+func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLBindingRule(nil, req.ID)
 	if r == nil {
 		return fmt.Errorf("binding rule %w", wire.ErrNoACLObject)

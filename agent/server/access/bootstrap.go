@@ -31,7 +31,7 @@ const BootstrapResetFile = "acl-bootstrap-reset"
 
 // bootstrapTokens makes the first management token. A repeated call with the same secret returns the
 // same token, because the first answer may have been lost.
-func (e *Endpoints) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapRequest, reply *wire.ACLToken) error {
+func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapRequest, reply *wire.ACLToken) error {
 	if e.Secondary() {
 		return fmt.Errorf("%w here: the first token is made in datacenter %s", wire.ErrACLDisabled, e.cfg.Settings.PrimaryDatacenter)
 	}
@@ -98,7 +98,7 @@ func bootstrapped(s *state.Store) bool {
 
 // adoptCopies makes the tokens that this datacenter has copied its own, after it has become the primary. Without
 // an ACLBootstrapIndex, a new cluster would not take them from a snapshot.
-func (e *Endpoints) adoptCopies(ctx context.Context) error {
+func (e *Control) adoptCopies(ctx context.Context) error {
 	s := e.cfg.State()
 	if e.Secondary() || s.ACLBootstrapIndex() != 0 || !bootstrapped(s) {
 		return nil
@@ -122,7 +122,7 @@ func (e *Endpoints) adoptCopies(ctx context.Context) error {
 	return nil
 }
 
-func (e *Endpoints) bootstrap(ctx context.Context, t *wire.ACLToken, reset uint64) error {
+func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, reset uint64) error {
 	accessor, err := uuid.GenerateUUID()
 	if err != nil {
 		return err
@@ -145,7 +145,7 @@ func errBootstrapped(done uint64) error {
 
 // mayReset returns an error unless the file BootstrapResetFile permits this caller to make another
 // management token.
-func (e *Endpoints) mayReset(req *wire.ACLBootstrapRequest, done uint64) error {
+func (e *Control) mayReset(req *wire.ACLBootstrapRequest, done uint64) error {
 	if req.Reset {
 		if req.ByOperator {
 			return nil

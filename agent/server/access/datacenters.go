@@ -18,13 +18,13 @@ import (
 // binding rules belong to their datacenter.
 
 // Secondary reports whether the policies of this datacenter come from another one.
-func (e *Endpoints) Secondary() bool {
+func (e *Control) Secondary() bool {
 	primary := e.cfg.Settings.PrimaryDatacenter
 	return e.cfg.Settings.Enabled && primary != "" && !e.calls.Here(primary)
 }
 
 // asksPrimary reports whether global tokens are only in the primary datacenter.
-func (e *Endpoints) asksPrimary() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
+func (e *Control) asksPrimary() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
 
 // Errors of a datacenter that has no tokens of its own.
 var (
@@ -33,7 +33,7 @@ var (
 )
 
 // needsTokens is like ifEnabled, for methods that need local tokens.
-func needsTokens[Req any](e *Endpoints) func(*Req) error {
+func needsTokens[Req any](e *Control) func(*Req) error {
 	on := ifEnabled[Req](e)
 	return func(req *Req) error {
 		if err := on(req); err != nil {
@@ -64,7 +64,7 @@ type movable[Req any] interface {
 
 // atHome returns the method m, which in a secondary datacenter sends requests about objects of the
 // primary datacenter there.
-func atHome[Reply, Req any, P movable[Req]](e *Endpoints, m call.Method, find func(s *state.Store, req *Req) home) call.Method {
+func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find func(s *state.Store, req *Req) home) call.Method {
 	if !e.Secondary() {
 		return m
 	}
@@ -127,7 +127,7 @@ func showsLocalToken(req, reply any) bool {
 func inPrimary[Req any](*state.Store, *Req) home { return homePrimary }
 
 // tokenHome returns the datacenter that has a token.
-func (e *Endpoints) tokenHome(t *wire.ACLToken) home {
+func (e *Control) tokenHome(t *wire.ACLToken) home {
 	switch {
 	case t != nil && t.Local:
 		return homeHere
@@ -137,7 +137,7 @@ func (e *Endpoints) tokenHome(t *wire.ACLToken) home {
 	return homeUnknown
 }
 
-func (e *Endpoints) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
+func (e *Control) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
 	if req.Create {
 		return e.tokenHome(&req.Object)
 	}
@@ -145,12 +145,12 @@ func (e *Endpoints) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLTo
 	return e.tokenHome(t)
 }
 
-func (e *Endpoints) homeOfClone(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
+func (e *Control) homeOfClone(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
 	_, t := s.ACLToken(nil, req.Object.AccessorID)
 	return e.tokenHome(t)
 }
 
-func (e *Endpoints) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire.ACLToken]) home {
+func (e *Control) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire.ACLToken]) home {
 	_, t := s.ACLToken(nil, req.ID)
 	return e.tokenHome(t)
 }
@@ -159,12 +159,12 @@ func (e *Endpoints) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire
 func homeOfOwn[Req any, P interface {
 	*Req
 	wire.WithToken
-}](e *Endpoints) func(*state.Store, *Req) home {
+}](e *Control) func(*state.Store, *Req) home {
 	return func(s *state.Store, req *Req) home { return e.tokenHome(tokenOfRequest[Req, P](s, req)) }
 }
 
 // readsTokens returns a function for atHome. With copies of all tokens, this datacenter answers.
-func readsTokens[Req any](e *Endpoints, find func(s *state.Store, req *Req) *wire.ACLToken) func(*state.Store, *Req) home {
+func readsTokens[Req any](e *Control, find func(s *state.Store, req *Req) *wire.ACLToken) func(*state.Store, *Req) home {
 	return func(s *state.Store, req *Req) home {
 		if !e.asksPrimary() {
 			return homeHere
@@ -197,9 +197,9 @@ func noToken[Req any](*state.Store, *Req) *wire.ACLToken { return nil }
 // not wait longer, and asks again soon.
 const tokenTimeout = 10 * time.Second
 
-// CallAbroad calls a method of another datacenter. If the token in req is valid only here, req is sent
+// CallRemote calls a method of another datacenter. If the token in req is valid only here, req is sent
 // without it.
-func (e *Endpoints) CallAbroad(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
+func (e *Control) CallRemote(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
 	switch req.(type) {
 	case *wire.ACLTokenReadRequest, *wire.ACLRoleResolveRequest, *wire.ACLPolicyResolveRequest:
 		var cancel context.CancelFunc
@@ -207,7 +207,7 @@ func (e *Endpoints) CallAbroad(ctx context.Context, method string, req, reply an
 		defer cancel()
 	}
 	if r, ok := req.(*wire.ACLTokenReadRequest); ok && r.TokenIDType == "secret" {
-		_, kept, err := e.TokenAbroad(ctx, r.TokenID)
+		_, kept, err := e.RemoteToken(ctx, r.TokenID)
 		if err != nil {
 			return err
 		}
@@ -217,7 +217,7 @@ func (e *Endpoints) CallAbroad(ctx context.Context, method string, req, reply an
 	}
 	kept := false
 	if r, ok := req.(wire.WithToken); ok && r.RequestToken() != "" {
-		token, keep, err := e.TokenAbroad(ctx, r.RequestToken())
+		token, keep, err := e.RemoteToken(ctx, r.RequestToken())
 		if err != nil {
 			return err
 		}
@@ -247,9 +247,9 @@ func shallowCopy(r wire.WithToken) wire.WithToken {
 	return c.Interface().(wire.WithToken)
 }
 
-// TokenAbroad returns the token for a request to another datacenter. kept is true if the secret stays
+// RemoteToken returns the token for a request to another datacenter. kept is true if the secret stays
 // here, because it is that of a local token or one that only this agent knows.
-func (e *Endpoints) TokenAbroad(ctx context.Context, secret string) (token string, kept bool, err error) {
+func (e *Control) RemoteToken(ctx context.Context, secret string) (token string, kept bool, err error) {
 	if !e.cfg.Settings.Enabled || secret == "" || secret == wire.ACLAnonymousSecret {
 		return secret, false, nil
 	}
@@ -279,7 +279,7 @@ const primaryTimeout = learnTimeout * 3 / 5
 
 // copiedSoon looks for a token in the primary datacenter. If it is there, copiedSoon waits until this
 // server has it, too. It returns wire.ErrRateLimited if there were too many unknown tokens.
-func (e *Endpoints) copiedSoon(secret string) (bool, error) {
+func (e *Control) copiedSoon(secret string) (bool, error) {
 	primary := wire.Fold(e.cfg.Settings.PrimaryDatacenter)
 	if len(e.cfg.Router.Servers(primary)) == 0 {
 		return false, nil
@@ -295,7 +295,7 @@ func (e *Endpoints) copiedSoon(secret string) (bool, error) {
 	// This datacenter does not know the secret, so it is not that of a local token.
 	asked, cancelAsked := context.WithTimeout(ctx, primaryTimeout)
 	defer cancelAsked()
-	err := e.cfg.Router.Call(asked, "ACL.TokenRead", req, &reply, rpc.CallOptions{Datacenter: primary})
+	err := e.cfg.Router.Call(asked, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil
 	}

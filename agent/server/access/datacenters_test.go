@@ -332,7 +332,7 @@ func TestLocalTokensStay(t *testing.T) {
 	fresh := newToken(t, d.west[0].Methods, wire.ACLToken{Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}, Local: true})
 	ctx, cancel := servertest.WithDeadline(time.Minute)
 	defer cancel()
-	if token, _, err := west.Access.TokenAbroad(ctx, fresh.SecretID); err == nil || token != "" {
+	if token, _, err := west.Access.RemoteToken(ctx, fresh.SecretID); err == nil || token != "" {
 		t.Errorf("sends %q, %v", token, err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // EndTokens deletes the tokens that have the identity of a node, and returns how many there were. The
 // agent of a machine that is shut out has such a token. A secondary datacenter can delete only its local
 // ones; left is how many others there are.
-func (e *Endpoints) EndTokens(ctx context.Context, node string) (ended, left int, err error) {
+func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, err error) {
 	if !e.cfg.Settings.Enabled {
 		return 0, 0, nil
 	}

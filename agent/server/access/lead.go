@@ -37,7 +37,7 @@ func builtinPolicies() []*wire.ACLPolicy {
 
 // Lead does the leader's work for access control until ctx ends: it makes the built-in objects,
 // deletes tokens that have expired, and copies what belongs to the primary datacenter.
-func (e *Endpoints) Lead(ctx context.Context) {
+func (e *Control) Lead(ctx context.Context) {
 	if !e.cfg.Settings.Enabled {
 		e.endUses(ctx)
 		return
@@ -66,7 +66,7 @@ func (e *Endpoints) Lead(ctx context.Context) {
 }
 
 // Seed makes the objects that must exist, if they do not.
-func (e *Endpoints) Seed(ctx context.Context) error {
+func (e *Control) Seed(ctx context.Context) error {
 	s := e.cfg.State()
 	var policies []*wire.ACLPolicy
 	for _, p := range builtinPolicies() {
@@ -113,7 +113,7 @@ func covers(stored, wanted string) bool {
 
 // seedManagement makes the token acl.tokens.initial_management. The first one is also what
 // ACL.BootstrapTokens would make.
-func (e *Endpoints) seedManagement(ctx context.Context) error {
+func (e *Control) seedManagement(ctx context.Context) error {
 	s, secret := e.cfg.State(), e.cfg.Settings.InitialManagement
 	if secret == "" || e.Secondary() {
 		return nil
@@ -136,7 +136,7 @@ func (e *Endpoints) seedManagement(ctx context.Context) error {
 }
 
 // forgetServersToken deletes the secret that Consul's servers used among themselves, after the end of a takeover.
-func (e *Endpoints) forgetServersToken(ctx context.Context) error {
+func (e *Control) forgetServersToken(ctx context.Context) error {
 	entry, err := fsm.ForgetServersToken()
 	if err == nil {
 		_, err = e.cfg.Consensus.ApplyEntry(ctx, entry)
@@ -145,7 +145,7 @@ func (e *Endpoints) forgetServersToken(ctx context.Context) error {
 }
 
 // deleteExpired deletes the tokens that have expired, and waits until another one may have.
-func (e *Endpoints) deleteExpired(ctx context.Context) {
+func (e *Control) deleteExpired(ctx context.Context) {
 	s, ws := e.cfg.State(), state.NewWatchSet()
 	ws.Add(s.AbandonCh())
 	if _, expired := s.ServersToken(ws); expired {
@@ -177,7 +177,7 @@ func (e *Endpoints) deleteExpired(ctx context.Context) {
 
 // awaitInitial waits for the token acl.tokens.initial_management, if secret is its secret and the first leader
 // has not made it yet. It reports whether the token has come.
-func (e *Endpoints) awaitInitial(ctx context.Context, secret string) bool {
+func (e *Control) awaitInitial(ctx context.Context, secret string) bool {
 	initial := e.cfg.Settings.InitialManagement
 	if initial == "" || e.Secondary() || subtle.ConstantTimeCompare([]byte(secret), []byte(initial)) != 1 {
 		return false
@@ -196,7 +196,7 @@ func (e *Endpoints) awaitInitial(ctx context.Context, secret string) bool {
 }
 
 // afterInitial returns the method ACL.TokenRead, which does not miss the first token of a new cluster.
-func (e *Endpoints) afterInitial(m call.Method) call.Method {
+func (e *Control) afterInitial(m call.Method) call.Method {
 	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
 		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
 		e.awaitInitial(ctx, req.TokenID)

@@ -30,14 +30,14 @@ const idleLogin = 30 * 24 * time.Hour
 // maxLoginMeta limits the size of the metadata that a login adds to the description of its token.
 const maxLoginMeta = 4 << 10
 
-func (e *Endpoints) loginMethods() []call.Method {
+func (e *Control) loginMethods() []call.Method {
 	return []call.Method{
 		// The credential in the request says who the caller is, or its token is the one to change.
-		call.Routed(e.calls, "ACL.Login", call.Free, checkLogin, e.login),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.Logout", call.Free, nil, e.logout), homeOfOwn[wire.ACLDeleteRequest[wire.ACLToken]](e)),
-		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.RenewLogin", call.Free, nil, e.renewLogin), homeOfOwn[wire.ACLRenewLoginRequest](e)),
-		call.Routed(e.calls, "ACL.OIDCAuthURL", call.Free, nil, e.beginLogin),
-		call.Routed(e.calls, "ACL.OIDCCallback", call.Free, nil, e.finishLogin),
+		call.Routed(e.calls, wire.MethodACLLogin, call.Free, checkLogin, e.login),
+		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLLogout, call.Free, nil, e.logout), homeOfOwn[wire.ACLDeleteRequest[wire.ACLToken]](e)),
+		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLRenewLogin, call.Free, nil, e.renewLogin), homeOfOwn[wire.ACLRenewLoginRequest](e)),
+		call.Routed(e.calls, wire.MethodACLOIDCAuthURL, call.Free, nil, e.beginLogin),
+		call.Routed(e.calls, wire.MethodACLOIDCCallback, call.Free, nil, e.finishLogin),
 	}
 }
 
@@ -55,7 +55,7 @@ type authMethod struct {
 }
 
 // authMethod returns an auth method. It is made anew after each change.
-func (e *Endpoints) authMethod(name string) (*authMethod, error) {
+func (e *Control) authMethod(name string) (*authMethod, error) {
 	if !e.cfg.Settings.Enabled {
 		return nil, wire.ErrACLDisabled
 	}
@@ -86,7 +86,7 @@ func (e *Endpoints) authMethod(name string) (*authMethod, error) {
 
 // checkAuthMethod returns an error if no login with the method could work. It asks the method's
 // provider for its keys.
-func (e *Endpoints) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) error {
+func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) error {
 	method, err := login.New(m)
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (e *Endpoints) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) 
 }
 
 // checkBindingRule returns an error if a binding rule is malformed.
-func (e *Endpoints) checkBindingRule(r *wire.ACLBindingRule) error {
+func (e *Control) checkBindingRule(r *wire.ACLBindingRule) error {
 	m, err := e.authMethod(r.AuthMethod)
 	if errors.Is(err, wire.ErrACLNotFound) {
 		return fmt.Errorf("cannot find auth method with name %.128q", r.AuthMethod)
@@ -125,7 +125,7 @@ func checkLoginMeta(meta map[string]string) error {
 	return nil
 }
 
-func (e *Endpoints) login(ctx context.Context, req *wire.ACLLoginRequest, reply *wire.ACLToken) error {
+func (e *Control) login(ctx context.Context, req *wire.ACLLoginRequest, reply *wire.ACLToken) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (e *Endpoints) login(ctx context.Context, req *wire.ACLLoginRequest, reply 
 
 // loginFailed logs why a login failed, and returns the error for the caller. Strangers can cause
 // these lines.
-func (e *Endpoints) loginFailed(m *authMethod, err error) error {
+func (e *Control) loginFailed(m *authMethod, err error) error {
 	provider, refused := (*login.ProviderError)(nil), (*login.RefusedError)(nil)
 	switch {
 	case errors.As(err, &provider):
@@ -155,7 +155,7 @@ func (e *Endpoints) loginFailed(m *authMethod, err error) error {
 }
 
 // createLogin makes a token with the rights of an identity.
-func (e *Endpoints) createLogin(ctx context.Context, m *authMethod, id *login.Identity, meta map[string]string, reply *wire.ACLToken) error {
+func (e *Control) createLogin(ctx context.Context, m *authMethod, id *login.Identity, meta map[string]string, reply *wire.ACLToken) error {
 	accessor, err1 := uuid.GenerateUUID()
 	secret, err2 := uuid.GenerateUUID()
 	if err := errors.Join(err1, err2); err != nil {
@@ -178,7 +178,7 @@ func (e *Endpoints) createLogin(ctx context.Context, m *authMethod, id *login.Id
 }
 
 // saveLogin gives a token the rights of an identity, and writes it.
-func (e *Endpoints) saveLogin(ctx context.Context, m *authMethod, id *login.Identity, t *wire.ACLToken, reply *wire.ACLToken) error {
+func (e *Control) saveLogin(ctx context.Context, m *authMethod, id *login.Identity, t *wire.ACLToken, reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, rules := s.ACLBindingRules(nil, m.Name)
 	rights, err := m.Rights(id, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
@@ -228,7 +228,7 @@ func loginEnds(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
 	return &end
 }
 
-func (e *Endpoints) writeLogin(ctx context.Context, t *wire.ACLToken) error {
+func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 	if t.ModifyIndex != 0 {
 		t.Hash = acl.HashRenewedToken(t)
 	}
@@ -243,7 +243,7 @@ func (e *Endpoints) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 var errNoLogin = fmt.Errorf("%w: token wasn't created via login", wire.ErrPermissionDenied)
 
 // loginOf returns the token with a secret if it is from a login.
-func (e *Endpoints) loginOf(secret string) (*wire.ACLToken, error) {
+func (e *Control) loginOf(secret string) (*wire.ACLToken, error) {
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	switch {
 	case !e.cfg.Settings.Enabled:
@@ -257,7 +257,7 @@ func (e *Endpoints) loginOf(secret string) (*wire.ACLToken, error) {
 }
 
 // logout deletes the caller's own token, and no other.
-func (e *Endpoints) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], _ *wire.ACLDeleteReply) error {
+func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], _ *wire.ACLDeleteReply) error {
 	t, err := e.loginOf(req.Token)
 	if err != nil {
 		return err
@@ -268,7 +268,7 @@ func (e *Endpoints) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.
 
 // renewLogin gives a token of a login more time, and the rights that the holder of the credential has
 // now. The secret stays the same, so services that use the token need no change.
-func (e *Endpoints) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
+func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
 	old, err := e.loginOf(req.Token)
 	if err != nil {
 		return err
@@ -295,7 +295,7 @@ func (e *Endpoints) renewLogin(ctx context.Context, req *wire.ACLRenewLoginReque
 }
 
 // storedLogin sets reply to the token as it is stored.
-func (e *Endpoints) storedLogin(accessor string, reply *wire.ACLToken) error {
+func (e *Control) storedLogin(accessor string, reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, t := s.ACLToken(nil, accessor)
 	if t == nil {
@@ -312,7 +312,7 @@ const keepLoginEvery = time.Hour
 // returns when it must be called again if the token is still in use then; zero means never. It does not
 // wait for the leader. The auth method of a global token is in the primary datacenter, which calls
 // keepLogin when it hears of the use (see tokensUsed).
-func (e *Endpoints) keepLogin(t *wire.ACLToken) time.Time {
+func (e *Control) keepLogin(t *wire.ACLToken) time.Time {
 	if t.AuthMethod == "" || t.ExpirationTime == nil || e.Secondary() && !t.Local {
 		return time.Time{}
 	}
@@ -327,14 +327,14 @@ func (e *Endpoints) keepLogin(t *wire.ACLToken) time.Time {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := e.calls.Call(ctx, "ACL.RenewLogin", req, &wire.ACLToken{}); err != nil && e.logLimit.Allow("time of a login", "") {
+		if err := e.calls.Call(ctx, wire.MethodACLRenewLogin, req, &wire.ACLToken{}); err != nil && e.logLimit.Allow("time of a login", "") {
 			e.log.Warn("could not give a token more time that is in use", "accessor", t.AccessorID, "expires", t.ExpirationTime, "error", err)
 		}
 	}()
 	return time.Now().Add(keepLoginEvery)
 }
 
-func (e *Endpoints) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest, reply *string) error {
+func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest, reply *string) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err
@@ -343,7 +343,7 @@ func (e *Endpoints) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLReques
 	return e.loginFailed(m, err)
 }
 
-func (e *Endpoints) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequest, reply *wire.ACLToken) error {
+func (e *Control) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequest, reply *wire.ACLToken) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err

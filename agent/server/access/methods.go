@@ -19,56 +19,56 @@ import (
 // manyIDs limits the size of a request with IDs. A new secondary datacenter of Consul asks for all objects at once.
 const manyIDs = rpc.AnyBody
 
-func (e *Endpoints) methods() []call.Method {
+func (e *Control) methods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "ACL.BootstrapTokens", call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens), // it works only once
-		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenSet)).WithBody(rpc.AnyBody), e.homeOfSet),
-		atHome[wire.ACLToken](e, call.Routed(e.calls, "ACL.TokenClone", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenClone)).WithBody(rpc.AnyBody), e.homeOfClone),
-		forOlder[wire.ACLToken](wire.ErrNoTokenToDelete, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.TokenDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete)),
-		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(e.afterInitial(call.ReadAs(e.calls, "ACL.TokenRead", call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead))), readsTokens(e, readToken)), // the secret of a token permits reading it
-		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenList", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
-		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, "ACL.TokenBatchRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
+		call.Routed(e.calls, wire.MethodACLBootstrapTokens, call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens), // it works only once
+		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLTokenSet, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenSet)).WithBody(rpc.AnyBody), e.homeOfSet),
+		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLTokenClone, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLToken]](e), changes(e, e.tokenClone)).WithBody(rpc.AnyBody), e.homeOfClone),
+		forOlder[wire.ACLToken](wire.ErrNoTokenToDelete, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLTokenDelete, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLToken]](e), changes(e, e.tokenDelete)), e.homeOfDelete)),
+		atHome[wire.ACLTokenReadReply](e, keepingLocalTokens(e.afterInitial(call.ReadAs(e.calls, wire.MethodACLTokenRead, call.Own, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead))), readsTokens(e, readToken)), // the secret of a token permits reading it
+		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, wire.MethodACLTokenList, call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLListRequest](e), e.tokenList), readsTokens(e, noToken[wire.ACLListRequest])),
+		atHome[wire.ACLListReply[wire.ACLToken]](e, call.Read(e.calls, wire.MethodACLTokenBatchRead, call.To(acl.ACL, acl.Read).And(call.Shows(hideTokenSecrets)), ifEnabled[wire.ACLBatchReadRequest[wire.ACLToken]](e), tokenBatchRead).WithBody(manyIDs), readsTokens(e, noToken[wire.ACLBatchReadRequest[wire.ACLToken]])),
 
-		atHome[wire.ACLPolicy](e, call.Routed(e.calls, "ACL.PolicySet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLPolicy]](e), changes(e, e.policySet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLPolicy]]),
-		forOlder[wire.ACLPolicy](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.PolicyDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLPolicy]](e), changes(e, e.policyDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLPolicy]])),
-		call.Read(e.calls, "ACL.PolicyRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLPolicy]](e), policyRead),
-		call.Read(e.calls, "ACL.PolicyList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), policyList),
-		call.Read(e.calls, "ACL.PolicyBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead).WithBody(manyIDs),
-		resolving(e, "ACL.PolicyResolve", policyResolve),
+		atHome[wire.ACLPolicy](e, call.Routed(e.calls, wire.MethodACLPolicySet, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLPolicy]](e), changes(e, e.policySet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLPolicy]]),
+		forOlder[wire.ACLPolicy](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLPolicyDelete, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLPolicy]](e), changes(e, e.policyDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLPolicy]])),
+		call.Read(e.calls, wire.MethodACLPolicyRead, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLPolicy]](e), policyRead),
+		call.Read(e.calls, wire.MethodACLPolicyList, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), policyList),
+		call.Read(e.calls, wire.MethodACLPolicyBatchRead, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLPolicy]](e), policyBatchRead).WithBody(manyIDs),
+		resolving(e, wire.MethodACLPolicyResolve, policyResolve),
 
-		atHome[wire.ACLRole](e, call.Routed(e.calls, "ACL.RoleSet", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLRole]](e), changes(e, e.roleSet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLRole]]),
-		forOlder[wire.ACLRole](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, "ACL.RoleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]])),
-		call.Read(e.calls, "ACL.RoleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
-		call.Read(e.calls, "ACL.RoleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
-		call.Read(e.calls, "ACL.RoleBatchRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead),
-		resolving(e, "ACL.RoleResolve", roleResolve),
+		atHome[wire.ACLRole](e, call.Routed(e.calls, wire.MethodACLRoleSet, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLSetRequest[wire.ACLRole]](e), changes(e, e.roleSet)).WithBody(rpc.AnyBody), inPrimary[wire.ACLSetRequest[wire.ACLRole]]),
+		forOlder[wire.ACLRole](nil, atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLRoleDelete, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLRole]](e), changes(e, e.roleDelete)), inPrimary[wire.ACLDeleteRequest[wire.ACLRole]])),
+		call.Read(e.calls, wire.MethodACLRoleRead, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLRole]](e), roleRead),
+		call.Read(e.calls, wire.MethodACLRoleList, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), roleList),
+		call.Read(e.calls, wire.MethodACLRoleBatchRead, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLBatchReadRequest[wire.ACLRole]](e), roleBatchRead),
+		resolving(e, wire.MethodACLRoleResolve, roleResolve),
 
-		call.Routed(e.calls, "ACL.AuthMethodSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),
-		forOlder[wire.ACLAuthMethod](wire.ErrNoAuthMethodToDelete, call.Routed(e.calls, "ACL.AuthMethodDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLAuthMethod]](e), changes(e, e.authMethodDelete))),
-		call.Read(e.calls, "ACL.AuthMethodRead", call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodSecrets)), ifEnabled[wire.ACLReadRequest[wire.ACLAuthMethod]](e), authMethodRead),
-		call.Read(e.calls, "ACL.AuthMethodList", call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodConfigs)), ifEnabled[wire.ACLListRequest](e), authMethodList),
+		call.Routed(e.calls, wire.MethodACLAuthMethodSet, call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLAuthMethod]](e), e.authMethodSet).WithBody(rpc.AnyBody),
+		forOlder[wire.ACLAuthMethod](wire.ErrNoAuthMethodToDelete, call.Routed(e.calls, wire.MethodACLAuthMethodDelete, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLAuthMethod]](e), changes(e, e.authMethodDelete))),
+		call.Read(e.calls, wire.MethodACLAuthMethodRead, call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodSecrets)), ifEnabled[wire.ACLReadRequest[wire.ACLAuthMethod]](e), authMethodRead),
+		call.Read(e.calls, wire.MethodACLAuthMethodList, call.To(acl.ACL, acl.Read).And(call.Shows(hideMethodConfigs)), ifEnabled[wire.ACLListRequest](e), authMethodList),
 
-		call.Routed(e.calls, "ACL.BindingRuleSet", call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleSet)).WithBody(rpc.AnyBody),
-		forOlder[wire.ACLBindingRule](nil, call.Routed(e.calls, "ACL.BindingRuleDelete", call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleDelete))),
-		call.Read(e.calls, "ACL.BindingRuleRead", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLBindingRule]](e), bindingRuleRead),
-		call.Read(e.calls, "ACL.BindingRuleList", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), bindingRuleList),
+		call.Routed(e.calls, wire.MethodACLBindingRuleSet, call.To(acl.ACL, acl.Write), needsTokens[wire.ACLSetRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleSet)).WithBody(rpc.AnyBody),
+		forOlder[wire.ACLBindingRule](nil, call.Routed(e.calls, wire.MethodACLBindingRuleDelete, call.To(acl.ACL, acl.Write), ifEnabled[wire.ACLDeleteRequest[wire.ACLBindingRule]](e), changes(e, e.bindingRuleDelete))),
+		call.Read(e.calls, wire.MethodACLBindingRuleRead, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLReadRequest[wire.ACLBindingRule]](e), bindingRuleRead),
+		call.Read(e.calls, wire.MethodACLBindingRuleList, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLListRequest](e), bindingRuleList),
 
-		call.Read(e.calls, "ACL.Permitted", call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLPermittedRequest](e), e.permitted),
-		call.ReadOnce(e.calls, "ACL.Authorize", call.Own, e.calls.MayAnswer, e.authorize),                                                          // it tells what the own token permits
-		call.Permitted[wire.ACLTokensUsedRequest, wire.Empty](call.Routed(e.calls, "ACL.TokensUsed", call.Free, nil, e.tokensUsed), e.mayTellUses), // only for servers
-		call.Routed(e.calls, "ACL.ReplicationStatus", call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
+		call.Read(e.calls, wire.MethodACLPermitted, call.To(acl.ACL, acl.Read), ifEnabled[wire.ACLPermittedRequest](e), e.permitted),
+		call.ReadOnce(e.calls, wire.MethodACLAuthorize, call.Own, e.calls.MayAnswer, e.authorize),                                                          // it tells what the own token permits
+		call.Permitted[wire.ACLTokensUsedRequest, wire.Empty](call.Routed(e.calls, wire.MethodACLTokensUsed, call.Free, nil, e.tokensUsed), e.mayTellUses), // only for servers
+		call.Routed(e.calls, wire.MethodACLReplicationStatus, call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
 	}
 }
 
 var errNoLegacyAPI = errors.New("Lictor does not have the legacy API for tokens: use /v1/acl/token and /v1/acl/policy, and see \"Legacy tokens\" in its guide to access control")
 
 // legacyMethods are those for /v1/acl/create and the related routes, which agents of Consul have up to release 1.10.
-func (e *Endpoints) legacyMethods() (all []call.Method) {
+func (e *Control) legacyMethods() (all []call.Method) {
 	refusal := errNoLegacyAPI
 	if !e.cfg.Settings.Enabled {
 		refusal = wire.ErrACLDisabled
 	}
-	for _, name := range []string{"ACL.Apply", "ACL.Get", "ACL.List", "ACL.GetPolicy"} {
+	for _, name := range []string{wire.MethodACLApply, wire.MethodACLGet, wire.MethodACLList, wire.MethodACLGetPolicy} {
 		all = append(all, e.calls.ForConsul(name, refusal))
 	}
 	return all
@@ -88,7 +88,7 @@ func forOlder[T any](missing error, m call.Method) call.Method {
 }
 
 // ifEnabled returns a check that fails if there is no access control.
-func ifEnabled[Req any](e *Endpoints) func(*Req) error {
+func ifEnabled[Req any](e *Control) func(*Req) error {
 	return func(*Req) error {
 		if !e.cfg.Settings.Enabled {
 			return wire.ErrACLDisabled
@@ -99,7 +99,7 @@ func ifEnabled[Req any](e *Endpoints) func(*Req) error {
 
 // changes returns run as a handler that no other such handler interrupts. Each of them reads the
 // state, checks the request against it, and writes.
-func changes[Req, Reply any](e *Endpoints, run func(context.Context, *Req, *Reply) error) func(context.Context, *Req, *Reply) error {
+func changes[Req, Reply any](e *Control, run func(context.Context, *Req, *Reply) error) func(context.Context, *Req, *Reply) error {
 	return func(ctx context.Context, req *Req, reply *Reply) error {
 		select {
 		case e.changing <- struct{}{}:
@@ -112,7 +112,7 @@ func changes[Req, Reply any](e *Endpoints, run func(context.Context, *Req, *Repl
 }
 
 // apply writes a log entry. Clients expect the errors of the state machine as they are.
-func (e *Endpoints) apply(ctx context.Context, t fsm.MessageType, msg any) error {
+func (e *Control) apply(ctx context.Context, t fsm.MessageType, msg any) error {
 	_, err := e.calls.Write(ctx, t, msg)
 	return err
 }

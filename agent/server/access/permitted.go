@@ -7,7 +7,7 @@ import (
 )
 
 // permitted answers which tokens may use an object. It finds their rights in the same way as resolve.
-func (e *Endpoints) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest, reply *wire.ACLPermittedReply) (uint64, error) {
+func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest, reply *wire.ACLPermittedReply) (uint64, error) {
 	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.cfg.Settings.Report.Observer() != nil
 	res := acl.ParseResource(req.Resource)
 	if res == 0 {

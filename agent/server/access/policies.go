@@ -13,7 +13,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLPolicy], reply *wire.ACLPolicy) error {
+func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLPolicy], reply *wire.ACLPolicy) error {
 	s, p := e.cfg.State(), req.Object
 	var old *wire.ACLPolicy
 	if p.ID == "" {
@@ -53,7 +53,7 @@ func (e *Endpoints) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.
 	return nil
 }
 
-func (e *Endpoints) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
+func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
 	_, p := e.cfg.State().ACLPolicy(nil, req.ID)
 	switch {
 	case p == nil:
@@ -87,7 +87,7 @@ func policyBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRe
 	return batchRead(req, reply, func(id string) (uint64, *wire.ACLPolicy) { return s.ACLPolicy(ws, id) })
 }
 
-func (e *Endpoints) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLRole], reply *wire.ACLRole) (err error) {
+func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLRole], reply *wire.ACLRole) (err error) {
 	s, r := e.cfg.State(), req.Object
 	var old *wire.ACLRole
 	if r.ID == "" {
@@ -122,7 +122,7 @@ func (e *Endpoints) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	return nil
 }
 
-func (e *Endpoints) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
+func (e *Control) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLRole(nil, req.ID)
 	if r == nil {
 		return fmt.Errorf("role %w", wire.ErrNoACLObject)
@@ -219,7 +219,7 @@ func resolving[Req, Reply any, P interface {
 }, R interface {
 	*Reply
 	Meta() *wire.QueryMeta
-}](e *Endpoints, name string, query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
+}](e *Control, name string, query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
 	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.Own, ifEnabled[Req](e), func(_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
 		_, t := s.ACLTokenBySecret(ws, cmp.Or(P(req).RequestToken(), wire.ACLAnonymousSecret))
 		if t == nil {
@@ -248,7 +248,7 @@ func resolving[Req, Reply any, P interface {
 }
 
 // authorize answers what the caller's own token permits, and by which rule.
-func (e *Endpoints) authorize(ctx context.Context, req *wire.ACLAuthorizeRequest, reply *[]wire.ACLAuthorization) error {
+func (e *Control) authorize(ctx context.Context, req *wire.ACLAuthorizeRequest, reply *[]wire.ACLAuthorization) error {
 	if !e.cfg.Settings.Enabled {
 		return wire.ErrACLDisabled
 	}

@@ -53,7 +53,7 @@ type copier[T any] struct {
 }
 
 // replicate copies until ctx ends.
-func (e *Endpoints) replicate(ctx context.Context) {
+func (e *Control) replicate(ctx context.Context) {
 	e.copying.begin(e.cfg.Settings.ReplicateTokens)
 	defer e.copying.end()
 	var kinds sync.WaitGroup
@@ -65,7 +65,7 @@ func (e *Endpoints) replicate(ctx context.Context) {
 	}
 }
 
-func copyForever[T any](ctx context.Context, e *Endpoints, c copier[T]) {
+func copyForever[T any](ctx context.Context, e *Control, c copier[T]) {
 	pause, failed := copyRetry, false
 	for seen := uint64(0); ctx.Err() == nil; {
 		idx, err := copyOnce(ctx, e, c, seen)
@@ -105,7 +105,7 @@ func measureCopy(kind string, idx uint64, err error) {
 
 // copyOnce waits until the objects have another index than seen, and then makes the copies equal. It
 // returns the new index.
-func copyOnce[T any](ctx context.Context, e *Endpoints, c copier[T], seen uint64) (uint64, error) {
+func copyOnce[T any](ctx context.Context, e *Control, c copier[T], seen uint64) (uint64, error) {
 	var listed wire.ACLListReply[T]
 	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: seen, MaxQueryTime: copyWait}}
 	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
@@ -172,7 +172,7 @@ func copyOnce[T any](ctx context.Context, e *Endpoints, c copier[T], seen uint64
 //
 // That does not count for a datacenter with an ACLBootstrapIndex. It had its own tokens before it became a secondary,
 // or the operator has made it the primary for a moment, to get rid of the copies.
-func (e *Endpoints) checkPrimary(ctx context.Context) error {
+func (e *Control) checkPrimary(ctx context.Context) error {
 	s, dc := e.cfg.State(), e.cfg.Settings.PrimaryDatacenter
 	if !e.cfg.Settings.ReplicateTokens || s.ACLBootstrapIndex() != 0 {
 		return nil
@@ -187,7 +187,7 @@ func (e *Endpoints) checkPrimary(ctx context.Context) error {
 		read.IDs = append(read.IDs, t.AccessorID)
 	}
 	var common wire.ACLListReply[wire.ACLToken]
-	if err := e.askPrimary(ctx, "ACL.TokenBatchRead", read, &read.QueryOptions, &common); err != nil {
+	if err := e.askPrimary(ctx, wire.MethodACLTokenBatchRead, read, &read.QueryOptions, &common); err != nil {
 		return fmt.Errorf("failed to retrieve remote ACL tokens: %w", err)
 	}
 	for _, t := range common.Objects {
@@ -203,7 +203,7 @@ func (e *Endpoints) checkPrimary(ctx context.Context) error {
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
-func deleteCopies[T any](ctx context.Context, e *Endpoints, c copier[T], gone map[string]string) error {
+func deleteCopies[T any](ctx context.Context, e *Control, c copier[T], gone map[string]string) error {
 	var ids []string
 	for id := range gone {
 		ids = append(ids, id)
@@ -221,7 +221,7 @@ func deleteCopies[T any](ctx context.Context, e *Endpoints, c copier[T], gone ma
 
 // writeCopies writes all objects at once. If there is one that cannot be written, it does not keep
 // the others back.
-func writeCopies[T any](ctx context.Context, e *Endpoints, c copier[T], objects []*T) error {
+func writeCopies[T any](ctx context.Context, e *Control, c copier[T], objects []*T) error {
 	if len(objects) == 0 {
 		return nil
 	}
@@ -242,7 +242,7 @@ func writeCopies[T any](ctx context.Context, e *Endpoints, c copier[T], objects 
 }
 
 // askPrimary calls a method of the primary datacenter with the token for replication.
-func (e *Endpoints) askPrimary(ctx context.Context, method string, req any, o *wire.QueryOptions, reply any) error {
+func (e *Control) askPrimary(ctx context.Context, method string, req any, o *wire.QueryOptions, reply any) error {
 	if e.cfg.Settings.ReplicationToken != nil {
 		o.Token = e.cfg.Settings.ReplicationToken()
 	}
@@ -264,13 +264,13 @@ func (e *Endpoints) askPrimary(ctx context.Context, method string, req any, o *w
 const replyTimeout = 30 * time.Second
 
 // copy writes a log entry with copies. No request that changes such objects runs at the same time.
-func (e *Endpoints) copy(ctx context.Context, t fsm.MessageType, msg any) error {
+func (e *Control) copy(ctx context.Context, t fsm.MessageType, msg any) error {
 	return changes(e, func(ctx context.Context, _, _ *wire.Empty) error { return e.apply(ctx, t, msg) })(ctx, nil, nil)
 }
 
 // awaitLinked waits until policies and roles are copied. Otherwise a new token would lack rights for a
 // moment. If they do not come, the token is copied without them.
-func (e *Endpoints) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
+func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	for missing := true; missing; {
@@ -291,9 +291,9 @@ func (e *Endpoints) awaitLinked(ctx context.Context, policies, roles []wire.ACLL
 	}
 }
 
-func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
+func (e *Control) policyCopier() copier[wire.ACLPolicy] {
 	return copier[wire.ACLPolicy]{
-		kind: "policies", list: "ACL.PolicyList", batchRead: "ACL.PolicyBatchRead", batch: 32,
+		kind: "policies", list: wire.MethodACLPolicyList, batchRead: wire.MethodACLPolicyBatchRead, batch: 32,
 		id:      func(p *wire.ACLPolicy) string { return p.ID },
 		version: func(p *wire.ACLPolicy) string { return string(p.Hash) },
 		check: func(list []*wire.ACLPolicy) error {
@@ -334,9 +334,9 @@ func (e *Endpoints) policyCopier() copier[wire.ACLPolicy] {
 // own new name a moment later. So two objects can also swap their names.
 func nameUntilCopied(id string) string { return "renamed-" + id }
 
-func (e *Endpoints) roleCopier() copier[wire.ACLRole] {
+func (e *Control) roleCopier() copier[wire.ACLRole] {
 	return copier[wire.ACLRole]{
-		kind: "roles", list: "ACL.RoleList", batch: 256,
+		kind: "roles", list: wire.MethodACLRoleList, batch: 256,
 		id:      func(r *wire.ACLRole) string { return r.ID },
 		version: func(r *wire.ACLRole) string { return string(r.Hash) },
 		check:   func([]*wire.ACLRole) error { return nil },
@@ -366,7 +366,7 @@ func (e *Endpoints) roleCopier() copier[wire.ACLRole] {
 // errRedacted means that the token for replication does not show the secrets of others.
 var errRedacted = errors.New("failed to retrieve unredacted tokens - replication token in use does not grant acl:write")
 
-func (e *Endpoints) tokenCopier() copier[wire.ACLToken] {
+func (e *Control) tokenCopier() copier[wire.ACLToken] {
 	usable := func(list []*wire.ACLToken) error {
 		for _, t := range list {
 			if t.SecretID == wire.HiddenToken {
@@ -376,7 +376,7 @@ func (e *Endpoints) tokenCopier() copier[wire.ACLToken] {
 		return nil
 	}
 	return copier[wire.ACLToken]{
-		kind: "tokens", list: "ACL.TokenList", batchRead: "ACL.TokenBatchRead", batch: 256,
+		kind: "tokens", list: wire.MethodACLTokenList, batchRead: wire.MethodACLTokenBatchRead, batch: 256,
 		id: func(t *wire.ACLToken) string { return t.AccessorID },
 		// A token can be deleted and made again with another secret, which the lists of Consul 1.7 do not have. A renewed
 		// login gets more time. The hash leaves out the name.
@@ -470,7 +470,7 @@ func (c *copying) ended(kind string, idx uint64, err error) {
 
 // replicationStatus tells how this datacenter copies. Consul says that it is running even if every
 // attempt fails; here Running is false then.
-func (e *Endpoints) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.ACLReplicationStatus) error {
+func (e *Control) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.ACLReplicationStatus) error {
 	if !e.Secondary() {
 		return nil
 	}

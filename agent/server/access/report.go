@@ -13,10 +13,10 @@ import (
 // This file has the methods about report mode (acl.mode = "report"), in which access control decides
 // everything and refuses nothing.
 
-func (e *Endpoints) reportMethods() []call.Method {
+func (e *Control) reportMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "ACL.Report", call.To(acl.ACL, acl.Read), nil, e.accessReport),
-		call.Raw("ACL.Observed", call.Free, e.observed), // client agents tell what they have decided
+		call.Routed(e.calls, wire.MethodACLReport, call.To(acl.ACL, acl.Read), nil, e.accessReport),
+		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents tell what they have decided
 	}
 }
 
@@ -24,7 +24,7 @@ func (e *Endpoints) reportMethods() []call.Method {
 const reportTimeout = 5 * time.Second
 
 // accessReport returns what all servers of this datacenter have seen.
-func (e *Endpoints) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
+func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
 	if !e.cfg.Settings.Enabled {
 		return wire.ErrACLDisabled
 	}
@@ -44,7 +44,7 @@ func (e *Endpoints) accessReport(ctx context.Context, req *wire.ACLReportRequest
 		own.LocalOnly = true
 		var other wire.ACLReportReply
 		asked, cancel := context.WithTimeout(ctx, reportTimeout)
-		err := e.cfg.Router.CallServer(asked, e.cfg.Datacenter, s.Addr, "ACL.Report", &own, &other)
+		err := e.cfg.Router.CallServer(asked, e.cfg.Datacenter, s.Addr, wire.MethodACLReport, &own, &other)
 		cancel()
 		if err != nil {
 			reply.Missing = append(reply.Missing, s.Name)
@@ -64,7 +64,7 @@ const maxObserved = 4096
 
 // observed takes what a client agent has decided itself. An agent can claim what it likes: the report is
 // advice, and nothing follows it without an operator.
-func (e *Endpoints) observed(_ context.Context, c *rpc.Call) error {
+func (e *Control) observed(_ context.Context, c *rpc.Call) error {
 	var req wire.ACLObservedRequest
 	if err := c.Decode(&req); err != nil {
 		return err

@@ -20,13 +20,13 @@ import (
 
 // Authorize returns what the holder of a token may do. It returns wire.ErrACLNotFound if there is
 // no such token. Without access control, everybody may do everything.
-func (e *Endpoints) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
+func (e *Control) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
 	return e.Caller(ctx, nil, secret)
 }
 
 // Known is like Authorize, for callers that cannot wait. It returns nil if this server would have to ask
 // others.
-func (e *Endpoints) Known(secret string) *acl.Caller {
+func (e *Control) Known(secret string) *acl.Caller {
 	if !e.cfg.Settings.Enabled {
 		return acl.Unrestricted()
 	}
@@ -43,7 +43,7 @@ func (e *Endpoints) Known(secret string) *acl.Caller {
 
 // Caller is like Authorize. It adds channels to ws that are closed when the answer may have
 // changed.
-func (e *Endpoints) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if !e.cfg.Settings.Enabled {
 		return acl.Unrestricted(), nil
 	}
@@ -61,7 +61,7 @@ func (e *Endpoints) Caller(ctx context.Context, ws state.WatchSet, secret string
 }
 
 // resolved finds the rights of a token in this server's state.
-func (e *Endpoints) resolved(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *Control) resolved(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if secret == "" {
 		secret = wire.ACLAnonymousSecret
 	} else if own := e.cfg.Settings.Own; own != nil {
@@ -88,7 +88,7 @@ func (e *Endpoints) resolved(s *state.Store, ws state.WatchSet, secret string) (
 }
 
 // resolve reads a token and everything that it refers to.
-func (e *Endpoints) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
+func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
 	_, token := s.ACLTokenBySecret(ws, secret)
@@ -124,7 +124,7 @@ func (e *Endpoints) resolve(s *state.Store, secret string) (*resolvedCaller, err
 }
 
 // grantOf returns a token with its roles and policies. It leaves out the one with the ID without.
-func (e *Endpoints) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, without string) *acl.Grant {
+func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, without string) *acl.Grant {
 	grant := &acl.Grant{Token: token, Shared: &e.shared}
 	policies := token.Policies
 	for _, link := range token.Roles {
@@ -144,7 +144,7 @@ func (e *Endpoints) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLTo
 // elsewhereKnown looks for a token that this server does not have. A token that was made a moment
 // ago is at the leader, and perhaps not here yet. A token of the primary datacenter may be only
 // there.
-func (e *Endpoints) elsewhereKnown(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *Control) elsewhereKnown(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	notFound := error(wire.ErrACLNotFound)
 	reporting := e.cfg.Settings.Report.Observer() != nil
 	switch {
@@ -186,7 +186,7 @@ func (e *Endpoints) elsewhereKnown(ctx context.Context, ws state.WatchSet, secre
 }
 
 // knownInPrimary looks for a token in the primary datacenter.
-func (e *Endpoints) knownInPrimary(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *Control) knownInPrimary(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if e.asksPrimary() {
 		if e.cfg.Settings.Primary == nil {
 			return nil, wire.ErrACLNotFound
@@ -212,7 +212,7 @@ const learnTimeout = 5 * time.Second
 
 // learnToken asks the leader for a token. If the leader has it, learnToken waits until this server
 // has it, too.
-func (e *Endpoints) learnToken(secret string) (bool, error) {
+func (e *Control) learnToken(secret string) (bool, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
 	defer cancel()
 	addr, id := e.cfg.Consensus.Leader()
@@ -222,7 +222,7 @@ func (e *Endpoints) learnToken(secret string) (bool, error) {
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: e.cfg.Datacenter}
 	req.Token = secret
 	var reply wire.ACLTokenReadReply
-	err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, addr, "ACL.TokenRead", req, &reply)
+	err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, addr, wire.MethodACLTokenRead, req, &reply)
 	switch {
 	case errors.Is(err, wire.ErrACLNotFound), err == nil && reply.Token == nil:
 		return false, nil
@@ -236,7 +236,7 @@ func (e *Endpoints) learnToken(secret string) (bool, error) {
 }
 
 // awaitToken waits until this server has a token. It returns false if ctx ends before.
-func (e *Endpoints) awaitToken(ctx context.Context, secret string) bool {
+func (e *Control) awaitToken(ctx context.Context, secret string) bool {
 	for {
 		s, ws := e.cfg.State(), state.NewWatchSet()
 		ws.Add(s.AbandonCh())
@@ -330,7 +330,7 @@ func (c *callers) drop(secret string) {
 func (r *resolvedCaller) bytes() int { return 768 + 32*len(r.changed) }
 
 // Cached returns the number of tokens whose rights are kept, and the bytes that they take.
-func (e *Endpoints) Cached() (tokens, bytes int) {
+func (e *Control) Cached() (tokens, bytes int) {
 	e.callers.mu.RLock()
 	defer e.callers.mu.RUnlock()
 	return len(e.callers.known), e.callers.memory.Bytes

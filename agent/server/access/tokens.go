@@ -19,7 +19,7 @@ const minTokenTTL = time.Minute
 var errNoToken = fmt.Errorf("token %w", wire.ErrNoACLObject)
 
 // tokenSet creates a token, or replaces everything about one that may change.
-func (e *Endpoints) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
 	if t.Local && e.asksPrimary() {
 		return errNoLocalTokens
@@ -129,7 +129,7 @@ func updateToken(s *state.Store, t *wire.ACLToken) error {
 
 // writeToken writes a token, and sets reply to it. If the token has changed since the request was
 // checked, by a login or logout, it writes nothing and returns an error.
-func (e *Endpoints) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.ACLToken) error {
+func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.ACLToken) error {
 	for _, s := range t.ServiceIdentities {
 		if t.Local && len(s.Datacenters) > 0 {
 			return fmt.Errorf("Service identity %q cannot specify a list of datacenters on a local token", s.ServiceName)
@@ -152,7 +152,7 @@ func (e *Endpoints) writeToken(ctx context.Context, t *wire.ACLToken, reply *wir
 
 // tokenClone makes a token with the rights of another one. The request has the AccessorID of that one,
 // and a description unless it stays the same.
-func (e *Endpoints) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, old := s.ACLToken(nil, req.Object.AccessorID)
 	switch {
@@ -177,7 +177,7 @@ func (e *Endpoints) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire
 	return e.writeToken(ctx, &t, reply)
 }
 
-func (e *Endpoints) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], reply *wire.ACLDeleteReply) error {
+func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], reply *wire.ACLDeleteReply) error {
 	_, t := e.cfg.State().ACLToken(nil, req.ID)
 	switch {
 	case t == nil:
@@ -192,7 +192,7 @@ func (e *Endpoints) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[
 }
 
 // tokenRead needs no right for the token with a secret that the caller knows.
-func (e *Endpoints) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply) (uint64, error) {
+func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply) (uint64, error) {
 	reply.SourceDatacenter, reply.AgentACLDefaultPolicy = e.cfg.Datacenter, defaultPolicy(e.cfg.Settings.Default)
 	var idx uint64
 	var t *wire.ACLToken
@@ -253,7 +253,7 @@ func expand(s *state.Store, ws state.WatchSet, t *wire.ACLToken) (policies []*wi
 	return policies, roles
 }
 
-func (e *Endpoints) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLToken]) (idx uint64, err error) {
+func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLToken]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLTokens(ws, req)
 	reply.Uses = make(map[string]wire.ACLTokenUse, len(reply.Objects))
 	for _, t := range reply.Objects {

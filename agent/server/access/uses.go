@@ -32,7 +32,7 @@ const (
 )
 
 // FollowTokenUses tells the leader which tokens this server sees in use, until ctx ends.
-func (e *Endpoints) FollowTokenUses(ctx context.Context) error {
+func (e *Control) FollowTokenUses(ctx context.Context) error {
 	if !e.cfg.Settings.Enabled {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (e *Endpoints) FollowTokenUses(ctx context.Context) error {
 
 // LastTokenUses tells the leader what FollowTokenUses would tell it next. Call it before the server
 // stops. It returns soon, also if there is no leader.
-func (e *Endpoints) LastTokenUses(ctx context.Context) {
+func (e *Control) LastTokenUses(ctx context.Context) {
 	if addr, _ := e.cfg.Consensus.Leader(); addr == "" {
 		return
 	}
@@ -59,11 +59,11 @@ func (e *Endpoints) LastTokenUses(ctx context.Context) {
 	e.tellTokenUses(ctx)
 }
 
-func (e *Endpoints) tellTokenUses(ctx context.Context) {
+func (e *Control) tellTokenUses(ctx context.Context) {
 	used := dueUses(e.cfg.State(), e.callers.takeUsed(), time.Now())
 	for some := range slices.Chunk(used, maxUses) {
 		req := &wire.ACLTokensUsedRequest{TokenIDs: some, Datacenter: e.cfg.Datacenter}
-		if err := e.calls.Call(ctx, "ACL.TokensUsed", req, nil); err != nil {
+		if err := e.calls.Call(ctx, wire.MethodACLTokensUsed, req, nil); err != nil {
 			e.callers.keepUsed(some...)
 			e.log.Debug("could not record which tokens are in use, and tries again later", "error", err)
 		}
@@ -93,7 +93,7 @@ func dueUses(s *state.Store, accessors []string, now time.Time) []string {
 //
 // In another datacenter than the primary, the use of a global token is recorded only after the primary
 // has heard of it. Until then, the server that has seen the use tells it again.
-func (e *Endpoints) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest, _ *wire.Empty) error {
+func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest, _ *wire.Empty) error {
 	if !e.cfg.Settings.Enabled {
 		return nil
 	}
@@ -122,7 +122,7 @@ func (e *Endpoints) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedReque
 	return e.recordUses(ctx, now, global)
 }
 
-func (e *Endpoints) recordUses(ctx context.Context, now time.Time, accessors []string) error {
+func (e *Control) recordUses(ctx context.Context, now time.Time, accessors []string) error {
 	if len(accessors) == 0 {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (e *Endpoints) recordUses(ctx context.Context, now time.Time, accessors []s
 }
 
 // tellPrimary tells the primary datacenter that global tokens are in use here.
-func (e *Endpoints) tellPrimary(ctx context.Context, accessors []string) error {
+func (e *Control) tellPrimary(ctx context.Context, accessors []string) error {
 	dc := e.cfg.Settings.PrimaryDatacenter
 	if e.calls.RunsConsul(dc) {
 		return nil // it records no uses
@@ -138,11 +138,11 @@ func (e *Endpoints) tellPrimary(ctx context.Context, accessors []string) error {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	req := &wire.ACLTokensUsedRequest{TokenIDs: accessors, Datacenter: dc}
-	return call.Hop(e.cfg.Router.Call(ctx, "ACL.TokensUsed", req, &wire.Empty{}, rpc.CallOptions{Datacenter: wire.Fold(dc)}))
+	return call.Hop(e.cfg.Router.Call(ctx, wire.MethodACLTokensUsed, req, &wire.Empty{}, rpc.CallOptions{Datacenter: wire.Fold(dc)}))
 }
 
 // mayTellUses refuses what a server of another datacenter cannot have seen: the use of a local token.
-func (e *Endpoints) mayTellUses(peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
+func (e *Control) mayTellUses(peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return nil
 	}
@@ -162,7 +162,7 @@ func usesAt(now time.Time, accessors []string) *fsm.ACLTokenUsesRequest {
 }
 
 // beginUses records since when uses are known, if that is not recorded yet.
-func (e *Endpoints) beginUses(ctx context.Context) error {
+func (e *Control) beginUses(ctx context.Context) error {
 	if !e.cfg.State().ACLTokenLastUse("").IsZero() {
 		return nil
 	}
@@ -171,7 +171,7 @@ func (e *Endpoints) beginUses(ctx context.Context) error {
 }
 
 // endUses records that uses are not known from now on.
-func (e *Endpoints) endUses(ctx context.Context) {
+func (e *Control) endUses(ctx context.Context) {
 	for ctx.Err() == nil && !e.cfg.State().ACLTokenLastUse("").IsZero() && e.cfg.Consensus.IsLeader() {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err == nil {
 			return
@@ -182,7 +182,7 @@ func (e *Endpoints) endUses(ctx context.Context) {
 
 // tokenUse returns what is known about the use of a token. Only the primary datacenter hears of all uses
 // of a global token.
-func (e *Endpoints) tokenUse(s *state.Store, t *wire.ACLToken) wire.ACLTokenUse {
+func (e *Control) tokenUse(s *state.Store, t *wire.ACLToken) wire.ACLTokenUse {
 	u := wire.ACLTokenUse{LastUsed: s.ACLTokenLastUse(t.AccessorID)}
 	if e.Secondary() && !t.Local {
 		return u

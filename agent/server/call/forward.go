@@ -29,7 +29,7 @@ func (ms *Methods) Forward(ctx context.Context, method, dc string, args, reply a
 		return true, ErrSecondHop
 	}
 	dc = wire.Fold(dc)
-	err := ms.cfg.Abroad(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
+	err := ms.cfg.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
 	if !errors.Is(err, wire.ErrNoPath) { // callers may ask for any name
 		metrics.IncrCounterWithLabels([]string{"rpc", "cross-dc"}, 1, []metrics.Label{{Name: "datacenter", Value: dc}})
 	}
@@ -104,7 +104,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 		}
 		return true, wire.ErrNoLeader
 	}
-	if wire.OnlyLictors(c.Method) && ms.isConsuls(id) {
+	if wire.Methods[c.Method].Program >= wire.LictorMethod && ms.isConsuls(id) {
 		if c.Read != nil {
 			return false, here(ctx) // this server has the same state
 		}

@@ -70,15 +70,13 @@ type Config struct {
 	ListKeys bool
 	// Report gets all decisions in report mode. It may be nil.
 	Report *acl.Report
-	// Abroad calls a method of another datacenter for a user. It removes secrets that must stay here.
-	Abroad func(ctx context.Context, method string, args, reply any, o rpc.CallOptions) error
+	// CallRemote calls a method of another datacenter for a user. It removes secrets that must stay here.
+	CallRemote func(ctx context.Context, method string, args, reply any, o rpc.CallOptions) error
 	// Refuse returns an error if there is no room on disk for a write.
 	Refuse func(msg any) error
 
 	DefaultQueryTime time.Duration // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration // max_query_time; the default is 600s
-	// Metrics has the names of the metrics for how long a method takes on the server that runs it.
-	Metrics map[string][]string
 }
 
 // Methods has the RPC methods of one server. It is safe for concurrent use after the last call of Add.

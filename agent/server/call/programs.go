@@ -18,7 +18,7 @@ import (
 
 // AfterTakeover returns an error if a method has to wait for the end of the takeover.
 func (ms *Methods) AfterTakeover(method string) error {
-	if wire.OwnChange(method) && ms.cfg.State().MayGoBack() {
+	if wire.Methods[method].Program == wire.LictorChange && ms.cfg.State().MayGoBack() {
 		return wire.ErrMayGoBack
 	}
 	return nil
@@ -28,7 +28,7 @@ func (ms *Methods) AfterTakeover(method string) error {
 // feature, the error says what the feature waits for. list returns the members of the datacenter.
 func ExplainUnknown(method string, err error, list func() []serf.Member) error {
 	unknown := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
-	if unknown && wire.OwnFeature(method) && members.HaveConsul(list()) {
+	if unknown && wire.Methods[method].Program >= wire.LictorFeature && members.HaveConsul(list()) {
 		return fmt.Errorf("%w: %w", wire.ErrMayGoBack, err)
 	}
 	return err
@@ -69,7 +69,7 @@ func (ms *Methods) askAgain(handle rpc.Handler) rpc.Handler {
 
 // betweenPrograms returns a handler for calls that may come from agents of Consul.
 func (ms *Methods) betweenPrograms(method string, handle rpc.Handler) rpc.Handler {
-	if method == "ACL.PolicyResolve" || method == "ACL.RoleResolve" {
+	if method == wire.MethodACLPolicyResolve || method == wire.MethodACLRoleResolve {
 		return ms.askAgain(handle)
 	}
 	return handle

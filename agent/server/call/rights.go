@@ -183,7 +183,7 @@ func tokenOf(req any) string {
 
 // WithRights returns a function that applies a right before and after run. It also measures run.
 func WithRights[Req, Reply any](ms *Methods, name string, r Right, run func(ctx context.Context, req *Req, reply *Reply) error) func(context.Context, *Req, *Reply) error {
-	if key := ms.cfg.Metrics[name]; key != nil {
+	if key := wire.Methods[name].Metric; key != nil {
 		untimed := run
 		run = func(ctx context.Context, req *Req, reply *Reply) error {
 			defer metrics.MeasureSince(key, time.Now())

@@ -27,22 +27,22 @@ import (
 
 // This file creates and changes network areas. Package areas runs their gossip on every server.
 
-func (e *Endpoints) areaMethods() []call.Method {
+func (e *admin) areaMethods() []call.Method {
 	return []call.Method{
-		call.Permitted[wire.AreaRequest, string](call.Routed(e.calls, "Operator.AreaApply", call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea), e.mayChangeArea),
-		call.Read(e.calls, "Operator.AreaList", call.To(acl.Operator, acl.Read), nil, func(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedAreas) (idx uint64, err error) {
+		call.Permitted[wire.AreaRequest, string](call.Routed(e.calls, wire.MethodOperatorAreaApply, call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea), e.mayChangeArea),
+		call.Read(e.calls, wire.MethodOperatorAreaList, call.To(acl.Operator, acl.Read), nil, func(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedAreas) (idx uint64, err error) {
 			idx, reply.Areas = s.Areas(ws)
 			return idx, nil
 		}),
-		call.Routed(e.calls, "Operator.AreaMembers", call.To(acl.Operator, acl.Read), nil, e.areaMembers),
-		call.Routed(e.calls, "Operator.AreaJoin", call.To(acl.Operator, acl.Write), e.checkAreaJoin, e.joinArea),
-		call.Unary(e.calls, "Operator.AreaTryTLS", call.Free, e.tryAreaTLS), // only for servers
+		call.Routed(e.calls, wire.MethodOperatorAreaMembers, call.To(acl.Operator, acl.Read), nil, e.areaMembers),
+		call.Routed(e.calls, wire.MethodOperatorAreaJoin, call.To(acl.Operator, acl.Write), e.checkAreaJoin, e.joinArea),
+		call.Unary(e.calls, wire.MethodOperatorAreaTryTLS, call.Free, e.tryAreaTLS), // only for servers
 	}
 }
 
 // mayChangeArea returns an error if the peer may not delete an area, or turn off its TLS. Without access control, the
 // certificate of one client agent would otherwise be enough to cut off other datacenters.
-func (e *Endpoints) mayChangeArea(peer rpc.Peer, req *wire.AreaRequest) error {
+func (e *admin) mayChangeArea(peer rpc.Peer, req *wire.AreaRequest) error {
 	old := e.areaByID(req.Area.ID)
 	lowers := req.Op == wire.AreaDelete || req.Op == wire.AreaUpdate && !req.Area.UseTLS && old != nil && old.UseTLS
 	if !lowers || !e.calls.Here(req.Datacenter) || e.cfg.Access.Enabled() || peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 {
@@ -54,7 +54,7 @@ func (e *Endpoints) mayChangeArea(peer rpc.Peer, req *wire.AreaRequest) error {
 // maxJoinAddrs limits the addresses of an area.
 const maxJoinAddrs = 64
 
-func (e *Endpoints) checkArea(req *wire.AreaRequest) error {
+func (e *admin) checkArea(req *wire.AreaRequest) error {
 	a := &req.Area
 	a.PeerDatacenter = wire.Fold(a.PeerDatacenter)
 	switch {
@@ -80,7 +80,7 @@ func badArea(format string, args ...any) error {
 
 // checkJoinAddrs returns an error if an address cannot be that of a server in the other datacenter: a host, with or
 // without a port.
-func (e *Endpoints) checkJoinAddrs(list []string) error {
+func (e *admin) checkJoinAddrs(list []string) error {
 	if len(list) > maxJoinAddrs {
 		return badArea("%d addresses to join are too many: those of a few servers are enough", len(list))
 	}
@@ -101,14 +101,14 @@ func (e *Endpoints) checkJoinAddrs(list []string) error {
 	return nil
 }
 
-func (e *Endpoints) checkAreaJoin(req *wire.AreaSpecificRequest) error {
+func (e *admin) checkAreaJoin(req *wire.AreaSpecificRequest) error {
 	if len(req.Addresses) == 0 {
 		return badArea("no addresses to join: name one or more servers of the other datacenter")
 	}
 	return e.checkJoinAddrs(req.Addresses)
 }
 
-func (e *Endpoints) applyArea(ctx context.Context, in *wire.AreaRequest, id *string) error {
+func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string) error {
 	req := *in
 	_, all := e.cfg.State().Areas(nil)
 	same := slices.IndexFunc(all, func(a *wire.Area) bool { return a.PeerDatacenter == req.Area.PeerDatacenter })
@@ -148,7 +148,7 @@ func (e *Endpoints) applyArea(ctx context.Context, in *wire.AreaRequest, id *str
 }
 
 // areaByID returns an area, or nil if there is none with this ID.
-func (e *Endpoints) areaByID(id string) *wire.Area {
+func (e *admin) areaByID(id string) *wire.Area {
 	_, list := e.cfg.State().Areas(nil)
 	if i := slices.IndexFunc(list, func(a *wire.Area) bool { return a.ID == id }); i >= 0 {
 		return list[i]
@@ -158,7 +158,7 @@ func (e *Endpoints) areaByID(id string) *wire.Area {
 
 // readyForAreaTLS returns an error if a server of this datacenter could not use TLS in an area. Its gossip would fail
 // then, and the others would see it as failed. area is nil if it does not exist yet.
-func (e *Endpoints) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
+func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 	var without []string
 	own, servers := e.cfg.TLS.RPC(), members.Servers(e.cfg.Members())
 	for _, m := range servers {
@@ -184,7 +184,7 @@ func (e *Endpoints) readyForAreaTLS(ctx context.Context, area *wire.Area) error 
 			if m.ID == e.cfg.NodeID {
 				failed[i] = e.tryAreaTLS(ctx, req, &wire.Empty{})
 			} else {
-				failed[i] = e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, m.RPCAddr.String(), "Operator.AreaTryTLS", req, nil)
+				failed[i] = e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, m.RPCAddr.String(), wire.MethodOperatorAreaTryTLS, req, nil)
 			}
 			if failed[i] != nil {
 				failed[i] = fmt.Errorf("from %s: %w", m.Name, failed[i])
@@ -199,7 +199,7 @@ func (e *Endpoints) readyForAreaTLS(ctx context.Context, area *wire.Area) error 
 }
 
 // tryAreaTLS tries TLS from this server to all others in an area.
-func (e *Endpoints) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _ *wire.Empty) error {
+func (e *admin) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _ *wire.Empty) error {
 	l, err := e.link(ctx, req.ID)
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func (e *Endpoints) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificReques
 const areaWait = 5 * time.Second
 
 // link returns this server's side of an area.
-func (e *Endpoints) link(ctx context.Context, id string) (*areas.Link, error) {
+func (e *admin) link(ctx context.Context, id string) (*areas.Link, error) {
 	ctx, cancel := context.WithTimeout(ctx, areaWait)
 	defer cancel()
 	for exists := false; ; {
@@ -222,7 +222,7 @@ func (e *Endpoints) link(ctx context.Context, id string) (*areas.Link, error) {
 		}
 		if !exists { // this server may be behind the leader
 			var all wire.IndexedAreas
-			if err := e.calls.Call(call.ByServer(ctx), "Operator.AreaList", &wire.DCSpecificRequest{}, &all); err != nil {
+			if err := e.calls.Call(call.ByServer(ctx), wire.MethodOperatorAreaList, &wire.DCSpecificRequest{}, &all); err != nil {
 				return nil, err
 			}
 			if exists = slices.ContainsFunc(all.Areas, func(a *wire.Area) bool { return a.ID == id }); !exists {
@@ -237,7 +237,7 @@ func (e *Endpoints) link(ctx context.Context, id string) (*areas.Link, error) {
 	}
 }
 
-func (e *Endpoints) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaMembersReply) error {
+func (e *admin) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaMembersReply) error {
 	l, err := e.link(ctx, req.ID)
 	if err != nil {
 		return err
@@ -260,7 +260,7 @@ func (e *Endpoints) areaMembers(ctx context.Context, req *wire.AreaSpecificReque
 	return nil
 }
 
-func (e *Endpoints) joinArea(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaJoinReply) error {
+func (e *admin) joinArea(ctx context.Context, req *wire.AreaSpecificRequest, reply *wire.AreaJoinReply) error {
 	l, err := e.link(ctx, req.ID)
 	if err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// Config configures Endpoints. All fields are required, except Areas.
+// Config configures admin. All fields are required, except Areas.
 type Config struct {
 	Datacenter string
 	Node       string // the name of this agent
@@ -34,7 +34,7 @@ type Config struct {
 	Consensus call.Consensus
 	Operator  Operator
 	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Endpoints
+	Access    *access.Control
 	// Datacenters returns the names of all datacenters that this server can reach.
 	Datacenters func() []string
 
@@ -44,16 +44,16 @@ type Config struct {
 	Info func() wire.NodeStatus
 }
 
-// Endpoints has the methods. It is safe for concurrent use.
-type Endpoints struct {
+// admin has the methods. It is safe for concurrent use.
+type admin struct {
 	cfg   Config
 	log   hclog.Logger
 	calls *call.Methods
 }
 
 // New returns the endpoints, and adds their methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Endpoints {
-	e := &Endpoints{cfg: cfg, log: cfg.Log, calls: calls}
+func New(cfg Config, calls *call.Methods) *admin {
+	e := &admin{cfg: cfg, log: cfg.Log, calls: calls}
 	for _, kind := range [][]call.Method{e.statusMethods(), e.internalMethods(), e.operatorMethods(), e.areaMethods()} {
 		calls.Add(kind...)
 	}

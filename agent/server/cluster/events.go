@@ -11,15 +11,15 @@ import (
 )
 
 // internalMethods returns methods that agents need for their own work.
-func (e *Endpoints) internalMethods() []call.Method {
+func (e *admin) internalMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "Internal.AgentInfo", call.Free, nil, e.agentInfo), // every member learns it from gossip
-		call.Routed(e.calls, "Internal.EventFire", call.Needs(mayFireEvent), nil, e.eventFire),
-		call.Raw("Agent.Monitor", call.Own, e.monitor).Streaming(),
+		call.Routed(e.calls, wire.MethodInternalAgentInfo, call.Free, nil, e.agentInfo), // every member learns it from gossip
+		call.Routed(e.calls, wire.MethodInternalEventFire, call.Needs(mayFireEvent), nil, e.eventFire),
+		call.Raw(wire.MethodAgentMonitor, call.Own, e.monitor).Streaming(),
 	}
 }
 
-func (e *Endpoints) agentInfo(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.NodeStatus) error {
+func (e *admin) agentInfo(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.NodeStatus) error {
 	*reply = e.cfg.Info()
 	return nil
 }
@@ -34,11 +34,11 @@ func mayFireEvent(a *call.Asker, req *wire.EventFireRequest) error {
 
 // eventFire sends a user event through the LAN pool. If the event is too large, the error
 // names the limit.
-func (e *Endpoints) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire.EventFireResponse) error {
+func (e *admin) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire.EventFireResponse) error {
 	return e.cfg.LAN.UserEvent(EventPrefix+req.Name, req.Payload, false)
 }
 
-func (e *Endpoints) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *string) error {
+func (e *admin) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *string) error {
 	*reply, _ = e.cfg.Consensus.Leader()
 	return nil
 }
@@ -47,7 +47,7 @@ func (e *Endpoints) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *
 // whether the reader is still there.
 const monitorIdle = 30 * time.Second
 
-func (e *Endpoints) monitor(ctx context.Context, c *rpc.Call) error {
+func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
 	var req wire.MonitorRequest
 	if err := c.Decode(&req); err != nil {
 		return err

@@ -32,34 +32,34 @@ type Operator interface {
 	AutopilotState(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.AutopilotState) error
 }
 
-func (e *Endpoints) statusMethods() []call.Method {
+func (e *admin) statusMethods() []call.Method {
 	return []call.Method{
-		call.Unary(e.calls, "Status.Ping", call.Free, func(context.Context, *wire.Empty, *wire.Empty) error { return nil }),
-		call.Raw("Status.CallerAddress", call.Free, func(_ context.Context, c *rpc.Call) error { return c.Reply(c.Peer.IP().Unmap().String()) }),
-		call.Routed(e.calls, "Status.Leader", call.Free, nil, e.leader),
-		call.Routed(e.calls, "Status.Peers", call.Free, nil, operator(e, Operator.Peers)),
-		call.Unary(e.calls, "Status.RaftStats", call.Free, operator(e, Operator.RaftStats)), // only for servers
+		call.Unary(e.calls, wire.MethodStatusPing, call.Free, func(context.Context, *wire.Empty, *wire.Empty) error { return nil }),
+		call.Raw(wire.MethodStatusCallerAddress, call.Free, func(_ context.Context, c *rpc.Call) error { return c.Reply(c.Peer.IP().Unmap().String()) }),
+		call.Routed(e.calls, wire.MethodStatusLeader, call.Free, nil, e.leader),
+		call.Routed(e.calls, wire.MethodStatusPeers, call.Free, nil, operator(e, Operator.Peers)),
+		call.Unary(e.calls, wire.MethodStatusRaftStats, call.Free, operator(e, Operator.RaftStats)), // only for servers
 	}
 }
 
-func (e *Endpoints) operatorMethods() []call.Method {
+func (e *admin) operatorMethods() []call.Method {
 	return []call.Method{
-		call.ReadOnce(e.calls, "Operator.RaftGetConfiguration", call.To(acl.Operator, acl.Read), e.mayListServers, operator(e, Operator.RaftGetConfiguration)),
-		call.ReadOnce(e.calls, "Operator.AutopilotGetConfiguration", call.To(acl.Operator, acl.Read), e.calls.MayAnswer, operator(e, Operator.AutopilotGetConfiguration)),
-		call.Routed(e.calls, "Operator.ServerHealth", call.To(acl.Operator, acl.Read), nil, operator(e, Operator.ServerHealth)),
-		call.Routed(e.calls, "Operator.AutopilotState", call.To(acl.Operator, acl.Read), nil, operator(e, Operator.AutopilotState)),
-		e.removePeerMethod("Operator.RaftRemovePeerByAddress", Operator.RaftRemovePeerByAddress),
-		e.removePeerMethod("Operator.RaftRemovePeerByID", Operator.RaftRemovePeerByID),
-		call.Routed(e.calls, "Operator.ForceLeave", call.Needs(e.mayForceLeave), nil, operator(e, Operator.ForceLeave)),
-		call.Routed(e.calls, "Operator.TransferLeader", call.To(acl.Operator, acl.Write), nil, operator(e, Operator.TransferLeader)),
-		call.Routed(e.calls, "Operator.AutopilotSetConfiguration", call.To(acl.Operator, acl.Write), nil, operator(e, Operator.AutopilotSetConfiguration)),
+		call.ReadOnce(e.calls, wire.MethodOperatorRaftGetConfiguration, call.To(acl.Operator, acl.Read), e.mayListServers, operator(e, Operator.RaftGetConfiguration)),
+		call.ReadOnce(e.calls, wire.MethodOperatorAutopilotGetConfiguration, call.To(acl.Operator, acl.Read), e.calls.MayAnswer, operator(e, Operator.AutopilotGetConfiguration)),
+		call.Routed(e.calls, wire.MethodOperatorServerHealth, call.To(acl.Operator, acl.Read), nil, operator(e, Operator.ServerHealth)),
+		call.Routed(e.calls, wire.MethodOperatorAutopilotState, call.To(acl.Operator, acl.Read), nil, operator(e, Operator.AutopilotState)),
+		e.removePeerMethod(wire.MethodOperatorRaftRemovePeerByAddress, Operator.RaftRemovePeerByAddress),
+		e.removePeerMethod(wire.MethodOperatorRaftRemovePeerByID, Operator.RaftRemovePeerByID),
+		call.Routed(e.calls, wire.MethodOperatorForceLeave, call.Needs(e.mayForceLeave), nil, operator(e, Operator.ForceLeave)),
+		call.Routed(e.calls, wire.MethodOperatorTransferLeader, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.TransferLeader)),
+		call.Routed(e.calls, wire.MethodOperatorAutopilotSetConfiguration, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.AutopilotSetConfiguration)),
 		e.usageMethod(),
 	}
 }
 
 // mayForceLeave lets operators remove the nodes of agents. A node that somebody has registered by hand also needs the
 // right that its deregistration needs.
-func (e *Endpoints) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) error {
+func (e *admin) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) error {
 	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
 		return err
 	}
@@ -72,13 +72,13 @@ func (e *Endpoints) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) er
 
 // mayListServers is like call.Methods.MayAnswer. But the Raft configuration is in the log and not in the state, and
 // operators need it most while there is no leader.
-func (e *Endpoints) mayListServers(o *wire.QueryOptions) bool {
+func (e *admin) mayListServers(o *wire.QueryOptions) bool {
 	addr, _ := e.cfg.Consensus.Leader()
 	return e.calls.MayAnswer(o) || o.AllowStale && !o.RequireConsistent && addr == ""
 }
 
 // operator returns a handler that calls a method of e.cfg.Operator.
-func operator[Req, Reply any](e *Endpoints, m func(Operator, context.Context, *Req, *Reply) error) func(context.Context, *Req, *Reply) error {
+func operator[Req, Reply any](e *admin, m func(Operator, context.Context, *Req, *Reply) error) func(context.Context, *Req, *Reply) error {
 	return func(ctx context.Context, req *Req, reply *Reply) error { return m(e.cfg.Operator, ctx, req, reply) }
 }
 
@@ -86,7 +86,7 @@ func operator[Req, Reply any](e *Endpoints, m func(Operator, context.Context, *R
 // agent, an operator can remove a server that no longer answers. Only a server of this
 // datacenter can remove one that still answers. Otherwise the certificate of a single
 // client would be enough to destroy the cluster.
-func (e *Endpoints) removePeerMethod(name string, run func(Operator, context.Context, *wire.RaftRemovePeerRequest, *wire.Empty) error) call.Method {
+func (e *admin) removePeerMethod(name string, run func(Operator, context.Context, *wire.RaftRemovePeerRequest, *wire.Empty) error) call.Method {
 	m := call.Routed(e.calls, name, call.To(acl.Operator, acl.Write), nil, operator(e, run))
 	remove := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
@@ -108,7 +108,7 @@ func (e *Endpoints) removePeerMethod(name string, run func(Operator, context.Con
 const answerTimeout = 2 * time.Second
 
 // mayRemovePeer returns an error if the server that req names still answers.
-func (e *Endpoints) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerRequest) error {
+func (e *admin) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerRequest) error {
 	var conf wire.RaftConfiguration
 	if err := e.cfg.Operator.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &conf); err != nil {
 		return err
@@ -119,7 +119,7 @@ func (e *Endpoints) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerR
 		}
 		ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 		defer cancel()
-		if s.ID == e.cfg.NodeID || e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, s.Address, "Status.RaftStats", &wire.Empty{}, &wire.RaftStats{}) == nil {
+		if s.ID == e.cfg.NodeID || e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, s.Address, wire.MethodStatusRaftStats, &wire.Empty{}, &wire.RaftStats{}) == nil {
 			return fmt.Errorf("server %s (%s) still answers, so no client agent and no other datacenter can take it out of the cluster: "+
 				"have it leave with lictor leave, or run this command on a server", s.Node, s.Address)
 		}
@@ -129,8 +129,8 @@ func (e *Endpoints) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerR
 
 // usageMethod returns a method that counts the nodes and services of one datacenter, or of
 // each datacenter if the request is global. It never blocks.
-func (e *Endpoints) usageMethod() call.Method {
-	one := call.Read(e.calls, "Operator.Usage", call.To(acl.Operator, acl.Read), nil, func(s *state.Store, _ state.WatchSet, _ *wire.UsageRequest, reply *wire.UsageResponse) (uint64, error) {
+func (e *admin) usageMethod() call.Method {
+	one := call.Read(e.calls, wire.MethodOperatorUsage, call.To(acl.Operator, acl.Read), nil, func(s *state.Store, _ state.WatchSet, _ *wire.UsageRequest, reply *wire.UsageResponse) (uint64, error) {
 		idx, usage, err := s.Usage()
 		reply.Usage = map[string]wire.ServiceUsage{e.cfg.Datacenter: usage}
 		return idx, err

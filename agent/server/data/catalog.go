@@ -21,18 +21,18 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
-func (e *Endpoints) catalogMethods() []call.Method {
+func (e *API) catalogMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "Catalog.Register", call.Own, checkRegister, e.register).WithBody(rpc.AnyBody),
-		call.Routed(e.calls, "Catalog.Deregister", call.Own, checkDeregister, e.deregister),
-		call.Unary(e.calls, "Catalog.ListDatacenters", call.Free, e.listDatacenters),
-		call.Read(e.calls, "Catalog.ListNodes", call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodes), nil, e.listNodes),
-		call.ReadAs(e.calls, "Catalog.ListServices", call.Own, nil, e.listServices), // a filter in the request is for instances, which the reply does not have
-		call.Read(e.calls, "Catalog.ServiceList", call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), hideServiceList), nil, e.serviceList),
-		call.Read(e.calls, "Catalog.ServiceNodes", call.ShowsIf(seesInstancesOf, hideServiceNodes), serviceNamedOrAddressed, e.serviceNodes),
-		call.Read(e.calls, "Catalog.AddressOwners", call.Shows(hideOwners), nil, e.addressOwners),
-		call.ReadAs(e.calls, "Catalog.NodeServices", call.Own, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
-		call.ReadAs(e.calls, "Catalog.NodeServiceList", call.Own, nodeNamed, e.nodeServiceList),
+		call.Routed(e.calls, wire.MethodCatalogRegister, call.Own, checkRegister, e.register).WithBody(rpc.AnyBody),
+		call.Routed(e.calls, wire.MethodCatalogDeregister, call.Own, checkDeregister, e.deregister),
+		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
+		call.Read(e.calls, wire.MethodCatalogListNodes, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodes), nil, e.listNodes),
+		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.Own, nil, e.listServices), // a filter in the request is for instances, which the reply does not have
+		call.Read(e.calls, wire.MethodCatalogServiceList, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), hideServiceList), nil, e.serviceList),
+		call.Read(e.calls, wire.MethodCatalogServiceNodes, call.ShowsIf(seesInstancesOf, hideServiceNodes), serviceNamedOrAddressed, e.serviceNodes),
+		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.Own, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.Own, nodeNamed, e.nodeServiceList),
 	}
 }
 
@@ -154,7 +154,7 @@ func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 	return &out
 }
 
-func (e *Endpoints) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Empty) error {
+func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Empty) error {
 	a, release, err := e.decide(ctx, in)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func checkDeregister(req *wire.DeregisterRequest) error {
 	return nil
 }
 
-func (e *Endpoints) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
+func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
 	a, release, err := e.decide(ctx, req)
 	if err != nil {
 		return err
@@ -196,13 +196,13 @@ func (e *Endpoints) deregister(ctx context.Context, req *wire.DeregisterRequest,
 	return err
 }
 
-func (e *Endpoints) listNodes(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodes) (uint64, error) {
+func (e *API) listNodes(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodes) (uint64, error) {
 	idx, nodes, err := s.Nodes(ws, req.NodeMetaFilters)
 	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
 	return idx, err
 }
 
-func (e *Endpoints) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
+func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
 	if !a.SeesSome(acl.Service, acl.Node) {
 		reply.Services, reply.SeesNothing = map[string][]string{}, true
 		return 0, nil
@@ -221,7 +221,7 @@ func (e *Endpoints) listServices(a *call.Asker, s *state.Store, ws state.WatchSe
 
 // filteredServices lists the services whose instances match the filter of the request, with
 // the tags of these instances.
-func (e *Endpoints) filteredServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
+func (e *API) filteredServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
 	idx, all, err := instances(s, ws, req.NodeMetaFilters)
 	if err == nil {
 		seen := wire.IndexedServiceNodes{ServiceNodes: all}
@@ -240,7 +240,7 @@ func (e *Endpoints) filteredServices(a *call.Asker, s *state.Store, ws state.Wat
 	return idx, nil
 }
 
-func (e *Endpoints) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServiceList) (uint64, error) {
+func (e *API) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServiceList) (uint64, error) {
 	idx, services, err := s.Services(ws, req.NodeMetaFilters)
 	reply.Services = make([]wire.ServiceName, 0, len(services))
 	for name := range services {
@@ -250,7 +250,7 @@ func (e *Endpoints) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCS
 	return idx, err
 }
 
-func (e *Endpoints) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes) (uint64, error) {
+func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes) (uint64, error) {
 	var idx uint64
 	var nodes []*wire.ServiceNode
 	var err error
@@ -270,7 +270,7 @@ func (e *Endpoints) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.Se
 
 // addressOwners finds the node or the services that have an address. Agents need it to
 // answer reverse DNS queries.
-func (e *Endpoints) addressOwners(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.AddressOwners) (idx uint64, err error) {
+func (e *API) addressOwners(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.AddressOwners) (idx uint64, err error) {
 	addr, err := netip.ParseAddr(req.ServiceAddress)
 	if err != nil {
 		return 0, errNotAnAddress
@@ -338,7 +338,7 @@ func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (ui
 	return idx, &wire.NodeServices{Node: node}, err
 }
 
-func (e *Endpoints) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
+func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
 	name := nodeName(a, s, ws, req.Node)
 	if reply.SeesNothing = !a.May(acl.Node, name, acl.Read); reply.SeesNothing {
 		name = "" // no node has this name
@@ -362,7 +362,7 @@ func (e *Endpoints) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSe
 	return idx, call.FilterReply(reply, req.Filter)
 }
 
-func (e *Endpoints) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {
+func (e *API) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {
 	var found wire.IndexedNodeServices
 	idx, err := e.nodeServices(a, s, ws, req, &found)
 	reply.QueryMeta = found.QueryMeta

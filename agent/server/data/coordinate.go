@@ -18,12 +18,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) coordinateMethods() []call.Method {
+func (e *API) coordinateMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "Coordinate.Update", call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
-		call.Unary(e.calls, "Coordinate.ListDatacenters", call.Free, e.listDatacenterCoordinates),
-		call.Read(e.calls, "Coordinate.ListNodes", call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideCoordinates), nil, e.coordinates),
-		call.Read(e.calls, "Coordinate.Node", call.Needs(mayReadNode), nodeNamed, e.nodeCoordinates),
+		call.Routed(e.calls, wire.MethodCoordinateUpdate, call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
+		call.Unary(e.calls, wire.MethodCoordinateListDatacenters, call.Free, e.listDatacenterCoordinates),
+		call.Read(e.calls, wire.MethodCoordinateListNodes, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideCoordinates), nil, e.coordinates),
+		call.Read(e.calls, wire.MethodCoordinateNode, call.Needs(mayReadNode), nodeNamed, e.nodeCoordinates),
 	}
 }
 
@@ -52,17 +52,17 @@ func checkCoordinate(req *wire.CoordinateUpdateRequest) error {
 }
 
 // updateCoordinate adds a coordinate to the leader's next batch.
-func (e *Endpoints) updateCoordinate(_ context.Context, req *wire.CoordinateUpdateRequest, _ *wire.Empty) error {
+func (e *API) updateCoordinate(_ context.Context, req *wire.CoordinateUpdateRequest, _ *wire.Empty) error {
 	return e.cfg.Duties.UpdateCoordinate(req)
 }
 
-func (e *Endpoints) coordinates(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
+func (e *API) coordinates(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
 	idx, all, err := s.Coordinates(ws)
 	reply.Coordinates = list(all)
 	return idx, err
 }
 
-func (e *Endpoints) nodeCoordinates(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
+func (e *API) nodeCoordinates(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
 	idx, all, err := s.NodeCoordinates(ws, req.Node)
 	reply.Coordinates = list(all)
 	if err != nil || len(all) == 0 {
@@ -73,7 +73,7 @@ func (e *Endpoints) nodeCoordinates(s *state.Store, ws state.WatchSet, req *wire
 
 // listDatacenterCoordinates lists the coordinates of the servers in the WAN pool and in network areas. A
 // datacenter is listed once for each of these pools that has its servers.
-func (e *Endpoints) listDatacenterCoordinates(_ context.Context, _ *wire.Empty, reply *[]wire.DatacenterMap) error {
+func (e *API) listDatacenterCoordinates(_ context.Context, _ *wire.Empty, reply *[]wire.DatacenterMap) error {
 	*reply = []wire.DatacenterMap{}
 	listed := map[string]bool{}
 	for _, p := range e.cfg.Remote() {
@@ -105,20 +105,20 @@ func (p Pool) coordinates() map[string][]*wire.Coordinate {
 }
 
 // Datacenters returns the names of all known datacenters, including this one.
-func (e *Endpoints) Datacenters() []string {
+func (e *API) Datacenters() []string {
 	dcs := append(e.cfg.Router.Datacenters(), e.cfg.Datacenter)
 	slices.Sort(dcs)
 	return slices.Compact(dcs)
 }
 
-func (e *Endpoints) listDatacenters(_ context.Context, _ *wire.DatacentersRequest, reply *[]string) error {
+func (e *API) listDatacenters(_ context.Context, _ *wire.DatacentersRequest, reply *[]string) error {
 	*reply = e.nearestDatacenters()
 	return nil
 }
 
 // nearestDatacenters returns the names of all known datacenters. This server's own comes
 // first, then the nearest one.
-func (e *Endpoints) nearestDatacenters() []string {
+func (e *API) nearestDatacenters() []string {
 	dcs := e.Datacenters()
 	nearest := map[string]float64{}
 	for _, p := range e.cfg.Remote() {

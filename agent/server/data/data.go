@@ -39,14 +39,14 @@ type Pool struct {
 // WANArea is the ID under which the WAN pool is listed with the network areas.
 const WANArea = "wan"
 
-// Config configures Endpoints. All fields are required, except those that have a default.
+// Config configures API. All fields are required, except those that have a default.
 type Config struct {
 	Datacenter string
 	Router     *rpc.Router
 	Consensus  call.Consensus
 	State      func() *state.Store // returns the current store; a restore replaces it
 	Duties     Duties
-	Access     *access.Endpoints
+	Access     *access.Control
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []Pool
 	Log    hclog.Logger
@@ -63,8 +63,8 @@ type Config struct {
 	BackupTrouble func() *wire.BackupTrouble
 }
 
-// Endpoints has the methods. It is safe for concurrent use.
-type Endpoints struct {
+// API has the methods. It is safe for concurrent use.
+type API struct {
 	cfg     Config
 	log     hclog.Logger
 	calls   *call.Methods
@@ -73,11 +73,11 @@ type Endpoints struct {
 }
 
 // New returns the endpoints, and adds their methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Endpoints {
+func New(cfg Config, calls *call.Methods) *API {
 	cfg.SessionTTLMin = cmp.Or(cfg.SessionTTLMin, sessionTTLMin)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
-	e := &Endpoints{cfg: cfg, log: cfg.Log, calls: calls, claims: newClaims()}
+	e := &API{cfg: cfg, log: cfg.Log, calls: calls, claims: newClaims()}
 	for _, kind := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(), e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
 	} {

@@ -8,34 +8,34 @@ import (
 )
 
 // dumpMethods returns the methods with which the web pages and programs read much of the catalog at once.
-func (e *Endpoints) dumpMethods() []call.Method {
+func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, "Internal.NodeInfo", call.ShowsIf(seesNode, hideNodeInfo), nodeNamed, e.nodeInfo),
-		call.Read(e.calls, "Internal.NodeDump", call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodeInfo), nil, e.nodeDump),
-		call.Read(e.calls, "Internal.ServiceDump", call.ShowsIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), hideInstances), nil, e.serviceDump),
-		call.Read(e.calls, "Internal.CatalogOverview", call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
+		call.Read(e.calls, wire.MethodInternalNodeInfo, call.ShowsIf(seesNode, hideNodeInfo), nodeNamed, e.nodeInfo),
+		call.Read(e.calls, wire.MethodInternalNodeDump, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodeInfo), nil, e.nodeDump),
+		call.Read(e.calls, wire.MethodInternalServiceDump, call.ShowsIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), hideInstances), nil, e.serviceDump),
+		call.Read(e.calls, wire.MethodInternalCatalogOverview, call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
 	}
 }
 
-func (e *Endpoints) nodeInfo(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
+func (e *API) nodeInfo(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
 	idx, dump, err := s.NodeInfo(ws, req.Node)
 	reply.Dump = list(dump)
 	return idx, err
 }
 
-func (e *Endpoints) nodeDump(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
+func (e *API) nodeDump(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
 	idx, dump, err := s.NodeDump(ws)
 	reply.Dump = list(dump)
 	return idx, err
 }
 
-func (e *Endpoints) serviceDump(s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
+func (e *API) serviceDump(s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
 	idx, nodes, err := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
 	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
 	return idx, err
 }
 
-func (e *Endpoints) catalogOverview(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.CatalogOverview) (uint64, error) {
+func (e *API) catalogOverview(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.CatalogOverview) (uint64, error) {
 	idx, o, err := s.Overview(ws)
 	if err != nil {
 		return 0, err

@@ -63,7 +63,7 @@ func (e *encodedAnswers) drop(key string) {
 }
 
 // CachedAnswers returns the number of encoded answers that are kept, and their size in bytes.
-func (e *Endpoints) CachedAnswers() (n, bytes int) {
+func (e *API) CachedAnswers() (n, bytes int) {
 	e.encoded.mu.Lock()
 	defer e.encoded.mu.Unlock()
 	return len(e.encoded.entries), e.encoded.bytes

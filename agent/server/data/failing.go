@@ -13,7 +13,7 @@ import (
 // costs grows with the number of checks that fail, and with that of the instances of the services that fail.
 //
 // A query that waits is only woken by checks and lost servers, and not by each change of the catalog.
-func (e *Endpoints) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
+func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
 	var idx uint64
 	var all []*wire.HealthCheck
 	var lost state.Lost

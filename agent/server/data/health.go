@@ -15,16 +15,16 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-func (e *Endpoints) healthMethods() []call.Method {
+func (e *API) healthMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, "Health.ChecksInState", call.ShowsIf(seesSome[wire.ChecksInStateRequest](acl.Node), hideChecks), stateNamed, e.checksInState),
-		call.Read(e.calls, "Health.NodeChecks", call.ShowsIf(seesNode, hideChecks), nodeNamed, e.nodeChecks),
-		call.Read(e.calls, "Health.ServiceChecks", call.ShowsIf(seesInstancesOf, hideChecks), serviceNamed, e.serviceChecks),
-		call.ReadAs(e.calls, "Health.ServiceNodes", call.Own, serviceNamed, e.healthServiceNodes),
-		call.ReadAs(e.calls, "Health.ServiceNodesJSON", call.Own, func(req *wire.ServiceNodesJSONRequest) error {
+		call.Read(e.calls, wire.MethodHealthChecksInState, call.ShowsIf(seesSome[wire.ChecksInStateRequest](acl.Node), hideChecks), stateNamed, e.checksInState),
+		call.Read(e.calls, wire.MethodHealthNodeChecks, call.ShowsIf(seesNode, hideChecks), nodeNamed, e.nodeChecks),
+		call.Read(e.calls, wire.MethodHealthServiceChecks, call.ShowsIf(seesInstancesOf, hideChecks), serviceNamed, e.serviceChecks),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.Own, serviceNamed, e.healthServiceNodes),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.Own, func(req *wire.ServiceNodesJSONRequest) error {
 			return serviceNamed(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
-		call.ReadAs(e.calls, "Health.Failing", call.Own, nil, e.healthFailing),
+		call.ReadAs(e.calls, wire.MethodHealthFailing, call.Own, nil, e.healthFailing),
 	}
 }
 
@@ -39,19 +39,19 @@ func stateNamed(req *wire.ChecksInStateRequest) error {
 
 func checkNodeName(c *wire.HealthCheck) string { return c.Node }
 
-func (e *Endpoints) checksInState(s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) checksInState(s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
 	idx, checks, err := s.ChecksInState(ws, req.State, req.NodeMetaFilters)
 	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
 	return idx, err
 }
 
-func (e *Endpoints) nodeChecks(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) nodeChecks(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
 	idx, checks, err := s.NodeChecks(ws, req.Node)
 	reply.HealthChecks = list(checks)
 	return idx, err
 }
 
-func (e *Endpoints) serviceChecks(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) serviceChecks(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
 	idx, checks, err := s.ServiceChecks(ws, req.ServiceName, req.NodeMetaFilters)
 	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
 	return idx, err
@@ -69,7 +69,7 @@ func seesAllInstances(a *call.Asker, service string) bool {
 	return a.SeesAll(acl.Node) && a.May(acl.Service, service, acl.Read)
 }
 
-func (e *Endpoints) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
+func (e *API) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
 	reply.Nodes = []wire.CheckServiceNode{}
 	if !seesInstancesOf(a, req) {
 		reply.SeesNothing = true
@@ -111,7 +111,7 @@ func epoch(a *call.Asker, s *state.Store) uint64 {
 // are not kept either, because a change of a coordinate does
 // not change their index. Requests for the mesh are not kept either: they are always
 // empty.
-func (e *Endpoints) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer) (uint64, error) {
+func (e *API) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer) (uint64, error) {
 	kept := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && seesAllInstances(a, req.ServiceName)
 	var room [256]byte
 	var key []byte

@@ -14,12 +14,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) kvsMethods() []call.Method {
+func (e *API) kvsMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "KVS.Apply", call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
-		call.Read(e.calls, "KVS.Get", call.Needs(mayReadKey), nil, e.kvsGet),
-		call.Read(e.calls, "KVS.List", call.Needs(mayListEntries).And(call.ShowsIf(seesEntries, hideEntries)), nil, e.kvsList),
-		call.ReadAs(e.calls, "KVS.ListKeys", call.Own, nil, e.kvsListKeys),
+		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
+		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey), nil, e.kvsGet),
+		call.Read(e.calls, wire.MethodKVSList, call.Needs(mayListEntries).And(call.ShowsIf(seesEntries, hideEntries)), nil, e.kvsList),
+		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.Own, nil, e.kvsListKeys),
 	}
 }
 
@@ -41,7 +41,7 @@ func checkKVS(req *wire.KVSRequest) error {
 // lockDelayed reports whether a key cannot be locked yet because of a lock-delay. The leader
 // checks this before it writes to the log, because the state machine must not depend on the
 // clock. The session that holds the lock may lock the key again.
-func (e *Endpoints) lockDelayed(want *wire.DirEntry) bool {
+func (e *API) lockDelayed(want *wire.DirEntry) bool {
 	s := e.cfg.State()
 	if !s.KVSLockDelay(want.Key).After(time.Now()) {
 		return false
@@ -60,7 +60,7 @@ func (e *Endpoints) lockDelayed(want *wire.DirEntry) bool {
 // The answer is a read of the current state, so a majority must confirm that this server is
 // still the leader. If the caller's own session does not exist, lockTaken returns false, and
 // the state machine returns the error.
-func (e *Endpoints) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) {
+func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) {
 	s := e.cfg.State()
 	if _, entry, err := s.KVSGet(nil, want.Key); err != nil || entry == nil || entry.Session == "" || entry.Session == want.Session {
 		return false, err
@@ -80,7 +80,7 @@ func asGivenOut(s *state.Store, id string) string {
 	return id
 }
 
-func (e *Endpoints) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) error {
+func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) error {
 	*reply = false
 	own := *in
 	req := &own
@@ -103,7 +103,7 @@ func (e *Endpoints) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bo
 	return nil
 }
 
-func (e *Endpoints) kvsGet(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
+func (e *API) kvsGet(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
 	idx, entry, err := s.KVSGet(ws, req.Key)
 	if err != nil || entry == nil {
 		reply.Entries = nil
@@ -113,7 +113,7 @@ func (e *Endpoints) kvsGet(s *state.Store, ws state.WatchSet, req *wire.KeyReque
 	return idx, nil
 }
 
-func (e *Endpoints) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
+func (e *API) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
 	idx, entries, err := s.KVSList(ws, req.Key)
 	reply.Entries = entries
 	if err != nil || len(entries) == 0 {
@@ -123,7 +123,7 @@ func (e *Endpoints) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequ
 }
 
 // kvsListKeys looks at the caller's rights itself, because they are for whole keys, and the reply has folders.
-func (e *Endpoints) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList) (uint64, error) {
+func (e *API) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList) (uint64, error) {
 	if err := mayList(a, req.Prefix); err != nil {
 		return 0, err
 	}

@@ -17,16 +17,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) preparedQueryMethods() []call.Method {
+func (e *API) preparedQueryMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "PreparedQuery.Apply", call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply),
+		call.Routed(e.calls, wire.MethodPreparedQueryApply, call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply),
 		call.OrError[wire.PreparedQuerySpecificRequest](
-			call.Read(e.calls, "PreparedQuery.Get", call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
+			call.Read(e.calls, wire.MethodPreparedQueryGet, call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
 			func(r *wire.IndexedPreparedQueries) bool { return len(r.Queries) > 0 }, wire.ErrQueryNotFound),
-		call.Read(e.calls, "PreparedQuery.List", call.Shows(hideQueries), nil, e.preparedQueryList),
-		call.ReadOnce(e.calls, "PreparedQuery.Explain", call.Own, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
-		call.ReadOnce(e.calls, "PreparedQuery.Execute", call.Own, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
-		call.ReadOnce(e.calls, "PreparedQuery.ExecuteRemote", call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeForeignQuery),
+		call.Read(e.calls, wire.MethodPreparedQueryList, call.Shows(hideQueries), nil, e.preparedQueryList),
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.Own, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.Own, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeForeignQuery),
 	}
 }
 
@@ -113,7 +113,7 @@ func checkQueryTTL(ttl string) error {
 	return nil
 }
 
-func (e *Endpoints) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequest, id *string) error {
+func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequest, id *string) error {
 	req := *in
 	if req.Op == wire.QueryCreate {
 		var err error
@@ -141,7 +141,7 @@ func (e *Endpoints) preparedQueryApply(ctx context.Context, in *wire.PreparedQue
 	return nil
 }
 
-func (e *Endpoints) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
+func (e *API) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
 	idx, q, err := s.PreparedQuery(ws, req.QueryID)
 	if err != nil || q == nil {
 		return idx, call.Nothing(err)
@@ -150,7 +150,7 @@ func (e *Endpoints) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wir
 	return idx, nil
 }
 
-func (e *Endpoints) preparedQueryList(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
+func (e *API) preparedQueryList(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
 	idx, all, err := s.PreparedQueries(ws)
 	for i, q := range all {
 		all[i] = q.WithoutSecret()

@@ -25,7 +25,7 @@ import (
 
 // findQuery returns the query that a request names. If it finds a template, it returns
 // the query that the template makes for this name.
-func (e *Endpoints) findQuery(req *wire.PreparedQueryExecuteRequest) (*wire.PreparedQuery, error) {
+func (e *API) findQuery(req *wire.PreparedQueryExecuteRequest) (*wire.PreparedQuery, error) {
 	if req.QueryIDOrName == "" {
 		return nil, errors.New("Must provide the ID or the name of a prepared query")
 	}
@@ -49,7 +49,7 @@ func (e *Endpoints) findQuery(req *wire.PreparedQueryExecuteRequest) (*wire.Prep
 	return made, nil
 }
 
-func (e *Endpoints) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExplainResponse) error {
+func (e *API) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExplainResponse) error {
 	a, err := e.calls.Asker(ctx, req)
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (e *Endpoints) explainQuery(ctx context.Context, req *wire.PreparedQueryExe
 	return nil
 }
 
-func (e *Endpoints) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
 	}
@@ -110,7 +110,7 @@ func (e *Endpoints) executeQuery(ctx context.Context, req *wire.PreparedQueryExe
 
 // executeForeignQuery runs a query for a server of another datacenter. It looks for
 // instances only here; that server asks the next datacenter if there are none.
-func (e *Endpoints) executeForeignQuery(_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) executeForeignQuery(_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
 	}
@@ -138,7 +138,7 @@ func limited[T any](l []T, limit int) []T {
 }
 
 // runQuery finds the instances of this datacenter that match a query, in random order.
-func (e *Endpoints) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply *wire.PreparedQueryExecuteResponse) error {
 	want := &q.Service
 	with, without := splitTags(want.Tags)
 	idx, all, err := e.cfg.State().CheckServiceNodes(nil, want.Service, with, want.NodeMeta)
@@ -208,7 +208,7 @@ func source(s *state.Store, q *wire.PreparedQuery, req *wire.PreparedQueryExecut
 
 // failoverDatacenters returns the other datacenters that a query may ask, in order and
 // each once. It leaves out unknown ones.
-func (e *Endpoints) failoverDatacenters(f *wire.QueryFailover) []string {
+func (e *API) failoverDatacenters(f *wire.QueryFailover) []string {
 	if f.NearestN == 0 && len(f.Datacenters) == 0 && len(f.Targets) == 0 {
 		return nil
 	}
@@ -235,7 +235,7 @@ func (e *Endpoints) failoverDatacenters(f *wire.QueryFailover) []string {
 //
 // If none has any and one of them did not answer, failover returns an error. An empty answer
 // would make clients forget the instances that they know.
-func (e *Endpoints) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
 	dcs := e.failoverDatacenters(&q.Service.Failover)
 	if len(dcs) == 0 {
 		return nil
@@ -258,7 +258,7 @@ func (e *Endpoints) failover(ctx context.Context, q *wire.PreparedQuery, req *wi
 		remote.MinQueryIndex, remote.Query.Token, remote.Query.TokenAccessor = 0, "", "" // the request has the token
 		calls.Go(func() {
 			reply := &wire.PreparedQueryExecuteResponse{}
-			err := e.cfg.Access.CallAbroad(ctx, "PreparedQuery.ExecuteRemote", remote, reply, rpc.CallOptions{Datacenter: dc})
+			err := e.cfg.Access.CallRemote(ctx, wire.MethodPreparedQueryExecuteRemote, remote, reply, rpc.CallOptions{Datacenter: dc})
 			answers <- answer{dc, reply, err}
 		})
 	}

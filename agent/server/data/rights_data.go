@@ -161,7 +161,7 @@ func querySecret(a *call.Asker, id string) string {
 
 // setQueryToken replaces the secret of a query's token by its public name. If this server does not know
 // the token, the secret stays: the token may be made later, or be only in the primary datacenter.
-func (e *Endpoints) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest) error {
+func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest) error {
 	q := &req.Query
 	q.TokenAccessor, req.KeepToken = "", false
 	switch {
@@ -206,7 +206,7 @@ func returnsTheSame(a, b *wire.PreparedQuery) bool {
 }
 
 // queryToken returns the token with whose rights a query runs: its own, or that of the caller.
-func (e *Endpoints) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
+func (e *API) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
 	switch {
 	case !e.cfg.Access.Enabled():
 		return caller, nil

@@ -16,13 +16,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) sessionMethods() []call.Method {
+func (e *API) sessionMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, "Session.Apply", call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
-		call.Routed(e.calls, "Session.Renew", call.Needs(mayRenewSession), sessionNamed, e.sessionRenew),
-		call.ReadAs(e.calls, "Session.Get", call.Own, sessionNamed, e.sessionGet), // the right is for the node of the session
-		call.Read(e.calls, "Session.List", call.ShowsIf(seesSome[wire.SessionSpecificRequest](acl.Session), hideSessions), nil, e.sessionList),
-		call.Read(e.calls, "Session.NodeSessions", call.ShowsIf(seesSessionsOf, hideSessions), nodeNamed, e.nodeSessions),
+		call.Routed(e.calls, wire.MethodSessionApply, call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
+		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), sessionNamed, e.sessionRenew),
+		call.ReadAs(e.calls, wire.MethodSessionGet, call.Own, sessionNamed, e.sessionGet), // the right is for the node of the session
+		call.Read(e.calls, wire.MethodSessionList, call.ShowsIf(seesSome[wire.SessionSpecificRequest](acl.Session), hideSessions), nil, e.sessionList),
+		call.Read(e.calls, wire.MethodSessionNodeSessions, call.ShowsIf(seesSessionsOf, hideSessions), nodeNamed, e.nodeSessions),
 	}
 }
 
@@ -48,7 +48,7 @@ func sessionNamed(req *wire.SessionSpecificRequest) error {
 	return nil
 }
 
-func (e *Endpoints) checkSession(req *wire.SessionRequest) error {
+func (e *API) checkSession(req *wire.SessionRequest) error {
 	s := &req.Session
 	switch req.Op {
 	case wire.SessionDestroy:
@@ -76,7 +76,7 @@ func (e *Endpoints) checkSession(req *wire.SessionRequest) error {
 }
 
 // sessionTTL returns the TTL of a session, or 0 if it has none.
-func (e *Endpoints) sessionTTL(s *wire.Session) (time.Duration, error) {
+func (e *API) sessionTTL(s *wire.Session) (time.Duration, error) {
 	if s.TTL == "" {
 		return 0, nil
 	}
@@ -90,7 +90,7 @@ func (e *Endpoints) sessionTTL(s *wire.Session) (time.Duration, error) {
 	return ttl, nil
 }
 
-func (e *Endpoints) sessionApply(ctx context.Context, in *wire.SessionRequest, id *string) error {
+func (e *API) sessionApply(ctx context.Context, in *wire.SessionRequest, id *string) error {
 	req := *in
 	s := &req.Session
 	if req.Op == wire.SessionDestroy {
@@ -125,7 +125,7 @@ func (e *Endpoints) sessionApply(ctx context.Context, in *wire.SessionRequest, i
 }
 
 // newSessionID returns an id that no session has.
-func (e *Endpoints) newSessionID() (string, error) {
+func (e *API) newSessionID() (string, error) {
 	for {
 		id, err := uuid.GenerateUUID()
 		if err != nil {
@@ -139,7 +139,7 @@ func (e *Endpoints) newSessionID() (string, error) {
 
 // sessionRenew restarts the TTL of a session. The timer exists only in the leader's
 // memory. A new leader restarts the TTL of every session.
-func (e *Endpoints) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) error {
+func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) error {
 	idx, s, err := e.cfg.State().SessionGet(nil, sessionID(req))
 	if err != nil {
 		return err
@@ -159,7 +159,7 @@ func (e *Endpoints) sessionRenew(_ context.Context, req *wire.SessionSpecificReq
 }
 
 // sessionGet finds nothing if the caller may not see the session.
-func (e *Endpoints) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
+func (e *API) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, session, err := s.SessionGet(ws, sessionID(req))
 	if err == nil && session != nil && !a.May(acl.Session, session.Node, acl.Read) {
 		idx, session, err = s.SessionGet(nil, "")
@@ -172,13 +172,13 @@ func (e *Endpoints) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet,
 	return idx, nil
 }
 
-func (e *Endpoints) sessionList(s *state.Store, ws state.WatchSet, _ *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
+func (e *API) sessionList(s *state.Store, ws state.WatchSet, _ *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, sessions, err := s.SessionList(ws)
 	reply.Sessions = list(sessions)
 	return idx, err
 }
 
-func (e *Endpoints) nodeSessions(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
+func (e *API) nodeSessions(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, sessions, err := s.NodeSessions(ws, req.Node)
 	reply.Sessions = list(sessions)
 	return idx, err

@@ -35,20 +35,17 @@ const (
 	streamWindow = 64 << 10
 )
 
-// askForInstances is the method that answers once what a stream follows. A stream is for the same
-// callers, and counts as one call of it.
-const askForInstances = "Health.ServiceNodes"
-
 // transferMethod is how a server of Consul asks the leader to make another server the leader.
 const transferMethod = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
 
-// subscribers says who may follow services.
-var subscribers = wire.Methods[askForInstances].Access
+// subscribers says who may follow services. A stream follows what Health.ServiceNodes answers once, so it is
+// for the same callers, and counts as one call of that method.
+var subscribers = wire.Methods[wire.MethodHealthServiceNodes].Access
 
 // Subscriptions serves the streams of package subscribe. It gets its connections from the
 // RPC server.
 type Subscriptions struct {
-	e    *Endpoints
+	e    *API
 	log  hclog.Logger
 	http *http.Server
 
@@ -66,7 +63,7 @@ type Subscriptions struct {
 
 // NewSubscriptions returns a server for streams that follow the state of e. The caller
 // closes it.
-func NewSubscriptions(e *Endpoints) *Subscriptions {
+func NewSubscriptions(e *API) *Subscriptions {
 	s := &Subscriptions{
 		e: e, log: e.log.Named("subscribe"), accepted: make(chan net.Conn), closed: make(chan struct{}),
 		openOf: map[string]int{}, topics: map[string]*topic{},
@@ -184,7 +181,7 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 		return err
 	}
 	from, _ := netip.ParseAddrPort(r.RemoteAddr)
-	if err := s.e.calls.Admit(askForInstances, from.Addr()); err != nil {
+	if err := s.e.calls.Admit(wire.MethodHealthServiceNodes, from.Addr()); err != nil {
 		return subscribe.Status(subscribe.ResourceExhausted, "%s", err)
 	}
 	leave, ok := s.enter(r.RemoteAddr)
@@ -250,7 +247,7 @@ func (s *Subscriptions) enter(remote string) (leave func(), ok bool) {
 // pass forwards a request to a server of another datacenter, and its events to the client.
 func (s *Subscriptions) pass(ctx context.Context, req *subscribe.Request, f *follower) error {
 	var err error
-	if req.Token, _, err = s.e.cfg.Access.TokenAbroad(ctx, req.Token); err != nil {
+	if req.Token, _, err = s.e.cfg.Access.RemoteToken(ctx, req.Token); err != nil {
 		return err
 	}
 	stream, err := s.e.cfg.Subscribe(ctx, 0, req)

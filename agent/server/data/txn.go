@@ -16,10 +16,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (e *Endpoints) txnMethods() []call.Method {
-	reads := call.ReadAs(e.calls, "Txn.Read", call.Own, nil, e.txnRead)
+func (e *API) txnMethods() []call.Method {
+	reads := call.ReadAs(e.calls, wire.MethodTxnRead, call.Own, nil, e.txnRead)
 	return []call.Method{
-		call.Routed(e.calls, "Txn.Apply", call.Own, checkTxn, e.txnApply).WithBody(rpc.AnyBody), // the reply says which operation is refused
+		call.Routed(e.calls, wire.MethodTxnApply, call.Own, checkTxn, e.txnApply).WithBody(rpc.AnyBody), // the reply says which operation is refused
 		call.Instead(reads, func(ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse, next func(context.Context, *wire.TxnReadRequest, *wire.TxnReadResponse) error) error {
 			if err := checkOps(in.Ops); err != nil {
 				return err
@@ -46,7 +46,7 @@ func checkOps(ops []*wire.TxnOp) error {
 
 // txnApply runs a transaction. If the transaction fails, the errors are in the reply.
 // Registrations in a transaction are validated like those of Catalog.Register.
-func (e *Endpoints) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.TxnResponse) error {
+func (e *API) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.TxnResponse) error {
 	a, release, err := e.decide(ctx, in)
 	if err != nil {
 		return err
@@ -82,7 +82,7 @@ func (e *Endpoints) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wi
 }
 
 // runTxn runs a transaction as a log entry, unless it changes nothing.
-func (e *Endpoints) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply wire.TxnResponse, err error) {
+func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply wire.TxnResponse, err error) {
 	if results, errs, idle, err := e.runIdle(ctx, ops); idle || err != nil {
 		return wire.TxnResponse{Results: results, Errors: errs}, err
 	}
@@ -106,7 +106,7 @@ func tooLong(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 }
 
 // takenLocks returns an error for each lock that another session holds. See lockTaken.
-func (e *Endpoints) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire.TxnError, err error) {
+func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire.TxnError, err error) {
 	for i, op := range ops {
 		if mayRelease(op) {
 			break // the transaction may get the locks that follow
@@ -140,7 +140,7 @@ var errEmptyOp = errors.New("operation is empty")
 
 // checkOp validates an operation, and returns it with the default values of its optional
 // fields. The state store checks the verb.
-func (e *Endpoints) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
+func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	switch {
 	case op == nil:
 		return nil, errEmptyOp
@@ -179,7 +179,7 @@ func (e *Endpoints) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 
 func sets(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
 
-func (e *Endpoints) checkKVOp(op *wire.TxnKVOp) error {
+func (e *API) checkKVOp(op *wire.TxnKVOp) error {
 	if op.DirEnt.Key == "" && op.Verb != wire.KVDeleteTree && op.Verb != wire.KVGetTree {
 		return errNoKey
 	}
@@ -191,7 +191,7 @@ func (e *Endpoints) checkKVOp(op *wire.TxnKVOp) error {
 
 // txnRead runs operations that only read. For other operations it puts errors into the
 // reply.
-func (e *Endpoints) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire.TxnReadRequest, reply *wire.TxnReadResponse) (uint64, error) {
+func (e *API) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire.TxnReadRequest, reply *wire.TxnReadResponse) (uint64, error) {
 	defer metrics.MeasureSince([]string{"txn", "read"}, time.Now())
 	run, failed := permittedOps(a, req.Ops)
 	for i, op := range req.Ops {

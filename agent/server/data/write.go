@@ -8,7 +8,7 @@ import (
 )
 
 // write commits a log entry. A request that only deletes what is not there needs none, so it cannot fill the disk.
-func (e *Endpoints) write(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
+func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
 	if op := deletion(msg); op != nil {
 		if _, _, idle, err := e.runIdle(ctx, []*wire.TxnOp{op}); idle || err != nil {
 			return nil, err
@@ -19,7 +19,7 @@ func (e *Endpoints) write(ctx context.Context, t fsm.MessageType, msg any, prefi
 
 // runIdle runs a transaction that changes nothing, and needs no log entry. It returns false if the transaction would change
 // something. A majority must confirm that this server still leads, and so knows the newest state.
-func (e *Endpoints) runIdle(ctx context.Context, ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool, err error) {
+func (e *API) runIdle(ctx context.Context, ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool, err error) {
 	if _, _, idle = e.cfg.State().TxnIdle(ops); !idle {
 		return nil, nil, false, nil
 	}

@@ -223,7 +223,7 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.Se
 	var stats wire.RaftStats
 	if string(s.ID) == p.l.cfg.NodeID {
 		stats = raftStats(p.l.cfg.Raft)
-	} else if err := p.l.cfg.Call(ctx, string(s.Address), "Status.RaftStats", &wire.Empty{}, &stats); err != nil {
+	} else if err := p.l.cfg.Call(ctx, string(s.Address), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
 		if ctx.Err() == nil {
 			p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
 		}

@@ -107,7 +107,7 @@ func (l *Leader) placeAfter(leader string) int {
 func (l *Leader) isGone(ctx context.Context, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
-	return errors.Is(l.cfg.Call(ctx, addr, "Status.Ping", &wire.Empty{}, nil), syscall.ECONNREFUSED)
+	return errors.Is(l.cfg.Call(ctx, addr, wire.MethodStatusPing, &wire.Empty{}, nil), syscall.ECONNREFUSED)
 }
 
 // pause waits for d, and reports whether ctx has not ended.

@@ -29,7 +29,7 @@ const askTimeout = 2 * time.Second
 func (l *Leader) ask(ctx context.Context, addr string) (s wire.NodeStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	err = l.cfg.Call(ctx, addr, "Internal.AgentInfo", &wire.DCSpecificRequest{Datacenter: l.cfg.Datacenter}, &s)
+	err = l.cfg.Call(ctx, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: l.cfg.Datacenter}, &s)
 	return s, err
 }
 
@@ -193,7 +193,7 @@ func (m *memberSync) foreign(ctx context.Context, s members.Member, ours map[str
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var peers []string
-	if err := m.cfg.Call(ctx, s.RPCAddr.String(), "Status.Peers", &wire.DCSpecificRequest{Datacenter: m.cfg.Datacenter}, &peers); err != nil {
+	if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: m.cfg.Datacenter}, &peers); err != nil {
 		return err
 	}
 	for _, p := range peers {

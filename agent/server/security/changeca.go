@@ -23,9 +23,9 @@ import (
 
 func (e *Enforcer) caMethods() []call.Method {
 	return []call.Method{
-		call.WithCertificate(call.Routed(e.calls, "Authority.UseCA", call.Free, nil, e.useCA)), // only for servers
-		call.WithCertificate(call.Routed(e.calls, "Authority.RotateCA", call.To(acl.Operator, acl.Write), nil, e.rotateCAEverywhere)),
-		call.WithCertificate(call.Routed(e.calls, "Authority.DropOldCAs", call.To(acl.Operator, acl.Write), nil, e.dropOldCAs)),
+		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityUseCA, call.Free, nil, e.useCA)), // only for servers
+		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRotateCA, call.To(acl.Operator, acl.Write), nil, e.rotateCAEverywhere)),
+		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityDropOldCAs, call.To(acl.Operator, acl.Write), nil, e.dropOldCAs)),
 	}
 }
 
@@ -54,7 +54,7 @@ func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReq
 	if err := e.leadIfUnknown(ctx, caller); err != nil {
 		return err
 	}
-	if err := e.calls.Call(ctx, "Authority.UseCA", &wire.UseCARequest{Root: root}, &wire.Empty{}); err != nil {
+	if err := e.calls.Call(ctx, wire.MethodAuthorityUseCA, &wire.UseCARequest{Root: root}, &wire.Empty{}); err != nil {
 		if active := certificates.ActiveRoot(e.cfg.State(), nil); active == nil || active.ID != root.ID { // otherwise only the answer was lost
 			return err
 		}
@@ -69,7 +69,7 @@ func (e *Enforcer) leadIfUnknown(ctx context.Context, caller wire.WriteRequest) 
 	if addr, _ := e.cfg.Consensus.Leader(); addr == "" || e.cfg.Consensus.IsLeader() || e.calls.HasCertificate() && !e.calls.LacksTLS(addr) {
 		return nil
 	}
-	if err := e.calls.Call(ctx, "Operator.TransferLeader", &wire.TransferLeaderRequest{ID: e.cfg.NodeID, WriteRequest: caller}, nil); err != nil {
+	if err := e.calls.Call(ctx, wire.MethodOperatorTransferLeader, &wire.TransferLeaderRequest{ID: e.cfg.NodeID, WriteRequest: caller}, nil); err != nil {
 		return fmt.Errorf("the leader cannot recognize this server, because not both have a certificate, and this server could not become the leader: %w", err)
 	}
 	for h := (call.Hold{}); !e.cfg.Consensus.IsLeader(); {

@@ -30,7 +30,7 @@ const EvictedEvent = "lictor:evicted"
 // evictMethod returns the method that shuts out a machine. If that is the leader, it makes another server
 // the leader first.
 func (e *Enforcer) evictMethod() call.Method {
-	const name = "Secure.Evict"
+	name := wire.MethodSecureEvict
 	run := func(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 		if err := certificates.CheckMemberName(req.Node); err != nil {
 			return err
@@ -113,7 +113,7 @@ func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.Wri
 			asked = true
 			e.log.Info("the leader is to be shut out, so another server becomes the leader", "node", node)
 			call, stop := e.calls.WhileLeader(ctx, id, leaderCheck) // the next leader must not hand over
-			failed = e.calls.Call(call, "Operator.TransferLeader", &wire.TransferLeaderRequest{WriteRequest: caller}, &wire.TransferLeaderResponse{})
+			failed = e.calls.Call(call, wire.MethodOperatorTransferLeader, &wire.TransferLeaderRequest{WriteRequest: caller}, &wire.TransferLeaderResponse{})
 			stop()
 			if refuses(failed) {
 				return fmt.Errorf("%s is the leader, and does not hand that over: stop it, or block its port 8300, and run the command again: %w", node, failed)
@@ -369,7 +369,7 @@ func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 	if err != nil || n == nil || members.Named(e.cfg.Members(), node) != nil {
 		return
 	}
-	err = e.calls.Call(call.ByServer(ctx), "Catalog.Deregister", &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}, nil)
+	err = e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}, nil)
 	if err != nil && ctx.Err() == nil {
 		e.log.Warn("could not remove a machine from the catalog", "node", n.Node, "error", err)
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 func (e *Enforcer) revokeMethod() call.Method {
-	return call.WithCertificate(call.Routed(e.calls, "Authority.Revoke", call.To(acl.Operator, acl.Write), checkRevoke, e.revoke))
+	return call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRevoke, call.To(acl.Operator, acl.Write), checkRevoke, e.revoke))
 }
 
 func checkRevoke(req *wire.RevokeRequest) error { return certificates.CheckMemberName(req.Node) }

@@ -28,7 +28,7 @@ import (
 // the plan. See secure_lead.go for the leader, which takes the steps.
 
 func (e *Enforcer) secureMethods() []call.Method {
-	set := call.Routed(e.calls, "Secure.Set", call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
+	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
 	set.Handle = func(ctx context.Context, c *rpc.Call) error {
 		var req wire.SecureSetRequest
 		if err := c.Decode(&req); err != nil {
@@ -47,12 +47,12 @@ func (e *Enforcer) secureMethods() []call.Method {
 			return c.Reply(&wire.SecureSetReply{})
 		}
 		var reply wire.SecureSetReply
-		if err := e.calls.Call(call.ForItself(ctx, c.Peer, &req), "Secure.Set", &req, &reply); err != nil {
+		if err := e.calls.Call(call.ForItself(ctx, c.Peer, &req), wire.MethodSecureSet, &req, &reply); err != nil {
 			return err
 		}
 		return c.Reply(&reply)
 	}
-	confirm := call.Permitted[wire.SecureConfirmation, wire.SecureConfirmReply](call.Routed(e.calls, "Secure.Confirm", call.Free, nil, e.secureConfirm), func(peer rpc.Peer, req *wire.SecureConfirmation) error {
+	confirm := call.Permitted[wire.SecureConfirmation, wire.SecureConfirmReply](call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), func(peer rpc.Peer, req *wire.SecureConfirmation) error {
 		if !e.speaksFor(peer, req.Node) {
 			return fmt.Errorf("an agent confirms steps only for itself, and the caller is not %s", call.Printable(req.Node))
 		}
@@ -61,10 +61,10 @@ func (e *Enforcer) secureMethods() []call.Method {
 	return []call.Method{
 		set, confirm,
 		// Agents follow the plan, and get the gossip key, with their certificates.
-		call.Read(e.calls, "Secure.Plan", call.Free, nil, e.securePlan),
-		call.Routed(e.calls, "Secure.Status", call.To(acl.Operator, acl.Read), nil, e.secureStatus),
-		call.Raw("Secure.Adopt", call.Free, e.calls.AfterLog(e.adopt)),
-		call.Raw("Secure.WANKeys", call.Free, e.calls.AfterLog(e.giveWANKeys)),
+		call.Read(e.calls, wire.MethodSecurePlan, call.Free, nil, e.securePlan),
+		call.Routed(e.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, e.secureStatus),
+		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(e.adopt)),
+		call.Raw(wire.MethodSecureWANKeys, call.Free, e.calls.AfterLog(e.giveWANKeys)),
 	}
 }
 
@@ -118,7 +118,7 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 
 // encryptingCA returns the CA for a change of the encryption, or why nobody can change it now.
 func (e *Enforcer) encryptingCA() (*wire.CARoot, error) {
-	if err := e.calls.AfterTakeover("Secure.Set"); err != nil {
+	if err := e.calls.AfterTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
 	root, err := e.Certificates.Signer()

@@ -50,7 +50,7 @@ type Config struct {
 	Consensus call.Consensus
 	Raft      RaftOperator
 	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Endpoints
+	Access    *access.Control
 	// Refuse returns an error if the disks of the servers have no room for a write.
 	Refuse func(msg any) error
 

@@ -18,10 +18,10 @@ import (
 
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
-		call.Unary(e.calls, "Operator.EncryptionStatus", call.Needs(mayReadEncryption), e.encryptionStatus),
-		call.Unary(e.calls, "Operator.EncryptionStatements", call.Free, e.encryptionStatements), // client agents have told their servers
-		call.Routed(e.calls, "Operator.VerifyEncryption", call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
-		call.Raw(stateMethod, call.Free, e.stateEncryption), // agents answer servers with it
+		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),
+		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements), // client agents have told their servers
+		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
+		call.Raw(wire.MethodInternalStateEncryption, call.Free, e.stateEncryption), // agents answer servers with it
 	}
 }
 
@@ -47,7 +47,7 @@ func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionReq
 			return call.ErrSecondHop
 		}
 		o := rpc.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
-		return call.Hop(e.cfg.Access.CallAbroad(ctx, "Operator.EncryptionStatus", &only, reply, o))
+		return call.Hop(e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, &only, reply, o))
 	}
 	if e.cfg.Encryption == nil {
 		return nil
@@ -79,7 +79,7 @@ func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wir
 	defer cancel()
 	req := &wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: wire.WriteRequest{Token: token}}
 	var reply wire.EncryptionStatus
-	if err := e.cfg.Access.CallAbroad(ctx, "Operator.EncryptionStatus", req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true}); err != nil {
+	if err := e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true}); err != nil {
 		return encryption.Unreachable(dc, e.Plan.RemoteMembers(), err)
 	}
 	// Ignore rows about any datacenter but the one that answered.
@@ -134,7 +134,7 @@ func (e *Enforcer) stateEncryption(ctx context.Context, c *rpc.Call) error {
 		s.Passed = true
 		for _, o := range members.Servers(e.cfg.LAN.Members()) {
 			if o.ID == s.Server && o.Alive() {
-				if err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), stateMethod, &s, nil); err != nil {
+				if err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, &s, nil); err != nil {
 					return call.Hop(err)
 				}
 				return c.Reply(wire.Empty{})
@@ -143,5 +143,3 @@ func (e *Enforcer) stateEncryption(ctx context.Context, c *rpc.Call) error {
 	}
 	return errors.New("the server that asked for this statement is not known here")
 }
-
-const stateMethod = "Internal.StateEncryption"

@@ -44,8 +44,8 @@ type Config struct {
 	Restored func()
 	// Authorize returns what the holder of a token may do. The default permits everything.
 	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
-	// TokenAbroad is access.Endpoints.TokenAbroad. The default sends all tokens to other datacenters.
-	TokenAbroad func(ctx context.Context, secret string) (token string, kept bool, err error)
+	// RemoteToken is access.Control.RemoteToken. The default sends all tokens to other datacenters.
+	RemoteToken func(ctx context.Context, secret string) (token string, kept bool, err error)
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
 	DataDir string
@@ -398,10 +398,10 @@ func (s *Snapshots) place(ctx context.Context, req *wire.SnapshotRequest) (net.C
 // elsewhere forwards a request to another datacenter.
 func (s *Snapshots) elsewhere(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	dc, kept := wire.Fold(req.Datacenter), false
-	if s.cfg.TokenAbroad != nil {
+	if s.cfg.RemoteToken != nil {
 		sent := *req
 		var err error
-		if sent.Token, kept, err = s.cfg.TokenAbroad(ctx, req.Token); err != nil {
+		if sent.Token, kept, err = s.cfg.RemoteToken(ctx, req.Token); err != nil {
 			return nil, nil, err
 		}
 		req = &sent

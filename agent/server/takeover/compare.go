@@ -67,7 +67,7 @@ func (s suspects) round(seen []difference) (bad []string, same bool) {
 
 // CompareState compares the state of this server with that of each other one, until they are the same, or differ for
 // good. It tells announce. It does nothing if the cluster was not taken over, or if that has ended.
-func (e *Endpoints) CompareState(ctx context.Context, announce func(result string)) error {
+func (e *Manager) CompareState(ctx context.Context, announce func(result string)) error {
 	for !e.cfg.Consensus.CaughtUp() {
 		if call.Sleep(ctx, compareSoon); ctx.Err() != nil {
 			return nil
@@ -121,7 +121,7 @@ func (e *Endpoints) CompareState(ctx context.Context, announce func(result strin
 const maxCompared = 48 << 20
 
 // tooLarge says what in the state of this server takes more than maxCompared in an answer, or returns "". The other servers have as much.
-func (e *Endpoints) tooLarge() (what string) {
+func (e *Manager) tooLarge() (what string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
 	if sum(s.Entries()) > maxCompared {
@@ -147,7 +147,7 @@ func sum[T any](objects iter.Seq[T]) (bytes int) {
 }
 
 // notServed describes the services that only Consul serves.
-func (e *Endpoints) notServed() (list []string) {
+func (e *Manager) notServed() (list []string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
 	for node, svc := range s.Services() {
@@ -159,7 +159,7 @@ func (e *Endpoints) notServed() (list []string) {
 }
 
 // awaitFinish announces nothing any more when the takeover has ended.
-func (e *Endpoints) awaitFinish(ctx context.Context, announce func(result string)) {
+func (e *Manager) awaitFinish(ctx context.Context, announce func(result string)) {
 	for e.cfg.State().MayGoBack() {
 		if call.Sleep(ctx, compareEvery); ctx.Err() != nil {
 			return
@@ -173,7 +173,7 @@ var errNotAsked = errors.New("no other server of the Raft configuration is in go
 
 // compareOnce compares the state with that of each other server. Each request has a management token. Anybody can claim in
 // gossip to be a server, so only the addresses in the Raft configuration are asked.
-func (e *Endpoints) compareOnce(ctx context.Context) (different []difference, err error) {
+func (e *Manager) compareOnce(ctx context.Context) (different []difference, err error) {
 	var raft wire.RaftConfiguration
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return nil, err
@@ -204,25 +204,25 @@ func (e *Endpoints) compareOnce(ctx context.Context) (different []difference, er
 type caller func(method string, req, reply any) error
 
 // comparisons has a function for each kind of objects. It returns those that differ.
-var comparisons = []func(*Endpoints, caller) ([]difference, error){
-	func(e *Endpoints, call caller) ([]difference, error) {
+var comparisons = []func(*Manager, caller) ([]difference, error){
+	func(e *Manager, call caller) ([]difference, error) {
 		r := new(wire.IndexedDirEntries)
-		err := call("KVS.List", &wire.KeyRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
+		err := call(wire.MethodKVSList, &wire.KeyRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
 		return compareObjects(e, err, r.Index, slices.Values(r.Entries), (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, stateObject) {
 			return "key " + k.Key, summed(k.RaftIndex, k.Value, k.Flags, k.Session, k.LockIndex)
 		})
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
+	func(e *Manager, call caller) ([]difference, error) {
 		r := new(wire.IndexedNodes)
-		err := call("Catalog.ListNodes", &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
+		err := call(wire.MethodCatalogListNodes, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
 		inCatalog := e.catalogSum()
 		return compareObjects(e, err, r.Index, slices.Values(r.Nodes), (*state.Snapshot).Nodes, func(n *wire.Node) (string, stateObject) {
 			return "node " + n.Node, inCatalog(n.RaftIndex, n.ID, n.Address)
 		})
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
+	func(e *Manager, call caller) ([]difference, error) {
 		r := new(wire.IndexedNodeDump)
-		if err := call("Internal.NodeDump", &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r); err != nil {
+		if err := call(wire.MethodInternalNodeDump, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r); err != nil {
 			return nil, err
 		}
 		inCatalog := e.catalogSum()
@@ -253,29 +253,29 @@ var comparisons = []func(*Endpoints, caller) ([]difference, error){
 		})
 		return append(different, more...), nil
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
+	func(e *Manager, call caller) ([]difference, error) {
 		r := new(wire.IndexedSessions)
-		err := call("Session.List", &wire.SessionSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
+		err := call(wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
 		return compareObjects(e, err, r.Index, slices.Values(r.Sessions), (*state.Snapshot).Sessions, func(s *wire.Session) (string, stateObject) {
 			return "session " + s.ID, summed(s.RaftIndex, s.Node, s.Name, s.TTL, s.Behavior)
 		})
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
+	func(e *Manager, call caller) ([]difference, error) {
 		r := new(wire.IndexedPreparedQueries)
-		err := call("PreparedQuery.List", &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
+		err := call(wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
 		return compareObjects(e, err, r.Index, slices.Values(r.Queries), (*state.Snapshot).PreparedQueries, func(q *wire.PreparedQuery) (string, stateObject) {
 			return "query " + q.ID, summed(q.RaftIndex, q.Name, q.Service.Service)
 		})
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
-		return e.compareACL(call, "ACL.TokenList", func(s *state.Snapshot) iter.Seq[listedObject] {
+	func(e *Manager, call caller) ([]difference, error) {
+		return e.compareACL(call, wire.MethodACLTokenList, func(s *state.Snapshot) iter.Seq[listedObject] {
 			return mapped(s.ACLTokens(), func(t *wire.ACLToken) listedObject {
 				return listedObject{AccessorID: t.AccessorID, RaftIndex: t.RaftIndex}
 			})
 		})
 	},
-	func(e *Endpoints, call caller) ([]difference, error) {
-		return e.compareACL(call, "ACL.PolicyList", func(s *state.Snapshot) iter.Seq[listedObject] {
+	func(e *Manager, call caller) ([]difference, error) {
+		return e.compareACL(call, wire.MethodACLPolicyList, func(s *state.Snapshot) iter.Seq[listedObject] {
 			return mapped(s.ACLPolicies(), func(p *wire.ACLPolicy) listedObject { return listedObject{ID: p.ID, RaftIndex: p.RaftIndex} })
 		})
 	},
@@ -293,7 +293,7 @@ type listedObject struct {
 }
 
 // compareACL compares the tokens or the policies.
-func (e *Endpoints) compareACL(call caller, method string, ours func(*state.Snapshot) iter.Seq[listedObject]) ([]difference, error) {
+func (e *Manager) compareACL(call caller, method string, ours func(*state.Snapshot) iter.Seq[listedObject]) ([]difference, error) {
 	if !e.cfg.Access {
 		return nil, nil
 	}
@@ -327,7 +327,7 @@ const maxSkew = time.Minute
 
 // expiringTokens returns the accessor IDs of the tokens that have expired, or will have in maxSkew. A server leaves them out of its
 // list as soon as they have expired by its own clock.
-func (e *Endpoints) expiringTokens() map[string]bool {
+func (e *Manager) expiringTokens() map[string]bool {
 	expiring, s := map[string]bool{}, e.cfg.State().Snapshot()
 	defer s.Close()
 	for t := range s.ACLTokens() {
@@ -339,13 +339,13 @@ func (e *Endpoints) expiringTokens() map[string]bool {
 }
 
 // everything returns the options for a request that reads all objects of another server.
-func (e *Endpoints) everything() wire.QueryOptions {
+func (e *Manager) everything() wire.QueryOptions {
 	return wire.QueryOptions{AllowStale: true, Token: e.managementToken()}
 }
 
 // managementToken returns a secret that may read everything, or "". Old releases of Consul have none for their servers. Then it
 // is that of the oldest token with the policy global-management and nothing else: every server has it in its state.
-func (e *Endpoints) managementToken() string {
+func (e *Manager) managementToken() string {
 	if secret, _ := e.cfg.State().ServersToken(nil); secret != "" {
 		return secret
 	}
@@ -372,7 +372,7 @@ type stateObject struct {
 
 // catalogSum returns the function that describes nodes, services and checks. A server of Consul before 1.10 gives them new indexes when
 // it starts from a snapshot, so the indexes differ even among those servers.
-func (e *Endpoints) catalogSum() func(wire.RaftIndex, ...any) stateObject {
+func (e *Manager) catalogSum() func(wire.RaftIndex, ...any) stateObject {
 	if !e.cfg.State().FromBefore("1.10") {
 		return summed
 	}
@@ -383,7 +383,7 @@ func (e *Endpoints) catalogSum() func(wire.RaftIndex, ...any) stateObject {
 
 // compareObjects compares the objects of one kind. Another server has sent theirs, with the index of their last change, or
 // err. Objects that have changed since are left out.
-func compareObjects[T any](e *Endpoints, err error, index uint64, theirs iter.Seq[T], ours func(*state.Snapshot) iter.Seq[T],
+func compareObjects[T any](e *Manager, err error, index uint64, theirs iter.Seq[T], ours func(*state.Snapshot) iter.Seq[T],
 	describe func(T) (name string, o stateObject)) (different []difference, _ error) {
 	if err != nil {
 		return nil, err

@@ -17,25 +17,25 @@ import (
 // This file shows the config entries that Consul has left, and the settings of its CA.
 
 // meshMethods returns the methods for the data of Consul's service mesh.
-func (e *Endpoints) meshMethods(calls *call.Methods) []call.Method {
+func (e *Manager) meshMethods(calls *call.Methods) []call.Method {
 	return []call.Method{
-		call.Read(calls, "ConfigEntry.Get", call.Needs(mayReadEntry), checkKind, getEntry),
-		call.Read(calls, "ConfigEntry.List", call.ShowsIf(seesEntries, hideList), checkKind, listEntries),
-		call.Read(calls, "ConfigEntry.ListAll", call.ShowsIf(seesEntries, hideAll), nil, listAllEntries),
-		call.Read(calls, "Intention.List", call.ShowsIf(seesIntentions, hideIntentions), nil, listIntentions),
+		call.Read(calls, wire.MethodConfigEntryGet, call.Needs(mayReadEntry), checkKind, getEntry),
+		call.Read(calls, wire.MethodConfigEntryList, call.ShowsIf(seesEntries, hideList), checkKind, listEntries),
+		call.Read(calls, wire.MethodConfigEntryListAll, call.ShowsIf(seesEntries, hideAll), nil, listAllEntries),
+		call.Read(calls, wire.MethodIntentionList, call.ShowsIf(seesIntentions, hideIntentions), nil, listIntentions),
 		call.OrError[wire.IntentionQuery](
-			call.ReadAs(calls, "Intention.Get", call.Own, nil, getIntention), // the right is for the services of what it finds
+			call.ReadAs(calls, wire.MethodIntentionGet, call.Own, nil, getIntention), // the right is for the services of what it finds
 			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
-		call.Read(calls, "Intention.Match", call.Needs(mayMatch), checkMatch, matchIntentions),
-		call.ReadOnce(calls, "Intention.Check", call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
+		call.Read(calls, wire.MethodIntentionMatch, call.Needs(mayMatch), checkMatch, matchIntentions),
+		call.ReadOnce(calls, wire.MethodIntentionCheck, call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
 		// These settings say how the CA reaches its keys.
-		call.ReadOnce(calls, "ConnectCA.ConfigurationGet", call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
-		call.Read(calls, "Takeover.Kept", call.Needs(mayReadKept), nil, keptAsJSON),
+		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
+		call.Read(calls, wire.MethodTakeoverKept, call.Needs(mayReadKept), nil, keptAsJSON),
 
-		calls.ForConsul("ConfigEntry.Apply", wire.ErrNoMesh),
-		calls.ForConsul("ConfigEntry.Delete", wire.ErrNoMesh),
-		calls.ForConsul("ConfigEntry.ResolveServiceConfig", wire.ErrNoMesh),
-		calls.ForConsul("Intention.Apply", wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodConfigEntryApply, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodConfigEntryDelete, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodConfigEntryResolveServiceConfig, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodIntentionApply, wire.ErrNoMesh),
 	}
 }
 
@@ -153,7 +153,7 @@ func listAllEntries(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuer
 	return idx, nil
 }
 
-func (e *Endpoints) caConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.CAConfiguration) error {
+func (e *Manager) caConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.CAConfiguration) error {
 	_, err := readCAConfiguration(e.cfg.State(), nil, reply)
 	return err
 }

@@ -3,7 +3,7 @@ package takeover
 import "context"
 
 // CompareOnce exports compareOnce.
-func CompareOnce(ctx context.Context, e *Endpoints) (names []string, err error) {
+func CompareOnce(ctx context.Context, e *Manager) (names []string, err error) {
 	different, err := e.compareOnce(ctx)
 	for _, d := range different {
 		names = append(names, d.name)

@@ -167,7 +167,7 @@ func mayCheck(a *call.Asker, req *wire.IntentionQuery) error {
 
 // checkIntention says whether Consul would let one service call another one. An intention with rules for single requests
 // has no action, and so does not allow a connection.
-func (e *Endpoints) checkIntention(_ context.Context, req *wire.IntentionQuery, reply *wire.IntentionVerdict) error {
+func (e *Manager) checkIntention(_ context.Context, req *wire.IntentionQuery, reply *wire.IntentionVerdict) error {
 	if req.Check == nil {
 		return errNoCheck
 	}

@@ -28,7 +28,7 @@ type Raft interface {
 	RaftGetConfiguration(context.Context, *wire.DCSpecificRequest, *wire.RaftConfiguration) error
 }
 
-// Config configures Endpoints. All fields are required.
+// Config configures Manager. All fields are required.
 type Config struct {
 	Datacenter string
 	Router     *rpc.Router
@@ -42,28 +42,28 @@ type Config struct {
 	AllowsByDefault bool
 }
 
-// Endpoints has the methods. It is safe for concurrent use.
-type Endpoints struct {
+// Manager has the methods. It is safe for concurrent use.
+type Manager struct {
 	cfg Config
 	log hclog.Logger
 }
 
 // New returns the endpoints, and adds their methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Endpoints {
-	e := &Endpoints{cfg: cfg, log: cfg.Log}
+func New(cfg Config, calls *call.Methods) *Manager {
+	e := &Manager{cfg: cfg, log: cfg.Log}
 	calls.Add(e.methods(calls)...)
 	return e
 }
 
-func (e *Endpoints) methods(calls *call.Methods) []call.Method {
-	return append(e.meshMethods(calls), call.Routed(calls, "Takeover.Finish", call.To(acl.Operator, acl.Write), nil, e.finishTakeover))
+func (e *Manager) methods(calls *call.Methods) []call.Method {
+	return append(e.meshMethods(calls), call.Routed(calls, wire.MethodTakeoverFinish, call.To(acl.Operator, acl.Write), nil, e.finishTakeover))
 }
 
 // errOthers means that a takeover cannot end yet.
 var errOthers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")
 
 // finishTakeover lets the cluster use what only this program has. Nothing can go back to the other one then.
-func (e *Endpoints) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequest, _ *wire.Empty) error {
+func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequest, _ *wire.Empty) error {
 	if !e.cfg.State().MayGoBack() {
 		return nil
 	}

@@ -94,7 +94,7 @@ func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCh
 	req := wire.NodeSpecificRequest{Datacenter: c.opts.Datacenter, Node: c.node}
 	req.AllowStale, req.MinQueryIndex, req.MaxQueryTime, req.Token = true, index, aliasWait, c.token
 	var reply wire.IndexedHealthChecks
-	err := c.opts.RPC.Call(ctx, "Health.NodeChecks", &req, &reply)
+	err := c.opts.RPC.Call(ctx, wire.MethodHealthNodeChecks, &req, &reply)
 	return reply.HealthChecks, reply.Index, err
 }
 
@@ -106,7 +106,7 @@ func (c *alias) remoteHasService(ctx context.Context, id string) bool {
 	req := wire.NodeSpecificRequest{Datacenter: c.opts.Datacenter, Node: c.node}
 	req.AllowStale, req.Token = true, c.token
 	var reply wire.IndexedNodeServices
-	if err := c.opts.RPC.Call(ctx, "Catalog.NodeServices", &req, &reply); err != nil || reply.NodeServices == nil {
+	if err := c.opts.RPC.Call(ctx, wire.MethodCatalogNodeServices, &req, &reply); err != nil || reply.NodeServices == nil {
 		return false
 	}
 	for other := range reply.NodeServices.Services {

@@ -176,7 +176,7 @@ func (reg *Registry) deregisterRemote(ctx context.Context, own, service, check s
 		}
 		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
 		req.Token = token
-		err = reg.write(ctx, "Catalog.Deregister", req)
+		err = reg.write(ctx, wire.MethodCatalogDeregister, req)
 	}
 	if err == nil {
 		reg.log.Info("deregistered", "service", service, "check", check)
@@ -207,7 +207,7 @@ func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
 // registerRemote sends one registration. If the servers accept it, it calls done with
 // reg.mu held.
 func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, done func()) error {
-	err := reg.write(ctx, "Catalog.Register", req)
+	err := reg.write(ctx, wire.MethodCatalogRegister, req)
 	if err != nil {
 		if errors.Is(err, wire.ErrMissingService) || errors.Is(err, wire.ErrUnknownService) {
 			reg.SyncNow() // the service was removed from the catalog

@@ -141,7 +141,7 @@ func (reg *Registry) compare(ctx context.Context) error {
 		return err
 	}
 	var reply wire.IndexedHealthChecks
-	if err := reg.read(ctx, "Health.NodeChecks", &reply); err != nil {
+	if err := reg.read(ctx, wire.MethodHealthNodeChecks, &reply); err != nil {
 		return err
 	}
 	reg.mu.Lock()
@@ -173,7 +173,7 @@ func (reg *Registry) readRequest() *wire.NodeSpecificRequest {
 // see all of this. Servers of older versions need another method.
 func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, services []*wire.NodeService, hidden bool, err error) {
 	var list wire.IndexedNodeServiceList
-	err = reg.read(ctx, "Catalog.NodeServiceList", &list)
+	err = reg.read(ctx, wire.MethodCatalogNodeServiceList, &list)
 	if err == nil {
 		return list.NodeServices.Node, list.NodeServices.Services, list.ResultsFilteredByACLs, nil
 	}
@@ -181,7 +181,7 @@ func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, servi
 		return nil, nil, false, err
 	}
 	var old wire.IndexedNodeServices
-	if err := reg.read(ctx, "Catalog.NodeServices", &old); err != nil {
+	if err := reg.read(ctx, wire.MethodCatalogNodeServices, &old); err != nil {
 		return nil, nil, false, err
 	}
 	if old.NodeServices == nil {

@@ -38,12 +38,12 @@ func (iss *Issuer) autoEncrypt(ctx context.Context, c *rpc.Call) error {
 		return iss.refuseCertificate(c.Peer, err)
 	}
 	reply := wire.AutoEncryptReply{VerifyServerHostname: iss.cfg.TLS.RPC().VerifyServerHostname}
-	if err := iss.calls.Call(ctx, signName, &req, &reply.IssuedCert); err != nil {
+	if err := iss.calls.Call(ctx, wire.MethodConnectCASign, &req, &reply.IssuedCert); err != nil {
 		return err
 	}
 	roots := wire.DCSpecificRequest{}
 	roots.AllowStale = true
-	if err := iss.calls.Call(ctx, "ConnectCA.Roots", &roots, &reply.ConnectCARoots); err != nil {
+	if err := iss.calls.Call(ctx, wire.MethodConnectCARoots, &roots, &reply.ConnectCARoots); err != nil {
 		return err
 	}
 	if cas, err := iss.memberCAs(nil); err == nil {

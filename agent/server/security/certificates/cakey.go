@@ -167,7 +167,7 @@ func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
 		}
 		ctx, cancel := context.WithTimeout(ctx, keyTimeout)
 		var reply wire.AuthorityKeyReply
-		err := iss.cfg.Router.CallVerified(ctx, iss.cfg.Datacenter, s.Addr, "Authority.Key", &wire.Empty{}, &reply)
+		err := iss.cfg.Router.CallVerified(ctx, iss.cfg.Datacenter, s.Addr, wire.MethodAuthorityKey, &wire.Empty{}, &reply)
 		cancel()
 		switch {
 		case err != nil:

@@ -89,8 +89,8 @@ func (g *Guard) active() bool {
 // guarded are the methods that give away a certificate, or a secret that leads to one. Nobody on the network can call
 // them while Guard is active. Authority.Key and Authority.Renew ask it themselves.
 var guarded = []string{
-	"Authority.Join", "Authority.CreateToken", "Authority.UseCA", "Authority.RotateCA", "Authority.DropOldCAs",
-	"AutoEncrypt.Sign", "AutoConfig.InitialConfiguration", signName, "Secure.Adopt", "Secure.Set", "Secure.Evict",
+	wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
+	wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt, wire.MethodSecureSet, wire.MethodSecureEvict,
 }
 
 // GuardMethods makes the guarded methods ask Guard. They also refuse a connection that was opened with a certificate from a
@@ -98,7 +98,7 @@ var guarded = []string{
 //
 // All guarded methods must have been added before.
 func (iss *Issuer) GuardMethods() {
-	const key = "Authority.Key"
+	key := wire.MethodAuthorityKey
 	for _, name := range append([]string{key}, guarded...) {
 		iss.calls.Change(name, func(next rpc.Handler) rpc.Handler {
 			return func(ctx context.Context, c *rpc.Call) error {

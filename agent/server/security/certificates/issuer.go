@@ -96,17 +96,17 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	calls.Add(
-		call.Read(calls, "ConnectCA.Roots", call.Free, iss.checkAuthority, caRoots),
+		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, caRoots),
 		iss.signMethod(),
 		// The callers of these prove in the request who they are, and have no token yet.
-		call.Raw("AutoEncrypt.Sign", call.Free, calls.AfterLog(iss.autoEncrypt)),
-		call.Raw("AutoConfig.InitialConfiguration", call.Free, calls.AfterLog(iss.initialConfiguration)),
-		call.Raw("Authority.Join", call.Free, iss.join),
-		call.Raw("Authority.Renew", call.Free, iss.renew),
-		call.Raw("Authority.Key", call.Free, calls.AfterLog(iss.giveCAKey)), // only for servers
-		call.WithCertificate(call.Routed(calls, "Authority.CreateToken", call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)),
-		call.WithCertificate(call.Routed(calls, "Authority.RevokeToken", call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)),
-		call.Read(calls, "Authority.ListTokens", call.To(acl.Operator, acl.Read), nil, listTokens),
+		call.Raw(wire.MethodAutoEncryptSign, call.Free, calls.AfterLog(iss.autoEncrypt)),
+		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(iss.initialConfiguration)),
+		call.Raw(wire.MethodAuthorityJoin, call.Free, iss.join),
+		call.Raw(wire.MethodAuthorityRenew, call.Free, iss.renew),
+		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(iss.giveCAKey)), // only for servers
+		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityCreateToken, call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)),
+		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)),
+		call.Read(calls, wire.MethodAuthorityListTokens, call.To(acl.Operator, acl.Read), nil, listTokens),
 	)
 	return iss
 }

@@ -39,7 +39,7 @@ func (iss *Issuer) join(ctx context.Context, c *rpc.Call) error {
 		}
 	}
 	var reply wire.Membership
-	err := iss.calls.AtLeader(ctx, call.LeaderCall{Method: "Authority.Join", Args: &req, Reply: &reply}, func(ctx context.Context) error {
+	err := iss.calls.AtLeader(ctx, call.LeaderCall{Method: wire.MethodAuthorityJoin, Args: &req, Reply: &reply}, func(ctx context.Context) error {
 		m, err := iss.Enroll(ctx, &req)
 		if err != nil {
 			iss.refusals.Log("join", req.From, err, "node", call.Printable(req.Node), "token", call.Printable(req.TokenID))

@@ -28,12 +28,10 @@ var (
 	errNotConsulCA = errors.New("only servers of Consul need this certificate, and the cluster's CA is not that of Consul")
 )
 
-const signName = "ConnectCA.Sign"
-
 // signMethod returns the method with which services and existing programs get certificates. A service needs
 // service:write. The certificate of an agent permits to renew it.
 func (iss *Issuer) signMethod() call.Method {
-	m := call.Routed(iss.calls, signName, call.Own, nil, iss.signAnywhere)
+	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.Own, nil, iss.signAnywhere)
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
 		var req wire.SignRequest
 		if err := c.Decode(&req); err != nil {
@@ -133,7 +131,7 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 		return err
 	}
 	for _, s := range iss.cfg.Router.Servers(iss.cfg.Datacenter) {
-		if iss.cfg.Router.CallServer(ctx, iss.cfg.Datacenter, s.Addr, signName, req, reply) == nil {
+		if iss.cfg.Router.CallServer(ctx, iss.cfg.Datacenter, s.Addr, wire.MethodConnectCASign, req, reply) == nil {
 			return nil
 		}
 	}

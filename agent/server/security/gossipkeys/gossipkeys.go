@@ -32,7 +32,7 @@ type Config struct {
 	Router    *rpc.Router
 	Consensus call.Consensus
 	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Endpoints
+	Access    *access.Control
 	Plan      *secureplan.Keeper // a change of the key is in the plan
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool
@@ -64,15 +64,15 @@ func New(cfg Config, calls *call.Methods) *Manager {
 	k := &Manager{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	calls.Add(
 		k.keyringMethod(),
-		call.Raw("Secure.GossipKey", call.Free, k.giveGossipKey),
-		call.Permitted[wire.KeyPhaseRequest, wire.KeyPhaseReply](call.Routed(calls, "Secure.KeyPhase", call.Free, nil, k.keyPhase), func(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
+		call.Raw(wire.MethodSecureGossipKey, call.Free, k.giveGossipKey),
+		call.Permitted[wire.KeyPhaseRequest, wire.KeyPhaseReply](call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase), func(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
 			err := k.mayLeadKeys(peer, req)
 			if err != nil {
 				k.refusals.Log("lead a change of the gossip key", peer.IP().String(), err)
 			}
 			return err
 		}),
-		call.Permitted[wire.RotateKeysRequest, wire.RotateKeysReply](call.Routed(calls, "Secure.RotateKeys", call.To(acl.Keyring, acl.Write), nil, k.rotateKeys), func(peer rpc.Peer, req *wire.RotateKeysRequest) error {
+		call.Permitted[wire.RotateKeysRequest, wire.RotateKeysReply](call.Routed(calls, wire.MethodSecureRotateKeys, call.To(acl.Keyring, acl.Write), nil, k.rotateKeys), func(peer rpc.Peer, req *wire.RotateKeysRequest) error {
 			if peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 || k.cfg.LAN.Proves(req.Claim(), req.Proof) {
 				return nil
 			}

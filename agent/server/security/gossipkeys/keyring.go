@@ -31,7 +31,7 @@ const keyringTimeout = 30 * time.Second
 // rotation has locked out cannot come back with its certificate alone. Agents of Consul
 // send no proof and know no fingerprints: see consulWithKey.
 func (k *Manager) keyringMethod() call.Method {
-	m := call.Unary(k.calls, "Internal.KeyringOperation", call.Needs(mayUseKeyring), func(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
+	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), func(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
 		resp, err := k.Keyring(ctx, req)
 		if err != nil {
 			return err
@@ -226,7 +226,7 @@ func (k *Manager) remoteKeyring(ctx context.Context, dc string, req *wire.Keyrin
 	fwd := *req
 	fwd.Datacenter, fwd.Forwarded, fwd.Proof = dc, true, k.cfg.WAN.Prove(req.Claim())
 	var reply wire.KeyringResponses
-	if err := k.cfg.Access.CallAbroad(ctx, "Internal.KeyringOperation", &fwd, &reply, rpc.CallOptions{Datacenter: dc}); err != nil {
+	if err := k.cfg.Access.CallRemote(ctx, wire.MethodInternalKeyringOperation, &fwd, &reply, rpc.CallOptions{Datacenter: dc}); err != nil {
 		return []*wire.KeyringResponse{{Datacenter: dc, Error: err.Error()}}
 	}
 	reply.RenameKeys(gossip.KeyFinder(req.Key, k.cfg.LAN, k.cfg.WAN))

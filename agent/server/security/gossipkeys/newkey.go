@@ -102,7 +102,7 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	}
 	req.Proof = pool.Prove(req.Claim())
 	if dc != k.cfg.Datacenter {
-		err := k.cfg.Router.Call(ctx, "Secure.GossipKey", req, reply, rpc.CallOptions{Datacenter: dc})
+		err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, reply, rpc.CallOptions{Datacenter: dc})
 		if err == nil && gossip.Fingerprint(reply.Key) != fingerprint {
 			err = fmt.Errorf("datacenter %s has sent another key than %s", dc, fingerprint)
 		}
@@ -112,7 +112,7 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	if addr == "" {
 		return nil, wire.ErrNoLeader
 	}
-	err := k.cfg.Router.CallServer(ctx, dc, addr, "Secure.GossipKey", req, reply)
+	err := k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecureGossipKey, req, reply)
 	return reply.Key, err
 }
 

@@ -97,7 +97,7 @@ func (k *Manager) askEverywhere(ctx context.Context, all *wire.KeyPhaseRequest, 
 			if k.cfg.WAN != nil {
 				req.Proof = k.cfg.WAN.Prove(req.Claim())
 			}
-			if err := k.cfg.Router.Call(ctx, "Secure.KeyPhase", &req, &replies[1+i], rpc.CallOptions{Datacenter: dc, FailFast: true}); err != nil {
+			if err := k.cfg.Router.Call(ctx, wire.MethodSecureKeyPhase, &req, &replies[1+i], rpc.CallOptions{Datacenter: dc, FailFast: true}); err != nil {
 				replies[1+i] = wire.KeyPhaseReply{Waiting: []wire.SecureWaiting{{Datacenter: dc, Why: k.cfg.Plan.NoAnswer(dc, err)}}}
 			}
 		})

@@ -73,7 +73,7 @@ func (k *Keeper) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRe
 	defer cancel()
 	forward := *req
 	forward.Datacenter, forward.Forwarded, forward.Origin = dc, true, k.cfg.Datacenter
-	return k.cfg.Access.CallAbroad(ctx, "Secure.Set", &forward, &wire.SecureSetReply{}, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	return k.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, rpc.CallOptions{Datacenter: dc, FailFast: true})
 }
 
 // DatacentersChanged reports whether another datacenter has other CAs than the plan says.
@@ -167,7 +167,7 @@ func (k *Keeper) Progress(ctx context.Context, dc string) *wire.SecureProgress {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	var reply wire.SecureStatus
-	err := k.cfg.Router.Call(ctx, "Secure.Status", &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	err := k.cfg.Router.Call(ctx, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
 	if err == nil && (len(reply.Datacenters) != 1 || reply.Datacenters[0].Datacenter != dc) {
 		err = errors.New("another datacenter answers in its place")
 	}

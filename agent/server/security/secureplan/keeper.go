@@ -28,7 +28,7 @@ type Config struct {
 	Remote func() []*gossip.Pool
 	Router *rpc.Router
 	State  func() *state.Store // returns the current store; a restore replaces it
-	Access *access.Endpoints
+	Access *access.Control
 	Memory
 }
 
