@@ -65,7 +65,7 @@ func TestServerObeysTheStateAtOnce(t *testing.T) {
 	s := startNode(t, true)
 	var root *wire.CARoot
 	for end := time.Now().Add(30 * time.Second); root == nil; time.Sleep(10 * time.Millisecond) {
-		if _, roots, err := s.server.state().CARoots(nil); err == nil && len(roots) > 0 {
+		if _, roots := s.server.state().CARoots(nil); len(roots) > 0 {
 			root = roots[0]
 		}
 		if time.Now().After(end) {

@@ -151,11 +151,11 @@ func (l serverState) maySeeService(name string) bool {
 
 // read runs a query of the store and returns the channels that signal a change of its
 // result.
-func read[T any](s *state.Store, query func(state.WatchSet) (uint64, T, error)) (T, []<-chan struct{}, error) {
+func read[T any](s *state.Store, query func(state.WatchSet) (uint64, T)) (T, []<-chan struct{}) {
 	ws := state.NewWatchSet()
 	ws.Add(s.AbandonCh())
-	_, found, err := query(ws)
-	return found, ws.Channels(), err
+	_, found := query(ws)
+	return found, ws.Channels()
 }
 
 // LastContact implements dns.State. It returns the maximum until the state has caught up
@@ -177,11 +177,11 @@ func (l serverState) Service(name, tag string) ([]wire.CheckServiceNode, []<-cha
 	if tag != "" {
 		tags = []string{tag}
 	}
-	found, watch, err := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode, error) {
+	found, watch := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
 		return s.CheckServiceNodes(ws, name, tags, nil)
 	})
 	if l.caller.SeesAll(acl.Node, acl.Service) {
-		return found, watch, err
+		return found, watch, nil
 	}
 	var seen []wire.CheckServiceNode // a new list, because the state may share found
 	for _, in := range found {
@@ -189,17 +189,17 @@ func (l serverState) Service(name, tag string) ([]wire.CheckServiceNode, []<-cha
 			seen = append(seen, in)
 		}
 	}
-	return seen, watch, err
+	return seen, watch, nil
 }
 
 // Node implements dns.State.
 func (l serverState) Node(name string) (*wire.Node, []<-chan struct{}, error) {
 	s := l.s.state()
-	node, watch, err := read(s, func(ws state.WatchSet) (uint64, *wire.Node, error) { return s.Node(ws, name) })
+	node, watch := read(s, func(ws state.WatchSet) (uint64, *wire.Node) { return s.Node(ws, name) })
 	if node != nil && !l.maySeeNode(node.Node) {
 		node = nil
 	}
-	return node, watch, err
+	return node, watch, nil
 }
 
 // HasNodesBelow implements dns.State.
@@ -214,7 +214,7 @@ func (l serverState) HasNodesBelow(name string) bool {
 
 // Owners implements dns.State.
 func (l serverState) Owners(addr netip.Addr) (node string, services []string, err error) {
-	_, node, services, err = l.s.state().AddressOwners(nil, addr)
+	_, node, services = l.s.state().AddressOwners(nil, addr)
 	if node != "" && !l.maySeeNode(node) {
 		node = ""
 	}

@@ -30,8 +30,8 @@ func TestJoinAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, tokens, err := s.server.state().JoinTokens(nil)
-	if err != nil || !slices.ContainsFunc(tokens, func(token *wire.JoinToken) bool { return token.ID == parsed.ID && len(token.UsedBy) == 0 }) {
+	_, tokens := s.server.state().JoinTokens(nil)
+	if !slices.ContainsFunc(tokens, func(token *wire.JoinToken) bool { return token.ID == parsed.ID && len(token.UsedBy) == 0 }) {
 		t.Errorf("a member has used up a token: %+v, %v", tokens, err)
 	}
 

@@ -54,9 +54,7 @@ type serverPart struct {
 // by another program. The caller must shut down s.raft.
 func (a *Agent) openRaftLog(cfg *config.Config) (s *serverPart, err error) {
 	s = &serverPart{}
-	if s.machine, err = fsm.New(a.log.Named("fsm")); err != nil {
-		return nil, err
-	}
+	s.machine = fsm.New(a.log.Named("fsm"))
 	s.state = s.machine.State
 	found, err := beginTakeover(cfg.Node.StateDir())
 	if err != nil {

@@ -23,7 +23,7 @@ func beginTakeover(dataDir string) (*takeover, error) {
 	if dataDir == "" {
 		return t, nil
 	}
-	if own, err := consensus.IsOwn(dataDir); own || err != nil {
+	if own, err := consensus.LastUsedByLictor(dataDir); own || err != nil {
 		return t, err
 	}
 	t.dataDir = dataDir
@@ -48,7 +48,7 @@ func (t *takeover) end(cfg *config.Config) error {
 	if t.dataDir == "" {
 		return nil
 	}
-	if found := t.examiner.Findings(); !t.examiner.Own {
+	if found := t.examiner.Findings(); !t.examiner.ByLictor {
 		if len(found.Refused) > 0 {
 			return fmt.Errorf("this server has the data of a Consul cluster that uses what Lictor does not have: %s. Nothing was changed: start Consul again, or remove these first",
 				strings.Join(found.Refused, "; "))
@@ -57,5 +57,5 @@ func (t *takeover) end(cfg *config.Config) error {
 			return errors.New("this server has the data of a Consul cluster with access control, and acl.enabled is not true: everybody could read and change everything. Nothing was changed: set acl.enabled = true as on the other servers")
 		}
 	}
-	return consensus.MakeOwn(t.dataDir)
+	return consensus.MarkUsedByLictor(t.dataDir)
 }

@@ -34,10 +34,7 @@ func openData(t *testing.T, dir string, run bool) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	machine, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	machine := fsm.New(hclog.NewNullLogger())
 	n, err := consensus.New(consensus.Config{
 		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir, FSM: machine, CheckSnapshot: fsm.CheckSnapshot,
 		Dial:       func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
@@ -84,7 +81,7 @@ func TestDataOfConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 	accept("a start after one that was killed", without, true)
 	replace("raft", "server_metadata.json")
 	refuse("Consul has used it since, or a copy of its data was put back", without)
-	if err := consensus.MakeOwn(without); err != nil {
+	if err := consensus.MarkUsedByLictor(without); err != nil {
 		t.Fatal(err)
 	}
 	accept("a proxy was registered while this program ran", without, true)
@@ -96,7 +93,7 @@ func TestDataOfOldConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 	dir := consulData(t, "single-bolt", "data")
 	own := func(want bool) {
 		t.Helper()
-		if got, err := consensus.IsOwn(dir); err != nil || got != want {
+		if got, err := consensus.LastUsedByLictor(dir); err != nil || got != want {
 			t.Errorf("the data is our own: %t, %v", got, err)
 		}
 	}

@@ -173,7 +173,7 @@ func inConsul(a *archive.Archive) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	kinds, err := fsm.OwnKinds(state)
+	kinds, err := fsm.LictorKinds(state)
 	var names []string
 	for _, d := range ownData {
 		if kinds[d.kind] {

@@ -29,10 +29,7 @@ func (*sink) Close() error  { return nil }
 // in it.
 func makeSnapshot(t testing.TB) (packed, meta, state []byte) {
 	t.Helper()
-	m, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	m := fsm.New(hclog.NewNullLogger())
 	index := uint64(0)
 	put := func(typ fsm.MessageType, msg any) {
 		index++

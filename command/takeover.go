@@ -298,7 +298,7 @@ func (t *takeover) examine(src io.Reader) int {
 		return t.in.fail("%s", err)
 	}
 	found := x.Findings()
-	for _, what := range found.Kept {
+	for _, what := range found.Unused {
 		t.say("Lictor keeps %s, and does not use them: only service proxies need them.", what)
 	}
 	if t.config != "" {

@@ -149,8 +149,7 @@ func (zeroReader) Read(b []byte) (int, error) {
 // honestArchive is a snapshot of a state with so many MiB in its values.
 func honestArchive(t *testing.T, mib int) []byte {
 	t.Helper()
-	machine, err := fsm.New(hclog.NewNullLogger())
-	must(t, err)
+	machine := fsm.New(hclog.NewNullLogger())
 	for i := range 2 * mib {
 		value := make([]byte, 512<<10)
 		rand.Read(value)

@@ -37,10 +37,7 @@ func (k *Keeper) TrustDatacenters() func(*state.Store, state.WatchSet) error {
 func (k *Keeper) AcceptIssued() func(*state.Store, state.WatchSet) error {
 	known := ""
 	return func(s *state.Store, ws state.WatchSet) error {
-		_, roots, err := s.CARoots(ws)
-		if err != nil {
-			return err
-		}
+		_, roots := s.CARoots(ws)
 		var cas strings.Builder
 		for _, r := range roots {
 			cas.WriteString(r.RootCert)

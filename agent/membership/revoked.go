@@ -134,10 +134,7 @@ func RefuseKnown(cfg *config.Config, conf *tlsutil.Configurator, log hclog.Logge
 func (k *Keeper) RefuseRevoked() func(*state.Store, state.WatchSet) error {
 	node, known := k.cfg.Settings().Node, ""
 	return func(s *state.Store, ws state.WatchSet) error {
-		_, list, err := s.Revocations(ws)
-		if err != nil {
-			return err
-		}
+		_, list := s.Revocations(ws)
 		now := authority.RevocationsID(list)
 		if now == known { // a restore has replaced the state
 			return nil

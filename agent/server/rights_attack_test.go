@@ -138,10 +138,7 @@ func TestQueryWithATokenOfTheFuture(t *testing.T) {
 func TestServiceTokenDoesNotChangeTheNode(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	weak := servertest.GiveToken(t, r, "weak", serviceWrite)
-	_, before, err := r.FSM.State().Node(nil, "n1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, before := r.FSM.State().Node(nil, "n1")
 	same := wire.RegisterRequest{
 		Node: "n1", Address: before.Address, TaggedAddresses: before.TaggedAddresses, NodeMeta: before.Meta,
 		Service: &wire.NodeService{Service: "web"}, WriteRequest: wire.WriteRequest{Token: weak},
@@ -163,7 +160,7 @@ func TestServiceTokenDoesNotChangeTheNode(t *testing.T) {
 			t.Errorf("the token of a service changes the %s of a node: %v", what, err)
 		}
 	}
-	if _, after, _ := r.FSM.State().Node(nil, "n1"); after != before {
+	if _, after := r.FSM.State().Node(nil, "n1"); after != before {
 		t.Errorf("the node was %+v and is %+v", before, after)
 	}
 }
@@ -237,8 +234,8 @@ func TestTransactionsTellNothingAboutHiddenKeys(t *testing.T) {
 func TestSettingsOfAnotherCANeedWrite(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	w := r.FSM.State().Begin()
-	w.Keep(900, state.KeptCAConfig, "", map[string]any{"Provider": "vault", "Config": map[string]any{"Address": "https://vault:8200", "AuthMethod": map[string]any{"Params": map[string]any{"jwt": "s3cret"}}}})
-	w.Keep(901, state.KeptConfigEntry, "service-intentions/web", map[string]any{"Sources": []any{map[string]any{"Name": "api", "Permissions": []any{
+	w.PutConsulObject(900, state.KindCAConfig, "", map[string]any{"Provider": "vault", "Config": map[string]any{"Address": "https://vault:8200", "AuthMethod": map[string]any{"Params": map[string]any{"jwt": "s3cret"}}}})
+	w.PutConsulObject(901, state.KindConfigEntry, "service-intentions/web", map[string]any{"Sources": []any{map[string]any{"Name": "api", "Permissions": []any{
 		map[string]any{"HTTP": map[string]any{"Header": []any{map[string]any{"Name": "X-Api-Key", "Exact": "s3cret"}}}}}}}})
 	w.Commit()
 	for what, rights := range map[string]map[string]bool{

@@ -53,8 +53,8 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 		t.Fatal(err)
 	}
 	w := r.FSM.State().Begin()
-	w.Keep(901, state.KeptConfigEntry, "service-defaults/web", map[string]any{"Name": "web"})
-	w.Keep(901, state.KeptConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{map[string]any{"Name": "old"}}})
+	w.PutConsulObject(901, state.KindConfigEntry, "service-defaults/web", map[string]any{"Name": "web"})
+	w.PutConsulObject(901, state.KindConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{map[string]any{"Name": "old"}}})
 	w.Commit()
 	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
@@ -477,9 +477,9 @@ func TestQueriesWithTokens(t *testing.T) {
 	if got := servertest.AnswerTo[wire.PreparedQueryExecuteResponse](t, e, "PreparedQuery.Execute", run); len(got.Nodes) != 1 {
 		t.Errorf("the query does not run with its own token: %+v", got)
 	}
-	_, stored, err := r.FSM.State().PreparedQuery(nil, id)
-	if err != nil || strings.Contains(fmt.Sprintf("%+v", stored), reader) {
-		t.Errorf("the query is stored with the secret: %+v, %v", stored, err)
+	_, stored := r.FSM.State().PreparedQuery(nil, id)
+	if strings.Contains(fmt.Sprintf("%+v", stored), reader) {
+		t.Errorf("the query is stored with the secret: %+v", stored)
 	}
 	get := &wire.PreparedQuerySpecificRequest{QueryID: id}
 	for token, want := range map[string]string{
@@ -514,14 +514,14 @@ func TestQueriesWithTokens(t *testing.T) {
 func TestQueryTokenForConsul(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	w := r.FSM.State().Begin()
-	w.Keep(900, state.KeptFederation, "dc1", map[string]any{})
+	w.PutConsulObject(900, state.KindFederation, "dc1", map[string]any{})
 	w.Commit()
 	reader := servertest.GiveToken(t, r, "reader", both)
 	create := &wire.PreparedQueryRequest{Op: wire.QueryCreate, Query: wire.PreparedQuery{Name: "open", Token: reader, Service: wire.ServiceQuery{Service: "web"}}}
 	create.Token = servertest.GiveToken(t, r, "admin", `acl = "write" query "open" { policy = "write" }`)
 	id := servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", create)
-	if _, q, err := r.FSM.State().PreparedQuery(nil, id); err != nil || q.OwnSecret() != reader || q.TokenAccessor != "" {
-		t.Errorf("the query is stored as %+v, %v", q, err)
+	if _, q := r.FSM.State().PreparedQuery(nil, id); q.OwnSecret() != reader || q.TokenAccessor != "" {
+		t.Errorf("the query is stored as %+v", q)
 	}
 }
 
@@ -533,8 +533,8 @@ func TestQueryTokenInASnapshot(t *testing.T) {
 	create.Token = servertest.GiveToken(t, r, "writer", `query "open" { policy = "write" }`)
 	id := servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", create)
 	replaceState(t, r)
-	if _, q, err := r.FSM.State().PreparedQuery(nil, id); err != nil || q.OwnSecret() != reader {
-		t.Errorf("the snapshot has %+v, %v", q, err)
+	if _, q := r.FSM.State().PreparedQuery(nil, id); q.OwnSecret() != reader {
+		t.Errorf("the snapshot has %+v", q)
 	}
 	get := &wire.PreparedQuerySpecificRequest{QueryID: id, QueryOptions: wire.QueryOptions{Token: create.Token}}
 	if got := servertest.AnswerTo[wire.IndexedPreparedQueries](t, e, "PreparedQuery.Get", get); got.Queries[0].Token != wire.HiddenToken {

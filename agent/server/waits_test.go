@@ -159,14 +159,14 @@ var kinds = []struct {
 
 	{"ca", []string{"c"}, committed(func(s *state.Store, w *state.Write, idx uint64, _, version string) error {
 		var last uint64
-		_, roots, err := s.CARoots(nil)
+		_, roots := s.CARoots(nil)
 		for _, r := range roots {
 			last = r.ModifyIndex
 		}
 		if !w.CARootsCAS(idx, last, []*wire.CARoot{{ID: version}}) {
 			return errors.New("there are other CAs")
 		}
-		return err
+		return nil
 	}), nil},
 	{"plan", []string{"p"}, committed(func(s *state.Store, w *state.Write, idx uint64, _, version string) error {
 		p := &wire.SecurePlan{Origin: version}
@@ -192,8 +192,8 @@ var kinds = []struct {
 		return w.AreaSet(idx, a)
 	}), nil},
 	{"kept", []string{"a", "b"}, committed(func(_ *state.Store, w *state.Write, idx uint64, name, version string) error {
-		w.Keep(idx, state.KeptConfigEntry, "service-defaults/"+name, map[string]any{"Meta": version})
-		w.Keep(idx, state.KeptIntention, name, map[string]any{"ID": name, "SourceName": name, "Description": version})
+		w.PutConsulObject(idx, state.KindConfigEntry, "service-defaults/"+name, map[string]any{"Meta": version})
+		w.PutConsulObject(idx, state.KindIntention, name, map[string]any{"ID": name, "SourceName": name, "Description": version})
 		return nil
 	}), nil},
 	{"autopilot", []string{"a"}, func(s *state.Store, idx uint64, _, _ string) error {

@@ -155,7 +155,7 @@ func (r *run) start(ctx context.Context, examine bool) (*standby, error) {
 			return nil, err
 		}
 		r.unsaved = newUnsaved(found.UndatedNodes)
-		r.report.Kept = append(r.report.Kept, found.Kept...)
+		r.report.Kept = append(r.report.Kept, found.Unused...)
 		for _, what := range found.Refused {
 			r.report.InTheWay = append(r.report.InTheWay, "Lictor would not serve "+what)
 		}

@@ -55,10 +55,7 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	machine, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	machine := fsm.New(hclog.NewNullLogger())
 	c := &cluster{t: t, machine: machine, around: func(_ string, answer func() string) string { return answer() }}
 	c.token = `{"Policies":[{"ID":"` + wire.ACLManagementPolicy + `"}]}`
 	c.register("web", wire.HealthPassing)
@@ -73,6 +70,7 @@ func newCluster(t *testing.T) *cluster {
 		s.ACLTokenSet(c.index, []*wire.ACLToken{{AccessorID: accessor, SecretID: secret}}, state.ACLTokenOptions{})); err != nil {
 		t.Fatal(err)
 	}
+	var err error
 	if c.live, err = serve(machine.State); err != nil {
 		t.Fatal(err)
 	}

@@ -88,10 +88,7 @@ func (r interruptible) Read(b []byte) (int, error) {
 // restore returns a server with the state in an archive.
 func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 	begun := time.Now()
-	machine, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		return nil, err
-	}
+	machine := fsm.New(hclog.NewNullLogger())
 	src, err := stateOf(ctx, a)
 	if err != nil {
 		return nil, err

@@ -461,7 +461,7 @@ func TestSecretOfConsulsServersEndsWithTheTakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, r := servertest.Bootstrapped(t)
 		secrets := func() (n int) {
-			_, all := r.FSM.State().Kept(nil, state.KeptMetadata)
+			_, all := r.FSM.State().ConsulObjects(nil, state.KindMetadata)
 			for _, k := range all {
 				if k.Key == state.ManagementToken {
 					n++
@@ -470,8 +470,8 @@ func TestSecretOfConsulsServersEndsWithTheTakeover(t *testing.T) {
 			return n
 		}
 		w := r.FSM.State().Begin()
-		w.Keep(900, state.KeptFederation, "dc1", map[string]any{})
-		w.Keep(901, state.KeptMetadata, state.ManagementToken, map[string]any{"Value": "of the servers"})
+		w.PutConsulObject(900, state.KindFederation, "dc1", map[string]any{})
+		w.PutConsulObject(901, state.KindMetadata, state.ManagementToken, map[string]any{"Value": "of the servers"})
 		w.Commit()
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})

@@ -88,13 +88,7 @@ func (a *Asker) SeesSome(all ...acl.Resource) bool {
 }
 
 // empty returns a store without objects.
-var empty = sync.OnceValue(func() *state.Store {
-	s, err := state.New()
-	if err != nil {
-		panic(fmt.Sprintf("call: an empty store: %v", err)) // only if the schema is wrong
-	}
-	return s
-})
+var empty = sync.OnceValue(state.New)
 
 // byServerKey is the key of a context in which a server works for itself, and not for a user.
 type byServerKey struct{}

@@ -64,8 +64,8 @@ func (e *admin) mayForceLeave(a *call.Asker, req *wire.ForceLeaveRequest) error 
 		return err
 	}
 	s := e.cfg.State()
-	if _, n, err := s.Node(nil, req.Node); err != nil || n == nil || len(s.ChecksWithID(req.Node, wire.SerfHealth)) > 0 {
-		return err
+	if _, n := s.Node(nil, req.Node); n == nil || len(s.ChecksWithID(req.Node, wire.SerfHealth)) > 0 {
+		return nil
 	}
 	return a.Require(acl.Node, req.Node, acl.Write)
 }
@@ -131,9 +131,9 @@ func (e *admin) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerReque
 // each datacenter if the request is global. It never blocks.
 func (e *admin) usageMethod() call.Method {
 	one := call.Read(e.calls, wire.MethodOperatorUsage, call.To(acl.Operator, acl.Read), nil, func(s *state.Store, _ state.WatchSet, _ *wire.UsageRequest, reply *wire.UsageResponse) (uint64, error) {
-		idx, usage, err := s.Usage()
+		idx, usage := s.Usage()
 		reply.Usage = map[string]wire.ServiceUsage{e.cfg.Datacenter: usage}
-		return idx, err
+		return idx, nil
 	})
 	return call.Instead(one, func(ctx context.Context, in *wire.UsageRequest, reply *wire.UsageResponse, next func(context.Context, *wire.UsageRequest, *wire.UsageResponse) error) error {
 		req := *in

@@ -43,7 +43,7 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 		}
 		defer n.restoring.RUnlock()
 	}
-	if t.Own() {
+	if t.LeaderDecides() {
 		if err := n.deciding.lock(ctx); err != nil {
 			return nil, err
 		}
@@ -60,7 +60,7 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	for _, entry := range p.Entries {
 		result, err := n.ApplyEntry(ctx, entry)
 		if err != nil {
-			if t.Own() {
+			if t.LeaderDecides() {
 				n.settled = 0 // the entry may still be applied
 			}
 			return nil, err

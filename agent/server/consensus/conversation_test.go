@@ -33,10 +33,7 @@ func TestALeaderOfConsulFeedsThisServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		state, err := fsm.New(hclog.NewNullLogger())
-		if err != nil {
-			t.Fatal(err)
-		}
+		state := fsm.New(hclog.NewNullLogger())
 		s := newNetwork(t).start("80f22456-03e2-d9c0-22bb-ba8890258e39", t.TempDir(), func(c *consensus.Config) {
 			c.FSM, c.CheckEntry, c.CheckSnapshot, c.Encode = state, fsm.CheckEntry, fsm.CheckSnapshot, state.Encode
 		})
@@ -90,7 +87,7 @@ func TestALeaderOfConsulFeedsThisServer(t *testing.T) {
 			last = max(last, got.LastLog)
 		}
 		synctest.Wait()
-		if _, e, err := state.State().KVSGet(nil, "talk/new3"); err != nil || e == nil || string(e.Value) != "v3" {
+		if _, e := state.State().KVSGet(nil, "talk/new3"); e == nil || string(e.Value) != "v3" {
 			t.Errorf("the last key is %+v, %v", e, err)
 		}
 		if last != 373 {

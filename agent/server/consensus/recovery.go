@@ -73,8 +73,8 @@ type metadata struct {
 	Own      bool  `json:"lictor,omitempty"` // this program has written it
 }
 
-// IsOwn reports whether this program was the last that used the data below dataDir. It returns false if there is none.
-func IsOwn(dataDir string) (bool, error) {
+// LastUsedByLictor reports whether this program was the last that used the data below dataDir. It returns false if there is none.
+func LastUsedByLictor(dataDir string) (bool, error) {
 	b, err := os.ReadFile(filepath.Join(dataDir, metadataFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
@@ -86,8 +86,8 @@ func IsOwn(dataDir string) (bool, error) {
 	return ownBolt(filepath.Join(dataDir, "raft"))
 }
 
-// MakeOwn notes that this program uses the data below dataDir from now on.
-func MakeOwn(dataDir string) error { return writeAge(dataDir) }
+// MarkUsedByLictor notes that this program uses the data below dataDir from now on.
+func MarkUsedByLictor(dataDir string) error { return writeAge(dataDir) }
 
 // checkAge returns ErrTooOld if this server was away for longer than limit. The other
 // servers may have removed it since, and its data is out of date.

@@ -197,9 +197,9 @@ func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wi
 }
 
 func (e *API) listNodes(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodes) (uint64, error) {
-	idx, nodes, err := s.Nodes(ws, req.NodeMetaFilters)
+	idx, nodes := s.Nodes(ws, req.NodeMetaFilters)
 	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
@@ -210,13 +210,13 @@ func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 	if req.Filter != "" {
 		return e.filteredServices(a, s, ws, req, reply)
 	}
-	idx, services, err := s.Services(ws, req.NodeMetaFilters)
+	idx, services := s.Services(ws, req.NodeMetaFilters)
 	if services == nil {
 		services = map[string][]string{}
 	}
 	reply.Services = services
 	reply.ResultsFilteredByACLs = hideServices(a, reply) && !call.HasConditions(req)
-	return idx, err
+	return idx, nil
 }
 
 // filteredServices lists the services whose instances match the filter of the request, with
@@ -241,13 +241,13 @@ func (e *API) filteredServices(a *call.Asker, s *state.Store, ws state.WatchSet,
 }
 
 func (e *API) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServiceList) (uint64, error) {
-	idx, services, err := s.Services(ws, req.NodeMetaFilters)
+	idx, services := s.Services(ws, req.NodeMetaFilters)
 	reply.Services = make([]wire.ServiceName, 0, len(services))
 	for name := range services {
 		reply.Services = append(reply.Services, wire.ServiceName{Name: name})
 	}
 	slices.SortFunc(reply.Services, func(a, b wire.ServiceName) int { return cmp.Compare(a.Name, b.Name) })
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes) (uint64, error) {
@@ -258,7 +258,7 @@ func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceS
 		idx, nodes, err = instances(s, ws, req.NodeMetaFilters)
 		nodes = slices.DeleteFunc(nodes, func(n *wire.ServiceNode) bool { return n.ServiceAddress != req.ServiceAddress })
 	} else {
-		idx, nodes, err = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
+		idx, nodes = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	}
 	if mesh(req) {
 		nodes = nil
@@ -275,7 +275,7 @@ func (e *API) addressOwners(s *state.Store, ws state.WatchSet, req *wire.Service
 	if err != nil {
 		return 0, errNotAnAddress
 	}
-	idx, reply.Node, reply.Services, err = s.AddressOwners(ws, addr)
+	idx, reply.Node, reply.Services = s.AddressOwners(ws, addr)
 	return idx, err
 }
 
@@ -296,10 +296,7 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 
 // instances returns all instances of all services on nodes that have the given metadata.
 func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode, error) {
-	idx, all, err := s.ServiceDump(ws, "", false)
-	if err != nil {
-		return 0, nil, err
-	}
+	idx, all := s.ServiceDump(ws, "", false)
 	out := make([]*wire.ServiceNode, 0, len(all))
 	for _, in := range all {
 		if in.Node != nil && in.Service != nil && wire.HasMeta(in.Node.Meta, meta) {
@@ -314,7 +311,7 @@ func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) st
 	if _, err := uuid.ParseUUID(asked); err != nil {
 		return asked
 	}
-	if _, named, _ := s.Node(ws, asked); named == nil {
+	if _, named := s.Node(ws, asked); named == nil {
 		if n := s.NodeByID(ws, asked); n != nil && a.May(acl.Node, n.Node, acl.Read) {
 			return n.Node
 		}
@@ -327,15 +324,15 @@ func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) st
 const maxBelow = 16
 
 // readNode returns a node with its services, or with none if nodeOnly is set. It returns nil if there is no such node.
-func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (uint64, *wire.NodeServices, error) {
+func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (uint64, *wire.NodeServices) {
 	if !nodeOnly {
 		return s.NodeServices(ws, name)
 	}
-	idx, node, err := s.Node(ws, name)
+	idx, node := s.Node(ws, name)
 	if node == nil {
-		return idx, nil, err
+		return idx, nil
 	}
-	return idx, &wire.NodeServices{Node: node}, err
+	return idx, &wire.NodeServices{Node: node}
 }
 
 func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
@@ -343,11 +340,8 @@ func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 	if reply.SeesNothing = !a.May(acl.Node, name, acl.Read); reply.SeesNothing {
 		name = "" // no node has this name
 	}
-	idx, ns, err := readNode(s, ws, name, req.NodeOnly)
+	idx, ns := readNode(s, ws, name, req.NodeOnly)
 	reply.NodeServices, reply.Below = nil, nil
-	if err != nil {
-		return 0, err
-	}
 	if ns == nil {
 		for name := range s.NodesBelow(req.Node) {
 			if reply.Below = append(reply.Below, name); len(reply.Below) == maxBelow {

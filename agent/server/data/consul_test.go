@@ -67,7 +67,7 @@ func TestQueryWithTheNameOfATemplate(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := s.Begin()
-	w.Keep(1002, state.KeptFederation, "dc1", map[string]any{})
+	w.PutConsulObject(1002, state.KindFederation, "dc1", map[string]any{})
 	w.Commit()
 	if s.PreparedQueryCreate(1003, &plain) == nil {
 		t.Error("this server applies an entry that the servers of Consul beside it refuse")

@@ -57,16 +57,16 @@ func (e *API) updateCoordinate(_ context.Context, req *wire.CoordinateUpdateRequ
 }
 
 func (e *API) coordinates(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
-	idx, all, err := s.Coordinates(ws)
+	idx, all := s.Coordinates(ws)
 	reply.Coordinates = list(all)
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) nodeCoordinates(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
-	idx, all, err := s.NodeCoordinates(ws, req.Node)
+	idx, all := s.NodeCoordinates(ws, req.Node)
 	reply.Coordinates = list(all)
-	if err != nil || len(all) == 0 {
-		return idx, call.Nothing(err)
+	if len(all) == 0 {
+		return idx, call.ErrNothing
 	}
 	return idx, nil
 }

@@ -18,28 +18,25 @@ func (e *API) dumpMethods() []call.Method {
 }
 
 func (e *API) nodeInfo(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
-	idx, dump, err := s.NodeInfo(ws, req.Node)
+	idx, dump := s.NodeInfo(ws, req.Node)
 	reply.Dump = list(dump)
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) nodeDump(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
-	idx, dump, err := s.NodeDump(ws)
+	idx, dump := s.NodeDump(ws)
 	reply.Dump = list(dump)
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) serviceDump(s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
-	idx, nodes, err := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
+	idx, nodes := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
 	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) catalogOverview(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.CatalogOverview) (uint64, error) {
-	idx, o, err := s.Overview(ws)
-	if err != nil {
-		return 0, err
-	}
+	idx, o := s.Overview(ws)
 	reply.Nodes, reply.Services, reply.Checks = list(o.Nodes), list(o.Services), list(o.Checks)
 	return idx, nil
 }

@@ -35,7 +35,7 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 	reply.Failing = *wire.NewFailing(seen.HealthChecks, func(nodes []*wire.FailingNode) {
 		for _, n := range nodes {
 			var names []string
-			if _, on, err := s.NodeServices(nil, n.Node); err == nil && on != nil {
+			if _, on := s.NodeServices(nil, n.Node); on != nil {
 				for _, svc := range on.Services {
 					if seesService(a)(svc) {
 						names = append(names, svc.Service)

@@ -63,10 +63,7 @@ func (t *topic) read(s *state.Store, ws state.WatchSet, service string) (*revisi
 	if t.latest != nil && t.latest.store == s.AbandonCh() && t.latest.index == idx {
 		return t.latest, nil
 	}
-	idx, nodes, err := s.CheckServiceNodes(nil, service, nil, nil) // at least as new as the index that ws watches
-	if err != nil {
-		return nil, err
-	}
+	idx, nodes := s.CheckServiceNodes(nil, service, nil, nil) // at least as new as the index that ws watches
 	t.latest = &revision{store: s.AbandonCh(), index: max(idx, 1), nodes: nodes}
 	return t.latest, nil
 }

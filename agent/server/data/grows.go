@@ -42,8 +42,8 @@ func kvGrows(s *state.Store, op wire.KVOp, e *wire.DirEntry) bool {
 	case wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree:
 		return false
 	case wire.KVUnlock: // it also writes a value
-		_, now, err := s.KVSGet(nil, e.Key)
-		return err != nil || now != nil && len(e.Value) > len(now.Value)
+		_, now := s.KVSGet(nil, e.Key)
+		return now != nil && len(e.Value) > len(now.Value)
 	}
 	return true
 }

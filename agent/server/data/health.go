@@ -40,21 +40,21 @@ func stateNamed(req *wire.ChecksInStateRequest) error {
 func checkNodeName(c *wire.HealthCheck) string { return c.Node }
 
 func (e *API) checksInState(s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
-	idx, checks, err := s.ChecksInState(ws, req.State, req.NodeMetaFilters)
+	idx, checks := s.ChecksInState(ws, req.State, req.NodeMetaFilters)
 	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) nodeChecks(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
-	idx, checks, err := s.NodeChecks(ws, req.Node)
+	idx, checks := s.NodeChecks(ws, req.Node)
 	reply.HealthChecks = list(checks)
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) serviceChecks(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
-	idx, checks, err := s.ServiceChecks(ws, req.ServiceName, req.NodeMetaFilters)
+	idx, checks := s.ServiceChecks(ws, req.ServiceName, req.NodeMetaFilters)
 	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
-	return idx, err
+	return idx, nil
 }
 
 func instanceNode(n wire.CheckServiceNode) string {
@@ -81,10 +81,7 @@ func (e *API) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSe
 			return s.HealthIndex(ws, req.ServiceName), nil
 		}
 	}
-	idx, nodes, err := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
-	if err != nil {
-		return 0, err
-	}
+	idx, nodes := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	if !mesh(req) {
 		reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
 	}

@@ -46,8 +46,8 @@ func (e *API) lockDelayed(want *wire.DirEntry) bool {
 	if !s.KVSLockDelay(want.Key).After(time.Now()) {
 		return false
 	}
-	_, entry, err := s.KVSGet(nil, want.Key)
-	return err != nil || entry == nil || entry.Session == "" || entry.Session != want.Session
+	_, entry := s.KVSGet(nil, want.Key)
+	return entry == nil || entry.Session == "" || entry.Session != want.Session
 }
 
 // lockTaken reports whether another session holds the lock of a key.
@@ -62,11 +62,11 @@ func (e *API) lockDelayed(want *wire.DirEntry) bool {
 // the state machine returns the error.
 func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) {
 	s := e.cfg.State()
-	if _, entry, err := s.KVSGet(nil, want.Key); err != nil || entry == nil || entry.Session == "" || entry.Session == want.Session {
-		return false, err
+	if _, entry := s.KVSGet(nil, want.Key); entry == nil || entry.Session == "" || entry.Session == want.Session {
+		return false, nil
 	}
-	if _, session, err := s.SessionGet(nil, want.Session); err != nil || session == nil {
-		return false, err
+	if _, session := s.SessionGet(nil, want.Session); session == nil {
+		return false, nil
 	}
 	return true, e.cfg.Consensus.VerifyLeader(ctx)
 }
@@ -74,7 +74,7 @@ func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) 
 // asGivenOut returns the ID of a session in the upper and lower case in which its holder got it. The keys have it, and
 // all servers compare it with theirs byte by byte.
 func asGivenOut(s *state.Store, id string) string {
-	if _, session, err := s.SessionGet(nil, id); err == nil && session != nil {
+	if _, session := s.SessionGet(nil, id); session != nil {
 		return session.ID
 	}
 	return id
@@ -104,20 +104,20 @@ func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) er
 }
 
 func (e *API) kvsGet(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
-	idx, entry, err := s.KVSGet(ws, req.Key)
-	if err != nil || entry == nil {
+	idx, entry := s.KVSGet(ws, req.Key)
+	if entry == nil {
 		reply.Entries = nil
-		return idx, call.Nothing(err)
+		return idx, call.ErrNothing
 	}
 	reply.Entries = []*wire.DirEntry{entry}
 	return idx, nil
 }
 
 func (e *API) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
-	idx, entries, err := s.KVSList(ws, req.Key)
+	idx, entries := s.KVSList(ws, req.Key)
 	reply.Entries = entries
-	if err != nil || len(entries) == 0 {
-		return idx, call.Nothing(err)
+	if len(entries) == 0 {
+		return idx, call.ErrNothing
 	}
 	return idx, nil
 }
@@ -131,14 +131,14 @@ func (e *API) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req 
 		reply.Keys, reply.SeesNothing = []string{}, true
 		return 0, call.ErrNothing
 	}
-	idx, keys, err := s.KVSListKeys(ws, req.Prefix, req.Seperator, func(key string) bool {
+	idx, keys := s.KVSListKeys(ws, req.Prefix, req.Seperator, func(key string) bool {
 		sees := a.May(acl.Key, key, acl.Read)
 		reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || !sees
 		return sees
 	})
 	reply.Keys = keys
-	if err != nil || len(keys) == 0 {
-		return idx, call.Nothing(err)
+	if len(keys) == 0 {
+		return idx, call.ErrNothing
 	}
 	return idx, nil
 }

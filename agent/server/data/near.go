@@ -67,10 +67,7 @@ func near[T any](s *state.Store, dc string, src wire.QuerySource, l []T, node fu
 
 // coordinateOf returns a node's coordinate, or nil if it has none.
 func coordinateOf(s *state.Store, node string) *coordinate.Coordinate {
-	_, all, err := s.NodeCoordinates(nil, node)
-	if err != nil {
-		return nil // treat it as unknown, because only the order depends on it
-	}
+	_, all := s.NodeCoordinates(nil, node)
 	for _, c := range all {
 		if c.Segment == "" {
 			return c.Coord

@@ -121,7 +121,7 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 			return err
 		}
 	}
-	if _, now, err := e.cfg.State().PreparedQuery(nil, req.Query.ID); err == nil && now == nil && req.Op != wire.QueryCreate {
+	if _, now := e.cfg.State().PreparedQuery(nil, req.Query.ID); now == nil && req.Op != wire.QueryCreate {
 		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID)) // it needs no log entry: see write
 	}
 	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {
@@ -142,19 +142,19 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 }
 
 func (e *API) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
-	idx, q, err := s.PreparedQuery(ws, req.QueryID)
-	if err != nil || q == nil {
-		return idx, call.Nothing(err)
+	idx, q := s.PreparedQuery(ws, req.QueryID)
+	if q == nil {
+		return idx, call.ErrNothing
 	}
 	reply.Queries = append(reply.Queries, q.WithoutSecret())
 	return idx, nil
 }
 
 func (e *API) preparedQueryList(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
-	idx, all, err := s.PreparedQueries(ws)
+	idx, all := s.PreparedQueries(ws)
 	for i, q := range all {
 		all[i] = q.WithoutSecret()
 	}
 	reply.Queries = list(all)
-	return idx, err
+	return idx, nil
 }

@@ -141,10 +141,7 @@ func limited[T any](l []T, limit int) []T {
 func (e *API) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply *wire.PreparedQueryExecuteResponse) error {
 	want := &q.Service
 	with, without := splitTags(want.Tags)
-	idx, all, err := e.cfg.State().CheckServiceNodes(nil, want.Service, with, want.NodeMeta)
-	if err != nil {
-		return err
-	}
+	idx, all := e.cfg.State().CheckServiceNodes(nil, want.Service, with, want.NodeMeta)
 	if want.Connect {
 		all = nil // there is no service mesh
 	}
@@ -198,9 +195,7 @@ func source(s *state.Store, q *wire.PreparedQuery, req *wire.PreparedQueryExecut
 	case nearIP:
 		src.Datacenter, src.Node = "", ""
 		if addr, err := netip.ParseAddr(req.Source.Ip); err == nil {
-			if _, node, _, err := s.AddressOwners(nil, addr); err == nil {
-				src.Node = node
-			}
+			_, src.Node, _ = s.AddressOwners(nil, addr)
 		}
 	}
 	return src

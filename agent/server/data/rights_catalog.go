@@ -195,8 +195,8 @@ func mayRegister(a *call.Asker, req *wire.RegisterRequest) error {
 // changesNode reports whether a registration creates a node or changes it. An agent sends the data
 // of its node with each service, which the token of the service need not permit to change.
 func changesNode(a *call.Asker, req *wire.RegisterRequest) bool {
-	_, n, err := a.State.Node(nil, req.Node)
-	if err != nil || n == nil {
+	_, n := a.State.Node(nil, req.Node)
+	if n == nil {
 		return true
 	}
 	if req.SkipNodeUpdate {

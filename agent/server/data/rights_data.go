@@ -59,9 +59,9 @@ func mayRenewSession(a *call.Asker, req *wire.SessionSpecificRequest) error {
 // mayWriteSession needs session:write for the node of a session. If there is no such session, the caller must be
 // able to write some session.
 func mayWriteSession(a *call.Asker, id string) error {
-	_, s, err := a.State.SessionGet(nil, id)
-	if err != nil || s == nil && a.MayOther(acl.Session, "", acl.Write) || s != nil && a.May(acl.Session, s.Node, acl.Write) {
-		return err
+	_, s := a.State.SessionGet(nil, id)
+	if s == nil && a.MayOther(acl.Session, "", acl.Write) || s != nil && a.May(acl.Session, s.Node, acl.Write) {
+		return nil
 	}
 	return a.DenyWith(fmt.Sprintf("'session:write' on the node of the session %q", id))
 }
@@ -79,10 +79,7 @@ func named(q *wire.PreparedQuery) bool { return q.Name != "" || q.Template.Type 
 // belongs to its session.
 func mayChangeQuery(a *call.Asker, req *wire.PreparedQueryRequest) error {
 	if req.Op != wire.QueryCreate {
-		_, now, err := a.State.PreparedQuery(nil, req.Query.ID)
-		if err != nil {
-			return err
-		}
+		_, now := a.State.PreparedQuery(nil, req.Query.ID)
 		if !mayWriteQuery(a, now) {
 			return a.DenyWith(fmt.Sprintf("'query:write' or, if it has no name, 'session:write' for the prepared query with the ID %q", req.Query.ID))
 		}
@@ -109,10 +106,7 @@ func mayWriteQuery(a *call.Asker, q *wire.PreparedQuery) bool {
 }
 
 func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
-	_, q, err := a.State.PreparedQuery(nil, req.QueryID)
-	if err != nil {
-		return err
-	}
+	_, q := a.State.PreparedQuery(nil, req.QueryID)
 	return maySeeQuery(a, q, req.QueryID)
 }
 
@@ -149,8 +143,8 @@ func showQueryTokens(a *call.Asker, r *wire.IndexedPreparedQueries) bool {
 
 // querySecret returns the secret of a query's own token, or "" if there is none.
 func querySecret(a *call.Asker, id string) string {
-	_, q, err := a.State.PreparedQuery(nil, id)
-	if err != nil || q == nil {
+	_, q := a.State.PreparedQuery(nil, id)
+	if q == nil {
 		return ""
 	}
 	if _, t := a.State.ACLToken(nil, q.TokenAccessor); t != nil && q.TokenAccessor != "" {
@@ -172,8 +166,8 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 		if err != nil {
 			return err
 		}
-		_, now, err := a.State.PreparedQuery(nil, q.ID)
-		if err != nil || now == nil || now.TokenAccessor == "" && now.OwnSecret() == "" {
+		_, now := a.State.PreparedQuery(nil, q.ID)
+		if now == nil || now.TokenAccessor == "" && now.OwnSecret() == "" {
 			return err
 		}
 		if !returnsTheSame(now, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {

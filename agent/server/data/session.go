@@ -131,7 +131,7 @@ func (e *API) newSessionID() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if _, s, err := e.cfg.State().SessionGet(nil, id); err != nil || s == nil {
+		if _, s := e.cfg.State().SessionGet(nil, id); s == nil {
 			return id, err
 		}
 	}
@@ -140,10 +140,7 @@ func (e *API) newSessionID() (string, error) {
 // sessionRenew restarts the TTL of a session. The timer exists only in the leader's
 // memory. A new leader restarts the TTL of every session.
 func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) error {
-	idx, s, err := e.cfg.State().SessionGet(nil, sessionID(req))
-	if err != nil {
-		return err
-	}
+	idx, s := e.cfg.State().SessionGet(nil, sessionID(req))
 	e.calls.Meta(&reply.QueryMeta, idx)
 	if s == nil {
 		return nil // client agents of Consul answer 404 only if the list is nil
@@ -160,26 +157,26 @@ func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, 
 
 // sessionGet finds nothing if the caller may not see the session.
 func (e *API) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
-	idx, session, err := s.SessionGet(ws, sessionID(req))
-	if err == nil && session != nil && !a.May(acl.Session, session.Node, acl.Read) {
-		idx, session, err = s.SessionGet(nil, "")
+	idx, session := s.SessionGet(ws, sessionID(req))
+	if session != nil && !a.May(acl.Session, session.Node, acl.Read) {
+		idx, session = s.SessionGet(nil, "")
 	}
 	reply.Sessions = []*wire.Session{}
-	if err != nil || session == nil {
-		return idx, call.Nothing(err)
+	if session == nil {
+		return idx, call.ErrNothing
 	}
 	reply.Sessions = append(reply.Sessions, session)
 	return idx, nil
 }
 
 func (e *API) sessionList(s *state.Store, ws state.WatchSet, _ *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
-	idx, sessions, err := s.SessionList(ws)
+	idx, sessions := s.SessionList(ws)
 	reply.Sessions = list(sessions)
-	return idx, err
+	return idx, nil
 }
 
 func (e *API) nodeSessions(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
-	idx, sessions, err := s.NodeSessions(ws, req.Node)
+	idx, sessions := s.NodeSessions(ws, req.Node)
 	reply.Sessions = list(sessions)
-	return idx, err
+	return idx, nil
 }

@@ -17,9 +17,9 @@ type Prepared struct {
 	Decided bool
 }
 
-// Own reports whether requests of this type change data that only this program has. The leader decides about
+// LeaderDecides reports whether requests of this type change data that only this program has. The leader decides about
 // them, one at a time: between Encode and the end of the last Apply, there must be no other one.
-func (t MessageType) Own() bool {
+func (t MessageType) LeaderDecides() bool {
 	_, own := ownCommands[t]
 	return own
 }
@@ -27,8 +27,8 @@ func (t MessageType) Own() bool {
 // Encode returns the log entries for a request. The request may be a value or a pointer. The entries do not
 // contain the request's token.
 func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
-	if !f.First() {
-		if t.Own() {
+	if !f.Format1() {
+		if t.LeaderDecides() {
 			return f.decide(t, msg)
 		}
 		body, err := bodyOf(t, msg)
@@ -92,7 +92,7 @@ func (f *FSM) decide(t MessageType, msg any) (*Prepared, error) {
 	return p, nil
 }
 
-func encodeMetadata(c state.OwnChange) ([]byte, error) {
+func encodeMetadata(c state.MetadataChange) ([]byte, error) {
 	m := &metadataRequest{Op: "upsert", Entry: metadata{Key: c.Key, Value: string(c.Value)}}
 	if c.Value == nil {
 		m.Op = "delete"
@@ -111,10 +111,10 @@ func NoteBackups(b state.Backups) ([]byte, error) { return encodeMetadata(b.Chan
 
 // ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
 func ForgetServersToken() ([]byte, error) {
-	return encodeMetadata(state.OwnChange{Key: state.ManagementToken})
+	return encodeMetadata(state.MetadataChange{Key: state.ManagementToken})
 }
 
-// BeginFamily returns the entry with which a cluster begins to write the family's format.
-func BeginFamily() ([]byte, error) {
-	return encodeWith(&familyEncoders, []byte{byte(systemMetadata)}, &metadataRequest{Op: "upsert", Entry: metadata{Key: state.OwnPrefix + "format", Value: "2"}})
+// BeginFormat2 returns the entry with which a cluster begins to write the family's format.
+func BeginFormat2() ([]byte, error) {
+	return encodeWith(&familyEncoders, []byte{byte(systemMetadata)}, &metadataRequest{Op: "upsert", Entry: metadata{Key: state.LictorPrefix + "format", Value: "2"}})
 }

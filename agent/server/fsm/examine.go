@@ -14,8 +14,8 @@ import (
 
 // Examiner looks for what this program would not serve in the data of another program of the family.
 type Examiner struct {
-	// Own is true if the data has something that only this program writes. Then there is nothing to take over.
-	Own      bool
+	// ByLictor is true if the data has something that only this program writes. Then there is nothing to take over.
+	ByLictor bool
 	mesh     map[string]string // kinds of proxies and gateways, by node and ID
 	provider string            // of the CA
 	peering  bool
@@ -28,7 +28,7 @@ type Examiner struct {
 // Findings is what an Examiner has found.
 type Findings struct {
 	Refused []string // this program does not serve it: the cluster cannot be taken over
-	Kept    []string // this program keeps it, and does not use it
+	Unused  []string // this program keeps it, and does not use it
 	ACLs    bool     // there are tokens: the configuration must turn access control on
 	// UndatedNodes says that a snapshot lacks the indexes of nodes. A server that restores it has other ones than the server that saved it.
 	UndatedNodes bool
@@ -54,7 +54,7 @@ func (x *Examiner) Snapshot(src io.Reader) error {
 func (x *Examiner) record(r Record) {
 	f, ok := r.raw.(familyRecord)
 	if !ok { // a snapshot of format 1
-		x.Own = true
+		x.ByLictor = true
 		return
 	}
 	switch v := f.value.(type) {
@@ -62,7 +62,7 @@ func (x *Examiner) record(r Record) {
 		x.register(v)
 		x.undated = x.undated || f.undated
 	case *metadata:
-		x.Own = x.Own || !f.portable && strings.HasPrefix(v.Key, state.OwnPrefix)
+		x.ByLictor = x.ByLictor || !f.portable && strings.HasPrefix(v.Key, state.LictorPrefix)
 	case *wire.ACLToken:
 		x.tokens++
 	case *object:
@@ -84,7 +84,7 @@ func (x *Examiner) record(r Record) {
 // Entry examines a log entry.
 func (x *Examiner) Entry(b []byte) {
 	if len(b) < 2 || b[1] == firstVersion {
-		x.Own = x.Own || len(b) >= 2
+		x.ByLictor = x.ByLictor || len(b) >= 2
 		return
 	}
 	switch MessageType(b[0]) {
@@ -102,7 +102,7 @@ func (x *Examiner) Entry(b []byte) {
 		}
 	case systemMetadata:
 		m := new(metadataRequest)
-		x.Own = x.Own || decodeFamily(b[1:], m) == nil && strings.HasPrefix(m.Entry.Key, state.OwnPrefix)
+		x.ByLictor = x.ByLictor || decodeFamily(b[1:], m) == nil && strings.HasPrefix(m.Entry.Key, state.LictorPrefix)
 	case connectCA:
 		m := new(caRequest)
 		if decodeFamily(b[1:], m) == nil && m.Config != nil {
@@ -151,7 +151,7 @@ func (x *Examiner) Findings() (f Findings) {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
 	for what, n := range x.kept {
-		f.Kept = append(f.Kept, fmt.Sprintf("%d %s", n, what))
+		f.Unused = append(f.Unused, fmt.Sprintf("%d %s", n, what))
 	}
 	f.ACLs, f.UndatedNodes, f.Records = x.tokens > 0, x.undated, x.records
 	return f

@@ -50,7 +50,7 @@ func TestExamineTheProxiesOfALog(t *testing.T) {
 		if got := x.Findings().Refused; !slices.Equal(got, row.want) {
 			t.Errorf("%s: found %q, want %q", name, got, row.want)
 		}
-		if x.Own {
+		if x.ByLictor {
 			t.Errorf("%s: the log counts as that of this program", name)
 		}
 	}

@@ -13,7 +13,7 @@ func Encode(t MessageType, msg any) ([]byte, error) {
 
 // EncodeFamily returns the entry in the family's format for a request that is not about own data.
 func EncodeFamily(t MessageType, msg any) ([]byte, error) {
-	if t.Own() {
+	if t.LeaderDecides() {
 		return nil, fmt.Errorf("type %d is about own data", t)
 	}
 	body, err := bodyOf(t, msg)

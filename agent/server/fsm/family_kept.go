@@ -12,8 +12,8 @@ import (
 
 // Numbers of records that have no log entry of the same number.
 const (
-	recordProviderState      = state.KeptCAKey
-	recordCAConfig           = state.KeptCAConfig
+	recordProviderState      = state.KindCAKey
+	recordCAConfig           = state.KindCAConfig
 	recordVirtualIP     byte = 32
 )
 
@@ -36,7 +36,7 @@ func withoutIndexes(o object) object {
 }
 
 // fresh reports whether an object has the ModifyIndex that a change expects. 0 means that there is none.
-func fresh(old *state.Kept, want uint64) bool {
+func fresh(old *state.ConsulObject, want uint64) bool {
 	if old == nil {
 		return want == 0
 	}
@@ -51,13 +51,13 @@ type federationRequest struct {
 func changeFederation(w *state.Write, idx uint64, m *federationRequest) any {
 	dc := state.Text(m.State, "Datacenter")
 	if m.Op == "delete" {
-		w.Drop(idx, byte(federationState), dc)
+		w.DeleteConsulObject(idx, byte(federationState), dc)
 		return nil
 	}
 	if state.Number(m.State, "PrimaryModifyIndex") == 0 {
 		m.State["PrimaryModifyIndex"] = idx
 	}
-	w.Keep(idx, byte(federationState), dc, withoutIndexes(m.State))
+	w.PutConsulObject(idx, byte(federationState), dc, withoutIndexes(m.State))
 	return true
 }
 
@@ -74,7 +74,7 @@ type metadata struct {
 
 func changeMetadata(w *state.Write, idx uint64, m *metadataRequest) any {
 	if state.IsOwn(m.Entry.Key) {
-		change := state.OwnChange{Key: m.Entry.Key}
+		change := state.MetadataChange{Key: m.Entry.Key}
 		if m.Op != "delete" {
 			change.Value = []byte(m.Entry.Value)
 		}
@@ -82,9 +82,9 @@ func changeMetadata(w *state.Write, idx uint64, m *metadataRequest) any {
 			return err
 		}
 	} else if m.Op == "delete" {
-		w.Drop(idx, byte(systemMetadata), m.Entry.Key)
+		w.DeleteConsulObject(idx, byte(systemMetadata), m.Entry.Key)
 	} else {
-		w.Keep(idx, byte(systemMetadata), m.Entry.Key, object{"Key": m.Entry.Key, "Value": m.Entry.Value})
+		w.PutConsulObject(idx, byte(systemMetadata), m.Entry.Key, object{"Key": m.Entry.Key, "Value": m.Entry.Value})
 	}
 	if m.Op == "delete" {
 		return nil
@@ -101,13 +101,13 @@ type virtualIPsRequest struct {
 // virtual addresses, because only proxies use them.
 func changeVirtualIPs(w *state.Write, idx uint64, m *virtualIPsRequest) any {
 	id := virtualIPKey(object{"Peer": m.Service.Peer, "ServiceName": m.Service.ServiceName})
-	old := w.Kept(recordVirtualIP, id)
+	old := w.ConsulObject(recordVirtualIP, id)
 	if old == nil {
 		return object{"Found": false, "UnassignedFrom": nil}
 	}
 	body := maps.Clone(old.Body.(object))
 	body["ManualIPs"] = m.ManualIPs
-	w.Keep(idx, recordVirtualIP, id, body)
+	w.PutConsulObject(idx, recordVirtualIP, id, body)
 	return object{"Found": true, "UnassignedFrom": nil}
 }
 

@@ -61,16 +61,16 @@ func configKey(kind, name string) string { return kind + "/" + name }
 
 func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any {
 	id := configKey(kind, state.Text(entry, "Name"))
-	old, want := w.Kept(byte(configEntry), id), state.Number(entry, "ModifyIndex")
+	old, want := w.ConsulObject(byte(configEntry), id), state.Number(entry, "ModifyIndex")
 	if strings.HasSuffix(op, "cas") && (!fresh(old, want) || op == "delete-cas" && old == nil) {
 		return false
 	}
 	switch op {
 	case "delete":
-		w.Drop(idx, byte(configEntry), id)
+		w.DeleteConsulObject(idx, byte(configEntry), id)
 		return nil
 	case "delete-cas":
-		w.Drop(idx, byte(configEntry), id)
+		w.DeleteConsulObject(idx, byte(configEntry), id)
 		return true
 	case "upsert", "upsert-cas", "upsert-with-status-cas":
 	default:
@@ -83,14 +83,14 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 	if err := checkRoutes(w, kind, entry); err != nil {
 		return err
 	}
-	w.Keep(idx, byte(configEntry), id, entry)
+	w.PutConsulObject(idx, byte(configEntry), id, entry)
 	return true
 }
 
 // protocol returns the protocol that config entries give a service.
 func protocol(w *state.Write, service string) string {
 	for _, id := range [...]string{configKey("service-defaults", service), configKey(proxyDefaults, "global")} {
-		k := w.Kept(byte(configEntry), id)
+		k := w.ConsulObject(byte(configEntry), id)
 		if k == nil {
 			continue
 		}
@@ -149,10 +149,10 @@ type intentionRequest struct {
 // only the family's other programs compute and compare, stays.
 func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	if m.Op == "delete-all" {
-		for _, k := range slices.Collect(w.AllKept(byte(intention))) {
-			w.Drop(idx, k.Kind, k.Key)
+		for _, k := range slices.Collect(w.ConsulObjects(byte(intention))) {
+			w.DeleteConsulObject(idx, k.Kind, k.Key)
 		}
-		w.Keep(idx, byte(systemMetadata), "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
+		w.PutConsulObject(idx, byte(systemMetadata), "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
 		return nil
 	}
 	if m.Mutation == nil && m.Intention != nil {
@@ -163,7 +163,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	}
 	source, destination := state.Text(m.Mutation.Source, "Name"), state.Text(m.Mutation.Destination, "Name")
 	id := configKey("service-intentions", destination)
-	old := w.Kept(byte(configEntry), id)
+	old := w.ConsulObject(byte(configEntry), id)
 	entry := object{"Kind": "service-intentions", "Name": destination, "Meta": nil, "JWT": nil, "Hash": uint64(0)}
 	if old != nil {
 		entry = maps.Clone(old.Body.(object))
@@ -178,7 +178,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		}
 		sources = slices.Delete(sources, at, at+1)
 		if len(sources) == 0 {
-			w.Drop(idx, byte(configEntry), id)
+			w.DeleteConsulObject(idx, byte(configEntry), id)
 			return nil
 		}
 	case "create", "update", "upsert":
@@ -200,7 +200,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		return cmp.Compare(state.Number(b.(object), "Precedence"), state.Number(a.(object), "Precedence"))
 	})
 	entry["Sources"] = sources
-	w.Keep(idx, byte(configEntry), id, entry)
+	w.PutConsulObject(idx, byte(configEntry), id, entry)
 	return nil
 }
 
@@ -209,7 +209,7 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	id := state.Text(o, "ID")
 	switch op {
 	case "delete":
-		w.Drop(idx, byte(intention), id)
+		w.DeleteConsulObject(idx, byte(intention), id)
 		return nil
 	case "create", "update":
 	default:
@@ -218,19 +218,19 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	between := func(o object) string {
 		return wire.Fold(state.Text(o, "SourceName") + "\x00" + state.Text(o, "DestinationName"))
 	}
-	for other := range w.AllKept(byte(intention)) {
+	for other := range w.ConsulObjects(byte(intention)) {
 		if other.Key != id && between(other.Body.(object)) == between(o) {
 			return fmt.Errorf("duplicate intention found: %s", other.Key)
 		}
 	}
 	o = withoutIndexes(o)
-	if old := w.Kept(byte(intention), id); old != nil {
+	if old := w.ConsulObject(byte(intention), id); old != nil {
 		o["CreatedAt"] = old.Body.(object)["CreatedAt"]
 	}
 	if o["Meta"] == nil {
 		o["Meta"] = object{}
 	}
-	w.Keep(idx, byte(intention), id, o)
+	w.PutConsulObject(idx, byte(intention), id, o)
 	return nil
 }
 

@@ -42,10 +42,7 @@ func restored(t *testing.T, f *fsm.FSM) *fsm.FSM {
 func TestFeatureGates(t *testing.T) {
 	const featureGates, systemMetadata = 45 | 0x80, 31
 	var log bytes.Buffer
-	f, err := fsm.New(hclog.New(&hclog.LoggerOptions{Output: &log}))
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := fsm.New(hclog.New(&hclog.LoggerOptions{Output: &log}))
 	kept := map[string]any{"Key": "feature-gates", "Value": `{"some-feature":true}`}
 	gates := consulEntry(t, 2, featureGates, map[string]any{"Policy": map[string]any{"some-feature": true}})
 	f.ApplyBatch([]*raft.Log{consulEntry(t, 1, systemMetadata, map[string]any{"Op": "upsert", "Entry": kept}), gates})
@@ -53,12 +50,12 @@ func TestFeatureGates(t *testing.T) {
 		t.Errorf("%v, and the log has %q", err, &log)
 	}
 	f = restored(t, f)
-	if _, list := f.State().Kept(nil, systemMetadata); len(list) != 1 || !reflect.DeepEqual(list[0].Body, kept) {
+	if _, list := f.State().ConsulObjects(nil, systemMetadata); len(list) != 1 || !reflect.DeepEqual(list[0].Body, kept) {
 		t.Errorf("the snapshot has %+v", list)
 	}
 	x := fsm.NewExaminer()
 	x.Entry(gates.Data)
-	if err := x.Snapshot(bytes.NewReader(snapshot(t, f))); err != nil || x.Own || len(x.Findings().Refused) > 0 {
+	if err := x.Snapshot(bytes.NewReader(snapshot(t, f))); err != nil || x.ByLictor || len(x.Findings().Refused) > 0 {
 		t.Errorf("the data cannot be taken over: %v, %+v", err, x)
 	}
 }
@@ -94,10 +91,7 @@ func TestNewerFieldsAreKept(t *testing.T) {
 	}
 	s := restored(t, f).State()
 
-	_, node, err := s.NodeServices(nil, "n")
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, node := s.NodeServices(nil, "n")
 	text, err := json.Marshal(node.Services["web"])
 	if err != nil {
 		t.Fatal(err)

@@ -80,14 +80,14 @@ func (p *portable) Read(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// OwnKinds returns the kinds of own data in a snapshot of format 2, such as "join-token".
-func OwnKinds(snapshot io.Reader) (map[string]bool, error) {
+// LictorKinds returns the kinds of own data in a snapshot of format 2, such as "join-token".
+func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
 	records, err := newRawRecords(bufio.NewReaderSize(snapshot, 64<<10))
 	kinds := map[string]bool{}
 	for err == nil {
 		var key string
 		if _, key, err = records.next(); key != "" {
-			kind, _, _ := strings.Cut(strings.TrimPrefix(key, state.OwnPrefix), "/")
+			kind, _, _ := strings.Cut(strings.TrimPrefix(key, state.LictorPrefix), "/")
 			kinds[kind] = true
 		}
 	}
@@ -129,7 +129,7 @@ func (r *rawRecords) next() (kind byte, ownKey string, err error) {
 	if err != nil {
 		return 0, "", corrupt(r.n, err)
 	}
-	if !strings.HasPrefix(m.Key, state.OwnPrefix) {
+	if !strings.HasPrefix(m.Key, state.LictorPrefix) {
 		return kind, "", nil
 	}
 	return kind, m.Key, nil

@@ -71,11 +71,11 @@ func TestPortableHasOnlyTypesThatAllReleasesKnow(t *testing.T) {
 	if before, after := recordTypes(t, stored), recordTypes(t, b); slices.Max(before) != 31 || slices.Max(after) != 29 {
 		t.Errorf("the types %v became %v", before, after)
 	}
-	kinds, err := fsm.OwnKinds(bytes.NewReader(b))
+	kinds, err := fsm.LictorKinds(bytes.NewReader(b))
 	if got := slices.Sorted(maps.Keys(kinds)); err != nil || !slices.Equal(got, []string{"area", "ca", "only", "revocation", "secure"}) {
 		t.Errorf("own data: %v, %v", got, err)
 	}
-	if _, err := fsm.OwnKinds(bytes.NewReader(b[:len(b)-1])); !errors.Is(err, fsm.ErrSnapshotCorrupt) || errors.Is(err, io.EOF) {
+	if _, err := fsm.LictorKinds(bytes.NewReader(b[:len(b)-1])); !errors.Is(err, fsm.ErrSnapshotCorrupt) || errors.Is(err, io.EOF) {
 		t.Errorf("a snapshot that is cut off: %v", err)
 	}
 }
@@ -98,8 +98,8 @@ func TestPortableFromRaftHasNoOwnData(t *testing.T) {
 	if got := slices.Collect(maps.Keys(contents(f))); !slices.Equal(got, []string{"key key"}) {
 		t.Errorf("restored %q", got)
 	}
-	if err := x.Snapshot(bytes.NewReader(b)); err != nil || x.Own {
-		t.Errorf("there is nothing to take over: %t, %v", x.Own, err)
+	if err := x.Snapshot(bytes.NewReader(b)); err != nil || x.ByLictor {
+		t.Errorf("there is nothing to take over: %t, %v", x.ByLictor, err)
 	}
 }
 

@@ -60,10 +60,9 @@ type familyWriter struct {
 
 func newFamilyWriter(to io.Writer, last uint64) *familyWriter {
 	w := &familyWriter{out: bufio.NewWriterSize(to, 64<<10), nodes: map[string]*wire.RegisterRequest{}}
-	if w.own, w.err = state.New(); w.err == nil {
-		w.Restore = w.own.Restore()
-		w.value(familyHeader{last})
-	}
+	w.own = state.New()
+	w.Restore = w.own.Restore()
+	w.value(familyHeader{last})
 	return w
 }
 
@@ -149,7 +148,7 @@ func (w *familyWriter) Chunks(s raftchunking.State) error {
 	return w.err
 }
 
-func (w *familyWriter) Kept(k *state.Kept) error {
+func (w *familyWriter) Kept(k *state.ConsulObject) error {
 	body, ok := k.Body.(object)
 	if !ok {
 		return w.record(k.Kind, k.Body)
@@ -403,14 +402,14 @@ func (r familyRecord) into(to target) error {
 	case *metadata:
 		at := wire.RaftIndex{CreateIndex: v.CreateIndex, ModifyIndex: v.ModifyIndex}
 		if state.IsOwn(v.Key) {
-			return ownInto(to, state.OwnData{OwnChange: state.OwnChange{Key: v.Key, Value: []byte(v.Value)}, RaftIndex: at})
+			return ownInto(to, state.OwnData{MetadataChange: state.MetadataChange{Key: v.Key, Value: []byte(v.Value)}, RaftIndex: at})
 		}
-		return to.Kept(&state.Kept{Kind: r.kind, Key: v.Key, Body: object{"Key": v.Key, "Value": v.Value}, RaftIndex: at})
+		return to.Kept(&state.ConsulObject{Kind: r.kind, Key: v.Key, Body: object{"Key": v.Key, "Value": v.Value}, RaftIndex: at})
 	case *object:
 		return r.keep(to, *v)
 	case *[]byte:
 		if r.kind != byte(configEntry) { // its name is in a message that this program does not know
-			return to.Kept(&state.Kept{Kind: r.kind, Key: string(*v), Body: *v})
+			return to.Kept(&state.ConsulObject{Kind: r.kind, Key: string(*v), Body: *v})
 		}
 		kind, _, entry, err := readConfigRequest(*v)
 		if err != nil {
@@ -444,7 +443,7 @@ func keep(to target, kind byte, id string, o object) error {
 	if o == nil {
 		return errors.New("an object without content")
 	}
-	return to.Kept(&state.Kept{Kind: kind, Key: id, Body: withoutIndexes(o), RaftIndex: wire.RaftIndex{
+	return to.Kept(&state.ConsulObject{Kind: kind, Key: id, Body: withoutIndexes(o), RaftIndex: wire.RaftIndex{
 		CreateIndex: state.Number(o, "CreateIndex"), ModifyIndex: state.Number(o, "ModifyIndex"),
 	}})
 }

@@ -150,12 +150,12 @@ func compare(t *testing.T, f *fsm.FSM, want map[string]expectation) {
 		}
 		return out
 	}
-	_, got, _ := s.KVSList(nil, "")
+	_, got := s.KVSList(nil, "")
 	same("keys", describe(got), describe(keys))
 
 	var nodes []*wire.Node
 	decode("/v1/catalog/nodes", &nodes)
-	_, have, _ := s.Nodes(nil, nil)
+	_, have := s.Nodes(nil, nil)
 	describeNodes := func(list []*wire.Node) (out []string) {
 		for _, n := range list {
 			out = append(out, indexes(n.Node, n.ID, n.Address, n.CreateIndex, n.ModifyIndex))
@@ -190,7 +190,7 @@ func compare(t *testing.T, f *fsm.FSM, want map[string]expectation) {
 				wanted = append(wanted, indexes("  check", c.CheckID, c.Status, c.ServiceName, c.CreateIndex, c.ModifyIndex))
 			}
 		}
-		_, instances, _ := s.CheckServiceNodes(nil, name, nil, nil)
+		_, instances := s.CheckServiceNodes(nil, name, nil, nil)
 		for _, i := range instances {
 			found = append(found, indexes(i.Node.Node, i.Service.ID, i.Service.CreateIndex, i.Service.ModifyIndex))
 			for _, c := range i.Checks {
@@ -208,7 +208,7 @@ func compare(t *testing.T, f *fsm.FSM, want map[string]expectation) {
 		}
 		return out
 	}
-	_, held, _ := s.SessionList(nil)
+	_, held := s.SessionList(nil)
 	same("sessions", describeSessions(held), describeSessions(sessions))
 
 	type stored struct {
@@ -233,7 +233,7 @@ func compare(t *testing.T, f *fsm.FSM, want map[string]expectation) {
 		}
 		return out
 	}
-	_, queries, _ := s.PreparedQueries(nil)
+	_, queries := s.PreparedQueries(nil)
 	_, policies := s.ACLPolicies(nil)
 	_, roles := s.ACLRoles(nil, "")
 	_, methods := s.ACLAuthMethods(nil)

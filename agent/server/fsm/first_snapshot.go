@@ -173,7 +173,7 @@ func (w *firstWriter) ACLTokenUse(u *state.ACLTokenUse) error { return w.record(
 
 // Kept leaves the object out: format 1 has no place for what only the family's other programs use. Such
 // objects come from their snapshots only.
-func (w *firstWriter) Kept(*state.Kept) error { return nil }
+func (w *firstWriter) Kept(*state.ConsulObject) error { return nil }
 
 // Chunks does the same. Nobody completes the commands of the cluster that the snapshot comes from.
 func (w *firstWriter) Chunks(raftchunking.State) error { return nil }

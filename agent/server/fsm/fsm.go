@@ -42,15 +42,11 @@ type FSM struct {
 var _ raft.BatchingFSM = (*FSM)(nil)
 
 // New returns a state machine with an empty store.
-func New(log hclog.Logger) (*FSM, error) {
-	s, err := state.New()
-	if err != nil {
-		return nil, fmt.Errorf("fsm: %w", err)
-	}
+func New(log hclog.Logger) *FSM {
 	f := &FSM{log: log}
-	f.state.Store(s)
+	f.state.Store(state.New())
 	f.pieces.restore(raftchunking.State{})
-	return f, nil
+	return f
 }
 
 // State returns the current store. A restore replaces it by another one. A caller that
@@ -63,12 +59,12 @@ const (
 	formatFamily = 2
 )
 
-// First reports whether the log has only entries of format 1. An entry in the family's format ends that for
+// Format1 reports whether the log has only entries of format 1. An entry in the family's format ends that for
 // good.
-func (f *FSM) First() bool { return f.format.Load() == formatFirst }
+func (f *FSM) Format1() bool { return f.format.Load() == formatFirst }
 
-// BeginFirst makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
-func (f *FSM) BeginFirst() { f.format.CompareAndSwap(0, formatFirst) }
+// BeginFormat1 makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
+func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, formatFirst) }
 
 // Apply applies one entry. The result is an error or nil, with these exceptions: a new
 // session returns its ID, a transaction returns a *wire.TxnResponse, and operations with a

@@ -23,10 +23,7 @@ import (
 
 func newFSM(t testing.TB) *fsm.FSM {
 	t.Helper()
-	f, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := fsm.New(hclog.NewNullLogger())
 	return f
 }
 
@@ -106,7 +103,7 @@ func familyLog(t testing.TB, seed uint64, n int) (log []*raft.Log) {
 	for _, r := range randomRequests(seed, n) {
 		p, err := leader.Encode(r.t, r.msg)
 		if err != nil {
-			if !r.t.Own() {
+			if !r.t.LeaderDecides() {
 				t.Fatal(err)
 			}
 			continue
@@ -385,12 +382,8 @@ func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			f := newFSM(t)
 			var logged bytes.Buffer
-			f, err := fsm.New(hclog.New(&hclog.LoggerOptions{Output: &logged}))
-			if err != nil {
-				t.Fatal(err)
-			}
+			f := fsm.New(hclog.New(&hclog.LoggerOptions{Output: &logged}))
 			var p any
 			func() {
 				defer func() { p = recover() }()
@@ -408,7 +401,7 @@ func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 			if !strings.Contains(logged.String(), "index=2") {
 				t.Errorf("log %q", logged.String())
 			}
-			if _, e, _ := f.State().KVSGet(nil, "before"); e != nil {
+			if _, e := f.State().KVSGet(nil, "before"); e != nil {
 				t.Error("half a batch was applied")
 			}
 		})
@@ -424,7 +417,7 @@ func TestEntryMayBeUsedAgain(t *testing.T) {
 	for i := range e.Data {
 		e.Data[i] = 'x'
 	}
-	if _, got, _ := f.State().KVSGet(nil, "key"); got == nil || got.Key != "key" || string(got.Value) != strings.Repeat("v", 100) {
+	if _, got := f.State().KVSGet(nil, "key"); got == nil || got.Key != "key" || string(got.Value) != strings.Repeat("v", 100) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -495,7 +488,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 	if err := restore(g, good); err != nil {
 		t.Fatal(err)
 	}
-	if _, e, _ := g.State().KVSGet(nil, "mine"); e != nil || g.State() == mine {
+	if _, e := g.State().KVSGet(nil, "mine"); e != nil || g.State() == mine {
 		t.Error("the old state is there")
 	}
 	select {
@@ -531,8 +524,8 @@ func TestReadsDuringWritesAndRestores(t *testing.T) {
 				default:
 				}
 				s := f.State()
-				_, e, _ := s.KVSList(ws, "p/")
-				_, nodes, _ := s.CheckServiceNodes(ws, "web", nil, nil)
+				_, e := s.KVSList(ws, "p/")
+				_, nodes := s.CheckServiceNodes(ws, "web", nil, nil)
 				if len(e) != 2 || string(e[0].Value) != string(e[1].Value) || len(nodes) != 1 || nodes[0].Node.Address != nodes[0].Service.Address {
 					t.Errorf("half a write: %+v, %+v", e, nodes)
 					return
@@ -626,14 +619,14 @@ func TestMergeKeepsWhoBelongs(t *testing.T) {
 
 	for name, b := range map[string][]byte{"a snapshot with tokens": saved, "one without": plain} {
 		g := restoreInto(t, f, b, false, true, 0)
-		if _, e, _ := g.State().KVSGet(nil, "key"); e == nil || string(e.Value) != "old" {
+		if _, e := g.State().KVSGet(nil, "key"); e == nil || string(e.Value) != "old" {
 			t.Errorf("%s: the data is not that of the snapshot: %+v", name, e)
 		}
 		for what, read := range map[string]func(*state.Store) (uint64, any){
-			"tokens":      func(s *state.Store) (uint64, any) { i, v, _ := s.JoinTokens(nil); return i, v },
-			"revocations": func(s *state.Store) (uint64, any) { i, v, _ := s.Revocations(nil); return i, v },
+			"tokens":      func(s *state.Store) (uint64, any) { i, v := s.JoinTokens(nil); return i, v },
+			"revocations": func(s *state.Store) (uint64, any) { i, v := s.Revocations(nil); return i, v },
 			"plan":        func(s *state.Store) (uint64, any) { i, v := s.SecurePlan(nil); return i, v },
-			"roots":       func(s *state.Store) (uint64, any) { i, v, _ := s.CARoots(nil); return i, v },
+			"roots":       func(s *state.Store) (uint64, any) { i, v := s.CARoots(nil); return i, v },
 		} {
 			wantIdx, want := read(f.State())
 			if gotIdx, got := read(g.State()); gotIdx != wantIdx || !reflect.DeepEqual(got, want) {
@@ -676,8 +669,8 @@ func TestMergeKeepsRevocationsOfTheSameCA(t *testing.T) {
 	for ca, want := range map[string]int{"old": 2, "new": 1} {
 		for _, first := range []bool{true, false} {
 			g := restoreInto(t, start(ca, "db"), saved, false, first, 9)
-			if idx, list, err := g.State().Revocations(nil); err != nil || idx == 0 || len(list) != want || (g.State().Revocation("web") != nil) != (want == 2) {
-				t.Errorf("with the CA %s, first format %t: index %d, %d revocations, %v", ca, first, idx, len(list), err)
+			if idx, list := g.State().Revocations(nil); idx == 0 || len(list) != want || (g.State().Revocation("web") != nil) != (want == 2) {
+				t.Errorf("with the CA %s, first format %t: index %d, %d revocations", ca, first, idx, len(list))
 			}
 		}
 	}
@@ -776,9 +769,9 @@ func TestChecksFailSince(t *testing.T) {
 
 func sinceOf(t *testing.T, f *fsm.FSM) string {
 	t.Helper()
-	_, checks, err := f.State().NodeChecks(nil, "n")
-	if err != nil || len(checks) != 1 {
-		t.Fatalf("%d checks, %v", len(checks), err)
+	_, checks := f.State().NodeChecks(nil, "n")
+	if len(checks) != 1 {
+		t.Fatalf("%d checks", len(checks))
 	}
 	return checks[0].Since
 }

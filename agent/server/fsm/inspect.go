@@ -141,7 +141,7 @@ func (r familyRecord) withoutSecrets() any {
 		return v.WithoutSecrets()
 	case *metadata:
 		m := *v
-		if m.Key == state.ManagementToken || strings.HasPrefix(m.Key, state.OwnPrefix+"join-token/") {
+		if m.Key == state.ManagementToken || strings.HasPrefix(m.Key, state.LictorPrefix+"join-token/") {
 			m.Value = wire.HiddenToken
 		}
 		return &m

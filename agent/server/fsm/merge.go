@@ -49,14 +49,14 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 	if err := membership(now, m.writer); err != nil {
 		return err
 	}
-	var metadata []*state.Kept // in a snapshot, it comes after the nodes
-	for k := range now.Kept() {
+	var metadata []*state.ConsulObject // in a snapshot, it comes after the nodes
+	for k := range now.ConsulObjects() {
 		if stays(k) {
 			m.ownBackups = cmp.Or(m.ownBackups, state.BackupsIn(k).Cluster)
 			m.marked = m.marked || state.IsRestoredMark(k)
 			m.finished = m.finished || state.IsFinished(k)
-			m.founded = m.founded || m.mayGoBack && k.Kind == state.KeptCAConfig
-			if k.Kind == state.KeptMetadata {
+			m.founded = m.founded || m.mayGoBack && k.Kind == state.KindCAConfig
+			if k.Kind == state.KindMetadata {
 				metadata = append(metadata, k)
 			} else if err := m.writer.Kept(k); err != nil {
 				return err
@@ -113,7 +113,7 @@ func staysIndex(name string) bool {
 
 // stays is like staysIndex, for an object that only the family's other programs use. These have the CA that
 // they share with this cluster, and a token that their servers use among themselves.
-func stays(k *state.Kept) bool {
+func stays(k *state.ConsulObject) bool {
 	switch k.Kind {
 	case byte(connectCA), recordProviderState, recordCAConfig:
 		return true
@@ -191,12 +191,12 @@ func (m *merging) Area(a *wire.Area) error {
 	return m.writer.Area(a)
 }
 
-func (m *merging) Kept(k *state.Kept) error {
+func (m *merging) Kept(k *state.ConsulObject) error {
 	m.savedBackups = cmp.Or(m.savedBackups, state.BackupsIn(k).Cluster)
-	if stays(k) || m.mayGoBack && k.Kind == state.KeptMetadata && strings.HasPrefix(k.Key, state.OwnPrefix) {
+	if stays(k) || m.mayGoBack && k.Kind == state.KindMetadata && strings.HasPrefix(k.Key, state.LictorPrefix) {
 		return nil
 	}
-	m.founded = m.founded || k.Kind == state.KeptFederation
+	m.founded = m.founded || k.Kind == state.KindFederation
 	return m.writer.Kept(k)
 }
 

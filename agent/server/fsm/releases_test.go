@@ -32,7 +32,7 @@ func ofRelease(t *testing.T, release string) *fsm.FSM {
 	f, meta := newFSM(t), map[string]string{"version": release}
 	if release != "1.7.3" {
 		meta[state.ReadReplicaMeta] = "false"
-		applyRaw(t, f, 1, state.KeptFederation, fields{"Op": "upsert", "State": fields{"Datacenter": "dc1"}})
+		applyRaw(t, f, 1, state.KindFederation, fields{"Op": "upsert", "State": fields{"Datacenter": "dc1"}})
 	}
 	applyRaw(t, f, 2, 0, &wire.RegisterRequest{Node: "s1", Address: "10.0.0.1", Service: &wire.NodeService{ID: "consul", Service: "consul", Meta: meta}})
 	return f
@@ -120,7 +120,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	finished.Apply(&raft.Log{Index: 4, Data: area.Entries[0]})
-	if got := snapshot(t, restoreInto(t, ofRelease(t, "1.21.4"), snapshot(t, finished), true, false, 10)); bytes.Contains(got, []byte(state.OwnPrefix)) {
+	if got := snapshot(t, restoreInto(t, ofRelease(t, "1.21.4"), snapshot(t, finished), true, false, 10)); bytes.Contains(got, []byte(state.LictorPrefix)) {
 		t.Error("a cluster that may go back has got data that only this program has")
 	}
 	old := snapshot(t, ofRelease(t, "1.7.3"))
@@ -157,7 +157,7 @@ func TestOldIntentions(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := ""
-		_, all := f.State().Kept(nil, 12)
+		_, all := f.State().ConsulObjects(nil, 12)
 		for _, k := range all {
 			got += k.Key + ":" + state.Text(k.Body.(fields), "SourceName") + ":" + state.Text(k.Body.(fields), "CreatedAt") + " "
 		}

@@ -70,7 +70,7 @@ func contents(f *fsm.FSM) map[string]string {
 	if p := s.SecurePlan(); p != nil {
 		add("plan", p)
 	}
-	for k := range s.Kept() {
+	for k := range s.ConsulObjects() {
 		add(fmt.Sprint("kept ", k.Kind, " ", k.Key), k)
 	}
 	return out
@@ -135,7 +135,7 @@ func TestRestoringOnTheWayChangesNothing(t *testing.T) {
 	}
 	t.Run("both formats", func(t *testing.T) {
 		old := randomLog(t, 7, 600)
-		begin, err := fsm.BeginFamily()
+		begin, err := fsm.BeginFormat2()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +202,7 @@ func TestRestoreKeepsTheLostServers(t *testing.T) {
 func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 	taken := newFSM(t)
 	w := taken.State().Begin()
-	w.Keep(2, state.KeptFederation, "dc1", map[string]any{"Datacenter": "dc1"})
+	w.PutConsulObject(2, state.KindFederation, "dc1", map[string]any{"Datacenter": "dc1"})
 	w.Commit()
 	ofConsul := snapshotOf(t, taken)
 	finish, err := fsm.FinishTakeover()

@@ -46,7 +46,7 @@ type target interface {
 	ACLAuthMethod(*wire.ACLAuthMethod) error
 	ACLBindingRule(*wire.ACLBindingRule) error
 	ACLTokenUse(*state.ACLTokenUse) error
-	Kept(*state.Kept) error
+	Kept(*state.ConsulObject) error
 	Chunks(raftchunking.State) error
 }
 
@@ -106,7 +106,7 @@ func each(s *state.Snapshot, to target) error {
 				see(to.Autopilot(c))
 			}
 		},
-		func() { every(s.Kept(), to.Kept, see) },
+		func() { every(s.ConsulObjects(), to.Kept, see) },
 	}
 	for _, step := range steps {
 		if step(); err != nil {
@@ -175,7 +175,7 @@ func newWriter(to io.Writer, first bool, last uint64) writer {
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return &snapshot{f.State().Snapshot(), f.First(), f.last, f.pieces.state()}, nil
+	return &snapshot{f.State().Snapshot(), f.Format1(), f.last, f.pieces.state()}, nil
 }
 
 type snapshot struct {
@@ -215,10 +215,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	old := f.State()
-	next, err := old.Successor()
-	if err != nil {
-		return fmt.Errorf("fsm: %w", err)
-	}
+	next := old.Successor()
 	to := &restoring{Restore: next.Restore()}
 	first, err := fill(src, to)
 	if err != nil {
@@ -294,11 +291,8 @@ func isFirst(in *bufio.Reader) (bool, error) {
 // CheckState returns an error if Restore would refuse a snapshot. It takes less memory than
 // Restore, because it does not keep the values of keys.
 func CheckState(src io.Reader) error {
-	s, err := state.New()
-	if err != nil {
-		return fmt.Errorf("fsm: %w", err)
-	}
-	_, err = fill(src, &restoring{Restore: s.Restore(), withoutValues: true})
+	s := state.New()
+	_, err := fill(src, &restoring{Restore: s.Restore(), withoutValues: true})
 	return err
 }
 

@@ -70,17 +70,17 @@ func (failedChange) Index() uint64  { return 0 }
 // seedAutopilot writes the settings from the configuration file if the cluster has none.
 // After that, only the API changes them.
 func (l *Leader) seedAutopilot(ctx context.Context) error {
-	_, c, err := l.cfg.State().AutopilotConfig()
-	if err != nil || c != nil {
-		return err
+	_, c := l.cfg.State().AutopilotConfig()
+	if c != nil {
+		return nil
 	}
 	return l.apply(ctx, fsm.Autopilot, &wire.AutopilotSetConfigRequest{Datacenter: l.cfg.Datacenter, Config: l.cfg.Autopilot})
 }
 
 // AutopilotConfig implements autopilot.ApplicationIntegration.
 func (p *pilot) AutopilotConfig() *autopilot.Config {
-	_, c, err := p.l.cfg.State().AutopilotConfig()
-	if err != nil || c == nil {
+	_, c := p.l.cfg.State().AutopilotConfig()
+	if c == nil {
 		return nil
 	}
 	return &autopilot.Config{

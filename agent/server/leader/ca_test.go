@@ -30,8 +30,8 @@ func TestCAIsMadeLater(t *testing.T) {
 			}
 		})
 		expect.Eventually(t, "the cluster has a CA", func() bool {
-			_, list, err := n.State().CARoots(nil)
-			return err == nil && len(list) == 1
+			_, list := n.State().CARoots(nil)
+			return len(list) == 1
 		})
 	})
 }
@@ -50,10 +50,7 @@ func TestLeadersKeepTheCA(t *testing.T) {
 			}
 		})
 		roots := func() []*wire.CARoot {
-			_, list, err := n.State().CARoots(nil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			_, list := n.State().CARoots(nil)
 			return list
 		}
 		expect.Eventually(t, "the cluster has a CA", func() bool { return len(roots()) == 1 })

@@ -14,8 +14,8 @@ const formatRetry = 5 * time.Second
 
 // Format is the format of the log and the snapshots. *fsm.FSM implements it.
 type Format interface {
-	First() bool
-	BeginFirst()
+	Format1() bool
+	BeginFormat1()
 }
 
 // endFirstFormat lets the cluster write the family's format from now on, as soon as every server in the Raft
@@ -23,10 +23,10 @@ type Format interface {
 // start again. It returns when that is done.
 func (l *Leader) endFirstFormat(ctx context.Context) {
 	waiting := false
-	for l.cfg.Format.First() {
+	for l.cfg.Format.Format1() {
 		old := l.withFirstFormat()
 		if len(old) == 0 {
-			entry, err := fsm.BeginFamily()
+			entry, err := fsm.BeginFormat2()
 			if err == nil {
 				_, err = l.cfg.Raft.ApplyEntry(ctx, entry)
 			}

@@ -124,7 +124,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 func (l *Leader) awaitTakeover(ctx context.Context) {
 	for ctx.Err() == nil {
 		s, ws := l.cfg.State(), state.NewWatchSet()
-		if s.Kept(ws, state.KeptMetadata); !s.MayGoBack() {
+		if s.ConsulObjects(ws, state.KindMetadata); !s.MayGoBack() {
 			l.Restored()
 			return
 		}

@@ -208,7 +208,7 @@ func (l *Leader) lead(ctx context.Context) {
 		l.log.Warn("could not tell the members who leads", "error", err)
 	}
 	if len(l.withFirstFormat()) > 0 {
-		l.cfg.Format.BeginFirst()
+		l.cfg.Format.BeginFormat1()
 	}
 	if err := l.seedAutopilot(ctx); err != nil && ctx.Err() == nil {
 		l.log.Error("could not write autopilot's first configuration", "error", err)
@@ -279,18 +279,15 @@ const seedRetryMax = 5 * time.Minute
 func (l *Leader) seedCA(ctx context.Context) {
 	for pause := l.cfg.Times.Retry; l.cfg.CARoot != nil && ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
 		ws := state.NewWatchSet()
-		_, roots, err := l.cfg.State().CARoots(ws) // without a CA, the end of a takeover wakes ws, too
-		if err == nil && len(roots) > 0 {
+		_, roots := l.cfg.State().CARoots(ws) // without a CA, the end of a takeover wakes ws, too
+		if len(roots) > 0 {
 			return
 		}
-		if err == nil && l.cfg.State().MayGoBack() {
+		if l.cfg.State().MayGoBack() {
 			ws.WatchCtx(ctx)
 			continue
 		}
-		var root *wire.CARoot
-		if err == nil {
-			root, err = l.cfg.CARoot()
-		}
+		root, err := l.cfg.CARoot()
 		if err == nil {
 			err = l.apply(ctx, fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
 		}

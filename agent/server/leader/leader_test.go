@@ -54,16 +54,16 @@ func TestMembersComeIntoTheCatalogOnceAndStayAsTheyAre(t *testing.T) {
 		if status, output := c.Health(n, "web"); status != "passing" || output != "Agent alive and reachable" {
 			t.Errorf("serfHealth is %s: %q", status, output)
 		}
-		_, services, err := n.State().NodeServices(nil, "node-a")
-		if err != nil || services == nil || services.Services["consul"] == nil {
-			t.Fatalf("the server's services: %+v, %v", services, err)
+		_, services := n.State().NodeServices(nil, "node-a")
+		if services == nil || services.Services["consul"] == nil {
+			t.Fatalf("the server's services: %+v", services)
 		}
 		consul := services.Services["consul"]
 		_, port, _ := net.SplitHostPort(n.Addr)
 		if fmt.Sprint(consul.Port) != port || consul.Meta["raft_version"] != "3" || consul.Meta["serf_protocol_max"] != "5" || consul.Meta["version"] != "1.2.3" {
 			t.Errorf("the service consul: %+v", consul)
 		}
-		if _, web, _ := n.State().NodeServices(nil, "web"); web != nil && len(web.Services) != 0 {
+		if _, web := n.State().NodeServices(nil, "web"); web != nil && len(web.Services) != 0 {
 			t.Errorf("a client has %v", web.Services)
 		}
 		if c.Node(n, "other-dc") != nil || c.Node(n, "stranger") != nil {
@@ -105,7 +105,7 @@ func TestAMemberFailsAndComesBack(t *testing.T) {
 			status, output := c.Health(n, "web")
 			return status == "critical" && output == "Agent not live or unreachable"
 		})
-		if _, s, _ := n.State().NodeServices(nil, "web"); s == nil || s.Services["s"] == nil {
+		if _, s := n.State().NodeServices(nil, "web"); s == nil || s.Services["s"] == nil {
 			t.Error("its service is gone")
 		}
 		m.Status = serf.StatusAlive
@@ -193,7 +193,7 @@ func TestAMemberThatLeftOrWasReapedGoesWithAllItHad(t *testing.T) {
 				})
 				go1(c, m)
 				expect.Eventually(t, "it is gone", func() bool { return c.Node(n, "web") == nil })
-				if _, nodes, _ := n.State().ServiceNodes(nil, "s", nil, nil); len(nodes) != 0 {
+				if _, nodes := n.State().ServiceNodes(nil, "s", nil, nil); len(nodes) != 0 {
 					t.Error("its service is still there")
 				}
 				// Nodes that were never members are not deleted.
@@ -380,8 +380,8 @@ func TestCoordinatesAreWrittenInBatches(t *testing.T) {
 			}
 		}
 		expect.Eventually(t, "the newest is written", func() bool {
-			_, got, err := n.State().NodeCoordinates(nil, "web")
-			return err == nil && len(got) == 1 && got[0].Coord.Vec[0] == 9
+			_, got := n.State().NodeCoordinates(nil, "web")
+			return len(got) == 1 && got[0].Coord.Vec[0] == 9
 		})
 		for i := range 2000 {
 			if err := n.Duties.UpdateCoordinate(&wire.CoordinateUpdateRequest{Node: fmt.Sprint("n", i), Coord: coord}); err != nil {

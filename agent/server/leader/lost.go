@@ -23,7 +23,7 @@ import (
 // first notes the loss in the state, from which health and the metrics read it.
 
 // mayNoteLost reports whether the state can take the note. Servers of Consul and those with format 1 could not read it.
-func (l *Leader) mayNoteLost() bool { return !l.cfg.Format.First() && !l.cfg.State().MayGoBack() }
+func (l *Leader) mayNoteLost() bool { return !l.cfg.Format.Format1() && !l.cfg.State().MayGoBack() }
 
 // watchLost keeps the note up to date until ctx ends.
 func (l *Leader) watchLost(ctx context.Context) {
@@ -269,14 +269,11 @@ func (l *Leader) dropFailed(newcomer members.Member) {
 
 // ForceLeave ends what the leader knows of a node that is gone for good, and that gossip cannot end: the note that it is a
 // lost server, and, if gossip does not have it, its vote and its entry in the catalog. It replies whether it knew the node.
-func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, known *bool) error {
+func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, known *bool) (err error) {
 	l := c.l
 	l.noting.Lock()
 	defer l.noting.Unlock()
-	_, node, err := l.cfg.State().Node(nil, req.Node)
-	if err != nil {
-		return err
-	}
+	_, node := l.cfg.State().Node(nil, req.Node)
 	var id string
 	if node != nil {
 		id = node.ID

@@ -99,7 +99,7 @@ type stateSize struct {
 func (c *stateSize) update(s *state.Store) {
 	catalog, keys := s.LastChanges()
 	if s != c.of || catalog != c.catalogAt {
-		_, c.usage, _ = s.Usage() // an error leaves zeros
+		_, c.usage = s.Usage()
 	}
 	if s != c.of || keys != c.keysAt {
 		c.keys = s.KVSCount("", math.MaxInt)

@@ -221,8 +221,8 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 
 // isNew reports whether there is no node with this name in the catalog.
 func (m *memberSync) isNew(name string) bool {
-	_, n, err := m.cfg.State().Node(nil, name)
-	return err == nil && n == nil
+	_, n := m.cfg.State().Node(nil, name)
+	return n == nil
 }
 
 // catalogEntry is a node in the catalog with its check serfHealth and its service "consul".
@@ -235,7 +235,7 @@ type catalogEntry struct {
 
 func (m *memberSync) look(name string) (e catalogEntry, err error) {
 	s := m.cfg.State()
-	if _, e.node, err = s.Node(nil, name); err != nil || e.node == nil {
+	if _, e.node = s.Node(nil, name); e.node == nil {
 		return e, err
 	}
 	if found := s.ChecksWithID(name, wire.SerfHealth); len(found) > 0 {
@@ -509,8 +509,8 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 }
 
 func (l *Leader) deregister(ctx context.Context, node, why string) error {
-	if _, n, err := l.cfg.State().Node(nil, node); err != nil || n == nil {
-		return err
+	if _, n := l.cfg.State().Node(nil, node); n == nil {
+		return nil
 	}
 	l.log.Info("deregistering a node", "node", node, "reason", why)
 	return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: node})
@@ -521,11 +521,7 @@ func (l *Leader) deregister(ctx context.Context, node, why string) error {
 // started and has not heard of them yet. At the second check they are marked as failed.
 // They are deleted after Times.Forget, but a client that had crashed stays as long as gossip would have kept it.
 func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bool {
-	_, checks, err := m.cfg.State().ChecksInState(nil, wire.HealthAny, nil)
-	if err != nil {
-		m.log.Warn("could not read the checks", "error", err)
-		return false
-	}
+	_, checks := m.cfg.State().ChecksInState(nil, wire.HealthAny, nil)
 	ok := true
 	seen := map[string]bool{}
 	for _, c := range checks {
@@ -534,6 +530,7 @@ func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bo
 			continue
 		}
 		seen[name] = true
+		var err error
 		since, before := m.unknown[name]
 		switch {
 		case !before:
@@ -571,9 +568,9 @@ func (m *memberSync) isAwaited(c *wire.HealthCheck) bool {
 }
 
 func (m *memberSync) markMissing(ctx context.Context, c *wire.HealthCheck) error {
-	_, n, err := m.cfg.State().Node(nil, c.Node)
-	if err != nil || n == nil {
-		return err
+	_, n := m.cfg.State().Node(nil, c.Node)
+	if n == nil {
+		return nil
 	}
 	check := *c
 	check.Status, check.Output = wire.HealthCritical, serfFailed

@@ -120,14 +120,12 @@ func (c *Operator) TransferLeader(ctx context.Context, req *wire.TransferLeaderR
 
 // AutopilotGetConfiguration returns autopilot's configuration.
 func (c *Operator) AutopilotGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error {
-	_, conf, err := c.l.cfg.State().AutopilotConfig()
-	if err == nil && conf == nil {
-		err = errors.New("autopilot config not initialized yet")
+	_, conf := c.l.cfg.State().AutopilotConfig()
+	if conf == nil {
+		return errors.New("autopilot config not initialized yet")
 	}
-	if err == nil {
-		*reply = *conf
-	}
-	return err
+	*reply = *conf
+	return nil
 }
 
 // AutopilotSetConfiguration replaces autopilot's configuration, and replies whether it

@@ -71,19 +71,16 @@ func (m machine) settles() {
 // is checks that the catalog has the machine under one name only, with its service.
 func (m machine) is(name string) {
 	m.t.Helper()
-	_, nodes, err := m.n.State().Nodes(nil, nil)
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	_, nodes := m.n.State().Nodes(nil, nil)
 	var names []string
 	for _, node := range nodes {
 		if !strings.HasPrefix(node.Node, "node-") {
 			names = append(names, node.Node)
 		}
 	}
-	_, instances, err := m.n.State().ServiceNodes(nil, "shop", nil, nil)
-	if err != nil || len(names) != 1 || !strings.EqualFold(names[0], name) || len(instances) != 1 || !strings.EqualFold(instances[0].Node, name) {
-		m.t.Errorf("the catalog has the nodes %q and %d instances of the service, want them on %s: %v", names, len(instances), name, err)
+	_, instances := m.n.State().ServiceNodes(nil, "shop", nil, nil)
+	if len(names) != 1 || !strings.EqualFold(names[0], name) || len(instances) != 1 || !strings.EqualFold(instances[0].Node, name) {
+		m.t.Errorf("the catalog has the nodes %q and %d instances of the service, want them on %s", names, len(instances), name)
 	}
 }
 
@@ -276,8 +273,8 @@ func TestRenamedServerStaysInTheCluster(t *testing.T) {
 		old.Status = serf.StatusFailed
 		c.LAN.Set(old, serf.EventMemberFailed)
 		expect.Eventually(t, "the new name has the service consul", func() bool {
-			_, s, err := a.State().NodeServices(nil, "node-new")
-			return err == nil && s != nil && s.Services["consul"] != nil && c.Node(a, "node-b") == nil
+			_, s := a.State().NodeServices(nil, "node-new")
+			return s != nil && s.Services["consul"] != nil && c.Node(a, "node-b") == nil
 		})
 		renamed.Status = serf.StatusFailed
 		c.LAN.Set(renamed, serf.EventMemberFailed)

@@ -40,10 +40,7 @@ func (s *sessionTimers) run(ctx context.Context) {
 	s.mu.Lock()
 	s.ctx, s.timers, s.tasks = ctx, map[string]*time.Timer{}, &tasks
 	// Session.Apply starts the timers of sessions that are created from now on.
-	_, sessions, err := s.l.cfg.State().SessionList(nil)
-	if err != nil {
-		s.l.log.Error("could not read the sessions", "error", err)
-	}
+	_, sessions := s.l.cfg.State().SessionList(nil)
 	for _, sess := range sessions {
 		if ttl, err := time.ParseDuration(sess.TTL); err == nil {
 			s.resetLocked(sess.ID, ttl)
@@ -74,7 +71,7 @@ func (l *Leader) RenewSession(id string, ttl time.Duration) bool {
 	s := l.sessions
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, sess, err := l.cfg.State().SessionGet(nil, id); err != nil || sess == nil || s.ending[id] {
+	if _, sess := l.cfg.State().SessionGet(nil, id); sess == nil || s.ending[id] {
 		return false
 	}
 	s.resetLocked(id, ttl) // without ctx, the next run starts all timers anew
@@ -168,9 +165,9 @@ func (s *sessionTimers) count() int {
 
 func (s *sessionTimers) end(ctx context.Context, id string) error {
 	defer metrics.MeasureSince([]string{"session_ttl", "invalidate"}, time.Now())
-	_, sess, err := s.l.cfg.State().SessionGet(nil, id)
-	if err != nil || sess == nil {
-		return err // the session has ended in another way, for example with its node
+	_, sess := s.l.cfg.State().SessionGet(nil, id)
+	if sess == nil {
+		return nil // the session has ended in another way, for example with its node
 	}
 	s.l.log.Debug("the time of a session is over", "session", id, "node", sess.Node)
 	return s.l.apply(ctx, fsm.Session, &wire.SessionRequest{

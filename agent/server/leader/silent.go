@@ -20,7 +20,8 @@ func (l *Leader) nameSilentVoters(ctx context.Context) {
 		if l.cfg.State().MayGoBack() {
 			continue // a leader of Consul would never remove the check
 		}
-		_, servers, err := l.cfg.State().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
+		_, servers := l.cfg.State().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
+		var err error
 		for i := 0; err == nil && i < len(servers); i++ {
 			err = l.judgeVoter(ctx, servers[i])
 		}

@@ -32,7 +32,7 @@ func TestAClientIsNoVoter(t *testing.T) {
 				nodes := c.Three(func(_ *consensus.Config, lc *leader.Config) { lc.Autopilot.CleanupDeadServers = false })
 				a, old := nodes[0], nodes[2]
 				servers := func() int {
-					_, list, _ := a.State().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
+					_, list := a.State().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
 					return len(list)
 				}
 				expect.Eventually(t, "three servers in the catalog", func() bool { return servers() == 3 })

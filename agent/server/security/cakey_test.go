@@ -44,7 +44,7 @@ func TestEvictLeavesNoCAWithoutKey(t *testing.T) {
 	var active *wire.CARoot
 	a.leader.Raft.Locked(func() {
 		a.leader.Raft.AfterApply = func() {
-			_, roots, _ := a.leader.Raft.FSM.State().CARoots(nil)
+			_, roots := a.leader.Raft.FSM.State().CARoots(nil)
 			if roots[0].ID == a.root.ID || ctx.Err() != nil {
 				return
 			}

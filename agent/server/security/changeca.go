@@ -197,10 +197,7 @@ func (e *Enforcer) mustKeep(root *wire.CARoot) bool {
 // succeedOlder makes a CA that an old one signs, because no server has the key of the present one.
 // This happens if a server is lost that has just changed the CA.
 func (e *Enforcer) succeedOlder() (*wire.CARoot, error) {
-	_, roots, err := e.cfg.State().CARoots(nil)
-	if err != nil {
-		return nil, err
-	}
+	_, roots := e.cfg.State().CARoots(nil)
 	for _, r := range roots {
 		if !r.Active && e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
 			return e.cfg.Authority.PrepareSuccessor(r)
@@ -245,11 +242,8 @@ func (e *Enforcer) activate(ctx context.Context, root *wire.CARoot) error {
 }
 
 // changeCAs replaces the cluster's CAs by what change makes of them.
-func (e *Enforcer) changeCAs(ctx context.Context, change func([]*wire.CARoot) ([]*wire.CARoot, error)) error {
-	_, roots, err := e.cfg.State().CARoots(nil)
-	if err != nil {
-		return err
-	}
+func (e *Enforcer) changeCAs(ctx context.Context, change func([]*wire.CARoot) ([]*wire.CARoot, error)) (err error) {
+	_, roots := e.cfg.State().CARoots(nil)
 	req := &wire.CARootsRequest{}
 	for _, r := range roots {
 		req.Index = max(req.Index, r.ModifyIndex)
@@ -335,8 +329,8 @@ func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 // oldCAsEnded reports whether there are old CAs, and no agent that is off now could come back with a certificate from them.
 // With auto_encrypt, an agent needs none to come back: it is enough that all had the time to renew theirs.
 func (e *Enforcer) oldCAsEnded(ws state.WatchSet, now time.Time) bool {
-	_, roots, err := e.cfg.State().CARoots(ws)
-	if err != nil || len(roots) < 2 {
+	_, roots := e.cfg.State().CARoots(ws)
+	if len(roots) < 2 {
 		return false
 	}
 	for _, r := range roots {

@@ -429,9 +429,9 @@ func takeCAOver(t *testing.T, n *servertest.Node, own *authority.Authority) *wir
 		t.Fatal(err)
 	}
 	w := store().Begin()
-	w.Keep(1, state.KeptCARoot, root.ID, map[string]any{"ID": root.ID, "Name": "Consul CA", "RootCert": root.RootCert, "Active": true, "ExternalTrustDomain": root.ExternalTrustDomain})
-	w.Keep(1, state.KeptCAKey, "1", map[string]any{"ID": "1", "RootCert": root.RootCert, "PrivateKey": strings.TrimPrefix(string(key), root.RootCert)})
-	w.Keep(1, state.KeptCAConfig, "", map[string]any{"Provider": "consul"})
+	w.PutConsulObject(1, state.KindCARoot, root.ID, map[string]any{"ID": root.ID, "Name": "Consul CA", "RootCert": root.RootCert, "Active": true, "ExternalTrustDomain": root.ExternalTrustDomain})
+	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": root.RootCert, "PrivateKey": strings.TrimPrefix(string(key), root.RootCert)})
+	w.PutConsulObject(1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
 	w.Commit()
 	return root
 }

@@ -83,9 +83,7 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 	defer cancel()
 	for {
 		ws := state.NewWatchSet()
-		if _, _, err := e.cfg.State().Revocations(ws); err != nil {
-			return err
-		}
+		e.cfg.State().Revocations(ws)
 		if e.cfg.State().Revocation(node) != nil {
 			return nil
 		}
@@ -297,8 +295,8 @@ func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, forgetWait)
 	defer cancel()
 	for {
-		_, n, err := e.cfg.State().Node(nil, node)
-		if err == nil && n == nil && members.Named(e.cfg.Members(), node) == nil {
+		_, n := e.cfg.State().Node(nil, node)
+		if n == nil && members.Named(e.cfg.Members(), node) == nil {
 			return true
 		}
 		select {
@@ -328,9 +326,9 @@ func (e *Enforcer) announceLeave(node string) {
 func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
-		_, revoked, err := e.cfg.State().Revocations(ws)
+		_, revoked := e.cfg.State().Revocations(ws)
 		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.isBack(r) })
-		if err != nil || len(recent) == 0 {
+		if len(recent) == 0 {
 			ws.WatchCtx(ctx)
 			continue
 		}
@@ -345,7 +343,7 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 
 // isBack reports whether a machine has joined again with a join token since its certificates were revoked.
 func (e *Enforcer) isBack(r *wire.Revocation) bool {
-	_, tokens, _ := e.cfg.State().JoinTokens(nil)
+	_, tokens := e.cfg.State().JoinTokens(nil)
 	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
 		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time) })
 	})
@@ -365,11 +363,11 @@ func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 	for _, p := range e.cfg.Remote() {
 		prune(p, node+"."+e.cfg.Datacenter)
 	}
-	_, n, err := e.cfg.State().Node(nil, node)
-	if err != nil || n == nil || members.Named(e.cfg.Members(), node) != nil {
+	_, n := e.cfg.State().Node(nil, node)
+	if n == nil || members.Named(e.cfg.Members(), node) != nil {
 		return
 	}
-	err = e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}, nil)
+	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}, nil)
 	if err != nil && ctx.Err() == nil {
 		e.log.Warn("could not remove a machine from the catalog", "node", n.Node, "error", err)
 	}

@@ -108,7 +108,7 @@ func TestEvictWithInventedMember(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		asked = cancel // it would wait for 90 seconds
 		reply, err := a.evict(ctx, "s2", force)
-		_, roots, _ := a.leader.Raft.FSM.State().CARoots(nil)
+		_, roots := a.leader.Raft.FSM.State().CARoots(nil)
 		keys := a.plan().Keys
 		switch {
 		case !force && (err == nil || !strings.Contains(err.Error(), "ghost (it does not say which CA it needs)") || !strings.Contains(err.Error(), "run it with -force")):
@@ -387,8 +387,8 @@ func TestMachineThatIsBackIsNotForgotten(t *testing.T) {
 	defer leading.Wait()
 	defer cancel()
 	is := func(node string) bool {
-		_, n, err := a.leader.Raft.FSM.State().Node(nil, node)
-		return err == nil && n != nil
+		_, n := a.leader.Raft.FSM.State().Node(nil, node)
+		return n != nil
 	}
 	expect.Eventually(t, "the machine that is gone is forgotten", func() bool { return !is("gone") })
 	if !is("back") {

@@ -42,8 +42,8 @@ func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *w
 	if err := e.removeServer(ctx, req.Node); err != nil {
 		return err
 	}
-	_, node, err := e.cfg.State().Node(nil, req.Node)
-	reply.Known = err == nil && node != nil
+	_, node := e.cfg.State().Node(nil, req.Node)
+	reply.Known = node != nil
 	e.log.Info("revoked the certificates of a node", "node", req.Node)
 	return nil
 }
@@ -59,7 +59,7 @@ func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 	if _, plan := s.SecurePlan(nil); plan != nil && slices.ContainsFunc(plan.Servers, is) {
 		return true
 	}
-	_, tokens, _ := s.JoinTokens(nil)
+	_, tokens := s.JoinTokens(nil)
 	if slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
 		return t.Server && slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return is(u.Node) })
 	}) {

@@ -17,10 +17,7 @@ import (
 func (a *authorityCluster) enforce() {
 	a.t.Helper()
 	for _, n := range []*servertest.Node{a.leader, a.follower} {
-		_, list, err := n.Raft.FSM.State().Revocations(nil)
-		if err != nil {
-			a.t.Fatal(err)
-		}
+		_, list := n.Raft.FSM.State().Revocations(nil)
 		n.TLS.RefuseRevoked(authority.Revoked(list, "dc1", "consul"))
 		n.Server.Recheck()
 	}

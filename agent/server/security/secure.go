@@ -81,14 +81,8 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 }
 
 func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecurePlanRequest, reply *wire.SecurePlanReply) (idx uint64, err error) {
-	revoked, list, err := s.Revocations(ws)
-	if err != nil {
-		return 0, err
-	}
-	cas, roots, err := s.CARoots(ws)
-	if err != nil {
-		return 0, err
-	}
+	revoked, list := s.Revocations(ws)
+	cas, roots := s.CARoots(ws)
 	idx, reply.Plan = s.SecurePlan(ws)
 	reply.CA, err = e.Certificates.SignerHash(s)
 	for _, root := range roots {

@@ -184,9 +184,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	n := &RaftServer{ln: ln, ID: id, Addr: fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), Log: &expect.Log{}}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	var err error
-	if n.FSM, err = fsm.New(log); err != nil {
-		c.t.Fatal(err)
-	}
+	n.FSM = fsm.New(log)
 	cc := consensus.Config{
 		NodeID: id, NodeName: "node-" + id, Address: n.Addr, FSM: n.FSM, Log: log.Named("raft"),
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
@@ -281,19 +279,13 @@ func (c *RaftCluster) Join(n *RaftServer) {
 
 func (c *RaftCluster) Node(n *RaftServer, name string) *wire.Node {
 	c.t.Helper()
-	_, out, err := n.State().Node(nil, name)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	_, out := n.State().Node(nil, name)
 	return out
 }
 
 func (c *RaftCluster) Health(n *RaftServer, name string) (status, output string) {
 	c.t.Helper()
-	_, checks, err := n.State().NodeChecks(nil, name)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	_, checks := n.State().NodeChecks(nil, name)
 	for _, check := range checks {
 		if check.CheckID == wire.SerfHealth {
 			return check.Status, check.Output
@@ -358,8 +350,8 @@ func (n *RaftServer) Session(t *testing.T, id, ttl string) {
 }
 
 func (n *RaftServer) HasSession(id string) bool {
-	_, s, err := n.State().SessionGet(nil, id)
-	return err == nil && s != nil
+	_, s := n.State().SessionGet(nil, id)
+	return s != nil
 }
 
 func (n *RaftServer) Put(t *testing.T, key, value string) {
@@ -369,10 +361,7 @@ func (n *RaftServer) Put(t *testing.T, key, value string) {
 
 func (n *RaftServer) Get(t *testing.T, key string) string {
 	t.Helper()
-	_, e, err := n.State().KVSGet(nil, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, e := n.State().KVSGet(nil, key)
 	if e == nil {
 		return ""
 	}

@@ -78,10 +78,7 @@ type FakeRaft struct {
 
 func NewFakeRaft(t testing.TB, c *Cluster, id string) *FakeRaft {
 	t.Helper()
-	f, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	f := fsm.New(hclog.NewNullLogger())
 	n := &FakeRaft{Cluster: c, FSM: f, ID: id, Sessions: map[string]time.Duration{}}
 	c.nodes = append(c.nodes, n)
 	return n

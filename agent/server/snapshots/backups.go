@@ -28,7 +28,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			}
 			return err
 		},
-		MayNote: func() bool { return !s.cfg.Format.First() && !s.cfg.State().MayGoBack() },
+		MayNote: func() bool { return !s.cfg.Format.Format1() && !s.cfg.State().MayGoBack() },
 		Others:  s.otherServers,
 		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
 			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)

@@ -89,7 +89,7 @@ func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (int6
 	now := s.cfg.State().Snapshot()
 	defer now.Close()
 	last := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	if err := fsm.Merge(file, saved, now, withACL, s.cfg.Format.First(), last); err != nil {
+	if err := fsm.Merge(file, saved, now, withACL, s.cfg.Format.Format1(), last); err != nil {
 		return 0, err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)

@@ -84,7 +84,7 @@ func TestRestoreBringsBackNoJoinToken(t *testing.T) {
 		if got := n.Get(t, "key"); got != "old" {
 			t.Errorf("restored %q", got)
 		}
-		if _, roots, err := n.State().CARoots(nil); err != nil || len(roots) != 1 || roots[0].ID != "later" {
+		if _, roots := n.State().CARoots(nil); len(roots) != 1 || roots[0].ID != "later" {
 			t.Errorf("the cluster has the CAs %+v, %v", roots, err)
 		}
 	})

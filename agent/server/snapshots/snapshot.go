@@ -34,8 +34,8 @@ type Config struct {
 	Datacenter   string
 	Node, NodeID string
 	Raft         *consensus.Node
-	State        func() *state.Store       // returns the current store
-	Format       interface{ First() bool } // of this server's log and snapshots
+	State        func() *state.Store         // returns the current store
+	Format       interface{ Format1() bool } // of this server's log and snapshots
 	// Servers returns the addresses of another datacenter's servers, the best one first.
 	Servers func(dc string) []string
 	// Dial opens a connection with first byte 5 to the server at addr.

@@ -37,7 +37,7 @@ var (
 
 // writeEach runs put for each object, as one write.
 func writeEach[T any](s *Store, objects []T, put func(*Write, T) error) error {
-	return s.write(func(w *Write) error {
+	return s.Write(func(w *Write) error {
 		for _, o := range objects {
 			if err := put(w, o); err != nil {
 				return err
@@ -53,7 +53,7 @@ func BuiltinACL(id string) bool { return strings.HasPrefix(id, wire.ACLReservedP
 // ACLBootstrap writes the first management token. After that it works again only if reset is what
 // ACLBootstrapIndex returns.
 func (s *Store) ACLBootstrap(idx, reset uint64, t *wire.ACLToken) error {
-	return s.write(func(w *Write) error {
+	return s.Write(func(w *Write) error {
 		if done := lastIndex(w.Txn, nil, scopeACLBootstrap); done != 0 && done != reset {
 			return ErrBootstrapped
 		}

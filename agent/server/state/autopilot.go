@@ -3,17 +3,17 @@ package state
 import "lictor/rpc/wire"
 
 // AutopilotConfig returns autopilot's configuration, or nil if none was ever set.
-func (s *Store) AutopilotConfig() (uint64, *wire.AutopilotConfig, error) {
+func (s *Store) AutopilotConfig() (uint64, *wire.AutopilotConfig) {
 	c := get[wire.AutopilotConfig](s.read(nil), tableAutopilot, byID, "")
 	if c == nil {
-		return 0, nil, nil
+		return 0, nil
 	}
-	return c.ModifyIndex, c, nil
+	return c.ModifyIndex, c
 }
 
 // AutopilotSetConfig replaces autopilot's configuration.
 func (s *Store) AutopilotSetConfig(idx uint64, c *wire.AutopilotConfig) error {
-	return s.write(func(w *Write) error { return w.AutopilotSetConfig(idx, c) })
+	return s.Write(func(w *Write) error { return w.AutopilotSetConfig(idx, c) })
 }
 
 // AutopilotSetConfig is Store.AutopilotSetConfig as part of w.

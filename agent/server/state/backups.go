@@ -8,8 +8,8 @@ import (
 // Keys of the metadata about backups. Like the lost servers, they are kept objects, and need no new format. Only the leader's
 // duty writes the first, and only a restore writes the second, so neither can undo what the other has written.
 const (
-	backupsKey  = OwnPrefix + "backups/status"
-	restoredKey = OwnPrefix + "backups/restored"
+	backupsKey  = LictorPrefix + "backups/status"
+	restoredKey = LictorPrefix + "backups/restored"
 )
 
 // Backups is what the leader has noted about backups, so that the next leader can go on.
@@ -28,12 +28,12 @@ type Backups struct {
 
 // Backups returns the leader's note.
 func (s *Store) Backups() Backups {
-	return BackupsIn(get[Kept](s.read(nil), tableKept, byID, string(KeptMetadata), backupsKey))
+	return BackupsIn(get[ConsulObject](s.read(nil), tableConsul, byID, string(KindMetadata), backupsKey))
 }
 
 // BackupsIn returns the note in k. It is empty if k is nil or another object.
-func BackupsIn(k *Kept) (b Backups) {
-	if k == nil || k.Kind != KeptMetadata || k.Key != backupsKey {
+func BackupsIn(k *ConsulObject) (b Backups) {
+	if k == nil || k.Kind != KindMetadata || k.Key != backupsKey {
 		return b
 	}
 	body, _ := k.Body.(map[string]any)
@@ -44,27 +44,27 @@ func BackupsIn(k *Kept) (b Backups) {
 }
 
 // Change returns the change that stores b.
-func (b Backups) Change() OwnChange {
+func (b Backups) Change() MetadataChange {
 	value, _ := json.Marshal(b) // it has only texts, numbers and times
-	return OwnChange{backupsKey, value}
+	return MetadataChange{backupsKey, value}
 }
 
 // WasRestored reports whether this cluster has got the data of another one, while one of the two made backups.
 func (s *Store) WasRestored() bool {
-	return get[Kept](s.read(nil), tableKept, byID, string(KeptMetadata), restoredKey) != nil
+	return get[ConsulObject](s.read(nil), tableConsul, byID, string(KindMetadata), restoredKey) != nil
 }
 
 // RestoredMark returns the object that makes WasRestored true.
-func RestoredMark(idx uint64) *Kept {
-	k := &Kept{Kind: KeptMetadata, Key: restoredKey, Body: map[string]any{"Key": restoredKey, "Value": "true"}}
+func RestoredMark(idx uint64) *ConsulObject {
+	k := &ConsulObject{Kind: KindMetadata, Key: restoredKey, Body: map[string]any{"Key": restoredKey, "Value": "true"}}
 	stamp(&k.RaftIndex, 0, idx)
 	return k
 }
 
 // IsRestoredMark reports whether k is the object that RestoredMark returns.
-func IsRestoredMark(k *Kept) bool { return k.Kind == KeptMetadata && k.Key == restoredKey }
+func IsRestoredMark(k *ConsulObject) bool { return k.Kind == KindMetadata && k.Key == restoredKey }
 
 // IsAboutBackups reports whether k is the leader's note or the mark of a restore.
-func IsAboutBackups(k *Kept) bool {
-	return k.Kind == KeptMetadata && (k.Key == backupsKey || k.Key == restoredKey)
+func IsAboutBackups(k *ConsulObject) bool {
+	return k.Kind == KindMetadata && (k.Key == backupsKey || k.Key == restoredKey)
 }

@@ -26,7 +26,7 @@ func BenchmarkCheckServiceNodes(b *testing.B) {
 	s := fifty(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, n, _ := s.CheckServiceNodes(nil, "web", nil, nil); len(n) != 50 {
+		if _, n := s.CheckServiceNodes(nil, "web", nil, nil); len(n) != 50 {
 			b.Fatal(len(n))
 		}
 	}
@@ -40,7 +40,7 @@ func BenchmarkCheckServiceNodesChanging(b *testing.B) {
 	for idx := uint64(10000); b.Loop(); idx++ {
 		c.Check.Output = fmt.Sprint(idx)
 		must(b, s.EnsureRegistration(idx, c))
-		if _, n, _ := s.CheckServiceNodes(nil, "web", nil, nil); len(n) != 50 {
+		if _, n := s.CheckServiceNodes(nil, "web", nil, nil); len(n) != 50 {
 			b.Fatal(len(n))
 		}
 	}
@@ -50,7 +50,7 @@ func BenchmarkKVSGet(b *testing.B) {
 	s := fifty(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, e, _ := s.KVSGet(nil, "key/500"); e == nil {
+		if _, e := s.KVSGet(nil, "key/500"); e == nil {
 			b.Fatal("no key")
 		}
 	}

@@ -12,25 +12,25 @@ import (
 // Kinds of kept objects that belong to the CA of a cluster that another program of the family has founded. Its
 // private key is in the state. This program goes on with that CA until the cluster gets another one.
 const (
-	KeptCARoot   byte = 13
-	KeptCAKey    byte = 14
-	KeptCAConfig byte = 15
+	KindCARoot   byte = 13
+	KindCAKey    byte = 14
+	KindCAConfig byte = 15
 )
 
 // CARoots returns the CA certificates that the cluster trusts, ordered by ID.
-func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot, error) {
+func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeCARoots)
 	roots := collect(list[wire.CARoot](tx, tableCARoots, byID))
 	if len(roots) == 0 {
-		idx = max(idx, lastIndex(tx, ws, tableKept))
-		roots = keptRoots(list[Kept](tx, tableKept, byPrefix, string(KeptCARoot)))
+		idx = max(idx, lastIndex(tx, ws, tableConsul))
+		roots = consulRoots(list[ConsulObject](tx, tableConsul, byPrefix, string(KindCARoot)))
 	}
-	return idx, roots, nil
+	return idx, roots
 }
 
-// keptRoots returns the CA certificates that another program has left.
-func keptRoots(kept iter.Seq[*Kept]) []*wire.CARoot {
+// consulRoots returns the CA certificates that another program has left.
+func consulRoots(kept iter.Seq[*ConsulObject]) []*wire.CARoot {
 	out := []*wire.CARoot{}
 	for k := range kept {
 		o, ok := k.Body.(map[string]any)
@@ -67,7 +67,7 @@ func keptRoots(kept iter.Seq[*Kept]) []*wire.CARoot {
 
 // SharedCAKey returns the private key of a CA certificate, in PEM, if another program has left it in the state.
 func (s *Store) SharedCAKey(root *wire.CARoot) string {
-	for k := range list[Kept](s.read(nil), tableKept, byPrefix, string(KeptCAKey)) {
+	for k := range list[ConsulObject](s.read(nil), tableConsul, byPrefix, string(KindCAKey)) {
 		o, _ := k.Body.(map[string]any)
 		if key := Text(o, "PrivateKey"); key != "" && strings.TrimSpace(Text(o, "RootCert")) == strings.TrimSpace(root.RootCert) {
 			return key
@@ -85,8 +85,8 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 	for _, r := range old {
 		created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 	}
-	if len(old) == 0 && !w.first {
-		for _, r := range keptRoots(w.AllKept(KeptCARoot)) {
+	if len(old) == 0 && !w.format1 {
+		for _, r := range consulRoots(w.ConsulObjects(KindCARoot)) {
 			created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 		}
 	}
@@ -105,18 +105,18 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 	return true
 }
 
-// dropKeptCA removes the CA that another program has left, with its private key, when the cluster no longer
+// dropConsulCA removes the CA that another program has left, with its private key, when the cluster no longer
 // trusts it.
-func (w *Write) dropKeptCA(idx uint64) {
+func (w *Write) dropConsulCA(idx uint64) {
 	roots := collect(list[wire.CARoot](w.Txn, tableCARoots, byID))
-	for _, old := range keptRoots(w.AllKept(KeptCARoot)) {
+	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {
 		if len(roots) == 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.ID == old.ID }) {
 			return
 		}
 	}
-	for _, kind := range [...]byte{KeptCARoot, KeptCAKey, KeptCAConfig} {
-		for k := range w.AllKept(kind) {
-			w.Drop(idx, kind, k.Key)
+	for _, kind := range [...]byte{KindCARoot, KindCAKey, KindCAConfig} {
+		for k := range w.ConsulObjects(kind) {
+			w.DeleteConsulObject(idx, kind, k.Key)
 		}
 	}
 }

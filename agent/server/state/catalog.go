@@ -17,7 +17,7 @@ import (
 // renamed, and everything that was registered under the old name is deleted. A node that is alive
 // keeps its name: ErrNameTaken.
 func (s *Store) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
-	return s.write(func(w *Write) error { return w.EnsureRegistration(idx, r) })
+	return s.Write(func(w *Write) error { return w.EnsureRegistration(idx, r) })
 }
 
 // EnsureRegistration is Store.EnsureRegistration as part of w.
@@ -88,7 +88,7 @@ func completeService(svc *wire.NodeService) error {
 
 // complete is completeService with the rules of w.
 func (w *Write) complete(svc *wire.NodeService) error {
-	if err := completeService(svc); err != nil || w.first {
+	if err := completeService(svc); err != nil || w.format1 {
 		return err
 	}
 	if svc.Weights == nil || svc.Weights.Passing < 1 || svc.Weights.Warning < 0 {
@@ -137,7 +137,7 @@ func completeCheck(c *wire.HealthCheck) error {
 }
 
 // sameID compares the IDs of services. By the rules of format 1, their case counts.
-func (w *Write) sameID(a, b string) bool { return a == b || !w.first && fold(a) == fold(b) }
+func (w *Write) sameID(a, b string) bool { return a == b || !w.format1 && fold(a) == fold(b) }
 
 func (w *Write) node(name string) *wire.Node {
 	return get[wire.Node](w.Txn, tableNodes, byID, fold(name))
@@ -149,7 +149,7 @@ func (w *Write) nodeByID(id string) *wire.Node {
 
 // instance returns a service of a node, or nil. By the rules of format 1, the case of its ID counts.
 func (w *Write) instance(node, id string) *instance {
-	if w.first {
+	if w.format1 {
 		return get[instance](w.Txn, tableServices, byID, fold(node), fold(id), id)
 	}
 	return get[instance](w.Txn, tableServices, byPrefix, fold(node), fold(id))
@@ -157,7 +157,7 @@ func (w *Write) instance(node, id string) *instance {
 
 // check is like instance, for a check.
 func (w *Write) check(node, id string) *wire.HealthCheck {
-	if w.first {
+	if w.format1 {
 		return get[wire.HealthCheck](w.Txn, tableChecks, byID, fold(node), fold(id), id)
 	}
 	return get[wire.HealthCheck](w.Txn, tableChecks, byPrefix, fold(node), fold(id))
@@ -168,7 +168,7 @@ var ErrNameTaken = errors.New("another node has this name, and is alive")
 
 // nameIsFree returns an error if a node with this ID cannot take the name of cur, which may be nil.
 func (w *Write) nameIsFree(cur *wire.Node, id string) error {
-	if w.first || cur == nil || id == "" || cur.ID == "" || fold(cur.ID) == fold(id) {
+	if w.format1 || cur == nil || id == "" || cur.ID == "" || fold(cur.ID) == fold(id) {
 		return nil
 	}
 	if c := w.check(cur.Node, wire.SerfHealth); c == nil || c.Status == wire.HealthCritical {
@@ -188,13 +188,13 @@ func (w *Write) ensureNode(idx uint64, n *wire.Node) *wire.Node {
 		}
 	}
 	if cur := w.node(n.Node); cur != nil {
-		if n.ID == "" && w.first {
+		if n.ID == "" && w.format1 {
 			n.ID = cur.ID
 		}
 		if w.sameNode(cur, n) {
 			return cur
 		}
-		if created == 0 || w.first {
+		if created == 0 || w.format1 {
 			created = cur.CreateIndex
 		}
 	}
@@ -243,7 +243,7 @@ func (w *Write) ensureService(idx uint64, node *wire.Node, svc *wire.NodeService
 	if fold(cur.svc.Service) != fold(svc.Service) {
 		w.instanceGone(idx, cur.svc.Service)
 	}
-	if w.first { // its checks follow; otherwise they keep the name and the tags that the service had
+	if w.format1 { // its checks follow; otherwise they keep the name and the tags that the service had
 		for c := range w.checksOf(node.Node, svc.ID) {
 			w.ensureCheck(idx, node, new(*c))
 		}
@@ -260,7 +260,7 @@ func (w *Write) instanceGone(idx uint64, service string) {
 	}
 	w.forget(scopeCatalog+name, scopeHealth+name)
 	w.touch(idx, scopeServicesGone)
-	if w.first || !w.hasChecks(name) {
+	if w.format1 || !w.hasChecks(name) {
 		w.forget(scopeSvcChecks + name)
 	}
 }
@@ -276,7 +276,7 @@ func (w *Write) hasChecks(service string) bool {
 // takes ownership of c.
 func (w *Write) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck {
 	c.Node, c.ServiceName, c.ServiceTags = node.Node, "", nil
-	if w.first {
+	if w.format1 {
 		c.Type = cmp.Or(c.Type, c.Definition.Kind())
 	}
 	if c.ServiceID != "" {
@@ -287,7 +287,7 @@ func (w *Write) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *w
 	var created uint64
 	if cur != nil {
 		if w.sameCheck(cur, c) {
-			if !w.first && c.Status == wire.HealthCritical {
+			if !w.format1 && c.Status == wire.HealthCritical {
 				w.endSessionsOf(idx, cur)
 			}
 			return cur
@@ -313,7 +313,7 @@ func (w *Write) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *w
 // failingSince returns the field Since of c, which replaces cur. cur may be nil.
 func (w *Write) failingSince(cur, c *wire.HealthCheck) string {
 	switch {
-	case c.Status == wire.HealthPassing || w.first || w.store.now.IsZero():
+	case c.Status == wire.HealthPassing || w.format1 || w.store.now.IsZero():
 		return ""
 	case cur != nil && cur.Status == c.Status:
 		return cur.Since
@@ -337,7 +337,7 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	switch {
 	case get[instance](w.Txn, tableServices, byName, name) != nil:
 		w.touch(idx, scopeSvcChecks+name, scopeHealth+name)
-	case w.first:
+	case w.format1:
 	case w.hasChecks(name):
 		w.touch(idx, scopeSvcChecks+name)
 	default:
@@ -359,7 +359,7 @@ func hasScope(status string) bool {
 // DeleteNode deletes a node with its services, checks and coordinates, and ends its
 // sessions. It does nothing if there is no such node.
 func (s *Store) DeleteNode(idx uint64, node string) error {
-	return s.write(func(w *Write) error { return w.DeleteNode(idx, node) })
+	return s.Write(func(w *Write) error { return w.DeleteNode(idx, node) })
 }
 
 // DeleteNode is Store.DeleteNode as part of w.
@@ -395,7 +395,7 @@ func (w *Write) deleteNode(idx uint64, n *wire.Node) {
 // DeleteService deletes a service of a node, and its checks. It does nothing if there is
 // no such service.
 func (s *Store) DeleteService(idx uint64, node, serviceID string) error {
-	return s.write(func(w *Write) error { return w.DeleteService(idx, node, serviceID) })
+	return s.Write(func(w *Write) error { return w.DeleteService(idx, node, serviceID) })
 }
 
 // DeleteService is Store.DeleteService as part of w.
@@ -410,7 +410,7 @@ func (w *Write) DeleteService(idx uint64, node, serviceID string) error {
 func (w *Write) checksOf(node, serviceID string) iter.Seq[*wire.HealthCheck] {
 	return func(yield func(*wire.HealthCheck) bool) {
 		for c := range list[wire.HealthCheck](w.Txn, tableChecks, byService, fold(node), fold(serviceID)) {
-			if (!w.first || c.ServiceID == serviceID) && !yield(c) {
+			if (!w.format1 || c.ServiceID == serviceID) && !yield(c) {
 				return
 			}
 		}
@@ -429,7 +429,7 @@ func (w *Write) deleteService(idx uint64, i *instance) {
 // DeleteCheck deletes a check of a node, and ends the sessions that depend on it. It does
 // nothing if there is no such check.
 func (s *Store) DeleteCheck(idx uint64, node, checkID string) error {
-	return s.write(func(w *Write) error { return w.DeleteCheck(idx, node, checkID) })
+	return s.Write(func(w *Write) error { return w.DeleteCheck(idx, node, checkID) })
 }
 
 // DeleteCheck is Store.DeleteCheck as part of w.

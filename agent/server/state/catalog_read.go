@@ -12,7 +12,7 @@ import (
 )
 
 // Nodes returns the nodes that have all key-value pairs of meta, ordered by name.
-func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node, error) {
+func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes)
 	nodes := []*wire.Node{}
@@ -21,17 +21,17 @@ func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node
 			nodes = append(nodes, n)
 		}
 	}
-	return idx, nodes, nil
+	return idx, nodes
 }
 
 // Node returns the node with this name, or nil if there is none.
-func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node, error) {
+func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 	tx := s.read(ws)
 	n := watch[wire.Node](tx, ws, tableNodes, byID, fold(name))
 	if n == nil {
-		return lastIndex(tx, nil, scopeNodesGone), nil, nil
+		return lastIndex(tx, nil, scopeNodesGone), nil
 	}
-	return n.ModifyIndex, n, nil
+	return n.ModifyIndex, n
 }
 
 // NodesBelow returns the names of the nodes that end in a dot and name, as DNS names below it do.
@@ -58,34 +58,34 @@ func (s *Store) Instances(service string) iter.Seq2[string, string] {
 
 // AddressOwners returns the name of the node that has the address. If there is none, it
 // returns the names of the services that have the address, each once.
-func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node string, services []string, err error) {
+func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node string, services []string) {
 	tx := s.read(ws)
 	idx = lastIndex(tx, ws, scopeNodes, scopeServices)
 	text := addr.Unmap().WithZone("").String()
 	if n := get[wire.Node](tx, tableNodes, byAddress, text); n != nil {
-		return idx, n.Node, nil, nil
+		return idx, n.Node, nil
 	}
 	for i := range list[instance](tx, tableServices, byAddress, text) {
 		if !slices.Contains(services, i.svc.Service) {
 			services = append(services, i.svc.Service)
 		}
 	}
-	return idx, "", services, nil
+	return idx, "", services
 }
 
 // Services returns the names of the services on nodes that have all pairs of nodeMeta. Each
 // name has the tags of all its instances.
-func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[string][]string, error) {
+func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[string][]string) {
 	tx := s.read(ws)
 	sc := watch[scope](tx, ws, tableIndex, byID, scopeNames)
 	if sc == nil {
-		return 0, map[string][]string{}, nil
+		return 0, map[string][]string{}
 	}
 	if len(nodeMeta) > 0 {
-		return max(sc.Index, lastIndex(tx, ws, scopeNodes)), services(tx, nodeMeta), nil
+		return max(sc.Index, lastIndex(tx, ws, scopeNodes)), services(tx, nodeMeta)
 	}
 	all := viewOf(sc, func() map[string][]string { return services(tx, nil) })
-	return sc.Index, maps.Clone(all), nil
+	return sc.Index, maps.Clone(all)
 }
 
 func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
@@ -135,12 +135,12 @@ func viewOf[T any](sc *scope, compute func() T) T {
 
 // ServiceNodes returns the instances of a service that have all the tags, on nodes that
 // have all pairs of nodeMeta. They are ordered by node.
-func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []*wire.ServiceNode, error) {
+func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []*wire.ServiceNode) {
 	tx := s.read(ws)
 	name := fold(service)
 	sc, idx := lastIndexOr(tx, ws, scopeCatalog+name, scopeServicesGone)
 	if sc == nil {
-		return idx, []*wire.ServiceNode{}, nil
+		return idx, []*wire.ServiceNode{}
 	}
 	all := viewOf(sc, func() (out []*wire.ServiceNode) {
 		for i := range list[instance](tx, tableServices, byName, name) {
@@ -149,7 +149,7 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 		return out
 	})
 	if len(tags) == 0 && len(nodeMeta) == 0 {
-		return idx, slices.Clone(all), nil
+		return idx, slices.Clone(all)
 	}
 	out := []*wire.ServiceNode{}
 	for _, n := range all {
@@ -157,7 +157,7 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 			out = append(out, n)
 		}
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 // ServiceNode combines an instance and its node into one object. It has the indexes of the
@@ -201,43 +201,43 @@ func (s *Store) ChecksWithID(node, id string) []*wire.HealthCheck {
 }
 
 // NodeServices returns a node and its services, or nil if there is no such node.
-func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServices, error) {
+func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServices) {
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
 	n := get[wire.Node](tx, tableNodes, byID, name)
 	if n == nil {
-		return idx, nil, nil
+		return idx, nil
 	}
 	out := &wire.NodeServices{Node: n, Services: map[string]*wire.NodeService{}}
 	for i := range list[instance](tx, tableServices, byPrefix, name) {
 		out.Services[i.svc.ID] = i.svc
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 // NodeInfo returns a list of one node with its services and checks. The list is empty if
 // there is no such node.
-func (s *Store) NodeInfo(ws WatchSet, node string) (uint64, []*wire.NodeInfo, error) {
+func (s *Store) NodeInfo(ws WatchSet, node string) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
 	n := get[wire.Node](tx, tableNodes, byID, name)
 	if n == nil {
-		return idx, []*wire.NodeInfo{}, nil
+		return idx, []*wire.NodeInfo{}
 	}
-	return max(idx, lastIndex(tx, ws, scopeNodeChecks+name)), []*wire.NodeInfo{nodeInfo(tx, n)}, nil
+	return max(idx, lastIndex(tx, ws, scopeNodeChecks+name)), []*wire.NodeInfo{nodeInfo(tx, n)}
 }
 
 // NodeDump returns all nodes with their services and checks.
-func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo, error) {
+func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	out := []*wire.NodeInfo{}
 	for n := range list[wire.Node](tx, tableNodes, byID) {
 		out = append(out, nodeInfo(tx, n))
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
@@ -265,7 +265,7 @@ func (s *Store) LastChanges() (catalog, keys uint64) {
 }
 
 // Usage counts nodes and services.
-func (s *Store) Usage() (uint64, wire.ServiceUsage, error) {
+func (s *Store) Usage() (uint64, wire.ServiceUsage) {
 	tx := s.read(nil)
 	u := wire.ServiceUsage{ConnectServiceInstances: map[string]int{}}
 	for _, k := range meshKinds {
@@ -290,5 +290,5 @@ func (s *Store) Usage() (uint64, wire.ServiceUsage, error) {
 			u.BillableServiceInstances++
 		}
 	}
-	return lastIndex(tx, nil, scopeNodes, scopeServices), u, nil
+	return lastIndex(tx, nil, scopeNodes, scopeServices), u
 }

@@ -33,7 +33,7 @@ func TestIdenticalRegistrationChangesNoIndex(t *testing.T) {
 	if got := snap.LastIndex(); got != 1 {
 		t.Errorf("last index %d", got)
 	}
-	_, nodes, _ := s.CheckServiceNodes(nil, "web", nil, nil)
+	_, nodes := s.CheckServiceNodes(nil, "web", nil, nil)
 	if len(nodes) != 1 || nodes[0].Node.ID != "id-1" || nodes[0].Node.ModifyIndex != 1 || len(nodes[0].Checks) != 2 {
 		t.Fatalf("%+v", nodes)
 	}
@@ -43,10 +43,10 @@ func TestIdenticalRegistrationChangesNoIndex(t *testing.T) {
 	changed := whole()
 	changed.Check.Definition.Header["a"] = []string{"c"}
 	with(t, s, 4, changed)
-	if idx, checks, _ := s.ServiceChecks(nil, "web", nil); idx != 4 || checks[0].ModifyIndex != 4 || checks[0].CreateIndex != 1 {
+	if idx, checks := s.ServiceChecks(nil, "web", nil); idx != 4 || checks[0].ModifyIndex != 4 || checks[0].CreateIndex != 1 {
 		t.Errorf("%d, %+v", idx, checks[0])
 	}
-	if idx, _, _ := s.Node(nil, "a"); idx != 1 {
+	if idx, _ := s.Node(nil, "a"); idx != 1 {
 		t.Errorf("the node's index is %d", idx)
 	}
 }
@@ -75,7 +75,7 @@ func TestRegistrationIsRefusedWhole(t *testing.T) {
 			if err := s.EnsureRegistration(1, r); err == nil || err.Error() != test.want {
 				t.Errorf("%v", err)
 			}
-			if idx, nodes, _ := s.Nodes(nil, nil); idx != 0 || len(nodes) > 0 {
+			if idx, nodes := s.Nodes(nil, nil); idx != 0 || len(nodes) > 0 {
 				t.Errorf("%d, %+v is there", idx, nodes)
 			}
 		})
@@ -93,16 +93,16 @@ func TestSameIDWithAnotherNameRenames(t *testing.T) {
 	renamed.ID = "id-1"
 	with(t, s, idx+1, renamed)
 
-	if i, n, _ := s.Node(nil, "old"); n != nil || i != idx+1 {
+	if i, n := s.Node(nil, "old"); n != nil || i != idx+1 {
 		t.Errorf("the old name: %+v, index %d", n, i)
 	}
-	if i, n, _ := s.Node(nil, "new"); n == nil || n.ID != "id-1" || n.CreateIndex != 1 || i != idx+1 {
+	if i, n := s.Node(nil, "new"); n == nil || n.ID != "id-1" || n.CreateIndex != 1 || i != idx+1 {
 		t.Errorf("the new name: %+v, index %d", n, i)
 	}
-	if i, nodes, _ := s.CheckServiceNodes(nil, "web", nil, nil); len(nodes) != 0 || i != idx+1 {
+	if i, nodes := s.CheckServiceNodes(nil, "web", nil, nil); len(nodes) != 0 || i != idx+1 {
 		t.Errorf("services of the old name: %+v, index %d", nodes, i)
 	}
-	if _, sess, _ := s.SessionGet(nil, "s"); sess != nil {
+	if _, sess := s.SessionGet(nil, "s"); sess != nil {
 		t.Error("a session of the old name")
 	}
 
@@ -110,7 +110,7 @@ func TestSameIDWithAnotherNameRenames(t *testing.T) {
 	other := reg("NEW")
 	other.ID = "id-2"
 	with(t, s, idx+2, other)
-	if i, nodes, _ := s.Nodes(nil, nil); i != idx+2 || len(nodes) != 1 || nodes[0].Node != "NEW" || nodes[0].ID != "id-2" || nodes[0].CreateIndex != 1 {
+	if i, nodes := s.Nodes(nil, nil); i != idx+2 || len(nodes) != 1 || nodes[0].Node != "NEW" || nodes[0].ID != "id-2" || nodes[0].CreateIndex != 1 {
 		t.Errorf("%+v", nodes)
 	}
 }
@@ -120,19 +120,19 @@ func TestChecksOfARenamedService(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	with(t, s, 1, svc("a", "i1", "web", "x"), check("a", "c", "i1", "passing"), svc("a", "i1", "api", "y"))
-	if _, checks, _ := s.ServiceChecks(nil, "web", nil); len(checks) != 1 || !slices.Equal(checks[0].ServiceTags, []string{"x"}) {
+	if _, checks := s.ServiceChecks(nil, "web", nil); len(checks) != 1 || !slices.Equal(checks[0].ServiceTags, []string{"x"}) {
 		t.Errorf("%+v", checks)
 	}
 	with(t, s, 4, check("a", "c", "i1", "warning"))
-	idx, checks, _ := s.ServiceChecks(nil, "api", nil)
+	idx, checks := s.ServiceChecks(nil, "api", nil)
 	if idx != 4 || len(checks) != 1 || checks[0].ServiceName != "api" || !slices.Equal(checks[0].ServiceTags, []string{"y"}) {
 		t.Errorf("%d, %+v", idx, checks)
 	}
-	if idx, checks, _ := s.ServiceChecks(nil, "web", nil); idx != 4 || len(checks) != 0 {
+	if idx, checks := s.ServiceChecks(nil, "web", nil); idx != 4 || len(checks) != 0 {
 		t.Errorf("under the old name: %d, %+v", idx, checks)
 	}
 	must(t, s.DeleteService(5, "a", "i1"))
-	if _, checks, _ := s.NodeChecks(nil, "a"); len(checks) != 0 {
+	if _, checks := s.NodeChecks(nil, "a"); len(checks) != 0 {
 		t.Errorf("checks of a deleted service: %+v", checks)
 	}
 }
@@ -157,41 +157,41 @@ func TestServiceFilters(t *testing.T) {
 		{[]string{"green"}, map[string]string{"rack": "1"}, []string{}},
 	}
 	for _, test := range tests {
-		_, nodes, _ := s.ServiceNodes(nil, "WEB", test.tags, test.meta)
+		_, nodes := s.ServiceNodes(nil, "WEB", test.tags, test.meta)
 		if got := keysOf(nodes, func(n *wire.ServiceNode) string { return n.Node }); !slices.Equal(got, test.want) {
 			t.Errorf("catalog %v %v: %v", test.tags, test.meta, got)
 		}
-		_, health, _ := s.CheckServiceNodes(nil, "web", test.tags, test.meta)
+		_, health := s.CheckServiceNodes(nil, "web", test.tags, test.meta)
 		if got := keysOf(health, func(n wire.CheckServiceNode) string { return n.Node.Node }); !slices.Equal(got, test.want) {
 			t.Errorf("health %v %v: %v", test.tags, test.meta, got)
 		}
 	}
-	_, health, _ := s.CheckServiceNodes(nil, "web", nil, nil)
+	_, health := s.CheckServiceNodes(nil, "web", nil, nil)
 	if got := keysOf(health[0].Checks, func(c *wire.HealthCheck) string { return c.CheckID }); !slices.Equal(got, []string{"n", "c"}) {
 		t.Errorf("checks %v", got)
 	}
 	health[0].Node = nil // the slice belongs to the caller
-	if _, again, _ := s.CheckServiceNodes(nil, "web", nil, nil); again[0].Node == nil {
+	if _, again := s.CheckServiceNodes(nil, "web", nil, nil); again[0].Node == nil {
 		t.Error("a caller has changed the store")
 	}
-	_, names, _ := s.Services(nil, nil)
+	_, names := s.Services(nil, nil)
 	if want := map[string][]string{"web": {"Blue", "green", "v1"}, "db": {}}; !maps.EqualFunc(names, want, slices.Equal) {
 		t.Errorf("%v", names)
 	}
-	if _, names, _ := s.Services(nil, map[string]string{"rack": "1"}); len(names) != 1 {
+	if _, names := s.Services(nil, map[string]string{"rack": "1"}); len(names) != 1 {
 		t.Errorf("%v", names)
 	}
-	if _, dump, _ := s.ServiceDump(nil, "connect-proxy", true); len(dump) != 0 {
+	if _, dump := s.ServiceDump(nil, "connect-proxy", true); len(dump) != 0 {
 		t.Errorf("%v", dump)
 	}
-	_, o, _ := s.Overview(nil)
+	_, o := s.Overview(nil)
 	if n := o.Nodes[0]; n.Total != 2 || n.Passing != 2 {
 		t.Errorf("nodes %+v", n)
 	}
 	if w := o.Services[1]; w != (wire.HealthSummary{Name: "web", Total: 2, Passing: 1, Warning: 1}) {
 		t.Errorf("web %+v", w)
 	}
-	if _, u, _ := s.Usage(); u.Nodes != 2 || u.Services != 2 || u.ServiceInstances != 3 || u.BillableServiceInstances != 3 {
+	if _, u := s.Usage(); u.Nodes != 2 || u.Services != 2 || u.ServiceInstances != 3 || u.BillableServiceInstances != 3 {
 		t.Errorf("usage %+v", u)
 	}
 }
@@ -208,13 +208,13 @@ func TestNamesWithAnyBytes(t *testing.T) {
 		}
 	}
 	for _, n := range odd {
-		_, all, _ := s.NodeServices(nil, n)
+		_, all := s.NodeServices(nil, n)
 		if len(all.Services) != len(odd) {
 			t.Errorf("node %q has %d services", n, len(all.Services))
 		}
 	}
 	for _, id := range odd {
-		_, nodes, _ := s.CheckServiceNodes(nil, "s"+id, nil, nil)
+		_, nodes := s.CheckServiceNodes(nil, "s"+id, nil, nil)
 		if len(nodes) != len(odd) {
 			t.Errorf("service %q has %d instances", id, len(nodes))
 		}
@@ -252,15 +252,15 @@ func TestCoordinates(t *testing.T) {
 	short, nan := at(5), at(math.NaN())
 	short.Vec = []float64{1}
 	must(t, s.CoordinateBatchUpdate(4, []*wire.Coordinate{{Node: "a", Coord: at(1)}, {Node: "a", Coord: short}, {Node: "a", Coord: nan}}))
-	idx, all, _ := s.Coordinates(nil)
+	idx, all := s.Coordinates(nil)
 	if idx != 3 || len(all) != 2 || all[1].Node != "B" || all[1].Segment != "x" {
 		t.Errorf("%d, %+v", idx, all)
 	}
-	if idx, one, _ := s.NodeCoordinates(nil, "A"); idx != 3 || len(one) != 1 || one[0].Coord.Height != 1 {
+	if idx, one := s.NodeCoordinates(nil, "A"); idx != 3 || len(one) != 1 || one[0].Coord.Height != 1 {
 		t.Errorf("%d, %+v", idx, one)
 	}
 	must(t, s.DeleteNode(5, "a"))
-	if idx, one, _ := s.NodeCoordinates(nil, "a"); idx != 5 || len(one) != 0 {
+	if idx, one := s.NodeCoordinates(nil, "a"); idx != 5 || len(one) != 0 {
 		t.Errorf("%d, %+v", idx, one)
 	}
 }
@@ -268,7 +268,7 @@ func TestCoordinates(t *testing.T) {
 func TestAutopilotConfig(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
-	if idx, c, _ := s.AutopilotConfig(); idx != 0 || c != nil {
+	if idx, c := s.AutopilotConfig(); idx != 0 || c != nil {
 		t.Errorf("%d, %+v", idx, c)
 	}
 	tests := []struct {
@@ -281,7 +281,7 @@ func TestAutopilotConfig(t *testing.T) {
 			t.Errorf("cas %d at %d: %t, %v", test.cidx, 10+i, ok, err)
 		}
 	}
-	if idx, c, _ := s.AutopilotConfig(); idx != 13 || c.CreateIndex != 11 || c.MaxTrailingLogs != 3 {
+	if idx, c := s.AutopilotConfig(); idx != 13 || c.CreateIndex != 11 || c.MaxTrailingLogs != 3 {
 		t.Errorf("%d, %+v", idx, c)
 	}
 }

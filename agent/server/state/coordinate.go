@@ -14,7 +14,7 @@ const dimensions = 8
 // CoordinateBatchUpdate writes coordinates of nodes. It skips invalid coordinates and those
 // of unknown nodes.
 func (s *Store) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) error {
-	return s.write(func(w *Write) error { return w.CoordinateBatchUpdate(idx, updates) })
+	return s.Write(func(w *Write) error { return w.CoordinateBatchUpdate(idx, updates) })
 }
 
 // CoordinateBatchUpdate is Store.CoordinateBatchUpdate as part of w.
@@ -44,18 +44,18 @@ func sameCoordinate(a, b *coordinate.Coordinate) bool {
 }
 
 // Coordinates returns the coordinates of all nodes, ordered by node and segment.
-func (s *Store) Coordinates(ws WatchSet) (uint64, []*wire.Coordinate, error) {
+func (s *Store) Coordinates(ws WatchSet) (uint64, []*wire.Coordinate) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeCoordinates)
 	out := []*wire.Coordinate{}
 	for c := range list[nodeCoordinate](tx, tableCoordinates, byID) {
 		out = append(out, c.Coordinate)
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 // NodeCoordinates returns the coordinates of a node, one for each segment.
-func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coordinate, error) {
+func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coordinate) {
 	tx := s.read(ws)
 	var idx uint64
 	out := []*wire.Coordinate{}
@@ -66,5 +66,5 @@ func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coord
 	if idx == 0 {
 		idx = lastIndex(tx, nil, scopeNodesGone)
 	}
-	return idx, out, nil
+	return idx, out
 }

@@ -17,15 +17,15 @@ func samePtr[T comparable](a, b *T) bool {
 }
 
 func sameMap[M ~map[string]V, V comparable](w *Write, a, b M) bool {
-	return (w.first || (a == nil) == (b == nil)) && maps.Equal(a, b)
+	return (w.format1 || (a == nil) == (b == nil)) && maps.Equal(a, b)
 }
 
 func sameList(w *Write, a, b []string) bool {
-	return (w.first || (a == nil) == (b == nil)) && slices.Equal(a, b)
+	return (w.format1 || (a == nil) == (b == nil)) && slices.Equal(a, b)
 }
 
 func (w *Write) sameNode(a, b *wire.Node) bool {
-	if w.first && (a.Node != b.Node || !samePtr(a.Locality, b.Locality)) {
+	if w.format1 && (a.Node != b.Node || !samePtr(a.Locality, b.Locality)) {
 		return false
 	}
 	return a.ID == b.ID && fold(a.Node) == fold(b.Node) && a.Address == b.Address && a.Datacenter == b.Datacenter &&
@@ -34,11 +34,11 @@ func (w *Write) sameNode(a, b *wire.Node) bool {
 }
 
 func (w *Write) sameService(a, b *wire.NodeService) bool {
-	if w.first && (a.SocketPath != b.SocketPath || !samePtr(a.Locality, b.Locality)) {
+	if w.format1 && (a.SocketPath != b.SocketPath || !samePtr(a.Locality, b.Locality)) {
 		return false
 	}
 	mesh, other := a.MeshSettings, b.MeshSettings
-	if !w.first { // format 1 stored settings without content
+	if !w.format1 { // format 1 stored settings without content
 		mesh, other = mesh.Normal(), other.Normal()
 	}
 	return a.Kind == b.Kind && a.ID == b.ID && a.Service == b.Service && sameList(w, a.Tags, b.Tags) &&
@@ -48,7 +48,7 @@ func (w *Write) sameService(a, b *wire.NodeService) bool {
 }
 
 func (w *Write) sameCheck(a, b *wire.HealthCheck) bool {
-	if w.first && (a.Type != b.Type || a.Interval != b.Interval || a.Timeout != b.Timeout || a.ExposedPort != b.ExposedPort) {
+	if w.format1 && (a.Type != b.Type || a.Interval != b.Interval || a.Timeout != b.Timeout || a.ExposedPort != b.ExposedPort) {
 		return false
 	}
 	return a.Node == b.Node && a.CheckID == b.CheckID && a.Name == b.Name && a.Status == b.Status &&

@@ -10,28 +10,28 @@ import (
 )
 
 // NodeChecks returns the checks of a node and of its services.
-func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthCheck, error) {
+func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNodeChecks+name, scopeNodesGone)
-	return idx, checksOf(tx, nil, byPrefix, name), nil
+	return idx, checksOf(tx, nil, byPrefix, name)
 }
 
 // ServiceChecks returns the checks of the instances of a service, on nodes that have all
 // pairs of nodeMeta. It does not return the checks of the nodes themselves.
-func (s *Store) ServiceChecks(ws WatchSet, service string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck, error) {
+func (s *Store) ServiceChecks(ws WatchSet, service string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	name := fold(service)
 	_, idx := lastIndexOr(tx, ws, scopeSvcChecks+name, scopeServicesGone)
 	if len(nodeMeta) > 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeNodes))
 	}
-	return idx, checksOf(tx, nodeMeta, byName, name), nil
+	return idx, checksOf(tx, nodeMeta, byName, name)
 }
 
 // ChecksInState returns the checks with a status, on nodes that have all pairs of nodeMeta.
 // The state "any" selects all checks.
-func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck, error) {
+func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]string) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	var idx uint64
 	var checks []*wire.HealthCheck
@@ -46,7 +46,7 @@ func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]str
 	if len(nodeMeta) > 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeNodes))
 	}
-	return idx, checks, nil
+	return idx, checks
 }
 
 // FailingChecks returns the checks that do not pass.
@@ -79,12 +79,12 @@ func (s *Store) HealthIndex(ws WatchSet, service string) uint64 {
 // checks of the node, and then its own checks.
 //
 // The store keeps the unfiltered answer until it changes.
-func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []wire.CheckServiceNode, error) {
+func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []wire.CheckServiceNode) {
 	tx := s.read(ws)
 	name := fold(service)
 	sc, idx := lastIndexOr(tx, ws, scopeHealth+name, scopeServicesGone)
 	if sc == nil {
-		return idx, []wire.CheckServiceNode{}, nil
+		return idx, []wire.CheckServiceNode{}
 	}
 	all := viewOf(sc, func() (out []wire.CheckServiceNode) {
 		for i := range list[instance](tx, tableServices, byName, name) {
@@ -93,7 +93,7 @@ func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, no
 		return slices.Clip(out)
 	})
 	if len(tags) == 0 && len(nodeMeta) == 0 {
-		return idx, slices.Clone(all), nil
+		return idx, slices.Clone(all)
 	}
 	out := []wire.CheckServiceNode{}
 	for _, n := range all {
@@ -101,7 +101,7 @@ func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, no
 			out = append(out, n)
 		}
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 func withChecks(tx *memdb.Txn, i *instance) wire.CheckServiceNode {
@@ -113,7 +113,7 @@ func withChecks(tx *memdb.Txn, i *instance) wire.CheckServiceNode {
 
 // ServiceDump returns all instances of all services, each with its node and the checks of
 // both. If useKind is set, it returns only the instances of this kind.
-func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []wire.CheckServiceNode, error) {
+func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []wire.CheckServiceNode) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	out := []wire.CheckServiceNode{}
@@ -122,12 +122,12 @@ func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []w
 			out = append(out, withChecks(tx, i))
 		}
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 // Overview counts the nodes, the instances of each service, and the checks of each name.
 // A node or an instance counts with the worst status among its checks.
-func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview, error) {
+func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	var nodes wire.HealthSummary
@@ -143,7 +143,7 @@ func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview, error) {
 	}
 	return idx, &wire.CatalogOverview{
 		Nodes: []wire.HealthSummary{nodes}, Services: sorted(services), Checks: sorted(checks),
-	}, nil
+	}
 }
 
 func named(m map[string]*wire.HealthSummary, name string) *wire.HealthSummary {

@@ -61,10 +61,10 @@ func (s *Store) CheckJoin(a *JoinAttempt) (again bool, err error) {
 }
 
 // JoinTokens returns all join tokens, ordered by ID.
-func (s *Store) JoinTokens(ws WatchSet) (uint64, []*wire.JoinToken, error) {
+func (s *Store) JoinTokens(ws WatchSet) (uint64, []*wire.JoinToken) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeJoinTokens)
-	return idx, collect(list[wire.JoinToken](tx, tableJoinTokens, byID)), nil
+	return idx, collect(list[wire.JoinToken](tx, tableJoinTokens, byID))
 }
 
 // JoinTokenCreate adds a join token. It removes tokens that ended more than a day ago, or all

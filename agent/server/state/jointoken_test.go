@@ -92,8 +92,7 @@ func TestJoinTokenLetsIn(t *testing.T) {
 	if err := write(t, s, func(w *state.Write) error { return w.JoinTokenUse(99, attempt("two", "", "a")) }); err == nil {
 		t.Error("an agent without a key got in")
 	}
-	_, all, err := s.JoinTokens(nil)
-	must(t, err)
+	_, all := s.JoinTokens(nil)
 	for _, tok := range all {
 		if tok.ID == "two" && (len(tok.UsedBy) != 2 || tok.UsedBy[1].Node != "b") {
 			t.Errorf("used by %+v", tok.UsedBy)
@@ -109,8 +108,7 @@ func TestEndedJoinTokensAreRemoved(t *testing.T) {
 		return write(t, s, func(w *state.Write) error { return w.JoinTokenCreate(idx, tok) })
 	}
 	ids := func() string {
-		_, all, err := s.JoinTokens(nil)
-		must(t, err)
+		_, all := s.JoinTokens(nil)
 		return strings.Join(keysOf(all, func(tok *wire.JoinToken) string { return tok.ID }), " ")
 	}
 	long := token("long", noon, 1)

@@ -13,7 +13,7 @@ import (
 // KVSSet writes the value and flags of a key. The session that has locked it stays. The LockIndex becomes
 // that of e, which is 0 in most requests.
 func (s *Store) KVSSet(idx uint64, e *wire.DirEntry) error {
-	return s.write(func(w *Write) error { return w.KVSSet(idx, e) })
+	return s.Write(func(w *Write) error { return w.KVSSet(idx, e) })
 }
 
 // KVSSet is Store.KVSSet as part of w.
@@ -33,12 +33,12 @@ func (w *Write) kvsSet(idx uint64, e *wire.DirEntry) (*wire.DirEntry, error) {
 // replaceEntry gives cur, which is nil for a new key, the value and flags of e.
 func (w *Write) replaceEntry(idx uint64, cur, e *wire.DirEntry) *wire.DirEntry {
 	n := &wire.DirEntry{Key: e.Key, Flags: e.Flags, Value: e.Value}
-	if !w.first {
+	if !w.format1 {
 		n.LockIndex = e.LockIndex
 	}
 	if cur != nil {
 		n.Session = cur.Session
-		if w.first {
+		if w.format1 {
 			n.LockIndex = cur.LockIndex
 		}
 	}
@@ -72,7 +72,7 @@ func (w *Write) kvsSetCAS(idx uint64, e *wire.DirEntry) (*wire.DirEntry, error) 
 	if e.ModifyIndex == 0 || e.ModifyIndex != cur.ModifyIndex {
 		return nil, nil
 	}
-	if !w.first {
+	if !w.format1 {
 		return w.replaceEntry(idx, cur, e), nil
 	}
 	n := &wire.DirEntry{Key: e.Key, Flags: e.Flags, Value: e.Value, LockIndex: cur.LockIndex, Session: cur.Session}
@@ -104,7 +104,7 @@ func (w *Write) putEntry(idx uint64, cur, n *wire.DirEntry) *wire.DirEntry {
 
 // KVSDelete deletes a key. It does nothing if there is no such key.
 func (s *Store) KVSDelete(idx uint64, key string) error {
-	return s.write(func(w *Write) error { return w.KVSDelete(idx, key) })
+	return s.Write(func(w *Write) error { return w.KVSDelete(idx, key) })
 }
 
 // KVSDelete is Store.KVSDelete as part of w.
@@ -139,7 +139,7 @@ func (s *Store) KVSDeleteCAS(idx, cidx uint64, key string) (bool, error) {
 func (w *Write) KVSDeleteCAS(idx, cidx uint64, key string) (bool, error) {
 	e := w.entry(key)
 	if e == nil {
-		return !w.first, nil
+		return !w.format1, nil
 	}
 	if cidx == 0 || e.ModifyIndex != cidx {
 		return false, nil
@@ -150,14 +150,14 @@ func (w *Write) KVSDeleteCAS(idx, cidx uint64, key string) (bool, error) {
 
 // KVSDeleteTree deletes all keys that begin with prefix.
 func (s *Store) KVSDeleteTree(idx uint64, prefix string) error {
-	return s.write(func(w *Write) error { return w.KVSDeleteTree(idx, prefix) })
+	return s.Write(func(w *Write) error { return w.KVSDeleteTree(idx, prefix) })
 }
 
 // KVSDeleteTree is Store.KVSDeleteTree as part of w.
 func (w *Write) KVSDeleteTree(idx uint64, prefix string) error {
 	deleted := false
 	for e := range list[wire.DirEntry](w.Txn, tableKVS, byPrefix, prefix) {
-		if w.first {
+		if w.format1 {
 			w.deleteEntry(idx, e)
 			continue
 		}
@@ -245,19 +245,19 @@ func (w *Write) kvsUnlock(idx uint64, e *wire.DirEntry) (*wire.DirEntry, error) 
 
 // KVSGet returns the entry of a key. If there is none, it returns nil and the index of the
 // last write to any key.
-func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry, error) {
+func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 	tx := s.read(ws)
 	e := watch[wire.DirEntry](tx, ws, tableKVS, byID, key)
 	if e == nil {
-		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil, nil
+		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil
 	}
-	return e.ModifyIndex, e, nil
+	return e.ModifyIndex, e
 }
 
 // KVSList returns the entries whose keys begin with prefix, ordered by key. The index is
 // that of the last write or deletion among them; deletions count until their tombstones are
 // reaped. For an empty list it is the index of the last write to any key.
-func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry, error) {
+func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry) {
 	tx := s.read(ws)
 	var idx uint64
 	out := []*wire.DirEntry{}
@@ -265,7 +265,7 @@ func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry, e
 		idx = max(idx, e.ModifyIndex)
 		out = append(out, e)
 	}
-	return treeIndex(tx, prefix, idx), out, nil
+	return treeIndex(tx, prefix, idx), out
 }
 
 // KVSCount returns the number of keys that begin with prefix. It stops above most.
@@ -281,7 +281,7 @@ func (s *Store) KVSCount(prefix string, most int) (n int) {
 // KVSListKeys is like KVSList, but returns only the keys that keep permits, or all if keep is
 // nil. If separator is not empty, each key is cut after the first separator that follows the
 // prefix, and equal results are listed once.
-func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key string) bool) (uint64, []string, error) {
+func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key string) bool) (uint64, []string) {
 	tx := s.read(ws)
 	var idx uint64
 	out := []string{}
@@ -301,7 +301,7 @@ func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key
 		}
 		out = append(out, k)
 	}
-	return treeIndex(tx, prefix, idx), out, nil
+	return treeIndex(tx, prefix, idx), out
 }
 
 // treeIndex returns the index of all keys that begin with prefix. Idx is the highest
@@ -318,14 +318,14 @@ func treeIndex(tx *memdb.Txn, prefix string, idx uint64) uint64 {
 
 // ReapTombstones removes the tombstones with an index up to and including upTo.
 func (s *Store) ReapTombstones(idx, upTo uint64) error {
-	return s.write(func(w *Write) error { return w.ReapTombstones(idx, upTo) })
+	return s.Write(func(w *Write) error { return w.ReapTombstones(idx, upTo) })
 }
 
 // ReapTombstones is Store.ReapTombstones as part of w.
 func (w *Write) ReapTombstones(idx, upTo uint64) error {
 	if old := w.allTombstones(); old.since(upTo) != old {
 		w.setTombstones(old.since(upTo))
-		if w.first {
+		if w.format1 {
 			w.touch(idx, scopeTombstones)
 		}
 	}

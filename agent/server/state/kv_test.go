@@ -33,7 +33,7 @@ func TestSetAndCheckAndSet(t *testing.T) {
 			t.Errorf("cas with %d at %d: %t", test.want, 10+i, got)
 		}
 	}
-	idx, e, _ := s.KVSGet(nil, "k")
+	idx, e := s.KVSGet(nil, "k")
 	if idx != 14 || e.CreateIndex != 11 || e.ModifyIndex != 14 || string(e.Value) != "4" || e.Flags != 7 || e.LockIndex != 0 {
 		t.Errorf("%d, %+v", idx, e)
 	}
@@ -41,7 +41,7 @@ func TestSetAndCheckAndSet(t *testing.T) {
 	same := kv("k", "4")
 	same.Flags = 7
 	must(t, s.KVSSet(20, same))
-	if idx, _, _ := s.KVSGet(nil, "k"); idx != 14 {
+	if idx, _ := s.KVSGet(nil, "k"); idx != 14 {
 		t.Errorf("index %d after the same value", idx)
 	}
 	if !cas(21, 14, "4") || !cas(22, 14, "4") {
@@ -55,7 +55,7 @@ func TestSetAndCheckAndSet(t *testing.T) {
 			t.Errorf("delete-cas %d: %t, %v", test.cidx, ok, err)
 		}
 	}
-	if idx, e, _ := s.KVSGet(nil, "k"); idx != 30 || e != nil {
+	if idx, e := s.KVSGet(nil, "k"); idx != 30 || e != nil {
 		t.Errorf("after the delete: %d, %+v", idx, e)
 	}
 }
@@ -92,7 +92,7 @@ func TestLockAndUnlock(t *testing.T) {
 		if ok != test.ok || err != nil {
 			t.Errorf("%s: %t, %v", test.name, ok, err)
 		}
-		_, e, _ := s.KVSGet(nil, "k")
+		_, e := s.KVSGet(nil, "k")
 		if e == nil {
 			e = &wire.DirEntry{}
 		}
@@ -106,7 +106,7 @@ func TestLockAndUnlock(t *testing.T) {
 	}
 	// A plain write does not release the lock, and sets LockIndex to 0.
 	must(t, s.KVSSet(idx, kv("k", "w")))
-	if _, e, _ := s.KVSGet(nil, "k"); e.Session != "s2" || e.LockIndex != 0 || string(e.Value) != "w" {
+	if _, e := s.KVSGet(nil, "k"); e.Session != "s2" || e.LockIndex != 0 || string(e.Value) != "w" {
 		t.Errorf("%+v", e)
 	}
 	if ok, err := lock(idx, held("k", "", "gone")); ok || err == nil {
@@ -125,11 +125,11 @@ func TestTreesAndTheirIndexes(t *testing.T) {
 	}
 	list := func(prefix string, want uint64, keys ...string) {
 		t.Helper()
-		idx, got, _ := s.KVSList(nil, prefix)
+		idx, got := s.KVSList(nil, prefix)
 		if idx != want || !slices.Equal(keysOf(got, keyOf), keys) {
 			t.Errorf("%q: index %d, %v; want %d, %v", prefix, idx, keysOf(got, keyOf), want, keys)
 		}
-		if k, names, _ := s.KVSListKeys(nil, prefix, "", nil); k != want || !slices.Equal(names, keys) {
+		if k, names := s.KVSListKeys(nil, prefix, "", nil); k != want || !slices.Equal(names, keys) {
 			t.Errorf("keys of %q: index %d, %v; want %d, %v", prefix, k, names, want, keys)
 		}
 	}
@@ -137,11 +137,11 @@ func TestTreesAndTheirIndexes(t *testing.T) {
 	list("", 6, "a", "d/1", "d/2", "d/e/3", "d2", "x/1")
 	list("none", 6)
 	for sep, want := range map[string][]string{"/": {"d/1", "d/2", "d/e/"}, "": {"d/1", "d/2", "d/e/3"}, "e/": {"d/1", "d/2", "d/e/"}} {
-		if _, keys, _ := s.KVSListKeys(nil, "d/", sep, nil); !slices.Equal(keys, want) {
+		if _, keys := s.KVSListKeys(nil, "d/", sep, nil); !slices.Equal(keys, want) {
 			t.Errorf("separator %q: %v", sep, keys)
 		}
 	}
-	if _, keys, _ := s.KVSListKeys(nil, "d", "/", nil); !slices.Equal(keys, []string{"d/", "d2"}) {
+	if _, keys := s.KVSListKeys(nil, "d", "/", nil); !slices.Equal(keys, []string{"d/", "d2"}) {
 		t.Errorf("%v", keys)
 	}
 
@@ -189,8 +189,7 @@ func TestLeaderHearsOfTombstones(t *testing.T) {
 	if !slices.Equal(heard, []uint64{3}) {
 		t.Errorf("%v", heard)
 	}
-	next, err := s.Successor()
-	must(t, err)
+	next := s.Successor()
 	r := next.Restore()
 	must(t, r.Tombstone("a", 3))
 	must(t, r.Commit())
@@ -234,14 +233,14 @@ func TestSessionInvalidation(t *testing.T) {
 						}
 					}
 					must(t, s.EnsureRegistration(10, check("a", "n", "", "warning"))) // not critical
-					if _, sess, _ := s.SessionGet(nil, "s"); sess == nil || sess.Node != "a" {
+					if _, sess := s.SessionGet(nil, "s"); sess == nil || sess.Node != "a" {
 						t.Fatalf("%+v", sess)
 					}
 					must(t, end(s, 11))
-					if idx, sess, _ := s.SessionGet(nil, "s"); sess != nil || idx != 11 {
+					if idx, sess := s.SessionGet(nil, "s"); sess != nil || idx != 11 {
 						t.Errorf("the session is there: %d, %+v", idx, sess)
 					}
-					idx, entries, _ := s.KVSList(nil, "k/")
+					idx, entries := s.KVSList(nil, "k/")
 					if idx != 11 {
 						t.Errorf("index %d", idx)
 					}
@@ -311,8 +310,7 @@ func TestLockDelayIsCappedAndNotOfACleanRelease(t *testing.T) {
 				t.Errorf("%s has a lock delay", k)
 			}
 		}
-		next, err := s.Successor()
-		must(t, err)
+		next := s.Successor()
 		if next.KVSLockDelay("helds0").IsZero() {
 			t.Error("a restore has ended the lock delay")
 		}

@@ -8,7 +8,7 @@ import (
 
 // lostKey is the key of the metadata that has the lost servers. It is a kept object, and so needs no new format: every
 // release that reads format 2 keeps it.
-const lostKey = OwnPrefix + "lost/servers"
+const lostKey = LictorPrefix + "lost/servers"
 
 // Lost is what the leader has noted about lost servers.
 type Lost struct {
@@ -20,7 +20,7 @@ type Lost struct {
 
 // Lost returns the lost servers, which the caller may change. A change of them also changes the index of FailingChecks.
 func (s *Store) Lost() (l Lost) {
-	if k := get[Kept](s.read(nil), tableKept, byID, string(KeptMetadata), lostKey); k != nil {
+	if k := get[ConsulObject](s.read(nil), tableConsul, byID, string(KindMetadata), lostKey); k != nil {
 		body, _ := k.Body.(map[string]any)
 		if json.Unmarshal([]byte(Text(body, "Value")), &l) != nil {
 			l = Lost{} // the next loss replaces it
@@ -30,13 +30,13 @@ func (s *Store) Lost() (l Lost) {
 }
 
 // Change returns the change that stores l.
-func (l Lost) Change() OwnChange {
+func (l Lost) Change() MetadataChange {
 	if len(l.Servers) == 0 {
-		return OwnChange{Key: lostKey}
+		return MetadataChange{Key: lostKey}
 	}
 	value, _ := json.Marshal(l) // it has only texts and numbers
-	return OwnChange{lostKey, value}
+	return MetadataChange{lostKey, value}
 }
 
 // IsLost reports whether k has the lost servers.
-func IsLost(k *Kept) bool { return k.Kind == KeptMetadata && k.Key == lostKey }
+func IsLost(k *ConsulObject) bool { return k.Kind == KindMetadata && k.Key == lostKey }

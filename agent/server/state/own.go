@@ -17,8 +17,8 @@ import (
 // other programs: a text under a key. They keep it, and hand it back. The key is "lictor/KIND/ID", and the
 // text is JSON. Each kind has a table of its own here.
 
-// OwnPrefix begins the keys of this program's own data.
-const OwnPrefix = "lictor/"
+// LictorPrefix begins the keys of this program's own data.
+const LictorPrefix = "lictor/"
 
 // ownKind is one kind of own data.
 type ownKind struct {
@@ -117,7 +117,7 @@ func usesBucket(accessor string) string {
 
 // kindOf returns the kind of a key and its last part.
 func kindOf(k string) (ownKind, string, error) {
-	name, id, _ := strings.Cut(strings.TrimPrefix(k, OwnPrefix), "/")
+	name, id, _ := strings.Cut(strings.TrimPrefix(k, LictorPrefix), "/")
 	kind, ok := ownKinds[name]
 	if !ok {
 		return kind, "", fmt.Errorf("own data of an unknown kind: %.64q", k)
@@ -128,11 +128,11 @@ func kindOf(k string) (ownKind, string, error) {
 // IsOwn reports whether a key of the system metadata is one of this program's own data.
 func IsOwn(k string) bool {
 	_, _, err := kindOf(k)
-	return strings.HasPrefix(k, OwnPrefix) && err == nil
+	return strings.HasPrefix(k, LictorPrefix) && err == nil
 }
 
-// OwnChange is a change of own data: the new value of a key, or nil if it is deleted.
-type OwnChange struct {
+// MetadataChange is a change of own data: the new value of a key, or nil if it is deleted.
+type MetadataChange struct {
 	Key   string
 	Value []byte
 }
@@ -142,27 +142,27 @@ type OwnChange struct {
 //
 // The leader runs an operation, takes its changes, and aborts it. Only the result is written to the log, so
 // that a program that cannot decide about the operation has the same data.
-func (w *Write) OwnChanges() ([]OwnChange, error) {
+func (w *Write) OwnChanges() ([]MetadataChange, error) {
 	names := map[string]string{} // by table
 	for name, kind := range ownKinds {
 		names[kind.table] = name
 	}
-	var out []OwnChange
+	var out []MetadataChange
 	for _, c := range w.changes {
 		name, ok := names[c.table]
 		if !ok {
 			return nil, fmt.Errorf("a change of %s among own data", c.table)
 		}
 		kind := ownKinds[name]
-		k := OwnPrefix + name + "/" + kind.id(c.obj)
-		if slices.ContainsFunc(out, func(o OwnChange) bool { return o.Key == k }) {
+		k := LictorPrefix + name + "/" + kind.id(c.obj)
+		if slices.ContainsFunc(out, func(o MetadataChange) bool { return o.Key == k }) {
 			continue
 		}
 		value, _, err := stored(kind.objects(w.Txn, kind.id(c.obj)))
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, OwnChange{k, value})
+		out = append(out, MetadataChange{k, value})
 	}
 	return out, nil
 }
@@ -216,7 +216,7 @@ func stored(objects []any) (value []byte, at wire.RaftIndex, err error) {
 }
 
 // SetOwn applies a change of own data.
-func (w *Write) SetOwn(idx uint64, c OwnChange) error {
+func (w *Write) SetOwn(idx uint64, c MetadataChange) error {
 	kind, id, err := kindOf(c.Key)
 	if err != nil {
 		return err
@@ -244,14 +244,14 @@ func (w *Write) SetOwn(idx uint64, c OwnChange) error {
 		return err
 	}
 	if kind.table == tableCARoots {
-		w.dropKeptCA(idx)
+		w.dropConsulCA(idx)
 	}
 	return nil
 }
 
 // OwnData is a value of own data, and its indexes.
 type OwnData struct {
-	OwnChange
+	MetadataChange
 	wire.RaftIndex
 }
 
@@ -265,7 +265,7 @@ func (s *Snapshot) Own() ([]OwnData, error) {
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, OwnData{OwnChange{OwnPrefix + name + "/" + id, value}, at})
+			out = append(out, OwnData{MetadataChange{LictorPrefix + name + "/" + id, value}, at})
 		}
 	}
 	return out, nil

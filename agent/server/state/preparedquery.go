@@ -21,7 +21,7 @@ func patternKey(parts ...string) []byte { return append([]byte{'/'}, parts[0]...
 
 // PreparedQueryCreate adds a prepared query, which must have an ID.
 func (s *Store) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
-	return s.write(func(w *Write) error { return w.PreparedQueryCreate(idx, q) })
+	return s.Write(func(w *Write) error { return w.PreparedQueryCreate(idx, q) })
 }
 
 // PreparedQueryCreate is Store.PreparedQueryCreate as part of w.
@@ -38,7 +38,7 @@ func (w *Write) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
 // PreparedQueryUpdate replaces the prepared query with the same ID. It returns ErrNoQuery
 // if there is none.
 func (s *Store) PreparedQueryUpdate(idx uint64, q *wire.PreparedQuery) error {
-	return s.write(func(w *Write) error { return w.PreparedQueryUpdate(idx, q) })
+	return s.Write(func(w *Write) error { return w.PreparedQueryUpdate(idx, q) })
 }
 
 // PreparedQueryUpdate is Store.PreparedQueryUpdate as part of w.
@@ -105,7 +105,7 @@ func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
 
 // PreparedQueryDelete deletes a prepared query. It returns ErrNoQuery if there is none.
 func (s *Store) PreparedQueryDelete(idx uint64, id string) error {
-	return s.write(func(w *Write) error { return w.PreparedQueryDelete(idx, id) })
+	return s.Write(func(w *Write) error { return w.PreparedQueryDelete(idx, id) })
 }
 
 // PreparedQueryDelete is Store.PreparedQueryDelete as part of w.
@@ -125,20 +125,20 @@ func (w *Write) deleteQuery(idx uint64, q *wire.PreparedQuery) {
 
 // PreparedQuery returns the prepared query with this ID. If there is none, it returns nil
 // and the index of the last change to any prepared query.
-func (s *Store) PreparedQuery(ws WatchSet, id string) (uint64, *wire.PreparedQuery, error) {
+func (s *Store) PreparedQuery(ws WatchSet, id string) (uint64, *wire.PreparedQuery) {
 	tx := s.read(ws)
 	q := watch[wire.PreparedQuery](tx, ws, tableQueries, byID, fold(id))
 	if q == nil {
-		return lastIndex(tx, nil, scopeQueries), nil, nil
+		return lastIndex(tx, nil, scopeQueries), nil
 	}
-	return q.ModifyIndex, q, nil
+	return q.ModifyIndex, q
 }
 
 // PreparedQueries returns all prepared queries, ordered by ID.
-func (s *Store) PreparedQueries(ws WatchSet) (uint64, []*wire.PreparedQuery, error) {
+func (s *Store) PreparedQueries(ws WatchSet) (uint64, []*wire.PreparedQuery) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeQueries)
-	return idx, collect(list[wire.PreparedQuery](tx, tableQueries, byID)), nil
+	return idx, collect(list[wire.PreparedQuery](tx, tableQueries, byID))
 }
 
 // ResolvePreparedQuery finds the query to run for an ID or a name. It looks for a query with

@@ -59,7 +59,7 @@ func TestPreparedQueryNames(t *testing.T) {
 	if err := s.PreparedQueryUpdate(13, query("q-1", "geo")); err == nil {
 		t.Error("two queries have the same name")
 	}
-	if _, q, _ := s.PreparedQuery(nil, "q-1"); q == nil || q.Name != "new" || q.CreateIndex != 1 || q.ModifyIndex != 11 {
+	if _, q := s.PreparedQuery(nil, "q-1"); q == nil || q.Name != "new" || q.CreateIndex != 1 || q.ModifyIndex != 11 {
 		t.Errorf("%+v", q)
 	}
 }
@@ -68,25 +68,25 @@ func TestPreparedQueryIndexes(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	ws, list := state.NewWatchSet(), state.NewWatchSet()
-	if idx, q, err := s.PreparedQuery(ws, "q"); idx != 0 || q != nil || err != nil {
-		t.Errorf("%d %+v %v", idx, q, err)
+	if idx, q := s.PreparedQuery(ws, "q"); idx != 0 || q != nil {
+		t.Errorf("%d %+v", idx, q)
 	}
-	if idx, all, err := s.PreparedQueries(list); idx != 0 || len(all) != 0 || all == nil || err != nil {
-		t.Errorf("%d %+v %v", idx, all, err)
+	if idx, all := s.PreparedQueries(list); idx != 0 || len(all) != 0 || all == nil {
+		t.Errorf("%d %+v", idx, all)
 	}
 	must(t, s.PreparedQueryCreate(3, query("q", "a")))
 	if !fired(ws) || !fired(list) {
 		t.Error("nobody heard of a new query")
 	}
 	ws = state.NewWatchSet()
-	if idx, _, _ := s.PreparedQuery(ws, "q"); idx != 3 {
+	if idx, _ := s.PreparedQuery(ws, "q"); idx != 3 {
 		t.Errorf("index %d", idx)
 	}
 	must(t, s.PreparedQueryCreate(4, query("r", "b")))
 	if fired(ws) {
 		t.Error("woken by another query")
 	}
-	if idx, all, _ := s.PreparedQueries(nil); idx != 4 || len(all) != 2 {
+	if idx, all := s.PreparedQueries(nil); idx != 4 || len(all) != 2 {
 		t.Errorf("%d %+v", idx, all)
 	}
 	must(t, s.PreparedQueryDelete(5, "q"))
@@ -98,7 +98,7 @@ func TestPreparedQueryIndexes(t *testing.T) {
 			t.Errorf("%v", err)
 		}
 	}
-	if idx, all, _ := s.PreparedQueries(nil); idx != 5 || len(all) != 1 {
+	if idx, all := s.PreparedQueries(nil); idx != 5 || len(all) != 1 {
 		t.Errorf("%d %+v", idx, all)
 	}
 }
@@ -119,7 +119,7 @@ func TestPreparedQueryOfSession(t *testing.T) {
 		must(t, s.PreparedQueryCreate(5, tied))
 		must(t, s.PreparedQueryCreate(6, query("r", "stays")))
 		must(t, end(s))
-		idx, all, _ := s.PreparedQueries(nil)
+		idx, all := s.PreparedQueries(nil)
 		if idx != 9 || len(all) != 1 || all[0].ID != "r" {
 			t.Errorf("%s: %d %+v", name, idx, all)
 		}

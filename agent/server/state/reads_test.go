@@ -16,71 +16,71 @@ import (
 
 // queries returns all reads that a blocking query can make, for a few names.
 var queries = map[string]func(*state.Store, state.WatchSet) (uint64, any){
-	"nodes":           q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Node, error) { return s.Nodes(ws, nil) }),
-	"nodes with meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Node, error) { return s.Nodes(ws, metaX) }),
-	"node a":          q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Node, error) { return s.Node(ws, "A") }),
-	"services": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string, error) {
+	"nodes":           q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Node) { return s.Nodes(ws, nil) }),
+	"nodes with meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Node) { return s.Nodes(ws, metaX) }),
+	"node a":          q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Node) { return s.Node(ws, "A") }),
+	"services": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string) {
 		return s.Services(ws, nil)
 	}),
-	"services of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string, error) {
+	"services of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string) {
 		return s.Services(ws, metaX)
 	}),
-	"who has an address": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string, error) {
-		idx, node, services, err := s.AddressOwners(ws, netip.MustParseAddr("10.0.0.1"))
-		return idx, append([]string{node}, services...), err
+	"who has an address": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string) {
+		idx, node, services := s.AddressOwners(ws, netip.MustParseAddr("10.0.0.1"))
+		return idx, append([]string{node}, services...)
 	}),
-	"catalog web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.ServiceNode, error) {
+	"catalog web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.ServiceNode) {
 		return s.ServiceNodes(ws, "web", nil, nil)
 	}),
-	"catalog web of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.ServiceNode, error) {
+	"catalog web of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.ServiceNode) {
 		return s.ServiceNodes(ws, "web", []string{"X"}, metaX)
 	}),
-	"node services a": q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.NodeServices, error) {
+	"node services a": q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.NodeServices) {
 		return s.NodeServices(ws, "a")
 	}),
-	"node checks a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"node checks a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.NodeChecks(ws, "a")
 	}),
-	"checks web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"checks web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.ServiceChecks(ws, "web", nil)
 	}),
-	"checks web of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"checks web of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.ServiceChecks(ws, "web", metaX)
 	}),
-	"checks any": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"checks any": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.ChecksInState(ws, "any", nil)
 	}),
-	"checks critical": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"checks critical": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.ChecksInState(ws, "critical", nil)
 	}),
-	"checks in a state unknown": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck, error) {
+	"checks in a state unknown": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.HealthCheck) {
 		return s.ChecksInState(ws, "odd", metaX)
 	}),
-	"health web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode, error) {
+	"health web": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
 		return s.CheckServiceNodes(ws, "Web", nil, nil)
 	}),
-	"health db of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode, error) {
+	"health db of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
 		return s.CheckServiceNodes(ws, "db", []string{"x"}, metaX)
 	}),
-	"service dump": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode, error) {
+	"service dump": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
 		return s.ServiceDump(ws, "", false)
 	}),
-	"node info a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo, error) { return s.NodeInfo(ws, "a") }),
-	"node dump":   q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo, error) { return s.NodeDump(ws) }),
-	"overview":    q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.CatalogOverview, error) { return s.Overview(ws) }),
-	"key k/a":     q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.DirEntry, error) { return s.KVSGet(ws, "k/a") }),
-	"tree k/":     q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry, error) { return s.KVSList(ws, "k/") }),
-	"tree k/b":    q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry, error) { return s.KVSList(ws, "k/b") }),
-	"keys": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string, error) {
+	"node info a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo) { return s.NodeInfo(ws, "a") }),
+	"node dump":   q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo) { return s.NodeDump(ws) }),
+	"overview":    q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.CatalogOverview) { return s.Overview(ws) }),
+	"key k/a":     q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.DirEntry) { return s.KVSGet(ws, "k/a") }),
+	"tree k/":     q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry) { return s.KVSList(ws, "k/") }),
+	"tree k/b":    q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.DirEntry) { return s.KVSList(ws, "k/b") }),
+	"keys": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string) {
 		return s.KVSListKeys(ws, "", "/", nil)
 	}),
-	"session 1": q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Session, error) { return s.SessionGet(ws, "s1") }),
-	"sessions":  q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session, error) { return s.SessionList(ws) }),
-	"sessions a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session, error) {
+	"session 1": q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Session) { return s.SessionGet(ws, "s1") }),
+	"sessions":  q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session) { return s.SessionList(ws) }),
+	"sessions a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Session) {
 		return s.NodeSessions(ws, "a")
 	}),
-	"coordinates": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Coordinate, error) { return s.Coordinates(ws) }),
-	"coordinates a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Coordinate, error) {
+	"coordinates": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Coordinate) { return s.Coordinates(ws) }),
+	"coordinates a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Coordinate) {
 		return s.NodeCoordinates(ws, "a")
 	}),
 }
@@ -88,12 +88,9 @@ var queries = map[string]func(*state.Store, state.WatchSet) (uint64, any){
 var metaX = map[string]string{"m": "x"}
 
 // q1 turns a read that never fails into a query.
-func q1[T any](read func(*state.Store, state.WatchSet) (uint64, T, error)) func(*state.Store, state.WatchSet) (uint64, any) {
+func q1[T any](read func(*state.Store, state.WatchSet) (uint64, T)) func(*state.Store, state.WatchSet) (uint64, any) {
 	return func(s *state.Store, ws state.WatchSet) (uint64, any) {
-		idx, v, err := read(s, ws)
-		if err != nil {
-			panic(err)
-		}
+		idx, v := read(s, ws)
 		return idx, v
 	}
 }
@@ -297,14 +294,14 @@ func TestWhatIsMissingWaitsForItself(t *testing.T) {
 	s := newStore(t)
 	idx := with(t, s, 1, svc("n1", "w", "wax"), svc("n2", "w", "west"))
 	reads := []func(ws state.WatchSet) uint64{
-		func(ws state.WatchSet) uint64 { i, _, _ := s.CheckServiceNodes(ws, "web", nil, nil); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.CheckServiceNodes(ws, "web", nil, nil); return i },
 		func(ws state.WatchSet) uint64 { return s.HealthIndex(ws, "web") },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.ServiceNodes(ws, "web", nil, nil); return i },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.ServiceChecks(ws, "web", nil); return i },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.NodeServices(ws, "n3"); return i },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.NodeChecks(ws, "n3"); return i },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.Node(ws, "n3"); return i },
-		func(ws state.WatchSet) uint64 { i, _, _ := s.NodeSessions(ws, "n3"); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.ServiceNodes(ws, "web", nil, nil); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.ServiceChecks(ws, "web", nil); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.NodeServices(ws, "n3"); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.NodeChecks(ws, "n3"); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.Node(ws, "n3"); return i },
+		func(ws state.WatchSet) uint64 { i, _ := s.NodeSessions(ws, "n3"); return i },
 	}
 	before, sets := make([]uint64, len(reads)), make([]state.WatchSet, len(reads))
 	for i, read := range reads {

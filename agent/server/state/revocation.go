@@ -7,10 +7,10 @@ import (
 )
 
 // Revocations returns all revocations, ordered by node.
-func (s *Store) Revocations(ws WatchSet) (uint64, []*wire.Revocation, error) {
+func (s *Store) Revocations(ws WatchSet) (uint64, []*wire.Revocation) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeRevocations)
-	return idx, collect(list[wire.Revocation](tx, tableRevocations, byID)), nil
+	return idx, collect(list[wire.Revocation](tx, tableRevocations, byID))
 }
 
 // Revocation returns the last revocation of a node's certificates, or nil if there is none.

@@ -51,8 +51,7 @@ func TestRevocations(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	nodes := func() string {
-		_, all, err := s.Revocations(nil)
-		must(t, err)
+		_, all := s.Revocations(nil)
 		return strings.Join(keysOf(all, func(r *wire.Revocation) string { return r.Node }), " ")
 	}
 	revoke("db", noon.Add(time.Minute), noon.Add(9*time.Hour))

@@ -22,7 +22,7 @@ func TestRulesOfBothFormats(t *testing.T) {
 		return r
 	}
 	alive := check("a", wire.SerfHealth, "", "passing")
-	node := func(s *state.Store) any { _, n, _ := s.Node(nil, "a"); return n.RaftIndex }
+	node := func(s *state.Store) any { _, n := s.Node(nil, "a"); return n.RaftIndex }
 	tests := []struct {
 		name          string
 		writes        []write // the first one at 1
@@ -32,14 +32,14 @@ func TestRulesOfBothFormats(t *testing.T) {
 		{"a node in other case", []write{register(reg("a")), register(reg("A"))}, node,
 			wire.RaftIndex{CreateIndex: 1, ModifyIndex: 1}, wire.RaftIndex{CreateIndex: 1, ModifyIndex: 2}},
 		{"a node without its ID", []write{register(withID(reg("a"), "id-1")), register(reg("a"))},
-			func(s *state.Store) any { _, n, _ := s.Node(nil, "a"); return n.ID }, "", "id-1"},
+			func(s *state.Store) any { _, n := s.Node(nil, "a"); return n.ID }, "", "id-1"},
 		{"a name that is free again", []write{register(withID(reg("b"), "id-1")), register(reg("a")), register(withID(reg("a"), "id-1"))}, node,
 			wire.RaftIndex{CreateIndex: 1, ModifyIndex: 3}, wire.RaftIndex{CreateIndex: 2, ModifyIndex: 3}},
 		{"a service in other case", []write{register(svc("a", "Web", "web")), register(svc("a", "web", "web"))},
-			func(s *state.Store) any { _, n, _ := s.NodeServices(nil, "a"); return len(n.Services) }, 1, 2},
+			func(s *state.Store) any { _, n := s.NodeServices(nil, "a"); return len(n.Services) }, 1, 2},
 		{"a service without weights", []write{register(svc("a", "web", "web"))},
 			func(s *state.Store) any {
-				_, n, _ := s.NodeServices(nil, "a")
+				_, n := s.NodeServices(nil, "a")
 				return n.Services["web"].Weights != nil
 			}, true, false},
 		{"tags that are empty", []write{register(svc("a", "web", "web")), func(w *state.Write, idx uint64) error {
@@ -47,18 +47,18 @@ func TestRulesOfBothFormats(t *testing.T) {
 			r.Service.Tags = []string{}
 			return w.EnsureRegistration(idx, r)
 		}}, func(s *state.Store) any {
-			_, n, _ := s.NodeServices(nil, "a")
+			_, n := s.NodeServices(nil, "a")
 			return n.Services["web"].ModifyIndex
 		}, uint64(2), uint64(1)},
 		{"the type of a check", []write{register(reg("a")), register(check("a", "c", "", "passing")), func(w *state.Write, idx uint64) error {
 			r := check("a", "c", "", "passing")
 			r.Check.Type = "ttl"
 			return w.EnsureRegistration(idx, r)
-		}}, func(s *state.Store) any { _, c, _ := s.NodeChecks(nil, "a"); return c[0].ModifyIndex }, uint64(2), uint64(3)},
+		}}, func(s *state.Store) any { _, c := s.NodeChecks(nil, "a"); return c[0].ModifyIndex }, uint64(2), uint64(3)},
 		{"the ID of a session in other case", []write{register(reg("a")),
 			func(w *state.Write, idx uint64) error { return w.SessionCreate(idx, &wire.Session{ID: "s", Node: "a"}) },
 			func(w *state.Write, idx uint64) error { _, err := w.KVSLock(idx, held("k", "", "S")); return err },
-		}, func(s *state.Store) any { _, e, _ := s.KVSGet(nil, "k"); return e != nil }, true, false},
+		}, func(s *state.Store) any { _, e := s.KVSGet(nil, "k"); return e != nil }, true, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -103,7 +103,7 @@ func TestSessionChecks(t *testing.T) {
 	with(t, s, 1, reg("a"), r)
 	status := func(want, output, since string) {
 		t.Helper()
-		if _, c, _ := s.NodeChecks(nil, "a"); c[0].Status != want || c[0].Output != output || c[0].ModifyIndex != 2 || c[0].Since != since {
+		if _, c := s.NodeChecks(nil, "a"); c[0].Status != want || c[0].Output != output || c[0].ModifyIndex != 2 || c[0].Since != since {
 			t.Errorf("%+v", c[0])
 		}
 	}

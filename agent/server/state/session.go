@@ -12,7 +12,7 @@ import (
 // SessionCreate adds a session. The session must have an ID, its node and its checks must
 // exist, and none of the checks may be critical.
 func (s *Store) SessionCreate(idx uint64, sess *wire.Session) error {
-	return s.write(func(w *Write) error { return w.SessionCreate(idx, sess) })
+	return s.Write(func(w *Write) error { return w.SessionCreate(idx, sess) })
 }
 
 // SessionCreate is Store.SessionCreate as part of w.
@@ -46,7 +46,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 		switch c := w.check(n.Node, id); {
 		case c == nil:
 			return fmt.Errorf("Missing check '%s' registration", id)
-		case c.Status == wire.HealthCritical && (w.first || c.Type != sessionCheck):
+		case c.Status == wire.HealthCritical && (w.format1 || c.Type != sessionCheck):
 			return fmt.Errorf("Check '%s' is in critical state", id)
 		}
 	}
@@ -60,7 +60,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 // session returns the session with an ID, or nil. By the rules of format 1, the case of the ID counts.
 func (w *Write) session(id string) *wire.Session {
 	sess := get[wire.Session](w.Txn, tableSessions, byID, fold(id))
-	if sess != nil && w.first && sess.ID != id {
+	if sess != nil && w.format1 && sess.ID != id {
 		return nil
 	}
 	return sess
@@ -86,7 +86,7 @@ func sessionChecks(s *wire.Session) iter.Seq[string] {
 // Behavior says, and nobody can lock them for its LockDelay. Prepared queries that are tied
 // to the session are deleted. SessionDestroy does nothing if there is no such session.
 func (s *Store) SessionDestroy(idx uint64, id string) error {
-	return s.write(func(w *Write) error { return w.SessionDestroy(idx, id) })
+	return s.Write(func(w *Write) error { return w.SessionDestroy(idx, id) })
 }
 
 // SessionDestroy is Store.SessionDestroy as part of w.
@@ -125,7 +125,7 @@ const sessionCheck = "session"
 
 // reportSession sets the checks of this type that are for a session. Their ModifyIndex stays.
 func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what string) {
-	if w.first || sess.Name == "" {
+	if w.format1 || sess.Name == "" {
 		return
 	}
 	for c := range list[wire.HealthCheck](w.Txn, tableChecks, byPrefix, fold(sess.Node)) {
@@ -144,7 +144,7 @@ func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what strin
 // endSessionsOf ends the sessions that depend on c.
 func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
 	for sess := range list[wire.Session](w.Txn, tableSessions, byCheck, fold(c.Node), fold(c.CheckID)) {
-		if w.first && !slices.Contains(slices.Collect(sessionChecks(sess)), c.CheckID) {
+		if w.format1 && !slices.Contains(slices.Collect(sessionChecks(sess)), c.CheckID) {
 			continue
 		}
 		w.endSession(idx, sess)
@@ -153,28 +153,28 @@ func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
 
 // SessionGet returns a session. If there is none, it returns nil and the index of the last
 // change to any session.
-func (s *Store) SessionGet(ws WatchSet, id string) (uint64, *wire.Session, error) {
+func (s *Store) SessionGet(ws WatchSet, id string) (uint64, *wire.Session) {
 	tx := s.read(ws)
 	sess := watch[wire.Session](tx, ws, tableSessions, byID, fold(id))
 	if sess == nil {
-		return lastIndex(tx, nil, scopeSessions), nil, nil
+		return lastIndex(tx, nil, scopeSessions), nil
 	}
-	return sess.ModifyIndex, sess, nil
+	return sess.ModifyIndex, sess
 }
 
 // SessionList returns all sessions, ordered by ID.
-func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session, error) {
+func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeSessions)
-	return idx, collect(list[wire.Session](tx, tableSessions, byID)), nil
+	return idx, collect(list[wire.Session](tx, tableSessions, byID))
 }
 
 // NodeSessions returns the sessions of a node, ordered by ID.
-func (s *Store) NodeSessions(ws WatchSet, node string) (uint64, []*wire.Session, error) {
+func (s *Store) NodeSessions(ws WatchSet, node string) (uint64, []*wire.Session) {
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNodeSessions+name, scopeNodesGone)
-	return idx, collect(list[wire.Session](tx, tableSessions, byNode, name)), nil
+	return idx, collect(list[wire.Session](tx, tableSessions, byNode, name))
 }
 
 // collect is like slices.Collect, but never returns nil.

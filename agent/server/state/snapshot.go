@@ -178,7 +178,7 @@ func (r *Restore) fillScopes() error {
 	}
 	// Those of keys, sessions, queries and access control are in every snapshot in which they ever changed.
 	add(scopeNodes, scopeServices, scopeChecks, scopeNames, scopeNodesGone, scopeServicesGone,
-		scopeCARoots, scopeJoinTokens, scopeRevocations, scopeSecurePlan, scopeAreas, tableKept)
+		scopeCARoots, scopeJoinTokens, scopeRevocations, scopeSecurePlan, scopeAreas, tableConsul)
 	for n := range list[wire.Node](r.tx, tableNodes, byID) {
 		name := fold(n.Node)
 		add(scopeNode+name, scopeNodeChecks+name, scopeNodeSessions+name)

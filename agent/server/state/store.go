@@ -44,24 +44,21 @@ type Store struct {
 }
 
 // New returns an empty store.
-func New() (*Store, error) {
+func New() *Store {
 	tables := schema()
 	db, err := memdb.NewMemDB(tables)
 	if err != nil {
-		return nil, err
+		panic("state: the schema is wrong: " + err.Error())
 	}
-	return &Store{id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}), delays: new(lockDelays), hook: new(tombstoneHook)}, nil
+	return &Store{id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}), delays: new(lockDelays), hook: new(tombstoneHook)}
 }
 
 // Successor returns an empty store that can replace s after a restore. It shares the lock
 // delays and the OnTombstone function of s.
-func (s *Store) Successor() (*Store, error) {
-	n, err := New()
-	if err != nil {
-		return nil, err
-	}
+func (s *Store) Successor() *Store {
+	n := New()
 	n.delays, n.hook = s.delays, s.hook
-	return n, nil
+	return n
 }
 
 // ID is a random number. It differs between servers, and changes with a restore. The same index

@@ -11,14 +11,14 @@ import (
 
 // Kinds of kept objects. Those of the CA are in caroots.go.
 const (
-	KeptIntention   byte = 12 // of Consul before 1.9
-	KeptConfigEntry byte = 22 // config entries, which include intentions
-	KeptFederation  byte = 30 // other programs write one at each first election
-	KeptMetadata    byte = 31
+	KindIntention   byte = 12 // of Consul before 1.9
+	KindConfigEntry byte = 22 // config entries, which include intentions
+	KindFederation  byte = 30 // other programs write one at each first election
+	KindMetadata    byte = 31
 )
 
 // finishedKey is the key of the metadata with which an operator says that the cluster stays with this program.
-const finishedKey = OwnPrefix + "only"
+const finishedKey = LictorPrefix + "only"
 
 // MayGoBack reports whether another program of the family has founded the cluster, and nobody has said yet that
 // the cluster stays with this one. Until then, only what the other program knows may be written: its servers
@@ -29,13 +29,13 @@ func (s *Store) MayGoBack() bool { return mayGoBack(s.read(nil)) }
 func (s *Snapshot) MayGoBack() bool { return mayGoBack(s.tx) }
 
 func mayGoBack(tx *memdb.Txn) bool {
-	return get[Kept](tx, tableKept, byID, string(KeptMetadata), finishedKey) == nil && foundedByConsul(tx)
+	return get[ConsulObject](tx, tableConsul, byID, string(KindMetadata), finishedKey) == nil && foundedByConsul(tx)
 }
 
 // foundedByConsul reports whether the state has what only a leader of Consul writes. From release 1.8 on, that is the
 // state of the federation. Consul 1.7 without a CA leaves nothing but the form in which it registers its servers.
 func foundedByConsul(tx *memdb.Txn) bool {
-	if get[Kept](tx, tableKept, byPrefix, string(KeptFederation)) != nil || get[Kept](tx, tableKept, byPrefix, string(KeptCAConfig)) != nil {
+	if get[ConsulObject](tx, tableConsul, byPrefix, string(KindFederation)) != nil || get[ConsulObject](tx, tableConsul, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
 	return get[wire.CARoot](tx, tableCARoots, byID) == nil && RegisteredByOldConsul(consulServices(tx))
@@ -99,13 +99,13 @@ func (s *Store) FromBefore(release string) bool {
 func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
 
 // Finished returns the object that FinishTakeover writes with the log entry at idx.
-func Finished(idx uint64) *Kept {
-	return &Kept{Kind: KeptMetadata, Key: finishedKey, Body: map[string]any{"Key": finishedKey, "Value": "true"},
+func Finished(idx uint64) *ConsulObject {
+	return &ConsulObject{Kind: KindMetadata, Key: finishedKey, Body: map[string]any{"Key": finishedKey, "Value": "true"},
 		RaftIndex: wire.RaftIndex{CreateIndex: idx, ModifyIndex: idx}}
 }
 
 // IsFinished reports whether k is the object that FinishTakeover writes.
-func IsFinished(k *Kept) bool { return k.Kind == KeptMetadata && k.Key == finishedKey }
+func IsFinished(k *ConsulObject) bool { return k.Kind == KindMetadata && k.Key == finishedKey }
 
 // ManagementToken is the key of the metadata with the secret that Consul's servers use among themselves.
 const ManagementToken = "server-management-token"
@@ -114,8 +114,8 @@ const ManagementToken = "server-management-token"
 // reports whether there is one that does not count any more.
 func (s *Store) ServersToken(ws WatchSet) (secret string, expired bool) {
 	tx := s.read(ws)
-	k := watch[Kept](tx, ws, tableKept, byID, string(KeptMetadata), ManagementToken)
-	watch[Kept](tx, ws, tableKept, byID, string(KeptMetadata), finishedKey)
+	k := watch[ConsulObject](tx, ws, tableConsul, byID, string(KindMetadata), ManagementToken)
+	watch[ConsulObject](tx, ws, tableConsul, byID, string(KindMetadata), finishedKey)
 	if k == nil || !mayGoBack(tx) {
 		return "", k != nil
 	}
@@ -124,4 +124,4 @@ func (s *Store) ServersToken(ws WatchSet) (secret string, expired bool) {
 }
 
 // FinishTakeover is the change that ends MayGoBack.
-func FinishTakeover() OwnChange { return OwnChange{Key: finishedKey, Value: []byte("true")} }
+func FinishTakeover() MetadataChange { return MetadataChange{Key: finishedKey, Value: []byte("true")} }

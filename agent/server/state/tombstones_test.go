@@ -46,7 +46,7 @@ func TestIndexOfAPrefixAfterDeletions(t *testing.T) {
 			if want == 0 {
 				continue // the index is that of the table
 			}
-			if got, _, _ := s.KVSList(nil, prefix); got != max(want, last(deleted, prefix)) {
+			if got, _ := s.KVSList(nil, prefix); got != max(want, last(deleted, prefix)) {
 				t.Fatalf("%d: %q has the index %d, want %d", idx, prefix, got, max(want, last(deleted, prefix)))
 			}
 		}
@@ -118,7 +118,7 @@ func BenchmarkKVSListAfterDeletions(b *testing.B) {
 	s := deletions(b, 100_000)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, found, _ := s.KVSList(nil, "jobs/"); len(found) != 5 {
+		if _, found := s.KVSList(nil, "jobs/"); len(found) != 5 {
 			b.Fatal(len(found))
 		}
 	}

@@ -229,7 +229,7 @@ func (w *Write) kvOp(idx uint64, op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 // dropSession removes a session. By the rules of format 1, it also releases the keys that the session
 // holds.
 func (w *Write) dropSession(idx uint64, id string) error {
-	if w.first {
+	if w.format1 {
 		return w.SessionDestroy(idx, id)
 	}
 	if sess := w.session(id); sess != nil {

@@ -207,7 +207,7 @@ func TestTxnIsAtomic(t *testing.T) {
 	if results[0].KV.Value != nil || string(results[1].KV.Value) != "v" || results[2].KV.ModifyIndex != 101 {
 		t.Errorf("%+v, %+v, %+v", results[0].KV, results[1].KV, results[2].KV)
 	}
-	if _, e, _ := s.KVSGet(nil, "new"); e == nil || e.CreateIndex != 101 {
+	if _, e := s.KVSGet(nil, "new"); e == nil || e.CreateIndex != 101 {
 		t.Errorf("%+v", e)
 	}
 }
@@ -227,7 +227,7 @@ func TestTxnBoundsItsResults(t *testing.T) {
 	if results != nil || len(errs) != 1 || errs[0].OpIndex != 128 {
 		t.Errorf("%d results, errors %+v", len(results), errs)
 	}
-	if _, e, _ := s.KVSGet(nil, "new"); e != nil {
+	if _, e := s.KVSGet(nil, "new"); e != nil {
 		t.Error("it was done all the same")
 	}
 }

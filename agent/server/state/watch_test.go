@@ -19,9 +19,9 @@ func TestNoChangeIsMissed(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	reads := map[string]func(ws state.WatchSet, key string) bool{
-		"key": func(ws state.WatchSet, key string) bool { _, e, _ := s.KVSGet(ws, key); return e != nil },
+		"key": func(ws state.WatchSet, key string) bool { _, e := s.KVSGet(ws, key); return e != nil },
 		"prefix": func(ws state.WatchSet, key string) bool {
-			_, found, _ := s.KVSList(ws, key[:len(key)-1])
+			_, found := s.KVSList(ws, key[:len(key)-1])
 			return len(found) > 0
 		},
 		"service": func(ws state.WatchSet, key string) bool { return s.HealthIndex(ws, key) > 0 },

@@ -64,7 +64,7 @@ type Write struct {
 	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
 	delays  []heldKeys
 	changes []change
-	first   bool // see FirstFormat
+	format1 bool // see FirstFormat
 
 	lastTombstone uint64     // index of the last tombstone of this write, or 0
 	tombstones    *tombstone // all of them, for Commit to write
@@ -90,7 +90,7 @@ func (s *Store) Begin() *Write {
 
 // FirstFormat says whether the next operations follow the rules of format 1 (see docs/development.md). Log
 // entries of that format have the same effect at each replay, whichever program applies them.
-func (w *Write) FirstFormat(yes bool) { w.first = yes }
+func (w *Write) FirstFormat(yes bool) { w.format1 = yes }
 
 // Commit makes the operations visible, and wakes the readers that watch what they changed.
 func (w *Write) Commit() {
@@ -114,8 +114,8 @@ func (w *Write) Commit() {
 	}
 }
 
-// write runs one operation as a transaction of its own.
-func (s *Store) write(op func(*Write) error) error {
+// Write runs one operation as a transaction of its own.
+func (s *Store) Write(op func(*Write) error) error {
 	w := s.Begin()
 	defer w.Abort()
 	if err := op(w); err != nil {
@@ -128,7 +128,7 @@ func (s *Store) write(op func(*Write) error) error {
 // writeIf is like write, for operations that have a condition. It returns false if the
 // condition did not hold.
 func (s *Store) writeIf(op func(*Write) (bool, error)) (ok bool, err error) {
-	err = s.write(func(w *Write) error {
+	err = s.Write(func(w *Write) error {
 		ok, err = op(w)
 		return err
 	})

@@ -116,7 +116,7 @@ func TestTokensThatExpireAreNotCompared(t *testing.T) {
 	}
 	for _, n := range nodes {
 		w := n.Raft.FSM.State().Begin()
-		w.Keep(902, state.KeptMetadata, state.ManagementToken, map[string]any{"Value": "of the servers"})
+		w.PutConsulObject(902, state.KindMetadata, state.ManagementToken, map[string]any{"Value": "of the servers"})
 		w.Commit()
 		if err := n.Raft.FSM.State().ACLPolicySet(1000, []*wire.ACLPolicy{{ID: "p", Name: "p"}}); err != nil {
 			t.Fatal(err)

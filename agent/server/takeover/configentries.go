@@ -95,7 +95,7 @@ func hideList(a *call.Asker, r *wire.ConfigEntryList) bool { return hideEntries(
 func hideAll(a *call.Asker, r *wire.AllConfigEntries) bool { return hideEntries(a, &r.ConfigEntries) }
 
 // fieldsOf returns the fields of a kept object with its indexes, in a new map.
-func fieldsOf(k *state.Kept) wire.Fields {
+func fieldsOf(k *state.ConsulObject) wire.Fields {
 	fields := wire.Fields{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
 	body, _ := k.Body.(map[string]any)
 	maps.Copy(fields, body)
@@ -104,7 +104,7 @@ func fieldsOf(k *state.Kept) wire.Fields {
 
 // entries returns the entries of some kinds, with their secrets.
 func entries(s *state.Store, ws state.WatchSet, kinds ...string) (uint64, []wire.ConfigEntry) {
-	idx, all := s.Kept(ws, state.KeptConfigEntry)
+	idx, all := s.ConsulObjects(ws, state.KindConfigEntry)
 	var found []wire.ConfigEntry
 	for _, k := range all {
 		if kind, name, _ := strings.Cut(k.Key, "/"); slices.Contains(kinds, kind) {
@@ -159,7 +159,7 @@ func (e *Manager) caConfiguration(_ context.Context, _ *wire.DCSpecificRequest, 
 }
 
 func readCAConfiguration(s *state.Store, ws state.WatchSet, to *wire.CAConfiguration) (uint64, error) {
-	idx, all := s.Kept(ws, state.KeptCAConfig)
+	idx, all := s.ConsulObjects(ws, state.KindCAConfig)
 	if len(all) == 0 {
 		return idx, wire.ErrNoCAConfiguration
 	}

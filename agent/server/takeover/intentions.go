@@ -26,7 +26,7 @@ var fromSource = map[string]string{
 // intentions returns all intentions, or only those that are objects of their own. If two match a call, the first one counts.
 func intentions(s *state.Store, ws state.WatchSet, onlyLegacy bool) (uint64, []*wire.Intention, error) {
 	var all []wire.Fields
-	idx, legacy := s.Kept(ws, state.KeptIntention)
+	idx, legacy := s.ConsulObjects(ws, state.KindIntention)
 	for _, k := range legacy {
 		all = append(all, fieldsOf(k))
 	}
@@ -86,7 +86,7 @@ func hideIntentions(a *call.Asker, r *wire.IndexedIntentions) bool {
 
 func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (idx uint64, err error) {
 	reply.DataOrigin = "legacy"
-	if _, legacy := s.Kept(nil, state.KeptIntention); len(legacy) == 0 && !req.Legacy {
+	if _, legacy := s.ConsulObjects(nil, state.KindIntention); len(legacy) == 0 && !req.Legacy {
 		reply.DataOrigin = "config"
 	}
 	idx, reply.Intentions, err = intentions(s, ws, req.Legacy)

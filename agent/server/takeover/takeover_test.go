@@ -22,8 +22,8 @@ func takenOver(t *testing.T, nodes ...*servertest.Node) {
 	t.Helper()
 	for _, n := range nodes {
 		w := n.Raft.FSM.State().Begin()
-		w.Keep(900, state.KeptFederation, "dc1", map[string]any{})
-		w.Keep(901, state.KeptConfigEntry, "service-defaults/web", map[string]any{"Name": "web", "Protocol": "http"})
+		w.PutConsulObject(900, state.KindFederation, "dc1", map[string]any{})
+		w.PutConsulObject(901, state.KindConfigEntry, "service-defaults/web", map[string]any{"Name": "web", "Protocol": "http"})
 		w.Commit()
 	}
 }

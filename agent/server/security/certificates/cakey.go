@@ -130,7 +130,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 
 // OlderCAs returns the CAs that the active one replaces.
 func (iss *Issuer) OlderCAs() []*wire.CARoot {
-	_, roots, _ := iss.cfg.State().CARoots(nil)
+	_, roots := iss.cfg.State().CARoots(nil)
 	return slices.DeleteFunc(slices.Clone(roots), func(r *wire.CARoot) bool { return r.Active })
 }
 

@@ -33,7 +33,7 @@ func (iss *Issuer) checkAuthority(*wire.DCSpecificRequest) error {
 }
 
 func caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedCARoots) (idx uint64, err error) {
-	idx, reply.Roots, err = s.CARoots(ws)
+	idx, reply.Roots = s.CARoots(ws)
 	for _, r := range reply.Roots {
 		if r.Active {
 			reply.ActiveRootID, reply.TrustDomain = r.ID, authority.TrustDomain(authority.ClusterID(r))
@@ -44,10 +44,7 @@ func caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply
 
 // ActiveRoot returns the CA that signs new certificates, or nil if there is none yet.
 func ActiveRoot(s *state.Store, ws state.WatchSet) *wire.CARoot {
-	_, roots, err := s.CARoots(ws)
-	if err != nil {
-		return nil
-	}
+	_, roots := s.CARoots(ws)
 	for _, r := range roots {
 		if r.Active {
 			return r
@@ -84,10 +81,7 @@ func (iss *Issuer) MemberSigner() (*wire.CARoot, error) {
 // memberCAs returns the CAs that the members of the cluster must trust, in PEM. signer is the CA of
 // their own certificate; it is nil for other agents.
 func (iss *Issuer) memberCAs(signer *wire.CARoot) ([]byte, error) {
-	_, roots, err := iss.cfg.State().CARoots(nil)
-	if err != nil {
-		return nil, err
-	}
+	_, roots := iss.cfg.State().CARoots(nil)
 	bundles := [][]byte{iss.cfg.ManualCAs()}
 	for _, r := range roots {
 		if iss.cfg.TLS.Trusts(r.Bundle()) || signer != nil && r.ID == signer.ID {
@@ -112,20 +106,14 @@ func (iss *Issuer) MemberTrust() string {
 	if err != nil {
 		return ""
 	}
-	_, revoked, err := iss.cfg.State().Revocations(nil)
-	if err != nil {
-		return ""
-	}
+	_, revoked := iss.cfg.State().Revocations(nil)
 	return authority.Trust(t, revoked)
 }
 
 // SharedCA returns the certificate and the private key of a CA, in PEM, if another program of the family has
 // left the key in the state of the cluster.
 func SharedCA(s *state.Store, id string) string {
-	_, roots, err := s.CARoots(nil)
-	if err != nil {
-		return ""
-	}
+	_, roots := s.CARoots(nil)
 	for _, r := range roots {
 		if r.ID == id {
 			if key := s.SharedCAKey(r); key != "" {
@@ -148,8 +136,8 @@ func (iss *Issuer) signerFor(role tlsutil.Role) (*wire.CARoot, error) {
 
 // AcceptsHandMade reports whether certificates that were made by hand are valid here.
 func (iss *Issuer) AcceptsHandMade() bool {
-	_, roots, err := iss.cfg.State().CARoots(nil)
-	return err != nil || len(iss.cfg.ManualCAs()) > 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return !authority.MadeHere(r) })
+	_, roots := iss.cfg.State().CARoots(nil)
+	return len(iss.cfg.ManualCAs()) > 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return !authority.MadeHere(r) })
 }
 
 // AwaitCA waits until the cluster has a CA. The leader of a new cluster makes it at once, but an

@@ -31,8 +31,8 @@ func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 }
 
 // RevokeTokens revokes all join tokens. A server can make tokens, and keep them for later.
-func (iss *Issuer) RevokeTokens(ctx context.Context) error {
-	_, tokens, err := iss.cfg.State().JoinTokens(nil)
+func (iss *Issuer) RevokeTokens(ctx context.Context) (err error) {
+	_, tokens := iss.cfg.State().JoinTokens(nil)
 	for _, t := range tokens {
 		if !t.Revoked && time.Now().Before(t.Expires) {
 			err = errors.Join(err, iss.revokeToken(ctx, &wire.RevokeJoinTokenRequest{ID: t.ID}, &wire.Empty{}))
@@ -94,10 +94,7 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 // oldestCA returns the PublicKeyHash of the CA that verifies the certificates of all servers.
 // While the CA changes, that is the oldest one, because it has signed the others.
 func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
-	_, roots, err := iss.cfg.State().CARoots(nil)
-	if err != nil {
-		return hash, err
-	}
+	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
 	signed := slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.Active && len(r.IntermediateCerts) > 0 })
 	for _, r := range roots {
@@ -132,12 +129,12 @@ func (iss *Issuer) revokeToken(ctx context.Context, req *wire.RevokeJoinTokenReq
 }
 
 func listTokens(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedJoinTokens) (uint64, error) {
-	idx, tokens, err := s.JoinTokens(ws)
+	idx, tokens := s.JoinTokens(ws)
 	for i, t := range tokens {
 		public := *t
 		public.Hash = nil
 		tokens[i] = &public
 	}
 	reply.Tokens = tokens
-	return idx, err
+	return idx, nil
 }

@@ -24,10 +24,7 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 	if err != nil {
 		return nil, err
 	}
-	_, revoked, err := iss.cfg.State().Revocations(nil)
-	if err != nil {
-		return nil, err
-	}
+	_, revoked := iss.cfg.State().Revocations(nil)
 	internal := iss.cfg.TLS.RPC()
 	out := &wire.Membership{
 		Revoked:    revoked,

@@ -179,10 +179,7 @@ func (k *Keeper) Progress(ctx context.Context, dc string) *wire.SecureProgress {
 
 // LocalCAs returns the CAs of this datacenter, in PEM.
 func (k *Keeper) LocalCAs() (cas string) {
-	_, roots, err := k.cfg.State().CARoots(nil)
-	if err != nil {
-		return ""
-	}
+	_, roots := k.cfg.State().CARoots(nil)
 	for _, r := range roots {
 		cas += r.RootCert
 	}

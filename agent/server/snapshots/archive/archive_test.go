@@ -282,10 +282,7 @@ func (*sink) Close() error  { return nil }
 
 func TestInspectCountsWhatIsInside(t *testing.T) {
 	t.Parallel()
-	m, err := fsm.New(hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	m := fsm.New(hclog.NewNullLogger())
 	index := uint64(0)
 	put := func(typ fsm.MessageType, msg any) {
 		index++

@@ -45,8 +45,7 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T, dir string) *cluster {
-	machine, err := fsm.New(hclog.NewNullLogger())
-	must(t, err)
+	machine := fsm.New(hclog.NewNullLogger())
 	c := &cluster{t: t, machine: machine, s: Settings{Interval: time.Hour, Keep: 2, Path: dir}}
 	c.elect()
 	return c
