@@ -74,7 +74,7 @@ const (
 func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
 	reply := &wire.EncryptionStatus{}
 	if self {
-		reply.Rows = []wire.EncryptionRow{a.gatherer.Own()}
+		reply.Rows = []wire.EncryptionRow{a.gatherer.Self()}
 		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
 		return reply, nil
 	}

@@ -55,7 +55,7 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 
 // ownRow describes this agent, with its inventory.
 func (a *Agent) ownRow() wire.EncryptionRow {
-	row := a.gatherer.Own()
+	row := a.gatherer.Self()
 	row.Report.Inventory = a.inventory()
 	return row
 }

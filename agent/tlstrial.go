@@ -71,7 +71,7 @@ func (r *reloading) withoutCertificate(ctx context.Context, trial *tlsutil.Confi
 	if err != nil {
 		r.a.log.Warn("could not ask which agents have a certificate", "error", err)
 	}
-	self := r.a.gatherer.Own()
+	self := r.a.gatherer.Self()
 	self.Trusts = slices.Concat(trial.Trust().CAs, trial.DatacenterCAs())
 	for i, name := range r.a.agentsAt(addrs) {
 		n := slices.IndexFunc(rows, func(row wire.EncryptionRow) bool { return row.Node == name })

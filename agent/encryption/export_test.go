@@ -1,8 +1,10 @@
 package encryption
 
+import "lictor/rpc/wire"
+
 var (
 	Apart        = apart
-	BoundOwn     = boundOwn
+	BoundLocal   = func(r *wire.EncryptionReport) { bound(r, maxLocalText, maxLocalText) }
 	CountRPC     = countRPC
 	ReportGossip = reportGossip
 	Seen         = seen

@@ -117,16 +117,14 @@ func (g *Gatherer) Rows(ctx context.Context) ([]wire.EncryptionRow, error) {
 	return slices.Clone(rows), nil
 }
 
-// Own returns the row of this agent.
-func (g *Gatherer) Own() wire.EncryptionRow {
+// Self returns the row of this agent.
+func (g *Gatherer) Self() wire.EncryptionRow {
+	r := wire.EncryptionRow{Node: g.cfg.Node} // if this agent is no longer in the pool
 	for _, m := range g.cfg.LAN.Members() {
 		if m.Name == g.cfg.Node {
-			r := memberRow(m)
-			fill(&r, g.cfg.Self())
-			return r
+			r = memberRow(m)
 		}
 	}
-	r := wire.EncryptionRow{Node: g.cfg.Node} // this agent is no longer in the pool
 	fill(&r, g.cfg.Self())
 	return r
 }
@@ -136,15 +134,15 @@ func (g *Gatherer) Own() wire.EncryptionRow {
 // that was taken too early at once, while the failures follow seconds later.
 func (g *Gatherer) Broken() map[string]string {
 	now := time.Now()
-	rows := memberRows(g.cfg.LAN.Members(), now)
+	rows := Announced(g.cfg.LAN.Members())
 	g.wanTags(rows)
 	out := map[string]string{}
-	own := slices.IndexFunc(rows, func(r wire.EncryptionRow) bool { return r.Node == g.cfg.Node })
+	self := slices.IndexFunc(rows, func(r wire.EncryptionRow) bool { return r.Node == g.cfg.Node })
 	for i := range rows {
-		if i == own || own < 0 {
+		if i == self || self < 0 {
 			continue
 		}
-		if damage := Judge([]wire.EncryptionRow{rows[own], rows[i]}, now).Damage; len(damage) > 0 {
+		if damage := Judge([]wire.EncryptionRow{rows[self], rows[i]}, now).Damage; len(damage) > 0 {
 			out[rows[i].Node] = damage[0].Node + ": " + damage[0].Why
 		}
 	}
@@ -152,31 +150,29 @@ func (g *Gatherer) Broken() map[string]string {
 }
 
 func (g *Gatherer) ask(ctx context.Context) []wire.EncryptionRow {
-	rows := memberRows(g.cfg.LAN.Members(), time.Now())
-	rowIndex := map[string]int{}
-	waiting := map[string]bool{}
+	rows := Announced(g.cfg.LAN.Members())
+	waiting := map[string]*wire.EncryptionRow{}
 	for i := range rows {
 		r := &rows[i]
-		rowIndex[r.Node] = i
 		switch {
 		case r.Node == g.cfg.Node:
 			fill(r, g.cfg.Self())
 		case r.Status == "failed":
 		case r.Source == wire.EncryptionFromTag:
-			waiting[r.Node] = true // an agent without the tag does not know the query
+			waiting[r.Node] = r // an agent without the tag does not know the query
 		}
 	}
 	if len(waiting) > 0 {
-		g.query(ctx, waiting, func(node string, report *wire.EncryptionReport) { fill(&rows[rowIndex[node]], report) })
+		g.query(ctx, waiting)
 	}
 	g.wanTags(rows)
 	return rows
 }
 
-// query sends the gossip query and calls got with the first valid report of each node in
-// waiting. It returns when all have answered, or after answerTimeout. The query and each
+// query sends the gossip query and fills the row of each node in waiting with its first valid
+// report. It returns when all have answered, or after answerTimeout. The query and each
 // answer are single packets, so it asks a second time when half of the time is over.
-func (g *Gatherer) query(ctx context.Context, waiting map[string]bool, got func(string, *wire.EncryptionReport)) {
+func (g *Gatherer) query(ctx context.Context, waiting map[string]*wire.EncryptionRow) {
 	params := g.cfg.LAN.DefaultQueryParams()
 	params.Timeout = min(params.Timeout, answerTimeout)
 	first, err := g.cfg.LAN.Query(QueryName, nil, params)
@@ -186,18 +182,16 @@ func (g *Gatherer) query(ctx context.Context, waiting map[string]bool, got func(
 	}
 	defer first.Close()
 	answers := []<-chan serf.NodeResponse{first.ResponseCh(), nil} // nil if there is none, or if it is closed
-	again, end := time.NewTimer(params.Timeout/2), time.NewTimer(params.Timeout)
-	defer again.Stop()
-	defer end.Stop()
+	again, end := time.After(params.Timeout/2), time.After(params.Timeout)
 	for len(waiting) > 0 {
 		var r serf.NodeResponse
 		var ok bool
 		select {
 		case <-ctx.Done():
 			return
-		case <-end.C:
+		case <-end:
 			return
-		case <-again.C:
+		case <-again:
 			if second, err := g.cfg.LAN.Query(QueryName, nil, params); err == nil {
 				defer second.Close()
 				answers[1] = second.ResponseCh()
@@ -212,15 +206,15 @@ func (g *Gatherer) query(ctx context.Context, waiting map[string]bool, got func(
 				answers[1] = nil
 			}
 		}
-		if !ok || !waiting[r.From] {
+		if !ok || waiting[r.From] == nil {
 			continue
 		}
 		report, err := Decode(r.Payload)
 		if err != nil {
 			continue // its row keeps the note that the agent did not answer
 		}
+		fill(waiting[r.From], report)
 		delete(waiting, r.From)
-		got(r.From, report)
 	}
 }
 
@@ -242,12 +236,9 @@ func (g *Gatherer) wanTags(rows []wire.EncryptionRow) {
 	}
 }
 
-// Announced returns a row for each member of a pool, with what its gossip tag says. It asks nobody.
-func Announced(pool []serf.Member) []wire.EncryptionRow { return memberRows(pool, time.Now()) }
-
-// memberRows returns what the gossip tags of a pool's members say, sorted by name,
-// without the members that have left.
-func memberRows(pool []serf.Member, now time.Time) []wire.EncryptionRow {
+// Announced returns what the gossip tags of a pool's members say, sorted by name,
+// without the members that have left. It asks nobody.
+func Announced(pool []serf.Member) []wire.EncryptionRow {
 	rows := make([]wire.EncryptionRow, 0, len(pool))
 	for _, m := range pool {
 		if m.Status == serf.StatusLeft || m.Status == serf.StatusNone {
@@ -313,7 +304,7 @@ func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	r.RPC, r.VerifyServerHostname = report.RPC.Posture, report.RPC.VerifyServerHostname
 	r.CA, r.OlderCAs, r.Trusts = report.CA, report.OlderCAs, report.Trusts
 	r.Certificate, r.CertNotAfter, r.CertIssued = "", time.Time{}, false
-	if c := ownCertificate(report); c != nil {
+	if c := rpcCertificate(report); c != nil {
 		r.Certificate, r.CertNotAfter, r.CertIssued = c.Role, c.NotAfter, c.Issued
 	}
 }

@@ -124,7 +124,7 @@ func TestGather(t *testing.T) {
 			t.Errorf("row of an agent that does not report: %+v", r)
 		}
 	}
-	if r := g.Own(); r.Node != "me" || r.Report == nil {
+	if r := g.Self(); r.Node != "me" || r.Report == nil {
 		t.Errorf("Own returns %+v", r)
 	}
 }

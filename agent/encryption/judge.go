@@ -18,10 +18,6 @@ import (
 // without plaintext is proof enough that there is none.
 const recent = time.Minute
 
-// clockOff is how far an agent's clock may differ before a warning. The query itself
-// takes a few seconds.
-const clockOff = 2 * time.Minute
-
 // maxFindings bounds each list of a verdict.
 const maxFindings = 50
 
@@ -46,9 +42,6 @@ type agent struct {
 	rpc   tlsutil.Posture
 	// refuses is true if the agent requires a certificate for RPC, whatever its posture.
 	refuses bool
-	// asked is true if the agent sent a report, so that anything missing from it is known
-	// not to exist.
-	asked bool
 }
 
 // Judge returns the state of each ladder, whether its next step is safe, and which agents
@@ -56,9 +49,8 @@ type agent struct {
 // dates of certificates.
 func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	agents := newAgents(rows)
-	v := wire.EncryptionVerdict{Strict: len(agents) > 0}
-	pools := poolsOf(agents)
-	for _, p := range pools {
+	var v wire.EncryptionVerdict
+	for _, p := range poolsOf(agents) {
 		v.Ladders = append(v.Ladders, p.judge())
 		v.Damage = append(v.Damage, p.damage()...)
 	}
@@ -67,44 +59,128 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	v.Damage = append(v.Damage, r.damage()...)
 	apart, rest := troubles(agents, v.Damage)
 	v.Damage = append(v.Damage, apart...)
-	v.Warnings = append(warnings(agents, v.Damage, now), rest...)
+	v.Warnings = append(warnings(agents, v.Damage, now, usualTime(rows, now)), rest...)
 
-	for i := range agents {
-		if !agents[i].strict() {
-			v.Strict = false
-		}
-	}
-	v.Strict = v.Strict && len(v.Damage) == 0
+	v.Strict = len(agents) > 0 && len(v.Damage) == 0 && !slices.ContainsFunc(agents, func(a *agent) bool { return !a.strict() })
 	if !v.Strict {
 		v.Weakest = weakest(agents, v.Damage)
 	}
-	for i := range agents {
-		if a := &agents[i]; a.silent() {
-			v.Silent = append(v.Silent, a.finding("%s", a.silentReason()))
-			v.Strict = false
-		}
+	for _, a := range filter(agents, (*agent).silent) {
+		v.Silent = append(v.Silent, a.finding("%s", a.silentReason()))
+		v.Strict = false
 	}
 	v.Damage, v.Warnings, v.Silent = bounded(v.Damage), bounded(v.Warnings), bounded(v.Silent)
 	v.WithoutPostQuantum = r.withoutPostQuantum()
-	for i := range v.Ladders {
-		v.Ladders[i].Blocks = bounded(v.Ladders[i].Blocks)
+	return v
+}
+
+// JudgeSecured is Judge for clusters that "lictor secure" may have encrypted. An agent that was away or left
+// out then has neither a key nor a certificate. Judge would say which settings to change on the others, but the
+// cluster has decided on those. secure says how far it is.
+func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
+	v := Judge(rows, now)
+	for i := range rows {
+		r := &rows[i]
+		encrypts := slices.ContainsFunc(secure, func(s wire.SecureSummary) bool {
+			return s.Datacenter == r.Datacenter && wire.ParseSecureStep(s.Step) >= wire.SecureSending
+		})
+		if !encrypts || r.Node == "" || r.Certificate != "" || tlsutil.ParsePosture(r.RPC) != tlsutil.Plain {
+			continue
+		}
+		about := func(f wire.EncryptionFinding) bool { return f.Node == r.Node && f.Datacenter == r.Datacenter }
+		first := slices.IndexFunc(v.Damage, about)
+		if first < 0 {
+			continue
+		}
+		create := "lictor join-token create"
+		if r.Server {
+			create += " -server"
+		}
+		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
+		v.Damage = append(v.Damage[:first+1], slices.DeleteFunc(v.Damage[first+1:], about)...)
 	}
 	return v
 }
 
-// newAgents returns the agents of rows, sorted by datacenter and name.
-func newAgents(rows []wire.EncryptionRow) (agents []agent) {
-	for i := range rows {
-		r := &rows[i]
-		a := agent{EncryptionRow: r, alive: r.Node != "" && r.Status != "failed", rpc: tlsutil.ParsePosture(r.RPC), asked: r.Report != nil}
-		a.refuses = r.RefusesRPC || a.rpc == tlsutil.Strict
-		// No agent dials a client, so verify_incoming has no effect there.
-		if !r.Server && a.rpc == tlsutil.Sending {
-			a.rpc = tlsutil.Strict
+// Behind returns the agents that have not reached a step, for gossip and for RPC, each with
+// the reason. An agent that is down counts with what it last reported, because it keeps its
+// settings. An agent that is alive and does not answer is behind, and so is one with which
+// traffic fails now: a step that cuts off an agent has not been reached.
+func Behind(rows []wire.EncryptionRow, step tlsutil.Posture, now time.Time) []wire.EncryptionFinding {
+	var out []wire.EncryptionFinding
+	for _, a := range newAgents(rows) {
+		switch {
+		case a.Node == "" || a.silent() || a.lowest() == tlsutil.Unknown:
+			out = append(out, a.finding("%s", a.silentReason()))
+		case a.lowest() < step && !a.alive:
+			out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: start it, or force-leave it", a.Gossip, a.RPC))
+		case a.lowest() < step:
+			out = append(out, a.finding("gossip %s, RPC %s", cmp.Or(a.weakerGossip(), a.Gossip), a.RPC))
 		}
-		agents = append(agents, a)
 	}
-	slices.SortStableFunc(agents, func(a, b agent) int {
+	return bounded(append(out, Judge(rows, now).Damage...))
+}
+
+// weakerGossip returns the agent's posture in the WAN pool if that is the lower one.
+func (a *agent) weakerGossip() string {
+	if wan := tlsutil.ParsePosture(a.GossipWAN); wan != tlsutil.Unknown && wan < tlsutil.ParsePosture(a.Gossip) {
+		return a.GossipWAN + " (WAN)"
+	}
+	return ""
+}
+
+// judgeLadder returns where the members stand with one kind of traffic, and whether the next step is safe. blocks returns
+// the members that make the step to next unsafe. If toTake is false, the live members have taken that step already.
+func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks func(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding) (l wire.EncryptionLadder) {
+	step := tlsutil.Unknown // the lowest known posture of the members that are alive
+	for _, m := range members {
+		if m.Node != "" {
+			l.Agents++
+		}
+		if m.alive && m.posture != tlsutil.Unknown && (step == tlsutil.Unknown || m.posture < step) {
+			step = m.posture
+		}
+	}
+	l.Step = step.String()
+	if step == tlsutil.Unknown || step == tlsutil.Strict {
+		l.Blocks = bounded(blocks(step, false))
+		return l
+	}
+	next := step + 1
+	l.Next, l.Settings, l.Blocks = next.String(), settings[next], bounded(blocks(next, true))
+	l.AtNext = len(filter(members, func(m *member) bool { return m.posture >= next }))
+	if l.Safe = len(l.Blocks) == 0; l.Safe {
+		l.SafeTo = l.Next
+	}
+	return l
+}
+
+// filter returns the elements that match, in a new list.
+func filter[T any](list []T, match func(T) bool) (out []T) {
+	for _, v := range list {
+		if match(v) {
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+func newAgent(r *wire.EncryptionRow) *agent {
+	a := &agent{EncryptionRow: r, alive: r.Node != "" && r.Status != "failed", rpc: tlsutil.ParsePosture(r.RPC)}
+	a.refuses = r.RefusesRPC || a.rpc == tlsutil.Strict
+	// No agent dials a client, so verify_incoming has no effect there.
+	if !r.Server && a.rpc == tlsutil.Sending {
+		a.rpc = tlsutil.Strict
+	}
+	return a
+}
+
+// newAgents returns the agents of rows, sorted by datacenter and name.
+func newAgents(rows []wire.EncryptionRow) (agents []*agent) {
+	for i := range rows {
+		agents = append(agents, newAgent(&rows[i]))
+	}
+	slices.SortStableFunc(agents, func(a, b *agent) int {
 		return cmp.Or(strings.Compare(a.Datacenter, b.Datacenter), strings.Compare(a.Node, b.Node))
 	})
 	return agents
@@ -155,21 +231,16 @@ func (a *agent) standing(damage []wire.EncryptionFinding) []int {
 }
 
 // weakest describes the agent with the weakest encryption.
-func weakest(agents []agent, damage []wire.EncryptionFinding) string {
+func weakest(agents []*agent, damage []wire.EncryptionFinding) string {
 	if len(agents) == 0 {
 		return "no agent is known"
 	}
-	a := &agents[0]
-	for i := range agents {
-		if slices.Compare(agents[i].standing(damage), a.standing(damage)) < 0 {
-			a = &agents[i]
-		}
-	}
+	a := slices.MinFunc(agents, func(a, b *agent) int { return slices.Compare(a.standing(damage), b.standing(damage)) })
 	switch {
 	case a.Node == "":
 		return a.name() + ", which could not be asked" // another finding has the reason
 	case a.Gossip == "" && a.RPC == "":
-		return a.name() + ": " + cmp.Or(a.Note, "it does not report its encryption")
+		return a.name() + ": " + a.silentReason()
 	}
 	what := []string{"gossip " + cmp.Or(a.Gossip, "unknown")}
 	if a.GossipWAN != "" && a.GossipWAN != a.Gossip {
@@ -203,52 +274,44 @@ func (a *agent) finding(format string, args ...any) wire.EncryptionFinding {
 }
 
 // silentReason explains why nothing is known about an agent.
-func (a *agent) silentReason() string {
-	if a.Note != "" {
-		return a.Note
-	}
-	return "it does not report its encryption"
+func (a *agent) silentReason() string { return cmp.Or(a.Note, "it does not report its encryption") }
+
+// IsRecent returns whether something happened within recent. s may be nil.
+func IsRecent(s *wire.EncryptionSeen) bool {
+	return s != nil && s.AgoSeconds <= int64(recent/time.Second)
 }
 
-// describeRecent describes s, and returns true if it happened within recent.
-func describeRecent(s *wire.EncryptionSeen) (string, bool) {
-	if s == nil || s.AgoSeconds > int64(recent/time.Second) {
-		return "", false
+// ago says when something happened. A gossip tag does not tell the seconds.
+func ago(s *wire.EncryptionSeen) string {
+	if s.AgoSeconds < 0 {
+		return "recently"
 	}
-	text := "recently"
-	if s.AgoSeconds >= 0 {
-		text = fmt.Sprintf("%d s ago", s.AgoSeconds)
-	}
-	if s.From != "" {
-		text += " from " + s.From
-	}
-	return text, true
+	return fmt.Sprintf("%d s ago", s.AgoSeconds)
 }
 
-// plaintextFinding says that the agent has accepted plaintext within recent: from whom, when,
-// and for how long that counts. traffic is gossip or RPC. It returns false if there was none.
-func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, known []agent) (f wire.EncryptionFinding, found bool) {
-	if _, found = describeRecent(s); !found {
-		return f, false
+// plaintextFinding says that the agent has accepted plaintext: from whom, when, and for how long that counts. traffic is
+// gossip or RPC.
+func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, known []*agent) wire.EncryptionFinding {
+	from := cmp.Or(s.From, "an agent")
+	at := filter(known, func(o *agent) bool { return o.Node != "" && o.host() == s.From })
+	if s.From != "" && len(at) == 1 { // behind NAT, several agents may have one address
+		from = at[0].Node + " (" + s.From + ")"
 	}
-	from, ago := "an agent", "recently"
-	if s.From != "" {
-		from = s.From
-		at := slices.DeleteFunc(slices.Clone(known), func(o agent) bool { return o.Node == "" || o.host() != s.From })
-		if len(at) == 1 { // behind NAT, several agents may have one address
-			from = at[0].Node + " (" + s.From + ")"
-		}
-	}
-	if s.AgoSeconds >= 0 {
-		ago = fmt.Sprintf("%d s ago", s.AgoSeconds)
-	}
-	f = a.finding("it got plaintext %s %s from %s", traffic, ago, from)
+	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), from)
 	f.EndsInSeconds = int64(recent/time.Second) + 1 - max(s.AgoSeconds, 0)
-	return f, true
+	return f
+}
+
+// named is an agent or a member.
+type named interface{ name() string }
+
+// subject returns the names of agents, followed by the form of a verb that agrees with them.
+func subject[A named](list []A, one, many string) string {
+	return agentNames(list) + " " + plural.Pick(len(list), one, many)
 }
 
 // agentNames returns the names of the agents as a phrase. It shortens long lists.
-func agentNames(list []*agent) string {
+func agentNames[A named](list []A) string {
 	var out []string
 	for i, a := range list {
 		if i == 3 && len(list) > 4 {
@@ -279,18 +342,20 @@ func bounded(list []wire.EncryptionFinding) []wire.EncryptionFinding {
 // troubles returns the failures of the last minute that agents report. The list apart has
 // those that separate an agent from a peer that it should see alive, unless known damage
 // at the peer explains them. The list rest has the others.
-func troubles(agents []agent, damage []wire.EncryptionFinding) (apart, rest []wire.EncryptionFinding) {
-	for i := range agents {
-		a := &agents[i]
+func troubles(agents []*agent, damage []wire.EncryptionFinding) (apart, rest []wire.EncryptionFinding) {
+	for _, a := range agents {
 		if a.Report == nil {
 			continue
 		}
 		for _, t := range a.Report.Troubles {
-			when, ok := describeRecent(t.Last)
-			if !ok {
+			if !IsRecent(t.Last) {
 				continue
 			}
-			known := slices.ContainsFunc(agents, func(o agent) bool { return o.host() == t.Peer && o.broken(damage) })
+			when := ago(t.Last)
+			if t.Last.From != "" {
+				when += " from " + t.Last.From
+			}
+			known := slices.ContainsFunc(agents, func(o *agent) bool { return o.host() == t.Peer && o.broken(damage) })
 			with := strings.TrimSpace(t.Node + " " + t.Peer)
 			if t.Apart && t.Traffic == "rpc" {
 				apart = append(apart, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", with, when, t.Reason))
@@ -311,111 +376,4 @@ func (a *agent) host() string {
 		return a.Address
 	}
 	return host
-}
-
-// warnings returns problems that are not damage.
-func warnings(agents []agent, damage []wire.EncryptionFinding, now time.Time) []wire.EncryptionFinding {
-	var out []wire.EncryptionFinding
-	var rows []wire.EncryptionRow
-	for i := range agents {
-		rows = append(rows, *agents[i].EncryptionRow)
-	}
-	clock := UsualTime(rows, now)
-	for i := range agents {
-		a := &agents[i]
-		if left := a.CertNotAfter.Sub(now); a.CertNotAfter.IsZero() {
-			// The agent has no certificate.
-		} else if left < 0 {
-			out = append(out, a.finding("its certificate expired on %s", day(a.CertNotAfter)))
-		} else if left < Thresholds(a.EncryptionRow).Soon() && !a.CertIssued {
-			out = append(out, a.finding("its certificate expires in %s, on %s", plural.Count(DaysLeft(a.CertNotAfter, now), "day"), day(a.CertNotAfter)))
-		}
-		if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
-			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), so somebody with a client's certificate can pretend to be a server"))
-		}
-		if !a.alive && a.Node != "" && !a.strict() {
-			switch {
-			case a.Gossip == "":
-				out = append(out, a.finding("it is down, and its encryption is unknown: force-leave it if it does not come back"))
-			case a.broken(damage):
-				out = append(out, a.finding("other agents see it as down, but it may be running: repair what is broken, and force-leave it only if it does not come back then"))
-			default:
-				out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: force-leave it if it does not come back", a.Gossip, cmp.Or(a.RPC, "unknown")))
-			}
-		}
-		if a.PlainAPI {
-			at := "to the network"
-			if a.Report != nil && len(plainAPI(a.Report)) > 0 {
-				at = "on " + strings.Join(plainAPI(a.Report), ", ")
-			}
-			out = append(out, a.finding("it serves the API in plaintext %s: set addresses.http (or client_addr) to 127.0.0.1, or ports.http = -1 with ports.https", at))
-		}
-		if a.Report == nil {
-			continue
-		}
-		if off := a.Report.Clock.Sub(clock); !a.Report.Clock.IsZero() && off.Abs() > clockOff {
-			out = append(out, a.finding("its clock is %s off, so it may accept expired certificates, or refuse valid ones", off.Abs().Round(time.Second)))
-		}
-		for _, c := range a.Report.Certificates {
-			if c.Kind == "rpc" || c.NotAfter.IsZero() {
-				continue
-			}
-			what := map[string]string{"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown"}[c.Kind]
-			if what == "" {
-				continue
-			}
-			if left := c.NotAfter.Sub(now); left < 0 {
-				out = append(out, a.finding("%s expired on %s", what, day(c.NotAfter)))
-			} else if left < Thresholds(a.EncryptionRow).Soon() && !c.Issued {
-				out = append(out, a.finding("%s expires in %s, on %s", what, plural.Count(DaysLeft(c.NotAfter, now), "day"), day(c.NotAfter)))
-			}
-		}
-	}
-	return out
-}
-
-// UsualTime returns the time by the clocks of most agents. It returns now unless most of them agree on another
-// time: then the clock of this machine is wrong.
-func UsualTime(rows []wire.EncryptionRow, now time.Time) time.Time {
-	var offs []time.Duration
-	for i := range rows {
-		if r := rows[i].Report; r != nil && !r.Clock.IsZero() {
-			offs = append(offs, r.Clock.Sub(now))
-		}
-	}
-	if len(offs) < 3 {
-		return now
-	}
-	slices.Sort(offs)
-	usual, agree := offs[len(offs)/2], 0
-	for _, off := range offs {
-		if (off - usual).Abs() <= clockOff {
-			agree++
-		}
-	}
-	if usual.Abs() <= clockOff || agree <= len(offs)/2 {
-		return now
-	}
-	return now.Add(usual)
-}
-
-func day(t time.Time) string { return t.UTC().Format("2006-01-02") }
-
-// Thresholds returns when the certificates of an agent are worth a warning. Each agent has its own.
-func Thresholds(r *wire.EncryptionRow) tlsutil.Thresholds {
-	t := tlsutil.DefaultThresholds()
-	if r.Report != nil && r.Report.Thresholds != nil {
-		t.WarningDays, t.CriticalDays = r.Report.Thresholds.WarningDays, r.Report.Thresholds.CriticalDays
-	}
-	return t
-}
-
-// DaysLeft returns the number of whole days until t. It is negative once t has passed.
-func DaysLeft(t, now time.Time) int {
-	left := t.Sub(now)
-	days := int(left / (24 * time.Hour))
-	if left < 0 && left%(24*time.Hour) != 0 {
-		days--
-	}
-	return days
 }

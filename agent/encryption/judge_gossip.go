@@ -3,7 +3,6 @@ package encryption
 import (
 	"slices"
 
-	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -11,10 +10,13 @@ import (
 // pool is a gossip pool and its members.
 type pool struct {
 	kind, dc string
-	members  []member
+	members  []*member
+	agents   []*agent // of the members
 }
 
-// member is an agent, with its settings for one pool.
+func (p *pool) add(m *member) { p.members, p.agents = append(p.members, m), append(p.agents, m.agent) }
+
+// member is an agent, with its settings for one kind of traffic: the gossip of a pool, or RPC.
 type member struct {
 	*agent
 	posture tlsutil.Posture
@@ -25,16 +27,20 @@ type member struct {
 	lastPlaintext *wire.EncryptionSeen // when the agent last accepted it
 }
 
+func newMember(a *agent, posture string, refuses bool, key string, otherKeys []string, lastPlaintext *wire.EncryptionSeen) *member {
+	p := tlsutil.ParsePosture(posture)
+	return &member{a, p, refuses || p == tlsutil.Strict, key, otherKeys, lastPlaintext}
+}
+
 // poolsOf returns the LAN pool of each datacenter and, if any agent is in it, the WAN
 // pool.
-func poolsOf(agents []agent) []pool {
+func poolsOf(agents []*agent) []pool {
 	var out []pool
 	wan := pool{kind: "WAN"}
 	federated := false
-	for i := range agents {
-		a := &agents[i]
+	for _, a := range agents {
 		if a.Datacenter == "" { // the row for all other datacenters, which could not be asked
-			wan.members = append(wan.members, member{agent: a, posture: tlsutil.Unknown})
+			wan.add(&member{agent: a, posture: tlsutil.Unknown})
 			continue
 		}
 		n := slices.IndexFunc(out, func(p pool) bool { return p.dc == a.Datacenter })
@@ -42,18 +48,15 @@ func poolsOf(agents []agent) []pool {
 			n = len(out)
 			out = append(out, pool{kind: "LAN", dc: a.Datacenter})
 		}
-		m := member{agent: a, posture: tlsutil.ParsePosture(a.Gossip), key: a.Key, otherKeys: a.OtherKeys, lastPlaintext: a.PlaintextGossip}
-		m.refuses = a.RefusesGossip || m.posture == tlsutil.Strict
-		out[n].members = append(out[n].members, m)
+		out[n].add(newMember(a, a.Gossip, a.RefusesGossip, a.Key, a.OtherKeys, a.PlaintextGossip))
 		if a.Node == "" || a.Server {
-			m.posture, m.key, m.otherKeys = tlsutil.ParsePosture(a.GossipWAN), a.KeyWAN, a.OtherWAN
-			m.refuses, m.lastPlaintext = a.RefusesGossipWAN || m.posture == tlsutil.Strict, nil
+			m := newMember(a, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN, a.OtherWAN, nil)
 			if a.Report != nil && a.Report.WAN != nil {
 				m.lastPlaintext = a.Report.WAN.LastPlaintext
 			}
 			// A server whose report has no WAN pool is not in one.
-			if a.GossipWAN != "" || !a.asked {
-				wan.members = append(wan.members, m)
+			if a.GossipWAN != "" || a.Report == nil {
+				wan.add(m)
 			}
 			federated = federated || a.GossipWAN != ""
 		}
@@ -76,53 +79,18 @@ func (m *member) holds(key string) (holds, certain bool) {
 		return true, true
 	}
 	// A tag has only the primary key, and a report that was cut may lack some keys.
-	return false, m.posture == tlsutil.Plain || m.asked && !m.Report.Cut
+	return false, m.posture == tlsutil.Plain || m.Report != nil && !m.Report.Cut
 }
 
 // catchesUp reports whether the member is down, and gets the present key from the servers when it comes back.
 func (m *member) catchesUp() bool { return !m.alive && m.CertIssued }
 
-// judge applies the rules of blocks to the pool's next step.
+// judge applies the rules of blocks to the pool's next step. It is never safe to go further than that, because the step
+// after it needs all members at this one.
 func (p *pool) judge() wire.EncryptionLadder {
-	l := wire.EncryptionLadder{Traffic: "gossip", Pool: p.kind, Datacenter: p.dc, Agents: p.agentCount()}
-	step := p.step()
-	l.Step = step.String()
-	if step == tlsutil.Unknown || step == tlsutil.Strict {
-		l.Blocks = p.blocks(step, false)
-		return l
-	}
-	next := step + 1
-	l.Next, l.Settings = next.String(), gossipSettings[next]
-	for i := range p.members {
-		if p.members[i].posture >= next {
-			l.AtNext++
-		}
-	}
-	l.Blocks = p.blocks(next, true)
-	if l.Safe = len(l.Blocks) == 0; l.Safe {
-		l.SafeTo = l.Next // never further than one step, because the step after it needs all members at this one
-	}
+	l := judgeLadder(p.members, gossipSettings, p.blocks)
+	l.Traffic, l.Pool, l.Datacenter = "gossip", p.kind, p.dc
 	return l
-}
-
-func (p *pool) agentCount() (n int) {
-	for i := range p.members {
-		if p.members[i].Node != "" {
-			n++
-		}
-	}
-	return n
-}
-
-// step returns the lowest known posture of the members that are alive.
-func (p *pool) step() tlsutil.Posture {
-	step := tlsutil.Unknown
-	for i := range p.members {
-		if m := &p.members[i]; m.alive && m.posture != tlsutil.Unknown && (step == tlsutil.Unknown || m.posture < step) {
-			step = m.posture
-		}
-	}
-	return step
 }
 
 // blocks returns the members that make it unsafe to take the step to next. If toTake is
@@ -142,11 +110,10 @@ func (p *pool) step() tlsutil.Posture {
 //     moment ago, some agent still sends it, whatever the agents report.
 func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
-	for i := range p.members {
-		m := &p.members[i]
+	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
 			if next != tlsutil.Ready {
-				out = append(out, m.finding("%s", unknownReason(m)))
+				out = append(out, m.finding("%s", m.unknownReason("can decrypt")))
 			}
 			continue
 		}
@@ -159,43 +126,37 @@ func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFindin
 		}
 		if key, from := p.missing(m); key != "" && !m.catchesUp() {
 			if _, certain := m.holds(key); certain {
-				out = append(out, m.finding("it has key %s but not %s, which %s %s", m.key, key, agentNames(from), plural.Pick(len(from), "has", "have")))
+				out = append(out, m.finding("it has key %s but not %s, which %s", m.key, key, subject(from, "has", "have")))
 			} else {
-				out = append(out, m.finding("its key is %s, and %s %s %s: it is unknown whether it also has that one", m.key, agentNames(from), plural.Pick(len(from), "has", "have"), key))
+				out = append(out, m.finding("its key is %s, and %s %s: it is unknown whether it also has that one", m.key, subject(from, "has", "have"), key))
 			}
 		}
 		if next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
 			if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-				out = append(out, m.finding("it already refuses plaintext, which %s still %s: set encrypt_verify_incoming = false on it first",
-					agentNames(behind), plural.Pick(len(behind), "sends", "send")))
+				out = append(out, m.finding("it already refuses plaintext, which %s: set encrypt_verify_incoming = false on it first",
+					subject(behind, "still sends", "still send")))
 			}
 		}
-		if next < tlsutil.Strict || !toTake {
-			continue // after the last step, the plaintext may have been accepted before it
-		}
-		if f, ok := m.plaintextFinding(m.lastPlaintext, "gossip", p.agents()); ok {
-			out = append(out, f)
+		// After the last step, the plaintext may have been accepted before it.
+		if next == tlsutil.Strict && toTake && IsRecent(m.lastPlaintext) {
+			out = append(out, m.plaintextFinding(m.lastPlaintext, "gossip", p.agents))
 		}
 	}
 	return out
 }
 
-func (p *pool) agents() (out []agent) {
-	for i := range p.members {
-		out = append(out, *p.members[i].agent)
-	}
-	return out
-}
+// comesBack says why an agent that is down blocks a step.
+const comesBack = "it will come back with its old configuration (force-leave it if it does not come back)"
 
-// unknownReason explains why a member with an unknown posture blocks a step.
-func unknownReason(m *member) string {
+// unknownReason explains why an agent with an unknown posture blocks a step. needed is what the step needs of it.
+func (a *agent) unknownReason(needed string) string {
 	switch {
-	case m.Node == "":
-		return m.silentReason()
-	case !m.alive:
-		return "it is down, and its encryption is unknown: it will come back with its old configuration (force-leave it if it does not come back)"
+	case a.Node == "":
+		return a.silentReason()
+	case !a.alive:
+		return "it is down, and its encryption is unknown: " + comesBack
 	}
-	return "it is unknown whether it can decrypt: " + m.silentReason()
+	return "it is unknown whether it " + needed + ": " + a.silentReason()
 }
 
 // behindReason explains what a member that is behind still does.
@@ -205,22 +166,21 @@ func behindReason(m *member) string {
 		what = "it has no key yet"
 	}
 	if !m.alive {
-		return "it is down, and last reported " + m.posture.String() + ": it will come back with its old configuration (force-leave it if it does not come back)"
+		return "it is down, and last reported " + m.posture.String() + ": " + comesBack
 	}
 	return what + " (" + m.posture.String() + ")"
 }
 
 // missing returns a key that m does not hold but other members encrypt with, or will, and
 // the members that have it. It returns "" if m lacks no key.
-func (p *pool) missing(m *member) (key string, from []*agent) {
-	for i := range p.members {
-		o := &p.members[i]
+func (p *pool) missing(m *member) (key string, from []*member) {
+	for _, o := range p.members {
 		if o.key == "" || !o.alive {
 			continue
 		}
 		if holds, _ := m.holds(o.key); !holds && (key == "" || key == o.key) {
 			key = o.key
-			from = append(from, o.agent)
+			from = append(from, o)
 		}
 	}
 	return key, from
@@ -234,8 +194,7 @@ func (p *pool) damage() []wire.EncryptionFinding {
 	if p.kind == "WAN" {
 		where = "WAN gossip"
 	}
-	for i := range p.members {
-		m := &p.members[i]
+	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
 			continue
 		}
@@ -246,8 +205,8 @@ func (p *pool) damage() []wire.EncryptionFinding {
 		}
 		if m.sendsPlaintext() {
 			if ahead := p.othersThat(m, func(o *member) bool { return o.refuses }); len(ahead) > 0 {
-				out = append(out, m.finding("%sit sends plaintext, and %s %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					seen, agentNames(ahead), plural.Pick(len(ahead), "refuses", "refuse"), where, agentNames(ahead), m.name()))
+				out = append(out, m.finding("%sit sends plaintext, and %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
+					seen, subject(ahead, "refuses", "refuse"), where, agentNames(ahead), m.name()))
 			}
 		}
 		if m.posture == tlsutil.Plain {
@@ -262,8 +221,8 @@ func (p *pool) damage() []wire.EncryptionFinding {
 			return o.posture >= tlsutil.Sending && !holds && certain
 		})
 		if len(lacks) > 0 {
-			out = append(out, m.finding("%sit does not have the key that %s %s (%s), and cannot read that %s; give %s the key, with the keyring command or in its configuration",
-				seen, agentNames(lacks), plural.Pick(len(lacks), "encrypts with", "encrypt with"), p.keyOf(lacks[0]), where, m.name()))
+			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, with the keyring command or in its configuration",
+				seen, subject(lacks, "encrypts with", "encrypt with"), lacks[0].key, where, m.name()))
 		}
 	}
 	return out
@@ -274,8 +233,8 @@ func (p *pool) damage() []wire.EncryptionFinding {
 func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if m.refuses {
 		if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s %s; if it runs, set encrypt_verify_incoming = false on %s",
-				agentNames(behind), plural.Pick(len(behind), "sends", "send"), m.name())}
+			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; if it runs, set encrypt_verify_incoming = false on %s",
+				subject(behind, "sends", "send"), m.name())}
 		}
 	}
 	if m.posture < tlsutil.Sending || m.catchesUp() {
@@ -288,26 +247,11 @@ func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if len(cannot) == 0 {
 		return nil
 	}
-	return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because %s %s not have key %s and cannot read its %s",
-		agentNames(cannot), plural.Pick(len(cannot), "does", "do"), m.key, where)}
+	return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because %s not have key %s and cannot read its %s",
+		subject(cannot, "does", "do"), m.key, where)}
 }
 
 // othersThat returns the live agents of the pool, except m, that match.
-func (p *pool) othersThat(m *member, match func(*member) bool) []*agent {
-	var out []*agent
-	for i := range p.members {
-		if o := &p.members[i]; o.agent != m.agent && o.alive && match(o) {
-			out = append(out, o.agent)
-		}
-	}
-	return out
-}
-
-func (p *pool) keyOf(a *agent) string {
-	for i := range p.members {
-		if p.members[i].agent == a {
-			return p.members[i].key
-		}
-	}
-	return ""
+func (p *pool) othersThat(m *member, match func(*member) bool) []*member {
+	return filter(p.members, func(o *member) bool { return o != m && o.alive && match(o) })
 }

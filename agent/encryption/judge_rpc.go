@@ -13,41 +13,20 @@ import (
 // rpcTraffic is the RPC traffic between the agents: between clients and servers of one
 // datacenter, and between the servers of all datacenters.
 type rpcTraffic struct {
-	agents []agent
+	agents []*agent
 	now    time.Time
 }
 
 // judge applies the rules of blocks to the next step.
 func (r *rpcTraffic) judge() wire.EncryptionLadder {
-	l := wire.EncryptionLadder{Traffic: "rpc"}
-	step := tlsutil.Unknown
-	for i := range r.agents {
-		a := &r.agents[i]
-		if a.Node != "" {
-			l.Agents++
-		}
-		if a.alive && a.rpc != tlsutil.Unknown && (step == tlsutil.Unknown || a.rpc < step) {
-			step = a.rpc
-		}
+	var members []*member
+	for _, a := range r.agents {
+		members = append(members, &member{agent: a, posture: a.rpc})
 	}
-	l.Step = step.String()
-	if step == tlsutil.Unknown || step == tlsutil.Strict {
-		l.Blocks = r.blocks(step)
-		return l
-	}
-	next := step + 1
-	l.Next, l.Settings = next.String(), rpcSettings[next]
-	for i := range r.agents {
-		if r.agents[i].rpc >= next {
-			l.AtNext++
-		}
-	}
-	l.Blocks = r.blocks(next)
-	if l.Safe = len(l.Blocks) == 0; l.Safe {
-		l.SafeTo = l.Next
-		if next == tlsutil.Sending && len(r.blocks(tlsutil.Strict)) == 0 {
-			l.SafeTo = tlsutil.Strict.String()
-		}
+	l := judgeLadder(members, rpcSettings, func(next tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(next) })
+	l.Traffic = "rpc"
+	if l.SafeTo == tlsutil.Sending.String() && len(r.blocks(tlsutil.Strict)) == 0 {
+		l.SafeTo = tlsutil.Strict.String()
 	}
 	return l
 }
@@ -68,23 +47,16 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 //     this, so it blocks the step.
 func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
-	for i := range r.agents {
-		a := &r.agents[i]
+	for _, a := range r.agents {
 		if next == tlsutil.Ready || next == tlsutil.Sending && !a.Server && a.Node != "" {
 			continue
 		}
 		switch {
-		case a.rpc == tlsutil.Unknown && a.Node == "":
-			out = append(out, a.finding("%s", a.silentReason()))
-			continue
-		case a.rpc == tlsutil.Unknown && !a.alive:
-			out = append(out, a.finding("it is down, and its encryption is unknown: it will come back with its old configuration (force-leave it if it does not come back)"))
-			continue
 		case a.rpc == tlsutil.Unknown:
-			out = append(out, a.finding("it is unknown whether it has a certificate: %s", a.silentReason()))
+			out = append(out, a.finding("%s", a.unknownReason("has a certificate")))
 			continue
 		case a.CertNotAfter.IsZero() && !a.alive:
-			out = append(out, a.finding("it is down, and last reported no certificate: it will come back with its old configuration (force-leave it if it does not come back)"))
+			out = append(out, a.finding("it is down, and last reported no certificate: %s", comesBack))
 			continue
 		case a.CertNotAfter.IsZero():
 			out = append(out, a.finding("it has no certificate"))
@@ -97,12 +69,10 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
 		if strangers := r.strangers(a, func(o *agent) bool { return next == tlsutil.Sending || o.Server }); len(strangers) > 0 {
-			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s)", agentNames(strangers), plural.Pick(len(strangers), "does", "do"), a.CA))
+			out = append(out, a.finding("%s not trust the CA of its certificate (%s)", subject(strangers, "does", "do"), a.CA))
 		}
-		if next < tlsutil.Strict || a.refuses {
-			continue
-		}
-		if f, ok := a.plaintextFinding(a.PlaintextRPC, "RPC", r.agents); ok && a.PlaintextRPC.From != "" && !r.certifiedAt(a.PlaintextRPC.From) {
+		if s := a.PlaintextRPC; next == tlsutil.Strict && !a.refuses && IsRecent(s) && s.From != "" && !r.certifiedAt(s.From) {
+			f := a.plaintextFinding(s, "RPC", r.agents)
 			f.Why += ", and no agent at that address has a certificate"
 			out = append(out, f)
 		}
@@ -128,14 +98,7 @@ func (r *rpcTraffic) strangers(a *agent, match func(*agent) bool) []*agent {
 	if a.CA == "" {
 		return nil
 	}
-	var out []*agent
-	for i := range r.agents {
-		o := &r.agents[i]
-		if o.EncryptionRow != a.EncryptionRow && o.alive && len(o.Trusts) > 0 && match(o) && r.talk(a, o) && !o.accepts(a) {
-			out = append(out, o)
-		}
-	}
-	return out
+	return r.othersThat(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) })
 }
 
 // accepts returns whether the agent trusts a CA that verifies the certificate of o.
@@ -154,53 +117,46 @@ func (r *rpcTraffic) talk(a, b *agent) bool {
 
 // certifiedAt returns whether an agent with a certificate is at addr.
 func (r *rpcTraffic) certifiedAt(addr string) bool {
-	for i := range r.agents {
-		if r.agents[i].host() == addr && !r.agents[i].CertNotAfter.IsZero() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(r.agents, func(a *agent) bool { return a.host() == addr && !a.CertNotAfter.IsZero() })
 }
 
 // damage returns what fails now because some agents took a step too early, or because of
 // a bad certificate.
 func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
-	for i := range r.agents {
-		a := &r.agents[i]
+	for _, a := range r.agents {
 		if a.rpc == tlsutil.Unknown {
 			continue
 		}
 		refusers := r.othersThat(a, func(o *agent) bool { return o.Server && o.refuses })
 		diallers := r.othersThat(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
-		ended := !a.CertNotAfter.IsZero() && a.CertNotAfter.Before(r.now)
 		switch {
 		case a.CertNotAfter.IsZero():
 			if len(refusers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
-					agentNames(refusers), plural.Pick(len(refusers), "refuses", "refuse"), agentNames(refusers), a.name()))
+				out = append(out, a.finding("it has no certificate, and %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
+					subject(refusers, "refuses", "refuse"), agentNames(refusers), a.name()))
 			}
 			if len(diallers) > 0 {
-				out = append(out, a.finding("it has no certificate, and %s %s only TLS: calls to it fail; give %s a certificate, or put %s back to ready",
-					agentNames(diallers), plural.Pick(len(diallers), "dials", "dial"), a.name(), agentNames(diallers)))
+				out = append(out, a.finding("it has no certificate, and %s only TLS: calls to it fail; give %s a certificate, or put %s back to ready",
+					subject(diallers, "dials", "dial"), a.name(), agentNames(diallers)))
 			}
 			continue
-		case ended:
-			all := slices.Concat(refusers, diallers)
-			if all = unique(all); len(all) > 0 {
-				out = append(out, a.finding("its certificate expired on %s: %s %s it", day(a.CertNotAfter), agentNames(all), plural.Pick(len(all), "refuses", "refuse")))
+		case a.CertNotAfter.Before(r.now):
+			all := slices.Concat(refusers, filter(diallers, func(o *agent) bool { return !o.Server || !o.refuses })) // each once
+			if len(all) > 0 {
+				out = append(out, a.finding("its certificate expired on %s: %s it", day(a.CertNotAfter), subject(all, "refuses", "refuse")))
 			}
 			continue
 		}
 		if a.Server && a.Certificate != "server" {
 			if verifiers := r.othersThat(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname }); len(verifiers) > 0 {
-				out = append(out, a.finding("its certificate is not a server's (role %s), and %s %s host names: calls to it fail",
-					a.Certificate, agentNames(verifiers), plural.Pick(len(verifiers), "verifies", "verify")))
+				out = append(out, a.finding("its certificate is not a server's (role %s), and %s host names: calls to it fail",
+					a.Certificate, subject(verifiers, "verifies", "verify")))
 			}
 		}
 		strangers := r.strangers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && a.Server || o.refuses && o.Server })
 		if len(strangers) > 0 {
-			out = append(out, a.finding("%s %s not trust the CA of its certificate (%s), and %s RPC with it", agentNames(strangers), plural.Pick(len(strangers), "does", "do"), a.CA, plural.Pick(len(strangers), "refuses", "refuse")))
+			out = append(out, a.finding("%s not trust the CA of its certificate (%s), and %s RPC with it", subject(strangers, "does", "do"), a.CA, plural.Pick(len(strangers), "refuses", "refuse")))
 		}
 	}
 	return out
@@ -208,31 +164,14 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 
 // othersThat returns the live agents that talk with a and match.
 func (r *rpcTraffic) othersThat(a *agent, match func(*agent) bool) []*agent {
-	var out []*agent
-	for i := range r.agents {
-		if o := &r.agents[i]; o.EncryptionRow != a.EncryptionRow && o.alive && r.talk(a, o) && match(o) {
-			out = append(out, o)
-		}
-	}
-	return out
-}
-
-func unique(list []*agent) []*agent {
-	var out []*agent
-	for _, a := range list {
-		if !slices.Contains(out, a) {
-			out = append(out, a)
-		}
-	}
-	return out
+	return filter(r.agents, func(o *agent) bool { return o != a && o.alive && r.talk(a, o) && match(o) })
 }
 
 // withoutPostQuantum returns the agents that are connected to servers without a post-quantum key
 // exchange, as the servers report it, and those that permit none.
 func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 	servers := map[string][]*agent{} // by the address of the peer
-	for i := range r.agents {
-		a := &r.agents[i]
+	for _, a := range r.agents {
 		if a.Report == nil {
 			continue
 		}
@@ -241,9 +180,8 @@ func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 		}
 	}
 	out := []wire.EncryptionFinding{} // JSON would show nil as null
-	for i := range r.agents {
-		a := &r.agents[i]
-		if a.asked && a.Report.RPC.OnlyClassical {
+	for _, a := range r.agents {
+		if a.Report != nil && a.Report.RPC.OnlyClassical {
 			out = append(out, a.finding("its tls_ecdh_curves has no post-quantum key exchange"))
 			delete(servers, a.host())
 		} else if with := servers[a.host()]; a.Node != "" && len(with) > 0 {

@@ -75,7 +75,7 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	countRPC(&r.RPC, accepted, p.Dialled.Traffic(), now)
 	r.Troubles = slices.DeleteFunc(r.Troubles, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
 	slices.SortStableFunc(r.Troubles, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
-	boundOwn(r)
+	bound(r, maxLocalText, maxLocalText)
 	return r
 }
 
@@ -92,8 +92,8 @@ func (p *Parts) certificates(now time.Time) []wire.EncryptionCertificate {
 	roles := map[string]string{"rpc": p.TLS.RPC().CertRole.String(), "https": p.TLS.HTTPS().CertRole.String(), "ca": "CA"}
 	var out []wire.EncryptionCertificate
 	for _, e := range p.TLS.Expiries() {
-		role, own := roles[e.Kind]
-		if !own {
+		role, listed := roles[e.Kind]
+		if !listed {
 			continue
 		}
 		c := wire.EncryptionCertificate{
@@ -115,29 +115,29 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 		traffic = "WAN gossip"
 	}
 	var out []wire.EncryptionTrouble
-	all, own := pool.Members(), pool.LocalMember().Name
+	all, self := pool.Members(), pool.LocalMember().Name
 	for _, t := range pool.Troubles() {
 		if p.IsShutOut != nil && p.IsShutOut(t.Name) {
 			continue
 		}
 		out = append(out, wire.EncryptionTrouble{
 			Traffic: traffic, Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: t.Reason, Count: t.Count, Last: seen(t.Time, netip.Addr{}, now),
-			Apart: apart(t, kind, all, own),
+			Apart: apart(t, kind, all, self),
 		})
 	}
 	return out
 }
 
-// cutOff reports whether the last calls to all live servers of the datacenter, but the agent called own,
+// cutOff reports whether the last calls to all live servers of the datacenter, but the agent called self,
 // have failed because of encryption. A few failures that have just happened do not count: when a server
 // begins to require TLS, the calls to it fail once, and are then repeated over TLS.
-func cutOff(dialled []rpc.Trouble, lan []serf.Member, own string, now time.Time) bool {
+func cutOff(dialled []rpc.Trouble, lan []serf.Member, self string, now time.Time) bool {
 	failing := map[string]bool{}
 	for _, t := range dialled {
 		failing[t.Name] = !t.Over && (t.Count > fewFailures || now.Sub(t.Time) > retryTime)
 	}
 	servers := members.Servers(lan)
-	servers = slices.DeleteFunc(servers, func(s members.Member) bool { return s.Name == own || s.Status != serf.StatusAlive })
+	servers = slices.DeleteFunc(servers, func(s members.Member) bool { return s.Name == self || s.Status != serf.StatusAlive })
 	return len(servers) > 0 && !slices.ContainsFunc(servers, func(s members.Member) bool { return !failing[s.Name] })
 }
 

@@ -34,7 +34,7 @@ const (
 	maxRoots        = 8
 	maxText         = 200     // bytes of a name or an address
 	maxReason       = 280     // bytes of a reason, which ends with the setting to change
-	maxOwnText      = 1 << 11 // bytes of any text in a report that is shown on its own agent
+	maxLocalText    = 1 << 11 // bytes of any text in a report that is shown on the agent that has made it
 )
 
 func clip(s string, limit int) string {
@@ -52,10 +52,6 @@ func clipReason(s string, limit int) string {
 	head := limit / 5
 	return strings.ToValidUTF8(s[:head], "") + "..." + strings.ToValidUTF8(s[len(s)-(limit-3-head):], "")
 }
-
-// boundOwn shortens a report's lists and texts for display on the agent itself. Texts may be
-// much longer there than in an answer to another agent.
-func boundOwn(r *wire.EncryptionReport) { bound(r, maxOwnText, maxOwnText) }
 
 // bound shortens the lists of r, its texts to limit bytes, and its reasons to reason
 // bytes. It replaces the lists with copies.
@@ -230,7 +226,7 @@ func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip
 	return g
 }
 
-// apart returns whether the gossip failure t separates this agent, called own, from a
+// apart returns whether the gossip failure t separates this agent, called self, from a
 // member that it should see alive. It returns false if the pool sees the peer alive, or
 // if the peer does not belong in the pool. Otherwise it returns true in three cases:
 //
@@ -239,13 +235,13 @@ func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip
 //     stranger.
 //   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
 //     may well be the only member.
-func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, own string) bool {
+func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, self string) bool {
 	if t.Unfit {
 		return false
 	}
 	alone, down := kind == gossip.LAN, false
 	for _, m := range pool {
-		if m.Name == own || m.Status == serf.StatusLeft {
+		if m.Name == self || m.Status == serf.StatusLeft {
 			continue
 		}
 		addr, _ := netip.AddrFromSlice(m.Addr)
@@ -301,12 +297,6 @@ func seen(t time.Time, from netip.Addr, now time.Time) *wire.EncryptionSeen {
 	return s
 }
 
-// IsRecent returns whether something happened within recent.
-func IsRecent(s *wire.EncryptionSeen) bool {
-	_, ok := describeRecent(s)
-	return ok
-}
-
 // Summary returns what an agent with this report announces in the LAN or the WAN pool.
 func Summary(r *wire.EncryptionReport, wan bool) members.Encryption {
 	g := r.LAN
@@ -318,7 +308,7 @@ func Summary(r *wire.EncryptionReport, wan bool) members.Encryption {
 		PlaintextGossip: IsRecent(g.LastPlaintext), PlaintextRPC: IsRecent(r.RPC.LastPlaintext),
 		RefusesGossip: g.VerifyIncoming, RefusesRPC: r.RPC.VerifyIncoming, PlainAPI: len(plainAPI(r)) > 0,
 	}
-	if c := ownCertificate(r); c != nil {
+	if c := rpcCertificate(r); c != nil {
 		t.Role, t.NotAfter, t.Issued = c.Role, members.Day(c.NotAfter), c.Issued
 	}
 	return t
@@ -335,12 +325,53 @@ func plainAPI(r *wire.EncryptionReport) []string {
 	return out
 }
 
-// ownCertificate returns the agent's certificate for RPC, or nil if it has none.
-func ownCertificate(r *wire.EncryptionReport) *wire.EncryptionCertificate {
+// rpcCertificate returns the agent's certificate for RPC, or nil if it has none.
+func rpcCertificate(r *wire.EncryptionReport) *wire.EncryptionCertificate {
 	for i := range r.Certificates {
 		if r.Certificates[i].Kind == "rpc" {
 			return &r.Certificates[i]
 		}
 	}
 	return nil
+}
+
+// Weaknesses returns the reasons why an agent is not strict, according to its own report.
+// The list is empty for a strict agent.
+func Weaknesses(r *wire.EncryptionReport) []string {
+	var out []string
+	pools := []struct {
+		name string
+		g    *wire.EncryptionGossip
+	}{{"gossip", &r.LAN}, {"WAN gossip", r.WAN}}
+	for _, p := range pools {
+		switch {
+		case p.g == nil:
+		case p.g.Posture == tlsutil.Plain.String():
+			out = append(out, "it has no key for "+p.name+" (encrypt)")
+		default:
+			if !p.g.VerifyIncoming {
+				out = append(out, "it accepts plaintext "+p.name+" (encrypt_verify_incoming)")
+			}
+			if !p.g.VerifyOutgoing {
+				out = append(out, "it sends plaintext "+p.name+" (encrypt_verify_outgoing)")
+			}
+		}
+	}
+	if r.RPC.Posture == tlsutil.Plain.String() {
+		out = append(out, "it has no certificate for RPC (cert_file)")
+	} else {
+		if r.RPC.Listens && !r.RPC.VerifyIncoming {
+			out = append(out, "it accepts RPC in plaintext (verify_incoming)")
+		}
+		if !r.RPC.VerifyOutgoing {
+			out = append(out, "it calls servers in plaintext (verify_outgoing)")
+		}
+		if !r.RPC.VerifyServerHostname {
+			out = append(out, "it does not verify that a server is one (verify_server_hostname)")
+		}
+	}
+	for _, addr := range plainAPI(r) {
+		out = append(out, "it serves plain HTTP to the network at "+addr)
+	}
+	return out
 }

@@ -95,7 +95,7 @@ func TestEncodeShortensReports(t *testing.T) {
 	if b, err := encryption.Encode(few); err != nil || len(b) > encryption.MaxAnswer || few.Troubles[0].Reason != long[:1000] {
 		t.Errorf("%d bytes, %v, or the report itself was shortened", len(b), err)
 	}
-	if encryption.BoundOwn(few); few.Troubles[0].Reason != long[:1000] {
+	if encryption.BoundLocal(few); few.Troubles[0].Reason != long[:1000] {
 		t.Error("an agent shortens its own reasons")
 	}
 	if len(back.Trusts) != 0 {

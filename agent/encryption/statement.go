@@ -16,7 +16,6 @@ import (
 
 	"lictor/agent/members"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // An answer to a gossip query can come from anybody who has the gossip key. This file
@@ -66,10 +65,10 @@ type Collector struct {
 
 type round struct {
 	name    string
-	counts  map[string]int // statements by client agent
-	missing int            // client agents without one
+	counts  map[string]int  // statements by client agent
+	missing map[string]bool // client agents without one
 	got     []wire.EncryptionStatement
-	done    chan struct{} // closed when missing falls to 0
+	done    chan struct{} // closed when none is missing
 }
 
 // NewCollector returns a collector for the server with this node ID. It starts nothing.
@@ -87,14 +86,14 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	r := &round{counts: map[string]int{}, done: make(chan struct{})}
+	r := &round{counts: map[string]int{}, missing: map[string]bool{}, done: make(chan struct{})}
 	for _, m := range c.lan.Members() {
 		// An agent without the tag does not know the query.
 		if t := members.ParseTags(m.Tags); t.Encryption.Known() && t.Role == members.RoleClient && m.Status == serf.StatusAlive {
-			r.counts[m.Name] = 0
+			r.counts[m.Name], r.missing[m.Name] = 0, true
 		}
 	}
-	if r.missing = len(r.counts); r.missing == 0 {
+	if len(r.missing) == 0 {
 		return nil, nil
 	}
 	var name [roundDigits / 2]byte
@@ -125,8 +124,8 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r.missing > 0 {
-		c.log.Debug("client agents have not stated their encryption", "missing", strings.Join(r.silent(), " "))
+	if len(r.missing) > 0 {
+		c.log.Debug("client agents have not stated their encryption", "missing", strings.Join(slices.Sorted(maps.Keys(r.missing)), " "))
 	}
 	return slices.Clone(r.got), nil
 }
@@ -135,17 +134,6 @@ func (c *Collector) begin(r *round) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.round = r
-}
-
-// silent returns the client agents that have not made a statement.
-func (r *round) silent() []string {
-	var out []string
-	for _, name := range slices.Sorted(maps.Keys(r.counts)) {
-		if r.counts[name] == 0 {
-			out = append(out, name)
-		}
-	}
-	return out
 }
 
 // Take adds a statement to the current round. It returns false if the round does not
@@ -163,51 +151,9 @@ func (c *Collector) Take(s wire.EncryptionStatement) bool {
 	}
 	r.counts[s.Node]++
 	r.got = append(r.got, s)
-	if n == 0 {
-		if r.missing--; r.missing == 0 {
-			close(r.done)
-		}
+	delete(r.missing, s.Node)
+	if n == 0 && len(r.missing) == 0 {
+		close(r.done)
 	}
 	return true
-}
-
-// Weaknesses returns the reasons why an agent is not strict, according to its own report.
-// The list is empty for a strict agent.
-func Weaknesses(r *wire.EncryptionReport) []string {
-	var out []string
-	pools := []struct {
-		name string
-		g    *wire.EncryptionGossip
-	}{{"gossip", &r.LAN}, {"WAN gossip", r.WAN}}
-	for _, p := range pools {
-		switch {
-		case p.g == nil:
-		case p.g.Posture == tlsutil.Plain.String():
-			out = append(out, "it has no key for "+p.name+" (encrypt)")
-		default:
-			if !p.g.VerifyIncoming {
-				out = append(out, "it accepts plaintext "+p.name+" (encrypt_verify_incoming)")
-			}
-			if !p.g.VerifyOutgoing {
-				out = append(out, "it sends plaintext "+p.name+" (encrypt_verify_outgoing)")
-			}
-		}
-	}
-	if r.RPC.Posture == tlsutil.Plain.String() {
-		out = append(out, "it has no certificate for RPC (cert_file)")
-	} else {
-		if r.RPC.Listens && !r.RPC.VerifyIncoming {
-			out = append(out, "it accepts RPC in plaintext (verify_incoming)")
-		}
-		if !r.RPC.VerifyOutgoing {
-			out = append(out, "it calls servers in plaintext (verify_outgoing)")
-		}
-		if !r.RPC.VerifyServerHostname {
-			out = append(out, "it does not verify that a server is one (verify_server_hostname)")
-		}
-	}
-	for _, addr := range plainAPI(r) {
-		out = append(out, "it serves plain HTTP to the network at "+addr)
-	}
-	return out
 }

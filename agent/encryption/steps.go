@@ -29,7 +29,7 @@ type StepFacts struct {
 func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	m, next := &f.Member, plan.Step.Towards(plan.Target)
 	if !m.Encryption.Known() {
-		return judgeForeign(plan, next, f)
+		return judgeUnmanaged(plan, next, f)
 	}
 	name := wire.ShellArgument(m.Name)
 	leaveOut := "or leave it out (-except=" + wire.ShellWord(m.Name) + ")"
@@ -54,8 +54,8 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	return true, ""
 }
 
-// judgeForeign is JudgeStep for an agent that does not follow the plan.
-func judgeForeign(plan *wire.SecurePlan, next wire.SecureStep, f StepFacts) (took bool, why string) {
+// judgeUnmanaged is JudgeStep for an agent that does not follow the plan.
+func judgeUnmanaged(plan *wire.SecurePlan, next wire.SecureStep, f StepFacts) (took bool, why string) {
 	m := &f.Member
 	const who = "it is an agent of another program or of an older version, which does not follow the cluster. "
 	const keyAndTLS = "ca_file, cert_file and key_file, with verify_outgoing = true"

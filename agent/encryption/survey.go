@@ -28,20 +28,14 @@ func (o Obstacle) String() string {
 	if o.Fix != "" { // otherwise Why says it
 		text += ". " + o.Fix
 	}
-	switch {
-	case o.Node != "":
-		return o.Node + ": " + text
-	case o.Datacenter != "":
-		return "datacenter " + o.Datacenter + ": " + text
-	}
-	return text
+	return FindingText(wire.EncryptionFinding{Node: o.Node, Datacenter: o.Datacenter, Why: text})
 }
 
 // NewSurvey returns what rows say about the cluster. except are the agents for which the others will not wait.
 func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Survey {
 	f := &Survey{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
 	known := surroundings{servers: map[string]bool{}, cas: map[string]string{}, now: now, clock: "the one here"}
-	if usual := UsualTime(rows, now); !usual.Equal(now) {
+	if usual := usualTime(rows, now); !usual.Equal(now) {
 		known.now, known.clock = usual, "those of most agents"
 	}
 	for _, r := range rows {
@@ -74,7 +68,7 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 
 // stepOf returns the step that an agent has taken, by its postures.
 func stepOf(r *wire.EncryptionRow) wire.SecureStep {
-	return cmp.Or(wire.ParseSecureStep(newAgents([]wire.EncryptionRow{*r})[0].lowest().String()), wire.SecurePlain)
+	return cmp.Or(wire.ParseSecureStep(newAgent(r).lowest().String()), wire.SecurePlain)
 }
 
 // namesNoRole reports whether the certificate of an agent says neither that it is a server nor that it is a

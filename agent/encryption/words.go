@@ -37,17 +37,15 @@ type Line struct {
 	Spans  []Span
 }
 
-func plain(indent int, text string) Line { return Line{indent, []Span{{Text: text}}} }
-
 // Words returns the parts of a report that are not about single agents: network areas, what "lictor secure" does, and
 // the verdict. program is the name of the command that the reader uses.
 func Words(s *wire.EncryptionStatus, program string) []Line {
 	w := words{program: program, secure: s.Secure}
 	w.areas(s.Rows)
-	w.progress()
+	w.lines = append(w.lines, Progress(s.Secure, program)...)
 	w.verdict(&s.Verdict, s.Rows)
-	if name := onlyAgent(s.Rows); name != "" {
-		w.say(0, "This covers only "+name+", which sees no other live agent. If there should be others, "+program+" members shows why they are missing.")
+	if up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive }); len(up) == 1 {
+		w.say(0, "This covers only "+up[0].Node+", which sees no other live agent. If there should be others, "+program+" members shows why they are missing.")
 	}
 	return w.lines
 }
@@ -55,7 +53,9 @@ func Words(s *wire.EncryptionStatus, program string) []Line {
 // Progress returns the part of Words about "lictor secure".
 func Progress(secure []wire.SecureSummary, program string) []Line {
 	w := words{program: program, secure: secure}
-	w.progress()
+	for i := range secure {
+		w.progress(&secure[i])
+	}
 	return w.lines
 }
 
@@ -66,13 +66,13 @@ type words struct {
 	lines   []Line
 }
 
-func (w *words) say(indent int, text string) { w.lines = append(w.lines, plain(indent, text)) }
+func (w *words) say(indent int, text string) { w.add(indent, Span{Text: text}) }
 
 func (w *words) add(indent int, spans ...Span) { w.lines = append(w.lines, Line{indent, spans}) }
 
 // areas says for each network area which servers encrypt its gossip.
 func (w *words) areas(rows []wire.EncryptionRow) {
-	type side struct{ own, peer string }
+	type side struct{ local, peer string }
 	plain, withoutTLS := map[side][]string{}, map[side]bool{}
 	for i := range rows {
 		r := &rows[i]
@@ -89,8 +89,8 @@ func (w *words) areas(rows []wire.EncryptionRow) {
 			}
 		}
 	}
-	for _, s := range slices.SortedFunc(maps.Keys(plain), func(a, b side) int { return cmp.Or(strings.Compare(a.own, b.own), strings.Compare(a.peer, b.peer)) }) {
-		head := Span{Text: fmt.Sprintf("Network area from %s to %s: ", s.own, s.peer)}
+	for _, s := range slices.SortedFunc(maps.Keys(plain), func(a, b side) int { return cmp.Or(strings.Compare(a.local, b.local), strings.Compare(a.peer, b.peer)) }) {
+		head := Span{Text: fmt.Sprintf("Network area from %s to %s: ", s.local, s.peer)}
 		names := plain[s]
 		if len(names) == 0 {
 			w.add(0, head, Span{"TLS", Good})
@@ -98,20 +98,14 @@ func (w *words) areas(rows []wire.EncryptionRow) {
 		}
 		rest := " from " + strings.Join(names, ", ") + "."
 		if !withoutTLS[s] {
-			rest += fmt.Sprintf(" To encrypt it: %s operator area update -peer-datacenter=%s -use-tls=true -datacenter=%s", w.program, wire.ShellWord(s.peer), wire.ShellWord(s.own))
+			rest += fmt.Sprintf(" To encrypt it: %s operator area update -peer-datacenter=%s -use-tls=true -datacenter=%s", w.program, wire.ShellWord(s.peer), wire.ShellWord(s.local))
 		}
 		w.add(0, head, Span{"plaintext gossip", Fair}, Span{Text: rest})
 	}
 }
 
-func (w *words) progress() {
-	for i := range w.secure {
-		w.progressOf(&w.secure[i])
-	}
-}
-
-// progressOf says how far "lictor secure" is in a datacenter.
-func (w *words) progressOf(s *wire.SecureSummary) {
+// progress says how far "lictor secure" is in a datacenter.
+func (w *words) progress(s *wire.SecureSummary) {
 	head := w.program + " secure, " + s.Datacenter + ": "
 	switch {
 	case s.Done:
@@ -135,20 +129,6 @@ func (w *words) progressOf(s *wire.SecureSummary) {
 			w.say(1, o.Node+" has an old setting, which has no effect. "+line)
 		}
 	}
-}
-
-// onlyAgent returns the name of the agent that is up, or "" if there are several or none.
-func onlyAgent(rows []wire.EncryptionRow) string {
-	var up []string
-	for _, r := range rows {
-		if r.Node != "" && r.Status != "failed" {
-			up = append(up, r.Node)
-		}
-	}
-	if len(up) != 1 {
-		return ""
-	}
-	return up[0]
 }
 
 // serversReported reports whether rows have the report of every live server. Only a server knows the key
@@ -345,11 +325,7 @@ func FindingText(f wire.EncryptionFinding) string {
 
 // Lowest returns the lowest step that an agent has reached, for gossip and RPC.
 func Lowest(r *wire.EncryptionRow) tlsutil.Posture {
-	rpc := tlsutil.ParsePosture(r.RPC)
-	if !r.Server && rpc == tlsutil.Sending {
-		rpc = tlsutil.Strict // no agent calls a client, so it has nothing to refuse
-	}
-	return min(tlsutil.ParsePosture(r.Gossip), rpc)
+	return min(tlsutil.ParsePosture(r.Gossip), newAgent(r).rpc)
 }
 
 // PlaintextSeen returns when an agent last accepted plaintext, and from which address, or "".

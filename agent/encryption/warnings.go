@@ -1,0 +1,112 @@
+package encryption
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/plural"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// clockOff is how far an agent's clock may differ before a warning. The query itself
+// takes a few seconds.
+const clockOff = 2 * time.Minute
+
+// warnings returns problems that are not damage. clock is the usualTime.
+func warnings(agents []*agent, damage []wire.EncryptionFinding, now, clock time.Time) (out []wire.EncryptionFinding) {
+	for _, a := range agents {
+		out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
+		if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
+			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), so somebody with a client's certificate can pretend to be a server"))
+		}
+		if !a.alive && a.Node != "" && !a.strict() {
+			switch {
+			case a.Gossip == "":
+				out = append(out, a.finding("it is down, and its encryption is unknown: force-leave it if it does not come back"))
+			case a.broken(damage):
+				out = append(out, a.finding("other agents see it as down, but it may be running: repair what is broken, and force-leave it only if it does not come back then"))
+			default:
+				out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: force-leave it if it does not come back", a.Gossip, cmp.Or(a.RPC, "unknown")))
+			}
+		}
+		if a.PlainAPI {
+			at := "to the network"
+			if a.Report != nil && len(plainAPI(a.Report)) > 0 {
+				at = "on " + strings.Join(plainAPI(a.Report), ", ")
+			}
+			out = append(out, a.finding("it serves the API in plaintext %s: set addresses.http (or client_addr) to 127.0.0.1, or ports.http = -1 with ports.https", at))
+		}
+		if a.Report == nil {
+			continue
+		}
+		if off := a.Report.Clock.Sub(clock); !a.Report.Clock.IsZero() && off.Abs() > clockOff {
+			out = append(out, a.finding("its clock is %s off, so it may accept expired certificates, or refuse valid ones", off.Abs().Round(time.Second)))
+		}
+		for _, c := range a.Report.Certificates {
+			if what := otherCertificates[c.Kind]; what != "" {
+				out = append(out, a.expiry(what, c.NotAfter, c.Issued, now)...)
+			}
+		}
+	}
+	return out
+}
+
+// otherCertificates describes the kinds of certificates in a report, besides the agent's certificate for RPC.
+var otherCertificates = map[string]string{"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown"}
+
+// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. end is zero if there is none.
+func (a *agent) expiry(what string, end time.Time, issued bool, now time.Time) []wire.EncryptionFinding {
+	switch {
+	case end.IsZero():
+	case end.Before(now):
+		return []wire.EncryptionFinding{a.finding("%s expired on %s", what, day(end))}
+	case end.Sub(now) < Thresholds(a.EncryptionRow).Soon() && !issued:
+		return []wire.EncryptionFinding{a.finding("%s expires in %s, on %s", what, plural.Count(DaysLeft(end, now), "day"), day(end))}
+	}
+	return nil
+}
+
+// usualTime returns the time by the clocks of most agents. It returns now unless most of them agree on another
+// time: then the clock of this machine is wrong.
+func usualTime(rows []wire.EncryptionRow, now time.Time) time.Time {
+	var offs []time.Duration
+	for i := range rows {
+		if r := rows[i].Report; r != nil && !r.Clock.IsZero() {
+			offs = append(offs, r.Clock.Sub(now))
+		}
+	}
+	if len(offs) < 3 {
+		return now
+	}
+	slices.Sort(offs)
+	usual := offs[len(offs)/2]
+	agree := filter(offs, func(off time.Duration) bool { return (off - usual).Abs() <= clockOff })
+	if usual.Abs() <= clockOff || len(agree) <= len(offs)/2 {
+		return now
+	}
+	return now.Add(usual)
+}
+
+func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+
+// Thresholds returns when the certificates of an agent are worth a warning. Each agent has its own.
+func Thresholds(r *wire.EncryptionRow) tlsutil.Thresholds {
+	t := tlsutil.DefaultThresholds()
+	if r.Report != nil && r.Report.Thresholds != nil {
+		t.WarningDays, t.CriticalDays = r.Report.Thresholds.WarningDays, r.Report.Thresholds.CriticalDays
+	}
+	return t
+}
+
+// DaysLeft returns the number of whole days until t. It is negative once t has passed.
+func DaysLeft(t, now time.Time) int {
+	left := t.Sub(now)
+	days := int(left / (24 * time.Hour))
+	if left < 0 && left%(24*time.Hour) != 0 {
+		days--
+	}
+	return days
+}
