@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-discover/provider/aliyun"
-	"github.com/hashicorp/go-discover/provider/azure"
 	"github.com/hashicorp/go-discover/provider/digitalocean"
 	"github.com/hashicorp/go-discover/provider/linode"
 	"github.com/hashicorp/go-discover/provider/mdns"
@@ -35,7 +34,7 @@ type provider interface {
 var providers = map[string]provider{
 	"aliyun":       &aliyun.Provider{},
 	"aws":          amazon{},
-	"azure":        &azure.Provider{},
+	"azure":        azure{},
 	"digitalocean": &digitalocean.Provider{},
 	"gce":          &google{},
 	"linode":       &linode.Provider{},
