@@ -75,7 +75,7 @@ PKG ?= ./...
 LONGEST = ./test ./test/upshift ./test/chaos ./test/api ./test/family ./test/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test -json -vet=off -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
-PROGRESS = GORACE=atexit_sleep_ms=20 $(GO) run ./test/progress
+PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
 
 # SHARING has packages whose tests share memory between goroutines, and which are cheap to build and
 # run with the race detector: make test does that for them.
@@ -139,13 +139,11 @@ race:
 	@LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race $(ALL)
 
 # The same tests N times, while something else takes one processor and keeps the disk busy. At the
-# end, a table shows which failed how often, and how long each took.
+# end it lists the slowest tests, and how often each one failed.
 N ?= 20
 
 flaky: build
-	@echo "Compiling the tests, once for all runs."
-	@rm -rf bin/tests && $(GO) run ./test/progress/rerun -c bin/tests $(ALL)
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -runs $(N) -busy $(GO) run ./test/progress/rerun -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) bin/tests
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -busy $(N) $(TESTS) -count 1 -ldflags '-s -w' $(ALL)
 
 short:
 	$(GO) test ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/...

@@ -1,0 +1,56 @@
+#!/bin/sh
+# Runs a "go test -json" command, and shows its results with gotestsum. The exit status is 1 if a run failed.
+#
+#	test/run.sh COMMAND...          one run
+#	test/run.sh -busy N COMMAND...  N runs, while something else takes a processor and keeps the disk busy
+set -u
+
+gotestsum() { "${GO:-go}" tool -modfile=test/tools.mod gotestsum "$@"; }
+tmp=$(mktemp -d) || exit
+trap 'rm -rf "$tmp"' EXIT # this ends the loops in the background, too
+trap 'exit 130' INT TERM
+running() { test -d "$tmp" && kill -0 $$; }
+
+runs=1 format=pkgname
+if [ "$1" = -busy ]; then
+	runs=$2 format=none
+	shift 2
+	while running; do :; done >/dev/null 2>&1 &
+	while running; do dd if=/dev/urandom of="$tmp/disk" bs=1048576 count=8 conv=fsync,notrunc; done >/dev/null 2>&1 &
+else
+	# gotestsum prints a line when a package ends, and some take minutes.
+	seconds=0
+	while sleep 1 && running; do
+		seconds=$((seconds + 1))
+		[ $((seconds % 20)) != 0 ] || echo "still building and testing, after ${seconds}s"
+	done 2>/dev/null &
+fi
+
+run=0 passed=0
+while [ "$run" -lt "$runs" ]; do
+	run=$((run + 1))
+	[ "$runs" = 1 ] || echo "run $run of $runs"
+	gotestsum --format "$format" --format-hide-empty-pkg --jsonfile "$tmp/$run.json" --ignore-non-json-output-lines --raw-command -- "$@" &&
+		passed=$((passed + 1))
+done
+cat "$tmp"/*.json >"$tmp/all"
+
+if [ "$runs" != 1 ]; then
+	printf '\nThe slowest tests, with their median time:\n'
+	gotestsum tool slowest --jsonfile "$tmp/all" --num 20
+fi
+if [ "$passed" != "$runs" ]; then
+	# gotestsum has shown each failure with the logs of its agents, which are long. Whoever sees only the
+	# end of the output needs the first and the last messages, and the names.
+	gotestsum --format none --hide-summary skipped --no-color --raw-command -- cat "$tmp/all" 2>/dev/null >"$tmp/failures"
+	printf '\nThe messages of the tests that failed:\n'
+	awk '
+		function show(i) { for (i = 1; i <= n; i++) if (i <= 4 || i > n - 4) print name ": " said[i]; n = 0 }
+		/^=== / { show(); name = $2 != "FAIL:" ? "build" : $4 ~ /^\(/ ? $3 : $4 }
+		/^ *[^ ]+\.go:[0-9]+(:[0-9]+)?: |^panic: |^fatal error: |^WARNING: DATA RACE/ && !/---- log of / { sub(/^ */, ""); said[++n] = substr($0, 1, 400) }
+		END { show() }' "$tmp/failures"
+	printf '\nWhat failed, and in how many runs:\n'
+	sed -n 's/^=== FAIL: \(.*\) ([^(]*)$/\1/p' "$tmp/failures" | sort | uniq -c | sort -srn
+fi
+[ "$runs" = 1 ] || echo "$passed of $runs runs passed"
+[ "$passed" = "$runs" ]
