@@ -85,43 +85,38 @@ func Day(t time.Time) int {
 // accepted, the second which plaintext is refused. The a means that the API is open in
 // plaintext, and the n that the servers issued the certificate.
 func (e Encryption) String() string {
-	var hostname, day, plaintext string
-	if e.Hostname {
-		hostname = "h"
-	}
+	day := ""
 	if e.NotAfter != 0 {
 		day = strconv.Itoa(e.NotAfter)
 	}
-	if e.PlaintextGossip {
-		plaintext = "g"
-	}
-	if e.PlaintextRPC {
-		plaintext += "r"
-	}
 	fields := []string{
-		encryptionVersion, string(postureLetters[e.Gossip]), e.Key, string(postureLetters[e.RPC]) + hostname,
-		roleLetter(e.Role), day, plaintext,
+		encryptionVersion, string(postureLetters[e.Gossip]), e.Key, string(postureLetters[e.RPC]) + letters("h", e.Hostname),
+		roleLetter(e.Role), day, letters("gr", e.PlaintextGossip, e.PlaintextRPC),
 	}
-	var more string
-	if e.RefusesGossip {
-		more = "g"
-	}
-	if e.RefusesRPC {
-		more += "r"
-	}
-	if e.PlainAPI {
-		more += "a"
-	}
-	if e.Issued {
-		more += "n"
-	}
-	if more != "" || e.MemberTrust != "" {
+	if more := letters("gran", e.RefusesGossip, e.RefusesRPC, e.PlainAPI, e.Issued); e.MemberTrust != "" {
+		fields = append(fields, more, e.MemberTrust)
+	} else if more != "" {
 		fields = append(fields, more)
 	}
-	if e.MemberTrust != "" {
-		fields = append(fields, e.MemberTrust)
-	}
 	return strings.Join(fields, ":")
+}
+
+// letters returns those of the letters whose flag is set.
+func letters(all string, flags ...bool) (text string) {
+	for i, set := range flags {
+		if set {
+			text += all[i : i+1]
+		}
+	}
+	return text
+}
+
+// parseLetters is the opposite of letters. It returns false if text has other letters, or another order.
+func parseLetters(text, all string, flags ...*bool) bool {
+	for i, set := range flags {
+		text, *set = strings.CutPrefix(text, all[i:i+1])
+	}
+	return text == ""
 }
 
 // errEncryption is returned for a text that is not a tag. It does not repeat the text.
@@ -163,20 +158,9 @@ func ParseEncryption(text string) (Encryption, error) {
 		}
 		e.NotAfter = int(day)
 	}
-	rest, gossip := strings.CutPrefix(f[6], "g")
-	rest, rpcPlain := strings.CutPrefix(rest, "r")
-	if rest != "" {
+	if !parseLetters(f[6], "gr", &e.PlaintextGossip, &e.PlaintextRPC) ||
+		len(f) > encryptionFields && !parseLetters(f[encryptionFields], "gran", &e.RefusesGossip, &e.RefusesRPC, &e.PlainAPI, &e.Issued) {
 		return Encryption{}, errEncryption
-	}
-	e.PlaintextGossip, e.PlaintextRPC = gossip, rpcPlain
-	if len(f) > encryptionFields {
-		rest, e.RefusesGossip = strings.CutPrefix(f[encryptionFields], "g")
-		rest, e.RefusesRPC = strings.CutPrefix(rest, "r")
-		rest, e.PlainAPI = strings.CutPrefix(rest, "a")
-		rest, e.Issued = strings.CutPrefix(rest, "n")
-		if rest != "" {
-			return Encryption{}, errEncryption
-		}
 	}
 	if len(f) > encryptionFields+1 && IsFingerprint(f[encryptionFields+1]) {
 		e.MemberTrust = f[encryptionFields+1]

@@ -80,7 +80,7 @@ func CallsFrom(m *serf.Member, ip netip.Addr) bool {
 	return HasAddr(m, ip) || other != "" && other == ip.Unmap().String()
 }
 
-// IsLictor returns whether the member runs this program, and not another one of the family.
+// IsLictor returns whether the member runs Lictor, and not Consul.
 func (m Member) IsLictor() bool { return version.OfMember(m.Build) != "" }
 
 // PreVote returns whether the server can be asked whether it would vote. Consul's servers can from release 1.20 on.

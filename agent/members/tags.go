@@ -1,5 +1,5 @@
-// Package members knows what the gossip tags of agents mean, and keeps the directory of
-// the servers that gossip knows.
+// Package members reads what other agents are from their gossip tags, and keeps the directory of the servers among them.
+// It changes no membership: package gossip says who is in a pool, and package membership keeps this agent in it.
 //
 // Each agent announces in its tags what it is: its role, datacenter, node ID and version,
 // how it encrypts and, if it is a server, the port of its RPC. Consul's agents read and
@@ -10,7 +10,6 @@
 package members
 
 import (
-	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -135,7 +134,7 @@ func (t Tags) Release() string {
 	return release
 }
 
-// reserved are the tags that agents of the family set themselves.
+// reserved are the tags that agents of Lictor and Consul set themselves.
 var reserved = []string{
 	"role", "dc", "id", "segment", "ap", "vsn", "vsn_min", "vsn_max", "build", "port", "bootstrap", "expect",
 	"raft_vsn", "use_tls", "acls", "wan_join_port", "rc_tm", "nonvoter", "read_replica", EncryptionTag,
@@ -151,12 +150,12 @@ func IsReserved(name string) bool {
 // tags in t, and those in old that an operator has set. It leaves out Encryption if there is no room for it,
 // because an agent works without it. full is true in that case.
 func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
-	m = maps.Clone(old)
-	maps.DeleteFunc(m, func(name, _ string) bool { return IsReserved(name) })
-	if m == nil {
-		m = map[string]string{}
+	m = t.Map()
+	for name, value := range old {
+		if !IsReserved(name) {
+			m[name] = value
+		}
 	}
-	maps.Copy(m, t.Map())
 	if !fits(m) {
 		delete(m, EncryptionTag)
 		return m, true

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -70,7 +71,7 @@ func New(cfg Config) *Set {
 
 // Link is this server's side of one area.
 type Link struct {
-	Pool *gossip.Pool // set before others see the Link; see datacenterAt
+	Pool *gossip.Pool // set before others see the Link; see servers
 
 	s     *Set
 	net   *network
@@ -101,12 +102,7 @@ func (s *Set) Links() []*Link {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	list := make([]*Link, 0, len(s.links))
-	for _, l := range s.links {
-		list = append(list, l)
-	}
-	slices.SortFunc(list, func(a, b *Link) int { return strings.Compare(a.Area().PeerDatacenter, b.Area().PeerDatacenter) })
-	return list
+	return slices.SortedFunc(maps.Values(s.links), func(a, b *Link) int { return strings.Compare(a.Area().PeerDatacenter, b.Area().PeerDatacenter) })
 }
 
 // Members returns the members of all areas.
@@ -199,7 +195,9 @@ func (s *Set) open(area wire.Area) (*Link, error) {
 	l := &Link{s: s, net: newNetwork(), area: area, again: make(chan struct{}, 1)}
 	l.life, l.cancel = context.WithCancel(context.Background())
 	l.net.encrypts, l.net.member = l.Encrypts, l.isMember
-	l.net.dial = l.dialer(func() bool { return l.Area().UseTLS }).dial
+	l.net.dial = func(ctx context.Context, addr string, kind byte) (net.Conn, error) {
+		return l.dial(ctx, addr, kind, l.Area().UseTLS)
+	}
 	l.net.failed = func(addr string, err error) {
 		if errors.Is(err, ErrRefused) && s.limit.Allow("refused", addr) {
 			s.log.Warn("a server refuses this network area", "peer_datacenter", area.PeerDatacenter, "addr", addr, "reason", err)
@@ -224,11 +222,22 @@ func (s *Set) open(area wire.Area) (*Link, error) {
 	return l, nil
 }
 
-func (l *Link) dialer(useTLS func() bool) dialer {
-	return dialer{
-		conns: l.s.cfg.Conns, datacenter: l.datacenterAt, useTLS: useTLS,
-		greeting: greeting{own: l.s.cfg.Datacenter, peer: l.Area().PeerDatacenter},
+// dial opens a connection of a kind to the server at addr.
+func (l *Link) dial(ctx context.Context, addr string, kind byte, useTLS bool) (net.Conn, error) {
+	open := l.s.cfg.Conns.Dial
+	if useTLS {
+		open = l.s.cfg.Conns.DialVerified
 	}
+	c, err := open(ctx, rpc.Target{Addr: addr, Datacenter: l.datacenterAt(addr), Name: addr}, rpc.ByteGossip)
+	if err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if err := greet(c, greeting{kind, l.s.cfg.Datacenter, l.Area().PeerDatacenter}); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
 }
 
 // snapshotPath returns the file in which an area's pool remembers its members, or "".
@@ -242,29 +251,34 @@ func (s *Set) snapshotPath(id string) string {
 // datacenterAt returns the datacenter of the server at an address. A server that is not known yet is in
 // the other datacenter.
 func (l *Link) datacenterAt(addr string) string {
-	own := l.s.cfg.Datacenter
+	local := l.s.cfg.Datacenter
 	for _, m := range members.Servers(l.s.cfg.LAN.Members()) {
 		if m.RPCAddr.String() == addr {
-			return own
+			return local
 		}
 	}
-	l.mu.Lock()
-	pool, peer := l.Pool, l.area.PeerDatacenter
-	l.mu.Unlock()
-	if pool == nil { // it dials before open has returned
-		return peer
-	}
-	at := slices.DeleteFunc(members.Servers(pool.Members()), func(m members.Member) bool { return m.RPCAddr.String() != addr })
+	at := slices.DeleteFunc(l.servers(), func(m members.Member) bool { return m.RPCAddr.String() != addr })
 	// A server of this datacenter can have another address in the area. It counts only if the LAN pool knows the server.
 	// Otherwise, a false announcement could make this server expect the wrong certificate at that address.
-	if len(at) > 0 && !slices.ContainsFunc(at, func(m members.Member) bool { return m.Datacenter != own || !l.isOwn(m) }) {
-		return own
+	if len(at) > 0 && !slices.ContainsFunc(at, func(m members.Member) bool { return m.Datacenter != local || !l.inLAN(m) }) {
+		return local
 	}
-	return peer
+	return l.Area().PeerDatacenter
 }
 
-// isOwn reports whether a member of the area is also a server in the LAN pool.
-func (l *Link) isOwn(m members.Member) bool {
+// servers returns the members of the area. There are none while the pool dials before open has returned.
+func (l *Link) servers() []members.Member {
+	l.mu.Lock()
+	pool := l.Pool
+	l.mu.Unlock()
+	if pool == nil {
+		return nil
+	}
+	return members.Servers(pool.Members())
+}
+
+// inLAN reports whether a member of the area is also a server in the LAN pool.
+func (l *Link) inLAN(m members.Member) bool {
 	return slices.ContainsFunc(members.Servers(l.s.cfg.LAN.Members()), func(o members.Member) bool {
 		return o.ID == m.ID && o.Name+"."+o.Datacenter == m.Name
 	})
@@ -294,18 +308,12 @@ func (l *Link) knows(ip netip.Addr) bool {
 	l.mu.Lock()
 	named := l.named[ip]
 	l.mu.Unlock()
-	return named || slices.ContainsFunc(members.Servers(l.Pool.Members()), func(m members.Member) bool { return m.RPCAddr.Addr() == ip })
+	return named || slices.ContainsFunc(l.servers(), func(m members.Member) bool { return m.RPCAddr.Addr() == ip })
 }
 
 // isMember reports whether the server at an address is a member of the area, or a server of this datacenter.
 func (l *Link) isMember(addr string) bool {
-	l.mu.Lock()
-	pool := l.Pool
-	l.mu.Unlock()
-	list := members.Servers(l.s.cfg.LAN.Members())
-	if pool != nil {
-		list = append(list, members.Servers(pool.Members())...)
-	}
+	list := append(members.Servers(l.s.cfg.LAN.Members()), l.servers()...)
 	return slices.ContainsFunc(list, func(m members.Member) bool { return m.RPCAddr.String() == addr })
 }
 
@@ -362,7 +370,7 @@ func (l *Link) start() {
 
 // linked reports whether a server of the other datacenter is alive in the pool.
 func (l *Link) linked() bool {
-	return slices.ContainsFunc(members.Servers(l.Pool.Members()), func(m members.Member) bool {
+	return slices.ContainsFunc(l.servers(), func(m members.Member) bool {
 		return m.Alive() && m.Datacenter == l.Area().PeerDatacenter
 	})
 }
@@ -446,7 +454,7 @@ func (s *Set) Accept(c net.Conn, peer rpc.Peer) {
 	l, refusal := s.admit(g, &peer)
 	if err := answer(c, refusal); refusal != nil || err != nil {
 		// A server of this datacenter may only be quicker or slower to open a new area.
-		if refusal != nil && (g.own != s.cfg.Datacenter || peer.Classes()&wire.AllowServer == 0) && s.limit.Allow("area", peer.IP().String()) {
+		if refusal != nil && (g.from != s.cfg.Datacenter || peer.Classes()&wire.AllowServer == 0) && s.limit.Allow("area", peer.IP().String()) {
 			s.log.Warn("refused a connection for a network area", "from", peer.String(), "reason", refusal)
 		}
 		c.Close()
@@ -461,28 +469,28 @@ func (s *Set) Accept(c net.Conn, peer rpc.Peer) {
 
 // admit returns the area that a connection is for, or the reason to refuse it.
 func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
-	own, id := s.cfg.Datacenter, peer.Identity
-	other := g.own
-	if g.own == own {
+	local, id := s.cfg.Datacenter, peer.Identity
+	other := g.from
+	if g.from == local {
 		other = g.peer
 	}
 	switch {
-	case g.own != own && g.peer != own:
-		return nil, fmt.Errorf("this server is in datacenter %s, and the area links %s and %s: check the addresses in retry_join", own, g.own, g.peer)
-	case g.own == own && peer.Classes()&wire.AllowServer == 0:
-		return nil, fmt.Errorf("only servers of datacenter %s can join the area for it", own)
-	case g.own != own && id.Serial != "" && (id.Role != tlsutil.RoleRemoteServer || id.Datacenter != g.own):
-		return nil, fmt.Errorf("the peer says that it is a server of datacenter %s, but its certificate is that of %s", g.own, id)
+	case g.from != local && g.peer != local:
+		return nil, fmt.Errorf("this server is in datacenter %s, and the area links %s and %s: check the addresses in retry_join", local, g.from, g.peer)
+	case g.from == local && peer.Classes()&wire.AllowServer == 0:
+		return nil, fmt.Errorf("only servers of datacenter %s can join the area for it", local)
+	case g.from != local && id.Serial != "" && (id.Role != tlsutil.RoleRemoteServer || id.Datacenter != g.from):
+		return nil, fmt.Errorf("the peer says that it is a server of datacenter %s, but its certificate is that of %s", g.from, id)
 	}
 	s.mu.Lock()
 	l := s.links[other]
 	s.mu.Unlock()
 	if l == nil {
-		return nil, fmt.Errorf("this server of datacenter %s has no network area with datacenter %s: create it there, too (lictor operator area create -peer-datacenter=%s), or wait until the server has started", own, other, wire.ShellWord(other))
+		return nil, fmt.Errorf("this server of datacenter %s has no network area with datacenter %s: create it there, too (lictor operator area create -peer-datacenter=%s), or wait until the server has started", local, other, wire.ShellWord(other))
 	}
 	// The members of an area can call this server. Where gossip needs a key, nobody may become one for nothing.
-	if keyed, _ := s.cfg.LAN.Verifies(); keyed && g.own != own && id.Serial == "" && !l.knows(peer.IP()) {
-		return nil, fmt.Errorf("%s shows no certificate, and this server of datacenter %s does not know it: name it there in -retry-join of the area, or turn on TLS for the area in datacenter %s (-use-tls)", peer.IP(), own, g.own)
+	if keyed, _ := s.cfg.LAN.Verifies(); keyed && g.from != local && id.Serial == "" && !l.knows(peer.IP()) {
+		return nil, fmt.Errorf("%s shows no certificate, and this server of datacenter %s does not know it: name it there in -retry-join of the area, or turn on TLS for the area in datacenter %s (-use-tls)", peer.IP(), local, g.from)
 	}
 	return l, nil
 }
@@ -490,18 +498,17 @@ func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
 // TryTLS opens a connection over TLS to each live member, and returns an error that names those for which
 // that fails.
 func (l *Link) TryTLS(ctx context.Context) error {
-	d := l.dialer(func() bool { return true })
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	var tests sync.WaitGroup
-	list := members.Servers(l.Pool.Members())
+	list := l.servers()
 	errs := make([]error, len(list))
 	for i, m := range list {
 		if !m.Alive() || m.ID == l.s.cfg.NodeID {
 			continue
 		}
 		tests.Go(func() {
-			c, err := d.dial(ctx, m.RPCAddr.String(), kindTest)
+			c, err := l.dial(ctx, m.RPCAddr.String(), kindTest, true)
 			if err != nil {
 				errs[i] = fmt.Errorf("%s: %w", m.Name, err)
 				return

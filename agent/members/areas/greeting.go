@@ -21,8 +21,8 @@ import (
 // A connection for packets then has the packets of its sender, each with its length in front, in two
 // bytes. A connection for a stream is the stream.
 type greeting struct {
-	kind      byte
-	own, peer string // datacenters
+	kind       byte
+	from, peer string // the datacenter of the sender, and the other one of the area
 }
 
 const (
@@ -45,7 +45,7 @@ func greet(c net.Conn, g greeting) error {
 	c.SetDeadline(time.Now().Add(greetingTimeout))
 	defer c.SetDeadline(time.Time{})
 	b := []byte{greetingVersion, g.kind}
-	for _, name := range []string{g.own, g.peer} {
+	for _, name := range []string{g.from, g.peer} {
 		b = append(append(b, byte(len(name))), name...)
 	}
 	if _, err := c.Write(b); err != nil {
@@ -77,7 +77,7 @@ func readGreeting(c net.Conn) (g greeting, err error) {
 		return g, errors.New("the greeting is not that of a network area, or of another version")
 	}
 	g.kind = head[1]
-	for _, name := range []*string{&g.own, &g.peer} {
+	for _, name := range []*string{&g.from, &g.peer} {
 		var size [1]byte
 		if _, err := io.ReadFull(c, size[:]); err != nil {
 			return g, err

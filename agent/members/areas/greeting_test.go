@@ -22,7 +22,7 @@ func TestGreeting(t *testing.T) {
 			answer(far, refusal)
 			got <- g
 		}()
-		err := greet(near, greeting{kind: kindStream, own: "DC1", peer: "dc2"})
+		err := greet(near, greeting{kind: kindStream, from: "DC1", peer: "dc2"})
 		if g := <-got; g != (greeting{kindStream, "dc1", "dc2"}) {
 			t.Errorf("got %+v", g)
 		}
@@ -46,7 +46,7 @@ func FuzzGreeting(f *testing.F) {
 			near.Write(b)
 			near.Close()
 		}()
-		if g, err := readGreeting(far); err == nil && (4+len(g.own)+len(g.peer) > len(b) || !tlsutil.IsDatacenterName(g.own) || !tlsutil.IsDatacenterName(g.peer)) {
+		if g, err := readGreeting(far); err == nil && (4+len(g.from)+len(g.peer) > len(b) || !tlsutil.IsDatacenterName(g.from) || !tlsutil.IsDatacenterName(g.peer)) {
 			t.Errorf("%+v from %d bytes", g, len(b))
 		}
 		far.Close()

@@ -8,11 +8,11 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"lictor/gossip"
-	"lictor/rpc"
 )
 
 // Limits of the connections for packets.
@@ -104,7 +104,7 @@ func (n *network) take(c net.Conn, kind byte) {
 			return
 		}
 		select {
-		case n.packets <- packet{append([]byte(nil), b...), from}:
+		case n.packets <- packet{slices.Clone(b), from}:
 		case <-n.life.Done():
 			return
 		}
@@ -286,11 +286,10 @@ func (c *courier) connect() error {
 	defer cancel()
 	encrypted := c.n.encrypts()
 	conn, err := c.n.dial(ctx, c.addr, kindPackets)
+	c.hangUp()
 	if err != nil {
-		c.hangUp()
 		return err
 	}
-	c.hangUp()
 	open, closed := context.WithCancel(c.n.life)
 	c.conn, c.encrypted, c.open = conn, encrypted, open
 	c.n.tasks.Go(func() {
@@ -305,33 +304,4 @@ func (c *courier) hangUp() {
 		c.conn.Close()
 		c.conn = nil
 	}
-}
-
-// dialer opens connections for an area.
-type dialer struct {
-	conns *rpc.Pool
-	// datacenter returns the datacenter of the server at an address.
-	datacenter func(addr string) string
-	useTLS     func() bool
-	greeting   greeting
-}
-
-func (d dialer) dial(ctx context.Context, addr string, kind byte) (net.Conn, error) {
-	t := rpc.Target{Addr: addr, Datacenter: d.datacenter(addr), Name: addr}
-	open := d.conns.Dial
-	if d.useTLS() {
-		open = d.conns.DialVerified
-	}
-	c, err := open(ctx, t, rpc.ByteGossip)
-	if err != nil {
-		return nil, err
-	}
-	defer context.AfterFunc(ctx, func() { c.Close() })()
-	g := d.greeting
-	g.kind = kind
-	if err := greet(c, g); err != nil {
-		c.Close()
-		return nil, err
-	}
-	return c, nil
 }
