@@ -29,7 +29,7 @@ func (l *Latest) Of(datacenter string) *Outcome {
 	if l == nil {
 		return nil
 	}
-	kept, _ := l.byDatacenter.Load(datacenter)
-	outcome, _ := kept.(*Outcome)
+	stored, _ := l.byDatacenter.Load(datacenter)
+	outcome, _ := stored.(*Outcome)
 	return outcome
 }

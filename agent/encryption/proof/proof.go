@@ -15,6 +15,7 @@ package proof
 import (
 	"cmp"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -172,15 +173,13 @@ func (m *Member) judge(s evidence) {
 	}
 }
 
+var errNoReport = errors.New("it did not report them")
+
 // judgeSettings judges what a member says about itself. If several reports claim to come
 // from the member, all must be strict, because one of them may come from an impostor.
 func judgeSettings(s selfReport) Check {
 	if s.err != nil || len(s.reports) == 0 {
-		why := "it did not report them"
-		if s.err != nil {
-			why = s.err.Error()
-		}
-		return Check{Probe: Settings, Saw: notProven, Why: "its settings are unknown: " + why}
+		return Check{Probe: Settings, Saw: notProven, Why: "its settings are unknown: " + cmp.Or(s.err, errNoReport).Error()}
 	}
 	var all []string
 	for i := range s.reports {
@@ -199,13 +198,13 @@ func (m *Member) Unproven() bool {
 }
 
 func judgeGossip(r gossip.ProbeResult) []Check {
-	plain := refusal(r, func(p gossip.Pings) gossip.Outcome { return p.Plain })
-	other := refusal(r, func(p gossip.Pings) gossip.Outcome { return p.OtherKey })
-	key := byTransport{keyWord(r.UDP.Key), keyWord(r.TCP.Key)}
+	plain := byTransport{refusal(r.UDP.Plain, r.UDP.Key), refusal(r.TCP.Plain, r.TCP.Key)}
+	other := byTransport{refusal(r.UDP.OtherKey, r.UDP.Key), refusal(r.TCP.OtherKey, r.TCP.Key)}
+	key := byTransport{cmp.Or(keyWords[r.UDP.Key], noAnswer), cmp.Or(keyWords[r.TCP.Key], noAnswer)}
 	if !reached(r.UDP) && !reached(r.TCP) && (r.TCP.Plain == gossip.Unreachable || r.UDP.Plain == gossip.Unreachable) {
 		why := "its gossip port cannot be reached from here"
-		if d := r.TCP.Detail + r.UDP.Detail; d != "" {
-			why += fmt.Sprintf(" (%s)", cmp.Or(r.TCP.Detail, r.UDP.Detail))
+		if detail := cmp.Or(r.TCP.Detail, r.UDP.Detail); detail != "" {
+			why += " (" + detail + ")"
 		}
 		return []Check{
 			{Probe: GossipPlain, Saw: unreachable}, {Probe: GossipOtherKey, Saw: unreachable},
@@ -240,14 +239,9 @@ func judgeGossip(r gossip.ProbeResult) []Check {
 }
 
 func reached(p gossip.Pings) bool {
-	for _, o := range []gossip.Outcome{p.Plain, p.OtherKey, p.Key} {
-		switch o {
-		case gossip.Ignored, gossip.NotSent, gossip.Unreachable:
-		default:
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc([]gossip.Outcome{p.Plain, p.OtherKey, p.Key}, func(o gossip.Outcome) bool {
+		return o != gossip.Ignored && o != gossip.NotSent && o != gossip.Unreachable
+	})
 }
 
 // byTransport holds the outcome of one kind of ping over UDP and over TCP.
@@ -278,21 +272,18 @@ func (o byTransport) String() string {
 // refusal returns the outcome of a ping that a strict member must refuse. No answer
 // counts as a refusal only if the same member answered the ping with the right key.
 // Otherwise, the member may just be unreachable.
-func refusal(r gossip.ProbeResult, which func(gossip.Pings) gossip.Outcome) byTransport {
-	word := func(p gossip.Pings) string {
-		switch o := which(p); {
-		case o.Answered():
-			return accepted
-		case o == gossip.AnsweredOtherwise:
-			return notGossip
-		case o == gossip.Unreachable:
-			return unreachable
-		case p.Key.Answered(), o == gossip.Refused, o == gossip.AnsweredUnknown:
-			return refused
-		}
-		return noAnswer
+func refusal(o, withKey gossip.Outcome) string {
+	switch {
+	case o.Answered():
+		return accepted
+	case o == gossip.AnsweredOtherwise:
+		return notGossip
+	case o == gossip.Unreachable:
+		return unreachable
+	case withKey.Answered(), o == gossip.Refused, o == gossip.AnsweredUnknown:
+		return refused
 	}
-	return byTransport{word(r.UDP), word(r.TCP)}
+	return noAnswer
 }
 
 // Other outcomes of the ping with the right key.
@@ -302,24 +293,15 @@ const (
 	noKeyHere     = "no key here"
 )
 
-func keyWord(o gossip.Outcome) string {
-	switch o {
-	case gossip.AnsweredEncrypted:
-		return answered
-	case gossip.AnsweredPlain:
-		return answeredPlain
-	case gossip.AnsweredUnknown:
-		return anotherKey
-	case gossip.AnsweredOtherwise:
-		return notGossip
-	case gossip.Refused:
-		return refused
-	case gossip.Unreachable:
-		return unreachable
-	case gossip.NotSent:
-		return noKeyHere
-	}
-	return noAnswer
+// keyWords has the outcomes of the ping with the right key. All others mean noAnswer.
+var keyWords = map[gossip.Outcome]string{
+	gossip.AnsweredEncrypted: answered,
+	gossip.AnsweredPlain:     answeredPlain,
+	gossip.AnsweredUnknown:   anotherKey,
+	gossip.AnsweredOtherwise: notGossip,
+	gossip.Refused:           refused,
+	gossip.Unreachable:       unreachable,
+	gossip.NotSent:           noKeyHere,
 }
 
 func judgeRPC(r rpc.ProbeResult) []Check {
@@ -328,12 +310,10 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 		if r.Behind == rpc.BehindNobody {
 			word = unreachable
 		}
-		checks := []Check{{Probe: RPCPlain}, {Probe: RPCNoCert}, {Probe: RPCCert}, {Probe: RPCTLS}, {Probe: RPCCall}}
-		for i := range checks {
-			checks[i].Saw = word
+		return []Check{
+			{Probe: RPCPlain, Saw: word, Why: fmt.Sprintf("behind its RPC address %s: %s", r.Addr, cmp.Or(r.Err, word))},
+			{Probe: RPCNoCert, Saw: word}, {Probe: RPCCert, Saw: word}, {Probe: RPCTLS, Saw: word}, {Probe: RPCCall, Saw: word},
 		}
-		checks[0].Why = fmt.Sprintf("behind its RPC address %s: %s", r.Addr, cmp.Or(r.Err, word))
-		return checks
 	}
 	plain := Check{Probe: RPCPlain, Saw: refused, OK: true}
 	if r.AcceptsPlaintext {
@@ -372,21 +352,12 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 // judgeTLS requires TLS 1.2 or later. It does not check the key exchange and the cipher,
 // because crypto/tls offers only safe ones.
 func judgeTLS(r rpc.ProbeResult) Check {
-	c := Check{Probe: RPCTLS, Saw: tlsWords(r), OK: true}
+	words := slices.DeleteFunc([]string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}, func(w string) bool { return w == "" })
+	c := Check{Probe: RPCTLS, Saw: strings.Join(words, " "), OK: true}
 	if r.Version != tls.VersionName(tls.VersionTLS12) && r.Version != tls.VersionName(tls.VersionTLS13) {
 		c.OK, c.Why = false, "its RPC port speaks "+cmp.Or(r.Version, "no version of TLS that is known")
 	}
 	return c
-}
-
-func tlsWords(r rpc.ProbeResult) string {
-	var words []string
-	for _, w := range []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")} {
-		if w != "" {
-			words = append(words, w)
-		}
-	}
-	return strings.Join(words, " ")
 }
 
 // judgeAll combines the checks of several ports into one. It fails if any port fails,

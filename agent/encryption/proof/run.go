@@ -243,29 +243,24 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 		if m.Datacenter != cfg.Datacenter {
 			remote[m.Datacenter] = true
 		}
-		if _, said := cfg.APIPorts[m.Name]; !said && m.Status == serf.StatusAlive.String() && m.Pool == gossip.LAN.String() {
+		if m.Status != serf.StatusAlive.String() {
+			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
+			continue
+		}
+		if _, said := cfg.APIPorts[m.Name]; !said && m.Pool == gossip.LAN.String() {
 			silent = append(silent, m.Name)
 		}
-		switch {
-		case m.Status != serf.StatusAlive.String():
-			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
-		default:
-			live[m.Node()] = true
-			switch {
-			case m.Unproven():
-				unproven[m.Node()] = true
-			case !m.Strict:
-				bad[m.Node()] = true
-			}
+		live[m.Node()] = true
+		if m.Unproven() {
+			unproven[m.Node()] = true
+		} else if !m.Strict {
+			bad[m.Node()] = true
 		}
 	}
 	maps.DeleteFunc(unproven, func(node string, _ bool) bool { return bad[node] })
 	r.Strict = len(live) > 0 && len(bad) == 0 && len(unproven) == 0 && len(cfg.Apart) == 0
 	say := func(format string, args ...any) { r.Verdict = append(r.Verdict, fmt.Sprintf(format, args...)) }
-	for i, why := range cfg.Apart {
-		if i == maxNamed {
-			break
-		}
+	for _, why := range cfg.Apart[:min(len(cfg.Apart), maxNamed)] {
 		say("Not strict: this agent cannot gossip with another one: %s", why)
 	}
 	switch {
