@@ -1,8 +1,8 @@
-// Package acl decides what the holder of a token may do.
+// Package acl knows what the rules of a policy mean, and decides with them whether a Caller may do something. It does not
+// know which rules a token has: package access finds that in the state of a server, and package tokens asks a server.
 //
 // A policy is a text with rules (see Parse). The rules of all policies of a token are merged
-// once (see Merge), and the result answers questions in nanoseconds. The package does no I/O:
-// servers find tokens and policies in their state, and client agents ask a server for them.
+// once (see Merge), and the result answers questions in nanoseconds. The package does no I/O.
 //
 // Everything here fails closed: a nil Caller may do nothing, and neither may an unknown
 // resource or level.
@@ -118,14 +118,6 @@ func (l Level) String() string {
 
 // includes reports whether the level permits what want permits.
 func (l Level) includes(want Level) bool { return want > Deny && want <= Write && l >= want }
-
-// stricter returns the level that counts if two policies have the same rule.
-func stricter(a, b Level) Level {
-	if a == Deny || b == Deny {
-		return Deny
-	}
-	return max(a, b)
-}
 
 // Permission is something that a token may or may not do.
 type Permission struct {

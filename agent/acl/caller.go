@@ -43,13 +43,7 @@ func NewCaller(accessor string, rules *Rules) *Caller {
 // without access control.
 func Unrestricted() *Caller { return unrestricted }
 
-var unrestricted = func() *Caller {
-	var all []Rule
-	for r := Resource(1); r < endOfResources; r++ {
-		all = append(all, Rule{Resource: r, Prefix: resources[r].named, Level: Write})
-	}
-	return &Caller{rules: Merge(Write, all)}
-}()
+var unrestricted = &Caller{rules: Merge(Write, everything(Write))}
 
 // AsUnknown returns the anonymous caller as the holder of a token that no server knows. Report mode
 // accepts such tokens: before access control, an agent accepted any text as a token.
@@ -77,10 +71,7 @@ func (c *Caller) Rules() *Rules {
 
 // May reports whether the caller has a permission. Use it to filter lists.
 func (c *Caller) May(res Resource, name string, want Level) bool {
-	if c == nil {
-		return false
-	}
-	return c.decided(Permission{res, name, want}, c.rules.Allow(res, name, want))
+	return c != nil && c.decided(Permission{res, name, want}, c.rules.Allow(res, name, want))
 }
 
 func (c *Caller) decided(p Permission, allowed bool) bool {
@@ -94,10 +85,7 @@ func (c *Caller) decided(p Permission, allowed bool) bool {
 // MayAll reports whether the caller has a permission for all objects whose names begin with
 // prefix, also for those that do not exist.
 func (c *Caller) MayAll(res Resource, prefix string, want Level) bool {
-	if c == nil {
-		return false
-	}
-	return c.decided(Permission{res, prefix, want}, c.rules.AllowTree(res, prefix, want))
+	return c != nil && c.decided(Permission{res, prefix, want}, c.rules.AllowTree(res, prefix, want))
 }
 
 // SeesAll reports whether the caller may read all objects of these resources. A list then
@@ -117,6 +105,29 @@ func (c *Caller) SeesAll(all ...Resource) bool {
 	return true
 }
 
+// MaySome reports whether the caller may have a permission for some object whose name begins with prefix.
+// If not, he is answered as if there were none, and no rule about a single object is asked. Report mode
+// refuses nothing, and sees the decisions about single objects.
+func (c *Caller) MaySome(res Resource, prefix string, want Level) bool {
+	return c != nil && (c.Observe != nil && res != ACL || c.rules.AllowSome(res, prefix, want))
+}
+
+// MayOther is MaySome for something that does not exist: whoever may do it elsewhere may try it. Report mode notes the name
+// that the caller has given.
+func (c *Caller) MayOther(res Resource, name string, want Level) bool {
+	return c != nil && c.decided(Permission{res, name, want}, c.rules.AllowSome(res, "", want))
+}
+
+// RequireSomeWrite returns a *Denied error if the caller may write nothing at all. In report mode, it returns nil.
+func (c *Caller) RequireSomeWrite() error {
+	for res := Resource(1); res < endOfResources; res++ {
+		if c.MaySome(res, "", Write) {
+			return nil
+		}
+	}
+	return c.DenyWith("to write anything")
+}
+
 // Require returns a *Denied error if the caller does not have a permission.
 func (c *Caller) Require(res Resource, name string, want Level) error {
 	if c.May(res, name, want) {
@@ -130,24 +141,42 @@ func (c *Caller) RequireAll(res Resource, prefix string, want Level) error {
 	if c.MayAll(res, prefix, want) {
 		return nil
 	}
-	err := c.Deny(res, prefix, want)
-	if d, ok := err.(*Denied); ok && c.Rules().Allow(res, prefix, want) {
-		d.Below = true
+	return c.deny(&Denied{Permission: Permission{res, prefix, want}, Below: c.Rules().Allow(res, prefix, want)})
+}
+
+// What a caller names by its ID can have any name, and may belong to others. A refusal has only what the caller
+// has said, and is the same whether the object exists or not.
+
+// RequireService returns an error if the caller does not have a permission for a service that he knows by its ID. names
+// has the names of the services that the ID means. If there are none, he needs the permission for some service.
+func (c *Caller) RequireService(id string, names []string, want Level) error {
+	may := len(names) > 0 || c.MayOther(Service, id, want)
+	for _, name := range names {
+		may = may && c.May(Service, name, want)
 	}
-	return err
+	if may {
+		return nil
+	}
+	return c.DenyWith(fmt.Sprintf("'%s:%s' on the service with the ID %q", Service, want, id))
+}
+
+// DenyCheck returns the error for a check that the caller may not change. The right for it is that for its service or
+// its node.
+func (c *Caller) DenyCheck(id string) error {
+	return c.DenyWith(fmt.Sprintf("'%s:%s' or '%s:%s' on what the check %q is for", Service, Write, Node, Write, id))
 }
 
 // DenyWith is like Deny, for an object that the caller has not named, but knows by an ID, say. The error has
 // the text lacks in place of the permission, whose name would tell the caller more than he knows.
-func (c *Caller) DenyWith(lacks string) error {
-	err := c.Deny(0, "", Deny)
-	err.(*Denied).Lacks = lacks
-	return err
-}
+func (c *Caller) DenyWith(lacks string) error { return c.deny(&Denied{Lacks: lacks}) }
 
 // Deny returns the error for a permission that the caller does not have.
 func (c *Caller) Deny(res Resource, name string, want Level) error {
-	d := &Denied{Permission: Permission{res, name, want}}
+	return c.deny(&Denied{Permission: Permission{res, name, want}})
+}
+
+// deny names the caller in d.
+func (c *Caller) deny(d *Denied) error {
 	if c != nil {
 		d.Accessor, d.Anonymous, d.DecidedBy = c.Accessor, c.Anonymous, c.DecidedBy
 	}

@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"cmp"
 	"slices"
 
 	"lictor/rpc/wire"
@@ -16,22 +17,13 @@ type Grant struct {
 	Shared *Shared
 }
 
-func nameRules(rules []Rule, policy string) {
-	for i := range rules {
-		rules[i].Policy = policy
-	}
-}
-
 // Merge returns the rights of the token in datacenter dc. It leaves out policies and identities
 // that are limited to other datacenters. See Merge for fallback.
 //
 // It returns an error if a policy cannot be read: without it, the token might have more rights
 // than it should.
 func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
-	shared := g.Shared
-	if shared == nil {
-		shared = &Shared{}
-	}
+	shared := cmp.Or(g.Shared, &Shared{})
 	var all []*compiled
 	seen := map[string]bool{}
 	for _, p := range g.Policies {

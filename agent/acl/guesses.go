@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -42,11 +43,7 @@ func (g *Guesses) Begin(secret string, now time.Time) error {
 	}
 	g.made++
 	if len(g.recent) >= maxGuesses {
-		for s, at := range g.recent {
-			if now.Sub(at) >= repeatedGuess {
-				delete(g.recent, s)
-			}
-		}
+		maps.DeleteFunc(g.recent, func(_ string, at time.Time) bool { return now.Sub(at) >= repeatedGuess })
 	}
 	if g.recent == nil {
 		g.recent = map[string]time.Time{}

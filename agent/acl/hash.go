@@ -37,7 +37,7 @@ func HashRole(r *wire.ACLRole) []byte {
 	return hashOf(r.Name, r.Description, linkIDs(r.Policies), identityText(&r.ACLIdentities))
 }
 
-// hashOf returns the hash of texts without anything between them, as the family has it.
+// hashOf returns the hash of texts without anything between them, as Consul does.
 func hashOf(texts ...string) []byte {
 	sum := blake2b.Sum256([]byte(strings.Join(texts, "")))
 	return sum[:]
@@ -53,34 +53,26 @@ func linkIDs(links []wire.ACLLink) string {
 
 // identityText passes over nil, which the store drops.
 func identityText(ids *wire.ACLIdentities) string {
-	var b strings.Builder
-	write := func(texts ...string) {
-		for _, t := range texts {
-			b.WriteString(t)
-		}
-	}
+	var texts []string
 	for _, s := range ids.ServiceIdentities {
-		if s == nil {
-			continue
+		if s != nil {
+			texts = append(append(texts, s.ServiceName), s.Datacenters...)
 		}
-		write(s.ServiceName)
-		write(s.Datacenters...)
 	}
 	for _, n := range ids.NodeIdentities {
-		if n == nil {
-			continue
+		if n != nil {
+			texts = append(texts, n.NodeName, n.Datacenter)
 		}
-		write(n.NodeName, n.Datacenter)
 	}
 	for _, p := range ids.TemplatedPolicies {
 		if p == nil {
 			continue
 		}
-		write(p.TemplateID, p.TemplateName)
+		texts = append(texts, p.TemplateID, p.TemplateName)
 		if p.TemplateVariables != nil {
-			write(p.TemplateVariables.Name)
+			texts = append(texts, p.TemplateVariables.Name)
 		}
-		write(p.Datacenters...)
+		texts = append(texts, p.Datacenters...)
 	}
-	return b.String()
+	return strings.Join(texts, "")
 }

@@ -30,9 +30,7 @@ func CheckRoleName(name string) error {
 }
 
 // CheckAuthMethodName returns an error if an auth method must not have the name.
-func CheckAuthMethodName(name string) error {
-	return checkName(name, 256, plainName, "letters, digits, '-' and '_'")
-}
+func CheckAuthMethodName(name string) error { return CheckRoleName(name) }
 
 // CheckIdentityName returns an error if there can be no identity for a service or a node with
 // the name.

@@ -19,7 +19,7 @@ import (
 //	service "web" { policy = "read", intentions = "write" }
 //
 // It returns an error for everything that it does not understand. Rules for the resources of
-// other editions of the family (namespaces, partitions, sentinel code) have no effect.
+// Consul Enterprise (namespaces, partitions, sentinel code) have no effect.
 func Parse(text string) ([]Rule, error) { return parse(text, readNew, true) }
 
 // ParseStored reads the rules of a policy that is stored already. The agent that accepted it
@@ -49,7 +49,7 @@ func parse(text string, read func(string) ([]entry, error), strict bool) ([]Rule
 		}
 	}
 	for res, s := range p.plain {
-		if s.text == "" { // the family accepts operator = "", which is no rule
+		if s.text == "" { // Consul accepts operator = "", which is no rule
 			continue
 		}
 		r := Rule{Resource: Resource(res)}
@@ -75,7 +75,7 @@ func errorAt(at token.Pos, format string, args ...any) error {
 	return syntaxError(&hclparser.PosError{Pos: at, Err: fmt.Errorf(format, args...)})
 }
 
-// ineffective are resources that have no effect here, as in the free edition of the family.
+// ineffective are resources that have no effect here, as in the free edition of Consul.
 var ineffective = []string{"identity", "namespace", "partition"}
 
 type policyParser struct {
@@ -107,7 +107,7 @@ func (p *policyParser) resource(e entry) error {
 	}
 	for _, label := range e.block {
 		if label.kind != blockKind {
-			// The family reads key { policy = "read" } as a rule for the key "policy".
+			// Consul reads key { policy = "read" } as a rule for the key "policy".
 			if p.strict || !strings.EqualFold(label.key, "policy") {
 				return errorAt(e.at, "%s needs a name, as in %s", name, example(name))
 			}
@@ -183,7 +183,7 @@ func (s *setting) put(e entry, strict bool) error {
 	return nil
 }
 
-// level returns the level that the setting has. The error begins as in the family, for
+// level returns the level that the setting has. The error begins as in Consul, for
 // example with: Invalid service intentions policy.
 func (s *setting) level(res Resource, what string) (Level, error) {
 	l := ParseLevel(s.text)

@@ -30,7 +30,7 @@ type useGroup struct {
 }
 
 // uses are the uses of a group by name, and by prefix of the name.
-type uses struct{ exact, prefix map[string]*tally }
+type uses struct{ exact, prefix map[string]tally }
 
 type tally struct {
 	count int
@@ -46,9 +46,12 @@ const (
 
 // Start begins report mode with an empty report, and Stop ends it. A report can be read after Stop.
 func (r *Report) Start() {
-	if r.on.Swap(true) {
-		return
+	if !r.on.Swap(true) {
+		r.empty()
 	}
+}
+
+func (r *Report) empty() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.groups, r.dropped = nil, 0
@@ -99,7 +102,7 @@ func (r *Report) Add(all ...wire.ACLUse) {
 				r.dropped += u.Count
 				continue
 			}
-			g = &uses{map[string]*tally{}, map[string]*tally{}}
+			g = &uses{map[string]tally{}, map[string]tally{}}
 			r.groups[key] = g
 		}
 		g.add(u)
@@ -131,16 +134,13 @@ func (g *uses) add(u wire.ACLUse) {
 	}
 }
 
-func count(in map[string]*tally, name string, n int, last time.Time) {
+func count(in map[string]tally, name string, n int, last time.Time) {
 	t := in[name]
-	if t == nil {
-		t = &tally{}
-		in[name] = t
-	}
 	t.count += n
 	if last.After(t.last) {
 		t.last = last
 	}
+	in[name] = t
 }
 
 // separators are the characters after which the prefix of a name may end.
@@ -172,7 +172,7 @@ func (r *Report) Uses() (all []wire.ACLUse, dropped int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for k, g := range r.groups {
-		for prefix, names := range map[bool]map[string]*tally{false: g.exact, true: g.prefix} {
+		for prefix, names := range map[bool]map[string]tally{false: g.exact, true: g.prefix} {
 			for name, t := range names {
 				all = append(all, wire.ACLUse{
 					Accessor: k.accessor, From: k.from, Resource: k.resource, Name: name, Prefix: prefix, Access: k.access,
@@ -181,21 +181,19 @@ func (r *Report) Uses() (all []wire.ACLUse, dropped int) {
 			}
 		}
 	}
-	SortUses(all)
+	sortUses(all)
 	return all, r.dropped
 }
 
 // Take returns the report like Uses, and empties it.
 func (r *Report) Take() []wire.ACLUse {
 	all, _ := r.Uses()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.groups, r.dropped = nil, 0
+	r.empty()
 	return all
 }
 
-// SortUses sorts uses: those that would be refused first, then by caller and object.
-func SortUses(all []wire.ACLUse) {
+// sortUses sorts uses: those that would be refused first, then by caller and object.
+func sortUses(all []wire.ACLUse) {
 	slices.SortFunc(all, func(a, b wire.ACLUse) int {
 		if a.Allowed != b.Allowed {
 			if b.Allowed {

@@ -101,7 +101,7 @@ func newRuleSet(rules []Rule) *ruleSet {
 			list = &s.prefix
 		}
 		if last := len(*list) - 1; last >= 0 && (*list)[last].Name == rules[i].Name {
-			(*list)[last] = stricterRule((*list)[last], &rules[i])
+			(*list)[last] = stricter((*list)[last], &rules[i])
 		} else {
 			*list = append(*list, &rules[i])
 		}
@@ -115,7 +115,10 @@ func newRuleSet(rules []Rule) *ruleSet {
 // complete sets what follows from the lists.
 func (s *ruleSet) complete() {
 	s.id = lastSet.Add(1)
-	s.shorter = shorterPrefixes(s.prefix)
+	s.shorter = make([]int32, len(s.prefix))
+	for i, r := range s.prefix {
+		s.shorter[i] = s.longestPrefix(r.Name, int32(i)-1)
+	}
 	s.bytes += setBytes + 8*(cap(s.exact)+cap(s.prefix)+len(s.parts)) + 4*len(s.shorter)
 }
 
@@ -201,34 +204,26 @@ func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
 		case order > 0:
 			merged, b = append(merged, b[0]), b[1:]
 		default:
-			merged, a, b = append(merged, stricterRule(a[0], b[0])), a[1:], b[1:]
+			merged, a, b = append(merged, stricter(a[0], b[0])), a[1:], b[1:]
 		}
 	}
 	return append(append(merged, a...), b...)
 }
 
-// stricterRule returns the rule that counts if two policies have one for the same name.
-func stricterRule(a, b *Rule) *Rule {
-	if stricter(a.Level, b.Level) == a.Level {
+// stricter returns the rule that counts if two policies have one for the same name.
+func stricter(a, b *Rule) *Rule {
+	if a.Level == Deny || b.Level != Deny && a.Level >= b.Level {
 		return a
 	}
 	return b
 }
 
-// shorterPrefixes returns what ruleSet.shorter says about the rules.
-func shorterPrefixes(rules []*Rule) []int32 {
-	if len(rules) == 0 {
-		return nil
+// longestPrefix follows shorter from the index i to the first rule whose prefix name begins with. It returns -1 if there is none.
+func (s *ruleSet) longestPrefix(name string, i int32) int32 {
+	for i >= 0 && !strings.HasPrefix(name, s.prefix[i].Name) {
+		i = s.shorter[i]
 	}
-	shorter := make([]int32, len(rules))
-	for i, r := range rules {
-		j := int32(i) - 1
-		for j >= 0 && !strings.HasPrefix(r.Name, rules[j].Name) {
-			j = shorter[j]
-		}
-		shorter[i] = j
-	}
-	return shorter
+	return i
 }
 
 // fold returns the form of a name that rules are looked up by.
@@ -275,10 +270,7 @@ func (s *ruleSet) findPrefix(name string) *Rule {
 	if int(i) == len(s.prefix) || s.prefix[i].Name != name {
 		i--
 	}
-	for i >= 0 && !strings.HasPrefix(name, s.prefix[i].Name) {
-		i = s.shorter[i]
-	}
-	if i < 0 {
+	if i = s.longestPrefix(name, i); i < 0 {
 		return nil
 	}
 	return s.prefix[i]
@@ -371,25 +363,33 @@ func (m *Rules) permits(r *Rule, res Resource, want Level) bool {
 // AllowTree reports whether the rules permit want for every name that begins with prefix,
 // whether such an object exists or not.
 func (m *Rules) AllowTree(res Resource, prefix string, want Level) bool {
-	if m == nil || !res.Named() {
-		return m.Allow(res, "", want)
+	return !m.anyName(res, prefix, want, false)
+}
+
+// AllowSome reports whether the rules permit want for at least one name that begins with prefix,
+// whether such an object exists or not.
+func (m *Rules) AllowSome(res Resource, prefix string, want Level) bool {
+	return m.anyName(res, prefix, want, true)
+}
+
+// anyName reports whether Allow returns allowed for at least one name that begins with prefix.
+func (m *Rules) anyName(res Resource, prefix string, want Level, allowed bool) bool {
+	if m == nil || !res.Named() || m.of[res] == nil {
+		return m.Allow(res, "", want) == allowed // all names are alike
 	}
 	set, prefix := m.of[res], res.fold(prefix)
-	if set == nil {
-		return m.permits(nil, res, want)
-	}
-	if !m.permits(set.findPrefix(prefix), res, want) {
-		return false
+	if m.permits(set.findPrefix(prefix), res, want) == allowed { // narrower rules are never for all names
+		return true
 	}
 	for _, rules := range [...][]*Rule{set.exact, set.prefix} {
 		for _, r := range rules[search(rules, prefix):] {
 			if !strings.HasPrefix(r.Name, prefix) {
 				break
 			}
-			if !r.Level.includes(want) {
-				return false
+			if r.Level.includes(want) == allowed {
+				return true
 			}
 		}
 	}
-	return true
+	return false
 }

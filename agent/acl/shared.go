@@ -15,23 +15,22 @@ import (
 // Shared compiles the rules of tokens. What several tokens have in common exists only once, for as long
 // as one of them is in use. The zero value is ready to use, and is safe for concurrent use.
 type Shared struct {
-	policies interned[source, compiled]
+	policies interned[policyKey, compiled]
 	sets     interned[string, ruleSet] // those merged of several policies, by the policies
 	rules    interned[RulesID, Rules]
 }
 
-// source is what a policy was compiled from.
-type source struct{ name, rules, template string }
+// policyKey is what a policy was compiled from.
+type policyKey struct{ name, rules, template string }
 
 // policy returns the rules of a policy.
 func (s *Shared) policy(p *wire.ACLPolicy) (*compiled, error) {
-	return s.policies.get(source{name: p.Name, rules: p.Rules}, func() (*compiled, error) {
+	return s.policies.get(policyKey{name: p.Name, rules: p.Rules}, func() (*compiled, error) {
 		rules, err := ParseStored(p.Rules)
 		if err != nil {
 			return nil, fmt.Errorf("policy %q: %w", p.Name, err)
 		}
-		nameRules(rules, p.Name)
-		return compile(rules), nil
+		return compileAs(p.Name, rules), nil
 	})
 }
 
@@ -41,24 +40,29 @@ func (s *Shared) legacy(t *wire.ACLToken) (*compiled, error) {
 	if t.Type == wire.ACLLegacyManagement {
 		return s.policy(&wire.ACLPolicy{Name: name, Rules: ManagementRules})
 	}
-	return s.policies.get(source{rules: t.Rules, template: name}, func() (*compiled, error) {
+	return s.policies.get(policyKey{rules: t.Rules, template: name}, func() (*compiled, error) {
 		rules, err := ParseLegacy(t.Rules)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		nameRules(rules, name)
-		return compile(rules), nil
+		return compileAs(name, rules), nil
 	})
 }
 
 // template returns the rules of a template for a name.
 func (s *Shared) template(u templateUse) *compiled {
-	c, _ := s.policies.get(source{name: u.name, template: u.template.ID}, func() (*compiled, error) {
-		rules := u.template.Rules(u.name)
-		nameRules(rules, u.String())
-		return compile(rules), nil
+	c, _ := s.policies.get(policyKey{name: u.name, template: u.template.ID}, func() (*compiled, error) {
+		return compileAs(u.String(), u.template.Rules(u.name)), nil
 	})
 	return c
+}
+
+// compileAs compiles the rules of a policy with this name.
+func compileAs(policy string, rules []Rule) *compiled {
+	for i := range rules {
+		rules[i].Policy = policy
+	}
+	return compile(rules)
 }
 
 // merge merges the rules of several policies. See Merge for fallback.
@@ -125,44 +129,33 @@ type Footprint struct {
 }
 
 // Add adds the rules of a token. rules may be nil.
-func (f *Footprint) Add(rules *Rules) { f.each(rules, f.addSet) }
+func (f *Footprint) Add(rules *Rules) { f.countRules(rules, 1) }
 
 // Remove removes rules that were added.
-func (f *Footprint) Remove(rules *Rules) { f.each(rules, f.removeSet) }
+func (f *Footprint) Remove(rules *Rules) { f.countRules(rules, -1) }
 
-func (f *Footprint) each(rules *Rules, fn func(*ruleSet)) {
-	if rules == nil {
-		return
-	}
-	for _, set := range rules.of {
-		if set != nil {
-			fn(set)
-		}
-	}
-}
-
-func (f *Footprint) addSet(s *ruleSet) {
+func (f *Footprint) countRules(rules *Rules, by int) {
 	if f.users == nil {
 		f.users = map[*ruleSet]int{}
 	}
-	f.users[s]++
-	if f.users[s] > 1 {
-		return
-	}
-	f.Bytes += s.bytes
-	for _, p := range s.parts {
-		f.addSet(p)
+	if rules != nil {
+		f.countSets(rules.of[:], by)
 	}
 }
 
-func (f *Footprint) removeSet(s *ruleSet) {
-	f.users[s]--
-	if f.users[s] > 0 {
-		return
-	}
-	delete(f.users, s)
-	f.Bytes -= s.bytes
-	for _, p := range s.parts {
-		f.removeSet(p)
+// countSets gives each set one user more or less. A set and its parts count from its first user to its last.
+func (f *Footprint) countSets(sets []*ruleSet, by int) {
+	for _, s := range sets {
+		if s == nil {
+			continue
+		}
+		before := f.users[s]
+		if f.users[s] += by; f.users[s] == 0 {
+			delete(f.users, s)
+		}
+		if before == 0 || before+by == 0 {
+			f.Bytes += by * s.bytes
+			f.countSets(s.parts, by)
+		}
 	}
 }

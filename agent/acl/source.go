@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// maxSize limits the text of a new policy. A policy of the family may have 700 KB.
+	// maxSize limits the text of a new policy. A policy of Consul may have 700 KB.
 	maxSize = 1 << 20
 	// maxDepth limits how deeply blocks are nested, because the parsers are recursive. Rules
 	// need 6 levels, if each is wrapped in a list.
@@ -71,8 +71,8 @@ func mistake(m *textfile.Mistake) error {
 	return &hclparser.PosError{Pos: token.Pos{Line: m.Line, Column: m.Column}, Err: errors.New(m.What)}
 }
 
-// readStored reads the text of a policy that this agent or one of the family has accepted. The
-// family's parser for JSON also accepts a comma after the last value, and text without an end.
+// readStored reads the text of a policy that Lictor or Consul has accepted.
+// Consul's parser for JSON also accepts a comma after the last value, and text without an end.
 func readStored(text string) ([]entry, error) {
 	if !textfile.IsJSON([]byte(text)) {
 		return readHCL(text, hclparser.Parse)

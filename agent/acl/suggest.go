@@ -2,7 +2,6 @@ package acl
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 
@@ -25,7 +24,7 @@ const maxSuggested = 8
 // caller did, and little more.
 func Suggest(all []wire.ACLUse) []Suggestion {
 	type caller struct{ accessor, from string }
-	levels := map[caller]map[Resource]map[Rule]Level{} // by a rule without a level
+	levels := map[caller]map[Rule]Level{} // by a rule without a level
 	refused := map[caller]int{}
 	for _, u := range all {
 		res, level := ParseResource(u.Resource), ParseLevel(u.Access)
@@ -37,19 +36,16 @@ func Suggest(all []wire.ACLUse) []Suggestion {
 			refused[c] += u.Count
 		}
 		if levels[c] == nil {
-			levels[c] = map[Resource]map[Rule]Level{}
-		}
-		if levels[c][res] == nil {
-			levels[c][res] = map[Rule]Level{}
+			levels[c] = map[Rule]Level{}
 		}
 		rule := Rule{Resource: res, Name: res.fold(u.Name), Prefix: u.Prefix}
-		levels[c][res][rule] = max(levels[c][res][rule], level)
+		levels[c][rule] = max(levels[c][rule], level)
 	}
 	var out []Suggestion
 	for c, by := range levels {
 		var text strings.Builder
-		for _, res := range slices.Sorted(maps.Keys(by)) {
-			for _, r := range fewRules(by[res]) {
+		for res := range endOfResources {
+			for _, r := range fewRules(res, by) {
 				text.WriteString(r.String())
 				if r.Resource == ACL && r.Level == Write {
 					text.WriteString(" # permits everything, because tokens can be made with it; snapshots need it")
@@ -66,11 +62,12 @@ func Suggest(all []wire.ACLUse) []Suggestion {
 }
 
 // fewRules returns rules for one resource that permit the given levels.
-func fewRules(levels map[Rule]Level) []Rule {
+func fewRules(res Resource, levels map[Rule]Level) []Rule {
 	byLevel := map[Level][]Rule{}
 	for r, level := range levels {
-		r.Level = level
-		byLevel[level] = append(byLevel[level], r)
+		if r.Level = level; r.Resource == res {
+			byLevel[level] = append(byLevel[level], r)
+		}
 	}
 	var out []Rule
 	for level := Write; level > Deny; level-- {
@@ -80,10 +77,9 @@ func fewRules(levels map[Rule]Level) []Rule {
 			for _, r := range rules {
 				names = append(names, r.Name)
 			}
-			some := rules[0]
 			rules = nil
 			for p := range cover(names, maxSuggested) {
-				rules = append(rules, Rule{Resource: some.Resource, Name: p, Prefix: true, Level: level})
+				rules = append(rules, Rule{Resource: res, Name: p, Prefix: true, Level: level})
 			}
 		}
 		for _, r := range rules {

@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"slices"
@@ -190,10 +191,7 @@ func templateUses(ids *wire.ACLIdentities) []templateUse {
 		if p == nil {
 			continue
 		}
-		u := templateUse{template: FindTemplate(p.TemplateName), datacenters: p.Datacenters}
-		if u.template == nil {
-			u.template = FindTemplate(p.TemplateID)
-		}
+		u := templateUse{template: cmp.Or(FindTemplate(p.TemplateName), FindTemplate(p.TemplateID)), datacenters: p.Datacenters}
 		if p.TemplateVariables != nil {
 			u.name = p.TemplateVariables.Name
 		}
@@ -205,7 +203,7 @@ func templateUses(ids *wire.ACLIdentities) []templateUse {
 }
 
 // ManagementRules and ReadOnlyRules are the texts of the built-in policies. They are the same,
-// byte for byte, as in the family, so that their hashes are the same, too.
+// byte for byte, as in Consul, so that their hashes are the same, too.
 var (
 	ManagementRules = policyText(everything(Write))
 	ReadOnlyRules   = policyText(everything(Read))

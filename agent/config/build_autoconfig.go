@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/acl/introtoken"
+	"lictor/agent/acl/issuer"
 	"lictor/agent/config/discover"
 )
 
@@ -72,10 +73,12 @@ func (b *builder) authorization(c *Config) *introtoken.Config {
 	text := func(key string) string { return b.str(static + "." + key) }
 	list := func(key string) []string { return b.list(static + "." + key) }
 	a := &introtoken.Config{
-		PublicKeys: list("jwt_validation_pub_keys"), JWKSURL: text("jwks_url"), JWKSCACert: text("jwks_ca_cert"),
-		DiscoveryURL: text("oidc_discovery_url"), DiscoveryCACert: text("oidc_discovery_ca_cert"),
-		Issuer: text("bound_issuer"), Audiences: list("bound_audiences"), Algorithms: list("jwt_supported_algs"),
-		ExpirationLeeway: b.leeway(static + ".expiration_leeway"), NotBeforeLeeway: b.leeway(static + ".not_before_leeway"), ClockSkewLeeway: b.leeway(static + ".clock_skew_leeway"),
+		Config: issuer.Config{
+			PublicKeys: list("jwt_validation_pub_keys"), JWKSURL: text("jwks_url"), JWKSCACert: text("jwks_ca_cert"),
+			DiscoveryURL: text("oidc_discovery_url"), DiscoveryCACert: text("oidc_discovery_ca_cert"),
+			Issuer: text("bound_issuer"), Audiences: list("bound_audiences"), Algorithms: list("jwt_supported_algs"),
+			ExpirationLeeway: b.leeway(static + ".expiration_leeway"), NotBeforeLeeway: b.leeway(static + ".not_before_leeway"), ClockSkewLeeway: b.leeway(static + ".clock_skew_leeway"),
+		},
 		Claims: b.dict(static + ".claim_mappings"), ListClaims: b.dict(static + ".list_claim_mappings"), Assertions: list("claim_assertions"),
 	}
 	if !c.Node.Server {

@@ -16,6 +16,7 @@ import (
 
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/introtoken/tokentest"
+	"lictor/agent/acl/issuer"
 )
 
 type claims = tokentest.Claims
@@ -35,7 +36,7 @@ func newVerifier(t testing.TB, c introtoken.Config) *introtoken.Verifier {
 
 func settings(keys ...string) introtoken.Config {
 	return introtoken.Config{
-		PublicKeys: keys, Algorithms: []string{"ES256"}, Issuer: "vault", Audiences: []string{"dc1"},
+		Config: issuer.Config{PublicKeys: keys, Algorithms: []string{"ES256"}, Issuer: "vault", Audiences: []string{"dc1"}},
 		Claims: map[string]string{"sub": "node_name"}, Assertions: []string{`value.node_name == "${node}"`},
 	}
 }
@@ -85,7 +86,7 @@ func TestVerify(t *testing.T) {
 		if row.want == "" != (err == nil) || err != nil && !strings.Contains(err.Error(), row.want) {
 			t.Errorf("%s: %v, want %q", name, err, row.want)
 		}
-		if keys := (*introtoken.KeysError)(nil); errors.As(err, &keys) || err != nil && strings.Contains(err.Error(), "SECRET") {
+		if keys := (*issuer.KeysError)(nil); errors.As(err, &keys) || err != nil && strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -100,7 +101,7 @@ func TestAssertions(t *testing.T) {
 		c["level"], c["path"] = 3, "/metrics"
 	}))
 	c := introtoken.Config{
-		PublicKeys: []string{publicPEM(t, key)}, Algorithms: []string{"ES256"},
+		Config:     issuer.Config{PublicKeys: []string{publicPEM(t, key)}, Algorithms: []string{"ES256"}},
 		Claims:     map[string]string{"/consul/hostname": "host", "level": "level", "absent": "absent", "path": "path"},
 		ListClaims: map[string]string{"groups": "groups", "sub": "subject"},
 	}
@@ -197,13 +198,13 @@ func TestKeysFromTheIssuer(t *testing.T) {
 	ours := func(c claims) { c["iss"] = srv.URL }
 	good, bad := sign(t, jose.ES256, key, valid(ours)), sign(t, jose.ES256, newKey(t), valid(ours))
 	foreign := sign(t, jose.ES256, key, valid(nil))
-	for name, c := range map[string]introtoken.Config{
+	for name, c := range map[string]issuer.Config{
 		"discovery": {DiscoveryURL: srv.URL, DiscoveryCACert: ca, Algorithms: []string{"ES256"}},
 		"jwks":      {JWKSURL: srv.URL + "/keys", JWKSCACert: ca, Algorithms: []string{"ES256"}},
 	} {
 		up.Store(false)
-		v := newVerifier(t, c)
-		var keys *introtoken.KeysError
+		v := newVerifier(t, introtoken.Config{Config: c})
+		var keys *issuer.KeysError
 		if err := v.Verify(t.Context(), good, "web-1"); !errors.As(err, &keys) || !strings.Contains(keys.Err.Error(), "503") {
 			t.Errorf("%s: the issuer is down: %v", name, err)
 		}
@@ -234,8 +235,8 @@ func TestKeysFromTheIssuer(t *testing.T) {
 		}
 	}
 	// A server with another certificate is not the issuer.
-	v := newVerifier(t, introtoken.Config{JWKSURL: srv.URL + "/keys", Algorithms: []string{"ES256"}})
-	var keys *introtoken.KeysError
+	v := newVerifier(t, introtoken.Config{Config: issuer.Config{JWKSURL: srv.URL + "/keys", Algorithms: []string{"ES256"}}})
+	var keys *issuer.KeysError
 	if err := v.Verify(t.Context(), good, "web-1"); !errors.As(err, &keys) {
 		t.Errorf("an unknown certificate: %v", err)
 	}

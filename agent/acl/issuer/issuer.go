@@ -280,7 +280,7 @@ func (v *Verifier) Ask(ctx context.Context) error {
 	// No key has signed this token, so the library gets the keys.
 	unknown := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
 	_, err := v.Claims(ctx, unknown)
-	if keys := (*KeysError)(nil); errors.As(err, &keys) {
+	if _, is := errors.AsType[*KeysError](err); is {
 		return err
 	}
 	return nil
@@ -288,7 +288,7 @@ func (v *Verifier) Ask(ctx context.Context) error {
 
 // explain returns our error for one of the library. The library's own errors can quote the token.
 func (v *Verifier) explain(err error) error {
-	if keys := (*KeysError)(nil); errors.As(err, &keys) {
+	if _, is := errors.AsType[*KeysError](err); is {
 		return err
 	}
 	if notFetched(err) {

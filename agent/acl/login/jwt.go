@@ -15,8 +15,8 @@ var names = issuer.Names{
 	Issuer: "BoundIssuer", Audiences: "BoundAudiences", Algorithms: "JWTSupportedAlgs",
 }
 
-// tokens verifies JSON Web Tokens (type jwt).
-type tokens struct {
+// jwtLogin verifies JSON Web Tokens (type jwt).
+type jwtLogin struct {
 	cfg    *tokenConfig
 	issuer *issuer.Verifier
 }
@@ -39,7 +39,7 @@ func (m *Method) useJWT(config map[string]any) error {
 		ExpirationLeeway: time.Duration(cfg.ExpirationLeeway), NotBeforeLeeway: time.Duration(cfg.NotBeforeLeeway),
 		ClockSkewLeeway: time.Duration(cfg.ClockSkewLeeway), Names: names,
 	})
-	m.source, m.address = &tokens{cfg, v}, names.DiscoveryURL
+	m.source, m.address = &jwtLogin{cfg, v}, names.DiscoveryURL
 	if cfg.JWKSURL != "" {
 		m.address = names.JWKSURL
 	}
@@ -54,7 +54,7 @@ func (m *Method) useClaims(cfg *tokenConfig) error {
 		m.attributes.addClaims("ListClaimMappings", "list", textList, cfg.ListClaimMappings))
 }
 
-func (t *tokens) ask(ctx context.Context) error {
+func (t *jwtLogin) ask(ctx context.Context) error {
 	// New accepts these, because stored methods can have them.
 	switch c := t.cfg; {
 	case c.JWKSCACert != "" && c.JWKSURL == "":
@@ -65,7 +65,7 @@ func (t *tokens) ask(ctx context.Context) error {
 	return t.issuer.Ask(ctx)
 }
 
-func (t *tokens) verify(ctx context.Context, bearer string) (*Identity, error) {
+func (t *jwtLogin) verify(ctx context.Context, bearer string) (*Identity, error) {
 	claims, err := t.issuer.Claims(ctx, bearer)
 	if err != nil {
 		return nil, err

@@ -22,7 +22,6 @@ type Method struct {
 	attributes attributes // that identities of this method can have
 	address    string     // the key in the Config that says where the third party is
 	source     source
-	people     *people // nil unless the type is oidc
 }
 
 // source is what differs between the types of auth methods.
@@ -44,7 +43,7 @@ func New(m *wire.ACLAuthMethod) (*Method, error) {
 	case "jwt":
 		err = method.useJWT(m.Config)
 	case "oidc":
-		err = method.usePeople(m.Config)
+		err = method.useOIDC(m.Config)
 	case "kubernetes":
 		err = method.useKubernetes(m.Config)
 	default:
@@ -60,7 +59,7 @@ func New(m *wire.ACLAuthMethod) (*Method, error) {
 // for the words "error checking JWKSURL" in it.
 func (m *Method) Ask(ctx context.Context) error {
 	err := providerError(m.source.ask(ctx))
-	if provider := (*ProviderError)(nil); errors.As(err, &provider) {
+	if provider, is := errors.AsType[*ProviderError](err); is {
 		return fmt.Errorf("Invalid Auth Method: error checking %s: %w", m.address, provider.Err)
 	}
 	return err
@@ -128,10 +127,10 @@ func (e *ProviderError) Unwrap() error { return e.Err }
 
 // providerError returns an error of package issuer as one of this package.
 func providerError(err error) error {
-	if keys := (*issuer.KeysError)(nil); errors.As(err, &keys) {
+	if keys, is := errors.AsType[*issuer.KeysError](err); is {
 		return &ProviderError{keys.Err}
 	}
-	if invalid := (*issuer.InvalidError)(nil); errors.As(err, &invalid) {
+	if invalid, is := errors.AsType[*issuer.InvalidError](err); is {
 		return &RefusedError{invalid.Reason, "the bearer token is not accepted: " + invalid.Error()}
 	}
 	return err

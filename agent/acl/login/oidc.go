@@ -23,13 +23,13 @@ import (
 	"lictor/agent/acl/issuer"
 )
 
-// people lets people log in with a browser (type oidc). A login has two requests: Begin returns the
+// browserLogin lets people log in with a browser (type oidc). A login has two requests: Begin returns the
 // address where the person proves who it is, and Finish gets the code that this gave.
 //
 // Begin stores nothing, so strangers cannot fill the memory or push out the attempts of others. The
 // state of an attempt goes through the browser, with a signature. The nonce and the PKCE verifier
 // are made from it with the key.
-type people struct {
+type browserLogin struct {
 	cfg  *tokenConfig
 	oidc *oidc.Config
 	key  [32]byte // signs states; another server, or this one after a restart, has another key
@@ -57,7 +57,7 @@ const (
 	maxState = 1500
 )
 
-func (m *Method) usePeople(config map[string]any) error {
+func (m *Method) useOIDC(config map[string]any) error {
 	cfg := &tokenConfig{}
 	if err := decodeConfig(config, cfg); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (m *Method) usePeople(config map[string]any) error {
 	if len(algorithms) == 0 {
 		algorithms = []oidc.Alg{oidc.RS256}
 	}
-	p := &people{cfg: cfg, used: map[string]time.Time{}, oidc: &oidc.Config{
+	p := &browserLogin{cfg: cfg, used: map[string]time.Time{}, oidc: &oidc.Config{
 		ClientID: cfg.OIDCClientID, ClientSecret: oidc.ClientSecret(cfg.OIDCClientSecret), Scopes: cfg.OIDCScopes,
 		Issuer: cfg.OIDCDiscoveryURL, SupportedSigningAlgs: algorithms, AllowedRedirectURLs: cfg.AllowedRedirectURIs,
 		Audiences: cfg.BoundAudiences, RoundTripper: transport,
@@ -103,22 +103,22 @@ func (m *Method) usePeople(config map[string]any) error {
 		return errors.New("Config: JWTSupportedAlgs has an unknown algorithm")
 	}
 	rand.Read(p.key[:])
-	m.source, m.people, m.address = p, p, names.DiscoveryURL
+	m.source, m.address = p, names.DiscoveryURL
 	return nil
 }
 
-func (p *people) ask(context.Context) error {
+func (p *browserLogin) ask(context.Context) error {
 	_, err := p.open()
 	return err
 }
 
-func (p *people) verify(context.Context, string) (*Identity, error) {
+func (p *browserLogin) verify(context.Context, string) (*Identity, error) {
 	return nil, &RefusedError{useBrowser, "this auth method is for people with a browser: use lictor login -type=oidc"}
 }
 
 // open returns the provider. It asks for the provider's description if that is old, and uses the
 // old one if there is no answer.
-func (p *people) open() (*oidc.Provider, error) {
+func (p *browserLogin) open() (*oidc.Provider, error) {
 	known := p.known.Load()
 	switch {
 	case known == nil || known.Provider == nil && time.Now().After(known.until):
@@ -154,8 +154,8 @@ var errNotOIDC = errors.New("the auth method is not of type oidc")
 // browser to redirect, with a code and a state. clientNonce is a secret of the client, which it also
 // sends to Finish.
 func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (string, error) {
-	p := m.people
-	if p == nil {
+	p, is := m.source.(*browserLogin)
+	if !is {
 		return "", errNotOIDC
 	}
 	text, err := json.Marshal(attempt{redirect, meta})
@@ -185,7 +185,7 @@ func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (st
 }
 
 // sign returns a value that only this server can make. Each purpose gives another one.
-func (p *people) sign(purpose, clientNonce string, body []byte) []byte {
+func (p *browserLogin) sign(purpose, clientNonce string, body []byte) []byte {
 	h := hmac.New(sha256.New, p.key[:])
 	fmt.Fprintf(h, "%s %d %s", purpose, len(clientNonce), clientNonce)
 	h.Write(body)
@@ -193,7 +193,7 @@ func (p *people) sign(purpose, clientNonce string, body []byte) []byte {
 }
 
 // request returns the description of an attempt that the library needs.
-func (p *people) request(state, redirect string, end time.Time) (*oidc.Req, error) {
+func (p *browserLogin) request(state, redirect string, end time.Time) (*oidc.Req, error) {
 	options := []oidc.Option{oidc.WithState(state), oidc.WithNonce(encode(p.sign("nonce", "", []byte(state)))), oidc.WithACRValues(p.cfg.OIDCACRValues...)}
 	if p.cfg.OIDCClientUsePKCE == nil || *p.cfg.OIDCClientUsePKCE {
 		verifier, err := oidc.NewCodeVerifier(oidc.WithVerifier(encode(p.sign("verifier", "", []byte(state)))))
@@ -208,8 +208,8 @@ func (p *people) request(state, redirect string, end time.Time) (*oidc.Req, erro
 // Finish returns the identity of a person, and the metadata that Begin got. The error is as for
 // Verify.
 func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*Identity, map[string]string, error) {
-	p := m.people
-	if p == nil {
+	p, is := m.source.(*browserLogin)
+	if !is {
 		return nil, nil, errNotOIDC
 	}
 	a, end, err := p.resume(state, clientNonce)
@@ -240,7 +240,7 @@ func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*
 var errAttempt = &RefusedError{badAttempt, "this login was not begun here, has been finished already, or took too long: begin again"}
 
 // resume checks the state of an attempt, and remembers that it was used.
-func (p *people) resume(state, clientNonce string) (a attempt, end time.Time, err error) {
+func (p *browserLogin) resume(state, clientNonce string) (a attempt, end time.Time, err error) {
 	raw, err := base64.RawURLEncoding.Strict().DecodeString(state)
 	if err != nil || len(state) > maxState || len(raw) < sha256.Size+24 {
 		return a, end, errAttempt
@@ -269,7 +269,7 @@ func (p *people) resume(state, clientNonce string) (a attempt, end time.Time, er
 }
 
 // complete adds claims that the provider tells only when asked for them, such as groups.
-func (p *people) complete(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) map[string]any {
+func (p *browserLogin) complete(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) map[string]any {
 	known, err := p.cfg.identity(claims)
 	if err != nil || len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings) && len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings) {
 		return claims
@@ -286,8 +286,7 @@ func (p *people) complete(ctx context.Context, provider *oidc.Provider, token *o
 
 // explain returns our error for one of the library, which can have claims and codes.
 func explain(err error) error {
-	var answer *oauth2.RetrieveError
-	if errors.As(err, &answer) {
+	if answer, is := errors.AsType[*oauth2.RetrieveError](err); is {
 		if answer.ErrorCode == "invalid_grant" {
 			return &RefusedError{badCode, "the provider does not accept the code: begin again"}
 		}
@@ -307,7 +306,7 @@ func explain(err error) error {
 			return &RefusedError{r.reason, "the provider's token about the person is not accepted"}
 		}
 	}
-	if failed := (*url.Error)(nil); errors.As(err, &failed) {
+	if failed, is := errors.AsType[*url.Error](err); is {
 		return &ProviderError{failed}
 	}
 	return &ProviderError{errors.New("the provider did not exchange a code for a token that the server can verify")}

@@ -38,22 +38,9 @@ type stored struct {
 	DNS          string `json:"dns,omitempty"`
 }
 
-func (t *stored) slot(s Slot) *string {
-	switch s {
-	case Replication:
-		return &t.Replication
-	case Recovery:
-		return &t.Recovery
-	case Default:
-		return &t.Default
-	case Agent:
-		return &t.Agent
-	case Registration:
-		return &t.Registration
-	case DNS:
-		return &t.DNS
-	}
-	return new(string)
+// slots returns the fields by their slot.
+func (t *stored) slots() map[Slot]*string {
+	return map[Slot]*string{Replication: &t.Replication, Recovery: &t.Recovery, Default: &t.Default, Agent: &t.Agent, Registration: &t.Registration, DNS: &t.DNS}
 }
 
 // source is what sourcesFile has for a slot.
@@ -88,13 +75,12 @@ func (s *Slots) load() map[Slot]setToken {
 		s.opts.Log.Warn("it is not known whether the tokens that were set with the API are newer than those in the configuration", "error", err)
 	}
 	out := map[Slot]setToken{}
-	for _, slot := range All {
-		token := *tokens.slot(slot)
-		if token == "" {
+	for slot, token := range tokens.slots() {
+		if *token == "" {
 			continue
 		}
-		t := setToken{token: token}
-		if src := sources[slot]; src.Token == tag(token, token) {
+		t := setToken{token: *token}
+		if src := sources[slot]; src.Token == tag(t.token, t.token) {
 			t.over, t.since = src.Configured, src.Since
 		}
 		out[slot] = t
@@ -141,9 +127,9 @@ func (s *Slots) saveLocked(set map[Slot]setToken) error {
 	}
 	var tokens stored
 	sources := map[Slot]source{}
-	for slot, t := range set {
-		if t.token != "" {
-			*tokens.slot(slot) = t.token
+	for slot, token := range tokens.slots() {
+		if t := set[slot]; t.token != "" {
+			*token = t.token
 			sources[slot] = source{Token: tag(t.token, t.token), Configured: t.over, Since: t.since}
 		}
 	}

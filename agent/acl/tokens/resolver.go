@@ -94,7 +94,7 @@ type known struct {
 	caller  *acl.Caller
 	from    string    // the datacenter that knows the token; "" if none does
 	until   time.Time // when the servers must be asked again
-	expires time.Time // when the token ends; zero if it does not
+	expires time.Time // when the token ends, even before until; zero if it does not
 	used    time.Time
 }
 
@@ -150,8 +150,6 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 	if q == nil {
 		return caller, nil
 	}
-	enough := time.NewTimer(max(patience-r.silence(), patience/leastWait-time.Since(q.begun)))
-	defer enough.Stop()
 	select {
 	case <-q.done:
 		if q.answered {
@@ -159,7 +157,7 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 		}
 		caller, _ = r.otherwise(secret, old)
 		return caller, nil
-	case <-enough.C:
+	case <-time.After(max(patience-r.silence(), patience/leastWait-time.Since(q.begun))):
 		return caller, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -222,20 +220,20 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
 	grant, from, err := r.grant(ctx, secret, from)
-	k := &known{from: from, until: begun.Add(r.cfg.TokenTTL), used: begun}
+	k, ttl := &known{from: from, used: begun}, r.cfg.TokenTTL
 	switch {
 	case err == nil:
 		if k.caller, err = r.caller(grant, recovery); err != nil {
 			return nil, err
 		}
 		if len(grant.Token.Roles) > 0 {
-			k.until = earlier(k.until, begun.Add(r.cfg.RoleTTL))
+			ttl = min(ttl, r.cfg.RoleTTL)
 		}
 		if len(grant.Policies) > 0 {
-			k.until = earlier(k.until, begun.Add(r.cfg.PolicyTTL))
+			ttl = min(ttl, r.cfg.PolicyTTL)
 		}
-		if t := grant.Token.ExpirationTime; t != nil && !t.IsZero() {
-			k.expires, k.until = *t, earlier(k.until, *t)
+		if t := grant.Token.ExpirationTime; t != nil {
+			k.expires = *t
 		}
 	case wire.WithoutACLs(err):
 		k.caller = r.withoutServers()
@@ -250,16 +248,9 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 		r.forget(secret)
 		return nil, err
 	}
-	k.caller.DecidedBy = r.cfg.Node
+	k.caller.DecidedBy, k.until = r.cfg.Node, begun.Add(ttl)
 	r.remember(secret, k)
 	return k.caller, nil
-}
-
-func earlier(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
 }
 
 // caller returns the holder of a token. The holder of the recovery token has its rights, too.
@@ -367,8 +358,8 @@ const primaryDown = "primary-dc-down"
 
 // IsRecovery reports whether secret is the agent's recovery token.
 func (r *Resolver) IsRecovery(secret string) bool {
-	own, _ := r.cfg.Slots.For(Recovery)
-	return own != "" && subtle.ConstantTimeCompare([]byte(own), []byte(secret)) == 1
+	recovery, _ := r.cfg.Slots.For(Recovery)
+	return recovery != "" && subtle.ConstantTimeCompare([]byte(recovery), []byte(secret)) == 1
 }
 
 // recoveryCaller returns the holder of the recovery token, if this is not a token of the cluster.

@@ -1,5 +1,6 @@
-// Package tokens keeps the tokens that an agent uses itself, each for one purpose, and finds out
-// what the holders of other tokens may do.
+// Package tokens is access control for an agent that does not have the tokens in its state. A Resolver asks the servers
+// which rules a token has, and remembers the answer. Slots has the tokens that the agent uses itself, each for one purpose.
+// What the rules mean is left to package acl.
 //
 // Tokens that are set with the API are in clear text in data_dir/acl-tokens.json, which has mode
 // 0600 and the format of Consul. The package does not protect them against others who may read
@@ -8,6 +9,7 @@ package tokens
 
 import (
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -50,10 +52,8 @@ func ParseSlot(name string) Slot {
 	case "acl_replication_token":
 		return Replication
 	}
-	for _, s := range All {
-		if name == string(s) {
-			return s
-		}
+	if slices.Contains(All, Slot(name)) {
+		return Slot(name)
 	}
 	return ""
 }
@@ -125,10 +125,8 @@ func (s *Slots) tokenLocked(slot Slot) string {
 func (s *Slots) Set(slot Slot, secret string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next := maps.Clone(s.set)
-	if next == nil {
-		next = map[Slot]setToken{}
-	}
+	next := map[Slot]setToken{}
+	maps.Copy(next, s.set)
 	next[slot] = setToken{token: secret, since: time.Now(), over: tag(secret, s.configured[slot])}
 	if err := s.saveLocked(next); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/introtoken/tokentest"
+	tokenissuer "lictor/agent/acl/issuer"
 	"lictor/agent/server"
 	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
@@ -36,7 +37,7 @@ func startTokenIssuer(t *testing.T) *tokenIssuer {
 	t.Helper()
 	key := tokentest.NewKey(t)
 	verifier, err := introtoken.New(introtoken.Config{
-		PublicKeys: []string{tokentest.PublicPEM(t, key)}, Algorithms: []string{"ES256"}, Issuer: "vault", Audiences: []string{"dc1"},
+		Config: tokenissuer.Config{PublicKeys: []string{tokentest.PublicPEM(t, key)}, Algorithms: []string{"ES256"}, Issuer: "vault", Audiences: []string{"dc1"}},
 		Claims: map[string]string{"sub": "node"}, Assertions: []string{`value.node == "${node}"`},
 	})
 	if err != nil {

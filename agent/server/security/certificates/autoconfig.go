@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"lictor/agent/acl/introtoken"
+	"lictor/agent/acl/issuer"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/authority"
 	"lictor/rpc"
@@ -38,7 +38,7 @@ func (iss *Issuer) initialConfiguration(ctx context.Context, c *rpc.Call) error 
 		return err
 	}
 	reply, err := iss.introduce(ctx, c.Peer, &req)
-	if keys := (*introtoken.KeysError)(nil); errors.As(err, &keys) {
+	if keys, is := errors.AsType[*issuer.KeysError](err); is {
 		if iss.logLimit.Allow("keys of intro tokens", "") {
 			iss.log.Error("could not get the keys that verify the tokens of agents (auto_config)", "error", keys.Err)
 		}
@@ -71,7 +71,7 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 		return nil, errNoSegments
 	}
 	if err := iss.cfg.AutoConfig.Verify(ctx, req.JWT, req.Node); err != nil {
-		if keys := (*introtoken.KeysError)(nil); errors.As(err, &keys) {
+		if _, is := errors.AsType[*issuer.KeysError](err); is {
 			return nil, err
 		}
 		return nil, fmt.Errorf("%w, because %w", wire.ErrIntroToken, err)
