@@ -5,7 +5,7 @@ import (
 	"flag"
 	"net/url"
 
-	"lictor/agent/httpapi"
+	"lictor/rpc/wire"
 )
 
 func authorityRevokeCommand() *command {
@@ -31,7 +31,7 @@ func authorityRevokeCommand() *command {
 					return 1
 				}
 				defer c.Close()
-				var done httpapi.Revocation
+				var done wire.RevokeReply
 				if _, err := c.api.Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &done, nil); err != nil {
 					return in.fail("Error revoking the certificates of %s: %s", node, c.reason(err))
 				}

@@ -60,7 +60,7 @@ func (o *joinTokenOptions) create(in *invocation, c *httpClient) int {
 	case o.uses < 1:
 		return in.fail("-uses must be 1 or more")
 	}
-	var token httpapi.NewJoinToken
+	var token wire.CreateJoinTokenReply
 	body := map[string]any{"Server": o.server, "Node": o.node, "TTL": o.ttl.String(), "Uses": o.uses}
 	if _, err := c.api.Raw().Write("/v1/authority/join-token", body, &token, nil); err != nil {
 		return in.fail("Error making a join token: %s", c.reason(err))

@@ -12,14 +12,8 @@ import (
 // The servers check all values, and decide what the caller's token permits.
 
 const (
-	agentTokenPath      = "/v1/agent/token/"
-	tokenPath           = "/v1/acl/token/"
-	policyPath          = "/v1/acl/policy/"
-	rolePath            = "/v1/acl/role/"
-	authMethodPath      = "/v1/acl/auth-method/"
-	bindingRulePath     = "/v1/acl/binding-rule/"
-	templateNamePath    = "/v1/acl/templated-policy/name/"
-	templatePreviewPath = "/v1/acl/templated-policy/preview/"
+	agentTokenPath = "/v1/agent/token/"
+	tokenPath      = "/v1/acl/token/"
 )
 
 // aclTable returns the routes for access control by tokens.
@@ -28,7 +22,7 @@ func (a *API) aclTable() []route {
 	getPutDelete := []string{http.MethodGet, http.MethodPut, http.MethodDelete}
 	policies, roles, methods, rules := policyObjects(a), roleObjects(a), authMethodObjects(a), bindingRuleObjects(a)
 	rows := []route{
-		{agentTokenPath, put, anyone, agentRights, a.agentToken},
+		{agentTokenPath, put, anyone, agentRights, named("the kind of token", a.agentToken)},
 		{"/v1/acl/bootstrap", put, anyone, free, a.aclBootstrap},
 		{"/v1/acl/login", post, anyone, free, a.aclLogin},
 		{"/v1/acl/login/renew", post, anyone, byServers, a.aclRenewLogin},
@@ -42,24 +36,24 @@ func (a *API) aclTable() []route {
 
 		{"/v1/acl/tokens", get, anyone, byServers, a.aclTokens},
 		{"/v1/acl/token", put, anyone, byServers, a.aclTokenCreate},
-		{tokenPath, getPutDelete, anyone, byServers, a.aclToken},
+		{tokenPath, getPutDelete, anyone, byServers, named("token ID", a.aclToken)},
 		{"/v1/acl/policies", get, anyone, byServers, policies.list},
 		{"/v1/acl/policy", put, anyone, byServers, policies.create},
-		{policyPath, getPutDelete, anyone, byServers, policies.one},
-		{policyPath + "name/", get, anyone, byServers, policies.named},
+		{"/v1/acl/policy/", getPutDelete, anyone, byServers, named("policy ID", policies.one)},
+		{"/v1/acl/policy/name/", get, anyone, byServers, named("policy name", policies.byName)},
 		{"/v1/acl/roles", get, anyone, byServers, roles.list},
 		{"/v1/acl/role", put, anyone, byServers, roles.create},
-		{rolePath, getPutDelete, anyone, byServers, roles.one},
-		{rolePath + "name/", get, anyone, byServers, roles.named},
+		{"/v1/acl/role/", getPutDelete, anyone, byServers, named("role ID", roles.one)},
+		{"/v1/acl/role/name/", get, anyone, byServers, named("role name", roles.byName)},
 		{"/v1/acl/auth-methods", get, anyone, byServers, methods.list},
 		{"/v1/acl/auth-method", put, anyone, byServers, methods.create},
-		{authMethodPath, getPutDelete, anyone, byServers, methods.one},
+		{"/v1/acl/auth-method/", getPutDelete, anyone, byServers, named("auth method ID", methods.one)},
 		{"/v1/acl/binding-rules", get, anyone, byServers, rules.list},
 		{"/v1/acl/binding-rule", put, anyone, byServers, rules.create},
-		{bindingRulePath, getPutDelete, anyone, byServers, rules.one},
+		{"/v1/acl/binding-rule/", getPutDelete, anyone, byServers, named("binding rule ID", rules.one)},
 		{"/v1/acl/templated-policies", get, anyone, managerRights, a.aclTemplates},
-		{templateNamePath, get, anyone, managerRights, a.aclTemplate},
-		{templatePreviewPath, post, anyone, byHandler, a.aclTemplatePreview},
+		{"/v1/acl/templated-policy/name/", get, anyone, managerRights, named("templated policy Name", a.aclTemplate)},
+		{"/v1/acl/templated-policy/preview/", post, anyone, byHandler, named("templated policy Name", a.aclTemplatePreview)},
 	}
 	for i := range rows {
 		rows[i].serve = a.withAccessControl(rows[i].serve)
@@ -82,7 +76,6 @@ func (a *API) withAccessControl(h handler) handler {
 // T is the type of the object in requests to the servers.
 type objects[T any] struct {
 	api    *API
-	path   string // of one object
 	method string // RPC methods begin with it
 	name   string // of the kind, for texts, such as "auth method"
 	thing  string // the same in texts about the body, such as "AuthMethod"
@@ -91,7 +84,6 @@ type objects[T any] struct {
 	// errCreateID is the error for a new object whose ID the client has chosen. "" means that
 	// clients choose the ID, and that such a request may replace an object.
 	errCreateID string
-	decode      func(b []byte) (*T, error)
 	// shown and listed return what an answer has about an object, alone and in a list.
 	shown, listed func(*T) any
 }
@@ -102,17 +94,12 @@ func (o *objects[T]) list(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	list := make([]any, len(reply.Objects))
-	for i, object := range reply.Objects {
-		list[i] = o.listed(object)
-	}
-	o.api.writeJSON(w, r, list)
-	return nil
+	return o.api.writeJSON(w, r, convert(reply.Objects, o.listed))
 }
 
 func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
-	object, err := decodeObject(w, r, o.thing, o.decode)
-	if err != nil {
+	object := new(T)
+	if err := decodeObject(w, r, o.thing, object); err != nil {
 		return err
 	}
 	if *o.id(object) != "" && o.errCreateID != "" {
@@ -126,29 +113,25 @@ func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bo
 	if err != nil {
 		return err
 	}
-	o.api.writeJSON(w, r, o.shown(stored))
-	return nil
+	return o.api.writeJSON(w, r, o.shown(stored))
 }
 
 // one handles the object whose ID is in the path.
 func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
-	id, err := r.name(o.path, "Missing "+o.name+" ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	switch r.Method {
 	case http.MethodGet:
 		return o.read(w, r, &wire.ACLReadRequest[T]{ID: id, Datacenter: r.dc()})
 	case http.MethodDelete:
 		return aclDelete[T](o.api, w, r, o.method+"Delete", o.name, id)
 	}
-	object, err := decodeObject(w, r, o.thing, o.decode)
-	if err != nil {
+	object := new(T)
+	if err := decodeObject(w, r, o.thing, object); err != nil {
 		return err
 	}
-	if own := o.id(object); *own == "" {
-		*own = id
-	} else if *own != id {
+	if inBody := o.id(object); *inBody == "" {
+		*inBody = id
+	} else if *inBody != id {
 		return failure(http.StatusBadRequest, "%s", otherID(o.thing))
 	}
 	return o.set(w, r, object, false)
@@ -157,12 +140,9 @@ func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
 // otherID returns the error for a body with another ID than that in the path.
 func otherID(thing string) string { return thing + " ID in URL and payload do not match" }
 
-// named reads the object whose name is in the path.
-func (o *objects[T]) named(w http.ResponseWriter, r *request) error {
-	name, err := r.name(o.path+"name/", "Missing "+o.name+" name")
-	if err != nil {
-		return err
-	}
+// byName reads the object whose name is in the path.
+func (o *objects[T]) byName(w http.ResponseWriter, r *request) error {
+	name := r.name()
 	if decoded, err := url.PathUnescape(name); err == nil { // some clients encode the slash in a name twice
 		name = decoded
 	}
@@ -177,8 +157,7 @@ func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRe
 	if reply.Object == nil {
 		return failure(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
 	}
-	o.api.writeJSON(w, r, o.shown(reply.Object))
-	return nil
+	return o.api.writeJSON(w, r, o.shown(reply.Object))
 }
 
 // aclSet sends an object to the servers and returns it as they have stored it. The method is kind+verb.
@@ -194,36 +173,19 @@ func aclSet[T any](a *API, r *request, kind, verb string, object *T, create bool
 // aclDelete deletes the object with an ID.
 func aclDelete[T any](a *API, w http.ResponseWriter, r *request, method, name, id string) error {
 	req := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	if err := a.write(r, method, req, nil); errors.Is(err, wire.ErrNoACLObject) {
+	err := a.confirm(w, r, method, req, nil)
+	if errors.Is(err, wire.ErrNoACLObject) {
 		return failure(http.StatusNotFound, "Cannot find %s to delete", name)
-	} else if err != nil {
-		return err
 	}
-	a.writeBool(w, r, true)
-	return nil
+	return err
 }
 
-// decodeObject decodes a body with one JSON object. Unknown fields are errors.
-func decodeObject[T any](w http.ResponseWriter, r *request, thing string, decode func([]byte) (*T, error)) (*T, error) {
-	b, err := readBody(w, r)
-	if err != nil {
-		return nil, err
-	}
-	object, err := decode(b)
-	if err != nil {
-		return nil, failure(http.StatusBadRequest, "%s decoding failed: %.200s", thing, err)
-	}
-	return object, nil
+// decodeObject decodes a body with an object of a kind.
+func decodeObject(w http.ResponseWriter, r *request, thing string, to any) error {
+	return decodeValue(w, r, thing+" decoding failed", to)
 }
 
 // readRequest decodes the body of a request that is not for an object.
-func readRequest(w http.ResponseWriter, r *request, v any) error {
-	b, err := readBody(w, r)
-	if err != nil {
-		return err
-	}
-	if err := unmarshal(b, v); err != nil {
-		return failure(http.StatusBadRequest, "Failed to decode request body: %.200s", err)
-	}
-	return nil
+func readRequest(w http.ResponseWriter, r *request, to any) error {
+	return decodeValue(w, r, "Failed to decode request body", to)
 }

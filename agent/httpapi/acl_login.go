@@ -16,7 +16,7 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.dc()}
-	return a.aclLoginReply(w, r, wire.MethodACLLogin, req)
+	return a.relay(w, r, wire.MethodACLLogin, req, &wire.ACLToken{})
 }
 
 // aclLogout deletes the token of the request, if a login has made it.
@@ -25,11 +25,7 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	if err := a.write(r, wire.MethodACLLogout, req, nil); err != nil {
-		return err
-	}
-	a.writeBool(w, r, true)
-	return nil
+	return a.confirm(w, r, wire.MethodACLLogout, req, nil)
 }
 
 // aclRenewLogin gives the token of the request more time, if a login has made it.
@@ -42,7 +38,7 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return a.aclLoginReply(w, r, wire.MethodACLRenewLogin, req)
+	return a.relay(w, r, wire.MethodACLRenewLogin, req, &wire.ACLToken{})
 }
 
 // aclAuthURL begins the login of a person. The answer is the address to open in a browser.
@@ -55,12 +51,11 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLOIDCAuthURLRequest{AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc()}
-	var answer struct{ AuthURL string }
-	if err := a.write(r, wire.MethodACLOIDCAuthURL, req, &answer.AuthURL); err != nil {
+	var login struct{ AuthURL string }
+	if err := a.write(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, answer)
-	return nil
+	return a.writeJSON(w, r, login)
 }
 
 // aclCallback ends the login of a person who comes back from the provider.
@@ -72,17 +67,7 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLOIDCCallbackRequest{AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc()}
-	return a.aclLoginReply(w, r, wire.MethodACLOIDCCallback, req)
-}
-
-// aclLoginReply calls a method that makes or renews a token, and answers with the token.
-func (a *API) aclLoginReply(w http.ResponseWriter, r *request, method string, req any) error {
-	t := &wire.ACLToken{}
-	if err := a.write(r, method, req, t); err != nil {
-		return err
-	}
-	a.writeJSON(w, r, t)
-	return nil
+	return a.relay(w, r, wire.MethodACLOIDCCallback, req, &wire.ACLToken{})
 }
 
 // errNoTokenSent is the answer if a request must have a token of its own. The agent's token for

@@ -8,14 +8,10 @@ func same[T any](object *T) any { return object }
 
 func policyObjects(a *API) *objects[wire.ACLPolicy] {
 	return &objects[wire.ACLPolicy]{
-		api: a, path: policyPath, method: "ACL.Policy", name: "policy", thing: "Policy",
+		api: a, method: "ACL.Policy", name: "policy", thing: "Policy",
 		id:          func(p *wire.ACLPolicy) *string { return &p.ID },
 		errCreateID: "Cannot specify the ID when creating a new policy",
-		decode: func(b []byte) (*wire.ACLPolicy, error) {
-			p := &wire.ACLPolicy{}
-			return p, unmarshal(b, p)
-		},
-		shown: same[wire.ACLPolicy],
+		shown:       same[wire.ACLPolicy],
 		listed: func(p *wire.ACLPolicy) any {
 			return struct {
 				ID, Name, Description string
@@ -29,27 +25,19 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 
 func roleObjects(a *API) *objects[wire.ACLRole] {
 	return &objects[wire.ACLRole]{
-		api: a, path: rolePath, method: "ACL.Role", name: "role", thing: "Role",
+		api: a, method: "ACL.Role", name: "role", thing: "Role",
 		id:          func(r *wire.ACLRole) *string { return &r.ID },
 		errCreateID: otherID("Role"),
-		decode: func(b []byte) (*wire.ACLRole, error) {
-			r := &wire.ACLRole{}
-			return r, unmarshal(b, r)
-		},
-		shown: same[wire.ACLRole], listed: same[wire.ACLRole],
+		shown:       same[wire.ACLRole], listed: same[wire.ACLRole],
 	}
 }
 
 func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
 	return &objects[wire.ACLBindingRule]{
-		api: a, path: bindingRulePath, method: "ACL.BindingRule", name: "binding rule", thing: "BindingRule",
+		api: a, method: "ACL.BindingRule", name: "binding rule", thing: "BindingRule",
 		id:          func(r *wire.ACLBindingRule) *string { return &r.ID },
 		errCreateID: otherID("BindingRule"),
-		decode: func(b []byte) (*wire.ACLBindingRule, error) {
-			r := &wire.ACLBindingRule{}
-			return r, unmarshal(b, r)
-		},
-		shown: same[wire.ACLBindingRule], listed: same[wire.ACLBindingRule],
+		shown:       same[wire.ACLBindingRule], listed: same[wire.ACLBindingRule],
 	}
 }
 
@@ -74,12 +62,8 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 
 func authMethodObjects(a *API) *objects[wire.ACLAuthMethod] {
 	return &objects[wire.ACLAuthMethod]{
-		api: a, path: authMethodPath, method: "ACL.AuthMethod", name: "auth method", thing: "AuthMethod",
+		api: a, method: "ACL.AuthMethod", name: "auth method", thing: "AuthMethod",
 		id: func(m *wire.ACLAuthMethod) *string { return &m.Name },
-		decode: func(b []byte) (*wire.ACLAuthMethod, error) {
-			m := &wire.ACLAuthMethod{}
-			return m, unmarshal(b, m)
-		},
 		shown: func(m *wire.ACLAuthMethod) any {
 			return struct {
 				authMethodSummary

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"net/http"
-	"time"
 
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
@@ -26,29 +25,20 @@ func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
 	}
-	a.writeJSON(w, r, all)
-	return nil
+	return a.writeJSON(w, r, all)
 }
 
 func (a *API) aclTemplate(w http.ResponseWriter, r *request) error {
-	name, err := r.name(templateNamePath, "Missing templated policy Name")
-	if err != nil {
-		return err
-	}
-	t := acl.FindTemplate(name)
+	t := acl.FindTemplate(r.name())
 	if t == nil {
-		return failure(http.StatusBadRequest, "Invalid templated policy Name: %.100s", name)
+		return failure(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.name())
 	}
-	a.writeJSON(w, r, templateOf(t))
-	return nil
+	return a.writeJSON(w, r, templateOf(t))
 }
 
 // aclTemplatePreview answers with the policy that a template stands for.
 func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
-	name, err := r.name(templatePreviewPath, "Missing templated policy Name")
-	if err != nil {
-		return err
-	}
+	name := r.name()
 	if err := a.require(r, acl.ACL, "", acl.Read); err != nil {
 		return err
 	}
@@ -63,8 +53,7 @@ func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
 	case t.HasVariable && variables.Name == "":
 		return failure(http.StatusBadRequest, "templated policy %.100q needs the variable Name", name)
 	}
-	a.writeJSON(w, r, t.Policy(variables.Name, nil))
-	return nil
+	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
 }
 
 // aclAuthorize answers which of the listed things the token of the request permits, and by
@@ -90,8 +79,7 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	if err := a.write(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, append([]wire.ACLAuthorization{}, answers...))
-	return nil
+	return a.writeJSON(w, r, orEmpty(answers))
 }
 
 // aclPermitted answers which tokens may use an object, and by which rule.
@@ -105,16 +93,15 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	answer := reply.ACLPermitted
+	permitted := reply.ACLPermitted
 	if reply.TokensIn != "" {
 		there.Datacenter, there.For, there.DefaultPolicy = reply.TokensIn, cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
 		if reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &there); err != nil {
 			return err
 		}
 	}
-	answer.Tokens = append([]wire.ACLPermit{}, reply.Tokens...)
-	a.writeJSON(w, r, answer)
-	return nil
+	permitted.Tokens = orEmpty(reply.Tokens)
+	return a.writeJSON(w, r, permitted)
 }
 
 // aclReport answers what callers have done in report mode, and what they would be refused.
@@ -124,12 +111,11 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, struct {
+	return a.writeJSON(w, r, struct {
 		Uses    []wire.ACLUse
 		Dropped int
 		Missing []string
-	}{append([]wire.ACLUse{}, reply.Uses...), reply.Dropped, append([]string{}, reply.Missing...)})
-	return nil
+	}{orEmpty(reply.Uses), reply.Dropped, orEmpty(reply.Missing)})
 }
 
 // aclReplication answers how a secondary datacenter copies tokens and policies.
@@ -138,9 +124,6 @@ func (a *API) aclReplication(w http.ResponseWriter, r *request) error {
 	if err := a.write(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
 		return err
 	}
-	for _, t := range []*time.Time{&status.LastSuccess, &status.LastError} {
-		*t = t.UTC()
-	}
-	a.writeJSON(w, r, status)
-	return nil
+	status.LastSuccess, status.LastError = status.LastSuccess.UTC(), status.LastError.UTC()
+	return a.writeJSON(w, r, status)
 }

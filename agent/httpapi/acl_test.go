@@ -312,6 +312,10 @@ func FuzzTokenBody(f *testing.F) {
 	for _, s := range []string{`{}`, `{"Policies":[{"Name":"a"}]}`, `{"ExpirationTTL":1}`, `{"ExpirationTTL":"-1s"}`, `{"Hash":"x"}`, `{"accessorid":"A"}`, `[]`, `null`, `{"Namespace":null}`} {
 		f.Add([]byte(s))
 	}
+	decodeToken := func(b []byte) (*wire.ACLToken, error) {
+		var body tokenBody
+		return &body.ACLToken, unmarshal(b, &body)
+	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := decodeToken(b)
 		if err != nil {

@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-uuid"
@@ -15,29 +17,20 @@ import (
 
 // This file has the handlers for tokens.
 
-// decodeToken decodes a token from a client.
-func decodeToken(b []byte) (*wire.ACLToken, error) {
-	var body struct {
-		wire.ACLToken
-		// These are in a token that the client has read before. They change nothing.
-		wire.ACLTokenUse
-		ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
-	}
-	err := unmarshal(b, &body)
-	return &body.ACLToken, err
+// tokenBody is a token from a client.
+type tokenBody struct {
+	wire.ACLToken
+	// These are in a token that the client has read before. They change nothing.
+	wire.ACLTokenUse
+	ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
 func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLListRequest{
 		Datacenter: r.dc(), Policy: r.q.get("policy"), Role: r.q.get("role"), AuthMethod: r.q.get("authmethod"), ServiceName: r.q.get("servicename"),
 	}
-	filters := 0
-	for _, f := range []string{req.Policy, req.Role, req.AuthMethod, req.ServiceName} {
-		if f != "" {
-			filters++
-		}
-	}
-	if filters > 1 {
+	filters := slices.DeleteFunc([]string{req.Policy, req.Role, req.AuthMethod, req.ServiceName}, func(f string) bool { return f == "" })
+	if len(filters) > 1 {
 		return failure(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
 	reply, err := ask[wire.ACLListReply[wire.ACLToken]](a, w, r, plain, wire.MethodACLTokenList, req)
@@ -50,8 +43,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
 		}
 	}
-	a.writeJSON(w, r, tokens)
-	return nil
+	return a.writeJSON(w, r, tokens)
 }
 
 // usedToken is a token with the time of its last use.
@@ -67,11 +59,11 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) usedToken {
 }
 
 func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
-	t, err := decodeObject(w, r, "Token", decodeToken)
-	if err != nil {
+	var body tokenBody
+	if err := decodeObject(w, r, "Token", &body); err != nil {
 		return err
 	}
-	return a.aclTokenSet(w, r, "Set", t, true)
+	return a.aclTokenSet(w, r, "Set", &body.ACLToken, true)
 }
 
 func (a *API) aclTokenSet(w http.ResponseWriter, r *request, verb string, t *wire.ACLToken, create bool) error {
@@ -79,8 +71,7 @@ func (a *API) aclTokenSet(w http.ResponseWriter, r *request, verb string, t *wir
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, stored)
-	return nil
+	return a.writeJSON(w, r, stored)
 }
 
 // tokenSelf is in the path instead of an accessor ID. It stands for the token of the request.
@@ -88,26 +79,20 @@ const tokenSelf = "self"
 
 // aclToken handles the token in the path.
 func (a *API) aclToken(w http.ResponseWriter, r *request) error {
-	id, err := r.name(tokenPath, "Missing token ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	switch r.Method {
 	case http.MethodGet:
 		return a.aclTokenRead(w, r, id)
 	case http.MethodDelete:
 		return aclDelete[wire.ACLToken](a, w, r, wire.MethodACLTokenDelete, "token", id)
 	}
-	if original, ok := strings.CutSuffix(id, "/clone"); ok {
-		body, err := decodeObject(w, r, "Token", decodeToken) // only its description counts
-		if err != nil {
-			return err
-		}
-		return a.aclTokenSet(w, r, "Clone", &wire.ACLToken{AccessorID: original, Description: body.Description}, true)
-	}
-	t, err := decodeObject(w, r, "Token", decodeToken)
-	if err != nil {
+	var body tokenBody
+	if err := decodeObject(w, r, "Token", &body); err != nil {
 		return err
+	}
+	t := &body.ACLToken
+	if original, ok := strings.CutSuffix(id, "/clone"); ok { // only the description counts
+		return a.aclTokenSet(w, r, "Clone", &wire.ACLToken{AccessorID: original, Description: t.Description}, true)
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
 		return failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
@@ -132,10 +117,7 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.q.flag("expanded"), Datacenter: r.dc()}
 	if id == tokenSelf {
 		// The caller knows the secret, so this needs no right.
-		req.TokenID, req.TokenIDType, req.Expanded = r.token(), "secret", false
-		if req.TokenID == "" {
-			req.TokenID = wire.ACLAnonymousSecret
-		}
+		req.TokenID, req.TokenIDType, req.Expanded = cmp.Or(r.token(), wire.ACLAnonymousSecret), "secret", false
 	}
 	reply, err := ask[wire.ACLTokenReadReply](a, w, r, plain, wire.MethodACLTokenRead, req)
 	switch {
@@ -148,19 +130,16 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 		// would also work elsewhere, and after the agent has another token.
 		public := *reply.Token
 		public.SecretID = wire.HiddenToken
-		a.writeJSON(w, r, withUse(&public, reply.Use))
-		return nil
+		return a.writeJSON(w, r, withUse(&public, reply.Use))
 	case !req.Expanded:
-		a.writeJSON(w, r, withUse(reply.Token, reply.Use))
-		return nil
+		return a.writeJSON(w, r, withUse(reply.Token, reply.Use))
 	case reply.ResolvedByAgent == "":
 		return errNotExpanded
 	}
-	a.writeJSON(w, r, expandedToken{
+	return a.writeJSON(w, r, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
 		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, usedToken: withUse(reply.Token, reply.Use),
 	})
-	return nil
 }
 
 // aclBootstrap makes the first management token. The field ID is for clients that know tokens
@@ -168,17 +147,14 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	// The agent itself sends the requests of health checks, which everybody may register.
 	byOperator := len(r.Header[checks.Mark]) == 0 && !a.otherSite(r.Request) && r.fromOperator()
-	req := &wire.ACLBootstrapRequest{Datacenter: r.dc(), ByOperator: byOperator}
-	if r.Body != http.NoBody && r.ContentLength != 0 {
-		var body struct {
-			BootstrapSecret string
-			Reset           bool
-		}
-		if err := decodeBody(w, r, &body); err != nil {
-			return err
-		}
-		req.Secret, req.Reset = body.BootstrapSecret, body.Reset
+	var body struct {
+		BootstrapSecret string
+		Reset           bool
 	}
+	if err := decodeOptional(w, r, &body); err != nil {
+		return err
+	}
+	req := &wire.ACLBootstrapRequest{Datacenter: r.dc(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
 	if req.Secret == "" {
 		// This agent chooses the secret, so that it can repeat the call if the answer is lost.
 		// Otherwise nobody would ever have the token.
@@ -195,19 +171,15 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, struct {
+	return a.writeJSON(w, r, struct {
 		ID string
 		*wire.ACLToken
 	}{t.SecretID, t})
-	return nil
 }
 
 // agentToken replaces a token that this agent uses itself.
 func (a *API) agentToken(w http.ResponseWriter, r *request) error {
-	name, err := r.name(agentTokenPath, "Missing the kind of token")
-	if err != nil {
-		return err
-	}
+	name := r.name()
 	slot := tokens.ParseSlot(name)
 	if slot == "" {
 		return failure(http.StatusNotFound, "Token %.100q is unknown", name)

@@ -1,11 +1,13 @@
 package httpapi
 
 import (
-	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"io"
 	"net/http"
 	"net/netip"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/coordinate"
@@ -26,8 +28,7 @@ func remoteAddr(r *http.Request) netip.Addr {
 }
 
 const (
-	joinPath       = "/v1/agent/join/"
-	forceLeavePath = "/v1/agent/force-leave/"
+	joinPath = "/v1/agent/join/"
 
 	// These answers have no end.
 	monitorPath       = "/v1/agent/monitor"
@@ -36,7 +37,7 @@ const (
 
 func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
 	self := a.cfg.Backend.Self()
-	a.writeJSON(w, r, struct {
+	return a.writeJSON(w, r, struct {
 		Config      SelfConfig
 		DebugConfig map[string]any
 		Coord       *coordinate.Coordinate
@@ -44,7 +45,6 @@ func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
 		Stats       map[string]map[string]string
 		Meta        map[string]string
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.cfg.Backend.LocalMember()), a.cfg.Backend.Stats(), self.Meta})
-	return nil
 }
 
 func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
@@ -52,19 +52,14 @@ func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
 	}
-	a.writeJSON(w, r, map[string]string{
+	return a.writeJSON(w, r, map[string]string{
 		"SHA": version.Get().Revision, "BuildDate": version.Get().BuildDate, "HumanVersion": version.Level, "FIPS": fips,
 		"Lictor": version.String(),
 	})
-	return nil
 }
 
 func (a *API) agentJoin(w http.ResponseWriter, r *request) error {
-	addr, err := r.name(joinPath, "Missing address")
-	if err != nil {
-		return err
-	}
-	_, err = a.cfg.Backend.Join(r.Context(), []string{addr}, r.q.flag("wan"))
+	_, err := a.cfg.Backend.Join(r.Context(), []string{r.name()}, r.q.flag("wan"))
 	return empty(w, err)
 }
 
@@ -73,11 +68,7 @@ func (a *API) agentLeave(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
-	node, err := r.name(forceLeavePath, "Missing node name")
-	if err != nil {
-		return err
-	}
-	return empty(w, a.cfg.Backend.ForceLeave(r.Context(), r.token(), node, r.q.flag("prune"), r.q.flag("wan")))
+	return empty(w, a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), r.q.flag("wan")))
 }
 
 func (a *API) agentReload(w http.ResponseWriter, r *request) error {
@@ -85,59 +76,38 @@ func (a *API) agentReload(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, report)
-	return nil
+	return a.writeJSON(w, r, report)
 }
 
-// monitorFlush is how long a log line may wait before it is sent.
-const monitorFlush = 200 * time.Millisecond
-
 func (a *API) agentMonitor(w http.ResponseWriter, r *request) error {
-	level := r.q.get("loglevel")
-	if level == "" {
-		level = "INFO"
-	}
-	stream, err := a.cfg.Backend.Monitor(level, r.q.flag("logjson"))
+	stream, err := a.cfg.Backend.Monitor(cmp.Or(r.q.get("loglevel"), "INFO"), r.q.flag("logjson"))
 	if err != nil {
 		return failure(http.StatusBadRequest, "%s", err)
 	}
 	defer stream.Close()
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(http.StatusOK)
-	rc := http.NewResponseController(w)
-	rc.Flush()
-	copyLog(r, w, rc, stream)
+	copyLog(r.Context(), w, stream)
 	return nil
 }
 
-func copyLog(r *request, w http.ResponseWriter, rc *http.ResponseController, stream *logs.Stream) {
-	buf := bufio.NewWriter(w)
-	tick := time.NewTicker(monitorFlush)
-	defer tick.Stop()
-	for {
+// copyLog sends the lines of a stream until it or ctx ends. Lines that are there already go together.
+func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
+	rc := http.NewResponseController(w)
+	for len(stream.C) > 0 || rc.Flush() == nil {
 		select {
-		case <-r.Context().Done():
+		case <-ctx.Done():
 			return
 		case line, ok := <-stream.C:
 			if !ok {
-				buf.Flush()
 				return
 			}
-			buf.WriteString(line)
-			buf.WriteByte('\n')
 			if gap := stream.Gap(); gap != "" {
-				buf.WriteString(gap + "\n")
+				line += "\n" + gap
 			}
-			if len(stream.C) > 0 || buf.Buffered() == 0 {
-				continue
+			if _, err := io.WriteString(w, line+"\n"); err != nil {
+				return
 			}
-		case <-tick.C:
-			if buf.Buffered() == 0 {
-				continue
-			}
-		}
-		if buf.Flush() != nil || rc.Flush() != nil {
-			return
 		}
 	}
 }
@@ -155,17 +125,25 @@ func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, summary)
-	return nil
+	return a.writeJSON(w, r, summary)
 }
 
 func (a *API) agentMetricsStream(w http.ResponseWriter, r *request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
-	rc := http.NewResponseController(w)
-	rc.Flush() // send the header now, because the first metrics may take a while
-	a.cfg.Metrics.Stream(r.Context(), &flushEncoder{a: a, w: w, rc: rc})
+	http.NewResponseController(w).Flush() // send the header now, because the first metrics may take a while
+	a.cfg.Metrics.Stream(r.Context(), flushEncoder{w})
 	return nil
+}
+
+// flushEncoder sends each value that the metrics sink streams to it at once, as a line of JSON.
+type flushEncoder struct{ w http.ResponseWriter }
+
+func (e flushEncoder) Encode(v any) error {
+	if err := json.NewEncoder(e.w).Encode(v); err != nil {
+		return err
+	}
+	return http.NewResponseController(e.w).Flush()
 }
 
 // member is a gossip member in the format of the API.

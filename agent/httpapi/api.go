@@ -12,11 +12,11 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"io"
 	"net"
 	"net/http"
@@ -170,25 +170,25 @@ type Data struct {
 }
 
 func (d Data) withDefaults() Data {
-	d.DefaultQueryTime = orDefault(d.DefaultQueryTime, 5*time.Minute)
-	d.MaxQueryTime = orDefault(d.MaxQueryTime, 10*time.Minute)
-	d.HoldTimeout = orDefault(d.HoldTimeout, 7*time.Second)
-	d.KVMaxValueSize = orDefault(d.KVMaxValueSize, 512<<10)
+	d.DefaultQueryTime = cmp.Or(d.DefaultQueryTime, 5*time.Minute)
+	d.MaxQueryTime = cmp.Or(d.MaxQueryTime, 10*time.Minute)
+	d.HoldTimeout = cmp.Or(d.HoldTimeout, 7*time.Second)
+	d.KVMaxValueSize = cmp.Or(d.KVMaxValueSize, 512<<10)
 	d.TxnMaxReqLen = max(d.TxnMaxReqLen, d.KVMaxValueSize)
 	return d
 }
 
 // Defaults, and limits that are not settings.
 const (
-	headerTimeout   = 10 * time.Second
-	idleTimeout     = 2 * time.Minute
-	maxBodyBytes    = 512 << 10
-	maxReportBytes  = 16 << 20 // of a report of checks, before their outputs are cut
-	stallTimeout    = 30 * time.Second
-	drainTimeout    = 5 * time.Second
-	maxConns        = 16384
-	shutdownGrace   = 2 * time.Second
-	defaultHandsake = 5 * time.Second
+	headerTimeout    = 10 * time.Second
+	idleTimeout      = 2 * time.Minute
+	maxBodyBytes     = 512 << 10
+	maxReportBytes   = 16 << 20 // of a report of checks, before their outputs are cut
+	stallTimeout     = 30 * time.Second
+	drainTimeout     = 5 * time.Second
+	maxConns         = 16384
+	shutdownGrace    = 2 * time.Second
+	handshakeTimeout = 5 * time.Second
 )
 
 // API serves the routes on any number of listeners.
@@ -196,12 +196,11 @@ type API struct {
 	cfg        Config
 	log        hclog.Logger
 	logLimit   loglimit.Limiter // limits log lines that clients can cause
-	handler    http.Handler
 	router     *router
 	conns      *connLimit
 	memory     memory
 	large      largePaths
-	shared     flight.Group[string, *sharedAnswer]
+	shared     flight.Group[string, *answer]
 	encode     encoders
 	compressor compressor
 	crowds     crowds
@@ -210,7 +209,7 @@ type API struct {
 	cache      cache
 	leaves     *leaf.Certs // certificates of services
 	debug      atomic.Bool // enable_debug
-	unknown    sync.Map    // when a server did not know an RPC method: a time.Time by [2]string{datacenter, method}
+	unknown    sync.Map    // when a server did not know one of Lictor's methods: a time.Time by [2]string{datacenter, method}
 	// finishing ends when the agent stops. Requests then no longer wait for changes.
 	finishing context.Context
 	endWaits  context.CancelFunc
@@ -229,23 +228,26 @@ func New(cfg Config) (*API, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	cfg.StallTimeout = orDefault(cfg.StallTimeout, stallTimeout)
-	cfg.MaxBodyBytes = orDefault(cfg.MaxBodyBytes, maxBodyBytes)
-	cfg.DrainTimeout = orDefault(cfg.DrainTimeout, drainTimeout)
+	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, stallTimeout)
+	cfg.MaxBodyBytes = cmp.Or(cfg.MaxBodyBytes, maxBodyBytes)
+	cfg.DrainTimeout = cmp.Or(cfg.DrainTimeout, drainTimeout)
 	cfg.Data = cfg.Data.withDefaults()
-	a := &API{cfg: cfg, log: cfg.Log, conns: newConnLimit(cfg.MaxConnsPerClient, min(orDefault(cfg.MaxConns, maxConns), maxConns)), memory: newMemory(&cfg), encode: newEncoders(), large: largePaths{seed: maphash.MakeSeed()}, secure: map[*tls.Conn]*secureConn{}}
-	a.streams = newConnLimit(cfg.MaxConnsPerClient*streamsPerConn, maxConns)
+	cfg.MaxHeaderBytes = cmp.Or(cfg.MaxHeaderBytes, maxHeaderBytes)
+	a := &API{
+		cfg: cfg, log: cfg.Log, memory: newMemory(&cfg), encode: newEncoders(), secure: map[*tls.Conn]*secureConn{},
+		conns:   newConnLimit(cfg.MaxConnsPerClient, min(cmp.Or(cfg.MaxConns, maxConns), maxConns)),
+		streams: newConnLimit(cfg.MaxConnsPerClient*streamsPerConn, maxConns),
+	}
 	a.finishing, a.endWaits = context.WithCancel(context.Background())
 	a.debug.Store(cfg.EnableDebug)
 	a.SetCacheRate(cfg.Data.CacheRate, cfg.Data.CacheBurst)
 	a.leaves = leaf.New(leaf.Config{Datacenter: cfg.Data.Datacenter, RPC: cfg.Backend.RPC})
 	a.router = a.newRouter()
-	a.handler = a.routes()
 	return a, nil
 }
 
 // Handler returns the handler of the listeners, for callers in this process.
-func (a *API) Handler() http.Handler { return a.handler }
+func (a *API) Handler() http.Handler { return http.HandlerFunc(a.serveHTTP) }
 
 // SetMaxConnsPerClient changes the limit for new connections.
 func (a *API) SetMaxConnsPerClient(n int) {
@@ -283,12 +285,6 @@ type Listener struct {
 // call Serve, which closes ln.
 func (a *API) Listener(ln net.Listener, secure bool) *Listener {
 	return &Listener{api: a, ln: ln, secure: secure, retired: make(chan struct{}), done: make(chan struct{})}
-}
-
-// Serve serves the API on ln until ctx ends, for a listener that is never retired. It
-// closes ln.
-func (a *API) Serve(ctx context.Context, ln net.Listener, secure bool) error {
-	return a.Listener(ln, secure).Serve(ctx)
 }
 
 // Retire closes the listener while the API continues. When Retire returns, the address is
@@ -360,7 +356,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			handlers.Add(1)
 			defer handlers.Done()
-			headers := arrivalsOf(r)
+			headers := connOf(r).headers
 			headers.handling(1)
 			defer headers.handling(-1)
 			l.inHand.Add(1)
@@ -370,16 +366,16 @@ func (l *Listener) Serve(ctx context.Context) error {
 				w.Header().Set("Connection", "close") // http.Server.Shutdown would drop requests that are on their way
 			default:
 			}
-			a.handler.ServeHTTP(w, r)
+			a.serveHTTP(w, r)
 		}),
-		ReadHeaderTimeout: orDefault(a.cfg.HeaderTimeout, headerTimeout),
-		IdleTimeout:       orDefault(a.cfg.IdleTimeout, idleTimeout),
-		MaxHeaderBytes:    a.headerLimit(),
+		ReadHeaderTimeout: cmp.Or(a.cfg.HeaderTimeout, headerTimeout),
+		IdleTimeout:       cmp.Or(a.cfg.IdleTimeout, idleTimeout),
+		MaxHeaderBytes:    a.cfg.MaxHeaderBytes,
 		// The deadline of a stream (see bound) does not close a connection whose client
 		// reads nothing at all.
 		HTTP2:       &http.HTTP2Config{WriteByteTimeout: a.cfg.StallTimeout},
 		BaseContext: func(net.Listener) context.Context { return base },
-		ConnContext: connContext,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ErrorLog:    a.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		ConnState: func(c net.Conn, s http.ConnState) {
 			a.connState(c, s)
@@ -400,11 +396,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 		defer time.AfterFunc(shutdownGrace, closeSockets).Stop()
 		close()
 	}
-	limited := &limitListener{Listener: ln, api: a, retired: l.retired, sockets: sockets}
-	if l.secure {
-		limited.secure = true
-		limited.wrap = a.startTLS
-	}
+	limited := l.limit(sockets)
 	stopped := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(stopped)
@@ -442,14 +434,6 @@ func (l *Listener) Serve(ctx context.Context) error {
 	return err
 }
 
-func orDefault[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
-}
-
 // statusError is an error with the HTTP status of its answer.
 type statusError struct {
 	code int
@@ -465,12 +449,13 @@ func failure(code int, format string, args ...any) error {
 	return statusError{code, fmt.Sprintf(format, args...)}
 }
 
-// writeError answers with an error as plain text.
-func writeError(w http.ResponseWriter, err error) {
-	code := http.StatusInternalServerError
-	var status statusError
-	if errors.As(err, &status) {
-		code = status.code
+// statusOf returns the status of the answer for an error.
+func statusOf(err error) int {
+	if status, ok := errors.AsType[statusError](err); ok {
+		return status.code
 	}
-	writeText(w, code, err.Error())
+	return http.StatusInternalServerError
 }
+
+// writeError answers with an error as plain text.
+func writeError(w http.ResponseWriter, err error) { writeText(w, statusOf(err), err.Error()) }

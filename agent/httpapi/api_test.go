@@ -159,7 +159,7 @@ func serve(t testing.TB, cfg Config, secure bool) (*API, string) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- a.Serve(ctx, ln, secure) }()
+	go func() { done <- a.Listener(ln, secure).Serve(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		select {
@@ -514,7 +514,7 @@ func TestServeEndsUnderOpenRequests(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- a.Serve(ctx, ln, false) }()
+	go func() { done <- a.Listener(ln, false).Serve(ctx) }()
 	monitor := do(t, "GET", "http://"+ln.Addr().String()+"/v1/agent/monitor", "")
 	if monitor.StatusCode != 200 {
 		t.Fatalf("monitor: %d", monitor.StatusCode)
@@ -548,7 +548,7 @@ func FuzzPath(f *testing.F) {
 			return
 		}
 		w := &recorder{header: http.Header{}}
-		a.handler.ServeHTTP(w, req)
+		a.serveHTTP(w, req)
 		if w.header.Get("Content-Type") == "" || w.header.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("%s %q: %d %v", method, path, w.code, w.header)
 		}

@@ -11,13 +11,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-const (
-	areasPath   = "/v1/operator/area"
-	areaPath    = areasPath + "/"
-	areaMembers = "/members"
-	areaJoin    = "/join"
-)
-
 // area is a network area in the format of the API.
 type area struct {
 	ID             string
@@ -48,30 +41,23 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 }
 
 func (a *API) writeAreas(w http.ResponseWriter, r *request, list []*wire.Area) error {
-	out := []area{}
-	for _, one := range list {
-		out = append(out, area{one.ID, one.PeerDatacenter, append([]string{}, one.RetryJoin...), one.UseTLS})
-	}
-	a.writeJSON(w, r, out)
-	return nil
+	return a.writeJSON(w, r, convert(list, func(one *wire.Area) area {
+		return area{one.ID, one.PeerDatacenter, orEmpty(one.RetryJoin), one.UseTLS}
+	}))
 }
 
 // area handles one network area. A suffix of the path asks for its members, or joins it.
 func (a *API) area(w http.ResponseWriter, r *request) error {
-	id, err := r.name(areaPath, "Missing network area ID")
-	if err != nil {
-		return err
-	}
-	if rest, ok := strings.CutSuffix(id, areaMembers); ok {
+	id := r.name()
+	if rest, ok := strings.CutSuffix(id, "/members"); ok {
 		return a.areaMembers(w, r, rest)
 	}
-	if rest, ok := strings.CutSuffix(id, areaJoin); ok {
+	if rest, ok := strings.CutSuffix(id, "/join"); ok {
 		return a.areaJoin(w, r, rest)
 	}
 	if r.Method == http.MethodDelete {
-		var deleted string
 		req := &wire.AreaRequest{Datacenter: r.dc(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.withToken()}
-		return empty(w, a.write(r, wire.MethodOperatorAreaApply, req, &deleted))
+		return empty(w, a.write(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -90,11 +76,7 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 // areaApply creates an area, or updates now. An update keeps the fields that the body does not have.
 func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: now, WriteRequest: r.withToken()}
-	body := struct {
-		ID, PeerDatacenter string
-		RetryJoin          []string
-		UseTLS             bool
-	}{RetryJoin: now.RetryJoin, UseTLS: now.UseTLS}
+	body := area{RetryJoin: now.RetryJoin, UseTLS: now.UseTLS}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
@@ -107,20 +89,15 @@ func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.A
 	if err := a.write(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, reply)
-	return nil
+	return a.writeJSON(w, r, reply)
 }
 
 func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
 	if r.Method != http.MethodGet {
-		return notAllowed(r)
-	}
-	req := &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id}
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
-		return err
+		return notAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
-	if err := a.write(r, wire.MethodOperatorAreaMembers, req, &reply); err != nil {
+	if err := a.readOnce(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id}, &reply); err != nil {
 		return err
 	}
 	type member struct {
@@ -138,26 +115,20 @@ func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
 		protocol, _ := strconv.Atoi(m.Protocol) // 0 if it is not a number
 		out = append(out, member{m.ID, m.Name, m.Addr, m.Port, m.Datacenter, "server", m.Build, protocol, m.Status, m.RTT})
 	}
-	a.writeJSON(w, r, out)
-	return nil
+	return a.writeJSON(w, r, out)
 }
 
 func (a *API) areaJoin(w http.ResponseWriter, r *request, id string) error {
 	if r.Method != http.MethodPut {
-		return notAllowed(r)
+		return notAllowed(r.Method)
 	}
 	req := &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id, QueryOptions: wire.QueryOptions{Token: r.token()}}
-	b, err := readBody(w, r)
-	if err != nil {
+	if err := decodeValue(w, r, "Request decode failed", &req.Addresses); err != nil {
 		return err
-	}
-	if err := unmarshal(b, &req.Addresses); err != nil {
-		return decodeFailed(err)
 	}
 	var reply wire.AreaJoinReply
 	if err := a.write(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, reply.Joined)
-	return nil
+	return a.writeJSON(w, r, reply.Joined)
 }

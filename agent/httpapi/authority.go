@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"errors"
+	"io"
 	"net/http"
 	"time"
 
@@ -23,8 +24,7 @@ type caRoot struct {
 	Active              bool
 	PrivateKeyType      string
 	PrivateKeyBits      int
-	CreateIndex         uint64
-	ModifyIndex         uint64
+	wire.RaftIndex
 }
 
 // caRoots answers with the CA certificates of a datacenter.
@@ -48,27 +48,23 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
 		}
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		for _, root := range reply.Roots {
-			if _, err := w.Write([]byte(root.RootCert)); err != nil {
-				return nil // the client has gone
-			}
+			io.WriteString(w, root.RootCert)
 		}
 		return nil
 	}
-	roots := []caRoot{}
-	for _, c := range reply.Roots {
-		roots = append(roots, caRoot{
+	roots := convert(reply.Roots, func(c *wire.CARoot) caRoot {
+		return caRoot{
 			ID: c.ID, Name: c.Name, SerialNumber: c.SerialNumber, SigningKeyID: c.SigningKeyID, ExternalTrustDomain: c.ExternalTrustDomain,
 			NotBefore: c.NotBefore, NotAfter: c.NotAfter, DaysRemaining: int(time.Until(c.NotAfter) / (24 * time.Hour)),
 			RootCert: c.RootCert, IntermediateCerts: c.IntermediateCerts, Active: c.Active,
-			PrivateKeyType: c.PrivateKeyType, PrivateKeyBits: c.PrivateKeyBits, CreateIndex: c.CreateIndex, ModifyIndex: c.ModifyIndex,
-		})
-	}
-	a.writeJSON(w, r, struct {
+			PrivateKeyType: c.PrivateKeyType, PrivateKeyBits: c.PrivateKeyBits, RaftIndex: c.RaftIndex,
+		}
+	})
+	return a.writeJSON(w, r, struct {
 		ActiveRootID string
 		TrustDomain  string
 		Roots        []caRoot
 	}{reply.ActiveRootID, reply.TrustDomain, roots})
-	return nil
 }
 
 // AuthorityStatus is the answer of GET /v1/authority.
@@ -145,7 +141,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 			status.Agents = append(status.Agents, agent)
 		}
 	}
-	if a.isServer() && (dc == "" || dc == a.cfg.Data.Datacenter) {
+	if a.isServer() && a.isLocal(dc) {
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.putToken(list)
@@ -160,8 +156,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		}
 		status.OpenTokens = &open
 	}
-	a.writeJSON(w, r, status)
-	return nil
+	return a.writeJSON(w, r, status)
 }
 
 // certificateOf returns which kind of certificate an agent has, or "" if that is unknown.
@@ -205,7 +200,31 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	return empty(w, rpcError(err))
 }
 
-var errRotateOnServers = failure(http.StatusForbidden, "%s: only the servers of a datacenter change its CA. Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied)
+// What only servers do, for onServers.
+const (
+	changeCA           = "change its CA"
+	revokeCertificates = "revoke its certificates"
+	manageJoinTokens   = "manage its join tokens" // a token for a server would give a client agent the rights of one
+	shutOut            = "shut out a machine"
+)
+
+// onServers returns a handler that calls h on a server. A client agent does not even ask the servers: they would log the
+// refusal, and warn about the agent. It says that only servers do what, as it does if those of another datacenter refuse.
+func (a *API) onServers(what string, h handler) handler {
+	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter %s. Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied, what)
+	return func(w http.ResponseWriter, r *request) error {
+		if !a.isServer() {
+			return refusal
+		}
+		err := h(w, r)
+		if refusesAgent(err) {
+			return refusal
+		}
+		return err
+	}
+}
+
+func (a *API) isServer() bool { return a.cfg.Backend.Self().Config.Server }
 
 // authorityRotate gives the cluster a new CA, which signs new certificates from now on.
 func (a *API) authorityRotate(w http.ResponseWriter, r *request) error {
@@ -214,27 +233,23 @@ func (a *API) authorityRotate(w http.ResponseWriter, r *request) error {
 
 // authorityFinish ends the trust in old CAs. Unless the body has "Force", no agent may need them.
 func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
-	req := &wire.DropOldCAsRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	if r.ContentLength != 0 {
-		var body struct{ Force bool }
-		if err := decodeBody(w, r, &body); err != nil {
-			return err
-		}
-		req.Force = body.Force
+	var body struct{ Force bool }
+	if err := decodeOptional(w, r, &body); err != nil {
+		return err
 	}
-	return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
+	return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Datacenter: r.dc(), Force: body.Force, WriteRequest: r.withToken()})
 }
 
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
-	if !a.isServer() {
-		return errRotateOnServers
-	}
 	err := a.write(r, method, req, nil)
-	switch {
-	case refusesAgent(err):
-		return errRotateOnServers
-	case errors.Is(err, wire.ErrOldCANeeded):
+	if errors.Is(err, wire.ErrOldCANeeded) {
 		return failure(http.StatusConflict, "%s", err)
 	}
 	return empty(w, err)
+}
+
+// authorityRevoke revokes all certificates that the node in the path has now.
+func (a *API) authorityRevoke(w http.ResponseWriter, r *request) error {
+	req := &wire.RevokeRequest{Datacenter: r.dc(), Node: r.name(), WriteRequest: r.withToken()}
+	return a.relay(w, r, wire.MethodAuthorityRevoke, req, &wire.RevokeReply{})
 }

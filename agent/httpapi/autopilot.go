@@ -24,27 +24,21 @@ type autopilotConfig struct {
 	RedundancyZoneTag       string
 	DisableUpgradeMigration bool
 	UpgradeVersionTag       string
-	CreateIndex             uint64
-	ModifyIndex             uint64
+	wire.RaftIndex
 }
 
 func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
 	}
-	req := a.ofDatacenter(r)
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
-		return err
-	}
 	var c wire.AutopilotConfig
-	if err := a.write(r, wire.MethodOperatorAutopilotGetConfiguration, req, &c); err != nil {
+	if err := a.readOnce(r, wire.MethodOperatorAutopilotGetConfiguration, a.ofDatacenter(r), &c); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, autopilotConfig{
+	return a.writeJSON(w, r, autopilotConfig{
 		c.CleanupDeadServers, duration(c.LastContactThreshold), c.MaxTrailingLogs, c.MinQuorum, duration(c.ServerStabilizationTime),
-		c.RedundancyZoneTag, c.DisableUpgradeMigration, c.UpgradeVersionTag, c.CreateIndex, c.ModifyIndex,
+		c.RedundancyZoneTag, c.DisableUpgradeMigration, c.UpgradeVersionTag, c.RaftIndex,
 	})
-	return nil
 }
 
 // autopilotSet replaces the whole configuration. Fields that are missing in the body get
@@ -72,8 +66,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 	if err := a.write(r, wire.MethodOperatorAutopilotSetConfiguration, req, &done); err != nil {
 		return err
 	}
-	a.writeBool(w, r, done)
-	return nil
+	return a.writeBool(w, r, done)
 }
 
 // maxQuorum is the maximum of min_quorum. No cluster has that many servers.
@@ -82,12 +75,8 @@ const maxQuorum = 1 << 16
 // autopilotHealth answers with the health of the servers. The status is 429 if a server
 // is not healthy.
 func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
-	req := a.ofDatacenter(r)
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
-		return err
-	}
 	var reply wire.AutopilotHealth
-	if err := a.write(r, wire.MethodOperatorServerHealth, req, &reply); err != nil {
+	if err := a.readOnce(r, wire.MethodOperatorServerHealth, a.ofDatacenter(r), &reply); err != nil {
 		return err
 	}
 	type shown struct {
@@ -120,17 +109,12 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 	if !reply.Healthy {
 		code = http.StatusTooManyRequests
 	}
-	a.writeStatus(w, r, code, out)
-	return nil
+	return a.writeStatus(w, r, code, out)
 }
 
 func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
-	req := a.ofDatacenter(r)
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
-		return err
-	}
 	var reply wire.AutopilotState
-	if err := a.write(r, wire.MethodOperatorAutopilotState, req, &reply); err != nil {
+	if err := a.readOnce(r, wire.MethodOperatorAutopilotState, a.ofDatacenter(r), &reply); err != nil {
 		return err
 	}
 	type shown struct {
@@ -156,7 +140,7 @@ func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
 			s.StableSince.UTC(), s.ReadReplica, s.Status, s.Meta, s.NodeType,
 		}
 	}
-	a.writeJSON(w, r, struct {
+	return a.writeJSON(w, r, struct {
 		Healthy                    bool
 		FailureTolerance           int
 		OptimisticFailureTolerance int
@@ -164,5 +148,4 @@ func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
 		Leader                     string
 		Voters                     []string
 	}{reply.Healthy, reply.FailureTolerance, reply.OptimisticFailureTolerance, servers, reply.Leader, reply.Voters})
-	return nil
 }

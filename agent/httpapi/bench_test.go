@@ -60,7 +60,7 @@ func floor(b *testing.B, body []byte) {
 }
 
 func BenchmarkMembersFloor(b *testing.B) {
-	body, err := json.Marshal(shown(newFake(b, benchMembers).members))
+	body, err := json.Marshal(convert(newFake(b, benchMembers).members, memberOf))
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -47,7 +47,7 @@ func BenchmarkBodies(b *testing.B) {
 			start := cpuTime(b)
 			for b.Loop() {
 				w := httptest.NewRecorder()
-				a.handler.ServeHTTP(w, httptest.NewRequest("PUT", bm.path, strings.NewReader(bm.body)))
+				a.serveHTTP(w, httptest.NewRequest("PUT", bm.path, strings.NewReader(bm.body)))
 				if !strings.Contains(w.Body.String(), errUnheard.Error()) {
 					b.Fatal(w.Body)
 				}

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -19,7 +18,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file reads request bodies and writes answers, within their limits.
+// This file reads request bodies, within their limits.
 
 // tooLarge returns the error for a body of n bytes. n is negative if the size is not
 // known.
@@ -72,7 +71,7 @@ func closeGently(w http.ResponseWriter) {
 // in the datacenter that the request is for. That is enough.
 func (a *API) requireSomeWrite(r *request) error {
 	c, err := a.caller(r)
-	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && dc != "" && dc != a.cfg.Data.Datacenter {
+	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
 		req := &wire.ACLTokenReadRequest{TokenID: r.token(), TokenIDType: "secret", Datacenter: dc}
 		r.putToken(req)
 		if known, err := call[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req); err != nil {
@@ -106,11 +105,7 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 	exceeds := errors.As(err, &large) // that byte is not in n
 	if !b.permitted && (b.size > openBodyBytes || exceeds && b.size == openBodyBytes) {
 		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
-			var status statusError
-			if !errors.As(refusal, &status) {
-				status = statusError{http.StatusInternalServerError, refusal.Error()}
-			}
-			return n, status
+			return n, statusError{statusOf(refusal), refusal.Error()}
 		}
 		b.permitted = true
 	}
@@ -220,10 +215,21 @@ func unmarshal(b []byte, to any) error {
 	return forClients(decode.Into(v, to))
 }
 
-// forClients returns err in the words that clients of the family look for.
+// decodeValue reads a body with one JSON value, and stores it like unmarshal. The error for an invalid one begins with failed.
+func decodeValue(w http.ResponseWriter, r *request, failed string, to any) error {
+	b, err := readBody(w, r)
+	if err != nil {
+		return err
+	}
+	if err := unmarshal(b, to); err != nil {
+		return failure(http.StatusBadRequest, "%s: %.200s", failed, err)
+	}
+	return nil
+}
+
+// forClients returns err in the words that clients of Consul look for.
 func forClients(err error) error {
-	var unknown *decode.UnknownKey
-	if errors.As(err, &unknown) {
+	if unknown, ok := errors.AsType[*decode.UnknownKey](err); ok {
 		return fmt.Errorf("json: unknown field %q", unknown.Path)
 	}
 	return err
@@ -263,130 +269,10 @@ func decodeBody(w http.ResponseWriter, r *request, to any) error {
 	return nil
 }
 
-// Header values that never change. All answers share them, because net/http only reads
-// them.
-var (
-	typeJSON        = []string{"application/json"}
-	typeText        = []string{"text/plain; charset=utf-8"}
-	varyEncoding    = []string{"Accept-Encoding"}
-	encodingGzip    = []string{"gzip"}
-	noSniff         = []string{"nosniff"}
-	policyAllow     = []string{"allow"}
-	policyDeny      = []string{"deny"}
-	valueTrue       = []string{"true"}
-	valueFalse      = []string{"false"}
-	valueZero       = []string{"0"}
-	valueOne        = []string{"1"}
-	backendBlocking = []string{"blocking-query"}
-	backendStream   = []string{"streaming"}
-)
-
-// writeBody answers with encoded JSON. It compresses a large answer if the client accepts
-// that.
-func (a *API) writeBody(w http.ResponseWriter, r *request, code int, b []byte) {
-	if len(b) < gzipAbove || !wantsGzip(r.Header.Get("Accept-Encoding")) {
-		a.writeWhole(w, code, b)
-		return
+// decodeOptional is decodeBody for a request that may have no body.
+func decodeOptional(w http.ResponseWriter, r *request, to any) error {
+	if r.ContentLength == 0 || r.Body == http.NoBody {
+		return nil
 	}
-	h := w.Header()
-	h["Content-Encoding"] = encodingGzip
-	if len(b) <= compressedBytes {
-		a.writeWhole(w, code, a.compressor.compress(b))
-		return
-	}
-	h["Content-Type"] = typeJSON
-	w.WriteHeader(code)
-	compressTo(w, b)
-}
-
-// writeWhole answers with b as it is.
-func (a *API) writeWhole(w http.ResponseWriter, code int, b []byte) {
-	h := w.Header()
-	h["Content-Type"] = typeJSON
-	h["Content-Length"] = []string{strconv.Itoa(len(b))}
-	w.WriteHeader(code)
-	w.Write(b)
-}
-
-// pretty returns whether to indent the answer.
-func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty") }
-
-// writeEncoded answers with compact JSON, and indents it if necessary.
-func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) {
-	if a.pretty(r) {
-		var out bytes.Buffer
-		var err error
-		a.encode.run(len(b)>>10, func() { err = json.Indent(&out, b, "", "    ") })
-		if err != nil {
-			writeError(w, err)
-			return
-		}
-		if r.holdAnswer(len(b)+out.Len()) != nil {
-			return
-		}
-		out.WriteByte('\n')
-		b = out.Bytes()
-	}
-	a.writeBody(w, r, code, b)
-}
-
-// writeJSON encodes v as JSON and answers with it.
-func (a *API) writeJSON(w http.ResponseWriter, r *request, v any) {
-	a.writeStatus(w, r, http.StatusOK, v)
-}
-
-// writeStatus is like writeJSON, with a status code.
-func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		writeError(w, err)
-		return
-	}
-	a.writeEncoded(w, r, code, b)
-}
-
-// buffers holds buffers for encoding answers.
-var buffers = sync.Pool{New: func() any { return new([]byte) }}
-
-// keepBuffer is the largest buffer that is reused.
-const keepBuffer = 256 << 10
-
-// writeAppended answers with the JSON that fill appends to a buffer. For weight, see there.
-func (a *API) writeAppended(w http.ResponseWriter, r *request, weight int, fill func([]byte) []byte) {
-	p := buffers.Get().(*[]byte)
-	a.encode.run(weight, func() { *p = fill((*p)[:0]) })
-	a.large.note(r.URL.Path, len(*p))
-	if r.holdAnswer(len(*p)) != nil {
-		return
-	}
-	a.writeEncoded(w, r, http.StatusOK, *p)
-	if cap(*p) <= keepBuffer {
-		buffers.Put(p)
-	}
-}
-
-// writeBool answers a write request with true or false.
-func (a *API) writeBool(w http.ResponseWriter, r *request, done bool) {
-	if !done {
-		r.audit.Reject()
-	}
-	a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, done))
-}
-
-// empty answers a write request that has no result. If err is not nil, it only returns
-// err.
-func empty(w http.ResponseWriter, err error) error {
-	if err == nil {
-		w.Header()["Content-Type"] = typeText
-		w.WriteHeader(http.StatusOK)
-	}
-	return err
-}
-
-func writeText(w http.ResponseWriter, code int, text string) {
-	h := w.Header()
-	h["Content-Type"] = typeText
-	h["X-Content-Type-Options"] = noSniff
-	w.WriteHeader(code)
-	io.WriteString(w, text)
+	return decodeBody(w, r, to)
 }

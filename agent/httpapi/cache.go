@@ -3,7 +3,6 @@ package httpapi
 import (
 	"container/list"
 	"context"
-	"encoding/json"
 	"errors"
 	"math/rand/v2"
 	"net/http"
@@ -37,34 +36,18 @@ const (
 	refreshMaxPause = time.Minute
 )
 
-// cachedRead is a read that the cache may answer.
-type cachedRead struct {
-	method  string
-	req     wire.ReadRequest
-	variant string
-	refresh bool // keep the entry fresh with blocking queries
-	fetch   func(context.Context, wire.ReadRequest) ([]byte, *wire.QueryMeta, error)
+// clone returns the read with a copy of its request, whose options may be changed.
+func (rd read) clone() read {
+	req := reflect.New(reflect.TypeOf(rd.req).Elem())
+	req.Elem().Set(reflect.ValueOf(rd.req).Elem())
+	rd.req = req.Interface().(wire.ReadRequest)
+	return rd
 }
 
-// withOwnRequest returns the read with a copy of its request, whose options may be
-// changed.
-func (c cachedRead) withOwnRequest() cachedRead {
-	req := reflect.New(reflect.TypeOf(c.req).Elem())
-	req.Elem().Set(reflect.ValueOf(c.req).Elem())
-	c.req = req.Interface().(wire.ReadRequest)
-	return c
-}
-
-// key returns a string with everything that the answer depends on. This includes the
-// token, because different tokens may see different data.
-func (c *cachedRead) key() (string, error) {
-	o := c.req.Options()
-	saved := *o
+// anyAge clears the options that do not count for the key of an answer that may have any age.
+func anyAge(o *wire.QueryOptions) {
 	o.MinQueryIndex, o.MaxQueryTime, o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, 0, 0, false, 0
-	o.AllowStale, o.MaxStaleDuration = false, 0 // a cached answer may have any age
-	b, err := json.Marshal(c.req)
-	*o = saved
-	return c.method + " " + c.variant + " " + string(b), err
+	o.AllowStale, o.MaxStaleDuration, o.From = false, 0, ""
 }
 
 // cache keeps encoded answers. It works while at least one listener uses it. Otherwise,
@@ -77,7 +60,7 @@ type cache struct {
 	ctx     context.Context // ends with the last user
 	stop    context.CancelFunc
 	entries map[string]*cacheEntry
-	recent  *list.List // of *cacheEntry; the last one that was requested is in front
+	recent  list.List // of *cacheEntry; the last one that was requested is in front
 	bytes   int
 
 	refreshers sync.WaitGroup
@@ -96,18 +79,12 @@ type cacheEntry struct {
 	cancel context.CancelFunc
 	used   time.Time
 
-	answer  *cachedAnswer // nil until the first answer
+	answer  *answer       // nil until the first answer
+	at      time.Time     // when answer was fetched
 	err     error         // why there is no answer
 	lost    time.Time     // when the servers stopped answering; zero if they answer
 	resets  int           // how often the index has gone back
 	changed chan struct{} // closed and replaced when one of the fields above changes
-}
-
-// cachedAnswer does not change once it is in an entry.
-type cachedAnswer struct {
-	body []byte
-	meta wire.QueryMeta
-	at   time.Time
 }
 
 // errDropped is returned to callers that wait for an entry that was dropped.
@@ -120,8 +97,7 @@ func (c *cache) use() (done func()) {
 	defer c.mu.Unlock()
 	if c.users++; c.users == 1 {
 		c.ctx, c.stop = context.WithCancel(context.Background())
-		c.pace.CompareAndSwap(nil, &pace{rate.Inf, 1})
-		c.entries, c.recent, c.bytes = map[string]*cacheEntry{}, list.New(), 0
+		c.entries = map[string]*cacheEntry{}
 	}
 	return func() {
 		c.mu.Lock()
@@ -227,7 +203,7 @@ func (c *cache) lookup(key string, rights *acl.Rules, refresh func(context.Conte
 }
 
 // put replaces the answer of an entry.
-func (c *cache) put(e *cacheEntry, answer *cachedAnswer) {
+func (c *cache) put(e *cacheEntry, answer *answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.place != nil {
@@ -236,7 +212,7 @@ func (c *cache) put(e *cacheEntry, answer *cachedAnswer) {
 	if e.answer != nil && answer.meta.Index < e.answer.meta.Index {
 		e.resets++
 	}
-	e.answer, e.err, e.lost = answer, nil, time.Time{}
+	e.answer, e.at, e.err, e.lost = answer, time.Now(), nil, time.Time{}
 	e.wake()
 	if e.place == nil {
 		return
@@ -264,7 +240,7 @@ func (c *cache) failed(e *cacheEntry, err error) {
 }
 
 // refresh keeps an entry fresh until it is dropped.
-func (c *cache) refresh(ctx context.Context, e *cacheEntry, read cachedRead, maxWait time.Duration) {
+func (c *cache) refresh(ctx context.Context, e *cacheEntry, read read, maxWait time.Duration) {
 	o := read.req.Options()
 	o.AllowStale, o.MaxStaleDuration, o.MinQueryIndex, o.MaxQueryTime = true, 0, 0, maxWait
 	pause := refreshPause
@@ -276,7 +252,7 @@ func (c *cache) refresh(ctx context.Context, e *cacheEntry, read cachedRead, max
 		if asking.Wait(ctx) != nil {
 			return
 		}
-		body, meta, err := read.fetch(ctx, read.req)
+		got, err := read.fetchCounted(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -288,12 +264,12 @@ func (c *cache) refresh(ctx context.Context, e *cacheEntry, read cachedRead, max
 			wait = pause/2 + rand.N(pause/2)
 			pause = min(2*pause, refreshMaxPause)
 		default:
-			if meta.Index <= o.MinQueryIndex {
+			if got.meta.Index <= o.MinQueryIndex {
 				wait = refreshPause // nothing new: do not ask a server that does not block in a tight loop
 			}
 			pause = refreshPause
-			o.MinQueryIndex = meta.Index
-			c.put(e, &cachedAnswer{body: body, meta: *meta, at: time.Now()})
+			o.MinQueryIndex = got.meta.Index
+			c.put(e, got)
 		}
 		c.mu.Lock()
 		if time.Since(e.used) > cacheTTL {
@@ -312,7 +288,7 @@ func (c *cache) refresh(ctx context.Context, e *cacheEntry, read cachedRead, max
 // wait returns the answer of an entry as soon as its index is above after. When timeout
 // fires, it returns the answer that the entry has. hit is true if the answer was already
 // there. If the entry was dropped, it has no later answers, and wait returns errDropped.
-func (c *cache) wait(ctx context.Context, e *cacheEntry, after uint64, timeout <-chan time.Time) (answer *cachedAnswer, age time.Duration, hit bool, err error) {
+func (c *cache) wait(ctx context.Context, e *cacheEntry, after uint64, timeout <-chan time.Time) (answer *answer, age time.Duration, hit bool, err error) {
 	resets := -1
 	for hit = true; ; hit = false {
 		c.mu.Lock()
@@ -323,9 +299,7 @@ func (c *cache) wait(ctx context.Context, e *cacheEntry, after uint64, timeout <
 		}
 		reset := e.resets != resets
 		c.mu.Unlock()
-		if !lost.IsZero() {
-			age = time.Since(lost)
-		}
+		age = ageSince(lost)
 		switch {
 		case err != nil:
 			return nil, 0, false, err
@@ -347,24 +321,43 @@ func (c *cache) wait(ctx context.Context, e *cacheEntry, after uint64, timeout <
 	}
 }
 
-// answerCached answers a read from the cache. The first read creates the entry.
-func (a *API) answerCached(w http.ResponseWriter, r *request, read cachedRead) error {
+// ageSince returns the age of an answer whose source has lost the servers at a time. While it has them, that is zero.
+func ageSince(lost time.Time) time.Duration {
+	if lost.IsZero() {
+		return 0
+	}
+	return time.Since(lost)
+}
+
+// fetchCounted asks the servers for the cache, and counts the result.
+func (rd read) fetchCounted(ctx context.Context) (*answer, error) {
+	seen := rd.req.Options().MinQueryIndex
+	got, err := rd.fetch(ctx, rd.req)
+	if err == nil {
+		same := []metrics.Label{{Name: "result_not_modified", Value: strconv.FormatBool(seen > 0 && got.meta.Index <= seen)}}
+		metrics.IncrCounterWithLabels([]string{"cache", "fetch_success"}, 1, same)
+	} else if ctx.Err() == nil {
+		metrics.IncrCounter([]string{"cache", "fetch_error"}, 1)
+	}
+	return got, err
+}
+
+// serveCached answers a read from the cache. The first read creates the entry.
+func (a *API) serveCached(w http.ResponseWriter, r *request, read read) error {
 	// The servers learn nothing of a request that the cache answers. So a token that was
 	// deleted ends here.
 	c, err := a.caller(r)
 	if err != nil {
 		return err
 	}
-	answer, age, hit, err := a.cached(r.Context(), c.Rules(), read)
-	h := w.Header()
+	got, age, hit, err := a.cached(r.Context(), c.Rules(), read)
 	if err != nil {
-		unknownMeta(h)
+		unknownMeta(w.Header())
 		return err
 	}
-	setMeta(h, cacheable, &answer.meta)
-	setCacheHeaders(h, hit, age)
-	a.writeEncoded(w, r, http.StatusOK, answer.body)
-	return nil
+	setMeta(w.Header(), cacheable, &got.meta)
+	setCacheHeaders(w.Header(), hit, age)
+	return a.writeEncoded(w, r, http.StatusOK, got.body) // a compressed copy in the answer would not count for cacheBytes
 }
 
 func setCacheHeaders(h http.Header, hit bool, age time.Duration) {
@@ -376,71 +369,57 @@ func setCacheHeaders(h http.Header, hit bool, age time.Duration) {
 }
 
 // cached returns the answer to a read for a token with these rights.
-func (a *API) cached(ctx context.Context, rights *acl.Rules, read cachedRead) (answer *cachedAnswer, age time.Duration, hit bool, err error) {
-	key, err := read.key()
+func (a *API) cached(ctx context.Context, rights *acl.Rules, read read) (got *answer, age time.Duration, hit bool, err error) {
+	key, err := read.key(anyAge)
 	if err != nil {
 		return nil, 0, false, err
 	}
-	read = countFetches(read)
 	o := read.req.Options()
 	var refresh func(context.Context, *cacheEntry)
-	if read.refresh {
-		own := read.withOwnRequest()
-		refresh = func(ctx context.Context, e *cacheEntry) { a.cache.refresh(ctx, e, own, a.cfg.Data.MaxQueryTime) }
+	if !read.volatile {
+		clone := read.clone()
+		refresh = func(ctx context.Context, e *cacheEntry) { a.cache.refresh(ctx, e, clone, a.cfg.Data.MaxQueryTime) }
 	}
 	end := time.Now().Add(o.MaxQueryTime)
 	e, made := a.cache.lookup(key, rights, refresh)
 	switch {
-	case e != nil && refresh == nil:
-		return a.unrefreshed(ctx, e, read)
+	case e != nil && read.volatile:
+		return a.cache.unrefreshed(ctx, e, read)
 	case e != nil:
 		var timeout <-chan time.Time
 		if o.MinQueryIndex > 0 {
-			timer := time.NewTimer(o.MaxQueryTime + rand.N(o.MaxQueryTime/16+1))
-			defer timer.Stop()
-			timeout = timer.C
+			timeout = time.After(withJitter(o.MaxQueryTime))
 		}
-		answer, age, hit, err = a.cache.wait(ctx, e, o.MinQueryIndex, timeout)
+		got, age, hit, err = a.cache.wait(ctx, e, o.MinQueryIndex, timeout)
 		if !errors.Is(err, errDropped) {
-			return answer, age, hit && !made, err
+			return got, age, hit && !made, err
 		}
 	}
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.
-	if o.MinQueryIndex > 0 {
-		o.MaxQueryTime = max(time.Until(end), time.Millisecond)
-	}
+	waitUntil(o, end)
 	metrics.IncrCounter([]string{"cache", "bypass"}, 1)
-	body, meta, err := read.fetch(ctx, read.req)
-	if err != nil {
-		return nil, 0, false, err
-	}
-	return &cachedAnswer{body: body, meta: *meta}, 0, false, nil
+	got, err = read.fetchCounted(ctx)
+	return got, 0, false, err
 }
 
 // unrefreshed answers a read whose entry is not kept fresh. The request says how old the
 // answer may be.
-func (a *API) unrefreshed(ctx context.Context, e *cacheEntry, read cachedRead) (*cachedAnswer, time.Duration, bool, error) {
+func (c *cache) unrefreshed(ctx context.Context, e *cacheEntry, read read) (*answer, time.Duration, bool, error) {
 	o := read.req.Options()
-	a.cache.mu.Lock()
-	answer := e.answer
-	a.cache.mu.Unlock()
-	var age time.Duration
-	if answer != nil {
-		age = time.Since(answer.at)
-		switch {
-		case o.MaxAge > 0 && age <= o.MaxAge, o.MaxAge == 0 && !o.MustRevalidate && age <= cacheTTL:
-			return answer, age, true, nil
-		}
+	c.mu.Lock()
+	old, age := e.answer, time.Since(e.at)
+	c.mu.Unlock()
+	if old != nil && (o.MaxAge > 0 && age <= o.MaxAge || o.MaxAge == 0 && !o.MustRevalidate && age <= cacheTTL) {
+		return old, age, true, nil
 	}
-	body, meta, err := read.fetch(ctx, read.req)
-	if err != nil {
-		if answer != nil && age <= o.MaxAge+o.StaleIfError && o.StaleIfError > 0 && !wire.RefusedByACLs(err) {
-			return answer, age, true, nil
-		}
-		a.cache.failed(e, err)
-		return nil, 0, false, err
+	got, err := read.fetchCounted(ctx)
+	switch {
+	case err == nil:
+		c.put(e, got)
+	case old != nil && age <= o.MaxAge+o.StaleIfError && o.StaleIfError > 0 && !wire.RefusedByACLs(err):
+		return old, age, true, nil
+	default:
+		c.failed(e, err)
 	}
-	answer = &cachedAnswer{body: body, meta: *meta, at: time.Now()}
-	a.cache.put(e, answer)
-	return answer, 0, false, nil
+	return got, 0, false, err
 }

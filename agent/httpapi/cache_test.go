@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +36,7 @@ func serveOne(t *testing.T, a *API, path string, header ...string) *http.Respons
 		req.Header.Set(header[i], header[i+1])
 	}
 	w := httptest.NewRecorder()
-	a.handler.ServeHTTP(w, req)
+	a.serveHTTP(w, req)
 	return w.Result()
 }
 
@@ -84,13 +86,13 @@ func TestCacheIsBoundedInBytes(t *testing.T) {
 		if e == nil {
 			t.Fatal("the cache does not work")
 		}
-		c.put(e, &cachedAnswer{body: make([]byte, cacheAnswer-100)})
+		c.put(e, &answer{body: make([]byte, cacheAnswer-100)})
 		if n, b := c.size(); b > cacheBytes || n > 5 {
 			t.Fatalf("%d entries, %d bytes", n, b)
 		}
 	}
 	e, _ := c.lookup("large", nil, nil)
-	c.put(e, &cachedAnswer{body: make([]byte, cacheAnswer+1)})
+	c.put(e, &answer{body: make([]byte, cacheAnswer+1)})
 	c.mu.Lock()
 	if c.entries["large"] != nil || e.answer == nil {
 		t.Error("a large answer was kept, or not given out")
@@ -335,20 +337,20 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c cache
 		done, done2 := c.use(), c.use()
-		read := func(name string) cachedRead {
-			return cachedRead{method: name, req: &wire.DCSpecificRequest{}, refresh: true, fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
+		c.pace.Store(&pace{rate.Inf, 1})
+		newRead := func(name string) read {
+			return read{name: name, req: &wire.DCSpecificRequest{}, fetch: func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
 				if req.Options().MinQueryIndex == 0 {
-					return []byte("x"), &wire.QueryMeta{Index: 5}, nil
+					return &answer{body: []byte("x"), meta: wire.QueryMeta{Index: 5}}, nil
 				}
 				<-ctx.Done()
-				return nil, nil, ctx.Err()
+				return nil, ctx.Err()
 			}}
 		}
 		var wg sync.WaitGroup
 		for i := range 50 {
 			wg.Go(func() {
-				own := read(fmt.Sprint(i)).withOwnRequest()
-				e, _ := c.lookup(fmt.Sprint(i%5), nil, func(ctx context.Context, e *cacheEntry) { c.refresh(ctx, e, own, time.Minute) })
+				e, _ := c.lookup(fmt.Sprint(i%5), nil, func(ctx context.Context, e *cacheEntry) { c.refresh(ctx, e, newRead(fmt.Sprint(i)), time.Minute) })
 				if e == nil {
 					t.Error("the cache does not work")
 					return

@@ -26,39 +26,27 @@ const (
 	cacheable          // may be answered from this agent's cache, with ?cached
 )
 
-// cacheControl is the Cache-Control header of a request.
-type cacheControl struct {
-	maxAge         time.Duration
-	mustRevalidate bool
-	staleIfError   time.Duration
-}
-
-func parseCacheControl(header string) (cacheControl, error) {
-	var c cacheControl
-	seconds := func(v string) (time.Duration, error) {
-		n, err := strconv.ParseUint(strings.TrimSpace(v), 10, 31)
-		if err != nil {
-			return 0, failure(http.StatusBadRequest, "Invalid Cache-Control header.")
-		}
-		return time.Duration(n) * time.Second, nil
-	}
+// parseCacheControl reads the Cache-Control header of a request into o.
+func parseCacheControl(header string, o *wire.QueryOptions) error {
 	for part := range strings.SplitSeq(header, ",") {
 		name, value, _ := strings.Cut(strings.TrimSpace(part), "=")
+		var seconds uint64
 		var err error
 		switch strings.ToLower(name) {
 		case "must-revalidate":
-			c.mustRevalidate = true
+			o.MustRevalidate = true
 		case "max-age":
-			c.maxAge, err = seconds(value)
-			c.mustRevalidate = c.mustRevalidate || c.maxAge == 0
+			seconds, err = strconv.ParseUint(strings.TrimSpace(value), 10, 31)
+			o.MaxAge, o.MustRevalidate = time.Duration(seconds)*time.Second, o.MustRevalidate || seconds == 0
 		case "stale-if-error":
-			c.staleIfError, err = seconds(value)
+			seconds, err = strconv.ParseUint(strings.TrimSpace(value), 10, 31)
+			o.StaleIfError = time.Duration(seconds) * time.Second
 		}
 		if err != nil {
-			return cacheControl{}, err
+			return failure(http.StatusBadRequest, "Invalid Cache-Control header.")
 		}
 	}
-	return c, nil
+	return nil
 }
 
 const conflict = "Cannot specify ?%s with ?consistent, conflicting semantics."
@@ -69,31 +57,18 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	if kind >= discovery && !r.q.has("index") && !r.q.flag("stale") {
 		a.cfg.Backend.Registry().Settle(r.Context())
 	}
-	if header := r.Header.Get("Cache-Control"); header != "" {
-		c, err := parseCacheControl(header)
-		if err != nil {
-			return err
-		}
-		o.MaxAge, o.MustRevalidate, o.StaleIfError = c.maxAge, c.mustRevalidate, c.staleIfError
-	}
-	if len(r.q) == 0 {
-		a.defaultStale(kind, o)
-		return nil
-	}
-	o.Filter = r.q.get("filter")
-	if len(o.Filter) > filter.MaxLength {
-		return errFilterLength
-	}
-	var err error
-	if o.MinQueryIndex, err = r.index(); err != nil {
+	if err := parseCacheControl(r.Header.Get("Cache-Control"), o); err != nil {
 		return err
 	}
-	wait, err := a.waitTime(r)
+	if o.Filter = r.q.get("filter"); len(o.Filter) > filter.MaxLength {
+		return errFilterLength
+	}
+	index, wait, err := a.blocking(r)
 	if err != nil {
 		return err
 	}
-	if o.MinQueryIndex > 0 {
-		o.MaxQueryTime = wait
+	if index > 0 {
+		o.MinQueryIndex, o.MaxQueryTime = index, wait
 	}
 	o.AllowStale = r.q.flag("stale")
 	o.RequireConsistent = r.q.flag("consistent")
@@ -110,28 +85,18 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 		return failure(http.StatusBadRequest, conflict, "stale")
 	case o.RequireConsistent && r.q.flag("cached"):
 		return failure(http.StatusBadRequest, conflict, "cached")
-	case !o.RequireConsistent && !o.AllowStale && !r.q.flag("leader"):
-		a.defaultStale(kind, o)
+	case o.RequireConsistent || o.AllowStale || r.q.flag("leader"): // the read has chosen its consistency
+	case kind >= discovery && a.cfg.Data.DiscoveryMaxStale > 0:
+		o.AllowStale, o.MaxStaleDuration = true, a.cfg.Data.DiscoveryMaxStale
 	}
 	return nil
 }
 
-// defaultStale applies discovery_max_stale to a read that does not choose its
-// consistency.
-func (a *API) defaultStale(kind readKind, o *wire.QueryOptions) {
-	if d := a.cfg.Data.DiscoveryMaxStale; d > 0 && kind >= discovery {
-		o.AllowStale, o.MaxStaleDuration = true, d
+// waitUntil shortens the wait of a blocking query to what is left of it.
+func waitUntil(o *wire.QueryOptions, end time.Time) {
+	if o.MinQueryIndex > 0 {
+		o.MaxQueryTime = max(time.Until(end), time.Millisecond)
 	}
-}
-
-// deadline adds a deadline to a blocking query. It is later than the wait of the query,
-// because the servers add up to a sixteenth to the wait, and may need the hold timeout to
-// find a leader. For other calls, the connection pool has a timeout.
-func (a *API) deadline(ctx context.Context, o *wire.QueryOptions) (context.Context, context.CancelFunc) {
-	if o.MinQueryIndex == 0 {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, o.MaxQueryTime+o.MaxQueryTime/16+a.cfg.Data.HoldTimeout)
 }
 
 // withMeta is a pointer to a reply that has metadata.
@@ -144,8 +109,12 @@ type withMeta[R any] interface {
 // the leader.
 func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
 	o := req.Options()
-	ctx, cancel := a.deadline(ctx, o)
-	defer cancel()
+	if o.MinQueryIndex > 0 { // for other calls, the connection pool has a timeout
+		// The servers add up to a sixteenth to the wait, and may need the hold timeout to find a leader.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, o.MaxQueryTime+o.MaxQueryTime/16+a.cfg.Data.HoldTimeout)
+		defer cancel()
+	}
 	for {
 		reply := P(new(R))
 		if err := a.cfg.Backend.RPC(ctx, method, req, reply); err != nil {
@@ -195,88 +164,6 @@ func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind r
 	return reply, nil
 }
 
-// answer handles a read whose reply encode turns into the answer. If the same method and
-// request can have answers in several formats, variant tells them apart in the cache.
-func answer[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, variant string, encode func([]byte, P) []byte) error {
-	if kind == cacheable && r.q.flag("cached") && !a.cfg.Data.NoCache {
-		return a.answerBytes(w, r, kind, cachedRead{
-			method: method, req: req, variant: variant, refresh: true,
-			fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
-				reply, err := call[R, P](ctx, a, method, req)
-				if err != nil {
-					return nil, nil, err
-				}
-				return encode(nil, reply), reply.Meta(), nil
-			},
-		})
-	}
-	return answerWith(a, w, r, kind, method, req, nil, encode)
-}
-
-// answerWith is answer for a read that the cache does not answer. missing returns an error if the reply has
-// nothing of what was asked for. It may be nil.
-func answerWith[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, missing func(P) error, encode func([]byte, P) []byte) error {
-	if err := a.options(r, kind, req.Options()); err != nil {
-		return err
-	}
-	a.pace(r, req.Options())
-	if a.shares(r) {
-		return a.answerShared(w, r, kind, method, req, func() (*sharedAnswer, error) {
-			return fetchShared(r.Context(), a, method, req, missing, encode)
-		})
-	}
-	reply, err := call[R, P](r.Context(), a, method, req)
-	if err != nil {
-		unknownMeta(w.Header())
-		return err
-	}
-	setMeta(w.Header(), kind, reply.Meta())
-	if missing != nil {
-		if err := missing(reply); err != nil {
-			return err
-		}
-	}
-	a.writeAppended(w, r, weight(reply), func(b []byte) []byte { return encode(b, reply) })
-	return nil
-}
-
-// answerBytes is like answer, for a read whose fetch returns the encoded answer.
-func (a *API) answerBytes(w http.ResponseWriter, r *request, kind readKind, read cachedRead) error {
-	if err := a.options(r, kind, read.req.Options()); err != nil {
-		return err
-	}
-	return a.answerRead(w, r, kind, read)
-}
-
-// answerRead is like answerBytes, for a request whose options are already set.
-func (a *API) answerRead(w http.ResponseWriter, r *request, kind readKind, read cachedRead) error {
-	a.pace(r, read.req.Options())
-	if read.req.Options().UseCache {
-		return a.answerCached(w, r, read)
-	}
-	if read.refresh && a.shares(r) { // the answers of other reads are different each time
-		return a.answerShared(w, r, kind, read.method+" "+read.variant, read.req, func() (*sharedAnswer, error) {
-			body, m, err := read.fetch(r.Context(), read.req)
-			if err != nil {
-				return nil, err
-			}
-			return &sharedAnswer{meta: *m, body: a.newSharedBody(body)}, nil
-		})
-	}
-	body, m, err := read.fetch(r.Context(), read.req)
-	if err != nil {
-		unknownMeta(w.Header())
-		return err
-	}
-	a.large.note(r.URL.Path, len(body))
-	if err := r.holdAnswer(len(body)); err != nil {
-		return err
-	}
-	setMeta(w.Header(), kind, m)
-	a.writeEncoded(w, r, http.StatusOK, body)
-	return nil
-}
-
 // write calls a method of the servers that changes data or has no metadata.
 func (a *API) write(r *request, method string, args, reply any) error {
 	err := a.cfg.Backend.RPC(r.Context(), method, args, reply)
@@ -284,6 +171,31 @@ func (a *API) write(r *request, method string, args, reply any) error {
 		auditCall(r.audit, args, reply, err == nil)
 	}
 	return rpcError(err)
+}
+
+// readOnce calls a method that reads, and whose reply has no index.
+func (a *API) readOnce(r *request, method string, req wire.ReadRequest, reply any) error {
+	if err := a.options(r, plain, req.Options()); err != nil {
+		return err
+	}
+	req.Options().MinQueryIndex = 0
+	return a.write(r, method, req, reply)
+}
+
+// relay calls a method like write, and answers with its reply, to which reply points.
+func (a *API) relay(w http.ResponseWriter, r *request, method string, args, reply any) error {
+	if err := a.write(r, method, args, reply); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, reply)
+}
+
+// confirm calls a method like write, and answers with true.
+func (a *API) confirm(w http.ResponseWriter, r *request, method string, args, reply any) error {
+	if err := a.write(r, method, args, reply); err != nil {
+		return err
+	}
+	return a.writeBool(w, r, true)
 }
 
 // setMeta sets the headers of an answer from the metadata of the servers' reply.
@@ -313,12 +225,7 @@ func setMeta(h http.Header, kind readKind, m *wire.QueryMeta) {
 }
 
 // unknownMeta sets the headers for a read that has failed.
-func unknownMeta(h http.Header) {
-	h["X-Consul-Index"] = valueOne
-	h["X-Consul-Knownleader"] = valueFalse
-	h["X-Consul-Lastcontact"] = valueZero
-	h["X-Consul-Query-Backend"] = backendBlocking
-}
+func unknownMeta(h http.Header) { setMeta(h, plain, &wire.QueryMeta{}) }
 
 // rpcError adds an HTTP status to an error of an RPC call. The status is 500 unless the
 // client can do something about the error.
@@ -373,24 +280,14 @@ func (a *API) ofDatacenter(r *request) *wire.DCSpecificRequest {
 }
 
 // ofNode returns a request about the node in the path.
-func (r *request) ofNode(prefix string) (*wire.NodeSpecificRequest, error) {
-	node, err := r.name(prefix, "Missing node name")
-	if err != nil {
-		return nil, err
-	}
-	return &wire.NodeSpecificRequest{Datacenter: r.dc(), Node: node}, nil
+func (r *request) ofNode() *wire.NodeSpecificRequest {
+	return &wire.NodeSpecificRequest{Datacenter: r.dc(), Node: r.name()}
 }
 
 // ofService returns a request about the service in the path.
-func (a *API) ofService(r *request, prefix string) (*wire.ServiceSpecificRequest, error) {
-	service, err := r.name(prefix, "Missing service name")
-	if err != nil {
-		return nil, err
+func (a *API) ofService(r *request) *wire.ServiceSpecificRequest {
+	return &wire.ServiceSpecificRequest{
+		Datacenter: r.dc(), ServiceName: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r),
+		ServiceTags: r.q.all("tag"), TagFilter: r.q.has("tag"), MergeCentralConfig: r.q.flag("merge-central-config"),
 	}
-	req := &wire.ServiceSpecificRequest{
-		Datacenter: r.dc(), ServiceName: service, NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r),
-		ServiceTags: r.q.all("tag"), MergeCentralConfig: r.q.flag("merge-central-config"),
-	}
-	req.TagFilter = len(req.ServiceTags) > 0
-	return req, nil
 }

@@ -39,11 +39,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 		req.Service = body.Service.service()
 	}
 	r.putToken(req)
-	if err := a.write(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
-		return err
-	}
-	a.writeBool(w, r, true)
-	return nil
+	return a.confirm(w, r, wire.MethodCatalogRegister, req, &wire.Empty{})
 }
 
 func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
@@ -56,11 +52,7 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.DeregisterRequest{Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName}
 	r.putToken(req)
-	if err := a.write(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
-		return err
-	}
-	a.writeBool(w, r, true)
-	return nil
+	return a.confirm(w, r, wire.MethodCatalogDeregister, req, &wire.Empty{})
 }
 
 // catalogDatacenters answers without an index, because the list does not come from the
@@ -70,76 +62,61 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 	if err := a.options(r, cacheable, &req.QueryOptions); err != nil {
 		return err
 	}
-	read := cachedRead{
-		method: wire.MethodCatalogListDatacenters, req: req,
-		fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
-			var dcs []string
-			if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
-				return nil, nil, rpcError(err)
-			}
-			return answers.AppendStrings(nil, dcs), &wire.QueryMeta{}, nil
-		},
+	read := read{name: wire.MethodCatalogListDatacenters, req: req, volatile: true}
+	read.fetch = func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+		var dcs []string
+		if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
+			return nil, rpcError(err)
+		}
+		return &answer{body: answers.AppendStrings(nil, dcs)}, nil
 	}
 	if !req.UseCache {
-		b, _, err := read.fetch(r.Context(), req)
+		got, err := read.fetch(r.Context(), req)
 		if err != nil {
 			return err
 		}
-		a.writeEncoded(w, r, http.StatusOK, b)
-		return nil
+		return a.writeAnswer(w, r, got)
 	}
 	got, age, hit, err := a.cached(r.Context(), nil, read) // everybody may read it
 	if err != nil {
 		return err
 	}
 	setCacheHeaders(w.Header(), hit, age)
-	a.writeEncoded(w, r, http.StatusOK, got.body)
-	return nil
+	return a.writeEncoded(w, r, http.StatusOK, got.body)
 }
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answer(a, w, r, discovery, wire.MethodCatalogListNodes, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodes) []byte {
+	return answerRead(a, w, r, discovery, wire.MethodCatalogListNodes, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode)
 	})
 }
 
 func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedServices) []byte {
+	return answerRead(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedServices) []byte {
 		return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
 	})
 }
 
 func (a *API) catalogService(w http.ResponseWriter, r *request) error {
-	req, err := a.ofService(r, catalogServicePath)
-	if err != nil {
-		return err
-	}
-	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, cacheable, wire.MethodCatalogServiceNodes, req, "", func(b []byte, reply *wire.IndexedServiceNodes) []byte {
+	wan := a.translates(r.dc())
+	return answerRead(a, w, r, cacheable, wire.MethodCatalogServiceNodes, a.ofService(r), func(b []byte, reply *wire.IndexedServiceNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode)
 	})
 }
 
 func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
-	req, err := r.ofNode(catalogNodePath)
-	if err != nil {
-		return err
-	}
-	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, discovery, wire.MethodCatalogNodeServices, req, "", func(b []byte, reply *wire.IndexedNodeServices) []byte {
+	wan := a.translates(r.dc())
+	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServices, r.ofNode(), func(b []byte, reply *wire.IndexedNodeServices) []byte {
 		return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 	})
 }
 
 func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
-	req, err := r.ofNode(catalogNodeServicesPath)
-	if err != nil {
-		return err
-	}
+	req := r.ofNode()
 	req.MergeCentralConfig = r.q.flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
-	return answer(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, "", func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
+	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
 		list := reply.NodeServices
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(true, list.Services, wanService)

@@ -10,15 +10,7 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-const (
-	checkDeregisterPath = "/v1/agent/check/deregister/"
-	checkPassPath       = "/v1/agent/check/pass/"
-	checkWarnPath       = "/v1/agent/check/warn/"
-	checkFailPath       = "/v1/agent/check/fail/"
-	checkUpdatePath     = "/v1/agent/check/update/"
-)
-
-const missingCheck = "Missing check ID"
+const checkUpdatePath = "/v1/agent/check/update/"
 
 func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 	matches, err := filterOf[wire.HealthCheck](r)
@@ -44,8 +36,7 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 		}
 	}
 	filtered(w, missing, caller, acl.Node, acl.Service)
-	a.writeAppended(w, r, len(out), func(b []byte) []byte { return answers.AppendMap(b, out, `{}`, answers.AppendCheck) })
-	return nil
+	return a.writeHeld(w, r, a.newAnswer(len(out), func(b []byte) []byte { return answers.AppendMap(b, out, `{}`, answers.AppendCheck) }))
 }
 
 func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
@@ -66,31 +57,18 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
-	id, err := r.name(checkDeregisterPath, missingCheck)
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	return a.register(w, r, func(c registrant) error { return c.writeCheck(id) }, func(reg Registry) error {
 		return reg.DeregisterCheck(id)
 	})
 }
 
 // checkTTL returns a handler that sets a TTL check to status.
-func (a *API) checkTTL(path, status string) handler {
-	return func(w http.ResponseWriter, r *request) error {
-		id, err := r.name(path, missingCheck)
-		if err != nil {
-			return err
-		}
-		return a.updateTTL(w, r, id, status, r.q.get("note"))
-	}
+func (a *API) checkTTL(status string) handler {
+	return func(w http.ResponseWriter, r *request) error { return a.updateTTL(w, r, status, r.q.get("note")) }
 }
 
 func (a *API) checkUpdate(w http.ResponseWriter, r *request) error {
-	id, err := r.name(checkUpdatePath, missingCheck)
-	if err != nil {
-		return err
-	}
 	var body struct{ Status, Output string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
@@ -98,16 +76,16 @@ func (a *API) checkUpdate(w http.ResponseWriter, r *request) error {
 	if !checks.ValidStatus(body.Status) {
 		return failure(http.StatusBadRequest, "Invalid check status: '%.100s'", body.Status)
 	}
-	return a.updateTTL(w, r, id, body.Status, body.Output)
+	return a.updateTTL(w, r, body.Status, body.Output)
 }
 
-func (a *API) updateTTL(w http.ResponseWriter, r *request, id, status, output string) error {
+func (a *API) updateTTL(w http.ResponseWriter, r *request, status, output string) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
 	}
-	if err := c.writeCheck(id); err != nil {
+	if err := c.writeCheck(r.name()); err != nil {
 		return err
 	}
-	return empty(w, registryError(a.cfg.Backend.Registry().UpdateTTL(id, status, output)))
+	return empty(w, registryError(a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output)))
 }

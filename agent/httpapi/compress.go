@@ -24,11 +24,14 @@ var gzipWriters = sync.Pool{New: func() any {
 	return z
 }}
 
+// takesGzip reports whether an answer to the request is to be compressed.
+func (r *request) takesGzip(b []byte) bool {
+	return len(b) >= gzipAbove && wantsGzip(r.Header.Get("Accept-Encoding"))
+}
+
 // wantsGzip returns whether an Accept-Encoding header accepts gzip.
 func wantsGzip(header string) bool {
-	for header != "" {
-		var part string
-		part, header, _ = strings.Cut(header, ",")
+	for part := range strings.SplitSeq(header, ",") {
 		coding, q, _ := strings.Cut(part, ";")
 		if strings.EqualFold(strings.TrimSpace(coding), "gzip") {
 			q = strings.ReplaceAll(q, " ", "")
@@ -67,12 +70,11 @@ type compressed struct {
 	gzip  func() []byte // compresses plain with the first call
 }
 
-var compressorSeed = maphash.MakeSeed()
+var hashSeed = maphash.MakeSeed()
 
-// compress returns b compressed. Nobody may change the result. The caller may reuse b only if it has
-// at most keepBuffer bytes.
+// compress returns b compressed. Nobody may change b or the result.
 func (c *compressor) compress(b []byte) []byte {
-	hash := maphash.Bytes(compressorSeed, b)
+	hash := maphash.Bytes(hashSeed, b)
 	found := c.find(hash, b)
 	if !bytes.Equal(found.plain, b) { // another answer with the same hash
 		found = newCompressed(b)
@@ -92,9 +94,6 @@ func (c *compressor) find(hash uint64, b []byte) *compressed {
 	}
 	if c.recent == nil || c.bytes+len(b) > compressedBytes {
 		c.recent, c.bytes = map[uint64]*compressed{}, 0
-	}
-	if len(b) <= keepBuffer {
-		b = bytes.Clone(b)
 	}
 	c.recent[hash] = newCompressed(b)
 	c.bytes += len(b)

@@ -51,13 +51,11 @@ func TestEqualAnswersAreCompressedOnce(t *testing.T) {
 func TestCompressor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c compressor
-		buffer := []byte("first")
-		first := c.compress(buffer)
-		copy(buffer, "other")
+		first := c.compress([]byte("first"))
 		if again := c.compress([]byte("first")); &again[0] != &first[0] {
-			t.Error("it compresses again after the caller has reused its buffer")
+			t.Error("it compresses equal bytes again")
 		}
-		c.find(maphash.Bytes(compressorSeed, []byte("mine")), []byte("secret"))
+		c.find(maphash.Bytes(hashSeed, []byte("mine")), []byte("secret"))
 		if got := unzip(t, bytes.NewReader(c.compress([]byte("mine")))); string(got) != "mine" {
 			t.Errorf("with the hash of another answer: %s", got)
 		}

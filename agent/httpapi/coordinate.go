@@ -8,8 +8,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-const coordinateNodePath = "/v1/coordinate/node/"
-
 // coordinateShown is a node's coordinate in the format of the API.
 type coordinateShown struct {
 	Node    string
@@ -30,17 +28,17 @@ func coordinatesOf(r *request, list []*wire.Coordinate) []coordinateShown {
 	return out
 }
 
-func (a *API) coordinatesOff() error {
-	if a.cfg.Data.NoCoordinates {
-		return failure(http.StatusUnauthorized, "Coordinate support disabled")
+// withCoordinates returns a handler that calls h unless disable_coordinates is set.
+func (a *API) withCoordinates(h handler) handler {
+	return func(w http.ResponseWriter, r *request) error {
+		if a.cfg.Data.NoCoordinates {
+			return failure(http.StatusUnauthorized, "Coordinate support disabled")
+		}
+		return h(w, r)
 	}
-	return nil
 }
 
 func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
-	if err := a.coordinatesOff(); err != nil {
-		return err
-	}
 	var maps []wire.DatacenterMap
 	if err := a.write(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
@@ -50,35 +48,21 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 		AreaID      string
 		Coordinates []coordinateShown
 	}
-	out := make([]shown, 0, len(maps))
-	for _, m := range maps {
-		out = append(out, shown{m.Datacenter, m.AreaID, coordinatesOf(&request{}, m.Coordinates)})
-	}
-	a.writeJSON(w, r, out)
-	return nil
+	return a.writeJSON(w, r, convert(maps, func(m wire.DatacenterMap) shown {
+		return shown{m.Datacenter, m.AreaID, coordinatesOf(&request{}, m.Coordinates)}
+	}))
 }
 
 func (a *API) coordinateNodes(w http.ResponseWriter, r *request) error {
-	if err := a.coordinatesOff(); err != nil {
-		return err
-	}
 	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateListNodes, a.ofDatacenter(r))
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, coordinatesOf(r, reply.Coordinates))
-	return nil
+	return a.writeJSON(w, r, coordinatesOf(r, reply.Coordinates))
 }
 
 func (a *API) coordinateNode(w http.ResponseWriter, r *request) error {
-	if err := a.coordinatesOff(); err != nil {
-		return err
-	}
-	req, err := r.ofNode(coordinateNodePath)
-	if err != nil {
-		return err
-	}
-	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateNode, req)
+	reply, err := ask[wire.IndexedCoordinates](a, w, r, plain, wire.MethodCoordinateNode, r.ofNode())
 	if err != nil {
 		return err
 	}
@@ -86,14 +70,10 @@ func (a *API) coordinateNode(w http.ResponseWriter, r *request) error {
 	if len(list) == 0 {
 		return errNothing
 	}
-	a.writeJSON(w, r, list)
-	return nil
+	return a.writeJSON(w, r, list)
 }
 
 func (a *API) coordinateUpdate(w http.ResponseWriter, r *request) error {
-	if err := a.coordinatesOff(); err != nil {
-		return err
-	}
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate

@@ -44,11 +44,11 @@ func (a *API) credentialOf(r *http.Request, q params) (credential, error) {
 	if secret != "" || err != nil {
 		return credential{secret: secret}, err
 	}
-	return a.ownCredential(), nil
+	return a.agentCredential(), nil
 }
 
-// ownCredential returns this agent's token for requests without one.
-func (a *API) ownCredential() credential {
+// agentCredential returns this agent's token for requests without one.
+func (a *API) agentCredential() credential {
 	secret, slot := a.cfg.Backend.TokenFor(tokens.Default)
 	if secret == "" {
 		return credential{}

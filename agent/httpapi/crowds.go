@@ -131,8 +131,8 @@ func (a *API) takePlace(r *request, o *wire.QueryOptions) {
 // pace returns when it is the turn of a read. That time is part of its wait.
 func (a *API) pace(r *request, o *wire.QueryOptions) {
 	if a.takePlace(r, o); r.place.crowded() && o.MinQueryIndex > 0 {
-		begin := time.Now()
+		end := time.Now().Add(o.MaxQueryTime)
 		r.place.awaitTurn(r.Context())
-		o.MaxQueryTime = max(o.MaxQueryTime-time.Since(begin), time.Millisecond)
+		waitUntil(o, end)
 	}
 }

@@ -12,25 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-const eventFirePath = "/v1/event/fire/"
-
-// event is a user event in the format of the API.
-type event struct {
-	ID            string
-	Name          string
-	Payload       []byte
-	NodeFilter    string
-	ServiceFilter string
-	TagFilter     string
-	Version       int
-	LTime         uint64
-}
-
 func (a *API) eventFire(w http.ResponseWriter, r *request) error {
-	n, err := r.name(eventFirePath, "Missing name")
-	if err != nil {
-		return err
-	}
+	n := r.name()
 	if err := a.require(r, acl.Event, n, acl.Write); err != nil {
 		return err
 	}
@@ -45,16 +28,11 @@ func (a *API) eventFire(w http.ResponseWriter, r *request) error {
 	if err := a.cfg.Backend.FireEvent(r.Context(), r.dc(), r.token(), ev); err != nil {
 		return rpcError(err)
 	}
-	a.writeJSON(w, r, event(*ev))
-	return nil
+	return a.writeJSON(w, r, ev)
 }
 
 func (a *API) eventList(w http.ResponseWriter, r *request) error {
-	index, err := r.index()
-	if err != nil {
-		return err
-	}
-	wait, err := a.waitTime(r)
+	index, wait, err := a.blocking(r)
 	if err != nil {
 		return err
 	}
@@ -78,22 +56,21 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 		}
 		filtered(w, !all && !r.q.has("name"), c, acl.Event) // with a name, the caller would learn that there is such an event
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(now, 10))
-		a.writeJSON(w, r, list)
-		return nil
+		return a.writeJSON(w, r, list)
 	}
 }
 
 // filterEvents returns the events with a name, or all if the name is "". It leaves out those
 // that the caller may not read; all is then false.
-func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []event, all bool) {
-	list, all = []event{}, true
+func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, all bool) {
+	list, all = []wire.UserEvent{}, true
 	for _, e := range events {
 		switch {
 		case name != "" && e.Name != name:
 		case !c.May(acl.Event, e.Name, acl.Read):
 			all = false
 		default:
-			list = append(list, event(e))
+			list = append(list, e)
 		}
 	}
 	return list, all
@@ -101,7 +78,7 @@ func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []e
 
 // eventIndex returns the index of a list of events. Clients know it as the XOR of the two
 // halves of the last event's ID, or 1 for an empty list.
-func eventIndex(list []event) uint64 {
+func eventIndex(list []wire.UserEvent) uint64 {
 	if len(list) == 0 {
 		return 1
 	}

@@ -6,8 +6,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-const evictPath = "/v1/operator/evict/"
-
 // Eviction is the answer of PUT /v1/operator/evict/NODE.
 type Eviction struct {
 	Known      bool // the cluster knows a machine with this name
@@ -25,33 +23,17 @@ type Eviction struct {
 
 // evict shuts out the machine in the path. With "Force" in the body, it does not wait for agents that do not answer.
 func (a *API) evict(w http.ResponseWriter, r *request) error {
-	node, err := r.name(evictPath, "Missing the name of the node")
-	if err != nil {
+	var body struct{ Force bool }
+	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	if !a.isServer() {
-		return errEvictOnServers
-	}
-	req, reply := &wire.EvictRequest{Datacenter: r.dc(), Node: node, WriteRequest: r.withToken()}, wire.EvictReply{}
-	if r.ContentLength != 0 {
-		var body struct{ Force bool }
-		if err := decodeBody(w, r, &body); err != nil {
-			return err
-		}
-		req.Force = body.Force
-	}
+	req := &wire.EvictRequest{Datacenter: r.dc(), Node: r.name(), Force: body.Force, WriteRequest: r.withToken()}
+	var reply wire.EvictReply
 	if err := a.write(r, wire.MethodSecureEvict, req, &reply); err != nil {
-		if refusesAgent(err) {
-			return errEvictOnServers
-		}
 		return err
 	}
-	list := func(l []string) []string { return append([]string{}, l...) }
-	a.writeJSON(w, r, Eviction{
-		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: list(reply.OldCAs), Rejoin: list(reply.Rejoin),
+	return a.writeJSON(w, r, Eviction{
+		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: orEmpty(reply.OldCAs), Rejoin: orEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft, KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
 	})
-	return nil
 }
-
-var errEvictOnServers = failure(http.StatusForbidden, "%s: only the servers of a datacenter shut out a machine. Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied)

@@ -20,7 +20,7 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	if err := a.options(r, discovery, &req.QueryOptions); err != nil {
 		return err
 	}
-	reply, err := callOwn[wire.IndexedFailing](r.Context(), a, wire.MethodHealthFailing, new(req))
+	reply, err := callLictor[wire.IndexedFailing](r.Context(), a, wire.MethodHealthFailing, new(req))
 	if errors.Is(err, wire.ErrNoMethod) {
 		reply, err = a.gatherFailing(r.Context(), wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
 	}
@@ -29,8 +29,7 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	setMeta(w.Header(), discovery, reply.Meta())
-	a.writeJSON(w, r, reply.Failing)
-	return nil
+	return a.writeJSON(w, r, reply.Failing)
 }
 
 // Limits of gatherFailing, because a failed switch can take a thousand nodes with it.

@@ -153,7 +153,7 @@ func TestFailingEndsWithTheRequest(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	a.cfg.Backend = &during{Backend: f, method: "Catalog.NodeServices", do: end}
 	w := httptest.NewRecorder()
-	a.handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/v1/health/failing", nil))
+	a.serveHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/v1/health/failing", nil))
 	if w.Code == http.StatusOK {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}

@@ -2,17 +2,15 @@ package httpapi
 
 import (
 	"bytes"
-	"crypto/tls"
 	"fmt"
 	"net"
-	"net/http"
 	"sync"
 
 	"lictor/connlimit"
 	"lictor/rpc"
 )
 
-// maxHeaderBytes is the largest header of a request, as in the family.
+// maxHeaderBytes is the largest header of a request, as in Consul.
 const maxHeaderBytes = 1 << 20
 
 // freeHeader is how many bytes of a header are not counted. Nearly all headers are smaller.
@@ -53,18 +51,6 @@ func (a *arrivals) handling(n int) {
 	a.held.Release()
 }
 
-// arrivalsOf returns the arrivals of the connection of r.
-func arrivalsOf(r *http.Request) *arrivals {
-	conn := r.Context().Value(connKey{})
-	if t, ok := conn.(*tls.Conn); ok {
-		conn = t.NetConn()
-	}
-	if c, ok := conn.(*countedConn); ok {
-		return c.headers
-	}
-	return &arrivals{} // a request of this process
-}
-
 // headerRefusal begins the answer of package net/http to a header that is too large.
 var headerRefusal = []byte("HTTP/1.1 431 ")
 
@@ -72,9 +58,7 @@ var headerRefusal = []byte("HTTP/1.1 431 ")
 func (c *countedConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if err == nil && c.home != nil && bytes.HasPrefix(p, headerRefusal) {
-		_, err = fmt.Fprintf(c.Conn, ": at most %d bytes. To allow more, set http_config.max_header_bytes in the configuration of this agent.\n", c.home.api.headerLimit())
+		_, err = fmt.Fprintf(c.Conn, ": at most %d bytes. To allow more, set http_config.max_header_bytes in the configuration of this agent.\n", c.home.api.cfg.MaxHeaderBytes)
 	}
 	return n, err
 }
-
-func (a *API) headerLimit() int { return orDefault(a.cfg.MaxHeaderBytes, maxHeaderBytes) }

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"encoding/json"
 	"net/http"
 	"runtime"
 	"time"
@@ -42,25 +41,5 @@ func (a *API) agentHost(w http.ResponseWriter, r *request) error {
 	}
 	info.Disk, err = disk.UsageWithContext(ctx, root)
 	note(err)
-	a.writeJSON(w, r, info)
-	return nil
-}
-
-// flushEncoder sends each value as soon as it is encoded.
-type flushEncoder struct {
-	a  *API
-	w  http.ResponseWriter
-	rc *http.ResponseController
-}
-
-// Encode implements the encoder that the metrics sink streams to.
-func (e *flushEncoder) Encode(v any) error {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	if _, err := e.w.Write(append(b, '\n')); err != nil {
-		return err
-	}
-	return e.rc.Flush()
+	return a.writeJSON(w, r, info)
 }

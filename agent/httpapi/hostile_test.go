@@ -373,7 +373,7 @@ func FuzzBody(f *testing.F) {
 			path = "/v1/event/fire/x"
 		}
 		w := httptest.NewRecorder()
-		a.handler.ServeHTTP(w, httptest.NewRequest(method, path, bytes.NewReader(body)))
+		a.serveHTTP(w, httptest.NewRequest(method, path, bytes.NewReader(body)))
 		if w.Header().Get("Content-Type") == "" || w.Header().Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("headers %v", w.Header())
 		}

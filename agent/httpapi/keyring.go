@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -43,15 +44,12 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 		}
 		req.RelayFactor = uint8(n)
 	}
-	if v := r.q.get("local-only"); v != "" {
-		local, err := strconv.ParseBool(v)
-		if err != nil {
-			return failure(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
-		}
-		if local && r.Method != http.MethodGet {
-			return errLocalOnly
-		}
-		req.LocalOnly = local
+	var err error
+	if req.LocalOnly, err = r.localOnly(); err != nil {
+		return err
+	}
+	if req.LocalOnly && r.Method != http.MethodGet {
+		return errLocalOnly
 	}
 	if r.Method != http.MethodGet {
 		var body struct {
@@ -79,12 +77,9 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	if r.Method != http.MethodGet {
 		return empty(w, nil)
 	}
-	list := make([]keyringItem, 0, len(reply.Responses))
-	for _, p := range reply.Responses {
-		list = append(list, keyringItem{p.WAN, p.Datacenter, p.Segment, p.Messages, p.Keys, p.PrimaryKeys, p.NumNodes, p.Error})
-	}
-	a.writeJSON(w, r, list)
-	return nil
+	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) keyringItem {
+		return keyringItem{p.WAN, p.Datacenter, p.Segment, p.Messages, p.Keys, p.PrimaryKeys, p.NumNodes, p.Error}
+	}))
 }
 
 // keyringErrors combines the errors of pools and nodes into one, in the format that
@@ -100,12 +95,7 @@ func keyringErrors(responses []*wire.KeyringResponse) error {
 			pool = "WAN"
 		}
 		lines = append(lines, pool+" error: "+p.Error)
-		nodes := make([]string, 0, len(p.Messages))
-		for n := range p.Messages {
-			nodes = append(nodes, n)
-		}
-		slices.Sort(nodes)
-		for _, n := range nodes {
+		for _, n := range slices.Sorted(maps.Keys(p.Messages)) {
 			lines = append(lines, n+": "+p.Messages[n])
 		}
 	}
@@ -130,7 +120,7 @@ type KeyRotation struct {
 }
 
 func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
-	return &KeyRotation{Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: waitingList(r.Waiting), Left: waitingList(r.Left)}
+	return &KeyRotation{Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: orEmpty(r.Waiting), Left: orEmpty(r.Left)}
 }
 
 // keyringRotate gives all datacenters a new gossip key, and removes the old ones.
@@ -139,6 +129,5 @@ func (a *API) keyringRotate(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return rpcError(err)
 	}
-	a.writeJSON(w, r, newKeyRotation(reply))
-	return nil
+	return a.writeJSON(w, r, newKeyRotation(reply))
 }

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
 	"slices"
@@ -19,7 +20,7 @@ var errNoKey = failure(http.StatusBadRequest, "Missing key name")
 var errNothing = failure(http.StatusNotFound, "")
 
 func (a *API) kv(w http.ResponseWriter, r *request) error {
-	key := strings.TrimPrefix(r.URL.Path, kvPath)
+	key := r.name()
 	switch r.Method {
 	case http.MethodGet:
 		if r.q.flag("keys") {
@@ -40,14 +41,11 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 		return errNoKey
 	}
 	req := &wire.KeyRequest{Datacenter: r.dc(), Key: key}
-	missing := func(reply *wire.IndexedDirEntries) error {
-		if len(reply.Entries) == 0 {
-			return errNothing
-		}
-		return nil
-	}
 	if !r.q.flag("raw") || recurse {
-		return answerWith(a, w, r, plain, method, req, missing, func(b []byte, reply *wire.IndexedDirEntries) []byte {
+		return answerRead(a, w, r, plain, method, req, func(b []byte, reply *wire.IndexedDirEntries) []byte {
+			if len(reply.Entries) == 0 {
+				return nil
+			}
 			return answers.AppendList(b, reply.Entries, answers.AppendDirEntry)
 		})
 	}
@@ -55,8 +53,8 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 	if err != nil {
 		return err
 	}
-	if err := missing(reply); err != nil {
-		return err
+	if len(reply.Entries) == 0 {
+		return errNothing
 	}
 	if err := r.holdAnswer(len(reply.Entries[0].Value)); err != nil {
 		return err
@@ -78,17 +76,12 @@ func writeRaw(w http.ResponseWriter, value []byte) {
 }
 
 func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
-	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: r.q.get("separator")}
-	if req.Seperator == "" {
-		req.Seperator = r.q.get("seperator") // older clients use this spelling
-	}
-	missing := func(reply *wire.IndexedKeyList) error {
+	separator := cmp.Or(r.q.get("separator"), r.q.get("seperator")) // older clients use the second spelling
+	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
+	return answerRead(a, w, r, plain, wire.MethodKVSListKeys, req, func(b []byte, reply *wire.IndexedKeyList) []byte {
 		if len(reply.Keys) == 0 && prefix != "" {
-			return errNothing
+			return nil
 		}
-		return nil
-	}
-	return answerWith(a, w, r, plain, wire.MethodKVSListKeys, req, missing, func(b []byte, reply *wire.IndexedKeyList) []byte {
 		return answers.AppendStrings(b, reply.Keys)
 	})
 }
@@ -110,10 +103,10 @@ func exclusive(q params, names ...string) error {
 // number returns the value of a numeric parameter and whether it was given. The error has
 // no status, so that the answer is a 500, as clients expect.
 func (p params) number(name string) (n uint64, given bool, err error) {
-	if !p.has(name) {
+	v, given := p.lookup(name)
+	if !given {
 		return 0, false, nil
 	}
-	v := p.get(name)
 	n, err = strconv.ParseUint(v[:min(len(v), 100)], 10, 64)
 	return n, true, err
 }
@@ -200,10 +193,5 @@ func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) e
 	if err := a.write(r, wire.MethodKVSApply, req, &done); err != nil {
 		return err
 	}
-	switch req.Op {
-	case wire.KVSet, wire.KVDelete, wire.KVDeleteTree:
-		done = true
-	}
-	a.writeBool(w, r, done)
-	return nil
+	return a.writeBool(w, r, done || req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree)
 }

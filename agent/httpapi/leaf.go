@@ -7,10 +7,9 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/leaf"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
-
-const leafPath = "/v1/agent/connect/ca/leaf/"
 
 // leafCert is the certificate of a service in the format of the API.
 type leafCert struct {
@@ -21,24 +20,16 @@ type leafCert struct {
 	ServiceURI    string
 	ValidAfter    time.Time
 	ValidBefore   time.Time
-	CreateIndex   uint64
-	ModifyIndex   uint64
+	wire.RaftIndex
 }
 
 // caLeaf answers with a certificate for a service, and its private key.
 func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
-	service, err := r.name(leafPath, "Missing service name")
-	if err != nil {
-		return err
-	}
+	service := r.name()
 	if !tlsutil.FitsInURI(service) {
 		return failure(http.StatusBadRequest, "Invalid service name %.80q: a certificate can have letters, digits, dots, - and _", service)
 	}
-	index, err := r.index()
-	if err != nil {
-		return err
-	}
-	wait, err := a.waitTime(r)
+	index, wait, err := a.blocking(r)
 	if err != nil {
 		return err
 	}
@@ -56,12 +47,11 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	}
 	w.Header().Set("X-Consul-Index", strconv.FormatUint(cert.ModifyIndex, 10))
 	w.Header().Set("Cache-Control", "no-store") // the answer has a private key
-	a.writeJSON(w, r, leafCert{
+	return a.writeJSON(w, r, leafCert{
 		SerialNumber: cert.SerialNumber, CertPEM: cert.CertPEM, PrivateKeyPEM: cert.PrivateKey(),
 		Service: cert.Service, ServiceURI: cert.ServiceURI, ValidAfter: cert.ValidAfter, ValidBefore: cert.ValidBefore,
-		CreateIndex: cert.CreateIndex, ModifyIndex: cert.ModifyIndex,
+		RaftIndex: cert.RaftIndex,
 	})
-	return nil
 }
 
 // OutdateLeaves replaces the certificates of services, because the CA has changed.

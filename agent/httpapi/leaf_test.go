@@ -88,7 +88,7 @@ func TestKeptCertificateNeedsAToken(t *testing.T) {
 				{"unknown", "", "ACL not found"},
 				{"web", "", ""},
 			} {
-				resp := do(t, "GET", "http://"+addr+leafPath+"web"+query, "", "X-Consul-Token", c.token, "Cache-Control", c.cache)
+				resp := do(t, "GET", "http://"+addr+"/v1/agent/connect/ca/leaf/web"+query, "", "X-Consul-Token", c.token, "Cache-Control", c.cache)
 				body, err := io.ReadAll(resp.Body)
 				if err != nil {
 					t.Fatal(err)
@@ -121,7 +121,7 @@ func TestCertificateAfterTheRightsAreLost(t *testing.T) {
 	f := controlled(t, 1)
 	f.holder("web", exact(acl.Service, "web", acl.Write))
 	_, addr := serve(t, Config{Backend: losing{signing{f}}}, false)
-	resp := do(t, "GET", "http://"+addr+leafPath+"web?index=1", "", "X-Consul-Token", "web")
+	resp := do(t, "GET", "http://"+addr+"/v1/agent/connect/ca/leaf/web?index=1", "", "X-Consul-Token", "web")
 	if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusForbidden || strings.Contains(string(body), "PEM") {
 		t.Errorf("%d %.200s", resp.StatusCode, body)
 	}

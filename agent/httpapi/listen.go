@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -56,12 +57,6 @@ func (l *connLimit) admitConn(c net.Conn) (done func(), ok bool) {
 // a connection.
 const streamsPerConn = 10
 
-// admitStream counts an HTTP/2 request, like admitConn counts a connection.
-func (a *API) admitStream(r *http.Request) (done func(), ok bool) {
-	t := r.Context().Value(connKey{}).(*tls.Conn) // HTTP/2 is available only over HTTPS
-	return a.streams.admitConn(t.NetConn().(*countedConn).Conn)
-}
-
 // admit counts a new connection. It returns false if there are too many; otherwise, the
 // caller must call done when the connection ends. An eighth of the total is reserved for
 // connections from this machine, for which here is true. more is added to both limits.
@@ -94,18 +89,28 @@ type limitListener struct {
 	net.Listener
 	api    *API
 	secure bool
-	wrap   func(net.Conn) (net.Conn, error)
 	// retired is closed when the listener is retired. Accept then waits for running
 	// handshakes before it fails.
 	retired <-chan struct{}
 	sockets context.Context // when it ends, the sockets of HTTPS connections are closed
 
 	parking parking // parked requests of a plain HTTP listener
-	once    sync.Once
 	ready   chan accepted
-	quit    chan struct{}
+	running context.Context // ends with stop
+	quit    context.CancelFunc
 	pending sync.WaitGroup
 	shaking sync.WaitGroup // the goroutines of pending that do handshakes
+}
+
+// limit begins to accept connections. The caller must call stop.
+func (l *Listener) limit(sockets context.Context) *limitListener {
+	limited := &limitListener{
+		Listener: l.ln, api: l.api, secure: l.secure, retired: l.retired, sockets: sockets, ready: make(chan accepted),
+		parking: parking{conns: map[*countedConn]struct{}{}, turns: make(chan struct{}, maxTurns)},
+	}
+	limited.running, limited.quit = context.WithCancel(context.Background())
+	limited.pending.Go(limited.accept)
+	return limited
 }
 
 type accepted struct {
@@ -117,29 +122,24 @@ const tooMany = "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; cha
 	"Too many connections from this address: the limit is limits.http_max_conns_per_client on the agent"
 
 func (l *limitListener) Accept() (net.Conn, error) {
-	l.once.Do(func() {
-		l.ready, l.quit = make(chan accepted), make(chan struct{})
-		l.pending.Go(l.accept)
-	})
 	select {
 	case a := <-l.ready:
 		return a.conn, a.err
-	case <-l.quit:
+	case <-l.running.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 func (l *limitListener) stop() {
-	l.once.Do(func() { l.quit = make(chan struct{}) })
 	l.Listener.Close()
-	close(l.quit)
+	l.quit()
 	l.pending.Wait()
 }
 
 func (l *limitListener) give(a accepted) {
 	select {
 	case l.ready <- a:
-	case <-l.quit:
+	case <-l.running.Done():
 		if a.conn != nil {
 			a.conn.Close()
 		}
@@ -157,13 +157,12 @@ func (l *limitListener) accept() {
 			}
 			if errors.Is(err, net.ErrClosed) {
 				l.parking.close()
-			}
-			l.give(accepted{err: err})
-			if errors.Is(err, net.ErrClosed) {
+				l.give(accepted{err: err})
 				return
 			}
+			l.give(accepted{err: err})
 			select { // for example, no file descriptors are left: net/http waits as well
-			case <-l.quit:
+			case <-l.running.Done():
 				return
 			case <-time.After(100 * time.Millisecond):
 			}
@@ -178,7 +177,7 @@ func (l *limitListener) accept() {
 			c.Close()
 			continue
 		}
-		if l.wrap == nil {
+		if !l.secure {
 			l.give(accepted{conn: &countedConn{Conn: c, done: done, headers: l.api.newArrivals(c), home: l}})
 			continue
 		}
@@ -188,8 +187,8 @@ func (l *limitListener) accept() {
 		l.shaking.Add(1)
 		l.pending.Go(func() {
 			defer l.shaking.Done()
-			stop := context.AfterFunc(quitContext(l.quit), func() { c.Close() })
-			t, err := l.wrap(c)
+			stop := context.AfterFunc(l.running, func() { c.Close() })
+			t, err := l.api.startTLS(c)
 			stop()
 			if err != nil {
 				c.Close()
@@ -197,26 +196,6 @@ func (l *limitListener) accept() {
 			}
 			l.give(accepted{conn: t})
 		})
-	}
-}
-
-// quitContext returns a context that ends when quit is closed.
-func quitContext(quit <-chan struct{}) context.Context {
-	return chanContext{context.Background(), quit}
-}
-
-type chanContext struct {
-	context.Context
-	done <-chan struct{}
-}
-
-func (c chanContext) Done() <-chan struct{} { return c.done }
-func (c chanContext) Err() error {
-	select {
-	case <-c.done:
-		return context.Canceled
-	default:
-		return nil
 	}
 }
 
@@ -278,7 +257,7 @@ func (a *API) startTLS(c net.Conn) (net.Conn, error) {
 		return nil, err
 	}
 	t := tls.Server(c, conf)
-	c.SetDeadline(time.Now().Add(orDefault(a.cfg.HandshakeTimeout, defaultHandsake)))
+	c.SetDeadline(time.Now().Add(cmp.Or(a.cfg.HandshakeTimeout, handshakeTimeout)))
 	if err := t.Handshake(); err != nil {
 		var header tls.RecordHeaderError
 		if errors.As(err, &header) && header.Conn != nil && looksLikeHTTP(header.RecordHeader) {
@@ -334,11 +313,17 @@ func looksLikeHTTP(b [5]byte) bool {
 	return false
 }
 
+// connKey finds the connection of a request in its context: a *countedConn, or for HTTPS a *tls.Conn over one.
 type connKey struct{}
 
-// connContext lets a handler find its connection.
-func connContext(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, connKey{}, c)
+// connOf returns the connection of a request, below TLS. It returns nil for a caller in this process.
+func connOf(r *http.Request) *countedConn {
+	conn := r.Context().Value(connKey{})
+	if t, ok := conn.(*tls.Conn); ok {
+		conn = t.NetConn()
+	}
+	c, _ := conn.(*countedConn)
+	return c
 }
 
 func (a *API) connState(c net.Conn, s http.ConnState) {

@@ -12,11 +12,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-const (
-	localHealthIDPath   = "/v1/agent/health/service/id/"
-	localHealthNamePath = "/v1/agent/health/service/name/"
-)
-
 // localHealth is a service of this agent with the checks of the service and of the node.
 type localHealth struct {
 	AggregatedStatus string
@@ -34,7 +29,7 @@ type localCheck struct {
 func newLocalCheck(c *wire.HealthCheck) localCheck {
 	return localCheck{api.HealthCheck{
 		Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Notes: c.Notes, Output: c.Output, Type: c.Type,
-		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: append([]string{}, c.ServiceTags...),
+		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: orEmpty(c.ServiceTags),
 	}, c.Interval, c.Timeout, c.Since}
 }
 
@@ -74,33 +69,18 @@ func (a *API) healthOf(s *wire.NodeService) localHealth {
 	return h
 }
 
-// wantsText returns whether the client wants a single word instead of JSON.
-func wantsText(r *request) bool {
-	switch r.q.get("format") {
-	case "text":
-		return true
-	case "":
-		return strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
-	}
-	return false
-}
-
-// writeReason sets the header with the state. If the client wants only a word, it writes
-// the whole answer and returns true.
-func writeReason(w http.ResponseWriter, r *request, code int, word string) (done bool) {
+// writeHealth answers with a state in a word, and unless the client wants only that, with v.
+func (a *API) writeHealth(w http.ResponseWriter, r *request, code int, word string, v any) error {
 	w.Header().Set("X-Consul-Reason", word)
-	if wantsText(r) {
+	if format := r.q.get("format"); format == "text" || format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {
 		writeText(w, code, word)
-		return true
+		return nil
 	}
-	return false
+	return a.writeStatus(w, r, code, v)
 }
 
 func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
-	id, err := r.name(localHealthIDPath, "Missing service ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
@@ -115,19 +95,13 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
 		h = a.healthOf(s)
 		code, word = healthCode[h.AggregatedStatus], h.AggregatedStatus
 	}
-	if !writeReason(w, r, code, word) {
-		a.writeStatus(w, r, code, h)
-	}
-	return nil
+	return a.writeHealth(w, r, code, word, h)
 }
 
 // localHealthByName answers with all services of a name. The status is that of the worst
 // one.
 func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
-	name, err := r.name(localHealthNamePath, "Missing service name")
-	if err != nil {
-		return err
-	}
+	name := r.name()
 	if err := a.require(r, acl.Service, name, acl.Read); err != nil {
 		return err
 	}
@@ -142,8 +116,5 @@ func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
 		total = worst(total, h.AggregatedStatus)
 		code, word = healthCode[total], total
 	}
-	if !writeReason(w, r, code, word) {
-		a.writeStatus(w, r, code, list)
-	}
-	return nil
+	return a.writeHealth(w, r, code, word, list)
 }

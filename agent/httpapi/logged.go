@@ -9,7 +9,7 @@ import (
 )
 
 // This file decides what the log shows of a URL. People take the secret of a token for its ID, misspell a path or a
-// parameter, or use a program for an older release of the family, whose paths have secrets.
+// parameter, or use a program for an older release of Consul, whose paths have secrets.
 
 // publicParams are the parameters whose values the log shows.
 var publicParams = func() map[string]bool {

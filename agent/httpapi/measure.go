@@ -1,16 +1,11 @@
 package httpapi
 
 import (
-	"context"
-	"errors"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
-
-	"lictor/rpc/wire"
 )
 
 // counted has the routes whose requests are also counted by themselves, with the ends of the names
@@ -46,30 +41,10 @@ func (a *API) measure(row *compiled, method string, begun time.Time, err error) 
 	}
 	node := []metrics.Label{{Name: "node", Value: a.cfg.Data.Node}}
 	metrics.IncrCounterWithLabels([]string{"client", "api", name}, 1, node)
-	status := statusError{}
 	switch {
 	case err == nil:
 		metrics.IncrCounterWithLabels([]string{"client", "api", "success", name}, 1, node)
-	case !errors.As(err, &status) || status.code >= http.StatusInternalServerError:
+	case statusOf(err) >= http.StatusInternalServerError:
 		metrics.IncrCounterWithLabels([]string{"client", "rpc", "error", name}, 1, node)
 	}
-}
-
-// countFetches returns read, which counts the answers of the servers to questions of the cache.
-func countFetches(read cachedRead) cachedRead {
-	fetch := read.fetch
-	read.fetch = func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
-		seen := req.Options().MinQueryIndex
-		body, meta, err := fetch(ctx, req)
-		if err != nil {
-			if ctx.Err() == nil {
-				metrics.IncrCounter([]string{"cache", "fetch_error"}, 1)
-			}
-			return body, meta, err
-		}
-		same := []metrics.Label{{Name: "result_not_modified", Value: strconv.FormatBool(seen > 0 && meta.Index <= seen)}}
-		metrics.IncrCounterWithLabels([]string{"cache", "fetch_success"}, 1, same)
-		return body, meta, nil
-	}
-	return read
 }

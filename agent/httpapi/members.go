@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"encoding/json"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -29,7 +30,7 @@ func (c *memberCache) encode(members []serf.Member) ([]byte, error) {
 	if e := c.last.Load(); e != nil && slices.EqualFunc(e.members, members, sameMember) {
 		return e.json, nil
 	}
-	b, err := json.Marshal(shown(members))
+	b, err := json.Marshal(convert(members, memberOf))
 	if err != nil {
 		return nil, err
 	}
@@ -38,24 +39,8 @@ func (c *memberCache) encode(members []serf.Member) ([]byte, error) {
 }
 
 func sameMember(a, b serf.Member) bool {
-	if a.Name != b.Name || a.Status != b.Status || a.Port != b.Port || !a.Addr.Equal(b.Addr) ||
-		a.ProtocolCur != b.ProtocolCur || a.DelegateCur != b.DelegateCur || len(a.Tags) != len(b.Tags) {
-		return false
-	}
-	for k, v := range a.Tags {
-		if w, ok := b.Tags[k]; !ok || v != w {
-			return false
-		}
-	}
-	return true
-}
-
-func shown(members []serf.Member) []member {
-	out := make([]member, len(members))
-	for i, m := range members {
-		out[i] = memberOf(m)
-	}
-	return out
+	return a.Name == b.Name && a.Status == b.Status && a.Port == b.Port && a.Addr.Equal(b.Addr) &&
+		a.ProtocolCur == b.ProtocolCur && a.DelegateCur == b.DelegateCur && maps.Equal(a.Tags, b.Tags)
 }
 
 // visible returns the members that the caller may read. The names of members of the WAN pool
@@ -64,18 +49,18 @@ func visible(w http.ResponseWriter, c *acl.Caller, members []serf.Member, wan bo
 	if c.SeesAll(acl.Node) {
 		return members
 	}
-	var kept []serf.Member
+	var shown []serf.Member
 	for _, m := range members {
 		node := m.Name
 		if wan {
 			node = strings.TrimSuffix(node, "."+m.Tags["dc"])
 		}
 		if c.May(acl.Node, node, acl.Read) {
-			kept = append(kept, m)
+			shown = append(shown, m)
 		}
 	}
-	filtered(w, len(kept) < len(members), c, acl.Node)
-	return kept
+	filtered(w, len(shown) < len(members), c, acl.Node)
+	return shown
 }
 
 func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
@@ -83,13 +68,12 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	if r.URL.RawQuery == "" && !a.cfg.Pretty && c.SeesAll(acl.Node) {
+	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) {
 		b, err := a.members.encode(a.cfg.Backend.Members(false))
 		if err != nil {
 			return err
 		}
-		a.writeBody(w, r, http.StatusOK, b)
-		return nil
+		return a.writeEncoded(w, r, http.StatusOK, b)
 	}
 	wan, segment := r.q.flag("wan"), r.q.get("segment")
 	switch {
@@ -100,24 +84,22 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	}
 	members := a.cfg.Backend.Members(wan)
 	if wan && members == nil {
-		a.writeJSON(w, r, nil) // this agent is not in a WAN pool
-		return nil
+		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
 	}
-	list := shown(visible(w, c, members, wan))
+	list := convert(visible(w, c, members, wan), memberOf)
 	matches, err := filterOf[member](r)
 	if err != nil {
 		return err
 	}
-	kept := list[:0]
+	shown := list[:0]
 	for i := range list {
 		ok, err := matches(&list[i])
 		if err != nil {
 			return err
 		}
 		if ok {
-			kept = append(kept, list[i])
+			shown = append(shown, list[i])
 		}
 	}
-	a.writeJSON(w, r, kept)
-	return nil
+	return a.writeJSON(w, r, shown)
 }

@@ -2,8 +2,8 @@ package httpapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"crypto/tls"
 	"net/http"
 	"net/netip"
 	"runtime"
@@ -45,7 +45,7 @@ type memory struct {
 func newMemory(cfg *Config) memory {
 	// One address has room for the largest body that the settings permit, also on a small machine.
 	budget := func(largest int64) *rpc.Budget {
-		all := max(orDefault(cfg.MaxMemory, maxMemory), 2*largest)
+		all := max(cmp.Or(cfg.MaxMemory, maxMemory), 2*largest)
 		return rpc.NewBudget(all/2, all)
 	}
 	value, document := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
@@ -104,19 +104,22 @@ func (r *request) cover(work *rpc.Reservation, n int) error {
 }
 
 // holdAnswer is hold for an answer of n bytes. If it returns an error, the handler returns
-// without writing anything, and run answers the request.
+// it without writing anything, and run answers the request.
 func (r *request) holdAnswer(n int) error {
-	if r.held.waited || n < largeAnswer { // the limit on connections is enough for small ones
+	if !r.mustHold(n) {
 		return nil
 	}
 	r.held.lacks, r.held.refused = n, r.hold(n)
 	return r.held.refused
 }
 
+// mustHold reports whether an answer of n bytes needs a reservation. The limit on connections is enough for small ones.
+func (r *request) mustHold(n int) bool { return n >= largeAnswer && !r.held.waited }
+
 // serveLater waits for memory and then calls the handler of a read again. Many callers may
 // wait for the same change, and all of them are answered at the same time. The first answer
 // is not kept during the wait.
-func (a *API) serveLater(w http.ResponseWriter, r *request, row *compiled) error {
+func (a *API) serveLater(w http.ResponseWriter, r *request) error {
 	r.held.work.Release()
 	if err := r.wait(r.held.lacks); err != nil {
 		return err
@@ -124,17 +127,13 @@ func (a *API) serveLater(w http.ResponseWriter, r *request, row *compiled) error
 	r.held.waited = true
 	// The change that the caller waited for has happened: answer at once.
 	r.q = slices.DeleteFunc(r.q, func(p param) bool { return p.name == "index" || p.name == "hash" })
-	return a.authorized(w, r, row)
+	return a.authorized(w, r)
 }
 
 // fromOperator returns whether an operator of this machine sent the request.
 func (r *request) fromOperator() bool {
-	conn := r.Context().Value(connKey{})
-	if t, ok := conn.(*tls.Conn); ok {
-		conn = t.NetConn()
-	}
-	c, ok := conn.(*countedConn)
-	return ok && peercred.Identify(c.Conn).Operator
+	c := connOf(r.Request)
+	return c != nil && peercred.Identify(c.Conn).Operator
 }
 
 // holdHeader reserves memory for the header of a request that waits for a change.

@@ -11,12 +11,6 @@ import (
 
 // These routes show the data of Consul's service mesh, which a cluster keeps when it is taken over.
 
-const (
-	configPath     = "/v1/config/"
-	intentionsPath = "/v1/connect/intentions"
-	intentionPath  = intentionsPath + "/"
-)
-
 var errNoMesh = failure(http.StatusBadRequest, "%s", wire.ErrNoMesh)
 
 // onlyReading returns a handler that refuses all changes, and says why.
@@ -31,19 +25,17 @@ func onlyReading(read handler) handler {
 
 // configEntries answers with the config entries of a kind, or with one of them.
 func (a *API) configEntries(w http.ResponseWriter, r *request) error {
-	path, err := r.name(configPath, "Must provide a kind")
-	if err != nil {
-		return err
+	if r.name() == "" {
+		return failure(http.StatusBadRequest, "Must provide a kind")
 	}
-	kind, name, _ := strings.Cut(path, "/")
+	kind, name, _ := strings.Cut(r.name(), "/")
 	req := &wire.ConfigEntryQuery{Datacenter: r.dc(), Kind: kind, Name: name}
 	if name == "" {
 		reply, err := ask[wire.ConfigEntryList](a, w, r, plain, wire.MethodConfigEntryList, req)
 		if err != nil {
 			return a.askOlderServer(w, r, err, kind, "")
 		}
-		a.writeJSON(w, r, append([]wire.ConfigEntry{}, reply.Entries...))
-		return nil
+		return a.writeJSON(w, r, orEmpty(reply.Entries))
 	}
 	reply, err := ask[wire.ConfigEntryReply](a, w, r, plain, wire.MethodConfigEntryGet, req)
 	switch {
@@ -52,8 +44,7 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 	case len(reply.Entries) == 0:
 		return failure(http.StatusNotFound, "Config entry not found for %.64q / %.200q", kind, name)
 	}
-	a.writeJSON(w, r, reply.Entries[0])
-	return nil
+	return a.writeJSON(w, r, reply.Entries[0])
 }
 
 func (a *API) intentions(w http.ResponseWriter, r *request) error {
@@ -61,27 +52,22 @@ func (a *API) intentions(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return a.askOlderServer(w, r, err, wire.KeptIntentions, "")
 	}
-	a.writeJSON(w, r, append([]*wire.Intention{}, reply.Intentions...))
-	return nil
+	return a.writeJSON(w, r, orEmpty(reply.Intentions))
 }
 
 // intention answers with the intention that has the ID in the path, or with the one between two services.
-func (a *API) intention(w http.ResponseWriter, r *request) error {
-	id, err := r.name(intentionPath, "Missing intention ID")
-	req := &wire.IntentionQuery{Datacenter: r.dc(), IntentionID: id}
-	if id == "exact" {
-		req.IntentionID = ""
-		req.Exact, err = intentionEnds(r)
-	}
-	if err != nil {
+func (a *API) intention(w http.ResponseWriter, r *request) (err error) {
+	req := &wire.IntentionQuery{Datacenter: r.dc()}
+	if r.name() != "exact" {
+		req.IntentionID = r.name()
+	} else if req.Exact, err = intentionEnds(r); err != nil {
 		return err
 	}
 	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionGet, req)
 	if err != nil || len(reply.Intentions) == 0 {
 		return cmp.Or(err, rpcError(wire.ErrNoIntention))
 	}
-	a.writeJSON(w, r, reply.Intentions[0])
-	return nil
+	return a.writeJSON(w, r, reply.Intentions[0])
 }
 
 // intentionService returns the service that a parameter names, with or without its namespace.
@@ -117,10 +103,9 @@ func (a *API) intentionMatch(w http.ResponseWriter, r *request) error {
 	}
 	byName := map[string][]*wire.Intention{}
 	for i, list := range reply.Matches[:min(len(names), len(reply.Matches))] {
-		byName[names[i]] = append([]*wire.Intention{}, list...)
+		byName[names[i]] = orEmpty(list)
 	}
-	a.writeJSON(w, r, byName)
-	return nil
+	return a.writeJSON(w, r, byName)
 }
 
 func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
@@ -132,8 +117,7 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 	if err := a.readOnce(r, wire.MethodIntentionCheck, &wire.IntentionQuery{Datacenter: r.dc(), Check: ends}, &verdict); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, verdict)
-	return nil
+	return a.writeJSON(w, r, verdict)
 }
 
 func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
@@ -141,17 +125,7 @@ func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	if err := a.readOnce(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
 		return a.askOlderServer(w, r, err, wire.KeptCA, "")
 	}
-	a.writeJSON(w, r, c)
-	return nil
-}
-
-// readOnce calls a method that reads, and whose reply has no index.
-func (a *API) readOnce(r *request, method string, req wire.ReadRequest, reply any) error {
-	if err := a.options(r, plain, req.Options()); err != nil {
-		return err
-	}
-	req.Options().MinQueryIndex = 0
-	return a.write(r, method, req, reply)
+	return a.writeJSON(w, r, c)
 }
 
 // askOlderServer asks again if err is from a server that does not know Consul's calls: see wire.KeptRequest. It returns any
@@ -167,6 +141,5 @@ func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what,
 	if len(reply.Body) == 0 {
 		return failure(http.StatusNotFound, "there is none")
 	}
-	a.writeEncoded(w, r, http.StatusOK, reply.Body)
-	return nil
+	return a.writeEncoded(w, r, http.StatusOK, reply.Body)
 }

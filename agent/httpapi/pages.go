@@ -51,7 +51,7 @@ func (a *API) pageCredential(r *http.Request) credential {
 			return credential{secret: secret}
 		}
 	}
-	return a.ownCredential()
+	return a.agentCredential()
 }
 
 // formGrowth is how much longer a value can get when a browser sends it in a form.

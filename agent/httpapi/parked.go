@@ -26,7 +26,6 @@ type parking struct {
 	conns  map[*countedConn]struct{}
 	tasks  sync.WaitGroup
 
-	once  sync.Once
 	turns chan struct{} // one for each resumed connection that the server has not read yet
 }
 
@@ -38,7 +37,6 @@ const maxTurns = 32
 // turn waits until the server can take one more connection. The caller must call done
 // when the server has read from it.
 func (p *parking) turn() (done func()) {
-	p.once.Do(func() { p.turns = make(chan struct{}, maxTurns) })
 	p.turns <- struct{}{}
 	return sync.OnceFunc(func() { <-p.turns })
 }
@@ -57,9 +55,6 @@ func (p *parking) enter(c *countedConn) bool {
 	defer p.mu.Unlock()
 	if p.closed {
 		return false
-	}
-	if p.conns == nil {
-		p.conns = map[*countedConn]struct{}{}
 	}
 	p.conns[c] = struct{}{}
 	p.tasks.Add(1)

@@ -18,7 +18,6 @@ const (
 	queryPath    = "/v1/query/"
 	queryExecute = "/execute"
 	queryExplain = "/explain"
-	missingQuery = "Missing prepared query ID"
 )
 
 // errQueryNotFound is the error for a query that does not exist.
@@ -26,23 +25,19 @@ var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound
 
 func (a *API) queries(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
-		return answer(a, w, r, discovery, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, "", appendQueries)
+		return answerRead(a, w, r, discovery, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, appendQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, struct{ ID string }{id})
-	return nil
+	return a.writeJSON(w, r, struct{ ID string }{id})
 }
 
 // query handles one query. A suffix of the path says what to do with it. The name itself
 // may have slashes.
 func (a *API) query(w http.ResponseWriter, r *request) error {
-	name, err := r.name(queryPath, missingQuery)
-	if err != nil {
-		return err
-	}
+	name := r.name()
 	if rest, ok := strings.CutSuffix(name, queryExecute); ok {
 		return a.queryRun(w, r, rest, a.queryExecute)
 	}
@@ -51,10 +46,10 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 	}
 	switch r.Method {
 	case http.MethodPut:
-		_, err = a.queryApply(w, r, wire.QueryUpdate, name)
+		_, err := a.queryApply(w, r, wire.QueryUpdate, name)
 		return empty(w, err)
 	case http.MethodDelete:
-		_, err = a.queryApply(w, r, wire.QueryDelete, name)
+		_, err := a.queryApply(w, r, wire.QueryDelete, name)
 		return empty(w, err)
 	}
 	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, wire.MethodPreparedQueryGet, &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
@@ -67,8 +62,7 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		}
 		return errQueryNotFound
 	}
-	a.writeAppended(w, r, len(reply.Queries), func(b []byte) []byte { return appendQueries(b, reply) })
-	return nil
+	return a.writeHeld(w, r, &answer{body: appendQueries(nil, reply)})
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (string, error) {
@@ -95,10 +89,10 @@ func appendQueries(b []byte, reply *wire.IndexedPreparedQueries) []byte {
 func (a *API) queryRun(w http.ResponseWriter, r *request, name string, run func(http.ResponseWriter, *request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
-		return notAllowed(r)
+		return notAllowed(r.Method)
 	}
 	if name == "" {
-		return failure(http.StatusBadRequest, "%s", missingQuery)
+		return failure(http.StatusBadRequest, "Missing prepared query ID")
 	}
 	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.dc(), QueryIDOrName: name, Source: a.near(r)}
 	req.Agent = wire.QuerySource{Datacenter: a.cfg.Data.Datacenter, Node: a.cfg.Data.Node}
@@ -142,22 +136,20 @@ func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.Prepared
 	if err != nil {
 		return queryError(err)
 	}
-	a.writeJSON(w, r, reply)
-	return nil
+	return a.writeJSON(w, r, reply)
 }
 
 func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	return queryError(a.answerBytes(w, r, cacheable, cachedRead{
-		method: wire.MethodPreparedQueryExecute, req: req,
-		fetch: func(ctx context.Context, req wire.ReadRequest) ([]byte, *wire.QueryMeta, error) {
-			req.Options().MinQueryIndex = 0 // this request never waits for a change
-			reply, err := call[wire.PreparedQueryExecuteResponse](ctx, a, wire.MethodPreparedQueryExecute, req)
-			if err != nil {
-				return nil, nil, err
-			}
-			return a.appendExecuted(nil, reply), reply.Meta(), nil
-		},
-	}))
+	if err := a.options(r, cacheable, req.Options()); err != nil {
+		return err
+	}
+	execute := fetcher(a, wire.MethodPreparedQueryExecute, a.appendExecuted)
+	read := read{name: wire.MethodPreparedQueryExecute, req: req, volatile: true}
+	read.fetch = func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+		req.Options().MinQueryIndex = 0 // this request never waits for a change
+		return execute(ctx, req)
+	}
+	return queryError(a.serveRead(w, r, cacheable, read))
 }
 
 func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) []byte {
@@ -168,11 +160,5 @@ func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse)
 	b = answers.AppendField(b, `},"Datacenter":`, reply.Datacenter)
 	b = answers.AppendField(b, `,"PeerName":`, reply.PeerName)
 	b = answers.AppendInt(b, `,"Failovers":`, reply.Failovers)
-	meta := answers.AppendJSON(nil, &reply.QueryMeta)
-	return append(append(b, ','), meta[1:]...)
-}
-
-// notAllowed is the error for a method that a path with a suffix does not have.
-func notAllowed(r *request) error {
-	return failure(http.StatusMethodNotAllowed, "method %s not allowed", quoteMethod(r.Method))
+	return append(appendMeta(b, &reply.QueryMeta), '}')
 }

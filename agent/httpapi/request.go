@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -66,24 +67,24 @@ func parseParams(raw string) (params, error) {
 	return p, nil
 }
 
-// has returns whether a parameter was given, even without a value.
-func (p params) has(name string) bool {
+// lookup returns the value of a parameter, and whether it was given, even without a value.
+func (p params) lookup(name string) (value string, given bool) {
 	for i := range p {
 		if p[i].name == name {
-			return true
+			return p[i].value, true
 		}
 	}
-	return false
+	return "", false
 }
 
-// get returns the value of a parameter, or "" if it was not given.
+func (p params) has(name string) bool {
+	_, given := p.lookup(name)
+	return given
+}
+
 func (p params) get(name string) string {
-	for i := range p {
-		if p[i].name == name {
-			return p[i].value
-		}
-	}
-	return ""
+	value, _ := p.lookup(name)
+	return value
 }
 
 // all returns the values of a parameter that may be given several times.
@@ -100,24 +101,16 @@ func (p params) all(name string) []string {
 // flag returns whether a parameter is on. "?wan" and "?wan=1" are on, "?wan=false" is
 // off.
 func (p params) flag(name string) bool {
-	for i := range p {
-		if p[i].name == name {
-			v := p[i].value
-			return v != "0" && !strings.EqualFold(v, "false")
-		}
-	}
-	return false
+	v, given := p.lookup(name)
+	return given && v != "0" && !strings.EqualFold(v, "false")
 }
 
 // boolean returns the value of a parameter that must be a boolean. A parameter without a
 // value is true.
 func (p params) boolean(name string) (bool, error) {
-	if !p.has(name) {
-		return false, nil
-	}
-	v := p.get(name)
+	v, given := p.lookup(name)
 	if v == "" {
-		return true, nil
+		return given, nil
 	}
 	b, err := strconv.ParseBool(v)
 	if err != nil {
@@ -130,14 +123,11 @@ func (p params) boolean(name string) (bool, error) {
 // none.
 func (p params) pairs(name string) map[string]string {
 	var m map[string]string
-	for i := range p {
-		if p[i].name != name {
-			continue
-		}
+	for _, pair := range p.all(name) {
 		if m == nil {
 			m = map[string]string{}
 		}
-		k, v, _ := strings.Cut(p[i].value, ":")
+		k, v, _ := strings.Cut(pair, ":")
 		m[k] = v
 	}
 	return m
@@ -148,26 +138,31 @@ func (r *request) dc() string {
 	return strings.ToLower(cmp.Or(r.q.get("datacenter"), r.q.get("dc")))
 }
 
-// name returns the part of the path after prefix, decoded once. It may have slashes and
-// percent signs. If it is empty, the error has the text missing.
-func (r *request) name(prefix, missing string) (string, error) {
-	n := strings.TrimPrefix(r.URL.Path, prefix)
-	if n == "" {
-		return "", failure(http.StatusBadRequest, "%s", missing)
+// isLocal reports whether a requested datacenter is that of this agent.
+func (a *API) isLocal(dc string) bool { return dc == "" || dc == a.cfg.Data.Datacenter }
+
+// name returns the part of the path after that of the route, decoded once. It may have slashes and percent signs.
+func (r *request) name() string { return strings.TrimPrefix(r.URL.Path, r.row.path) }
+
+// localOnly returns ?local-only, which counts only with a value.
+func (r *request) localOnly() (bool, error) {
+	local, err := strconv.ParseBool(cmp.Or(r.q.get("local-only"), "false"))
+	if err != nil {
+		return false, failure(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
 	}
-	return n, nil
+	return local, nil
 }
 
-// What clients of the family look for in the refusal of a namespace or a partition.
+// What clients of Consul look for in the refusal of a namespace or a partition.
 const (
 	noNamespaces = "Namespaces are a Consul Enterprise feature"
 	noPartitions = "Partitions are a Consul Enterprise feature"
 )
 
-// refuseForeign returns an error if the request names a namespace, partition, peer or
+// refuseUnsupported returns an error if the request names a namespace, partition, peer or
 // sameness group. This agent has only the default namespace and partition, and ignoring
 // the parameter would answer another question.
-func refuseForeign(p params, h http.Header) error {
+func refuseUnsupported(p params, h http.Header) error {
 	for _, row := range [...]struct{ header, reason string }{{"X-Consul-Namespace", noNamespaces}, {"X-Consul-Partition", noPartitions}} {
 		if v := h[row.header]; len(v) > 0 && v[0] != "" && v[0] != "default" {
 			return failure(http.StatusBadRequest, "Invalid header %s: %s", row.header, row.reason)
@@ -196,28 +191,21 @@ func refuseForeign(p params, h http.Header) error {
 
 // waitTime returns how long a blocking query may wait: ?wait, within the limits.
 func (a *API) waitTime(r *request) (time.Duration, error) {
-	wait := a.cfg.Data.DefaultQueryTime
-	if v := r.q.get("wait"); v != "" {
-		d, err := time.ParseDuration(v)
-		if err != nil || d < 0 {
-			return 0, failure(http.StatusBadRequest, "Invalid wait time")
-		}
-		if d > 0 {
-			wait = d
-		}
+	wait, err := time.ParseDuration(cmp.Or(r.q.get("wait"), "0"))
+	if err != nil || wait < 0 {
+		return 0, failure(http.StatusBadRequest, "Invalid wait time")
 	}
-	return min(wait, a.cfg.Data.MaxQueryTime), nil
+	return min(cmp.Or(wait, a.cfg.Data.DefaultQueryTime), a.cfg.Data.MaxQueryTime), nil
 }
 
-// index returns ?index, or 0 if it was not given.
-func (r *request) index() (uint64, error) {
-	v := r.q.get("index")
-	if v == "" {
-		return 0, nil
+// blocking returns ?index, or 0 if it was not given, and the waitTime.
+func (a *API) blocking(r *request) (index uint64, wait time.Duration, err error) {
+	if index, err = strconv.ParseUint(cmp.Or(r.q.get("index"), "0"), 10, 64); err != nil {
+		return 0, 0, failure(http.StatusBadRequest, "Invalid index")
 	}
-	n, err := strconv.ParseUint(v, 10, 64)
-	if err != nil {
-		return 0, failure(http.StatusBadRequest, "Invalid index")
-	}
-	return n, nil
+	wait, err = a.waitTime(r)
+	return index, wait, err
 }
+
+// withJitter adds up to a sixteenth to a wait, as the servers do, so that callers do not all come back at once.
+func withJitter(wait time.Duration) time.Duration { return wait + rand.N(wait/16+1) }

@@ -69,8 +69,8 @@ var (
 )
 
 // authorize returns an error if the token of a request does not permit the route.
-func (a *API) authorize(r *request, row *compiled) error {
-	switch row.right.by {
+func (a *API) authorize(r *request) error {
+	switch r.row.right.by {
 	case everybodyMay, serversDecide, handlerDecides:
 		return nil
 	case agentDecides:
@@ -79,10 +79,10 @@ func (a *API) authorize(r *request, row *compiled) error {
 			level = acl.Read
 		}
 		name := ""
-		if row.right.resource.Named() {
+		if r.row.right.resource.Named() {
 			name = a.cfg.Data.Node
 		}
-		return a.require(r, row.right.resource, name, level)
+		return a.require(r, r.row.right.resource, name, level)
 	}
 	return statusError{http.StatusForbidden, string(wire.ErrPermissionDenied)}
 }
@@ -92,7 +92,7 @@ const streamCheck = 10 * time.Second
 
 // endWithRights calls end when the token of a request does not permit the route any more. It
 // returns then, or when the context of the request ends.
-func (a *API) endWithRights(end func(), r *request, row *compiled) {
+func (a *API) endWithRights(end func(), r *request) {
 	tick := time.NewTicker(streamCheck)
 	defer tick.Stop()
 	for {
@@ -101,7 +101,7 @@ func (a *API) endWithRights(end func(), r *request, row *compiled) {
 			return
 		case <-tick.C:
 		}
-		if wire.RefusedByACLs(a.authorize(r, row)) {
+		if wire.RefusedByACLs(a.authorize(r)) {
 			end()
 			return
 		}
@@ -128,14 +128,6 @@ func (a *API) require(r *request, res acl.Resource, name string, level acl.Level
 		return err
 	}
 	return rpcError(c.Require(res, name, level))
-}
-
-// refuseDebug returns whether the token of a request does not permit /debug/pprof, which is not
-// in the table of routes.
-func (a *API) refuseDebug(r *http.Request) bool {
-	q, _ := parseParams(r.URL.RawQuery) // invalid parameters have no token
-	credential, err := a.credentialOf(r, q)
-	return err != nil || a.require(&request{Request: r, credential: credential, q: q}, acl.Operator, "", acl.Read) != nil
 }
 
 // defaultPolicy returns the header with this agent's default policy.

@@ -127,7 +127,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 		t.Errorf("there are no routes for %v", known)
 	}
 	for _, r := range []right{{}, {by: 99}, {resource: acl.Agent}} {
-		if err := a.authorize(&request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}, &compiled{route: route{right: r}}); err == nil {
+		if err := a.authorize(&request{Request: httptest.NewRequest(http.MethodGet, "/", nil), row: &compiled{route: route{right: r}}}); err == nil {
 			t.Errorf("a route with the right %+v is open", r)
 		}
 	}

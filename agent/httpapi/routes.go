@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/pprof"
+	"net/netip"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/agent/acl"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
 )
@@ -32,6 +34,17 @@ type route struct {
 	serve   handler
 }
 
+// named returns a handler that calls h if the path has a name after that of its route: see request.name. Otherwise it
+// says what is missing.
+func named(what string, h handler) handler {
+	return func(w http.ResponseWriter, r *request) error {
+		if r.name() == "" {
+			return failure(http.StatusBadRequest, "Missing %s", what)
+		}
+		return h(w, r)
+	}
+}
+
 // table returns all routes. There are no others.
 func (a *API) table() []route {
 	get, put, post := []string{http.MethodGet}, []string{http.MethodPut}, []string{http.MethodPost}
@@ -42,10 +55,10 @@ func (a *API) table() []route {
 		{"/v1/agent/host", get, anyone, operatorRights, a.agentHost},
 		{"/v1/agent/version", get, anyone, free, a.agentVersion},
 		{"/v1/agent/members", get, anyone, byHandler, a.agentMembers},
-		{joinPath, put, operators, agentRights, a.agentJoin},
+		{joinPath, put, operators, agentRights, named("address", a.agentJoin)},
 		{"/v1/agent/encryption", get, anyone, agentRights, a.agentEncryption},
 		{"/v1/agent/leave", put, operators, agentRights, a.agentLeave},
-		{forceLeavePath, put, operators, operatorRights, a.agentForceLeave},
+		{"/v1/agent/force-leave/", put, operators, operatorRights, named("node name", a.agentForceLeave)},
 		{"/v1/agent/reload", put, operators, agentRights, a.agentReload},
 		{monitorPath, get, operators, agentRights, a.agentMonitor},
 		{"/v1/agent/metrics", get, anyone, agentRights, a.agentMetrics},
@@ -53,33 +66,33 @@ func (a *API) table() []route {
 		{"/v1/agent/maintenance", put, anyone, nodeRights, a.agentMaintenance},
 
 		{"/v1/agent/services", get, anyone, byHandler, a.agentServices},
-		{servicePath, get, anyone, byHandler, a.agentService},
+		{"/v1/agent/service/", get, anyone, byHandler, named("service ID", a.agentService)},
 		{"/v1/agent/service/register", put, anyone, byHandler, a.serviceRegister},
-		{serviceDeregisterPath, put, anyone, byHandler, a.serviceDeregister},
-		{serviceMaintenancePath, put, anyone, byHandler, a.serviceMaintenance},
+		{"/v1/agent/service/deregister/", put, anyone, byHandler, named("service ID", a.serviceDeregister)},
+		{"/v1/agent/service/maintenance/", put, anyone, byHandler, named("service ID", a.serviceMaintenance)},
 		{"/v1/agent/checks", get, anyone, byHandler, a.agentChecks},
 		{"/v1/agent/check/register", put, anyone, byHandler, a.checkRegister},
-		{checkDeregisterPath, put, anyone, byHandler, a.checkDeregister},
-		{checkPassPath, put, anyone, byHandler, a.checkTTL(checkPassPath, wire.HealthPassing)},
-		{checkWarnPath, put, anyone, byHandler, a.checkTTL(checkWarnPath, wire.HealthWarning)},
-		{checkFailPath, put, anyone, byHandler, a.checkTTL(checkFailPath, wire.HealthCritical)},
-		{checkUpdatePath, put, anyone, byHandler, a.checkUpdate},
-		{localHealthIDPath, get, anyone, byHandler, a.localHealthByID},
-		{localHealthNamePath, get, anyone, byHandler, a.localHealthByName},
+		{"/v1/agent/check/deregister/", put, anyone, byHandler, named("check ID", a.checkDeregister)},
+		{"/v1/agent/check/pass/", put, anyone, byHandler, named("check ID", a.checkTTL(wire.HealthPassing))},
+		{"/v1/agent/check/warn/", put, anyone, byHandler, named("check ID", a.checkTTL(wire.HealthWarning))},
+		{"/v1/agent/check/fail/", put, anyone, byHandler, named("check ID", a.checkTTL(wire.HealthCritical))},
+		{checkUpdatePath, put, anyone, byHandler, named("check ID", a.checkUpdate)},
+		{"/v1/agent/health/service/id/", get, anyone, byHandler, named("service ID", a.localHealthByID)},
+		{"/v1/agent/health/service/name/", get, anyone, byHandler, named("service name", a.localHealthByName)},
 
 		{catalogRegisterPath, put, anyone, byServers, a.catalogRegister},
 		{"/v1/catalog/deregister", put, anyone, byServers, a.catalogDeregister},
 		{"/v1/catalog/datacenters", get, anyone, free, a.catalogDatacenters},
 		{"/v1/catalog/nodes", get, anyone, byServers, a.catalogNodes},
 		{"/v1/catalog/services", get, anyone, byServers, a.catalogServices},
-		{catalogServicePath, get, anyone, byServers, a.catalogService},
-		{catalogNodePath, get, anyone, byServers, a.catalogNode},
-		{catalogNodeServicesPath, get, anyone, byServers, a.catalogNodeServices},
+		{catalogServicePath, get, anyone, byServers, named("service name", a.catalogService)},
+		{catalogNodePath, get, anyone, byServers, named("node name", a.catalogNode)},
+		{catalogNodeServicesPath, get, anyone, byServers, named("node name", a.catalogNodeServices)},
 
-		{healthNodePath, get, anyone, byServers, a.healthNode},
-		{healthChecksPath, get, anyone, byServers, a.healthChecks},
-		{healthStatePath, get, anyone, byServers, a.healthState},
-		{healthServicePath, get, anyone, byServers, a.healthService},
+		{"/v1/health/node/", get, anyone, byServers, named("node name", a.healthNode)},
+		{"/v1/health/checks/", get, anyone, byServers, named("service name", a.healthChecks)},
+		{"/v1/health/state/", get, anyone, byServers, named("check state", a.healthState)},
+		{"/v1/health/service/", get, anyone, byServers, named("service name", a.healthService)},
 		{"/v1/health/failing", get, anyone, byServers, a.healthFailing},
 
 		{kvPath, getPutDelete, anyone, byServers, a.kv},
@@ -88,46 +101,46 @@ func (a *API) table() []route {
 		{"/v1/connect/ca/roots", get, anyone, free, a.caRoots},
 		{"/v1/agent/connect/ca/roots", get, anyone, free, a.agentCARoots},
 		{"/v1/connect/ca/configuration", get, anyone, byServers, a.caConfiguration},
-		{intentionsPath, []string{http.MethodGet, http.MethodPost}, anyone, byServers, onlyReading(a.intentions)},
-		{intentionPath, getPutDelete, anyone, byServers, onlyReading(a.intention)},
-		{intentionPath + "match", get, anyone, byServers, a.intentionMatch},
-		{intentionPath + "check", get, anyone, byServers, a.intentionCheck},
+		{"/v1/connect/intentions", []string{http.MethodGet, http.MethodPost}, anyone, byServers, onlyReading(a.intentions)},
+		{"/v1/connect/intentions/", getPutDelete, anyone, byServers, onlyReading(named("intention ID", a.intention))},
+		{"/v1/connect/intentions/match", get, anyone, byServers, a.intentionMatch},
+		{"/v1/connect/intentions/check", get, anyone, byServers, a.intentionCheck},
 		{"/v1/config", put, anyone, byServers, onlyReading(a.configEntries)},
-		{configPath, []string{http.MethodGet, http.MethodDelete}, anyone, byServers, onlyReading(a.configEntries)},
+		{"/v1/config/", []string{http.MethodGet, http.MethodDelete}, anyone, byServers, onlyReading(a.configEntries)},
 		{"/v1/operator/takeover/finish", put, operators, byServers, a.takeoverFinish},
 		{"/v1/authority", get, anyone, operatorRights, a.authorityStatus},
 		{"/v1/authority/import", put, authority, managerRights, a.authorityImport},
-		{"/v1/authority/rotate", put, authority, byServers, a.authorityRotate},
-		{"/v1/authority/finish", put, authority, byServers, a.authorityFinish},
-		{revokePath, put, authority, byServers, a.authorityRevoke},
-		{"/v1/authority/join-token", put, authority, byServers, a.joinTokenCreate},
-		{joinTokenPath, []string{http.MethodDelete}, authority, byServers, a.joinTokenRevoke},
-		{"/v1/authority/join-tokens", get, authority, byServers, a.joinTokens},
-		{leafPath, get, local, byHandler, a.caLeaf},
+		{"/v1/authority/rotate", put, authority, byServers, a.onServers(changeCA, a.authorityRotate)},
+		{"/v1/authority/finish", put, authority, byServers, a.onServers(changeCA, a.authorityFinish)},
+		{"/v1/authority/revoke/", put, authority, byServers, named("the name of the node", a.onServers(revokeCertificates, a.authorityRevoke))},
+		{"/v1/authority/join-token", put, authority, byServers, a.onServers(manageJoinTokens, a.joinTokenCreate)},
+		{joinTokenPath, []string{http.MethodDelete}, authority, byServers, named("the ID of the join token", a.onServers(manageJoinTokens, a.joinTokenRevoke))},
+		{"/v1/authority/join-tokens", get, authority, byServers, a.onServers(manageJoinTokens, a.joinTokens)},
+		{"/v1/agent/connect/ca/leaf/", get, local, byHandler, named("service name", a.caLeaf)},
 
 		{"/v1/session/create", put, anyone, byServers, a.sessionCreate},
-		{sessionDestroyPath, put, anyone, byServers, a.sessionDestroy},
-		{sessionRenewPath, put, anyone, byServers, a.sessionRenew},
-		{sessionInfoPath, get, anyone, byServers, a.sessionInfo},
+		{"/v1/session/destroy/", put, anyone, byServers, named("session", a.sessionDestroy)},
+		{"/v1/session/renew/", put, anyone, byServers, named("session", a.sessionRenew)},
+		{"/v1/session/info/", get, anyone, byServers, named("session", a.sessionInfo)},
 		{"/v1/session/list", get, anyone, byServers, a.sessionList},
-		{sessionNodePath, get, anyone, byServers, a.sessionNode},
+		{"/v1/session/node/", get, anyone, byServers, named("node name", a.sessionNode)},
 
 		{"/v1/query", []string{http.MethodGet, http.MethodPost}, anyone, byServers, a.queries},
-		{queryPath, getPutDelete, anyone, byServers, a.query},
+		{queryPath, getPutDelete, anyone, byServers, named("prepared query ID", a.query)},
 
-		{"/v1/coordinate/datacenters", get, anyone, free, a.coordinateDatacenters},
-		{"/v1/coordinate/nodes", get, anyone, byServers, a.coordinateNodes},
-		{coordinateNodePath, get, anyone, byServers, a.coordinateNode},
-		{"/v1/coordinate/update", put, anyone, byServers, a.coordinateUpdate},
+		{"/v1/coordinate/datacenters", get, anyone, free, a.withCoordinates(a.coordinateDatacenters)},
+		{"/v1/coordinate/nodes", get, anyone, byServers, a.withCoordinates(a.coordinateNodes)},
+		{"/v1/coordinate/node/", get, anyone, byServers, a.withCoordinates(named("node name", a.coordinateNode))},
+		{"/v1/coordinate/update", put, anyone, byServers, a.withCoordinates(a.coordinateUpdate)},
 
 		{"/v1/event/list", get, anyone, byHandler, a.eventList},
-		{eventFirePath, put, anyone, byHandler, a.eventFire},
+		{"/v1/event/fire/", put, anyone, byHandler, named("name", a.eventFire)},
 		{"/v1/status/leader", get, anyone, free, a.statusLeader},
 		{"/v1/status/peers", get, anyone, free, a.statusPeers},
 
 		{"/v1/operator/keyring", []string{http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete}, secrets, byServers, a.operatorKeyring},
 		{"/v1/operator/keyring/rotate", put, operators, byServers, a.keyringRotate},
-		{evictPath, put, authority, byServers, a.evict},
+		{"/v1/operator/evict/", put, authority, byServers, named("the name of the node", a.onServers(shutOut, a.evict))},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.encryptionVerify},
 		{"/v1/operator/raft/configuration", get, anyone, byServers, a.raftConfiguration},
 		{"/v1/operator/raft/peer", []string{http.MethodDelete}, operators, byServers, a.raftRemovePeer},
@@ -135,8 +148,8 @@ func (a *API) table() []route {
 		{"/v1/operator/autopilot/configuration", getPut, operatorWrites, byServers, a.autopilotConfiguration},
 		{"/v1/operator/autopilot/health", get, anyone, byServers, a.autopilotHealth},
 		{"/v1/operator/autopilot/state", get, anyone, byServers, a.autopilotState},
-		{areasPath, []string{http.MethodGet, http.MethodPost}, operatorWrites, byServers, a.areas},
-		{areaPath, getPutDelete, operatorWrites, byServers, a.area},
+		{"/v1/operator/area", []string{http.MethodGet, http.MethodPost}, operatorWrites, byServers, a.areas},
+		{"/v1/operator/area/", getPutDelete, operatorWrites, byServers, named("network area ID", a.area)},
 		{"/v1/operator/features", get, anyone, operatorRights, a.operatorFeatures},
 		{"/v1/operator/usage", get, anyone, byServers, a.operatorUsage},
 		{"/v1/operator/encryption", get, anyone, byServers, a.operatorEncryption},
@@ -147,7 +160,7 @@ func (a *API) table() []route {
 		{backupPath, get, anyone, byServers, a.backup},
 
 		{"/v1/internal/ui/nodes", get, anyone, byServers, a.uiNodes},
-		{uiNodePath, get, anyone, byServers, a.uiNode},
+		{"/v1/internal/ui/node/", get, anyone, byServers, named("node name", a.uiNode)},
 		{"/v1/internal/ui/services", get, anyone, byServers, a.uiServices},
 		{"/v1/internal/ui/catalog-overview", get, anyone, byServers, a.uiCatalogOverview},
 	}, a.aclTable()...)
@@ -232,84 +245,90 @@ func (rt *router) find(path string) *compiled {
 
 const debugPath = "/debug/pprof/"
 
-func (a *API) routes() http.Handler {
-	// These are the handlers of net/http/pprof without cmdline, because the command line
-	// may have a gossip key. There is no http.ServeMux, because it resolves ".." in names.
-	debug := map[string]http.HandlerFunc{
-		"/debug/pprof/profile": pprof.Profile, "/debug/pprof/symbol": pprof.Symbol, "/debug/pprof/trace": pprof.Trace,
+// serveHTTP answers every request. It gives the answer its deadlines and its lines in the logs.
+func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
+	w := a.bound(unbounded, r)
+	defer w.endAudit(r)
+	defer a.logPanic(w, r)
+	defer w.finish()
+	h := w.Header()
+	h["Vary"] = varyEncoding
+	h["X-Content-Type-Options"] = noSniff
+	for k, v := range a.cfg.ResponseHeaders {
+		h.Set(k, v)
 	}
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		bounded := a.bound(w, r)
-		defer bounded.endAudit(r)
-		defer a.logPanic(bounded, r)
-		defer bounded.finish()
-		w = bounded
-		h := w.Header()
-		h["Vary"] = varyEncoding
-		h["X-Content-Type-Options"] = noSniff
-		for k, v := range a.cfg.ResponseHeaders {
-			h.Set(k, v)
-		}
-		if a.log.IsDebug() {
-			start := time.Now()
-			defer func() {
-				a.log.Debug("request", "method", r.Method, "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
-			}()
-		}
-		if a.cfg.Audit != nil {
-			if err := a.beginAudit(bounded, r); err != nil {
-				writeError(w, err)
-				return
-			}
-		}
-		if r.ProtoMajor > 1 {
-			done, ok := a.admitStream(r)
-			if !ok {
-				writeError(w, failure(http.StatusTooManyRequests, "Too many requests at once from this address: the limit is %d times limits.http_max_conns_per_client on the agent", streamsPerConn))
-				return
-			}
-			defer done()
-		}
-		path := r.URL.Path
-		if err := a.admit(r, path); err != nil {
+	if a.log.IsDebug() {
+		start := time.Now()
+		defer func() {
+			a.log.Debug("request", "method", r.Method, "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
+		}()
+	}
+	if a.cfg.Audit != nil {
+		if err := a.beginAudit(w, r); err != nil {
 			writeError(w, err)
 			return
 		}
-		if to := a.meantPath(r.URL); to != nil {
-			if err := a.redirect(w, r, to); err != nil {
-				writeError(w, err)
-			}
+	}
+	if r.ProtoMajor > 1 { // counted like a connection
+		done, ok := a.streams.admitConn(connOf(r).Conn)
+		if !ok {
+			writeError(w, failure(http.StatusTooManyRequests, "Too many requests at once from this address: the limit is %d times limits.http_max_conns_per_client on the agent", streamsPerConn))
 			return
 		}
-		if row := a.router.find(path); row != nil {
-			a.serve(w, r, row)
-			return
-		}
-		switch {
-		case a.debug.Load() && strings.HasPrefix(path, debugPath):
-			if a.refuseDebug(r) {
-				w.WriteHeader(http.StatusForbidden)
-				return
-			}
-			serve, ok := debug[path]
-			if !ok {
-				serve = pprof.Index
-			}
-			serve(w, r)
-		case strings.HasPrefix(path, "/v1/"):
-			writeText(w, http.StatusNotFound, unknownEndpoint)
-		case a.isPage(path):
-			if err := a.servePage(w, r); err != nil {
-				writeError(w, err)
-			}
-		case a.cfg.Pages != nil && (path+"/" == a.cfg.PagesPath || path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html")):
-			http.Redirect(w, r, a.cfg.PagesPath, http.StatusFound)
-		case path == "/":
-			writeText(w, http.StatusOK, rootText)
-		default:
-			writeText(w, http.StatusNotFound, unknownPath)
-		}
-	})
+		defer done()
+	}
+	if err := a.dispatch(w, r); err != nil {
+		writeError(w, err)
+	}
+}
+
+// dispatch hands a request to its route, to the profiles or to the web pages.
+func (a *API) dispatch(w http.ResponseWriter, r *http.Request) error {
+	path := r.URL.Path
+	if err := a.admit(r, path); err != nil {
+		return err
+	}
+	if to := a.meantPath(r.URL); to != nil {
+		return a.redirect(w, r, to)
+	}
+	switch row := a.router.find(path); {
+	case row != nil:
+		return a.serve(w, r, row)
+	case a.debug.Load() && strings.HasPrefix(path, debugPath):
+		a.serveProfile(w, r)
+	case strings.HasPrefix(path, "/v1/"):
+		writeText(w, http.StatusNotFound, unknownEndpoint)
+	case a.isPage(path):
+		return a.servePage(w, r)
+	case a.cfg.Pages != nil && (path+"/" == a.cfg.PagesPath || path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html")):
+		http.Redirect(w, r, a.cfg.PagesPath, http.StatusFound)
+	case path == "/":
+		writeText(w, http.StatusOK, rootText)
+	default:
+		writeText(w, http.StatusNotFound, unknownPath)
+	}
+	return nil
+}
+
+// serveProfile has the handlers of net/http/pprof without cmdline, because the command line may have a gossip key. There
+// is no http.ServeMux, because it resolves ".." in names.
+func (a *API) serveProfile(w http.ResponseWriter, r *http.Request) {
+	q, _ := parseParams(r.URL.RawQuery) // invalid parameters have no token
+	credential, err := a.credentialOf(r, q)
+	if err != nil || a.require(&request{Request: r, credential: credential}, acl.Operator, "", acl.Read) != nil {
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
+	switch r.URL.Path {
+	case debugPath + "profile":
+		pprof.Profile(w, r)
+	case debugPath + "symbol":
+		pprof.Symbol(w, r)
+	case debugPath + "trace":
+		pprof.Trace(w, r)
+	default:
+		pprof.Index(w, r)
+	}
 }
 
 // logPanic logs the panic of a handler, and aborts the request. net/http would log it only for
@@ -422,15 +441,9 @@ func (a *API) admit(r *http.Request, path string) error {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:
 		return nil
 	}
-	if len(a.cfg.AllowWriteHTTPFrom) > 0 && !a.isLogin(path) {
-		addr := remoteAddr(r)
-		ok := false
-		for _, p := range a.cfg.AllowWriteHTTPFrom {
-			ok = ok || p.Contains(addr)
-		}
-		if !ok {
-			return failure(http.StatusForbidden, "Access is restricted")
-		}
+	from := func(p netip.Prefix) bool { return p.Contains(remoteAddr(r)) }
+	if allowed := a.cfg.AllowWriteHTTPFrom; len(allowed) > 0 && !a.isLogin(path) && !slices.ContainsFunc(allowed, from) {
+		return failure(http.StatusForbidden, "Access is restricted")
 	}
 	if a.otherSite(r) && !a.siteMayWrite(r) {
 		return errOtherSite
@@ -448,7 +461,8 @@ func (a *API) refuseBlocked(path string) error {
 	return nil
 }
 
-func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
+// serve checks the method and the caller of a request for a route, and measures the answer.
+func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) error {
 	h := w.Header()
 	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()
 	// Handlers take HEAD for GET, and net/http drops the body. It would wait for the end of a stream or a snapshot.
@@ -460,27 +474,21 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) {
 	switch {
 	case r.Method == http.MethodOptions:
 		h["Allow"] = row.allow
-		h["Content-Type"] = typeText
-		w.WriteHeader(http.StatusOK)
-		return
+		return empty(w, nil)
 	case !slices.Contains(row.methods, r.Method):
 		h["Allow"] = row.allow
-		writeText(w, http.StatusMethodNotAllowed, "method "+quoteMethod(r.Method)+" not allowed")
-		return
+		return notAllowed(r.Method)
 	}
 	if err := a.permit(r, row); err != nil {
-		writeError(w, err)
-		return
+		return err
 	}
 	if a.cfg.Data.TranslateWAN {
 		h["X-Consul-Translate-Addresses"] = valueTrue
 	}
 	begun := time.Now()
 	err := a.run(w, r, row, head)
-	if err != nil {
-		writeError(w, err)
-	}
 	a.measure(row, r.Method, begun, err)
+	return err
 }
 
 // run parses the parameters and the limits that all routes share, and calls the handler.
@@ -489,7 +497,7 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bo
 	if err != nil {
 		return failure(http.StatusBadRequest, "Invalid query string: %.200s", err)
 	}
-	if err := refuseForeign(q, r.Header); err != nil {
+	if err := refuseUnsupported(q, r.Header); err != nil {
 		return err
 	}
 	credential, err := a.credentialOf(r, q)
@@ -515,31 +523,32 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bo
 		req.Request = r.WithContext(ctx)
 		if row.stream {
 			checked := make(chan struct{})
-			go func() { a.endWithRights(cancel, req, row); close(checked) }()
+			go func() { a.endWithRights(cancel, req); close(checked) }()
 			defer func() { cancel(); <-checked }()
 		}
 	}
-	err = a.authorized(w, req, row)
+	err = a.authorized(w, req)
 	if req.held.refused == nil {
 		return err
 	}
 	if r.Method != http.MethodGet {
 		return req.held.refused
 	}
-	return a.serveLater(w, req, row)
+	return a.serveLater(w, req)
 }
 
 // authorized calls the handler of a route if the token of the request permits that.
-func (a *API) authorized(w http.ResponseWriter, r *request, row *compiled) error {
-	err := a.authorize(r, row)
+func (a *API) authorized(w http.ResponseWriter, r *request) error {
+	err := a.authorize(r)
 	if err == nil {
-		err = row.serve(w, r)
+		err = r.row.serve(w, r)
 	}
 	return a.explainRefusal(r, err)
 }
 
 func allow(row route) string { return "OPTIONS," + strings.Join(row.methods, ",") }
 
-// quoteMethod shortens a method for an error text. net/http has already checked its
-// characters.
-func quoteMethod(m string) string { return m[:min(len(m), 32)] }
+// notAllowed returns the error for a method that a path does not have. net/http has checked its characters.
+func notAllowed(method string) error {
+	return failure(http.StatusMethodNotAllowed, "method %.32s not allowed", method)
+}

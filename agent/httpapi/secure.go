@@ -1,10 +1,82 @@
 package httpapi
 
 import (
+	"cmp"
+	"encoding/json"
+	"errors"
 	"net/http"
 
+	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 )
+
+// This file has the routes that show, test and change how the cluster encrypts.
+
+// agentEncryption answers with this agent's encryption and its last failures with others.
+func (a *API) agentEncryption(w http.ResponseWriter, r *request) error {
+	return a.writeEncryption(w, r, wire.EncryptionRequest{}, true)
+}
+
+// operatorEncryption answers with the encryption of the agents in all datacenters, in one
+// with ?dc, or in this agent's own with ?local-only.
+func (a *API) operatorEncryption(w http.ResponseWriter, r *request) error {
+	local, err := r.localOnly()
+	if err != nil {
+		return err
+	}
+	return a.writeEncryption(w, r, wire.EncryptionRequest{Datacenter: r.dc(), LocalOnly: local, WriteRequest: r.withToken()}, false)
+}
+
+func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.EncryptionRequest, self bool) error {
+	status, err := a.cfg.Backend.Encryption(r.Context(), req, self)
+	if err != nil {
+		return rpcError(err)
+	}
+	var verified *proof.Outcome
+	if !self { // it is about other agents, too
+		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
+	}
+	return a.writeJSON(w, r, struct {
+		*wire.EncryptionStatus
+		Verified *proof.Outcome `json:",omitempty"`
+	}{status, verified})
+}
+
+// verifyByServer lets a server of a datacenter test the members of its pools.
+func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error {
+	var reply wire.VerifyEncryptionReply
+	err := a.write(r, wire.MethodOperatorVerifyEncryption, &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
+	if err != nil {
+		return err
+	}
+	var report proof.Report
+	if err := json.Unmarshal(reply.Report, &report); err != nil {
+		return failure(http.StatusBadGateway, "datacenter %s has sent a report that cannot be read", dc)
+	}
+	a.cfg.Proofs.Keep(wire.Fold(dc), &report)
+	return a.writeJSON(w, r, &report)
+}
+
+// encryptionVerify makes this agent probe what the ports of every member accept. It is a
+// PUT request because it causes traffic, so callers that may not write may not use it.
+// The status is 200 even if the cluster is not strict: the answer has the result.
+func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
+	body := struct{ LANOnly bool }{r.q.flag("lan")}
+	if err := decodeOptional(w, r, &body); err != nil {
+		return err
+	}
+	if dc := r.dc(); dc != "" && (dc != a.cfg.Data.Datacenter || !a.isServer()) {
+		return a.verifyByServer(w, r, dc)
+	}
+	report, err := a.cfg.Backend.VerifyEncryption(r.Context(), body.LANOnly)
+	if errors.Is(err, proof.ErrBusy) {
+		return failure(http.StatusTooManyRequests, "%s", err)
+	}
+	if err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, report)
+}
 
 // operatorSecure answers how far the datacenters are with their encryption, or sets another target for it.
 func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
@@ -13,12 +85,7 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 		if err := a.write(r, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
 			return err
 		}
-		answer := SecureStatus{[]wire.SecureSummary{}}
-		for i := range status.Datacenters {
-			answer.Datacenters = append(answer.Datacenters, status.Datacenters[i].Summary())
-		}
-		a.writeJSON(w, r, answer)
-		return nil
+		return a.writeJSON(w, r, SecureStatus{convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })})
 	}
 	return a.setSecure(w, r, false)
 }
@@ -51,14 +118,8 @@ func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
 	if err := a.write(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{waitingList(reply.Unreachable)})
-	return nil
+	return a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{orEmpty(reply.Unreachable)})
 }
 
 // SecureStatus is the answer of GET /v1/operator/secure.
 type SecureStatus struct{ Datacenters []wire.SecureSummary }
-
-// waitingList returns a list that JSON shows as [] if it is empty.
-func waitingList(list []wire.SecureWaiting) []wire.SecureWaiting {
-	return append([]wire.SecureWaiting{}, list...)
-}

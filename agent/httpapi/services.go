@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"math/rand/v2"
 	"net/http"
 	"strconv"
 
@@ -41,22 +40,13 @@ type Registry interface {
 	NodeMaintenance(enable bool, reason, token string) error
 }
 
-const (
-	servicePath            = "/v1/agent/service/"
-	serviceDeregisterPath  = "/v1/agent/service/deregister/"
-	serviceMaintenancePath = "/v1/agent/service/maintenance/"
-)
-
 // shownService returns a service of this agent in the format of the API, which the client module defines.
 func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
-		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: s.Tags, Meta: s.Meta, Port: s.Port, Address: s.Address, SocketPath: s.SocketPath,
+		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta, Port: s.Port, Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
 		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.cfg.Data.Datacenter, Locality: (*api.Locality)(s.Locality),
-	}
-	if out.Tags == nil {
-		out.Tags = []string{}
 	}
 	if out.Meta == nil {
 		out.Meta = map[string]string{}
@@ -109,23 +99,19 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 		}
 	}
 	filtered(w, missing, c, acl.Service)
-	a.writeJSON(w, r, out)
-	return nil
+	return a.writeJSON(w, r, out)
 }
 
 // agentService answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
 func (a *API) agentService(w http.ResponseWriter, r *request) error {
-	id, err := r.name(servicePath, "Missing service ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	wait, err := a.waitTime(r)
 	if err != nil {
 		return err
 	}
 	known := r.q.get("hash")
-	ctx, cancel := context.WithTimeout(r.Context(), wait+rand.N(wait/16+1))
+	ctx, cancel := context.WithTimeout(r.Context(), withJitter(wait))
 	defer cancel()
 	for {
 		c, err := a.registrant(r) // the token may have lost rights during the wait
@@ -152,16 +138,13 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 			}
 		}
 		w.Header().Set("X-Consul-ContentHash", shown.ContentHash)
-		a.writeJSON(w, r, shown)
-		return nil
+		return a.writeJSON(w, r, shown)
 	}
 }
 
 // registryError adds an HTTP status to an error of the registry.
 func registryError(err error) error {
 	switch {
-	case err == nil:
-		return nil
 	case errors.Is(err, registry.ErrInvalid):
 		return statusError{http.StatusBadRequest, err.Error()}
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
@@ -181,8 +164,8 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	}
 	r.audit.Object("service", cmp.Or(svc.ID, svc.Service), "")
 	svc.Source = checks.SourceRemote
-	// The agent needs the token later, to register the service with the servers. Agents of the
-	// family ignore a token in the body.
+	// The agent needs the token later, to register the service with the servers. Agents of
+	// Consul ignore a token in the body.
 	svc.Token = r.sentToken()
 	for _, d := range svc.Checks {
 		d.Token = ""
@@ -193,10 +176,7 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
-	id, err := r.name(serviceDeregisterPath, "Missing service ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg Registry) error {
 		return reg.DeregisterService(id)
 	})
@@ -216,10 +196,7 @@ func (r *request) enable() (bool, error) {
 }
 
 func (a *API) serviceMaintenance(w http.ResponseWriter, r *request) error {
-	id, err := r.name(serviceMaintenancePath, "Missing service ID")
-	if err != nil {
-		return err
-	}
+	id := r.name()
 	on, err := r.enable()
 	if err != nil {
 		return err

@@ -10,14 +10,6 @@ import (
 )
 
 const (
-	sessionDestroyPath = "/v1/session/destroy/"
-	sessionRenewPath   = "/v1/session/renew/"
-	sessionInfoPath    = "/v1/session/info/"
-	sessionNodePath    = "/v1/session/node/"
-)
-
-const (
-	missingSession   = "Missing session"
 	defaultLockDelay = 15 * time.Second
 	// lockDelaySeconds separates the units of a lock delay without a unit: smaller
 	// numbers are seconds, others are nanoseconds.
@@ -74,43 +66,25 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 		Name: body.Name, Node: body.Node, LockDelay: lockDelay, Behavior: body.Behavior, TTL: body.TTL,
 		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
-	var id string
-	if err := a.write(r, wire.MethodSessionApply, req, &id); err != nil {
+	var created struct{ ID string }
+	if err := a.write(r, wire.MethodSessionApply, req, &created.ID); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, struct{ ID string }{id})
-	return nil
+	return a.writeJSON(w, r, created)
 }
 
 func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
-	id, err := r.name(sessionDestroyPath, missingSession)
-	if err != nil {
-		return err
-	}
-	req := &wire.SessionRequest{
-		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: id}, WriteRequest: r.withToken(),
-	}
-	var reply string
-	if err := a.write(r, wire.MethodSessionApply, req, &reply); err != nil {
-		return err
-	}
-	a.writeBool(w, r, true)
-	return nil
+	req := &wire.SessionRequest{Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken()}
+	return a.confirm(w, r, wire.MethodSessionApply, req, new(string))
 }
 
-func (r *request) ofSession(prefix string) (*wire.SessionSpecificRequest, error) {
-	id, err := r.name(prefix, missingSession)
-	if err != nil {
-		return nil, err
-	}
-	return &wire.SessionSpecificRequest{Datacenter: r.dc(), SessionID: id, Session: id}, nil
+// ofSession returns a request about the session in the path.
+func (r *request) ofSession() *wire.SessionSpecificRequest {
+	return &wire.SessionSpecificRequest{Datacenter: r.dc(), SessionID: r.name(), Session: r.name()}
 }
 
 func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
-	req, err := r.ofSession(sessionRenewPath)
-	if err != nil {
-		return err
-	}
+	req := r.ofSession()
 	r.putToken(req)
 	reply := &wire.IndexedSessions{}
 	if err := a.write(r, wire.MethodSessionRenew, req, reply); err != nil {
@@ -119,8 +93,7 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	if len(reply.Sessions) == 0 {
 		return failure(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	a.writeAppended(w, r, len(reply.Sessions), func(b []byte) []byte { return appendSessions(b, reply) })
-	return nil
+	return a.writeHeld(w, r, &answer{body: appendSessions(nil, reply)})
 }
 
 func appendSessions(b []byte, reply *wire.IndexedSessions) []byte {
@@ -128,21 +101,13 @@ func appendSessions(b []byte, reply *wire.IndexedSessions) []byte {
 }
 
 func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
-	req, err := r.ofSession(sessionInfoPath)
-	if err != nil {
-		return err
-	}
-	return answer(a, w, r, plain, wire.MethodSessionGet, req, "", appendSessions)
+	return answerRead(a, w, r, plain, wire.MethodSessionGet, r.ofSession(), appendSessions)
 }
 
 func (a *API) sessionList(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, plain, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, "", appendSessions)
+	return answerRead(a, w, r, plain, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, appendSessions)
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
-	req, err := r.ofNode(sessionNodePath)
-	if err != nil {
-		return err
-	}
-	return answer(a, w, r, plain, wire.MethodSessionNodeSessions, req, "", appendSessions)
+	return answerRead(a, w, r, plain, wire.MethodSessionNodeSessions, r.ofNode(), appendSessions)
 }

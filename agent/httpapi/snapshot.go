@@ -45,36 +45,35 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) backupList(w http.ResponseWriter, r *request) error {
-	answer, err := a.askAboutBackups(r, wire.SnapshotList, "")
+	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {
 		return err
 	}
-	defer answer.Close()
+	defer stream.Close()
 	var list wire.BackupList
-	if err := json.NewDecoder(answer).Decode(&list); err != nil {
+	if err := json.NewDecoder(stream).Decode(&list); err != nil {
 		return err
 	}
-	a.writeJSON(w, r, list)
-	return nil
+	return a.writeJSON(w, r, list)
 }
 
 // backup answers with a backup as it is stored, so perhaps encrypted.
 func (a *API) backup(w http.ResponseWriter, r *request) error {
-	answer, err := a.askAboutBackups(r, wire.SnapshotFetch, strings.TrimPrefix(r.URL.Path, backupPath))
+	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.name())
 	if err != nil {
 		return err
 	}
-	defer answer.Close()
-	a.sendSnapshot(w, r, "application/octet-stream", answer)
+	defer stream.Close()
+	a.sendSnapshot(w, r, "application/octet-stream", stream)
 	return nil
 }
 
 func (a *API) askAboutBackups(r *request, op int, name string) (io.ReadCloser, error) {
 	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: op, Name: name}
-	_, answer, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
+	_, stream, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
 	switch {
 	case err == nil:
-		return answer, nil
+		return stream, nil
 	case strings.Contains(err.Error(), wire.NoSuchBackup), strings.Contains(err.Error(), wire.NoBackups):
 		return nil, failure(http.StatusNotFound, "%s", err)
 	}

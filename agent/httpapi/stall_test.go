@@ -27,7 +27,7 @@ func serveInMemory(t *testing.T, cfg Config) (a *API, connect func() net.Conn) {
 	ln.closed, ln.close = context.WithCancel(context.Background())
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- a.Serve(ctx, ln, true) }()
+	go func() { done <- a.Listener(ln, true).Serve(ctx) }()
 	t.Cleanup(func() {
 		cancel()
 		must(t, <-done)
@@ -156,7 +156,7 @@ func TestSilentClient(t *testing.T) {
 		_, connect := serveInMemory(t, Config{TLS: conf, Backend: newFake(t, 1)})
 		c, begun := connect(), time.Now()
 		_, err := io.ReadAll(c)
-		if took := time.Since(begun); err != nil || took != defaultHandsake {
+		if took := time.Since(begun); err != nil || took != handshakeTimeout {
 			t.Errorf("after %s: %v", took, err)
 		}
 	})

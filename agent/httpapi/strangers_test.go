@@ -76,7 +76,7 @@ func TestBodiesOfStrangers(t *testing.T) {
 				}
 				ended.Go(func() {
 					defer done()
-					a.handler.ServeHTTP(httptest.NewRecorder(), req)
+					a.serveHTTP(httptest.NewRecorder(), req)
 				})
 			}
 			settled.Wait()
@@ -86,7 +86,7 @@ func TestBodiesOfStrangers(t *testing.T) {
 			req := httptest.NewRequest("PUT", catalogRegisterPath, strings.NewReader(honest))
 			req.Header.Set("X-Consul-Token", "honest")
 			w := httptest.NewRecorder()
-			if a.handler.ServeHTTP(w, req); w.Code != http.StatusOK {
+			if a.serveHTTP(w, req); w.Code != http.StatusOK {
 				t.Errorf("an honest caller beside them: %d %s", w.Code, w.Body)
 			}
 			close(release)

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"maps"
 
 	"lictor/rpc/wire"
@@ -10,22 +11,16 @@ import (
 // WAN addresses. Replies may be shared, so objects are copied before they are changed.
 
 // translates returns whether answers about dc show WAN addresses.
-func (a *API) translates(dc string) bool {
-	return a.cfg.Data.TranslateWAN && dc != "" && dc != a.cfg.Data.Datacenter
-}
+func (a *API) translates(dc string) bool { return a.cfg.Data.TranslateWAN && !a.isLocal(dc) }
 
 const wanTag = "wan"
 
 func wanNode(n *wire.Node) *wire.Node {
-	addr := ""
-	if n != nil {
-		addr = n.TaggedAddresses[wanTag]
-	}
-	if addr == "" {
+	if n == nil || n.TaggedAddresses[wanTag] == "" {
 		return n
 	}
 	c := *n
-	c.Address = addr
+	c.Address = n.TaggedAddresses[wanTag]
 	return &c
 }
 
@@ -40,17 +35,12 @@ func wanService(s *wire.NodeService) *wire.NodeService {
 
 // wanAddress returns a tagged address. If it has no port, the service's own port applies.
 func wanAddress(a wire.ServiceAddress, port int) (string, int) {
-	if a.Port != 0 {
-		port = a.Port
-	}
-	return a.Address, port
+	return a.Address, cmp.Or(a.Port, port)
 }
 
 func wanServiceNode(s *wire.ServiceNode) *wire.ServiceNode {
 	c := *s
-	if addr := s.TaggedAddresses[wanTag]; addr != "" {
-		c.Address = addr
-	}
+	c.Address = cmp.Or(s.TaggedAddresses[wanTag], s.Address)
 	if addr := s.ServiceTaggedAddresses[wanTag]; addr.Address != "" {
 		c.ServiceAddress, c.ServicePort = wanAddress(addr, s.ServicePort)
 	}
@@ -62,11 +52,7 @@ func wanAll[T any](on bool, list []T, translate func(T) T) []T {
 	if !on {
 		return list
 	}
-	out := make([]T, len(list))
-	for i, v := range list {
-		out[i] = translate(v)
-	}
-	return out
+	return convert(list, translate)
 }
 
 func wanInstance(i wire.CheckServiceNode) wire.CheckServiceNode {

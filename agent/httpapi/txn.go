@@ -2,11 +2,9 @@ package httpapi
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 
 	"lictor/agent/config/decode"
 	"lictor/rpc/wire"
@@ -122,7 +120,7 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if len(b) == 0 {
-		return failure(http.StatusBadRequest, "Failed to parse body: %s", errors.New("it is empty"))
+		return failure(http.StatusBadRequest, "Failed to parse body: it is empty")
 	}
 	ops, reads, err := parseTxn(b, a.cfg.Data.KVMaxValueSize)
 	if err != nil {
@@ -144,42 +142,35 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 			return err
 		}
 		reply.ConsistencyLevel = "" // as Consul answers
-		a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
-		return nil
+		return a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
 	}
 	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
 	var reply wire.TxnResponse
 	if err := a.write(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
-	a.writeTxn(w, r, &reply, nil)
-	return nil
+	return a.writeTxn(w, r, &reply, nil)
 }
 
 // writeTxn answers with the results, or with status 409 and the reasons why the
 // transaction failed.
-func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) {
+func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	code := http.StatusOK
 	b := append([]byte(nil), `{"Results":`...)
 	if len(reply.Errors) > 0 {
 		code = http.StatusConflict
-		b = append(b, `null,"Errors":`...)
-		b = answers.AppendList(b, reply.Errors, func(b []byte, e *wire.TxnError) []byte {
-			b = answers.AppendInt(b, `{"OpIndex":`, e.OpIndex)
-			return append(answers.AppendField(b, `,"What":`, e.What), '}')
-		})
+		b = answers.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
 	} else {
 		b = answers.AppendList(b, reply.Results, appendTxnResult)
 		b = append(b, `,"Errors":null`...)
 	}
-	if meta != nil {
+	if meta != nil { // a read; the result of a write is always sent
 		b = appendMeta(b, meta)
+		if err := r.holdAnswer(len(b)); err != nil {
+			return err
+		}
 	}
-	b = append(b, '}')
-	if reads := meta != nil; reads && r.holdAnswer(len(b)) != nil { // the result of a write is always sent
-		return
-	}
-	a.writeEncoded(w, r, code, b)
+	return a.writeEncoded(w, r, code, append(b, '}'))
 }
 
 func appendTxnResult(b []byte, t *wire.TxnResult) []byte {
@@ -198,14 +189,8 @@ func appendTxnResult(b []byte, t *wire.TxnResult) []byte {
 	return append(b, '}')
 }
 
-// appendMeta appends the metadata of a reply, for answers that include it.
+// appendMeta appends the fields of a reply's metadata to an object, for answers that include them.
 func appendMeta(b []byte, m *wire.QueryMeta) []byte {
-	b = answers.AppendUint(b, `,"Index":`, m.Index)
-	b = strconv.AppendInt(append(b, `,"LastContact":`...), int64(m.LastContact), 10)
-	b = strconv.AppendBool(append(b, `,"KnownLeader":`...), m.KnownLeader)
-	b = answers.AppendField(b, `,"ConsistencyLevel":`, m.ConsistencyLevel)
-	b = strconv.AppendBool(append(b, `,"NotModified":`...), m.NotModified)
-	b = answers.AppendInt(b, `,"Backend":`, m.Backend)
-	b = strconv.AppendBool(append(b, `,"ResultsFilteredByACLs":`...), m.ResultsFilteredByACLs)
-	return b
+	object := answers.AppendJSON(nil, m)
+	return append(append(b, ','), object[1:len(object)-1]...)
 }

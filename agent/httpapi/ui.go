@@ -9,28 +9,22 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-const uiNodePath = "/v1/internal/ui/node/"
-
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
-	return answer(a, w, r, plain, wire.MethodInternalNodeDump, a.ofDatacenter(r), "", func(b []byte, reply *wire.IndexedNodeDump) []byte {
+	return answerRead(a, w, r, plain, wire.MethodInternalNodeDump, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedNodeDump) []byte {
 		return answers.AppendList(b, reply.Dump, answers.AppendNodeInfo)
 	})
 }
 
 func (a *API) uiNode(w http.ResponseWriter, r *request) error {
-	req, err := r.ofNode(uiNodePath)
-	if err != nil {
-		return err
-	}
-	reply, err := ask[wire.IndexedNodeDump](a, w, r, plain, wire.MethodInternalNodeInfo, req)
+	reply, err := ask[wire.IndexedNodeDump](a, w, r, plain, wire.MethodInternalNodeInfo, r.ofNode())
 	if err != nil {
 		return err
 	}
 	if len(reply.Dump) == 0 {
 		return errNothing
 	}
-	a.writeAppended(w, r, len(reply.Dump[0].Services)+len(reply.Dump[0].Checks), func(b []byte) []byte { return answers.AppendNodeInfo(b, reply.Dump[0]) })
-	return nil
+	node := reply.Dump[0]
+	return a.writeHeld(w, r, a.newAnswer(weight(node), func(b []byte) []byte { return answers.AppendNodeInfo(b, node) }))
 }
 
 // serviceSummary is a service in the UI's list of services.
@@ -61,8 +55,7 @@ func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.writeJSON(w, r, summaries(reply.Nodes))
-	return nil
+	return a.writeJSON(w, r, summaries(reply.Nodes))
 }
 
 // summaries returns one summary for each service name, with the numbers of its instances
@@ -154,11 +147,5 @@ func (a *API) uiCatalogOverview(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	for _, list := range []*[]wire.HealthSummary{&reply.Nodes, &reply.Services, &reply.Checks} {
-		if *list == nil {
-			*list = []wire.HealthSummary{}
-		}
-	}
-	a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{reply.Nodes, reply.Services, reply.Checks})
-	return nil
+	return a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{orEmpty(reply.Nodes), orEmpty(reply.Services), orEmpty(reply.Checks)})
 }

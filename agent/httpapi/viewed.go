@@ -3,9 +3,7 @@ package httpapi
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net/http"
-	"sync"
 	"time"
 
 	"lictor/agent/acl"
@@ -37,25 +35,24 @@ func (a *API) seesInstances(r *request, req *wire.ServiceSpecificRequest) bool {
 		return true
 	}
 	c, err := a.caller(r)
-	here := req.Datacenter == "" || req.Datacenter == a.cfg.Data.Datacenter // rights may differ elsewhere
+	here := a.isLocal(req.Datacenter) // rights may differ elsewhere
 	return err == nil && here && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
 }
 
 // answerViewed answers a request from this agent's view of the service. It returns false
 // if the view cannot answer; the caller then sends req to the servers.
-func (a *API) answerViewed(w http.ResponseWriter, r *request, read cachedRead, req *wire.ServiceSpecificRequest, passing bool) (bool, error) {
+func (a *API) answerViewed(w http.ResponseWriter, r *request, read read, req *wire.ServiceSpecificRequest, passing bool) (bool, error) {
 	o := &req.QueryOptions
 	of := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.token()}
-	after, end := o.MinQueryIndex, time.Now().Add(o.MaxQueryTime+rand.N(o.MaxQueryTime/16+1))
+	after, end := o.MinQueryIndex, time.Now().Add(withJitter(o.MaxQueryTime))
 	before := r.resumed()
-	if !before.end.IsZero() {
-		end = before.end
-		if before.news {
-			after = 0
-		}
-	}
-	if before.end.IsZero() { // otherwise, it has had its turn
+	if before.end.IsZero() {
 		a.takePlace(r, o)
+	} else { // it has had its turn
+		end = before.end
+	}
+	if before.news {
+		after = 0
 	}
 	if after > 0 && !before.stay && time.Now().Before(end) && a.park(w, r, of, after, end) {
 		return true, nil
@@ -70,40 +67,33 @@ func (a *API) answerViewed(w http.ResponseWriter, r *request, read cachedRead, r
 		o.MinQueryIndex, o.MaxQueryTime = 0, 0 // the wait is over
 		return false, nil
 	case errors.Is(err, views.ErrNoView):
-		if o.MinQueryIndex > 0 {
-			o.MaxQueryTime = max(time.Until(end), time.Millisecond)
-		}
+		waitUntil(o, end)
 		return false, nil
 	case err != nil:
 		return true, err
 	case after > 0 && !a.seesInstances(r, req): // the token has lost rights during the wait
 		return false, nil
 	}
-	key := read.variant
+	key := read.name
 	if o.Filter != "" || req.TagFilter || len(req.NodeMetaFilters) > 0 {
-		if key, err = read.key(); err != nil {
+		if key, err = read.key(anyAge); err != nil {
 			return true, err
 		}
 	}
-	body := revision.Once(key, func() any { return a.encodeViewed(revision, req, passing) }).(*sharedBody)
-	if body.err != nil {
+	got := revision.Once(key, func() any { return a.encodeViewed(revision, req, passing) }).(*answer)
+	if got.err != nil {
 		unknownMeta(w.Header())
-		return true, body.err
+		return true, got.err
 	}
 	setMeta(w.Header(), cacheable, &wire.QueryMeta{Index: revision.Index, KnownLeader: revision.Lost.IsZero(), ConsistencyLevel: "stale", Backend: 1})
 	if o.UseCache {
-		age := time.Duration(0)
-		if !revision.Lost.IsZero() {
-			age = time.Since(revision.Lost)
-		}
-		setCacheHeaders(w.Header(), true, age)
+		setCacheHeaders(w.Header(), true, ageSince(revision.Lost))
 	}
-	a.writeShared(w, r, body)
-	return true, nil
+	return true, a.writeAnswer(w, r, got)
 }
 
 // encodeViewed encodes the answer that all requests with the same parameters share.
-func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRequest, passing bool) *sharedBody {
+func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRequest, passing bool) *answer {
 	nodes := revision.Nodes
 	if req.TagFilter || len(req.NodeMetaFilters) > 0 {
 		nodes = nil
@@ -115,29 +105,8 @@ func (a *API) encodeViewed(revision *views.Revision, req *wire.ServiceSpecificRe
 	}
 	nodes, err := filter.List(req.Filter, nodes)
 	if err != nil {
-		return &sharedBody{err: err}
+		return &answer{err: err}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	return a.newSharedBody(answers.AppendInstances(nil, nodes, passing))
-}
-
-// sharedBody is an answer that many requests share. It is compressed only once.
-type sharedBody struct {
-	plain      []byte
-	compressed func() []byte // compresses plain with the first call
-	err        error
-}
-
-func (a *API) newSharedBody(plain []byte) *sharedBody {
-	return &sharedBody{plain: plain, compressed: sync.OnceValue(func() []byte { return a.compressor.compress(plain) })}
-}
-
-// writeShared answers with b, compressed if the client accepts that.
-func (a *API) writeShared(w http.ResponseWriter, r *request, b *sharedBody) {
-	if len(b.plain) < gzipAbove || a.pretty(r) || !wantsGzip(r.Header.Get("Accept-Encoding")) {
-		a.writeEncoded(w, r, http.StatusOK, b.plain)
-		return
-	}
-	w.Header()["Content-Encoding"] = encodingGzip
-	a.writeWhole(w, http.StatusOK, b.compressed())
+	return &answer{body: answers.AppendInstances(nil, nodes, passing)}
 }

@@ -3,24 +3,28 @@ package httpapi
 import (
 	"errors"
 	"net/http"
+	"time"
 
 	"lictor/rpc/wire"
 )
 
+// This file has the routes that are about the servers and their datacenter as a whole.
+
+func (a *API) statusLeader(w http.ResponseWriter, r *request) error {
+	return a.relay(w, r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.dc()}, new(string)) // "" if there is no leader
+}
+
+func (a *API) statusPeers(w http.ResponseWriter, r *request) error {
+	return a.relay(w, r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.dc()}, &[]string{})
+}
+
 func (a *API) raftConfiguration(w http.ResponseWriter, r *request) error {
-	req := a.ofDatacenter(r)
-	if err := a.options(r, plain, &req.QueryOptions); err != nil {
-		return err
-	}
 	var reply wire.RaftConfiguration
-	if err := a.write(r, wire.MethodOperatorRaftGetConfiguration, req, &reply); err != nil {
+	if err := a.readOnce(r, wire.MethodOperatorRaftGetConfiguration, a.ofDatacenter(r), &reply); err != nil {
 		return err
 	}
-	if reply.Servers == nil {
-		reply.Servers = []*wire.RaftServer{}
-	}
-	a.writeJSON(w, r, reply)
-	return nil
+	reply.Servers = orEmpty(reply.Servers)
+	return a.writeJSON(w, r, reply)
 }
 
 func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
@@ -41,16 +45,11 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
-	var reply wire.TransferLeaderResponse
-	err := a.write(r, wire.MethodOperatorTransferLeader, req, &reply)
+	err := a.relay(w, r, wire.MethodOperatorTransferLeader, req, &wire.TransferLeaderResponse{})
 	if errors.Is(err, wire.ErrNoMethod) {
 		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: send it to the HTTP API of the leader")
 	}
-	if err != nil {
-		return err
-	}
-	a.writeJSON(w, r, reply)
-	return nil
+	return err
 }
 
 // operatorUsage answers with the numbers of nodes and services, in one datacenter or in
@@ -75,9 +74,32 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
 		}
 		out[dc] = usage{u.Services, u.ServiceInstances, u.ConnectServiceInstances, u.BillableServiceInstances, u.Nodes}
 	}
-	a.writeJSON(w, r, struct {
+	return a.writeJSON(w, r, struct {
 		Usage map[string]usage
 		wire.QueryMeta
 	}{out, reply.QueryMeta})
-	return nil
+}
+
+// operatorFeatures lists the feature gates. This program has none, so it answers like a cluster of Consul
+// whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
+func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
+	index, wait, err := a.blocking(r)
+	if err != nil {
+		return err
+	}
+	if index > 0 {
+		select {
+		case <-time.After(wait):
+		case <-r.Context().Done():
+		}
+	}
+	h := w.Header()
+	setMeta(h, plain, &wire.QueryMeta{KnownLeader: true})
+	h["X-Consul-Feature-Gates-Uninitialized"] = valueTrue
+	return a.writeJSON(w, r, []struct{}{})
+}
+
+// takeoverFinish lets the cluster use everything that only this program has.
+func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
+	return empty(w, a.write(r, wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
 }

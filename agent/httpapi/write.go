@@ -1,0 +1,125 @@
+package httpapi
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strconv"
+)
+
+// This file writes answers. A function that returns an error has written nothing then.
+
+// Header values that never change. All answers share them, because net/http only reads
+// them.
+var (
+	typeJSON        = []string{"application/json"}
+	typeText        = []string{"text/plain; charset=utf-8"}
+	varyEncoding    = []string{"Accept-Encoding"}
+	encodingGzip    = []string{"gzip"}
+	noSniff         = []string{"nosniff"}
+	policyAllow     = []string{"allow"}
+	policyDeny      = []string{"deny"}
+	valueTrue       = []string{"true"}
+	valueFalse      = []string{"false"}
+	valueZero       = []string{"0"}
+	backendBlocking = []string{"blocking-query"}
+	backendStream   = []string{"streaming"}
+)
+
+// writeWhole answers with b as it is.
+func writeWhole(w http.ResponseWriter, code int, b []byte) {
+	h := w.Header()
+	h["Content-Type"] = typeJSON
+	h["Content-Length"] = []string{strconv.Itoa(len(b))}
+	w.WriteHeader(code)
+	w.Write(b)
+}
+
+// pretty returns whether to indent the answer.
+func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty") }
+
+// writeEncoded answers with compact JSON. It indents it if necessary, and compresses a large answer if the client
+// accepts that.
+func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) (err error) {
+	if a.pretty(r) {
+		var out bytes.Buffer
+		a.encode.run(len(b)>>10, func() { err = json.Indent(&out, b, "", "    ") })
+		if err != nil {
+			return err
+		}
+		if err := r.holdAnswer(len(b) + out.Len()); err != nil {
+			return err
+		}
+		b = append(out.Bytes(), '\n')
+	}
+	switch h := w.Header(); {
+	case !r.takesGzip(b):
+		writeWhole(w, code, b)
+	case len(b) <= compressedBytes:
+		h["Content-Encoding"] = encodingGzip
+		writeWhole(w, code, a.compressor.compress(b))
+	default:
+		h["Content-Encoding"], h["Content-Type"] = encodingGzip, typeJSON
+		w.WriteHeader(code)
+		compressTo(w, b)
+	}
+	return nil
+}
+
+// writeJSON encodes v as JSON and answers with it.
+func (a *API) writeJSON(w http.ResponseWriter, r *request, v any) error {
+	return a.writeStatus(w, r, http.StatusOK, v)
+}
+
+// writeStatus is like writeJSON, with a status code.
+func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return a.writeEncoded(w, r, code, b)
+}
+
+// writeBool answers a write request with true or false.
+func (a *API) writeBool(w http.ResponseWriter, r *request, done bool) error {
+	if !done {
+		r.audit.Reject()
+	}
+	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, done))
+}
+
+// empty answers a write request that has no result. If err is not nil, it only returns
+// err.
+func empty(w http.ResponseWriter, err error) error {
+	if err == nil {
+		w.Header()["Content-Type"] = typeText
+		w.WriteHeader(http.StatusOK)
+	}
+	return err
+}
+
+func writeText(w http.ResponseWriter, code int, text string) {
+	h := w.Header()
+	h["Content-Type"] = typeText
+	h["X-Content-Type-Options"] = noSniff
+	w.WriteHeader(code)
+	io.WriteString(w, text)
+}
+
+// orEmpty returns a list that JSON shows as [], and never as null.
+func orEmpty[T any](list []T) []T {
+	if list == nil {
+		return []T{}
+	}
+	return list
+}
+
+// convert returns what to makes of each element. The result is never nil.
+func convert[T, U any](list []T, to func(T) U) []U {
+	out := make([]U, len(list))
+	for i, v := range list {
+		out[i] = to(v)
+	}
+	return out
+}
