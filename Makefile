@@ -72,7 +72,7 @@ PKG ?= ./...
 # so more packages are tested at once than there are processors, and those that take longest start
 # first. The vet checks of go test are left to lint. The seeds of the fuzz targets run as tests.
 # A test program with the race detector sleeps before it ends, by default for a second.
-LONGEST = ./test ./test/upshift ./test/chaos ./test/api ./test/family ./test/dns
+LONGEST = ./test ./test/upshift ./test/chaos ./test/api ./test/api/module ./test/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test -json -vet=off -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
@@ -92,7 +92,7 @@ test:
 LONG = TestAccessControlInARunningCluster|TestExchange|TestLongLivedCluster|TestClientModule
 
 test-long: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test ./test/family -run '^($(LONG))$$'
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test ./test/api/module -run '^($(LONG))$$'
 
 # The tests with the real Consul, which make test skips unless the variable is set:
 # LICTOR_TEST_CONSUL=/path/to/consul make test-consul

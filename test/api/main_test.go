@@ -1,6 +1,7 @@
-// Package api uses the family's own client library (hashicorp/consul/api)
+// Package api uses Consul's client library (hashicorp/consul/api)
 // against whole agents, all with gossip encryption and verified TLS: one server,
-// three servers by way of a client agent, and a second datacenter.
+// three servers by way of a client agent, and a second datacenter. Package module
+// runs the tests that come with the library.
 package api
 
 import (
@@ -143,7 +144,7 @@ func TestClientLibrary(t *testing.T) {
 	}
 }
 
-// scenario is one family of endpoints. local: it is about the agent that is
+// scenario is one group of endpoints. local: it is about the agent that is
 // asked, or takes no datacenter.
 type scenario struct {
 	name  string

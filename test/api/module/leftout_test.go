@@ -1,6 +1,6 @@
 //go:build unix
 
-package family
+package module
 
 // leftOut lists the module's tests that do not run, by reason.
 var leftOut = []struct {

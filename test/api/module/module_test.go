@@ -1,13 +1,13 @@
 //go:build unix
 
-// Package family runs the tests of the family's own API client module
+// Package module runs the tests of Consul's API client module
 // (hashicorp/consul/api), unchanged, against the program under test. The module's
 // tests start an agent as "consul agent -config-file=...", so the program is put
 // first on PATH under that name.
 //
 // Nothing of the module is copied: its tests are built where the go command keeps
 // the module, in the version that go.mod names.
-package family
+package module
 
 import (
 	"bufio"
@@ -29,7 +29,7 @@ import (
 	"lictor/test/harness"
 )
 
-const module = "github.com/hashicorp/consul/api"
+const modulePath = "github.com/hashicorp/consul/api"
 
 // parallel is how many tests of a package run at once. Each of them starts an agent
 // and then sleeps for two seconds, so they need much less than a processor each.
@@ -90,9 +90,9 @@ func TestClientModule(t *testing.T) {
 // moduleDir is where the go command keeps the module's source.
 func moduleDir(t *testing.T) string {
 	t.Helper()
-	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module).Output()
+	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", modulePath).Output()
 	if err != nil {
-		t.Fatalf("find the source of %s: %v", module, err)
+		t.Fatalf("find the source of %s: %v", modulePath, err)
 	}
 	return strings.TrimSpace(string(out))
 }
@@ -156,7 +156,7 @@ func runModule(t *testing.T, dir, races, parallel, which string) map[string]*res
 	defer syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	results, other := readEvents(t, stdout)
 	if err := cmd.Wait(); err != nil && len(results) == 0 {
-		t.Fatalf("build and run the tests of %s: %v\n%s%s", module, err, stderr.String(), other)
+		t.Fatalf("build and run the tests of %s: %v\n%s%s", modulePath, err, stderr.String(), other)
 	}
 	return results
 }
