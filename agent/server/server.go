@@ -115,7 +115,7 @@ func New(cfg Config) *Methods {
 	}, e.calls)
 	e.Security = security.New(security.Config{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, LAN: cfg.LAN, WAN: cfg.WAN, Members: cfg.Members, Remote: e.remoteGossip, Router: cfg.Router,
-		Consensus: cfg.Consensus, Raft: cfg.Operator, State: cfg.State, Access: e.Access, Refuse: e.refuse, Settings: cfg.Security, Log: e.log,
+		Consensus: cfg.Consensus, Raft: cfg.Operator, State: cfg.State, Access: e.Access, Settings: cfg.Security, Log: e.log,
 	}, e.calls)
 	e.Takeover = takeover.New(takeover.Config{
 		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: cfg.Consensus, State: cfg.State, Raft: cfg.Operator,

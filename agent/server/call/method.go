@@ -31,6 +31,21 @@ func Raw(name string, right Right, handle rpc.Handler) Method {
 	return Method{Name: name, right: right, Handle: handle}
 }
 
+// WithPeer returns a handler for a function whose answer depends on who calls it. It applies no rights, and forwards nothing.
+func WithPeer[Req, Reply any](answer func(ctx context.Context, peer rpc.Peer, req *Req) (*Reply, error)) rpc.Handler {
+	return func(ctx context.Context, c *rpc.Call) error {
+		req := new(Req)
+		if err := c.Decode(req); err != nil {
+			return err
+		}
+		reply, err := answer(ctx, c.Peer, req)
+		if err != nil {
+			return err
+		}
+		return c.Reply(reply)
+	}
+}
+
 // Streaming returns the method as one that replies more than once.
 func (m Method) Streaming() Method {
 	m.Stream = true

@@ -29,14 +29,14 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var raft wire.RaftConfiguration
-	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
+	servers, err := e.raftServers(ctx)
+	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
 	defer cancel()
 	missing, _, err := e.awaitAgents(ctx, "", func(r *wire.EncryptionRow) string {
-		if !slices.ContainsFunc(raft.Servers, func(s *wire.RaftServer) bool { return s.ID == r.ID }) {
+		if !slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID }) {
 			return ""
 		}
 		return r.LacksCAKey(ca)
@@ -60,9 +60,9 @@ func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string
 	return fingerprint, agents, err
 }
 
-// refusedAbroad returns the servers of other datacenters that would refuse those of this one if it had no CA but active, each
+// refusedRemotely returns the servers of other datacenters that would refuse those of this one if it had no CA but active, each
 // with the reason.
-func (e *Enforcer) refusedAbroad(ctx context.Context, active *wire.CARoot) (list []string, err error) {
+func (e *Enforcer) refusedRemotely(ctx context.Context, active *wire.CARoot) (list []string, err error) {
 	if !e.planned() {
 		ca, agents, err := e.agentsFor(ctx, []byte(active.RootCert))
 		if err != nil || !slices.ContainsFunc(agents, func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }) {

@@ -157,9 +157,7 @@ func (e *Enforcer) followTakeover(ctx context.Context) {
 				e.log.Warn("could not replace the CA of Consul, will try again", "error", err)
 			}
 		}
-		wait, cancel := context.WithTimeout(ctx, sharedCARetry)
-		ws.WatchCtx(wait)
-		cancel()
+		ws.WatchFor(ctx, sharedCARetry)
 	}
 }
 
@@ -167,8 +165,8 @@ func (e *Enforcer) followTakeover(ctx context.Context) {
 // snapshots. The state loses that key with the old CA, when no agent needs that any more. It returns the CA that signs new
 // certificates.
 func (e *Enforcer) replaceSharedCA(ctx context.Context) (*wire.CARoot, error) {
-	e.securing.replacing.Lock()
-	defer e.securing.replacing.Unlock()
+	e.replacingCA.Lock()
+	defer e.replacingCA.Unlock()
 	present, err := e.Certificates.Signer()
 	if err != nil || certificates.SharedCA(e.cfg.State(), present.ID) == "" {
 		return present, err
@@ -274,7 +272,7 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, req *wire.DropOldCAsRequest, 
 			return fmt.Errorf("%w: %s", wire.ErrOldCANeeded, strings.Join(need, ", "))
 		}
 	}
-	refusing, err := e.refusedAbroad(ctx, active)
+	refusing, err := e.refusedRemotely(ctx, active)
 	switch {
 	case req.Force:
 	case err != nil:
@@ -319,9 +317,7 @@ func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 				e.log.Warn("could not drop the old CA; will try again", "error", err)
 			}
 		}
-		wait, cancel := context.WithTimeout(ctx, dropEvery)
-		ws.WatchCtx(wait)
-		cancel()
+		ws.WatchFor(ctx, dropEvery)
 	}
 	return nil
 }
@@ -345,10 +341,10 @@ func (e *Enforcer) oldCAsEnded(ws state.WatchSet, now time.Time) bool {
 	return true
 }
 
-// ownCA makes sure that this server has the private key of the cluster's CA. Servers without
+// holdCAKey makes sure that this server has the private key of the cluster's CA. Servers without
 // certificates cannot hand it over. If another one has it, that one has to lead. As long as nobody has a
 // certificate from the CA, a new one is as good.
-func (e *Enforcer) ownCA(ctx context.Context) error {
+func (e *Enforcer) holdCAKey(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
 	if err != nil {
 		return err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -43,8 +42,8 @@ func (e *Enforcer) evictMethod() call.Method {
 		}
 		err := e.calls.AtLeader(ctx, call.LeaderCall{Method: name, Args: req, Reply: reply}, func(ctx context.Context) error {
 			// The connection of the caller may end with the old CA. Then it asks again.
-			done, err := e.securing.evictions.Do(ctx, wire.Fold(req.Node), false, func() (*wire.EvictReply, error) {
-				lead, cancel, err := e.securing.whileLeading(ctx)
+			done, err := e.evictions.Do(ctx, wire.Fold(req.Node), false, func() (*wire.EvictReply, error) {
+				lead, cancel, err := e.term.whileLeading(ctx)
 				if err != nil {
 					return nil, err
 				}
@@ -132,8 +131,8 @@ func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.Wri
 
 // refuses reports whether an error of a call is the answer of a leader. Otherwise there is no leader, or it is dead.
 func refuses(err error) bool {
-	remote := rpc.RemoteError("")
-	return errors.Is(err, wire.ErrPermissionDenied) || errors.As(err, &remote) && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
+	_, remote := errors.AsType[rpc.RemoteError](err)
+	return errors.Is(err, wire.ErrPermissionDenied) || remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
 }
 
 // maybeLeads reports whether a node is the leader. It says in gossip where its RPC port is and which ID it has,
@@ -149,8 +148,7 @@ func (e *Enforcer) maybeLeads(node string) bool {
 			return wire.SameName(s.Name, node)
 		}
 	}
-	host, _, err := net.SplitHostPort(addr)
-	return err == nil && m.Addr.Equal(net.ParseIP(host))
+	return isAt(m, addr)
 }
 
 // Times of evict.
@@ -172,10 +170,8 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
 	if reply.Server { // calls that it has begun to forward would fail
-		select {
-		case <-ctx.Done():
+		if call.Sleep(ctx, lastCalls); ctx.Err() != nil {
 			return nil, ctx.Err()
-		case <-time.After(lastCalls):
 		}
 	}
 	var revoked wire.RevokeReply
@@ -256,13 +252,13 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 			oldCAWait, strings.Join(live, ", "))
 	}
 	reply.Rejoin = append(live, off...)
-	abroad, err := e.refusedAbroad(ctx, active)
+	refusing, err := e.refusedRemotely(ctx, active)
 	switch {
 	case force:
 	case err != nil:
 		return err
-	case len(abroad) > 0 && e.planned(): // otherwise only their operators can change that, and the old CA must go now
-		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. If you can do without them, run the command with -force", strings.Join(abroad, ", "))
+	case len(refusing) > 0 && e.planned(): // otherwise only their operators can change that, and the old CA must go now
+		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. If you can do without them, run the command with -force", strings.Join(refusing, ", "))
 	}
 	if err := e.keepOnly(ctx, active); err != nil {
 		return err
@@ -278,7 +274,7 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 		}
 		return ""
 	})
-	reply.OldCAs = append(reply.OldCAs, abroad...)
+	reply.OldCAs = append(reply.OldCAs, refusing...)
 	return errors.Join(err, e.Certificates.RevokeTokens(ctx))
 }
 
@@ -335,9 +331,7 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 		for _, r := range recent {
 			e.forgetNode(ctx, r.Node)
 		}
-		pause, cancel := context.WithTimeout(ctx, forgetEvery)
-		ws.WatchCtx(pause)
-		cancel()
+		ws.WatchFor(ctx, forgetEvery)
 	}
 }
 

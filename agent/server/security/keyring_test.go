@@ -65,7 +65,8 @@ func TestKeyringRemovesEverywhereOrNowhere(t *testing.T) {
 	a, b := base64.StdEncoding.EncodeToString(keyA), base64.StdEncoding.EncodeToString(keyB)
 	run := func(op, key string) *wire.KeyringResponses {
 		t.Helper()
-		r, err := e.Security.Keys.Keyring(context.Background(), &wire.KeyringRequest{Operation: op, Key: key})
+		r := &wire.KeyringResponses{}
+		err := e.Call(t.Context(), wire.MethodInternalKeyringOperation, &wire.KeyringRequest{Operation: op, Key: key}, r)
 		if err != nil || len(r.Responses) != 2 {
 			t.Fatalf("%s: %+v, %v", op, r, err)
 		}

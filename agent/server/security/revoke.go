@@ -69,32 +69,31 @@ func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 	if m == nil || m.Tags["role"] == members.RoleServer {
 		return m != nil
 	}
-	var raft wire.RaftConfiguration
-	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
-		return false
-	}
-	return slices.ContainsFunc(raft.Servers, func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || hides(m, s) })
+	servers, err := e.raftServers(ctx)
+	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || hides(m, s) })
 }
 
 // hides reports whether a member, which may be nil, is a server of the Raft cluster that nobody has in gossip. It
 // then says there that it is a client, or has another ID.
 func hides(m *serf.Member, s *wire.RaftServer) bool {
-	if m == nil || s.Node != wire.UnknownServer {
-		return false
-	}
-	host, _, err := net.SplitHostPort(s.Address)
-	return s.ID == m.Tags["id"] || err == nil && m.Addr.Equal(net.ParseIP(host))
+	return m != nil && s.Node == wire.UnknownServer && (s.ID == m.Tags["id"] || isAt(m, s.Address))
+}
+
+// isAt reports whether a member has the host of an address with a port.
+func isAt(m *serf.Member, addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	return err == nil && m.Addr.Equal(net.ParseIP(host))
 }
 
 // removeServer removes a server from the Raft cluster, if there is one with this name.
 // Otherwise it would still count when the servers need a majority.
 func (e *Enforcer) removeServer(ctx context.Context, node string) error {
-	var raft wire.RaftConfiguration
-	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
+	servers, err := e.raftServers(ctx)
+	if err != nil {
 		return err
 	}
 	m := members.Named(e.cfg.Members(), node)
-	for _, s := range raft.Servers {
+	for _, s := range servers {
 		switch {
 		case !wire.SameName(s.Node, node) && !hides(m, s):
 		case s.Leader:

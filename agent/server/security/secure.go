@@ -1,8 +1,8 @@
 package security
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,10 +16,8 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
-	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
 	"lictor/rpc"
-	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -29,29 +27,7 @@ import (
 
 func (e *Enforcer) secureMethods() []call.Method {
 	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
-	set.Handle = func(ctx context.Context, c *rpc.Call) error {
-		var req wire.SecureSetRequest
-		if err := c.Decode(&req); err != nil {
-			return err
-		}
-		// A stolen client, or another datacenter, must not make this one send plaintext.
-		if req.Lower && c.Peer.Classes()&(wire.AllowServer|wire.AllowCLI) == 0 {
-			return errLowering
-		}
-		// A stolen client must not make the cluster give out certificates again.
-		if _, plan := e.cfg.State().SecurePlan(nil); c.Peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes() {
-			return errNotFromClient
-		}
-		// Nor must another datacenter keep this one changing: nobody can be shut out meanwhile.
-		if _, plan := e.cfg.State().SecurePlan(nil); c.Peer.Classes() == wire.AllowRemoteServer && plan.Has(&req) {
-			return c.Reply(&wire.SecureSetReply{})
-		}
-		var reply wire.SecureSetReply
-		if err := e.calls.Call(call.ForItself(ctx, c.Peer, &req), wire.MethodSecureSet, &req, &reply); err != nil {
-			return err
-		}
-		return c.Reply(&reply)
-	}
+	set.Handle = call.WithPeer(e.secureSetFor)
 	confirm := call.Permitted[wire.SecureConfirmation, wire.SecureConfirmReply](call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), func(peer rpc.Peer, req *wire.SecureConfirmation) error {
 		if !e.speaksFor(peer, req.Node) {
 			return fmt.Errorf("an agent confirms steps only for itself, and the caller is not %s", call.Printable(req.Node))
@@ -63,9 +39,27 @@ func (e *Enforcer) secureMethods() []call.Method {
 		// Agents follow the plan, and get the gossip key, with their certificates.
 		call.Read(e.calls, wire.MethodSecurePlan, call.Free, nil, e.securePlan),
 		call.Routed(e.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, e.secureStatus),
-		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(e.adopt)),
-		call.Raw(wire.MethodSecureWANKeys, call.Free, e.calls.AfterLog(e.giveWANKeys)),
+		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(call.WithPeer(e.adopt))),
+		call.Raw(wire.MethodSecureWANKeys, call.Free, e.calls.AfterLog(call.WithPeer(e.giveWANKeys))),
 	}
+}
+
+// secureSetFor is secureSet for a caller on the network.
+func (e *Enforcer) secureSetFor(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
+	_, plan := e.cfg.State().SecurePlan(nil)
+	reply := &wire.SecureSetReply{}
+	switch {
+	// A stolen client, or another datacenter, must not make this one send plaintext.
+	case req.Lower && peer.Classes()&(wire.AllowServer|wire.AllowCLI) == 0:
+		return nil, errLowering
+	// A stolen client must not make the cluster give out certificates again.
+	case peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
+		return nil, errNotFromClient
+	// Nor must another datacenter keep this one changing: nobody can be shut out meanwhile.
+	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req):
+		return reply, nil
+	}
+	return reply, e.calls.Call(call.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
 }
 
 // speaksFor reports whether a peer is the agent node, or a server that forwards its call.
@@ -84,7 +78,7 @@ func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecureP
 	revoked, list := s.Revocations(ws)
 	cas, roots := s.CARoots(ws)
 	idx, reply.Plan = s.SecurePlan(ws)
-	reply.CA, err = e.Certificates.SignerHash(s)
+	reply.CA, err = certificates.KeyHash(certificates.ActiveRoot(s, nil))
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
 	}
@@ -138,8 +132,8 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 			return err
 		}
 	}
-	var raft wire.RaftConfiguration
-	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
+	servers, err := e.raftServers(ctx)
+	if err != nil {
 		return err
 	}
 	// While the gossip key changes, no step is taken, and while steps are taken, nobody can be shut out.
@@ -174,7 +168,7 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 			p.API = *req.API
 		}
 		p.Servers = nil
-		for _, s := range raft.Servers { // everybody in the gossip pool can say that he is a server
+		for _, s := range servers { // everybody in the gossip pool can say that he is a server
 			p.Servers = append(p.Servers, s.Node)
 		}
 		if p.Origin = req.Origin; !req.Forwarded {
@@ -238,15 +232,7 @@ func (e *Enforcer) presentStep() wire.SecureStep {
 		}
 		lowest = min(lowest, t.Encryption.Gossip, rpc)
 	}
-	switch lowest {
-	case tlsutil.Ready:
-		return wire.SecureReady
-	case tlsutil.Sending:
-		return wire.SecureSending
-	case tlsutil.Strict:
-		return wire.SecureStrict
-	}
-	return wire.SecurePlain
+	return cmp.Or(wire.ParseSecureStep(lowest.String()), wire.SecurePlain)
 }
 
 // secureConfirm notes on the leader what an agent says about its step. It also compares the clocks: with a
@@ -257,7 +243,7 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		noted.Ahead = append(slices.Clone(req.Ahead), fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: set the clock that is wrong, or leave it out (-except=%s)", off, wire.ShellWord(req.Node)))
 		req, reply.Again = &noted, true
 	}
-	msg, note := "an agent could not take a step of the encryption", e.securing.confirmed.Note
+	msg, note := "an agent could not take a step of the encryption", e.term.confirmed.Note
 	if req.Keys != wire.KeysSettled {
 		msg, note = "an agent could not take part in the change of the gossip key", e.Keys.Confirmed.Note
 	}
@@ -269,70 +255,25 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 	return nil
 }
 
-// securing is what the leader knows while the cluster changes its encryption. The agents tell it
-// again after each election.
-type securing struct {
-	replacing sync.Mutex // held while Consul's CA is replaced
-	// evictions has the machines that are being shut out, by name in lower case.
-	evictions flight.Group[string, *wire.EvictReply]
-
-	confirmed secureplan.Confirmations // of steps
-
-	mu      sync.Mutex                   // guards the fields below
-	keys    map[string][sha256.Size]byte // hash of the public key in a node's certificate
-	foreign map[string]foreignAgent      // the results of testForeign
-	present map[string]bool              // nodes that were in the cluster while it changed
-	leading context.Context              // that of Lead; nil if this server has never led
-}
-
-func newSecuring() *securing {
-	s := &securing{}
-	s.reset()
-	return s
-}
-
-func (s *securing) reset() {
-	s.confirmed.Reset()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.foreign = map[string]foreignAgent{}
-	s.keys, s.present = map[string][sha256.Size]byte{}, map[string]bool{}
-}
-
-// counts reports whether the cluster has to care about a member. One that has left does not count,
-// unless that was during the change: perhaps it only restarts. Without a certificate, it could not
-// come back to a cluster that encrypts, and with one not to a cluster that does not.
-func (s *securing) counts(m *members.Member, lowering bool) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch m.Status {
-	case serf.StatusAlive, serf.StatusFailed:
-		s.present[m.Name] = true
-		return true
-	case serf.StatusLeft:
-		return s.present[m.Name] && (lowering || !m.Encryption.Issued)
-	}
-	return false
-}
-
 // secureStatus says how far this datacenter is. Unless the request is only about this one, it also asks the
 // others how far they are.
 func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
 	_, plan := e.cfg.State().SecurePlan(nil)
-	own := wire.SecureProgress{Datacenter: e.cfg.Datacenter, Plan: plan, CAs: e.Plan.LocalCAs()}
+	var local wire.SecureProgress
 	if plan != nil {
-		own.Agents, own.Taken, own.Waiting = e.standing(plan)
+		local = e.standing(plan)
 		if plan.Settled {
-			own.Taken, own.Waiting = own.Agents, nil
-		} else if len(own.Waiting) == 0 {
-			own.Waiting = e.blockedBy(plan)
+			local.Taken, local.Waiting = local.Agents, nil
+		} else if len(local.Waiting) == 0 {
+			local.Waiting = e.blockedBy(plan)
 		}
-		own.Outdated = e.securing.outdated()
+		local.Outdated = e.term.outdated()
 	}
+	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
 	if _, err := e.encryptingCA(); err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
-		own.Refused = err.Error()
+		local.Refused = err.Error()
 	}
-	reply.Datacenters = []wire.SecureProgress{own}
+	reply.Datacenters = []wire.SecureProgress{local}
 	if req.LocalOnly || rpc.FromRemote(ctx) {
 		return nil
 	}

@@ -2,7 +2,6 @@ package security
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net"
@@ -39,18 +38,14 @@ var (
 //
 // An agent whose certificate names no role calls over TLS like any other method. The certificate proves that it may
 // take part, and the address who it is.
-func (e *Enforcer) adopt(_ context.Context, c *rpc.Call) error {
-	var req wire.AdoptRequest
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
-	reply, err := e.adopted(c.Peer, &req)
+func (e *Enforcer) adopt(_ context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+	reply, err := e.adopted(peer, req)
 	if err != nil {
-		e.refusals.Log("get its first certificate", c.Peer.IP().String(), err, "node", call.Printable(req.Node))
-		return err
+		e.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
+		return nil, err
 	}
-	e.log.Info("gave an agent its first certificate", "node", req.Node, "server", req.Server, "from", c.Peer.IP())
-	return c.Reply(reply)
+	e.log.Info("gave an agent its first certificate", "node", req.Node, "server", req.Server, "from", peer.IP())
+	return reply, nil
 }
 
 // GivesCertificates reports whether this server gives the agents their first certificates now.
@@ -99,7 +94,7 @@ func (e *Enforcer) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptRe
 		return nil, wire.ErrNoCAKey
 	case req.Server && members.ParseTags(m.Tags).Encryption.Issued: // an earlier leader knew for which key
 		return nil, errHasOne
-	case !e.securing.bind(m.Name, key):
+	case !e.term.bind(m.Name, key):
 		return nil, errOtherKey
 	}
 	reply := &wire.AdoptReply{}
@@ -128,47 +123,22 @@ func adoptsFrom(m *serf.Member, ip netip.Addr) bool {
 
 // giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the
 // same keys.
-func (e *Enforcer) giveWANKeys(_ context.Context, c *rpc.Call) error {
-	var req wire.Empty
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
+func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	if !plan.Changes() {
-		return errNotAdopting
+		return nil, errNotAdopting
 	}
 	for _, dc := range plan.Datacenters {
-		if slices.Contains(e.Plan.GossipDatacenters(), dc.Name) && e.cfg.TLS.IsServerOf(c.Peer.Presented, dc.Name, []byte(dc.CAs)) {
+		if slices.Contains(e.Plan.GossipDatacenters(), dc.Name) && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
 			reply := &wire.WANKeysReply{}
 			if reply.Keys, reply.Since = e.cfg.LAN.Keys(); len(reply.Keys) == 0 {
-				return errNotHere
+				return nil, errNotHere
 			}
-			e.log.Info("gave the gossip keys to another datacenter", "datacenter", dc.Name, "from", c.Peer.IP())
-			return c.Reply(reply)
+			e.log.Info("gave the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
+			return reply, nil
 		}
 	}
 	err := fmt.Errorf("%w: the caller has no certificate of a server of a known datacenter", wire.ErrPermissionDenied)
-	e.refusals.Log("get the gossip keys", c.Peer.IP().String(), err)
-	return err
-}
-
-// bind reports whether node may have a certificate for the key. It gets certificates for one key
-// only: a second one is asked for by somebody else at the same address.
-func (s *securing) bind(node string, key [sha256.Size]byte) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	node = wire.Fold(node)
-	if known, ok := s.keys[node]; ok {
-		return known == key
-	}
-	s.keys[node] = key
-	return true
-}
-
-// forgetKeys lets all agents get certificates for new keys. They have lost their old ones if the cluster
-// went back to plaintext.
-func (s *securing) forgetKeys() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.keys)
+	e.refusals.Log("get the gossip keys", peer.IP().String(), err)
+	return nil, err
 }

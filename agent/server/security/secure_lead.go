@@ -30,10 +30,9 @@ const (
 // Lead does the leader's part in keeping the cluster private: it takes the steps of the plan, changes the gossip key, and
 // removes machines that were shut out. It returns when ctx ends.
 func (e *Enforcer) Lead(ctx context.Context) {
-	e.securing.reset()
 	e.Keys.Reset()
 	e.Plan.Reset()
-	e.securing.lead(ctx)
+	e.term.begin(ctx)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	tasks.Go(func() { e.forgetRevoked(ctx) })
@@ -59,9 +58,9 @@ func (e *Enforcer) Lead(ctx context.Context) {
 			e.Keys.Await(ctx, ws)
 			continue
 		}
-		e.testForeign(ctx, plan)
+		e.probeUnmanaged(ctx, plan)
 		ws.Add(e.Plan.News())
-		ready := plan.Settled || len(e.waitingFor(plan)) == 0
+		ready := plan.Settled || len(e.standing(plan).Waiting) == 0
 		every := secureRetry
 		switch {
 		case plan.Settled:
@@ -92,29 +91,6 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	}
 }
 
-func (s *securing) lead(ctx context.Context) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.leading = ctx
-}
-
-// whileLeading returns a context for work that goes on when the caller has gone. It ends when this server no
-// longer leads. cancel releases it. The error is wire.ErrNoLeader if Lead has ended, and has not begun again.
-func (s *securing) whileLeading(ctx context.Context) (_ context.Context, cancel func(), err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.leading == nil {
-		ctx, cancel := context.WithCancel(ctx)
-		return ctx, cancel, nil
-	}
-	if s.leading.Err() != nil {
-		return nil, nil, wire.ErrNoLeader
-	}
-	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(s.leading, end)
-	return ctx, func() { stop(); end() }, nil
-}
-
 // logSecure logs an error, and reports whether there was none. It is true, too, if this server no longer leads.
 func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
 	if err == nil || ctx.Err() != nil {
@@ -128,10 +104,10 @@ func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
 func (e *Enforcer) takeStep(ctx context.Context, now *wire.SecurePlan) error {
 	next := now.Step.Towards(now.Target)
 	if next == wire.SecureServers {
-		if err := e.ownCA(ctx); err != nil {
+		if err := e.holdCAKey(ctx); err != nil {
 			return err
 		}
-		e.securing.forgetKeys()
+		e.term.keys.Clear() // the agents have lost their keys if the cluster went back to plaintext
 	}
 	err := e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex != now.ModifyIndex {
@@ -161,7 +137,7 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	next, unknown := "", false
 	for _, s := range members.Servers(e.cfg.Members()) {
 		left := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed || plan.Excepts(s.Name)
-		c := e.securing.confirmed.Of(s.Name)
+		c := e.term.confirmed.Of(s.Name)
 		switch {
 		case left:
 		case s.ID == plan.Issuer:
@@ -176,7 +152,7 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	case next == "" && unknown:
 		return nil // perhaps one of them has the CA
 	case next == "":
-		if err := e.ownCA(ctx); err != nil {
+		if err := e.holdCAKey(ctx); err != nil {
 			return err
 		}
 		next = e.cfg.NodeID
@@ -190,39 +166,31 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	})
 }
 
-// waitingFor returns the agents that have to take the step of the plan, or to prepare for the next
-// one, before the cluster can go on.
-func (e *Enforcer) waitingFor(plan *wire.SecurePlan) []wire.SecureWaiting {
-	_, _, waiting := e.standing(plan)
-	return waiting
-}
-
 // standing returns how many agents have to take the step of the plan, how many have taken it, and
-// for which the cluster waits.
-func (e *Enforcer) standing(plan *wire.SecurePlan) (agents, taken int, waiting []wire.SecureWaiting) {
+// those that have to take it, or to prepare for the next one, before the cluster can go on.
+func (e *Enforcer) standing(plan *wire.SecurePlan) (p wire.SecureProgress) {
 	for _, m := range e.cfg.Members() {
 		member := members.Parse(m)
-		if plan.Excepts(m.Name) || !e.securing.counts(&member, plan.Lowering) {
+		if plan.Excepts(m.Name) || !e.term.counts(&member, plan.Lowering) {
 			continue
 		}
 		client := member.Role != members.RoleServer
 		if plan.Step == wire.SecureServers && client {
 			continue
 		}
-		agents++
+		p.Agents++
 		took, why := encryption.JudgeStep(plan, encryption.StepFacts{
-			Member: member, Confirmed: e.securing.confirmed.Of(m.Name), Gossip: e.securing.foreignAgent(m.Name).gossip,
+			Member: member, Confirmed: e.term.confirmed.Of(m.Name), Gossip: e.term.probeOf(m.Name).gossip,
 		})
 		if took {
-			taken++
+			p.Taken++
 		}
-		if why == "" {
-			continue
+		if why != "" {
+			p.Waiting = append(p.Waiting, wire.SecureWaiting{Node: m.Name, Datacenter: e.cfg.Datacenter, Why: why})
 		}
-		waiting = append(waiting, wire.SecureWaiting{Node: m.Name, Datacenter: e.cfg.Datacenter, Why: why})
 	}
-	slices.SortFunc(waiting, func(a, b wire.SecureWaiting) int { return strings.Compare(a.Node, b.Node) })
-	return agents, taken, waiting
+	slices.SortFunc(p.Waiting, func(a, b wire.SecureWaiting) int { return strings.Compare(a.Node, b.Node) })
+	return p
 }
 
 // blockedBy returns the datacenters that would be cut off by the next step, or that this one needs
@@ -245,13 +213,24 @@ func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaitin
 	return waiting
 }
 
-// outdated returns the agents whose own configuration says less than the cluster has decided.
-func (s *securing) outdated() (list []wire.SecureOutdated) {
-	for _, c := range s.confirmed.All() {
-		if len(c.Outdated) > 0 {
-			list = append(list, wire.SecureOutdated{Node: c.Node, Lines: c.Outdated})
-		}
+// probeEvery is how often an unmanaged agent is probed while the cluster waits for it.
+const probeEvery = 5 * time.Second
+
+// probeUnmanaged tests with gossip pings how far the agents encrypt that cannot be told what to do, if the next step depends
+// on them. They run Consul, or a version that does not know the plan. The cluster waits until an operator has configured them.
+func (e *Enforcer) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
+	if max(plan.Step, plan.Step.Towards(plan.Target)) < wire.SecureSending {
+		return
 	}
-	slices.SortFunc(list, func(a, b wire.SecureOutdated) int { return strings.Compare(a.Node, b.Node) })
-	return list
+	var probes sync.WaitGroup
+	for _, m := range members.Live(e.cfg.Members()) {
+		if members.ParseTags(m.Tags).Encryption.Known() || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
+			continue
+		}
+		probes.Go(func() {
+			posture := encryption.ProbedPosture(e.cfg.LAN.Probe(ctx, m))
+			e.term.probes.Store(wire.Fold(m.Name), probe{posture, time.Now()})
+		})
+	}
+	probes.Wait()
 }

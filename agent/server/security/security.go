@@ -9,6 +9,7 @@ package security
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -24,6 +25,7 @@ import (
 	"lictor/gossip"
 	"lictor/loglimit"
 	"lictor/rpc"
+	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
 
@@ -51,8 +53,6 @@ type Config struct {
 	Raft      RaftOperator
 	State     func() *state.Store // returns the current store; a restore replaces it
 	Access    *access.Control
-	// Refuse returns an error if the disks of the servers have no room for a write.
-	Refuse func(msg any) error
 
 	Settings
 }
@@ -90,15 +90,19 @@ type Enforcer struct {
 	// statements collects the answers of client agents that this server has asked how they
 	// encrypt.
 	statements *encryption.Collector
-	securing   *securing
+
+	replacingCA sync.Mutex // held while Consul's CA is replaced
+	// evictions has the machines that are being shut out, by name in lower case.
+	evictions flight.Group[string, *wire.EvictReply]
+	term      term
 }
 
 // New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Enforcer {
-	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls, securing: newSecuring()}
+	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	e.Certificates = certificates.New(certificates.Config{
-		Datacenter: cfg.Datacenter, LAN: cfg.LAN, Members: cfg.Members, Router: cfg.Router, Consensus: cfg.Consensus, Raft: cfg.Raft,
-		State: cfg.State, Refuse: cfg.Refuse, Settings: cfg.Settings.Settings, Log: cfg.Log,
+		Datacenter: cfg.Datacenter, LAN: cfg.LAN, Members: cfg.Members, Router: cfg.Router, Consensus: cfg.Consensus,
+		RaftServers: e.raftServers, State: cfg.State, Settings: cfg.Settings.Settings, Log: cfg.Log,
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
 		Datacenter: cfg.Datacenter, WAN: cfg.WAN, Remote: cfg.Remote, Router: cfg.Router, State: cfg.State, Access: cfg.Access, Memory: cfg.Datacenters, Log: cfg.Log,
@@ -121,4 +125,11 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 func (e *Enforcer) refusesPlaintext() bool {
 	gossip, _ := e.cfg.LAN.Verifies()
 	return gossip && e.cfg.TLS.RPC().VerifyIncoming
+}
+
+// raftServers returns the servers in the Raft configuration.
+func (e *Enforcer) raftServers(ctx context.Context) ([]*wire.RaftServer, error) {
+	var raft wire.RaftConfiguration
+	err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft)
+	return raft.Servers, err
 }

@@ -21,7 +21,7 @@ func (e *Enforcer) encryptionMethods() []call.Method {
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements), // client agents have told their servers
 		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
-		call.Raw(wire.MethodInternalStateEncryption, call.Free, e.stateEncryption), // agents answer servers with it
+		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.stateEncryption)), // agents answer servers with it
 	}
 }
 
@@ -83,13 +83,7 @@ func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wir
 		return encryption.Unreachable(dc, e.Plan.RemoteMembers(), err)
 	}
 	// Ignore rows about any datacenter but the one that answered.
-	rows := reply.Rows[:0]
-	for _, r := range reply.Rows {
-		if r.Datacenter == dc {
-			rows = append(rows, r)
-		}
-	}
-	return rows
+	return slices.DeleteFunc(reply.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != dc })
 }
 
 // encryptionStatements asks the client agents of this datacenter how they encrypt, and
@@ -114,32 +108,28 @@ func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptio
 // server has asked for it. The first server adds the certificate that the client agent
 // has shown. A client agent cannot name a certificate itself; only a server that forwards
 // a statement can.
-func (e *Enforcer) stateEncryption(ctx context.Context, c *rpc.Call) error {
-	var s wire.EncryptionStatement
-	if err := c.Decode(&s); err != nil {
-		return err
-	}
-	switch c.Peer.Identity.Role {
+func (e *Enforcer) stateEncryption(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
+	switch peer.Identity.Role {
 	case tlsutil.RoleServer:
 	case tlsutil.RoleClient:
-		s.Certificate = c.Peer.Identity.Serial
+		s.Certificate = peer.Identity.Serial
 	default:
 		s.Certificate = ""
 	}
 	if s.Server == e.cfg.NodeID {
-		e.statements.Take(s) // a statement that comes too late is no error of the caller
-		return c.Reply(wire.Empty{})
+		e.statements.Take(*s) // a statement that comes too late is no error of the caller
+		return &wire.Empty{}, nil
 	}
 	if !s.Passed && e.cfg.LAN != nil {
 		s.Passed = true
 		for _, o := range members.Servers(e.cfg.LAN.Members()) {
 			if o.ID == s.Server && o.Alive() {
-				if err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, &s, nil); err != nil {
-					return call.Hop(err)
+				if err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil); err != nil {
+					return nil, call.Hop(err)
 				}
-				return c.Reply(wire.Empty{})
+				return &wire.Empty{}, nil
 			}
 		}
 	}
-	return errors.New("the server that asked for this statement is not known here")
+	return nil, errors.New("the server that asked for this statement is not known here")
 }

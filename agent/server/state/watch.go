@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/armon/go-radix"
 	"github.com/hashicorp/go-memdb"
@@ -90,6 +91,13 @@ func (w *watchSet) WatchCtx(ctx context.Context) error {
 	all, leave := w.join()
 	defer leave()
 	return all.WatchCtx(ctx)
+}
+
+// WatchFor is like WatchCtx. It also returns an error when d has passed.
+func (w *watchSet) WatchFor(ctx context.Context, d time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	return w.WatchCtx(ctx)
 }
 
 // join returns channels of which one is closed when something has changed since it was read. The

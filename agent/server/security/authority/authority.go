@@ -57,10 +57,10 @@ type Authority struct {
 	// cluster, or "". All servers have it.
 	shared func(id string) string
 
-	mu   sync.Mutex // guards the fields below
-	ca   *ca        // nil until it is needed
-	next []*ca      // see Prepare; only without a file
-	kept *ca        // see Keep
+	mu      sync.Mutex // guards the fields below
+	ca      *ca        // nil until it is needed
+	next    []*ca      // see Prepare; only without a file
+	standby *ca        // see SetStandby
 }
 
 // ca is a CA with its private key.
@@ -155,16 +155,63 @@ func (a *Authority) Adopt(id string, b []byte) error {
 	return a.useLocked(adopted)
 }
 
-func (a *Authority) loadLocked() error {
-	if a.ca != nil {
-		return nil
+// SetStandby is like Adopt, but holds the CA only in memory. This server does not issue certificates with it, and
+// gives it to nobody, before UseStandby.
+func (a *Authority) SetStandby(id string, b []byte) error {
+	standby, err := received(id, b)
+	if err != nil {
+		return err
 	}
-	if a.file == "" {
-		return fs.ErrNotExist
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.standby = standby
+	return nil
+}
+
+// HasStandby reports whether the CA of SetStandby has this ID.
+func (a *Authority) HasStandby(id string) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.standby != nil && a.standby.root.ID == id
+}
+
+// UseStandby puts the CA of SetStandby in the place of the present one.
+func (a *Authority) UseStandby() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.standby == nil {
+		return ErrNoKey
 	}
-	ca, err := load(a.file)
-	if err == nil {
-		a.ca = ca
+	return a.useLocked(a.standby)
+}
+
+// received returns a CA that another server has sent. Its certificate must have this ID.
+func received(id string, b []byte) (*ca, error) {
+	root, err := describe(b)
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	if root.ID != id {
+		return nil, fmt.Errorf("authority: another server has sent the CA %s, and not %s", root.ID, id)
+	}
+	return &ca{slices.Clone(b), root}, nil
+}
+
+func (a *Authority) useLocked(c *ca) error {
+	if err := a.storeLocked(c); err != nil {
+		return fmt.Errorf("authority: %w", err)
+	}
+	a.standby = nil
+	return nil
+}
+
+func (a *Authority) loadLocked() (err error) {
+	switch {
+	case a.ca != nil:
+	case a.file == "":
+		err = fs.ErrNotExist
+	default:
+		a.ca, err = load(a.file)
 	}
 	return err
 }
@@ -190,11 +237,7 @@ func (a *Authority) createLocked() error {
 	if err != nil {
 		return err
 	}
-	if err := a.storeLocked(b); err != nil {
-		return err
-	}
-	a.ca = &ca{b, root}
-	return nil
+	return a.storeLocked(&ca{b, root})
 }
 
 // newCA makes a CA for a cluster; an empty clusterID means a random one. It returns the
@@ -206,18 +249,22 @@ func newCA(clusterID, name string) ([]byte, error) {
 			return nil, err
 		}
 	}
-	p, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: trustDomain, CommonName: ownName + clusterID + name, Days: validDays, ClusterID: clusterID})
+	p, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: trustDomain, CommonName: namePrefix + clusterID + name, Days: validDays, ClusterID: clusterID})
 	if err != nil {
 		return nil, err
 	}
 	return slices.Concat(p.Cert, p.Key), nil
 }
 
-func (a *Authority) storeLocked(b []byte) error {
-	if a.file == "" {
-		return nil
+// storeLocked makes c the present CA, if it can be stored.
+func (a *Authority) storeLocked(c *ca) error {
+	if a.file != "" {
+		if err := store(a.file, c.pem); err != nil {
+			return err
+		}
 	}
-	return store(a.file, b)
+	a.ca = c
+	return nil
 }
 
 // describe returns the public facts about a CA: its certificate, and values that are read
@@ -259,9 +306,9 @@ func certPEM(c *x509.Certificate) string {
 // colons formats bytes in the usual form of fingerprints: "1f:a0:...".
 func colons(b []byte) string { return strings.ReplaceAll(fmt.Sprintf("% x", b), " ", ":") }
 
-// ownName is how the names of CAs begin that a cluster has made for itself.
-const ownName = "Lictor CA "
+// namePrefix is how the names of CAs begin that a cluster has made for itself.
+const namePrefix = "Lictor CA "
 
 // MadeHere reports whether a cluster has made the CA for itself. An operator has imported the others, and may have
 // made certificates with them.
-func MadeHere(root *wire.CARoot) bool { return strings.HasPrefix(root.Name, ownName) }
+func MadeHere(root *wire.CARoot) bool { return strings.HasPrefix(root.Name, namePrefix) }

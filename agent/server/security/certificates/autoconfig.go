@@ -32,30 +32,23 @@ const badTokenPause = time.Second
 var introduced = time.Unix(0, 0)
 
 // initialConfiguration answers a client agent that has no certificate yet.
-func (iss *Issuer) initialConfiguration(ctx context.Context, c *rpc.Call) error {
-	var req wire.AutoConfigRequest
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
-	reply, err := iss.introduce(ctx, c.Peer, &req)
+func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
+	reply, err := iss.introduce(ctx, peer, req)
 	if keys, is := errors.AsType[*issuer.KeysError](err); is {
 		if iss.logLimit.Allow("keys of intro tokens", "") {
 			iss.log.Error("could not get the keys that verify the tokens of agents (auto_config)", "error", keys.Err)
 		}
-		return err
+		return nil, err
 	}
 	if err != nil {
-		iss.refusals.Log("join with auto_config", c.Peer.IP().String(), err, "node", call.Printable(req.Node))
+		iss.refusals.Log("join with auto_config", peer.IP().String(), err, "node", call.Printable(req.Node))
 		if errors.Is(err, wire.ErrIntroToken) {
-			select {
-			case <-time.After(badTokenPause):
-			case <-ctx.Done():
-			}
+			call.Sleep(ctx, badTokenPause)
 		}
-		return err
+		return nil, err
 	}
-	iss.logNewcomer("an agent joins with a token of a third party (auto_config)", req.Node, c.Peer, &reply.Certificate)
-	return c.Reply(reply)
+	iss.logNewcomer("an agent joins with a token of a third party (auto_config)", req.Node, peer, &reply.Certificate)
+	return reply, nil
 }
 
 // introduce verifies the token before everything that costs more or tells more.

@@ -22,35 +22,31 @@ import (
 var errNoAutoEncrypt = errors.New("AutoEncrypt.AllowTLS must be enabled in order to use this endpoint")
 
 // autoEncrypt answers a client agent that has no certificate yet.
-func (iss *Issuer) autoEncrypt(ctx context.Context, c *rpc.Call) error {
-	var req wire.SignRequest
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
+func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.AutoEncryptReply, error) {
 	if !iss.cfg.AutoEncrypt {
-		return errNoAutoEncrypt
+		return nil, errNoAutoEncrypt
 	}
 	if !iss.calls.Here(req.Datacenter) {
-		return fmt.Errorf("mismatched datacenter: this server is in %s, and the client agent in %.64q", iss.cfg.Datacenter, req.Datacenter)
+		return nil, fmt.Errorf("mismatched datacenter: this server is in %s, and the client agent in %.64q", iss.cfg.Datacenter, req.Datacenter)
 	}
-	r, err := iss.checkNewcomer(c.Peer, &req)
+	r, err := iss.checkNewcomer(peer, req)
 	if err != nil {
-		return iss.refuseCertificate(c.Peer, err)
+		return nil, iss.refuseCertificate(peer, err)
 	}
 	reply := wire.AutoEncryptReply{VerifyServerHostname: iss.cfg.TLS.RPC().VerifyServerHostname}
-	if err := iss.calls.Call(ctx, wire.MethodConnectCASign, &req, &reply.IssuedCert); err != nil {
-		return err
+	if err := iss.calls.Call(ctx, wire.MethodConnectCASign, req, &reply.IssuedCert); err != nil {
+		return nil, err
 	}
 	roots := wire.DCSpecificRequest{}
 	roots.AllowStale = true
 	if err := iss.calls.Call(ctx, wire.MethodConnectCARoots, &roots, &reply.ConnectCARoots); err != nil {
-		return err
+		return nil, err
 	}
 	if cas, err := iss.memberCAs(nil); err == nil {
 		reply.ManualCARoots = []string{string(cas)}
 	}
-	iss.logNewcomer("issued a certificate to a client agent with auto_encrypt", r.Node, c.Peer, &reply.IssuedCert)
-	return c.Reply(&reply)
+	iss.logNewcomer("issued a certificate to a client agent with auto_encrypt", r.Node, peer, &reply.IssuedCert)
+	return &reply, nil
 }
 
 // logNewcomer logs who got a certificate. An agent can ask for one again and again, and could fill

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
@@ -15,50 +17,44 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 // This file gives the private key of the cluster's CA to all servers, so that no server is the only one that can
 // issue certificates. A change of the CA is complete when all live servers have the new key.
 //
 // While a server is shut out, the others get the new key before the old CA is dropped. Until then, the thief can
-// make the certificate of any server from the old CA. So the others only keep the key, and the leader alone uses it.
+// make the certificate of any server from the old CA. So the others have the key only on standby, and the leader alone uses it.
 
 // giveCAKey answers with the private key of the cluster's CA. Only another server gets it,
 // and only if a certificate proves that it is one.
-func (iss *Issuer) giveCAKey(_ context.Context, c *rpc.Call) error {
-	var req wire.Empty
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
-	if c.Peer.Identity.Role != tlsutil.RoleServer {
-		if iss.logLimit.Allow("CA key", c.Peer.IP().String()) {
-			iss.log.Warn("refused to give the private key of the CA", "to", c.Peer.String(), "reason", call.ErrOnlyAddress)
+func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
+	if peer.Identity.Role != tlsutil.RoleServer {
+		if iss.logLimit.Allow("CA key", peer.IP().String()) {
+			iss.log.Warn("refused to give the private key of the CA", "to", peer.String(), "reason", call.ErrOnlyAddress)
 		}
-		return call.ErrOnlyAddress
+		return nil, call.ErrOnlyAddress
 	}
-	replacing, err := iss.Guard.permitsKey(c.Peer.IP())
+	replacing, err := iss.Guard.permitsKey(peer.IP())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	root, err := iss.Signer()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	ca, err := iss.cfg.Authority.Export(root.ID)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	iss.log.Info("gave the private key of the CA to another server", "to", c.Peer.String())
-	return c.Reply(&wire.AuthorityKeyReply{CA: ca, Keep: replacing})
+	iss.log.Info("gave the private key of the CA to another server", "to", peer.String())
+	return &wire.AuthorityKeyReply{CA: ca, Keep: replacing}, nil
 }
 
-// HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. It
-// may keep the key for later.
+// HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. The
+// key may be on standby.
 func (iss *Issuer) HeldCA() string {
 	root, err := iss.Signer()
-	if err != nil || !iss.cfg.Authority.Has(root.ID) && !iss.cfg.Authority.Keeps(root.ID) {
+	if err != nil || !iss.cfg.Authority.Has(root.ID) && !iss.cfg.Authority.HasStandby(root.ID) {
 		return ""
 	}
 	ca, err := tlsutil.CAFingerprint([]byte(root.RootCert))
@@ -79,7 +75,7 @@ const (
 // does not have it. It returns when ctx ends.
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst
-	var older []*wire.CARoot // CAs that must be gone before this server uses the key that it keeps
+	var older []*wire.CARoot // CAs that must be gone before this server uses its standby key
 	// A server that starts passes through the old CAs in its log, and may not know the other servers yet.
 	var missing loglimit.Streak
 	warned := false
@@ -96,8 +92,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			continue
 		case !iss.calls.HasCertificate(): // the others would refuse; a reload may change that
 			pause = keyRetryMax
-		case iss.cfg.Authority.Keeps(root.ID) && !iss.trustsAny(older):
-			if err := iss.useKeptKey(ctx); err != nil {
+		case iss.cfg.Authority.HasStandby(root.ID) && !iss.trustsAny(older):
+			if err := iss.useStandbyKey(ctx); err != nil {
 				iss.log.Error("could not use the private key of the cluster's new CA, will try again", "error", err)
 			}
 		default:
@@ -110,19 +106,17 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 				older = iss.OlderCAs()
 				break
 			}
-			_, own := iss.cfg.Authority.Export(root.ID)
-			damaged := own != nil && !errors.Is(own, authority.ErrNoKey)
+			_, local := iss.cfg.Authority.Export(root.ID)
+			damaged := local != nil && !errors.Is(local, authority.ErrNoKey)
 			if damaged {
-				err = fmt.Errorf("%w; %w", own, err)
+				err = fmt.Errorf("%w; %w", local, err)
 			}
 			if (missing.Failed() == hclog.Warn || damaged) && !warned && ctx.Err() == nil {
 				warned = true
 				iss.log.Warn("no other server gives this one the private key of the cluster's CA; it cannot issue certificates yet, and goes on trying. If the server that had the key is lost, run lictor authority rotate", "error", err)
 			}
 		}
-		wait, cancel := context.WithTimeout(ctx, pause/2+rand.N(pause/2))
-		ws.WatchCtx(wait)
-		cancel()
+		ws.WatchFor(ctx, pause/2+rand.N(pause/2))
 		pause = min(2*pause, keyRetryMax)
 	}
 	return nil
@@ -138,15 +132,13 @@ func (iss *Issuer) trustsAny(roots []*wire.CARoot) bool {
 	return slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return iss.cfg.TLS.Trusts(r.Bundle()) })
 }
 
-// useKeptKey begins to use the key that this server has kept while another server was shut out. This server
+// useStandbyKey begins to use the key that this server has had on standby while another server was shut out. This server
 // refuses certificates from the old CA now, but a call that began before that may not have ended.
-func (iss *Issuer) useKeptKey(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
+func (iss *Issuer) useStandbyKey(ctx context.Context) error {
+	if call.Sleep(ctx, keyRetryFirst); ctx.Err() != nil {
 		return nil
-	case <-time.After(keyRetryFirst):
 	}
-	if err := iss.cfg.Authority.UseKept(); err != nil {
+	if err := iss.cfg.Authority.UseStandby(); err != nil {
 		return err
 	}
 	iss.log.Info("this server can issue certificates from the new CA now")
@@ -172,7 +164,7 @@ func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
 		switch {
 		case err != nil:
 		case reply.Keep:
-			err = iss.cfg.Authority.Keep(root.ID, reply.CA)
+			err = iss.cfg.Authority.SetStandby(root.ID, reply.CA)
 		default:
 			err = iss.cfg.Authority.Adopt(root.ID, reply.CA)
 		}

@@ -110,7 +110,7 @@ func (iss *Issuer) MemberTrust() string {
 	return authority.Trust(t, revoked)
 }
 
-// SharedCA returns the certificate and the private key of a CA, in PEM, if another program of the family has
+// SharedCA returns the certificate and the private key of a CA, in PEM, if Consul has
 // left the key in the state of the cluster.
 func SharedCA(s *state.Store, id string) string {
 	_, roots := s.CARoots(nil)
@@ -178,28 +178,14 @@ func (iss *Issuer) RenewableFor() time.Duration {
 	return iss.cfg.CertificateTTL + iss.cfg.RenewExpiredFor
 }
 
-// hashedCA is a CA with its PublicKeyHash.
-type hashedCA struct {
-	root *wire.CARoot
-	hash [sha256.Size]byte
-}
-
-// SignerHash returns the PublicKeyHash of the CA that signs new certificates. It computes the hash once
-// for each CA: after each change of the plan, every agent asks for it.
-func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error) {
-	root := ActiveRoot(s, nil)
+// KeyHash returns the PublicKeyHash of a CA. It is zero for nil: the leader is about to make the CA.
+func KeyHash(root *wire.CARoot) (hash [sha256.Size]byte, err error) {
 	if root == nil {
-		return hash, nil // the leader is about to make it
-	}
-	if known := iss.lastSigner.Load(); known != nil && known.root == root {
-		return known.hash, nil
+		return hash, nil
 	}
 	certs, err := tlsutil.ParseCertificates([]byte(root.RootCert))
 	if err != nil {
 		return hash, err
 	}
-	if hash, err = tlsutil.PublicKeyHash(certs[0].PublicKey); err == nil {
-		iss.lastSigner.Store(&hashedCA{root, hash})
-	}
-	return hash, err
+	return tlsutil.PublicKeyHash(certs[0].PublicKey)
 }

@@ -6,7 +6,6 @@ package certificates
 import (
 	"cmp"
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -24,11 +23,6 @@ import (
 	"lictor/tlsutil"
 )
 
-// RaftReader tells which servers form the cluster.
-type RaftReader interface {
-	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error
-}
-
 // Config configures an Issuer. All fields are required. Only tests leave out LAN and Members.
 type Config struct {
 	Datacenter string
@@ -40,10 +34,9 @@ type Config struct {
 
 	Router    *rpc.Router
 	Consensus call.Consensus
-	Raft      RaftReader
 	State     func() *state.Store // returns the current store; a restore replaces it
-	// Refuse returns an error if the disks of the servers have no room for a write.
-	Refuse func(msg any) error
+	// RaftServers returns the servers in the Raft configuration.
+	RaftServers func(context.Context) ([]*wire.RaftServer, error)
 
 	Settings
 }
@@ -77,12 +70,11 @@ const (
 
 // Issuer gives out certificates. It is safe for concurrent use.
 type Issuer struct {
-	cfg        Config
-	log        hclog.Logger
-	logLimit   loglimit.Limiter // limits log lines that callers can cause
-	refusals   *call.Refusals
-	calls      *call.Methods
-	lastSigner atomic.Pointer[hashedCA] // what SignerHash has found
+	cfg      Config
+	log      hclog.Logger
+	logLimit loglimit.Limiter // limits log lines that callers can cause
+	refusals *call.Refusals
+	calls    *call.Methods
 	// Guard says who can get a certificate while a server is shut out.
 	Guard Guard
 }
@@ -99,11 +91,11 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, caRoots),
 		iss.signMethod(),
 		// The callers of these prove in the request who they are, and have no token yet.
-		call.Raw(wire.MethodAutoEncryptSign, call.Free, calls.AfterLog(iss.autoEncrypt)),
-		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(iss.initialConfiguration)),
-		call.Raw(wire.MethodAuthorityJoin, call.Free, iss.join),
-		call.Raw(wire.MethodAuthorityRenew, call.Free, iss.renew),
-		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(iss.giveCAKey)), // only for servers
+		call.Raw(wire.MethodAutoEncryptSign, call.Free, calls.AfterLog(call.WithPeer(iss.autoEncrypt))),
+		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(call.WithPeer(iss.initialConfiguration))),
+		call.Raw(wire.MethodAuthorityJoin, call.Free, call.WithPeer(iss.join)),
+		call.Raw(wire.MethodAuthorityRenew, call.Free, call.WithPeer(iss.renew)),
+		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(call.WithPeer(iss.giveCAKey))), // only for servers
 		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityCreateToken, call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)),
 		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)),
 		call.Read(calls, wire.MethodAuthorityListTokens, call.To(acl.Operator, acl.Read), nil, listTokens),

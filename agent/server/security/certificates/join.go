@@ -20,41 +20,36 @@ import (
 // join answers an agent that wants to join with a join token. Any server takes the request
 // and forwards it to the leader. The leader logs who tried, and the agent learns the reason
 // if it is refused.
-func (iss *Issuer) join(ctx context.Context, c *rpc.Call) error {
-	var req wire.JoinRequest
-	if err := c.Decode(&req); err != nil {
+func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinRequest) (*wire.Membership, error) {
+	forwarded := peer.Local || peer.Identity.Role == tlsutil.RoleServer
+	if _, err := netip.ParseAddr(req.From); err != nil || !forwarded {
+		req.From = peer.IP().String()
+	}
+	refuse := func(err error) error {
+		iss.refusals.Log("join", req.From, err, "node", call.Printable(req.Node), "token", call.Printable(req.TokenID))
 		return err
 	}
-	forwarded := c.Peer.Local || c.Peer.Identity.Role == tlsutil.RoleServer
-	if _, err := netip.ParseAddr(req.From); err != nil || !forwarded {
-		req.From = c.Peer.IP().String()
-	}
-	if !c.Peer.TLS || !iss.cfg.TLS.RPC().VerifyOutgoing { // another server would forward the secret, or this one
-		return errPlaintext
+	if !peer.TLS || !iss.cfg.TLS.RPC().VerifyOutgoing { // another server would forward the secret, or this one
+		return nil, errPlaintext
 	}
 	if !forwarded { // the server that forwards a request has checked it
-		if err := tlsutil.CheckKeyProof(c.Peer.Presented, req.Request); err != nil {
-			iss.refusals.Log("join", req.From, err, "node", call.Printable(req.Node), "token", call.Printable(req.TokenID))
-			return err
+		if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
+			return nil, refuse(err)
 		}
 	}
-	var reply wire.Membership
-	err := iss.calls.AtLeader(ctx, call.LeaderCall{Method: wire.MethodAuthorityJoin, Args: &req, Reply: &reply}, func(ctx context.Context) error {
-		m, err := iss.Enroll(ctx, &req)
+	reply := &wire.Membership{}
+	err := iss.calls.AtLeader(ctx, call.LeaderCall{Method: wire.MethodAuthorityJoin, Args: req, Reply: reply}, func(ctx context.Context) error {
+		m, err := iss.Enroll(ctx, req)
 		if err != nil {
-			iss.refusals.Log("join", req.From, err, "node", call.Printable(req.Node), "token", call.Printable(req.TokenID))
-			return err
+			return refuse(err)
 		}
-		reply = *m
+		*reply = *m
 		return nil
 	})
-	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
-		return remote // the agent needs the reason, and not the way that it took
+	if remote, is := errors.AsType[rpc.RemoteError](err); is {
+		return nil, remote // the agent needs the reason, and not the way that it took
 	}
-	if err != nil {
-		return err
-	}
-	return c.Reply(&reply)
+	return reply, err
 }
 
 // Enroll lets an agent join. The cheap checks come first. It does not verify the request for
@@ -90,11 +85,7 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	case !iss.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	}
-	use := &fsm.JoinTokenRequest{Use: attempt}
-	if err := iss.cfg.Refuse(use); err != nil {
-		return nil, err
-	}
-	if _, err := iss.cfg.Consensus.Apply(ctx, fsm.JoinToken, use); err != nil {
+	if _, err := iss.calls.Write(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Use: attempt}); err != nil {
 		return nil, err
 	}
 	out, err := iss.Membership(root, pub, m)

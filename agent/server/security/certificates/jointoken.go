@@ -15,7 +15,6 @@ import (
 	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // mayCreateJoinToken also asks for keyring:read, because the new agent gets the gossip key. If the token is
@@ -105,11 +104,7 @@ func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	if oldest == nil {
 		return iss.cfg.TLS.SignerHash()
 	}
-	certs, err := tlsutil.ParseCertificates([]byte(oldest.RootCert))
-	if err != nil {
-		return hash, err
-	}
-	return tlsutil.PublicKeyHash(certs[0].PublicKey)
+	return KeyHash(oldest)
 }
 
 func checkRevokeToken(req *wire.RevokeJoinTokenRequest) error {

@@ -66,8 +66,8 @@ func withoutLoopback(ips []net.IP) (out []net.IP) {
 
 // HasName reports whether the certificate of a peer is that of the client agent node.
 func (iss *Issuer) HasName(peer rpc.Peer, node string) bool {
-	own := node + "." + iss.clientName()
-	return slices.ContainsFunc(peer.Identity.Names, func(name string) bool { return strings.EqualFold(name, own) })
+	want := node + "." + iss.clientName()
+	return slices.ContainsFunc(peer.Identity.Names, func(name string) bool { return strings.EqualFold(name, want) })
 }
 
 const maxNodeName = 128

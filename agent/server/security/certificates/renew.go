@@ -39,20 +39,15 @@ func (iss *Issuer) keepNames(m *authority.Member, peer rpc.Peer) {
 // If there is no leader, this server never applies its log, and may lack a revocation. But servers whose
 // certificates have expired elect no leader. So those in the Raft configuration get new ones all the same: a
 // revocation removes a server from there first.
-func (iss *Issuer) renew(ctx context.Context, c *rpc.Call) error {
-	var req wire.RenewRequest
-	if err := c.Decode(&req); err != nil {
-		return err
+func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isInRaft(ctx, peer) {
+		return nil, err
 	}
-	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isInRaft(ctx, c.Peer) {
-		return err
-	}
-	reply, err := iss.renewed(c.Peer, &req)
+	reply, err := iss.renewed(peer, req)
 	if err != nil {
-		iss.refusals.Log("renew its certificate", c.Peer.IP().String(), err)
-		return err
+		iss.refusals.Log("renew its certificate", peer.IP().String(), err)
 	}
-	return c.Reply(reply)
+	return reply, err
 }
 
 // isInRaft reports whether an agent that connects to renew its certificate is a server in the Raft configuration. Raft
@@ -62,11 +57,8 @@ func (iss *Issuer) isInRaft(ctx context.Context, peer rpc.Peer) bool {
 	if err != nil || id.Role != tlsutil.RoleServer {
 		return false
 	}
-	var raft wire.RaftConfiguration
-	if err := iss.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
-		return false
-	}
-	return slices.ContainsFunc(raft.Servers, func(s *wire.RaftServer) bool {
+	servers, err := iss.cfg.RaftServers(ctx)
+	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool {
 		addr, err := netip.ParseAddrPort(s.Address)
 		return err == nil && addr.Addr().Unmap() == peer.IP().Unmap()
 	})
@@ -111,7 +103,7 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	if m.Role == tlsutil.RoleClient {
 		iss.keepNames(&m, peer)
 	}
-	if ip := iss.ownAddress(peer, m.Node); ip != nil && !slices.ContainsFunc(m.IPs, ip.Equal) {
+	if ip := iss.gossipAddress(peer, m.Node); ip != nil && !slices.ContainsFunc(m.IPs, ip.Equal) {
 		m.IPs = append(m.IPs, ip)
 	}
 	out, err := iss.Membership(root, pub, m)
@@ -121,10 +113,10 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	return out, err
 }
 
-// ownAddress returns the address of a node in gossip, if the peer calls from there. The certificate is
-// then good for it, so that programs can verify the HTTPS API at the agent's address. ownAddress returns
+// gossipAddress returns the address of a node in gossip, if the peer calls from there. The certificate is
+// then good for it, so that programs can verify the HTTPS API at the agent's address. gossipAddress returns
 // nil if the peer calls from somewhere else.
-func (iss *Issuer) ownAddress(peer rpc.Peer, node string) net.IP {
+func (iss *Issuer) gossipAddress(peer rpc.Peer, node string) net.IP {
 	if iss.cfg.Members == nil {
 		return nil
 	}

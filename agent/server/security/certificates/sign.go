@@ -32,27 +32,16 @@ var (
 // service:write. The certificate of an agent permits to renew it.
 func (iss *Issuer) signMethod() call.Method {
 	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.Own, nil, iss.signAnywhere)
-	m.Handle = func(ctx context.Context, c *rpc.Call) error {
-		var req wire.SignRequest
-		if err := c.Decode(&req); err != nil {
-			return err
+	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
+		if err := iss.maySign(peer, req); err != nil {
+			return nil, iss.refuseCertificate(peer, err)
 		}
-		if err := iss.calls.AwaitLog(ctx); err != nil {
-			return err
+		reply := &wire.IssuedCert{}
+		if peer.Classes()&wire.AllowServer != 0 { // it has no key, and asks all others itself
+			return reply, iss.sign(req, reply)
 		}
-		if err := iss.maySign(c.Peer, &req); err != nil {
-			return iss.refuseCertificate(c.Peer, err)
-		}
-		var reply wire.IssuedCert
-		run := iss.signAnywhere
-		if c.Peer.Classes()&wire.AllowServer != 0 { // it has no key, and asks all others itself
-			run = iss.sign
-		}
-		if err := run(ctx, &req, &reply); err != nil {
-			return err
-		}
-		return c.Reply(&reply)
-	}
+		return reply, iss.signAnywhere(ctx, req, reply)
+	}))
 	return m
 }
 
@@ -126,7 +115,7 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 	if err := iss.mayCertify(ctx, req); err != nil {
 		return err
 	}
-	err := iss.sign(ctx, req, reply)
+	err := iss.sign(req, reply)
 	if !errors.Is(err, wire.ErrNoCAKey) {
 		return err
 	}
@@ -139,7 +128,7 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 }
 
 // sign issues a certificate with the key of this server.
-func (iss *Issuer) sign(_ context.Context, req *wire.SignRequest, reply *wire.IssuedCert) error {
+func (iss *Issuer) sign(req *wire.SignRequest, reply *wire.IssuedCert) error {
 	root, err := iss.Signer()
 	if err != nil {
 		return err

@@ -26,13 +26,7 @@ func (k *Manager) Await(ctx context.Context, ws state.WatchSet) {
 		if awaitsOther {
 			wait = min(wait, forgottenCheck)
 		}
-		if begun {
-			return
-		}
-		pause, cancel := context.WithTimeout(ctx, wait)
-		err := ws.WatchCtx(pause)
-		cancel()
-		if err == nil || ctx.Err() != nil {
+		if begun || ws.WatchFor(ctx, wait) == nil || ctx.Err() != nil {
 			return
 		}
 	}

@@ -5,7 +5,7 @@ package gossipkeys
 
 import (
 	"context"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -49,14 +49,13 @@ type Manager struct {
 	logLimit loglimit.Limiter // limits log lines that callers can cause
 	refusals *call.Refusals
 	calls    *call.Methods
-	made     secretKey // the new key, if this server has made it
+
+	made      atomic.Pointer[[]byte]             // the new key, if this server has made it
+	lastPhase atomic.Pointer[wire.KeyPhaseReply] // who has done the last phase that was tried
 
 	askedOrigin time.Time // when endForgotten has asked another datacenter; only the leader's loop uses it
 
 	Confirmed secureplan.Confirmations // what agents say about their part in a change of the key
-
-	mu        sync.Mutex          // guards lastPhase
-	lastPhase *wire.KeyPhaseReply // who has done the last phase that was tried
 }
 
 // New returns a Manager, and adds its methods to calls. It starts no goroutines.
@@ -64,7 +63,7 @@ func New(cfg Config, calls *call.Methods) *Manager {
 	k := &Manager{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	calls.Add(
 		k.keyringMethod(),
-		call.Raw(wire.MethodSecureGossipKey, call.Free, k.giveGossipKey),
+		call.Raw(wire.MethodSecureGossipKey, call.Free, call.WithPeer(k.giveGossipKey)),
 		call.Permitted[wire.KeyPhaseRequest, wire.KeyPhaseReply](call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase), func(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
 			err := k.mayLeadKeys(peer, req)
 			if err != nil {
@@ -86,5 +85,5 @@ func New(cfg Config, calls *call.Methods) *Manager {
 // Reset forgets what the agents have answered. A server calls it when it becomes the leader.
 func (k *Manager) Reset() {
 	k.Confirmed.Reset()
-	k.setResult(nil)
+	k.lastPhase.Store(nil)
 }

@@ -31,39 +31,28 @@ const keyringTimeout = 30 * time.Second
 // rotation has locked out cannot come back with its certificate alone. Agents of Consul
 // send no proof and know no fingerprints: see consulWithKey.
 func (k *Manager) keyringMethod() call.Method {
-	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), func(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
-		resp, err := k.Keyring(ctx, req)
-		if err != nil {
-			return err
-		}
-		*reply = *resp
-		return nil
-	})
-	m.Handle = func(ctx context.Context, c *rpc.Call) error {
-		var req wire.KeyringRequest
-		if err := c.Decode(&req); err != nil {
-			return err
-		}
-		trusted := c.Peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
-		pool := k.sharedPool(c.Peer)
-		member := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, c.Peer)
+	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
+	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
+		trusted := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
+		pool := k.sharedPool(peer)
+		member := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, peer)
 		if !trusted && !member {
-			if err := k.mayChangeKeys(c.Peer, pool, &req); err != nil {
-				return err
+			if err := k.mayChangeKeys(peer, pool, req); err != nil {
+				return nil, err
 			}
 		}
-		var resp wire.KeyringResponses
-		if err := k.calls.Call(ctx, m.Name, &req, &resp); err != nil {
-			return err
+		reply := &wire.KeyringResponses{}
+		if err := k.calls.Call(ctx, m.Name, req, reply); err != nil {
+			return nil, err
 		}
 		if !trusted {
-			resp.RenameKeys(gossip.KeyName)
+			reply.RenameKeys(gossip.KeyName)
 		}
 		if member { // it could ask any member for the keys of this pool
-			resp.RenameKeys(gossip.KeyFinder("", pool))
+			reply.RenameKeys(gossip.KeyFinder("", pool))
 		}
-		return c.Reply(&resp)
-	}
+		return reply, nil
+	})
 	return m
 }
 
@@ -101,14 +90,15 @@ func consulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
 	return i >= 0 && pool.HasKey(ctx, all[i])
 }
 
+func changesKeys(req *wire.KeyringRequest) bool {
+	return req.Operation == wire.KeyringInstall || req.Operation == wire.KeyringUse || req.Operation == wire.KeyringRemove
+}
+
 // mayChangeKeys returns an error if a peer does not prove that it has a key of the pool.
 func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
-	switch req.Operation {
-	case wire.KeyringInstall, wire.KeyringUse, wire.KeyringRemove:
-	default:
-		return nil // other operations change nothing
-	}
 	switch {
+	case !changesKeys(req):
+		return nil
 	case pool == nil, !pool.Encrypted():
 		return gossip.ErrNotEncrypted
 	case pool.Proves(req.Claim(), req.Proof):
@@ -120,77 +110,59 @@ func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.Keyr
 	return errNoProof
 }
 
-// Keyring runs a keyring operation on this server's WAN and LAN pools, and through other
+// keyring runs a keyring operation on this server's WAN and LAN pools, and through other
 // servers on the LAN pools of all other datacenters. The errors of single pools and nodes
-// are in the responses. Keyring itself returns an error only if the request is invalid or
-// could not be run at all. It waits for the slowest datacenter, but not longer than
+// are in the responses. keyring itself returns an error only if the request is invalid.
+// It waits for the slowest datacenter, but not longer than
 // keyringTimeout.
-func (k *Manager) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
-	switch req.Operation {
-	case wire.KeyringList, wire.KeyringInstall, wire.KeyringUse, wire.KeyringRemove:
-	default:
-		return nil, fmt.Errorf("invalid keyring operation %.32q", req.Operation)
+func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
+	switch {
+	case req.Operation != wire.KeyringList && !changesKeys(req):
+		return fmt.Errorf("invalid keyring operation %.32q", req.Operation)
+	case req.Operation != wire.KeyringList && req.LocalOnly:
+		return errors.New("argument 'local-only' can only be used for list requests")
 	}
-	if req.LocalOnly && req.Operation != wire.KeyringList {
-		return nil, errors.New("argument 'local-only' can only be used for list requests")
-	}
-
-	if req.Operation == wire.KeyringRemove && !req.Forwarded {
-		if refused, err := k.mayRemove(ctx, req); err != nil || refused != nil {
-			return refused, err
-		}
-	}
-	return k.everywhere(ctx, req), nil
+	*reply = wire.KeyringResponses{Responses: k.run(ctx, req)}
+	return nil
 }
 
-// mayRemove checks that no node of any pool still encrypts with the key. Without this check,
-// some pools would remove a key that others still need. It returns nil if the key can be
-// removed, and otherwise the responses that say why not.
-func (k *Manager) mayRemove(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
+// run is keyring for a valid request. Before it removes a key, it checks that no node of any pool still encrypts with it.
+// Otherwise some pools would remove a key that others still need.
+func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
+	if req.Operation != wire.KeyringRemove || req.Forwarded {
+		return k.everywhere(ctx, req)
+	}
 	list := *req
 	list.Operation = wire.KeyringList
-	found := k.everywhere(ctx, &list)
-	refused := false
-	for _, r := range found.Responses {
-		switch n := r.PrimaryKeys[req.Key]; {
-		case r.Error != "":
+	found, refused := k.everywhere(ctx, &list), false
+	for _, r := range found {
+		if n := r.PrimaryKeys[req.Key]; r.Error != "" {
 			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
-		case n > 0:
+		} else if n > 0 {
 			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
-		default:
-			continue
 		}
-		refused = true
+		r.Keys, r.PrimaryKeys, refused = nil, nil, refused || r.Error != ""
 	}
-	if !refused {
-		return nil, nil
+	if refused {
+		return found
 	}
-	for _, r := range found.Responses {
-		r.Keys, r.PrimaryKeys = nil, nil
-	}
-	return found, nil
+	return k.everywhere(ctx, req)
 }
 
 // everywhere runs an operation on all pools at the same time.
-func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) *wire.KeyringResponses {
+func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
 	others := k.otherDatacenters(req)
-	results := make([]*wire.KeyringResponse, 2, 2+len(others))
-	remote := make([][]*wire.KeyringResponse, len(others))
+	results := make([][]*wire.KeyringResponse, 2+len(others))
 	var ops sync.WaitGroup
 	if !req.Forwarded && k.cfg.WAN != nil {
-		ops.Go(func() { results[0] = k.poolKeyring(k.cfg.WAN, true, req) })
+		ops.Go(func() { results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, true, req)) })
 	}
-	ops.Go(func() { results[1] = k.poolKeyring(k.cfg.LAN, false, req) })
+	ops.Go(func() { results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, false, req)) })
 	for i, dc := range others {
-		ops.Go(func() { remote[i] = k.remoteKeyring(ctx, dc, req) })
+		ops.Go(func() { results[2+i] = k.remoteKeyring(ctx, dc, req) })
 	}
 	ops.Wait()
-
-	for _, r := range remote {
-		results = append(results, r...)
-	}
-	results = slices.DeleteFunc(results, func(r *wire.KeyringResponse) bool { return r == nil })
-	return &wire.KeyringResponses{Responses: results}
+	return slices.DeleteFunc(slices.Concat(results...), func(r *wire.KeyringResponse) bool { return r == nil }) // another datacenter can send nil
 }
 
 // otherDatacenters returns the datacenters to which a request is forwarded, sorted by name.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"lictor/gossip"
 	"lictor/rpc"
@@ -27,36 +26,28 @@ var errNoNewKey = errors.New("this server does not have the new gossip key: ask 
 var errShutOut = errors.New("this machine was shut out (lictor evict): if it is yours, let its agent join again with a new join token")
 
 // giveGossipKey gives the new gossip key to an agent.
-func (k *Manager) giveGossipKey(ctx context.Context, c *rpc.Call) error {
-	var req wire.GossipKeyRequest
-	if err := c.Decode(&req); err != nil {
-		return err
-	}
-	pool, id := k.cfg.LAN, &c.Peer.Identity
+func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.GossipKeyRequest) (*wire.GossipKeyReply, error) {
+	pool, id := k.cfg.LAN, &peer.Identity
 	if id.Role == tlsutil.RoleRemoteServer {
 		pool = k.cfg.WAN
 	}
 	_, plan := k.cfg.State().SecurePlan(nil)
-	err := errNoKeyProof
+	var err error
 	switch {
-	case !c.Peer.TLS || id.Role == tlsutil.RoleNone || id.Role == tlsutil.RoleCLI || pool == nil || !pool.Proves(req.Claim(), req.Proof):
+	case !peer.TLS || id.Role == tlsutil.RoleNone || id.Role == tlsutil.RoleCLI || pool == nil || !pool.Proves(req.Claim(), req.Proof):
+		err = errNoKeyProof
 	case plan != nil && k.isLeftOut(id, &plan.Keys):
 		err = errShutOut
-	default:
-		err = nil
 	}
 	if err != nil {
-		k.refusals.Log("get the new gossip key", c.Peer.IP().String(), err)
-		return err
+		k.refusals.Log("get the new gossip key", peer.IP().String(), err)
+		return nil, err
 	}
 	if plan == nil || plan.Keys.Key != req.Key { // then isLeftOut was about another key
-		return errNoNewKey
+		return nil, errNoNewKey
 	}
 	key, err := k.fetchKey(ctx, plan, req.Key, id.Role == tlsutil.RoleServer)
-	if err != nil {
-		return err
-	}
-	return c.Reply(&wire.GossipKeyReply{Key: key})
+	return &wire.GossipKeyReply{Key: key}, err
 }
 
 // isLeftOut reports whether an identity is that of a machine that does not get the new key. Its certificate
@@ -82,8 +73,8 @@ func (k *Manager) FetchKey(ctx context.Context, fingerprint string) ([]byte, err
 // leader, and a leader asks the datacenter that leads the change. forServer means that another server of this
 // datacenter asks: then a server that does not lead asks nobody, so that a question does not go in circles.
 func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, forServer bool) ([]byte, error) {
-	if k.made.matches(fingerprint) {
-		return k.made.get(), nil
+	if key := k.made.Load(); key != nil && gossip.Fingerprint(*key) == fingerprint {
+		return slices.Clone(*key), nil
 	}
 	if text := k.cfg.LAN.KeysByFingerprint()[fingerprint]; text != "" {
 		return base64.StdEncoding.DecodeString(text)
@@ -114,27 +105,4 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	}
 	err := k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecureGossipKey, req, reply)
 	return reply.Key, err
-}
-
-// secretKey is the new gossip key on the server that has made it.
-type secretKey struct {
-	mu  sync.Mutex
-	key []byte
-}
-
-func (s *secretKey) set(key []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.key = key
-}
-
-func (s *secretKey) get() []byte {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.key)
-}
-
-func (s *secretKey) matches(fingerprint string) bool {
-	key := s.get()
-	return key != nil && gossip.Fingerprint(key) == fingerprint
 }

@@ -1,6 +1,7 @@
 package gossipkeys
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,12 +50,9 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		return err
 	}
 	result := k.phaseEverywhere(ctx, &change)
-	k.setResult(result)
+	k.lastPhase.Store(result)
 	if len(result.Waiting) > 0 {
-		select { // another datacenter may have refused at once
-		case <-ctx.Done():
-		case <-time.After(retryPause):
-		}
+		call.Sleep(ctx, retryPause) // another datacenter may have refused at once
 		return nil
 	}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
@@ -248,18 +246,7 @@ func (k *Manager) phaseStanding(change *wire.KeyChange) *wire.KeyPhaseReply {
 	return reply
 }
 
-func (k *Manager) setResult(r *wire.KeyPhaseReply) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.lastPhase = r
-}
-
 // result returns who has done the last phase that was tried.
 func (k *Manager) result() *wire.KeyPhaseReply {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.lastPhase == nil {
-		return &wire.KeyPhaseReply{}
-	}
-	return k.lastPhase
+	return cmp.Or(k.lastPhase.Load(), &wire.KeyPhaseReply{})
 }

@@ -53,7 +53,7 @@ func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, withou
 				}
 			}
 		}
-		k.made.set(key) // before an agent can ask for it
+		k.made.Store(&key) // before an agent can ask for it
 		p.Keys = change
 		return nil
 	})
@@ -187,8 +187,8 @@ func (k *Manager) NeedGossip(without string) string {
 	return ""
 }
 
-// rotateOverGossip changes the key with the operations of the keyring command. They work for all agents
-// of the family, but send the new key under the old one.
+// rotateOverGossip changes the key with the operations of the keyring command. They work for agents
+// of Consul, too, but send the new key under the old one.
 func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysReply) error {
 	raw, _ := k.cfg.LAN.Keys()
 	if raw == nil {
@@ -205,12 +205,8 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 		steps = append(steps, step{wire.KeyringRemove, old})
 	}
 	for _, s := range steps {
-		done, err := k.Keyring(ctx, &wire.KeyringRequest{Operation: s.op, Key: base64.StdEncoding.EncodeToString(s.key)})
-		if err != nil {
-			return err
-		}
 		reply.Agents = 0
-		for _, r := range done.Responses {
+		for _, r := range k.run(ctx, &wire.KeyringRequest{Operation: s.op, Key: base64.StdEncoding.EncodeToString(s.key)}) {
 			if r.Error != "" {
 				if s.op == wire.KeyringList {
 					return fmt.Errorf("the gossip key was not changed, because not every agent can take part: %s", keyringProblem(r))

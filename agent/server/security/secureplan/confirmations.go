@@ -1,6 +1,8 @@
 package secureplan
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"lictor/rpc/wire"
@@ -37,11 +39,8 @@ func (c *Confirmations) Of(node string) *wire.SecureConfirmation {
 }
 
 // All returns the answers in any order.
-func (c *Confirmations) All() (all []*wire.SecureConfirmation) {
+func (c *Confirmations) All() []*wire.SecureConfirmation {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, answer := range c.byNode {
-		all = append(all, answer)
-	}
-	return all
+	return slices.Collect(maps.Values(c.byNode))
 }

@@ -57,7 +57,7 @@ type Keeper struct {
 func New(cfg Config, calls *call.Methods) *Keeper {
 	k := &Keeper{
 		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, news: make(chan struct{}),
-		seen: sightings{own: cfg.Datacenter, path: cfg.File, forget: cfg.ForgetAfter},
+		seen: sightings{local: cfg.Datacenter, path: cfg.File, forget: cfg.ForgetAfter},
 	}
 	if err := k.seen.open(cfg.WAN != nil); err != nil {
 		k.log.Warn("could not read which other datacenters there are; changes of the gossip key and of the CA may not wait for those that are off", "error", err)

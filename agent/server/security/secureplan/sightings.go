@@ -25,7 +25,7 @@ import (
 
 // sightings knows which other datacenters there are. It is safe for concurrent use.
 type sightings struct {
-	own    string        // this datacenter
+	local  string        // this datacenter
 	path   string        // of the file; "" remembers nothing
 	forget time.Duration // how long gossip keeps servers that have failed
 
@@ -96,7 +96,7 @@ func (s *sightings) lookLocked(in *sighted, list []serf.Member, now time.Time) {
 	present := map[string]time.Time{}
 	for _, m := range members.Servers(list) {
 		dc := m.Datacenter
-		if dc == s.own {
+		if dc == s.local {
 			continue
 		}
 		last, known := in.present[dc]
@@ -115,11 +115,7 @@ func (s *sightings) lookLocked(in *sighted, list []serf.Member, now time.Time) {
 func (s *sightings) lastSeen(dc string) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	wan, areas := s.wan.all()[dc], s.areas.all()[dc]
-	if areas.After(wan) {
-		return areas
-	}
-	return wan
+	return slices.MaxFunc([]time.Time{s.wan.all()[dc], s.areas.all()[dc]}, time.Time.Compare)
 }
 
 // save writes the file if it would say anything new. Its times are full hours, so that it is rarely written. Only one goroutine
