@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // autoReloadEvery is how often the agent looks for changed files.
@@ -34,7 +35,7 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 			}
 		}
 	}
-	for _, s := range []config.TLSStanza{cfg.TLS.InternalRPC, cfg.TLS.HTTPS} {
+	for _, s := range []tlsutil.Stanza{cfg.TLS.InternalRPC, cfg.TLS.HTTPS} {
 		paths = append(paths, s.CAFile, s.CertFile, s.KeyFile)
 		if s.CAPath == "" {
 			continue

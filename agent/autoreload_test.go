@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"lictor/agent/config"
+	"lictor/tlsutil"
 )
 
 func TestWatchedFilesChange(t *testing.T) {
@@ -21,7 +22,7 @@ func TestWatchedFilesChange(t *testing.T) {
 	write(file, "{}")
 	cfg := &config.Config{
 		RunTime: config.RunTime{Files: []string{file}},
-		TLS:     config.TLS{InternalRPC: config.TLSStanza{CertFile: cert}},
+		TLS:     config.TLS{InternalRPC: tlsutil.Stanza{CertFile: cert}},
 	}
 	first := watchedFiles(cfg)
 	if !maps.Equal(first, watchedFiles(cfg)) {

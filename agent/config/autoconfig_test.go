@@ -12,7 +12,7 @@ import (
 
 func publicKey(t *testing.T) string { return tokentest.PublicPEM(t, tokentest.NewKey(t)) }
 
-// The stanza of the family's documentation, for a server.
+// The stanza of Consul's documentation, for a server.
 func TestAutoConfigAuthorization(t *testing.T) {
 	c, err := loadText(t, "a.hcl", fmt.Sprintf(`
 server = true

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -31,8 +32,8 @@ type builder struct {
 	sources  sources           // for Config.Follow
 	resolved map[string]string // addresses after templates and defaults, by key
 
-	missing         []string // for Config.Missing
-	foreignTemplate bool     // a template finds no single address on this machine
+	missing        []string // for Config.Missing
+	templateMisses bool     // a template finds no single address on this machine
 }
 
 func (b *builder) isSet(key string) bool { return b.tree.get(key) != nil }
@@ -66,10 +67,7 @@ func (b *builder) read(key string, to any) {
 	}
 }
 
-func (b *builder) str(key string) (s string) {
-	b.read(key, &s)
-	return s
-}
+func (b *builder) str(key string) string { return b.tree.stringAt(key) }
 
 // boolean returns the value of key, or unset if the key is not set.
 func (b *builder) boolean(key string, unset bool) bool {
@@ -82,25 +80,39 @@ func (b *builder) num(key string) (n int) {
 	return n
 }
 
-// between returns the number at key. If that is not from least to most, it adds a fault and
-// returns the default.
-func (b *builder) between(key string, least, most int) int {
-	switch n := b.num(key); {
-	case n >= least && n <= most:
-	case least == most:
-		b.fault(key, "must be %d", least)
-	default:
-		b.fault(key, "must be %d to %d", least, most)
+// fill sets the fields of a struct that have the tag "key", also in the structs within it.
+func (b *builder) fill(v reflect.Value) {
+	for f, value := range v.Fields() {
+		if key := f.Tag.Get("key"); key != "" {
+			b.read(key, value.Addr().Interface())
+		} else if f.IsExported() && value.Kind() == reflect.Struct {
+			b.fill(value)
+		}
 	}
-	return b.num(key)
 }
 
-// atLeast is like between, without an upper limit.
-func (b *builder) atLeast(key string, least int) int {
-	if b.num(key) < least {
-		b.fault(key, "must be %d or more", least)
+// checkRange adds a fault if the value of a key is outside of the range in schemaTable.
+func (b *builder) checkRange(f *field) {
+	if f.limits == "" || !b.isSet(f.path) {
+		return
 	}
-	return b.num(key)
+	n := b.tree.get(f.path).number
+	if f.kind == kindDuration {
+		n = float64(b.duration(f.path))
+	}
+	least, most := 0.0, math.Inf(1)
+	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &least, &most) // either may be missing
+	switch {
+	case f.limits == ">0" && n <= 0:
+		b.fault(f.path, "must be more than zero")
+	case n >= least && n <= most:
+	case least == most:
+		b.fault(f.path, "must be %.0f", least)
+	case math.IsInf(most, 1):
+		b.fault(f.path, "must be %.0f or more", least)
+	default:
+		b.fault(f.path, "must be %.0f to %.0f", least, most)
+	}
 }
 
 // positiveNum returns the number at key, or the default if that is not more than zero. So 0 and -1
@@ -115,23 +127,6 @@ func (b *builder) positiveNum(key string) int {
 func (b *builder) duration(key string) (d time.Duration) {
 	b.read(key, &d)
 	return d
-}
-
-// positive returns the duration at key. If that is zero, it adds a fault and returns the default.
-func (b *builder) positive(key string) time.Duration {
-	if b.duration(key) <= 0 {
-		b.fault(key, "must be more than zero")
-	}
-	return b.duration(key)
-}
-
-// rate is like positive, for a number.
-func (b *builder) rate(key string) (n float64) {
-	if b.read(key, &n); n <= 0 {
-		b.fault(key, "must be more than zero")
-		b.read(key, &n)
-	}
-	return n
 }
 
 func (b *builder) list(key string) (list []string) {
@@ -166,27 +161,26 @@ func (b *builder) prefixes(key string) []netip.Prefix {
 
 func (b *builder) build() *Config {
 	b.resolved = map[string]string{}
-	c := &Config{}
-	c.Node = b.node()
-	c.Server = b.server(c.Node)
-	c.ACL = b.acl(c.Node)
+	c := &Config{ACL: ACL{TokenPersistence: true}}
+	schema().walk(b.checkRange)
+	b.fill(reflect.ValueOf(c).Elem())
+	b.node(&c.Node)
+	b.server(&c.Server, c.Node)
+	b.acl(&c.ACL, c.Node)
 	c.Ports = b.ports()
-	c.Network = b.network()
+	b.network(&c.Network)
 	c.TLS = b.tls()
-	c.HTTP = b.http()
+	b.http(&c.HTTP)
 	c.Listeners = b.listeners(c)
-	c.DNS = b.dns()
-	b.warnOpenResolver(c)
-	c.Join = b.join(c.Node)
+	b.dns(&c.DNS, c.Listeners.DNS)
+	b.join(&c.Join, c.Node)
 	c.Member = b.member(c)
-	c.Gossip = b.gossip()
-	c.Limits = b.limits()
-	c.Log = b.log()
+	b.gossip(&c.Gossip)
+	b.limits(&c.Limits)
+	b.log(&c.Log)
 	c.Audit = b.audit()
-	c.Telemetry = b.telemetry()
-	c.RunTime.AutoReload = b.boolean("auto_reload_config", false)
-	c.RunTime.AllowLowerSecurity = b.boolean("reload_allow_lower_security", false)
-	c.Health = b.health()
+	b.telemetry(&c.Telemetry)
+	c.Health.EnableLocalScripts = c.Health.EnableLocalScripts || c.Health.EnableScripts
 	c.Services, c.Checks, c.Watches = b.services(c.Health, schema().lookup("services")), b.checks(c.Health), b.watches()
 	b.warnOfSharedIDs(c.Services, c.Checks)
 	b.checkCombinations(c)
@@ -203,21 +197,14 @@ var (
 // underscore is allowed because many names have one and resolvers accept it.
 func isDNSLabel(name string) bool { return len(name) <= 63 && dnsLabel.MatchString(name) }
 
-func (b *builder) node() Node {
-	n := Node{
-		Name:              strings.TrimSpace(b.str("node_name")),
-		ID:                strings.ToLower(strings.TrimSpace(b.str("node_id"))),
-		DisableHostNodeID: b.boolean("disable_host_node_id", true),
-		Meta:              b.dict("node_meta"),
-		Datacenter:        strings.ToLower(b.str("datacenter")),
-		PrimaryDatacenter: strings.ToLower(b.str("primary_datacenter")),
-		Domain:            strings.TrimSuffix(b.str("domain"), "."),
-		AltDomain:         strings.TrimSuffix(b.str("alt_domain"), "."),
-		DataDir:           b.str("data_dir"),
-		Server:            b.boolean("server", false),
-		PidFile:           b.str("pid_file"),
-		Dev:               b.dev,
-	}
+func (b *builder) node(n *Node) {
+	n.Name = strings.TrimSpace(b.str("node_name"))
+	n.ID = strings.ToLower(strings.TrimSpace(b.str("node_id")))
+	n.Datacenter = strings.ToLower(b.str("datacenter"))
+	n.PrimaryDatacenter = strings.ToLower(b.str("primary_datacenter"))
+	n.Domain = strings.TrimSuffix(b.str("domain"), ".")
+	n.AltDomain = strings.TrimSuffix(b.str("alt_domain"), ".")
+	n.Dev = b.dev
 	if n.Name == "" {
 		host, err := b.env.hostname()
 		if err != nil {
@@ -229,45 +216,13 @@ func (b *builder) node() Node {
 		}
 	}
 	b.resolved["node_name"] = n.Name
-	b.checkNode(&n)
-	return n
+	b.checkNode(n)
 }
 
-func (b *builder) server(n Node) ServerOptions {
-	s := ServerOptions{
-		Bootstrap:       b.boolean("bootstrap", false),
-		BootstrapExpect: b.num("bootstrap_expect"),
-		Protocol:        b.num("protocol"),
-		RaftProtocol:    b.num("raft_protocol"),
-		Raft:            b.raft(),
-		Autopilot:       b.autopilot(),
-		Authority:       b.authority(),
-		Backup:          b.backup(),
-		SessionTTLMin:   b.duration("session_ttl_min"),
-		Streaming:       b.boolean("rpc.enable_streaming", true),
-	}
-	if s.SessionTTLMin == 0 {
-		s.SessionTTLMin = sessionTTLMin
-	}
-	b.checkServer(n, &s)
-	return s
-}
-
-func (b *builder) join(n Node) Join {
-	j := Join{
-		RetryIntervalLAN:          b.positive("retry_interval"),
-		RetryIntervalWAN:          b.positive("retry_interval_wan"),
-		RetryMaxLAN:               max(b.num("retry_max"), 0),
-		RetryMaxWAN:               max(b.num("retry_max_wan"), 0),
-		RejoinAfterLeave:          b.boolean("rejoin_after_leave", false),
-		LeaveOnTerminate:          b.boolean("leave_on_terminate", !n.Server),
-		SkipLeaveOnInterrupt:      b.boolean("skip_leave_on_interrupt", n.Server),
-		ReconnectTimeoutLAN:       b.duration("reconnect_timeout"),
-		ReconnectTimeoutWAN:       b.duration("reconnect_timeout_wan"),
-		AdvertiseReconnectTimeout: b.duration("advertise_reconnect_timeout"),
-		LeaveDrainTime:            b.duration("performance.leave_drain_time"),
-		ServerRejoinAgeMax:        b.duration("server_rejoin_age_max"),
-	}
+func (b *builder) join(j *Join, n Node) {
+	j.RetryMaxLAN, j.RetryMaxWAN = max(b.num("retry_max"), 0), max(b.num("retry_max_wan"), 0)
+	j.LeaveOnTerminate = b.boolean("leave_on_terminate", !n.Server)
+	j.SkipLeaveOnInterrupt = b.boolean("skip_leave_on_interrupt", n.Server)
 	j.RetryLAN, j.CloudLAN = b.joinAddrs("retry_join")
 	j.RetryWAN, j.CloudWAN = b.joinAddrs("retry_join_wan")
 	if len(j.RetryWAN)+len(j.CloudWAN) > 0 && !n.Server {
@@ -281,20 +236,10 @@ func (b *builder) join(n Node) Join {
 		b.fault("server_rejoin_age_max", "must be 6h or more")
 		j.ServerRejoinAgeMax = b.duration("server_rejoin_age_max")
 	}
-	return j
 }
 
-func (b *builder) gossip() Gossip {
-	g := Gossip{
-		Encrypt:            b.gossipKey(),
-		VerifyIncoming:     b.boolean("encrypt_verify_incoming", true),
-		VerifyOutgoing:     b.boolean("encrypt_verify_outgoing", true),
-		DisableKeyringFile: b.boolean("disable_keyring_file", false),
-		AllowPlaintext:     b.boolean("encrypt_allow_plaintext", false),
-		RotateInterval:     b.duration(rotateInterval),
-		LAN:                b.timers("gossip_lan."),
-		WAN:                b.timers("gossip_wan."),
-	}
+func (b *builder) gossip(g *Gossip) {
+	g.Encrypt = b.gossipKey()
 	if g.RotateInterval != 0 && g.RotateInterval < minRotateInterval {
 		b.errorf("%s must be 1h or more, or 0 to turn it off", b.keyAt(rotateInterval))
 	}
@@ -308,7 +253,6 @@ func (b *builder) gossip() Gossip {
 		b.warnf("%s is false, but \"encrypt_verify_incoming\" is true: this agent sends plaintext and refuses plaintext, so it cannot gossip with agents that still send plaintext; "+
 			"set \"encrypt_verify_incoming\" to false until all agents have \"encrypt_verify_outgoing\" set to true", b.keyAt("encrypt_verify_outgoing"))
 	}
-	return g
 }
 
 const (
@@ -336,35 +280,14 @@ func (b *builder) gossipKey() Secret {
 	return Secret{}
 }
 
-func (b *builder) timers(prefix string) GossipTimers {
-	return GossipTimers{
-		GossipNodes:    b.atLeast(prefix+"gossip_nodes", 1),
-		GossipInterval: b.positive(prefix + "gossip_interval"),
-		ProbeInterval:  b.positive(prefix + "probe_interval"),
-		ProbeTimeout:   b.positive(prefix + "probe_timeout"),
-		SuspicionMult:  b.atLeast(prefix+"suspicion_mult", 1),
-		RetransmitMult: b.atLeast(prefix+"retransmit_mult", 1),
-	}
-}
-
-func (b *builder) limits() Limits {
-	l := Limits{
-		HTTPMaxConnsPerClient: noLimit(b.num("limits.http_max_conns_per_client")),
-		HTTPSHandshakeTimeout: b.positive("limits.https_handshake_timeout"),
-		RPCHandshakeTimeout:   b.positive("limits.rpc_handshake_timeout"),
-		RPCClientTimeout:      b.positive("limits.rpc_client_timeout"),
-		RPCHoldTimeout:        b.positive("performance.rpc_hold_timeout"),
-		RPCMaxConnsPerClient:  noLimit(b.num("limits.rpc_max_conns_per_client")),
-		RPCMaxBurst:           b.positiveNum("limits.rpc_max_burst"),
-		HTTPMaxBodySize:       b.positiveNum("limits.http_max_request_body_size"),
-		KVMaxValueSize:        b.positiveNum("limits.kv_max_value_size"),
-		DefaultQueryTime:      b.positive("default_query_time"),
-		MaxQueryTime:          b.positive("max_query_time"),
-	}
+func (b *builder) limits(l *Limits) {
+	l.HTTPMaxConnsPerClient = noLimit(b.num("limits.http_max_conns_per_client"))
+	l.RPCMaxConnsPerClient = noLimit(b.num("limits.rpc_max_conns_per_client"))
+	l.RPCRate, l.RPCMaxBurst = max(l.RPCRate, 0), b.positiveNum("limits.rpc_max_burst")
+	l.HTTPMaxBodySize = b.positiveNum("limits.http_max_request_body_size")
+	l.KVMaxValueSize = b.positiveNum("limits.kv_max_value_size")
 	l.TxnMaxReqLen = max(b.positiveNum("limits.txn_max_req_len"), l.KVMaxValueSize)
-	b.read("limits.rpc_rate", &l.RPCRate)
-	l.RPCRate = max(l.RPCRate, 0)
-	l.Requests = b.requestLimits()
+	b.requestLimits(&l.Requests)
 	if l.RPCClientTimeout > time.Hour {
 		b.warnf("%s is more than 1h; the agent uses 1h", b.keyAt("limits.rpc_client_timeout"))
 		l.RPCClientTimeout = time.Hour
@@ -379,19 +302,16 @@ func (b *builder) limits() Limits {
 	if limited { // the other half is for gossip, RPC and the disk
 		l.HTTPMaxConns = max(int(min(most/2, math.MaxInt32)), l.HTTPMaxConnsPerClient)
 	}
-	return l
 }
 
-func (b *builder) requestLimits() (l RequestLimits) {
+func (b *builder) requestLimits(l *RequestLimits) {
 	const key = "limits.request_limits"
 	b.oneOf(key+".mode", RequestsDisabled, RequestsPermissive, RequestsEnforcing)
-	b.read(key, &l)
 	l.Mode = cmp.Or(l.Mode, RequestsDisabled)
 	l.ReadRate, l.WriteRate = max(l.ReadRate, 0), max(l.WriteRate, 0)
 	if l.Mode != RequestsDisabled && l.ReadRate+l.WriteRate == 0 {
 		b.warnf("%s has no effect, because neither \"read_rate\" nor \"write_rate\" is more than zero", b.keyAt(key+".mode"))
 	}
-	return l
 }
 
 // noLimit returns a limit for connections. Zero and less mean that there is none, as in Consul; the
@@ -403,32 +323,19 @@ func noLimit(n int) int {
 	return n
 }
 
-func (b *builder) http() HTTP {
-	h := HTTP{
-		BlockEndpoints:     b.list("http_config.block_endpoints"),
-		ResponseHeaders:    b.responseHeaders(),
-		AllowWriteHTTPFrom: b.prefixes("http_config.allow_write_http_from"),
-		AllowedHosts:       b.allowedHosts(),
-		MaxHeaderBytes:     max(b.num("http_config.max_header_bytes"), 0),
-		ReadHeaderTimeout:  b.duration("http_config.read_header_timeout"),
-		IdleTimeout:        b.duration("http_config.idle_timeout"),
-		DisablePathFilter:  b.boolean("disable_http_unprintable_char_filter", false),
-		CheckKeys:          !b.boolean("disable_kv_key_validation", true),
-		EnableDebug:        b.boolean("enable_debug", false),
-		UseCache:           b.boolean("http_config.use_cache", true),
-		Streaming:          b.boolean("use_streaming_backend", true),
-		DisableCoordinates: b.boolean("disable_coordinates", false),
-		CoordinateInterval: b.positive("sync_coordinate_interval_min"),
-		CoordinateRate:     b.rate("sync_coordinate_rate_target"),
-		TranslateWAN:       b.boolean("translate_wan_addrs", false),
-		DiscoveryMaxStale:  b.duration("discovery_max_stale"),
-		UIPath:             b.uiPath(),
-		RPCAuthKey:         b.rpcAuthKey(),
-		CacheFetchBurst:    b.positiveNum("cache.entry_fetch_max_burst"),
+func (b *builder) http(h *HTTP) {
+	h.ResponseHeaders = b.responseHeaders()
+	h.AllowWriteHTTPFrom = b.prefixes("http_config.allow_write_http_from")
+	h.AllowedHosts = b.allowedHosts()
+	h.MaxHeaderBytes = max(b.num("http_config.max_header_bytes"), 0)
+	h.CheckKeys = !b.boolean("disable_kv_key_validation", true)
+	h.UseCache = b.boolean("http_config.use_cache", true)
+	h.CacheFetchRate, h.CacheFetchBurst = max(h.CacheFetchRate, 0), b.positiveNum("cache.entry_fetch_max_burst")
+	h.Streaming = b.boolean("use_streaming_backend", true)
+	h.UIPath = b.uiPath()
+	if b.isSet("rpc_auth_key") && h.RPCAuthKey.Empty() {
+		b.errorf("%s is empty", b.keyAt("rpc_auth_key"))
 	}
-	b.read("cache.entry_fetch_rate", &h.CacheFetchRate)
-	h.CacheFetchRate = max(h.CacheFetchRate, 0)
-	return h
 }
 
 var uiPathPattern = regexp.MustCompile(`^/?(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-]*$`)
@@ -472,13 +379,6 @@ func (b *builder) allowedHosts() []string {
 	return out
 }
 
-func (b *builder) rpcAuthKey() Secret {
-	if b.isSet("rpc_auth_key") && b.str("rpc_auth_key") == "" {
-		b.errorf("%s is empty", b.keyAt("rpc_auth_key"))
-	}
-	return NewSecret([]byte(b.str("rpc_auth_key")))
-}
-
 // lineBreaks replaces line breaks by spaces. A long Content-Security-Policy often has some. In a header,
 // the next line could be read as another header.
 var lineBreaks = strings.NewReplacer("\r", " ", "\n", " ")
@@ -499,42 +399,25 @@ func (b *builder) responseHeaders() map[string]string {
 	return headers
 }
 
-func (b *builder) log() Log {
+func (b *builder) log(l *Log) {
 	levels := map[string]string{"TRACE": "TRACE", "DEBUG": "DEBUG", "INFO": "INFO", "WARN": "WARN", "ERROR": "ERROR", "ERR": "ERROR"}
 	if levels[strings.ToUpper(b.str("log_level"))] == "" {
 		b.fault("log_level", "must be trace, debug, info, warn or error, not %.64q", b.str("log_level"))
 	}
-	if !syslogFacilities[strings.ToUpper(b.str("syslog_facility"))] {
+	if !slices.Contains(syslogFacilities, strings.ToUpper(b.str("syslog_facility"))) {
 		b.fault("syslog_facility", "is %.64q, which is not a syslog facility", b.str("syslog_facility"))
 	}
-	l := Log{
-		Level:          levels[strings.ToUpper(b.str("log_level"))],
-		JSON:           b.boolean("log_json", false),
-		File:           b.str("log_file"),
-		RotateDuration: b.duration("log_rotate_duration"),
-		RotateBytes:    max(b.num("log_rotate_bytes"), 0),
-		RotateMaxFiles: max(b.num("log_rotate_max_files"), -1),
-		Syslog:         b.boolean("enable_syslog", false),
-		SyslogFacility: strings.ToUpper(b.str("syslog_facility")),
-	}
+	l.Level, l.SyslogFacility = levels[strings.ToUpper(b.str("log_level"))], strings.ToUpper(b.str("syslog_facility"))
+	l.RotateBytes, l.RotateMaxFiles = max(b.num("log_rotate_bytes"), 0), max(b.num("log_rotate_max_files"), -1)
 	if l.File != "" && l.RotateDuration == 0 {
 		l.RotateDuration = 24 * time.Hour
 	}
-	return l
 }
 
-var syslogFacilities = func() map[string]bool {
-	known := map[string]bool{}
-	for name := range strings.FieldsSeq("KERN USER MAIL DAEMON AUTH SYSLOG LPR NEWS UUCP CRON AUTHPRIV FTP " +
-		"LOCAL0 LOCAL1 LOCAL2 LOCAL3 LOCAL4 LOCAL5 LOCAL6 LOCAL7") {
-		known[name] = true
-	}
-	return known
-}()
+var syslogFacilities = strings.Fields("KERN USER MAIL DAEMON AUTH SYSLOG LPR NEWS UUCP CRON AUTHPRIV FTP " +
+	"LOCAL0 LOCAL1 LOCAL2 LOCAL3 LOCAL4 LOCAL5 LOCAL6 LOCAL7")
 
-func (b *builder) telemetry() Telemetry {
-	var t Telemetry
-	b.read("telemetry", &t)
+func (b *builder) telemetry(t *Telemetry) {
 	for i, rule := range b.list("telemetry.prefix_filter") {
 		switch {
 		case strings.HasPrefix(rule, "+"):
@@ -545,5 +428,4 @@ func (b *builder) telemetry() Telemetry {
 			b.warnf("%s is ignored, because it does not begin with + or -", b.tree.get("telemetry.prefix_filter").itemAt("telemetry.prefix_filter", i))
 		}
 	}
-	return t
 }

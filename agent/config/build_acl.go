@@ -44,18 +44,16 @@ const (
 	aclDefaultPolicy = "acl.default_policy"
 )
 
-func (b *builder) acl(n Node) ACL {
+func (b *builder) acl(a *ACL, n Node) {
 	b.oneOf(aclDefaultPolicy, "allow", "deny")
 	b.oneOf("acl.down_policy", "allow", "deny", "extend-cache", "async-cache")
 	b.oneOf("acl.mode", ACLEnforce, ACLReport)
-	a := ACL{TokenPersistence: true}
-	b.read("acl", &a)
 	switch {
 	case !a.Enabled:
 		if a.DefaultPolicy == "deny" {
 			b.warnf("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
 		}
-		return a
+		return
 	case a.DefaultPolicy == "allow":
 		b.warnf("%s is \"allow\": everyone who can reach this agent may do everything that no rule denies; when all programs have tokens, set it to \"deny\"", b.keyAt(aclDefaultPolicy))
 	case a.DefaultPolicy == "" && n.Server:
@@ -65,5 +63,4 @@ func (b *builder) acl(n Node) ACL {
 	if a.Mode == ACLReport {
 		b.warnf("%s is \"report\": nothing is refused; to see what would be, run: lictor acl report", b.keyAt("acl.mode"))
 	}
-	return a
 }

@@ -6,15 +6,11 @@ import "time"
 // and new certificates begin some minutes in the past.
 const minCertificateTTL = time.Hour
 
-// authority reads the settings of the cluster's own CA from the stanzas "authority" and
+// authority reads the settings of the cluster's CA from the stanzas "authority" and
 // "connect". The other keys of "connect" are for a service mesh, which Lictor does not have.
-func (b *builder) authority() Authority {
+func (b *builder) authority(a *Authority) {
 	const clusterID, ttl = "connect.ca_config.cluster_id", "authority.certificate_ttl"
-	a := Authority{
-		Off:            !b.boolean("connect.enabled", true) && !b.boolean("auto_encrypt.allow_tls", false) && !b.boolean("auto_config.authorization.enabled", false),
-		ClusterID:      b.str(clusterID),
-		CertificateTTL: b.duration(ttl), RenewExpiredFor: b.positive("authority.renew_expired_for"),
-	}
+	a.Off = !b.boolean("connect.enabled", true) && !b.boolean("auto_encrypt.allow_tls", false) && !b.boolean("auto_config.authorization.enabled", false)
 	if a.CertificateTTL < minCertificateTTL {
 		b.errorf("%s must be 1h or more", b.keyAt(ttl))
 	}
@@ -31,7 +27,6 @@ func (b *builder) authority() Authority {
 			}
 		}
 	}
-	return a
 }
 
 // member reads how this agent becomes a member of a cluster that issues certificates.

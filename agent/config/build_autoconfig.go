@@ -15,13 +15,13 @@ import (
 // AutoConfig has the settings of auto_config: a client agent sends a token to the servers, and
 // gets its first configuration. Then it is a member, and needs none of these settings.
 type AutoConfig struct {
-	Enabled      bool
-	Token        Secret // empty if it is in TokenFile
-	TokenFile    string
+	Enabled      bool     `key:"auto_config.enabled"`
+	Token        Secret   `key:"auto_config.intro_token"` // empty if it is in TokenFile
+	TokenFile    string   `key:"auto_config.intro_token_file"`
 	Servers      []string // addresses of servers, perhaps with a port for RPC
 	CloudServers []*discover.Query
 	// DNSNames and IPs are additional names for the certificate.
-	DNSNames []string
+	DNSNames []string `key:"auto_config.dns_sans"`
 	IPs      []net.IP
 	// Authorization says which tokens this server accepts. It is nil if it accepts none.
 	Authorization *introtoken.Config
@@ -30,17 +30,15 @@ type AutoConfig struct {
 // HasToken reports whether this agent can ask for its configuration.
 func (a AutoConfig) HasToken() bool { return a.Enabled && (!a.Token.Empty() || a.TokenFile != "") }
 
-func (b *builder) autoConfig(c *Config) AutoConfig {
+func (b *builder) autoConfig(c *Config) {
 	const enabled = "auto_config.enabled"
-	a := AutoConfig{
-		Enabled: b.boolean(enabled, false), Token: b.sources.introToken, TokenFile: b.str("auto_config.intro_token_file"),
-		DNSNames: b.list("auto_config.dns_sans"), IPs: b.ipList("auto_config.ip_sans"), Authorization: b.authorization(c),
-	}
-	if a.Token.Empty() {
-		a.Token = NewSecret([]byte(b.str("auto_config.intro_token")))
+	a := &c.AutoConfig
+	a.IPs, a.Authorization = b.ipList("auto_config.ip_sans"), b.authorization(c)
+	if !b.sources.introToken.Empty() {
+		a.Token = b.sources.introToken
 	}
 	if !a.Enabled {
-		return a
+		return
 	}
 	a.Servers, a.CloudServers = b.joinAddrs("auto_config.server_addresses")
 	rpc := &c.TLS.InternalRPC
@@ -61,7 +59,6 @@ func (b *builder) autoConfig(c *Config) AutoConfig {
 	case len(a.Servers)+len(a.CloudServers)+len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf("%s needs \"auto_config.server_addresses\", the addresses of the servers", b.keyAt(enabled))
 	}
-	return a
 }
 
 // authorization reads which tokens this server accepts.
@@ -119,7 +116,7 @@ func (b *builder) leeway(key string) time.Duration {
 	}
 	d, err := time.ParseDuration(b.str(key))
 	if err != nil {
-		b.errorf("%s wants %s, or \"-1ns\" for none", b.keyAt(key), kindDuration.wants())
+		b.errorf("%s wants %s, or \"-1ns\" for none", b.keyAt(key), kinds[kindDuration].wants)
 	}
 	return d
 }

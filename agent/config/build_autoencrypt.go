@@ -8,19 +8,17 @@ import (
 // AutoEncrypt has the settings of auto_encrypt: client agents get their certificates from the
 // servers.
 type AutoEncrypt struct {
-	AllowTLS bool // a server gives certificates to client agents
-	TLS      bool // this client agent gets its certificate from the servers
+	AllowTLS bool `key:"auto_encrypt.allow_tls"` // a server gives certificates to client agents
+	TLS      bool `key:"auto_encrypt.tls"`       // this client agent gets its certificate from the servers
 	// DNSNames and IPs are additional names for that certificate.
-	DNSNames []string
+	DNSNames []string `key:"auto_encrypt.dns_san"`
 	IPs      []net.IP
 }
 
-func (b *builder) autoEncrypt(c *Config) AutoEncrypt {
+func (b *builder) autoEncrypt(c *Config) {
 	const tls, allow = "auto_encrypt.tls", "auto_encrypt.allow_tls"
-	a := AutoEncrypt{
-		AllowTLS: b.boolean(allow, false), TLS: b.boolean(tls, false),
-		DNSNames: b.list("auto_encrypt.dns_san"), IPs: b.ipList("auto_encrypt.ip_san"),
-	}
+	a := &c.AutoEncrypt
+	a.IPs = b.ipList("auto_encrypt.ip_san")
 	rpc := &c.TLS.InternalRPC
 	hasCert, hasCA := rpc.CertFile != "", cmp.Or(rpc.CAFile, rpc.CAPath) != ""
 	if a.TLS && !c.Node.Server {
@@ -46,5 +44,4 @@ func (b *builder) autoEncrypt(c *Config) AutoEncrypt {
 	case a.AllowTLS && !b.dev && !rpc.VerifyIncoming:
 		b.warnf("%s is true, but \"verify_incoming\" is not: this server also accepts agents without a certificate", b.keyAt(allow))
 	}
-	return a
 }

@@ -38,12 +38,8 @@ func (b *builder) backup() (c Backup) {
 	if prefix := strings.Trim(b.str("backup.s3.prefix"), "/"); prefix != "" {
 		c.Prefix = prefix + "/"
 	}
-	if b.isSet("backup.interval") {
-		c.Interval = b.duration("backup.interval")
-	}
-	if b.isSet("backup.keep") {
-		c.Keep = b.num("backup.keep")
-	}
+	b.read("backup.interval", &c.Interval)
+	b.read("backup.keep", &c.Keep)
 	b.checkBackup(c)
 	return c
 }

@@ -13,36 +13,24 @@ import (
 // portDNS is the port of recursors that are given without one.
 const portDNS = 53
 
-func (b *builder) dns() DNS {
-	b.known("dns_config.recursor_strategy", "sequential", "random")
-	return DNS{
-		AllowStale:         b.boolean("dns_config.allow_stale", true),
-		MaxStale:           b.duration("dns_config.max_stale"),
-		NodeTTL:            b.nodeTTL(),
-		ServiceTTL:         b.serviceTTLs(),
-		EnableTruncate:     b.boolean("dns_config.enable_truncate", false),
-		OnlyPassing:        b.boolean("dns_config.only_passing", false),
-		DisableCompression: b.boolean("dns_config.disable_compression", false),
-		UDPAnswerLimit:     b.atLeast("dns_config.udp_answer_limit", 0),
-		ARecordLimit:       b.atLeast("dns_config.a_record_limit", 0),
-		NodeMetaTXT:        b.boolean("dns_config.enable_additional_node_meta_txt", true),
-		SOA: SOA{
-			Refresh: b.seconds("dns_config.soa.refresh"), Retry: b.seconds("dns_config.soa.retry"),
-			Expire: b.seconds("dns_config.soa.expire"), MinTTL: b.seconds("dns_config.soa.min_ttl"),
-		},
-		UseCache:        b.boolean("dns_config.use_cache", false),
-		CacheMaxAge:     b.duration("dns_config.cache_max_age"),
-		Recursors:       b.recursors(),
-		RandomRecursor:  b.str("dns_config.recursor_strategy") == "random",
-		RecursorTimeout: b.positive("dns_config.recursor_timeout"),
+func (b *builder) dns(d *DNS, listeners []string) {
+	b.oneOf("dns_config.recursor_strategy", "sequential", "random")
+	d.RandomRecursor = b.str("dns_config.recursor_strategy") == "random"
+	if !isTTL(d.NodeTTL) {
+		b.fault("dns_config.node_ttl", "must be 0s to %ds", maxTTL)
+		d.NodeTTL = 0
+	}
+	d.ServiceTTL = b.serviceTTLs()
+	if d.Recursors = b.recursors(); len(d.Recursors) > 0 {
+		b.warnOpenResolver(listeners)
 	}
 }
 
 // warnOpenResolver warns if other machines can use this agent to look up any name.
 // Attackers use such open resolvers to amplify attacks.
-func (b *builder) warnOpenResolver(c *Config) {
-	for _, l := range c.Listeners.DNS {
-		if at, err := netip.ParseAddrPort(l); len(c.DNS.Recursors) > 0 && err == nil && !at.Addr().IsLoopback() {
+func (b *builder) warnOpenResolver(listeners []string) {
+	for _, l := range listeners {
+		if at, err := netip.ParseAddrPort(l); err == nil && !at.Addr().IsLoopback() {
 			b.warnf("%s: everyone who can reach DNS on %s can look up any name there; restrict access with a firewall, or set \"addresses.dns\" to a loopback address", b.keyAt("recursors"), l)
 			return
 		}
@@ -53,17 +41,6 @@ func (b *builder) warnOpenResolver(c *Config) {
 const maxTTL = math.MaxInt32
 
 func isTTL(d time.Duration) bool { return d >= 0 && d <= maxTTL*time.Second }
-
-func (b *builder) nodeTTL() time.Duration {
-	const key = "dns_config.node_ttl"
-	if !isTTL(b.duration(key)) {
-		b.fault(key, "must be 0s to %ds", maxTTL)
-	}
-	return b.duration(key)
-}
-
-// seconds returns a time for the SOA record (RFC 1035, section 3.3.13).
-func (b *builder) seconds(key string) uint32 { return uint32(b.between(key, 0, maxTTL)) }
 
 func (b *builder) serviceTTLs() map[string]time.Duration {
 	out := map[string]time.Duration{}

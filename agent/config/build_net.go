@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -77,37 +78,31 @@ func (b *builder) advertised(key string, unset func() netip.Addr) netip.Addr {
 // ipAddr returns the IP address at key. It returns the zero Addr if the address is not valid, and
 // adds an error.
 func (b *builder) ipAddr(key string) netip.Addr {
-	before := len(b.errs)
-	words := b.words(key)
-	if len(b.errs) > before {
-		return netip.Addr{}
+	var addr netip.Addr
+	words, err := expandAddr(b.str(key))
+	if len(words) == 1 {
+		addr, err = parseAddr(words[0])
 	}
-	if len(words) != 1 && b.isTemplate(key) {
-		b.foreignTemplate = true
-		b.machineErrorf("%s must be exactly one IP address, but the template finds %d", b.keyAt(key), len(words))
-		return netip.Addr{}
-	}
-	if len(words) != 1 {
-		b.errorf("%s must be exactly one IP address, not %d", b.keyAt(key), len(words))
-		return netip.Addr{}
-	}
-	addr, err := parseAddr(words[0])
-	if err != nil {
+	switch {
+	case err != nil:
 		b.errorf("%s: %w", b.keyAt(key), err)
-		return netip.Addr{}
+	case len(words) == 1:
+		b.resolved[key] = addr.String()
+	case b.isTemplate(key):
+		b.templateMisses = true
+		b.machineErrorf("%s must be exactly one IP address, but the template finds %d", b.keyAt(key), len(words))
+	default:
+		b.errorf("%s must be exactly one IP address, not %d", b.keyAt(key), len(words))
 	}
-	b.resolved[key] = addr.String()
 	return addr
 }
 
 // ipAddrOr returns the IP address at key, or unset if the key is not set or not valid.
 func (b *builder) ipAddrOr(key string, unset netip.Addr) netip.Addr {
-	if b.str(key) != "" {
-		if a := b.ipAddr(key); a.IsValid() {
-			return a
-		}
+	if b.str(key) == "" {
+		return unset
 	}
-	return unset
+	return cmp.Or(b.ipAddr(key), unset)
 }
 
 // joinAddrs returns the addresses to join, and the queries that find more addresses at cloud
@@ -165,14 +160,11 @@ func (b *builder) ports() Ports {
 	return p
 }
 
-func (b *builder) network() Network {
-	n := Network{
-		Bind:           b.ipAddr("bind_addr"),
-		SerfLANAllowed: b.prefixes("serf_lan_allowed_cidrs"),
-		SerfWANAllowed: b.prefixes("serf_wan_allowed_cidrs"),
-		TaggedAddrs:    b.dict("tagged_addresses"),
-	}
-	b.read("unix_sockets", &n.UnixSockets)
+func (b *builder) network(n *Network) {
+	n.Bind = b.ipAddr("bind_addr")
+	n.SerfLANAllowed = b.prefixes("serf_lan_allowed_cidrs")
+	n.SerfWANAllowed = b.prefixes("serf_wan_allowed_cidrs")
+	n.TaggedAddrs = b.dict("tagged_addresses")
 	if m := n.UnixSockets.Mode; m != "" {
 		if v, err := strconv.ParseUint(m, 8, 32); err != nil || v > 0o777 {
 			b.errorf("%s must be an octal mode such as 0600", b.keyAt("unix_sockets.mode"))
@@ -182,7 +174,7 @@ func (b *builder) network() Network {
 		n.Bind = netip.IPv4Unspecified()
 	}
 	if !n.Bind.IsValid() {
-		return n // ipAddr has added an error, and the addresses below depend on this one
+		return // ipAddr has added an error, and the addresses below depend on this one
 	}
 	n.SerfLAN = b.ipAddrOr("serf_lan", n.Bind)
 	n.SerfWAN = b.ipAddrOr("serf_wan", n.Bind)
@@ -200,44 +192,29 @@ func (b *builder) network() Network {
 			b.errorf("%s must not be %s, because other agents cannot connect to that", b.keyAt(key), a)
 		}
 	}
-	b.tagAddrs(&n)
-	return n
+	b.tagAddrs(n, "lan", "advertise_addr", n.AdvertiseLAN)
+	b.tagAddrs(n, "wan", "advertise_addr_wan", n.AdvertiseWAN)
 }
 
-// tagAddrs fills in the tagged addresses lan and wan, and those with _ipv4 and _ipv6.
-func (b *builder) tagAddrs(n *Network) {
-	tag := func(name string, a netip.Addr) {
-		if a.IsValid() {
-			n.TaggedAddrs[name] = a.String()
-		}
+// tagAddrs fills in the tagged address lan or wan, and those with _ipv4 and _ipv6. addr is the value of key.
+func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
+	if addr.IsValid() {
+		n.TaggedAddrs[name] = addr.String()
 	}
-	for _, net := range []struct {
-		name, key string
-		addr      netip.Addr
-	}{{"lan", "advertise_addr", n.AdvertiseLAN}, {"wan", "advertise_addr_wan", n.AdvertiseWAN}} {
-		none := func() netip.Addr { return netip.Addr{} }
-		family := func(key, name string, fits func(netip.Addr) bool) netip.Addr {
-			first := len(b.errs)
-			a := b.advertised(key, none)
-			if len(b.errs) == first && (!a.IsValid() || fits(a) && !a.IsUnspecified()) {
-				return a
-			}
-			b.errs = b.errs[:first]
-			b.fault(key, "must be an %s address that other agents can connect to", name)
-			return netip.Addr{}
+	for version, fits := range map[string]func(netip.Addr) bool{"IPv4": netip.Addr.Is4, "IPv6": netip.Addr.Is6} {
+		suffix, before := "_"+strings.ToLower(version), len(b.errs)
+		a := b.advertised(key+suffix, func() netip.Addr { return netip.Addr{} })
+		if len(b.errs) > before || a.IsValid() && (!fits(a) || a.IsUnspecified()) {
+			b.errs, a = b.errs[:before], netip.Addr{}
+			b.fault(key+suffix, "must be an %s address that other agents can connect to", version)
 		}
-		v4, v6 := family(net.key+"_ipv4", "IPv4", netip.Addr.Is4), family(net.key+"_ipv6", "IPv6", netip.Addr.Is6)
-		if net.addr.Is4() && !v4.IsValid() {
-			v4 = net.addr
+		if a = cmp.Or(a, addr); fits(a) {
+			n.TaggedAddrs[name+suffix] = a.String()
 		}
-		if net.addr.Is6() && !v6.IsValid() {
-			v6 = net.addr
-		}
-		tag(net.name, net.addr)
-		tag(net.name+"_ipv4", v4)
-		tag(net.name+"_ipv6", v6)
 	}
 }
+
+var localhost = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
 // sharedRange is the address range of carrier-grade NAT (RFC 6598). Some clouds use it
 // internally.
@@ -252,17 +229,13 @@ func (b *builder) detect(bind netip.Addr) netip.Addr {
 		b.errorf("key \"advertise_addr\" is not set: %w", err)
 		return netip.Addr{}
 	}
-	kind := "private IPv4"
+	kind, loopback := "private IPv4", localhost
 	fits := func(a netip.Addr) bool { return a.Is4() && (a.IsPrivate() || sharedRange.Contains(a)) }
 	if bind.Is6() {
-		kind = "public IPv6"
+		kind, loopback = "public IPv6", netip.IPv6Loopback()
 		fits = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
 	}
 	var found []netip.Addr
-	loopback := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	if bind.Is6() {
-		loopback = netip.IPv6Loopback()
-	}
 	noNetwork := true // all addresses are loopback or link-local
 	for _, a := range addrs {
 		if fits(a) && !slices.Contains(found, a) {
@@ -339,7 +312,7 @@ func (b *builder) listeners(c *Config) Listeners {
 	// API to the network with client_addr must not open the local RPC too.
 	loopback := slices.DeleteFunc(slices.Clone(c.Network.Client), func(a netip.Addr) bool { return !a.IsLoopback() })
 	if len(loopback) == 0 && len(c.Network.Client) > 0 {
-		loopback = []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})}
+		loopback = []netip.Addr{localhost}
 	}
 	l.RPC = b.listen("rpc", c.Ports.RPC, loopback)
 	l.RPCByDefault = !b.configured("ports.rpc") && !b.configured("addresses.rpc") && !b.configured("rpc_auth_key")
@@ -361,108 +334,102 @@ func (b *builder) onlyLocal(addrs []string, port int) []string {
 		return err == nil && !addr.Addr().IsLoopback()
 	})
 	if len(local) == 0 && len(addrs) > 0 {
-		local = []string{netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port)).String()}
+		local = []string{netip.AddrPortFrom(localhost, uint16(port)).String()}
 	}
 	return local
 }
 
 // listen returns the addresses of one interface: those in addresses.<name>, or unset if
 // that key is not set.
-func (b *builder) listen(name string, port int, unset []netip.Addr) []string {
-	key := "addresses." + name
-	var out []string
-	add := func(s string) {
-		if !slices.Contains(out, s) {
-			out = append(out, s)
+func (b *builder) listen(name string, port int, unset []netip.Addr) (out []string) {
+	key, addrs := "addresses."+name, unset
+	if strings.TrimSpace(b.str(key)) != "" {
+		words := b.words(key)
+		if len(words) == 0 && port > 0 {
+			b.warnf("%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
 		}
-	}
-	if strings.TrimSpace(b.str(key)) == "" {
-		if port > 0 {
-			for _, a := range unset {
-				add(netip.AddrPortFrom(a, uint16(port)).String())
-			}
-		}
-		return out
-	}
-	words := b.words(key)
-	if len(words) == 0 && port > 0 {
-		b.warnf("%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
-	}
-	var ips []string
-	for _, w := range words {
-		if path, ok := strings.CutPrefix(w, "unix://"); ok {
-			switch {
+		var ips []string
+		for _, w := range words {
+			switch path, isUnix := strings.CutPrefix(w, "unix://"); {
+			case !isUnix:
+				ips = append(ips, w)
 			case name == "dns":
 				b.errorf("%s cannot be a unix socket", b.keyAt(key))
 			case !filepath.IsAbs(path):
 				b.errorf("%s: the path of a unix socket must be absolute, as in unix:///run/lictor.sock", b.keyAt(key))
-			case port > 0:
-				add(w)
+			case !slices.Contains(out, w):
+				out = append(out, w)
 			}
-			continue
 		}
-		ips = append(ips, w)
+		addrs = b.addrs(key, ips)
 	}
-	for _, a := range b.addrs(key, ips) {
-		if port > 0 {
-			add(netip.AddrPortFrom(a, uint16(port)).String())
-		}
+	if port <= 0 {
+		return nil
+	}
+	for _, a := range addrs {
+		out = append(out, netip.AddrPortFrom(a, uint16(port)).String())
 	}
 	return out
 }
 
-// checkListeners adds an error if two interfaces use the same port or unix socket. If the
-// local RPC is on only by default, it gives way.
-func (b *builder) checkListeners(c *Config) {
-	type use struct {
-		name string // the key of the port
-		addr netip.AddrPort
-		unix string
-	}
-	var uses []use
-	add := func(name string, list ...string) {
+// socket is one address on which the agent listens.
+type socket struct {
+	key  string         // of its port
+	addr netip.AddrPort // not valid for a unix socket
+	unix string
+}
+
+// sockets returns all addresses on which an agent listens.
+func (c *Config) sockets() (all []socket) {
+	add := func(key string, list ...string) {
 		for _, s := range list {
 			if path, ok := strings.CutPrefix(s, "unix://"); ok {
-				uses = append(uses, use{name: name, unix: path})
+				all = append(all, socket{key: key, unix: path})
 			} else if ap, err := netip.ParseAddrPort(s); err == nil {
-				uses = append(uses, use{name: name, addr: ap})
+				all = append(all, socket{key: key, addr: ap})
 			}
 		}
 	}
-	pool := func(name string, a netip.Addr, port int) {
+	addPort := func(key string, a netip.Addr, port int) {
 		if a.IsValid() && port > 0 {
-			add(name, netip.AddrPortFrom(a, uint16(port)).String())
+			all = append(all, socket{key: key, addr: netip.AddrPortFrom(a, uint16(port))})
 		}
 	}
 	add("ports.dns", c.Listeners.DNS...)
 	add("ports.http", c.Listeners.HTTP...)
 	add("ports.https", c.Listeners.HTTPS...)
-	if !c.Listeners.RPCByDefault || b.running {
-		add("ports.rpc", c.Listeners.RPC...)
-	}
+	add("ports.rpc", c.Listeners.RPC...)
 	if c.Node.Server {
-		pool("ports.server", c.Network.Bind, c.Ports.Server)
-		pool("ports.serf_wan", c.Network.SerfWAN, c.Ports.SerfWAN)
+		addPort("ports.server", c.Network.Bind, c.Ports.Server)
+		addPort("ports.serf_wan", c.Network.SerfWAN, c.Ports.SerfWAN)
 	}
-	pool("ports.serf_lan", c.Network.SerfLAN, c.Ports.SerfLAN)
-	if c.Listeners.RPCByDefault && !b.running {
+	addPort("ports.serf_lan", c.Network.SerfLAN, c.Ports.SerfLAN)
+	return all
+}
+
+// clashes reports whether s and o belong to different interfaces, and cannot both be opened.
+func (s socket) clashes(o socket) bool {
+	return s.key != o.key && s.unix == o.unix && s.addr.Port() == o.addr.Port() && overlap(s.addr.Addr(), o.addr.Addr())
+}
+
+// checkListeners adds an error if two interfaces use the same port or unix socket. If the
+// local RPC is on only by default, it gives way.
+func (b *builder) checkListeners(c *Config) {
+	if all := c.sockets(); c.Listeners.RPCByDefault && !b.running {
 		c.Listeners.RPC = slices.DeleteFunc(c.Listeners.RPC, func(s string) bool {
 			ap, err := netip.ParseAddrPort(s)
-			return err == nil && slices.ContainsFunc(uses, func(u use) bool {
-				return u.unix == "" && u.addr.Port() == ap.Port() && overlap(u.addr.Addr(), ap.Addr())
-			})
+			return err == nil && slices.ContainsFunc(all, socket{key: "ports.rpc", addr: ap}.clashes)
 		})
 	}
-	for i, x := range uses {
-		for _, y := range uses[i+1:] {
-			if x.name == y.name {
-				continue
-			}
+	all := c.sockets()
+	for i, x := range all {
+		for _, y := range all[i+1:] {
 			switch {
-			case x.unix != "" && x.unix == y.unix:
-				b.errorf("keys %q and %q both use the unix socket %s", x.name, y.name, x.unix)
-			case x.unix == "" && y.unix == "" && x.addr.Port() == y.addr.Port() && overlap(x.addr.Addr(), y.addr.Addr()):
-				b.errorf("keys %q and %q both use port %d (%s and %s)", x.name, y.name, x.addr.Port(), x.addr, y.addr)
+			case !x.clashes(y):
+			case x.unix != "":
+				b.errorf("keys %q and %q both use the unix socket %s", x.key, y.key, x.unix)
+			default:
+				b.errorf("keys %q and %q both use port %d (%s and %s)", x.key, y.key, x.addr.Port(), x.addr, y.addr)
 			}
 		}
 	}

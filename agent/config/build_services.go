@@ -12,53 +12,6 @@ import (
 	"lictor/agent/services/watches"
 )
 
-// raw converts n to maps, lists and scalars, for the parsers of services, checks and
-// watches. It leaves out keys that have no effect. f is the schema of n, or nil if n may
-// have any keys.
-func (n *treeNode) raw(f *field) any {
-	switch n.kind {
-	case stringNode:
-		return n.str
-	case boolNode:
-		return n.boolean
-	case intNode:
-		return n.integer
-	case floatNode:
-		return n.number
-	case listNode:
-		out := make([]any, len(n.list))
-		for i, item := range n.list {
-			out[i] = item.raw(f)
-		}
-		return out
-	case objectNode:
-		out := make(map[string]any, len(n.obj))
-		for key, item := range n.obj {
-			var child *field
-			if f != nil {
-				child = f.children[key]
-			}
-			if child == nil || !child.later {
-				out[key] = item.raw(child)
-			}
-		}
-		return out
-	}
-	return nil
-}
-
-func (b *builder) health() Health {
-	h := Health{
-		EnableScripts:  b.boolean("enable_script_checks", false),
-		AgentTLS:       b.boolean("enable_agent_tls_for_checks", false),
-		UpdateInterval: b.duration("check_update_interval"),
-		OutputMaxSize:  b.atLeast("check_output_max_size", 1),
-		DiscardOutput:  b.boolean("discard_check_output", false),
-	}
-	h.EnableLocalScripts = h.EnableScripts || b.boolean("enable_local_script_checks", false)
-	return h
-}
-
 // errScriptsOff is the error for a check that runs a program although no setting allows that.
 var errScriptsOff = errors.New(`a check that runs a program needs "enable_local_script_checks" or "enable_script_checks"`)
 
@@ -173,8 +126,8 @@ func (b *builder) usableID(n *treeNode, id, name string, replace func(string) st
 func (b *builder) warnOfSharedIDs(services []*registry.Service, alone []*checks.Definition) {
 	var ids []string
 	for _, s := range services {
-		_, own := s.IDs()
-		ids = append(ids, own...)
+		_, ofService := s.IDs()
+		ids = append(ids, ofService...)
 	}
 	for _, d := range alone {
 		ids = append(ids, cmp.Or(d.ID, d.Name))
@@ -186,14 +139,6 @@ func (b *builder) warnOfSharedIDs(services []*registry.Service, alone []*checks.
 		}
 		seen[id] = true
 	}
-}
-
-// stringAt returns the string at key, or "".
-func (n *treeNode) stringAt(key string) string {
-	if value := n.get(key); value != nil {
-		return value.str
-	}
-	return ""
 }
 
 func (b *builder) watches() []*watches.Definition {

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"slices"
 	"strings"
 
 	"lictor/tlsutil"
@@ -25,27 +24,26 @@ func (b *builder) tls() TLS {
 
 // thresholds returns when the agent warns about certificates that expire.
 func (b *builder) thresholds() tlsutil.Thresholds {
-	const prefix, century = "telemetry.certificate.", 36500
-	t := tlsutil.Thresholds{
-		InfoDays:     b.between(prefix+"info_threshold_days", 0, century),
-		WarningDays:  b.between(prefix+"warning_threshold_days", 0, century),
-		CriticalDays: b.between(prefix+"critical_threshold_days", 0, century),
-	}
+	const prefix = "telemetry.certificate."
 	if !b.boolean(prefix+"enabled", true) {
 		return tlsutil.Thresholds{}
 	}
-	return t
+	return tlsutil.Thresholds{
+		InfoDays:     b.num(prefix + "info_threshold_days"),
+		WarningDays:  b.num(prefix + "warning_threshold_days"),
+		CriticalDays: b.num(prefix + "critical_threshold_days"),
+	}
 }
 
 // stanza returns the TLS settings of one protocol. Unset keys are read from tls.defaults.
-func (b *builder) stanza(prefix string) TLSStanza {
+func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	from := func(key string) string { // the full key that the value comes from
 		if b.isSet(prefix + key) {
 			return prefix + key
 		}
 		return "tls.defaults." + key
 	}
-	var s TLSStanza
+	var s tlsutil.Stanza
 	b.read("tls.defaults", &s)
 	b.read(strings.TrimSuffix(prefix, "."), &s)
 	version := from("tls_min_version")
@@ -71,7 +69,7 @@ func (b *builder) stanza(prefix string) TLSStanza {
 	curves := from("tls_ecdh_curves")
 	var err error
 	if s.Curves, err = tlsutil.ParseCurves(b.str(curves)); err == nil {
-		err = s.util().CheckCurves()
+		err = s.CheckCurves()
 	}
 	if err != nil { // a shorter list than the one that was meant could lack the post-quantum key exchange
 		b.errorOnce(curves, "%s %w", b.keyAt(curves), err)
@@ -148,8 +146,8 @@ func (b *builder) checkTLS(c *Config) {
 // caller has to add certificates, which exist only in memory.
 func (c *Config) TLSUtil() tlsutil.Config {
 	tc := tlsutil.Config{
-		InternalRPC: c.TLS.InternalRPC.util(),
-		HTTPS:       c.TLS.HTTPS.util(),
+		InternalRPC: c.TLS.InternalRPC,
+		HTTPS:       c.TLS.HTTPS,
 		Thresholds:  new(c.TLS.Thresholds),
 		Datacenter:  c.Node.Datacenter,
 		Domain:      c.Node.Domain,
@@ -161,24 +159,4 @@ func (c *Config) TLSUtil() tlsutil.Config {
 		tc.HTTPS.VerifyIncoming = tc.HTTPS.VerifyIncoming && tc.HTTPS.CertFile != ""
 	}
 	return tc
-}
-
-// util returns s for package tlsutil.
-func (s TLSStanza) util() tlsutil.Stanza {
-	return tlsutil.Stanza{
-		CAFile: s.CAFile, CAPath: s.CAPath, CertFile: s.CertFile, KeyFile: s.KeyFile,
-		MinVersion: s.MinVersion, CipherSuites: slices.Clone(s.CipherSuites), Curves: slices.Clone(s.Curves),
-		VerifyIncoming: s.VerifyIncoming, VerifyOutgoing: s.VerifyOutgoing, VerifyServerHostname: s.VerifyServerHostname,
-		RequirePostQuantum: s.RequirePostQuantum,
-	}
-}
-
-// DebugMap returns every setting by its key, for people to read. The value of a secret is
-// "hidden". The caller owns the map.
-func (c *Config) DebugMap() map[string]any {
-	out := make(map[string]any, len(c.settings))
-	for k, v := range c.settings {
-		out[k] = v.shown()
-	}
-	return out
 }

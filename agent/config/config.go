@@ -11,7 +11,6 @@
 package config
 
 import (
-	"crypto/tls"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -27,6 +26,9 @@ import (
 
 // Config is the whole configuration. It is validated, address templates are expanded, and
 // defaults are filled in. Each part of the agent gets only the fields that it needs.
+//
+// A field with the tag "key" has the value of that key. If the key is a stanza, the fields of the struct are
+// named like its keys. The methods of builder compute the other fields.
 type Config struct {
 	Node        Node
 	Network     Network
@@ -38,14 +40,14 @@ type Config struct {
 	TLS         TLS
 	AutoEncrypt AutoEncrypt
 	AutoConfig  AutoConfig
-	ACL         ACL
+	ACL         ACL `key:"acl"`
 	Limits      Limits
 	Server      ServerOptions
 	HTTP        HTTP
 	DNS         DNS
 	Log         Log
 	Audit       []audit.Sink // nil if the audit log is off
-	Telemetry   Telemetry
+	Telemetry   Telemetry    `key:"telemetry"`
 	RunTime     RunTime
 	Health      Health
 
@@ -75,16 +77,16 @@ type Config struct {
 type Node struct {
 	Name              string
 	ID                string // "" means the id in DataDir/node-id, which is created if it is missing
-	DisableHostNodeID bool
+	DisableHostNodeID bool   `key:"disable_host_node_id"`
 	Meta              map[string]string
 	Datacenter        string // lower case
 	PrimaryDatacenter string
 	Domain            string // without the final dot: "consul"
 	AltDomain         string
-	DataDir           string // "" only in dev mode
-	Server            bool
-	PidFile           string
-	Dev               bool // -dev: keep everything in memory and write nothing
+	DataDir           string `key:"data_dir"` // "" only in dev mode
+	Server            bool   `key:"server"`
+	PidFile           string `key:"pid_file"`
+	Dev               bool   // -dev: keep everything in memory and write nothing
 }
 
 // StateDir returns the folder for everything that must survive a restart. It returns ""
@@ -107,7 +109,7 @@ type Network struct {
 	SerfLANAllowed []netip.Prefix // empty: every address is allowed
 	SerfWANAllowed []netip.Prefix
 	TaggedAddrs    map[string]string
-	UnixSockets    UnixSockets
+	UnixSockets    UnixSockets `key:"unix_sockets"`
 }
 
 // Source returns the address that outgoing RPC connections come from. It is the bound
@@ -145,17 +147,17 @@ type Listeners struct {
 type Join struct {
 	RetryLAN, RetryWAN        []string
 	CloudLAN, CloudWAN        []*discover.Query // find more addresses at cloud providers
-	RetryIntervalLAN          time.Duration
-	RetryIntervalWAN          time.Duration
-	RetryMaxLAN, RetryMaxWAN  int // attempts; 0 = no limit
-	RejoinAfterLeave          bool
+	RetryIntervalLAN          time.Duration     `key:"retry_interval"`
+	RetryIntervalWAN          time.Duration     `key:"retry_interval_wan"`
+	RetryMaxLAN, RetryMaxWAN  int               // attempts; 0 = no limit
+	RejoinAfterLeave          bool              `key:"rejoin_after_leave"`
 	LeaveOnTerminate          bool
 	SkipLeaveOnInterrupt      bool
-	ReconnectTimeoutLAN       time.Duration
-	ReconnectTimeoutWAN       time.Duration
-	AdvertiseReconnectTimeout time.Duration
-	LeaveDrainTime            time.Duration
-	ServerRejoinAgeMax        time.Duration
+	ReconnectTimeoutLAN       time.Duration `key:"reconnect_timeout"`
+	ReconnectTimeoutWAN       time.Duration `key:"reconnect_timeout_wan"`
+	AdvertiseReconnectTimeout time.Duration `key:"advertise_reconnect_timeout"`
+	LeaveDrainTime            time.Duration `key:"performance.leave_drain_time"`
+	ServerRejoinAgeMax        time.Duration `key:"server_rejoin_age_max"`
 }
 
 // Member says how this agent becomes a member of a cluster that issues the certificates of
@@ -181,16 +183,15 @@ func (m Member) HasToken() bool { return !m.Token.Empty() || m.TokenFile != "" }
 // Gossip has the encryption and the timers of the LAN and the WAN pool.
 type Gossip struct {
 	Encrypt            Secret // the decoded key; empty if none is configured
-	VerifyIncoming     bool
-	VerifyOutgoing     bool
-	DisableKeyringFile bool
-	// AllowPlaintext is encrypt_allow_plaintext: the agent may start without a key although
-	// it had one before. No other setting implies it.
-	AllowPlaintext bool
-	// RotateInterval is encrypt_rotate_interval: the servers change the key when it is this old. 0
-	// means never.
-	RotateInterval time.Duration
-	LAN, WAN       GossipTimers
+	VerifyIncoming     bool   `key:"encrypt_verify_incoming"`
+	VerifyOutgoing     bool   `key:"encrypt_verify_outgoing"`
+	DisableKeyringFile bool   `key:"disable_keyring_file"`
+	// AllowPlaintext lets the agent start without a key although it had one before. No other setting implies it.
+	AllowPlaintext bool `key:"encrypt_allow_plaintext"`
+	// RotateInterval is the age at which the servers change the key. 0 means never.
+	RotateInterval time.Duration `key:"encrypt_rotate_interval"`
+	LAN            GossipTimers  `key:"gossip_lan"`
+	WAN            GossipTimers  `key:"gossip_wan"`
 }
 
 // GossipTimers has the settings of gossip_lan or gossip_wan.
@@ -203,43 +204,32 @@ type GossipTimers struct {
 	RetransmitMult int
 }
 
-// TLS has the TLS settings of internal_rpc and https. Values from tls.defaults are filled in.
+// TLS has the TLS settings of internal_rpc and https. Values from tls.defaults are filled in. If
+// VerifyServerHostname is true, then VerifyOutgoing is true too: checking only the name would not be secure
+// (CVE-2018-19653).
 type TLS struct {
-	InternalRPC TLSStanza
-	HTTPS       TLSStanza
+	InternalRPC tlsutil.Stanza
+	HTTPS       tlsutil.Stanza
 	Thresholds  tlsutil.Thresholds // telemetry.certificate
-}
-
-// TLSStanza has the TLS settings of one protocol. If VerifyServerHostname is true, then
-// VerifyOutgoing is true too: checking only the name would not be secure (CVE-2018-19653).
-type TLSStanza struct {
-	CAFile, CAPath, CertFile, KeyFile string
-	MinVersion                        string // TLSv1_2 ...
-	CipherSuites                      []string
-	Curves                            []tls.CurveID // tls_ecdh_curves; nil means Go's default
-	VerifyIncoming                    bool
-	VerifyOutgoing                    bool
-	VerifyServerHostname              bool
-	RequirePostQuantum                bool // only for internal RPC
 }
 
 // Limits has the limits on connections, rates, sizes and times.
 type Limits struct {
 	HTTPMaxConnsPerClient int
-	HTTPMaxConns          int // for all clients together, derived from the limit on open files; 0 = no limit
-	HTTPSHandshakeTimeout time.Duration
-	RPCHandshakeTimeout   time.Duration
-	RPCClientTimeout      time.Duration
-	RPCHoldTimeout        time.Duration
+	HTTPMaxConns          int           // for all clients together, derived from the limit on open files; 0 = no limit
+	HTTPSHandshakeTimeout time.Duration `key:"limits.https_handshake_timeout"`
+	RPCHandshakeTimeout   time.Duration `key:"limits.rpc_handshake_timeout"`
+	RPCClientTimeout      time.Duration `key:"limits.rpc_client_timeout"`
+	RPCHoldTimeout        time.Duration `key:"performance.rpc_hold_timeout"`
 	RPCMaxConnsPerClient  int
-	RPCRate               float64 // per second; 0 = unlimited
+	RPCRate               float64 `key:"limits.rpc_rate"` // per second; 0 = unlimited
 	RPCMaxBurst           int
-	Requests              RequestLimits
+	Requests              RequestLimits `key:"limits.request_limits"`
 	HTTPMaxBodySize       int           // bytes, of requests other than those for keys and transactions
 	KVMaxValueSize        int           // bytes
 	TxnMaxReqLen          int           // bytes, never less than KVMaxValueSize
-	DefaultQueryTime      time.Duration // for a blocking query that does not say how long to wait
-	MaxQueryTime          time.Duration // for any blocking query, before jitter is added
+	DefaultQueryTime      time.Duration `key:"default_query_time"` // for a blocking query that does not say how long to wait
+	MaxQueryTime          time.Duration `key:"max_query_time"`     // for any blocking query, before jitter is added
 }
 
 // RequestLimits is limits.request_limits: how many requests per second a server answers.
@@ -257,37 +247,37 @@ const (
 
 // ServerOptions has the settings that only servers use.
 type ServerOptions struct {
-	Bootstrap       bool
-	BootstrapExpect int
-	Protocol        int
-	RaftProtocol    int
+	Bootstrap       bool `key:"bootstrap"`
+	BootstrapExpect int  `key:"bootstrap_expect"`
+	Protocol        int  `key:"protocol"`
+	RaftProtocol    int  `key:"raft_protocol"`
 	Raft            Raft
-	Autopilot       Autopilot
+	Autopilot       Autopilot `key:"autopilot"`
 	Authority       Authority
 	Backup          Backup
 	SessionTTLMin   time.Duration
 	Streaming       bool // rpc.enable_streaming: client agents may follow services
 }
 
-// Authority has the settings of the cluster's own CA, which are in the stanzas "authority"
+// Authority has the settings of the cluster's CA, which are in the stanzas "authority"
 // and "connect".
 type Authority struct {
 	Off             bool          // connect.enabled = false: the cluster gets no CA
-	ClusterID       string        // for a new CA; "" means a random one
-	CertificateTTL  time.Duration // for which a new certificate is valid
-	RenewExpiredFor time.Duration // after its end, for which a certificate can still be renewed
+	ClusterID       string        `key:"connect.ca_config.cluster_id"` // for a new CA; "" means a random one
+	CertificateTTL  time.Duration `key:"authority.certificate_ttl"`    // for which a new certificate is valid
+	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"`  // after its end, for which a certificate can still be renewed
 }
 
 // Raft has the settings raft_* and performance.raft_multiplier.
 type Raft struct {
-	Multiplier        int // 1 to 10; multiplies the election, heartbeat and lease timeouts
-	SnapshotThreshold int // log entries
-	SnapshotInterval  time.Duration
+	Multiplier        int           // 1 to 10; multiplies the election, heartbeat and lease timeouts
+	SnapshotThreshold int           // log entries
+	SnapshotInterval  time.Duration `key:"raft_snapshot_interval"`
 	TrailingLogs      int
-	MinFreeDiskMB     int // servers refuse writes if less than this and less than a tenth of the disk is free; 0 = never
-	PrevoteDisabled   bool
-	DisableLogCache   bool
-	SegmentSizeMB     int // size of one file of the log
+	MinFreeDiskMB     int  // servers refuse writes if less than this and less than a tenth of the disk is free; 0 = never
+	PrevoteDisabled   bool `key:"raft_prevote_disabled"`
+	DisableLogCache   bool `key:"raft_logstore.disable_log_cache"`
+	SegmentSizeMB     int  `key:"raft_logstore.wal.segment_size_mb"` // size of one file of the log
 }
 
 // Autopilot has the settings of the autopilot stanza. They are used when a new cluster starts.
@@ -302,59 +292,59 @@ type Autopilot struct {
 
 // Health has the settings for health checks.
 type Health struct {
-	EnableScripts      bool          // checks may run programs, even those registered through the API
-	EnableLocalScripts bool          // checks in files may run programs; EnableScripts implies it
-	AgentTLS           bool          // enable_agent_tls_for_checks
-	UpdateInterval     time.Duration // delay before a change of only the output is synced; 0 = none
-	OutputMaxSize      int           // bytes
-	DiscardOutput      bool
+	EnableScripts      bool          `key:"enable_script_checks"`       // checks may run programs, even those registered through the API
+	EnableLocalScripts bool          `key:"enable_local_script_checks"` // checks in files may run programs; EnableScripts implies it
+	AgentTLS           bool          `key:"enable_agent_tls_for_checks"`
+	UpdateInterval     time.Duration `key:"check_update_interval"` // delay before a change of only the output is synced; 0 = none
+	OutputMaxSize      int           `key:"check_output_max_size"` // bytes
+	DiscardOutput      bool          `key:"discard_check_output"`
 }
 
 // HTTP has the settings of http_config, and others that concern the API.
 type HTTP struct {
-	BlockEndpoints     []string
+	BlockEndpoints     []string `key:"http_config.block_endpoints"`
 	ResponseHeaders    map[string]string
 	AllowWriteHTTPFrom []netip.Prefix
 	AllowedHosts       []string      // names such as "ui.example.com" or "*.example.com", in lower case
 	MaxHeaderBytes     int           // 0 = the API's default
-	ReadHeaderTimeout  time.Duration // 0 = the API's default
-	IdleTimeout        time.Duration // between two requests; 0 = the API's default
-	DisablePathFilter  bool
-	CheckKeys          bool    // disable_kv_key_validation is false, and not only unset
-	UseCache           bool    // requests may use ?cached
-	CacheFetchRate     float64 // how often per second the cache may ask the servers for one answer; 0 = no limit
+	ReadHeaderTimeout  time.Duration `key:"http_config.read_header_timeout"` // 0 = the API's default
+	IdleTimeout        time.Duration `key:"http_config.idle_timeout"`        // between two requests; 0 = the API's default
+	DisablePathFilter  bool          `key:"disable_http_unprintable_char_filter"`
+	CheckKeys          bool          // disable_kv_key_validation is false, and not only unset
+	UseCache           bool          // requests may use ?cached
+	CacheFetchRate     float64       `key:"cache.entry_fetch_rate"` // how often per second the cache may ask the servers for one answer; 0 = no limit
 	CacheFetchBurst    int
-	Streaming          bool // use_streaming_backend: a client agent gets changes of services as a stream
-	DisableCoordinates bool
-	CoordinateInterval time.Duration // minimum time between two reports of this agent's coordinate
-	CoordinateRate     float64       // maximum number of reports per second in the whole cluster
-	TranslateWAN       bool          // return WAN addresses for nodes in other datacenters
-	DiscoveryMaxStale  time.Duration // maximum age of an answer from a follower; 0 = ask the leader
-	EnableDebug        bool
-	UIPath             string // path of the web pages, such as /ui/; "" turns them off
-	// RPCAuthKey is rpc_auth_key, the key of the local RPC. It is required if the local RPC
+	Streaming          bool          // use_streaming_backend: a client agent gets changes of services as a stream
+	DisableCoordinates bool          `key:"disable_coordinates"`
+	CoordinateInterval time.Duration `key:"sync_coordinate_interval_min"` // minimum time between two reports of this agent's coordinate
+	CoordinateRate     float64       `key:"sync_coordinate_rate_target"`  // maximum number of reports per second in the whole cluster
+	TranslateWAN       bool          `key:"translate_wan_addrs"`          // return WAN addresses for nodes in other datacenters
+	DiscoveryMaxStale  time.Duration `key:"discovery_max_stale"`          // maximum age of an answer from a follower; 0 = ask the leader
+	EnableDebug        bool          `key:"enable_debug"`
+	UIPath             string        // path of the web pages, such as /ui/; "" turns them off
+	// RPCAuthKey is the key of the local RPC. It is required if the local RPC
 	// listens on anything but loopback and unix sockets.
-	RPCAuthKey Secret
+	RPCAuthKey Secret `key:"rpc_auth_key"`
 }
 
 // DNS has the settings of dns_config, and the recursors. A reload applies all of them.
 type DNS struct {
-	AllowStale         bool
-	MaxStale           time.Duration // maximum age of a stale answer
-	NodeTTL            time.Duration
+	AllowStale         bool                     `key:"dns_config.allow_stale"`
+	MaxStale           time.Duration            `key:"dns_config.max_stale"` // maximum age of a stale answer
+	NodeTTL            time.Duration            `key:"dns_config.node_ttl"`
 	ServiceTTL         map[string]time.Duration // by service name; "web*" is a prefix, "*" matches all
-	EnableTruncate     bool                     // set the TC bit if instances were left out
-	OnlyPassing        bool
-	DisableCompression bool
-	UDPAnswerLimit     int // answers over UDP to clients without EDNS
-	ARecordLimit       int // address records in one answer; 0 = no limit
-	NodeMetaTXT        bool
-	SOA                SOA
-	UseCache           bool
-	CacheMaxAge        time.Duration // 0 = no limit
+	EnableTruncate     bool                     `key:"dns_config.enable_truncate"` // set the TC bit if instances were left out
+	OnlyPassing        bool                     `key:"dns_config.only_passing"`
+	DisableCompression bool                     `key:"dns_config.disable_compression"`
+	UDPAnswerLimit     int                      `key:"dns_config.udp_answer_limit"` // answers over UDP to clients without EDNS
+	ARecordLimit       int                      `key:"dns_config.a_record_limit"`   // address records in one answer; 0 = no limit
+	NodeMetaTXT        bool                     `key:"dns_config.enable_additional_node_meta_txt"`
+	SOA                SOA                      `key:"dns_config.soa"`
+	UseCache           bool                     `key:"dns_config.use_cache"`
+	CacheMaxAge        time.Duration            `key:"dns_config.cache_max_age"` // 0 = no limit
 	Recursors          []netip.AddrPort
 	RandomRecursor     bool          // recursor_strategy is "random"
-	RecursorTimeout    time.Duration // for each recursor
+	RecursorTimeout    time.Duration `key:"dns_config.recursor_timeout"` // for each recursor
 }
 
 // SOA has the times in the zone's SOA record, in seconds.
@@ -364,13 +354,13 @@ type SOA struct {
 
 // Log has the settings for logging.
 type Log struct {
-	Level          string // TRACE, DEBUG, INFO, WARN, ERROR
-	JSON           bool
-	File           string
-	RotateDuration time.Duration
+	Level          string        // TRACE, DEBUG, INFO, WARN, ERROR
+	JSON           bool          `key:"log_json"`
+	File           string        `key:"log_file"`
+	RotateDuration time.Duration `key:"log_rotate_duration"`
 	RotateBytes    int
 	RotateMaxFiles int
-	Syslog         bool
+	Syslog         bool `key:"enable_syslog"`
 	SyslogFacility string
 }
 
@@ -391,10 +381,9 @@ type Telemetry struct {
 
 // RunTime has the settings for reloads.
 type RunTime struct {
-	AutoReload bool // reload when a configuration or certificate file changes
-	// AllowLowerSecurity is reload_allow_lower_security: a reload may turn off
-	// encryption and verification.
-	AllowLowerSecurity bool
+	AutoReload bool `key:"auto_reload_config"` // reload when a configuration or certificate file changes
+	// AllowLowerSecurity lets a reload turn off encryption and verification.
+	AllowLowerSecurity bool `key:"reload_allow_lower_security"`
 	// Files are the configuration files that were read, in order. Dirs are the folders
 	// that were given in place of files.
 	Files, Dirs []string

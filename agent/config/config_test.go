@@ -10,10 +10,14 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/tlsutil"
 )
 
 func testEnv(addrs ...string) env {
@@ -77,9 +81,9 @@ func TestGuideFilesLoadWithoutAWord(t *testing.T) {
 			t.Errorf("%s: %+v", file, c.Node)
 		}
 		strict := strings.Contains(file, "5-tls") || strings.Contains(file, "7-tls")
-		want := TLSStanza{MinVersion: "TLSv1_2"}
+		want := tlsutil.Stanza{MinVersion: "TLSv1_2"}
 		if strings.Contains(file, "-tls-") {
-			want = TLSStanza{CAFile: "consul-agent-ca.pem", CertFile: "consul-server-dc1-0.pem", KeyFile: "consul-server-dc1-0-key.pem",
+			want = tlsutil.Stanza{CAFile: "consul-agent-ca.pem", CertFile: "consul-server-dc1-0.pem", KeyFile: "consul-server-dc1-0-key.pem",
 				MinVersion: "TLSv1_2", VerifyIncoming: strict, VerifyOutgoing: strict, VerifyServerHostname: strict}
 		}
 		if got := c.TLS.InternalRPC; fmt.Sprint(got) != fmt.Sprint(want) {
@@ -639,5 +643,37 @@ func fuzz(t *testing.T, format, head string, data []byte) {
 		if said := strings.Join(append(p.warnings, p.faults...), "\n"); strings.Contains(said, "CANARY") {
 			t.Errorf("leaks: %s", said)
 		}
+	}
+}
+
+// A tag with a key that does not exist would leave its field empty for ever.
+func TestTagsNameKeys(t *testing.T) {
+	var walk func(reflect.Type)
+	walk = func(typ reflect.Type) {
+		for f := range typ.Fields() {
+			key := f.Tag.Get("key")
+			if key != "" && schema().lookup(strings.TrimSuffix(key, ".cluster_id")) == nil { // connect.ca_config has any keys
+				t.Errorf("%s.%s: there is no key %q", typ, f.Name, key)
+			}
+			if f.Type.Kind() == reflect.Struct {
+				walk(f.Type)
+			}
+		}
+	}
+	walk(reflect.TypeFor[Config]())
+}
+
+// The agent replaces a value that is out of range with the default, so that must be in range.
+func TestDefaultsAreInRange(t *testing.T) {
+	b := &builder{problems: &problems{}, tree: clone(defaults()), defaults: defaults()}
+	b.checkObject(schema(), b.tree, "", false)
+	schema().walk(func(f *field) {
+		if !regexp.MustCompile(`^(>0|\d+\.\.\d*)?$`).MatchString(f.limits) {
+			t.Errorf("%s: %q is neither a flag nor a range", f.path, f.limits)
+		}
+		b.checkRange(f)
+	})
+	if err := b.refusals(); err != nil {
+		t.Error(err)
 	}
 }

@@ -2,9 +2,9 @@ package config
 
 import (
 	"errors"
+	"io"
 	"net"
-	"net/netip"
-	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -50,55 +50,27 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 
 // defaultPortInUse reports whether another program uses a port that the agent needs and that the user has not set.
 func (c *Config) defaultPortInUse() bool {
-	used := func(key string, addr string, networks ...string) bool {
-		if c.builder.configured("ports."+key) || strings.HasPrefix(addr, "unix://") {
+	b := c.builder
+	return slices.ContainsFunc(c.sockets(), func(s socket) bool {
+		if s.unix != "" || b.configured(s.key) {
 			return false
 		}
-		for _, network := range networks {
-			if c.builder.env.inUse(network, addr) {
-				return true
-			}
-		}
-		return false
-	}
-	at := func(ip netip.Addr, port int) string { return net.JoinHostPort(ip.String(), strconv.Itoa(port)) }
-	if used("serf_lan", at(c.Network.SerfLAN, c.Ports.SerfLAN), "tcp", "udp") {
-		return true
-	}
-	if c.Node.Server && (used("server", at(c.Network.Bind, c.Ports.Server), "tcp") ||
-		c.Ports.SerfWAN > 0 && used("serf_wan", at(c.Network.SerfWAN, c.Ports.SerfWAN), "tcp", "udp")) {
-		return true
-	}
-	for _, l := range []struct {
-		key      string
-		addrs    []string
-		networks []string
-	}{
-		{"http", c.Listeners.HTTP, []string{"tcp"}}, {"https", c.Listeners.HTTPS, []string{"tcp"}},
-		{"rpc", c.Listeners.RPC, []string{"tcp"}}, {"dns", c.Listeners.DNS, []string{"tcp", "udp"}},
-	} {
-		for _, addr := range l.addrs {
-			if used(l.key, addr, l.networks...) {
-				return true
-			}
-		}
-	}
-	return false
+		udp := s.key == "ports.dns" || strings.HasPrefix(s.key, "ports.serf_")
+		return b.env.inUse("tcp", s.addr.String()) || udp && b.env.inUse("udp", s.addr.String())
+	})
 }
 
 // inUse reports whether another program listens on an address of this machine. network is "tcp" or "udp".
 func inUse(network, addr string) bool {
+	var socket io.Closer
 	var err error
 	if network == "udp" {
-		var c net.PacketConn
-		if c, err = net.ListenPacket(network, addr); err == nil {
-			c.Close()
-		}
+		socket, err = net.ListenPacket(network, addr)
 	} else {
-		var ln net.Listener
-		if ln, err = net.Listen(network, addr); err == nil {
-			ln.Close()
-		}
+		socket, err = net.Listen(network, addr)
+	}
+	if err == nil {
+		socket.Close()
 	}
 	return errors.Is(err, syscall.EADDRINUSE)
 }

@@ -1,10 +1,11 @@
 package config
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
-	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -13,47 +14,19 @@ import (
 
 // value is the value of one key.
 type value struct {
-	text   any // string, bool, int64, float64, []string or map[string]string
-	secret Secret
-	digest [sha256.Size]byte // of the whole value, if text shows only a part of it
-	reload bool              // a reload applies a change
-	hidden bool              // the value is in secret, not in text
+	shown  any               // for people: string, bool, int64, float64, []string or map[string]string
+	digest [sha256.Size]byte // of the whole value, if shown has only a part of it
 }
 
-// shown returns the value as it may be printed.
-func (v value) shown() any {
-	if v.hidden {
-		return "hidden"
-	}
-	switch t := v.text.(type) {
+// isOff reports whether a value is missing or empty, which means the same.
+func (v value) isOff() bool {
+	switch shown := v.shown.(type) {
 	case []string:
-		return slices.Clone(t)
+		return len(shown) == 0
 	case map[string]string:
-		return maps.Clone(t)
+		return len(shown) == 0
 	}
-	return v.text
-}
-
-func (v value) equal(o value) bool {
-	if v.hidden || o.hidden {
-		return v.hidden == o.hidden && v.secret.Equal(o.secret)
-	}
-	if v.digest != o.digest {
-		return false
-	}
-	switch t := v.text.(type) {
-	case []string:
-		u, ok := o.text.([]string)
-		return ok && slices.Equal(t, u)
-	case map[string]string:
-		u, ok := o.text.(map[string]string)
-		return ok && maps.Equal(t, u)
-	}
-	switch o.text.(type) {
-	case []string, map[string]string:
-		return false
-	}
-	return v.text == o.text
+	return v.shown == nil || v.shown == ""
 }
 
 // flatten returns the values of all keys that are set, for DebugMap and Diff. It leaves out
@@ -62,87 +35,87 @@ func (b *builder) flatten() map[string]value {
 	out := map[string]value{}
 	var walk func(f *field, n *treeNode)
 	walk = func(f *field, n *treeNode) {
-		for _, key := range n.keys {
-			child, item := f.children[key], n.obj[key]
-			if child == nil || child.later || child.quiet {
-				continue
-			}
-			v := value{reload: child.reload}
-			switch child.kind {
-			case kindObject:
+		for key, item := range n.obj {
+			switch child := f.children[key]; {
+			case child == nil || child.later || child.quiet:
+			case child.kind == kindObject:
 				walk(child, item)
-				continue
-			case kindObjects:
-				v.text, v.digest = names(item), digest(child, item)
-			case kindObjectMap:
-				v.text, v.digest = slices.Sorted(slices.Values(item.keys)), digest(nil, item)
-			case kindSecret:
-				v.hidden, v.secret = true, NewSecret([]byte(item.str))
-			case kindBool:
-				v.text = item.boolean
-			case kindInt:
-				v.text = item.integer
-			case kindFloat:
-				v.text = item.number
-			case kindList:
-				v.text = b.list(child.path)
-				if strings.HasPrefix(child.path, "retry_join") {
-					v.text, v.digest = hideQueries(b.list(child.path))
-				}
-			case kindMap:
-				v.text = b.dict(child.path)
 			default:
-				v.text = item.str
+				out[child.path] = b.valueOf(child, item)
 			}
-			out[child.path] = v
 		}
 	}
 	walk(schema(), b.tree)
 	for key, text := range b.resolved {
-		out[key] = value{text: text, reload: out[key].reload}
+		out[key] = value{shown: text}
 	}
 	return out
 }
 
+// valueOf returns the value n of the key f. It shows nothing that may be secret.
+func (b *builder) valueOf(f *field, n *treeNode) value {
+	switch f.kind {
+	case kindObjects:
+		return value{names(n), digest(f, n)}
+	case kindObjectMap:
+		return value{slices.Sorted(slices.Values(n.keys)), digest(nil, n)}
+	case kindSecret:
+		return value{"hidden", sha256.Sum256([]byte(n.str))}
+	case kindBool, kindInt:
+		return value{shown: n.raw(nil)}
+	case kindFloat:
+		return value{shown: n.number}
+	case kindList:
+		if strings.HasPrefix(f.path, "retry_join") {
+			return value{hideQueries(b.list(f.path)), digest(nil, n)}
+		}
+		return value{shown: b.list(f.path)}
+	case kindMap:
+		return value{shown: b.dict(f.path)}
+	}
+	return value{shown: n.str}
+}
+
 // hideQueries replaces each cloud query in a list of addresses with a text that names only
-// its provider, because a query may contain credentials. The digest of the hidden queries
-// still shows whether they have changed.
-func hideQueries(list []string) ([]string, [sha256.Size]byte) {
-	sum := sha256.New()
+// its provider, because a query may contain credentials.
+func hideQueries(list []string) []string {
 	for i, text := range list {
 		if discover.IsQuery(text) {
-			fmt.Fprintf(sum, "%q", text)
 			list[i] = "provider=..."
 			if q, err := discover.Parse(text); err == nil {
 				list[i] = q.String()
 			}
 		}
 	}
-	return list, [sha256.Size]byte(sum.Sum(nil))
+	return list
 }
 
 // names returns the name, id or type of each object in a list. Other keys may contain secrets.
 func names(list *treeNode) []string {
 	out := []string{}
 	for _, item := range list.list {
-		name := ""
-		for _, key := range []string{"name", "id", "type"} {
-			if n := item.obj[key]; n != nil && name == "" {
-				name = n.str
-			}
-		}
-		out = append(out, name)
+		out = append(out, cmp.Or(item.stringAt("name"), item.stringAt("id"), item.stringAt("type")))
 	}
 	return out
 }
 
-// digest returns a hash of all keys of the objects in a list.
-func digest(f *field, list *treeNode) [sha256.Size]byte {
-	b, err := json.Marshal(list.raw(f))
+// digest returns a hash of everything in n that has an effect.
+func digest(f *field, n *treeNode) [sha256.Size]byte {
+	b, err := json.Marshal(n.raw(f))
 	if err != nil {
 		panic(err) // raw returns only strings, numbers, booleans, maps and lists
 	}
 	return sha256.Sum256(b)
+}
+
+// DebugMap returns every setting by its key, for people to read. The value of a secret is
+// "hidden". The caller may change the map, but not the lists and maps in it.
+func (c *Config) DebugMap() map[string]any {
+	out := make(map[string]any, len(c.settings))
+	for key, v := range c.settings {
+		out[key] = v.shown
+	}
+	return out
 }
 
 // Diff returns the keys whose values differ between two configurations: those that a reload
@@ -150,45 +123,16 @@ func digest(f *field, list *treeNode) [sha256.Size]byte {
 // files that they name. A certificate file with new contents is therefore no difference,
 // and a reload must always read certificates again.
 func Diff(old, new *Config) (reloadable, restart []string) {
-	for _, key := range slices.Sorted(maps.Keys(union(old.settings, new.settings))) {
-		was, before := old.settings[key]
-		is, after := new.settings[key]
-		if before == after && was.equal(is) {
-			continue
-		}
-		if !before && isOff(is) || !after && isOff(was) {
-			continue
-		}
-		f := schema().lookup(key)
-		if f != nil && f.reload {
+	both := maps.Clone(old.settings)
+	maps.Copy(both, new.settings)
+	for _, key := range slices.Sorted(maps.Keys(both)) {
+		switch was, is := old.settings[key], new.settings[key]; {
+		case reflect.DeepEqual(was, is), was.isOff() && is.isOff():
+		case schema().lookup(key).reload:
 			reloadable = append(reloadable, key)
-		} else {
+		default:
 			restart = append(restart, key)
 		}
 	}
 	return reloadable, restart
-}
-
-// isOff reports whether a value is empty, which means the same as not setting the key.
-func isOff(v value) bool {
-	switch t := v.text.(type) {
-	case string:
-		return t == "" && !v.hidden
-	case []string:
-		return len(t) == 0
-	case map[string]string:
-		return len(t) == 0
-	}
-	return false
-}
-
-func union(a, b map[string]value) map[string]bool {
-	out := make(map[string]bool, len(a)+len(b))
-	for k := range a {
-		out[k] = true
-	}
-	for k := range b {
-		out[k] = true
-	}
-	return out
 }

@@ -15,6 +15,60 @@ import (
 // A mistake keeps an agent from starting only if something would be lost otherwise: a protection
 // that the user relies on, data, or the identity that other agents know.
 
+// problems collects errors, faults and warnings. They must not contain the value of a secret.
+type problems struct {
+	errs     []error
+	faults   []string
+	strict   bool // the validate command reads the files: faults are errors
+	exact    bool // a command reads definitions to register them: unknown keys are errors
+	warnings []string
+	reported map[string]bool  // keys for warnOnce and errorOnce
+	unread   bool             // a source could not be read, so other keys may seem to be missing
+	outdated []string         // see Config.Outdated
+	empty    []string         // the sources that contain nothing
+	guesses  map[string]guess // for unknownKey, by the object and the key
+	limits   [][2]string      // messages and hints about unknown keys that may be limits; see judgeLimits
+	audit    []error          // mistakes that matter only if the audit log is on; see judgeAudit
+}
+
+// cannotRead adds an error about a source that could not be read.
+func (p *problems) cannotRead(format string, args ...any) {
+	p.unread = true
+	p.errorf(format, args...)
+}
+
+func (p *problems) errorf(format string, args ...any) {
+	p.errs = append(p.errs, fmt.Errorf(format, args...))
+}
+
+func (p *problems) warnf(format string, args ...any) {
+	p.warnings = append(p.warnings, fmt.Sprintf(format, args...))
+}
+
+// warnOnce adds a warning, but only one for each key.
+func (p *problems) warnOnce(key, format string, args ...any) {
+	if p.first("warning " + key) {
+		p.warnf(format, args...)
+	}
+}
+
+// errorOnce adds an error, but only one for each key.
+func (p *problems) errorOnce(key, format string, args ...any) {
+	if p.first("error " + key) {
+		p.errorf(format, args...)
+	}
+}
+
+// first reports whether it is called for the first time with this key.
+func (p *problems) first(key string) bool {
+	if p.reported == nil {
+		p.reported = map[string]bool{}
+	}
+	seen := p.reported[key]
+	p.reported[key] = true
+	return !seen
+}
+
 // protecting are the keys that protect something. A key stands for all keys below it, and for the old
 // keys that it replaces.
 var protecting = strings.Fields(`
@@ -117,15 +171,15 @@ func (b *builder) each(key string, use func(item *treeNode) error) {
 	if n == nil {
 		return
 	}
-	kept := n.list[:0:0]
+	var valid []*treeNode
 	for i, item := range n.list {
 		if err := use(item); err != nil {
 			b.faultf("%s: %w; the agent runs without it", n.itemAt(key, i), err)
 		} else {
-			kept = append(kept, item)
+			valid = append(valid, item)
 		}
 	}
-	n.list = kept
+	n.list = valid
 }
 
 // itemAt is like builder.keyAt, for item i of the list at key. Messages name an item by its number, not
@@ -140,7 +194,7 @@ func (b *builder) pairs(key string, use func(name, value string) error) {
 	if n == nil {
 		return
 	}
-	for _, name := range slices.Clone(n.keys) {
+	for _, name := range n.keys {
 		if err := use(name, n.obj[name].str); err != nil {
 			b.faultf("%s: %w; the agent runs without it", b.keyAt(key), err)
 			n.remove(name)

@@ -140,53 +140,47 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 		if (known.kind == kindList || known.kind == kindMap) && strings.HasSuffix(usage, ".") {
 			usage += repeat
 		}
-		add := func(n *treeNode) {
-			n.place = place{file: "flag -" + fk.name}
-			f.set = append(f.set, setting{fk.key, n})
+		define := fs.Func
+		if known.kind == kindBool {
+			define = fs.BoolFunc
 		}
-		switch known.kind {
-		case kindBool:
-			fs.BoolFunc(fk.name, usage, func(v string) error {
-				b, err := strconv.ParseBool(v)
-				if err != nil {
-					return errors.New("must be true or false")
-				}
-				add(&treeNode{kind: boolNode, boolean: b})
-				return nil
-			})
-		case kindInt:
-			fs.Func(fk.name, usage, func(v string) error {
-				i, err := strconv.ParseInt(v, 10, 32)
-				if err != nil {
-					return errors.New("must be a whole number")
-				}
-				add(&treeNode{kind: intNode, integer: i, number: float64(i)})
-				return nil
-			})
-		case kindList:
-			fs.Func(fk.name, usage, func(v string) error {
-				at := place{file: "flag -" + fk.name}
-				add(&treeNode{kind: listNode, list: []*treeNode{{kind: stringNode, str: v, place: at}}})
-				return nil
-			})
-		case kindMap:
-			fs.Func(fk.name, usage, func(v string) error {
-				key, value, ok := strings.Cut(v, ":")
-				if !ok {
-					return errors.New("must have the form key:value")
-				}
-				n := newObject(place{})
-				n.set(key, &treeNode{kind: stringNode, str: value, place: place{file: "flag -" + fk.name}})
-				add(n)
-				return nil
-			})
-		default:
-			fs.Func(fk.name, usage, func(v string) error {
-				add(&treeNode{kind: stringNode, str: v})
-				return nil
-			})
-		}
+		define(fk.name, usage, func(text string) error {
+			value, err := parseFlag(known.kind, text, place{file: "flag -" + fk.name})
+			if err == nil {
+				f.set = append(f.set, setting{fk.key, value})
+			}
+			return err
+		})
 	}
+}
+
+// parseFlag returns the value of a flag whose key has the kind k.
+func parseFlag(k valueKind, text string, at place) (*treeNode, error) {
+	switch k {
+	case kindBool:
+		b, err := strconv.ParseBool(text)
+		if err != nil {
+			return nil, errors.New("must be true or false")
+		}
+		return &treeNode{kind: boolNode, place: at, boolean: b}, nil
+	case kindInt:
+		i, err := strconv.ParseInt(text, 10, 32)
+		if err != nil {
+			return nil, errors.New("must be a whole number")
+		}
+		return newInt(i, at), nil
+	case kindList:
+		return newList(at, newString(text, at)), nil
+	case kindMap:
+		key, value, ok := strings.Cut(text, ":")
+		if !ok {
+			return nil, errors.New("must have the form key:value")
+		}
+		n := newObject(at)
+		n.set(key, newString(value, at))
+		return n, nil
+	}
+	return newString(text, at), nil
 }
 
 // tree returns the flags that set lists, or all others. Lists are merged before the files,

@@ -51,8 +51,7 @@ func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 
 // LoadPaths is like Load, for files and folders without flags. The files may be for another
 // machine: addresses that this machine does not have give only warnings. What an agent could run
-// without is an error, too. format is "json",
-// "hcl", or "" to tell it from the file names.
+// without is an error, too. format is "json", "hcl", or "" to tell it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
 	e.elsewhere = true
@@ -98,7 +97,7 @@ func load(f Flags, e env) (*Config, error) {
 		if n := user.get("data_dir"); n != nil && n.str != "" { // it may belong to another agent of this machine
 			p.warnf("%s: key \"data_dir\" has no effect with -dev: the agent writes to a temporary folder", n.place)
 		}
-		user.put("data_dir", &treeNode{kind: stringNode, str: f.DevDir, place: place{file: "flag -dev"}})
+		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
 	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devPorts: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
 }
@@ -119,8 +118,7 @@ type sources struct {
 // configuration.
 func (p *problems) finish(src sources) (*Config, error) {
 	user := clone(src.user)
-	root := newObject(place{file: "defaults"})
-	p.fold(root, builtIn(defaultsHCL))
+	root := clone(defaults())
 	joining := Member{Token: src.joinToken}
 	var m membership
 	if src.dev {
@@ -135,16 +133,16 @@ func (p *problems) finish(src sources) (*Config, error) {
 		joining.File, joining.Step, joining.API = m.file, m.step, m.api
 	}
 	if src.devMember && root.get("retry_join") == nil && user.get("retry_join") == nil {
-		root.put("retry_join", &treeNode{kind: listNode, list: []*treeNode{{kind: stringNode, str: firstDevAgent}}, place: place{file: builtInName}})
+		root.put("retry_join", newList(place{file: builtInName}, newString(firstDevAgent, place{})))
 	}
 	if p.unread {
 		return nil, p.err() // "data_dir must be set" may be wrong: it may be in that file
 	}
-	defaults := clone(root)
+	below := clone(root)
 	merge(schema(), root, user)
 	p.enforce(root, user, m)
 
-	b := &builder{problems: p, tree: root, defaults: defaults, env: src.env, dev: src.dev && !src.devMember, joining: joining, sources: src}
+	b := &builder{problems: p, tree: root, defaults: below, env: src.env, dev: src.dev && !src.devMember, joining: joining, sources: src}
 	errs, faults, warnings := len(p.errs), len(p.faults), len(p.warnings)
 	c := b.build()
 	slices.SortStableFunc(p.errs[errs:], func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
@@ -211,24 +209,18 @@ func (p *problems) expand(path, format string) []source {
 		p.cannotRead("open failed on %s: %w", path, reason(err))
 		return nil
 	}
-	slices.SortFunc(entries, func(a, b os.DirEntry) int { return strings.Compare(a.Name(), b.Name()) })
 	var out []source
 	for _, entry := range entries {
 		full := filepath.Join(path, entry.Name())
-		info, err := os.Stat(full)
-		if err != nil {
+		switch info, err := os.Stat(full); {
+		case err != nil:
 			p.cannotRead("open failed on %s: %w", full, reason(err))
-			continue
-		}
-		if info.IsDir() {
-			continue
-		}
-		kind := cmp.Or(format, formatOf(full))
-		if kind == "" {
+		case info.IsDir():
+		case format == "" && formatOf(full) == "":
 			p.warnf("%s: skipped, because the file name does not end in .json or .hcl", full)
-			continue
+		default:
+			out = p.read(out, full, cmp.Or(format, formatOf(full)))
 		}
-		out = p.read(out, full, kind)
 	}
 	return out
 }
@@ -256,8 +248,7 @@ func (p *problems) read(out []source, path, format string) []source {
 // reason returns the cause of err without the path, because our messages already contain
 // the path.
 func reason(err error) error {
-	var pe *os.PathError
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*os.PathError](err); ok {
 		return pe.Err
 	}
 	return err
@@ -265,11 +256,5 @@ func reason(err error) error {
 
 // formatOf returns the format that a file's name tells, or "".
 func formatOf(path string) string {
-	switch strings.ToLower(filepath.Ext(path)) {
-	case ".json":
-		return "json"
-	case ".hcl":
-		return "hcl"
-	}
-	return ""
+	return map[string]string{".json": "json", ".hcl": "hcl"}[strings.ToLower(filepath.Ext(path))]
 }

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"lictor/tlsutil"
@@ -30,7 +29,7 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 		warnings, tlsErr = tlsutil.Check(c.TLSUtil(), now)
 		errs = append(errs, tlsErr)
 	}
-	elsewhere, err := foreignAddrs(c, e)
+	elsewhere, err := missingAddrs(c, e)
 	warnings, errs = append(warnings, elsewhere...), append(errs, err)
 	if dir := c.Node.DataDir; dir != "" {
 		errs = append(errs, writable("data_dir", dir))
@@ -42,9 +41,9 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 		errs = append(errs, parentExists("log_file", f))
 	}
 	errs = append(errs, checkAuditSinks(c)...)
-	for _, l := range slices.Concat(c.Listeners.HTTP, c.Listeners.HTTPS, c.Listeners.RPC) {
-		if path, ok := strings.CutPrefix(l, "unix://"); ok {
-			errs = append(errs, parentExists("addresses", path))
+	for _, s := range c.sockets() {
+		if s.unix != "" {
+			errs = append(errs, parentExists("addresses", s.unix))
 		}
 	}
 	return warnings, errors.Join(errs...)
@@ -52,19 +51,19 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 
 // ForAnotherMachine reports whether c names addresses that this machine does not have.
 func ForAnotherMachine(c *Config) bool {
-	foreign, _ := foreignAddrs(c, realEnv())
-	return len(foreign) > 0 || c.builder.foreignTemplate
+	missing, _ := missingAddrs(c, realEnv())
+	return len(missing) > 0 || c.builder.templateMisses
 }
 
 // usesFiles reports whether s names any file. With -dev, certificates are usually only in
 // memory.
-func usesFiles(s TLSStanza) bool {
+func usesFiles(s tlsutil.Stanza) bool {
 	return s.CAFile != "" || s.CAPath != "" || s.CertFile != "" || s.KeyFile != ""
 }
 
-// foreignAddrs returns a warning for each address that c listens on and this machine does
+// missingAddrs returns a warning for each address that c listens on and this machine does
 // not have.
-func foreignAddrs(c *Config, e env) (warnings []string, err error) {
+func missingAddrs(c *Config, e env) (warnings []string, err error) {
 	here, err := e.addrs()
 	if err != nil {
 		return nil, err
@@ -85,13 +84,10 @@ func foreignAddrs(c *Config, e env) (warnings []string, err error) {
 	for _, a := range c.Network.Client {
 		check("client_addr", a)
 	}
-	for _, l := range []struct {
-		key  string
-		list []string
-	}{{"addresses.http", c.Listeners.HTTP}, {"addresses.https", c.Listeners.HTTPS}, {"addresses.dns", c.Listeners.DNS}, {"addresses.rpc", c.Listeners.RPC}} {
-		for _, text := range l.list {
-			if ap, err := netip.ParseAddrPort(text); err == nil && !slices.Contains(c.Network.Client, ap.Addr()) {
-				check(l.key, ap.Addr())
+	for _, name := range []string{"http", "https", "dns", "rpc"} {
+		for _, s := range c.sockets() {
+			if s.key == "ports."+name && !slices.Contains(c.Network.Client, s.addr.Addr()) {
+				check("addresses."+name, s.addr.Addr())
 			}
 		}
 	}
@@ -103,27 +99,22 @@ func foreignAddrs(c *Config, e env) (warnings []string, err error) {
 // dir when it starts.
 func writable(key, dir string) error {
 	existing := dir
-	for {
-		info, err := os.Stat(existing)
-		if err == nil {
-			if !info.IsDir() {
-				return fmt.Errorf("key %q: %s is not a directory", key, existing)
-			}
-			break
-		}
-		if !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("key %q: %w", key, err)
-		}
-		parent := filepath.Dir(existing)
-		if parent == existing {
-			return fmt.Errorf("key %q: %s does not exist", key, dir)
-		}
-		existing = parent
+	info, err := os.Stat(existing)
+	for errors.Is(err, os.ErrNotExist) && existing != filepath.Dir(existing) {
+		existing = filepath.Dir(existing)
+		info, err = os.Stat(existing)
 	}
-	if existing != dir {
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return fmt.Errorf("key %q: %s does not exist", key, dir)
+	case err != nil:
+		return fmt.Errorf("key %q: %w", key, err)
+	case !info.IsDir():
+		return fmt.Errorf("key %q: %s is not a directory", key, existing)
+	case existing != dir:
 		return nil
 	}
-	f, err := os.CreateTemp(existing, ".check-*")
+	f, err := os.CreateTemp(dir, ".check-*")
 	if err != nil {
 		return fmt.Errorf("key %q: %s cannot be written: %w", key, dir, reason(err))
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -49,11 +50,11 @@ type membership struct {
 // foldMembership folds the settings that this agent got from its cluster into root. It leaves
 // out those that user replaces.
 func (p *problems) foldMembership(root, user *treeNode) (m membership) {
-	dir := user.get("data_dir")
-	if dir == nil || dir.str == "" {
+	dir := user.stringAt("data_dir")
+	if dir == "" {
 		return m
 	}
-	path := MembershipFile(dir.str)
+	path := MembershipFile(dir)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return m
@@ -72,27 +73,22 @@ func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.obj[key].place, key)
 		}
 	}
-	if step := src.get(stepKey); step != nil {
-		m.step = step.str
-		src.drop(stepKey)
+	m.step, m.api = src.stringAt(stepKey), src.stringAt(apiKey)
+	replaces := src.isTrue(certificateKey)
+	for _, key := range []string{stepKey, apiKey, certificateKey} {
+		src.remove(key)
 	}
-	if api := src.get(apiKey); api != nil {
-		m.api = api.str
-		src.drop(apiKey)
-	}
-	replaces := src.get(certificateKey)
-	src.drop(certificateKey)
 	p.checkObject(schema(), src, "", false)
 	for _, key := range []string{"datacenter", "domain"} {
-		own, cluster := user.get(key), src.get(key)
-		if own != nil && cluster != nil && !strings.EqualFold(strings.TrimSuffix(own.str, "."), strings.TrimSuffix(cluster.str, ".")) {
+		set, cluster := user.get(key), src.get(key)
+		if set != nil && cluster != nil && !strings.EqualFold(strings.TrimSuffix(set.str, "."), strings.TrimSuffix(cluster.str, ".")) {
 			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); remove the key, or give the agent another data_dir",
-				own.place, key, own.str, key, cluster.str, path)
+				set.place, key, set.str, key, cluster.str, path)
 		}
 	}
 	if m.step != "" {
 		m.floor = src.floor()
-		if user.get("encrypt") != nil { // its own defaults are stricter than an early step of the cluster
+		if user.get("encrypt") != nil { // the defaults for that key are stricter than an early step of the cluster
 			src.drop("encrypt_verify_incoming")
 			src.drop("encrypt_verify_outgoing")
 		}
@@ -105,7 +101,7 @@ func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 			n.str = filepath.Join(filepath.Dir(path), n.str)
 		}
 	}
-	if cert := src.get("tls.defaults.cert_file"); cert != nil && replaces != nil && replaces.boolean {
+	if cert := src.get("tls.defaults.cert_file"); cert != nil && replaces {
 		m.cert = clone(cert)
 	}
 	src.yieldTo(user)
@@ -135,14 +131,8 @@ func (p *problems) enforce(root, user *treeNode, m membership) {
 		return
 	}
 	for _, key := range floorKeys {
-		if m.floor.get(key) == nil {
-			continue
-		}
-		set := user.get(key)
-		if set == nil {
-			set = user.get(strings.Replace(key, "internal_rpc", "defaults", 1))
-		}
-		if set == nil || set.boolean {
+		set := cmp.Or(user.get(key), user.get(strings.Replace(key, "internal_rpc", "defaults", 1)))
+		if m.floor.get(key) == nil || set == nil || set.boolean {
 			continue
 		}
 		name := key[strings.LastIndexByte(key, '.')+1:]
@@ -158,13 +148,8 @@ func (p *problems) replaceCertificate(root, user *treeNode, m membership) {
 	if m.cert == nil {
 		return
 	}
-	for _, key := range []string{"tls.internal_rpc.cert_file", "tls.defaults.cert_file"} {
-		set := user.get(key)
-		if set == nil {
-			continue
-		}
+	if set := cmp.Or(user.get("tls.internal_rpc.cert_file"), user.get("tls.defaults.cert_file")); set != nil {
 		p.outdated = append(p.outdated, fmt.Sprintf("%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role; remove cert_file and key_file, or set them only in tls.https", set.place))
-		break
 	}
 	for _, key := range []string{"cert_file", "key_file"} { // one file has both
 		root.put("tls.internal_rpc."+key, clone(m.cert))
@@ -177,17 +162,13 @@ func (n *treeNode) yieldTo(user *treeNode) {
 	if user.get("retry_join") != nil {
 		n.drop("retry_join")
 	}
-	if s := user.get("server"); s == nil || !s.boolean { // the agent says later what is wrong
+	if !user.isTrue("server") { // the agent says later what is wrong
 		n.drop("bootstrap_expect")
 	}
-	for _, group := range [][]string{{"ca_file", "ca_path"}, {"cert_file", "key_file"}} {
-		for _, key := range group {
-			if user.get("tls.defaults."+key) == nil {
-				continue
-			}
-			for _, other := range group {
-				n.drop("tls.defaults." + other)
-			}
+	for _, pair := range [][2]string{{"tls.defaults.ca_file", "tls.defaults.ca_path"}, {"tls.defaults.cert_file", "tls.defaults.key_file"}} {
+		if user.get(pair[0]) != nil || user.get(pair[1]) != nil {
+			n.drop(pair[0])
+			n.drop(pair[1])
 		}
 	}
 	for _, key := range []string{"verify_incoming", "verify_outgoing", "verify_server_hostname"} {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"lictor/tlsutil"
 )
 
 const memberJSON = `{
@@ -42,7 +44,7 @@ func TestMemberNeedsOnlyItsDataDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := func(name string) string { return filepath.Join(dir, "authority", name) }
-	want := TLSStanza{CAFile: in("roots.pem"), CertFile: in("member.pem"), KeyFile: in("member.pem"), MinVersion: "TLSv1_2",
+	want := tlsutil.Stanza{CAFile: in("roots.pem"), CertFile: in("member.pem"), KeyFile: in("member.pem"), MinVersion: "TLSv1_2",
 		VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true}
 	if got := c.TLS.InternalRPC; fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("%+v, want %+v", got, want)
@@ -70,7 +72,7 @@ func TestUserSettingsReplaceTheMembership(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := TLSStanza{CAPath: "ca", CertFile: "c", KeyFile: "k", MinVersion: "TLSv1_2", VerifyOutgoing: true, VerifyServerHostname: true}
+		want := tlsutil.Stanza{CAPath: "ca", CertFile: "c", KeyFile: "k", MinVersion: "TLSv1_2", VerifyOutgoing: true, VerifyServerHostname: true}
 		if got := c.TLS.InternalRPC; fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%s:\n%+v, want\n%+v", text, got, want)
 		}

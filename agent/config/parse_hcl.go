@@ -2,8 +2,9 @@ package config
 
 import (
 	"bytes"
-	"errors"
+	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/hashicorp/hcl/hcl/ast"
@@ -30,106 +31,67 @@ func parseHCL(file string, data []byte) (n *treeNode, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: not valid HCL: syntax error", file)
 	}
-	list, ok := tree.Node.(*ast.ObjectList)
-	if !ok {
-		return nil, fmt.Errorf("%s: the top of a configuration must be an object", file)
-	}
-	c := hclConverter{file: file}
-	return c.object(list, 1)
-}
-
-type hclConverter struct{ file string }
-
-func (c hclConverter) object(list *ast.ObjectList, line int) (*treeNode, error) {
-	n := newObject(place{c.file, line})
-	if list == nil {
-		return n, nil
-	}
-	for _, item := range list.Items {
-		if len(item.Keys) == 0 {
-			return nil, fmt.Errorf("%s:%d: not valid HCL: a value without a key", c.file, line)
-		}
-		at := place{c.file, item.Keys[0].Pos().Line}
-		value, err := c.value(item.Val, at.line)
-		if err != nil {
-			return nil, err
-		}
-		// HCL reads service "web" {} as service { web {} }.
-		for i := len(item.Keys) - 1; i > 0; i-- {
-			label, err := hclKey(item.Keys[i])
-			if err != nil {
-				return nil, fmt.Errorf("%s: not valid HCL: bad key", at)
-			}
-			outer := newObject(place{c.file, item.Keys[i].Pos().Line})
-			outer.add(label, value)
-			value = outer
-			value.label = true
-		}
-		name, err := hclKey(item.Keys[0])
-		if err != nil {
-			return nil, fmt.Errorf("%s: not valid HCL: bad key", at)
-		}
-		value.place = at
-		n.add(name, value)
+	c := &hclConverter{file: file}
+	if n = c.object(tree.Node.(*ast.ObjectList), 1); c.err != nil {
+		return nil, c.err
 	}
 	return n, nil
 }
 
-func hclKey(k *ast.ObjectKey) (string, error) {
-	switch k.Token.Type {
-	case token.IDENT, token.STRING:
-		if s, ok := k.Token.Value().(string); ok {
-			return s, nil
-		}
-	}
-	return "", errors.New("bad key")
+type hclConverter struct {
+	file string
+	err  error // about the first value that cannot be converted
 }
 
-func (c hclConverter) value(v ast.Node, line int) (*treeNode, error) {
+func (c *hclConverter) object(list *ast.ObjectList, line int) *treeNode {
+	n := newObject(place{c.file, line})
+	for _, item := range list.Items {
+		line := item.Keys[0].Pos().Line
+		value := c.value(item.Val, line)
+		// HCL reads service "web" {} as service { web {} }.
+		for _, label := range slices.Backward(item.Keys[1:]) {
+			outer := newObject(place{c.file, label.Pos().Line})
+			outer.add(label.Token.Value().(string), value)
+			value, outer.label = outer, true
+		}
+		value.place.line = line
+		n.add(item.Keys[0].Token.Value().(string), value)
+	}
+	return n
+}
+
+func (c *hclConverter) value(v ast.Node, line int) *treeNode {
+	at := place{c.file, line}
 	switch v := v.(type) {
 	case *ast.ObjectType:
 		return c.object(v.List, line)
 	case *ast.ListType:
-		n := &treeNode{kind: listNode, place: place{c.file, line}}
+		n := newList(at)
 		for _, item := range v.List {
-			child, err := c.value(item, item.Pos().Line)
-			if err != nil {
-				return nil, err
-			}
-			n.list = append(n.list, child)
+			n.list = append(n.list, c.value(item, item.Pos().Line))
 		}
-		return n, nil
+		return n
 	case *ast.LiteralType:
-		return c.literal(v, line)
+		n, err := hclLiteral(v.Token, at)
+		if err != nil {
+			c.err = cmp.Or(c.err, fmt.Errorf("%s: not valid HCL: number out of range", at))
+		}
+		return n
 	}
-	return nil, fmt.Errorf("%s:%d: not valid HCL: unexpected value", c.file, line)
+	c.err = cmp.Or(c.err, fmt.Errorf("%s: not valid HCL: unexpected value", at))
+	return &treeNode{}
 }
 
-func (c hclConverter) literal(v *ast.LiteralType, line int) (*treeNode, error) {
-	n := &treeNode{place: place{c.file, line}}
-	switch v.Token.Type {
+func hclLiteral(t token.Token, at place) (*treeNode, error) {
+	switch t.Type {
 	case token.BOOL:
-		n.kind, n.boolean = boolNode, v.Token.Text == "true"
+		return &treeNode{kind: boolNode, place: at, boolean: t.Text == "true"}, nil
 	case token.NUMBER:
-		i, err := strconv.ParseInt(v.Token.Text, 0, 64)
-		if err != nil {
-			return nil, fmt.Errorf("%s:%d: not valid HCL: number out of range", c.file, line)
-		}
-		n.kind, n.integer, n.number = intNode, i, float64(i)
+		i, err := strconv.ParseInt(t.Text, 0, 64)
+		return newInt(i, at), err
 	case token.FLOAT:
-		f, err := strconv.ParseFloat(v.Token.Text, 64)
-		if err != nil {
-			return nil, fmt.Errorf("%s:%d: not valid HCL: number out of range", c.file, line)
-		}
-		n.kind, n.number = floatNode, f
-	case token.STRING, token.HEREDOC:
-		s, ok := v.Token.Value().(string)
-		if !ok {
-			return nil, fmt.Errorf("%s:%d: not valid HCL: bad string", c.file, line)
-		}
-		n.kind, n.str = stringNode, s
-	default:
-		return nil, fmt.Errorf("%s:%d: not valid HCL: unexpected value", c.file, line)
+		f, err := strconv.ParseFloat(t.Text, 64)
+		return &treeNode{kind: floatNode, place: at, number: f}, err
 	}
-	return n, nil
+	return newString(t.Value().(string), at), nil
 }

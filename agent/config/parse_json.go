@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 
 	"lictor/textfile"
 )
@@ -18,16 +17,14 @@ func parseJSON(file string, data []byte) (*treeNode, error) {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
 	p := &jsonParser{file: file, data: data, dec: dec, line: 1}
-	top, err := p.value()
-	if err != nil {
-		return nil, fmt.Errorf("%s:%d: not valid JSON", file, p.line)
-	}
+	top := p.value()
 	if top.kind != objectNode {
 		return nil, fmt.Errorf("%s:%d: the top of a configuration must be an object, not %s", file, top.place.line, top.kind)
 	}
 	return top, nil
 }
 
+// jsonParser reads a text that is known to be valid JSON.
 type jsonParser struct {
 	file string
 	data []byte
@@ -37,70 +34,48 @@ type jsonParser struct {
 }
 
 // token returns the next token, and sets p.line to the line in which it ends.
-func (p *jsonParser) token() (json.Token, error) {
-	tok, err := p.dec.Token()
-	if off := p.dec.InputOffset(); off > p.off {
-		p.line += bytes.Count(p.data[p.off:off], []byte("\n"))
-		p.off = off
-	}
-	return tok, err
+func (p *jsonParser) token() json.Token {
+	tok, _ := p.dec.Token()
+	off := p.dec.InputOffset()
+	p.line += bytes.Count(p.data[p.off:off], []byte("\n"))
+	p.off = off
+	return tok
 }
 
-func (p *jsonParser) value() (*treeNode, error) {
-	tok, err := p.token()
-	if err != nil {
-		return nil, err
-	}
-	n := &treeNode{place: place{p.file, p.line}}
+func (p *jsonParser) value() *treeNode {
+	tok := p.token()
+	at := place{p.file, p.line}
 	switch v := tok.(type) {
-	case nil:
 	case string:
-		n.kind, n.str = stringNode, v
+		return newString(v, at)
 	case bool:
-		n.kind, n.boolean = boolNode, v
+		return &treeNode{kind: boolNode, place: at, boolean: v}
 	case json.Number:
-		n.json = true
 		if i, err := v.Int64(); err == nil {
-			n.kind, n.integer, n.number = intNode, i, float64(i)
-			break
+			return newInt(i, at)
 		}
-		n.kind = floatNode
-		if n.number, err = v.Float64(); err != nil {
-			n.number = 1e300 // too high for every key, so that problems.check refuses it
+		f, err := v.Float64()
+		if err != nil {
+			f = 1e300 // too high for every key, so that problems.check refuses it
 		}
+		return &treeNode{kind: floatNode, place: at, number: f, json: true}
 	case json.Delim:
+		defer p.token() // the closing bracket
 		if v == '[' {
-			n.kind = listNode
+			n := newList(at)
 			for p.dec.More() {
-				item, err := p.value()
-				if err != nil {
-					return nil, err
-				}
-				n.list = append(n.list, item)
+				n.list = append(n.list, p.value())
 			}
-		} else {
-			n.kind, n.obj = objectNode, map[string]*treeNode{}
-			for p.dec.More() {
-				key, err := p.token()
-				if err != nil {
-					return nil, err
-				}
-				name, ok := key.(string)
-				if !ok {
-					return nil, io.ErrUnexpectedEOF
-				}
-				line := p.line
-				item, err := p.value()
-				if err != nil {
-					return nil, err
-				}
-				item.place.line = line
-				n.add(name, item)
-			}
+			return n
 		}
-		if _, err := p.token(); err != nil {
-			return nil, err
+		n := newObject(at)
+		for p.dec.More() {
+			key := p.value()
+			item := p.value()
+			item.place = key.place
+			n.add(key.str, item)
 		}
+		return n
 	}
-	return n, nil
+	return &treeNode{kind: nullNode, place: at}
 }

@@ -42,15 +42,13 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 	c.Network = old.Network
 	c.Network.Client = client
 	// A reload cannot move DNS and the local RPC to another client_addr.
-	for _, l := range []struct {
-		current, old *[]string
-		name         string
-	}{{&c.Listeners.DNS, &old.Listeners.DNS, "DNS"}, {&c.Listeners.RPC, &old.Listeners.RPC, "the local RPC"}} {
-		if !slices.Equal(*l.current, *l.old) {
-			*l.current = *l.old
-			restart = append(restart, "client_addr, for "+l.name)
-		}
+	if !slices.Equal(c.Listeners.DNS, old.Listeners.DNS) {
+		restart = append(restart, "client_addr, for DNS")
 	}
+	if !slices.Equal(c.Listeners.RPC, old.Listeners.RPC) {
+		restart = append(restart, "client_addr, for the local RPC")
+	}
+	c.Listeners.DNS, c.Listeners.RPC = old.Listeners.DNS, old.Listeners.RPC
 	return c, changed, restart, nil
 }
 
@@ -70,7 +68,7 @@ func (b *builder) with(c *Config, keys ...string) *builder {
 	for _, key := range keys {
 		switch n, text := c.builder.tree.get(key), c.builder.resolved[key]; {
 		case text != "": // keep the address that a template returned
-			tree.put(key, &treeNode{kind: stringNode, str: text, place: place{file: "the running agent"}})
+			tree.put(key, newString(text, place{file: "the running agent"}))
 		case n != nil:
 			tree.put(key, clone(n))
 		default:
@@ -78,15 +76,4 @@ func (b *builder) with(c *Config, keys ...string) *builder {
 		}
 	}
 	return &builder{problems: &problems{}, tree: tree, defaults: b.defaults, env: b.env, dev: b.dev, joining: b.joining, sources: b.sources, running: true}
-}
-
-// drop removes the value at a path such as "ports.http".
-func (n *treeNode) drop(path string) {
-	if i := strings.LastIndexByte(path, '.'); i >= 0 {
-		if n = n.get(path[:i]); n == nil {
-			return
-		}
-		path = path[i+1:]
-	}
-	n.remove(path)
 }

@@ -66,16 +66,16 @@ func (n *treeNode) items() []*treeNode {
 }
 
 // replaced reports that the value of a key is dropped, because the key stands again. f is nil for a key of a map.
-func (p *problems) replaced(f *field, dropped, kept *treeNode, path string) {
+func (p *problems) replaced(f *field, dropped, last *treeNode, path string) {
 	const twice = "%s: key %.128q is written twice"
 	switch {
-	case dropped.kind == nullNode, dropped.holdsMore() && len(dropped.list)+len(dropped.keys) == 0, reflect.DeepEqual(dropped.raw(nil), kept.raw(nil)):
+	case dropped.kind == nullNode, dropped.holdsMore() && len(dropped.list)+len(dropped.keys) == 0, reflect.DeepEqual(dropped.raw(nil), last.raw(nil)):
 	case !dropped.holdsMore() && (f == nil || f.kind != kindList): // a later file may replace it, too
-		p.warnf(twice+"; the agent ignores the one at %s", kept.place, path, dropped.place)
+		p.warnf(twice+"; the agent ignores the one at %s", last.place, path, dropped.place)
 	case dropped.protects(path):
-		p.errorf(twice+", and the one at %s would not count: join them", kept.place, path, dropped.place)
+		p.errorf(twice+", and the one at %s would not count: join them", last.place, path, dropped.place)
 	default:
-		p.faultf(twice+": join them; the agent ignores the one at %s", kept.place, path, dropped.place)
+		p.faultf(twice+": join them; the agent ignores the one at %s", last.place, path, dropped.place)
 	}
 }
 

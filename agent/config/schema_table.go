@@ -1,12 +1,16 @@
 package config
 
-// schemaTable lists every key of Consul and of Lictor, one per line:
+// schemaTable lists the keys of Consul and of Lictor, one per line. The tables below it have those that
+// stand in several places, and the old ones.
 //
-//	path kind [flags]
+//	path kind [=default] [range] [flags]
 //
 // Kinds: s string, x secret string, b boolean, i whole number, f number,
 // d duration, l list of strings, m map of strings, o object, os list of
 // objects, mo map of objects, any free form.
+//
+// Ranges: >0, or from one whole number to another (2..3), or from one upwards (1..). A value outside
+// of its range is a fault, and the agent uses the default.
 //
 // Flags:
 //   - R: a reload applies a change.
@@ -16,24 +20,24 @@ package config
 const schemaTable = `
 node_name s
 node_id s
-disable_host_node_id b
+disable_host_node_id b =true
 node_meta m R
-datacenter s
+datacenter s =dc1
 primary_datacenter s
-domain s
+domain s =consul.
 alt_domain s
 data_dir s
 server b
 bootstrap b
 bootstrap_expect i
-bind_addr s
+bind_addr s =0.0.0.0
 advertise_addr s
 advertise_addr_ipv4 s
 advertise_addr_ipv6 s
 advertise_addr_wan s
 advertise_addr_wan_ipv4 s
 advertise_addr_wan_ipv6 s
-client_addr s R
+client_addr s =127.0.0.1 R
 serf_lan s
 serf_wan s
 serf_lan_allowed_cidrs l
@@ -41,20 +45,20 @@ serf_wan_allowed_cidrs l
 translate_wan_addrs b
 tagged_addresses m
 server_name s quiet
-protocol i
-raft_protocol i
+protocol i =2 2..3
+raft_protocol i =3 3..3
 pid_file s
 locality o later
 locality.region s
 locality.zone s
 ports o
-ports.dns i
-ports.http i R
-ports.https i R
-ports.rpc i
-ports.serf_lan i
-ports.serf_wan i
-ports.server i
+ports.dns i =8600
+ports.http i =8500 R
+ports.https i =-1 R
+ports.rpc i =8400
+ports.serf_lan i =8301
+ports.serf_wan i =8302
+ports.server i =8300
 ports.grpc i later
 ports.grpc_tls i later
 ports.sidecar_min_port i quiet
@@ -76,8 +80,8 @@ unix_sockets.group s
 unix_sockets.mode s
 retry_join l
 retry_join_wan l
-retry_interval d
-retry_interval_wan d
+retry_interval d =30s >0
+retry_interval_wan d =30s >0
 retry_max i
 retry_max_wan i
 start_join l
@@ -85,97 +89,42 @@ start_join_wan l
 rejoin_after_leave b
 leave_on_terminate b
 skip_leave_on_interrupt b
-reconnect_timeout d
-reconnect_timeout_wan d
+reconnect_timeout d =72h
+reconnect_timeout_wan d =72h
 advertise_reconnect_timeout d
-server_rejoin_age_max d
+server_rejoin_age_max d =168h
 encrypt x R
-encrypt_verify_incoming b R
-encrypt_verify_outgoing b R
+encrypt_verify_incoming b =true R
+encrypt_verify_outgoing b =true R
 encrypt_allow_plaintext b R
 encrypt_rotate_interval d R
 disable_keyring_file b
 gossip_lan o
-gossip_lan.gossip_nodes i
-gossip_lan.gossip_interval d
-gossip_lan.probe_interval d
-gossip_lan.probe_timeout d
-gossip_lan.suspicion_mult i
-gossip_lan.retransmit_mult i
+gossip_lan.gossip_nodes i =3 1..
+gossip_lan.gossip_interval d =200ms >0
+gossip_lan.probe_interval d =1s >0
+gossip_lan.probe_timeout d =500ms >0
+gossip_lan.suspicion_mult i =4 1..
+gossip_lan.retransmit_mult i =4 1..
 gossip_wan o
-gossip_wan.gossip_nodes i
-gossip_wan.gossip_interval d
-gossip_wan.probe_interval d
-gossip_wan.probe_timeout d
-gossip_wan.suspicion_mult i
-gossip_wan.retransmit_mult i
+gossip_wan.gossip_nodes i =3 1..
+gossip_wan.gossip_interval d =500ms >0
+gossip_wan.probe_interval d =5s >0
+gossip_wan.probe_timeout d =3s >0
+gossip_wan.suspicion_mult i =6 1..
+gossip_wan.retransmit_mult i =4 1..
 tls o
 tls.defaults o
-tls.defaults.ca_file s R
-tls.defaults.ca_path s R
-tls.defaults.cert_file s R
-tls.defaults.key_file s R
-tls.defaults.tls_min_version s R
-tls.defaults.tls_cipher_suites s R
-tls.defaults.tls_ecdh_curves s R
-tls.defaults.verify_incoming b R
-tls.defaults.verify_outgoing b R
-tls.defaults.verify_server_hostname b R
-tls.defaults.use_auto_cert b
 tls.internal_rpc o
-tls.internal_rpc.ca_file s R
-tls.internal_rpc.ca_path s R
-tls.internal_rpc.cert_file s R
-tls.internal_rpc.key_file s R
-tls.internal_rpc.tls_min_version s R
-tls.internal_rpc.tls_cipher_suites s R
-tls.internal_rpc.tls_ecdh_curves s R
-tls.internal_rpc.verify_incoming b R
-tls.internal_rpc.verify_outgoing b R
-tls.internal_rpc.verify_server_hostname b R
 tls.internal_rpc.require_post_quantum b R
-tls.internal_rpc.use_auto_cert b
 tls.https o
-tls.https.ca_file s R
-tls.https.ca_path s R
-tls.https.cert_file s R
-tls.https.key_file s R
-tls.https.tls_min_version s R
-tls.https.tls_cipher_suites s R
-tls.https.tls_ecdh_curves s R
-tls.https.verify_incoming b R
-tls.https.verify_outgoing b R
-tls.https.verify_server_hostname b R
-tls.https.use_auto_cert b
 tls.grpc o later
-tls.grpc.ca_file s
-tls.grpc.ca_path s
-tls.grpc.cert_file s
-tls.grpc.key_file s
-tls.grpc.tls_min_version s
-tls.grpc.tls_cipher_suites s
-tls.grpc.tls_ecdh_curves s
-tls.grpc.verify_incoming b
-tls.grpc.verify_outgoing b
-tls.grpc.verify_server_hostname b
-tls.grpc.use_auto_cert b
-ca_file s
-ca_path s
-cert_file s
-key_file s
-tls_min_version s
-tls_cipher_suites s
 tls_prefer_server_cipher_suites b quiet
-verify_incoming b
-verify_incoming_rpc b
-verify_incoming_https b
-verify_outgoing b
-verify_server_hostname b
 enable_agent_tls_for_checks b
 authority o
 authority.enabled b
-authority.certificate_ttl d
-authority.renew_expired_for d
+authority.certificate_ttl d =72h
+authority.renew_expired_for d =720h >0
 join_token_file s
 auto_encrypt o quiet
 auto_encrypt.tls b
@@ -183,33 +132,33 @@ auto_encrypt.allow_tls b
 auto_encrypt.dns_san l
 auto_encrypt.ip_san l
 performance o
-performance.raft_multiplier i
-performance.leave_drain_time d
-performance.rpc_hold_timeout d
+performance.raft_multiplier i =5 0..10
+performance.leave_drain_time d =5s
+performance.rpc_hold_timeout d =7s >0
 performance.grpc_keepalive_interval d later
 performance.grpc_keepalive_timeout d later
 performance.enable_xds_load_balancing b later
 enable_xds_load_balancing b later
 limits o
-limits.http_max_conns_per_client i R
-limits.https_handshake_timeout d
-limits.rpc_handshake_timeout d
-limits.rpc_client_timeout d R
-limits.rpc_max_conns_per_client i R
+limits.http_max_conns_per_client i =200 R
+limits.https_handshake_timeout d =5s >0
+limits.rpc_handshake_timeout d =5s >0
+limits.rpc_client_timeout d =60s >0 R
+limits.rpc_max_conns_per_client i =100 R
 limits.grpc_max_conns_per_client i later
-limits.rpc_rate f R
-limits.rpc_max_burst i R
+limits.rpc_rate f =-1 R
+limits.rpc_max_burst i =1000 R
 limits.request_limits o
-limits.request_limits.mode s R
-limits.request_limits.read_rate f R
-limits.request_limits.write_rate f R
-limits.http_max_request_body_size i
-limits.kv_max_value_size i
-limits.txn_max_req_len i
-raft_snapshot_threshold i R
-raft_snapshot_interval d R
-raft_trailing_logs i R
-raft_min_free_disk_mb i R
+limits.request_limits.mode s =disabled R
+limits.request_limits.read_rate f =-1 R
+limits.request_limits.write_rate f =-1 R
+limits.http_max_request_body_size i =524288
+limits.kv_max_value_size i =524288
+limits.txn_max_req_len i =524288
+raft_snapshot_threshold i =16384 R
+raft_snapshot_interval d =30s >0 R
+raft_trailing_logs i =10240 R
+raft_min_free_disk_mb i =1024 R
 raft_prevote_disabled b
 raft_boltdb o later
 raft_boltdb.nofreelistsync b
@@ -222,7 +171,7 @@ raft_logstore.verification.interval d
 raft_logstore.boltdb o later
 raft_logstore.boltdb.no_freelist_sync b
 raft_logstore.wal o
-raft_logstore.wal.segment_size_mb i
+raft_logstore.wal.segment_size_mb i =64 1..1024
 rpc o
 rpc.enable_streaming b
 rpc_auth_key x
@@ -237,23 +186,22 @@ backup.s3.bucket s R
 backup.s3.endpoint s R
 backup.s3.region s R
 backup.s3.prefix s R
-
 autopilot o
-autopilot.cleanup_dead_servers b
-autopilot.last_contact_threshold d
-autopilot.max_trailing_logs i
-autopilot.min_quorum i
-autopilot.server_stabilization_time d
+autopilot.cleanup_dead_servers b =true
+autopilot.last_contact_threshold d =200ms >0
+autopilot.max_trailing_logs i =250 0..
+autopilot.min_quorum i =0 0..
+autopilot.server_stabilization_time d =10s
 autopilot.redundancy_zone_tag s later
 autopilot.disable_upgrade_migration b later
 autopilot.upgrade_version_tag s later
-session_ttl_min d
-default_query_time d
-max_query_time d
+session_ttl_min d =10s
+default_query_time d =300s >0
+max_query_time d =600s >0
 discovery_max_stale d
 disable_coordinates b
-sync_coordinate_interval_min d
-sync_coordinate_rate_target f
+sync_coordinate_interval_min d =15s >0
+sync_coordinate_rate_target f =64 >0
 ae_interval d later
 check_deregister_interval_min d later
 check_reap_interval d later
@@ -261,8 +209,8 @@ segment_limit i later
 segment_name_limit i later
 consul any later
 cache o
-cache.entry_fetch_max_burst i R
-cache.entry_fetch_rate f R
+cache.entry_fetch_max_burst i =2 R
+cache.entry_fetch_rate f =-1 R
 http_config o
 http_config.block_endpoints l
 http_config.response_headers m
@@ -271,10 +219,9 @@ http_config.allowed_hosts l
 http_config.use_cache b
 http_config.max_header_bytes i
 http_config.read_timeout d later
-http_config.read_header_timeout d
+http_config.read_header_timeout d =10s
 http_config.write_timeout d later
-http_config.idle_timeout d
-http_api_response_headers m
+http_config.idle_timeout d =120s
 disable_http_unprintable_char_filter b
 disable_kv_key_validation b
 enable_debug b R
@@ -293,28 +240,28 @@ ui_content_path s
 recursors l R
 recursor s
 dns_config o
-dns_config.allow_stale b R
-dns_config.max_stale d R
+dns_config.allow_stale b =true R
+dns_config.max_stale d =87600h R
 dns_config.node_ttl d R
 dns_config.service_ttl m R
 dns_config.enable_truncate b R
 dns_config.only_passing b R
-dns_config.recursor_strategy s R
-dns_config.recursor_timeout d R
+dns_config.recursor_strategy s =sequential R
+dns_config.recursor_timeout d =2s >0 R
 dns_config.disable_compression b R
-dns_config.udp_answer_limit i R
-dns_config.a_record_limit i R
-dns_config.enable_additional_node_meta_txt b R
+dns_config.udp_answer_limit i =3 0.. R
+dns_config.a_record_limit i 0.. R
+dns_config.enable_additional_node_meta_txt b =true R
 dns_config.soa o
-dns_config.soa.refresh i R
-dns_config.soa.retry i R
-dns_config.soa.expire i R
-dns_config.soa.min_ttl i R
+dns_config.soa.refresh i =3600 0..2147483647 R
+dns_config.soa.retry i =600 0..2147483647 R
+dns_config.soa.expire i =86400 0..2147483647 R
+dns_config.soa.min_ttl i =0 0..2147483647 R
 dns_config.use_cache b R
 dns_config.cache_max_age d R
 dns_config.prefer_namespace b quiet
-check_update_interval d
-check_output_max_size i
+check_update_interval d =5m
+check_output_max_size i =4096 1..
 discard_check_output b R
 enable_script_checks b
 enable_local_script_checks b
@@ -331,40 +278,34 @@ default_intention_policy s later
 version s quiet
 version_prerelease s quiet
 revision s quiet
-log_level s R
+log_level s =INFO R
 log_json b
 log_file s
 log_rotate_duration d
 log_rotate_bytes i
 log_rotate_max_files i
 enable_syslog b
-syslog_facility s
+syslog_facility s =LOCAL0
 auto_reload_config b
 reload_allow_lower_security b R
-statsd_addr s
-statsite_addr s
-statsite_prefix s
-dogstatsd_addr s
-dogstatsd_tags l
 telemetry o
-telemetry.metrics_prefix s
-telemetry.statsite_prefix s
+telemetry.metrics_prefix s =consul
 telemetry.disable_hostname b
 telemetry.statsd_address s
 telemetry.statsite_address s
 telemetry.dogstatsd_addr s
 telemetry.dogstatsd_tags l
 telemetry.prometheus_retention_time d
-telemetry.filter_default b
+telemetry.filter_default b =true
 telemetry.prefix_filter l R
 telemetry.enable_host_metrics b later
 telemetry.disable_per_tenancy_usage_metrics b later
-telemetry.retry_failed_connection b
+telemetry.retry_failed_connection b =true
 telemetry.certificate o
-telemetry.certificate.enabled b R
-telemetry.certificate.info_threshold_days i R
-telemetry.certificate.warning_threshold_days i R
-telemetry.certificate.critical_threshold_days i R
+telemetry.certificate.enabled b =true R
+telemetry.certificate.info_threshold_days i =90 0..36500 R
+telemetry.certificate.warning_threshold_days i =30 0..36500 R
+telemetry.certificate.critical_threshold_days i =7 0..36500 R
 telemetry.certificate.cache_duration d quiet
 telemetry.certificate.exclude_auto_renewable b quiet
 telemetry.circonus_api_token x later
@@ -383,16 +324,16 @@ telemetry.circonus_broker_select_tag s later
 acl o
 acl.enabled b
 acl.default_policy s
-acl.down_policy s
-acl.policy_ttl d
-acl.role_ttl d
-acl.token_ttl d
+acl.down_policy s =extend-cache
+acl.policy_ttl d =30s
+acl.role_ttl d =30s
+acl.token_ttl d =30s
 acl.enable_token_replication b
 acl.enable_token_persistence b
 acl.enable_key_list_policy b
 acl.disabled_ttl d later
 acl.msp_disable_bootstrap b
-acl.mode s R
+acl.mode s =enforce R
 acl.tokens o
 acl.tokens.initial_management x
 acl.tokens.agent x R
@@ -401,21 +342,8 @@ acl.tokens.default x R
 acl.tokens.replication x R
 acl.tokens.config_file_service_registration x R
 acl.tokens.dns x R
-acl.tokens.master x
-acl.tokens.agent_master x R
 acl.tokens.managed_service_provider any later
-acl_datacenter s
-acl_default_policy s
-acl_down_policy s
-acl_ttl d
 acl_disabled_ttl s
-acl_token x
-acl_agent_token x
-acl_agent_master_token x
-acl_master_token x
-acl_replication_token x
-enable_acl_replication b
-acl_enable_key_list_policy b
 acl_enforce_version_8 b
 connect o
 connect.enabled b
@@ -468,6 +396,11 @@ read_replica b later
 non_voting_server b later
 segment s quiet
 segments os quiet
+segments.name s
+segments.bind s
+segments.port i
+segments.advertise s
+segments.rpc_listener b
 partition s quiet
 audit o
 audit.enabled b
@@ -486,6 +419,21 @@ snapshot_agent any later
 experiments l later
 feature_gates o later
 feature_gates.bootstrap any
+`
+
+// tlsTable has the keys of each stanza in tls.
+const tlsTable = `
+ca_file s R
+ca_path s R
+cert_file s R
+key_file s R
+tls_min_version s R
+tls_cipher_suites s R
+tls_ecdh_curves s R
+verify_incoming b R
+verify_outgoing b R
+verify_server_hostname b R
+use_auto_cert b
 `
 
 // serviceTable has the keys of a service, for service and the elements of services.
@@ -581,15 +529,6 @@ http_handler_config.timeout d
 http_handler_config.tls_skip_verify b
 `
 
-// segmentTable has the keys of a network segment.
-const segmentTable = `
-name s
-bind s
-port i
-advertise s
-rpc_listener b
-`
-
 // removedKeys maps keys that Consul has had to the keys that replace them, or to "". oldKeys has
 // those whose values the agent still uses.
 var removedKeys = map[string]string{
@@ -609,8 +548,11 @@ var removedKeys = map[string]string{
 	"telemetry.enable_deprecated_names": "",
 }
 
+// renamedKey is an old key. It has the kind of the key that replaces it, unless it is in schemaTable.
+type renamedKey struct{ old, now string }
+
 // oldKeys maps old keys to the keys that replace them, or to "" if the key has no effect.
-var oldKeys = []struct{ old, now string }{
+var oldKeys = []renamedKey{
 	{"acl_datacenter", "primary_datacenter"},
 	{"acl_default_policy", aclDefaultPolicy},
 	{"acl_down_policy", "acl.down_policy"},
@@ -638,7 +580,7 @@ var oldKeys = []struct{ old, now string }{
 
 // legacyTLS maps the old top-level TLS keys to the keys that replace them. They give no
 // warning, because many guides use them.
-var legacyTLS = []struct{ old, now string }{
+var legacyTLS = []renamedKey{
 	{"ca_file", "tls.defaults.ca_file"},
 	{"ca_path", "tls.defaults.ca_path"},
 	{"cert_file", "tls.defaults.cert_file"},

@@ -1,10 +1,10 @@
 package config
 
 import (
+	"bytes"
 	"crypto/subtle"
 	"fmt"
 	"io"
-	"log/slog"
 )
 
 const redacted = "[redacted]"
@@ -21,8 +21,7 @@ func NewSecret(b []byte) Secret {
 	if len(b) == 0 {
 		return Secret{}
 	}
-	own := append([]byte(nil), b...)
-	return Secret{p: &own}
+	return Secret{p: new(bytes.Clone(b))}
 }
 
 // Bytes returns a copy of the secret, or nil if it is empty.
@@ -30,7 +29,7 @@ func (s Secret) Bytes() []byte {
 	if s.p == nil {
 		return nil
 	}
-	return append([]byte(nil), *s.p...)
+	return bytes.Clone(*s.p)
 }
 
 // Empty reports whether the secret is empty.
@@ -49,20 +48,11 @@ func (Secret) Format(s fmt.State, _ rune) { _, _ = io.WriteString(s, redacted) }
 // String returns "[redacted]".
 func (Secret) String() string { return redacted }
 
-// GoString returns "[redacted]".
-func (Secret) GoString() string { return redacted }
-
-// LogValue returns "[redacted]" for package log/slog.
-func (Secret) LogValue() slog.Value { return slog.StringValue(redacted) }
-
-// MarshalJSON returns "[redacted]" as a JSON string.
-func (Secret) MarshalJSON() ([]byte, error) { return []byte(`"` + redacted + `"`), nil }
-
 // UnmarshalText replaces the secret. Package decode calls it.
 func (s *Secret) UnmarshalText(text []byte) error {
 	*s = NewSecret(text)
 	return nil
 }
 
-// MarshalText returns "[redacted]".
+// MarshalText returns "[redacted]", also for JSON and for logs.
 func (Secret) MarshalText() ([]byte, error) { return []byte(redacted), nil }

@@ -77,7 +77,7 @@ func (p *problems) flagAdvice(advice string) string {
 
 // keepOnly removes all other keys from an object.
 func (n *treeNode) keepOnly(keys ...string) {
-	for _, key := range slices.Clone(n.keys) {
+	for _, key := range n.keys {
 		if !slices.Contains(keys, strings.ToLower(key)) {
 			n.remove(key)
 		}

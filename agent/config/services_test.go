@@ -3,13 +3,17 @@ package config
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"lictor/agent/config/decode"
 	"lictor/agent/services/checks"
+	"lictor/agent/services/registry"
+	"lictor/agent/services/watches"
 )
 
 func TestDefinitions(t *testing.T) {
@@ -286,6 +290,21 @@ func TestNoErrorOfADefinitionHoldsASecret(t *testing.T) {
 		c, err := loadText(t, "a.json", text)
 		if err != nil || len(c.Faults)+len(c.Warnings) == 0 || strings.Contains(fmt.Sprint(c.Faults, c.Warnings), "CANARY") {
 			t.Errorf("%s: %v, %+v", text, err, c)
+		}
+	}
+}
+
+// The schema checks the keys of a definition, and a parser that the HTTP API uses too reads them. Both must know the same.
+func TestParsersKnowTheKeysOfTheSchema(t *testing.T) {
+	for path, parse := range map[string]func(map[string]any) error{
+		"services": func(raw map[string]any) error { _, err := registry.ParseService(raw); return err },
+		"checks":   func(raw map[string]any) error { _, err := checks.Parse(raw); return err },
+		"watches":  func(raw map[string]any) error { _, err := watches.Parse(raw); return err },
+	} {
+		for key := range schema().lookup(path).children {
+			if err := parse(map[string]any{key: nil}); errors.As(err, new(*decode.UnknownKey)) {
+				t.Errorf("%s: %v", path, err)
+			}
 		}
 	}
 }

@@ -1,7 +1,10 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -42,7 +45,7 @@ type treeNode struct {
 
 	fault  string // of a health check: why it cannot be used
 	oldKey string // the key in the source, if it was moved to a newer key
-	json   bool   // a number in a JSON document
+	json   bool   // a floatNode in a JSON document
 	blocks bool   // a list of HCL blocks with the same name
 	label  bool   // an HCL block with a label, which is its only key
 }
@@ -72,10 +75,20 @@ func (n *treeNode) text() string {
 		return strconv.Quote(n.str)
 	case boolNode:
 		return strconv.FormatBool(n.boolean)
-	case intNode:
-		return strconv.FormatInt(n.integer, 10)
+	case intNode, floatNode:
+		return strconv.FormatFloat(n.number, 'f', -1, 64)
 	}
 	return "the default"
+}
+
+func newString(s string, at place) *treeNode { return &treeNode{kind: stringNode, place: at, str: s} }
+
+func newInt(i int64, at place) *treeNode {
+	return &treeNode{kind: intNode, place: at, integer: i, number: float64(i)}
+}
+
+func newList(at place, items ...*treeNode) *treeNode {
+	return &treeNode{kind: listNode, place: at, list: items}
 }
 
 func newObject(at place) *treeNode {
@@ -97,15 +110,9 @@ func (n *treeNode) add(key string, v *treeNode) {
 }
 
 func (n *treeNode) remove(key string) {
-	if _, ok := n.obj[key]; !ok {
-		return
-	}
 	delete(n.obj, key)
-	for i, k := range n.keys {
-		if k == key {
-			n.keys = append(n.keys[:i:i], n.keys[i+1:]...)
-			return
-		}
+	if i := slices.Index(n.keys, key); i >= 0 {
+		n.keys = slices.Concat(n.keys[:i], n.keys[i+1:]) // a caller may range over the old keys
 	}
 }
 
@@ -132,4 +139,94 @@ func (n *treeNode) put(path string, v *treeNode) {
 		n = child
 	}
 	n.set(parts[len(parts)-1], v)
+}
+
+// drop removes the value at a path such as "ports.http".
+func (n *treeNode) drop(path string) {
+	if i := strings.LastIndexByte(path, '.'); i >= 0 {
+		if n = n.get(path[:i]); n == nil {
+			return
+		}
+		path = path[i+1:]
+	}
+	n.remove(path)
+}
+
+// stringAt returns the string at a path, or "".
+func (n *treeNode) stringAt(path string) string { return cmp.Or(n.get(path), &treeNode{}).str }
+
+// isTrue reports whether the value at a path is true.
+func (n *treeNode) isTrue(path string) bool { return cmp.Or(n.get(path), &treeNode{}).boolean }
+
+// clone copies the parts of n that merge may change.
+func clone(n *treeNode) *treeNode {
+	c := *n
+	c.list, c.keys, c.obj = slices.Clone(n.list), slices.Clone(n.keys), maps.Clone(n.obj)
+	for key, value := range c.obj {
+		c.obj[key] = clone(value)
+	}
+	return &c
+}
+
+// raw converts n to maps, lists and scalars, for the parsers of services, checks and
+// watches. It leaves out keys that have no effect. f is the schema of n, or nil if n may
+// have any keys.
+func (n *treeNode) raw(f *field) any {
+	switch n.kind {
+	case stringNode:
+		return n.str
+	case boolNode:
+		return n.boolean
+	case intNode:
+		return n.integer
+	case floatNode:
+		return n.number
+	case listNode:
+		out := make([]any, len(n.list))
+		for i, item := range n.list {
+			out[i] = item.raw(f)
+		}
+		return out
+	case objectNode:
+		out := make(map[string]any, len(n.obj))
+		for key, item := range n.obj {
+			var child *field
+			if f != nil {
+				child = f.children[key]
+			}
+			if child == nil || !child.later {
+				out[key] = item.raw(child)
+			}
+		}
+		return out
+	}
+	return nil
+}
+
+// merge adds src to dst. Scalars in src replace those in dst, and lists are appended. Maps and
+// objects are merged key by key.
+func merge(f *field, dst, src *treeNode) {
+	for _, key := range src.keys {
+		value := src.obj[key]
+		child := f.children[key]
+		old := dst.obj[key]
+		if old == nil || child == nil {
+			dst.set(key, clone(value))
+			continue
+		}
+		switch child.kind {
+		case kindList, kindObjects:
+			old.list = append(old.list, value.list...)
+			old.place = value.place
+		case kindMap, kindObjectMap:
+			for _, k := range value.keys {
+				old.set(k, value.obj[k])
+			}
+			old.place = value.place
+		case kindObject:
+			merge(child, old, value)
+		default:
+			dst.set(key, value)
+		}
+	}
 }

@@ -2,8 +2,12 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
+
+	"lictor/agent/config/spelling"
 )
 
 // A key that the schema does not have is a typing error, or a key of a later release of Consul. The
@@ -116,10 +120,9 @@ func hasProtectingName(key string, value *treeNode) bool {
 // judgeLimits judges the unknown keys in "limits". They are errors if the agent refuses requests that
 // exceed a limit. That setting may come from another source than the keys.
 func (p *problems) judgeLimits(user *treeNode) {
-	mode := user.get("limits.request_limits.mode")
 	for _, unknown := range p.limits {
 		text, hint := unknown[0], unknown[1]
-		if mode != nil && mode.str == RequestsEnforcing {
+		if user.stringAt("limits.request_limits.mode") == RequestsEnforcing {
 			p.errorf("%s%s: it may be a limit, which this version would not enforce; to run without it, remove the key, or set \"limits.request_limits.mode\" to %q", text, hint, RequestsPermissive)
 		} else {
 			p.warnf("%s has no effect%s", text, hint)
@@ -129,11 +132,70 @@ func (p *problems) judgeLimits(user *treeNode) {
 
 // judgeAudit judges the mistakes in "audit". They are errors if the log is on, which another source may say.
 func (p *problems) judgeAudit(user *treeNode) {
-	if on := user.get("audit.enabled"); on != nil && on.boolean {
+	if user.isTrue("audit.enabled") {
 		p.errs = append(p.errs, p.audit...)
 		return
 	}
 	for _, err := range p.audit {
 		p.warnf("%s (the audit log is off)", err)
 	}
+}
+
+// knownWords are the words of all keys.
+var knownWords = sync.OnceValue(func() map[string]bool {
+	words := map[string]bool{}
+	schema().walk(func(f *field) {
+		for _, word := range spelling.Words(f.name()) {
+			words[word] = true
+		}
+	})
+	return words
+})
+
+// guess is the known key that somebody may have meant with an unknown one.
+type guess struct {
+	path     string // or the name, if sibling is true; "" if no key is similar
+	sibling  bool   // the key belongs to the same object
+	mistyped bool   // a typing error for certain. Otherwise the unknown key may belong to a later release
+}
+
+// nearest returns the known key that is most similar to an unknown key of parent. It looks first at keys
+// of the same object, then for the same name in other objects, and then for a similar path.
+func nearest(parent *field, key string) guess {
+	key = strings.ToLower(key)
+	siblings := slices.Collect(maps.Keys(parent.children))
+	isWord := func(word string) bool { return knownWords()[word] }
+	if name := spelling.Mistyped(key, siblings, isWord); name != "" {
+		return guess{name, true, true}
+	}
+	// Without bind_addr, an agent whose file says bind would listen on all addresses.
+	for _, name := range slices.Sorted(slices.Values(siblings)) {
+		if f := parent.children[name]; spelling.LacksWord(key, name) && isVital(f.path) && !f.inDefinition() {
+			return guess{name, true, true}
+		}
+	}
+	var paths, namesakes []string
+	schema().walk(func(f *field) {
+		paths = append(paths, f.path)
+		if f.name() == key && !f.inDefinition() {
+			namesakes = append(namesakes, f.path)
+		}
+	})
+	slices.Sort(namesakes)
+	// A key above or below its place is a brace too many or too few. Objects side by side may get keys of the
+	// same name, such as idle_timeout, and names of one word, such as enabled, belong to many objects.
+	for _, path := range namesakes {
+		home := strings.TrimSuffix(path, key)
+		here := strings.TrimPrefix(parent.path+".", ".")
+		if len(spelling.Words(key)) > 1 && (strings.HasPrefix(home, here) || strings.HasPrefix(here, home)) {
+			return guess{path, false, true}
+		}
+	}
+	if name := spelling.Nearest(key, siblings); name != "" {
+		return guess{name, true, false}
+	}
+	if len(namesakes) > 0 {
+		return guess{path: namesakes[0]}
+	}
+	return guess{path: spelling.Mistyped(strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_"), paths, isWord)}
 }

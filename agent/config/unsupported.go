@@ -39,7 +39,7 @@ func (n *treeNode) requests() bool {
 
 // checkUnsupported adds an error for each setting that should protect something but has no
 // effect.
-func (b *builder) checkUnsupported(c *Config) {
+func (b *builder) checkUnsupported() {
 	for _, key := range []string{"segment", "segments", "partition"} {
 		n := b.tree.get(key)
 		if n != nil && n.requests() && !strings.EqualFold(n.str, "default") {

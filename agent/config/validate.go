@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -29,9 +30,7 @@ func (b *builder) checkNode(n *Node) {
 			b.warnf("%s: %q cannot be looked up by DNS; it must begin and end with a letter, a digit or _", b.keyAt(key), name)
 		}
 	}
-	if n.PrimaryDatacenter == "" {
-		n.PrimaryDatacenter = n.Datacenter
-	}
+	n.PrimaryDatacenter = cmp.Or(n.PrimaryDatacenter, n.Datacenter)
 	if n.Domain == "" {
 		b.fault("domain", "is empty")
 		n.Domain = strings.TrimSuffix(b.str("domain"), ".")
@@ -94,7 +93,7 @@ func (b *builder) checkDataDir(n *Node) {
 	}
 }
 
-func (b *builder) checkServer(n Node, s *ServerOptions) {
+func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 	if s.Bootstrap && !n.Server {
 		b.errorf("%s needs \"server\"", b.keyAt("bootstrap"))
 	}
@@ -116,8 +115,6 @@ func (b *builder) checkServer(n Node, s *ServerOptions) {
 	case e > 2 && e%2 == 0:
 		b.warnf("%s is even: a cluster of %d servers tolerates as many failures as one of %d", b.keyAt("bootstrap_expect"), e, e-1)
 	}
-	s.Protocol = b.between("protocol", 2, 3)
-	s.RaftProtocol = b.between("raft_protocol", 3, 3)
 }
 
 // checkCombinations checks settings that depend on those of other sections.
@@ -127,23 +124,21 @@ func (b *builder) checkCombinations(c *Config) {
 	if !b.dev && !c.Member.Wanted() && !b.boolean("auto_encrypt.tls", false) {
 		b.checkTLS(c)
 	}
-	c.AutoEncrypt, c.AutoConfig = b.autoEncrypt(c), b.autoConfig(c)
-	b.checkUnsupported(c)
+	b.autoEncrypt(c)
+	b.autoConfig(c)
+	b.checkUnsupported()
 	if c.Health.EnableScripts && len(c.HTTP.AllowWriteHTTPFrom) == 0 {
 		b.warnf("%s: everyone who can reach the HTTP API can run programs on this machine; use \"enable_local_script_checks\" instead, or set \"http_config.allow_write_http_from\"", b.keyAt("enable_script_checks"))
 	}
 }
 
-// known adds a fault if key is set to a text that is not one of known.
-func (b *builder) known(key string, known ...string) {
-	if b.str(key) != "" && !slices.Contains(known, b.str(key)) {
-		b.fault(key, "must be one of %s", strings.Join(known, ", "))
-	}
-}
-
-// oneOf adds an error if key is set to a text that is not one of known.
+// oneOf adds a fault if key is set to a text that is not one of known, or an error if the key is vital.
 func (b *builder) oneOf(key string, known ...string) {
-	if b.isSet(key) && b.str(key) != "" && !slices.Contains(known, b.str(key)) {
+	switch text := b.str(key); {
+	case text == "" || slices.Contains(known, text):
+	case isVital(key):
 		b.errorf("%s must be one of %s", b.keyAt(key), strings.Join(known, ", "))
+	default:
+		b.fault(key, "must be one of %s", strings.Join(known, ", "))
 	}
 }

@@ -1,7 +1,7 @@
 // Package decode has the hooks with which mapstructure reads the configuration, definitions of services,
 // checks and watches, and the bodies of requests into structs.
 //
-// A key belongs to the field that encoding/json would use, in any spelling that the family accepts:
+// A key belongs to the field that encoding/json would use, in any spelling that Consul accepts:
 // in upper or lower case, with or without underscores. Two more struct tags say what a field accepts:
 //
 //   - also:"Args ScriptArgs" has other names of the key.

@@ -292,7 +292,7 @@ func (d *decoder) object(in *input, to reflect.Value) error {
 	return nil
 }
 
-// errDuration contains the words "invalid duration", which clients of the family look for.
+// errDuration contains the words "invalid duration", which Consul's clients look for.
 var errDuration = errors.New(`has an invalid duration: write it with a unit, such as "10s"`)
 
 // duration reads a text with a unit, such as "10s", or a number of nanoseconds. An empty text means 0.

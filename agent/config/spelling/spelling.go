@@ -42,8 +42,8 @@ func Mistyped(key string, known []string, isWord func(string) bool) string {
 			continue
 		}
 		// Words that both keys have make no other word a mistake: error_threshold is not info_threshold.
-		own := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return slices.Contains(Words(k), word) })
-		if d := distance(key, k); d < least && d < len(key) && d <= max(1, len(strings.Join(own, "_"))/3) {
+		others := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return slices.Contains(Words(k), word) })
+		if d := distance(key, k); d < least && d < len(key) && d <= max(1, len(strings.Join(others, "_"))/3) {
 			best, least = k, d
 		}
 	}

@@ -79,7 +79,8 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 		}
 		at := cmp.Or(g.compute, googleCompute) + "/compute/v1/projects/" + url.PathEscape(project) + "/aggregated/instances?" + q.Encode()
 		var found machines
-		if err := getJSON(ctx, client, at, &found); err != nil {
+		b, err := get(ctx, client, at)
+		if err := cmp.Or(err, json.Unmarshal(b, &found)); err != nil {
 			return nil, fmt.Errorf("list the machines of project %q: %w", project, err)
 		}
 		for name, items := range found.Items {
@@ -122,14 +123,6 @@ func googleClient(ctx context.Context, file string) (*http.Client, error) {
 func (g *google) project(ctx context.Context) (string, error) {
 	b, err := get(ctx, http.DefaultClient, "http://"+cmp.Or(os.Getenv(googleMetadataVariable), googleMetadata)+"/computeMetadata/v1/project/project-id")
 	return strings.TrimSpace(string(b)), err
-}
-
-func getJSON(ctx context.Context, c *http.Client, at string, out any) error {
-	b, err := get(ctx, c, at)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(b, out)
 }
 
 func get(ctx context.Context, c *http.Client, at string) ([]byte, error) {

@@ -1,0 +1,239 @@
+package config
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// check reports whether n is a valid value for the key f, and adds an error if it is not. It
+// also checks everything below n, and removes what is null or invalid. silent turns off
+// warnings about keys that have no effect.
+func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
+	if f.kind == kindObjectMap {
+		n.joinBlocks()
+	}
+	if f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" {
+		n.unwrap()
+	}
+	if n.kind == nullNode || n.kind == stringNode && n.str == "" && f.kind == kindDuration && f.inService() {
+		return false
+	}
+	if f.later {
+		if !silent && n.requests() {
+			p.warnOnce(f.path, "%s: key %q has no effect yet", n.place, f.path)
+		}
+		return true // what is wrong in it has no effect either
+	}
+	silent = silent || f.quiet
+	want := kinds[f.kind]
+	if was := n.kind; n.convert(f.kind) {
+		p.faultf("%s: key %q wants %s, not %s; the agent reads it as one", n.place, path, want.wants, was)
+	}
+	switch {
+	case f.kind == kindAny:
+		return true
+	case f.kind == kindObject:
+		return p.checkObject(f, n, path, silent)
+	case f.kind == kindObjects && n.kind == objectNode: // a list with one element
+		*n = *newList(n.place, new(*n))
+		p.checkItems(f, n, func(int) string { return path }, silent)
+		return true
+	case f.kind == kindMap && n.blocks:
+		p.errorf("%s: key %q is written more than once in one file", n.place, path)
+		return false
+	case f.kind == kindInt && (n.kind == intNode || n.kind == floatNode && n.json):
+		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
+			p.wrongf(f, "%s: key %q is out of range", n.place, path)
+			return false
+		}
+		*n = *newInt(int64(n.number), n.place) // like Consul, which reads 8500.5 as 8500
+	case n.kind == want.node, n.kind == intNode && f.kind == kindFloat:
+	case f.isDefinition():
+		p.faultf("%s: key %q wants %s, not %s; the agent runs without it", n.place, path, want.wants, n.kind)
+		return false
+	default:
+		p.wrongf(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
+		return false
+	}
+	switch f.kind {
+	case kindDuration:
+		return p.checkDuration(f, n, path)
+	case kindList:
+		p.checkStrings(f, n, path)
+	case kindMap:
+		p.checkMap(f, n, path)
+	case kindObjects:
+		p.checkItems(f, n, func(i int) string { return fmt.Sprintf("%s[%d]", path, i) }, silent)
+	case kindObjectMap:
+		for _, key := range n.keys {
+			n.obj[key].unwrap()
+			p.checkObject(f, n.obj[key], path+"."+key, silent)
+		}
+	}
+	return true
+}
+
+func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
+	switch d, err := time.ParseDuration(n.str); {
+	case err != nil:
+		p.wrongf(f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
+	case d < 0 && !f.inService():
+		p.wrongf(f, "%s: key %q must not be negative", n.place, path)
+	default:
+		return true
+	}
+	return false
+}
+
+// checkItems checks a list of objects, and removes the definitions that are wrong. path names an item.
+func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
+	var valid []*treeNode
+	for i, item := range n.list {
+		item.index = i
+		before := len(p.errs)
+		p.checkObject(f, item, path(i), silent)
+		if f.isCheck() && item.kind == objectNode {
+			p.disable(item, before)
+		}
+		if !f.isDefinition() || !p.leaveOut(before) {
+			valid = append(valid, item)
+		}
+	}
+	n.list = valid
+}
+
+// definitions are the keys of services, checks and watches.
+var definitions = []string{"service", "services", "check", "checks", "watches"}
+
+// isDefinition reports whether f is a service, a check or a watch, or a list of them.
+func (f *field) isDefinition() bool { return slices.Contains(definitions, f.path) }
+
+// unwrap replaces a list of one object by that object, and an empty list by null. Tools write that for a block when
+// they convert HCL to JSON, and Consul reads it.
+func (n *treeNode) unwrap() {
+	switch {
+	case n.kind != listNode:
+	case len(n.list) == 0:
+		n.kind = nullNode
+	case len(n.list) == 1 && n.list[0].kind == objectNode:
+		*n = *n.list[0]
+	}
+}
+
+// joinBlocks turns a list of objects into one object, if no key stands twice. Blocks with labels, such as
+// sink "a" {} sink "b" {}, are such a list.
+func (n *treeNode) joinBlocks() {
+	if n.kind != listNode || len(n.list) < 2 {
+		return
+	}
+	joined := newObject(n.place)
+	for _, block := range n.list {
+		if block.kind != objectNode || slices.ContainsFunc(block.keys, func(key string) bool { return joined.obj[key] != nil }) {
+			return
+		}
+		for _, key := range block.keys {
+			joined.set(key, block.obj[key])
+		}
+	}
+	*n = *joined
+}
+
+// convert changes the kind of n if n has the value that a key of the kind k wants, but in another
+// form: "8500" for 8500, or "a" for ["a"]. It reports whether it did. It does not convert secrets.
+func (n *treeNode) convert(k valueKind) bool {
+	switch {
+	case n.kind == stringNode && k == kindBool:
+		n.boolean = strings.EqualFold(n.str, "true")
+		if !n.boolean && !strings.EqualFold(n.str, "false") {
+			return false
+		}
+		n.kind = boolNode
+	case n.kind == stringNode && (k == kindInt || k == kindFloat):
+		number, err := strconv.ParseFloat(n.str, 64)
+		if err != nil || math.IsNaN(number) || k == kindInt && (number != math.Trunc(number) || math.Abs(number) > math.MaxInt32) {
+			return false
+		}
+		n.kind, n.number, n.integer = floatNode, number, int64(number)
+		if k == kindInt {
+			n.kind = intNode
+		}
+	case n.kind == stringNode && k == kindList:
+		*n = *newList(n.place, newString(n.str, n.place))
+	case n.kind == intNode && (k == kindString || k == kindDuration && n.integer == 0):
+		n.kind, n.str = stringNode, strconv.FormatInt(n.integer, 10)
+	case n.kind == boolNode && k == kindString:
+		n.kind, n.str = stringNode, strconv.FormatBool(n.boolean)
+	default:
+		return false
+	}
+	return true
+}
+
+// checkStrings checks a list of strings, and removes from it what is no string.
+func (p *problems) checkStrings(f *field, n *treeNode, path string) {
+	for i, item := range n.list {
+		item.index = i
+		if item.kind != stringNode && item.kind != nullNode {
+			p.wrongItem(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
+		}
+	}
+	n.list = slices.DeleteFunc(n.list, func(item *treeNode) bool { return item.kind != stringNode })
+}
+
+// checkMap checks an object with any keys whose values are strings.
+func (p *problems) checkMap(f *field, n *treeNode, path string) {
+	for _, key := range n.keys {
+		item := n.obj[key]
+		if item.kind == stringNode || item.convert(kindString) {
+			continue
+		}
+		if item.kind != nullNode {
+			p.wrongItem(f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
+		}
+		n.remove(key)
+	}
+}
+
+// checkObject checks an object with known keys, and writes its keys in lower case.
+func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
+	if n.kind == listNode && n.blocks {
+		p.errorf("%s: key %q is written more than once in one file", n.place, path)
+		return false
+	}
+	if n.kind != objectNode {
+		p.errorf("%s: key %q wants an object, not %s", n.place, path, n.kind)
+		return false
+	}
+	prefix := path
+	if prefix != "" {
+		prefix += "."
+	}
+	keys, values := n.keys, n.obj
+	n.keys, n.obj = nil, map[string]*treeNode{}
+	for _, key := range keys {
+		value, name := values[key], strings.ToLower(key)
+		child := f.children[name]
+		if child == nil && n.label {
+			p.errorf("%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"", value.place, prefix+key, path)
+			continue
+		}
+		if child == nil {
+			name = p.unknownKey(f, value, prefix, key)
+			if child = f.children[name]; child == nil || n.obj[name] != nil { // the right spelling wins
+				continue
+			}
+		}
+		first := len(p.errs)
+		if p.check(child, value, prefix+name, silent) {
+			n.set(name, value)
+		}
+		if child.path == "audit.sink" {
+			p.audit, p.errs = append(p.audit, p.errs[first:]...), p.errs[:first]
+		}
+	}
+	return true
+}
