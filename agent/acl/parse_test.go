@@ -55,7 +55,7 @@ func TestParse(t *testing.T) {
 		`key { "a" { policy = "read" } "b" { policy = "deny" } }`: {`key "a" { policy = "read" }`, `key "b" { policy = "deny" }`},
 		`key "policy" { policy = "read" }`:                        {`key "policy" { policy = "read" }`},
 
-		// What the family accepts without effect.
+		// What Consul accepts without effect.
 		`operator = ""`: {},
 		`key_prefix {}`: {},
 		`identity "a" { policy = "read" } namespace "b" { key "c" { policy = "x" } } partition_prefix "" { acl = "write" }`: {},
@@ -139,7 +139,7 @@ func TestParseStored(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		`foo "a" { policy = "write" } operator = "read"`:                `operator = "read"`,
-		`key_prefix { policy = "write" }`:                               `key_prefix "policy" { policy = "write" }`, // what the family does
+		`key_prefix { policy = "write" }`:                               `key_prefix "policy" { policy = "write" }`, // what Consul does
 		`{"key":{"a":{"policy":"read"},}, "x": 1,}`:                     `key "a" { policy = "read" }`,
 		`node "a" { policy = "read" x = "y" }`:                          `node "a" { policy = "read" }`,
 		`operator = "write" operator = "read"`:                          `operator = "read"`,

@@ -126,7 +126,7 @@ func TestIdentityPolicies(t *testing.T) {
 	}
 }
 
-// The hashes are from objects of a running agent of the family.
+// The hashes are from objects of a running agent of Consul.
 func TestHash(t *testing.T) {
 	t.Parallel()
 	policy := wire.ACLLink{ID: "7eb39804-5352-ebf2-8695-da14a9a59c0b", Name: "p1"}

@@ -28,9 +28,9 @@ func TestNamesInCommandsAreQuoted(t *testing.T) {
 		texts = append(texts, o.Fix)
 	}
 	for _, status := range []serf.MemberStatus{serf.StatusAlive, serf.StatusFailed, serf.StatusLeft} {
-		own, other := members.Member{Member: serf.Member{Name: name, Status: status}}, foreign(status, true)
-		own.Encryption.Gossip, own.Encryption.RPC, other.Name = tlsutil.Ready, tlsutil.Ready, name
-		for _, m := range []members.Member{own, other} {
+		managed, other := members.Member{Member: serf.Member{Name: name, Status: status}}, unmanaged(status, true)
+		managed.Encryption.Gossip, managed.Encryption.RPC, other.Name = tlsutil.Ready, tlsutil.Ready, name
+		for _, m := range []members.Member{managed, other} {
 			_, why := JudgeStep(&wire.SecurePlan{Step: wire.SecureSending, Target: wire.SecureStrict}, StepFacts{Member: m})
 			texts = append(texts, why)
 		}

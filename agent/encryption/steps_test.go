@@ -49,13 +49,13 @@ func TestJudgeStep(t *testing.T) {
 		"it is down, and finds its way back":           {ready, StepFacts{Member: member(serf.StatusFailed, true)}, true, ""},
 		"it is down, and would be cut off on the way":  {down, StepFacts{Member: member(serf.StatusFailed, true)}, false, "it is down"},
 		"it has left, and could not come back":         {ready, StepFacts{Member: member(serf.StatusLeft, false)}, false, "it has left"},
-		"Consul: it needs the key for the next step":   {ready, StepFacts{Member: foreign(serf.StatusAlive, false)}, false, "does not have the gossip key"},
-		"Consul: nothing depends on it yet":            {up(wire.SecureServers, wire.SecureReady), StepFacts{Member: foreign(serf.StatusAlive, false)}, true, ""},
-		"Consul: it has the key":                       {ready, StepFacts{Member: foreign(serf.StatusAlive, false), Gossip: tlsutil.Ready}, true, ""},
-		"Consul: it still sends plaintext":             {up(wire.SecureSending, wire.SecureStrict), StepFacts{Member: foreign(serf.StatusAlive, false), Gossip: tlsutil.Ready}, false, "still sends plaintext gossip"},
-		"Consul: nobody sees whether its RPC is plain": {up(wire.SecureSending, wire.SecureStrict), StepFacts{Member: foreign(serf.StatusAlive, false), Gossip: tlsutil.Sending}, false, "nobody can see from outside"},
-		"Consul: a server":                             {ready, StepFacts{Member: foreign(serf.StatusAlive, true), Gossip: tlsutil.Strict}, false, "Other servers would not talk to it"},
-		"Consul: it is down":                           {ready, StepFacts{Member: foreign(serf.StatusFailed, false), Gossip: tlsutil.Strict}, false, "It is down"},
+		"Consul: it needs the key for the next step":   {ready, StepFacts{Member: unmanaged(serf.StatusAlive, false)}, false, "does not have the gossip key"},
+		"Consul: nothing depends on it yet":            {up(wire.SecureServers, wire.SecureReady), StepFacts{Member: unmanaged(serf.StatusAlive, false)}, true, ""},
+		"Consul: it has the key":                       {ready, StepFacts{Member: unmanaged(serf.StatusAlive, false), Gossip: tlsutil.Ready}, true, ""},
+		"Consul: it still sends plaintext":             {up(wire.SecureSending, wire.SecureStrict), StepFacts{Member: unmanaged(serf.StatusAlive, false), Gossip: tlsutil.Ready}, false, "still sends plaintext gossip"},
+		"Consul: nobody sees whether its RPC is plain": {up(wire.SecureSending, wire.SecureStrict), StepFacts{Member: unmanaged(serf.StatusAlive, false), Gossip: tlsutil.Sending}, false, "nobody can see from outside"},
+		"Consul: a server":                             {ready, StepFacts{Member: unmanaged(serf.StatusAlive, true), Gossip: tlsutil.Strict}, false, "Other servers would not talk to it"},
+		"Consul: it is down":                           {ready, StepFacts{Member: unmanaged(serf.StatusFailed, false), Gossip: tlsutil.Strict}, false, "It is down"},
 	} {
 		took, why := JudgeStep(c.plan, c.f)
 		if took != c.took || (why == "") != (c.why == "") || !strings.Contains(why, c.why) {
@@ -64,8 +64,8 @@ func TestJudgeStep(t *testing.T) {
 	}
 }
 
-// foreign is an agent that announces nothing about its encryption.
-func foreign(status serf.MemberStatus, server bool) members.Member {
+// unmanaged is an agent that announces nothing about its encryption.
+func unmanaged(status serf.MemberStatus, server bool) members.Member {
 	m := members.Member{Member: serf.Member{Name: "old", Status: status}}
 	if m.Role = members.RoleClient; server {
 		m.Role = members.RoleServer

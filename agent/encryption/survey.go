@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -52,12 +54,7 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 		}
 		if r.Node != "" {
 			f.Agents = append(f.Agents, r)
-			step := stepOf(&r)
-			f.Highest = max(f.Highest, step)
-			if namesNoRole(&r) { // it still has to get a certificate that says what it is
-				step = wire.SecurePlain
-			}
-			f.Lowest = min(f.Lowest, step)
+			f.Lowest, f.Highest = min(f.Lowest, completedStep(&r)), max(f.Highest, stepOf(&r))
 		}
 		if why, fix := obstacle(&r, known); why != "" {
 			f.Obstacles = append(f.Obstacles, Obstacle{r.Node, r.Datacenter, why, fix})
@@ -69,6 +66,26 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 // stepOf returns the step that an agent has taken, by its postures.
 func stepOf(r *wire.EncryptionRow) wire.SecureStep {
 	return cmp.Or(wire.ParseSecureStep(newAgent(r).lowest().String()), wire.SecurePlain)
+}
+
+// completedStep is stepOf, except for an agent that still has to get a certificate that says what it is.
+func completedStep(r *wire.EncryptionRow) wire.SecureStep {
+	if namesNoRole(r) {
+		return wire.SecurePlain
+	}
+	return stepOf(r)
+}
+
+// CommonStep returns the highest step that all members have completed, as they announce it in gossip. Agents of
+// another program do not count: nobody lowers the others because of them.
+func CommonStep(list []serf.Member) wire.SecureStep {
+	step := wire.SecureStrict
+	for _, r := range Announced(list) {
+		if r.Source == wire.EncryptionFromTag {
+			step = min(step, completedStep(&r))
+		}
+	}
+	return step
 }
 
 // namesNoRole reports whether the certificate of an agent says neither that it is a server nor that it is a

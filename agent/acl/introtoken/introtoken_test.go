@@ -197,7 +197,7 @@ func TestKeysFromTheIssuer(t *testing.T) {
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw}))
 	ours := func(c claims) { c["iss"] = srv.URL }
 	good, bad := sign(t, jose.ES256, key, valid(ours)), sign(t, jose.ES256, newKey(t), valid(ours))
-	foreign := sign(t, jose.ES256, key, valid(nil))
+	otherIssuer := sign(t, jose.ES256, key, valid(nil))
 	for name, c := range map[string]issuer.Config{
 		"discovery": {DiscoveryURL: srv.URL, DiscoveryCACert: ca, Algorithms: []string{"ES256"}},
 		"jwks":      {JWKSURL: srv.URL + "/keys", JWKSCACert: ca, Algorithms: []string{"ES256"}},
@@ -230,7 +230,7 @@ func TestKeysFromTheIssuer(t *testing.T) {
 			t.Errorf("%s: after the bad tokens: %v", name, err)
 		}
 		// Providers with many tenants sign the tokens of all of them with the same keys.
-		if err := v.Verify(t.Context(), foreign, "web-1"); (err == nil) != (c.DiscoveryURL == "") {
+		if err := v.Verify(t.Context(), otherIssuer, "web-1"); (err == nil) != (c.DiscoveryURL == "") {
 			t.Errorf("%s: a token of another issuer: %v", name, err)
 		}
 	}

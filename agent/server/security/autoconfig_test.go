@@ -169,7 +169,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 	if err := i.endpoints.Call(servertest.Context(t), "Authority.Revoke", &wire.RevokeRequest{Node: "stolen"}, nil); err != nil {
 		t.Fatal(err)
 	}
-	foreign := tokentest.Sign(t, "ES256", tokentest.NewKey(t), tokentest.Valid("web1", nil))
+	otherIssuer := tokentest.Sign(t, "ES256", tokentest.NewKey(t), tokentest.Valid("web1", nil))
 	odd := `web1" or value.node != "`
 	with := func(names ...string) tlsutil.NamedRequest {
 		r := clientNamed("web1")
@@ -188,7 +188,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 		"again":                            {"web1", clientNamed("web1"), nil, ""},
 		"a live member at its address":     {"here", clientNamed("here"), nil, ""},
 		"no token":                         {"web1", clientNamed("web1"), func(r *request) { r.JWT = "" }, "because there is none"},
-		"another issuer's key":             {"web1", clientNamed("web1"), func(r *request) { r.JWT = foreign }, "because none of the keys that the server trusts has signed it"},
+		"another issuer's key":             {"web1", clientNamed("web1"), func(r *request) { r.JWT = otherIssuer }, "because none of the keys that the server trusts has signed it"},
 		"another node's token":             {"web2", clientNamed("web2"), func(r *request) { r.JWT = i.token(t, "web1") }, "because assertion 1 in claim_assertions is not true"},
 		"a name that is an expression":     {odd, clientNamed("web1"), func(r *request) { r.JWT = i.token(t, "web1") }, "a name that cannot be compared"},
 		"a certificate for another node":   {"web1", clientNamed("web2"), nil, "is for another node than the token"},
@@ -224,7 +224,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 			t.Errorf("the log does not have %q:\n%s", want, log)
 		}
 	}
-	if strings.Contains(log, foreign) || strings.Contains(log, "eyJ") {
+	if strings.Contains(log, otherIssuer) || strings.Contains(log, "eyJ") {
 		t.Errorf("the log has a token:\n%s", log)
 	}
 

@@ -1,7 +1,6 @@
 package security
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
@@ -154,7 +154,7 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 			return errors.New("the gossip key changes now: try again")
 		}
 		if p.Step == wire.SecureUnknown {
-			p.Step, p.Target = e.presentStep(), wire.SecurePlain
+			p.Step, p.Target = encryption.CommonStep(members.Live(e.cfg.Members())), wire.SecurePlain
 		}
 		if req.Target < p.Step && !req.Lower {
 			return errLowering
@@ -212,27 +212,6 @@ func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 		}
 	}
 	return nil
-}
-
-// presentStep returns the highest step that all live agents have taken already, as they announce
-// it in gossip.
-func (e *Enforcer) presentStep() wire.SecureStep {
-	lowest := tlsutil.Strict
-	for _, m := range members.Live(e.cfg.Members()) {
-		t := members.ParseTags(m.Tags)
-		rpc := t.Encryption.RPC
-		if !t.Encryption.Known() { // an agent of another program; nobody lowers the others because of it
-			continue
-		}
-		if t.Role == members.RoleClient && rpc == tlsutil.Sending { // it has no port that could refuse plaintext
-			rpc = tlsutil.Strict
-		}
-		if t.Encryption.Role == tlsutil.RoleNone.String() { // it needs a certificate with a role first
-			rpc = tlsutil.Plain
-		}
-		lowest = min(lowest, t.Encryption.Gossip, rpc)
-	}
-	return cmp.Or(wire.ParseSecureStep(lowest.String()), wire.SecurePlain)
 }
 
 // secureConfirm notes on the leader what an agent says about its step. It also compares the clocks: with a
