@@ -1,4 +1,5 @@
-// Package gossip is cluster membership. A Pool is one Serf instance with its keyring, its
+// Package gossip finds out which agents there are, and which are alive. What else their tags
+// mean is left to package members. A Pool is one Serf instance with its keyring, its
 // events, and the rules that say who may be a member. An agent has a LAN pool, and a
 // server also has a WAN pool. The posture of a pool says how far it encrypts: plain,
 // ready, sending or strict.

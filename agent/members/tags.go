@@ -1,5 +1,5 @@
 // Package members reads what other agents are from their gossip tags, and keeps the directory of the servers among them.
-// It changes no membership: package gossip says who is in a pool, and package membership keeps this agent in it.
+// It changes no membership: package gossip says who is in a pool, and package membership has this agent's credentials.
 //
 // Each agent announces in its tags what it is: its role, datacenter, node ID and version,
 // how it encrypts and, if it is a server, the port of its RPC. Consul's agents read and

@@ -1,6 +1,7 @@
-// Package membership keeps an agent a member of its cluster. Before the agent starts, Enroll gets its first
-// certificate and the gossip key. While it runs, a Keeper renews the certificate, gets gossip keys that the agent
-// has missed, follows the steps that the cluster has decided with lictor secure, and refuses revoked certificates.
+// Package membership keeps this agent's credentials for its cluster valid, and takes no part in gossip about other agents.
+// Before the agent starts, Enroll gets its first certificate and the gossip key. While it runs, a Keeper renews the
+// certificate, gets gossip keys that the agent has missed, follows the steps that the cluster has decided with
+// lictor secure, and refuses revoked certificates.
 package membership
 
 import (

@@ -1,6 +1,5 @@
-// Package enroll makes an agent a member of a cluster that issues the certificates of its
-// agents, and keeps it one. The first server founds the cluster. Every other agent joins it
-// with a token. Both need no file from anybody.
+// Package enroll asks the servers for an agent's certificate, and stores the answer; package membership decides when.
+// The first server founds the cluster. Every other agent joins it with a token. Both need no file from anybody.
 //
 // An agent is a member if the file member.json exists in the folder authority of its data
 // directory. That file is written last, so after a crash there is either no membership or a

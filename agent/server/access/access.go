@@ -1,5 +1,5 @@
-// Package access has the tokens, policies, roles and logins of a datacenter. It finds out what the holder of
-// a token may do, and has the RPC methods about these objects themselves.
+// Package access is access control on a server, which finds the rules of a token in its state. It has the RPC methods about
+// tokens, policies, roles and logins. Package acl knows what the rules mean, and other agents ask through package tokens.
 //
 // Without access control, the methods answer wire.ErrACLDisabled. The texts of many errors are known to
 // existing clients.
