@@ -5,16 +5,11 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
-	"time"
-
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
-	"lictor/agent/members"
-	"lictor/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -28,7 +23,12 @@ type accessPart struct {
 	report   acl.Report               // what this agent would refuse; on in report mode
 	changed  chan struct{}            // has a value if a token in a slot has changed
 	dead     atomic.Pointer[[]string] // slots whose tokens the servers do not know; set by checkTokens
-	warned   loglimit.Limiter
+}
+
+// token returns the token that this agent uses for a purpose.
+func (p *accessPart) token(slot tokens.Slot) string {
+	secret, _ := p.slots.For(slot)
+	return secret
 }
 
 // openTokens makes the slots for the tokens that this agent uses, and, on client agents, what
@@ -51,21 +51,6 @@ func (a *Agent) openTokens(cfg *config.Config) {
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
 	})
-}
-
-// warnOfOpenServers makes a server that enforces access control name the servers of its datacenter that have none. They
-// have the same data, and give it to anybody. Old servers of Consul announce access control only a while after their start.
-func (a *Agent) warnOfOpenServers(e serf.MemberEvent) {
-	cfg := a.cfg.Load()
-	if !cfg.Node.Server || !cfg.ACL.Enabled || cfg.ACL.Mode == config.ACLReport {
-		return
-	}
-	for _, s := range members.Servers(e.Members) {
-		if s.Alive() && s.IsLictor() && !s.ACLs && s.Datacenter == cfg.Node.Datacenter && a.access.warned.Allow("open", s.ID) {
-			a.log.Warn("a server has no access control, and answers requests without a token", "server", s.Name,
-				"fix", "give it the acl block of the other servers, and restart it")
-		}
-	}
 }
 
 // undecided reports whether an error leaves open if the token is valid. A server that cannot reach the primary
@@ -104,23 +89,10 @@ func (a *Agent) AccessControl() httpapi.AccessControl {
 // Authorize returns what the holder of a token may do on this agent. An empty secret means the
 // anonymous token.
 func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
-	c := a.cfg.Load().ACL
-	if !c.Enabled {
+	if !a.cfg.Load().ACL.Enabled {
 		return acl.Unrestricted(), nil
 	}
-	if a.server != nil {
-		return a.server.parts.Access.Authorize(ctx, secret)
-	}
-	caller, err := a.access.resolver.Resolve(ctx, secret)
-	if errors.Is(err, wire.ErrACLNotFound) && a.access.report.Observer() != nil {
-		if caller, err = a.access.resolver.Resolve(ctx, ""); err == nil {
-			caller = caller.AsUnknown()
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	return a.access.report.Watch(caller), nil
+	return a.servers.Authorize(ctx, secret)
 }
 
 // useReportMode starts or stops report mode.
@@ -163,19 +135,14 @@ func (a *Agent) tokensChanged() {
 type registryTokens struct{ a *Agent }
 
 // ForNode implements registry.Tokens.
-func (t registryTokens) ForNode() string {
-	secret, _ := t.a.access.slots.For(tokens.Agent)
-	return secret
-}
+func (t registryTokens) ForNode() string { return t.a.access.token(tokens.Agent) }
 
 // ForService implements registry.Tokens.
 func (t registryTokens) ForService(fromFile bool) string {
-	slot := tokens.Default
 	if fromFile {
-		slot = tokens.Registration
+		return t.a.access.token(tokens.Registration)
 	}
-	secret, _ := t.a.access.slots.For(slot)
-	return secret
+	return t.a.access.token(tokens.Default)
 }
 
 // Accessor implements registry.Tokens. Existing alerts know the text for the anonymous token.
@@ -229,23 +196,3 @@ func (c *aclChange) Weakens() []string {
 
 // Describe implements change. The report names the settings, which says enough.
 func (c *aclChange) Describe(*wire.ReloadReport) {}
-
-const (
-	// sendUsesEvery is how often a client agent in report mode tells the servers what it has seen.
-	sendUsesEvery = 10 * time.Second
-	maxUsesSent   = 1024 // in one request
-)
-
-// sendUses tells the servers what this agent would have refused, and what it has permitted.
-func (a *Agent) sendUses() {
-	all := a.access.report.Take()
-	for len(all) > 0 {
-		some := all[:min(len(all), maxUsesSent)]
-		if err := a.RPC(a.life.run, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: some}, &wire.Empty{}); err != nil {
-			a.log.Debug("could not send the report about tokens to the servers, will retry", "error", err)
-			a.access.report.Add(all...)
-			return
-		}
-		all = all[len(some):]
-	}
-}

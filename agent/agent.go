@@ -28,7 +28,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/membership"
-	"lictor/agent/server/state"
+	"lictor/agent/server"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
 	"lictor/agent/telemetry"
@@ -37,7 +37,6 @@ import (
 	"lictor/atomicfile"
 	"lictor/gossip"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/tlsutil"
 )
@@ -67,7 +66,7 @@ type Agent struct {
 	log        *logs.Log
 	audit      *audit.Log // nil if it is off
 	metrics    *telemetry.Sinks
-	dev        *dev // nil unless the agent runs with -dev
+	dev        *membership.Dev // nil unless the agent runs with -dev
 	tls        *tlsutil.Configurator
 	listeners  *listeners
 	lan        *gossip.Pool
@@ -78,7 +77,7 @@ type Agent struct {
 	streams    *subscribe.Client // streams of service changes from servers
 	views      *views.Set        // nil on servers, and without use_streaming_backend
 	directory  *members.Directory
-	server     *serverPart // nil on clients
+	servers    servers
 	registry   *registry.Registry
 	access     accessPart
 	watches    *watches.Set
@@ -92,9 +91,7 @@ type Agent struct {
 	autoEncrypt *membership.AutoEncrypt
 
 	announceNow  chan struct{}              // has a value if the gossip tags have to change now
-	joinedServer chan struct{}              // has a value if a server has joined a pool a moment ago
 	callsFrom    atomic.Pointer[callerAddr] // see followCallerAddr
-	compared     atomic.Value               // a string: see takeover.Manager.CompareState
 	tagging      sync.Mutex                 // held while the gossip tags change
 	warnedNoRoom atomic.Bool                // whether the log has said that the tags have no room for a posture
 
@@ -104,27 +101,12 @@ type Agent struct {
 	life      lifecycle
 }
 
-// lifecycle controls how the agent stops, and what it waits for.
-type lifecycle struct {
-	run    context.Context // ends with the agent; for parts that a reload starts
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup
-	done   chan struct{} // closed when the agent wants to stop
-
-	reload sync.Mutex // one reload at a time; guards halted
-	halted bool       // no new reload may start
-	leave  func(context.Context) error
-
-	mu    sync.Mutex // guards the fields below
-	ended bool
-	err   error
-}
-
 // New locks the data directory, opens the log, loads the TLS certificates and keys, and
 // checks everything that can be checked without binding a port. If it returns an error,
-// nothing stays open.
+// the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, waits: o.Waits, events: newEvents(), announceNow: make(chan struct{}, 1), joinedServer: make(chan struct{}, 1)}
+	a := &Agent{load: o.Load, waits: o.Waits, events: newEvents(), announceNow: make(chan struct{}, 1)}
+	a.servers = remoteServers{a} // until build has started a server
 	a.access.changed = make(chan struct{}, 1)
 	a.life.done = make(chan struct{})
 	a.life.leave = onceError(a.leave)
@@ -153,6 +135,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 			a.log.CloseFailed(err)
 		}
 	}()
+	a.life.log = a.log
 	for _, f := range cfg.Faults {
 		a.log.Error(f)
 	}
@@ -175,7 +158,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		return nil, fmt.Errorf("node_id: %w", err)
 	}
 	if cfg.Node.Dev {
-		if a.dev, err = newDev(cfg); err != nil {
+		if a.dev, err = membership.NewDev(cfg); err != nil {
 			return nil, fmt.Errorf("dev certificates: %w", err)
 		}
 	}
@@ -208,7 +191,7 @@ func (a *Agent) LibraryLog() io.Writer {
 func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 	tc := cfg.TLSUtil()
 	if a.dev != nil {
-		a.dev.apply(&tc)
+		a.dev.Apply(&tc)
 	}
 	a.autoEncrypt.Apply(&tc, cfg.TLS)
 	return tc
@@ -219,8 +202,7 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 // everything that it started has stopped.
 func (a *Agent) Start(ctx context.Context) (err error) {
 	cfg := a.cfg.Load()
-	run, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	a.life.run, a.life.cancel = run, cancel
+	a.life.run, a.life.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	a.life.reload.Lock() // a reload changes parts that run
 	defer func() {
 		a.life.halted = err != nil
@@ -230,7 +212,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 			a.log.CloseFailed(err)
 		}
 	}()
-	a.serve(run, "gauges about the process", every(telemetry.GaugeInterval, a.metrics.Measure))
+	a.life.Every(telemetry.GaugeInterval, nil, a.metrics.Measure)
 	if err := a.build(ctx, cfg); err != nil {
 		return err
 	}
@@ -239,7 +221,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 	if err := writePidFile(cfg.Node.PidFile); err != nil {
 		a.log.Error("the agent runs without its pid_file", "error", err)
 	}
-	a.runParts(run, cfg)
+	a.runParts(cfg)
 	return nil
 }
 
@@ -277,22 +259,20 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		// A server learns from Raft who leads, and forwards requests itself.
 		FollowLeader: !cfg.Node.Server,
 	})
-	var server *serverPart
+	var raftLog *server.RaftLog
 	if cfg.Node.Server { // before other agents hear of this one in gossip
-		if server, err = a.openRaftLog(cfg); err != nil {
+		if raftLog, err = server.OpenLog(a.forServer()); err != nil {
 			return err
 		}
-		defer func() {
-			if a.server == nil {
-				server.raft.Shutdown()
-			}
-		}()
 	}
+	var local membership.Server // nil on clients
+	defer func() {
+		if raftLog != nil && local == nil {
+			raftLog.Close()
+		}
+	}()
 	if err := a.openPools(ctx, cfg); err != nil {
 		return err
-	}
-	if cfg.Node.Server {
-		a.areas = a.newAreas(cfg)
 	}
 	a.directory = a.newDirectory()
 	a.openViews(cfg)
@@ -300,12 +280,12 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	if a.registry, err = a.newRegistry(cfg); err != nil {
 		return err
 	}
-	if server != nil {
-		if err := a.openServer(cfg, server); err != nil {
+	if cfg.Node.Server {
+		if local, err = a.startServer(raftLog); err != nil {
 			return err
 		}
 	}
-	a.membership = a.newMember()
+	a.membership = a.newKeeper(local)
 	if err := a.newClients(cfg); err != nil {
 		return err
 	}
@@ -320,35 +300,30 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	return nil
 }
 
-// runParts runs all parts until ctx ends. It cannot fail, because build has checked
+// runParts runs all parts until the agent stops. It cannot fail, because build has checked
 // everything.
-func (a *Agent) runParts(ctx context.Context, cfg *config.Config) {
-	a.watch(ctx)
-	a.serve(ctx, "questions about tokens", a.access.resolver.Run)
-	if a.server != nil {
-		a.serveRPC(ctx)
-	}
-	a.serveClients(ctx)
-	a.serveDNS(ctx)
+func (a *Agent) runParts(cfg *config.Config) {
+	a.watch()
+	a.life.Go("questions about tokens", a.access.resolver.Run)
+	a.servers.run()
+	a.serveClients()
+	a.serveDNS()
 	if d := a.metrics.Dogstatsd; d != nil {
-		a.serve(ctx, "dogstatsd", d.Run)
+		a.life.Go("dogstatsd", d.Run)
 	}
-	a.serve(ctx, "expiry", every(recheckEvery, a.closeRefused))
-	a.serve(ctx, "expiry warnings", a.tls.WatchExpiry)
-	a.serve(ctx, "membership", a.membership.Run)
-	a.serve(ctx, "certificates of services", every(outdatedCheck, a.membership.FollowCAs(a.api.OutdateLeaves)))
-	a.serve(ctx, "address of calls", a.followCallerAddr)
-	a.serve(ctx, "encryption", everyOr(encryptionEvery, a.announceNow, a.announceEncryption()))
-	a.serve(ctx, "services and checks", a.registry.Run)
-	a.serve(ctx, "watches", a.watches.Run)
-	a.serve(ctx, "tokens", everyOr(tokensEvery, a.access.changed, a.checkTokens))
-	if a.server == nil {
-		a.serve(ctx, "report about tokens", every(sendUsesEvery, a.sendUses))
-	}
+	a.life.Every(recheckEvery, nil, a.closeRefused)
+	a.life.Go("expiry warnings", a.tls.WatchExpiry)
+	a.life.Go("membership", a.membership.Run)
+	a.life.Every(outdatedCheck, nil, a.membership.FollowCAs(a.api.OutdateLeaves))
+	a.life.Go("address of calls", a.followCallerAddr)
+	a.life.Every(encryptionEvery, a.announceNow, a.announceEncryption())
+	a.life.Go("services and checks", a.registry.Run)
+	a.life.Go("watches", a.watches.Run)
+	a.life.Every(tokensEvery, a.access.changed, a.checkTokens)
 	if !cfg.HTTP.DisableCoordinates {
-		a.serve(ctx, "coordinates", a.sendCoordinates)
+		a.life.Go("coordinates", a.sendCoordinates)
 	}
-	a.join(ctx, cfg)
+	a.join(cfg)
 }
 
 func writePidFile(path string) error {
@@ -371,136 +346,26 @@ func removePidFile(path string) {
 
 func pidLine() string { return strconv.Itoa(os.Getpid()) + "\n" }
 
-// serve runs a part of the agent until ctx ends. If the part fails before, the whole
-// agent stops.
-func (a *Agent) serve(ctx context.Context, name string, run func(context.Context) error) {
-	a.life.tasks.Go(func() {
-		if err := run(ctx); err != nil && ctx.Err() == nil {
-			a.log.Error("a part of the agent stopped", "part", name, "error", err)
-			a.life.stop(fmt.Errorf("%s: %w", name, err))
-		}
-	})
-}
-
-// signal gives c a value, unless it has one already.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// every returns a function that calls fn at once, and then at an interval until its ctx
-// ends.
-func every(interval time.Duration, fn func()) func(context.Context) error {
-	return everyOr(interval, nil, fn)
-}
-
-// everyOr is like every. It also calls fn when now has a value.
-func everyOr(interval time.Duration, now <-chan struct{}, fn func()) func(context.Context) error {
-	return func(ctx context.Context) error {
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
-		for ctx.Err() == nil { // a tick may be waiting, too
-			fn()
-			select {
-			case <-ctx.Done():
-			case <-now:
-			case <-tick.C:
-			}
-		}
-		return nil
-	}
-}
-
-func (a *Agent) serveRPC(ctx context.Context) {
-	// The state says whose certificates are valid, so the first caller must not come before it was read.
-	a.obey(ctx, "revocations", a.membership.RefuseRevoked())
-	a.obey(ctx, "CAs of other datacenters", a.membership.TrustDatacenters())
-	if cfg := a.cfg.Load(); cfg.AutoEncrypt.AllowTLS || cfg.AutoConfig.Authorization != nil {
-		a.obey(ctx, "certificates of client agents", a.membership.AcceptIssued())
-	}
-	for _, ln := range a.listeners.ofKind(listenRPC) {
-		a.serve(ctx, "RPC server", func(ctx context.Context) error { return a.server.rpc.Serve(ctx, ln) })
-	}
-	a.serve(ctx, "leader", a.server.leader.Run)
-	a.serve(ctx, "gauges about the server", every(telemetry.GaugeInterval, a.server.measure))
-	a.serve(ctx, "network areas", a.areas.Run)
-	a.serve(ctx, "list of network areas", a.followAreas)
-	a.serve(ctx, "CA key", a.server.parts.Security.Certificates.FetchCAKey)
-	a.serve(ctx, "uses of tokens", a.server.parts.Access.FollowTokenUses)
-	a.serve(ctx, "comparison of the state", func(ctx context.Context) error {
-		return a.server.parts.Takeover.CompareState(ctx, func(result string) {
-			if a.compared.Swap(result) != result {
-				a.announceSoon()
-			}
-		})
-	})
-	a.serve(ctx, "list of other datacenters", everyOr(noteDatacentersEvery, a.joinedServer, a.server.parts.Security.Plan.NoteDatacenters))
-	a.serve(ctx, "old CAs", a.server.parts.Security.ExpireCAs)
-	a.serve(ctx, "state machine", func(ctx context.Context) error {
-		select {
-		case err := <-a.server.raft.Halted():
-			return err
-		case <-ctx.Done():
-			return nil
-		}
-	})
-}
-
-// obey calls use with the state before it returns, and again after each change of what use has read from it.
-func (a *Agent) obey(ctx context.Context, part string, use func(*state.Store, state.WatchSet) error) {
-	err := use(a.server.state(), state.NewWatchSet())
-	a.serve(ctx, part, func(ctx context.Context) error {
-		if err != nil {
-			return err
-		}
-		return a.server.follow(ctx, use)
-	})
-}
-
-// Sizes for the limit of a request's body. The limit is at least minBody. If larger
-// values or transactions are allowed, it is their size plus bodyRoom for the rest of the
-// request.
-const (
-	minBody  = 1 << 20
-	bodyRoom = 256 << 10
-)
-
-// requestMemory is how much memory one address may use at least, in multiples of the largest request: the request
-// needs it as bytes and decoded.
-const requestMemory = 4
-
-func rpcLimits(l config.Limits) rpc.Limits {
-	body := max(minBody, max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize)+bodyRoom)
-	total := memory.ForRequests()
-	peer := max(total/4, requestMemory*int64(body))
-	return rpc.Limits{
-		HandshakeTimeout: l.RPCHandshakeTimeout, MaxConnsPerClient: l.RPCMaxConnsPerClient,
-		BodyBytes: body, PeerMemory: peer, TotalMemory: max(total, 2*peer),
-	}
-}
-
 // join starts what keeps this agent in touch with others: joining the pools until it
 // succeeds, adding the servers of this datacenter to the WAN pool, and following the
 // servers for RPC.
-func (a *Agent) join(ctx context.Context, cfg *config.Config) {
+func (a *Agent) join(cfg *config.Config) {
 	j := cfg.Join
 	retry := func(name string, pool *gossip.Pool, queries []*discover.Query, o gossip.RetryOptions) {
 		if len(queries) > 0 {
 			o.Find = clouds.Find(queries, a.log.Named("discover"))
 		}
 		if pool != nil && (len(o.Addrs) > 0 || o.Find != nil) {
-			a.serve(ctx, name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
+			a.life.Go(name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
 		}
 	}
 	retry("retry_join", a.lan, j.CloudLAN, gossip.RetryOptions{Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN})
 	retry("retry_join_wan", a.wan, j.CloudWAN, gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN})
 	if a.wan != nil {
-		a.serve(ctx, "WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
+		a.life.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
 	}
-	a.serve(ctx, "router", a.router.Run)
+	a.life.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
-		a.serve(ctx, "auto_reload_config", every(autoReloadEvery, a.autoReload()))
+		a.life.Every(autoReloadEvery, nil, a.autoReload())
 	}
 }

@@ -47,11 +47,13 @@ func TestEveryEnds(t *testing.T) {
 		for range 20 {
 			ctx, cancel := context.WithCancel(t.Context())
 			calls := 0
-			_ = every(time.Second, func() {
+			life := lifecycle{run: ctx}
+			life.Every(time.Second, nil, func() {
 				calls++
 				time.Sleep(3 * time.Second)
 				cancel()
-			})(ctx)
+			})
+			life.tasks.Wait()
 			if calls != 1 {
 				t.Fatalf("%d calls", calls)
 			}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"time"
 
-	"lictor/agent/acl"
 	"lictor/agent/config"
 	"lictor/agent/telemetry/audit"
 )
@@ -23,12 +22,7 @@ func (a *Agent) identify(ctx context.Context, secret string, wait bool) (audit.T
 	if !a.cfg.Load().ACL.Enabled {
 		return audit.Token{}, true
 	}
-	var c *acl.Caller
-	if a.server != nil {
-		c = a.server.parts.Access.Known(secret)
-	} else {
-		c = a.access.resolver.Known(secret)
-	}
+	c := a.servers.Known(secret)
 	if c != nil && c.Unknown { // the servers may be away
 		c = cmp.Or(a.access.resolver.Last(secret), c)
 	}

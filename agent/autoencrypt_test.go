@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"testing"
@@ -58,14 +59,14 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	}
 }
 
-// A server calls obey before it accepts connections. It must know by then from which CA its client agents have certificates:
+// A server reads its state before it accepts connections. It must know by then from which CA its client agents have certificates:
 // otherwise it would refuse those that come at once.
-func TestServerObeysTheStateAtOnce(t *testing.T) {
+func TestServerFollowsTheStateAtOnce(t *testing.T) {
 	t.Parallel()
 	s := startNode(t, true)
 	var root *wire.CARoot
 	for end := time.Now().Add(30 * time.Second); root == nil; time.Sleep(10 * time.Millisecond) {
-		if _, roots := s.server.state().CARoots(nil); len(roots) > 0 {
+		if _, roots := s.server().State().CARoots(nil); len(roots) > 0 {
 			root = roots[0]
 		}
 		if time.Now().After(end) {
@@ -75,8 +76,17 @@ func TestServerObeysTheStateAtOnce(t *testing.T) {
 	if s.tls.AcceptsClients([]byte(root.RootCert)) {
 		t.Fatal("the server accepts the CA without auto_encrypt")
 	}
-	s.obey(s.life.run, "certificates of client agents", s.membership.AcceptIssued())
+	cfg := *s.cfg.Load()
+	cfg.AutoEncrypt.AllowTLS = true
+	s.cfg.Store(&cfg)
+	s.server().Run(noTasks{}, nil)
 	if !s.tls.AcceptsClients([]byte(root.RootCert)) {
 		t.Error("the server does not accept the CA yet")
 	}
 }
+
+// noTasks runs nothing.
+type noTasks struct{}
+
+func (noTasks) Go(string, func(context.Context) error)       {}
+func (noTasks) Every(time.Duration, <-chan struct{}, func()) {}

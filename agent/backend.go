@@ -4,16 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/httpapi"
-	"lictor/agent/server/call"
-	"lictor/agent/server/cluster"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -132,26 +130,18 @@ func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (kno
 // client agent, a server runs it. A server tells a client only the fingerprints of keys.
 // Keyring replaces them by the keys that this agent has, and leaves the others.
 func (a *Agent) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
-	reply := &wire.KeyringResponses{}
-	if a.server == nil {
-		proven := *req
-		proven.Proof = a.lan.Prove(req.Claim())
-		req = &proven
-	}
-	err := a.RPC(ctx, wire.MethodInternalKeyringOperation, req, reply)
+	proven, reply := *req, &wire.KeyringResponses{}
+	proven.Proof = a.servers.prove(req.Claim())
+	err := a.RPC(ctx, wire.MethodInternalKeyringOperation, &proven, reply)
 	reply.DropNil()
-	if a.server == nil {
-		reply.RenameKeys(gossip.KeyFinder(req.Key, a.lan))
-	}
+	a.servers.nameKeys(reply, req.Key)
 	return reply, err
 }
 
 // RotateKeys changes the gossip key of all datacenters.
 func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error) {
 	req, reply := &wire.RotateKeysRequest{WriteRequest: wire.WriteRequest{Token: token}}, &wire.RotateKeysReply{}
-	if a.server == nil {
-		req.Proof = a.lan.Prove(req.Claim())
-	}
+	req.Proof = a.servers.prove(req.Claim())
 	return reply, a.RPC(ctx, wire.MethodSecureRotateKeys, req, reply)
 }
 
@@ -159,23 +149,21 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 // datacenter. The server forwards requests for other datacenters. The caller must not
 // change what reply points to, because it may be shared.
 func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
-	if a.server != nil {
-		return a.server.parts.Call(ctx, method, args, reply)
-	}
-	err := a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	for errors.Is(err, wire.ErrUnknownCaller) && a.introducing(ctx) {
-		err = a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	}
-	return call.ExplainUnknown(method, err, a.lan.Members)
+	return a.servers.Call(ctx, method, args, reply)
 }
 
-// ImportCA makes a CA of the operator the one that signs new certificates. Only servers keep
-// the private key of a CA, and a client agent does not send it to one.
-func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
-	if a.server == nil {
-		return fmt.Errorf("%w: only servers keep the private key of the CA. Run the command on a server", wire.ErrPermissionDenied)
+// Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
+func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.QueryMeta, io.ReadCloser, error) {
+	resp, out, err := a.servers.Snapshot(ctx, req, in)
+	if err != nil {
+		return nil, nil, err
 	}
-	return a.server.parts.Security.ImportCA(ctx, ca, caller)
+	return &resp.QueryMeta, out, nil
+}
+
+// ImportCA makes a CA of the operator the one that signs new certificates. It returns an error on a client agent.
+func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
+	return a.servers.ImportCA(ctx, ca, caller)
 }
 
 // FireEvent sends a user event to a datacenter and sets its ID. dc is "" for this agent's
@@ -187,7 +175,7 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 		return err
 	}
 	if dc == "" || dc == a.cfg.Load().Node.Datacenter {
-		if err := a.lan.UserEvent(cluster.EventPrefix+ev.Name, blob, false); err != nil {
+		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, blob, false); err != nil {
 			return fmt.Errorf("error broadcasting event: %w", err)
 		}
 		return nil

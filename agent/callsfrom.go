@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"time"
 
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -36,8 +35,8 @@ const (
 
 // introducing waits a moment if the servers may not know yet from where this agent calls. It returns false if they
 // do, or if ctx has ended.
-func (a *Agent) introducing(ctx context.Context) bool {
-	if time.Since(a.callsFrom.Load().since) > introduction {
+func (c *callerAddr) introducing(ctx context.Context) bool {
+	if time.Since(c.since) > introduction {
 		return false
 	}
 	select {
@@ -52,9 +51,7 @@ func (a *Agent) introducing(ctx context.Context) bool {
 func (a *Agent) followCallerAddr(ctx context.Context) error {
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
-		if addr, err := a.askCallerAddr(ctx); err == nil {
-			a.announceCallerAddr(addr)
-		} else if !errors.Is(err, wire.ErrNoMethod) { // an older server, or one of another make
+		if err := a.updateCallerAddr(ctx); err != nil && !errors.Is(err, wire.ErrNoMethod) { // an older server, or one of Consul
 			pause = callerAddrRetry
 		}
 		select {
@@ -65,34 +62,26 @@ func (a *Agent) followCallerAddr(ctx context.Context) error {
 	return nil
 }
 
-// askCallerAddr returns the address from which another server sees the calls of this agent.
-func (a *Agent) askCallerAddr(ctx context.Context) (addr netip.Addr, err error) {
+// updateCallerAddr asks for the address, and announces it unless it is the one that this agent advertises.
+func (a *Agent) updateCallerAddr(ctx context.Context) error {
 	var text string
-	dc := a.cfg.Load().Node.Datacenter
-	if a.server == nil {
-		err = a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, &text, rpc.CallOptions{FailFast: true})
-	} else if others := a.router.Servers(dc); len(others) > 0 {
-		err = a.router.CallServer(ctx, dc, others[0].Addr, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
-	} else {
-		return addr, wire.ErrNoServers
+	if err := a.servers.askCallerAddr(ctx, &text); err != nil {
+		return err
 	}
+	addr, err := netip.ParseAddr(text)
 	if err != nil {
-		return addr, err
+		return err
 	}
-	return netip.ParseAddr(text)
-}
-
-// announceCallerAddr announces addr, unless it is the one that this agent advertises.
-func (a *Agent) announceCallerAddr(addr netip.Addr) {
 	if own, ok := netip.AddrFromSlice(a.lan.LocalMember().Addr); ok && own.Unmap() == addr.Unmap() {
 		addr = netip.Addr{}
 	}
 	if a.callsFrom.Load().addr == addr {
-		return
+		return nil
 	}
 	a.callsFrom.Store(&callerAddr{addr, time.Now()})
 	if addr.IsValid() {
 		a.log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both", "address", addr)
 	}
 	a.announceSoon()
+	return nil
 }

@@ -112,13 +112,13 @@ func (a *Agent) newClients(cfg *config.Config) (err error) {
 }
 
 // serveClients serves the HTTP API and the local RPC.
-func (a *Agent) serveClients(ctx context.Context) {
+func (a *Agent) serveClients() {
 	for _, kind := range apiKinds {
 		for _, ln := range a.listeners.ofKind(kind) {
-			a.serveAPI(ctx, ln)
+			a.serveAPI(ln)
 		}
 	}
 	for _, ln := range a.listeners.ofKind(listenLocalRPC) {
-		a.serve(ctx, string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
+		a.life.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
 	}
 }

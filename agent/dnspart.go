@@ -3,16 +3,13 @@ package agent
 import (
 	"context"
 	"fmt"
-	"math"
 	"net/netip"
 	"slices"
 	"time"
 
-	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/dns"
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -68,13 +65,13 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	return err
 }
 
-func (a *Agent) serveDNS(ctx context.Context) {
+func (a *Agent) serveDNS() {
 	if a.dns.server == nil {
 		return
 	}
-	a.serve(ctx, "DNS cache", a.dns.server.Run)
+	a.life.Go("DNS cache", a.dns.server.Run)
 	for _, l := range a.dns.listeners {
-		a.serve(ctx, "DNS", func(ctx context.Context) error { return a.dns.server.Serve(ctx, l) })
+		a.life.Go("DNS", func(ctx context.Context) error { return a.dns.server.Serve(ctx, l) })
 	}
 }
 
@@ -102,13 +99,12 @@ const headStart = time.Second
 // RPC implements dns.Source. All queries have the rights of this agent's token for DNS.
 func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) error {
 	if r, ok := args.(wire.WithToken); ok {
-		secret, _ := d.a.access.slots.For(tokens.DNS)
-		r.SetToken(secret)
+		r.SetToken(d.a.access.token(tokens.DNS))
 	}
-	if d.a.viewedForDNS(ctx, method, args, reply) {
+	if viewedForDNS(ctx, d.a.views, method, args, reply) {
 		return nil
 	}
-	if d.a.server == nil && len(d.a.router.Servers(d.a.cfg.Load().Node.Datacenter)) == 0 {
+	if d.a.servers.absent() {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, joinWait)
 		defer cancel()
@@ -120,103 +116,4 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 }
 
 // State implements dns.Source.
-func (d dnsSource) State() dns.State {
-	if d.a.server == nil {
-		return nil
-	}
-	secret, _ := d.a.access.slots.For(tokens.DNS)
-	return serverState{d.a.server, d.a.server.parts.Access.Known(secret)}
-}
-
-// serverState gives the DNS server direct access to this server's state, as far as the token for
-// DNS permits it.
-type serverState struct {
-	s      *serverPart
-	caller *acl.Caller // nil if other servers must be asked about the token
-}
-
-// Rights implements dns.State.
-func (l serverState) Rights() any {
-	if l.caller == nil {
-		return nil
-	}
-	return l.caller.Rules()
-}
-
-func (l serverState) maySeeNode(name string) bool { return l.caller.May(acl.Node, name, acl.Read) }
-
-func (l serverState) maySeeService(name string) bool {
-	return l.caller.May(acl.Service, name, acl.Read)
-}
-
-// read runs a query of the store and returns the channels that signal a change of its
-// result.
-func read[T any](s *state.Store, query func(state.WatchSet) (uint64, T)) (T, []<-chan struct{}) {
-	ws := state.NewWatchSet()
-	ws.Add(s.AbandonCh())
-	_, found := query(ws)
-	return found, ws.Channels()
-}
-
-// LastContact implements dns.State. It returns the maximum until the state has caught up
-// after a start, because its age is unknown.
-func (l serverState) LastContact() time.Duration {
-	if !l.s.raft.CaughtUp() {
-		return math.MaxInt64
-	}
-	return l.s.raft.LastContact()
-}
-
-// ReadyForConsistentReads implements dns.State.
-func (l serverState) ReadyForConsistentReads() bool { return l.s.raft.ReadyForConsistentReads() }
-
-// Service implements dns.State.
-func (l serverState) Service(name, tag string) ([]wire.CheckServiceNode, []<-chan struct{}, error) {
-	s := l.s.state()
-	var tags []string
-	if tag != "" {
-		tags = []string{tag}
-	}
-	found, watch := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
-		return s.CheckServiceNodes(ws, name, tags, nil)
-	})
-	if l.caller.SeesAll(acl.Node, acl.Service) {
-		return found, watch, nil
-	}
-	var seen []wire.CheckServiceNode // a new list, because the state may share found
-	for _, in := range found {
-		if l.maySeeNode(in.Node.Node) && l.maySeeService(in.Service.Service) {
-			seen = append(seen, in)
-		}
-	}
-	return seen, watch, nil
-}
-
-// Node implements dns.State.
-func (l serverState) Node(name string) (*wire.Node, []<-chan struct{}, error) {
-	s := l.s.state()
-	node, watch := read(s, func(ws state.WatchSet) (uint64, *wire.Node) { return s.Node(ws, name) })
-	if node != nil && !l.maySeeNode(node.Node) {
-		node = nil
-	}
-	return node, watch, nil
-}
-
-// HasNodesBelow implements dns.State.
-func (l serverState) HasNodesBelow(name string) bool {
-	for node := range l.s.state().NodesBelow(name) {
-		if l.maySeeNode(node) {
-			return true
-		}
-	}
-	return false
-}
-
-// Owners implements dns.State.
-func (l serverState) Owners(addr netip.Addr) (node string, services []string, err error) {
-	_, node, services = l.s.state().AddressOwners(nil, addr)
-	if node != "" && !l.maySeeNode(node) {
-		node = ""
-	}
-	return node, slices.DeleteFunc(slices.Clone(services), func(name string) bool { return !l.maySeeService(name) }), err
-}
+func (d dnsSource) State() dns.State { return d.a.servers.stateFor(d.a.access.token(tokens.DNS)) }

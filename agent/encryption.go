@@ -2,15 +2,12 @@ package agent
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/netip"
 	"time"
 
-	"lictor/agent/acl"
 	"lictor/agent/encryption"
+	"lictor/agent/members"
 	"lictor/agent/telemetry"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -18,14 +15,14 @@ import (
 
 // encryptionReport returns the current state of this agent's encryption.
 func (a *Agent) encryptionReport() *wire.EncryptionReport {
-	parts := encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, IsShutOut: a.membership.IsShutOut}
-	if a.server != nil {
-		parts.Accepted, parts.CAKey = a.server.rpc, a.server.parts.Security.Certificates.HeldCA()
+	parts := encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, API: a.apiListeners()}
+	parts.IsShutOut = func(name string) bool {
+		return members.Revoked(a.servers.WasRevoked).IsShutOut(name, a.cfg.Load().Node.Datacenter, a.lan)
 	}
+	a.servers.AddEncryption(&parts)
 	for _, l := range a.areas.Links() {
 		parts.Areas = append(parts.Areas, wire.EncryptionArea{Datacenter: l.Area().PeerDatacenter, TLS: l.Encrypts()})
 	}
-	parts.API = a.apiListeners()
 	return parts.Report()
 }
 
@@ -57,12 +54,10 @@ func (a *Agent) newGatherer() *encryption.Gatherer {
 	return encryption.New(c)
 }
 
-// Time limits for collecting reports: encryptionTimeout for the agents of one datacenter,
-// serversTimeout for the answer of this datacenter's servers. When all reports are there,
+// Time limits for collecting reports: encryptionTimeout for the agents of one datacenter. When all reports are there,
 // secureGrace is for the leader to say how far "lictor secure" is: there may be no leader.
 const (
 	encryptionTimeout = 12 * time.Second
-	serversTimeout    = 15 * time.Second
 	secureGrace       = time.Second
 )
 
@@ -78,52 +73,17 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
 		return reply, nil
 	}
-	own := a.cfg.Load().Node.Datacenter
 	progress, stop := context.WithCancel(ctx)
 	defer stop()
 	secure := make(chan []wire.SecureSummary, 1)
 	go func() { secure <- a.secureProgress(progress, &req) }()
-	switch {
-	case a.server != nil:
-		if err := a.server.parts.Call(ctx, wire.MethodOperatorEncryptionStatus, &req, reply); err != nil {
-			return nil, err
-		}
-	default:
-		call, cancel := context.WithTimeout(ctx, serversTimeout)
-		err := a.router.Call(call, wire.MethodOperatorEncryptionStatus, &req, reply, rpc.CallOptions{FailFast: true})
-		cancel()
-		if err == nil {
-			break
-		}
-		if req.Datacenter != "" && req.Datacenter != own {
-			return nil, err
-		}
-		if denied := a.maySeeEncryption(ctx, req.Token); denied != nil {
-			return nil, denied
-		}
-		rows, lan := a.gatherer.Rows(ctx)
-		if lan != nil {
-			return nil, errors.Join(err, lan)
-		}
-		reply.Rows = rows
-		if !req.LocalOnly && req.Datacenter == "" {
-			reply.Rows = append(reply.Rows, encryption.Unreachable("", nil, fmt.Errorf("no server answered: %w", err))...)
-		}
+	if err := a.servers.askEncryption(ctx, &req, reply); err != nil {
+		return nil, err
 	}
 	defer time.AfterFunc(secureGrace, stop).Stop()
 	reply.Secure = <-secure
 	reply.Verdict = encryption.JudgeSecured(reply.Rows, reply.Secure, time.Now())
 	return reply, nil
-}
-
-// maySeeEncryption returns an error if the holder of a token may not see how all agents encrypt. The
-// servers decide this if they answer. If they do not, whoever may operate this agent may see it, too.
-func (a *Agent) maySeeEncryption(ctx context.Context, secret string) error {
-	c, err := a.Authorize(ctx, secret)
-	if err != nil || c.Rules().Allow(acl.Agent, a.cfg.Load().Node.Name, acl.Write) {
-		return err
-	}
-	return c.Require(acl.Operator, "", acl.Read)
 }
 
 // secureProgress asks the leader how far "lictor secure" is. It returns nothing if nobody has run it,

@@ -8,9 +8,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/agent/server/cluster"
-	"lictor/agent/server/leader"
-	"lictor/agent/server/security"
+	"lictor/rpc/wire"
 )
 
 // watchBuffer is how many events may wait. A lost member event does no harm, because
@@ -22,24 +20,17 @@ var errPoolStopped = errors.New("the pool stopped by itself: most members say th
 
 // newDirectory returns the directory of the members of all pools.
 func (a *Agent) newDirectory() *members.Directory {
-	dc := members.DirectoryConfig{
-		Datacenter: a.cfg.Load().Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, Router: a.router, Conns: a.conns,
-	}
-	dc.Remote = func() (all []serf.Member) {
-		for _, p := range a.remotePools() {
-			all = append(all, p.Members()...)
-		}
-		return all
-	}
-	dc.LeftAt = a.lan.LeftAt
-	return members.NewDirectory(dc)
+	return members.NewDirectory(members.DirectoryConfig{
+		Datacenter: a.cfg.Load().Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
+		Remote: func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
+	})
 }
 
 // watch follows the events of both pools. Member events update the lists of servers, and
 // user events are kept for the API.
-func (a *Agent) watch(ctx context.Context) {
+func (a *Agent) watch() {
 	for _, pool := range a.pools() {
-		a.serve(ctx, "gossip pool", func(ctx context.Context) error {
+		a.life.Go("gossip pool", func(ctx context.Context) error {
 			select {
 			case <-ctx.Done():
 				return nil
@@ -52,7 +43,7 @@ func (a *Agent) watch(ctx context.Context) {
 			defer sub.Close()
 			for {
 				select {
-				case <-ctx.Done():
+				case <-a.life.run.Done():
 					return
 				case ev, ok := <-sub.C:
 					if !ok {
@@ -70,25 +61,24 @@ func (a *Agent) handleEvent(ev serf.Event) {
 	switch e := ev.(type) {
 	case serf.MemberEvent:
 		a.directory.Refresh()
-		a.warnOfOpenServers(e)
-		if serverJoined(e) {
-			a.registry.SyncNow()
-			signal(a.joinedServer)
+		a.servers.Notice(e)
+		if e.Type == serf.EventMemberJoin && len(members.Servers(e.Members)) > 0 {
+			a.registry.SyncNow() // the new server may have another catalog
 		}
 	case *serf.Query:
 		if !a.gatherer.Answer(e.Name, e.Respond) {
-			a.sendStatement(e.Name, e.Payload)
+			a.servers.Notice(e)
 		}
 	case serf.UserEvent:
-		if e.Name == leader.ElectedEvent {
+		if e.Name == wire.ElectedEvent {
 			a.router.SetLeader(string(e.Payload))
 			return
 		}
-		if e.Name == security.EvictedEvent {
+		if e.Name == wire.EvictedEvent {
 			a.life.tasks.Go(func() { a.membership.CheckEviction(a.life.run, string(e.Payload)) })
 			return
 		}
-		name, ok := strings.CutPrefix(e.Name, cluster.EventPrefix)
+		name, ok := strings.CutPrefix(e.Name, wire.EventPrefix)
 		if !ok {
 			return
 		}

@@ -41,20 +41,12 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 	for _, addr := range a.listeners.addrs(listenLocalRPC) {
 		inv.Listeners = append(inv.Listeners, wire.EncryptionListener{Kind: "local", Addr: addr, Local: isLocal(addr), VerifyIncoming: hasKey})
 	}
-	if a.server == nil {
-		return inv
-	}
-	if root, err := a.server.parts.Security.Certificates.Signer(); err == nil {
-		inv.ClusterID = root.ExternalTrustDomain
-		if certs, err := tlsutil.ParseCertificates([]byte(root.RootCert)); err == nil {
-			inv.ClusterSigner = new(wire.CertificateDescription(tlsutil.Describe(certs[0], certs[0])))
-		}
-	}
+	a.servers.AddInventory(inv)
 	return inv
 }
 
-// ownRow describes this agent, with its inventory.
-func (a *Agent) ownRow() wire.EncryptionRow {
+// localRow describes this agent, with its inventory.
+func (a *Agent) localRow() wire.EncryptionRow {
 	row := a.gatherer.Self()
 	row.Report.Inventory = a.inventory()
 	return row

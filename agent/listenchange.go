@@ -95,7 +95,7 @@ func (c *listenChange) Undo() error {
 			errs = append(errs, err)
 			continue
 		}
-		c.a.serveAPI(c.a.life.run, ln)
+		c.a.serveAPI(ln)
 		c.a.listeners.replace([]*listener{closed}, []*listener{ln})
 	}
 	return errors.Join(errs...)
@@ -127,7 +127,7 @@ func (c *listenChange) Weakens() []string {
 // serve starts the API on the new listeners.
 func (c *listenChange) serve() {
 	for _, ln := range c.opening {
-		c.a.serveAPI(c.a.life.run, ln)
+		c.a.serveAPI(ln)
 	}
 	c.a.listeners.replace(c.closing, c.opening)
 }

@@ -124,10 +124,10 @@ func (l *listener) bind(ctx context.Context, cfg *config.Config) (err error) {
 	return nil
 }
 
-// serveAPI serves the API on a listener until ctx ends or the listener is retired.
-func (a *Agent) serveAPI(ctx context.Context, ln *listener) {
+// serveAPI serves the API on a listener until the agent stops or the listener is retired.
+func (a *Agent) serveAPI(ln *listener) {
 	ln.api = a.api.Listener(ln.Listener, ln.kind == listenHTTPS)
-	a.serve(ctx, string(ln.kind), ln.api.Serve)
+	a.life.Go(string(ln.kind), ln.api.Serve)
 }
 
 // logLocalRPC logs the address of the local RPC if it is none of the client addresses, which

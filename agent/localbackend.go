@@ -21,8 +21,7 @@ type localBackend struct{ *Agent }
 
 // orDefault returns a token, or that of the default slot if there is none.
 func (b localBackend) orDefault(secret string) string {
-	own, _ := b.access.slots.For(tokens.Default)
-	return cmp.Or(secret, own)
+	return cmp.Or(secret, b.access.token(tokens.Default))
 }
 
 func (b localBackend) require(ctx context.Context, secret string, res acl.Resource, name string) error {

@@ -29,16 +29,12 @@ func Enroll(ctx context.Context, cfg *config.Config, o EnrollOptions) (changed b
 // outdatedCheck is how often the agent looks whether the certificates of services are from a CA before the present one.
 const outdatedCheck = 10 * time.Second
 
-// newMember returns the Keeper of this agent's membership.
-func (a *Agent) newMember() *membership.Keeper {
-	c := membership.Config{
-		Settings: a.cfg.Load, TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns, AutoEncrypt: a.autoEncrypt,
+// newKeeper returns the Keeper of this agent's membership. local is nil on clients.
+func (a *Agent) newKeeper(local membership.Server) *membership.Keeper {
+	return membership.New(membership.Config{
+		Settings: a.cfg.Load, TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns, Server: local, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS, CloseRefused: a.closeRefused, Log: a.log,
-	}
-	if s := a.server; s != nil {
-		c.Server = &membership.Server{Security: s.parts.Security, Raft: s.raft, RPC: s.rpc, State: s.state}
-	}
-	return membership.New(c)
+	})
 }
 
 // followCluster puts in force what the cluster has decided, as a reload does. lower permits it to reduce the encryption.

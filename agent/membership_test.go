@@ -142,7 +142,7 @@ func TestRenewalLosesNoCall(t *testing.T) {
 	t.Parallel()
 	n := newFounder(t)
 	n.start()
-	expect.Eventually(t, "the servers have a CA", func() bool { return n.server.parts.Security.Certificates.MemberTrust() != "" })
+	expect.Eventually(t, "the servers have a CA", func() bool { return n.server().Security.Certificates.MemberTrust() != "" })
 	stop, called, failed := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	go func() {
 		defer close(failed)
@@ -364,7 +364,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	for _, member := range []*node{s, n} {
 		expect.Eventually(t, member.cfg.Load().Node.Name+" has the new CAs", func() bool {
 			member.membership.Look()
-			return member.tls.Trust().Fingerprint() == s.server.parts.Security.Certificates.MemberTrust()
+			return member.tls.Trust().Fingerprint() == s.server().Security.Certificates.MemberTrust()
 		})
 	}
 }
@@ -382,11 +382,11 @@ func TestOldSnapshotIsNotAnnounced(t *testing.T) {
 	follow := func() {
 		t.Helper()
 		expect.Eventually(t, "the second server has the state of the first", func() bool {
-			return n.server.parts.Security.Certificates.MemberTrust() == s.server.parts.Security.Certificates.MemberTrust()
+			return n.server().Security.Certificates.MemberTrust() == s.server().Security.Certificates.MemberTrust()
 		})
 	}
 	follow()
-	_, snapshot, err := n.server.raft.Snapshot(t.Context())
+	_, snapshot, err := n.server().Raft.Snapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -400,7 +400,7 @@ func TestOldSnapshotIsNotAnnounced(t *testing.T) {
 
 	n.build(n.loadMember)
 	n.start()
-	if n.server.parts.Security.Certificates.MemberTrust() == "" {
+	if n.server().Security.Certificates.MemberTrust() == "" {
 		t.Fatal("the snapshot has no CA")
 	}
 	if got := members.ParseTags(n.lan.LocalMember().Tags).Encryption; !got.Known() || got.MemberTrust != "" {

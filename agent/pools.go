@@ -14,6 +14,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/encryption"
 	"lictor/agent/members"
+	"lictor/agent/members/areas"
 	"lictor/agent/membership"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -37,9 +38,6 @@ func (a *Agent) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	}
 	t.Role, t.RPCPort, t.RaftProtocol = members.RoleServer, uint16(cfg.Ports.Server), members.RaftProtocol
 	t.LogFormat = members.LogFormat
-	if kind == gossip.LAN {
-		t.Compared, _ = a.compared.Load().(string)
-	}
 	t.ACLs = cfg.ACL.Enabled
 	t.Bootstrap, t.Expect = cfg.Server.Bootstrap, cfg.Server.BootstrapExpect
 	s := a.tls.RPC()
@@ -50,20 +48,38 @@ func (a *Agent) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	return t
 }
 
-// openPools opens the LAN pool and, on a server with federation, the WAN pool.
-func (a *Agent) openPools(ctx context.Context, cfg *config.Config) error {
-	lan, err := gossip.Open(ctx, a.poolConfig(cfg, gossip.LAN))
-	if err != nil {
+// openPools opens the LAN pool. A server also gets its network areas, which are none until it has read its state, and with
+// federation the WAN pool.
+func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
+	if a.lan, err = gossip.Open(ctx, a.poolConfig(cfg, gossip.LAN)); err != nil {
 		return fmt.Errorf("LAN pool: %w", err)
 	}
-	a.lan = lan
-	if !cfg.Node.Server || cfg.Ports.SerfWAN <= 0 {
+	if !cfg.Node.Server {
 		return nil
 	}
-	if a.wan, err = gossip.Open(ctx, a.poolConfig(cfg, gossip.WAN)); err != nil {
-		return fmt.Errorf("WAN pool: %w", err)
+	if cfg.Ports.SerfWAN > 0 {
+		if a.wan, err = gossip.Open(ctx, a.poolConfig(cfg, gossip.WAN)); err != nil {
+			return fmt.Errorf("WAN pool: %w", err)
+		}
 	}
+	a.areas = areas.New(areas.Config{ // their gossip has the settings of the WAN pool
+		Node: cfg.Node.Name, NodeID: a.nodeID, Datacenter: cfg.Node.Datacenter,
+		Addr:    netip.AddrPortFrom(cfg.Network.AdvertiseWAN, uint16(cfg.Ports.Server)),
+		Allowed: cfg.Network.SerfWANAllowed, Timers: gossip.Timers(cfg.Gossip.WAN),
+		RejoinAfterLeave: cfg.Join.RejoinAfterLeave, ReconnectTimeout: cfg.Join.ReconnectTimeoutWAN, RetryInterval: cfg.Join.RetryIntervalWAN,
+		DataDir: cfg.Node.StateDir(), LAN: a.lan, Conns: a.conns, TLS: a.tls,
+		Tags:    func() map[string]string { return a.areaTags().Map() },
+		Changed: func() { a.directory.Refresh() },
+		Log:     a.log.Named("area"),
+	})
 	return nil
+}
+
+// areaTags returns what this server announces in its network areas.
+func (a *Agent) areaTags() members.Tags {
+	tags := a.tags(a.cfg.Load(), gossip.Area)
+	tags.Encryption = encryption.Summary(a.encryptionReport(), true)
+	return tags
 }
 
 // pools returns the pools that this agent is in, the LAN pool first.
@@ -112,7 +128,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		pc.Keyring.Since = membership.KeySince(cfg)
 	}
 	if a.dev != nil {
-		pc.Keyring.Key = a.dev.gossipKey
+		pc.Keyring.Key = a.dev.GossipKey
 	}
 	if dir := cfg.Node.StateDir(); dir != "" {
 		pc.SnapshotPath = filepath.Join(dir, "serf", name+".snapshot")
@@ -150,8 +166,8 @@ func (a *Agent) retag(cfg *config.Config) error {
 		}
 		tags := a.tags(cfg, kind)
 		tags.Encryption = encryption.Summary(report, kind == gossip.WAN)
-		if a.server != nil && kind == gossip.LAN && tags.Encryption.Known() {
-			tags.Encryption.MemberTrust = a.membership.MemberTrust()
+		if kind == gossip.LAN {
+			a.servers.AddTags(&tags)
 		}
 		now := pool.LocalMember().Tags
 		if next := a.replaceTags(now, tags); !maps.Equal(next, now) {

@@ -14,9 +14,7 @@ const recheckEvery = time.Minute
 // closeRefused closes the connections that the TLS settings would refuse by now, after
 // their current calls.
 func (a *Agent) closeRefused() {
-	if a.server != nil {
-		a.server.rpc.Recheck()
-	}
+	a.servers.Recheck()
 	a.api.Recheck()
 }
 
@@ -45,7 +43,5 @@ func (a *Agent) renewConns(before tlsutil.Settings) {
 		return
 	}
 	a.streams.Reset()
-	if a.server != nil {
-		a.server.raft.CloseConns()
-	}
+	a.servers.RenewConns()
 }

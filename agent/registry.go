@@ -7,12 +7,9 @@ import (
 	"maps"
 	"strings"
 
-	"github.com/hashicorp/serf/serf"
-
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
-	"lictor/agent/members"
 	"lictor/agent/services/registry"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -68,8 +65,7 @@ type serverRPC struct{ a *Agent }
 // to the HTTP API does.
 func (s serverRPC) Call(ctx context.Context, method string, args, reply any) error {
 	if r, ok := args.(wire.WithToken); ok && r.RequestToken() == "" {
-		secret, _ := s.a.access.slots.For(tokens.Default)
-		r.SetToken(secret)
+		r.SetToken(s.a.access.token(tokens.Default))
 	}
 	return s.a.RPC(ctx, method, args, reply)
 }
@@ -89,12 +85,3 @@ func unanswered(err error) bool {
 
 // Registry returns the services and checks that were registered with this agent.
 func (a *Agent) Registry() httpapi.Registry { return a.registry }
-
-// serverJoined returns whether a server has joined. This agent then compares its services
-// and checks with those in the catalog soon.
-func serverJoined(e serf.MemberEvent) bool {
-	if e.Type != serf.EventMemberJoin {
-		return false
-	}
-	return len(members.Servers(e.Members)) > 0
-}

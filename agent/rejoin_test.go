@@ -30,7 +30,7 @@ func TestJoinAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, tokens := s.server.state().JoinTokens(nil)
+	_, tokens := s.server().State().JoinTokens(nil)
 	if !slices.ContainsFunc(tokens, func(token *wire.JoinToken) bool { return token.ID == parsed.ID && len(token.UsedBy) == 0 }) {
 		t.Errorf("a member has used up a token: %+v, %v", tokens, err)
 	}

@@ -253,10 +253,8 @@ func (s settings) Undo() error { return s.a.use(s.old) }
 // use gives every part its settings in cfg, except for those that have changes of their
 // own. Only Raft can refuse its settings.
 func (a *Agent) use(cfg *config.Config) error {
-	if a.server != nil {
-		if err := a.server.use(cfg); err != nil {
-			return err
-		}
+	if err := a.servers.Reload(cfg); err != nil {
+		return err
 	}
 	a.cfg.Store(cfg)
 	a.log.SetLevel(hclog.LevelFromString(cfg.Log.Level))

@@ -16,15 +16,14 @@ import (
 // that the request names. A client agent asks its own datacenter, whose servers forward
 // the request. subscribe tries all known servers; attempt selects the first one.
 func (a *Agent) subscribe(ctx context.Context, attempt int, req *subscribe.Request) (stream *subscribe.Stream, err error) {
-	dc := a.cfg.Load().Node.Datacenter
-	err = wire.ErrNoServers
-	if a.server != nil && req.Datacenter != dc {
-		dc = cmp.Or(req.Datacenter, dc)
-		err = wire.ErrNoPath
+	node := &a.cfg.Load().Node
+	dc, err := node.Datacenter, wire.ErrNoServers
+	if node.Server && req.Datacenter != dc {
+		dc, err = cmp.Or(req.Datacenter, dc), wire.ErrNoPath
 	}
-	servers := a.router.Servers(dc)
-	for i := range servers {
-		if stream, err = a.streams.Subscribe(ctx, servers[(attempt+i)%len(servers)], req); err == nil {
+	targets := a.router.Servers(dc)
+	for i := range targets {
+		if stream, err = a.streams.Subscribe(ctx, targets[(attempt+i)%len(targets)], req); err == nil {
 			return stream, nil
 		}
 	}
@@ -49,14 +48,14 @@ func (a *Agent) openViews(cfg *config.Config) {
 }
 
 // viewedForDNS answers a blocking query for the instances of a service from a view. It returns
-// false if it cannot. The caller then sends args to the servers, for the rest of the wait.
-func (a *Agent) viewedForDNS(ctx context.Context, method string, args, reply any) bool {
+// false if it cannot. The caller then sends args to the servers, for the rest of the wait. set may be nil.
+func viewedForDNS(ctx context.Context, set *views.Set, method string, args, reply any) bool {
 	req, ok := args.(*wire.ServiceSpecificRequest)
-	if a.views == nil || !ok || method != wire.MethodHealthServiceNodes || req.MinQueryIndex == 0 || !req.AllowStale {
+	if set == nil || !ok || method != wire.MethodHealthServiceNodes || req.MinQueryIndex == 0 || !req.AllowStale {
 		return false
 	}
 	end := time.Now().Add(req.MaxQueryTime)
-	revision, err := a.views.Get(ctx, views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}, req.MinQueryIndex, req.MaxQueryTime)
+	revision, err := set.Get(ctx, views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}, req.MinQueryIndex, req.MaxQueryTime)
 	switch {
 	case errors.Is(err, views.ErrBehind):
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0 // the wait is over

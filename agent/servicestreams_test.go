@@ -49,12 +49,12 @@ func TestServersAnswerWhatAViewCannot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				a := &Agent{views: views.New(views.Config{Log: hclog.NewNullLogger(), Subscribe: func(ctx context.Context, _ int, _ *subscribe.Request) (views.Stream, error) {
+				set := views.New(views.Config{Log: hclog.NewNullLogger(), Subscribe: func(ctx context.Context, _ int, _ *subscribe.Request) (views.Stream, error) {
 					return row.stream(ctx)
-				}})}
-				defer a.views.Close()
+				}})
+				defer set.Close()
 				req := &wire.ServiceSpecificRequest{ServiceName: "web", QueryOptions: wire.QueryOptions{AllowStale: true, MinQueryIndex: after, MaxQueryTime: wait}}
-				if a.viewedForDNS(t.Context(), "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
+				if viewedForDNS(t.Context(), set, "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
 					t.Fatal("the view has answered")
 				}
 				if req.MinQueryIndex != row.index || req.MaxQueryTime > row.atMostLeft || row.index > 0 && req.MaxQueryTime <= 0 {

@@ -50,10 +50,10 @@ func TestStartWithARevocation(t *testing.T) {
 	n := startNode(t, true, keys{"performance": keys{"raft_multiplier": 1}})
 	n.lead()
 	stolen := &wire.Revocation{Node: "stolen", Time: time.Now(), Until: time.Now().Add(time.Hour)}
-	if _, err := n.server.raft.Apply(t.Context(), fsm.Revocation, stolen); err != nil {
+	if _, err := n.server().Raft.Apply(t.Context(), fsm.Revocation, stolen); err != nil {
 		t.Fatal(err)
 	}
-	_, snapshot, err := n.server.raft.Snapshot(t.Context())
+	_, snapshot, err := n.server().Raft.Snapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +64,7 @@ func TestStartWithARevocation(t *testing.T) {
 		if err := n.Start(t.Context()); err != nil { // startNode stops the agent that n has at the end
 			t.Fatal(err)
 		}
-		if n.server.state().Revocation("stolen") == nil {
+		if n.server().State().Revocation("stolen") == nil {
 			t.Fatal("the server has forgotten the revocation")
 		}
 	}

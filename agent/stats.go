@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"lictor/agent/members"
 	"lictor/plural"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -15,7 +14,6 @@ import (
 // Stats returns the values that "lictor info" shows, by group and key. They include
 // fingerprints of keys but no keys.
 func (a *Agent) Stats() map[string]map[string]string {
-	cfg := a.cfg.Load()
 	stats := map[string]map[string]string{
 		"agent": a.registry.Stats(),
 		"build": {
@@ -37,27 +35,10 @@ func (a *Agent) Stats() map[string]map[string]string {
 		"encryption": a.encryptionStats(),
 		"acl":        a.aclStats(),
 	}
-	servers, enabled := members.Servers(a.lan.Members()), "disabled"
-	if cfg.ACL.Enabled {
-		enabled = "enabled"
-	}
-	if cfg.Node.Server {
-		leader, _ := a.server.raft.Leader()
-		stats["consul"] = map[string]string{
-			"acl":               enabled,
-			"bootstrap":         strconv.FormatBool(cfg.Server.Bootstrap),
-			"known_datacenters": strconv.Itoa(a.knownDatacenters()),
-			"leader":            strconv.FormatBool(a.server.raft.IsLeader()),
-			"leader_addr":       leader,
-			"server":            "true",
-		}
-		stats["raft"] = a.server.raft.Stats()
-	} else {
-		stats["consul"] = map[string]string{
-			"acl":           enabled,
-			"known_servers": strconv.Itoa(len(servers)),
-			"server":        "false",
-		}
+	a.servers.AddStats(stats)
+	stats["consul"]["acl"] = "disabled"
+	if a.cfg.Load().ACL.Enabled {
+		stats["consul"]["acl"] = "enabled"
 	}
 	if a.wan != nil {
 		stats["serf_wan"] = a.wan.Stats()
@@ -117,14 +98,4 @@ func lastSeen(s *wire.EncryptionSeen) string {
 		text += " from " + s.From
 	}
 	return text
-}
-
-func (a *Agent) knownDatacenters() int {
-	known := map[string]bool{a.cfg.Load().Node.Datacenter: true}
-	if a.wan != nil {
-		for _, s := range members.Servers(a.wan.Members()) {
-			known[s.Datacenter] = true
-		}
-	}
-	return len(known)
 }

@@ -25,17 +25,6 @@ func (a *Agent) ExitError() error {
 	return a.life.err
 }
 
-// stop closes the channel of Done, unless it is closed.
-func (l *lifecycle) stop(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ended {
-		return
-	}
-	l.ended, l.err = true, err
-	close(l.done)
-}
-
 // Leave leaves the cluster gracefully, so that the others see this node as left and not
 // as failed. It blocks until they had time to notice, or until ctx ends. The leave
 // continues even if ctx ends, and Done is closed afterwards. A second call waits for the
@@ -45,14 +34,7 @@ func (a *Agent) Leave(ctx context.Context) error { return a.life.leave(ctx) }
 func (a *Agent) leave(ctx context.Context) error {
 	a.log.Info("leaving the cluster")
 	var errs []error
-	if a.server != nil {
-		a.handOver(ctx)
-		// A leader that could not hand over removes itself from the cluster. If that
-		// fails too, continue: the others elect a new leader.
-		if err := a.server.raft.Leave(ctx); err != nil {
-			a.log.Warn("could not leave the Raft configuration: the other servers will elect a new leader", "error", err)
-		}
-	}
+	a.servers.Leave(ctx)
 	if a.wan != nil {
 		errs = append(errs, a.wan.Leave(ctx))
 	}
@@ -60,60 +42,16 @@ func (a *Agent) leave(ctx context.Context) error {
 	sent, cancel := context.WithTimeout(ctx, lastUpdateTimeout)
 	a.registry.Leave(sent)
 	cancel()
-	errs = append(errs, a.lan.Leave(ctx))
-	if a.server != nil {
-		errs = append(errs, a.drain(ctx))
-	}
+	errs = append(errs, a.lan.Leave(ctx), a.servers.Drain(ctx))
 	err := errors.Join(errs...)
 	a.life.stop(err)
 	return err
 }
 
-// drain waits for calls that are still on their way to this server, and for the others to
-// remove it from the cluster. Both waits are limited.
-func (a *Agent) drain(ctx context.Context) error {
-	timer := time.NewTimer(a.cfg.Load().Join.LeaveDrainTime)
-	defer timer.Stop()
-	removal, cancel := context.WithTimeout(ctx, removalWait)
-	defer cancel()
-	if err := a.server.raft.AwaitRemoval(removal); err != nil && ctx.Err() == nil {
-		a.log.Warn("the other servers have not removed this server from the Raft configuration in time", "error", err)
-	}
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// onceError returns a function that runs fn once, in the background, and returns its
-// result to every caller. A caller stops waiting when its ctx ends, but fn continues.
-func onceError(fn func(context.Context) error) func(context.Context) error {
-	var once sync.Once
-	var err error
-	done := make(chan struct{})
-	return func(ctx context.Context) error {
-		once.Do(func() {
-			go func() {
-				defer close(done)
-				err = fn(context.WithoutCancel(ctx))
-			}()
-		})
-		select {
-		case <-done:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// The longest times to wait for an update of the catalog before the agent leaves gossip, for
-// another server to become the leader, and for running requests to be answered.
+// The longest times to wait for an update of the catalog before the agent leaves gossip, and
+// for running requests to be answered.
 const (
 	lastUpdateTimeout = time.Second
-	handOverTimeout   = 5 * time.Second
 	finishTimeout     = 5 * time.Second
 )
 
@@ -123,25 +61,12 @@ const (
 func (a *Agent) Shutdown() {
 	a.life.stop(nil)
 	a.life.endReloads()
-	if a.server != nil {
-		a.handOver(context.Background())
-	}
+	a.servers.HandOver(context.Background())
 	a.finish()
 	a.halt()
 	a.log.Info("agent stopped")
 	a.log.Close()
 	removePidFile(a.cfg.Load().Node.PidFile)
-}
-
-// handOver transfers the leadership to another server, if this one is the leader. Before that, it
-// tells the leader what only this server knows.
-func (a *Agent) handOver(ctx context.Context) {
-	a.server.parts.Access.LastTokenUses(ctx)
-	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
-	defer cancel()
-	if err := a.server.leader.HandOver(ctx); err != nil {
-		a.log.Warn("could not transfer the leadership: the other servers will elect a new leader", "error", err)
-	}
 }
 
 // finish stops accepting requests and waits until those that have arrived are answered.
@@ -157,18 +82,8 @@ func (a *Agent) finish() {
 	for _, l := range a.dns.listeners {
 		parts.Go(func() { l.Finish(ctx) })
 	}
-	if a.server != nil {
-		parts.Go(func() { a.server.rpc.Finish(ctx) })
-	}
+	parts.Go(func() { a.servers.Finish(ctx) })
 	parts.Wait()
-}
-
-// endReloads waits for a running reload, because it may start parts of the agent, and
-// prevents new ones.
-func (l *lifecycle) endReloads() {
-	l.reload.Lock()
-	defer l.reload.Unlock()
-	l.halted = true
 }
 
 func (a *Agent) halt() {
@@ -186,9 +101,7 @@ func (a *Agent) halt() {
 			}
 		}
 	}
-	if a.server != nil {
-		a.server.stop()
-	}
+	a.servers.Stop()
 	a.life.tasks.Wait()
 	a.audit.Close()
 	if a.views != nil {

@@ -47,10 +47,10 @@ func (r *reloading) tryTLS(ctx context.Context) error {
 	for _, why := range refused {
 		r.report.Warnings = append(r.report.Warnings, "THIS AGENT IS CUT OFF from a server with which it could talk before this reload: "+why)
 	}
-	if r.a.server == nil {
+	if !r.old.Node.Server {
 		return nil
 	}
-	callers, plaintext := r.a.server.rpc.WouldRefuse(trial)
+	callers, plaintext := r.a.servers.WouldRefuse(trial)
 	if lost := slices.Concat(r.a.agentsAt(callers), r.withoutCertificate(ctx, trial, plaintext)); len(lost) > 0 {
 		r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("THIS SERVER NOW REFUSES AGENTS that it has accepted until now: %s. They are cut off until they have certificates from a CA in its ca_file",
 			strings.Join(lost, ", ")))

@@ -15,7 +15,6 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -88,7 +87,7 @@ const reportTimeout = 5 * time.Second
 func (a *Agent) memberReports(ctx context.Context, m gossip.Member, statements []wire.EncryptionStatement, failed error) (reports []wire.EncryptionReport, err error) {
 	switch s := members.Parse(m); {
 	case m.Name == a.lan.LocalMember().Name:
-		return []wire.EncryptionReport{*a.ownRow().Report}, nil
+		return []wire.EncryptionReport{*a.localRow().Report}, nil
 	case s.RPCAddr.IsValid():
 		reports, err = a.serverReport(ctx, s)
 	case failed != nil:
@@ -142,25 +141,6 @@ func (a *Agent) serverReport(ctx context.Context, s members.Member) ([]wire.Encr
 		return nil, fmt.Errorf("another server answers at its address: %.100q", status.Rows[0].Node)
 	}
 	return nil, errors.New("the server at its address does not report its name")
-}
-
-// sendStatement sends this agent's report to a server, if a gossip query asks for it.
-func (a *Agent) sendStatement(query string, payload []byte) {
-	if a.server != nil {
-		return // servers are asked over RPC
-	}
-	statement, ok := a.gatherer.Statement(query, payload)
-	if !ok {
-		return
-	}
-	a.life.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(a.life.run, reportTimeout)
-		defer cancel()
-		statement.Report.Inventory = a.inventory()
-		if err := a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{}); err != nil {
-			a.log.Debug("could not send this agent's encryption report to a server", "error", err)
-		}
-	})
 }
 
 // apiPorts returns the ports of the API of each agent that answered, by name. The ports

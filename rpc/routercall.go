@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -66,6 +67,11 @@ func (r *Router) CallServer(ctx context.Context, dc, addr, method string, args, 
 // CallVerified is like CallServer, with Pool.CallVerified.
 func (r *Router) CallVerified(ctx context.Context, dc, addr, method string, args, reply any) error {
 	return r.pool.CallVerified(ctx, r.target(dc, addr), method, args, reply)
+}
+
+// Dial opens a new connection to the server of dc at addr, for another protocol than RPC.
+func (r *Router) Dial(ctx context.Context, dc, addr string, protocol byte) (net.Conn, error) {
+	return r.pool.Dial(ctx, r.target(dc, addr), protocol)
 }
 
 // target returns the server of dc at addr. If it is not known, its address is its name.

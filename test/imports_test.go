@@ -64,8 +64,8 @@ var arrows = []struct {
 	{"lictor/agent/encryption", []string{"lictor/agent/members", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "a verdict depends on what agents say alone"},
 	{"lictor/agent/server/security/authority", []string{"lictor/atomicfile", "lictor/rpc/wire", "lictor/tlsutil"}, "it makes certificates and does not know who asks for them"},
 	{"lictor/agent/membership/enroll", []string{"lictor/agent/server/security/authority", "lictor/atomicfile", "lictor/rpc", "lictor/tlsutil"}, "it gets an agent into its cluster before the agent starts"},
-	{"lictor/agent/membership", []string{"lictor/agent/server/security/authority", "lictor/agent/config", "lictor/agent/config/discover", "lictor/agent/members", "lictor/agent/membership", "lictor/agent/server", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
-	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/members/areas", "lictor/agent/telemetry/logs", "lictor/agent/members", "lictor/agent/server", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets its few fields, never the agent"},
+	{"lictor/agent/membership", []string{"lictor/agent/server/security/authority", "lictor/agent/config", "lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
+	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/config", "lictor/agent/encryption", "lictor/loglimit", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},
 	{"lictor/agent/httpapi/leaf", []string{"lictor/rpc/flight", "lictor/rpc/wire", "lictor/tlsutil"}, "it keeps certificates, and does not know who asks for them"},
 	{"lictor/rpc/flight", nil, "callers share a call, whatever it does"},
 	{"lictor/agent/config/spelling", nil, "a word is similar to others, whatever they name"},
@@ -149,6 +149,9 @@ func TestImportsPointDown(t *testing.T) {
 		}
 		used[i] = true
 		for _, imp := range p.Imports {
+			if path == "lictor/agent" && strings.HasPrefix(imp, "lictor/agent/server/") {
+				t.Errorf("%s imports %s: package server is the only door to the parts of a server", path, imp)
+			}
 			if !below(imp, "lictor") || below(imp, path) || imp == "lictor/plural" { // every package has messages
 				continue
 			}

@@ -11,9 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"lictor/agent/server"
+	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
@@ -33,7 +32,7 @@ func TestEveryMethodWithEveryRole(t *testing.T) {
 	config(t, s, keys{"encrypt": guideKey, "bootstrap": true}, tlsFiles, verify(true, true, true))
 	put(t, s, issue(t, ca, "server.dc1.consul"), ca)
 	must(t, s.Start())
-	table := server.New(server.Config{Log: hclog.NewNullLogger(), Datacenter: "dc1"}).Table()
+	table := servertest.Build(server.Config{Datacenter: "dc1"}).Table()
 
 	roles := []struct {
 		name  string

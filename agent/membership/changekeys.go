@@ -74,7 +74,7 @@ func (k *Keeper) newGossipKey(ctx context.Context, fingerprint string) ([]byte, 
 		return keys[i], nil
 	}
 	if k.cfg.Server != nil {
-		return k.cfg.Server.Security.Keys.FetchKey(ctx, fingerprint)
+		return k.cfg.Server.GossipKey(ctx, fingerprint)
 	}
 	req := &wire.GossipKeyRequest{Key: fingerprint}
 	req.Proof = k.cfg.LAN.Prove(req.Claim())

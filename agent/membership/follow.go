@@ -286,10 +286,10 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	who.GossipVerifyIncoming, who.GossipVerifyOutgoing = k.cfg.LAN.Verifies()
 	own := k.cfg.TLS.RPC()
 	who.Unnamed = own.HasCert && own.CertRole == tlsutil.RoleNone
-	if k.cfg.Server != nil && k.cfg.Server.Security.GivesCertificates(plan) {
+	if k.cfg.Server != nil && k.cfg.Server.GivesCertificates(plan) {
 		return who.AdoptSelf(
 			func(request []byte) (*wire.Membership, error) {
-				return k.cfg.Server.Security.Certificates.AdoptSelf(who.Node, request)
+				return k.cfg.Server.AdoptSelf(who.Node, request)
 			},
 			func(member []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, member) },
 			k.joinAddrs(),
@@ -301,7 +301,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	}
 	keepCA := func([]byte) error { return nil } // clients get none
 	if k.cfg.Server != nil {
-		keepCA = k.cfg.Server.Security.Certificates.AdoptCA
+		keepCA = k.cfg.Server.AdoptCA
 	}
 	if who.Unnamed && own.VerifyOutgoing { // the servers may refuse everybody without a certificate
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
@@ -370,7 +370,7 @@ func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, mem
 		if confErr != nil {
 			return nil, confErr
 		}
-		for _, addr := range k.ServerAddrs(plan.Origin) {
+		for _, addr := range k.serverAddrs(plan.Origin) {
 			var reply wire.WANKeysReply
 			if err = rpc.CallJoining(ctx, cfg.Network.Source(), addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply); err == nil {
 				return reply.Keys, nil

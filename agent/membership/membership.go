@@ -6,6 +6,7 @@ package membership
 
 import (
 	"context"
+	"crypto/x509"
 	"iter"
 	"sync"
 	"sync/atomic"
@@ -14,11 +15,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
-	"lictor/agent/server/consensus"
-	"lictor/agent/server/security"
-	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/rpc"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -31,7 +30,7 @@ type Config struct {
 	Pools  func() iter.Seq2[gossip.Kind, *gossip.Pool]
 	Router *rpc.Router
 	Conns  *rpc.Pool
-	Server *Server // nil on clients
+	Server Server // nil on clients
 	// AutoEncrypt has the certificate of an agent with auto_encrypt.tls.
 	AutoEncrypt *AutoEncrypt
 	// Call calls a method of the servers as users of this agent do.
@@ -49,12 +48,25 @@ type Config struct {
 	Log          hclog.Logger
 }
 
-// Server has the parts of a server agent that a Keeper needs.
-type Server struct {
-	Security *security.Enforcer
-	Raft     *consensus.Node
-	RPC      *rpc.Server
-	State    func() *state.Store // returns the current store
+// Server is the server of a server agent. It knows from its state what a client agent has to ask for.
+type Server interface {
+	// Peers returns the addresses of the servers in the Raft configuration.
+	Peers() []string
+	// WasRevoked reports whether certificates of a node were revoked.
+	WasRevoked(node string) bool
+	// MemberTrust returns the fingerprint of what members trust, which the server announces in gossip. It is "" until the server
+	// has applied its log. Before that, the state is that of the last snapshot, and may have CAs and revocations from
+	// before a change. If a server announced those, other agents would renew their certificates.
+	MemberTrust() string
+	// GossipKey returns the new gossip key with this fingerprint.
+	GossipKey(ctx context.Context, fingerprint string) ([]byte, error)
+	// GivesCertificates reports whether this is the server that gives the others their first certificates.
+	GivesCertificates(*wire.SecurePlan) bool
+	// AdoptSelf issues the first certificate of that server. AdoptCA keeps the CA that it has given to another one.
+	AdoptSelf(node string, request []byte) (*wire.Membership, error)
+	AdoptCA(ca []byte) error
+	// RenewSelf replaces the server's certificate. It returns wire.ErrNoCAKey if another server has to do that.
+	RenewSelf(present []*x509.Certificate, request []byte) (*wire.Membership, error)
 }
 
 // Keeper keeps an agent a member while it runs. Its methods may be called from any goroutine.

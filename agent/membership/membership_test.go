@@ -94,7 +94,7 @@ func TestRenewalTellsClocksApart(t *testing.T) {
 // Until a server renews its certificate, it accepts certificates from a CA that has been dropped.
 func TestServersRenewFirst(t *testing.T) {
 	t.Parallel()
-	if wait := time.Until(New(Config{Server: &Server{}, Log: hclog.NewNullLogger()}).afterOthers()); wait > 0 {
+	if wait := time.Until(New(Config{Server: struct{ Server }{}, Log: hclog.NewNullLogger()}).afterOthers()); wait > 0 {
 		t.Errorf("a server waits for %s", wait)
 	}
 }

@@ -105,7 +105,7 @@ func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
 		found = append(found, enroll.Server{Addr: m.RPCAddr.String()})
 	}
 	if k.cfg.Server != nil {
-		for _, addr := range k.cfg.Server.Raft.Peers() {
+		for _, addr := range k.cfg.Server.Peers() {
 			found = append(found, enroll.Server{Addr: addr})
 		}
 	}

@@ -55,7 +55,7 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 		}
 		first := cas.known == nil
 		changed := cas.changed()
-		if k.hasClusterCAs() { // otherwise the agent never has exactly the CAs of the cluster
+		if hasClusterCAs(k.cfg.Settings()) { // otherwise the agent never has exactly the CAs of the cluster
 			// With the gossip key, somebody could also announce the old CAs for ever. So it counts,
 			// too, that something else is announced beside them.
 			changed = (changed || first) && len(cas.known) > 1 || !k.hasPresentTrust() && r.announced.allow(now)
@@ -67,7 +67,7 @@ func (k *Keeper) renewCertificate() func(context.Context) {
 			return
 		}
 		r.run(ctx)
-		if k.cfg.Server == nil || !k.hasClusterCAs() || r.failed > 0 || k.hasPresentTrust() {
+		if k.cfg.Server == nil || !hasClusterCAs(k.cfg.Settings()) || r.failed > 0 || k.hasPresentTrust() {
 			r.outdated = 0
 			return
 		}
@@ -106,7 +106,7 @@ func (r *renewal) run(ctx context.Context) {
 	var m *wire.Membership
 	err := error(wire.ErrNoCAKey)
 	if k.cfg.Server != nil {
-		m, err = who.RenewWith(k.cfg.Server.Security.Certificates.RenewSelf)
+		m, err = who.RenewWith(k.cfg.Server.RenewSelf)
 	}
 	if errors.Is(err, wire.ErrNoCAKey) {
 		m, err = who.Renew(ctx, k.anyServer(cfg), k.joinAddrs())
@@ -147,7 +147,7 @@ func (k *Keeper) anyServer(cfg *config.Config) enroll.Servers {
 	configured := s.Find
 	s.Max = 1
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
-		for _, addr := range k.ServerAddrs(cfg.Node.Datacenter) {
+		for _, addr := range k.serverAddrs(cfg.Node.Datacenter) {
 			list = append(list, enroll.Server{Addr: addr})
 		}
 		if len(list) == 0 {

@@ -3,17 +3,14 @@ package membership
 import (
 	"context"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/config"
+	"lictor/agent/members"
 	"lictor/agent/server/security/authority"
-	"lictor/agent/server/state"
-	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -32,20 +29,17 @@ func (r *revocations) has(node string) bool {
 	return slices.ContainsFunc(r.nodes, func(name string) bool { return wire.SameName(name, node) })
 }
 
-// wasRevoked reports whether certificates of a node were revoked. The node may have joined again since.
-func (k *Keeper) wasRevoked(node string) bool {
+// WasRevoked reports whether certificates of a node were revoked. The node may have joined again since.
+func (k *Keeper) WasRevoked(node string) bool {
 	if k.cfg.Server != nil {
-		return k.cfg.Server.State().Revocation(node) != nil
+		return k.cfg.Server.WasRevoked(node)
 	}
 	return k.revoked.has(node)
 }
 
-// IsShutOut reports whether a member of a gossip pool was shut out (lictor evict), and has not joined again.
-func (k *Keeper) IsShutOut(name string) bool {
-	node := strings.TrimSuffix(name, "."+k.cfg.Settings().Node.Datacenter) // its name in the WAN pool
-	return node != "" && k.wasRevoked(node) && !slices.ContainsFunc(k.cfg.LAN.Members(), func(m gossip.Member) bool {
-		return wire.SameName(m.Name, node) && m.Status == serf.StatusAlive
-	})
+// serverAddrs returns the RPC addresses of a datacenter's servers, the best one first.
+func (k *Keeper) serverAddrs(dc string) []string {
+	return members.Revoked(k.WasRevoked).ServerAddrs(k.cfg.Router, dc)
 }
 
 // refuse makes a client agent refuse certificates that were revoked, and closes their connections.
@@ -115,7 +109,7 @@ func (k *Keeper) heardOf(ctx context.Context, dc, addr, node string) bool {
 }
 
 // RefuseKnown makes a client agent refuse the certificates of which it has heard before that they are revoked. It
-// does nothing for other agents: servers know revocations from their state (see Keeper.RefuseRevoked).
+// does nothing for other agents: servers know revocations from their state.
 func RefuseKnown(cfg *config.Config, conf *tlsutil.Configurator, log hclog.Logger) {
 	who := enrolled(cfg)
 	if cfg.Node.Server || cfg.TLS.InternalRPC.CertFile != who.CertFile() {
@@ -127,25 +121,4 @@ func RefuseKnown(cfg *config.Config, conf *tlsutil.Configurator, log hclog.Logge
 		return
 	}
 	conf.RefuseRevoked(authority.Revoked(list, cfg.Node.Datacenter, cfg.Node.Domain))
-}
-
-// RefuseRevoked returns a function that makes this server refuse certificates that have been revoked. It closes open
-// connections, too.
-func (k *Keeper) RefuseRevoked() func(*state.Store, state.WatchSet) error {
-	node, known := k.cfg.Settings().Node, ""
-	return func(s *state.Store, ws state.WatchSet) error {
-		_, list := s.Revocations(ws)
-		now := authority.RevocationsID(list)
-		if now == known { // a restore has replaced the state
-			return nil
-		}
-		known = now
-		k.cfg.TLS.RefuseRevoked(authority.Revoked(list, node.Datacenter, node.Domain))
-		if len(list) > 0 {
-			k.cfg.Conns.Recheck()
-			k.cfg.CloseRefused()
-			k.cfg.Server.Raft.CloseConns() // Raft opens those again that are permitted
-		}
-		return nil
-	}
 }

@@ -5,8 +5,10 @@ import (
 	"slices"
 	"time"
 
+	"lictor/agent/config"
 	"lictor/agent/members"
 	"lictor/agent/server/security/authority"
+	"lictor/tlsutil"
 )
 
 // This file is for the time in which the cluster changes its CA or revokes certificates. Each
@@ -24,23 +26,13 @@ func (k *Keeper) announcedTrust() (list []string) {
 	return slices.Compact(list)
 }
 
-// MemberTrust returns what this server announces in gossip. It is "" until the server has applied
-// its log. Before that, the state is that of the last snapshot, and may have CAs and revocations from
-// before a change. If a server announced those, other agents would renew their certificates.
-func (k *Keeper) MemberTrust() string {
-	if !k.cfg.Server.Raft.CaughtUp() {
-		return ""
-	}
-	return k.cfg.Server.Security.Certificates.MemberTrust()
-}
-
 // hasPresentTrust returns whether this agent trusts what the servers announce. A server knows that
 // itself, and does not ask gossip.
 func (k *Keeper) hasPresentTrust() bool {
 	var announced []string
 	if k.cfg.Server == nil {
 		announced = k.announcedTrust()
-	} else if own := k.MemberTrust(); own != "" {
+	} else if own := k.cfg.Server.MemberTrust(); own != "" {
 		announced = []string{own}
 	}
 	if len(announced) == 0 {
@@ -96,16 +88,15 @@ func (k *Keeper) afterOthers() time.Time {
 }
 
 // hasClusterCAs returns whether the agent's CAs are from the cluster, and not from an operator.
-func (k *Keeper) hasClusterCAs() bool {
-	cfg := k.cfg.Settings()
+func hasClusterCAs(cfg *config.Config) bool {
 	return cfg.TLS.InternalRPC.CAFile == enrolled(cfg).CAsFile()
 }
 
 // ManualCAs returns the CAs in this agent's configuration, in PEM, or nil if they are from the
 // cluster.
-func (k *Keeper) ManualCAs() []byte {
-	if k.hasClusterCAs() {
+func ManualCAs(cfg *config.Config, conf *tlsutil.Configurator) []byte {
+	if hasClusterCAs(cfg) {
 		return nil
 	}
-	return k.cfg.TLS.Roots()
+	return conf.Roots()
 }

@@ -12,7 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
 
@@ -58,10 +57,11 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	w.Commit()
 	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
-	return server.New(server.Config{
-		Datacenter: "dc1", NodeID: "a", Router: router, Log: hclog.NewNullLogger(), Consensus: r, State: r.FSM.State,
-		Duties: r, Operator: &servertest.Operators{}, Members: func() []serf.Member { return nil }, Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac, Info: func() wire.NodeStatus { return wire.NodeStatus{} },
-	}), r
+	return servertest.Build(server.Config{
+		Agent:      server.Agent{NodeID: "a", Router: router, TLS: tls, Members: func() []serf.Member { return nil }, Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
+		Datacenter: "dc1", StandIn: server.Consensus{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
+		Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
+	}).Methods, r
 }
 
 // givenSession is the session that guarded has made.

@@ -17,8 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
@@ -202,7 +200,7 @@ func TestFewMethodsTakeLargeRequests(t *testing.T) {
 		"ACL.TokenSet", "ACL.TokenClone", "ACL.PolicySet", "ACL.RoleSet", "ACL.AuthMethodSet", "ACL.BindingRuleSet",
 		"ACL.TokenBatchRead", "ACL.PolicyBatchRead",
 	}
-	for name, row := range server.New(server.Config{Log: hclog.NewNullLogger()}).Table() {
+	for name, row := range servertest.Build(server.Config{}).Table() {
 		if row.Body != 0 != slices.Contains(large, name) {
 			t.Errorf("%s: the largest request has %d bytes", name, row.Body)
 		}
@@ -210,7 +208,7 @@ func TestFewMethodsTakeLargeRequests(t *testing.T) {
 }
 
 func TestEveryMethodSaysWhoMayCallIt(t *testing.T) {
-	table := server.New(server.Config{Log: hclog.NewNullLogger()}).Table()
+	table := servertest.Build(server.Config{}).Table()
 	for name, row := range table {
 		access, ok := want[name]
 		switch {

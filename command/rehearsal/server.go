@@ -108,9 +108,9 @@ func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 // serve returns the HTTP API of a server with a state. Its callers may read everything.
 func serve(current func() *state.Store) (http.Handler, error) {
 	secret, dc := rand.Text(), datacenterOf(current())
-	methods := server.New(server.Config{
-		Datacenter: dc, Log: hclog.NewNullLogger(), Consensus: readOnly{}, State: current,
-		Members: func() []serf.Member { return nil },
+	s, err := server.New(server.Config{
+		Agent:      server.Agent{Log: hclog.NewNullLogger(), Members: func() []serf.Member { return nil }},
+		Datacenter: dc, StandIn: server.Consensus{Raft: readOnly{}, State: current},
 		ACL: access.Settings{Enabled: true, Own: func(shown string) *acl.Caller {
 			if shown != secret {
 				return nil
@@ -118,7 +118,10 @@ func serve(current func() *state.Store) (http.Handler, error) {
 			return acl.Unrestricted()
 		}},
 	})
-	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: methods, secret: secret}, Data: httpapi.Data{Datacenter: dc}})
+	if err != nil {
+		return nil, err
+	}
+	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: s.Methods, secret: secret}, Data: httpapi.Data{Datacenter: dc}})
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,6 @@ package call
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -22,16 +21,6 @@ func (ms *Methods) AfterTakeover(method string) error {
 		return wire.ErrMayGoBack
 	}
 	return nil
-}
-
-// ExplainUnknown returns the error of a client agent's call. If it has reached a server of Consul, which does not know the
-// feature, the error says what the feature waits for. list returns the members of the datacenter.
-func ExplainUnknown(method string, err error, list func() []serf.Member) error {
-	unknown := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
-	if unknown && wire.Methods[method].Program >= wire.LictorFeature && members.HaveConsul(list()) {
-		return fmt.Errorf("%w: %w", wire.ErrMayGoBack, err)
-	}
-	return err
 }
 
 // RunsConsul reports whether servers of a datacenter run Consul. Gossip remembers for days those that are gone, and they do

@@ -24,10 +24,6 @@ func (e *admin) agentInfo(_ context.Context, _ *wire.DCSpecificRequest, reply *w
 	return nil
 }
 
-// EventPrefix comes before the name of a user event in gossip. All agents of the family use
-// it.
-const EventPrefix = "consul:event:"
-
 func mayFireEvent(a *call.Asker, req *wire.EventFireRequest) error {
 	return a.Require(acl.Event, req.Name, acl.Write)
 }
@@ -35,7 +31,7 @@ func mayFireEvent(a *call.Asker, req *wire.EventFireRequest) error {
 // eventFire sends a user event through the LAN pool. If the event is too large, the error
 // names the limit.
 func (e *admin) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire.EventFireResponse) error {
-	return e.cfg.LAN.UserEvent(EventPrefix+req.Name, req.Payload, false)
+	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload, false)
 }
 
 func (e *admin) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *string) error {

@@ -187,10 +187,6 @@ func (l *Leader) Restored() {
 	}
 }
 
-// ElectedEvent is the name of the Serf event that tells all members who the leader is. Its
-// payload is the name of the leader. All agents of the family use it.
-const ElectedEvent = "consul:new-leader"
-
 // lead does the duties until ctx ends or Restored is called.
 func (l *Leader) lead(ctx context.Context) {
 	if l.giveWay(ctx) {
@@ -204,7 +200,7 @@ func (l *Leader) lead(ctx context.Context) {
 	defer l.setSince(time.Time{})
 	defer l.added.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
-	if err := l.cfg.LAN.UserEvent(ElectedEvent, []byte(l.cfg.Node), false); err != nil {
+	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), false); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)
 	}
 	if len(l.withFirstFormat()) > 0 {

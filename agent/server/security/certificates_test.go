@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server"
@@ -66,17 +65,17 @@ func startIssuerWith(t *testing.T, change func(*server.Config), members ...serf.
 		t.Fatal(err)
 	}
 	cfg := server.Config{
-		Security: security.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}}, Members: func() []serf.Member { return append([]serf.Member{}, members...) },
-		Datacenter: "dc1", NodeID: "s1", Log: hclog.NewNullLogger(), Consensus: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{},
-		Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
+		Agent: server.Agent{
+			NodeID: "s1", TLS: i.tls, Members: func() []serf.Member { return append([]serf.Member{}, members...) },
+			Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
+		},
+		Datacenter: "dc1", StandIn: server.Consensus{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
+		Security: security.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
 	}
 	change(&cfg)
-	e := server.New(cfg)
-	i.endpoints = e
-	s, err := rpc.NewServer(rpc.ServerConfig{Table: e.Table(), TLS: i.tls})
-	if err != nil {
-		t.Fatal(err)
-	}
+	built := servertest.Build(cfg)
+	s := built.RPC
+	i.endpoints = built.Methods
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -378,7 +377,7 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 	t.Parallel()
 	var raft *servertest.FakeRaft
 	i := startIssuerWith(t, func(c *server.Config) {
-		raft, c.Security.AutoEncrypt = c.Consensus.(*servertest.FakeRaft), true
+		raft, c.Security.AutoEncrypt = c.StandIn.Raft.(*servertest.FakeRaft), true
 		c.Router = rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{}), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
 	})
 	raft.Locked(func() { raft.Early = true })
@@ -423,7 +422,7 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 func TestCertificateOfAServiceNeedsARight(t *testing.T) {
 	t.Parallel()
 	var r *servertest.FakeRaft
-	i := startIssuerWith(t, func(c *server.Config) { c.ACL.Enabled, r = true, c.Consensus.(*servertest.FakeRaft) })
+	i := startIssuerWith(t, func(c *server.Config) { c.ACL.Enabled, r = true, c.StandIn.Raft.(*servertest.FakeRaft) })
 	pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleClient, "stolen"), false)})
 	t.Cleanup(func() { pool.Close() })
 	_, request, err := tlsutil.NewNamedRequest("", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}})

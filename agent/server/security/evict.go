@@ -22,10 +22,6 @@ import (
 	"lictor/tlsutil"
 )
 
-// EvictedEvent is the name of the Serf event that tells all members which node is being shut out. Its payload
-// is the name of the node.
-const EvictedEvent = "lictor:evicted"
-
 // evictMethod returns the method that shuts out a machine. If that is the leader, it makes another server
 // the leader first.
 func (e *Enforcer) evictMethod() call.Method {
@@ -166,7 +162,7 @@ const (
 func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
 	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
 	reply.Known, reply.Server = members.Named(e.cfg.Members(), req.Node) != nil, e.wasServer(ctx, req.Node)
-	if err := e.cfg.LAN.UserEvent(EvictedEvent, []byte(req.Node), false); err != nil { // other agents hear of it later
+	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), false); err != nil { // other agents hear of it later
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
 	if reply.Server { // calls that it has begun to forward would fail

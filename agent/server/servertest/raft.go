@@ -14,9 +14,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
-
 	"google.golang.org/grpc/test/bufconn"
 
+	"lictor/agent/server"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
@@ -116,7 +116,7 @@ func (p *GossipPool) Passes() int {
 	return p.looked
 }
 
-// RaftServer is a server without listeners. It has Raft, the state and a Leader.
+// RaftServer is a server of which only Raft and the leader's duties run.
 type RaftServer struct {
 	*consensus.Node
 	FSM    *fsm.FSM
@@ -183,10 +183,8 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	ln := bufconn.Listen(64 << 10)
 	n := &RaftServer{ln: ln, ID: id, Addr: fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), Log: &expect.Log{}}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
-	var err error
-	n.FSM = fsm.New(log)
 	cc := consensus.Config{
-		NodeID: id, NodeName: "node-" + id, Address: n.Addr, FSM: n.FSM, Log: log.Named("raft"),
+		NodeID: id, NodeName: "node-" + id, Address: n.Addr,
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			c.Mu.Lock()
 			n := c.Nodes[addr]
@@ -199,7 +197,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	}
 	lc := leader.Config{
 		Node: "node-" + id, NodeID: id, Datacenter: "dc1", LAN: c.LAN, Events: c.LAN.Subscribe,
-		State: n.FSM.State, Format: n.FSM, Call: c.Call, Log: log,
+		Call: c.Call, Log: log,
 		Autopilot: wire.AutopilotConfig{
 			CleanupDeadServers: true, LastContactThreshold: 10 * time.Second, MaxTrailingLogs: 250,
 		},
@@ -213,14 +211,18 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	if change != nil {
 		change(&cc, &lc)
 	}
-	if n.Node, err = consensus.New(cc); err != nil {
+	raftLog, err := server.NewLog(cc, false, log)
+	if err != nil {
 		c.t.Fatal(err)
 	}
-	if err := n.Start(); err != nil {
+	s, err := server.New(server.Config{
+		Agent:      server.Agent{NodeID: id, Log: log, Members: lc.LAN.Members, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
+		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
+	})
+	if err != nil {
 		c.t.Fatal(err)
 	}
-	lc.Raft = n.Node
-	n.Duties = leader.New(lc)
+	n.Node, n.FSM, n.Duties = s.Raft, raftLog.FSM, s.Leader
 	go func() {
 		for {
 			conn, err := ln.Accept()
@@ -240,6 +242,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 		cancel()
 		run.Wait()
 		c.Stop(n)
+		s.Stop()
 		if c.t.Failed() {
 			c.t.Logf("log of %s:\n%s", id, n.Log.Tail(60))
 		}

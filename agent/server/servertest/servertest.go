@@ -1,4 +1,4 @@
-// Package servertest has servers for tests. Those of a Cluster have all RPC methods, and simulated Raft and gossip: each log
+// Package servertest has servers for tests, which server.New builds. Those of a Cluster have simulated Raft and gossip: each log
 // entry is applied at once, and the test says who leads and who is a member. Those of a RaftCluster have real Raft and a leader's
 // duties, and simulated gossip.
 package servertest
@@ -342,11 +342,8 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	n.Target = rpc.Target{Addr: n.Raft.Addr, Datacenter: o.Datacenter, Name: id}
 	n.Pool = rpc.NewPool(rpc.PoolConfig{TLS: tls})
 	n.Router = rpc.NewRouter(o.Datacenter, n.Pool, rpc.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
-	n.Methods = New(n.Raft, n.Router, tls, o)
-	n.Server, err = rpc.NewServer(rpc.ServerConfig{Table: n.Table(), TLS: tls, AddrRole: o.AddrRole, Open: func() bool { return o.Open }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := newServer(n.Raft, n.Router, tls, o)
+	n.Methods, n.Server = s.Methods, s.RPC
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Server.Serve(ctx, n.Listener) }()
@@ -366,34 +363,34 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	return n
 }
 
+// New returns the methods of a server that does not listen.
 func New(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) *server.Methods {
-	if o.Log == nil {
-		o.Log = hclog.NewNullLogger()
-	}
+	return newServer(r, router, tls, o).Methods
+}
+
+func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) *server.Server {
 	if o.Authority == nil {
 		o.Authority = authority.New("", "")
 	}
 	r.See(o.Members...)
-	return server.New(server.Config{
-		Datacenter: o.Datacenter,
-		NodeID:     r.ID,
-		Router:     router,
-		LAN:        o.LAN,
-		WAN:        o.WAN,
-		Log:        o.Log,
-		Consensus:  r,
-		State: func() *state.Store {
-			if o.Reads != nil {
-				o.Reads.Add(1)
-			}
-			return r.FSM.State()
+	store := func() *state.Store {
+		if o.Reads != nil {
+			o.Reads.Add(1)
+		}
+		return r.FSM.State()
+	}
+	return Build(server.Config{
+		Agent: server.Agent{
+			NodeID: r.ID, Log: o.Log, TLS: tls, Router: router, LAN: o.LAN, WAN: o.WAN,
+			Members: func() (list []serf.Member) {
+				r.Locked(func() { list = slices.Clone(r.members) })
+				return list
+			},
+			Info: func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
 		},
-		Duties:   r,
-		Operator: &r.Operators,
-		Members: func() (list []serf.Member) {
-			r.Locked(func() { list = slices.Clone(r.members) })
-			return list
-		},
+		Datacenter:   o.Datacenter,
+		StandIn:      server.Consensus{Raft: r, State: store, Duties: r, Operator: &r.Operators},
+		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
 		Security: security.Settings{
 			Datacenters: o.Datacenters,
@@ -405,9 +402,20 @@ func New(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) 
 				return o.Agents(), nil
 			},
 		},
-		ACL:  o.ACL,
-		Info: func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
+		ACL: o.ACL,
 	})
+}
+
+// Build returns the server for a configuration without a Raft log. The default for its log discards everything.
+func Build(cfg server.Config) *server.Server {
+	if cfg.Log == nil {
+		cfg.Log = hclog.NewNullLogger()
+	}
+	s, err := server.New(cfg)
+	if err != nil {
+		panic(err) // the table of methods is wrong
+	}
+	return s
 }
 
 // ShareRaft puts the servers into one Raft configuration.

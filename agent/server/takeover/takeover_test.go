@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/server/call"
+	"lictor/agent/members"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
@@ -125,7 +125,7 @@ func TestCallsOfClientsThatConsulDoesNotKnow(t *testing.T) {
 		"the server has refused the request":  {"Secure.Set", wire.ErrPermissionDenied, []serf.Member{other}, false},
 		"the server has answered the request": {"Secure.Set", nil, []serf.Member{other}, false},
 	} {
-		got := call.ExplainUnknown(c.method, c.err, func() []serf.Member {
+		got := members.ExplainUnknown(c.method, c.err, func() []serf.Member {
 			if c.err == nil {
 				t.Error("the members are listed for a call that has worked: that costs more with each member")
 			}

@@ -1,4 +1,4 @@
-package agent
+package server
 
 import (
 	"context"
@@ -12,16 +12,14 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/agent/config"
 	"lictor/agent/server/consensus"
-	"lictor/agent/server/fsm"
 )
 
 // consulData returns the data directory of a server of Consul.
 func consulData(t *testing.T, archive, folder string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", filepath.Join("..", "test", "testdata", "takeover", archive+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
+	if out, err := exec.Command("tar", "-xzf", filepath.Join("..", "..", "test", "testdata", "takeover", archive+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return filepath.Join(dir, archive, folder)
@@ -30,22 +28,16 @@ func consulData(t *testing.T, archive, folder string) string {
 // openData opens the data of a server as an agent does.
 func openData(t *testing.T, dir string, run bool) error {
 	t.Helper()
-	found, err := beginTakeover(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	machine := fsm.New(hclog.NewNullLogger())
-	n, err := consensus.New(consensus.Config{
-		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir, FSM: machine, CheckSnapshot: fsm.CheckSnapshot,
-		Dial:       func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
-		CheckEntry: found.entry, Checked: func() error { return found.end(&config.Config{}) }, Log: hclog.NewNullLogger(),
-	})
+	l, err := NewLog(consensus.Config{
+		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir,
+		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+	}, false, hclog.NewNullLogger())
 	if err != nil {
 		return err
 	}
-	defer n.Shutdown()
+	defer l.Close()
 	if run {
-		return n.Start()
+		return l.node.Start()
 	}
 	return nil
 }

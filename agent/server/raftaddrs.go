@@ -1,4 +1,4 @@
-package agent
+package server
 
 import (
 	"context"
@@ -9,7 +9,6 @@ import (
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc"
-	"lictor/rpc/wire"
 )
 
 // raftAddrs finds the addresses at which Raft reaches the servers of this datacenter.
@@ -44,19 +43,6 @@ const (
 	movedTimeout = time.Second
 	movedRetry   = 5 * time.Second
 )
-
-// newRaftAddrs returns the addresses for an agent. The agent's pools may be opened later.
-func newRaftAddrs(a *Agent, dc string) *raftAddrs {
-	return &raftAddrs{
-		members: func() []gossip.Member { return a.lan.Members() },
-		ask: func(ctx context.Context, addr string) (string, error) {
-			var s wire.NodeStatus
-			err := a.router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &s)
-			return s.ID, err
-		},
-		asked: map[question]movedTo{},
-	}
-}
 
 // find returns the address of a server, or false if it is not known. configured is its
 // address in the Raft configuration, or "" if it has none there.

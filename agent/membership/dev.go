@@ -1,4 +1,4 @@
-package agent
+package membership
 
 import (
 	"net"
@@ -10,16 +10,17 @@ import (
 	"lictor/tlsutil"
 )
 
-// dev holds the keys and certificates of a -dev agent. They are created at the start and
+// Dev holds the keys and certificates of a -dev agent. They are created at the start and
 // exist only in memory.
-type dev struct {
-	gossipKey              []byte
+type Dev struct {
+	GossipKey              []byte
 	caPEM, certPEM, keyPEM []byte
-	authority              *authority.Authority // issues the certificates of agents that join this one
+	CA                     *authority.Authority // issues the certificates of agents that join this one
 }
 
-func newDev(cfg *config.Config) (*dev, error) {
-	d := &dev{gossipKey: gossip.NewKey(), authority: authority.New("", cfg.Server.Authority.ClusterID)}
+// NewDev creates the keys and certificates.
+func NewDev(cfg *config.Config) (*Dev, error) {
+	d := &Dev{GossipKey: gossip.NewKey(), CA: authority.New("", cfg.Server.Authority.ClusterID)}
 	ips := []net.IP{net.IPv6loopback} // localhost and 127.0.0.1 are in every certificate
 	for _, a := range append(slices.Clone(cfg.Network.Client), cfg.Network.AdvertiseLAN) {
 		ip := net.IP(a.AsSlice())
@@ -27,7 +28,7 @@ func newDev(cfg *config.Config) (*dev, error) {
 			ips = append(ips, ip)
 		}
 	}
-	root, err := d.authority.Root()
+	root, err := d.CA.Root()
 	if err != nil {
 		return nil, err
 	}
@@ -38,10 +39,10 @@ func newDev(cfg *config.Config) (*dev, error) {
 	return d, nil
 }
 
-// apply uses the generated certificates for each protocol that has none in the
+// Apply uses the generated certificates for each protocol that has none in the
 // configuration. If it does so for RPC, it also turns verification on: the other end of every
 // connection is this agent, or one that has joined it with a token.
-func (d *dev) apply(tc *tlsutil.Config) {
+func (d *Dev) Apply(tc *tlsutil.Config) {
 	fill := func(s *tlsutil.Stanza) {
 		if s.CAFile == "" && s.CAPath == "" && s.CertFile == "" && s.KeyFile == "" {
 			s.CAPEM, s.CertPEM, s.KeyPEM = d.caPEM, d.certPEM, d.keyPEM

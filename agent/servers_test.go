@@ -5,13 +5,17 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/server"
 	"lictor/agent/server/fsm"
 )
+
+// server returns the server of n, which must be a server agent.
+func (n *node) server() *server.Server { return n.servers.(localServer).Server }
 
 // lead waits until n, the only server, is the leader.
 func (n *node) lead() {
 	n.t.Helper()
-	for end := time.Now().Add(30 * time.Second); !n.server.raft.ReadyForConsistentReads(); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(30 * time.Second); !n.server().Raft.ReadyForConsistentReads(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			n.t.Fatal("no leader")
 		}
@@ -23,7 +27,7 @@ func (n *node) lead() {
 func TestServerStopsAtAnEntryOfAnotherProgram(t *testing.T) {
 	n := startNode(t, true)
 	n.lead()
-	n.server.raft.Raft().Apply([]byte("\x0a\x80\x00"), 0)
+	n.server().Raft.Raft().Apply([]byte("\x0a\x80\x00"), 0)
 	select {
 	case <-n.Done():
 	case <-time.After(30 * time.Second):

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"context"
+	"crypto/x509"
+	"io"
+	"net"
+	"strconv"
+
+	"lictor/agent/acl"
+	"lictor/agent/encryption"
+	"lictor/agent/members"
+	"lictor/agent/server/snapshots"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file has what the agent asks its server in its own process, besides RPC methods.
+
+// Authorize returns what the holder of a token may do.
+func (s *Server) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
+	return s.Access.Authorize(ctx, secret)
+}
+
+// Known is like Authorize, but never waits. It returns nil if other servers must be asked.
+func (s *Server) Known(secret string) *acl.Caller { return s.Access.Known(secret) }
+
+// ImportCA makes a CA of the operator the one that signs new certificates.
+func (s *Server) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
+	return s.Security.ImportCA(ctx, ca, caller)
+}
+
+// Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
+func (s *Server) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	return s.snapshots.Do(ctx, req, in)
+}
+
+// SnapshotOver is Server.Snapshot for a client agent. It asks the server at the other end of conn, and closes conn in the end.
+func SnapshotOver(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	return snapshots.Call(ctx, conn, req, in)
+}
+
+// AddStats adds the groups "consul" and "raft" to the values of "lictor info".
+func (s *Server) AddStats(stats map[string]map[string]string) {
+	datacenters := map[string]bool{s.cfg.Datacenter: true}
+	if s.cfg.WAN != nil {
+		for _, m := range members.Servers(s.cfg.WAN.Members()) {
+			datacenters[m.Datacenter] = true
+		}
+	}
+	addr, _ := s.Raft.Leader()
+	stats["consul"] = map[string]string{
+		"bootstrap":         strconv.FormatBool(s.cfg.Leader.Bootstrap),
+		"known_datacenters": strconv.Itoa(len(datacenters)),
+		"leader":            strconv.FormatBool(s.Raft.IsLeader()),
+		"leader_addr":       addr,
+		"server":            "true",
+	}
+	stats["raft"] = s.Raft.Stats()
+}
+
+// AddTags adds what this server announces in the LAN pool about its state. t has the agent's encryption already.
+func (s *Server) AddTags(t *members.Tags) {
+	t.Compared, _ = s.compared.Load().(string)
+	if t.Encryption.Known() {
+		t.Encryption.MemberTrust = s.MemberTrust()
+	}
+}
+
+// AddEncryption adds the parts of this server that encrypt.
+func (s *Server) AddEncryption(p *encryption.Parts) {
+	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.HeldCA()
+}
+
+// AddInventory adds the CA of the cluster to an agent's inventory.
+func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
+	root, err := s.Security.Certificates.Signer()
+	if err != nil {
+		return
+	}
+	inv.ClusterID = root.ExternalTrustDomain
+	if certs, err := tlsutil.ParseCertificates([]byte(root.RootCert)); err == nil {
+		inv.ClusterSigner = new(wire.CertificateDescription(tlsutil.Describe(certs[0], certs[0])))
+	}
+}
+
+// The methods below implement membership.Server, which describes them.
+
+func (s *Server) Peers() []string { return s.Raft.Peers() }
+
+func (s *Server) WasRevoked(node string) bool { return s.State().Revocation(node) != nil }
+
+func (s *Server) MemberTrust() string {
+	if !s.Raft.CaughtUp() {
+		return ""
+	}
+	return s.Security.Certificates.MemberTrust()
+}
+
+func (s *Server) GossipKey(ctx context.Context, fingerprint string) ([]byte, error) {
+	return s.Security.Keys.FetchKey(ctx, fingerprint)
+}
+
+func (s *Server) GivesCertificates(plan *wire.SecurePlan) bool {
+	return s.Security.GivesCertificates(plan)
+}
+
+func (s *Server) AdoptSelf(node string, request []byte) (*wire.Membership, error) {
+	return s.Security.Certificates.AdoptSelf(node, request)
+}
+
+func (s *Server) AdoptCA(ca []byte) error { return s.Security.Certificates.AdoptCA(ca) }
+
+func (s *Server) RenewSelf(present []*x509.Certificate, request []byte) (*wire.Membership, error) {
+	return s.Security.Certificates.RenewSelf(present, request)
+}

@@ -1,0 +1,147 @@
+package server
+
+import (
+	"context"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/access"
+	"lictor/agent/server/call"
+	"lictor/agent/server/cluster"
+	"lictor/agent/server/consensus"
+	"lictor/agent/server/data"
+	"lictor/agent/server/security"
+	"lictor/agent/server/state"
+	"lictor/agent/server/takeover"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Duties is the part of the leader's duties that the methods need. *leader.Leader implements it.
+// They call it only while this server is the leader.
+type Duties interface {
+	data.Duties
+	// Room returns how much room the disks of the servers have. NoRoom returns the error
+	// for a write for which there is no room.
+	Room() consensus.Room
+	NoRoom() error
+}
+
+// Consensus has what the methods need of Raft and of the leader.
+type Consensus struct {
+	Raft     call.Consensus
+	State    func() *state.Store // returns the current store; a restore replaces it
+	Duties   Duties
+	Operator cluster.Operator
+}
+
+// Methods joins the RPC methods of one server. Each subject has a package below this one, with the few functions that it
+// needs of others. wire.Methods says which peers may call a method, and the right in the method's own row what their token
+// must permit. A handler can therefore assume that its caller is allowed to call it.
+type Methods struct {
+	cfg   Config
+	raft  Consensus
+	calls *call.Methods
+	// Access finds out what callers may do.
+	Access   *access.Control
+	Data     *data.API
+	Security *security.Enforcer
+	Takeover *takeover.Manager
+}
+
+// newMethods makes the RPC methods of a server. It starts no goroutines. backupTrouble is that of data.Config.
+func newMethods(cfg Config, raft Consensus, backupTrouble func() *wire.BackupTrouble) *Methods {
+	e, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
+	e.Access = access.New(access.Config{
+		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Settings: cfg.ACL, Log: log,
+	})
+	common := call.Config{
+		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Log: log,
+		Members: cfg.Members, Everyone: e.everyMember, HasCertificate: e.hasServerCertificate,
+		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: e.Access.CallRemote, Refuse: e.refuse,
+		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
+	}
+	if cfg.ACL.Enabled {
+		common.Caller = e.Access.Caller
+	}
+	e.calls = call.New(common)
+	e.calls.SetLimits(cfg.RequestLimits)
+	e.Access.AddTo(e.calls)
+	e.Data = data.New(data.Config{
+		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Duties: raft.Duties, Access: e.Access, Remote: cfg.remotePools, Log: log,
+		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe, FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
+		BackupTrouble: backupTrouble,
+	}, e.calls)
+	cluster.New(cluster.Config{
+		Datacenter: cfg.Datacenter, Node: cfg.ACL.Node, NodeID: cfg.NodeID, TLS: cfg.TLS, LAN: cfg.LAN, Members: cfg.Members, Areas: cfg.Areas,
+		Router: cfg.Router, Consensus: raft.Raft, Operator: raft.Operator, State: raft.State, Access: e.Access, Datacenters: e.Data.Datacenters,
+		Monitor: cfg.Monitor, Info: cfg.Info, Log: log,
+	}, e.calls)
+	e.Security = security.New(security.Config{
+		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, LAN: cfg.LAN, WAN: cfg.WAN, Members: cfg.Members, Remote: e.remoteGossip, Router: cfg.Router,
+		Consensus: raft.Raft, Raft: raft.Operator, State: raft.State, Access: e.Access, Settings: cfg.Security, Log: log,
+	}, e.calls)
+	e.Takeover = takeover.New(takeover.Config{
+		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Raft: raft.Operator,
+		Members: cfg.Members, Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write, Log: log,
+	}, e.calls)
+	return e
+}
+
+// Call calls a method for a user of this agent, from within this process. See call.Methods.
+func (e *Methods) Call(ctx context.Context, method string, args, reply any) error {
+	return e.calls.CallForUser(ctx, method, args, reply)
+}
+
+// State returns the current store. A restore replaces it.
+func (e *Methods) State() *state.Store { return e.raft.State() }
+
+// Measure reports the counts. It must be called regularly.
+func (e *Methods) Measure() {
+	e.calls.Measure()
+	e.Access.Measure()
+}
+
+// Table returns the method table: all methods, and who may call each of them.
+func (e *Methods) Table() rpc.Table { return e.calls.Table() }
+
+// SetRequestLimits replaces the limits for requests.
+func (e *Methods) SetRequestLimits(l call.RequestLimits) { e.calls.SetLimits(l) }
+
+// everyMember returns the members of all pools: agents of this datacenter, and servers of the others.
+func (e *Methods) everyMember() []serf.Member {
+	all := e.cfg.Members()
+	for _, p := range e.cfg.remotePools() {
+		all = append(all, p.Members()...)
+	}
+	return all
+}
+
+// hasServerCertificate reports whether other servers can see from the certificate of this one that
+// it is a server.
+func (e *Methods) hasServerCertificate() bool {
+	return e.cfg.TLS.RPC().CertRole == tlsutil.RoleServer
+}
+
+// refuse returns an error if the disks of the servers have no room for the write msg.
+func (e *Methods) refuse(msg any) error {
+	switch e.raft.Duties.Room() {
+	case consensus.RoomEnough:
+		return nil
+	case consensus.RoomLow:
+		if !data.Grows(e.State(), msg) {
+			return nil
+		}
+	}
+	return e.raft.Duties.NoRoom()
+}
+
+func (e *Methods) remoteGossip() (pools []*gossip.Pool) {
+	for _, p := range e.cfg.remotePools() {
+		pools = append(pools, p.Pool)
+	}
+	return pools
+}

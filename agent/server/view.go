@@ -1,0 +1,107 @@
+package server
+
+import (
+	"math"
+	"net/netip"
+	"slices"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// View gives the DNS server direct access to the state, as far as a token permits it. It implements dns.State.
+type View struct {
+	s      *Server
+	caller *acl.Caller // nil if other servers must be asked about the token
+}
+
+// ViewFor returns the view of the holder of a token.
+func (s *Server) ViewFor(secret string) View { return View{s, s.Known(secret)} }
+
+// Rights implements dns.State.
+func (v View) Rights() any {
+	if v.caller == nil {
+		return nil
+	}
+	return v.caller.Rules()
+}
+
+func (v View) maySeeNode(name string) bool { return v.caller.May(acl.Node, name, acl.Read) }
+
+func (v View) maySeeService(name string) bool {
+	return v.caller.May(acl.Service, name, acl.Read)
+}
+
+// read runs a query of the store and returns the channels that signal a change of its
+// result.
+func read[T any](s *state.Store, query func(state.WatchSet) (uint64, T)) (T, []<-chan struct{}) {
+	ws := state.NewWatchSet()
+	ws.Add(s.AbandonCh())
+	_, found := query(ws)
+	return found, ws.Channels()
+}
+
+// LastContact implements dns.State. It returns the maximum until the state has caught up
+// after a start, because its age is unknown.
+func (v View) LastContact() time.Duration {
+	if !v.s.Raft.CaughtUp() {
+		return math.MaxInt64
+	}
+	return v.s.Raft.LastContact()
+}
+
+// ReadyForConsistentReads implements dns.State.
+func (v View) ReadyForConsistentReads() bool { return v.s.Raft.ReadyForConsistentReads() }
+
+// Service implements dns.State.
+func (v View) Service(name, tag string) ([]wire.CheckServiceNode, []<-chan struct{}, error) {
+	s := v.s.State()
+	var tags []string
+	if tag != "" {
+		tags = []string{tag}
+	}
+	found, watch := read(s, func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
+		return s.CheckServiceNodes(ws, name, tags, nil)
+	})
+	if v.caller.SeesAll(acl.Node, acl.Service) {
+		return found, watch, nil
+	}
+	var seen []wire.CheckServiceNode // a new list, because the state may share found
+	for _, in := range found {
+		if v.maySeeNode(in.Node.Node) && v.maySeeService(in.Service.Service) {
+			seen = append(seen, in)
+		}
+	}
+	return seen, watch, nil
+}
+
+// Node implements dns.State.
+func (v View) Node(name string) (*wire.Node, []<-chan struct{}, error) {
+	s := v.s.State()
+	node, watch := read(s, func(ws state.WatchSet) (uint64, *wire.Node) { return s.Node(ws, name) })
+	if node != nil && !v.maySeeNode(node.Node) {
+		node = nil
+	}
+	return node, watch, nil
+}
+
+// HasNodesBelow implements dns.State.
+func (v View) HasNodesBelow(name string) bool {
+	for node := range v.s.State().NodesBelow(name) {
+		if v.maySeeNode(node) {
+			return true
+		}
+	}
+	return false
+}
+
+// Owners implements dns.State.
+func (v View) Owners(addr netip.Addr) (node string, services []string, err error) {
+	_, node, services = v.s.State().AddressOwners(nil, addr)
+	if node != "" && !v.maySeeNode(node) {
+		node = ""
+	}
+	return node, slices.DeleteFunc(slices.Clone(services), func(name string) bool { return !v.maySeeService(name) }), err
+}
