@@ -225,33 +225,23 @@ func (c *cache) dropLocked(sl *slot) {
 	}
 }
 
-// expire drops the slots that were not used for slotIdle.
-func (c *cache) expire(now time.Time) {
+// dropIf drops the slots for which unwanted returns true.
+func (c *cache) dropIf(unwanted func(*slot) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, sl := range c.slots {
-		if now.Unix()-sl.lastUsed.Load() > int64(slotIdle/time.Second) {
+		if unwanted(sl) {
 			c.dropLocked(sl)
 		}
 	}
 }
 
-// drop removes a slot, unless another one has replaced it.
-func (c *cache) drop(sl *slot) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.slots[sl.key] == sl {
-		c.dropLocked(sl)
-	}
+// expire drops the slots that were not used for slotIdle.
+func (c *cache) expire(now time.Time) {
+	c.dropIf(func(sl *slot) bool { return now.Unix()-sl.lastUsed.Load() > int64(slotIdle/time.Second) })
 }
 
-func (c *cache) clear() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, sl := range c.slots {
-		c.dropLocked(sl)
-	}
-}
+func (c *cache) clear() { c.dropIf(func(*slot) bool { return true }) }
 
 // keepFresh waits for changes with blocking queries, and stores the new data in the slot.
 func (s *Server) keepFresh(ctx context.Context, sl *slot) {
@@ -267,7 +257,8 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 		wait := time.Duration(0)
 		switch {
 		case wire.RefusedByACLs(err):
-			s.cache.drop(sl) // what was found with the token before must not be told any more
+			// What was found with the token before must not be told any more.
+			s.cache.dropIf(func(other *slot) bool { return other == sl })
 			return
 		case err != nil:
 			old.unreachableSince.CompareAndSwap(0, s.now().UnixNano())

@@ -348,8 +348,8 @@ func TestCallsAreShared(t *testing.T) {
 				t.Fatal(err)
 			}
 			ask := func() {
-				q := &query{gen: s.gen.Load(), start: s.now()}
-				if d, err := s.find(t.Context(), q, key{form: formService, text: "nope"}, true); err != nil || !d.empty() {
+				q := &query{gen: s.gen.Load(), start: s.now(), mayWait: true}
+				if d, err := s.find(t.Context(), q, key{form: formService, text: "nope"}); err != nil || !d.empty() {
 					t.Errorf("%v, error %v", d, err)
 				}
 			}

@@ -40,42 +40,7 @@
 //
 // # Differences from Consul
 //
-// These mistakes of Consul are corrected:
-//
-//   - metadata of more than 255 bytes is split into several strings of one TXT record;
-//     there the whole answer is lost;
-//   - udp_answer_limit 0 means the built-in limit, 8; there it means no answers;
-//   - the OPT record stays in shortened answers;
-//   - a TXT question about a service gets an empty answer; there it gets address records;
-//   - a name above others, such as service.consul, exists and has no data; there it does
-//     not exist, and resolvers may then deny all names below it (RFC 8020);
-//   - empty answers about nodes and .addr names have an SOA record, too (RFC 2308);
-//   - the TC flag is set even without enable_truncate if an answer is incomplete: for TXT
-//     and PTR records and for answers of recursors. Some of the instances of a service
-//     are a complete answer;
-//   - the AA flag is not set in SERVFAIL, NOTIMP and FORMERR answers;
-//   - an unknown EDNS version is answered with BADVERS (RFC 6891);
-//   - an answer is never longer than the client accepts: if not even one record fits, it
-//     is empty and has the TC flag;
-//   - an answer of 512 bytes is measured in its compressed form. It has as many records as
-//     fit, up to the limits on their number;
-//   - an EDNS size below 512 is answered as 512;
-//   - two instances with the same target and port get one SRV record;
-//   - if the address of a service is the service's own DNS name, the address of its node
-//     is used, for every record type; a chain of CNAME records ends where it returns to a
-//     name;
-//   - with translate_wan_addrs, the lan_ addresses of instances in another datacenter are
-//     ignored if they have any wan address;
-//   - a recursor that is this agent itself is ignored; a question that returns to this
-//     agent through other resolvers waits for its own answer until it times out, and is
-//     not forwarded again;
-//   - if the address of a service is a host name that cannot be resolved, the answer is
-//     SERVFAIL; there it is a CNAME record without an address;
-//   - the target of a CNAME record is looked up with the type of the question, and again
-//     over TCP if the UDP answer was truncated;
-//   - an answer of a recursor is accepted only if it repeats the question, which is sent
-//     with a new message ID;
-//   - a message whose header counts do not match its content is answered with FORMERR.
+// docs/reference/dns.md lists the mistakes of Consul that are corrected.
 //
 // These oddities are kept for compatibility: the address record of an .addr name is in
 // the additional section if another type was asked for; a negative answer for the reverse
@@ -166,9 +131,8 @@ type Server struct {
 // immutable.
 type generation struct {
 	Settings
-	nodeTTL    uint32
-	serviceTTL ttls
-	recursors  []*resolver // without those that are this server itself
+	nodeTTL   uint32
+	recursors []*resolver // without those that are this server itself
 }
 
 // zone is a domain that this server answers for.
@@ -186,10 +150,14 @@ func New(cfg Config) (*Server, error) {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	s := &Server{
-		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(),
-		waiting: sharedLimit{total: maxWaiting}, serverLookups: sharedLimit{total: maxLookups}, remoteLookups: sharedLimit{total: maxRemote}, preparedQueries: sharedLimit{total: maxPrepared},
-		catalogScans: catalogScans{running: newSemaphore(maxScans), waiting: sharedLimit{total: maxScansWaiting}}, cache: newCache(),
-		upstream: upstreamQuestions{questions: sharedLimit{total: maxRecursions}, clients: sharedLimit{total: maxForwards}},
+		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(), cache: newCache(),
+		waiting:         sharedLimit{total: maxWaiting},
+		serverLookups:   sharedLimit{total: maxLookups},
+		remoteLookups:   sharedLimit{total: maxRemote},
+		preparedQueries: sharedLimit{total: maxPrepared},
+		catalogScans:    catalogScans{running: newSemaphore(maxScans), waiting: sharedLimit{total: maxScansWaiting}},
+		upstream:        upstreamQuestions{questions: sharedLimit{total: maxRecursions}, clients: sharedLimit{total: maxForwards}},
+		counters:        counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
 	}
 	for i, d := range []string{cfg.Domain, cfg.AltDomain} {
 		if d == "" && i > 0 {
@@ -238,7 +206,7 @@ func (s *Server) Prepare(next Settings) (*Replacement, error) {
 	if old != nil && reflect.DeepEqual(old.Settings, next) {
 		return &Replacement{s, old, old}, nil
 	}
-	g := &generation{Settings: next, nodeTTL: ttlSeconds(next.NodeTTL), serviceTTL: newTTLs(next.ServiceTTL)}
+	g := &generation{Settings: next, nodeTTL: ttlSeconds(next.NodeTTL)}
 	for _, r := range next.Recursors {
 		if listensOn(s.cfg.Listening, r) {
 			s.log.Warn("ignoring a recursor that is this agent itself, remove it from recursors", "recursor", r)
@@ -272,6 +240,19 @@ func (s *Server) Forget() {
 // ttlSeconds converts a duration to a TTL. It rounds down.
 func ttlSeconds(d time.Duration) uint32 { return uint32(max(d, 0) / time.Second) }
 
+// nameInZone parses a domain name in lower case. ok is false if it is in none of our zones.
+func (s *Server) nameInZone(domainName string) (z zone, n name, ok bool) {
+	for _, z := range s.zones {
+		if rest, ok := trimZone(domainName, z.name); ok {
+			if labels, valid := splitLabels(rest); valid {
+				n = parseName(labels)
+			}
+			return z, n, true
+		}
+	}
+	return z, n, false
+}
+
 // mainZone returns the zone of Config.Domain. Answers for the reverse zones use its names
 // and its SOA record.
 func (s *Server) mainZone() zone {
@@ -279,40 +260,12 @@ func (s *Server) mainZone() zone {
 	return s.zones[i]
 }
 
-// ttls holds the TTLs of services, by name and by prefix.
-type ttls struct {
-	exact    map[string]uint32
-	prefixes []prefixTTL // sorted by length, longest first
-}
-
-type prefixTTL struct {
-	prefix string
-	ttl    uint32
-}
-
-func newTTLs(durations map[string]time.Duration) ttls {
-	t := ttls{exact: map[string]uint32{}}
-	for name, d := range durations {
-		if prefix, ok := strings.CutSuffix(name, "*"); ok {
-			t.prefixes = append(t.prefixes, prefixTTL{prefix, ttlSeconds(d)})
-		} else {
-			t.exact[name] = ttlSeconds(d)
-		}
-	}
-	slices.SortFunc(t.prefixes, func(a, b prefixTTL) int { return len(b.prefix) - len(a.prefix) })
-	return t
-}
-
-// forService returns the TTL of a service, whose name is in lower case: the TTL of the
+// ttlOf returns the TTL of a service, whose name is in lower case: the TTL of the
 // exact name, else that of the longest matching prefix, else 0.
-func (t ttls) forService(service string) uint32 {
-	if ttl, ok := t.exact[service]; ok {
-		return ttl
+func (s *Settings) ttlOf(service string) uint32 {
+	ttl, found := s.ServiceTTL[service]
+	for n := len(service); !found && n >= 0 && len(s.ServiceTTL) > 0; n-- {
+		ttl, found = s.ServiceTTL[service[:n]+"*"]
 	}
-	for _, p := range t.prefixes {
-		if strings.HasPrefix(service, p.prefix) {
-			return p.ttl
-		}
-	}
-	return 0
+	return ttlSeconds(ttl)
 }

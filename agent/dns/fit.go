@@ -36,7 +36,7 @@ func (q *query) maxRecords(size int) int {
 // choose answers q with records from a set: as many as the limits and the size of the
 // message allow. If no host names have to be looked up, it returns no message, and the
 // answer is in q.packed.
-func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint32, wait bool) (*dns.Msg, error) {
+func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint32) (*dns.Msg, error) {
 	complete := len(from.choices)
 	if limit := q.gen.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
 		complete = min(complete, limit)
@@ -46,12 +46,12 @@ func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint
 		q.packed = p
 		return nil, nil
 	}
-	return s.chooseHosts(ctx, q, p, ttl, wait)
+	return s.chooseHosts(ctx, q, p, ttl)
 }
 
 // chooseHosts is like choose, but for SRV records whose targets are host names, so that
 // their addresses have to be looked up.
-func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32, wait bool) (*dns.Msg, error) {
+func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32) (*dns.Msg, error) {
 	m := q.authoritative()
 	m.Answer = withOwners(p.set.choices, p.order, q.Name)
 	seen := map[string]bool{}
@@ -74,7 +74,7 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 			hosts = append(hosts, c.host)
 		}
 	}
-	chains, err := s.chaseAll(ctx, q, hosts, ttl, wait)
+	chains, err := s.chaseAll(ctx, q, hosts, ttl)
 	if err != nil {
 		return nil, err
 	}
@@ -98,13 +98,13 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 // chaseAll returns the records that host names lead to. It gives up after
 // chaseTimeout, because clients can ask for missing addresses themselves. The error is errWouldBlock or
 // nil.
-func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uint32, wait bool) ([]dns.RR, error) {
+func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uint32) ([]dns.RR, error) {
 	ctx, cancel := context.WithTimeout(ctx, chaseTimeout)
 	defer cancel()
 	chains, errs := make([][]dns.RR, len(hosts)), make([]error, len(hosts))
 	var tasks sync.WaitGroup
 	for i, host := range hosts {
-		tasks.Go(func() { chains[i], errs[i] = s.chase(ctx, q, host, dns.TypeANY, ttl, 1, wait) })
+		tasks.Go(func() { chains[i], errs[i] = s.chase(ctx, q, host, dns.TypeANY, ttl, 1) })
 	}
 	tasks.Wait()
 	var all []dns.RR

@@ -63,13 +63,12 @@ const (
 type buckets struct {
 	rate, burst float64
 	seed        maphash.Seed
-	shards      [64]struct {
-		mu      sync.Mutex // guards updated and used
-		updated [bucketCount / 64]time.Duration
-		used    [bucketCount / 64]float64 // tokens that are missing in the bucket, so that a new table is all zeros and costs no memory
-		_       [64]byte
+	start       time.Time
+	table       [bucketCount]struct {
+		mu      sync.Mutex    // guards the fields below
+		updated time.Duration // since start
+		used    float64       // tokens that are missing in the bucket, so that a new table is all zeros and costs no memory
 	}
-	start time.Time
 }
 
 func newBuckets(rate, burst float64) *buckets {
@@ -80,18 +79,16 @@ func newBuckets(rate, burst float64) *buckets {
 // none and returns false.
 func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 	now := time.Since(b.start)
-	h := maphash.Comparable(b.seed, addr)
-	s, i := &b.shards[h%64], h/64%(bucketCount/64)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if d := now - s.updated[i]; d > 0 {
-		s.used[i] = max(0, s.used[i]-b.rate*d.Seconds())
-		s.updated[i] = now
+	bucket := &b.table[maphash.Comparable(b.seed, addr)%bucketCount]
+	bucket.mu.Lock()
+	defer bucket.mu.Unlock()
+	if d := now - bucket.updated; d > 0 {
+		bucket.used, bucket.updated = max(0, bucket.used-b.rate*d.Seconds()), now
 	}
-	if s.used[i]+n > b.burst {
+	if bucket.used+n > b.burst {
 		return false
 	}
-	s.used[i] += n
+	bucket.used += n
 	return true
 }
 
@@ -105,7 +102,7 @@ type limits struct {
 	mu sync.Mutex // guards the fields below
 	// TCP connections from this machine and from others. In each network, the one that was
 	// idle for longest comes first.
-	own, others connlimit.Set[*conn]
+	local, others connlimit.Set[*conn]
 }
 
 func newLimits() *limits {
@@ -141,17 +138,13 @@ func victimNetwork(addr netip.Addr) netip.Addr {
 	if addr.Is4() {
 		bits = 24
 	}
-	p, err := addr.Prefix(bits)
-	if err != nil {
-		return netip.Addr{}
-	}
-	return p.Addr()
+	return netip.PrefixFrom(addr.WithZone(""), bits).Masked().Addr()
 }
 
 // connsLocked returns the set to which a connection belongs.
 func (l *limits) connsLocked(c *conn) *connlimit.Set[*conn] {
 	if c.from.Addr().IsLoopback() {
-		return &l.own
+		return &l.local
 	}
 	return &l.others
 }
@@ -207,7 +200,7 @@ type limitedLog struct {
 	hclog.Logger
 
 	mu   sync.Mutex // guards last
-	last map[string]*logged
+	last map[string]logged
 }
 
 type logged struct {
@@ -216,28 +209,22 @@ type logged struct {
 }
 
 func newLimitedLog(log hclog.Logger) *limitedLog {
-	return &limitedLog{Logger: log, last: map[string]*logged{}}
+	return &limitedLog{Logger: log, last: map[string]logged{}}
 }
 
 // warnLimited logs a warning, unless the same message was logged a short time ago.
 func (l *limitedLog) warnLimited(msg string, args ...any) {
-	now := time.Now()
 	l.mu.Lock()
-	e := l.last[msg]
-	if e == nil {
-		e = &logged{}
-		l.last[msg] = e
-	}
-	if !e.at.IsZero() && now.Sub(e.at) < logEvery {
-		e.omitted++
+	last := l.last[msg]
+	if time.Since(last.at) < logEvery {
+		l.last[msg] = logged{last.at, last.omitted + 1}
 		l.mu.Unlock()
 		return
 	}
-	left := e.omitted
-	e.at, e.omitted = now, 0
+	l.last[msg] = logged{at: time.Now()}
 	l.mu.Unlock()
-	if left > 0 {
-		args = append(args, "more_like_this", left)
+	if last.omitted > 0 {
+		args = append(args, "more_like_this", last.omitted)
 	}
 	l.Warn(msg, args...)
 }

@@ -3,10 +3,10 @@ package dns
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/net/ipv4"
@@ -50,10 +50,7 @@ func Listen(ctx context.Context, addr string) (*Listener, error) {
 			}
 			return nil, err
 		}
-		udp, ok := pc.(*net.UDPConn)
-		if !ok {
-			return nil, errors.Join(fmt.Errorf("%s is not a UDP address", addr), tcp.Close(), pc.Close())
-		}
+		udp := pc.(*net.UDPConn)
 		l := &Listener{udp: udp, tcp: tcp, wildcard: connlimit.AddrPort(udp.LocalAddr()).Addr().IsUnspecified(), done: make(chan struct{})}
 		l.finishing, l.finish = context.WithCancel(context.Background())
 		udp.SetReadBuffer(udpBuffer) // a smaller buffer works, too
@@ -118,33 +115,19 @@ func normalized(at netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
 }
 
-// listensOn reports whether a server that listens on the addresses own is reached at
-// addr.
-func listensOn(own []netip.AddrPort, addr netip.AddrPort) bool {
-	for _, o := range own {
-		if o.Port() != addr.Port() {
-			continue
-		}
-		if o.Addr() == addr.Addr() {
-			return true
-		}
-		if !o.Addr().IsUnspecified() || o.Addr().Is4() && !addr.Addr().Is4() {
-			continue
-		}
-		if addr.Addr().IsLoopback() {
-			return true
-		}
-		here, err := net.InterfaceAddrs()
-		if err != nil {
-			continue // a loop ends by itself, see upstreamQuestions
-		}
-		for _, a := range here {
-			if n, ok := a.(*net.IPNet); ok {
-				if ip, ok := netip.AddrFromSlice(n.IP); ok && ip.Unmap() == addr.Addr() {
-					return true
-				}
-			}
-		}
-	}
-	return false
+// listensOn reports whether a server that has the addresses listening is reached at addr.
+func listensOn(listening []netip.AddrPort, addr netip.AddrPort) bool {
+	return slices.ContainsFunc(listening, func(l netip.AddrPort) bool {
+		wildcard := l.Addr().IsUnspecified() && (l.Addr().Is6() || addr.Addr().Is4())
+		return l == addr || wildcard && l.Port() == addr.Port() && isLocal(addr.Addr())
+	})
+}
+
+// isLocal reports whether addr is an address of this machine.
+func isLocal(addr netip.Addr) bool {
+	here, _ := net.InterfaceAddrs() // a loop that is not found here ends by itself, see upstreamQuestions
+	return addr.IsLoopback() || slices.ContainsFunc(here, func(a net.Addr) bool {
+		n, ok := a.(*net.IPNet)
+		return ok && n.IP.Equal(addr.AsSlice())
+	})
 }

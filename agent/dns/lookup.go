@@ -11,9 +11,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-// staleAfter is the age from which an answer counts as stale in the metrics.
-const staleAfter = 5 * time.Second
-
 // errNoDatacenter is returned if the servers do not know the datacenter of a name.
 var errNoDatacenter = errors.New("dns: no such datacenter")
 
@@ -30,44 +27,38 @@ type result struct {
 	lastContact time.Duration // age of the state of the server that has sent or confirmed it
 }
 
-// find looks up a node or a service: in the cache, in this server's own state, and, if
-// wait is true, by a call to the servers. For one that does not exist it returns empty
+// find looks up a node or a service: in the cache, in this server's own state, or
+// by a call to the servers. For one that does not exist it returns empty
 // data and no error.
-func (s *Server) find(ctx context.Context, q *query, k key, wait bool) (*data, error) {
+func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	if k.dc == s.cfg.Datacenter {
 		k.dc = ""
 	}
 	g := q.gen
-	kept := s.cache.get(k, q.start)
-	if kept != nil && kept.gen != g {
-		kept = nil
+	cached := s.cache.get(k, q.start)
+	if cached != nil && cached.gen != g {
+		cached = nil
 	}
 	local := s.cfg.Source.State()
 	if local != nil && k.dc == "" {
 		if s.canUseState(g, local) {
-			if kept != nil && kept.watch != nil && kept.rights == local.Rights() && !kept.changed() {
-				return kept, nil
+			if cached != nil && cached.watch != nil && cached.rights == local.Rights() && !cached.changed() {
+				return cached, nil
 			}
 			return s.findInState(g, local, k, q.start)
 		}
-	} else if kept != nil && s.canUseCached(g, kept) {
-		return kept, nil
+	} else if cached != nil && s.canUseCached(g, cached) {
+		return cached, nil
 	}
-	if !wait {
-		return nil, errWouldBlock
-	}
-	if !s.serverLookups.acquire(q.from.Addr()) {
-		return nil, errBusy
-	}
-	defer s.serverLookups.release(q.from.Addr())
+	var also *sharedLimit
 	if k.dc != "" {
-		if !s.remoteLookups.acquire(q.from.Addr()) {
-			return nil, errBusy
-		}
-		defer s.remoteLookups.release(q.from.Addr())
+		also = &s.remoteLookups
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
+	ctx, done, err := s.beginLookup(ctx, q, also)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	found, err := s.lookups.Do(ctx, lookup{k, g}, !g.AllowStale, func() (result, error) {
 		if g.UseCache && (local == nil || k.dc != "") {
 			found, err := s.update(ctx, g, k, nil)
@@ -76,21 +67,51 @@ func (s *Server) find(ctx context.Context, q *query, k key, wait bool) (*data, e
 			}
 			return found, err
 		}
-		found, err := s.update(ctx, g, k, kept)
-		if err == nil && found.data != kept && (kept != nil || found.data.confirmable()) {
+		found, err := s.update(ctx, g, k, cached)
+		if err == nil && found.data != cached && (cached != nil || found.data.confirmable()) {
 			s.cache.put(k, found.data, q.start, nil)
 		}
 		return found, err
 	})
-	if found.lastContact > staleAfter {
-		s.counters.stale.Add(1)
-	}
+	s.counters.answeredFrom(found.lastContact)
 	return found.data, err
 }
 
+// beginLookup takes a place for q among the questions that wait for servers, and one in also, which may be
+// nil. It returns the context for the calls, and the function that gives the places back.
+func (s *Server) beginLookup(ctx context.Context, q *query, also *sharedLimit) (_ context.Context, done func(), err error) {
+	from := q.from.Addr()
+	switch {
+	case !q.mayWait:
+		return nil, nil, errWouldBlock
+	case !s.serverLookups.acquire(from):
+		return nil, nil, errBusy
+	case also != nil && !also.acquire(from):
+		s.serverLookups.release(from)
+		return nil, nil, errBusy
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	return ctx, func() {
+		cancel()
+		if also != nil {
+			also.release(from)
+		}
+		s.serverLookups.release(from)
+	}, nil
+}
+
+// tooStale reports whether the leader has to be asked, because a server's state is older than max_stale.
+func (s *Server) tooStale(g *generation, lastContact time.Duration) bool {
+	if !g.AllowStale || lastContact <= g.MaxStale {
+		return false
+	}
+	s.log.warnLimited("Query results too stale, re-requesting", "last_contact", lastContact)
+	return true
+}
+
 // findService is like find, for the service that n names.
-func (s *Server) findService(ctx context.Context, q *query, n name, wait bool) (*data, error) {
-	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag}, wait)
+func (s *Server) findService(ctx context.Context, q *query, n name) (*data, error) {
+	d, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text, tag: n.tag})
 	if err != nil {
 		return nil, err
 	}
@@ -104,19 +125,19 @@ const (
 	streamWait   = 250 * time.Millisecond
 )
 
-// update returns what the servers have for k now. kept is the result of an earlier lookup, or nil. If a server confirms
+// update returns what the servers have for k now. cached is the result of an earlier lookup, or nil. If a server confirms
 // that it has not changed, the lookup costs the same for any number of instances.
-func (s *Server) update(ctx context.Context, g *generation, k key, kept *data) (result, error) {
-	r := read{indexOnly: kept != nil && kept.confirmable()}
+func (s *Server) update(ctx context.Context, g *generation, k key, cached *data) (result, error) {
+	r := read{indexOnly: cached != nil && cached.confirmable()}
 	now, err := s.fetch(ctx, g, k, r)
 	switch {
 	case err != nil:
 		return result{}, err
 	case !r.indexOnly || now.epoch == 0: // the server has sent all instances
 		return result{now, now.lastContact}, nil
-	case now.epoch == kept.epoch && now.index == kept.index:
-		return result{kept, now.lastContact}, nil
-	case now.epoch == kept.epoch && now.index > kept.index && kept.registered >= largeService:
+	case now.epoch == cached.epoch && now.index == cached.index:
+		return result{cached, now.lastContact}, nil
+	case now.epoch == cached.epoch && now.index > cached.index && cached.registered >= largeService:
 		// The source answers a blocking query from a stream if it can. Whatever has reached this index is fresh enough.
 		d, err := s.call(ctx, g, k, read{after: now.index - 1, wait: streamWait}, true)
 		if err == nil && d.index >= now.index {
@@ -128,21 +149,17 @@ func (s *Server) update(ctx context.Context, g *generation, k key, kept *data) (
 }
 
 // hasDatacenter reports whether the servers know the datacenter dc. "" is this agent's own.
-func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string, wait bool) (bool, error) {
+func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string) (bool, error) {
 	if dc == "" || dc == s.cfg.Datacenter {
 		return true, nil
 	}
-	if !wait {
-		return false, errWouldBlock
+	ctx, done, err := s.beginLookup(ctx, q, nil)
+	if err != nil {
+		return false, err
 	}
-	if !s.serverLookups.acquire(q.from.Addr()) {
-		return false, errBusy
-	}
-	defer s.serverLookups.release(q.from.Addr())
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
+	defer done()
 	var known []string
-	err := s.cfg.Source.RPC(ctx, wire.MethodCatalogListDatacenters, &wire.DatacentersRequest{}, &known)
+	err = s.cfg.Source.RPC(ctx, wire.MethodCatalogListDatacenters, &wire.DatacentersRequest{}, &known)
 	return slices.Contains(known, dc), err
 }
 
@@ -156,13 +173,10 @@ func (s *Server) canUseState(g *generation, local State) bool {
 		return local.ReadyForConsistentReads()
 	}
 	contact := local.LastContact()
-	if contact > g.MaxStale {
-		s.log.warnLimited("Query results too stale, re-requesting", "last_contact", contact)
+	if s.tooStale(g, contact) {
 		return false
 	}
-	if contact > staleAfter {
-		s.counters.stale.Add(1)
-	}
+	s.counters.answeredFrom(contact)
 	return true
 }
 
@@ -180,9 +194,7 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 	if lost := d.unreachableSince.Load(); lost != 0 {
 		age += now.Sub(time.Unix(0, lost))
 	}
-	if age > staleAfter {
-		s.counters.stale.Add(1)
-	}
+	s.counters.answeredFrom(age)
 	return true
 }
 
@@ -219,8 +231,7 @@ type read struct {
 // fetch asks the servers. It asks the leader if the settings do not permit a stale answer, or none as old as the first.
 func (s *Server) fetch(ctx context.Context, g *generation, k key, r read) (*data, error) {
 	d, err := s.call(ctx, g, k, r, g.AllowStale)
-	if err == nil && g.AllowStale && d.lastContact > g.MaxStale {
-		s.log.warnLimited("Query results too stale, re-requesting", "last_contact", d.lastContact)
+	if err == nil && s.tooStale(g, d.lastContact) {
 		d, err = s.call(ctx, g, k, read{indexOnly: r.indexOnly}, false)
 	}
 	return d, noDatacenter(err)
@@ -320,19 +331,10 @@ func (d *data) hasTagBelow(tag string) bool {
 func healthy(all []wire.CheckServiceNode, onlyPassing bool) []wire.CheckServiceNode {
 	out := make([]wire.CheckServiceNode, 0, len(all))
 	for _, in := range all {
-		if in.Node == nil || in.Service == nil {
-			continue
+		status := worstStatus(in.Checks)
+		if in.Node != nil && in.Service != nil && (status == wire.HealthPassing || status == wire.HealthWarning && !onlyPassing) {
+			out = append(out, in)
 		}
-		switch worstStatus(in.Checks) {
-		case wire.HealthPassing:
-		case wire.HealthWarning:
-			if onlyPassing {
-				continue
-			}
-		default:
-			continue
-		}
-		out = append(out, in)
 	}
 	return out
 }

@@ -26,9 +26,12 @@ type query struct {
 	hasCookie bool     // the sender returned a valid cookie, so its address is not forged
 
 	gen *generation
+	// mayWait means that the answer may wait for servers or recursors. Otherwise, what would have to
+	// wait returns errWouldBlock.
+	mayWait bool
 	// perClient means that clients in other networks may get another answer.
 	perClient bool
-	metricKey []string      // name of the metric that measures this query
+	timer     *timer        // measures this query
 	packed    *packedAnswer // the answer, if it is assembled from packed records
 	// relayed is the OPT record of the recursor's answer that is relayed; nil if there is
 	// none.
@@ -61,10 +64,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 		m := new(dns.Msg)
 		m.Id, m.Response, m.Rcode = uint16(uint16At(0)), true, rcode
 		m.Opcode, m.RecursionDesired = int(raw[2]>>3&0xf), raw[2]&1 != 0
-		out, err := m.PackBuffer(buf)
-		if err != nil {
-			return nil, nil // cannot happen: a header alone can always be packed
-		}
+		out, _ := m.PackBuffer(buf) // a header alone can always be packed
 		return nil, out
 	}
 	switch {
@@ -73,7 +73,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	case len(raw) > maxQuery, uint16At(4) != 1, uint16At(6) > 0, uint16At(8) > 0, uint16At(10) > 2:
 		return refuse(dns.RcodeFormatError)
 	}
-	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, gen: s.gen.Load(), metricKey: keyDomain}
+	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, gen: s.gen.Load(), timer: &s.counters.domain}
 	if err := q.msg.Unpack(raw); err != nil || len(q.msg.Question) != 1 || len(q.msg.Extra) != uint16At(10) || !wholeQuestion(raw) {
 		return refuse(dns.RcodeFormatError)
 	}
@@ -155,66 +155,55 @@ func (q *query) reply() *dns.Msg {
 // wait is false and the answer needs a wait, it returns errWouldBlock. After any other
 // error it returns a SERVFAIL answer and no error.
 func (s *Server) answer(ctx context.Context, q *query, wait bool, buf []byte) ([]byte, error) {
-	m, err := s.respond(ctx, q, wait)
-	switch {
-	case errors.Is(err, errWouldBlock):
+	q.mayWait = wait
+	m, err := s.respond(ctx, q)
+	if errors.Is(err, errWouldBlock) {
 		return nil, err
-	case err != nil:
+	}
+	defer q.timer.observe(q.start)
+	if err != nil {
 		if ctx.Err() == nil {
 			s.log.warnLimited("cannot answer a question, sending SERVFAIL", "name", q.Name, "error", err)
 		}
-		m = q.reply()
-		m.Rcode = dns.RcodeServerFailure
+		return s.servfail(q, buf), nil
 	}
-	var out []byte
 	if m != nil {
-		out = s.packReply(q, m, buf)
-	} else if out, err = s.assemble(q, q.packed, buf); err != nil {
+		return s.packReply(q, m, buf), nil
+	}
+	out, err := s.assemble(q, q.packed, buf)
+	if err != nil {
 		s.log.warnLimited("cannot encode an answer, sending SERVFAIL", "name", q.Name, "error", err)
-		out = s.servfail(q, buf)
-	} else {
-		out = s.withinBudget(q, out, buf)
+		return s.servfail(q, buf), nil
 	}
-	if q.metricKey[1] == keyPTR[1] {
-		s.counters.ptr.observe(q.metricKey, q.start)
-	} else {
-		s.counters.domain.observe(q.metricKey, q.start)
-	}
-	return out, nil
+	return s.withinBudget(q, out, buf), nil
 }
 
 // servfail returns a packed SERVFAIL answer.
 func (s *Server) servfail(q *query, buf []byte) []byte {
-	m := q.reply()
-	m.Rcode = dns.RcodeServerFailure
-	return s.packReply(q, m, buf)
+	return s.packReply(q, q.errorReply(dns.RcodeServerFailure), buf)
 }
 
 // packReply adds the OPT record to m and packs it. If the result is too long for the
 // client, it packs an empty answer with the TC flag instead.
 func (s *Server) packReply(q *query, m *dns.Msg, buf []byte) []byte {
-	opt := q.answerOPT()
-	limit := q.maxSize()
-	if opt != nil {
-		m.Extra = append(m.Extra, opt)
-	}
-	out, err := m.PackBuffer(buf)
-	if err == nil && len(out) > limit { // respond did not check the size
+	out, err := q.pack(m, buf)
+	if err == nil && len(out) > q.maxSize() { // respond did not check the size
 		m.Answer, m.Ns, m.Extra, m.Truncated = nil, nil, nil, true
-		if opt != nil {
-			m.Extra = []dns.RR{opt}
-		}
-		out, err = m.PackBuffer(buf)
+		out, err = q.pack(m, buf)
 	}
 	if err != nil {
 		s.log.warnLimited("cannot encode an answer, sending SERVFAIL", "name", q.Name, "error", err)
-		bare := q.reply()
-		bare.Rcode = dns.RcodeServerFailure
-		if out, err = bare.PackBuffer(buf); err != nil {
-			return nil // the question was unpacked, so it can be packed
-		}
+		out, _ = q.errorReply(dns.RcodeServerFailure).PackBuffer(buf) // the question was unpacked, so it can be packed
 	}
 	return s.withinBudget(q, out, buf)
+}
+
+// pack adds the OPT record to m and packs it, into buf if buf is large enough.
+func (q *query) pack(m *dns.Msg, buf []byte) ([]byte, error) {
+	if opt := q.answerOPT(); opt != nil {
+		m.Extra = append(m.Extra, opt)
+	}
+	return m.PackBuffer(buf)
 }
 
 // withinBudget returns out if it may be sent to the sender of q. If the sender's address
@@ -227,14 +216,8 @@ func (s *Server) withinBudget(q *query, out, buf []byte) []byte {
 	s.log.warnLimited("a network receives too many bytes over UDP, telling its clients to use TCP", "peer", q.from.Addr())
 	short := q.reply()
 	short.Truncated = true
-	q.relayed = nil // the client gets it with the complete answer
-	if opt := q.answerOPT(); opt != nil {
-		short.Extra = []dns.RR{opt}
-	}
-	out, err := short.PackBuffer(buf)
-	if err != nil {
-		return nil // the question was unpacked, so it can be packed
-	}
+	q.relayed = nil             // the client gets it with the complete answer
+	out, _ = q.pack(short, buf) // the question was unpacked, so it can be packed
 	return out
 }
 

@@ -15,6 +15,9 @@ const (
 	otherType  = "other" // label of all record types without a name, because a client can ask for any number
 )
 
+// staleAfter is the age from which an answer counts as stale in the metrics.
+const staleAfter = 5 * time.Second
+
 type counters struct {
 	types [maxTypes]atomic.Uint64
 	other atomic.Uint64
@@ -29,6 +32,7 @@ const maxTypes = 260
 
 // timer measures how long queries take.
 type timer struct {
+	key  []string // name of the metric
 	n    atomic.Uint64
 	skip atomic.Uint64
 }
@@ -41,9 +45,9 @@ const (
 )
 
 // observe measures a query that began at start.
-func (t *timer) observe(key []string, start time.Time) {
+func (t *timer) observe(start time.Time) {
 	if t.n.Add(1) <= maxMeasured || t.skip.Add(1)%measureEach == 0 {
-		metrics.MeasureSince(key, start)
+		metrics.MeasureSince(t.key, start)
 	}
 }
 
@@ -60,6 +64,13 @@ func (c *counters) query(t uint16) {
 		return
 	}
 	c.other.Add(1)
+}
+
+// answeredFrom counts an answer as stale if its data is old.
+func (c *counters) answeredFrom(age time.Duration) {
+	if age > staleAfter {
+		c.stale.Add(1)
+	}
 }
 
 // flush reports the counts and sets them to zero.

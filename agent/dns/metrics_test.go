@@ -55,9 +55,9 @@ func TestMetrics(t *testing.T) { // not parallel: the metrics belong to the proc
 		}
 	}
 	// Only some of very many queries a second are measured.
-	var busy timer
+	busy := timer{key: []string{"busy"}}
 	for range 10 * maxMeasured {
-		busy.observe([]string{"busy"}, time.Now())
+		busy.observe(time.Now())
 	}
 	n := 0
 	for _, interval := range sink.Data() {

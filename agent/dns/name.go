@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"lictor/rpc/wire"
 )
 
 // form is the kind of a name below the domain: what it asks for.
@@ -169,18 +171,16 @@ func hexAddr(labels []string) (netip.Addr, bool) {
 
 // lower returns s with the letters A to Z in lower case. Other bytes stay as they are.
 func lower(s string) string {
-	for i := range len(s) {
-		if 'A' <= s[i] && s[i] <= 'Z' {
-			b := []byte(s)
-			for j := i; j < len(b); j++ {
-				if 'A' <= b[j] && b[j] <= 'Z' {
-					b[j] += 'a' - 'A'
-				}
-			}
-			return string(b)
+	if !strings.ContainsFunc(s, func(r rune) bool { return 'A' <= r && r <= 'Z' }) {
+		return s
+	}
+	b := []byte(s)
+	for i, c := range b {
+		if 'A' <= c && c <= 'Z' {
+			b[i] += 'a' - 'A'
 		}
 	}
-	return s
+	return string(b)
 }
 
 // trimZone returns the part of a name before the zone, without the dot between them. ok
@@ -204,28 +204,8 @@ func splitLabels(rest string) ([]string, bool) {
 		return strings.Split(rest, "."), true
 	}
 	var labels []string
-	var label []byte
-	for i := 0; i < len(rest); i++ {
-		c := rest[i]
-		switch {
-		case c == '.':
-			labels, label = append(labels, string(label)), label[:0]
-			continue
-		case c == '\\' && i+3 < len(rest) && digits(rest[i+1:i+4]):
-			c = (rest[i+1]-'0')*100 + (rest[i+2]-'0')*10 + rest[i+3] - '0'
-			i += 3
-		case c == '\\' && i+1 < len(rest):
-			i++
-			c = rest[i]
-		}
-		if c < ' ' || c == 0x7f {
-			return nil, false
-		}
-		label = append(label, c)
+	for packed := packName(rest + "."); len(packed) > 1; packed = packed[1+packed[0]:] {
+		labels = append(labels, string(packed[1:1+packed[0]]))
 	}
-	return append(labels, string(label)), true
-}
-
-func digits(s string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
+	return labels, len(labels) > 0 && wire.PlainName(strings.Join(labels, "."))
 }

@@ -163,9 +163,9 @@ func TestReverseNames(t *testing.T) {
 
 func TestTTLs(t *testing.T) {
 	t.Parallel()
-	ttls := newTTLs(map[string]time.Duration{"web": 10 * time.Second, "web*": 5 * time.Second, "we*": 4 * time.Second, "*": 1500 * time.Millisecond, "x": 900 * time.Millisecond})
+	settings := Settings{ServiceTTL: map[string]time.Duration{"web": 10 * time.Second, "web*": 5 * time.Second, "we*": 4 * time.Second, "*": 1500 * time.Millisecond, "x": 900 * time.Millisecond}}
 	for name, want := range map[string]uint32{"web": 10, "web2": 5, "wed": 4, "db": 1, "x": 0} {
-		if got := ttls.forService(name); got != want {
+		if got := settings.ttlOf(name); got != want {
 			t.Errorf("%s: %d, want %d", name, got, want)
 		}
 	}

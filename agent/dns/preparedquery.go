@@ -13,13 +13,13 @@ import (
 
 // respondQuery answers with the instances that a prepared query finds. They may depend on
 // the client's network, so a resolver may cache the answer for that network only.
-func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, n, ttl, err := s.runQuery(ctx, q, z, n, q.Qtype, wait)
+func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
+	d, n, ttl, err := s.runQuery(ctx, q, z, n, q.Qtype)
 	if err != nil {
 		return nil, err
 	}
 	q.perClient = !d.empty()
-	return s.respondInstances(ctx, q, z, n, d, ttl, wait)
+	return s.respondInstances(ctx, q, z, n, d, ttl)
 }
 
 // runQuery runs the prepared query n and returns the instances that it finds, with their
@@ -27,10 +27,7 @@ func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name, wai
 // instances stay in the order that the servers gave them.
 //
 // It asks for few instances first. If these do not fill the answer to a question of type qtype, it asks for many.
-func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16, wait bool) (*data, name, uint32, error) {
-	if !wait {
-		return nil, n, 0, errWouldBlock
-	}
+func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16) (*data, name, uint32, error) {
 	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one more shows that some were left out
 	few, many := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
 	if few < many {
@@ -57,9 +54,9 @@ func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int
 	if reply.Datacenter != "" {
 		n.dc = reply.Datacenter
 	}
-	ttl := q.gen.serviceTTL.forService(lower(reply.Service))
-	if own, err := time.ParseDuration(reply.DNS.TTL); err == nil {
-		ttl = ttlSeconds(own)
+	ttl := q.gen.ttlOf(lower(reply.Service))
+	if ofQuery, err := time.ParseDuration(reply.DNS.TTL); err == nil {
+		ttl = ttlSeconds(ofQuery)
 	}
 	return d, n, ttl, nil
 }
@@ -72,16 +69,11 @@ const manyInstances = 512
 // execute asks the servers to run a prepared query. The result is neither cached nor
 // shared with other clients, because it depends on the client and on chance.
 func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wire.PreparedQueryExecuteResponse, error) {
-	if !s.serverLookups.acquire(q.from.Addr()) {
-		return nil, errBusy
+	ctx, done, err := s.beginLookup(ctx, q, &s.preparedQueries)
+	if err != nil {
+		return nil, err
 	}
-	defer s.serverLookups.release(q.from.Addr())
-	if !s.preparedQueries.acquire(q.from.Addr()) {
-		return nil, errBusy
-	}
-	defer s.preparedQueries.release(q.from.Addr())
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
+	defer done()
 	agent := wire.QuerySource{Datacenter: s.cfg.Datacenter, Node: s.cfg.Node}
 	req := &wire.PreparedQueryExecuteRequest{
 		Datacenter: n.dc, QueryIDOrName: n.text, Agent: agent, Source: wire.QuerySource{Datacenter: s.cfg.Datacenter, Ip: q.clientAddr().String()},
@@ -95,16 +87,13 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 			return reply, nil
 		case err != nil:
 			return nil, noDatacenter(err)
-		case req.AllowStale && reply.LastContact > q.gen.MaxStale:
-			s.log.warnLimited("Query results too stale, re-requesting", "last_contact", reply.LastContact)
+		case req.AllowStale && s.tooStale(q.gen, reply.LastContact):
 			again := *req
 			again.AllowStale = false
 			req = &again
 			continue
 		}
-		if reply.LastContact > staleAfter {
-			s.counters.stale.Add(1)
-		}
+		s.counters.answeredFrom(reply.LastContact)
 		return reply, nil
 	}
 }

@@ -2,6 +2,7 @@ package dns
 
 import (
 	"encoding/hex"
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -112,7 +113,7 @@ func pickAddress(def string, tagged func(string) string, wan bool, kind recordKi
 		}
 	}
 	a, a4, a6 := parseAddress(def), parseAddress(v4), parseAddress(v6)
-	// A tagged host name replaces the default address, unless that is one of the other family.
+	// A tagged host name replaces the default address, unless that is of the other IP version.
 	if a4.host != "" && !a.addr.Is6() {
 		a = a4
 	} else if a6.host != "" && !a.addr.Is4() {
@@ -220,24 +221,16 @@ func (n targetNames) addr(a netip.Addr) string {
 // presentation escapes the characters that a name in the catalog may have and a domain
 // name may not. It does not escape dots, because they separate labels.
 func presentation(s string) string {
-	plain := func(c byte) bool {
-		return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.'
-	}
-	for i := range len(s) {
-		if plain(s[i]) {
-			continue
+	var b strings.Builder
+	b.Grow(len(s))
+	for _, c := range []byte(s) {
+		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.' {
+			b.WriteByte(c)
+		} else {
+			fmt.Fprintf(&b, `\%03d`, c)
 		}
-		var b strings.Builder
-		for j := range len(s) {
-			if c := s[j]; plain(c) {
-				b.WriteByte(c)
-			} else {
-				b.Write([]byte{'\\', '0' + c/100, '0' + c/10%10, '0' + c%10})
-			}
-		}
-		return b.String()
 	}
-	return s
+	return b.String()
 }
 
 // metaTXT returns the metadata of a node as TXT records, one for each key.

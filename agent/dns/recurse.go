@@ -18,8 +18,8 @@ const (
 )
 
 // forward sends the question to the recursors and relays the answer.
-func (s *Server) forward(ctx context.Context, q *query, wait bool) (*dns.Msg, error) {
-	if !wait {
+func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
+	if !q.mayWait {
 		return nil, errWouldBlock
 	}
 	question := &dns.Msg{Question: q.msg.Question}
@@ -63,31 +63,27 @@ func (s *Server) relay(q *query, shared *dns.Msg) *dns.Msg {
 
 // alias returns the CNAME record of owner, and the records that its target host leads to. An alias applies to
 // every type of question (RFC 1034, section 3.6.2). The other arguments are those of chase.
-func (s *Server) alias(ctx context.Context, q *query, owner, host string, qtype uint16, ttl uint32, depth int, wait bool) ([]dns.RR, error) {
+func (s *Server) alias(ctx context.Context, q *query, owner, host string, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
 	records := []dns.RR{&dns.CNAME{Hdr: header(owner, dns.TypeCNAME, ttl), Target: host}}
 	if qtype == dns.TypeCNAME {
 		return records, nil
 	}
-	chain, err := s.chase(ctx, q, host, qtype, ttl, depth+1, wait)
+	chain, err := s.chase(ctx, q, host, qtype, ttl, depth+1)
 	return withoutLoop(append(records, chain...)), err
 }
 
 // chase returns the records that a host name leads to: from the catalog if the name is in
 // our zones, and from the recursors otherwise. Without recursors, it returns none for
 // names outside our zones. ttl replaces the TTLs of a recursor's records. depth is the
-// number of names in our zones that the chain has already gone through. If wait is false, chase
-// returns errWouldBlock instead of waiting.
-func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16, ttl uint32, depth int, wait bool) ([]dns.RR, error) {
-	low := lower(host)
-	for _, z := range s.zones {
-		if rest, ok := trimZone(low, z.name); ok {
-			return s.chaseInZone(ctx, q, z, host, rest, qtype, ttl, depth, wait)
-		}
+// number of names in our zones that the chain has already gone through.
+func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
+	if z, n, ok := s.nameInZone(lower(host)); ok {
+		return s.chaseInZone(ctx, q, z, n, host, qtype, ttl, depth)
 	}
 	if len(q.gen.recursors) == 0 {
 		return nil, nil
 	}
-	if !wait {
+	if !q.mayWait {
 		return nil, errWouldBlock
 	}
 	question := new(dns.Msg)
@@ -140,8 +136,8 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 		if target == "" {
 			break
 		}
-		if s.inOurZones(target) {
-			rest, err := s.chase(ctx, q, target, qtype, ttl, depth+1, true)
+		if _, _, ours := s.nameInZone(lower(target)); ours {
+			rest, err := s.chase(ctx, q, target, qtype, ttl, depth+1)
 			return append(out, rest...), err
 		}
 		name = target
@@ -149,30 +145,19 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 	return out, nil
 }
 
-// inOurZones reports whether a name is in one of our zones.
-func (s *Server) inOurZones(name string) bool {
-	return slices.ContainsFunc(s.zones, func(z zone) bool { _, ok := trimZone(lower(name), z.name); return ok })
-}
-
-// chaseInZone is like chase for a name in the zone z. rest is the part of the name before
-// the zone.
-func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest string, qtype uint16, ttl uint32, depth int, wait bool) ([]dns.RR, error) {
+// chaseInZone is like chase for a host name that is the name n in the zone z.
+func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
 	if depth > maxZoneNames {
 		s.log.warnLimited("Infinite recursion detected", "name", host) // the text that Consul logs
 		return nil, nil
 	}
-	labels, ok := splitLabels(rest)
-	if !ok {
-		return nil, nil
-	}
-	n := parseName(labels)
 	var a address
 	switch n.form {
 	case formAddr:
 		a = address{addr: n.addr}
 		ttl = q.gen.nodeTTL
 	case formNode:
-		d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text}, wait)
+		d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text})
 		if err != nil || d.node == nil {
 			return nil, chainError(err)
 		}
@@ -184,10 +169,10 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 		var d *data
 		var err error
 		if n.form == formQuery {
-			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype, wait)
+			d, n, ttl, err = s.runQuery(ctx, q, z, n, qtype)
 		} else {
-			d, err = s.findService(ctx, q, n, wait)
-			ttl = q.gen.serviceTTL.forService(n.text)
+			d, err = s.findService(ctx, q, n)
+			ttl = q.gen.ttlOf(n.text)
 		}
 		if err != nil || d.empty() {
 			return nil, chainError(err)
@@ -206,7 +191,7 @@ func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, host, rest s
 		}
 		return []dns.RR{rr}, nil
 	case a.host != "":
-		return s.alias(ctx, q, host, a.host, qtype, ttl, depth, wait)
+		return s.alias(ctx, q, host, a.host, qtype, ttl, depth)
 	}
 	return nil, nil
 }

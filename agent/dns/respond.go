@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"regexp"
@@ -11,27 +12,25 @@ import (
 )
 
 // respond returns the answer to q without its OPT record. If the message is nil, the
-// answer is in q.packed. If wait is false, the error may be errWouldBlock.
-func (s *Server) respond(ctx context.Context, q *query, wait bool) (*dns.Msg, error) {
+// answer is in q.packed.
+func (s *Server) respond(ctx context.Context, q *query) (*dns.Msg, error) {
 	switch {
 	case q.opt != nil && q.opt.Version() != 0:
 		return q.errorReply(dns.RcodeBadVers), nil
 	case q.Qtype == dns.TypeAXFR || q.Qtype == dns.TypeIXFR:
 		return q.errorReply(dns.RcodeNotImplemented), nil
 	}
-	for _, z := range s.zones {
-		if rest, ok := trimZone(q.lower, z.name); ok {
-			return s.respondInZone(ctx, q, z, rest, wait)
-		}
+	if z, n, ok := s.nameInZone(q.lower); ok {
+		return s.respondInZone(ctx, q, z, n)
 	}
 	if addr, ok := reverseAddr(q.lower); ok {
-		q.metricKey = keyPTR
-		return s.respondReverse(ctx, q, addr, wait)
+		q.timer = &s.counters.ptr
+		return s.respondReverse(ctx, q, addr)
 	}
 	if len(q.gen.recursors) == 0 {
 		return q.errorReply(dns.RcodeRefused), nil
 	}
-	return s.forward(ctx, q, wait)
+	return s.forward(ctx, q)
 }
 
 // errorReply returns an answer without records and with the given response code.
@@ -74,15 +73,10 @@ func (s *Server) soa(g *generation, z zone) dns.RR {
 	}
 }
 
-// respondInZone answers a question for a name in the zone z. rest is the part of the name
-// before the zone.
-func (s *Server) respondInZone(ctx context.Context, q *query, z zone, rest string, wait bool) (*dns.Msg, error) {
-	n := name{}
-	if labels, ok := splitLabels(rest); ok {
-		n = parseName(labels)
-	}
+// respondInZone answers a question for the name n in the zone z.
+func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
 	if n.form == formParent {
-		exists, err := s.hasDatacenter(ctx, q, n.dc, wait)
+		exists, err := s.hasDatacenter(ctx, q, n.dc)
 		if err != nil {
 			return nil, err
 		}
@@ -92,36 +86,34 @@ func (s *Server) respondInZone(ctx context.Context, q *query, z zone, rest strin
 	}
 	// Names that exist only because of those below them have no records. All others have the zone's
 	// SOA and NS records, as in Consul, unless they are aliases.
-	hasZoneRecords := rest == "" || n.form != formParent && !n.parent
+	hasZoneRecords := q.lower == z.name || n.form != formParent && !n.parent
 	if !hasZoneRecords || q.Qtype != dns.TypeSOA && q.Qtype != dns.TypeNS {
-		return s.respondName(ctx, q, z, n, wait)
+		return s.respondName(ctx, q, z, n)
 	}
 	if n.form == formNode || n.form == formService || n.form == formQuery {
-		if m, err := s.respondName(ctx, q, z, n, wait); err != nil || len(m.Answer) > 0 {
+		if m, err := s.respondName(ctx, q, z, n); err != nil || len(m.Answer) > 0 {
 			return m, err
 		}
 	}
 	if q.Qtype == dns.TypeSOA {
-		return s.respondSOA(ctx, q, z, wait)
+		return s.respondSOA(ctx, q, z)
 	}
-	return s.respondNS(ctx, q, z, wait)
+	return s.respondNS(ctx, q, z)
 }
 
 // respondName answers with the records that the name n has itself.
-func (s *Server) respondName(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	m := q.authoritative()
-	var err error
+func (s *Server) respondName(ctx context.Context, q *query, z zone, n name) (m *dns.Msg, err error) {
 	switch n.form {
 	case formNode:
-		m, err = s.respondNode(ctx, q, z, n, wait)
+		m, err = s.respondNode(ctx, q, z, n)
 	case formService:
-		m, err = s.respondService(ctx, q, z, n, wait)
+		m, err = s.respondService(ctx, q, z, n)
 	case formAddr:
-		s.respondAddr(q, m, z, n)
+		m = s.respondAddr(q, z, n)
 	case formVirtual, formParent:
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	case formQuery:
-		m, err = s.respondQuery(ctx, q, z, n, wait)
+		m, err = s.respondQuery(ctx, q, z, n)
 	case formMesh:
 		return s.negative(q, z, dns.RcodeNameError), nil
 	default:
@@ -135,9 +127,9 @@ func (s *Server) respondName(ctx context.Context, q *query, z zone, n name, wait
 }
 
 // respondSOA answers with the SOA record of the zone.
-func (s *Server) respondSOA(ctx context.Context, q *query, z zone, wait bool) (*dns.Msg, error) {
+func (s *Server) respondSOA(ctx context.Context, q *query, z zone) (*dns.Msg, error) {
 	m := q.authoritative()
-	ns, glue, err := s.nameservers(ctx, q, z, wait)
+	ns, glue, err := s.nameservers(ctx, q, z)
 	if errors.Is(err, errWouldBlock) {
 		return nil, err // after other errors the SOA record alone is an answer
 	}
@@ -147,10 +139,10 @@ func (s *Server) respondSOA(ctx context.Context, q *query, z zone, wait bool) (*
 }
 
 // respondNS answers with the NS records of the zone.
-func (s *Server) respondNS(ctx context.Context, q *query, z zone, wait bool) (*dns.Msg, error) {
+func (s *Server) respondNS(ctx context.Context, q *query, z zone) (*dns.Msg, error) {
 	m := q.authoritative()
 	var err error
-	if m.Answer, m.Extra, err = s.nameservers(ctx, q, z, wait); err != nil {
+	if m.Answer, m.Extra, err = s.nameservers(ctx, q, z); err != nil {
 		return nil, err
 	}
 	if len(m.Answer) == 0 {
@@ -161,13 +153,14 @@ func (s *Server) respondNS(ctx context.Context, q *query, z zone, wait bool) (*d
 }
 
 // respondAddr answers a question about an .addr name, which contains its address.
-func (s *Server) respondAddr(q *query, m *dns.Msg, z zone, n name) {
-	rr := addressRR(q.Name, n.addr, q.gen.nodeTTL)
+func (s *Server) respondAddr(q *query, z zone, n name) *dns.Msg {
+	m, rr := q.authoritative(), addressRR(q.Name, n.addr, q.gen.nodeTTL)
 	if q.Qtype == dns.TypeANY || q.Qtype == rr.Header().Rrtype {
 		m.Answer = []dns.RR{rr}
 	} else {
 		m.Ns, m.Extra = []dns.RR{s.soa(q.gen, z)}, []dns.RR{rr}
 	}
+	return m
 }
 
 // translatesWAN reports whether addresses in dc have to be translated to WAN addresses.
@@ -177,10 +170,7 @@ func (s *Server) translatesWAN(dc string) bool {
 
 // targetNames returns the names below z that answers about the datacenter dc point at.
 func (s *Server) targetNames(z zone, dc string) targetNames {
-	if dc == "" {
-		dc = s.cfg.Datacenter
-	}
-	return targetNames{z.name, dc}
+	return targetNames{z.name, cmp.Or(dc, s.cfg.Datacenter)}
 }
 
 // kindOf returns the kind of records that answers a question of type qtype.
@@ -205,8 +195,8 @@ func asksForAddresses(qtype uint16) bool {
 // serviceHas reports whether the choices of a service can answer a question of type qtype.
 func serviceHas(qtype uint16) bool { return asksForAddresses(qtype) || qtype == dns.TypeSRV }
 
-func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text}, wait)
+func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
+	d, err := s.find(ctx, q, key{form: formNode, dc: n.dc, text: n.text})
 	if err != nil {
 		return nil, err
 	}
@@ -221,7 +211,7 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait
 	switch a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(q.Qtype)); {
 	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // also for a node with a host name
 	case a.host != "":
-		if m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, 0, wait); err != nil {
+		if m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, 0); err != nil {
 			return nil, err
 		}
 	case a.addr.IsValid() && asksForAddresses(q.Qtype):
@@ -241,23 +231,23 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name, wait
 	return m, nil
 }
 
-func (s *Server) respondService(ctx context.Context, q *query, z zone, n name, wait bool) (*dns.Msg, error) {
-	d, err := s.findService(ctx, q, n, wait)
+func (s *Server) respondService(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
+	d, err := s.findService(ctx, q, n)
 	if err != nil {
 		return nil, err
 	}
 	if d.empty() && n.tag != "" {
-		whole, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text}, wait)
+		whole, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text})
 		if err != nil {
 			return nil, err
 		}
 		n.parent = n.parent || whole.hasTagBelow(n.tag)
 	}
-	return s.respondInstances(ctx, q, z, n, d, q.gen.serviceTTL.forService(n.text), wait)
+	return s.respondInstances(ctx, q, z, n, d, q.gen.ttlOf(n.text))
 }
 
 // respondInstances answers a question about the service n with the instances in d.
-func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name, d *data, ttl uint32, wait bool) (*dns.Msg, error) {
+func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name, d *data, ttl uint32) (*dns.Msg, error) {
 	if d.empty() {
 		return s.missing(q, z, n.parent), nil
 	}
@@ -266,13 +256,13 @@ func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name,
 	}
 	set := s.recordSet(d, z, n, kindOf(q.Qtype), ttl)
 	if len(set.choices) > 0 && serviceHas(q.Qtype) {
-		return s.choose(ctx, q, set, ttl, wait)
+		return s.choose(ctx, q, set, ttl)
 	}
 	host := set.host()
 	if host == "" {
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	}
-	chain, err := s.alias(ctx, q, q.Name, host, q.Qtype, ttl, 0, wait)
+	chain, err := s.alias(ctx, q, q.Name, host, q.Qtype, ttl, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -389,20 +379,8 @@ func (s *Server) srvRecords(d *data, n name, names targetNames, wan bool, ttl ui
 
 // isNameOf reports whether host is a DNS name of the service that n asks for.
 func (s *Server) isNameOf(host string, n name) bool {
-	host = lower(host)
-	for _, z := range s.zones {
-		rest, ok := trimZone(host, z.name)
-		if !ok {
-			continue
-		}
-		labels, ok := splitLabels(rest)
-		if !ok {
-			return false
-		}
-		other := parseName(labels)
-		return other.form == n.form && other.text == n.text && s.targetNames(z, other.dc) == s.targetNames(z, n.dc)
-	}
-	return false
+	z, other, ok := s.nameInZone(lower(host))
+	return ok && other.form == n.form && other.text == n.text && s.targetNames(z, other.dc) == s.targetNames(z, n.dc)
 }
 
 // maxNameservers is the maximum number of NS records in an answer.
@@ -412,8 +390,8 @@ var label = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
 
 // nameservers returns NS records for some of the servers, and the address records of
 // those servers.
-func (s *Server) nameservers(ctx context.Context, q *query, z zone, wait bool) (ns, glue []dns.RR, err error) {
-	d, err := s.find(ctx, q, key{form: formService, text: wire.ConsulService}, wait)
+func (s *Server) nameservers(ctx context.Context, q *query, z zone) (ns, glue []dns.RR, err error) {
+	d, err := s.find(ctx, q, key{form: formService, text: wire.ConsulService})
 	if err != nil {
 		return nil, nil, err
 	}

@@ -27,9 +27,6 @@ func reverseAddr(name string) (addr netip.Addr, ok bool) {
 	if rest, ok := trimZone(name, zone4); ok {
 		parts := strings.Split(rest, ".")
 		slices.Reverse(parts)
-		if len(parts) != 4 {
-			return netip.Addr{}, true
-		}
 		addr, err := netip.ParseAddr(strings.Join(parts, "."))
 		if err != nil || !addr.Is4() {
 			return netip.Addr{}, true
@@ -68,12 +65,12 @@ func isNetwork(name string) bool {
 
 // respondReverse answers with the names of the node or services that have addr. These are
 // PTR records, whatever type the question asks for.
-func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr, wait bool) (*dns.Msg, error) {
+func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) (*dns.Msg, error) {
 	z := s.mainZone()
 	names := s.targetNames(z, "") // of this datacenter
 	var targets []string
 	if addr.IsValid() {
-		node, services, err := s.owners(ctx, q, addr, wait)
+		node, services, err := s.owners(ctx, q, addr)
 		if err != nil {
 			return nil, err
 		}
@@ -91,7 +88,7 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr, 
 		if len(q.gen.recursors) == 0 {
 			return s.missing(q, z, isNetwork(q.lower)), nil
 		}
-		m, err := s.forward(ctx, q, wait)
+		m, err := s.forward(ctx, q)
 		if err == nil && m.Rcode == dns.RcodeNameError && isNetwork(q.lower) {
 			return s.missing(q, z, true), nil // the recursor does not know the catalog's addresses
 		}
@@ -107,34 +104,24 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr, 
 
 // owners returns the node that has the address, or, if there is none, the services that
 // have it.
-func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr, wait bool) (node string, services []string, err error) {
+func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node string, services []string, err error) {
 	if local := s.cfg.Source.State(); local != nil && s.canUseState(q.gen, local) {
 		return local.Owners(addr)
 	}
-	if !wait {
-		return "", nil, errWouldBlock
+	ctx, done, err := s.beginLookup(ctx, q, nil)
+	if err != nil {
+		return "", nil, err
 	}
-	if !s.serverLookups.acquire(q.from.Addr()) {
-		return "", nil, errBusy
+	defer done()
+	found, err := s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{AllowStale: q.gen.AllowStale})
+	if err == nil && s.tooStale(q.gen, found.LastContact) {
+		found, err = s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{})
 	}
-	defer s.serverLookups.release(q.from.Addr())
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
-	o := wire.QueryOptions{AllowStale: q.gen.AllowStale}
-	for {
-		found, err := s.askOwners(ctx, q.from.Addr(), addr, o)
-		if err != nil {
-			return "", nil, err
-		}
-		if !o.AllowStale || found.LastContact <= q.gen.MaxStale {
-			if found.LastContact > staleAfter {
-				s.counters.stale.Add(1)
-			}
-			return found.Node, found.Services, nil
-		}
-		s.log.warnLimited("Query results too stale, re-requesting", "last_contact", found.LastContact)
-		o.AllowStale = false
+	if err != nil {
+		return "", nil, err
 	}
+	s.counters.answeredFrom(found.LastContact)
+	return found.Node, found.Services, nil
 }
 
 // catalogScans limits searches of the whole catalog. Consul's servers do not have the

@@ -37,34 +37,29 @@ func (s *Server) Run(ctx context.Context) error {
 // that it started has ended.
 func (s *Server) Serve(ctx context.Context, l *Listener) error {
 	defer close(l.done)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stop := context.AfterFunc(ctx, func() { l.Close() })
+	serving, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stop := context.AfterFunc(serving, func() { l.Close() })
 	defer stop()
 	defer l.Close()
 
-	var mu sync.Mutex // guards first
-	var first error
 	fail := func(err error) {
-		if l.finishing.Err() != nil {
-			return // not an error: the listener is finishing, and answers may still be sent
+		if l.finishing.Err() == nil { // otherwise it is no error, and answers may still be sent
+			cancel(err)
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		if first == nil && ctx.Err() == nil {
-			first = err
-		}
-		cancel()
 	}
 	var tasks sync.WaitGroup
 	// Several goroutines read from the same socket, so that one that makes an answer does
 	// not delay other queries.
 	for range max(2, runtime.GOMAXPROCS(0)) {
-		tasks.Go(func() { fail(s.serveUDP(ctx, l, &tasks)) })
+		tasks.Go(func() { fail(s.serveUDP(serving, l, &tasks)) })
 	}
-	tasks.Go(func() { fail(s.serveTCP(ctx, l, &tasks)) })
+	tasks.Go(func() { fail(s.serveTCP(serving, l, &tasks)) })
 	tasks.Wait()
-	return first
+	if ctx.Err() != nil {
+		return nil
+	}
+	return context.Cause(serving)
 }
 
 // retry waits a moment after an error of a socket. It returns false if the socket cannot

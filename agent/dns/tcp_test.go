@@ -176,8 +176,8 @@ func TestConnectionsAreBounded(t *testing.T) {
 		come(v4(i))
 		last = come(v6(i))
 	}
-	if l.others.Len() != maxConns || l.own.Len() != 1 {
-		t.Errorf("%d connections of others, and %d of this machine", l.others.Len(), l.own.Len())
+	if l.others.Len() != maxConns || l.local.Len() != 1 {
+		t.Errorf("%d connections of others, and %d of this machine", l.others.Len(), l.local.Len())
 	}
 	for what, c := range map[string]*conn{"this machine's": own, "the only one of its network": other, "the last one": last} {
 		if !l.connsLocked(c).Remove(c) {

@@ -123,9 +123,9 @@ func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.M
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	// The client knows the message ID of its question, and could forge an answer with it.
-	own := m.Copy()
-	own.Id = dns.Id()
-	answer, err := r.send(ctx, timeout, own, network, r.addr)
+	question := m.Copy()
+	question.Id = dns.Id()
+	answer, err := r.send(ctx, timeout, question, network, r.addr)
 	now := time.Now()
 	if err == nil {
 		r.lastAnswer.Store(now.UnixNano())

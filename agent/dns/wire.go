@@ -10,6 +10,9 @@ import (
 // owner name of an answer record is a pointer to the name in the question. That of an
 // additional record is a pointer to the target of the SRV record it belongs to (RFC 1035,
 // section 4.1.4). So the size of the message is known before it is written.
+//
+// The dns library packs all other answers. With it, a query for a service that fills an answer of 1232
+// bytes would take almost twice the processor time (docs/benchmarks.md).
 
 // packedRR is a record in wire format, without its owner name.
 type packedRR []byte

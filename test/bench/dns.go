@@ -28,18 +28,30 @@ const (
 	floorDNSAddr = "127.91.8.9:" + dnsPort
 )
 
-// dnsMix is the load of one place. ednsSize is what resolvers send nowadays.
+// ednsSize is what resolvers send nowadays.
 const ednsSize = 1232
 
-var dnsMix = []struct {
-	name  string
-	qtype uint16
-	rcode int
-}{
-	{"dnsbench.service.consul.", dns.TypeA, dns.RcodeSuccess},
-	{"dnsbench.service.consul.", dns.TypeSRV, dns.RcodeSuccess},
-	{"bench-1.node.consul.", dns.TypeA, dns.RcodeSuccess},
-	{"nobody.service.consul.", dns.TypeA, dns.RcodeNameError},
+// dnsQuestion is a question, with the code of its answer and the least number of records in it.
+type dnsQuestion struct {
+	name    string
+	qtype   uint16
+	rcode   int
+	records int
+}
+
+// dnsMix is the load of one place.
+var dnsMix = []dnsQuestion{
+	{"dnsbench.service.consul.", dns.TypeA, dns.RcodeSuccess, 3},
+	{"dnsbench.service.consul.", dns.TypeSRV, dns.RcodeSuccess, 3},
+	{"bench-1.node.consul.", dns.TypeA, dns.RcodeSuccess, 1},
+	{"nobody.service.consul.", dns.TypeA, dns.RcodeNameError, 0},
+}
+
+// dnsFull has questions whose answers fill the packet. The agent assembles these from packed records, and the
+// floor has the library pack them.
+var dnsFull = []dnsQuestion{
+	{"dnsfull.service.consul.", dns.TypeA, dns.RcodeSuccess, 70},
+	{"dnsfull.service.consul.", dns.TypeSRV, dns.RcodeSuccess, 15},
 }
 
 var dnsPlaces = []struct {
@@ -57,44 +69,59 @@ func dnsRows(c *cluster) (rows []row, err error) {
 		return nil, err
 	}
 	for _, p := range dnsPlaces {
-		addr := net.JoinHostPort(p.at(c), dnsPort)
-		queries, answers, err := sampleDNS(addr)
+		r, err := dnsRow(c, p.what+": A, SRV, node, NXDOMAIN", p.at(c), dnsMix, p.aim)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.what, err)
 		}
-		floor, err := startDNSFloor(answers)
-		if err != nil {
-			return nil, err
-		}
-		var values, floors, ratios []float64
-		for range rounds {
-			v, err := dnsCost(addr, queries, c.agents)
-			if err == nil {
-				var f float64
-				if f, err = dnsCost(floorDNSAddr, queries, []*exec.Cmd{floor}); err == nil {
-					values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
-				}
-			}
-			if err != nil {
-				stop(floor)
-				return nil, fmt.Errorf("%s: %w", p.what, err)
-			}
-		}
-		stop(floor)
-		rows = append(rows, row{p.what + ": A, SRV, node, NXDOMAIN; floor: a bare miekg/dns server with fixed answers (CPU of all agents)", "µs",
-			median(values), median(floors), median(ratios), p.aim})
+		rows = append(rows, r)
+	}
+	if err := c.registerForDNS("dnsfull", 100, dnsFull); err != nil {
+		return nil, err
+	}
+	full, err := dnsRow(c, "DNS query at a server, UDP: A and SRV of 100 instances", followerOf(c), dnsFull, 0.67)
+	if err != nil {
+		return nil, err
 	}
 	more, err := manyNames(c, benchNames)
-	return append(rows, more...), err
+	return append(append(rows, full), more...), err
 }
 
-// fillDNS registers a service of three instances and waits until every agent's
-// DNS has it.
-func (c *cluster) fillDNS() error {
-	for i := range 3 {
+// dnsRow measures a mix of questions at the agent with the address ip.
+func dnsRow(c *cluster, what, ip string, mix []dnsQuestion, aim float64) (row, error) {
+	addr := net.JoinHostPort(ip, dnsPort)
+	queries, answers, err := sampleDNS(addr, mix)
+	if err != nil {
+		return row{}, err
+	}
+	floor, err := startDNSFloor(mix, answers)
+	if err != nil {
+		return row{}, err
+	}
+	defer stop(floor)
+	var values, floors, ratios []float64
+	for range rounds {
+		v, err := dnsCost(addr, queries, c.agents)
+		if err != nil {
+			return row{}, err
+		}
+		f, err := dnsCost(floorDNSAddr, queries, []*exec.Cmd{floor})
+		if err != nil {
+			return row{}, err
+		}
+		values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
+	}
+	return row{what + "; floor: a bare miekg/dns server with fixed answers (CPU of all agents)", "µs", median(values), median(floors), median(ratios), aim}, nil
+}
+
+// fillDNS registers the service of dnsMix.
+func (c *cluster) fillDNS() error { return c.registerForDNS("dnsbench", 3, dnsMix) }
+
+// registerForDNS registers a service and waits until every agent answers the questions of mix.
+func (c *cluster) registerForDNS(service string, instances int, mix []dnsQuestion) error {
+	for i := range instances {
 		b, err := json.Marshal(map[string]any{
 			"Node": fmt.Sprintf("bench-%d", i), "Address": fmt.Sprintf("10.0.0.%d", i+1),
-			"Service": map[string]any{"ID": "dnsbench", "Service": "dnsbench", "Port": 80},
+			"Service": map[string]any{"ID": service, "Service": service, "Port": 80},
 		})
 		if err != nil {
 			return err
@@ -109,7 +136,7 @@ func (c *cluster) fillDNS() error {
 			if time.Now().After(deadline) {
 				return fmt.Errorf("the DNS of %s has no services: %w", ip, err)
 			}
-			_, _, err = sampleDNS(net.JoinHostPort(ip, dnsPort))
+			_, _, err = sampleDNS(net.JoinHostPort(ip, dnsPort), mix)
 		}
 	}
 	return nil
@@ -117,8 +144,8 @@ func (c *cluster) fillDNS() error {
 
 // sampleDNS asks each question of the mix once and returns the packed questions
 // and answers.
-func sampleDNS(addr string) (queries, answers [][]byte, err error) {
-	for _, q := range dnsMix {
+func sampleDNS(addr string, mix []dnsQuestion) (queries, answers [][]byte, err error) {
+	for _, q := range mix {
 		m := new(dns.Msg).SetQuestion(q.name, q.qtype)
 		m.SetEdns0(ednsSize, false)
 		b, err := m.Pack()
@@ -129,7 +156,7 @@ func sampleDNS(addr string) (queries, answers [][]byte, err error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		if want := map[string]int{"dnsbench.service.consul.": 3, "bench-1.node.consul.": 1}[q.name]; r.Rcode != q.rcode || len(r.Answer) != want {
+		if r.Rcode != q.rcode || len(r.Answer) < q.records {
 			return nil, nil, fmt.Errorf("%s: %s with %d answers", q.name, dns.RcodeToString[r.Rcode], len(r.Answer))
 		}
 		a, err := r.Pack()
@@ -225,7 +252,7 @@ func dnsClient(addr string, next func() []byte, n *atomic.Int64) error {
 }
 
 // startDNSFloor starts this program again as a server with these answers.
-func startDNSFloor(answers [][]byte) (*exec.Cmd, error) {
+func startDNSFloor(mix []dnsQuestion, answers [][]byte) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -240,7 +267,7 @@ func startDNSFloor(answers [][]byte) (*exec.Cmd, error) {
 		return nil, err
 	}
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if _, _, err = sampleDNS(floorDNSAddr); err == nil {
+		if _, _, err = sampleDNS(floorDNSAddr, mix); err == nil {
 			return cmd, nil
 		}
 	}
