@@ -215,7 +215,7 @@ func (c *Change) takeKey(now *encryption, encrypted bool) (untried bool, err err
 		return false, err
 	}
 	now.follow = new(follow)
-	if encrypted && !p.alone() {
+	if encrypted && len(p.others()) > 0 {
 		c.note("key %s is in the keyring, but this node still encrypts with %s. It changes when all other members encrypt with the new key. To change them all now: lictor keyring -use KEY",
 			Fingerprint(key), Fingerprint(old))
 		return false, nil
@@ -227,16 +227,6 @@ func (c *Change) takeKey(now *encryption, encrypted bool) (untried bool, err err
 
 func (c *Change) note(format string, args ...any) {
 	c.notes = append(c.notes, fmt.Sprintf("gossip "+c.pool.cfg.Kind.String()+": "+format, args...))
-}
-
-// alone reports whether no other member is alive.
-func (p *Pool) alone() bool {
-	for _, m := range p.Members() {
-		if m.Status == serf.StatusAlive && m.Name != p.cfg.name() {
-			return false
-		}
-	}
-	return true
 }
 
 // persist is Config.persist for a running pool. The caller holds keying.

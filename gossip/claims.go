@@ -3,8 +3,6 @@ package gossip
 import (
 	"bufio"
 	"bytes"
-	"compress/lzw"
-	"encoding/binary"
 	"errors"
 	"io"
 	"time"
@@ -23,6 +21,8 @@ import (
 //     the pool.
 //   - Members exchange their state only if the versions of all members are compatible. One
 //     invented member with incompatible versions would keep every new member from joining.
+//
+// memberlist shows no delegate an incarnation, so these messages are decoded here and again there.
 
 // pushHeader and pushState are memberlist's messages in an exchange of the whole state
 // (push/pull): a header, and an entry for each member.
@@ -43,9 +43,6 @@ type pushState struct {
 }
 
 // aliveMsg is memberlist's message that announces a member.
-//
-// memberlist and Serf also read messages that are arrays, without names of fields. So the
-// types here have the same fields in the same order, up to the last one that is checked.
 type aliveMsg struct {
 	Incarnation uint32
 	Node        string
@@ -73,20 +70,13 @@ func (c claim) possible() bool {
 			fits(c.Vsn[3:6], serfVersion, serf.ProtocolVersionMin, serf.ProtocolVersionMax)
 }
 
-// serfVersion is the one that agents of the family speak.
+// serfVersion is the one that Lictor and Consul speak.
 const serfVersion = 4
 
 // fits reports whether a member understands our version, and whether we understand its.
 func fits(v []uint8, ours, least, highest uint8) bool {
 	return v[0] <= ours && ours <= v[1] && least <= v[2] && v[2] <= highest
 }
-
-// maxPacket is the maximum size of a decompressed packet. maxNesting is the maximum depth of
-// messages within messages; memberlist nests three: a checksum, compressed, of several.
-const (
-	maxPacket  = 64 << 10
-	maxNesting = 4
-)
 
 // believable reports whether all claims in a packet are possible. It accepts messages that it
 // cannot read, because memberlist refuses them and logs that.
@@ -95,67 +85,13 @@ func believable(b []byte) bool {
 		switch kind {
 		case msgSuspect, msgDead:
 			var m struct{ Incarnation uint32 }
-			return codec.NewDecoderBytes(body, &msgpack).Decode(&m) != nil || claim{Incarnation: m.Incarnation}.possible()
+			return decode(body, &m) != nil || claim{Incarnation: m.Incarnation}.possible()
 		case msgAlive:
 			var m aliveMsg
-			return codec.NewDecoderBytes(body, &msgpack).Decode(&m) != nil || claim{m.Incarnation, m.Vsn}.possible()
+			return decode(body, &m) != nil || claim{m.Incarnation, m.Vsn}.possible()
 		}
 		return true
 	})
-}
-
-// every reports whether ok is true for every message in a packet. It is false for a packet
-// that unfolds without end.
-func every(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
-	if len(b) == 0 {
-		return true
-	}
-	if depth == maxNesting {
-		return false
-	}
-	kind, body := b[0], b[1:]
-	switch kind {
-	case msgCRC:
-		return len(body) < 4 || every(body[4:], depth+1, ok)
-	case msgCompressed:
-		inner, err := inflate(codec.NewDecoderBytes(body, &msgpack), maxPacket)
-		return err == nil && every(inner, depth+1, ok)
-	case msgCompound:
-		if len(body) == 0 || len(body) < 1+2*int(body[0]) {
-			return true
-		}
-		sizes, rest := body[1:1+2*int(body[0])], body[1+2*int(body[0]):]
-		for ; len(sizes) > 0; sizes = sizes[2:] {
-			n := int(binary.BigEndian.Uint16(sizes))
-			if n > len(rest) {
-				return true
-			}
-			if !every(rest[:n], depth+1, ok) {
-				return false
-			}
-			rest = rest[n:]
-		}
-		return true
-	}
-	return ok(kind, body)
-}
-
-// inflate reads the rest of a compressed message and decompresses it.
-func inflate(dec *codec.Decoder, most int64) ([]byte, error) {
-	var c struct {
-		Algo uint8
-		Buf  []byte
-	}
-	if err := dec.Decode(&c); err != nil {
-		return nil, err
-	}
-	r := lzw.NewReader(bytes.NewReader(c.Buf), lzw.LSB, 8)
-	defer r.Close()
-	out, err := io.ReadAll(io.LimitReader(r, most+1))
-	if err == nil && int64(len(out)) > most {
-		err = errors.New("a compressed message is too large")
-	}
-	return out, err
 }
 
 // sift returns a message of a stream without the impossible members of a push/pull exchange.
@@ -171,11 +107,11 @@ func sift(r io.Reader, refused func()) (io.Reader, error) {
 		if err != nil || len(b) == 0 {
 			return nil, errors.Join(errors.New("a compressed message cannot be read"), err)
 		}
-		if b[0] != msgUser && (b[0] != msgPushPull || allPossible(b[1:])) {
-			return bytes.NewReader(b), nil
-		}
 		kind = b[0]
 		in.Reset(bytes.NewReader(b[1:]))
+	}
+	if kind == msgCompressed { // memberlist would unpack it, and believe what is in it
+		return nil, errors.New("a message is compressed twice")
 	}
 	if kind == msgUser {
 		return nil, errors.New("a message to Serf came over a stream: agents send these in packets")
@@ -203,26 +139,10 @@ func sift(r io.Reader, refused func()) (io.Reader, error) {
 		if err := enc.Encode(s); err != nil {
 			return nil, err
 		}
+		if states.Len() > 2*maxFrame { // an empty entry takes one byte there, and many here
+			return nil, errors.New("a list of members is too large")
+		}
 	}
 	head.Nodes = nodes
 	return io.MultiReader(bytes.NewReader(message(msgPushPull, head)), &states, in), nil
-}
-
-// allPossible reports whether all claims in a push/pull exchange are possible.
-func allPossible(b []byte) bool {
-	dec := codec.NewDecoderBytes(b, &msgpack)
-	var head pushHeader
-	if dec.Decode(&head) != nil {
-		return true
-	}
-	for range head.Nodes {
-		var s pushState
-		if dec.Decode(&s) != nil {
-			return true
-		}
-		if !(claim{s.Incarnation, s.Vsn}).possible() {
-			return false
-		}
-	}
-	return true
 }

@@ -141,6 +141,21 @@ func TestSift(t *testing.T) {
 	}
 }
 
+// memberlist gets nothing from a stream that sift has not seen, and the members that it keeps have a limit.
+func TestSiftRefuses(t *testing.T) {
+	t.Parallel()
+	lie := append(message(msgPushPull, pushHeader{Nodes: 1}), encoded(pushState{Name: "b", Incarnation: math.MaxUint32})...)
+	for name, msg := range map[string][]byte{
+		"compressed twice":   compressed(compressed(lie)),
+		"compressed and cut": compressed(lie[:len(lie)-1]),
+		"empty members":      append(message(msgPushPull, pushHeader{Nodes: 1 << 20}), bytes.Repeat([]byte{0x80}, 1<<20)...),
+	} {
+		if _, err := sift(bytes.NewReader(msg), func() {}); err == nil {
+			t.Errorf("%s is passed on", name)
+		}
+	}
+}
+
 func TestPossible(t *testing.T) {
 	now := uint32(time.Now().Unix())
 	for at, want := range map[uint32]bool{0: true, now - 1: true, now + 1000: false, math.MaxUint32: false} {

@@ -29,12 +29,7 @@ func (d *directory) find(addr netip.Addr) (_ listing, present bool) {
 	if now := time.Now(); !now.Before(d.next) {
 		d.at = map[netip.Addr]listing{}
 		for _, m := range d.members() {
-			at, ok := netip.AddrFromSlice(m.Addr)
-			if !ok {
-				continue
-			}
-			at = at.Unmap()
-			l := listing{name: m.Name}
+			at, l := addrPort(&m).Addr(), listing{name: m.Name}
 			if d.keyOf != nil {
 				l.key = d.keyOf(m)
 			}

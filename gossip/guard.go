@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 )
@@ -67,8 +66,6 @@ type leaveIntent struct {
 	Prune bool
 }
 
-var msgpack codec.MsgpackHandle
-
 // NotifyMsg implements memberlist.Delegate.
 func (g *guard) NotifyMsg(b []byte) {
 	if len(b) == 0 {
@@ -77,7 +74,7 @@ func (g *guard) NotifyMsg(b []byte) {
 	switch b[0] {
 	case serfLeave, serfJoin, serfUserEvent, serfQuery:
 		var first struct{ LTime uint64 } // each of them begins with it
-		if err := codec.NewDecoderBytes(b[1:], &msgpack).Decode(&first); err != nil {
+		if err := decode(b[1:], &first); err != nil {
 			break // Serf finds the same error, and logs it
 		}
 		if !plausible(first.LTime) {
@@ -94,7 +91,7 @@ func (g *guard) NotifyMsg(b []byte) {
 // leaveOf returns what Serf should see of a leave.
 func (g *guard) leaveOf(b []byte) []byte {
 	var m leaveIntent
-	if codec.NewDecoderBytes(b[1:], &msgpack).Decode(&m) != nil {
+	if decode(b[1:], &m) != nil {
 		return b
 	}
 	if m.Node == g.pool.cfg.name() {
@@ -109,7 +106,7 @@ func (g *guard) leaveOf(b []byte) []byte {
 	return b
 }
 
-// serfState is what members exchange in a push/pull, with Serf's fields in Serf's order: see aliveMsg.
+// serfState is what members exchange in a push/pull, with Serf's fields in Serf's order: see decode.
 type serfState struct {
 	LTime        uint64
 	StatusLTimes map[string]uint64 // of the last join or leave of each member
@@ -122,7 +119,7 @@ type serfState struct {
 // MergeRemoteState implements memberlist.Delegate.
 func (g *guard) MergeRemoteState(b []byte, join bool) {
 	var state serfState
-	if len(b) > 0 && codec.NewDecoderBytes(b[1:], &msgpack).Decode(&state) == nil {
+	if len(b) > 0 && decode(b[1:], &state) == nil {
 		ok := plausible(state.LTime) && plausible(state.EventLTime) && plausible(state.QueryLTime)
 		for _, t := range state.StatusLTimes {
 			ok = ok && plausible(t)
@@ -145,12 +142,12 @@ func (g *guard) compare(theirs uint64) {
 	if theirs <= g.compared.Load() {
 		return
 	}
-	var own serfState
-	if b := g.LocalState(false); len(b) == 0 || codec.NewDecoderBytes(b[1:], &msgpack).Decode(&own) != nil {
+	var ours serfState
+	if b := g.LocalState(false); len(b) == 0 || decode(b[1:], &ours) != nil {
 		return
 	}
 	g.compared.Store(theirs)
-	if theirs > own.StatusLTimes[g.pool.cfg.name()] {
+	if theirs > ours.StatusLTimes[g.pool.cfg.name()] {
 		g.pool.doubted.Store(true)
 	}
 }
@@ -200,8 +197,8 @@ func (p *Pool) verifyLeave(m Member) {
 	if m.Name == p.cfg.name() || !servers && rand.N(max(p.NumAlive(), 1)) >= leaveAsked {
 		return
 	}
-	p.joins.Add(1) // so that nobody logs a warning if the member has really left
-	defer p.joins.Add(-1)
+	p.link.joins.Add(1) // so that nobody logs a warning if the member has really left
+	defer p.link.joins.Add(-1)
 	if _, err := p.serf().Memberlist().Join([]string{memberAddr(m)}); err != nil {
 		p.log.Debug("a member that is said to have left does not answer", "member", m.Name, "error", oneLineError{err})
 	}

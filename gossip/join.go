@@ -59,8 +59,8 @@ func (p *Pool) Join(ctx context.Context, addrs []string) (n int, failed []AddrEr
 }
 
 func (p *Pool) joinOne(addr string) (int, error) {
-	p.joins.Add(1)
-	defer p.joins.Add(-1)
+	p.link.joins.Add(1)
+	defer p.link.joins.Add(-1)
 	// An agent that joins gets no old events. But if the others have found it before, it would take new ones for old.
 	return p.joinSerf([]string{addr}, p.NumAlive() < 2)
 }
@@ -173,8 +173,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 
 // allowJoinFailed reports whether a line may say now that a join has failed.
 func (p *Pool) allowJoinFailed(f AddrError) bool {
-	refused := (*joinRefused)(nil)
-	if errors.As(f.Err, &refused) && refused.peer.IsValid() {
+	if refused, ok := errors.AsType[*joinRefused](f.Err); ok && refused.peer.IsValid() {
 		return p.link.allowBegan(refused.reason, refused.peer)
 	}
 	return p.link.limit.Allow("join", f.Addr)

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/serf/serf"
 )
 
@@ -117,7 +116,7 @@ func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 		return a, nil
 	}
 	var request struct{ Key []byte }
-	if len(payload) == 0 || codec.NewDecoderBytes(payload[1:], &msgpack).Decode(&request) != nil {
+	if len(payload) == 0 || decode(payload[1:], &request) != nil {
 		return a, errors.New("the request cannot be read")
 	}
 	change := map[string]func(*keys, []byte) (*keys, error){
@@ -145,7 +144,7 @@ func changesNoKeys(kind byte, body []byte) bool {
 	if body[0] != serfQuery {
 		return body[0] != serfRelay
 	}
-	var q struct { // Serf's fields in Serf's order: see aliveMsg
+	var q struct { // Serf's fields in Serf's order: see decode
 		LTime       uint64
 		ID          uint32
 		Addr        []byte
@@ -157,7 +156,7 @@ func changesNoKeys(kind byte, body []byte) bool {
 		Timeout     time.Duration
 		Name        string
 	}
-	return codec.NewDecoderBytes(body[1:], &msgpack).Decode(&q) != nil ||
+	return decode(body[1:], &q) != nil ||
 		!isKeyQuery(q.Name) || q.Name == serf.InternalQueryPrefix+keyQueries["list"]
 }
 
@@ -173,5 +172,5 @@ func hasNoKeys(kind byte, body []byte) bool {
 		Flags   uint32
 		Payload []byte
 	}
-	return codec.NewDecoderBytes(body[1:], &msgpack).Decode(&a) != nil || len(a.Payload) == 0 || a.Payload[0] != msgKeyResponse
+	return decode(body[1:], &a) != nil || len(a.Payload) == 0 || a.Payload[0] != msgKeyResponse
 }

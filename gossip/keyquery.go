@@ -4,12 +4,10 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
@@ -34,7 +32,7 @@ type KeyResult struct {
 var keyQueries = map[string]string{"list": "list-keys", "install": "install-key", "use": "use-key", "remove": "remove-key"}
 
 // ErrNotEncrypted is the error of a change of keys in a pool that has none. Its text is
-// the family's.
+// Consul's.
 var ErrNotEncrypted = errors.New("No keyring to modify (encryption not enabled)")
 
 const (
@@ -111,7 +109,7 @@ func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, erro
 				params.FilterNodes = missing
 			}
 		}
-		q, err := p.query(serf.InternalQueryPrefix+keyQueries[op], request, params)
+		q, err := p.Query(serf.InternalQueryPrefix+keyQueries[op], request, params)
 		if err != nil {
 			return res, err
 		}
@@ -143,20 +141,20 @@ func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, erro
 }
 
 // silent returns the names of the live members that have not answered, sorted.
-func (p *Pool) silent(answered map[string]bool) []string {
-	names := map[string]bool{}
+func (p *Pool) silent(answered map[string]bool) (names []string) {
 	for _, m := range p.Members() {
 		if m.Status == serf.StatusAlive && !answered[m.Name] {
-			names[m.Name] = true
+			names = append(names, m.Name)
 		}
 	}
-	return slices.Sorted(maps.Keys(names))
+	slices.Sort(names)
+	return names
 }
 
 // add takes in what one node has answered.
 func (r *KeyResult) add(from serf.NodeResponse) {
 	var answer keyAnswer
-	if len(from.Payload) < 1 || from.Payload[0] != msgKeyResponse || codec.NewDecoderBytes(from.Payload[1:], &codec.MsgpackHandle{}).Decode(&answer) != nil {
+	if len(from.Payload) < 1 || from.Payload[0] != msgKeyResponse || decode(from.Payload[1:], &answer) != nil {
 		answer.Message = "the answer cannot be read"
 	}
 	if !answer.Result {

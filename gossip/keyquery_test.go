@@ -65,7 +65,7 @@ func TestKeyringAsksAgain(t *testing.T) {
 	})
 }
 
-// A plaintext pool answers queries about keys with the family's errors. It takes no key and
+// A plaintext pool answers queries about keys with Consul's errors. It takes no key and
 // writes no keyring file.
 func TestKeyQueriesWithoutAKey(t *testing.T) {
 	simulate(t, func(t *testing.T) {

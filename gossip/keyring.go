@@ -99,20 +99,24 @@ func isExposed(st os.FileInfo) bool {
 	return st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 && runtime.GOOS != "windows"
 }
 
+// rawKeys returns the keys in the keyring, the primary one first, or nil without encryption. They must not be changed.
+func (p *Pool) rawKeys() [][]byte {
+	if keys := p.link.encryption.Load().keys; keys != nil {
+		return keys.raw
+	}
+	return nil
+}
+
 // Keys returns the keys in this agent's keyring, the primary one first, or nil without
 // encryption. They are only for agents that belong to the cluster. since is when the keyring
 // last changed: the time of its file. It is zero without a file.
 func (p *Pool) Keys() (raw [][]byte, since time.Time) {
 	p.keying.Lock()
 	defer p.keying.Unlock()
-	keys := p.link.encryption.Load().keys
-	if keys == nil {
-		return nil, time.Time{}
-	}
-	for _, key := range keys.raw {
+	for _, key := range p.rawKeys() {
 		raw = append(raw, slices.Clone(key))
 	}
-	if st, err := os.Lstat(p.cfg.Keyring.Path); err == nil {
+	if st, err := os.Lstat(p.cfg.Keyring.Path); err == nil && raw != nil {
 		since = st.ModTime()
 	}
 	return raw, since
@@ -132,7 +136,7 @@ func (p *Pool) ReplaceKeys(raw [][]byte, since time.Time) (changed bool, err err
 			return false, fmt.Errorf("gossip: %w", err)
 		}
 	}
-	if _, own := p.Keys(); own.After(since) && !p.link.untried.Load() {
+	if _, ours := p.Keys(); ours.After(since) && !p.link.untried.Load() {
 		return false, nil
 	}
 	err = p.changeKeys(func(now *keys) (*keys, error) {
@@ -159,22 +163,20 @@ func (p *Pool) MetOtherKey(after time.Time) bool { return p.link.otherKey.Load()
 // Fingerprints returns the fingerprints of the primary key and of the others. They are ""
 // and nil if the pool has no keys.
 func (p *Pool) Fingerprints() (primary string, others []string) {
-	keys := p.link.encryption.Load().keys
-	if keys == nil {
-		return "", nil
+	for i, key := range p.rawKeys() {
+		if i == 0 {
+			primary = Fingerprint(key)
+		} else {
+			others = append(others, Fingerprint(key))
+		}
 	}
-	for _, k := range keys.raw[1:] {
-		others = append(others, Fingerprint(k))
-	}
-	return Fingerprint(keys.primary()), others
+	return primary, others
 }
 
 // AddKeyBits adds the length of each key to bits, by fingerprint.
 func (p *Pool) AddKeyBits(bits map[string]int) {
-	if keys := p.link.encryption.Load().keys; keys != nil {
-		for _, k := range keys.raw {
-			bits[Fingerprint(k)] = 8 * len(k)
-		}
+	for _, key := range p.rawKeys() {
+		bits[Fingerprint(key)] = 8 * len(key)
 	}
 }
 

@@ -253,10 +253,7 @@ func (c Config) writeMarker(line string) error {
 		return nil
 	}
 	if line == "" {
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
+		return removeFile(path)
 	}
 	if err := atomicfile.Write(path, []byte(line+"\n"), 0o600); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -290,24 +287,24 @@ func restoreFiles(files []savedFile) error {
 	for _, f := range files {
 		if f.content != nil {
 			errs = append(errs, atomicfile.Write(f.path, f.content, 0o600))
-		} else if err := os.Remove(f.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, err)
+		} else {
+			errs = append(errs, removeFile(f.path))
 		}
 	}
 	return errors.Join(errs...)
 }
 
+// removeFile removes a file if it exists.
+func removeFile(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // encodeKeyring returns the content of a keyring file: a JSON list of base64 keys, the
 // primary one first.
 func encodeKeyring(keys *keys) []byte {
-	b := []byte{'['}
-	for i, k := range keys.raw {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, '"')
-		b = base64.StdEncoding.AppendEncode(b, k)
-		b = append(b, '"')
-	}
-	return append(b, ']')
+	b, _ := json.Marshal(keys.raw) // a list of byte strings can always be encoded
+	return b
 }

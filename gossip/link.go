@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,8 @@ type link struct {
 	troubles *troubles
 	// directory is empty until a pool sets it.
 	directory *directory
-	joining   func() bool // reports whether a Join runs
-	starting  func()      // called when memberlist starts, before it uses its configuration
+	joins     atomic.Int32 // number of running calls of Join. Their failures are not logged, because Join returns them
+	starting  func()       // called when memberlist starts, before it uses its configuration
 
 	network    Network
 	tcp        net.Listener
@@ -45,7 +46,7 @@ type link struct {
 	encryption atomic.Pointer[encryption]
 	otherKey   atomic.Int64   // when a peer last used a key that this node does not have; Unix time in ns
 	untried    atomic.Bool    // no other member has used one of the keys yet
-	own        netip.AddrPort // this node's address, as it sees itself in packets
+	self       netip.AddrPort // this node's address, as it sees itself in packets
 	// collected counts the bytes that incomplete messages of streams hold.
 	collected collected
 
@@ -70,18 +71,20 @@ func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
 	}
 	l := newLink(cfg.Log)
 	l.allowed = cfg.Allowed
-	l.encryption.Store(&encryption{keys: keys, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing})
-	if l.network = cfg.Network; l.network == nil {
-		l.network = machine{}
+	e := &encryption{keys: keys, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing}
+	if keys != nil && len(keys.raw) > 1 {
+		e.follow = new(follow)
 	}
+	l.encryption.Store(e)
+	l.network = cmp.Or[Network](cfg.Network, machine{})
 	var err error
 	if l.tcp, l.udp, err = l.network.Listen(cfg.Bind); err != nil {
 		return nil, fmt.Errorf("gossip: bind %s: %w", cfg.Bind, err)
 	}
 	bound := l.tcp.Addr().(*net.TCPAddr).AddrPort()
-	l.own = netip.AddrPortFrom(bound.Addr().Unmap(), bound.Port())
-	if l.own.Addr().IsUnspecified() {
-		l.own = netip.AddrPortFrom(cfg.announced().Addr(), bound.Port())
+	l.self = netip.AddrPortFrom(bound.Addr().Unmap(), bound.Port())
+	if l.self.Addr().IsUnspecified() {
+		l.self = netip.AddrPortFrom(cfg.announced().Addr(), bound.Port())
 	}
 	for size := receiveBuffer; size > 0 && l.udp.SetReadBuffer(size) != nil; size /= 2 {
 	}
@@ -93,13 +96,16 @@ func newLink(log hclog.Logger) *link {
 	l := &link{
 		log: log, limit: new(loglimit.Limiter), counts: newCounts(), troubles: newTroubles(),
 		directory: &directory{members: func() []Member { return nil }},
-		joining:   func() bool { return false }, starting: func() {},
-		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
+		starting:  func() {},
+		packets:   make(chan *memberlist.Packet), streams: make(chan net.Conn),
 	}
 	l.life, l.end = context.WithCancel(context.Background())
 	l.outgoing, l.endOutgoing = context.WithCancel(l.life)
 	return l
 }
+
+// joining reports whether a Join runs.
+func (l *link) joining() bool { return l.joins.Load() > 0 }
 
 // serve starts to receive.
 func (l *link) serve() {
@@ -209,7 +215,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	e := l.encryption.Load()
 	if plain, err := e.open(b, nil); err == nil {
 		l.counts.add(sealedPacket, peer)
-		l.noteUse(netip.AddrPortFrom(peer, from.Port()) == l.own, plain)
+		l.noteUse(netip.AddrPortFrom(peer, from.Port()) == l.self, plain)
 		return plain
 	}
 	switch plain := looksPlain(b); {
@@ -238,8 +244,8 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 
 // noteUse notes that a message was encrypted with one of the keys. It counts only if it is from
 // another member: this node also gets its own answers to its queries, and its own tests.
-func (l *link) noteUse(own bool, plain []byte) {
-	if l.untried.Load() && !own && !isProbe(plain) {
+func (l *link) noteUse(fromSelf bool, plain []byte) {
+	if l.untried.Load() && !fromSelf && !isProbe(plain) {
 		l.untried.Store(false)
 	}
 }
@@ -271,7 +277,7 @@ func (l *link) formatReason(reason string, presented ...any) string {
 // reason and peer. began reports whether this node has opened the exchange. addr is the
 // peer's address in the log line.
 func (l *link) trouble(began bool, peer netip.Addr, addr, reason string, presented ...any) {
-	text, own := l.formatReason(reason, presented...), reason
+	text, original := l.formatReason(reason, presented...), reason
 	if reason == reasonPeerKey {
 		reason = reasonKey // the same problem, seen from the other end
 	}
@@ -292,7 +298,7 @@ func (l *link) trouble(began bool, peer netip.Addr, addr, reason string, present
 	if name != "" {
 		by = peer.String() // without the port, because the limiter counts addresses with a port by network
 	}
-	if !l.limit.Allow(reason, by) || began && !l.allowBegan(own, peer) {
+	if !l.limit.Allow(reason, by) || began && !l.allowBegan(original, peer) {
 		return
 	}
 	line := []any{"peer", addr}

@@ -13,8 +13,8 @@ import (
 )
 
 // mergeRules refuses members that do not belong in the pool. Serf calls it for every
-// exchange of state during a join, and for every message that announces a member. Other
-// agents of the family use the same error texts.
+// exchange of state during a join, and for every message that announces a member. Agents
+// of Consul use the same error texts.
 type mergeRules struct {
 	kind     Kind
 	dc       string

@@ -2,14 +2,7 @@ package gossip
 
 import (
 	"bytes"
-	"compress/lzw"
-	"encoding/binary"
-	"errors"
-	"hash/crc32"
-	"io"
 	"slices"
-
-	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
 // This file encodes and recognizes the pings of a Probe, and reads the answers.
@@ -24,14 +17,8 @@ type pingMsg struct {
 	Probe bool
 }
 
-func encodePing(seq uint32, node, from string) ([]byte, error) {
-	return (&pingMsg{seq, node, from, true}).encode()
-}
-
-func (p *pingMsg) encode() ([]byte, error) {
-	buf := bytes.NewBuffer([]byte{msgPing})
-	err := codec.NewEncoder(buf, &codec.MsgpackHandle{}).Encode(p)
-	return buf.Bytes(), err
+func encodePing(seq uint32, node, from string) []byte {
+	return message(msgPing, pingMsg{seq, node, from, true})
 }
 
 // isProbe reports whether a decrypted or plaintext message is the ping of a Probe, without
@@ -42,68 +29,27 @@ func isProbe(msg []byte) bool {
 		return false
 	}
 	var p pingMsg
-	if err := codec.NewDecoderBytes(msg[1:], &codec.MsgpackHandle{}).Decode(&p); err != nil || !p.Probe {
-		return false
-	}
-	same, err := p.encode()
-	return err == nil && bytes.Equal(same, msg)
+	return decode(msg[1:], &p) == nil && p.Probe && bytes.Equal(message(msgPing, p), msg)
 }
 
-// probeReply is the content of an answer.
+// probeReply is the content of an answer. It is zero for anything else.
 type probeReply struct {
 	acked   bool
 	seq     uint32 // of an ack
 	refusal bool   // an error message
 }
 
-var errProbeReply = errors.New("gossip: not an answer")
-
-// parseReply reads a decrypted answer. It allocates at most probeBytes for each of
-// probeDepth levels, whatever size the answer announces.
-func parseReply(b []byte, depth int) (r probeReply, err error) {
-	if len(b) < 2 || depth > probeDepth {
-		return r, errProbeReply
-	}
-	body := b[1:]
-	switch b[0] {
-	case msgAck:
+// parseReply reads a decrypted answer.
+func parseReply(b []byte) (r probeReply) {
+	every(b, 0, func(kind byte, body []byte) bool {
 		var ack struct{ SeqNo uint32 }
-		err = codec.NewDecoderBytes(body, &codec.MsgpackHandle{}).Decode(&ack)
-		return probeReply{acked: err == nil, seq: ack.SeqNo}, err
-	case msgError:
-		return probeReply{refusal: true}, nil
-	case msgCRC:
-		if len(body) < 4 || crc32.ChecksumIEEE(body[4:]) != binary.BigEndian.Uint32(body) {
-			return r, errProbeReply
+		if kind == msgAck && decode(body, &ack) == nil {
+			r.acked, r.seq = true, ack.SeqNo
 		}
-		return parseReply(body[4:], depth+1)
-	case msgCompound: // the answer comes first, broadcasts after it
-		parts := int(body[0])
-		if parts == 0 || len(body) < 1+2*parts {
-			return r, errProbeReply
-		}
-		size, rest := int(binary.BigEndian.Uint16(body[1:])), body[1+2*parts:]
-		if size > len(rest) {
-			return r, errProbeReply
-		}
-		return parseReply(rest[:size], depth+1)
-	case msgCompressed:
-		var c struct {
-			Algo uint8
-			Buf  []byte
-		}
-		if err := codec.NewDecoderBytes(body, &codec.MsgpackHandle{}).Decode(&c); err != nil || c.Algo != 0 {
-			return r, errProbeReply
-		}
-		lz := lzw.NewReader(bytes.NewReader(c.Buf), lzw.LSB, 8)
-		defer lz.Close()
-		plain, err := io.ReadAll(io.LimitReader(lz, probeBytes))
-		if err != nil {
-			return r, errProbeReply
-		}
-		return parseReply(plain, depth+1)
-	}
-	return r, errProbeReply
+		r.refusal = kind == msgError && len(body) > 0
+		return false // the answer comes first, broadcasts after it
+	})
+	return r
 }
 
 // neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's

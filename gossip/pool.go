@@ -11,10 +11,12 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -114,7 +116,7 @@ type Pool struct {
 	cfg  Config // its Keyring is the one at the start
 	log  hclog.Logger
 	link *link
-	out  *outbox
+	out  outbox
 
 	started   atomic.Pointer[serf.Serf] // nil until Serf has started
 	delegates *memberlist.Config        // has the delegates that Serf has set
@@ -122,11 +124,10 @@ type Pool struct {
 	// leaving is this node since it has begun to leave. If others remove it from the member list then, Serf
 	// forgets it here, too, and panics when it is asked for it.
 	leaving atomic.Pointer[Member]
-	local   ownAddress
+	local   localAddress
 	joined  joinTime
 	doubted atomic.Bool   // somebody may see this node as leaving, so it has to say again that it has joined
 	left    sync.Map      // name of a member that has left -> time.Time at which this node heard of it
-	joins   atomic.Int32  // number of running calls of Join. Their failures are not logged, because Join returns them
 	joining chan struct{} // full while Serf joins, and when this node leaves
 	goes    chan struct{} // closed when this node leaves
 
@@ -141,7 +142,6 @@ type Pool struct {
 	loops sync.WaitGroup // only its own goroutines may add to it, because Shutdown waits for them
 	stop  chan struct{}  // closed by Shutdown
 	once  sync.Once
-	done  chan struct{} // closed when Serf has stopped, by Shutdown or by itself
 }
 
 // Open binds the pool's port, starts Serf, and rejoins the members in its snapshot in the
@@ -151,7 +151,10 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	p := &Pool{cfg: cfg, log: cfg.Log, out: newOutbox(), configured: cfg.Keyring.Key, joining: make(chan struct{}, 1), goes: make(chan struct{}), rejoinNow: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
+	p := &Pool{
+		cfg: cfg, log: cfg.Log, configured: cfg.Keyring.Key,
+		joining: make(chan struct{}, 1), goes: make(chan struct{}), rejoinNow: make(chan struct{}, 1), stop: make(chan struct{}),
+	}
 	p.leave = sync.OnceValue(p.leaveOnce)
 	keys, untried, err := cfg.loadKeys(p.log)
 	if err != nil {
@@ -174,13 +177,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 		}
 	}()
 	p.link.directory = &directory{members: p.Members, keyOf: cfg.KeyOf}
-	p.link.joining = func() bool { return p.joins.Load() > 0 }
 	p.link.untried.Store(untried)
-	if keys != nil && len(keys.raw) > 1 {
-		e := *p.link.encryption.Load()
-		e.follow = new(follow)
-		p.link.encryption.Store(&e)
-	}
 	if err := errors.Join(cfg.secureDir(p.log), p.persist(keys, untried, cfg.Keyring.AllowPlaintext)); err != nil {
 		return nil, fmt.Errorf("gossip %s: %w", cfg.Kind, err)
 	}
@@ -214,15 +211,7 @@ func (c Config) announced() netip.AddrPort {
 	if !addr.IsValid() || addr.IsUnspecified() {
 		addr = c.Bind.Addr()
 	}
-	return netip.AddrPortFrom(addr.Unmap(), orDefault(c.Advertise.Port(), c.Bind.Port()))
-}
-
-func orDefault[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
+	return netip.AddrPortFrom(addr.Unmap(), cmp.Or(c.Advertise.Port(), c.Bind.Port()))
 }
 
 // reconnectOverride applies the tag rc_tm, with which a client says how long other
@@ -244,6 +233,13 @@ func (p *Pool) Members() []Member {
 		return nil
 	}
 	return s.Members()
+}
+
+// others returns the other members that are alive, in random order.
+func (p *Pool) others() []Member {
+	list := slices.DeleteFunc(p.Members(), func(m Member) bool { return m.Status != serf.StatusAlive || m.Name == p.cfg.name() })
+	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	return list
 }
 
 // LeftAt returns when this node heard that a member has left. It is zero if the member has not left.
@@ -290,7 +286,7 @@ func (p *Pool) Shutdown() error {
 
 // Done returns a channel that is closed when Serf has stopped. Serf stops by itself on a
 // client that has lost a conflict about its name.
-func (p *Pool) Done() <-chan struct{} { return p.done }
+func (p *Pool) Done() <-chan struct{} { return p.serf().ShutdownCh() }
 
 // ForceLeave marks a failed member as left. With prune, the pool forgets it. A member
 // that is alive contradicts, and stays. One that has just stopped is marked as left when
@@ -319,16 +315,6 @@ const maxEventBytes = 1200
 // UserEvent sends an event to all members. It returns an error if the event does not fit into a packet.
 func (p *Pool) UserEvent(name string, payload []byte, coalesce bool) error {
 	return p.serf().UserEvent(name, payload, coalesce)
-}
-
-// Query asks all members, or those params selects. The caller reads the
-// response until it is finished.
-func (p *Pool) Query(name string, payload []byte, params *serf.QueryParam) (*serf.QueryResponse, error) {
-	s := p.serf()
-	if params == nil {
-		params = s.DefaultQueryParams()
-	}
-	return p.query(name, payload, params)
 }
 
 // DefaultQueryParams are the parameters of a query to everybody.

@@ -37,11 +37,7 @@ func (p *Pool) Prove(text string) []byte {
 // Proves reports whether proof was made for text with a key of the pool. Any key will do,
 // because agents have different primary keys during a rotation.
 func (p *Pool) Proves(text string, proof []byte) bool {
-	keys := p.link.encryption.Load().keys
-	if keys == nil {
-		return false
-	}
-	return slices.ContainsFunc(keys.raw, func(key []byte) bool { return hmac.Equal(proof, prove(key, text)) })
+	return slices.ContainsFunc(p.rawKeys(), func(key []byte) bool { return hmac.Equal(proof, prove(key, text)) })
 }
 
 // HasKey reports whether a member has the pool's primary key: it answers a ping that is encrypted with it. This is for
@@ -60,12 +56,8 @@ func (p *Pool) HasKey(ctx context.Context, m Member) bool {
 
 // KeysByFingerprint returns this agent's keys in base64, by fingerprint.
 func (p *Pool) KeysByFingerprint() map[string]string {
-	keys := p.link.encryption.Load().keys
-	if keys == nil {
-		return nil
-	}
 	out := map[string]string{}
-	for _, key := range keys.raw {
+	for _, key := range p.rawKeys() {
 		out[Fingerprint(key)] = base64.StdEncoding.EncodeToString(key)
 	}
 	return out

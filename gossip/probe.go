@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -62,8 +63,7 @@ type ProbeResult struct {
 // Limits of a Probe. Over TCP it sends each ping once.
 const (
 	probeTries = 3        // of each ping over UDP
-	probeBytes = 64 << 10 // size of an answer, before and after decompression
-	probeDepth = 4        // messages within messages
+	probeBytes = 64 << 10 // size of an answer
 )
 
 // How long a Probe waits.
@@ -78,17 +78,25 @@ const (
 // over UDP and TCP. It takes at most three seconds. It changes nothing at m, but m logs what
 // it refuses. The pool's key is never sent.
 func (p *Pool) Probe(ctx context.Context, m Member) ProbeResult {
-	return p.prober(m).run(ctx)
+	pr := p.prober(m)
+	r := ProbeResult{Addr: pr.to}
+	if !pr.to.IsValid() || pr.to.Port() == 0 {
+		r.UDP = unreachable("the member has no usable address")
+		r.TCP = r.UDP
+		return r
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { r.UDP = pr.udp(ctx) })
+	wg.Go(func() { r.TCP = pr.tcp(ctx) })
+	wg.Wait()
+	return r
 }
 
 func (p *Pool) prober(m Member) prober {
-	pr := prober{node: m.Name, from: p.cfg.name(), local: p.cfg.Bind.Addr(), keys: p.link.encryption.Load().keys, network: p.cfg.probes}
-	if pr.network == nil {
-		pr.network = machine{}
+	return prober{
+		to: addrPort(&m), node: m.Name, from: p.cfg.name(), local: p.cfg.Bind.Addr(),
+		keys: p.link.encryption.Load().keys, network: cmp.Or[probeNetwork](p.cfg.probes, machine{}),
 	}
-	ip, _ := netip.AddrFromSlice(m.Addr)
-	pr.to = netip.AddrPortFrom(ip.Unmap(), m.Port)
-	return pr
 }
 
 // prober runs one Probe.
@@ -100,18 +108,8 @@ type prober struct {
 	network    probeNetwork
 }
 
-func (p prober) run(ctx context.Context) ProbeResult {
-	r := ProbeResult{Addr: p.to}
-	if !p.to.IsValid() || p.to.Port() == 0 {
-		bad := Pings{Unreachable, Unreachable, Unreachable, "", "the member has no usable address"}
-		r.UDP, r.TCP = bad, bad
-		return r
-	}
-	var wg sync.WaitGroup
-	wg.Go(func() { r.UDP = p.udp(ctx) })
-	wg.Go(func() { r.TCP = p.tcp(ctx) })
-	wg.Wait()
-	return r
+func unreachable(detail string) Pings {
+	return Pings{Unreachable, Unreachable, Unreachable, "", detail}
 }
 
 // attempt is one kind of ping.
@@ -154,13 +152,12 @@ func pingsOf(a [tries]attempt, detail string) Pings {
 
 // udp sends the pings over one socket, in up to probeTries rounds.
 func (p prober) udp(ctx context.Context) Pings {
-	fail := func(err error) Pings { return Pings{Unreachable, Unreachable, Unreachable, "", cause(err)} }
 	a := p.attempts()
 	// The socket is not connected, because a member with several addresses may answer from
 	// another one.
 	conn, err := p.network.listenPacket(p.source())
 	if err != nil {
-		return fail(err)
+		return unreachable(cause(err))
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
@@ -168,11 +165,7 @@ func (p prober) udp(ctx context.Context) Pings {
 
 	var packets [tries][]byte
 	for i, t := range a {
-		ping, err := encodePing(t.seq, p.node, p.from)
-		if err != nil {
-			return fail(err)
-		}
-		switch {
+		switch ping := encodePing(t.seq, p.node, p.from); {
 		case t.outcome == NotSent:
 		case t.seal == nil:
 			packets[i] = ping
@@ -202,7 +195,7 @@ func (p prober) udp(ctx context.Context) Pings {
 		l.listen(ctx, l.first.Add(probeGrace))
 	}
 	if detail != "" && !a[tryPlain].outcome.Answered() && !a[tryKey].outcome.Answered() {
-		return Pings{Unreachable, Unreachable, Unreachable, "", detail}
+		return unreachable(detail)
 	}
 	return pingsOf(a, "")
 }
@@ -235,7 +228,7 @@ func (l *listener) listen(ctx context.Context, until time.Time) {
 			}
 			return
 		}
-		if l.heard(l.a, l.buf[:n], from) && l.first.IsZero() {
+		if l.heard(l.buf[:n], from) && l.first.IsZero() {
 			l.first = time.Now()
 		}
 	}
@@ -243,26 +236,20 @@ func (l *listener) listen(ctx context.Context, until time.Time) {
 
 // heard processes one datagram and reports whether it is an answer. Other datagrams count
 // only if they come from the member, because anybody can send to the socket.
-func (p prober) heard(a *[tries]attempt, packet []byte, from netip.AddrPort) bool {
-	key := ""
-	reply, err := parseReply(packet, 0)
-	if plain, opened, ok := p.open(packet, nil); ok {
-		key = opened
-		reply, err = parseReply(plain, 0)
-	}
-	if err == nil && reply.acked {
-		for i := range a {
-			if a[i].outcome != NotSent && a[i].seq == reply.seq {
-				a[i].answered(key)
-				return true
-			}
+func (l *listener) heard(packet []byte, from netip.AddrPort) bool {
+	plain, key := l.open(packet, nil)
+	reply := parseReply(plain)
+	for i := range l.a {
+		if t := &l.a[i]; reply.acked && t.outcome != NotSent && t.seq == reply.seq {
+			t.answered(key)
+			return true
 		}
 	}
-	t := &a[tryKey]
+	t := &l.a[tryKey]
 	if t.outcome == NotSent {
-		t = &a[tryPlain]
+		t = &l.a[tryPlain]
 	}
-	if t.outcome == Ignored && netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) == p.to {
+	if t.outcome == Ignored && netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) == l.to {
 		t.outcome = AnsweredOtherwise
 	}
 	return false
@@ -301,11 +288,7 @@ func (p prober) tcp(ctx context.Context) Pings {
 		}
 	}
 	wg.Wait()
-	detail := details[tryPlain]
-	if detail == "" {
-		detail = details[tryKey]
-	}
-	return pingsOf(a, detail)
+	return pingsOf(a, cmp.Or(details[tryPlain], details[tryKey]))
 }
 
 // stream sends one ping over TCP. memberlist closes the stream after its answer.
@@ -324,33 +307,25 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 		conn.SetDeadline(end)
 	}
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
-	frame, err := encodePing(t.seq, p.node, p.from)
-	if err == nil && t.seal != nil {
+	frame := encodePing(t.seq, p.node, p.from)
+	if t.seal != nil {
 		header := frameFor(frame)
 		frame = t.seal.sealProbe(header, frame, header[:frameHeader:frameHeader])
-	}
-	if err != nil {
-		t.outcome = Unreachable
-		return cause(err)
 	}
 	if _, err := conn.Write(frame); err != nil {
 		t.outcome = Refused
 		return ""
 	}
 	answer, err := io.ReadAll(io.LimitReader(conn, probeBytes))
-	key := ""
-	if plain, fp, ok := p.openStream(answer); ok {
-		answer, key = plain, fp
-	}
-	reply, parseErr := parseReply(answer, 0)
-	switch {
+	answer, key := p.openStream(answer)
+	switch reply := parseReply(answer); {
 	case len(answer) == 0 && isTimeout(err):
 		t.outcome = Ignored
 	case len(answer) == 0:
 		t.outcome = Refused
-	case parseErr == nil && reply.acked && reply.seq == t.seq:
+	case reply.acked && reply.seq == t.seq:
 		t.answered(key)
-	case parseErr == nil && reply.refusal:
+	case reply.refusal:
 		t.outcome = Refused
 	case key == "" && isBox(answer) && !bytes.Equal(answer, frame):
 		t.outcome = AnsweredUnknown
@@ -377,16 +352,14 @@ func isTimeout(err error) bool {
 	return errors.As(err, &e) && e.Timeout()
 }
 
-// open decrypts a message and returns the fingerprint of its key.
-func (p prober) open(box, aad []byte) (plain []byte, key string, ok bool) {
-	if p.keys == nil {
-		return nil, "", false
+// open decrypts a message and returns the fingerprint of its key. If no key fits, it returns the message as it is, and "".
+func (p prober) open(box, aad []byte) (msg []byte, key string) {
+	if p.keys != nil {
+		if plain, used, err := p.keys.open(box, aad); err == nil {
+			return plain, Fingerprint(used)
+		}
 	}
-	plain, used, err := p.keys.open(box, aad)
-	if err != nil {
-		return nil, "", false
-	}
-	return plain, Fingerprint(used), true
+	return box, ""
 }
 
 // isBox reports whether b is one complete encrypted message of a stream.
@@ -395,9 +368,12 @@ func isBox(b []byte) bool {
 		uint64(binary.BigEndian.Uint32(b[1:])) == uint64(len(b)-frameHeader)
 }
 
-func (p prober) openStream(b []byte) (plain []byte, key string, ok bool) {
-	if !isBox(b) {
-		return nil, "", false
+// openStream is like open, for the message of a stream.
+func (p prober) openStream(b []byte) (msg []byte, key string) {
+	if isBox(b) {
+		if plain, key := p.open(b[frameHeader:], b[:frameHeader]); key != "" {
+			return plain, key
+		}
 	}
-	return p.open(b[frameHeader:], b[:frameHeader])
+	return b, ""
 }

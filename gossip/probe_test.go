@@ -395,7 +395,7 @@ func TestProbeIsNoPlaintextMessage(t *testing.T) {
 		}
 	}
 	// What an indirect ping says of itself is decoded as memberlist does it.
-	if _, err := parseReply([]byte{msgAck, neverMsgpack}, 0); err == nil {
+	if parseReply([]byte{msgAck, neverMsgpack}).acked {
 		t.Error("the byte that msgpack does not use was decoded")
 	}
 }
@@ -404,10 +404,7 @@ func TestProbeIsNoPlaintextMessage(t *testing.T) {
 // message.
 func TestIsRefusedProbe(t *testing.T) {
 	t.Parallel()
-	ping, err := encodePing(7, "member", "prober")
-	if err != nil {
-		t.Fatal(err)
-	}
+	ping := encodePing(7, "member", "prober")
 	a := prober{keys: newKeys(keyA)}.attempts()
 	box := func(t attempt, msg, aad []byte) []byte { return t.seal.sealProbe(nil, msg, aad) }
 	made := box(a[tryOther], ping, []byte("aad"))
@@ -427,13 +424,12 @@ func TestIsRefusedProbe(t *testing.T) {
 // Only the exact ping of a Probe counts as one.
 func TestIsProbe(t *testing.T) {
 	t.Parallel()
-	ping, err := encodePing(7, "member", "prober")
-	if err != nil || !isProbe(ping) {
-		t.Errorf("%x, %v", ping, err)
+	ping := encodePing(7, "member", "prober")
+	if !isProbe(ping) {
+		t.Errorf("%x", ping)
 	}
-	other, err := (&pingMsg{SeqNo: 7, Node: "member", SourceNode: "prober"}).encode()
-	if err != nil || isProbe(other) {
-		t.Errorf("an ordinary ping: %x, %v", other, err)
+	if other := message(msgPing, pingMsg{SeqNo: 7, Node: "member", SourceNode: "prober"}); isProbe(other) {
+		t.Errorf("an ordinary ping: %x", other)
 	}
 	for name, b := range map[string][]byte{"nothing": nil, "cut": ping[:len(ping)-1], "more behind it": append(bytes.Clone(ping), 0), "another type": append([]byte{msgAck}, ping[1:]...)} {
 		if isProbe(b) {
@@ -452,8 +448,8 @@ func TestParseReply(t *testing.T) {
 		return append([]byte{msgCompound, 2, 0, byte(len(b)), 0, 1}, append(b, 'x')...)
 	}
 	for name, b := range map[string][]byte{"ack": ack, "crc": crc(ack), "compound": compound(ack), "both": crc(compound(ack))} {
-		if r, err := parseReply(b, 0); err != nil || !r.acked || r.seq != 42 {
-			t.Errorf("%s: %+v, %v", name, r, err)
+		if r := parseReply(b); !r.acked || r.seq != 42 {
+			t.Errorf("%s: %+v", name, r)
 		}
 	}
 	deep := ack
@@ -465,7 +461,7 @@ func TestParseReply(t *testing.T) {
 		"no parts": {msgCompound, 0}, "parts cut": {msgCompound, 9, 0}, "a long part": {msgCompound, 1, 0xff, 0xff, msgAck},
 		"a long compress": {msgCompressed, 0x82, 0xa4, 'A', 'l', 'g', 'o', 0, 0xa3, 'B', 'u', 'f', 0xdb, 0xff, 0xff, 0xff, 0xff},
 	} {
-		if r, err := parseReply(b, 0); err == nil || r.acked {
+		if r := parseReply(b); r != (probeReply{}) {
 			t.Errorf("%s: %+v", name, r)
 		}
 	}
@@ -475,9 +471,8 @@ func FuzzParseReply(f *testing.F) {
 	f.Add([]byte{msgAck, 0x81, 0xa5, 'S', 'e', 'q', 'N', 'o', 42})
 	f.Add([]byte{msgCompound, 1, 0, 2, msgError, 0x80})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		r, err := parseReply(b, 0)
-		if err != nil && r.acked {
-			t.Errorf("an ack with an error: %v", err)
+		if r := parseReply(b); r.refusal && r.acked {
+			t.Error("an ack that is a refusal")
 		}
 		prober{keys: newKeys(keyA)}.openStream(b)
 		isProbe(b)

@@ -3,8 +3,6 @@ package gossip
 import (
 	"math/rand/v2"
 	"time"
-
-	"github.com/hashicorp/serf/serf"
 )
 
 // This file makes sure that members know each other soon after many have joined at once.
@@ -91,16 +89,11 @@ const newFor = time.Minute
 // pushPull exchanges member lists with a random other member. With again, it also tells all that this node has joined.
 // It reports whether that member has answered.
 func (p *Pool) pushPull(again bool) bool {
-	var others []Member
-	for _, m := range p.Members() {
-		if m.Status == serf.StatusAlive && m.Name != p.cfg.name() {
-			others = append(others, m)
-		}
-	}
+	others := p.others()
 	if len(others) == 0 {
 		return false
 	}
-	m := others[rand.N(len(others))]
+	m := others[0]
 	// To join through a member that is already known is nothing but a push/pull.
 	exchange := p.serf().Memberlist().Join
 	if again {

@@ -36,25 +36,7 @@ const (
 	paddedBlockSize = aes.BlockSize
 )
 
-// Types of memberlist's messages that matter here.
-const (
-	msgPing         = 0
-	msgIndirectPing = 1
-	msgAck          = 2
-	msgSuspect      = 3
-	msgAlive        = 4
-	msgDead         = 5
-	msgPushPull     = 6
-	msgCompound     = 7
-	msgUser         = 8
-	msgCompressed   = 9
-	msgEncrypted    = 10
-	msgCRC          = 12
-	msgError        = 13
-	msgLabel        = 244
-)
-
-// errUndecryptable's text is memberlist's: a peer of the family reads it.
+// errUndecryptable's text is memberlist's: Consul reads it.
 var errUndecryptable = errors.New("no installed keys could decrypt the message")
 
 // keys are a pool's gossip keys, ready for use: at least one, the primary one first. A
@@ -91,7 +73,7 @@ func (k *keys) index(key []byte) int {
 }
 
 // The next three functions return changed keys, or the same pointer if nothing changes.
-// Other agents of the family compare the texts of the errors.
+// Agents of Consul compare the texts of the errors.
 
 // maxKeys limits the keys that others can install, because every packet may be tried with
 // each of them, and the keyring file must stay readable.

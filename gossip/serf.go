@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"strings"
@@ -26,11 +27,7 @@ func (p *Pool) startSerf() (*serf.Serf, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.loops.Go(func() { p.out.deliver(p, events, s.ShutdownCh()) })
-	p.loops.Go(func() {
-		<-s.ShutdownCh()
-		close(p.done)
-	})
+	p.loops.Go(func() { p.publish(events, s.ShutdownCh()) })
 	return s, nil
 }
 
@@ -45,10 +42,10 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	sc.Logger = logger
 	sc.SnapshotPath = c.SnapshotPath
 	sc.RejoinAfterLeave = c.RejoinAfterLeave
-	sc.ReconnectTimeout = orDefault(c.ReconnectTimeout, defaultReconnectTimeout)
-	sc.LeavePropagateDelay = orDefault(c.LeavePropagateDelay, defaultLeavePropagate)
-	sc.QueryTimeoutMult = orDefault(c.queryTimeoutMult, sc.QueryTimeoutMult)
-	sc.BroadcastTimeout = orDefault(c.broadcastTimeout, sc.BroadcastTimeout)
+	sc.ReconnectTimeout = cmp.Or(c.ReconnectTimeout, defaultReconnectTimeout)
+	sc.LeavePropagateDelay = cmp.Or(c.LeavePropagateDelay, defaultLeavePropagate)
+	sc.QueryTimeoutMult = cmp.Or(c.queryTimeoutMult, sc.QueryTimeoutMult)
+	sc.BroadcastTimeout = cmp.Or(c.broadcastTimeout, sc.BroadcastTimeout)
 	sc.MinQueueDepth, sc.QueueDepthWarning = minQueueDepth, queueDepthWarning
 	sc.Merge = &mergeRules{
 		kind: c.Kind, dc: c.Datacenter, peer: c.Peer, id: c.NodeID, name: c.name(), addr: c.announced(),
@@ -83,12 +80,12 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 		mc.CIDRsAllowed = append(mc.CIDRsAllowed, net.IPNet{IP: a.Addr().AsSlice(), Mask: net.CIDRMask(a.Bits(), a.Addr().BitLen())})
 	}
 	t := c.Timers
-	mc.GossipNodes = orDefault(t.GossipNodes, mc.GossipNodes)
-	mc.GossipInterval = orDefault(t.GossipInterval, mc.GossipInterval)
-	mc.ProbeInterval = orDefault(t.ProbeInterval, mc.ProbeInterval)
-	mc.ProbeTimeout = orDefault(t.ProbeTimeout, mc.ProbeTimeout)
-	mc.SuspicionMult = orDefault(t.SuspicionMult, mc.SuspicionMult)
-	mc.RetransmitMult = orDefault(t.RetransmitMult, mc.RetransmitMult)
+	mc.GossipNodes = cmp.Or(t.GossipNodes, mc.GossipNodes)
+	mc.GossipInterval = cmp.Or(t.GossipInterval, mc.GossipInterval)
+	mc.ProbeInterval = cmp.Or(t.ProbeInterval, mc.ProbeInterval)
+	mc.ProbeTimeout = cmp.Or(t.ProbeTimeout, mc.ProbeTimeout)
+	mc.SuspicionMult = cmp.Or(t.SuspicionMult, mc.SuspicionMult)
+	mc.RetransmitMult = cmp.Or(t.RetransmitMult, mc.RetransmitMult)
 	return sc
 }
 
@@ -96,8 +93,9 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 const lastJoin = 2 * time.Second
 
 // leaveOnce leaves the pool. Serf ends each join that was successful with the news that this node has joined. If that
-// came after the news that it leaves, others would see the node as failed. So leaveOnce first makes a running join fail. memberlist panics if it has already stopped. That can happen
-// at any time, because Serf stops by itself when it loses its name.
+// came after the news that it leaves, others would see the node as failed. So leaveOnce first makes a running join fail.
+// memberlist panics if it has already stopped. That can happen at any time, because Serf stops by itself when it
+// loses its name.
 func (p *Pool) leaveOnce() (err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -12,15 +12,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
-
 	"lictor/connlimit"
 )
 
 // stream is one TCP exchange. memberlist reads and writes plain messages, and the stream
 // encrypts and decrypts them as the posture demands, also if it has changed since the stream
-// was opened. memberlist writes each message with one Write. A stream has one reader and one
-// writer.
+// was opened. An exchange has one message in each direction, which memberlist writes with one
+// Write. A stream has one reader and one writer.
 type stream struct {
 	net.Conn
 	link     *link
@@ -28,8 +26,8 @@ type stream struct {
 	holder   holder
 	incoming bool
 
-	body   io.Reader // what is left of the message that is being read; nil between messages
-	failed error     // why nothing more is read
+	body   io.Reader // what is left of the message; nil before the first Read
+	failed error     // why there is no message
 	plain  int64     // bytes of plaintext that were read
 	once   sync.Once // for Close
 }
@@ -58,35 +56,22 @@ func (s *stream) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Read reads from the messages, decrypted.
+// Read reads the message, decrypted.
 func (s *stream) Read(b []byte) (int, error) {
-	for s.failed == nil {
-		if s.body == nil {
-			if s.body, s.failed = s.next(); s.failed != nil {
-				if !s.incoming {
-					s.link.streamFailed(s.peer, s.RemoteAddr().String(), s.failed)
-				}
-				break
-			}
+	if s.body == nil && s.failed == nil {
+		if s.body, s.failed = s.receive(); s.failed != nil && !s.incoming {
+			s.link.streamFailed(s.peer, s.RemoteAddr().String(), s.failed)
 		}
-		n, err := s.body.Read(b)
-		if n > 0 || len(b) == 0 {
-			return n, nil
-		}
-		if err == nil {
-			continue
-		}
-		if _, sealed := s.body.(*bytes.Reader); !sealed || err != io.EOF {
-			return 0, err
-		}
-		s.body = nil
 	}
-	return 0, s.failed
+	if s.failed != nil {
+		return 0, s.failed
+	}
+	return s.body.Read(b)
 }
 
-// next returns a reader for the next message. It reads an encrypted message completely. A
+// receive returns a reader for the message. It reads an encrypted message completely. A
 // plaintext message ends with the stream.
-func (s *stream) next() (io.Reader, error) {
+func (s *stream) receive() (io.Reader, error) {
 	var head [frameHeader]byte
 	if _, err := io.ReadFull(s.Conn, head[:1]); err != nil {
 		return nil, err
@@ -174,8 +159,8 @@ func (s *stream) sealed(head [frameHeader]byte) (io.Reader, error) {
 		return nil, s.refuse(refusedKey, reasonKey, err)
 	}
 	s.link.counts.add(sealedStream, s.peer)
-	s.link.noteUse(s.peer == s.link.own.Addr(), plain)
-	if len(plain) > 0 && plain[0] == msgError && !s.incoming {
+	s.link.noteUse(s.peer == s.link.self.Addr(), plain)
+	if plain[0] == msgError && !s.incoming {
 		return nil, remoteError(bytes.NewReader(plain[1:]))
 	}
 	return sift(bytes.NewReader(plain), s.link.impossible)
@@ -284,7 +269,7 @@ func remoteError(r io.Reader) error {
 	n, err := r.Read(b) // it arrives in one piece
 	var body struct{ Error string }
 	if err == nil {
-		err = codec.NewDecoderBytes(b[:n], &codec.MsgpackHandle{}).Decode(&body)
+		err = decode(b[:n], &body)
 	}
 	if err != nil {
 		return fmt.Errorf("the peer's refusal cannot be read: %w", err)
@@ -324,13 +309,4 @@ func (s *stream) linger() {
 // errorMessage returns memberlist's message that tells a peer about an error.
 func errorMessage(text string) []byte {
 	return message(msgError, struct{ Error string }{text})
-}
-
-// message encodes a message in memberlist's format.
-func message(kind byte, body any) []byte {
-	b := bytes.NewBuffer([]byte{kind})
-	if err := codec.NewEncoder(b, &codec.MsgpackHandle{}).Encode(body); err != nil {
-		panic("gossip: cannot encode a message: " + err.Error())
-	}
-	return b.Bytes()
 }

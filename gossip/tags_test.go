@@ -11,7 +11,7 @@ import (
 // does not wait until the other members have heard of the tags.
 func TestTagsDoNotWaitForTheNews(t *testing.T) {
 	t.Parallel()
-	own := ownAddress{EventDelegate: ignoreEvents{}, name: "a"}
+	own := localAddress{EventDelegate: ignoreEvents{}, name: "a"}
 	heard := make(chan struct{})
 	defer close(heard)
 	if err := own.write(func() error {

@@ -51,7 +51,6 @@ const (
 	refusedKey
 	refusedLabel
 	probed
-	kinds
 )
 
 // counts counts what comes in. It is safe for concurrent use.
@@ -59,17 +58,11 @@ type counts struct {
 	since time.Time
 
 	mu    sync.Mutex // guards the fields below
-	total tally
-	peers map[netip.Addr]*tally
+	total Counts
+	peers map[netip.Addr]*Counts
 }
 
-// tally is Counts by kind.
-type tally struct {
-	byKind    [kinds]uint64
-	lastPlain time.Time
-}
-
-func newCounts() *counts { return &counts{since: time.Now(), peers: map[netip.Addr]*tally{}} }
+func newCounts() *counts { return &counts{since: time.Now(), peers: map[netip.Addr]*Counts{}} }
 
 // add counts one packet or stream. A nil counts does nothing; the benchmark compares with it.
 func (c *counts) add(k kind, peer netip.Addr) {
@@ -84,40 +77,36 @@ func (c *counts) add(k kind, peer netip.Addr) {
 		room = maxCounted / 2
 	}
 	if t == nil && len(c.peers) < room {
-		t = &tally{}
+		t = &Counts{}
 		c.peers[peer] = t
 	}
-	c.total.byKind[k]++
-	if t != nil {
-		t.byKind[k]++
-	}
+	var now time.Time
 	if k <= plainStream {
-		c.total.lastPlain = time.Now()
-		if t != nil {
-			t.lastPlain = c.total.lastPlain
-		}
+		now = time.Now()
+	}
+	c.total.add(k, now)
+	if t != nil {
+		t.add(k, now)
 	}
 }
 
-func (t *tally) counts() Counts {
-	return Counts{
-		PlaintextPackets: t.byKind[plainPacket], PlaintextStreams: t.byKind[plainStream],
-		EncryptedPackets: t.byKind[sealedPacket], EncryptedStreams: t.byKind[sealedStream],
-		RefusedPlaintext: t.byKind[refusedPlain], RefusedKey: t.byKind[refusedKey], RefusedLabel: t.byKind[refusedLabel],
-		Probes:        t.byKind[probed],
-		LastPlaintext: t.lastPlain,
+func (c *Counts) add(k kind, now time.Time) {
+	counters := [...]*uint64{
+		plainPacket: &c.PlaintextPackets, plainStream: &c.PlaintextStreams, sealedPacket: &c.EncryptedPackets, sealedStream: &c.EncryptedStreams,
+		refusedPlain: &c.RefusedPlaintext, refusedKey: &c.RefusedKey, refusedLabel: &c.RefusedLabel, probed: &c.Probes,
+	}
+	*counters[k]++
+	if k <= plainStream {
+		c.LastPlaintext = now
 	}
 }
 
 func (c *counts) traffic() Traffic {
-	if c == nil {
-		return Traffic{}
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := Traffic{Since: c.since, Total: c.total.counts(), Peers: make(map[netip.Addr]Counts, len(c.peers))}
+	t := Traffic{Since: c.since, Total: c.total, Peers: make(map[netip.Addr]Counts, len(c.peers))}
 	for addr, peer := range c.peers {
-		t.Peers[addr] = peer.counts()
+		t.Peers[addr] = *peer
 	}
 	return t
 }

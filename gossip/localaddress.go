@@ -7,10 +7,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// ownAddress guards the address of this node, which memberlist keeps. memberlist writes it each time
-// the tags change, and Serf reads it for each query, without memberlist's lock. ownAddress is also
+// localAddress guards the address of this node, which memberlist keeps. memberlist writes it each time
+// the tags change, and Serf reads it for each query, without memberlist's lock. localAddress is also
 // memberlist's event delegate, to hear when the address is written. It passes all events on to Serf.
-type ownAddress struct {
+type localAddress struct {
 	memberlist.EventDelegate        // Serf's
 	name                     string // of this node
 
@@ -27,7 +27,7 @@ type writing struct {
 // write calls change, which sets tags, and returns when they are in force. memberlist writes the
 // address at the beginning, and then waits until others have heard of the tags: for five seconds at
 // most, also while the pool stops. Queries and the caller wait only for the beginning.
-func (o *ownAddress) write(change func() error) error {
+func (o *localAddress) write(change func() error) error {
 	o.mu.Lock()
 	w := &writing{unlock: sync.OnceFunc(o.mu.Unlock), done: make(chan struct{})}
 	o.written.Store(w)
@@ -45,7 +45,7 @@ func (o *ownAddress) write(change func() error) error {
 }
 
 // NotifyUpdate implements memberlist.EventDelegate.
-func (o *ownAddress) NotifyUpdate(n *memberlist.Node) {
+func (o *localAddress) NotifyUpdate(n *memberlist.Node) {
 	var w *writing
 	if n.Name == o.name {
 		w = o.written.Swap(nil)

@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,18 @@ type Subscription struct {
 // Subscribe starts a subscription with a buffer for n events. If the buffer is full, the
 // subscriber loses events, so that it never delays the pool. The caller closes the
 // subscription.
-func (p *Pool) Subscribe(n int) *Subscription { return p.out.subscribe(n) }
+func (p *Pool) Subscribe(n int) *Subscription {
+	ch := make(chan serf.Event, n)
+	s := &Subscription{C: ch, out: &p.out, ch: ch}
+	p.out.mu.Lock()
+	defer p.out.mu.Unlock()
+	if p.out.closed {
+		close(ch)
+	} else {
+		p.out.subs = append(p.out.subs, s)
+	}
+	return s
+}
 
 // Dropped returns how many events this subscription has lost.
 func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
@@ -30,8 +42,8 @@ func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
 func (s *Subscription) Close() {
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
-	if _, ok := s.out.subs[s]; ok {
-		delete(s.out.subs, s)
+	if i := slices.Index(s.out.subs, s); i >= 0 {
+		s.out.subs = slices.Delete(s.out.subs, i, i+1)
 		close(s.ch)
 	}
 }
@@ -39,47 +51,31 @@ func (s *Subscription) Close() {
 // outbox passes a pool's events on to its subscribers.
 type outbox struct {
 	mu     sync.Mutex // guards the fields below
-	subs   map[*Subscription]struct{}
+	subs   []*Subscription
 	closed bool
-}
-
-func newOutbox() *outbox { return &outbox{subs: map[*Subscription]struct{}{}} }
-
-func (o *outbox) subscribe(n int) *Subscription {
-	ch := make(chan serf.Event, n)
-	s := &Subscription{C: ch, out: o, ch: ch}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.closed {
-		close(ch)
-		return s
-	}
-	o.subs[s] = struct{}{}
-	return s
 }
 
 // close ends all subscriptions.
 func (o *outbox) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.closed = true
-	for s := range o.subs {
-		delete(o.subs, s)
+	for _, s := range o.subs {
 		close(s.ch)
 	}
+	o.subs, o.closed = nil, true
 }
 
-// deliver passes events on until Serf has ended and no more are waiting. Serf must never
+// publish passes events on until Serf has ended and no more are waiting. Serf must never
 // wait for a subscriber, because that would delay the whole pool.
-func (o *outbox) deliver(p *Pool, events <-chan serf.Event, ended <-chan struct{}) {
+func (p *Pool) publish(events <-chan serf.Event, ended <-chan struct{}) {
 	for {
 		select {
 		case ev := <-events:
 			p.observe(ev)
-			o.send(ev)
+			p.out.send(ev)
 		case <-ended:
 			for len(events) > 0 {
-				o.send(<-events)
+				p.out.send(<-events)
 			}
 			return
 		}
@@ -89,7 +85,7 @@ func (o *outbox) deliver(p *Pool, events <-chan serf.Event, ended <-chan struct{
 func (o *outbox) send(ev serf.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for s := range o.subs {
+	for _, s := range o.subs {
 		select {
 		case s.ch <- ev:
 		default:
