@@ -129,7 +129,7 @@ func clientTLS(c api.TLSConfig) (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		roots, c.CAFile, c.CAPath = tlsutil.Pool(cas), "", ""
+		roots, c.CAFile, c.CAPath = tlsutil.Pool(cas...), "", ""
 	}
 	var files []string
 	for _, f := range []struct {

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"slices"
 	"strings"
@@ -67,14 +68,20 @@ func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
 	return certs, err
 }
 
+// pemBlocks returns the blocks of a PEM bundle.
+func pemBlocks(b []byte) iter.Seq[*pem.Block] {
+	return func(yield func(*pem.Block) bool) {
+		block, rest := pem.Decode(bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n")))
+		for block != nil && yield(block) {
+			block, rest = pem.Decode(rest)
+		}
+	}
+}
+
 // parseBundle is like ParseCertificates, but odd has the errors of the certificates that cannot be parsed.
 func parseBundle(b []byte) (certs []*x509.Certificate, odd []error, err error) {
 	hasKey := false
-	for rest := bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n")); ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			break
-		}
+	for block := range pemBlocks(b) {
 		if block.Type != "CERTIFICATE" {
 			hasKey = hasKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
 			continue
@@ -105,11 +112,7 @@ var errEncryptedKey = errors.New("the private key is encrypted, and an agent can
 // ParseKey returns the first private key in a PEM bundle, in the format PKCS #8, SEC 1 or
 // PKCS #1. Its errors do not contain parts of the key.
 func ParseKey(b []byte) (crypto.Signer, error) {
-	for rest := bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n")); ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return nil, errors.New("the file has no private key block (it must be PEM)")
-		}
+	for block := range pemBlocks(b) {
 		if strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") { // RFC 1421, 4.6.1.1
 			return nil, errEncryptedKey
 		}
@@ -136,6 +139,7 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 		}
 		return s, nil
 	}
+	return nil, errors.New("the file has no private key block (it must be PEM)")
 }
 
 // publicKey is implemented by all public keys of the standard library.
@@ -144,34 +148,33 @@ type publicKey interface{ Equal(crypto.PublicKey) bool }
 // pair returns the certificate that belongs to the key, with its chain. certPEM may contain
 // the certificate and its chain in any order, and also the key. The chain lacks the certificates
 // that cannot be parsed, because peers would refuse it with them.
-func pair(certPEM, keyPEM []byte) (*tls.Certificate, error) {
+func pair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Certificate, err error) {
 	certs, odd, err := parseBundle(certPEM)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	key, err := ParseKey(keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("key: %w", err)
+		return nil, nil, fmt.Errorf("key: %w", err)
 	}
 	pub, ok := key.Public().(publicKey)
 	if !ok {
-		return nil, errors.New("key: this type of key is not supported")
+		return nil, nil, errors.New("key: this type of key is not supported")
 	}
 	index := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return pub.Equal(c.PublicKey) })
 	if index < 0 && len(odd) > 0 {
-		return nil, odd[0]
+		return nil, nil, odd[0]
 	}
 	if index < 0 {
-		return nil, fmt.Errorf("the key does not belong to the certificate (subject %q)", certs[0].Subject.CommonName)
+		return nil, nil, fmt.Errorf("the key does not belong to the certificate (subject %q)", certs[0].Subject.CommonName)
 	}
 	leaf := certs[index]
 	cert := &tls.Certificate{PrivateKey: key, Leaf: leaf, Certificate: [][]byte{leaf.Raw}}
-	for i, c := range certs {
-		if i != index {
-			cert.Certificate = append(cert.Certificate, c.Raw)
-		}
+	intermediates = slices.Delete(certs, index, index+1)
+	for _, c := range intermediates {
+		cert.Certificate = append(cert.Certificate, c.Raw)
 	}
-	return cert, nil
+	return cert, intermediates, nil
 }
 
 // keyType returns the type and size of a public key, such as "RSA 2048 bits".

@@ -70,7 +70,7 @@ func usableCAs(b []byte) (cas []*x509.Certificate, odd []error, err error) {
 }
 
 // Pool returns a pool with the given CAs.
-func Pool(cas []*x509.Certificate) *x509.CertPool {
+func Pool(cas ...*x509.Certificate) *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, ca := range cas {
 		pool.AddCert(ca)

@@ -15,9 +15,6 @@ func CheckConfig(c *Configurator, serverName string, skipVerify bool) *tls.Confi
 		return tc
 	}
 	m := c.state.Load().rpc
-	tc.RootCAs = m.pool
-	if m.cert != nil {
-		tc.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return m.cert, nil }
-	}
+	tc.RootCAs, tc.GetClientCertificate = m.pool, presenting(m.cert)
 	return tc
 }

@@ -61,20 +61,11 @@ type Settings struct {
 	Material [sha256.Size]byte
 }
 
+// versions are the values of tls_min_version.
 var versions = map[string]uint16{
 	"": tls.VersionTLS12, "TLS_AUTO": tls.VersionTLS12,
 	"TLSv1_0": tls.VersionTLS10, "TLSv1_1": tls.VersionTLS11, "TLSv1_2": tls.VersionTLS12, "TLSv1_3": tls.VersionTLS13,
 	"tls10": tls.VersionTLS10, "tls11": tls.VersionTLS11, "tls12": tls.VersionTLS12, "tls13": tls.VersionTLS13,
-}
-
-// parseMinVersion parses a value of tls_min_version: TLSv1_0 to TLSv1_3, TLS_AUTO, or the
-// old names tls10 to tls13. TLS_AUTO and "" mean TLS 1.2.
-func parseMinVersion(name string) (uint16, error) {
-	v, ok := versions[name]
-	if !ok {
-		return 0, fmt.Errorf("unknown version %.32q: use TLS_AUTO, TLSv1_0, TLSv1_1, TLSv1_2 or TLSv1_3", name)
-	}
-	return v, nil
 }
 
 // suites are the cipher suites that may be configured, for TLS 1.2 and older. All of them have
@@ -111,21 +102,22 @@ func ParseCipherSuites(names []string) ([]uint16, error) {
 
 // material is a loaded stanza. It is immutable.
 type material struct {
-	pool         *x509.CertPool // nil without a CA
-	cas          []*x509.Certificate
-	leftOut      []error          // why other certificates of ca_file or ca_path are not in cas
-	cert         *tls.Certificate // nil without a certificate
-	suites       []uint16
-	keyExchanges []tls.CurveID // see Stanza.KeyExchanges
-	settings     Settings
-	clock        func() time.Time    // see Config.Clock
-	issuers      []*x509.Certificate // see Stanza.Issuers
+	pool          *x509.CertPool // nil without a CA
+	cas           []*x509.Certificate
+	leftOut       []error             // why other certificates of ca_file or ca_path are not in cas
+	cert          *tls.Certificate    // nil without a certificate
+	intermediates []*x509.Certificate // those that follow the leaf in cert
+	suites        []uint16
+	keyExchanges  []tls.CurveID // see Stanza.KeyExchanges
+	settings      Settings
+	now           func() time.Time    // see Config.Clock
+	issuers       []*x509.Certificate // see Stanza.Issuers
 }
 
 // load reads and checks one stanza. name is the stanza's key, such as "tls.internal_rpc";
 // errors contain it.
 func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErrors) {
-	m := &material{clock: c.Clock, settings: Settings{
+	m := &material{now: c.Clock, settings: Settings{
 		VerifyIncoming:       s.VerifyIncoming,
 		VerifyOutgoing:       s.VerifyOutgoing || s.VerifyServerHostname, // CVE-2018-19653
 		VerifyServerHostname: s.VerifyServerHostname,
@@ -136,8 +128,8 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 	fail := func(key string, err error) { errs = append(errs, stanzaError{name, key, err}) }
 
 	var err error
-	if m.settings.MinVersion, err = parseMinVersion(s.MinVersion); err != nil {
-		fail("tls_min_version", err)
+	if m.settings.MinVersion = versions[s.MinVersion]; m.settings.MinVersion == 0 {
+		fail("tls_min_version", fmt.Errorf("unknown version %.32q: use TLS_AUTO, TLSv1_0, TLSv1_1, TLSv1_2 or TLSv1_3", s.MinVersion))
 	}
 	if m.suites, err = ParseCipherSuites(s.CipherSuites); err != nil {
 		fail("tls_cipher_suites", err)
@@ -171,7 +163,7 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 		fail("verify_incoming", errors.New("is true, but this agent has no certificate itself: set cert_file and key_file"))
 	}
 	if len(errs) == 0 {
-		c.checkOwnCert(name, s, m, now, fail)
+		c.checkOurCert(name, s, m, now, fail)
 	}
 	if len(errs) == 0 {
 		m.checkCAs(s, now, fail)
@@ -183,7 +175,7 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 	m.settings.Material = m.digest()
 	if m.cert != nil {
 		m.settings.CertNotAfter = m.cert.Leaf.NotAfter
-		m.settings.CertRole = c.ownRole(m.cert.Leaf)
+		m.settings.CertRole = c.ourRole(m.cert.Leaf)
 	}
 	for _, ca := range m.cas {
 		if m.settings.CANotAfter.IsZero() || ca.NotAfter.Before(m.settings.CANotAfter) {
@@ -193,16 +185,16 @@ func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErr
 	return m, nil
 }
 
-// ownRole returns the role that this agent's certificate gives it. A certificate for servers and clients gives it
+// ourRole returns the role that this agent's certificate gives it. A certificate for servers and clients gives it
 // the one that it has.
-func (c Config) ownRole(leaf *x509.Certificate) Role {
+func (c Config) ourRole(leaf *x509.Certificate) Role {
 	role, _ := roleOf(leaf.DNSNames, c.Datacenter, c.Domain)
-	own := RoleClient
+	agent := RoleClient
 	if c.Server {
-		own = RoleServer
+		agent = RoleServer
 	}
-	if fits(leaf, role, c.Datacenter, c.Domain).Has(own) {
-		return own
+	if fits(leaf, role, c.Datacenter, c.Domain).Has(agent) {
+		return agent
 	}
 	return role
 }
@@ -223,11 +215,6 @@ func (e stanzaError) Error() string {
 func (e stanzaError) Unwrap() error { return e.err }
 
 type stanzaErrors []stanzaError
-
-// join returns the errors of two stanzas as one error, or nil if there are none.
-func (es stanzaErrors) join(others stanzaErrors) error {
-	return errors.Join(es.with(others)...)
-}
 
 // with returns es and others. An error that is in both, because both stanzas inherit the
 // same value, is returned once. It does not name a stanza, because the file may contain
@@ -251,10 +238,9 @@ func (es stanzaErrors) with(others stanzaErrors) []error {
 	return all
 }
 
-// texts returns the texts of es.with(others).
-func (es stanzaErrors) texts(others stanzaErrors) (list []string) {
-	for _, e := range es.with(others) {
-		list = append(list, e.Error())
+func texts(errs []error) (list []string) {
+	for _, err := range errs {
+		list = append(list, err.Error())
 	}
 	return list
 }
@@ -265,8 +251,8 @@ const rpcName = "tls.internal_rpc"
 
 const httpsName = "tls.https"
 
-// checkOwnCert adds an error if no other agent would accept this agent's certificate.
-func (c Config) checkOwnCert(name string, s Stanza, m *material, now time.Time, fail func(string, error)) {
+// checkOurCert adds an error if no other agent would accept this agent's certificate.
+func (c Config) checkOurCert(name string, s Stanza, m *material, now time.Time, fail func(string, error)) {
 	if m.cert == nil {
 		return
 	}
@@ -281,7 +267,7 @@ func (c Config) checkOwnCert(name string, s Stanza, m *material, now time.Time, 
 	if name != rpcName || m.pool == nil || s.Issued {
 		return
 	}
-	if err := verifyChain(leaf, m.cert.Certificate[1:], m.pool, now, x509.ExtKeyUsageAny); err != nil {
+	if err := verifyCerts(leaf, m.intermediates, m.pool, now, x509.ExtKeyUsageAny); err != nil {
 		for _, ca := range m.cas {
 			if invalid := validAt(ca, now); invalid != nil && leaf.CheckSignatureFrom(ca) == nil {
 				fail(s.caKey(), fmt.Errorf("CA %.64q: %w", ca.Subject.CommonName, invalid))
@@ -346,7 +332,7 @@ func (m *material) loadCA(s Stanza, fail func(string, error)) {
 		m.cas = append(m.cas, slices.DeleteFunc(more, func(ca *x509.Certificate) bool { return slices.ContainsFunc(m.cas, ca.Equal) })...)
 	}
 	if len(m.cas) > 0 {
-		m.pool = Pool(m.cas)
+		m.pool = Pool(m.cas...)
 	}
 }
 
@@ -374,7 +360,7 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 			return
 		}
 	}
-	cert, err := pair(certPEM, keyPEM)
+	cert, intermediates, err := pair(certPEM, keyPEM)
 	if err == nil {
 		err = checkKey(cert.Leaf)
 	}
@@ -382,7 +368,7 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 		fail("cert_file", fmt.Errorf("%s with key_file %s: %w", s.CertFile, s.KeyFile, err))
 		return
 	}
-	m.cert = cert
+	m.cert, m.intermediates = cert, intermediates
 }
 
 // Check returns every error that New would return at the time now, and one for a certificate that
@@ -401,10 +387,10 @@ func (c Config) loadAll(now time.Time) (rpc, https *material, w warnings, err er
 	rpcSettings, rpcExpiry := c.warnings(rpcName, c.InternalRPC, rpc, now)
 	httpsSettings, httpsExpiry := c.warnings(httpsName, c.HTTPS, https, now)
 	w = warnings{
-		settings: rpcSettings.texts(httpsSettings), expiry: rpcExpiry.texts(httpsExpiry),
+		settings: texts(rpcSettings.with(httpsSettings)), expiry: texts(rpcExpiry.with(httpsExpiry)),
 		refused: c.refusal(rpcName, c.InternalRPC, rpc, now).with(c.refusal(httpsName, c.HTTPS, https, now)),
 	}
-	return rpc, https, w, rpcErrs.join(httpsErrs)
+	return rpc, https, w, errors.Join(rpcErrs.with(httpsErrs)...)
 }
 
 // warnings are about settings, about certificates that expire soon, and about those that peers refuse.
@@ -414,13 +400,7 @@ type warnings struct {
 }
 
 // lasting returns the warnings that do not depend on the time.
-func (w warnings) lasting() []string {
-	list := slices.Clone(w.settings)
-	for _, err := range w.refused {
-		list = append(list, err.Error())
-	}
-	return list
-}
+func (w warnings) lasting() []string { return slices.Concat(w.settings, texts(w.refused)) }
 
 // caKey returns the key that names the CA.
 func (s Stanza) caKey() string {
@@ -471,7 +451,7 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 // checkServerName returns an error if this agent is a server and its certificate does not
 // have the name of a server. Agents with verify_server_hostname would refuse it.
 func (c Config) checkServerName(name string, s Stanza, m *material) error {
-	if name != rpcName || !c.Server || c.ownRole(m.cert.Leaf) == RoleServer {
+	if name != rpcName || !c.Server || c.ourRole(m.cert.Leaf) == RoleServer {
 		return nil
 	}
 	return fmt.Errorf("%s has no name %s, so agents with verify_server_hostname refuse this server: run lictor secure, or make a certificate with tls cert create -server", s.CertFile, ServerName(c.Datacenter, c.Domain))

@@ -1,6 +1,7 @@
 package tlsutil
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -64,12 +65,15 @@ func New(cfg Config, log hclog.Logger) (*Configurator, error) {
 }
 
 func newState(cfg Config) (*state, error) {
+	if cfg.Clock == nil {
+		cfg.Clock = time.Now
+	}
 	st := &state{cfg: cfg}
 	var err error
-	if st.rpc, st.https, st.warnings, err = cfg.loadAll(st.now()); err != nil {
+	if st.rpc, st.https, st.warnings, err = cfg.loadAll(cfg.Clock()); err != nil {
 		return nil, err
 	}
-	st.acceptClients(nil)
+	st.trust(nil, nil)
 	if st.inHTTPS = st.https.incoming(); st.inHTTPS != nil {
 		st.inHTTP1 = st.inHTTPS.Clone()
 		st.inHTTP1.NextProtos = []string{"http/1.1"}
@@ -93,21 +97,13 @@ func (m *material) incoming() *tls.Config {
 		CipherSuites:           m.suites,
 		CurvePreferences:       m.keyExchanges,
 		SessionTicketsDisabled: true,
-		Time:                   m.clock,
+		Time:                   m.now,
 	}
 	if m.settings.VerifyIncoming {
 		tc.ClientAuth = tls.RequireAndVerifyClientCert
 		tc.ClientCAs = m.pool
 	}
 	return tc
-}
-
-// now returns the time at which certificates must be valid.
-func (st *state) now() time.Time {
-	if st.cfg.Clock == nil {
-		return time.Now()
-	}
-	return st.cfg.Clock()
 }
 
 // logMaterial logs which certificates have been loaded.
@@ -165,8 +161,8 @@ func (r *Replacement) Trial() *Configurator {
 // Known reports whether agents that have the CAs from before the change accept our new certificate.
 // It returns true if there was no CA before, or if there is no certificate now.
 func (r *Replacement) Known() bool {
-	before, cert := r.old.rpc, r.next.rpc.cert
-	return before.pool == nil || cert == nil || verifyChain(cert.Leaf, cert.Certificate[1:], before.pool, r.next.now(), x509.ExtKeyUsageAny) == nil
+	before, next := r.old.rpc, r.next.rpc
+	return before.pool == nil || next.cert == nil || verifyCerts(next.cert.Leaf, next.intermediates, before.pool, next.now(), x509.ExtKeyUsageAny) == nil
 }
 
 // Warnings returns what Check finds in the new settings.
@@ -278,17 +274,19 @@ func (c *Configurator) FallbackRPC() *tls.Config {
 // outgoing returns the settings that all outgoing connections share.
 func (m *material) outgoing() *tls.Config {
 	return &tls.Config{
-		RootCAs:          m.pool,
-		MinVersion:       m.settings.MinVersion,
-		CipherSuites:     m.suites,
-		CurvePreferences: m.keyExchanges,
-		Time:             m.clock,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			if m.cert == nil {
-				return &tls.Certificate{}, nil
-			}
-			return m.cert, nil
-		},
+		RootCAs:              m.pool,
+		MinVersion:           m.settings.MinVersion,
+		CipherSuites:         m.suites,
+		CurvePreferences:     m.keyExchanges,
+		Time:                 m.now,
+		GetClientCertificate: presenting(m.cert),
+	}
+}
+
+// presenting returns a GetClientCertificate that presents cert, or no certificate if that is nil.
+func presenting(cert *tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	return func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return cmp.Or(cert, &tls.Certificate{}), nil
 	}
 }
 
@@ -300,14 +298,6 @@ func (m *material) chainOnly(tc *tls.Config) *tls.Config {
 		return m.verifyPeer(&cs, x509.ExtKeyUsageServerAuth, "")
 	}
 	return tc
-}
-
-// now returns the time at which certificates must be valid.
-func (m *material) now() time.Time {
-	if m.clock == nil {
-		return time.Now()
-	}
-	return m.clock()
 }
 
 // verifyPeer verifies that one of our CAs signed the peer's chain and that it is valid now.
@@ -344,16 +334,11 @@ func (m *material) verifyPeer(cs *tls.ConnectionState, usage x509.ExtKeyUsage, n
 // valid: its root is one of our CAs, and no certificate in it has expired. It does not
 // check signatures again, because they do not change.
 func (m *material) stillVerified(chains [][]*x509.Certificate, now time.Time) bool {
-	for _, chain := range chains {
+	invalid := func(c *x509.Certificate) bool { return validAt(c, now) != nil }
+	return slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool {
 		root := chain[len(chain)-1]
-		if !slices.ContainsFunc(m.cas, root.Equal) {
-			continue
-		}
-		if !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return validAt(c, now) != nil }) {
-			return true
-		}
-	}
-	return false
+		return slices.ContainsFunc(m.cas, root.Equal) && !slices.ContainsFunc(chain, invalid)
+	})
 }
 
 // maxIntermediates is how many certificates of a chain may be between a peer's certificate and
@@ -364,10 +349,7 @@ const maxIntermediates = 8
 // verifyCerts verifies that one of the roots signed leaf, directly or through intermediates in
 // chain, and that all certificates are valid at the time now.
 func verifyCerts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) error {
-	inter := x509.NewCertPool()
-	for _, c := range chain[:min(len(chain), maxIntermediates)] {
-		inter.AddCert(c)
-	}
+	inter := Pool(chain[:min(len(chain), maxIntermediates)]...)
 	chains, err := leaf.Verify(x509.VerifyOptions{
 		Roots: roots, Intermediates: inter, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage},
 	})
@@ -375,17 +357,6 @@ func verifyCerts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.
 		return err
 	}
 	return checkApprovedChains(chains)
-}
-
-// verifyChain is verifyCerts for a chain in DER.
-func verifyChain(leaf *x509.Certificate, chain [][]byte, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) error {
-	var certs []*x509.Certificate
-	for _, raw := range chain {
-		if c, err := x509.ParseCertificate(raw); err == nil {
-			certs = append(certs, c)
-		}
-	}
-	return verifyCerts(leaf, certs, roots, now, usage)
 }
 
 // Identify returns the identity in the peer's certificate, if the current CA verifies it.

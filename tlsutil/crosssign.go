@@ -2,7 +2,6 @@ package tlsutil
 
 import (
 	"bytes"
-	"crypto/rand"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -34,32 +33,20 @@ func CrossSign(old *Pair, next []byte) ([]byte, error) {
 		return nil, fmt.Errorf("the CA %.64q is not allowed to sign another CA (the path length in its certificate is 0)", oldCert.Subject.CommonName)
 	}
 	t := &x509.Certificate{
-		RawSubject: ca.RawSubject, AuthorityKeyId: oldCert.SubjectKeyId, ExtraExtensions: ownExtensions(ca),
+		RawSubject: ca.RawSubject, ExtraExtensions: subjectExtensions(ca),
 		NotBefore: ca.NotBefore, NotAfter: ca.NotAfter, BasicConstraintsValid: true, IsCA: true,
 	}
 	if t.NotBefore.Before(oldCert.NotBefore) {
 		t.NotBefore = oldCert.NotBefore
 	}
-	if t.NotAfter.After(oldCert.NotAfter) {
-		t.NotAfter = oldCert.NotAfter
-	}
-	if t.SerialNumber, err = newSerial(); err != nil {
-		return nil, err
-	}
-	der, err := x509.CreateCertificate(rand.Reader, t, oldCert, ca.PublicKey, oldKey)
+	cross, err := create(t, ca.PublicKey, oldCert, oldKey)
 	if err != nil {
 		return nil, err
 	}
-	cross, err := x509.ParseCertificate(der)
-	if err != nil {
-		return nil, err
-	}
-	roots := x509.NewCertPool()
-	roots.AddCert(oldCert)
-	if err := verifyCerts(cross, nil, roots, now, x509.ExtKeyUsageAny); err != nil {
+	if err := verifyCerts(cross, nil, Pool(oldCert), now, x509.ExtKeyUsageAny); err != nil {
 		return nil, fmt.Errorf("the CA %.64q cannot sign the new one: %w", oldCert.Subject.CommonName, err)
 	}
-	return encode("CERTIFICATE", der), nil
+	return encode("CERTIFICATE", cross.Raw), nil
 }
 
 // Trusts reports whether this agent accepts certificates from a CA for internal RPC. ca is the

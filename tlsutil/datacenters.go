@@ -51,24 +51,14 @@ func (c *Configurator) DatacenterCAs() (list []string) {
 	return slices.Compact(list)
 }
 
-// trustDatacenters sets the fields of st that are for other datacenters.
-func (st *state) trustDatacenters(cas map[string][]*x509.Certificate) {
-	st.datacenters = map[string]*material{}
-	for dc, certs := range cas {
-		st.datacenters[dc] = st.rpc.trusting(certs)
-	}
-}
-
 // trusting returns a copy of m that also trusts cas.
 func (m *material) trusting(cas []*x509.Certificate) *material {
 	if len(cas) == 0 {
 		return m
 	}
 	more := *m
-	more.cas, more.pool = slices.Concat(m.cas, cas), x509.NewCertPool()
-	for _, ca := range more.cas {
-		more.pool.AddCert(ca)
-	}
+	more.cas = slices.Concat(m.cas, cas)
+	more.pool = Pool(more.cas...)
 	return &more
 }
 

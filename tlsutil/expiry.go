@@ -1,6 +1,7 @@
 package tlsutil
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -222,7 +223,7 @@ func (c *Configurator) expiring() []expiring {
 			}
 		}
 	}
-	now := st.now()
+	now := st.rpc.now()
 	c.peers.mu.Lock()
 	for k, p := range c.peers.certs {
 		if now.Sub(p.cert.NotAfter) > keepExpired {
@@ -233,10 +234,7 @@ func (c *Configurator) expiring() []expiring {
 	}
 	c.peers.mu.Unlock()
 	slices.SortStableFunc(list, func(a, b expiring) int {
-		if n := a.NotAfter.Compare(b.NotAfter); n != 0 {
-			return n
-		}
-		return slices.Compare([]string{a.Peer, a.Serial}, []string{b.Peer, b.Serial}) // our own first
+		return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Serial, b.Serial)) // ours first
 	})
 	return list
 }
@@ -245,12 +243,7 @@ func (c *Configurator) expiring() []expiring {
 const maxText = 256
 
 // clipText shortens a name to maxText.
-func clipText(s string) string {
-	if len(s) > maxText {
-		return s[:maxText]
-	}
-	return s
-}
+func clipText(s string) string { return s[:min(len(s), maxText)] }
 
 // WatchExpiry logs a line when a certificate in Expiries reaches one of the Thresholds, when it has
 // one day left, and when it has expired. It logs each of these once for a certificate. It returns
@@ -258,20 +251,17 @@ func clipText(s string) string {
 func (c *Configurator) WatchExpiry(ctx context.Context) error {
 	logged := loggedStages{}
 	for {
-		timer := time.NewTimer(c.warnExpiry(logged))
-		pause := time.NewTimer(minCheckPause)
+		due := time.After(c.warnExpiry(logged))
 		select {
 		case <-ctx.Done():
-		case <-timer.C:
-		case <-pause.C:
+		case <-due:
+		case <-time.After(minCheckPause):
 			select {
 			case <-ctx.Done():
-			case <-timer.C:
+			case <-due:
 			case <-c.changed:
 			}
 		}
-		timer.Stop()
-		pause.Stop()
 		if ctx.Err() != nil {
 			return nil
 		}

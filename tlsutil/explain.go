@@ -84,14 +84,14 @@ func (c *Configurator) Diagnose(err error, incoming bool) Diagnosis {
 		return diagnoser{now: time.Now(), incoming: incoming}.diagnose(err)
 	}
 	st := c.state.Load()
-	return diagnoser{now: st.now(), incoming: incoming, ours: st, m: st.rpc}.diagnose(err)
+	return diagnoser{now: st.rpc.now(), incoming: incoming, ours: st, m: st.rpc}.diagnose(err)
 }
 
 // DiagnoseHTTPS explains why a connection to the HTTPS API failed. The peers of that API
 // are programs and browsers, not agents.
 func (c *Configurator) DiagnoseHTTPS(err error) Diagnosis {
 	st := c.state.Load()
-	return diagnoser{now: st.now(), incoming: true, ours: st, m: st.https, https: true}.diagnose(err)
+	return diagnoser{now: st.rpc.now(), incoming: true, ours: st, m: st.https, https: true}.diagnose(err)
 }
 
 // Now returns the time at which certificates must be valid; see Config.Clock.
@@ -99,7 +99,7 @@ func (c *Configurator) Now() time.Time {
 	if c == nil {
 		return time.Now()
 	}
-	return c.state.Load().now()
+	return c.state.Load().rpc.now()
 }
 
 // diagnoser has the facts that help to explain an error.
@@ -134,8 +134,8 @@ func (d diagnoser) diagnose(err error) Diagnosis {
 		return d.closed()
 	}
 	text := err.Error()
-	if i := strings.Index(text, "remote error: tls: "); i >= 0 {
-		return d.alert(text[i+len("remote error: tls: "):])
+	if _, alert, ok := strings.Cut(text, "remote error: tls: "); ok {
+		return d.alert(alert)
 	}
 	return d.local(text)
 }
@@ -246,8 +246,7 @@ func (d diagnoser) local(text string) Diagnosis {
 // describeCert describes a certificate for a message. It quotes and shortens names, because
 // a peer may have chosen them.
 func describeCert(c *x509.Certificate) string {
-	id := describe(c)
-	return fmt.Sprintf("names %s, serial %s, issuer %.64q, valid %s to %s", quoteNames(id.Names), id.Serial, id.Issuer,
+	return fmt.Sprintf("names %s, serial %s, issuer %.64q, valid %s to %s", quoteNames(c.DNSNames), c.SerialNumber.Text(16), c.Issuer.CommonName,
 		c.NotBefore.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))
 }
 

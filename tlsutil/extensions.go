@@ -18,9 +18,9 @@ var issuerExtensions = []string{
 	"1.3.6.1.4.1.11129.2.4.3", // not a certificate yet
 }
 
-// ownExtensions returns what a new certificate for the same subject must also have: all its
+// subjectExtensions returns what a new certificate for the same subject must also have: all its
 // names and all restrictions, whether crypto/x509 knows them or not.
-func ownExtensions(c *x509.Certificate) []pkix.Extension {
+func subjectExtensions(c *x509.Certificate) []pkix.Extension {
 	return slices.DeleteFunc(slices.Clone(c.Extensions), func(e pkix.Extension) bool {
 		return slices.Contains(issuerExtensions, e.Id.String())
 	})

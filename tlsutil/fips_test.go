@@ -64,7 +64,7 @@ func TestWhatFIPSModeExcludes(t *testing.T) {
 			t.Fatal(err)
 		}
 		refused("RSA 1024", checkKey(weak))
-		refused("RSA 1024", verifyCerts(weak, nil, Pool([]*x509.Certificate{weak}), time.Now(), x509.ExtKeyUsageAny))
+		refused("RSA 1024", verifyCerts(weak, nil, Pool(weak), time.Now(), x509.ExtKeyUsageAny))
 		_, _, err = parseCAs(encode("CERTIFICATE", der))
 		refused("RSA 1024", err)
 	})

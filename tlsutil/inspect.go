@@ -72,7 +72,7 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 		if err != nil {
 			return nil, fmt.Errorf("CA: %w", err)
 		}
-		roots = Pool(cas)
+		roots = Pool(cas...)
 		r.Chain = verdict(verifyCerts(leaf, certs[1:], roots, now, x509.ExtKeyUsageAny))
 	}
 	if !leaf.IsCA {

@@ -72,12 +72,7 @@ func (c *Configurator) Inventory(https bool) Inventory {
 	if m.cert == nil {
 		return inv
 	}
-	var chain []*x509.Certificate
-	for _, raw := range m.cert.Certificate {
-		if cert, err := x509.ParseCertificate(raw); err == nil {
-			chain = append(chain, cert)
-		}
-	}
+	chain := append([]*x509.Certificate{m.cert.Leaf}, m.intermediates...)
 	for _, cert := range chain {
 		inv.Chain = append(inv.Chain, Describe(cert, slices.Concat(cas, m.issuers, chain)...))
 	}

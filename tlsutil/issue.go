@@ -7,7 +7,6 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
@@ -128,16 +127,6 @@ func encode(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// keyID returns the subject key identifier for a public key.
-func keyID(pub crypto.PublicKey) ([]byte, error) {
-	der, err := x509.MarshalPKIXPublicKey(pub)
-	if err != nil {
-		return nil, err
-	}
-	sum := sha256.Sum256(der)
-	return sum[:], nil
-}
-
 // CreateCA creates a self-signed CA with an ECDSA P-256 key.
 func CreateCA(r CARequest) (*Pair, error) {
 	if err := checkName("domain", r.Domain); err != nil {
@@ -154,7 +143,7 @@ func CreateCA(r CARequest) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, err := keyID(key.Public())
+	id, err := PublicKeyHash(key.Public())
 	if err != nil {
 		return nil, err
 	}
@@ -170,8 +159,8 @@ func CreateCA(r CARequest) (*Pair, error) {
 		BasicConstraintsValid: true,
 		IsCA:                  true,
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign | x509.KeyUsageDigitalSignature,
-		SubjectKeyId:          id,
-		AuthorityKeyId:        id,
+		SubjectKeyId:          id[:],
+		AuthorityKeyId:        id[:],
 	}
 	if r.NameConstraint {
 		t.PermittedDNSDomainsCritical = true
@@ -197,7 +186,7 @@ func ParseCA(b []byte) (*x509.Certificate, error) {
 
 // signer returns the certificate and the private key of a CA.
 func signer(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
-	cert, err := pair(ca.Cert, ca.Key)
+	cert, _, err := pair(ca.Cert, ca.Key)
 	if err != nil {
 		return nil, nil, fmt.Errorf("CA: %w", err)
 	}
@@ -211,15 +200,11 @@ func signer(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
 // key. The certificate expires no later than the CA. It returns an error if the CA would
 // not verify the certificate, for example because of name constraints.
 func IssueCertificate(ca *Pair, r CertRequest) (*Pair, error) {
-	t, err := r.template()
-	if err != nil {
-		return nil, err
-	}
 	key, keyPEM, err := newKey()
 	if err != nil {
 		return nil, err
 	}
-	cert, err := sign(ca, t, key.Public(), r.lifetime())
+	cert, err := IssueForKey(ca, key.Public(), r)
 	if err != nil {
 		return nil, err
 	}
@@ -294,33 +279,37 @@ func sign(ca *Pair, t *x509.Certificate, pub crypto.PublicKey, lifetime time.Dur
 	if err := validAt(caCert, now); err != nil {
 		return nil, fmt.Errorf("CA: %w", err)
 	}
+	id, err := PublicKeyHash(pub)
+	if err != nil {
+		return nil, err
+	}
+	t.SubjectKeyId, t.NotBefore, t.NotAfter = id[:], now.Add(-Backdate), now.Add(lifetime)
+	t.BasicConstraintsValid, t.IsCA = true, false
+	t.KeyUsage |= x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment
+	leaf, err := create(t, pub, caCert, caKey)
+	if err != nil {
+		return nil, err
+	}
+	if err := verifyCerts(leaf, nil, Pool(caCert), now, x509.ExtKeyUsageAny); err != nil {
+		return nil, fmt.Errorf("the CA cannot issue this certificate, perhaps because of its name constraints: %w", err)
+	}
+	return encode("CERTIFICATE", leaf.Raw), nil
+}
+
+// create makes the certificate t for the key pub, with a new serial number. It expires no later than the CA.
+func create(t *x509.Certificate, pub crypto.PublicKey, ca *x509.Certificate, caKey crypto.Signer) (_ *x509.Certificate, err error) {
 	if t.SerialNumber, err = newSerial(); err != nil {
 		return nil, err
 	}
-	if t.SubjectKeyId, err = keyID(pub); err != nil {
-		return nil, err
+	if t.NotAfter.After(ca.NotAfter) {
+		t.NotAfter = ca.NotAfter
 	}
-	t.NotBefore, t.NotAfter = now.Add(-Backdate), now.Add(lifetime)
-	if t.NotAfter.After(caCert.NotAfter) {
-		t.NotAfter = caCert.NotAfter
-	}
-	t.BasicConstraintsValid, t.IsCA = true, false
-	t.KeyUsage |= x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment
-	t.AuthorityKeyId = caCert.SubjectKeyId
-	der, err := x509.CreateCertificate(rand.Reader, t, caCert, pub, caKey)
+	t.AuthorityKeyId = ca.SubjectKeyId
+	der, err := x509.CreateCertificate(rand.Reader, t, ca, pub, caKey)
 	if err != nil {
 		return nil, err
 	}
-	leaf, err := x509.ParseCertificate(der)
-	if err != nil {
-		return nil, err
-	}
-	roots := x509.NewCertPool()
-	roots.AddCert(caCert)
-	if err := verifyCerts(leaf, nil, roots, now, x509.ExtKeyUsageAny); err != nil {
-		return nil, fmt.Errorf("the CA cannot issue this certificate, perhaps because of its name constraints: %w", err)
-	}
-	return encode("CERTIFICATE", der), nil
+	return x509.ParseCertificate(der)
 }
 
 // Renew issues a new certificate with the same key, subject, names and restrictions as old,
@@ -335,13 +324,11 @@ func Renew(ca *Pair, old []byte, days int) ([]byte, error) {
 	if leaf.IsCA {
 		return nil, errors.New("this is the certificate of a CA, which cannot be renewed; make a new CA with tls ca create, and see the certificates guide for how to replace the old one")
 	}
-	t := &x509.Certificate{RawSubject: leaf.RawSubject, ExtraExtensions: ownExtensions(leaf)}
+	t := &x509.Certificate{RawSubject: leaf.RawSubject, ExtraExtensions: subjectExtensions(leaf)}
 	renewed, err := sign(ca, t, leaf.PublicKey, inDays(days))
 	if err != nil {
 		return nil, err
 	}
-	var out bytes.Buffer
-	out.Write(renewed)
 	caCerts, err := ParseCertificates(ca.Cert)
 	if err != nil {
 		return nil, err
@@ -349,11 +336,11 @@ func Renew(ca *Pair, old []byte, days int) ([]byte, error) {
 	if len(caCerts) > 1 { // the CA is an intermediate
 		for _, c := range caCerts {
 			if !bytes.Equal(c.RawIssuer, c.RawSubject) {
-				out.Write(encode("CERTIFICATE", c.Raw))
+				renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
 			}
 		}
 	}
-	return out.Bytes(), nil
+	return renewed, nil
 }
 
 // MakeDev creates a CA and a server certificate for an agent with -dev. It discards the

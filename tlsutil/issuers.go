@@ -50,18 +50,16 @@ func (c *Configurator) store(st *state) {
 
 func (c *Configurator) storeLocked(st *state) {
 	next := *st
-	next.trustDatacenters(c.issuers.datacenters)
-	next.acceptClients(c.issuers.cas)
+	next.trust(c.issuers.cas, c.issuers.datacenters)
 	c.state.Store(&next)
 }
 
-// acceptClients sets the fields of st that are for incoming internal RPC. trustDatacenters must run
-// before it.
-func (st *state) acceptClients(cas []*x509.Certificate) {
-	st.clients = st.rpc.trusting(cas)
-	st.callers = st.clients
-	for _, m := range st.datacenters {
-		st.callers = st.callers.trusting(m.cas[len(st.rpc.cas):])
+// trust sets the fields of st that depend on the CAs of AcceptClients and TrustDatacenters.
+func (st *state) trust(clients []*x509.Certificate, datacenters map[string][]*x509.Certificate) {
+	st.clients = st.rpc.trusting(clients)
+	st.callers, st.datacenters = st.clients, map[string]*material{}
+	for dc, cas := range datacenters {
+		st.callers, st.datacenters[dc] = st.callers.trusting(cas), st.rpc.trusting(cas)
 	}
 	st.inRPC = st.callers.incoming()
 	if st.inRPC != nil && !st.rpc.settings.VerifyIncoming {

@@ -25,9 +25,11 @@ import (
 
 // PublicKeyHash returns the SHA-256 hash of a public key (of its SubjectPublicKeyInfo).
 func PublicKeyHash(pub crypto.PublicKey) (sum [sha256.Size]byte, err error) {
-	id, err := keyID(pub)
-	copy(sum[:], id)
-	return sum, err
+	der, err := x509.MarshalPKIXPublicKey(pub)
+	if err != nil {
+		return sum, err
+	}
+	return sha256.Sum256(der), nil
 }
 
 // NewRequest makes a private key, and a request for a certificate in DER. The request has no
@@ -122,21 +124,19 @@ type JoinTarget struct {
 //
 // member is the certificate that the agent presents, with its key, in PEM. It may be nil.
 func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
-	own := &tls.Certificate{}
+	var cert *tls.Certificate
 	if member != nil {
 		var err error
-		if own, err = pair(member, member); err != nil {
+		if cert, _, err = pair(member, member); err != nil {
 			return nil, err
 		}
 	}
 	return &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		CurvePreferences:   t.KeyExchanges,
-		InsecureSkipVerify: true, // VerifyConnection does it
-		VerifyConnection:   t.verify,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return own, nil
-		},
+		MinVersion:           tls.VersionTLS12,
+		CurvePreferences:     t.KeyExchanges,
+		InsecureSkipVerify:   true, // VerifyConnection does it
+		VerifyConnection:     t.verify,
+		GetClientCertificate: presenting(cert),
 	}, nil
 }
 
@@ -152,13 +152,11 @@ func (t JoinTarget) verify(cs tls.ConnectionState) error {
 	if i < 0 {
 		return ErrOtherCluster
 	}
-	roots := x509.NewCertPool()
-	roots.AddCert(chain[i])
 	now := time.Now()
 	if err := validAt(leaf, now); err != nil {
 		return fmt.Errorf("the server's certificate is not valid: %w: compare the clocks of the two machines", err)
 	}
-	if err := verifyCerts(leaf, chain, roots, now, x509.ExtKeyUsageServerAuth); err != nil {
+	if err := verifyCerts(leaf, chain, Pool(chain[i]), now, x509.ExtKeyUsageServerAuth); err != nil {
 		return fmt.Errorf("%w (%w)", ErrOtherCluster, err)
 	}
 	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
@@ -189,7 +187,7 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 		CurvePreferences:       m.keyExchanges,
 		CipherSuites:           m.suites,
 		SessionTicketsDisabled: true,
-		Time:                   m.clock,
+		Time:                   m.now,
 	}
 	asks := tc.Clone()
 	asks.ClientAuth = tls.RequestClientCert

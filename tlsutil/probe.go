@@ -1,8 +1,10 @@
 package tlsutil
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"slices"
 	"strings"
 )
 
@@ -27,7 +29,7 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 	m := c.material(o.HTTPS)
 	tc := &tls.Config{
 		InsecureSkipVerify: true,
-		Time:               m.clock,
+		Time:               m.now,
 		VerifyConnection:   func(cs tls.ConnectionState) error { o.OnServerCert(cs); return nil },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			o.OnCertRequest()
@@ -42,10 +44,8 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 		return tc
 	}
 	tc.MinVersion = tls.VersionTLS10
-	for _, all := range [][]*tls.CipherSuite{tls.CipherSuites(), tls.InsecureCipherSuites()} {
-		for _, s := range all {
-			tc.CipherSuites = append(tc.CipherSuites, s.ID)
-		}
+	for _, s := range slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites()) {
+		tc.CipherSuites = append(tc.CipherSuites, s.ID)
 	}
 	return tc
 }
@@ -88,12 +88,7 @@ func (c *Configurator) JudgeOurs() Judgement {
 	if st.rpc.cert == nil {
 		return Judgement{ErrNoCertificate, ErrNoCertificate, ErrNoCertificate}
 	}
-	certs := []*x509.Certificate{st.rpc.cert.Leaf}
-	for _, raw := range st.rpc.cert.Certificate[1:] {
-		if cert, err := x509.ParseCertificate(raw); err == nil {
-			certs = append(certs, cert)
-		}
-	}
+	certs := append([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates...)
 	return c.Judge(certs, false, ServerName(st.cfg.Datacenter, st.cfg.Domain))
 }
 
@@ -101,10 +96,7 @@ func (c *Configurator) JudgeOurs() Judgement {
 // If dc is "", it means the agent's own datacenter.
 func (c *Configurator) ServerName(dc string) string {
 	cfg := c.state.Load().cfg
-	if dc == "" {
-		dc = cfg.Datacenter
-	}
-	return ServerName(dc, cfg.Domain)
+	return ServerName(cmp.Or(dc, cfg.Datacenter), cfg.Domain)
 }
 
 // RoleText returns the role that the names in a certificate give: "server of dc1", "client

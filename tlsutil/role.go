@@ -4,8 +4,9 @@
 // A peer is always verified with the CA that is configured now, even on a connection that
 // was opened before the CA changed. For that reason, TLS sessions are never resumed. What a
 // peer may do depends only on its Role, which comes from the DNS names in its verified
-// certificate (or, for clients that Consul's CA has signed, from the SPIFFE ID). If the settings ask for verification and a file for it is missing, the
-// package returns an error; it never falls back to less security.
+// certificate (or, for clients that Consul's CA has signed, from the SPIFFE ID). If the
+// settings ask for verification and a file for it is missing, the package returns an error; it
+// never falls back to less security.
 //
 // A company's CA may sign names of hosts, which say nothing about roles. The address from
 // which such a peer calls then decides: see Identity.At.
@@ -15,6 +16,7 @@
 package tlsutil
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -34,19 +36,9 @@ const (
 	RoleRemoteServer             // server.<dc>.<domain> of another datacenter
 )
 
-func (r Role) String() string {
-	switch r {
-	case RoleClient:
-		return "client"
-	case RoleCLI:
-		return "cli"
-	case RoleServer:
-		return "server"
-	case RoleRemoteServer:
-		return "remote server"
-	}
-	return "none"
-}
+var roleNames = map[Role]string{RoleClient: "client", RoleCLI: "cli", RoleServer: "server", RoleRemoteServer: "remote server"}
+
+func (r Role) String() string { return cmp.Or(roleNames[r], "none") }
 
 // Roles is a set of roles.
 type Roles uint8
@@ -106,25 +98,15 @@ func (i Identity) String() string {
 const maxNames = 8
 
 func quoteNames(names []string) string {
-	var b strings.Builder
-	b.WriteByte('[')
-	for i, n := range names {
-		if i == maxNames {
-			fmt.Fprintf(&b, " and %d more", len(names)-i)
-			break
-		}
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		fmt.Fprintf(&b, "%.80q", n)
+	if len(names) <= maxNames {
+		return fmt.Sprintf("%.80q", names)
 	}
-	b.WriteByte(']')
-	return b.String()
+	return fmt.Sprintf("%s and %d more]", strings.TrimSuffix(quoteNames(names[:maxNames]), "]"), len(names)-maxNames)
 }
 
 // identityOf returns the identity in a verified certificate.
 func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
-	id := describe(leaf)
+	id := Identity{Names: leaf.DNSNames, Serial: leaf.SerialNumber.Text(16), Issuer: leaf.Issuer.CommonName, NotAfter: leaf.NotAfter}
 	id.Role, id.Datacenter = roleOf(leaf.DNSNames, dc, domain)
 	id.Fits = fits(leaf, id.Role, dc, domain)
 	return id
@@ -144,7 +126,7 @@ func fits(leaf *x509.Certificate, role Role, dc, domain string) Roles {
 
 // addrRoles returns the roles that its address can give the holder of a certificate from our own
 // CA. With verify_server_hostname, a server needs the name of one. Without it, every certificate
-// that the CA signed may take part, as in other agents of the family. But the certificate of a
+// that the CA signed may take part, as in Consul. But the certificate of a
 // client agent is never that of a server.
 func (i Identity) addrRoles(domain string, verifyServerHostname bool) Roles {
 	isClient := func(name string) bool {
@@ -160,16 +142,6 @@ func (i Identity) addrRoles(domain string, verifyServerHostname bool) Roles {
 		return RolesOf(RoleClient)
 	}
 	return RolesOf(RoleClient, RoleServer, RoleRemoteServer)
-}
-
-// describe returns the identity in a certificate without its role.
-func describe(leaf *x509.Certificate) Identity {
-	return Identity{
-		Names:    leaf.DNSNames,
-		Serial:   leaf.SerialNumber.Text(16),
-		Issuer:   leaf.Issuer.CommonName,
-		NotAfter: leaf.NotAfter,
-	}
 }
 
 // roleOf returns the role that DNS names give, and the datacenter in the name. A name must

@@ -185,8 +185,8 @@ func IssueForSubject(ca *Pair, pub crypto.PublicKey, s Subject, trustDomain, dom
 var errService = Diagnosis{KindRole, "the peer presented the certificate of a service, which is not valid for agents and operators",
 	"give it a certificate of its own (tls cert create)"}.Err()
 
-// errConsulsOwn means that a peer has a certificate that a server of Consul has got for itself.
-var errConsulsOwn = Diagnosis{KindRole, "the peer presented a certificate that Consul's servers get from the cluster's CA, which is not valid between agents",
+// errConsulServer means that a peer has a certificate that a server of Consul has got for itself.
+var errConsulServer = Diagnosis{KindRole, "the peer presented a certificate that Consul's servers get from the cluster's CA, which is not valid between agents",
 	"set cert_file and key_file on the peer"}.Err()
 
 // forAgents returns an error if leaf is the certificate of a service or of a server of Consul. The CA of the
@@ -200,7 +200,7 @@ func forAgents(leaf *x509.Certificate) error {
 		case s.Service != "":
 			return errService
 		case s.Server:
-			return errConsulsOwn
+			return errConsulServer
 		}
 	}
 	return nil

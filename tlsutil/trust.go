@@ -46,8 +46,7 @@ func (c *Configurator) Trust() Trust {
 // Fingerprint returns a short hash of t. Two agents have the same one if they trust the same CAs
 // and have their certificates from the same CA.
 func (t Trust) Fingerprint() string {
-	cas := slices.Clone(t.CAs)
-	slices.Sort(cas)
+	cas := slices.Sorted(slices.Values(t.CAs))
 	sum := sha256.Sum256([]byte(t.Signer + " " + strings.Join(slices.Compact(cas), " ")))
 	return hex.EncodeToString(sum[:8])
 }
@@ -78,7 +77,7 @@ func (c *Configurator) IssuerHash() ([sha256.Size]byte, error) {
 // issuer returns the CA of Stanza.Issuers that has signed our certificate, or nil.
 func (m *material) issuer() *x509.Certificate {
 	for _, ca := range m.issuers {
-		if m.cert != nil && m.cert.Leaf != nil && m.cert.Leaf.CheckSignatureFrom(ca) == nil {
+		if m.cert != nil && m.cert.Leaf.CheckSignatureFrom(ca) == nil {
 			return ca
 		}
 	}
@@ -98,17 +97,11 @@ func (c *Configurator) SignerHash() ([sha256.Size]byte, error) {
 // signers returns the CAs that verify our certificate, first the one that signed it. It returns
 // nil without a certificate or a CA.
 func (m *material) signers() (cas []*x509.Certificate) {
-	if m.cert == nil || m.cert.Leaf == nil || m.pool == nil {
+	if m.cert == nil || m.pool == nil {
 		return nil
 	}
-	inter := x509.NewCertPool()
-	for _, raw := range m.cert.Certificate[1:] {
-		if ca, err := x509.ParseCertificate(raw); err == nil {
-			inter.AddCert(ca)
-		}
-	}
 	chains, err := m.cert.Leaf.Verify(x509.VerifyOptions{
-		Roots: m.pool, Intermediates: inter, CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		Roots: m.pool, Intermediates: Pool(m.intermediates...), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if err != nil {
 		return nil
@@ -125,7 +118,7 @@ func (m *material) signers() (cas []*x509.Certificate) {
 func (c *Configurator) HasName(name string) bool {
 	st := c.state.Load()
 	for _, m := range []*material{st.rpc, st.https} {
-		if m.cert != nil && m.cert.Leaf != nil && m.cert.Leaf.VerifyHostname(name) == nil {
+		if m.cert != nil && m.cert.Leaf.VerifyHostname(name) == nil {
 			return true
 		}
 	}

@@ -53,10 +53,10 @@ func (c Config) refusal(name string, s Stanza, m *material, now time.Time) stanz
 	}
 	leaf, roots := m.cert.Leaf, m.pool
 	if name != rpcName { // we do not know whom the clients trust
-		roots = Pool([]*x509.Certificate{leaf})
+		roots = Pool(leaf)
 	}
 	for _, usage := range usages {
-		err := verifyChain(leaf, m.cert.Certificate[1:], roots, now, usage)
+		err := verifyCerts(leaf, m.intermediates, roots, now, usage)
 		var invalid x509.CertificateInvalidError
 		switch weak := []x509.SignatureAlgorithm{x509.MD5WithRSA, x509.SHA1WithRSA, x509.ECDSAWithSHA1}; {
 		case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
