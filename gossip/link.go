@@ -252,7 +252,7 @@ func (l *link) noteUse(fromSelf bool, plain []byte) {
 
 // refuse counts a refusal, remembers the reason, and logs it, with a rate limit for each
 // reason and peer. presented has what the peer sent, for reasons that quote it.
-func (l *link) refuse(k kind, peer netip.Addr, addr, reason string, presented ...any) {
+func (l *link) refuse(k arrival, peer netip.Addr, addr, reason string, presented ...any) {
 	from, _ := l.countedBy(peer)
 	l.counts.add(k, from)
 	l.trouble(false, peer, addr, reason, presented...)

@@ -280,7 +280,7 @@ func remoteError(r io.Reader) error {
 // refuse ends a stream and tells both ends the reason. On a stream that this node opened,
 // it returns the reason, which the caller reports. On an incoming one it logs the reason,
 // sends it to the peer, and returns io.EOF to memberlist.
-func (s *stream) refuse(k kind, reason string, err error, presented ...any) error {
+func (s *stream) refuse(k arrival, reason string, err error, presented ...any) error {
 	if !s.incoming {
 		s.link.counts.add(k, s.peer)
 		return err

@@ -39,11 +39,11 @@ func (p *Pool) Traffic() Traffic { return p.link.counts.traffic() }
 // them.
 const maxCounted = 8192
 
-// kind is how a packet or a stream was encrypted, and whether it was accepted.
-type kind uint8
+// arrival is how a packet or a stream was encrypted, and whether it was accepted.
+type arrival uint8
 
 const (
-	plainPacket kind = iota
+	plainPacket arrival = iota
 	plainStream
 	sealedPacket
 	sealedStream
@@ -65,7 +65,7 @@ type counts struct {
 func newCounts() *counts { return &counts{since: time.Now(), peers: map[netip.Addr]*Counts{}} }
 
 // add counts one packet or stream. A nil counts does nothing; the benchmark compares with it.
-func (c *counts) add(k kind, peer netip.Addr) {
+func (c *counts) add(k arrival, peer netip.Addr) {
 	if c == nil {
 		return
 	}
@@ -90,7 +90,7 @@ func (c *counts) add(k kind, peer netip.Addr) {
 	}
 }
 
-func (c *Counts) add(k kind, now time.Time) {
+func (c *Counts) add(k arrival, now time.Time) {
 	counters := [...]*uint64{
 		plainPacket: &c.PlaintextPackets, plainStream: &c.PlaintextStreams, sealedPacket: &c.EncryptedPackets, sealedStream: &c.EncryptedStreams,
 		refusedPlain: &c.RefusedPlaintext, refusedKey: &c.RefusedKey, refusedLabel: &c.RefusedLabel, probed: &c.Probes,

@@ -4,9 +4,10 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
-	"sort"
+	"slices"
 	"strings"
 
 	"lictor/connlimit"
@@ -34,12 +35,7 @@ type Table map[string]Row
 
 // check returns what is wrong with the table.
 func (t Table) check() error {
-	names := make([]string, 0, len(t))
-	for name := range t {
-		names = append(names, name)
-	}
-	sort.Strings(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(t)) {
 		row := t[name]
 		service, method, ok := strings.Cut(name, ".")
 		switch {

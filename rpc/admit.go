@@ -60,10 +60,18 @@ func (s *Server) connsLocked() []*serverConn {
 	return slices.AppendSeq(slices.Collect(s.members.all.All()), s.strangers.all.All())
 }
 
+// establishedConns returns the connections whose handshake has ended, without those of agents that join.
+func (s *Server) establishedConns() []*serverConn {
+	s.mu.Lock()
+	conns := s.connsLocked()
+	s.mu.Unlock()
+	return slices.DeleteFunc(conns, func(sc *serverConn) bool { return !sc.established() || sc.joining })
+}
+
 // admit registers a new connection. If that exceeds a limit, it closes another
 // connection, or the new one. It returns nil if it has closed the new one.
 func (s *Server) admit(raw net.Conn) *serverConn {
-	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{}), isPending: true}
+	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{})}
 	sc.from, sc.member = s.countedBy(sc.ip)
 	out, reason := s.place(sc)
 	if out != nil {
@@ -84,18 +92,18 @@ func (s *Server) place(sc *serverConn) (out *serverConn, reason string) {
 	l := s.limits()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	own := s.crowdLocked(sc)
+	peers := s.crowdLocked(sc)
 	switch {
-	case l.MaxConnsPerClient > 0 && own.all.Count(sc.from) >= l.MaxConnsPerClient:
+	case l.MaxConnsPerClient > 0 && peers.all.Count(sc.from) >= l.MaxConnsPerClient:
 		// A user on the agent's machine may hold silent connections. The agent must still
 		// get in.
-		out, _ = own.pending.Oldest(sc.from)
+		out, _ = peers.pending.Oldest(sc.from)
 		reason = overPerClient
 	case s.members.all.Len()+s.strangers.all.Len() >= l.MaxConns:
 		out = s.spareLocked(sc)
 		reason = overTotal
-	case own.pending.Len() >= l.MaxPending:
-		out, _ = own.pending.Oldest(own.pending.Busiest())
+	case peers.pending.Len() >= l.MaxPending:
+		out, _ = peers.pending.Oldest(peers.pending.Busiest())
 		reason = overPending
 	}
 	if out == nil && reason != "" {
@@ -104,9 +112,8 @@ func (s *Server) place(sc *serverConn) (out *serverConn, reason string) {
 	if out != nil {
 		s.removeLocked(out)
 	}
-	own.all.Add(sc.from, sc)
-	own.pending.Add(sc.from, sc)
-	s.stats.Accepted++
+	peers.all.Add(sc.from, sc)
+	peers.pending.Add(sc.from, sc)
 	return out, reason
 }
 

@@ -74,127 +74,89 @@ func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply an
 	if ctx.Done() != nil {
 		stop = context.AfterFunc(ctx, func() { cs.SetDeadline(past) })
 	}
-	err = p.exchange(cs, method, withDatacenter(method, args, t.Datacenter), reply)
+	cs.seq++
+	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, withDatacenter(method, args, t.Datacenter), p.cfg.ReplyBytes, reply)
 	// If ctx ended just as the answer came, its function may still set the deadline
 	// later. The stream must then not be used for another call.
-	ours := stop()
-	var remote RemoteError
-	switch {
-	case ours && (err == nil || errors.As(err, &remote) && !errors.Is(err, wire.ErrNoMethod) && !errors.Is(err, wire.ErrNoService)):
+	reusable := stop() && !errors.Is(err, wire.ErrNoMethod) && !errors.Is(err, wire.ErrNoService)
+	if err != nil && !isRemote(err) {
+		return p.failed(ctx, s, cs, method, err)
+	}
+	s.conn.noteAnswer()
+	if reusable {
 		s.put(cs)
-		return err
-	case err == nil:
-		s.end(cs)
-		return nil
-	case errors.As(err, &remote):
-		s.end(cs)
-		return err
+	} else {
+		s.drop(cs)
 	}
-	return p.failed(ctx, s, cs, method, err)
-}
-
-// end records that the server has answered, and closes the stream.
-func (s *session) end(cs *callStream) {
-	s.mu.Lock()
-	first := !s.answered
-	s.answered = true
-	s.mu.Unlock()
-	if first {
-		s.conn.answered()
-	}
-	s.drop(cs)
-}
-
-// exchange sends one request and decodes the answer into reply, which may be nil.
-func (p *Pool) exchange(cs *callStream, method string, args, reply any) error {
-	if err := cs.send(method, args); err != nil {
-		return err
-	}
-	return cs.w.answer(cs.seq, p.cfg.ReplyBytes, reply)
-}
-
-// send writes a request, header and body in one write.
-func (cs *callStream) send(method string, args any) error {
-	cs.seq++
-	cs.w.out.b = appendRequestHeader(cs.w.out.b[:0], method, cs.seq)
-	if err := cs.w.encode(args); err != nil {
-		return notSent{err}
-	}
-	_, err := cs.Write(cs.w.out.b)
 	return err
 }
 
-// answer reads the response to request seq and decodes its body into reply, which may be
-// nil. The body may have as many bytes as limit says.
-func (w *wireState) answer(seq uint64, limit int, reply any) error {
-	if err := w.header(seq); err != nil {
+// exchange writes a request to conn, header and body in one write. It reads the response, whose body may have limit
+// bytes, and decodes that into reply, which may be nil.
+func (w *wireState) exchange(conn io.Writer, request requestHeader, args any, limit int, reply any) (err error) {
+	if err := w.compose(&request, args); err != nil {
+		return notSent{err}
+	}
+	if _, err := conn.Write(w.out.b); err != nil {
 		return err
 	}
+	var response responseHeader
+	if err := w.readHeader(maxResponseHeader, nil, &response); err != nil {
+		return err
+	}
+	if response.Seq != request.Seq {
+		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
+	}
 	w.sc.reset(limit, maxReplyElements)
-	var err error
-	if w.body, err = readObject(w.br, w.body[:0], &w.sc, nil); err != nil {
+	w.body, err = readObject(w.br, w.body[:0], &w.sc, nil, nil)
+	switch {
+	case err != nil:
 		return unexpected(err)
-	}
-	if w.remote != "" {
-		return RemoteError(w.remote)
-	}
-	if reply == nil {
+	case response.Error != "":
+		return RemoteError(response.Error)
+	case reply == nil:
 		return nil
 	}
 	return w.decode(w.body, reply)
 }
 
-// header reads the header of the response to request seq. It stores the error text in
-// w.remote.
-func (w *wireState) header(seq uint64) error {
-	w.remote = ""
-	w.sc.reset(maxResponseHeader, maxElements)
-	b, err := readObject(w.br, w.head[:0], &w.sc, nil)
-	w.head = b
-	if err != nil {
-		return err
-	}
-	h, err := parseHeader(b)
-	if err != nil {
-		return err
-	}
-	if h.seq != seq {
-		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, h.seq, seq)
-	}
-	w.remote = string(h.err)
-	return nil
+// callOnce makes one call over conn, which is no stream of a session, and closes conn. It gives up when ctx ends.
+func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any) error {
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	w := getWire(conn)
+	defer w.release()
+	return w.exchange(conn, requestHeader{method, 1}, args, ShortBody, reply)
 }
 
 // failed closes the stream of a failed call and returns an error that explains the
 // failure.
 func (p *Pool) failed(ctx context.Context, s *session, cs *callStream, method string, err error) error {
-	var timeout net.Error
-	timedOut := errors.As(err, &timeout) && timeout.Timeout() || errors.Is(err, yamux.ErrTimeout)
 	if errors.Is(err, yamux.ErrConnectionWriteTimeout) {
 		s.close() // yamux itself would leave it open, and its readers waiting
 	}
 	s.drop(cs)
 	t := s.target
+	named := func(cause error) error { return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, cause) }
 	switch {
 	case NotSent(err):
 		return err
 	case ctx.Err() != nil:
-		return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, ctx.Err())
+		return named(ctx.Err())
 	case expired(ctx):
-		return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, context.DeadlineExceeded)
-	case timedOut:
-		return lost{fmt.Errorf("rpc: %s on %s (%s): no answer in time: %w", method, t.Name, t.Addr, err)}
+		return named(context.DeadlineExceeded)
+	case isTimeout(err) || errors.Is(err, yamux.ErrTimeout):
+		return lost{named(fmt.Errorf("no answer in time: %w", err))}
 	}
 	if errors.Is(err, io.EOF) || s.mux.IsClosed() {
 		s.retire(p.cfg.DrainGrace)
 	}
 	reason, refused := s.endReason(err)
-	wrapped := fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, reason)
 	if s.mux.IsClosed() {
 		p.lost(t, reason)
 	}
 	if refused {
-		return notSent{wrapped}
+		return notSent{named(reason)}
 	}
-	return lost{wrapped}
+	return lost{named(reason)}
 }

@@ -26,12 +26,24 @@ func newHandle() *codec.MsgpackHandle {
 	h.TimeNotBuiltin = true
 	h.MaxDepth = maxDepth + 4
 	h.MaxInitLen = maxInit
-	h.MapType = reflect.TypeOf(map[string]any(nil))
+	h.MapType = reflect.TypeFor[map[string]any]()
 	h.ExplicitRelease = true
 	return h
 }
 
 var handle = newHandle()
+
+// requestHeader and responseHeader come before each body.
+type requestHeader struct {
+	ServiceMethod string
+	Seq           uint64
+}
+
+type responseHeader struct {
+	ServiceMethod string
+	Seq           uint64
+	Error         string
+}
 
 // emptyMap is an empty msgpack map. It is the body of errors, and of handlers without a
 // reply.
@@ -100,11 +112,9 @@ type wireState struct {
 	sc   scanner
 	head []byte
 	body []byte
-	// remote is the error text of the last response header. Only clients use it.
-	remote string
-	out    outBuf
-	enc    *codec.Encoder
-	dec    *codec.Decoder
+	out  outBuf
+	enc  *codec.Encoder
+	dec  *codec.Decoder
 }
 
 const (
@@ -170,6 +180,17 @@ func (w *wireState) trim() {
 	w.head, w.body, w.out.b = shed(w.head), shed(w.body), shed(w.out.b)
 }
 
+// compose begins a new message in w.out, with these objects.
+func (w *wireState) compose(objects ...any) error {
+	w.out.b = w.out.b[:0]
+	for _, v := range objects {
+		if err := w.encode(v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // encode appends v to the message in w.out. After an error the message is as it was before.
 func (w *wireState) encode(v any) (err error) {
 	before := len(w.out.b)
@@ -192,10 +213,11 @@ func (w *wireState) encode(v any) (err error) {
 	return w.enc.Encode(v)
 }
 
-// encodedSize returns how many bytes encode appends for v.
-func encodedSize(v any) (int, error) {
+// encodedSize returns how many bytes a message has.
+func encodedSize(head, body any) (int, error) {
 	var n countingWriter
-	err := codec.NewEncoder(&n, handle).Encode(v)
+	enc := codec.NewEncoder(&n, handle)
+	err := cmp.Or(enc.Encode(head), enc.Encode(body))
 	return int(n), err
 }
 
@@ -204,6 +226,21 @@ type countingWriter int
 func (n *countingWriter) Write(p []byte) (int, error) {
 	*n += countingWriter(len(p))
 	return len(p), nil
+}
+
+// readHeader reads a header of at most limit bytes into v. beforeBlock is as in readObject.
+func (w *wireState) readHeader(limit int, beforeBlock func(), v any) (err error) {
+	w.sc.reset(limit, maxElements)
+	if w.head, err = readObject(w.br, w.head[:0], &w.sc, beforeBlock, nil); err != nil {
+		return err
+	}
+	if !isMap(w.head[0]) {
+		return fmt.Errorf("%w: the header is not a map", errMalformed)
+	}
+	if err := w.decode(w.head, v); err != nil {
+		return fmt.Errorf("%w: %w", errMalformed, err)
+	}
+	return nil
 }
 
 // decode decodes one object into v. A scanner must have accepted the object.
@@ -220,4 +257,28 @@ func (w *wireState) decode(b []byte, v any) (err error) {
 	}()
 	w.dec.ResetBytes(b)
 	return w.dec.Decode(v)
+}
+
+// AppendObject appends v to b as one msgpack object. It is for the protocols of the port
+// that are not conversations.
+func AppendObject(b []byte, v any) ([]byte, error) {
+	w := getWire(nil)
+	defer w.release()
+	if err := w.encode(v); err != nil {
+		return b, err
+	}
+	return append(b, w.out.b...), nil
+}
+
+// ReadObject reads one msgpack object of at most limit bytes and decodes it into v. It
+// leaves the bytes after it in r. It allocates memory only for bytes that have arrived.
+func ReadObject(r *bufio.Reader, limit int, v any) error {
+	w := getWire(nil)
+	defer w.release()
+	w.sc.reset(limit, maxElements)
+	var err error
+	if w.body, err = readObject(r, w.body[:0], &w.sc, nil, nil); err != nil {
+		return unexpected(err)
+	}
+	return w.decode(w.body, v)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"runtime/debug"
 	"slices"
@@ -37,10 +36,7 @@ func (c *Call) Decode(v any) error { return c.c.w.decode(c.c.w.body, v) }
 // such a connection stays open for a moment. Methods that give away keys or certificates ask this first.
 func (c *Call) StillAccepted() error {
 	sc := c.c.sc
-	if sc.joining || sc.s.cfg.TLS == nil { // see Peer.Joining
-		return nil
-	}
-	if err := sc.s.cfg.TLS.Recheck(sc.tlsState(), true, ""); err != nil {
+	if err := sc.recheck(); err != nil {
 		return sc.s.cfg.TLS.Diagnose(err, true).Err()
 	}
 	return nil
@@ -59,11 +55,10 @@ func (c *Call) Reply(v any) error {
 	if c.replied {
 		return errReplied
 	}
-	w := c.c.w
-	w.out.b = appendResponseHeader(w.out.b[:0], c.Method, c.seq, "")
 	if c.stream {
-		w.out.b = append(w.out.b, emptyMap)
-	} else if err := c.c.encode(v); errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
+		v = nil // the frames follow
+	}
+	if err := c.c.encode(&responseHeader{ServiceMethod: c.Method, Seq: c.seq}, v); errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
 		return errReplyTooLarge
 	} else if err != nil {
 		return err
@@ -105,8 +100,7 @@ func (c *Call) Send(v any) error {
 	if !c.stream || !c.replied {
 		return errReplied
 	}
-	c.c.w.out.b = c.c.w.out.b[:0]
-	if err := c.c.w.encode(v); err != nil {
+	if err := c.c.w.compose(v); err != nil {
 		return err
 	}
 	return c.c.flush()
@@ -151,34 +145,27 @@ var errRefused = errors.New("rpc: conversation ended")
 // nobody reads keeps its memory for one.
 const answerRounds = 3
 
-// encode appends an answer to the message. If there is no memory for it, encode waits
+// encode composes a response. If there is no memory for it, encode waits
 // until other answers have been sent. Many callers may wait for the same change, and all
 // of them are answered at the same time.
-func (c *conversation) encode(v any) error {
-	out := &c.w.out
-	err := c.w.encode(v)
+func (c *conversation) encode(head *responseHeader, body any) error {
+	err := c.w.compose(head, body)
 	if !errors.Is(err, wire.ErrBusy) {
 		return err
 	}
-	head := slices.Clone(out.b)
-	out.b = shed(out.b)
+	c.w.out.b = shed(c.w.out.b)
 	c.answer.Release()
-	size, err := encodedSize(v)
+	size, err := encodedSize(head, body)
 	if err != nil {
 		return err
 	}
-	size += len(head)
 	ctx, cancel := context.WithTimeout(c.s.finishing, answerRounds*c.s.limits().WriteTimeout)
 	defer cancel()
-	err = c.answer.Wait(ctx, int64(size))
-	if err == nil {
-		out.b = make([]byte, 0, size) // also if it is more than one peer may have: it is alone
-	}
-	out.b = append(out.b, head...)
-	if err != nil {
+	if err := c.answer.Wait(ctx, int64(size)); err != nil {
 		return err
 	}
-	return c.w.encode(v)
+	c.w.out.b = make([]byte, 0, size) // also if it is more than one peer may have: it is alone
+	return c.w.compose(head, body)
 }
 
 // flushPart is how many bytes the peer must take within the write timeout. A whole answer can have many times as many.
@@ -235,8 +222,7 @@ type request struct {
 // read reads one request.
 func (c *conversation) read() (r request, err error) {
 	l := c.s.limits()
-	pending := c.sc.pending()
-	if !pending && c.single {
+	if !c.sc.pending() && c.single {
 		c.conn.SetReadDeadline(time.Now().Add(l.IdleTimeout))
 	}
 	// Waiting for the first byte is idle time. After it, the rest of the request must
@@ -254,20 +240,14 @@ func (c *conversation) read() (r request, err error) {
 			c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
 		}
 	}
-	c.w.sc.reset(l.HeaderBytes, maxElements)
-	b, err := readObject(c.w.br, c.w.head[:0], &c.w.sc, arrive)
-	c.w.head = b
-	if err != nil {
+	var head requestHeader
+	if err := c.w.readHeader(l.HeaderBytes, arrive, &head); err != nil {
 		return r, unexpected(err)
-	}
-	head, err := parseHeader(b)
-	if err != nil {
-		return r, err
 	}
 	c.sc.known() // a complete header ends the handshake
 	r = c.judge(head)
 	c.w.sc.reset(l.BodyBytes, maxElements)
-	c.w.body, err = readObjectIf(c.w.br, c.w.body[:0], &c.w.sc, arrive, func() bool {
+	c.w.body, err = readObject(c.w.br, c.w.body[:0], &c.w.sc, arrive, func() bool {
 		if r.refusal == nil {
 			r.refusal = c.admit(&r)
 		}
@@ -283,8 +263,8 @@ func (c *conversation) read() (r request, err error) {
 }
 
 // judge looks up the method of a request and checks that the peer may call it.
-func (c *conversation) judge(head header) request {
-	r := request{name: string(head.method), seq: head.seq}
+func (c *conversation) judge(head requestHeader) request {
+	r := request{name: head.ServiceMethod, seq: head.Seq}
 	var ok bool
 	if r.row, ok = c.s.cfg.Table[r.name]; !ok {
 		r.refusal, r.last = c.s.unknown(r.name), true
@@ -305,13 +285,6 @@ func (c *conversation) admit(r *request) error {
 		return fmt.Errorf("rpc: a request for %s may have %d bytes, and this one has at least %d", r.name, most, n)
 	}
 	return c.request.Cover(c.w.sc.memory())
-}
-
-func unexpected(err error) error {
-	if err == io.EOF {
-		return io.ErrUnexpectedEOF
-	}
-	return err
 }
 
 // answerTo runs the handler of a request, or answers with the reason for its refusal.
@@ -371,8 +344,9 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 const maxErrorText = 8 << 10
 
 func (c *conversation) fail(r *request, err error) error {
-	c.w.out.b = appendResponseHeader(c.w.out.b[:0], clip(r.name, maxMethodName), r.seq, clip(err.Error(), maxErrorText))
-	c.w.out.b = append(c.w.out.b, emptyMap)
+	if err := c.w.compose(&responseHeader{clip(r.name, maxMethodName), r.seq, clip(err.Error(), maxErrorText)}, nil); err != nil {
+		return err
+	}
 	return c.flush()
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"sync"
-	"sync/atomic"
 
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -20,7 +19,7 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 	conf, err := p.outgoing(t)
 	if err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil {
 		var s *session
-		if s, err = p.session(ctx, t); err == nil && !s.hasAnswered() { // a session without a request would look like an attack there
+		if s, err = p.session(ctx, t); err == nil && !s.conn.answered.Load() { // a session without a request would look like an attack there
 			err = p.Call(ctx, t, wire.MethodStatusPing, struct{}{}, nil)
 		}
 		if err == nil && s.tls != nil {
@@ -46,7 +45,7 @@ func (p *Pool) DialVerified(ctx context.Context, t Target, protocol byte) (net.C
 	return p.dialWith(ctx, t, protocol, conf)
 }
 
-// CallVerified makes one call to t over a connection of its own, which is as DialVerified's. So
+// CallVerified makes one call to t over a new connection, which is as DialVerified's. So
 // both ends know from certificates who the other one is, even if neither verify_outgoing nor
 // verify_incoming is on.
 func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, reply any) error {
@@ -54,9 +53,7 @@ func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, 
 	if err != nil {
 		return notSent{err}
 	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	return ask(conn, method, args, reply)
+	return callOnce(ctx, conn, method, args, reply)
 }
 
 // dialWith opens a connection for Dial. conf is nil for plaintext.
@@ -66,11 +63,7 @@ func (p *Pool) dialWith(ctx context.Context, t Target, protocol byte, conf *tls.
 		return nil, p.explain(t, err)
 	}
 	d := &dialledConn{p: p, target: t, protocol: protocol, plain: tlsConn == nil, watchedConn: watchedConn{Conn: conn}}
-	k := kindPlaintext
-	if tlsConn != nil {
-		k = kindVerified
-	}
-	p.countConn(&d.watchedConn, t, k, true)
+	p.count(&d.watchedConn, t, tlsConn != nil, true)
 	return d, nil
 }
 
@@ -83,21 +76,15 @@ type dialledConn struct {
 	target   Target
 	protocol byte
 	plain    bool
-	hasRead  atomic.Bool
 	refusal  sync.Once
 }
 
 func (c *dialledConn) Read(b []byte) (int, error) {
 	n, err := c.watchedConn.Read(b)
-	if c.hasRead.Load() {
-		return n, err
-	}
 	if n > 0 {
-		c.hasRead.Store(true)
-		c.answered()
-		return n, err
+		c.noteAnswer()
 	}
-	if err == nil || !hungUp(err) && !isAlert(err) {
+	if c.answered.Load() || !hungUp(err) && !isAlert(err) {
 		return n, err
 	}
 	e := c.explainEnd(err)
@@ -116,7 +103,7 @@ func (c *dialledConn) explainEnd(err error) *endError {
 	if isAlert(err) {
 		return &endError{c.p.cfg.TLS.Diagnose(err, false), err}
 	}
-	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection without an answer: its log says why"}
+	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}
 	if role := c.p.cfg.TLS.RPC().CertRole; c.protocol == ByteRaft && role != tlsutil.RoleServer {
 		d.Kind = tlsutil.KindRole
 		d.Reason += fmt.Sprintf(" (Raft is for servers of its datacenter, and the role of our certificate is %q)", role)
@@ -144,28 +131,22 @@ type endError struct {
 func (e *endError) Error() string { return e.Diagnosis.String() }
 func (e *endError) Unwrap() error { return e.cause }
 
+const noAnswer = "the server closed the connection without an answer: its log says why"
+
 // refusedPlaintext is the most likely reason why a plaintext connection ends without an
 // answer. A crash looks the same, so it does not advise to turn anything off.
 var refusedPlaintext = tlsutil.Diagnosis{
-	Kind: tlsutil.KindPlaintext,
-	Reason: "the server closed the connection without an answer: its log says why" +
-		" (this connection is plaintext: the server may have verify_incoming on, and verify_outgoing is off here)",
-	Fix: "if the server has not just stopped, set verify_outgoing = true here, with ca_file, cert_file and key_file",
+	Kind:   tlsutil.KindPlaintext,
+	Reason: noAnswer + " (this connection is plaintext: the server may have verify_incoming on, and verify_outgoing is off here)",
+	Fix:    "if the server has not just stopped, set verify_outgoing = true here, with ca_file, cert_file and key_file",
 }
 
 // serverStopped is why a connection ends that has worked. That is routine: the caller opens another one.
 var serverStopped = tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection: it has stopped, or its settings have changed"}
 
-// isAlert reports whether err is a TLS alert that the peer has sent.
-func isAlert(err error) bool {
-	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "remote error"
-}
-
 // explain logs why a server could not be reached, and returns the error for the caller.
 func (p *Pool) explain(t Target, err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) && op.Op == "dial" {
+	if isDialError(err) {
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
 	d := p.cfg.TLS.Diagnose(err, false)
@@ -191,8 +172,7 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 // lost logs why a connection ended.
 func (p *Pool) lost(t Target, reason error) {
 	d := tlsutil.Diagnosis{Reason: reason.Error()}
-	var ended *endError
-	if errors.As(reason, &ended) {
+	if ended, ok := errors.AsType[*endError](reason); ok {
 		d = ended.Diagnosis
 		p.ledger.refused(parseIP(t.Addr), t.Name, d)
 	}

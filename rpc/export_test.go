@@ -16,3 +16,19 @@ func (l *ledger) opens() Open {
 
 // DialPatience exports dialPatience.
 const DialPatience = dialPatience
+
+// Stats has the numbers of what is open now, and of all connections that have come so far.
+type Stats struct {
+	Conns, Pending, Streams int
+	Accepted                uint64
+}
+
+func (s *Server) Stats() Stats {
+	all := s.Traffic().Total
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return Stats{
+		Conns: len(s.connsLocked()), Pending: s.members.pending.Len() + s.strangers.pending.Len(), Streams: s.streams,
+		Accepted: all.Plaintext + all.Unverified + all.Verified + all.Refused + all.Probes,
+	}
+}

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 	"time"
 )
@@ -61,28 +60,16 @@ func (sc *serverConn) finish(ctx context.Context) {
 		go session.GoAway() // waits for a caller that does not read; fails if the session has ended
 		wait = drainPause
 	}
-	pause := time.NewTimer(wait)
-	defer pause.Stop()
 	for {
-		sc.mu.Lock()
-		if sc.active > 0 && sc.idle == nil {
-			sc.idle = make(chan struct{})
-		}
-		idle := sc.idle
-		sc.mu.Unlock()
-		if idle != nil {
-			select {
-			case <-idle:
-				pause.Reset(wait)
-				continue
-			case <-sc.gone:
-			case <-ctx.Done():
-			}
-			return
+		idle := sc.whenIdle()
+		var quiet <-chan time.Time
+		if idle == nil {
+			quiet = time.After(wait)
 		}
 		select {
-		case <-pause.C:
-			if sc.inFlight() == 0 {
+		case <-idle:
+		case <-quiet:
+			if sc.whenIdle() == nil {
 				return
 			}
 		case <-sc.gone:
@@ -93,47 +80,12 @@ func (sc *serverConn) finish(ctx context.Context) {
 	}
 }
 
-func (sc *serverConn) inFlight() int {
+// whenIdle returns a channel that is closed when the calls in progress have ended, or nil if there are none.
+func (sc *serverConn) whenIdle() <-chan struct{} {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	return sc.active
-}
-
-// frameWatch parses the headers of the yamux frames that a connection receives. yamux
-// itself does not report that the other end accepts no more streams.
-type frameWatch struct {
-	head [frameHeader]byte
-	have int    // bytes of head that have arrived
-	body uint32 // bytes of the current frame that have not arrived
-	data int64  // bytes of stream data that have arrived
-}
-
-const frameGoAway = 3
-
-// goAway parses the next received bytes. It returns true if a frame in them says that the
-// other end accepts no more streams.
-func (f *frameWatch) goAway(p []byte) (found bool) {
-	for len(p) > 0 {
-		if f.body > 0 {
-			n := min(len(p), int(f.body))
-			f.body -= uint32(n)
-			f.data += int64(n)
-			p = p[n:]
-			continue
-		}
-		n := copy(f.head[f.have:], p)
-		f.have += n
-		p = p[n:]
-		if f.have < frameHeader {
-			return found
-		}
-		f.have = 0
-		switch f.head[frameTypeAt] {
-		case frameData:
-			f.body = binary.BigEndian.Uint32(f.head[frameLengthAt:])
-		case frameGoAway:
-			found = true
-		}
+	if sc.active > 0 && sc.idle == nil {
+		sc.idle = make(chan struct{})
 	}
-	return found
+	return sc.idle
 }

@@ -19,14 +19,32 @@ import (
 	"lictor/rpc/wire"
 )
 
+// headerOf returns the header of a first request.
+func headerOf(method string) []byte {
+	b, _ := AppendObject(nil, requestHeader{method, 1})
+	return b
+}
+
+// Headers have the bytes that Consul writes: sorted keys, and strings in the old raw format.
+func TestHeaderBytes(t *testing.T) {
+	if got, want := headerOf("Status.Ping"), "\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping"; string(got) != want {
+		t.Errorf("request %q, want %q", got, want)
+	}
+	text := strings.Repeat("x", 40)
+	got, _ := AppendObject(nil, responseHeader{"Status.Ping", 300, text})
+	if want := "\x83\xa5Error\xda\x00\x28" + text + "\xa3Seq\xcd\x01\x2c\xadServiceMethod\xabStatus.Ping"; string(got) != want {
+		t.Errorf("response %q, want %q", got, want)
+	}
+}
+
 // hostile are messages that declare more than they have, or are no messages.
 func hostile() [][]byte {
 	huge := []byte{0x3b, 0x9a, 0xca, 0x00} // 1,000,000,000
 	method := append([]byte{0x82}, "\xadServiceMethod"...)
 	seeds := [][]byte{
 		append(append(bytes.Clone(method), 0xdb), huge...), // the header of CVE-2026-87106
-		appendRequestHeader(nil, "Status.Ping", 1),
-		append(appendRequestHeader(nil, "Status.Ping", 1), 0x80),
+		headerOf("Status.Ping"),
+		append(headerOf("Status.Ping"), 0x80),
 		bytes.Repeat([]byte{0x91}, 10000), // nested
 		bytes.Repeat([]byte{0x81}, 10000), // maps as keys of maps
 		{0xc1},
@@ -34,7 +52,7 @@ func hostile() [][]byte {
 	}
 	for c := range 256 { // each format byte, in header and in body, with the largest length
 		most := append([]byte{byte(c)}, 0xff, 0xff, 0xff, 0xff)
-		seeds = append(seeds, most, append(appendRequestHeader(nil, "Status.Ping", 1), most...))
+		seeds = append(seeds, most, append(headerOf("Status.Ping"), most...))
 	}
 	return seeds
 }
@@ -71,8 +89,10 @@ func FuzzScan(f *testing.F) {
 			t.Fatalf("in one piece: %d %v %v; in pieces of %d: %d %v %v", n, done, err, step, used, gotDone, gotErr)
 		}
 		if done {
-			h, err := parseHeader(b[:n])
-			if err == nil && len(h.method) > n {
+			w := getWire(bytes.NewReader(b[:n]))
+			defer w.release()
+			var h requestHeader
+			if w.readHeader(limit, nil, &h) == nil && len(h.ServiceMethod) > n {
 				t.Fatal("a method longer than its header")
 			}
 		}
@@ -152,8 +172,7 @@ func answers() [][]byte {
 	w := getWire(nil)
 	defer w.release()
 	encode := func(seq uint64, errText string, v any) []byte {
-		w.out.b = appendResponseHeader(w.out.b[:0], "Status.Ping", seq, errText)
-		if err := w.encode(v); err != nil {
+		if err := w.compose(responseHeader{"Status.Ping", seq, errText}, v); err != nil {
 			panic(err) // a wire type that does not encode
 		}
 		return bytes.Clone(w.out.b)
@@ -302,7 +321,7 @@ func TestDeclaredLengthsAreNotAllocated(t *testing.T) {
 		for _, limit := range []int{512, 1 << 20} {
 			w.br.Reset(bytes.NewReader(b))
 			w.sc.reset(limit, maxElements)
-			out, err := readObject(w.br, w.body[:0], &w.sc, nil)
+			out, err := readObject(w.br, w.body[:0], &w.sc, nil, nil)
 			w.body = out
 			if err == nil {
 				var v any
@@ -324,14 +343,14 @@ func TestHeadersOverTheLimitAreRefused(t *testing.T) {
 		want error
 	}{
 		{append([]byte{0x81, 0xad}, strings.Repeat("x", 600)...), nil}, // cut off: not complete
-		{appendRequestHeader(nil, strings.Repeat("x", 600), 1), errTooLarge},
+		{headerOf(strings.Repeat("x", 600)), errTooLarge},
 		{[]byte{0xdb, 0xff, 0xff, 0xff, 0xff}, errTooLarge},
 		{[]byte{0xdf, 0xff, 0xff, 0xff, 0xff}, errTooLarge},
 		{bytes.Repeat([]byte{0x91}, 100), errTooDeep},
 		{[]byte{0xc1}, errMalformed},
 	} {
 		sc.reset(512, maxElements)
-		if _, err := readObject(bufio.NewReader(bytes.NewReader(row.b)), nil, &sc, nil); row.want != nil && !errors.Is(err, row.want) {
+		if _, err := readObject(bufio.NewReader(bytes.NewReader(row.b)), nil, &sc, nil, nil); row.want != nil && !errors.Is(err, row.want) {
 			t.Errorf("% x...: %v, want %v", row.b[:min(8, len(row.b))], err, row.want)
 		}
 	}

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"net"
@@ -34,7 +35,7 @@ func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 	closed := make(chan struct{})
 	s.cfg.GRPC(&prefacedConn{
 		handedConn: handedConn{Conn: conn, done: sync.OnceFunc(func() { close(closed) })},
-		unread:     preface,
+		all:        io.MultiReader(bytes.NewReader(preface), conn),
 	}, func(method string, classes wire.Access) error { return s.allow(sc.peer(), method, classes) })
 	<-closed
 	return nil
@@ -43,14 +44,7 @@ func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 // prefacedConn is a connection whose reader first gets the preface again.
 type prefacedConn struct {
 	handedConn
-	unread []byte
+	all io.Reader
 }
 
-func (c *prefacedConn) Read(p []byte) (int, error) {
-	if len(c.unread) > 0 {
-		n := copy(p, c.unread)
-		c.unread = c.unread[n:]
-		return n, nil
-	}
-	return c.handedConn.Read(p)
-}
+func (c *prefacedConn) Read(p []byte) (int, error) { return c.all.Read(p) }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
 	"net/netip"
 	"time"
 )
@@ -25,30 +24,13 @@ func CallJoining(ctx context.Context, from netip.Addr, addr string, conf *tls.Co
 		return err
 	}
 	defer raw.Close()
-	defer context.AfterFunc(ctx, func() { raw.Close() })()
 	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteJoining}}, conf)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
-	if err := ask(conn, method, args, reply); err != nil {
-		if ctx.Err() != nil {
-			return fmt.Errorf("rpc: %s on %s: %w", method, addr, context.Cause(ctx))
-		}
-		return err
+	err = callOnce(ctx, conn, method, args, reply)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("rpc: %s on %s: %w", method, addr, context.Cause(ctx))
 	}
-	return nil
-}
-
-// ask sends one request over conn and decodes the answer into reply.
-func ask(conn net.Conn, method string, args, reply any) error {
-	w := getWire(conn)
-	defer w.release()
-	w.out.b = appendRequestHeader(w.out.b[:0], method, 1)
-	if err := w.encode(args); err != nil {
-		return err
-	}
-	if _, err := conn.Write(w.out.b); err != nil {
-		return err
-	}
-	return w.answer(1, ShortBody, reply)
+	return err
 }

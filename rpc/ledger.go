@@ -1,7 +1,7 @@
 package rpc
 
 import (
-	"maps"
+	"cmp"
 	"net/netip"
 	"slices"
 	"sync"
@@ -13,11 +13,11 @@ import (
 	"lictor/tlsutil"
 )
 
-// kind says how a connection is counted.
-type kind uint8
+// connKind says how a connection is counted.
+type connKind uint8
 
 const (
-	kindNone kind = iota // not counted
+	kindNone connKind = iota // not counted
 	kindPlaintext
 	kindUnverified
 	kindVerified
@@ -140,10 +140,10 @@ func room[E interface{ age() *entryAge }](m map[netip.Addr]E, limit, weight int,
 	return true
 }
 
-// countLocked returns the counts of one peer, or nil if there is no room for them.
-func (l *ledger) countLocked(ip netip.Addr, weight int, now time.Time) *Counts {
+// peerLocked returns the counts of one peer. If there is no room for them, it returns counts that nobody keeps.
+func (l *ledger) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
 	if !ip.IsValid() {
-		return nil
+		return &peerCounts{}
 	}
 	key := l.key(ip)
 	e := l.peers[key]
@@ -151,19 +151,18 @@ func (l *ledger) countLocked(ip netip.Addr, weight int, now time.Time) *Counts {
 		if weight < weightKnown && l.known(ip) {
 			weight = weightKnown
 		}
-		if !room(l.peers, maxPeers, weight, now) {
-			return nil
-		}
 		e = &peerCounts{}
-		l.peers[key] = e
+		if room(l.peers, maxPeers, weight, now) {
+			l.peers[key] = e
+		}
 	}
 	e.weight, e.seen, e.last = max(e.weight, weight), now, ip
-	return &e.Counts
+	return e
 }
 
 // opened counts a new connection, in total and as open. move(k, kindNone) later counts it
 // as closed.
-func (l *ledger) opened(ip netip.Addr, k kind) {
+func (l *ledger) opened(ip netip.Addr, k connKind) {
 	now := time.Now()
 	weight := weightAccepted
 	if k == kindVerified {
@@ -171,16 +170,13 @@ func (l *ledger) opened(ip netip.Addr, k kind) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, c := range []*Counts{&l.total, l.countLocked(ip, weight, now)} {
-		if c != nil {
-			c.add(k, now)
-		}
-	}
+	l.total.add(k, now)
+	l.peerLocked(ip, weight, now).add(k, now)
 	l.moveLocked(kindNone, k)
 	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, l.labels(k))
 }
 
-func (c *Counts) add(k kind, now time.Time) {
+func (c *Counts) add(k connKind, now time.Time) {
 	switch k {
 	case kindPlaintext:
 		c.Plaintext++
@@ -194,26 +190,26 @@ func (c *Counts) add(k kind, now time.Time) {
 
 // move changes the kind of an open connection. kindNone stands for a connection that is
 // not open.
-func (l *ledger) move(from, to kind) {
+func (l *ledger) move(from, to connKind) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.moveLocked(from, to)
 }
 
-func (l *ledger) moveLocked(from, to kind) {
+func (l *ledger) moveLocked(from, to connKind) {
 	if from == to {
 		return
 	}
 	l.open[from]--
 	l.open[to]++
-	for _, k := range []kind{from, to} {
+	for _, k := range []connKind{from, to} {
 		if k != kindNone {
 			metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(l.open[k]), l.labels(k))
 		}
 	}
 }
 
-func (l *ledger) labels(k kind) []metrics.Label {
+func (l *ledger) labels(k connKind) []metrics.Label {
 	return []metrics.Label{{Name: "kind", Value: kindNames[k]}, {Name: "direction", Value: l.direction}}
 }
 
@@ -225,8 +221,8 @@ func (l *ledger) probed(ip netip.Addr, verified bool) (moved int) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	peer := l.countLocked(ip, weightStranger, now)
-	if e := l.peers[l.key(ip)]; e != nil && verified {
+	e := l.peerLocked(ip, weightStranger, now)
+	if verified {
 		for kind, at := range e.tried {
 			if now.Sub(at) < probeSpan {
 				moved++
@@ -235,11 +231,9 @@ func (l *ledger) probed(ip netip.Addr, verified bool) (moved int) {
 		}
 		l.recoveredLocked(ip, false)
 	}
-	for _, c := range []*Counts{&l.total, peer} {
-		if c != nil {
-			c.Refused -= uint64(moved)
-			c.Probes += uint64(moved) + 1
-		}
+	for _, c := range []*Counts{&l.total, &e.Counts} {
+		c.Refused -= uint64(moved)
+		c.Probes += uint64(moved) + 1
 	}
 	return moved
 }
@@ -251,13 +245,10 @@ func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expec
 		return false
 	}
 	l.mu.Lock()
-	for _, c := range []*Counts{&l.total, l.countLocked(ip, weightStranger, time.Now())} {
-		if c != nil {
-			c.Refused++
-		}
-	}
-	e := l.peers[l.key(ip)]
-	if e != nil && (d.Kind == tlsutil.KindPlaintext || d.Kind == tlsutil.KindNoCert) {
+	e := l.peerLocked(ip, weightStranger, time.Now())
+	l.total.Refused++
+	e.Refused++
+	if d.Kind == tlsutil.KindPlaintext || d.Kind == tlsutil.KindNoCert {
 		if e.tried == nil {
 			e.tried = map[tlsutil.Kind]time.Time{}
 		}
@@ -266,7 +257,7 @@ func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expec
 			e.excused = append(e.excused, d.Kind)
 		}
 	}
-	probes := d.Kind == tlsutil.KindNoTLS && e != nil && time.Since(e.pinged) < probeSpan
+	probes := d.Kind == tlsutil.KindNoTLS && time.Since(e.pinged) < probeSpan
 	l.mu.Unlock()
 	l.trouble(ip, name, d)
 	if probes { // plaintext works, and the peer only tries whether TLS does
@@ -277,13 +268,11 @@ func (l *ledger) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expec
 
 // pinged notes that a peer has begun a connection with Status.Ping. A verified peer does that before
 // the tests of a Probe, and after them.
-func (l *ledger) pinged(ip netip.Addr, k kind) {
+func (l *ledger) pinged(ip netip.Addr, k connKind) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.countLocked(ip, weightStranger, now)
-	switch e := l.peers[l.key(ip)]; {
-	case e == nil:
+	switch e := l.peerLocked(ip, weightStranger, now); {
 	case k == kindPlaintext:
 		e.pinged = now
 	case k == kindVerified && len(e.excused) > 0 && now.Sub(e.announced) < probeSpan:
@@ -358,17 +347,11 @@ func (l *ledger) traffic() Traffic {
 
 func (l *ledger) listTroubles() []Trouble {
 	l.mu.Lock()
-	all := slices.Collect(maps.Values(l.troubles))
-	list := make([]Trouble, len(all))
-	for i, e := range all {
-		list[i] = e.Trouble
+	list := make([]Trouble, 0, len(l.troubles))
+	for _, e := range l.troubles {
+		list = append(list, e.Trouble)
 	}
 	l.mu.Unlock()
-	slices.SortFunc(list, func(a, b Trouble) int {
-		if c := b.Time.Compare(a.Time); c != 0 {
-			return c
-		}
-		return a.Peer.Compare(b.Peer)
-	})
+	slices.SortFunc(list, func(a, b Trouble) int { return cmp.Or(b.Time.Compare(a.Time), a.Peer.Compare(b.Peer)) })
 	return list
 }

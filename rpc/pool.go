@@ -65,6 +65,16 @@ type entry struct {
 	err   error
 }
 
+// dialled reports whether the attempt has ended.
+func (e *entry) dialled() bool {
+	select {
+	case <-e.ready:
+		return true
+	default:
+		return false
+	}
+}
+
 // NewPool returns a pool. The caller closes it.
 func NewPool(cfg PoolConfig) *Pool {
 	setDefault(&cfg.DialTimeout, 10*time.Second)
@@ -89,29 +99,6 @@ func (p *Pool) SetCallTimeout(d time.Duration) {
 	p.callTimeout.Store(int64(d))
 }
 
-// notSent is the error of a call that did not reach a handler.
-type notSent struct{ error }
-
-func (e notSent) Unwrap() error { return e.error }
-
-// NotSent reports whether err says that the call has not run. It is then safe to send it
-// to another server.
-func NotSent(err error) bool { return errors.As(err, &notSent{}) }
-
-// lost is the error of a call that was sent and has no answer.
-type lost struct{ error }
-
-func (e lost) Unwrap() error { return e.error }
-
-// Lost reports whether err says that a call has no answer, because its connection has ended or the
-// server has taken too long. The call may have run.
-func Lost(err error) bool { return errors.As(err, &lost{}) }
-
-// unreached is the error of a call to a server that takes no connection.
-type unreached struct{ error }
-
-func (e unreached) Unwrap() error { return e.error }
-
 // dialPatience is how long callers wait for a server that has let the attempt before wait in vain, as
 // a machine does that is off. The attempt goes on without them.
 const dialPatience = 250 * time.Millisecond
@@ -126,16 +113,12 @@ func (p *Pool) session(ctx context.Context, t Target) (*session, error) {
 		return nil, ErrClosed
 	}
 	e := p.sessions[key]
-	if e != nil {
-		select {
-		case <-e.ready:
-			if e.err == nil && !e.s.ended() {
-				p.mu.Unlock()
-				return e.s, nil
-			}
-			e = nil
-		default: // being dialled
+	if e != nil && e.dialled() {
+		if e.err == nil && !e.s.ended() {
+			p.mu.Unlock()
+			return e.s, nil
 		}
+		e = nil
 	}
 	if e == nil {
 		e = &entry{ready: make(chan struct{})}
@@ -158,19 +141,15 @@ func (p *Pool) session(ctx context.Context, t Target) (*session, error) {
 	}
 }
 
-func (s *session) ended() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.retired || s.mux.IsClosed()
-}
-
 // open opens the session for everybody who waits for e. It does not use a caller's ctx,
 // because the end of one call must not fail the others.
 func (p *Pool) open(e *entry, key string, t Target) {
 	defer close(e.ready)
 	begun := time.Now()
 	var err error
-	e.s, err = p.connect(t)
+	if e.s, err = p.connect(t); err == nil {
+		p.count(e.s.conn, t, e.s.tls != nil, false)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.silent, key)
@@ -215,28 +194,21 @@ func (p *Pool) connect(t Target) (*session, error) {
 		p.logFallback(t)
 	}
 	s, err := p.start(t, conf)
-	if err != nil {
-		return nil, err
-	}
-	if s.tls != nil || fallback == nil {
-		p.count(s)
-		return s, nil
+	if err != nil || s.tls != nil || fallback == nil {
+		return s, err
 	}
 	if _, err = s.mux.Ping(); err == nil {
-		p.count(s)
 		return s, nil
 	}
 	refusal, _ := s.endReason(err)
 	s.close()
-	var ended *endError
-	if errors.As(refusal, &ended) {
+	if ended, ok := errors.AsType[*endError](refusal); ok {
 		p.ledger.refused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	if s, err = p.start(t, fallback); err != nil {
 		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
 	}
 	p.logFallback(t)
-	p.count(s)
 	return s, nil
 }
 
@@ -252,18 +224,20 @@ func (p *Pool) logFallback(t Target) {
 // CA for that, and changes nothing without them.
 func (p *Pool) SetTLSOnly(addrs map[string]bool) {
 	p.tlsOnly.Store(&addrs)
-	if len(addrs) == 0 {
-		return
-	}
+	p.retireIf(p.outdated)
+}
+
+// retireIf retires and forgets the sessions for which unwanted returns true. It skips those that are being dialled:
+// open looks at them.
+func (p *Pool) retireIf(unwanted func(*session) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key, e := range p.sessions {
-		select {
-		case <-e.ready:
-		default: // open looks at it once it is dialled
-			continue
-		}
-		if e.s != nil && p.outdated(e.s) {
+		switch {
+		case !e.dialled():
+		case e.s == nil:
+			delete(p.sessions, key)
+		case unwanted(e.s):
 			e.s.retire(p.cfg.DrainGrace)
 			delete(p.sessions, key)
 		}
@@ -276,21 +250,16 @@ func (p *Pool) outdated(s *session) bool {
 	return s.tls == nil && (*p.tlsOnly.Load())[s.target.Addr] && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
 }
 
-// count counts a session as open until its connection closes. The first answer shows that
-// the server accepts this agent.
-func (p *Pool) count(s *session) {
-	k := kindPlaintext
-	if s.tls != nil {
+// count counts a connection as open until it closes. The first answer shows that the server accepts
+// this agent. handed is as in ledger.recovered.
+func (p *Pool) count(c *watchedConn, t Target, overTLS, handed bool) {
+	ip, k := parseIP(t.Addr), kindPlaintext
+	if overTLS {
 		k = kindVerified // the pool talks to no other servers over TLS
 	}
-	p.countConn(s.conn, s.target, k, false)
-}
-
-func (p *Pool) countConn(c *watchedConn, t Target, k kind, handed bool) {
-	ip := parseIP(t.Addr)
 	p.ledger.opened(ip, k)
 	c.whenClosed(func() { p.ledger.move(k, kindNone) })
-	c.onAnswer = sync.OnceFunc(func() { p.ledger.recovered(ip, handed) })
+	c.onAnswer = func() { p.ledger.recovered(ip, handed) }
 }
 
 // start dials t and starts a session on the connection.
@@ -312,11 +281,9 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 	return s, nil
 }
 
+// parseIP returns the IP address in ip:port, or the zero Addr.
 func parseIP(addr string) netip.Addr {
-	ap, err := netip.ParseAddrPort(addr)
-	if err != nil {
-		return netip.Addr{}
-	}
+	ap, _ := netip.ParseAddrPort(addr)
 	return ap.Addr().Unmap()
 }
 
@@ -332,13 +299,8 @@ func (p *Pool) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key, e := range p.sessions {
-		select {
-		case <-e.ready:
-		default:
-			delete(p.sessions, key) // open sees that the session is no longer wanted
-			continue
-		}
 		switch {
+		case !e.dialled(): // open sees that the session is no longer wanted
 		case e.s == nil || p.cfg.TLS == nil:
 			continue
 		case p.cfg.TLS.IsRevoked(e.s.tlsState()):
@@ -371,27 +333,9 @@ func (p *Pool) reap() {
 // closeUnused closes the sessions that have ended or were not used for d, and forgets silent servers that nobody dials.
 func (p *Pool) closeUnused(d time.Duration) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	maps.DeleteFunc(p.silent, func(key string, _ error) bool { return p.sessions[key] == nil })
-	for key, e := range p.sessions {
-		select {
-		case <-e.ready:
-		default:
-			continue
-		}
-		if e.s == nil || e.s.ended() || e.s.unused(d) {
-			delete(p.sessions, key)
-			if e.s != nil {
-				e.s.retire(p.cfg.DrainGrace)
-			}
-		}
-	}
-}
-
-func (s *session) unused(d time.Duration) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.active == 0 && time.Since(s.lastUsed) >= d
+	p.mu.Unlock()
+	p.retireIf(func(s *session) bool { return s.ended() || s.unused(d) })
 }
 
 // Close closes all sessions at once. Calls in progress fail.

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -155,8 +156,7 @@ type outcome struct {
 }
 
 func (o outcome) silent() bool {
-	var timeout net.Error
-	return !o.answered && len(o.first) == 0 && errors.As(o.err, &timeout) && timeout.Timeout()
+	return !o.answered && len(o.first) == 0 && isTimeout(o.err)
 }
 
 const (
@@ -181,25 +181,18 @@ func (o outcome) otherProtocol() (Behind, string) {
 	return BehindOther, fmt.Sprintf("it speaks another protocol, which begins with %.32q", o.first)
 }
 
-func (p *prober) dial(ctx context.Context) (net.Conn, error) {
-	c, err := dialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
-	if err == nil {
-		p.r.Reachable = true
-		deadline, _ := ctx.Deadline()
-		err = c.SetDeadline(deadline)
-	}
-	return c, err
-}
-
 // plain calls ask with a plaintext connection.
 func (p *prober) plain(ctx context.Context, ask func(net.Conn) outcome) outcome {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
-	c, err := p.dial(ctx)
+	c, err := dialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
 	if err != nil {
 		return outcome{err: err}
 	}
 	defer c.Close()
+	p.r.Reachable = true
+	deadline, _ := ctx.Deadline()
+	c.SetDeadline(deadline)
 	defer context.AfterFunc(ctx, func() { c.SetDeadline(past) })()
 	o := ask(c)
 	if isAlert(o.err) {
@@ -251,37 +244,41 @@ func (c *firstBytes) Read(b []byte) (int, error) {
 
 // ping calls Status.Ping over c.
 func ping(c net.Conn) outcome {
-	out := appendRequestHeader([]byte{ByteRPC}, wire.MethodStatusPing, 1)
-	if _, err := c.Write(append(out, emptyMap)); err != nil {
-		// The error of a read says more.
-		if _, rerr := io.ReadFull(c, make([]byte, 1)); rerr != nil {
-			err = rerr
-		}
-		return outcome{err: err}
-	}
 	seen := &firstBytes{Conn: c}
 	w := getWire(seen)
 	defer w.release()
-	w.sc.reset(maxResponseHeader, maxElements)
-	b, err := readObject(w.br, w.head[:0], &w.sc, nil)
-	w.head = b
+	err := w.compose(&requestHeader{wire.MethodStatusPing, 1}, nil)
 	if err == nil {
-		if head, herr := parseHeader(b); herr == nil && head.seq == 1 {
-			return outcome{answered: true}
-		}
+		err = send(c, append([]byte{ByteRPC}, w.out.b...))
+	}
+	if err != nil {
+		return outcome{err: err}
+	}
+	var response responseHeader
+	switch err = w.readHeader(maxResponseHeader, nil, &response); {
+	case err == nil && response.Seq == 1:
+		return outcome{answered: true}
+	case err == nil || errors.Is(err, errMalformed):
 		err = errors.New("the answer does not belong to the request")
 	}
 	return outcome{first: seen.first, err: err}
+}
+
+// send writes a request. If that fails, it returns the error of a read, which says more.
+func send(c net.Conn, request []byte) error {
+	_, err := c.Write(request)
+	if err != nil {
+		_, readErr := io.ReadFull(c, make([]byte, 1))
+		err = cmp.Or(readErr, err)
+	}
+	return err
 }
 
 // head sends a HEAD request. A web server that expects TLS may answer in plaintext that
 // it does. That is not the expected answer.
 func head(c net.Conn) outcome {
 	const request = "HEAD /v1/status/leader HTTP/1.1\r\nHost: lictor\r\nConnection: close\r\n\r\n"
-	if _, err := io.WriteString(c, request); err != nil {
-		if _, rerr := io.ReadFull(c, make([]byte, 1)); rerr != nil {
-			err = rerr
-		}
+	if err := send(c, []byte(request)); err != nil {
 		return outcome{err: err}
 	}
 	b := make([]byte, len("HTTP/"))
@@ -294,10 +291,7 @@ func head(c net.Conn) outcome {
 	if bytes.HasPrefix(b, []byte("HTTP/")) && !bytes.Contains(b, []byte("HTTPS server")) {
 		return outcome{answered: true}
 	}
-	if err == nil {
-		err = io.EOF
-	}
-	return outcome{first: b, err: err}
+	return outcome{first: b, err: cmp.Or(err, io.EOF)}
 }
 
 // foundOther ends the probe, because the port is not of the expected kind.
@@ -312,9 +306,8 @@ func (p *prober) unreachable(o outcome) bool {
 	if p.r.Reachable {
 		return false
 	}
-	var timeout net.Error
 	what := "no connection: " + clip(o.err.Error(), maxTroubleText)
-	if errors.As(o.err, &timeout) && timeout.Timeout() {
+	if isTimeout(o.err) {
 		what = "no connection: the host did not answer in time"
 	}
 	p.foundOther(BehindNobody, what)
@@ -349,11 +342,9 @@ func (p *prober) rpc(ctx context.Context) {
 	p.r.AcceptsPlaintext = o.answered
 	refusal := p.tls(ctx, []byte{ByteTLS}, ping)
 	switch {
-	case p.r.AcceptsTLS || p.r.AcceptsPlaintext:
+	// After an alert, it speaks TLS after the first byte, but refuses our versions or ciphers.
+	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, isAlert(refusal.err):
 		p.r.Behind = BehindRPC
-		p.judge()
-	case isAlert(refusal.err):
-		p.r.Behind = BehindRPC // it speaks TLS after the first byte, but refuses our versions or ciphers
 		p.judge()
 	default:
 		if _, ok, _ := p.secure(ctx, tlsutil.ProbeOptions{}, nil, head); ok {
@@ -417,14 +408,14 @@ func (p *prober) tls(ctx context.Context, prefix []byte, ask func(net.Conn) outc
 		settings = p.cfg.TLS.HTTPS()
 	}
 	p.r.HaveCert = settings.HasCert
-	own, ok, _ := p.secure(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
+	ours, ok, _ := p.secure(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
 	switch {
 	case !ok:
-		p.r.TLSWhy = p.cfg.TLS.Diagnose(own.err, false).String()
-	case own.answered:
+		p.r.TLSWhy = p.cfg.TLS.Diagnose(ours.err, false).String()
+	case ours.answered:
 		p.r.CertAccepted = p.r.HaveCert
 	default:
-		p.r.CertWhy = p.cfg.TLS.Diagnose(own.err, false).String()
+		p.r.CertWhy = p.cfg.TLS.Diagnose(ours.err, false).String()
 	}
 	return o
 }

@@ -43,9 +43,11 @@ func (r *Router) race(ctx context.Context, dc, method string, args, reply any, h
 	results := make(chan result, maxRacers)
 	started := 0
 	start := func() {
-		n, own := started, reflect.New(reflect.TypeOf(reply).Elem())
+		n, answer := started, reflect.New(reflect.TypeOf(reply).Elem())
 		started++
-		calls.Go(func() { results <- result{n, own, r.try(ctx, dc, method, args, own.Interface(), racer{servers, n})} })
+		calls.Go(func() {
+			results <- result{n, answer, r.try(ctx, dc, method, args, answer.Interface(), racer{servers, n})}
+		})
 	}
 	start()
 	next := time.NewTicker(headStart)

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"syscall"
 
 	"github.com/hashicorp/go-metrics"
 
@@ -16,7 +15,7 @@ import (
 
 // refused counts a refusal and logs it. It limits the log lines for each reason and peer.
 func (s *Server) refused(reason string, peer net.Addr, msg string, args ...any) {
-	s.countRefusal(reason)
+	countRefusal(reason)
 	if s.mayLog(reason, addrIP(peer)) {
 		s.log.Warn(msg, append([]any{"from", peer}, args...)...)
 	}
@@ -28,11 +27,8 @@ func (s *Server) mayLog(reason string, ip netip.Addr) bool {
 	return s.logLimit.Allow(reason, from.String())
 }
 
-func (s *Server) countRefusal(reason string) {
+func countRefusal(reason string) {
 	metrics.IncrCounterWithLabels([]string{"rpc", "refused"}, 1, []metrics.Label{{Name: "reason", Value: reason}})
-	s.mu.Lock()
-	s.stats.Refused[reason]++
-	s.mu.Unlock()
 }
 
 // refusedTLS is like refused, for a reason that has to do with encryption or identity. It
@@ -43,7 +39,7 @@ func (s *Server) refusedTLS(reason string, peer net.Addr, msg string, d tlsutil.
 	expected := s.ledger.refused(ip, name, d)
 	// While a cluster gets certificates, one member has its own first. If that lasts, the member tries again.
 	if expected || d.Kind == tlsutil.KindNoTLS && name != "" && s.mayLog("first with TLS", ip) {
-		s.countRefusal(reason)
+		countRefusal(reason)
 		if s.mayLog("expected "+string(d.Kind), ip) {
 			s.log.Info("refused a connection that tests this port", "from", peer, "reason", d.Reason, "node", name)
 		}
@@ -55,7 +51,7 @@ func (s *Server) refusedTLS(reason string, peer net.Addr, msg string, d tlsutil.
 // refusedWith counts and logs a refusal with a diagnosis. name is the peer's node name,
 // or "".
 func (s *Server) refusedWith(reason string, peer net.Addr, name, msg string, d tlsutil.Diagnosis, args ...any) {
-	s.countRefusal(reason)
+	countRefusal(reason)
 	if !s.mayLog(reason+" "+string(d.Kind), addrIP(peer)) {
 		return
 	}
@@ -86,7 +82,6 @@ func (s *Server) probed(peer net.Addr, verified bool) {
 // handshakeFailed logs why a connection ended before its first request.
 func (s *Server) handshakeFailed(sc *serverConn, err error) {
 	peer := sc.raw.RemoteAddr()
-	var timeout net.Error
 	switch {
 	case sc.evicted.Load():
 		return // admit has logged the reason
@@ -98,7 +93,7 @@ func (s *Server) handshakeFailed(sc *serverConn, err error) {
 	case errors.Is(err, errNoRequest) && hungUp(err):
 		s.refused("handshake", peer, "connection closed", "reason", errNoRequest)
 		return
-	case errors.As(err, &timeout) && timeout.Timeout():
+	case isTimeout(err):
 		s.refused("timeout", peer, "connection closed", "reason", "no complete request within limits.rpc_handshake_timeout")
 		return
 	}
@@ -110,30 +105,18 @@ func (s *Server) handshakeFailed(sc *serverConn, err error) {
 	s.refusedTLS("handshake", peer, "connection refused", d)
 }
 
-// hungUp reports whether err means that the peer closed the connection.
-func hungUp(err error) bool {
-	for _, e := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
-}
-
 // ended logs why a connection or a stream ended, unless it ended normally.
 func (s *Server) ended(sc *serverConn, err error) {
 	peer := sc.raw.RemoteAddr()
-	var timeout net.Error
 	switch {
 	case err == nil, errors.Is(err, io.EOF), errors.Is(err, errRefused), errors.Is(err, net.ErrClosed):
 	case err == errNoRequest, sc.pending() && s.unused(sc, err): // the peer does not need it any more
 		s.log.Debug("connection closed before its first request", "from", peer)
 	case sc.pending():
 		s.handshakeFailed(sc, fmt.Errorf("%w: %w", errNoRequest, err))
-	case errors.Is(err, errTooLarge), errors.Is(err, errTooDeep), errors.Is(err, errTooMany), errors.Is(err, errMalformed),
-		errors.Is(err, errUnread), errors.Is(err, errManyStreams):
+	case malformed(err), errors.Is(err, errUnread), errors.Is(err, errManyStreams):
 		s.refused("malformed", peer, "connection closed", "reason", err)
-	case errors.As(err, &timeout) && timeout.Timeout():
+	case isTimeout(err):
 		s.log.Debug("idle connection closed", "from", peer)
 	default:
 		s.log.Debug("connection ended", "from", peer, "error", clip(err.Error(), 256))
@@ -156,20 +139,14 @@ func (s *Server) notForPeer(reason string, peer Peer) tlsutil.Diagnosis {
 	return d
 }
 
-// allow returns an error for the peer, and logs it, if the peer may not call method.
+// allow returns an error if the peer may not call method. It logs the refusal, and remembers it for Troubles.
 func (s *Server) allow(peer Peer, method string, allowed wire.Access) error {
 	if peer.Classes()&allowed != 0 {
 		return nil
 	}
-	s.callRefused(peer, method, allowed)
-	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())
-}
-
-// callRefused logs a call that the peer may not make, and remembers it for Troubles.
-func (s *Server) callRefused(peer Peer, method string, allowed wire.Access) {
-	ip := addrIP(peer.Addr)
-	name := s.ledger.name(ip)
+	name := s.ledger.name(peer.IP())
 	d := s.notForPeer(fmt.Sprintf("%s may be called by %s", method, allowed), peer)
-	s.ledger.trouble(ip, name, d)
+	s.ledger.trouble(peer.IP(), name, d)
 	s.refusedWith("access", peer.Addr, name, "call refused", d, "method", method, "peer", peer.String(), "allowed", allowed.String())
+	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())
 }

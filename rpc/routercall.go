@@ -121,8 +121,7 @@ func (r *Router) try(ctx context.Context, dc, method string, args, reply any, ra
 			if err == nil {
 				return nil
 			}
-			var remote RemoteError
-			answered := errors.As(err, &remote)
+			remote, answered := errors.AsType[RemoteError](err)
 			switch {
 			case expired(ctx):
 				if !answered && overdue(dc, args, time.Since(started)) {
@@ -177,8 +176,7 @@ func (r *Router) waitsForServers(dc, method string, args any) bool {
 
 // unanswered returns the error of a call that no server of dc has answered.
 func (r *Router) unanswered(dc string, err error) error {
-	var remote RemoteError
-	if dc == r.local || errors.As(err, &remote) || errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	if dc == r.local || isRemote(err) || errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", wire.ErrRemoteDCUnreachable, err)

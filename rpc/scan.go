@@ -139,6 +139,7 @@ const (
 )
 
 func isContainer(c byte) bool { return c&0xe0 == 0x80 || c >= 0xdc && c <= 0xdf }
+func isMap(c byte) bool       { return c&0xf0 == 0x80 || c == 0xde || c == 0xdf }
 
 // length returns how many bytes the object has at least, by what has arrived.
 func (s *scanner) length() int { return int(s.used + s.pending) }
@@ -217,14 +218,9 @@ func extent(c byte, length []byte) (payload, children uint64) {
 
 // readObject appends one object from br to dst. It allocates memory only for bytes that
 // have arrived. If it has to wait for the rest of the object, it calls beforeBlock once
-// before; beforeBlock may be nil.
-func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func()) ([]byte, error) {
-	return readObjectIf(br, dst, sc, beforeBlock, func() bool { return true })
-}
-
-// readObjectIf is like readObject, but calls keep after each part. If keep returns false,
-// readObjectIf reads the object to its end and discards it.
-func readObjectIf(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), keep func() bool) ([]byte, error) {
+// before. It calls keep after each part; if that returns false, it reads the object to its
+// end and discards it. Both functions may be nil.
+func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), keep func() bool) ([]byte, error) {
 	kept := true
 	for {
 		if br.Buffered() == 0 {
@@ -239,7 +235,7 @@ func readObjectIf(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(),
 		b, _ := br.Peek(br.Buffered())
 		n, done, err := sc.feed(b)
 		switch {
-		case kept && keep():
+		case kept && (keep == nil || keep()):
 			dst = append(withRoom(dst, n), b[:n]...)
 		case kept:
 			dst, kept = shed(dst), false
@@ -249,156 +245,6 @@ func readObjectIf(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(),
 			return dst, err
 		}
 	}
-}
-
-// header is a request or response header.
-type header struct {
-	method []byte // a part of the buffer that the header was read from
-	seq    uint64
-	err    []byte
-}
-
-// parseHeader reads a header from one complete object. Unknown keys are skipped.
-func parseHeader(b []byte) (h header, err error) {
-	pairs, b, ok := mapLen(b)
-	if !ok {
-		return h, fmt.Errorf("%w: the header is not a map", errMalformed)
-	}
-	for range pairs {
-		key, rest, ok := rawBytes(b)
-		if !ok {
-			return h, fmt.Errorf("%w: the header has a key that is not a string", errMalformed)
-		}
-		b = rest
-		switch string(key) {
-		case "ServiceMethod":
-			h.method, rest, ok = rawBytes(b)
-		case "Error":
-			h.err, rest, ok = rawBytes(b)
-		case "Seq":
-			h.seq, rest, ok = uintValue(b)
-		default:
-			rest, ok = skipObject(b)
-		}
-		if !ok {
-			return h, fmt.Errorf("%w: header field %q has the wrong type", errMalformed, clip(string(key), 32))
-		}
-		b = rest
-	}
-	return h, nil
-}
-
-func mapLen(b []byte) (n int, rest []byte, ok bool) {
-	if len(b) == 0 {
-		return 0, b, false
-	}
-	switch c := b[0]; {
-	case c&0xf0 == 0x80:
-		return int(c & 0x0f), b[1:], true
-	case c == 0xde && len(b) >= 3:
-		return int(binary.BigEndian.Uint16(b[1:])), b[3:], true
-	case c == 0xdf && len(b) >= 5:
-		return int(binary.BigEndian.Uint32(b[1:])), b[5:], true
-	}
-	return 0, b, false
-}
-
-// rawBytes reads a string or byte string. It reads nil as an empty one.
-func rawBytes(b []byte) (v, rest []byte, ok bool) {
-	if len(b) == 0 {
-		return nil, b, false
-	}
-	c := b[0]
-	if c == 0xc0 {
-		return nil, b[1:], true
-	}
-	head := 1 + lengthBytes(c)
-	raw := c&0xe0 == 0xa0 || c >= 0xc4 && c <= 0xc6 || c >= 0xd9 && c <= 0xdb
-	if !raw || len(b) < head {
-		return nil, b, false
-	}
-	n, _ := extent(c, b[1:head])
-	if uint64(len(b)-head) < n {
-		return nil, b, false
-	}
-	end := head + int(n)
-	return b[head:end:end], b[end:], true
-}
-
-// uintValue reads a non-negative integer of any width.
-func uintValue(b []byte) (v uint64, rest []byte, ok bool) {
-	if len(b) == 0 {
-		return 0, b, false
-	}
-	c := b[0]
-	if c < 0x80 {
-		return uint64(c), b[1:], true
-	}
-	if c < 0xcc || c > 0xd3 {
-		return 0, b, false
-	}
-	size := 1 << ((c - 0xcc) & 3)
-	if len(b) < 1+size {
-		return 0, b, false
-	}
-	for _, x := range b[1 : 1+size] {
-		v = v<<8 | uint64(x)
-	}
-	if c >= 0xd0 && b[1]&0x80 != 0 {
-		return 0, b, false
-	}
-	return v, b[1+size:], true
-}
-
-func skipObject(b []byte) (rest []byte, ok bool) {
-	var sc scanner
-	sc.reset(len(b), maxElements)
-	n, done, err := sc.feed(b)
-	return b[n:], done && err == nil
-}
-
-func appendRaw(b []byte, s string) []byte {
-	switch n := len(s); {
-	case n < 32:
-		b = append(b, 0xa0|byte(n))
-	case n < 1<<16:
-		b = append(b, 0xda, byte(n>>8), byte(n))
-	default:
-		b = append(b, 0xdb, byte(n>>24), byte(n>>16), byte(n>>8), byte(n))
-	}
-	return append(b, s...)
-}
-
-func appendUint(b []byte, v uint64) []byte {
-	switch {
-	case v < 0x80:
-		return append(b, byte(v))
-	case v < 1<<8:
-		return append(b, 0xcc, byte(v))
-	case v < 1<<16:
-		return append(b, 0xcd, byte(v>>8), byte(v))
-	case v < 1<<32:
-		return binary.BigEndian.AppendUint32(append(b, 0xce), uint32(v))
-	}
-	return binary.BigEndian.AppendUint64(append(b, 0xcf), v)
-}
-
-// appendRequestHeader and appendResponseHeader write a header as the family's encoder
-// does: with sorted keys, and strings in the old raw format.
-func appendRequestHeader(b []byte, method string, seq uint64) []byte {
-	b = appendRaw(append(b, 0x82), "Seq")
-	b = appendUint(b, seq)
-	b = appendRaw(b, "ServiceMethod")
-	return appendRaw(b, method)
-}
-
-func appendResponseHeader(b []byte, method string, seq uint64, errText string) []byte {
-	b = appendRaw(append(b, 0x83), "Error")
-	b = appendRaw(b, errText)
-	b = appendRaw(b, "Seq")
-	b = appendUint(b, seq)
-	b = appendRaw(b, "ServiceMethod")
-	return appendRaw(b, method)
 }
 
 // clip cuts s to at most n bytes.

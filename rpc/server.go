@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -59,13 +60,6 @@ type ServerConfig struct {
 // classes now. It logs the refusal. The peer may read the error.
 type Allow func(method string, classes wire.Access) error
 
-// Stats are the counters of a server.
-type Stats struct {
-	Conns, Pending, Streams int               // now
-	Accepted                uint64            // since start
-	Refused                 map[string]uint64 // since start, by reason
-}
-
 // Server serves the RPC port. Its methods may be called from any goroutine.
 type Server struct {
 	cfg      ServerConfig
@@ -84,7 +78,6 @@ type Server struct {
 	strangers   crowd
 	streams     int                // open streams
 	streamsFrom map[netip.Addr]int // open streams by address; see countedBy
-	stats       Stats
 }
 
 // NewServer checks cfg and returns a server that does not listen yet.
@@ -103,7 +96,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, ledger: newLedger("in", cfg.NameOf),
-		listeners: map[net.Listener]struct{}{}, streamsFrom: map[netip.Addr]int{}, stats: Stats{Refused: map[string]uint64{}},
+		listeners: map[net.Listener]struct{}{}, streamsFrom: map[netip.Addr]int{},
 	}
 	s.finishing, s.endAccept = context.WithCancel(context.Background())
 	s.SetLimits(cfg.Limits)
@@ -118,19 +111,6 @@ func (s *Server) limits() *Limits { return s.lim.Load() }
 func (s *Server) SetLimits(l Limits) {
 	l = l.withDefaults()
 	s.lim.Store(&l)
-}
-
-// Stats returns a copy of the counters.
-func (s *Server) Stats() Stats {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	st := s.stats
-	st.Conns, st.Pending, st.Streams = len(s.connsLocked()), s.members.pending.Len()+s.strangers.pending.Len(), s.streams
-	st.Refused = map[string]uint64{}
-	for k, v := range s.stats.Refused {
-		st.Refused[k] = v
-	}
-	return st
 }
 
 // acceptPause is the wait after a failed accept, for example if there are no more file
@@ -198,14 +178,8 @@ func (s *Server) Recheck() {
 	if s.cfg.TLS == nil {
 		return
 	}
-	s.mu.Lock()
-	conns := s.connsLocked()
-	s.mu.Unlock()
-	for _, sc := range conns {
-		if !sc.established() || sc.joining {
-			continue // handle checks it after the handshake; see Peer.Joining
-		}
-		if err := s.cfg.TLS.Recheck(sc.tlsState(), true, ""); err != nil {
+	for _, sc := range s.establishedConns() { // handle checks the others after their handshake
+		if err := sc.recheck(); err != nil {
 			s.log.Info("closing a connection that the new settings do not permit", "from", sc.raw.RemoteAddr(), "reason", s.cfg.TLS.Diagnose(err, true).String())
 			sc.drain(s.limits().DrainTimeout)
 			continue
@@ -233,14 +207,12 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	}
 	sc.establish(conn)
 	// The settings may have changed while the handshake ran.
-	if s.cfg.TLS != nil && !sc.joining {
-		if err := s.cfg.TLS.Recheck(sc.tlsState(), true, ""); err != nil {
-			s.handshakeFailed(sc, err)
-			return
-		}
-		if sc.identified.Load().Identity.Serial != "" { // verified
-			s.cfg.TLS.RecordPeer(sc.ip, sc.tlsState())
-		}
+	if err := sc.recheck(); err != nil {
+		s.handshakeFailed(sc, err)
+		return
+	}
+	if kindOf(sc.identified.Load()) == kindVerified {
+		s.cfg.TLS.RecordPeer(sc.ip, sc.tlsState())
 	}
 	switch kind {
 	case ByteRPC, ByteJoining:
@@ -298,23 +270,21 @@ func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	if kind == ByteJoining {
-		return s.openJoining(sc)
-	}
-	if kind != ByteTLS {
-		if s.cfg.TLS != nil && s.cfg.TLS.RPC().VerifyIncoming {
-			return nil, 0, errNotTLS
-		}
-		return sc.raw, kind, known(kind)
-	}
-	if s.cfg.TLS == nil {
+	switch plaintext := kind != ByteTLS && kind != ByteJoining; {
+	case plaintext && s.cfg.TLS != nil && s.cfg.TLS.RPC().VerifyIncoming:
+		return nil, 0, errNotTLS
+	case plaintext:
+		return sc.raw, kind, checkProtocol(kind)
+	case s.cfg.TLS == nil:
 		return nil, 0, tlsutil.ErrNoCertificate
+	case kind == ByteJoining:
+		return s.openJoining(sc)
 	}
 	conf, err := s.cfg.TLS.IncomingRPC()
 	if err != nil {
 		return nil, 0, err
 	}
-	conn := serverTLS(sc.raw, conf)
+	conn := tls.Server(sc.raw, conf)
 	if err := conn.Handshake(); err != nil {
 		return nil, 0, fmt.Errorf("TLS handshake: %w", err)
 	}
@@ -327,7 +297,7 @@ func (s *Server) open(sc *serverConn) (net.Conn, byte, error) {
 	if kind == ByteTLS {
 		return nil, 0, errNested
 	}
-	return conn, kind, known(kind)
+	return conn, kind, checkProtocol(kind)
 }
 
 // unused reports whether err is the timeout of a connection that a member has opened and not used. A member
@@ -338,14 +308,11 @@ func (s *Server) unused(sc *serverConn, err error) bool {
 
 // openJoining does the handshake of an agent that joins. The agent needs no certificate.
 func (s *Server) openJoining(sc *serverConn) (net.Conn, byte, error) {
-	if s.cfg.TLS == nil {
-		return nil, 0, tlsutil.ErrNoCertificate
-	}
 	conf, err := s.cfg.TLS.IncomingJoining()
 	if err != nil {
 		return nil, 0, err
 	}
-	conn := serverTLS(sc.raw, conf)
+	conn := tls.Server(sc.raw, conf)
 	if err := conn.Handshake(); err != nil {
 		return nil, 0, fmt.Errorf("TLS handshake of an agent that joins: %w", err)
 	}
@@ -359,7 +326,7 @@ func firstByte(c net.Conn) (byte, error) {
 	return b[0], err
 }
 
-func known(kind byte) error {
+func checkProtocol(kind byte) error {
 	switch kind {
 	case ByteRPC, ByteRaft, ByteMux, ByteSnapshot, ByteGossip, ByteGRPC:
 		return nil

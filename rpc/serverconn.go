@@ -18,8 +18,6 @@ import (
 	"lictor/tlsutil"
 )
 
-func serverTLS(raw net.Conn, conf *tls.Config) *tls.Conn { return tls.Server(raw, conf) }
-
 // serverConn is one accepted connection.
 type serverConn struct {
 	s      *Server
@@ -31,6 +29,7 @@ type serverConn struct {
 	joining bool
 
 	gone       chan struct{}        // closed when the connection has ended
+	requested  atomic.Bool          // has sent a complete request header, or what stands for it in another protocol
 	evicted    atomic.Bool          // closed to make room for another connection
 	handed     atomic.Bool          // given to the owner of another protocol
 	draining   atomic.Bool          // closes when its calls have ended
@@ -40,14 +39,13 @@ type serverConn struct {
 	// drains, the role stays, so that calls in progress can finish.
 	byAddr atomic.Bool
 
-	mu        sync.Mutex // guards the fields below
-	isPending bool
-	pinged    bool     // has called only Status.Ping so far
-	counted   kind     // how the open connection is counted; kindNone if it is not
-	conn      net.Conn // raw, or TLS over it; nil until the handshake has ended
-	session   *mux
-	active    int           // number of calls in progress
-	idle      chan struct{} // closed when active becomes 0; nil if nobody waits for that
+	mu      sync.Mutex // guards the fields below
+	pinged  bool       // has called only Status.Ping so far
+	counted connKind   // how the open connection is counted; kindNone if it is not
+	conn    net.Conn   // raw, or TLS over it; nil until the handshake has ended
+	session *mux
+	active  int           // number of calls in progress
+	idle    chan struct{} // closed when active becomes 0; nil if nobody waits for that
 }
 
 // establish sets the connection after the handshake, and identifies the peer.
@@ -74,6 +72,15 @@ func (sc *serverConn) tlsState() *tls.ConnectionState {
 	}
 	cs := t.ConnectionState()
 	return &cs
+}
+
+// recheck returns an error if the current TLS settings refuse the connection. They do not apply to an agent that
+// joins: see Peer.Joining.
+func (sc *serverConn) recheck() error {
+	if sc.joining || sc.s.cfg.TLS == nil {
+		return nil
+	}
+	return sc.s.cfg.TLS.Recheck(sc.tlsState(), true, "")
 }
 
 // identify decides who the peer is under the current settings.
@@ -105,7 +112,7 @@ func (sc *serverConn) identify() {
 }
 
 // kindOf says how a connection of this peer is counted.
-func kindOf(p *Peer) kind {
+func kindOf(p *Peer) connKind {
 	switch {
 	case !p.TLS:
 		return kindPlaintext
@@ -173,20 +180,12 @@ func (sc *serverConn) peer() Peer {
 	return p
 }
 
-func (sc *serverConn) pending() bool {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.isPending
-}
+func (sc *serverConn) pending() bool { return !sc.requested.Load() }
 
 // known records that the peer has sent a complete request header. It lifts the deadline
 // and frees the peer's place among the pending connections.
 func (sc *serverConn) known() {
-	sc.mu.Lock()
-	was := sc.isPending
-	sc.isPending = false
-	sc.mu.Unlock()
-	if !was {
+	if !sc.pending() || sc.requested.Swap(true) {
 		return
 	}
 	sc.raw.SetDeadline(time.Time{})
@@ -226,7 +225,7 @@ func (sc *serverConn) drain(timeout time.Duration) {
 	}()
 }
 
-// muxConfig returns the yamux settings that the family uses. yamux logs at debug level,
+// muxConfig returns the yamux settings that Consul uses. yamux logs at debug level,
 // because this package logs what matters.
 func muxConfig(log hclog.Logger, writeTimeout time.Duration) *yamux.Config {
 	c := yamux.DefaultConfig()
@@ -245,7 +244,6 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 	if err != nil {
 		return err
 	}
-	defer session.Close()
 	sc.mu.Lock()
 	sc.session = session
 	sc.mu.Unlock()

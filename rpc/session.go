@@ -50,7 +50,8 @@ func CloseWrite(conn net.Conn) error {
 type watchedConn struct {
 	net.Conn
 	failed   atomic.Pointer[error]
-	onAnswer func() // called when the server has answered; may be nil
+	answered atomic.Bool // an answer has arrived, so both ends accept each other
+	onAnswer func()      // called for the first answer; may be nil
 	frames   frameWatch
 	goAway   func() // called when the server accepts no more streams; may be nil
 
@@ -70,9 +71,9 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// answered is called when the first answer has arrived.
-func (c *watchedConn) answered() {
-	if c.onAnswer != nil {
+// noteAnswer is called when an answer has arrived.
+func (c *watchedConn) noteAnswer() {
+	if !c.answered.Load() && !c.answered.Swap(true) && c.onAnswer != nil {
 		c.onAnswer()
 	}
 }
@@ -157,15 +158,20 @@ type session struct {
 	idle     []*callStream
 	active   int
 	lastUsed time.Time
-	answered bool // an answer has arrived, so both ends accept each other
 	retired  bool // takes no new calls; closes when active becomes 0
 	limited  bool // retired, and closes at the latest after a grace period
 }
 
-func (s *session) hasAnswered() bool {
+func (s *session) ended() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.answered
+	return s.retired || s.mux.IsClosed()
+}
+
+func (s *session) unused(d time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.active == 0 && time.Since(s.lastUsed) >= d
 }
 
 // callStream is a stream of a session, with its buffers.
@@ -262,32 +268,26 @@ func (cs *callStream) usable() bool {
 	var b [1]byte
 	cs.SetReadDeadline(past)
 	n, err := cs.Read(b[:])
-	var timeout net.Error
-	return n == 0 && errors.As(err, &timeout) && timeout.Timeout()
+	return n == 0 && isTimeout(err)
 }
 
 // put returns a stream after a complete call, so that it can be used again.
 func (s *session) put(cs *callStream) {
 	cs.w.trim()
 	s.mu.Lock()
-	first := !s.answered
-	s.answered = true
 	s.lastUsed = time.Now()
 	keep := !s.retired && len(s.idle) < maxIdleStreams
 	if keep {
 		s.idle = append(s.idle, cs)
 	}
 	s.mu.Unlock()
-	if first {
-		s.conn.answered()
-	}
 	if !keep {
 		cs.close()
 	}
 	s.done()
 }
 
-// drop closes a stream after an incomplete call.
+// drop closes a stream that cannot carry another call.
 func (s *session) drop(cs *callStream) {
 	cs.close()
 	s.done()
@@ -356,10 +356,7 @@ func (s *session) close() {
 // refused is true if the server refused the connection, so that no call over it can have
 // run.
 func (s *session) endReason(err error) (reason error, refused bool) {
-	s.mu.Lock()
-	answered := s.answered
-	s.mu.Unlock()
-	cause := s.conn.failed.Load()
+	answered, cause := s.conn.answered.Load(), s.conn.failed.Load()
 	if cause == nil {
 		return err, false
 	}
@@ -370,7 +367,7 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 		if s.tls == nil {
 			return &endError{refusedPlaintext, *cause}, false
 		}
-		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: "the server closed the connection without an answer: its log says why"}, *cause}, false
+		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, *cause}, false
 	case hungUp(*cause):
 		return &endError{serverStopped, *cause}, false
 	}

@@ -54,14 +54,8 @@ func (p *Pool) Traffic() Traffic { return p.ledger.traffic() }
 // WithoutPostQuantum returns the addresses of the peers with an open connection whose key
 // exchange is not post-quantum. Plaintext connections have none, and do not count here.
 func (s *Server) WithoutPostQuantum() []netip.Addr {
-	s.mu.Lock()
-	conns := s.connsLocked()
-	s.mu.Unlock()
 	var out []netip.Addr
-	for _, sc := range conns {
-		if sc.identified.Load() == nil || sc.joining {
-			continue
-		}
+	for _, sc := range s.establishedConns() {
 		if cs := sc.tlsState(); cs != nil && !tlsutil.IsPostQuantum(cs) {
 			out = append(out, sc.ip)
 		}

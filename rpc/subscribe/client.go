@@ -19,7 +19,7 @@ import (
 )
 
 // A client pings a server that has been silent for pingAfter, and closes the connection
-// if no answer comes within pingTimeout. Other programs of the family allow one ping
+// if no answer comes within pingTimeout. The servers of Consul allow one ping
 // every 15 s.
 const (
 	pingAfter   = 20 * time.Second

@@ -1,7 +1,7 @@
 // Package subscribe is the protocol with which client agents follow the instances of a
 // service. It is gRPC on the server port, on connections whose first byte is 8. The client
-// sends one request, and the server answers with a stream of events. Other programs of the
-// family speak the same protocol.
+// sends one request, and the server answers with a stream of events. The agents of
+// Consul speak the same protocol.
 //
 // A request names a topic and a service. The server first sends a snapshot: one event for
 // each instance, and then EndOfSnapshot. After that it sends each change, in the order of
@@ -50,8 +50,8 @@ const (
 	ServiceHealthConnect = 2 // only instances that take part in the service mesh
 )
 
-// MaxRequest and MaxMessage limit the messages of clients and servers, in bytes. Other
-// clients of the family accept messages of MaxMessage too. MaxRequest is small because a
+// MaxRequest and MaxMessage limit the messages of clients and servers, in bytes. The
+// clients of Consul accept messages of MaxMessage too. MaxRequest is small because a
 // server keeps the request while the stream is open.
 const (
 	MaxRequest = 4 << 10
