@@ -50,7 +50,7 @@ func (a *API) configEntries(w http.ResponseWriter, r *request) error {
 func (a *API) intentions(w http.ResponseWriter, r *request) error {
 	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.dc()})
 	if err != nil {
-		return a.askOlderServer(w, r, err, wire.KeptIntentions, "")
+		return a.askOlderServer(w, r, err, wire.MeshDataIntentions, "")
 	}
 	return a.writeJSON(w, r, orEmpty(reply.Intentions))
 }
@@ -123,18 +123,18 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	var c wire.CAConfiguration
 	if err := a.readOnce(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
-		return a.askOlderServer(w, r, err, wire.KeptCA, "")
+		return a.askOlderServer(w, r, err, wire.MeshDataCA, "")
 	}
 	return a.writeJSON(w, r, c)
 }
 
-// askOlderServer asks again if err is from a server that does not know Consul's calls: see wire.KeptRequest. It returns any
+// askOlderServer asks again if err is from a server that does not know Consul's calls: see wire.MeshDataRequest. It returns any
 // other error.
 func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what, name string) error {
-	if !errors.Is(err, wire.ErrOnlyKept) && !errors.Is(err, wire.ErrNoMethod) {
+	if !errors.Is(err, wire.ErrMeshDataUnused) && !errors.Is(err, wire.ErrNoMethod) {
 		return err
 	}
-	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverKept, &wire.KeptRequest{Datacenter: r.dc(), What: what, Name: name})
+	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverKept, &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name})
 	if err != nil {
 		return err
 	}

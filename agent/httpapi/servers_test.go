@@ -460,9 +460,9 @@ func (s *servers) doCatalog(method string, args, reply any) error {
 	case "Intention.Get":
 		return rpc.RemoteError(wire.ErrNoIntention)
 	case "ConfigEntry.Get", "Intention.List": // as a server that knows only the next call
-		return rpc.RemoteError("the leader is a Lictor server, " + wire.ErrOnlyKept)
+		return rpc.RemoteError("the leader is a Lictor server, " + wire.ErrMeshDataUnused)
 	case "Takeover.Kept": // there are none
-		if r := args.(*wire.KeptRequest); r.What != wire.KeptCA && r.Name == "" {
+		if r := args.(*wire.MeshDataRequest); r.What != wire.MeshDataCA && r.Name == "" {
 			reply.(*wire.EncodedAnswer).Body = []byte("[]")
 		}
 	case "Takeover.Finish":

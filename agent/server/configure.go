@@ -249,7 +249,7 @@ func (a Agent) accessSettings(cfg *config.Config, store func() *state.Store) acc
 			secret, _ := a.Tokens.For(tokens.Replication)
 			return secret
 		},
-		Own: func(secret string) *acl.Caller {
+		AgentCaller: func(secret string) *acl.Caller {
 			if !a.Resolver.IsRecovery(secret) {
 				return nil
 			}

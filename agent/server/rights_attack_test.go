@@ -239,12 +239,12 @@ func TestSettingsOfAnotherCANeedWrite(t *testing.T) {
 		map[string]any{"HTTP": map[string]any{"Header": []any{map[string]any{"Name": "X-Api-Key", "Exact": "s3cret"}}}}}}}})
 	w.Commit()
 	for what, rights := range map[string]map[string]bool{
-		wire.KeptCA:          {operatorRead: false, operatorWrite: true},
-		wire.KeptIntentions:  {operatorRead: true, operatorWrite: true},
-		"service-intentions": {operatorRead: true, operatorWrite: true},
+		wire.MeshDataCA:         {operatorRead: false, operatorWrite: true},
+		wire.MeshDataIntentions: {operatorRead: true, operatorWrite: true},
+		"service-intentions":    {operatorRead: true, operatorWrite: true},
 	} {
 		for rules, permitted := range rights {
-			req := &wire.KeptRequest{What: what, QueryOptions: wire.QueryOptions{Token: servertest.GiveToken(t, r, what+rules, rules)}}
+			req := &wire.MeshDataRequest{What: what, QueryOptions: wire.QueryOptions{Token: servertest.GiveToken(t, r, what+rules, rules)}}
 			var got wire.EncodedAnswer
 			err := e.Call(servertest.Context(t), "Takeover.Kept", req, &got)
 			if permitted && err != nil || !permitted && !errors.Is(err, wire.ErrPermissionDenied) {

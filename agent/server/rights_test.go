@@ -231,7 +231,7 @@ func needs() map[string]need {
 		"Intention.Check":            {&wire.IntentionQuery{Check: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
 		"ConnectCA.ConfigurationGet": {&wire.DCSpecificRequest{}, operatorWrite, nil, ""},
 
-		"Takeover.Kept":   {&wire.KeptRequest{What: wire.KeptIntentions}, operatorRead, nil, ""},
+		"Takeover.Kept":   {&wire.MeshDataRequest{What: wire.MeshDataIntentions}, operatorRead, nil, ""},
 		"Takeover.Finish": {&wire.FinishTakeoverRequest{}, operatorWrite, nil, ""},
 	}
 }

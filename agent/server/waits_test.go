@@ -88,7 +88,7 @@ var waits = []struct {
 	{"ConnectCA.Roots", &wire.DCSpecificRequest{}, []string{"ca"}},
 	{"Authority.ListTokens", &wire.DCSpecificRequest{}, []string{"jointoken"}},
 	{"Operator.AreaList", &wire.DCSpecificRequest{}, []string{"area"}},
-	{"Takeover.Kept", &wire.KeptRequest{What: "service-defaults"}, []string{"kept"}},
+	{"Takeover.Kept", &wire.MeshDataRequest{What: "service-defaults"}, []string{"kept"}},
 	{"ConfigEntry.Get", &wire.ConfigEntryQuery{Kind: "service-defaults", Name: "a"}, []string{"kept"}},
 	{"ConfigEntry.List", &wire.ConfigEntryQuery{Kind: "service-defaults"}, []string{"kept"}},
 	{"ConfigEntry.ListAll", &wire.ConfigEntryQuery{}, []string{"kept"}},

@@ -111,7 +111,7 @@ func serve(current func() *state.Store) (http.Handler, error) {
 	s, err := server.New(server.Config{
 		Agent:      server.Agent{Log: hclog.NewNullLogger(), Members: func() []serf.Member { return nil }},
 		Datacenter: dc, StandIn: server.Consensus{Raft: readOnly{}, State: current},
-		ACL: access.Settings{Enabled: true, Own: func(shown string) *acl.Caller {
+		ACL: access.Settings{Enabled: true, AgentCaller: func(shown string) *acl.Caller {
 			if shown != secret {
 				return nil
 			}

@@ -91,8 +91,8 @@ func (t *ACLToken) Expired(now time.Time) bool {
 	return t.ExpirationTime != nil && !t.ExpirationTime.IsZero() && !now.Before(*t.ExpirationTime)
 }
 
-// ACLTokenUse says when a token was last used. It is not a part of ACLToken, because all programs of
-// the family store the same fields of a token.
+// ACLTokenUse says when a token was last used. It is not a part of ACLToken, because Consul and
+// Lictor store the same fields of a token.
 type ACLTokenUse struct {
 	LastUsed time.Time `json:",omitzero"` // right to about an hour; zero if no use is known
 	// UsesKnownSince is zero if the token may have been used after LastUsed: uses are not recorded, or
@@ -185,12 +185,6 @@ type ACLTokenReadRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLTokenReadRequest) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLTokenReadRequest) SetDatacenter(dc string) { r.Datacenter = dc }
-
 // ACLTokenReadReply is the reply of ACL.TokenRead. Token is nil if there is none.
 //
 // The three fields after Redacted are set only if Expanded was, except for
@@ -216,12 +210,6 @@ type ACLPolicyResolveRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLPolicyResolveRequest) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLPolicyResolveRequest) SetDatacenter(dc string) { r.Datacenter = dc }
-
 // ACLPolicyResolveReply is the reply of ACL.PolicyResolve.
 type ACLPolicyResolveReply struct {
 	Policies []*ACLPolicy
@@ -235,12 +223,6 @@ type ACLRoleResolveRequest struct {
 	Datacenter string
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLRoleResolveRequest) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLRoleResolveRequest) SetDatacenter(dc string) { r.Datacenter = dc }
 
 // ACLRoleResolveReply is the reply of ACL.RoleResolve.
 type ACLRoleResolveReply struct {
@@ -260,9 +242,6 @@ type ACLBootstrapRequest struct {
 	Reset bool
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLBootstrapRequest) RequestDatacenter() string { return r.Datacenter }
-
 // ACLSetRequest creates an object, or replaces the one with the same ID. T is ACLToken,
 // ACLPolicy, ACLRole, ACLAuthMethod or ACLBindingRule. The reply is the object as it is stored.
 type ACLSetRequest[T any] struct {
@@ -271,12 +250,6 @@ type ACLSetRequest[T any] struct {
 	Datacenter string
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLSetRequest[T]) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLSetRequest[T]) SetDatacenter(dc string) { r.Datacenter = dc }
 
 // ACLDeleteRequest deletes the object with an ID; for an auth method, this is its name. T is as in
 // ACLSetRequest. ACL.Logout deletes the token of the request itself, and has no ID.
@@ -290,12 +263,6 @@ type ACLDeleteRequest[T any] struct {
 // ACLDeleteReply has the ID of a deleted token, the name of a deleted policy or role, and otherwise true. nil means true.
 type ACLDeleteReply struct{ Deleted any }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLDeleteRequest[T]) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLDeleteRequest[T]) SetDatacenter(dc string) { r.Datacenter = dc }
-
 // ACLReadRequest asks for the object with an ID or a name. T is as in ACLSetRequest.
 type ACLReadRequest[T any] struct {
 	ID, Name   string
@@ -303,9 +270,6 @@ type ACLReadRequest[T any] struct {
 	QueryOptions
 	older
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLReadRequest[T]) RequestDatacenter() string { return r.Datacenter }
 
 // ACLReadReply has the object, or nil if there is none.
 type ACLReadReply[T any] struct {
@@ -322,12 +286,6 @@ type ACLListRequest struct {
 	QueryOptions
 	older
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLListRequest) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLListRequest) SetDatacenter(dc string) { r.Datacenter = dc }
 
 // ACLListReply has the objects, and no nil.
 type ACLListReply[T any] struct {
@@ -346,9 +304,6 @@ type ACLTokensUsedRequest struct {
 	Datacenter string
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLTokensUsedRequest) RequestDatacenter() string { return r.Datacenter }
-
 // ACLBatchReadRequest asks for the objects with these IDs. Those that do not exist are left out of
 // the ACLListReply. T is ACLToken, ACLPolicy or ACLRole.
 type ACLBatchReadRequest[T any] struct {
@@ -358,12 +313,6 @@ type ACLBatchReadRequest[T any] struct {
 	older
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLBatchReadRequest[T]) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLBatchReadRequest[T]) SetDatacenter(dc string) { r.Datacenter = dc }
-
 // ACLLoginRequest is the request of ACL.Login. BearerToken is a secret.
 type ACLLoginRequest struct {
 	AuthMethod  string
@@ -371,9 +320,6 @@ type ACLLoginRequest struct {
 	Meta        map[string]string
 	Datacenter  string
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLLoginRequest) RequestDatacenter() string { return r.Datacenter }
 
 // ACLAuthorization is one question of ACL.Authorize: may the caller's token do this? The server
 // sets Allow, Rule and Policy.
@@ -395,9 +341,6 @@ type ACLAuthorizeRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLAuthorizeRequest) RequestDatacenter() string { return r.Datacenter }
-
 // ACLPermittedRequest is the request of ACL.Permitted: which tokens may use an object?
 type ACLPermittedRequest struct {
 	Resource string // "" asks only for the settings in the reply
@@ -408,9 +351,6 @@ type ACLPermittedRequest struct {
 	Datacenter         string
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLPermittedRequest) RequestDatacenter() string { return r.Datacenter }
 
 // ACLPermitted is the answer of /v1/acl/permitted.
 type ACLPermitted struct {
@@ -471,9 +411,6 @@ type ACLReportRequest struct {
 	LocalOnly  bool // only what the server that answers has seen itself
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLReportRequest) RequestDatacenter() string { return r.Datacenter }
 
 // ACLReportReply is the reply of ACL.Report.
 type ACLReportReply struct {

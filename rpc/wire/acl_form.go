@@ -29,6 +29,21 @@ func ReplyTo(req, reply any) any {
 	return reply
 }
 
+// ofKind returns the one of its arguments that is for objects of type T.
+func ofKind[T, F any](token, policy, role, authMethod, bindingRule F) F {
+	switch any((*T)(nil)).(type) {
+	case *ACLPolicy:
+		return policy
+	case *ACLRole:
+		return role
+	case *ACLAuthMethod:
+		return authMethod
+	case *ACLBindingRule:
+		return bindingRule
+	}
+	return token
+}
+
 // objectForm has one object, in the field for its kind.
 type objectForm[T any] struct {
 	ACLToken, Policy, Role, AuthMethod, BindingRule *T `codec:",omitempty"`
@@ -37,17 +52,7 @@ type objectForm[T any] struct {
 
 // field returns the field for objects of type T.
 func (f *objectForm[T]) field() **T {
-	switch any((*T)(nil)).(type) {
-	case *ACLPolicy:
-		return &f.Policy
-	case *ACLRole:
-		return &f.Role
-	case *ACLAuthMethod:
-		return &f.AuthMethod
-	case *ACLBindingRule:
-		return &f.BindingRule
-	}
-	return &f.ACLToken
+	return ofKind[T](&f.ACLToken, &f.Policy, &f.Role, &f.AuthMethod, &f.BindingRule)
 }
 
 // olderBody is the size of the largest request that servers with the old form accept.
@@ -114,17 +119,7 @@ type listReplyForm[T any] struct {
 }
 
 func (f *listReplyForm[T]) field() **[]*T {
-	switch any((*T)(nil)).(type) {
-	case *ACLPolicy:
-		return &f.Policies
-	case *ACLRole:
-		return &f.Roles
-	case *ACLAuthMethod:
-		return &f.AuthMethods
-	case *ACLBindingRule:
-		return &f.BindingRules
-	}
-	return &f.Tokens
+	return ofKind[T](&f.Tokens, &f.Policies, &f.Roles, &f.AuthMethods, &f.BindingRules)
 }
 
 // CodecEncodeSelf writes the reply.
@@ -164,17 +159,8 @@ type idForm[T any] struct {
 
 // fields returns the fields for objects of type T. An auth method has only a name, and a token or a binding rule only an ID.
 func (f *idForm[T]) fields() (id, name *string) {
-	switch any((*T)(nil)).(type) {
-	case *ACLPolicy:
-		return &f.PolicyID, &f.PolicyName
-	case *ACLRole:
-		return &f.RoleID, &f.RoleName
-	case *ACLAuthMethod:
-		return &f.AuthMethodName, &f.AuthMethodName
-	case *ACLBindingRule:
-		return &f.BindingRuleID, &f.BindingRuleID
-	}
-	return &f.TokenID, &f.TokenID
+	id = ofKind[T](&f.TokenID, &f.PolicyID, &f.RoleID, &f.AuthMethodName, &f.BindingRuleID)
+	return id, ofKind[T](id, &f.PolicyName, &f.RoleName, id, id)
 }
 
 func (f *idForm[T]) set(id, name string) {
@@ -224,11 +210,7 @@ func (r *ACLDeleteRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 
 // CodecEncodeSelf writes the reply.
 func (r *ACLDeleteReply) CodecEncodeSelf(e *codec.Encoder) {
-	if r.Deleted == nil {
-		e.MustEncode(true)
-		return
-	}
-	e.MustEncode(r.Deleted)
+	e.MustEncode(cmp.Or(r.Deleted, any(true)))
 }
 
 // CodecDecodeSelf reads the reply.
@@ -272,13 +254,7 @@ type batchForm struct {
 
 // batchField returns the field for the IDs of objects of type T.
 func batchField[T any](f *batchForm) *[]string {
-	switch any((*T)(nil)).(type) {
-	case *ACLPolicy:
-		return &f.PolicyIDs
-	case *ACLRole:
-		return &f.RoleIDs
-	}
-	return &f.AccessorIDs
+	return ofKind[T](&f.AccessorIDs, &f.PolicyIDs, &f.RoleIDs, &f.AccessorIDs, &f.AccessorIDs)
 }
 
 // CodecEncodeSelf writes the request.

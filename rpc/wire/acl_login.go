@@ -9,12 +9,6 @@ type ACLRenewLoginRequest struct {
 	WriteRequest
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLRenewLoginRequest) RequestDatacenter() string { return r.Datacenter }
-
-// SetDatacenter sets the datacenter that must answer.
-func (r *ACLRenewLoginRequest) SetDatacenter(dc string) { r.Datacenter = dc }
-
 // ACLOIDCAuthURLRequest is the request of ACL.OIDCAuthURL. It begins the login of a person with a
 // browser. The reply is the address that the browser must open.
 type ACLOIDCAuthURLRequest struct {
@@ -27,15 +21,9 @@ type ACLOIDCAuthURLRequest struct {
 	Datacenter  string
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLOIDCAuthURLRequest) RequestDatacenter() string { return r.Datacenter }
-
 // ACLOIDCCallbackRequest is the request of ACL.OIDCCallback. State and Code are from the address to
 // which the provider sent the browser. The reply is a token.
 type ACLOIDCCallbackRequest struct {
 	AuthMethod, State, Code, ClientNonce string
 	Datacenter                           string
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ACLOIDCCallbackRequest) RequestDatacenter() string { return r.Datacenter }

@@ -79,9 +79,6 @@ type CreateJoinTokenRequest struct {
 	WriteRequest
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *CreateJoinTokenRequest) RequestDatacenter() string { return r.Datacenter }
-
 // CreateJoinTokenReply has a new join token. It is the only answer with the secret.
 type CreateJoinTokenReply struct {
 	ID      string
@@ -95,9 +92,6 @@ type RevokeJoinTokenRequest struct {
 	ID         string
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *RevokeJoinTokenRequest) RequestDatacenter() string { return r.Datacenter }
 
 // Revocation revokes all certificates of a node that were issued up to a time. Certificates
 // that it gets later are valid.
@@ -116,9 +110,6 @@ type RevokeRequest struct {
 	Node       string
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *RevokeRequest) RequestDatacenter() string { return r.Datacenter }
 
 // RevokeReply is the reply of Authority.Revoke.
 type RevokeReply struct {
@@ -186,17 +177,11 @@ type UseCARequest struct {
 	Root       *CARoot
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *UseCARequest) RequestDatacenter() string { return r.Datacenter }
-
 // RotateCARequest asks for a new CA in place of the one that signs new certificates.
 type RotateCARequest struct {
 	Datacenter string
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *RotateCARequest) RequestDatacenter() string { return r.Datacenter }
 
 // DropOldCAsRequest ends a change of the CA: the agents no longer trust any CA but the active
 // one.
@@ -205,6 +190,3 @@ type DropOldCAsRequest struct {
 	Force      bool // even if agents still need an old CA
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *DropOldCAsRequest) RequestDatacenter() string { return r.Datacenter }

@@ -37,7 +37,7 @@ type RaftIndex struct {
 	ModifyIndex uint64
 }
 
-// Locality says where a node or service runs. This program stores it, and does not use
+// Locality says where a node or service runs. Lictor stores it, and does not use
 // it.
 type Locality struct {
 	Region string
@@ -141,7 +141,7 @@ type HealthCheck struct {
 	ExposedPort int
 	PeerName    string `json:",omitempty"`
 	// Since is when the check got its status, in UTC (time.RFC3339). It is empty for a check that passes,
-	// and if no server of this program has seen the change. Only the state store sets it.
+	// and if no server of Lictor has seen the change. Only the state store sets it.
 	Since      string                `json:",omitempty"`
 	Definition HealthCheckDefinition `keys:"any"`
 	RaftIndex
@@ -233,7 +233,7 @@ type ServiceSpecificRequest struct {
 	Connect            bool
 	Ingress            bool
 	MergeCentralConfig bool
-	// IndexOnly asks Health.ServiceNodes to leave out the instances. A server that obeys replies with an Epoch.
+	// IndexOnly asks Health.ServiceNodes to leave out the instances. A server that does so replies with an Epoch.
 	IndexOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions
 }

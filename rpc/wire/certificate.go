@@ -9,9 +9,6 @@ type SignRequest struct {
 	WriteRequest
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *SignRequest) RequestDatacenter() string { return r.Datacenter }
-
 // IssuedCert is a certificate for a service or for an agent. Its private key never
 // leaves the agent that asked for it.
 type IssuedCert struct {

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// Config entries configure Consul's service mesh. This program keeps them, and shows them. It knows nothing of their
+// Config entries configure Consul's service mesh. Lictor keeps them, and shows them. It knows nothing of their
 // content, so an entry is a map. Each reply is one msgpack string that holds several msgpack values.
 
 // Kinds of config entries that need special handling.
@@ -28,9 +28,6 @@ type ConfigEntryQuery struct {
 	Kinds      []string `codec:",omitempty"`
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *ConfigEntryQuery) RequestDatacenter() string { return r.Datacenter }
 
 // ConfigEntry is a config entry.
 type ConfigEntry struct {
@@ -210,8 +207,8 @@ func (f Fields) Into(to any) error {
 	return codec.NewDecoderBytes(b, inner).Decode(to)
 }
 
-// usersOwn are the fields whose content users choose freely. An empty value there is a value, too.
-var usersOwn = []string{"Meta", "LegacyMeta", "Config", "Arguments"}
+// freeForm are the fields whose content users choose freely. An empty value there is a value, too.
+var freeForm = []string{"Meta", "LegacyMeta", "Config", "Arguments"}
 
 // shown returns a value without the fields that are empty, and with times as such. If timeouts is true, these are texts
 // such as "5s", and not numbers.
@@ -231,7 +228,7 @@ func shown(v any, timeouts bool) any {
 			value := reflect.ValueOf(field)
 			switch {
 			case field == nil || value.IsZero() || value.Kind() == reflect.Slice && value.Len() == 0:
-			case slices.Contains(usersOwn, name):
+			case slices.Contains(freeForm, name):
 				out[name] = field
 			case timeouts && strings.HasSuffix(name, "Timeout") && value.CanConvert(reflect.TypeFor[time.Duration]()):
 				out[name] = fmt.Sprint(value.Convert(reflect.TypeFor[time.Duration]()))

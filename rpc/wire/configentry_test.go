@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// meshTypes is like aclTypes, for the other recorded calls. This program passes some on without reading them, and refuses
+// meshTypes is like aclTypes, for the other recorded calls. Lictor passes some on without reading them, and refuses
 // those with nil: they are for proxies, and for the CAs and gateways of several datacenters.
 var meshTypes = map[string]func() (req, reply any){
 	"ConfigEntry.Get":            types[wire.ConfigEntryQuery, wire.ConfigEntryReply],

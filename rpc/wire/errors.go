@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Error is an error that servers send to their callers. Only its text is sent. All agents
-// of the family use the same texts, and existing clients match them.
+// Error is an error that servers send to their callers. Only its text is sent. Consul's
+// agents use the same texts, and existing clients match them.
 //
 // errors.Is(err, ErrNoLeader) works for an error of this process and for one that a
 // server sent (see rpc.RemoteError), also if there is more text around it.
@@ -45,7 +45,7 @@ const (
 	// ErrNotReady means that a new leader may not have applied all writes that earlier
 	// leaders acknowledged. Routers try the call again.
 	ErrNotReady Error = "Not ready to serve consistent reads"
-	// ErrNotLeader, ErrHandsOver and ErrNotForwarded are what a server of Consul says where this program says ErrNoLeader: it
+	// ErrNotLeader, ErrHandsOver and ErrNotForwarded are what a server of Consul says where Lictor says ErrNoLeader: it
 	// has lost the leadership, gives it away, or cannot connect to the leader.
 	ErrNotLeader    Error = "node is not the leader"
 	ErrHandsOver    Error = "leadership transfer in progress"
@@ -92,8 +92,8 @@ const (
 	ErrNoCAConfiguration Error = "the CA of this cluster has no settings of Consul: see lictor authority status"
 	// ErrNoMesh refuses a change of what only Consul's service mesh uses.
 	ErrNoMesh Error = "Lictor has no service mesh, so config entries and intentions can only be read, unless both this agent and the leader run Consul"
-	// ErrOnlyKept is a part of what servers up to commit 83c8b90 answer to Consul's calls for config entries and intentions.
-	ErrOnlyKept Error = "which keeps this data and does not use it"
+	// ErrMeshDataUnused is a part of what servers up to commit 83c8b90 answer to Consul's calls for config entries and intentions.
+	ErrMeshDataUnused Error = "which keeps this data and does not use it"
 	// ErrNoSuchToken means that there is no token with an accessor ID. ErrNoTokenToDelete is such an
 	// error, too.
 	ErrNoSuchToken Error = "Cannot find token"
@@ -101,8 +101,8 @@ const (
 	// requests (see acl_form.go).
 	ErrNoTokenToDelete      Error = "Cannot find token to delete"
 	ErrNoAuthMethodToDelete Error = "Cannot find auth method to delete"
-	// ErrMayGoBack means that something cannot be used yet, because the cluster was taken over from another
-	// program of the family, and may still go back to it.
+	// ErrMayGoBack means that something cannot be used yet, because the cluster was taken over from Consul,
+	// and may still go back to it.
 	ErrMayGoBack Error = "this cluster can still go back to Consul, which does not know this feature: run lictor takeover to its end first"
 	// ErrNoRoom means that the servers refuse a write because their disks are nearly
 	// full.

@@ -2,7 +2,7 @@ package wire
 
 import "time"
 
-// Intention says whether one service of Consul's service mesh may call another one. This program keeps intentions and
+// Intention says whether one service of Consul's service mesh may call another one. Lictor keeps intentions and
 // shows them, and does not enforce them.
 type Intention struct {
 	ID, Description                       string `json:",omitempty"`
@@ -34,9 +34,6 @@ type IntentionQuery struct {
 	Legacy bool
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *IntentionQuery) RequestDatacenter() string { return r.Datacenter }
 
 // DefaultNamespace is the only namespace.
 const DefaultNamespace = "default"

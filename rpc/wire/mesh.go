@@ -6,8 +6,8 @@ import (
 	"reflect"
 )
 
-// MeshSettings are the settings of a service that only the family's service mesh uses. This
-// program stores them and returns them to clients, and acts only on Ports. Most services
+// MeshSettings are the settings of a service that only Consul's service mesh uses. Lictor
+// stores them and returns them to clients, and acts only on Ports. Most services
 // have none. The tag "keys" lets clients send others too (see package decode).
 type MeshSettings struct {
 	Proxy   *ProxySettings   `json:",omitempty" codec:",omitempty" keys:"any"`
@@ -202,7 +202,7 @@ type AccessLogs struct {
 	TextFormat          string `json:",omitempty"`
 }
 
-// Normal returns the settings in the form in which they are stored. The family's other programs send all
+// Normal returns the settings in the form in which they are stored. Consul's agents send all
 // fields of Proxy and Connect, also for services that have neither.
 func (m MeshSettings) Normal() MeshSettings {
 	if m.Proxy != nil {

@@ -69,7 +69,7 @@ type RaftRemovePeerRequest struct {
 }
 
 // TransferLeaderRequest is the request of Operator.TransferLeader, a method that only
-// Lictor has: other agents of the family use gRPC for this. If ID is "", Raft chooses the
+// Lictor has: Consul's agents use gRPC for this. If ID is "", Raft chooses the
 // server.
 type TransferLeaderRequest struct {
 	Datacenter string
@@ -235,8 +235,8 @@ const (
 	AreaDelete = "delete" // only Area.ID counts
 )
 
-// AreaRequest is the request of Operator.AreaApply. The reply is the ID of the area. Other programs of
-// the family have other methods for areas.
+// AreaRequest is the request of Operator.AreaApply. The reply is the ID of the area. Consul has
+// other methods for areas.
 type AreaRequest struct {
 	Datacenter string
 	Op         string

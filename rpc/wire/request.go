@@ -48,32 +48,14 @@ type ReadRequest interface {
 	Options() *QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer the request, for each type.
+// HasConditions reports whether a request is only for objects with some tags or metadata, for each type that can be.
 
-func (r *RegisterRequest) RequestDatacenter() string           { return r.Datacenter }
-func (r *DeregisterRequest) RequestDatacenter() string         { return r.Datacenter }
-func (r *ServiceSpecificRequest) RequestDatacenter() string    { return r.Datacenter }
-func (r *ChecksInStateRequest) RequestDatacenter() string      { return r.Datacenter }
-func (r *ServiceDumpRequest) RequestDatacenter() string        { return r.Datacenter }
-func (r *KVSRequest) RequestDatacenter() string                { return r.Datacenter }
-func (r *KeyRequest) RequestDatacenter() string                { return r.Datacenter }
-func (r *KeyListRequest) RequestDatacenter() string            { return r.Datacenter }
-func (r *SessionRequest) RequestDatacenter() string            { return r.Datacenter }
-func (r *SessionSpecificRequest) RequestDatacenter() string    { return r.Datacenter }
-func (r *TxnRequest) RequestDatacenter() string                { return r.Datacenter }
-func (r *TxnReadRequest) RequestDatacenter() string            { return r.Datacenter }
-func (r *CoordinateUpdateRequest) RequestDatacenter() string   { return r.Datacenter }
-func (r *ForceLeaveRequest) RequestDatacenter() string         { return r.Datacenter }
-func (r *RaftRemovePeerRequest) RequestDatacenter() string     { return r.Datacenter }
-func (r *TransferLeaderRequest) RequestDatacenter() string     { return r.Datacenter }
-func (r *AutopilotSetConfigRequest) RequestDatacenter() string { return r.Datacenter }
-func (r *UsageRequest) RequestDatacenter() string              { return r.Datacenter }
-func (r *AreaRequest) RequestDatacenter() string               { return r.Datacenter }
-func (r *AreaSpecificRequest) RequestDatacenter() string       { return r.Datacenter }
-func (r *SnapshotRequest) RequestDatacenter() string           { return r.Datacenter }
-func (r *DatacentersRequest) RequestDatacenter() string        { return "" }
-
-func (r *PreparedQueryRequest) RequestDatacenter() string              { return r.Datacenter }
-func (r *PreparedQuerySpecificRequest) RequestDatacenter() string      { return r.Datacenter }
-func (r *PreparedQueryExecuteRequest) RequestDatacenter() string       { return r.Datacenter }
-func (r *PreparedQueryExecuteRemoteRequest) RequestDatacenter() string { return r.Datacenter }
+func (r *DCSpecificRequest) HasConditions() bool    { return len(r.NodeMetaFilters) > 0 }
+func (r *ChecksInStateRequest) HasConditions() bool { return len(r.NodeMetaFilters) > 0 }
+func (r *ServiceSpecificRequest) HasConditions() bool {
+	return len(r.NodeMetaFilters) > 0 || r.TagFilter
+}
+func (r *PreparedQueryExecuteRemoteRequest) HasConditions() bool { return r.Query.HasConditions() }
+func (q *PreparedQuery) HasConditions() bool {
+	return len(q.Service.Tags)+len(q.Service.NodeMeta)+len(q.Service.ServiceMeta) > 0
+}

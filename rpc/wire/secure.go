@@ -225,9 +225,6 @@ func (r *KeyPhaseRequest) Claim() string {
 	return fmt.Sprintf("phase %d of the gossip key %s from %q for %q without %q, %t", c.Phase, c.Key, c.Origin, r.Datacenter, c.Without, c.Force)
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *KeyPhaseRequest) RequestDatacenter() string { return r.Datacenter }
-
 // KeyPhaseReply says who has done the phase.
 type KeyPhaseReply struct {
 	Agents, Done int
@@ -243,9 +240,6 @@ type RotateKeysRequest struct {
 
 // Claim returns the text for which Proof is made.
 func (*RotateKeysRequest) Claim() string { return "change the gossip key" }
-
-// RequestDatacenter returns the datacenter that must answer, which is always that of the server.
-func (*RotateKeysRequest) RequestDatacenter() string { return "" }
 
 // RotateKeysReply is the reply of Secure.RotateKeys.
 type RotateKeysReply struct {
@@ -264,9 +258,6 @@ type EvictRequest struct {
 	Force      bool // do not wait for agents that do not answer
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *EvictRequest) RequestDatacenter() string { return r.Datacenter }
 
 // EvictReply says what was done.
 type EvictReply struct {
@@ -298,9 +289,6 @@ type SecurePlanRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *SecurePlanRequest) RequestDatacenter() string { return r.Datacenter }
-
 // SecurePlanReply is the reply of Secure.Plan.
 type SecurePlanReply struct {
 	Plan    *SecurePlan       // nil if the cluster has none
@@ -329,9 +317,6 @@ type SecureConfirmation struct {
 	Key  string // fingerprint of the new key
 }
 
-// RequestDatacenter returns the datacenter that must answer, which is always that of the server.
-func (*SecureConfirmation) RequestDatacenter() string { return "" }
-
 // SecureConfirmReply is the leader's answer.
 type SecureConfirmReply struct {
 	Again bool // the agent has to confirm again soon, because the leader has found something in the way
@@ -352,9 +337,6 @@ type SecureSetRequest struct {
 	WriteRequest
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *SecureSetRequest) RequestDatacenter() string { return r.Datacenter }
-
 // ByServer returns a pointer to the field that says that a server sends the request for itself.
 func (r *SecureSetRequest) ByServer() *bool { return &r.Forwarded }
 
@@ -373,9 +355,6 @@ type SecureStatusRequest struct {
 	Forwarded  bool // a server asks for itself, and not for a user
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *SecureStatusRequest) RequestDatacenter() string { return r.Datacenter }
 
 // SecureStatus says how far the datacenters are.
 type SecureStatus struct{ Datacenters []SecureProgress }

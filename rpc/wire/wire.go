@@ -70,9 +70,6 @@ type DCSpecificRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *DCSpecificRequest) RequestDatacenter() string { return r.Datacenter }
-
 // NodeSpecificRequest asks one server about one node.
 type NodeSpecificRequest struct {
 	Datacenter         string
@@ -83,9 +80,6 @@ type NodeSpecificRequest struct {
 	NodeOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *NodeSpecificRequest) RequestDatacenter() string { return r.Datacenter }
 
 // Keyring operations, the values of KeyringRequest.Operation.
 const (
@@ -103,7 +97,7 @@ const (
 // Proof shows that the caller holds a gossip key that the server holds too. It is made by
 // gossip.Pool.Prove for the text that Claim returns. A change of the keyring needs it,
 // unless the caller is a server of the same datacenter or shows an operator's
-// certificate. Other agents of the family do not send a proof.
+// certificate. Consul's agents do not send a proof.
 type KeyringRequest struct {
 	Operation   string
 	Key         string
@@ -114,9 +108,6 @@ type KeyringRequest struct {
 	Proof       []byte
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *KeyringRequest) RequestDatacenter() string { return r.Datacenter }
 
 // Claim returns the text that Proof is made for.
 func (r *KeyringRequest) Claim() string { return "keyring\x00" + r.Operation + "\x00" + r.Key }
@@ -176,9 +167,6 @@ type EventFireRequest struct {
 	QueryOptions
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *EventFireRequest) RequestDatacenter() string { return r.Datacenter }
-
 // EventFireResponse is the reply of Internal.EventFire.
 type EventFireResponse struct {
 	QueryMeta
@@ -205,9 +193,6 @@ type MonitorRequest struct {
 	LogJSON    bool
 	QueryOptions
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *MonitorRequest) RequestDatacenter() string { return r.Datacenter }
 
 // LogFrame is a log line without its newline. An empty one only tests the connection.
 type LogFrame struct {

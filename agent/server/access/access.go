@@ -1,11 +1,13 @@
-// Package access is access control on a server, which finds the rules of a token in its state. It has the RPC methods about
-// tokens, policies, roles and logins. Package acl knows what the rules mean, and other agents ask through package tokens.
+// Package access is the servers' side of access control: it writes and reads tokens, policies, roles and auth
+// methods in the state, copies them between datacenters, and finds the rules behind a secret. What rules permit
+// is decided by package acl, and the tokens that an agent uses or asks servers about are in acl/tokens.
 //
 // Without access control, the methods answer wire.ErrACLDisabled. The texts of many errors are known to
 // existing clients.
 package access
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 
@@ -44,9 +46,9 @@ type Settings struct {
 	Node string
 	// Report gets all decisions in report mode. It may be nil.
 	Report *acl.Report
-	// Own returns the rights of a secret that only this agent knows, or nil if the secret is none.
+	// AgentCaller returns the rights of a secret that only this agent knows, or nil if the secret is none.
 	// It may be nil.
-	Own func(secret string) *acl.Caller
+	AgentCaller func(secret string) *acl.Caller
 	// PrimaryDatacenter is where the policies, roles and global tokens come from. "" means this one.
 	PrimaryDatacenter string
 	// Primary finds the rights of a token in the primary datacenter. It is required in others that do
@@ -69,7 +71,7 @@ type Settings struct {
 	Memory int
 }
 
-// Control has the RPC methods about access control. Its methods are safe for concurrent use after AddTo.
+// Control is the access control of one server. Its methods are safe for concurrent use after AddTo.
 type Control struct {
 	cfg         Config
 	log         hclog.Logger
@@ -86,10 +88,11 @@ type Control struct {
 	copying     copying                    // from the primary datacenter, on the leader of another one
 }
 
-// New returns the endpoints. It starts no goroutines.
+// New returns the access control of a server. It starts no goroutines.
 func New(cfg Config) *Control {
 	e := &Control{cfg: cfg, log: cfg.Log, changing: make(chan struct{}, 1)}
-	e.callers.limit = cfg.Settings.Memory
+	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, cmp.Or(cfg.Settings.Memory, maxCallers)
+	e.authMethods.known = map[string]*authMethod{}
 	return e
 }
 
@@ -97,9 +100,6 @@ func New(cfg Config) *Control {
 func (e *Control) AddTo(calls *call.Methods) {
 	e.calls = calls
 	calls.Add(e.methods()...)
-	calls.Add(e.loginMethods()...)
-	calls.Add(e.reportMethods()...)
-	calls.Add(e.legacyMethods()...)
 }
 
 // Measure reports the count of what happens with nearly every request. It must be called regularly.

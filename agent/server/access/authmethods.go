@@ -40,12 +40,7 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 		if err := e.apply(ctx, fsm.ACLAuthMethod, &fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}}); err != nil {
 			return err
 		}
-		_, stored := e.cfg.State().ACLAuthMethod(nil, m.Name)
-		if stored == nil {
-			return errChanged
-		}
-		*reply = *stored
-		return nil
+		return authMethodKind.stored(e.cfg.State(), m.Name, reply)
 	})(ctx, &m, reply)
 }
 
@@ -53,7 +48,7 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
-		return fmt.Errorf("auth method %w", wire.ErrNoACLObject)
+		return authMethodKind.missing()
 	}
 	// With a method that gives local tokens now, the state machine leaves the global ones that it gave before. They go first: if
 	// that fails, the command can be repeated.
@@ -72,15 +67,6 @@ func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteReque
 		}
 	}
 	return e.apply(ctx, fsm.ACLAuthMethodDelete, &fsm.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{req.ID}})
-}
-
-func authMethodRead(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[wire.ACLAuthMethod], reply *wire.ACLReadReply[wire.ACLAuthMethod]) (uint64, error) {
-	name := req.ID
-	if name == "" {
-		name = req.Name
-	}
-	idx, m := s.ACLAuthMethod(ws, name)
-	return objectReply(idx, m, reply)
 }
 
 func authMethodList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLAuthMethod]) (idx uint64, err error) {
@@ -109,10 +95,7 @@ func hideMethodConfigs(_ *call.Asker, r *wire.ACLListReply[wire.ACLAuthMethod]) 
 func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLBindingRule], reply *wire.ACLBindingRule) error {
 	s, r := e.cfg.State(), req.Object
 	if r.ID == "" {
-		var err error
-		if r.ID, err = newID(func(id string) bool { _, r := s.ACLBindingRule(nil, id); return r != nil }); err != nil {
-			return err
-		}
+		r.ID = call.NewID()
 	} else {
 		_, old := s.ACLBindingRule(nil, r.ID)
 		switch {
@@ -130,25 +113,15 @@ func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wi
 	if err := e.apply(ctx, fsm.ACLBindingRule, &fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{&r}}); err != nil {
 		return err
 	}
-	_, stored := e.cfg.State().ACLBindingRule(nil, r.ID)
-	if stored == nil {
-		return errChanged
-	}
-	*reply = *stored
-	return nil
+	return bindingRuleKind.stored(e.cfg.State(), r.ID, reply)
 }
 
 func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLBindingRule(nil, req.ID)
 	if r == nil {
-		return fmt.Errorf("binding rule %w", wire.ErrNoACLObject)
+		return bindingRuleKind.missing()
 	}
 	return e.apply(ctx, fsm.ACLBindingRuleDelete, &fsm.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
-}
-
-func bindingRuleRead(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[wire.ACLBindingRule], reply *wire.ACLReadReply[wire.ACLBindingRule]) (uint64, error) {
-	idx, r := s.ACLBindingRule(ws, req.ID)
-	return objectReply(idx, r, reply)
 }
 
 func bindingRuleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLBindingRule]) (idx uint64, err error) {

@@ -11,9 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/acl"
+	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -21,7 +20,7 @@ import (
 
 // BootstrapResetFile is the name of the file in the data directory of the leader with which an
 // operator who has lost all management tokens gets another one. The file has the number that
-// ACL.BootstrapTokens names in its error. This is the procedure of the family.
+// ACL.BootstrapTokens names in its error. This is Consul's procedure.
 //
 // There, everybody who reaches the API can take the token between the writing of the file and the
 // operator's call. Here, the caller must be root or the agent's own user on the leader's machine. Or
@@ -52,10 +51,7 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	}
 	t := managementToken(req.Secret, "Bootstrap Token (Global Management)")
 	if req.Secret == "" {
-		var err error
-		if t.SecretID, err = uuid.GenerateUUID(); err != nil {
-			return err
-		}
+		t.SecretID = call.NewID()
 	} else if err := acl.CheckID(req.Secret); err != nil {
 		return fmt.Errorf("the secret for the new token: %w", err)
 	}
@@ -71,13 +67,7 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	} else {
 		e.log.Info("made the first management token", "accessor", t.AccessorID)
 	}
-	s = e.cfg.State()
-	_, stored := s.ACLToken(nil, t.AccessorID)
-	if stored == nil {
-		return errChanged
-	}
-	*reply = *s.ACLTokenWithNames(stored)
-	return nil
+	return tokenKind.stored(e.cfg.State(), t.AccessorID, reply)
 }
 
 // bootstrapped reports whether this cluster has tokens, or has had some. A secondary datacenter that has become
@@ -123,12 +113,8 @@ func (e *Control) adoptCopies(ctx context.Context) error {
 }
 
 func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, reset uint64) error {
-	accessor, err := uuid.GenerateUUID()
-	if err != nil {
-		return err
-	}
-	t.AccessorID, t.CreateTime = accessor, time.Now().UTC()
-	err = e.apply(ctx, fsm.ACLBootstrap, &fsm.ACLBootstrapRequest{Token: *t, ResetIndex: reset})
+	t.AccessorID, t.CreateTime = call.NewID(), time.Now().UTC()
+	err := e.apply(ctx, fsm.ACLBootstrap, &fsm.ACLBootstrapRequest{Token: *t, ResetIndex: reset})
 	if errors.Is(err, state.ErrBootstrapped) { // another call was faster
 		return errBootstrapped(e.cfg.State().ACLBootstrapIndex())
 	}

@@ -20,7 +20,7 @@ import (
 // Secondary reports whether the policies of this datacenter come from another one.
 func (e *Control) Secondary() bool {
 	primary := e.cfg.Settings.PrimaryDatacenter
-	return e.cfg.Settings.Enabled && primary != "" && !e.calls.Here(primary)
+	return e.Enabled() && primary != "" && !e.calls.Here(primary)
 }
 
 // asksPrimary reports whether global tokens are only in the primary datacenter.
@@ -32,18 +32,15 @@ var (
 	errNoAuthMethods = errors.New("Token replication is required for auth methods to function: set acl.enable_token_replication on the servers of this datacenter")
 )
 
-// needsTokens is like ifEnabled, for methods that need local tokens.
-func needsTokens[Req any](e *Control) func(*Req) error {
-	on := ifEnabled[Req](e)
-	return func(req *Req) error {
-		if err := on(req); err != nil {
-			return err
-		}
-		if e.asksPrimary() {
-			return errNoAuthMethods
-		}
-		return nil
+// checkLogins returns an error if this datacenter cannot have auth methods.
+func (e *Control) checkLogins() error {
+	switch {
+	case !e.Enabled():
+		return wire.ErrACLDisabled
+	case e.asksPrimary():
+		return errNoAuthMethods
 	}
+	return nil
 }
 
 // home says which datacenter has an object.
@@ -55,20 +52,30 @@ const (
 	homeUnknown // perhaps here, and otherwise in the primary datacenter
 )
 
+// findHome says which datacenter has the object of a request.
+type findHome[Req any] = func(s *state.Store, req *Req) home
+
 // movable is a request that can be sent to another datacenter than it names.
 type movable[Req any] interface {
 	*Req
+	wire.WithToken
 	RequestDatacenter() string
 	SetDatacenter(string)
 }
 
+// movableRead is a movable request that reads.
+type movableRead[Req any] interface {
+	movable[Req]
+	wire.ReadRequest
+}
+
 // atHome returns the method m, which in a secondary datacenter sends requests about objects of the
 // primary datacenter there.
-func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find func(s *state.Store, req *Req) home) call.Method {
+func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
 	}
-	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next func(context.Context, *Req, *Reply) error) error {
+	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
 		if !e.calls.Here(P(req).RequestDatacenter()) {
 			return next(ctx, req, reply)
 		}
@@ -99,17 +106,24 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find func
 	})
 }
 
-// keepingLocalTokens returns the method ACL.TokenRead, which hides the rights of a local token from servers of other
-// datacenters. Those of Consul 1.7 would accept the token, and those of 1.8 would for one request. Agents ask with AllowStale.
-func keepingLocalTokens(m call.Method) call.Method {
-	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
-		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
+// tokenReadMethod returns the method ACL.TokenRead. The secret of a token permits reading it.
+//
+// It hides the rights of a local token from servers of other datacenters. Those of Consul 1.7 would accept the token, and
+// those of 1.8 would for one request. Agents ask with AllowStale.
+func (e *Control) tokenReadMethod() call.Method {
+	m := call.ReadAs(e.calls, wire.MethodACLTokenRead, call.InHandler, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)
+	m = call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply, next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
+		e.awaitInitial(ctx, req.TokenID) // so that it does not miss the first token of a new cluster
 		err := next(ctx, req, reply)
 		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && showsLocalToken(req, reply) {
 			return errNoToken
 		}
 		return err
 	})
+	return atHome[wire.ACLTokenReadReply](e, m, readsTokens(e, func(s *state.Store, req *wire.ACLTokenReadRequest) home {
+		_, t := requestedToken(s, nil, req)
+		return e.tokenHome(t)
+	}))
 }
 
 // showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not check
@@ -141,8 +155,7 @@ func (e *Control) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToke
 	if req.Create {
 		return e.tokenHome(&req.Object)
 	}
-	_, t := s.ACLToken(nil, req.Object.AccessorID)
-	return e.tokenHome(t)
+	return e.homeOfClone(s, req)
 }
 
 func (e *Control) homeOfClone(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
@@ -155,43 +168,21 @@ func (e *Control) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire.A
 	return e.tokenHome(t)
 }
 
-// homeOfOwn returns a function that finds the caller's own token.
-func homeOfOwn[Req any, P interface {
-	*Req
-	wire.WithToken
-}](e *Control) func(*state.Store, *Req) home {
-	return func(s *state.Store, req *Req) home { return e.tokenHome(tokenOfRequest[Req, P](s, req)) }
-}
-
-// readsTokens returns a function for atHome. With copies of all tokens, this datacenter answers.
-func readsTokens[Req any](e *Control, find func(s *state.Store, req *Req) *wire.ACLToken) func(*state.Store, *Req) home {
+// homeOfCaller finds the datacenter of the caller's token.
+func homeOfCaller[Req any, P movable[Req]](e *Control) findHome[Req] {
 	return func(s *state.Store, req *Req) home {
-		if !e.asksPrimary() {
-			return homeHere
-		}
-		return e.tokenHome(find(s, req))
+		_, t := s.ACLTokenBySecret(nil, P(req).RequestToken())
+		return e.tokenHome(t)
 	}
 }
 
-func readToken(s *state.Store, req *wire.ACLTokenReadRequest) (t *wire.ACLToken) {
-	if req.TokenIDType == "secret" {
-		_, t = s.ACLTokenBySecret(nil, req.TokenID)
-	} else {
-		_, t = s.ACLToken(nil, req.TokenID)
+// readsTokens is find for a method that only reads. With copies of all tokens, this datacenter answers.
+func readsTokens[Req any](e *Control, find findHome[Req]) findHome[Req] {
+	if !e.asksPrimary() {
+		return func(*state.Store, *Req) home { return homeHere }
 	}
-	return t
+	return find
 }
-
-// tokenOfRequest returns the caller's token.
-func tokenOfRequest[Req any, P interface {
-	*Req
-	wire.WithToken
-}](s *state.Store, req *Req) *wire.ACLToken {
-	_, t := s.ACLTokenBySecret(nil, P(req).RequestToken())
-	return t
-}
-
-func noToken[Req any](*state.Store, *Req) *wire.ACLToken { return nil }
 
 // tokenTimeout is how long another datacenter may take to tell about a token. The agent that asks does
 // not wait longer, and asks again soon.
@@ -207,28 +198,28 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 		defer cancel()
 	}
 	if r, ok := req.(*wire.ACLTokenReadRequest); ok && r.TokenIDType == "secret" {
-		_, kept, err := e.RemoteToken(ctx, r.TokenID)
+		_, withheld, err := e.RemoteToken(ctx, r.TokenID)
 		if err != nil {
 			return err
 		}
-		if kept {
+		if withheld {
 			return ErrOnlyHere(wire.ErrACLNotFound, e.cfg.Datacenter, o.Datacenter)
 		}
 	}
-	kept := false
+	withheld := false
 	if r, ok := req.(wire.WithToken); ok && r.RequestToken() != "" {
-		token, keep, err := e.RemoteToken(ctx, r.RequestToken())
+		token, stays, err := e.RemoteToken(ctx, r.RequestToken())
 		if err != nil {
 			return err
 		}
-		if kept = keep; kept {
+		if withheld = stays; withheld {
 			r = shallowCopy(r)
 			r.SetToken(token)
 			req = r
 		}
 	}
 	err := e.cfg.Router.Call(ctx, method, req, reply, o)
-	if kept && errors.Is(err, wire.ErrPermissionDenied) {
+	if withheld && errors.Is(err, wire.ErrPermissionDenied) {
 		return ErrOnlyHere(err, e.cfg.Datacenter, o.Datacenter)
 	}
 	return err
@@ -247,25 +238,22 @@ func shallowCopy(r wire.WithToken) wire.WithToken {
 	return c.Interface().(wire.WithToken)
 }
 
-// RemoteToken returns the token for a request to another datacenter. kept is true if the secret stays
+// RemoteToken returns the token for a request to another datacenter. withheld is true if the secret stays
 // here, because it is that of a local token or one that only this agent knows.
-func (e *Control) RemoteToken(ctx context.Context, secret string) (token string, kept bool, err error) {
-	if !e.cfg.Settings.Enabled || secret == "" || secret == wire.ACLAnonymousSecret {
+func (e *Control) RemoteToken(ctx context.Context, secret string) (token string, withheld bool, err error) {
+	if !e.Enabled() || secret == "" || secret == wire.ACLAnonymousSecret {
 		return secret, false, nil
 	}
-	if own := e.cfg.Settings.Own; own != nil && own(secret) != nil {
+	if agent := e.cfg.Settings.AgentCaller; agent != nil && agent(secret) != nil {
 		return "", true, nil
 	}
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	if t == nil && !e.asksPrimary() && !e.cfg.Consensus.IsLeader() {
 		// It may be a new local token.
-		known, err := e.learning.Do(ctx, secret, false, func() (bool, error) { return e.learnToken(secret) })
-		if err != nil {
+		if _, err := e.learning.Do(ctx, secret, false, func() (bool, error) { return e.learnToken(secret) }); err != nil {
 			return "", false, err
 		}
-		if known {
-			_, t = e.cfg.State().ACLTokenBySecret(nil, secret)
-		}
+		_, t = e.cfg.State().ACLTokenBySecret(nil, secret)
 	}
 	if t != nil && t.Local {
 		return "", true, nil

@@ -11,7 +11,7 @@ import (
 // agent of a machine that is shut out has such a token. A secondary datacenter can delete only its local
 // ones; left is how many others there are.
 func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, err error) {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return 0, 0, nil
 	}
 	var req fsm.ACLTokenDeleteRequest

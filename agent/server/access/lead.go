@@ -38,7 +38,7 @@ func builtinPolicies() []*wire.ACLPolicy {
 // Lead does the leader's work for access control until ctx ends: it makes the built-in objects,
 // deletes tokens that have expired, and copies what belongs to the primary datacenter.
 func (e *Control) Lead(ctx context.Context) {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		e.endUses(ctx)
 		return
 	}
@@ -193,13 +193,4 @@ func (e *Control) awaitInitial(ctx context.Context, secret string) bool {
 		ws.WatchCtx(ctx)
 	}
 	return false
-}
-
-// afterInitial returns the method ACL.TokenRead, which does not miss the first token of a new cluster.
-func (e *Control) afterInitial(m call.Method) call.Method {
-	return call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
-		next func(context.Context, *wire.ACLTokenReadRequest, *wire.ACLTokenReadReply) error) error {
-		e.awaitInitial(ctx, req.TokenID)
-		return next(ctx, req, reply)
-	})
 }

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/acl"
 	"lictor/agent/acl/login"
 	"lictor/agent/server/call"
@@ -30,19 +28,8 @@ const idleLogin = 30 * 24 * time.Hour
 // maxLoginMeta limits the size of the metadata that a login adds to the description of its token.
 const maxLoginMeta = 4 << 10
 
-func (e *Control) loginMethods() []call.Method {
-	return []call.Method{
-		// The credential in the request says who the caller is, or its token is the one to change.
-		call.Routed(e.calls, wire.MethodACLLogin, call.Free, checkLogin, e.login),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLLogout, call.Free, nil, e.logout), homeOfOwn[wire.ACLDeleteRequest[wire.ACLToken]](e)),
-		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLRenewLogin, call.Free, nil, e.renewLogin), homeOfOwn[wire.ACLRenewLoginRequest](e)),
-		call.Routed(e.calls, wire.MethodACLOIDCAuthURL, call.Free, nil, e.beginLogin),
-		call.Routed(e.calls, wire.MethodACLOIDCCallback, call.Free, nil, e.finishLogin),
-	}
-}
-
 // authMethods keeps the auth methods that logins have used, because they have the keys of their
-// providers. The zero value is ready to use.
+// providers.
 type authMethods struct {
 	mu    sync.Mutex // guards known
 	known map[string]*authMethod
@@ -56,11 +43,8 @@ type authMethod struct {
 
 // authMethod returns an auth method. It is made anew after each change.
 func (e *Control) authMethod(name string) (*authMethod, error) {
-	if !e.cfg.Settings.Enabled {
-		return nil, wire.ErrACLDisabled
-	}
-	if e.asksPrimary() {
-		return nil, errNoAuthMethods
+	if err := e.checkLogins(); err != nil {
+		return nil, err
 	}
 	_, stored := e.cfg.State().ACLAuthMethod(nil, name)
 	a := &e.authMethods
@@ -76,9 +60,6 @@ func (e *Control) authMethod(name string) (*authMethod, error) {
 	m, err := login.New(stored)
 	if err != nil {
 		return nil, err
-	}
-	if a.known == nil {
-		a.known = map[string]*authMethod{}
 	}
 	a.known[name] = &authMethod{m, stored}
 	return a.known[name], nil
@@ -112,11 +93,9 @@ func (e *Control) checkBindingRule(r *wire.ACLBindingRule) error {
 	return m.CheckRule(r)
 }
 
-func checkLogin(req *wire.ACLLoginRequest) error { return checkLoginMeta(req.Meta) }
-
-func checkLoginMeta(meta map[string]string) error {
+func checkLoginMeta(req *wire.ACLLoginRequest) error {
 	size := 0
-	for k, v := range meta {
+	for k, v := range req.Meta {
 		size += len(k) + len(v)
 	}
 	if size > maxLoginMeta {
@@ -156,13 +135,8 @@ func (e *Control) loginFailed(m *authMethod, err error) error {
 
 // createLogin makes a token with the rights of an identity.
 func (e *Control) createLogin(ctx context.Context, m *authMethod, id *login.Identity, meta map[string]string, reply *wire.ACLToken) error {
-	accessor, err1 := uuid.GenerateUUID()
-	secret, err2 := uuid.GenerateUUID()
-	if err := errors.Join(err1, err2); err != nil {
-		return err
-	}
 	t := &wire.ACLToken{
-		AccessorID: accessor, SecretID: secret, AuthMethod: m.Name, Description: "token created via login",
+		AccessorID: call.NewID(), SecretID: call.NewID(), AuthMethod: m.Name, Description: "token created via login",
 		Name: id.TokenName(m.stored), CreateTime: time.Now().UTC(),
 		// The method may be from a time when this datacenter had its own global tokens.
 		Local: m.stored.TokenLocality != "global" || e.Secondary(),
@@ -246,7 +220,7 @@ var errNoLogin = fmt.Errorf("%w: token wasn't created via login", wire.ErrPermis
 func (e *Control) loginOf(secret string) (*wire.ACLToken, error) {
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	switch {
-	case !e.cfg.Settings.Enabled:
+	case !e.Enabled():
 		return nil, wire.ErrACLDisabled
 	case t == nil:
 		return nil, wire.ErrACLNotFound
@@ -296,12 +270,9 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 
 // storedLogin sets reply to the token as it is stored.
 func (e *Control) storedLogin(accessor string, reply *wire.ACLToken) error {
-	s := e.cfg.State()
-	_, t := s.ACLToken(nil, accessor)
-	if t == nil {
+	if tokenKind.stored(e.cfg.State(), accessor, reply) != nil {
 		return fmt.Errorf("%w: somebody has deleted the token at the same time", wire.ErrACLNotFound)
 	}
-	*reply = *s.ACLTokenWithNames(t)
 	return nil
 }
 

@@ -35,9 +35,10 @@ func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPerm
 			p.Access = acl.Write.String()
 		}
 		if rule := rules.Find(res, req.Segment); rule.Policy != "" {
-			_, policy := s.ACLPolicyByName(nil, rule.Policy)
 			p.Rule, p.Policy = rule.String(), rule.Policy
-			p.PolicyID, _ = policyLink(policy)
+			if _, policy := s.ACLPolicyByName(nil, rule.Policy); policy != nil {
+				p.PolicyID = policy.ID
+			}
 		}
 		reply.Tokens = append(reply.Tokens, p)
 	}

@@ -16,15 +16,15 @@ func TestPermittedIsWhatIsEnforced(t *testing.T) {
 	writes := newPolicy(t, e, "writes", `key_prefix "app/" { policy = "write" }`)
 	newPolicy(t, e, "denies", `key "app/db" { policy = "deny" } key_prefix "app/d" { policy = "list" }`)
 	servertest.AnswerTo[wire.ACLPolicy](t, e, "ACL.PolicySet", &wire.ACLSetRequest[wire.ACLPolicy]{
-		Object: wire.ACLPolicy{Name: "abroad", Rules: writes.Rules, Datacenters: []string{"dc2"}}, Create: true, WriteRequest: root(),
+		Object: wire.ACLPolicy{Name: "remote", Rules: writes.Rules, Datacenters: []string{"dc2"}}, Create: true, WriteRequest: root(),
 	})
 	role := servertest.AnswerTo[wire.ACLRole](t, e, "ACL.RoleSet", &wire.ACLSetRequest[wire.ACLRole]{
 		Object: wire.ACLRole{Name: "r", Policies: []wire.ACLLink{{Name: "writes"}}}, Create: true, WriteRequest: root(),
 	})
 	byRole := newToken(t, e, wire.ACLToken{Roles: []wire.ACLLink{{Name: "r"}}, Local: true})
-	abroad := newToken(t, e, wire.ACLToken{Policies: []wire.ACLLink{{Name: "abroad"}}})
+	remote := newToken(t, e, wire.ACLToken{Policies: []wire.ACLLink{{Name: "remote"}}})
 	tokens := []wire.ACLToken{
-		byRole, abroad, {AccessorID: wire.ACLAnonymousAccessor},
+		byRole, remote, {AccessorID: wire.ACLAnonymousAccessor},
 		newToken(t, e, wire.ACLToken{Roles: []wire.ACLLink{{Name: "r"}}, Policies: []wire.ACLLink{{Name: "denies"}}}),
 		newToken(t, e, wire.ACLToken{ACLIdentities: wire.ACLIdentities{TemplatedPolicies: []*wire.ACLTemplatedPolicy{{TemplateName: "builtin/nomad-client"}}}}),
 	}
@@ -60,7 +60,7 @@ func TestPermittedIsWhatIsEnforced(t *testing.T) {
 		}
 	}
 	found := permitted(wire.ACLPermittedRequest{Segment: "app/x", For: "dc2", DefaultPolicy: "allow"})
-	if found[byRole.AccessorID].Access != "" || found[abroad.AccessorID].Policy != "abroad" || found[wire.ACLAnonymousAccessor].Access != "write" {
+	if found[byRole.AccessorID].Access != "" || found[remote.AccessorID].Policy != "remote" || found[wire.ACLAnonymousAccessor].Access != "write" {
 		t.Errorf("for another datacenter: %+v", found)
 	}
 }
@@ -68,7 +68,7 @@ func TestPermittedIsWhatIsEnforced(t *testing.T) {
 func TestPermittedWithoutCopiesOfTokens(t *testing.T) {
 	t.Parallel()
 	d := startDatacenters(t, func(s *access.Settings) {
-		s.ReplicateTokens, s.Own = false, func(string) *acl.Caller { return acl.Unrestricted() }
+		s.ReplicateTokens, s.AgentCaller = false, func(string) *acl.Caller { return acl.Unrestricted() }
 	})
 	d.lead(d.west[0])
 	req := &wire.ACLPermittedRequest{Resource: "key", QueryOptions: wire.QueryOptions{Token: servertest.RootSecret}}

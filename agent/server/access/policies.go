@@ -17,10 +17,7 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	s, p := e.cfg.State(), req.Object
 	var old *wire.ACLPolicy
 	if p.ID == "" {
-		var err error
-		if p.ID, err = newID(func(id string) bool { _, p := s.ACLPolicy(nil, id); return p != nil }); err != nil {
-			return err
-		}
+		p.ID = call.NewID()
 	} else if _, old = s.ACLPolicy(nil, p.ID); old == nil {
 		return fmt.Errorf("cannot find policy %.64s", p.ID)
 	}
@@ -45,32 +42,19 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	if err := e.apply(ctx, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{&p}}); err != nil {
 		return err
 	}
-	_, stored := e.cfg.State().ACLPolicy(nil, p.ID)
-	if stored == nil {
-		return errChanged
-	}
-	*reply = *stored
-	return nil
+	return policyKind.stored(e.cfg.State(), p.ID, reply)
 }
 
 func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
 	_, p := e.cfg.State().ACLPolicy(nil, req.ID)
 	switch {
 	case p == nil:
-		return fmt.Errorf("policy %w", wire.ErrNoACLObject)
+		return policyKind.missing()
 	case state.BuiltinACL(p.ID):
 		return fmt.Errorf("Delete operation not permitted on the builtin %s policy", p.Name)
 	}
 	reply.Deleted = p.Name
 	return e.apply(ctx, fsm.ACLPolicyDelete, &fsm.ACLPolicyDeleteRequest{PolicyIDs: []string{p.ID}})
-}
-
-func policyRead(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[wire.ACLPolicy], reply *wire.ACLReadReply[wire.ACLPolicy]) (uint64, error) {
-	idx, p := s.ACLPolicy(ws, req.ID)
-	if req.ID == "" {
-		idx, p = s.ACLPolicyByName(ws, req.Name)
-	}
-	return objectReply(idx, p, reply)
 }
 
 func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLPolicy]) (idx uint64, err error) {
@@ -83,17 +67,11 @@ func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply
 	return idx, nil
 }
 
-func policyBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[wire.ACLPolicy], reply *wire.ACLListReply[wire.ACLPolicy]) (uint64, error) {
-	return batchRead(req, reply, func(id string) (uint64, *wire.ACLPolicy) { return s.ACLPolicy(ws, id) })
-}
-
 func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLRole], reply *wire.ACLRole) (err error) {
 	s, r := e.cfg.State(), req.Object
 	var old *wire.ACLRole
 	if r.ID == "" {
-		if r.ID, err = newID(func(id string) bool { _, r := s.ACLRole(nil, id); return r != nil }); err != nil {
-			return err
-		}
+		r.ID = call.NewID()
 	} else if _, old = s.ACLRole(nil, r.ID); old == nil {
 		return fmt.Errorf("cannot find role %.64s", r.ID)
 	}
@@ -103,7 +81,7 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if _, same := s.ACLRoleByName(nil, r.Name); same != nil && same != old {
 		return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 	}
-	if r.Policies, err = linkPolicies(s, r.Policies); err != nil {
+	if r.Policies, err = policyKind.resolveLinks(s, r.Policies); err != nil {
 		return err
 	}
 	if r.ACLIdentities, err = checkIdentities(r.ACLIdentities); err != nil {
@@ -113,48 +91,21 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if err := e.apply(ctx, fsm.ACLRole, &fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{&r}}); err != nil {
 		return err
 	}
-	s = e.cfg.State()
-	_, stored := s.ACLRole(nil, r.ID)
-	if stored == nil {
-		return errChanged
-	}
-	*reply = *s.ACLRoleWithNames(stored)
-	return nil
+	return roleKind.stored(e.cfg.State(), r.ID, reply)
 }
 
 func (e *Control) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLRole(nil, req.ID)
 	if r == nil {
-		return fmt.Errorf("role %w", wire.ErrNoACLObject)
+		return roleKind.missing()
 	}
 	reply.Deleted = r.Name
 	return e.apply(ctx, fsm.ACLRoleDelete, &fsm.ACLRoleDeleteRequest{RoleIDs: []string{r.ID}})
 }
 
-func roleRead(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[wire.ACLRole], reply *wire.ACLReadReply[wire.ACLRole]) (uint64, error) {
-	idx, r := s.ACLRole(ws, req.ID)
-	if req.ID == "" {
-		idx, r = s.ACLRoleByName(ws, req.Name)
-	}
-	if r != nil {
-		r = s.ACLRoleWithNames(r)
-	}
-	return objectReply(idx, r, reply)
-}
-
 func roleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLRole]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLRoles(ws, req.Policy)
 	return idx, nil
-}
-
-func roleBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[wire.ACLRole], reply *wire.ACLListReply[wire.ACLRole]) (uint64, error) {
-	return batchRead(req, reply, func(id string) (uint64, *wire.ACLRole) {
-		idx, r := s.ACLRole(ws, id)
-		if r != nil {
-			r = s.ACLRoleWithNames(r)
-		}
-		return idx, r
-	})
 }
 
 // errLinkedGone is the answer for a policy or role that was deleted, or not copied yet. The caller then reads the token
@@ -164,10 +115,10 @@ var errLinkedGone = fmt.Errorf("%w: a policy or role of the token does not exist
 
 // policyResolve returns the requested policies. Each must belong to the caller's own token t.
 func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest, reply *wire.ACLPolicyResolveReply) (uint64, error) {
-	own := map[string]bool{}
+	linked := map[string]bool{}
 	add := func(links []wire.ACLLink) {
 		for _, l := range links {
-			own[l.ID] = true
+			linked[l.ID] = true
 		}
 	}
 	add(t.Policies)
@@ -178,7 +129,7 @@ func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wir
 	}
 	last := t.ModifyIndex
 	for _, id := range req.PolicyIDs {
-		if !own[id] {
+		if !linked[id] {
 			return 0, wire.ErrPermissionDenied
 		}
 		idx, p := s.ACLPolicy(ws, id)
@@ -212,26 +163,20 @@ func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.
 //
 // A datacenter without copies of the tokens lets the primary answer. While that is away, it answers from its copies of the
 // policies and roles, for the tokens that it remembers. Client agents of Consul forget a token if they get no answer.
-func resolving[Req, Reply any, P interface {
-	movable[Req]
-	wire.ReadRequest
-	wire.WithToken
-}, R interface {
-	*Reply
-	Meta() *wire.QueryMeta
-}](e *Control, name string, query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
-	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.Own, ifEnabled[Req](e), func(_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *Control, name string,
+	query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
+	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.InHandler, ifEnabled[Req](e), func(_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
 		_, t := s.ACLTokenBySecret(ws, cmp.Or(P(req).RequestToken(), wire.ACLAnonymousSecret))
 		if t == nil {
 			return 0, wire.ErrACLNotFound
 		}
 		return query(t, s, ws, req, reply)
 	})
-	m = atHome[Reply, Req, P](e, m, readsTokens(e, tokenOfRequest[Req, P]))
+	m = atHome[Reply, Req, P](e, m, readsTokens(e, homeOfCaller[Req, P](e)))
 	if !e.asksPrimary() || e.cfg.Settings.PrimaryKnown == nil {
 		return m
 	}
-	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next func(context.Context, *Req, *Reply) error) error {
+	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
 		err := next(ctx, req, reply)
 		if wire.RefusedByACLs(err) || !e.calls.Here(P(req).RequestDatacenter()) {
 			return err
@@ -249,7 +194,7 @@ func resolving[Req, Reply any, P interface {
 
 // authorize answers what the caller's own token permits, and by which rule.
 func (e *Control) authorize(ctx context.Context, req *wire.ACLAuthorizeRequest, reply *[]wire.ACLAuthorization) error {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return wire.ErrACLDisabled
 	}
 	c, err := e.Caller(ctx, nil, req.Token)

@@ -204,17 +204,11 @@ func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymo
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
 func deleteCopies[T any](ctx context.Context, e *Control, c copier[T], gone map[string]string) error {
-	var ids []string
-	for id := range gone {
-		ids = append(ids, id)
-	}
-	for len(ids) > 0 {
-		n := min(len(ids), c.batch)
-		if err := c.delete(ctx, ids[:n]); err != nil {
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(gone)), c.batch) {
+		if err := c.delete(ctx, ids); err != nil {
 			return fmt.Errorf("failed to delete ACL %s that the primary datacenter does not have: %w", c.kind, err)
 		}
-		e.log.Info("deleted "+c.kind+" that the primary datacenter does not have", "ids", ids[:n])
-		ids = ids[n:]
+		e.log.Info("deleted "+c.kind+" that the primary datacenter does not have", "ids", ids)
 	}
 	return nil
 }
@@ -273,22 +267,9 @@ func (e *Control) copy(ctx context.Context, t fsm.MessageType, msg any) error {
 func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
-	for missing := true; missing; {
-		s, ws := e.cfg.State(), state.NewWatchSet()
-		ws.Add(s.AbandonCh())
-		missing = false
-		for _, l := range policies {
-			_, p := s.ACLPolicy(ws, l.ID)
-			missing = missing || p == nil
-		}
-		for _, l := range roles {
-			_, r := s.ACLRole(ws, l.ID)
-			missing = missing || r == nil
-		}
-		if missing && ws.WatchCtx(ctx) != nil {
-			return
-		}
-	}
+	e.await(ctx, func(s *state.Store, ws state.WatchSet) bool {
+		return policyKind.exist(s, ws, policies) && roleKind.exist(s, ws, roles)
+	})
 }
 
 func (e *Control) policyCopier() copier[wire.ACLPolicy] {
@@ -297,10 +278,8 @@ func (e *Control) policyCopier() copier[wire.ACLPolicy] {
 		id:      func(p *wire.ACLPolicy) string { return p.ID },
 		version: func(p *wire.ACLPolicy) string { return string(p.Hash) },
 		check: func(list []*wire.ACLPolicy) error {
-			for _, p := range list {
-				if p.ID == wire.ACLManagementPolicy {
-					return nil
-				}
+			if slices.ContainsFunc(list, func(p *wire.ACLPolicy) bool { return p.ID == wire.ACLManagementPolicy }) {
+				return nil
 			}
 			// Nothing is deleted because of an answer that this version does not understand.
 			return errors.New("failed to retrieve remote ACL policies: the answer does not have the policy global-management, which always exists")
@@ -343,16 +322,14 @@ func (e *Control) roleCopier() copier[wire.ACLRole] {
 		local:   func(s *state.Store) []*wire.ACLRole { _, list := s.ACLRoles(nil, ""); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLRole) error {
 			var all []*wire.ACLRole
+			var policies []wire.ACLLink
 			for _, r := range objects {
+				policies = append(policies, r.Policies...)
 				if _, other := s.ACLRoleByName(nil, r.Name); other != nil && other.Name == r.Name && !wire.SameName(other.ID, r.ID) {
 					renamed := *other
 					renamed.Name, renamed.Hash = nameUntilCopied(other.ID), []byte("renamed")
 					all = append(all, &renamed)
 				}
-			}
-			var policies []wire.ACLLink
-			for _, r := range objects {
-				policies = append(policies, r.Policies...)
 			}
 			e.awaitLinked(ctx, policies, nil)
 			return e.copy(ctx, fsm.ACLRole, &fsm.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
@@ -368,10 +345,8 @@ var errRedacted = errors.New("failed to retrieve unredacted tokens - replication
 
 func (e *Control) tokenCopier() copier[wire.ACLToken] {
 	usable := func(list []*wire.ACLToken) error {
-		for _, t := range list {
-			if t.SecretID == wire.HiddenToken {
-				return errRedacted
-			}
+		if slices.ContainsFunc(list, func(t *wire.ACLToken) bool { return t.SecretID == wire.HiddenToken }) {
+			return errRedacted
 		}
 		return nil
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"lictor/agent/acl"
-	"lictor/agent/server/call"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -13,19 +12,12 @@ import (
 // This file has the methods about report mode (acl.mode = "report"), in which access control decides
 // everything and refuses nothing.
 
-func (e *Control) reportMethods() []call.Method {
-	return []call.Method{
-		call.Routed(e.calls, wire.MethodACLReport, call.To(acl.ACL, acl.Read), nil, e.accessReport),
-		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents tell what they have decided
-	}
-}
-
 // reportTimeout is how long accessReport waits for another server.
 const reportTimeout = 5 * time.Second
 
 // accessReport returns what all servers of this datacenter have seen.
 func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return wire.ErrACLDisabled
 	}
 	if e.cfg.Settings.Report != nil {
@@ -40,11 +32,11 @@ func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, 
 		if s.Name == e.cfg.Settings.Node {
 			continue
 		}
-		own := *req
-		own.LocalOnly = true
+		only := *req
+		only.LocalOnly = true
 		var other wire.ACLReportReply
 		asked, cancel := context.WithTimeout(ctx, reportTimeout)
-		err := e.cfg.Router.CallServer(asked, e.cfg.Datacenter, s.Addr, wire.MethodACLReport, &own, &other)
+		err := e.cfg.Router.CallServer(asked, e.cfg.Datacenter, s.Addr, wire.MethodACLReport, &only, &other)
 		cancel()
 		if err != nil {
 			reply.Missing = append(reply.Missing, s.Name)

@@ -1,7 +1,6 @@
 package access
 
 import (
-	"cmp"
 	"context"
 	"crypto/subtle"
 	"errors"
@@ -27,7 +26,7 @@ func (e *Control) Authorize(ctx context.Context, secret string) (*acl.Caller, er
 // Known is like Authorize, for callers that cannot wait. It returns nil if this server would have to ask
 // others.
 func (e *Control) Known(secret string) *acl.Caller {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return acl.Unrestricted()
 	}
 	if c, err := e.resolved(e.cfg.State(), nil, secret); err == nil {
@@ -44,7 +43,7 @@ func (e *Control) Known(secret string) *acl.Caller {
 // Caller is like Authorize. It adds channels to ws that are closed when the answer may have
 // changed.
 func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return acl.Unrestricted(), nil
 	}
 	c, err := e.resolved(e.cfg.State(), ws, secret)
@@ -64,8 +63,8 @@ func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) 
 func (e *Control) resolved(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if secret == "" {
 		secret = wire.ACLAnonymousSecret
-	} else if own := e.cfg.Settings.Own; own != nil {
-		if c := own(secret); c != nil {
+	} else if agent := e.cfg.Settings.AgentCaller; agent != nil {
+		if c := agent(secret); c != nil {
 			return c, nil
 		}
 	}
@@ -235,18 +234,26 @@ func (e *Control) learnToken(secret string) (bool, error) {
 	return true, nil
 }
 
-// awaitToken waits until this server has a token. It returns false if ctx ends before.
-func (e *Control) awaitToken(ctx context.Context, secret string) bool {
+// await calls done again after each change of what it has watched, until it returns true. It returns false if ctx ends before.
+func (e *Control) await(ctx context.Context, done func(*state.Store, state.WatchSet) bool) bool {
 	for {
 		s, ws := e.cfg.State(), state.NewWatchSet()
 		ws.Add(s.AbandonCh())
-		if _, token := s.ACLTokenBySecret(ws, secret); token != nil {
+		if done(s, ws) {
 			return true
 		}
 		if ws.WatchCtx(ctx) != nil {
 			return false
 		}
 	}
+}
+
+// awaitToken waits until this server has a token. It returns false if ctx ends before.
+func (e *Control) awaitToken(ctx context.Context, secret string) bool {
+	return e.await(ctx, func(s *state.Store, ws state.WatchSet) bool {
+		_, t := s.ACLTokenBySecret(ws, secret)
+		return t != nil
+	})
 }
 
 // resolvedCaller is a caller with what its rights depend on.
@@ -273,16 +280,16 @@ func (r *resolvedCaller) valid(s *state.Store) bool {
 	return true
 }
 
-// maxCallers is how much memory the rights of tokens may take. Only existing tokens are kept, so nobody
+// maxCallers is how much memory the rights of tokens may take. Only existing tokens are cached, so nobody
 // can fill the cache with guesses.
 const maxCallers = 128 << 20
 
-// callers keeps the rights of tokens by secret. The zero value is ready to use.
+// callers keeps the rights of tokens by secret.
 type callers struct {
 	mu     sync.RWMutex // guards the fields below
 	known  map[string]*resolvedCaller
 	memory acl.Footprint
-	limit  int      // of memory; 0 means maxCallers
+	limit  int      // of memory
 	used   []string // accessor IDs for takeUsed, beside those in known
 }
 
@@ -295,15 +302,12 @@ func (c *callers) get(secret string) *resolvedCaller {
 func (c *callers) put(secret string, r *resolvedCaller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.known == nil {
-		c.known = map[string]*resolvedCaller{}
-	}
 	c.drop(secret)
 	c.known[secret] = r
 	c.memory.Add(r.caller.Rules())
 	c.memory.Bytes += r.bytes()
 	for other := range c.known {
-		if c.memory.Bytes <= cmp.Or(c.limit, maxCallers) {
+		if c.memory.Bytes <= c.limit {
 			break
 		}
 		if other != secret {
@@ -328,10 +332,3 @@ func (c *callers) drop(secret string) {
 
 // bytes returns the memory that r takes besides the rules.
 func (r *resolvedCaller) bytes() int { return 768 + 32*len(r.changed) }
-
-// Cached returns the number of tokens whose rights are kept, and the bytes that they take.
-func (e *Control) Cached() (tokens, bytes int) {
-	e.callers.mu.RLock()
-	defer e.callers.mu.RUnlock()
-	return len(e.callers.known), e.callers.memory.Bytes
-}

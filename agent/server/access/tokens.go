@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,7 @@ import (
 // minTokenTTL is the shortest life of a token.
 const minTokenTTL = time.Minute
 
-var errNoToken = fmt.Errorf("token %w", wire.ErrNoACLObject)
+var errNoToken = tokenKind.missing()
 
 // tokenSet creates a token, or replaces everything about one that may change.
 func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
@@ -28,10 +29,10 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 		return errors.New("Rules cannot be specified for this token: make a policy with them")
 	}
 	var err error
-	if t.Policies, err = linkPolicies(s, t.Policies); err != nil {
+	if t.Policies, err = policyKind.resolveLinks(s, t.Policies); err != nil {
 		return err
 	}
-	if t.Roles, err = linkRoles(s, t.Roles); err != nil {
+	if t.Roles, err = roleKind.resolveLinks(s, t.Roles); err != nil {
 		return err
 	}
 	if t.ACLIdentities, err = checkIdentities(t.ACLIdentities); err != nil {
@@ -50,36 +51,31 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 
 // completeToken gives a new token what the request leaves out.
 func completeToken(s *state.Store, t *wire.ACLToken, now time.Time) error {
-	// An AccessorID is public, so it must not be the secret of a token either.
-	taken := func(id string) bool {
-		_, byAccessor := s.ACLToken(nil, id)
-		_, bySecret := s.ACLTokenBySecret(nil, id)
-		return byAccessor != nil || bySecret != nil
+	if err := cmp.Or(checkNewID(s, "AccessorID", t.AccessorID), checkNewID(s, "SecretID", t.SecretID)); err != nil {
+		return err
 	}
-	for _, f := range []struct {
-		name  string
-		value *string
-	}{{"AccessorID", &t.AccessorID}, {"SecretID", &t.SecretID}} {
-		if *f.value == "" {
-			id, err := newID(taken)
-			if err != nil {
-				return err
-			}
-			*f.value = id
-			continue
-		}
-		if err := acl.CheckID(*f.value); err != nil {
-			return fmt.Errorf("Invalid Token: %s - %w", f.name, err)
-		}
-		if taken(*f.value) {
-			return fmt.Errorf("Invalid Token: %s is already in use", f.name)
-		}
-	}
+	t.AccessorID, t.SecretID = cmp.Or(t.AccessorID, call.NewID()), cmp.Or(t.SecretID, call.NewID())
 	if t.AuthMethod != "" {
 		return errors.New("AuthMethod field is disallowed outside of login")
 	}
 	t.CreateTime, t.ModifyIndex = now.UTC(), 0
 	return setExpiration(t, now)
+}
+
+// checkNewID returns an error if a new token cannot have the ID that a request has chosen for a field. An AccessorID is
+// public, so it must not be the secret of a token either.
+func checkNewID(s *state.Store, field, id string) error {
+	if id == "" {
+		return nil
+	}
+	if err := acl.CheckID(id); err != nil {
+		return fmt.Errorf("Invalid Token: %s - %w", field, err)
+	}
+	_, byAccessor := s.ACLToken(nil, id)
+	if _, bySecret := s.ACLTokenBySecret(nil, id); byAccessor != nil || bySecret != nil {
+		return fmt.Errorf("Invalid Token: %s is already in use", field)
+	}
+	return nil
 }
 
 // setExpiration computes the ExpirationTime of a new token from its ExpirationTTL.
@@ -165,11 +161,8 @@ func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.A
 	}
 	old = s.ACLTokenWithNames(old) // without links to objects that were deleted
 	t := wire.ACLToken{
-		Description: old.Description, Policies: old.Policies, Roles: old.Roles, ACLIdentities: old.ACLIdentities, Local: old.Local,
+		Description: cmp.Or(req.Object.Description, old.Description), Policies: old.Policies, Roles: old.Roles, ACLIdentities: old.ACLIdentities, Local: old.Local,
 		ExpirationTime: old.ExpirationTime,
-	}
-	if req.Object.Description != "" {
-		t.Description = req.Object.Description
 	}
 	if err := completeToken(s, &t, time.Now()); err != nil {
 		return err
@@ -194,16 +187,12 @@ func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wi
 // tokenRead needs no right for the token with a secret that the caller knows.
 func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply) (uint64, error) {
 	reply.SourceDatacenter, reply.AgentACLDefaultPolicy = e.cfg.Datacenter, defaultPolicy(e.cfg.Settings.Default)
-	var idx uint64
-	var t *wire.ACLToken
-	if req.TokenIDType == "secret" {
-		idx, t = s.ACLTokenBySecret(ws, req.TokenID)
-	} else {
+	if req.TokenIDType != "secret" {
 		if err := a.Require(acl.ACL, "", acl.Read); err != nil {
 			return 0, err
 		}
-		idx, t = s.ACLToken(ws, req.TokenID)
 	}
+	idx, t := requestedToken(s, ws, req)
 	if t == nil || t.Expired(time.Now()) {
 		return 0, errNoToken
 	}
@@ -216,6 +205,13 @@ func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, re
 		reply.AgentACLDownPolicy, reply.ResolvedByAgent = e.cfg.Settings.Down, e.cfg.Settings.Node
 	}
 	return idx, nil
+}
+
+func requestedToken(s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest) (uint64, *wire.ACLToken) {
+	if req.TokenIDType == "secret" {
+		return s.ACLTokenBySecret(ws, req.TokenID)
+	}
+	return s.ACLToken(ws, req.TokenID)
 }
 
 func defaultPolicy(l acl.Level) string {
@@ -260,27 +256,6 @@ func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLList
 		reply.Uses[t.AccessorID] = e.tokenUse(s, t)
 	}
 	return idx, nil
-}
-
-func tokenBatchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[wire.ACLToken], reply *wire.ACLListReply[wire.ACLToken]) (uint64, error) {
-	return batchRead(req, reply, func(id string) (uint64, *wire.ACLToken) {
-		idx, t := s.ACLToken(ws, id)
-		if t != nil {
-			t = s.ACLTokenWithNames(t)
-		}
-		return idx, t
-	})
-}
-
-func batchRead[T any](req *wire.ACLBatchReadRequest[T], reply *wire.ACLListReply[T], find func(id string) (uint64, *T)) (last uint64, _ error) {
-	for _, id := range req.IDs {
-		idx, object := find(id)
-		last = max(last, idx)
-		if object != nil {
-			reply.Objects = append(reply.Objects, object)
-		}
-	}
-	return last, nil
 }
 
 // hideTokenSecrets replaces the secrets of tokens for callers that may read tokens but not change

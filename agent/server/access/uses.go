@@ -33,7 +33,7 @@ const (
 
 // FollowTokenUses tells the leader which tokens this server sees in use, until ctx ends.
 func (e *Control) FollowTokenUses(ctx context.Context) error {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return nil
 	}
 	tick := time.NewTicker(tellUsesEvery)
@@ -94,7 +94,7 @@ func dueUses(s *state.Store, accessors []string, now time.Time) []string {
 // In another datacenter than the primary, the use of a global token is recorded only after the primary
 // has heard of it. Until then, the server that has seen the use tells it again.
 func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest, _ *wire.Empty) error {
-	if !e.cfg.Settings.Enabled {
+	if !e.Enabled() {
 		return nil
 	}
 	s, now := e.cfg.State(), time.Now()
@@ -142,7 +142,7 @@ func (e *Control) tellPrimary(ctx context.Context, accessors []string) error {
 }
 
 // mayTellUses refuses what a server of another datacenter cannot have seen: the use of a local token.
-func (e *Control) mayTellUses(peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
+func (e *Control) mayTellUses(_ context.Context, peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return nil
 	}

@@ -19,21 +19,17 @@ import (
 // Such requests are not forwarded.
 var ErrSecondHop = fmt.Errorf("%w: the request is from another datacenter, and is not for this one", wire.ErrNoPath)
 
-// Forward sends a request to the datacenter dc and decodes the answer into reply. It returns
-// false, and does nothing, if dc is this server's datacenter.
-func (ms *Methods) Forward(ctx context.Context, method, dc string, args, reply any) (bool, error) {
-	if ms.Here(dc) {
-		return false, nil
-	}
+// forward sends a request to the other datacenter dc, and decodes the answer into reply.
+func (ms *Methods) forward(ctx context.Context, method, dc string, args, reply any) error {
 	if rpc.FromRemote(ctx) {
-		return true, ErrSecondHop
+		return ErrSecondHop
 	}
 	dc = wire.Fold(dc)
 	err := ms.cfg.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
 	if !errors.Is(err, wire.ErrNoPath) { // callers may ask for any name
 		metrics.IncrCounterWithLabels([]string{"rpc", "cross-dc"}, 1, []metrics.Label{{Name: "datacenter", Value: dc}})
 	}
-	return true, Hop(err)
+	return Hop(err)
 }
 
 // Hop adds the prefix "rpc error making call" to the error of a call to another server.
@@ -42,9 +38,9 @@ func Hop(err error) error {
 	if err == nil {
 		return nil
 	}
-	if remote := rpc.RemoteError(""); !errors.As(err, &remote) {
-		for _, own := range [...]wire.Error{wire.ErrNoPath, wire.ErrNoServers, wire.ErrRemoteDCUnreachable, wire.ErrRateLimited} {
-			if errors.Is(err, own) {
+	if _, remote := errors.AsType[rpc.RemoteError](err); !remote {
+		for _, notSent := range [...]wire.Error{wire.ErrNoPath, wire.ErrNoServers, wire.ErrRemoteDCUnreachable, wire.ErrRateLimited} {
+			if errors.Is(err, notSent) {
 				return err
 			}
 		}
@@ -122,13 +118,12 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 		defer cancel()
 	}
 	err = ms.CallServer(call, addr, c.Method, c.Args, c.Reply)
-	var remote rpc.RemoteError
-	switch {
+	switch _, remote := errors.AsType[rpc.RemoteError](err); {
 	case err == nil:
 		return false, nil
 	case ctx.Err() != nil:
 		retry = false
-	case errors.As(err, &remote):
+	case remote:
 		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
 	default:
 		retry = wire.Methods[c.Method].Repeatable || rpc.NotSent(err)
@@ -158,12 +153,8 @@ func (ms *Methods) WhileLeader(ctx context.Context, id string, interval time.Dur
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for leader := id; leader == id; _, leader = ms.cfg.Consensus.Leader() {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(interval):
-			}
+		for leader := id; leader == id && Sleep(ctx, interval); {
+			_, leader = ms.cfg.Consensus.Leader()
 		}
 	}()
 	return ctx, cancel
@@ -194,18 +185,15 @@ func (h *Hold) Wait(ctx context.Context, total func() time.Duration) bool {
 	}
 	pause := min(h.pause/2+rand.N(h.pause/2+1), left)
 	h.pause = min(2*h.pause, max(h.max, firstPause))
+	return Sleep(ctx, pause)
+}
+
+// Sleep waits until d has passed. It returns false if ctx ends before.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(pause):
-		return true
-	}
-}
-
-// Sleep waits until d has passed or ctx ends.
-func Sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
 	case <-time.After(d):
+		return true
 	}
 }

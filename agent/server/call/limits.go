@@ -1,7 +1,6 @@
 package call
 
 import (
-	"context"
 	"fmt"
 	"math"
 	"net/netip"
@@ -9,7 +8,6 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"golang.org/x/time/rate"
 
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -94,17 +92,4 @@ func (ms *Methods) exceeded(l *requestLimiter, method string, from netip.Addr) {
 	}
 	ms.cfg.Log.Warn("RPC exceeded allowed rate limit", "rpc", method, "source_addr", source, "limit_type", limit, "limit_enforced", l.limits.Enforce,
 		"fix", "find out which programs there send so many requests, or raise limits.request_limits")
-}
-
-// limited returns a handler that first applies the limits.
-func (ms *Methods) limited(method string, handle rpc.Handler) rpc.Handler {
-	if handle == nil || wire.Methods[method].Counted == wire.Uncounted {
-		return handle
-	}
-	return func(ctx context.Context, c *rpc.Call) error {
-		if err := ms.Admit(method, c.Peer.IP()); err != nil {
-			return err
-		}
-		return handle(ctx, c)
-	}
 }

@@ -19,12 +19,16 @@ type Method struct {
 	Body   int // limit for the size of a request, in bytes; 0 means rpc.ShortBody
 	Handle rpc.Handler
 
+	ms    *Methods // nil for a method of Raw
 	right Right
 	// certificate is true if the caller must have a certificate: see WithCertificate.
 	certificate bool
 	// call is nil if the method cannot be called from within this process.
 	call func(ctx context.Context, args, reply any) error
 }
+
+// Func answers the calls of a method: it reads req, and fills reply.
+type Func[Req, Reply any] = func(ctx context.Context, req *Req, reply *Reply) error
 
 // Raw returns a method that decodes its requests itself. It cannot be called from within this process.
 func Raw(name string, right Right, handle rpc.Handler) Method {
@@ -78,42 +82,39 @@ func WithCertificate(m Method) Method {
 }
 
 // Unary returns a method that the called server answers. It has one request and one reply.
-func Unary[Req, Reply any](ms *Methods, name string, right Right, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
-	return unary(name, right, WithRights(ms, name, right, run))
+func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
+	return unary(ms, name, right, withRights(ms, name, right, run))
 }
 
 // Instead returns the method m with another function, which may call that of m. The function applies no
 // rights and no limits: m does.
-func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next func(context.Context, *Req, *Reply) error) error) Method {
+func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
-	other := unary(m.Name, m.right, func(ctx context.Context, req *Req, reply *Reply) error { return run(ctx, req, reply, next) })
-	other.Body = m.Body
-	return other
+	return unary(m.ms, m.Name, m.right, func(ctx context.Context, req *Req, reply *Reply) error { return run(ctx, req, reply, next) }).WithBody(m.Body)
 }
 
-func unary[Req, Reply any](name string, right Right, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
+func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
 	return Method{
 		Name:  name,
+		ms:    ms,
 		right: right,
 		Handle: func(ctx context.Context, c *rpc.Call) error {
 			req, reply := new(Req), new(Reply)
 			if err := c.Decode(req); err != nil {
 				return err
 			}
-			ctx = ForItself(ctx, c.Peer, req)
-			if !blocks(req) {
-				if err := run(ctx, req, reply); err != nil {
-					return err
-				}
-				return c.Reply(wire.ReplyTo(req, reply))
+			ctx = ms.ForItself(ctx, c.Peer, req)
+			waits := blocks(req)
+			if waits {
+				var stop func()
+				ctx, stop = c.UntilGone(ctx)
+				defer stop()
 			}
-			ctx, stop := c.UntilGone(ctx)
-			defer stop()
 			err := run(ctx, req, reply)
 			switch {
 			case err == nil:
 				return c.Reply(wire.ReplyTo(req, reply))
-			case ctx.Err() != nil:
+			case waits && ctx.Err() != nil:
 				// Either the caller has gone and does not see this error. Or this server is
 				// stopping, and the caller's router asks another server.
 				return wire.ErrStopping
@@ -141,22 +142,19 @@ func unary[Req, Reply any](name string, right Right, run func(ctx context.Contex
 	}
 }
 
-// Permitted returns the method m for callers that may, a function of the caller and the request, does not
-// refuse. wire.Methods permits them already. Calls from within this process are not checked.
-func Permitted[Req, Reply any](m Method, may func(peer rpc.Peer, req *Req) error) Method {
+// Permitted returns the method m with one more check of callers that wire.Methods permits: may returns an error
+// to refuse one. Calls from within this process are not checked.
+func Permitted[Req any](m Method, may func(ctx context.Context, peer rpc.Peer, req *Req) error) Method {
+	handle := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
-		req, reply := new(Req), new(Reply)
+		req := new(Req)
 		if err := c.Decode(req); err != nil {
 			return err
 		}
-		if err := may(c.Peer, req); err != nil {
+		if err := may(ctx, c.Peer, req); err != nil {
 			return err
 		}
-		ctx = ForItself(ctx, c.Peer, req)
-		if err := m.call(ctx, req, reply); err != nil {
-			return err
-		}
-		return c.Reply(reply)
+		return handle(ctx, c)
 	}
 	return m
 }
@@ -170,33 +168,32 @@ type datacenter[Req any] interface {
 // Routed returns a method that a server of the requested datacenter answers: its leader if
 // wire.Methods says so, and otherwise any server. The function check, which may be nil,
 // validates the request before it goes to the leader.
-func Routed[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right,
-	check func(*Req) error, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
-	run = WithRights(ms, name, right, run)
-	if !wire.Methods[name].Leader {
-		return routed[Req, Reply, P](ms, name, right, check, run)
-	}
-	return routed[Req, Reply, P](ms, name, right, check, func(ctx context.Context, req *Req, reply *Reply) error {
-		c := LeaderCall{Method: name, Args: req, Reply: reply}
-		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return run(ctx, req, reply) })
-	})
-}
-
-// ToLeader is like Routed, for a method that works here first, and then calls the leader itself.
-func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
-	return routed[Req, Reply, P](ms, name, right, nil, WithRights(ms, name, right, run))
-}
-
-func routed[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right,
-	check func(*Req) error, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
-	return unary(name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		if done, err := ms.Forward(ctx, name, P(req).RequestDatacenter(), req, reply); done {
-			return err
-		}
+func Routed[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, check func(*Req) error, run Func[Req, Reply]) Method {
+	run = withRights(ms, name, right, run)
+	needsLeader := wire.Methods[name].Leader
+	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
 		if check != nil {
 			if err := check(req); err != nil {
 				return cmp.Or(ms.AfterTakeover(name), err)
 			}
+		}
+		if !needsLeader {
+			return run(ctx, req, reply)
+		}
+		return ms.AtLeader(ctx, LeaderCall{Method: name, Args: req, Reply: reply}, func(ctx context.Context) error { return run(ctx, req, reply) })
+	})
+}
+
+// ToLeader is like Routed, for a method that works here first, and then calls the leader itself.
+func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
+	return inDatacenter[Req, Reply, P](ms, name, right, withRights(ms, name, right, run))
+}
+
+// inDatacenter returns a method that calls run if the request is for this datacenter, and forwards it otherwise.
+func inDatacenter[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
+	return unary(ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
+		if dc := P(req).RequestDatacenter(); !ms.Here(dc) {
+			return ms.forward(ctx, name, dc, req, reply)
 		}
 		return run(ctx, req, reply)
 	})

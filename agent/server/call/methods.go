@@ -121,7 +121,13 @@ func (ms *Methods) Change(name string, by func(next rpc.Handler) rpc.Handler) {
 func (ms *Methods) Table() rpc.Table {
 	t := make(rpc.Table, len(ms.rows))
 	for name, m := range ms.rows {
-		t[name] = rpc.Row{Access: wire.Methods[name].Access, Handle: ms.limited(name, ms.betweenPrograms(name, ms.namingAgents(m.Handle))), Stream: m.Stream, Body: m.Body}
+		limited := func(ctx context.Context, c *rpc.Call) error {
+			if err := ms.Admit(name, c.Peer.IP()); err != nil {
+				return err
+			}
+			return m.Handle(ctx, c)
+		}
+		t[name] = rpc.Row{Access: wire.Methods[name].Access, Handle: limited, Stream: m.Stream, Body: m.Body}
 	}
 	return t
 }

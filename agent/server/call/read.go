@@ -9,20 +9,19 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
-	"lictor/agent/acl"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// readRequest is a request that has wire.QueryOptions, and readReply a reply that has
-// wire.QueryMeta.
-type readRequest[Req any] interface {
+// ReadRequest is a pointer to a request that has wire.QueryOptions.
+type ReadRequest[Req any] interface {
 	*Req
 	wire.ReadRequest
 }
 
-type readReply[Reply any] interface {
+// ReadReply is a pointer to a reply that has wire.QueryMeta.
+type ReadReply[Reply any] interface {
 	*Reply
 	Meta() *wire.QueryMeta
 }
@@ -32,25 +31,21 @@ type readReply[Reply any] interface {
 // for a missing object goes on waiting if only other objects are created.
 var ErrNothing = errors.New("nothing there")
 
-// Read returns a method that reads the state store. The function query fills reply from
-// s, adds to ws the channels of everything that it has read, and returns the index that a
-// blocking query compares. It does not apply the filter in the options: see FilterReply. It runs again after each change, each time with an empty reply.
-// The function check, which may be nil, validates the request first.
+// Query reads the store s and fills reply. It adds to ws the channels of everything that it has read, and returns the
+// index that a blocking query compares. It runs again after each change, each time with an empty reply.
+type Query[Req, Reply any] = func(s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)
+
+// Read returns a method that reads the state store, and applies a right to what the query has found. The function
+// check, which may be nil, validates the request first.
 //
 // With AllowStale, this server answers. Otherwise the leader does. With RequireConsistent, a
 // majority must first confirm that it is still the leader.
-func Read[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods, name string, r Right,
-	check func(*Req) error, query func(s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) Method {
-	if ms.cfg.Caller == nil || r.free {
-		return ReadAs[Req, Reply, P, R](ms, name, r, check, func(_ *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
-			idx, err := query(s, ws, req, reply)
-			if err == nil {
-				err = FilterReply(reply, P(req).Options().Filter)
-			}
-			return idx, err
-		})
+func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods, name string, right Right, check func(*Req) error, query Query[Req, Reply]) Method {
+	r := right
+	if ms.cfg.Caller == nil {
+		r = Right{filter: right.filter}
 	}
-	return ReadAs[Req, Reply, P, R](ms, name, r, check, func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+	return ReadAs[Req, Reply, P, R](ms, name, right, check, func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
 		if r.need != nil {
 			if err := r.need(a, req); err != nil {
 				return 0, err
@@ -62,44 +57,27 @@ func Read[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods, n
 			return 0, err
 		}
 		idx, err := query(s, ws, req, reply)
-		if err != nil && err != ErrNothing {
-			return idx, err
+		if err == nil || err == ErrNothing {
+			r.shorten(a, req, reply)
 		}
-		if r.hide != nil && r.hide(a, reply) && !HasConditions(req) {
-			R(reply).Meta().ResultsFilteredByACLs = true
+		if expr := P(req).Options().Filter; err == nil && expr != "" && r.filter != nil {
+			err = r.filter(reply, expr)
 		}
-		if err != nil {
-			return idx, err
-		}
-		return idx, FilterReply(reply, P(req).Options().Filter)
+		return idx, err
 	})
 }
 
-// ReadAs is like Read, for a method whose query applies the right itself. The asker may do
+// ReadAs is like Read, for a method whose query applies the right and the filter itself. The asker may do
 // everything if there is no access control. A blocking query asks again after each change of the
 // caller's rights.
-func ReadAs[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods, name string, r Right,
+func ReadAs[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods, name string, r Right,
 	check func(*Req) error, query func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) Method {
-	open := ms.cfg.Caller == nil || r.free
-	run := func(ctx context.Context, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
-		a := &Asker{acl.Unrestricted(), s, false}
-		if !open && ctx.Value(byServerKey{}) == nil {
-			c, err := ms.cfg.Caller(ctx, ws, P(req).Options().Token)
-			if err != nil {
-				return 0, err
-			}
-			sentFrom(c, req)
-			a.Caller, a.ListKeys = c, ms.cfg.ListKeys
-		}
-		return query(a, s, ws, req, reply)
-	}
-	return unary(name, r, func(ctx context.Context, req *Req, reply *Reply) error {
+	return unary(ms, name, r, func(ctx context.Context, req *Req, reply *Reply) error {
 		o := P(req).Options()
 		if dc := P(req).RequestDatacenter(); !ms.Here(dc) {
 			ctx, cancel := ms.patience(ctx, o)
 			defer cancel()
-			_, err := ms.Forward(ctx, name, dc, req, reply)
-			return err
+			return ms.forward(ctx, name, dc, req, reply)
 		}
 		ms.queries.Add(1)
 		if check != nil {
@@ -107,21 +85,17 @@ func ReadAs[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods,
 				return err
 			}
 		}
-		if o.MinQueryIndex == 0 && (ms.MayAnswer(o) || ms.leadsFor(o)) { // a short path for the most common case
-			idx, err := run(ctx, ms.cfg.State(), nil, req, reply)
-			if err != nil && err != ErrNothing {
-				return err
-			}
-			ms.Meta(R(reply).Meta(), idx)
-			return nil
-		}
 		answer := func(ctx context.Context) error {
 			return ms.query(ctx, o, R(reply).Meta(), func(s *state.Store, ws state.WatchSet) (uint64, error) {
 				*reply = *new(Reply)
-				return run(ctx, s, ws, req, reply)
+				a, err := ms.asker(ctx, r, s, ws, req)
+				if err != nil {
+					return 0, err
+				}
+				return query(a, s, ws, req, reply)
 			})
 		}
-		if ms.MayAnswer(o) {
+		if ms.MayAnswer(o) || o.MinQueryIndex == 0 && ms.leadsFor(o) {
 			return answer(ctx)
 		}
 		return ms.AtLeader(ctx, LeaderCall{name, req, reply, o}, answer)
@@ -131,7 +105,7 @@ func ReadAs[Req, Reply any, P readRequest[Req], R readReply[Reply]](ms *Methods,
 // OrError returns the method m of Read, with the error missing in place of a reply in which found finds nothing. For some
 // methods, client agents of Consul expect that. A blocking query still waits for the object.
 func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) Method {
-	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read func(context.Context, *Req, *Reply) error) error {
+	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read Func[Req, Reply]) error {
 		if err := read(ctx, req, reply); err != nil || found(reply) {
 			return err
 		}
@@ -142,13 +116,9 @@ func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) M
 // ReadOnce returns a method that reads, but never blocks, even if its options have an
 // index. The function run may call other servers. The function may reports whether this
 // server may answer a stale read itself. It is MayAnswer if the answer depends on the state.
-func ReadOnce[Req, Reply any, P readRequest[Req]](ms *Methods, name string, right Right,
-	may func(*wire.QueryOptions) bool, run func(ctx context.Context, req *Req, reply *Reply) error) Method {
-	run = WithRights(ms, name, right, run)
-	return unary(name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		if done, err := ms.Forward(ctx, name, P(req).RequestDatacenter(), req, reply); done {
-			return err
-		}
+func ReadOnce[Req, Reply any, P ReadRequest[Req]](ms *Methods, name string, right Right, may func(*wire.QueryOptions) bool, run Func[Req, Reply]) Method {
+	run = withRights(ms, name, right, run)
+	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
 		here := func(ctx context.Context) error { return run(ctx, req, reply) }
 		o := P(req).Options()
 		if may(o) {
@@ -305,13 +275,4 @@ func (ms *Methods) Meta(m *wire.QueryMeta, idx uint64) {
 	}
 	addr, _ := ms.cfg.Consensus.Leader()
 	m.KnownLeader, m.LastContact = addr != "", ms.cfg.Consensus.Age()
-}
-
-// Nothing returns the error of a query that has found nothing: err, or ErrNothing if err
-// is nil.
-func Nothing(err error) error {
-	if err != nil {
-		return err
-	}
-	return ErrNothing
 }

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
 )
 
 // Asker is the caller of a method, and the state from which it is answered.
@@ -27,21 +28,22 @@ type Asker struct {
 // Right says what a method requires of the caller's token. The server that answers a call applies it, and
 // not one that forwards the call.
 type Right struct {
-	free, own bool
-	need      func(a *Asker, req any) error
-	hide      func(a *Asker, reply any) bool
-	sees      func(a *Asker, req any) bool
+	free, inHandler bool
+	need            func(a *Asker, req any) error
+	hide            func(a *Asker, reply any) bool
+	sees            func(a *Asker, req any) bool
+	filter          func(reply any, expr string) error
 }
 
 var (
 	// Free methods need no token. Either they tell nothing that is worth protecting, or only
 	// agents call them for themselves, which wire.Methods controls.
 	Free = Right{free: true}
-	// Own methods check the token themselves, because the answer depends on it in another way.
-	Own = Right{own: true}
+	// InHandler methods check the token themselves, because the answer depends on it in another way.
+	InHandler = Right{inHandler: true}
 )
 
-func (r Right) set() bool { return r.free || r.own || r.need != nil || r.hide != nil }
+func (r Right) set() bool { return r.free || r.inHandler || r.need != nil || r.hide != nil }
 
 // Needs returns the right for a method whose requests may be refused.
 func Needs[Req any](need func(a *Asker, req *Req) error) Right {
@@ -67,19 +69,75 @@ func Shows[Reply any](hide func(a *Asker, reply *Reply) bool) Right {
 	return Right{hide: func(a *Asker, reply any) bool { return hide(a, reply.(*Reply)) }}
 }
 
-// ShowsIf is like Shows, for callers who may read something of what they ask for, as sees reports. Others must not learn
+// Filters returns the part of a right that applies the filter expression of a read to its reply. It comes after Shows.
+// A filter that sees more would tell the caller about the rest: by the metadata of the reply, by errors, and by
+// the time that it takes. Other methods of Read ignore the expression.
+func Filters[Reply any](apply func(reply *Reply, expr string) error) Right {
+	return Right{filter: func(reply any, expr string) error { return apply(reply.(*Reply), expr) }}
+}
+
+// Lists is Shows and Filters for a reply with one list. The caller gets the objects that sees permits.
+func Lists[Reply, T any](list func(*Reply) *[]T, sees func(*Asker, T) bool) Right {
+	return Shows(func(a *Asker, r *Reply) (hid bool) {
+		*list(r), hid = Keep(a, *list(r), sees)
+		return hid
+	}).And(Filters(func(r *Reply, expr string) (err error) {
+		*list(r), err = filter.List(expr, *list(r))
+		return err
+	}))
+}
+
+// Keep returns the items that sees permits, and whether it has left any out. It does not change
+// the list, which may be shared.
+func Keep[T any](a *Asker, items []T, sees func(*Asker, T) bool) ([]T, bool) {
+	i := slices.IndexFunc(items, func(v T) bool { return !sees(a, v) })
+	if i < 0 {
+		return items, false
+	}
+	seen := append(make([]T, 0, len(items)-1), items[:i]...)
+	for _, v := range items[i+1:] {
+		if sees(a, v) {
+			seen = append(seen, v)
+		}
+	}
+	return seen, true
+}
+
+// OnlyIf returns the right r for callers who may read something of what they ask for, as sees reports. Others must not learn
 // whether it exists: not from the index of the reply, nor from when a blocking query ends, nor from a note that something
 // is hidden. They get the answer of an empty cluster. It costs nothing, and only changes with their rights.
-func ShowsIf[Req, Reply any](sees func(a *Asker, req *Req) bool, hide func(a *Asker, reply *Reply) bool) Right {
-	r := Shows(hide)
+func OnlyIf[Req any](sees func(a *Asker, req *Req) bool, r Right) Right {
 	r.sees = func(a *Asker, req any) bool { return a.Observe != nil || sees(a, req.(*Req)) } // report mode hides nothing
 	return r
 }
 
-// And combines a right of Needs or To with one of Shows.
-func (r Right) And(shows Right) Right {
-	r.hide, r.sees = shows.hide, shows.sees
+// And combines rights of different kinds: one of Needs or To, one of Shows, one of Filters. It panics if other
+// is from Needs, To or OnlyIf.
+func (r Right) And(other Right) Right {
+	if other.need != nil || other.sees != nil {
+		panic("call: the right that refuses callers comes first")
+	}
+	if other.hide != nil {
+		r.hide = other.hide
+	}
+	if other.filter != nil {
+		r.filter = other.filter
+	}
 	return r
+}
+
+// shorten removes from a reply what the caller may not see, and notes that in its metadata. There is no note if the
+// request has conditions: the caller could find out the tags and the metadata of the hidden objects.
+func (r Right) shorten(a *Asker, req, reply any) {
+	if r.hide == nil || !r.hide(a, reply) {
+		return
+	}
+	if c, ok := req.(interface{ HasConditions() bool }); ok && c.HasConditions() {
+		return
+	}
+	if m, ok := reply.(interface{ Meta() *wire.QueryMeta }); ok {
+		m.Meta().ResultsFilteredByACLs = true
+	}
 }
 
 // SeesSome reports whether the caller may read some objects of each resource.
@@ -100,9 +158,12 @@ func ByServer(ctx context.Context) context.Context {
 
 // ForItself returns a context that needs no token if the peer is a server that sends the request for
 // itself, and not for a user. No other peer can claim that, here or in another datacenter.
-func ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
-	if ctx.Value(reportKey{}) != nil {
-		nameAgent(peer, req)
+//
+// In report mode, it also makes the peer the sender of a request that names none. Such a request is for the agent
+// itself, or from an agent that does not name the senders: one of Consul, or one without access control.
+func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
+	if r, ok := req.(wire.WithToken); ok && ms.cfg.Report.Observer() != nil && *r.Caller() == "" {
+		*r.Caller() = "agent " + peer.IP().String()
 	}
 	r, ok := req.(interface{ ByServer() *bool })
 	if !ok {
@@ -118,65 +179,32 @@ func ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
 }
 
 // Asker returns the caller of a request that is answered only once.
-func (ms *Methods) Asker(ctx context.Context, req any) (*Asker, error) {
-	now := ms.cfg.State()
-	if ms.cfg.Caller == nil || ctx.Value(byServerKey{}) != nil {
-		return &Asker{acl.Unrestricted(), now, false}, nil
+func (ms *Methods) Asker(ctx context.Context, req wire.WithToken) (*Asker, error) {
+	return ms.asker(ctx, InHandler, ms.cfg.State(), nil, req)
+}
+
+// asker returns the caller of a method with the right r. It adds channels to ws that are closed when its rights may
+// have changed.
+func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.WatchSet, req any) (*Asker, error) {
+	if ms.cfg.Caller == nil || r.free || ctx.Value(byServerKey{}) != nil {
+		return &Asker{acl.Unrestricted(), s, false}, nil
 	}
-	c, err := ms.cfg.Caller(ctx, nil, tokenOf(req))
+	sent, ok := req.(wire.WithToken)
+	if !ok {
+		sent = &wire.WriteRequest{} // anonymous
+	}
+	c, err := ms.cfg.Caller(ctx, ws, sent.RequestToken())
 	if err != nil {
 		return nil, err
 	}
-	sentFrom(c, req)
-	return &Asker{c, now, ms.cfg.ListKeys}, nil
+	if c.Observe != nil && ok { // in report mode, every request has a Caller of its own
+		c.From = cmp.Or(*sent.Caller(), "agent "+c.DecidedBy)
+	}
+	return &Asker{c, s, ms.cfg.ListKeys}, nil
 }
 
-// sentFrom notes for a report where a request comes from. In report mode, every request has a Caller of
-// its own. Requests that name no sender are from this agent itself.
-func sentFrom(c *acl.Caller, req any) {
-	if c.Observe == nil {
-		return
-	}
-	if r, ok := req.(wire.WithToken); ok {
-		c.From = cmp.Or(*r.Caller(), "agent "+c.DecidedBy)
-	}
-}
-
-// reportKey is the key of a context in which a request arrived in report mode.
-type reportKey struct{}
-
-// namingAgents returns a handler whose context says whether report mode is on.
-func (ms *Methods) namingAgents(handle rpc.Handler) rpc.Handler {
-	report := ms.cfg.Report
-	if handle == nil || report == nil {
-		return handle
-	}
-	return func(ctx context.Context, c *rpc.Call) error {
-		if report.Observer() != nil {
-			ctx = context.WithValue(ctx, reportKey{}, true)
-		}
-		return handle(ctx, c)
-	}
-}
-
-// nameAgent makes the agent that sent a request its sender, if the request names none. Such a request
-// is for the agent itself, or from an agent that does not name the senders: one of Consul, or one
-// without access control.
-func nameAgent(peer rpc.Peer, req any) {
-	if r, ok := req.(wire.WithToken); ok && *r.Caller() == "" {
-		*r.Caller() = "agent " + peer.IP().String()
-	}
-}
-
-func tokenOf(req any) string {
-	if r, ok := req.(wire.WithToken); ok {
-		return r.RequestToken()
-	}
-	return ""
-}
-
-// WithRights returns a function that applies a right before and after run. It also measures run.
-func WithRights[Req, Reply any](ms *Methods, name string, r Right, run func(ctx context.Context, req *Req, reply *Reply) error) func(context.Context, *Req, *Reply) error {
+// withRights returns a function that applies a right before and after run. It also measures run.
+func withRights[Req, Reply any](ms *Methods, name string, r Right, run Func[Req, Reply]) Func[Req, Reply] {
 	if key := wire.Methods[name].Metric; key != nil {
 		untimed := run
 		run = func(ctx context.Context, req *Req, reply *Reply) error {
@@ -184,11 +212,11 @@ func WithRights[Req, Reply any](ms *Methods, name string, r Right, run func(ctx 
 			return untimed(ctx, req, reply)
 		}
 	}
-	if ms.cfg.Caller == nil || r.free || r.own {
+	if ms.cfg.Caller == nil || r.free || r.inHandler {
 		return run
 	}
 	return func(ctx context.Context, req *Req, reply *Reply) error {
-		a, err := ms.Asker(ctx, req)
+		a, err := ms.asker(ctx, r, ms.cfg.State(), nil, req)
 		if err != nil {
 			return err
 		}
@@ -200,16 +228,7 @@ func WithRights[Req, Reply any](ms *Methods, name string, r Right, run func(ctx 
 		if err := run(ctx, req, reply); err != nil {
 			return err
 		}
-		if r.hide != nil && r.hide(a, reply) && !HasConditions(req) {
-			hidden(reply)
-		}
+		r.shorten(a, req, reply)
 		return nil
-	}
-}
-
-// hidden notes in the metadata of a reply that something was left out.
-func hidden(reply any) {
-	if m, ok := reply.(interface{ Meta() *wire.QueryMeta }); ok {
-		m.Meta().ResultsFilteredByACLs = true
 	}
 }

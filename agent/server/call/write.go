@@ -2,6 +2,7 @@ package call
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 
@@ -24,9 +25,15 @@ func (ms *Methods) WriteAs(ctx context.Context, t fsm.MessageType, msg any, pref
 		return nil, err
 	}
 	result, err := ms.cfg.Consensus.Apply(ctx, t, msg)
-	switch {
-	case err == nil || errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil:
+	if err == nil || errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil {
 		return result, err
 	}
 	return nil, fmt.Errorf("%s: %w", prefix, err)
+}
+
+// NewID returns a random UUID for a new object. With 128 random bits, no other object has it.
+func NewID() string {
+	var b [16]byte
+	rand.Read(b[:]) // never fails
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
@@ -29,7 +27,7 @@ import (
 
 func (e *admin) areaMethods() []call.Method {
 	return []call.Method{
-		call.Permitted[wire.AreaRequest, string](call.Routed(e.calls, wire.MethodOperatorAreaApply, call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea), e.mayChangeArea),
+		call.Permitted(call.Routed(e.calls, wire.MethodOperatorAreaApply, call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea), e.mayChangeArea),
 		call.Read(e.calls, wire.MethodOperatorAreaList, call.To(acl.Operator, acl.Read), nil, func(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedAreas) (idx uint64, err error) {
 			idx, reply.Areas = s.Areas(ws)
 			return idx, nil
@@ -42,7 +40,7 @@ func (e *admin) areaMethods() []call.Method {
 
 // mayChangeArea returns an error if the peer may not delete an area, or turn off its TLS. Without access control, the
 // certificate of one client agent would otherwise be enough to cut off other datacenters.
-func (e *admin) mayChangeArea(peer rpc.Peer, req *wire.AreaRequest) error {
+func (e *admin) mayChangeArea(_ context.Context, peer rpc.Peer, req *wire.AreaRequest) error {
 	old := e.areaByID(req.Area.ID)
 	lowers := req.Op == wire.AreaDelete || req.Op == wire.AreaUpdate && !req.Area.UseTLS && old != nil && old.UseTLS
 	if !lowers || !e.calls.Here(req.Datacenter) || e.cfg.Access.Enabled() || peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 {
@@ -117,10 +115,7 @@ func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string)
 	case req.Op == wire.AreaCreate && same >= 0:
 		return badArea("there is one with datacenter %s already: %s", req.Area.PeerDatacenter, all[same].ID)
 	case req.Op == wire.AreaCreate:
-		var err error
-		if req.Area.ID, err = uuid.GenerateUUID(); err != nil {
-			return err
-		}
+		req.Area.ID = call.NewID()
 	case old == nil:
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, req.Area.ID)
 	case req.Op == wire.AreaUpdate && req.Area.PeerDatacenter != old.PeerDatacenter:
@@ -160,9 +155,9 @@ func (e *admin) areaByID(id string) *wire.Area {
 // then, and the others would see it as failed. area is nil if it does not exist yet.
 func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 	var without []string
-	own, servers := e.cfg.TLS.RPC(), members.Servers(e.cfg.Members())
+	mine, servers := e.cfg.TLS.RPC(), members.Servers(e.cfg.Members())
 	for _, m := range servers {
-		if m.Alive() && !m.TLS || m.ID == e.cfg.NodeID && !(own.HasCA && own.HasCert) {
+		if m.Alive() && !m.TLS || m.ID == e.cfg.NodeID && !(mine.HasCA && mine.HasCert) {
 			without = append(without, m.Name)
 		}
 	}
@@ -229,10 +224,8 @@ func (e *admin) link(ctx context.Context, id string) (*areas.Link, error) {
 				return nil, fmt.Errorf("%w: %.64s", wire.ErrNoArea, id)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !call.Sleep(ctx, 20*time.Millisecond) {
 			return nil, errors.New("this server has not opened the network area yet: its log says why")
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
@@ -242,15 +235,15 @@ func (e *admin) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, 
 	if err != nil {
 		return err
 	}
-	own, _ := l.Pool.Coordinate(l.Pool.LocalMember().Name)
+	here, _ := l.Pool.Coordinate(l.Pool.LocalMember().Name)
 	reply.Members = []wire.AreaMember{}
 	for _, m := range members.Servers(l.Pool.Members()) {
 		out := wire.AreaMember{
 			ID: m.ID, Name: m.Name, Datacenter: m.Datacenter, Addr: m.RPCAddr.Addr().String(), Port: m.RPCAddr.Port(),
 			Build: m.Release(), Protocol: m.Protocol, Status: m.Status.String(), RTT: -1,
 		}
-		if c, ok := l.Pool.Coordinate(m.Name); ok && own != nil {
-			out.RTT = own.DistanceTo(c)
+		if c, ok := l.Pool.Coordinate(m.Name); ok && here != nil {
+			out.RTT = here.DistanceTo(c)
 		}
 		if m.Name == l.Pool.LocalMember().Name {
 			out.RTT = 0

@@ -3,6 +3,8 @@
 package cluster
 
 import (
+	"slices"
+
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
@@ -17,7 +19,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// Config configures admin. All fields are required, except Areas.
+// Config has what the methods need. All fields are required, except Areas.
 type Config struct {
 	Datacenter string
 	Node       string // the name of this agent
@@ -44,18 +46,15 @@ type Config struct {
 	Info func() wire.NodeStatus
 }
 
-// admin has the methods. It is safe for concurrent use.
+// admin answers the methods. It is safe for concurrent use.
 type admin struct {
 	cfg   Config
 	log   hclog.Logger
 	calls *call.Methods
 }
 
-// New returns the endpoints, and adds their methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *admin {
+// New adds the methods of this package to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) {
 	e := &admin{cfg: cfg, log: cfg.Log, calls: calls}
-	for _, kind := range [][]call.Method{e.statusMethods(), e.internalMethods(), e.operatorMethods(), e.areaMethods()} {
-		calls.Add(kind...)
-	}
-	return e
+	calls.Add(slices.Concat(e.statusMethods(), e.internalMethods(), e.operatorMethods(), e.areaMethods())...)
 }

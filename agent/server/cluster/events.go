@@ -15,7 +15,7 @@ func (e *admin) internalMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodInternalAgentInfo, call.Free, nil, e.agentInfo), // every member learns it from gossip
 		call.Routed(e.calls, wire.MethodInternalEventFire, call.Needs(mayFireEvent), nil, e.eventFire),
-		call.Raw(wire.MethodAgentMonitor, call.Own, e.monitor).Streaming(),
+		call.Raw(wire.MethodAgentMonitor, call.InHandler, e.monitor).Streaming(),
 	}
 }
 

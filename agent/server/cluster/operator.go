@@ -13,7 +13,7 @@ import (
 )
 
 // Operator answers the methods about Raft and autopilot. *leader.Cluster implements it. It does not
-// forward calls. The endpoints call it only on the leader, except for Peers, RaftStats,
+// forward calls. This package calls it only on the leader, except for Peers, RaftStats,
 // RaftGetConfiguration and AutopilotGetConfiguration.
 type Operator interface {
 	// Peers returns the addresses of the servers in the Raft configuration.
@@ -48,8 +48,8 @@ func (e *admin) operatorMethods() []call.Method {
 		call.ReadOnce(e.calls, wire.MethodOperatorAutopilotGetConfiguration, call.To(acl.Operator, acl.Read), e.calls.MayAnswer, operator(e, Operator.AutopilotGetConfiguration)),
 		call.Routed(e.calls, wire.MethodOperatorServerHealth, call.To(acl.Operator, acl.Read), nil, operator(e, Operator.ServerHealth)),
 		call.Routed(e.calls, wire.MethodOperatorAutopilotState, call.To(acl.Operator, acl.Read), nil, operator(e, Operator.AutopilotState)),
-		e.removePeerMethod(wire.MethodOperatorRaftRemovePeerByAddress, Operator.RaftRemovePeerByAddress),
-		e.removePeerMethod(wire.MethodOperatorRaftRemovePeerByID, Operator.RaftRemovePeerByID),
+		call.Permitted(call.Routed(e.calls, wire.MethodOperatorRaftRemovePeerByAddress, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.RaftRemovePeerByAddress)), e.mayRemovePeer),
+		call.Permitted(call.Routed(e.calls, wire.MethodOperatorRaftRemovePeerByID, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.RaftRemovePeerByID)), e.mayRemovePeer),
 		call.Routed(e.calls, wire.MethodOperatorForceLeave, call.Needs(e.mayForceLeave), nil, operator(e, Operator.ForceLeave)),
 		call.Routed(e.calls, wire.MethodOperatorTransferLeader, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.TransferLeader)),
 		call.Routed(e.calls, wire.MethodOperatorAutopilotSetConfiguration, call.To(acl.Operator, acl.Write), nil, operator(e, Operator.AutopilotSetConfiguration)),
@@ -77,38 +77,21 @@ func (e *admin) mayListServers(o *wire.QueryOptions) bool {
 	return e.calls.MayAnswer(o) || o.AllowStale && !o.RequireConsistent && addr == ""
 }
 
-// operator returns a handler that calls a method of e.cfg.Operator.
-func operator[Req, Reply any](e *admin, m func(Operator, context.Context, *Req, *Reply) error) func(context.Context, *Req, *Reply) error {
+// operator returns a handler that calls a method of e.cfg.Operator, which may be nil if nobody calls it.
+func operator[Req, Reply any](e *admin, m func(Operator, context.Context, *Req, *Reply) error) call.Func[Req, Reply] {
 	return func(ctx context.Context, req *Req, reply *Reply) error { return m(e.cfg.Operator, ctx, req, reply) }
-}
-
-// removePeerMethod returns a method that removes a server from the cluster. Through any
-// agent, an operator can remove a server that no longer answers. Only a server of this
-// datacenter can remove one that still answers. Otherwise the certificate of a single
-// client would be enough to destroy the cluster.
-func (e *admin) removePeerMethod(name string, run func(Operator, context.Context, *wire.RaftRemovePeerRequest, *wire.Empty) error) call.Method {
-	m := call.Routed(e.calls, name, call.To(acl.Operator, acl.Write), nil, operator(e, run))
-	remove := m.Handle
-	m.Handle = func(ctx context.Context, c *rpc.Call) error {
-		var req wire.RaftRemovePeerRequest
-		if err := c.Decode(&req); err != nil {
-			return err
-		}
-		if e.calls.Here(req.Datacenter) && c.Peer.Classes()&wire.AllowServer == 0 {
-			if err := e.mayRemovePeer(ctx, &req); err != nil {
-				return err
-			}
-		}
-		return remove(ctx, c)
-	}
-	return m
 }
 
 // answerTimeout is how long mayRemovePeer waits for the answer of a server.
 const answerTimeout = 2 * time.Second
 
-// mayRemovePeer returns an error if the server that req names still answers.
-func (e *admin) mayRemovePeer(ctx context.Context, req *wire.RaftRemovePeerRequest) error {
+// mayRemovePeer lets an operator remove a server that no longer answers through any agent. Only a server of this
+// datacenter can remove one that still answers. Otherwise the certificate of a single client would be enough to
+// destroy the cluster.
+func (e *admin) mayRemovePeer(ctx context.Context, peer rpc.Peer, req *wire.RaftRemovePeerRequest) error {
+	if !e.calls.Here(req.Datacenter) || peer.Classes()&wire.AllowServer != 0 {
+		return nil
+	}
 	var conf wire.RaftConfiguration
 	if err := e.cfg.Operator.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &conf); err != nil {
 		return err
@@ -135,7 +118,7 @@ func (e *admin) usageMethod() call.Method {
 		reply.Usage = map[string]wire.ServiceUsage{e.cfg.Datacenter: usage}
 		return idx, nil
 	})
-	return call.Instead(one, func(ctx context.Context, in *wire.UsageRequest, reply *wire.UsageResponse, next func(context.Context, *wire.UsageRequest, *wire.UsageResponse) error) error {
+	return call.Instead(one, func(ctx context.Context, in *wire.UsageRequest, reply *wire.UsageResponse, next call.Func[wire.UsageRequest, wire.UsageResponse]) error {
 		req := *in
 		req.Global, req.MinQueryIndex = false, 0
 		if err := next(ctx, &req, reply); err != nil || !in.Global || !e.calls.Here(in.Datacenter) {

@@ -23,16 +23,16 @@ import (
 
 func (e *API) catalogMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodCatalogRegister, call.Own, checkRegister, e.register).WithBody(rpc.AnyBody),
-		call.Routed(e.calls, wire.MethodCatalogDeregister, call.Own, checkDeregister, e.deregister),
+		call.Routed(e.calls, wire.MethodCatalogRegister, call.InHandler, checkRegister, e.register).WithBody(rpc.AnyBody),
+		call.Routed(e.calls, wire.MethodCatalogDeregister, call.InHandler, checkDeregister, e.deregister),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
-		call.Read(e.calls, wire.MethodCatalogListNodes, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodes), nil, e.listNodes),
-		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.Own, nil, e.listServices), // a filter in the request is for instances, which the reply does not have
-		call.Read(e.calls, wire.MethodCatalogServiceList, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), hideServiceList), nil, e.serviceList),
-		call.Read(e.calls, wire.MethodCatalogServiceNodes, call.ShowsIf(seesInstancesOf, hideServiceNodes), serviceNamedOrAddressed, e.serviceNodes),
+		call.Read(e.calls, wire.MethodCatalogListNodes, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeList), nil, e.listNodes),
+		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler, nil, e.listServices), // a filter in the request is for instances, which the reply does not have
+		call.Read(e.calls, wire.MethodCatalogServiceList, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)), nil, e.serviceList),
+		call.Read(e.calls, wire.MethodCatalogServiceNodes, call.OnlyIf(seesInstancesOf, serviceNodeList), serviceNamedOrAddressed, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.Own, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.Own, nodeNamed, e.nodeServiceList),
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, nodeNamed, e.nodeServiceList),
 	}
 }
 
@@ -47,25 +47,22 @@ var (
 	errNoCheck       = errors.New("Must provide check name or ID (Check.CheckID)")
 )
 
-func nodeNamed(req *wire.NodeSpecificRequest) error {
-	if req.Node == "" {
-		return errNoNode
+// required returns the error missing if a field of a request is empty.
+func required(field string, missing error) error {
+	if field == "" {
+		return missing
 	}
 	return nil
 }
 
+func nodeNamed(req *wire.NodeSpecificRequest) error { return required(req.Node, errNoNode) }
+
 func serviceNamed(req *wire.ServiceSpecificRequest) error {
-	if req.ServiceName == "" {
-		return errNoService
-	}
-	return nil
+	return required(req.ServiceName, errNoService)
 }
 
 func serviceNamedOrAddressed(req *wire.ServiceSpecificRequest) error {
-	if req.ServiceAddress != "" {
-		return nil
-	}
-	return serviceNamed(req)
+	return required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService)
 }
 
 // plain returns an error if a name contains control characters.
@@ -137,10 +134,7 @@ func checksOf(req *wire.RegisterRequest) []*wire.HealthCheck {
 // completed returns a copy of s in which the optional fields have their default values.
 func completed(s *wire.NodeService) *wire.NodeService {
 	out := *s
-	out.ID = s.IDOrName()
-	if s.Weights == nil {
-		out.Weights = &wire.Weights{Passing: 1, Warning: 1}
-	}
+	out.ID, out.Weights = s.IDOrName(), new(s.WeightsOrDefault())
 	return &out
 }
 
@@ -176,12 +170,7 @@ func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Em
 	return err
 }
 
-func checkDeregister(req *wire.DeregisterRequest) error {
-	if req.Node == "" {
-		return errNoNode
-	}
-	return nil
-}
+func checkDeregister(req *wire.DeregisterRequest) error { return required(req.Node, errNoNode) }
 
 func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
 	a, release, err := e.decide(ctx, req)
@@ -215,19 +204,17 @@ func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 		services = map[string][]string{}
 	}
 	reply.Services = services
-	reply.ResultsFilteredByACLs = hideServices(a, reply) && !call.HasConditions(req)
+	reply.ResultsFilteredByACLs = hideServices(a, reply) && !req.HasConditions()
 	return idx, nil
 }
 
 // filteredServices lists the services whose instances match the filter of the request, with
 // the tags of these instances.
 func (e *API) filteredServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
-	idx, all, err := instances(s, ws, req.NodeMetaFilters)
-	if err == nil {
-		seen := wire.IndexedServiceNodes{ServiceNodes: all}
-		reply.ResultsFilteredByACLs = hideServiceNodes(a, &seen) && !call.HasConditions(req)
-		all, err = filter.List(req.Filter, seen.ServiceNodes) // only now: see call.FilterReply
-	}
+	idx, all := instances(s, ws, req.NodeMetaFilters)
+	all, hid := call.Keep(a, all, seesServiceNode)
+	reply.ResultsFilteredByACLs = hid && !req.HasConditions()
+	all, err := filter.List(req.Filter, all) // only now: see call.Filters
 	if err != nil {
 		return 0, err
 	}
@@ -253,9 +240,8 @@ func (e *API) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecifi
 func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes) (uint64, error) {
 	var idx uint64
 	var nodes []*wire.ServiceNode
-	var err error
 	if req.ServiceName == "" {
-		idx, nodes, err = instances(s, ws, req.NodeMetaFilters)
+		idx, nodes = instances(s, ws, req.NodeMetaFilters)
 		nodes = slices.DeleteFunc(nodes, func(n *wire.ServiceNode) bool { return n.ServiceAddress != req.ServiceAddress })
 	} else {
 		idx, nodes = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
@@ -265,7 +251,7 @@ func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceS
 	}
 	reply.ServiceNodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
 	countServiceQuery(req, len(nodes))
-	return idx, err
+	return idx, nil
 }
 
 // addressOwners finds the node or the services that have an address. Agents need it to
@@ -276,7 +262,7 @@ func (e *API) addressOwners(s *state.Store, ws state.WatchSet, req *wire.Service
 		return 0, errNotAnAddress
 	}
 	idx, reply.Node, reply.Services = s.AddressOwners(ws, addr)
-	return idx, err
+	return idx, nil
 }
 
 // mesh reports whether a request asks for the proxies of a service mesh. There are none.
@@ -295,7 +281,7 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 }
 
 // instances returns all instances of all services on nodes that have the given metadata.
-func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode, error) {
+func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
 	idx, all := s.ServiceDump(ws, "", false)
 	out := make([]*wire.ServiceNode, 0, len(all))
 	for _, in := range all {
@@ -303,7 +289,7 @@ func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint6
 			out = append(out, state.ServiceNode(in.Node, in.Service))
 		}
 	}
-	return idx, out, nil
+	return idx, out
 }
 
 // nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID.
@@ -341,19 +327,24 @@ func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 		name = "" // no node has this name
 	}
 	idx, ns := readNode(s, ws, name, req.NodeOnly)
-	reply.NodeServices, reply.Below = nil, nil
 	if ns == nil {
 		for name := range s.NodesBelow(req.Node) {
 			if reply.Below = append(reply.Below, name); len(reply.Below) == maxBelow {
 				break
 			}
 		}
-		reply.Below, _ = keep(reply.Below, func(name string) bool { return a.May(acl.Node, name, acl.Read) })
+		reply.Below, _ = call.Keep(a, reply.Below, func(a *call.Asker, name string) bool { return a.May(acl.Node, name, acl.Read) })
 		return idx, call.ErrNothing
 	}
-	reply.NodeServices = ns
-	reply.ResultsFilteredByACLs = hideNodeServices(a, reply)
-	return idx, call.FilterReply(reply, req.Filter)
+	services := ns.Services
+	if !a.SeesAll(acl.Service) {
+		services = maps.Clone(services)
+		maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !seesService(a, s) })
+		reply.ResultsFilteredByACLs = len(services) < len(ns.Services)
+	}
+	services, err := filter.Map(req.Filter, services) // only now: see call.Filters
+	reply.NodeServices = &wire.NodeServices{Node: ns.Node, Services: services}
+	return idx, err
 }
 
 func (e *API) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {

@@ -22,8 +22,8 @@ func (e *API) coordinateMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodCoordinateUpdate, call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
 		call.Unary(e.calls, wire.MethodCoordinateListDatacenters, call.Free, e.listDatacenterCoordinates),
-		call.Read(e.calls, wire.MethodCoordinateListNodes, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideCoordinates), nil, e.coordinates),
-		call.Read(e.calls, wire.MethodCoordinateNode, call.Needs(mayReadNode), nodeNamed, e.nodeCoordinates),
+		call.Read(e.calls, wire.MethodCoordinateListNodes, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), coordinateList), nil, e.coordinates),
+		call.Read(e.calls, wire.MethodCoordinateNode, call.Needs(mayReadNode).And(call.Filters(filterCoordinates)), nodeNamed, e.nodeCoordinates),
 	}
 }
 
@@ -147,15 +147,15 @@ func distances(from *coordinate.Coordinate, servers map[string][]*wire.Coordinat
 	return out
 }
 
-// sortByDistance sorts datacenters by their distance. The datacenter own comes first. Those without a known
+// sortByDistance sorts datacenters by their distance. The datacenter here comes first. Those without a known
 // distance come last, and keep their order.
-func sortByDistance(dcs []string, own string, distance map[string]float64) {
+func sortByDistance(dcs []string, here string, distance map[string]float64) {
 	at := func(dc string) float64 {
-		if d, ok := distance[dc]; ok && dc != own {
-			return d
-		}
-		if dc == own {
+		if dc == here {
 			return -1
+		}
+		if d, ok := distance[dc]; ok {
+			return d
 		}
 		return math.Inf(1)
 	}

@@ -63,7 +63,7 @@ type Config struct {
 	BackupTrouble func() *wire.BackupTrouble
 }
 
-// API has the methods. It is safe for concurrent use.
+// API answers the methods of this package. It is safe for concurrent use.
 type API struct {
 	cfg     Config
 	log     hclog.Logger
@@ -72,7 +72,7 @@ type API struct {
 	claims  *claims
 }
 
-// New returns the endpoints, and adds their methods to calls. It starts no goroutines.
+// New returns the API, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *API {
 	cfg.SessionTTLMin = cmp.Or(cfg.SessionTTLMin, sessionTTLMin)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)

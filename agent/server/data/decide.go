@@ -40,7 +40,7 @@ func newClaims() *claims {
 
 // decide returns the caller of a request that may change the catalog. The caller of decide looks at his rights, writes, and
 // then calls release.
-func (e *API) decide(ctx context.Context, req any) (a *call.Asker, release func(), err error) {
+func (e *API) decide(ctx context.Context, req wire.WithToken) (a *call.Asker, release func(), err error) {
 	if a, err = e.calls.Asker(ctx, req); err != nil || !e.cfg.Access.Enabled() {
 		return a, func() {}, err
 	}

@@ -10,9 +10,9 @@ import (
 // dumpMethods returns the methods with which the web pages and programs read much of the catalog at once.
 func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, wire.MethodInternalNodeInfo, call.ShowsIf(seesNode, hideNodeInfo), nodeNamed, e.nodeInfo),
-		call.Read(e.calls, wire.MethodInternalNodeDump, call.ShowsIf(seesSome[wire.DCSpecificRequest](acl.Node), hideNodeInfo), nil, e.nodeDump),
-		call.Read(e.calls, wire.MethodInternalServiceDump, call.ShowsIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), hideInstances), nil, e.serviceDump),
+		call.Read(e.calls, wire.MethodInternalNodeInfo, call.OnlyIf(seesAskedNode, nodeInfoList), nodeNamed, e.nodeInfo),
+		call.Read(e.calls, wire.MethodInternalNodeDump, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeInfoList), nil, e.nodeDump),
+		call.Read(e.calls, wire.MethodInternalServiceDump, call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), instanceList), nil, e.serviceDump),
 		call.Read(e.calls, wire.MethodInternalCatalogOverview, call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
 	}
 }

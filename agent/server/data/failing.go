@@ -7,6 +7,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
 )
 
 // healthFailing replies with everything that is not healthy. The filter of the request is for the checks. What a reply
@@ -21,23 +22,23 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 		idx, all = s.FailingChecks(ws)
 		lost = s.Lost()
 	}
-	seen := wire.IndexedHealthChecks{HealthChecks: all}
-	reply.ResultsFilteredByACLs = hideChecks(a, &seen)
+	seen, hidChecks := call.Keep(a, all, seesCheck)
 	fails := map[[2]string]bool{} // by node, and service ID or ""
 	key := func(node, id string) [2]string { return [2]string{wire.Fold(node), wire.Fold(id)} }
-	for _, c := range seen.HealthChecks {
+	for _, c := range seen {
 		fails[key(c.Node, c.ServiceID)] = true
 	}
-	maintenance := wire.MaintenanceOf(seen.HealthChecks)
-	if err := call.FilterReply(&seen, req.Filter); err != nil {
+	maintenance := wire.MaintenanceOf(seen)
+	seen, err := filter.List(req.Filter, seen) // only now: see call.Filters
+	if err != nil {
 		return 0, err
 	}
-	reply.Failing = *wire.NewFailing(seen.HealthChecks, func(nodes []*wire.FailingNode) {
+	reply.Failing = *wire.NewFailing(seen, func(nodes []*wire.FailingNode) {
 		for _, n := range nodes {
 			var names []string
 			if _, on := s.NodeServices(nil, n.Node); on != nil {
 				for _, svc := range on.Services {
-					if seesService(a)(svc) {
+					if seesService(a, svc) {
 						names = append(names, svc.Service)
 					}
 				}
@@ -62,7 +63,7 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 	})
 	n := len(lost.Servers)
 	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
-	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || len(lost.Servers) < n
+	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < n
 	reply.SetLost(lost.Losses)
 	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
 		if reply.Backup = e.cfg.BackupTrouble(); reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {

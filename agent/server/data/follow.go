@@ -56,16 +56,16 @@ func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 
 // read returns the current instances of the service. It adds a channel to ws that is closed
 // at their next change.
-func (t *topic) read(s *state.Store, ws state.WatchSet, service string) (*revision, error) {
+func (t *topic) read(s *state.Store, ws state.WatchSet, service string) *revision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	idx := max(s.HealthIndex(ws, service), 1)
 	if t.latest != nil && t.latest.store == s.AbandonCh() && t.latest.index == idx {
-		return t.latest, nil
+		return t.latest
 	}
 	idx, nodes := s.CheckServiceNodes(nil, service, nil, nil) // at least as new as the index that ws watches
 	t.latest = &revision{store: s.AbandonCh(), index: max(idx, 1), nodes: nodes}
-	return t.latest, nil
+	return t.latest
 }
 
 // follower is a client that follows a service.
@@ -108,10 +108,7 @@ func (s *Subscriptions) follow(ctx context.Context, req *subscribe.Request, f *f
 	for {
 		ws := state.NewWatchSet()
 		ws.Add(store.AbandonCh())
-		now, err := t.read(store, ws, req.Key)
-		if err != nil {
-			return err
-		}
+		now := t.read(store, ws, req.Key)
 		caller, err := s.e.cfg.Access.Caller(ctx, ws, f.token)
 		if err != nil {
 			return subscribe.Status(subscribe.Unknown, "%s", err)
@@ -163,7 +160,7 @@ func (r *revision) seenBy(a *call.Asker, service string) *revision {
 	if !seesInstancesOf(a, &wire.ServiceSpecificRequest{ServiceName: service}) {
 		return &revision{store: r.store, index: 1}
 	}
-	nodes, hid := keep(r.nodes, seesInstance(a))
+	nodes, hid := call.Keep(a, r.nodes, seesInstance)
 	if !hid {
 		return r
 	}

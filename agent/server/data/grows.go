@@ -49,18 +49,13 @@ func kvGrows(s *state.Store, op wire.KVOp, e *wire.DirEntry) bool {
 }
 
 func opGrows(s *state.Store, op *wire.TxnOp) bool {
-	verb := wire.VerbDelete
 	switch {
-	case notARead(op) == "":
+	case state.OnlyReads(op):
 		return false
 	case op.KV != nil:
 		return kvGrows(s, op.KV.Verb, &op.KV.DirEnt)
-	case op.Node != nil:
-		verb = op.Node.Verb
-	case op.Service != nil:
-		verb = op.Service.Verb
-	case op.Check != nil:
-		verb = op.Check.Verb
+	case op.Node == nil && op.Service == nil && op.Check == nil:
+		return false // a session can only be deleted
 	}
-	return verb != wire.VerbDelete && verb != wire.VerbDeleteCAS
+	return verbOf(op) != wire.VerbDelete && verbOf(op) != wire.VerbDeleteCAS
 }

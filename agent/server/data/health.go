@@ -13,29 +13,25 @@ import (
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
+	"lictor/rpc/wire/filter"
 )
 
 func (e *API) healthMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, wire.MethodHealthChecksInState, call.ShowsIf(seesSome[wire.ChecksInStateRequest](acl.Node), hideChecks), stateNamed, e.checksInState),
-		call.Read(e.calls, wire.MethodHealthNodeChecks, call.ShowsIf(seesNode, hideChecks), nodeNamed, e.nodeChecks),
-		call.Read(e.calls, wire.MethodHealthServiceChecks, call.ShowsIf(seesInstancesOf, hideChecks), serviceNamed, e.serviceChecks),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.Own, serviceNamed, e.healthServiceNodes),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.Own, func(req *wire.ServiceNodesJSONRequest) error {
+		call.Read(e.calls, wire.MethodHealthChecksInState, call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), checkList), stateNamed, e.checksInState),
+		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, checkList), nodeNamed, e.nodeChecks),
+		call.Read(e.calls, wire.MethodHealthServiceChecks, call.OnlyIf(seesInstancesOf, checkList), serviceNamed, e.serviceChecks),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler, serviceNamed, e.healthServiceNodes),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler, func(req *wire.ServiceNodesJSONRequest) error {
 			return serviceNamed(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
-		call.ReadAs(e.calls, wire.MethodHealthFailing, call.Own, nil, e.healthFailing),
+		call.ReadAs(e.calls, wire.MethodHealthFailing, call.InHandler, nil, e.healthFailing),
 	}
 }
 
 var errNoState = errors.New("Must provide check state")
 
-func stateNamed(req *wire.ChecksInStateRequest) error {
-	if req.State == "" {
-		return errNoState
-	}
-	return nil
-}
+func stateNamed(req *wire.ChecksInStateRequest) error { return required(req.State, errNoState) }
 
 func checkNodeName(c *wire.HealthCheck) string { return c.Node }
 
@@ -85,8 +81,13 @@ func (e *API) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSe
 	if !mesh(req) {
 		reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
 	}
-	reply.ResultsFilteredByACLs = !seesAllInstances(a, req.ServiceName) && hideInstances(a, reply) && !call.HasConditions(req)
-	return idx, call.FilterReply(reply, req.Filter)
+	if !seesAllInstances(a, req.ServiceName) {
+		seen, hid := call.Keep(a, reply.Nodes, seesInstance)
+		reply.Nodes, reply.ResultsFilteredByACLs = seen, hid && !req.HasConditions()
+	}
+	var err error
+	reply.Nodes, err = filter.List(req.Filter, reply.Nodes) // only now: see call.Filters
+	return idx, err
 }
 
 var epochSeed = maphash.MakeSeed()

@@ -18,8 +18,8 @@ func (e *API) kvsMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
 		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey), nil, e.kvsGet),
-		call.Read(e.calls, wire.MethodKVSList, call.Needs(mayListEntries).And(call.ShowsIf(seesEntries, hideEntries)), nil, e.kvsList),
-		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.Own, nil, e.kvsListKeys),
+		call.Read(e.calls, wire.MethodKVSList, call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))), nil, e.kvsList),
+		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.InHandler, nil, e.kvsListKeys),
 	}
 }
 
@@ -30,10 +30,7 @@ func checkKVS(req *wire.KVSRequest) error {
 	case wire.KVDeleteTree: // an empty key deletes all keys
 		return nil
 	case wire.KVSet, wire.KVDelete, wire.KVDeleteCAS, wire.KVCAS, wire.KVLock, wire.KVUnlock:
-		if req.DirEnt.Key == "" {
-			return errNoKey
-		}
-		return nil
+		return required(req.DirEnt.Key, errNoKey)
 	}
 	return fmt.Errorf("Invalid KVS operation '%.32s'", req.Op)
 }
@@ -82,8 +79,7 @@ func asGivenOut(s *state.Store, id string) string {
 
 func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) error {
 	*reply = false
-	own := *in
-	req := &own
+	req := new(*in) // a copy, because the caller may keep in
 	if req.DirEnt.Session != "" {
 		req.DirEnt.Session = asGivenOut(e.cfg.State(), req.DirEnt.Session)
 	}
@@ -106,7 +102,6 @@ func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) er
 func (e *API) kvsGet(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, reply *wire.IndexedDirEntries) (uint64, error) {
 	idx, entry := s.KVSGet(ws, req.Key)
 	if entry == nil {
-		reply.Entries = nil
 		return idx, call.ErrNothing
 	}
 	reply.Entries = []*wire.DirEntry{entry}
@@ -127,7 +122,7 @@ func (e *API) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req 
 	if err := mayList(a, req.Prefix); err != nil {
 		return 0, err
 	}
-	if a.Observe == nil && !a.MaySome(acl.Key, req.Prefix, acl.Read) { // see call.ShowsIf
+	if a.Observe == nil && !a.MaySome(acl.Key, req.Prefix, acl.Read) { // see call.OnlyIf
 		reply.Keys, reply.SeesNothing = []string{}, true
 		return 0, call.ErrNothing
 	}

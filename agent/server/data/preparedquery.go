@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/server/call"
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/fsm"
@@ -24,9 +22,9 @@ func (e *API) preparedQueryMethods() []call.Method {
 			call.Read(e.calls, wire.MethodPreparedQueryGet, call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
 			func(r *wire.IndexedPreparedQueries) bool { return len(r.Queries) > 0 }, wire.ErrQueryNotFound),
 		call.Read(e.calls, wire.MethodPreparedQueryList, call.Shows(hideQueries), nil, e.preparedQueryList),
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.Own, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.Own, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeForeignQuery),
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.InHandler, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeRemoteQuery),
 	}
 }
 
@@ -60,10 +58,8 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 	case q.Template.Type != "" && q.Template.Type != wire.TemplateNamePrefix:
 		return invalid("Bad Template.Type '%.64s', the only one is '%s'", q.Template.Type, wire.TemplateNamePrefix)
 	}
-	for _, err := range []error{plain("Name", q.Name), checkServiceQuery(&q.Service), checkQueryTTL(q.DNS.TTL)} {
-		if err != nil {
-			return err
-		}
+	if err := cmp.Or(plain("Name", q.Name), checkServiceQuery(&q.Service), checkQueryTTL(q.DNS.TTL)); err != nil {
+		return err
 	}
 	if b, err := json.Marshal(q); err != nil || len(b) > maxPreparedQuery {
 		return invalid("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones", wire.ErrTooLarge, len(b), maxPreparedQuery)
@@ -116,12 +112,8 @@ func checkQueryTTL(ttl string) error {
 func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequest, id *string) error {
 	req := *in
 	if req.Op == wire.QueryCreate {
-		var err error
-		if req.Query.ID, err = uuid.GenerateUUID(); err != nil {
-			return err
-		}
-	}
-	if _, now := e.cfg.State().PreparedQuery(nil, req.Query.ID); now == nil && req.Op != wire.QueryCreate {
+		req.Query.ID = call.NewID()
+	} else if _, now := e.cfg.State().PreparedQuery(nil, req.Query.ID); now == nil {
 		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID)) // it needs no log entry: see write
 	}
 	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"lictor/agent/acl"
-	"lictor/agent/server/call"
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/state"
 	"lictor/rpc"
@@ -77,7 +76,6 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	if err != nil {
 		return err
 	}
-	q = connected(q, req.Connect)
 	token, err := e.queryToken(q, req.Token)
 	if err != nil {
 		return err
@@ -93,11 +91,9 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		}
 		asked.Service.Service, reply.SeesNothing = "", true // no service has this name
 	}
-	if err := e.runQuery(&asked, &req.QueryOptions, reply); err != nil {
-		return err
-	}
+	e.runQuery(&asked, req.Connect, reply)
 	reply.Service = q.Service.Service
-	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !call.HasConditions(q)
+	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !q.HasConditions()
 	s := e.cfg.State()
 	reply.Nodes = limited(near(s, e.cfg.Datacenter, source(s, q, req), reply.Nodes, instanceNode), req.Limit)
 	if len(reply.Nodes) > 0 || q.Service.Service == "" {
@@ -108,26 +104,15 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	return e.failover(ctx, q, &remote, reply)
 }
 
-// executeForeignQuery runs a query for a server of another datacenter. It looks for
+// executeRemoteQuery runs a query for a server of another datacenter. It looks for
 // instances only here; that server asks the next datacenter if there are none.
-func (e *API) executeForeignQuery(_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) executeRemoteQuery(_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
 	}
-	if err := e.runQuery(connected(&req.Query, req.Connect), &req.QueryOptions, reply); err != nil {
-		return err
-	}
+	e.runQuery(&req.Query, req.Connect, reply)
 	reply.Nodes = limited(reply.Nodes, req.Limit)
 	return nil
-}
-
-func connected(q *wire.PreparedQuery, connect bool) *wire.PreparedQuery {
-	if !connect || q.Service.Connect {
-		return q
-	}
-	c := *q
-	c.Service.Connect = true
-	return &c
 }
 
 func limited[T any](l []T, limit int) []T {
@@ -138,11 +123,11 @@ func limited[T any](l []T, limit int) []T {
 }
 
 // runQuery finds the instances of this datacenter that match a query, in random order.
-func (e *API) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply *wire.PreparedQueryExecuteResponse) error {
+func (e *API) runQuery(q *wire.PreparedQuery, connect bool, reply *wire.PreparedQueryExecuteResponse) {
 	want := &q.Service
 	with, without := splitTags(want.Tags)
 	idx, all := e.cfg.State().CheckServiceNodes(nil, want.Service, with, want.NodeMeta)
-	if want.Connect {
+	if connect || want.Connect {
 		all = nil // there is no service mesh
 	}
 	reply.Nodes = list(slices.DeleteFunc(all, func(n wire.CheckServiceNode) bool {
@@ -152,7 +137,6 @@ func (e *API) runQuery(q *wire.PreparedQuery, o *wire.QueryOptions, reply *wire.
 	rand.Shuffle(len(reply.Nodes), func(i, j int) { reply.Nodes[i], reply.Nodes[j] = reply.Nodes[j], reply.Nodes[i] })
 	reply.Service, reply.DNS, reply.Datacenter = want.Service, q.DNS, e.cfg.Datacenter
 	e.calls.Meta(&reply.QueryMeta, idx)
-	return nil
 }
 
 // splitTags splits the tags of a query into those that an instance must have, and those
@@ -250,6 +234,7 @@ func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.Pre
 		dc := dcs[asked]
 		asked++
 		remote := &wire.PreparedQueryExecuteRemoteRequest{Datacenter: dc, Query: *q, Limit: req.Limit, Connect: req.Connect, QueryOptions: req.QueryOptions}
+		remote.Query.Service.Connect = q.Service.Connect || req.Connect
 		remote.MinQueryIndex, remote.Query.Token, remote.Query.TokenAccessor = 0, "", "" // the request has the token
 		calls.Go(func() {
 			reply := &wire.PreparedQueryExecuteResponse{}

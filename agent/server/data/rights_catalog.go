@@ -7,46 +7,56 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
 )
 
 // This file says what a token must permit for the methods about nodes, services and checks.
 
-// keep returns the items that sees permits, and whether it has left any out. It does not change
-// the list, which may be shared.
-func keep[T any](items []T, sees func(T) bool) ([]T, bool) {
-	i := slices.IndexFunc(items, func(v T) bool { return !sees(v) })
-	if i < 0 {
-		return items, false
-	}
-	kept := append(make([]T, 0, len(items)-1), items[:i]...)
-	for _, v := range items[i+1:] {
-		if sees(v) {
-			kept = append(kept, v)
-		}
-	}
-	return kept, true
+// The lists in replies, and who sees an object in each.
+var (
+	nodeList        = call.Lists(func(r *wire.IndexedNodes) *[]*wire.Node { return &r.Nodes }, seesNode)
+	serviceNodeList = call.Lists(func(r *wire.IndexedServiceNodes) *[]*wire.ServiceNode { return &r.ServiceNodes }, seesServiceNode)
+	checkList       = call.Lists(func(r *wire.IndexedHealthChecks) *[]*wire.HealthCheck { return &r.HealthChecks }, seesCheck)
+	instanceList    = call.Lists(func(r *wire.IndexedCheckServiceNodes) *[]wire.CheckServiceNode { return &r.Nodes }, seesInstance)
+	coordinateList  = call.Lists(func(r *wire.IndexedCoordinates) *[]*wire.Coordinate { return &r.Coordinates }, seesCoordinate)
+	nodeInfoList    = call.Shows(hideNodeInfo).And(call.Filters(filterNodeInfo))
+)
+
+func seesNode(a *call.Asker, n *wire.Node) bool { return a.May(acl.Node, n.Node, acl.Read) }
+
+func seesCoordinate(a *call.Asker, c *wire.Coordinate) bool { return a.May(acl.Node, c.Node, acl.Read) }
+
+func seesService(a *call.Asker, s *wire.NodeService) bool {
+	return a.May(acl.Service, s.Service, acl.Read)
 }
 
 // seesCheck reports whether the caller may read a check: its node, and its service if it has one.
-func seesCheck(a *call.Asker) func(*wire.HealthCheck) bool {
-	return func(c *wire.HealthCheck) bool {
-		return a.May(acl.Node, c.Node, acl.Read) && (c.ServiceName == "" || a.May(acl.Service, c.ServiceName, acl.Read))
+func seesCheck(a *call.Asker, c *wire.HealthCheck) bool {
+	return a.May(acl.Node, c.Node, acl.Read) && (c.ServiceName == "" || a.May(acl.Service, c.ServiceName, acl.Read))
+}
+
+func seesInstance(a *call.Asker, i wire.CheckServiceNode) bool {
+	return i.Node != nil && i.Service != nil && seesNode(a, i.Node) && seesService(a, i.Service)
+}
+
+func seesServiceNode(a *call.Asker, n *wire.ServiceNode) bool {
+	return a.May(acl.Node, n.Node, acl.Read) && a.May(acl.Service, n.ServiceName, acl.Read)
+}
+
+// seesSome is for call.OnlyIf, and lists of objects that need a right for each of these resources.
+func seesSome[Req any](all ...acl.Resource) func(*call.Asker, *Req) bool {
+	return func(a *call.Asker, _ *Req) bool { return a.SeesSome(all...) }
+}
+
+func seesAskedNode(a *call.Asker, req *wire.NodeSpecificRequest) bool {
+	return a.May(acl.Node, req.Node, acl.Read)
+}
+
+func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
+	if req.ServiceName == "" { // a list by address
+		return a.SeesSome(acl.Service, acl.Node)
 	}
-}
-
-func seesService(a *call.Asker) func(*wire.NodeService) bool {
-	return func(s *wire.NodeService) bool { return a.May(acl.Service, s.Service, acl.Read) }
-}
-
-func seesInstance(a *call.Asker) func(wire.CheckServiceNode) bool {
-	return func(i wire.CheckServiceNode) bool {
-		return i.Node != nil && i.Service != nil && a.May(acl.Node, i.Node.Node, acl.Read) && seesService(a)(i.Service)
-	}
-}
-
-func hideNodes(a *call.Asker, r *wire.IndexedNodes) (hid bool) {
-	r.Nodes, hid = keep(r.Nodes, func(n *wire.Node) bool { return a.May(acl.Node, n.Node, acl.Read) })
-	return hid
+	return a.Observe != nil || a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
 }
 
 // visible returns the services that have an instance on a node that the caller may read, with the
@@ -56,10 +66,7 @@ func visible(a *call.Asker) map[string][]string {
 		return nil
 	}
 	found := map[string][]string{}
-	_, all, err := instances(a.State, nil, nil)
-	if err != nil {
-		return found
-	}
+	_, all := instances(a.State, nil, nil)
 	for _, i := range all {
 		if a.May(acl.Node, i.Node, acl.Read) {
 			found[i.ServiceName] = append(found[i.ServiceName], i.ServiceTags...)
@@ -73,37 +80,30 @@ func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
 		return false
 	}
 	visible := visible(a)
-	kept := make(map[string][]string, len(r.Services))
+	shown := make(map[string][]string, len(r.Services))
 	hid := false
 	for name, tags := range r.Services {
-		on, any := visible[name]
-		if visible != nil && !any || !a.May(acl.Service, name, acl.Read) {
+		on, found := visible[name]
+		if visible != nil && !found || !a.May(acl.Service, name, acl.Read) {
 			hid = true
 			continue
 		}
 		if visible != nil {
 			var less bool
-			tags, less = keep(tags, func(tag string) bool { return slices.Contains(on, tag) })
+			tags, less = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(on, tag) })
 			hid = hid || less
 		}
-		kept[name] = tags
+		shown[name] = tags
 	}
-	r.Services = kept
+	r.Services = shown
 	return hid
 }
 
 func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hid bool) {
 	visible := visible(a)
-	r.Services, hid = keep(r.Services, func(s wire.ServiceName) bool {
-		_, any := visible[s.Name]
-		return (visible == nil || any) && a.May(acl.Service, s.Name, acl.Read)
-	})
-	return hid
-}
-
-func hideServiceNodes(a *call.Asker, r *wire.IndexedServiceNodes) (hid bool) {
-	r.ServiceNodes, hid = keep(r.ServiceNodes, func(n *wire.ServiceNode) bool {
-		return a.May(acl.Node, n.Node, acl.Read) && a.May(acl.Service, n.ServiceName, acl.Read)
+	r.Services, hid = call.Keep(a, r.Services, func(a *call.Asker, s wire.ServiceName) bool {
+		_, found := visible[s.Name]
+		return (visible == nil || found) && a.May(acl.Service, s.Name, acl.Read)
 	})
 	return hid
 }
@@ -113,33 +113,12 @@ func hideOwners(a *call.Asker, r *wire.AddressOwners) bool {
 	if r.Node != "" && !a.May(acl.Node, r.Node, acl.Read) {
 		r.Node = ""
 	}
-	r.Services, _ = keep(r.Services, func(name string) bool { return a.May(acl.Service, name, acl.Read) })
+	r.Services, _ = call.Keep(a, r.Services, func(a *call.Asker, name string) bool { return a.May(acl.Service, name, acl.Read) })
 	return false
 }
 
-func hideNodeServices(a *call.Asker, r *wire.IndexedNodeServices) bool {
-	if a.SeesAll(acl.Service) {
-		return false
-	}
-	n := r.NodeServices
-	services := maps.Clone(n.Services)
-	maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !seesService(a)(s) })
-	r.NodeServices = &wire.NodeServices{Node: n.Node, Services: services}
-	return len(services) < len(n.Services)
-}
-
-func hideChecks(a *call.Asker, r *wire.IndexedHealthChecks) (hid bool) {
-	r.HealthChecks, hid = keep(r.HealthChecks, seesCheck(a))
-	return hid
-}
-
-func hideInstances(a *call.Asker, r *wire.IndexedCheckServiceNodes) (hid bool) {
-	r.Nodes, hid = keep(r.Nodes, seesInstance(a))
-	return hid
-}
-
 func hideNodeInfo(a *call.Asker, r *wire.IndexedNodeDump) (hid bool) {
-	r.Dump, hid = keep(r.Dump, func(n *wire.NodeInfo) bool { return a.May(acl.Node, n.Node, acl.Read) })
+	r.Dump, hid = call.Keep(a, r.Dump, func(a *call.Asker, n *wire.NodeInfo) bool { return a.May(acl.Node, n.Node, acl.Read) })
 	if a.SeesAll(acl.Service) {
 		return hid
 	}
@@ -147,13 +126,18 @@ func hideNodeInfo(a *call.Asker, r *wire.IndexedNodeDump) (hid bool) {
 	for _, n := range r.Dump {
 		var services, checks bool
 		seen := *n
-		seen.Services, services = keep(n.Services, seesService(a))
-		seen.Checks, checks = keep(n.Checks, seesCheck(a))
+		seen.Services, services = call.Keep(a, n.Services, seesService)
+		seen.Checks, checks = call.Keep(a, n.Checks, seesCheck)
 		dump = append(dump, &seen)
 		hid = hid || services || checks
 	}
 	r.Dump = dump
 	return hid
+}
+
+func filterNodeInfo(r *wire.IndexedNodeDump, expr string) (err error) {
+	r.Dump, err = filter.List(expr, r.Dump)
+	return err
 }
 
 func mayReadNode(a *call.Asker, req *wire.NodeSpecificRequest) error {
@@ -167,27 +151,25 @@ func mayRegister(a *call.Asker, req *wire.RegisterRequest) error {
 		if err := a.Require(acl.Service, s.Service, acl.Write); err != nil {
 			return err
 		}
-		if err := mayChangeService(a, req.Node, completed(s).ID); err != nil {
+		if err := mayChangeService(a, req.Node, s.IDOrName()); err != nil {
 			return err
 		}
 	}
 	for _, c := range checksOf(req) {
 		// A check of the service in the same request needs no other right than that.
-		if req.Service != nil && wire.SameName(c.ServiceID, completed(req.Service).ID) {
-			if err := mayChangeCheck(a, req.Node, completedCheck(c, req.Node).CheckID); err != nil {
+		if req.Service != nil && wire.SameName(c.ServiceID, req.Service.IDOrName()) {
+			if err := mayChangeCheck(a, req.Node, c.IDOrName()); err != nil {
 				return err
 			}
 			continue
 		}
-		if err := maySetCheck(a, req.Node, completedCheck(c, req.Node)); err != nil {
+		if err := maySetCheck(a, req.Node, c); err != nil {
 			return err
 		}
 	}
 	// Only now: what the caller may not do at all must not depend on the node.
 	if changesNode(a, req) || req.Service == nil && len(checksOf(req)) == 0 {
-		if err := mayWriteNode(a, &wire.Node{ID: req.ID, Node: req.Node}); err != nil {
-			return err
-		}
+		return mayWriteNode(a, &wire.Node{ID: req.ID, Node: req.Node})
 	}
 	return nil
 }
@@ -232,7 +214,7 @@ func mayChangeCheck(a *call.Asker, node, id string) error {
 
 // maySetCheck needs the right for a check, and for the one that it replaces.
 func maySetCheck(a *call.Asker, node string, c *wire.HealthCheck) error {
-	if err := mayChangeCheck(a, node, c.CheckID); err != nil {
+	if err := mayChangeCheck(a, node, c.IDOrName()); err != nil {
 		return err
 	}
 	return mayWriteCheckOf(a, node, c.ServiceID)
@@ -263,7 +245,7 @@ func mayUpdateCoordinate(a *call.Asker, req *wire.CoordinateUpdateRequest) error
 	return a.Require(acl.Node, req.Node, acl.Write)
 }
 
-func hideCoordinates(a *call.Asker, r *wire.IndexedCoordinates) (hid bool) {
-	r.Coordinates, hid = keep(r.Coordinates, func(c *wire.Coordinate) bool { return a.May(acl.Node, c.Node, acl.Read) })
-	return hid
+func filterCoordinates(r *wire.IndexedCoordinates, expr string) (err error) {
+	r.Coordinates, err = filter.List(expr, r.Coordinates)
+	return err
 }

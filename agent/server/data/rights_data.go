@@ -13,8 +13,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file says what a token must permit for the methods about keys, transactions, sessions,
-// prepared queries and the cluster itself.
+// This file says what a token must permit for the methods about keys, sessions and prepared queries.
 
 func mayChangeKey(a *call.Asker, req *wire.KVSRequest) error {
 	return mayWriteKey(a, req.Op, req.DirEnt.Key)
@@ -40,8 +39,12 @@ func mayList(a *call.Asker, prefix string) error {
 	return a.Require(acl.Key, prefix, acl.List)
 }
 
+func seesEntries(a *call.Asker, req *wire.KeyRequest) bool {
+	return a.MaySome(acl.Key, req.Key, acl.Read)
+}
+
 func hideEntries(a *call.Asker, r *wire.IndexedDirEntries) (hid bool) {
-	r.Entries, hid = keep(r.Entries, func(e *wire.DirEntry) bool { return a.May(acl.Key, e.Key, acl.Read) })
+	r.Entries, hid = call.Keep(a, r.Entries, func(a *call.Asker, e *wire.DirEntry) bool { return a.May(acl.Key, e.Key, acl.Read) })
 	return hid
 }
 
@@ -66,8 +69,12 @@ func mayWriteSession(a *call.Asker, id string) error {
 	return a.DenyWith(fmt.Sprintf("'session:write' on the node of the session %q", id))
 }
 
+func seesSessionsOf(a *call.Asker, req *wire.NodeSpecificRequest) bool {
+	return a.May(acl.Session, req.Node, acl.Read)
+}
+
 func hideSessions(a *call.Asker, r *wire.IndexedSessions) (hid bool) {
-	r.Sessions, hid = keep(r.Sessions, func(s *wire.Session) bool { return a.May(acl.Session, s.Node, acl.Read) })
+	r.Sessions, hid = call.Keep(a, r.Sessions, func(a *call.Asker, s *wire.Session) bool { return a.May(acl.Session, s.Node, acl.Read) })
 	return hid
 }
 
@@ -219,7 +226,7 @@ func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
 	if a.Rules().Allow(acl.ACL, "", acl.Write) {
 		return false // this caller could give itself any right, so it sees all queries, also unnamed ones
 	}
-	r.Queries, hid = keep(r.Queries, func(q *wire.PreparedQuery) bool {
+	r.Queries, hid = call.Keep(a, r.Queries, func(a *call.Asker, q *wire.PreparedQuery) bool {
 		if !named(q) {
 			return a.May(acl.ACL, "", acl.Write)
 		}
@@ -232,6 +239,6 @@ func hideQueryNodes(a *call.Asker, r *wire.PreparedQueryExecuteResponse) (hid bo
 	if a.SeesAll(acl.Node, acl.Service) {
 		return false
 	}
-	r.Nodes, hid = keep(r.Nodes, seesInstance(a))
+	r.Nodes, hid = call.Keep(a, r.Nodes, seesInstance)
 	return hid
 }

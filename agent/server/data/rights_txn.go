@@ -94,7 +94,7 @@ func mayDo(a *call.Asker, op *wire.TxnOp) error {
 		if !sets(op.Check.Verb) { // only the ID of the check counts
 			return mayChangeCheck(a, c.Node, c.IDOrName())
 		}
-		return maySetCheck(a, c.Node, completedCheck(c, c.Node))
+		return maySetCheck(a, c.Node, c)
 	case op.Session != nil:
 		return mayWriteSession(a, op.Session.Session.ID)
 	}
@@ -157,18 +157,18 @@ func mayWriteNode(a *call.Asker, n *wire.Node) error {
 
 // hideResults leaves out results that the caller may not see.
 func hideResults(a *call.Asker, r *wire.TxnResponse) (hid bool) {
-	r.Results, hid = keep(r.Results, func(r *wire.TxnResult) bool {
+	r.Results, hid = call.Keep(a, r.Results, func(a *call.Asker, r *wire.TxnResult) bool {
 		switch {
 		case r == nil:
 			return true
 		case r.KV != nil:
 			return a.May(acl.Key, r.KV.Key, acl.Read)
 		case r.Node != nil:
-			return a.May(acl.Node, r.Node.Node, acl.Read)
+			return seesNode(a, r.Node)
 		case r.Service != nil:
-			return seesService(a)(r.Service)
+			return seesService(a, r.Service)
 		case r.Check != nil:
-			return seesCheck(a)(r.Check)
+			return seesCheck(a, r.Check)
 		}
 		return true
 	})

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
@@ -20,9 +18,9 @@ func (e *API) sessionMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodSessionApply, call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
 		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), sessionNamed, e.sessionRenew),
-		call.ReadAs(e.calls, wire.MethodSessionGet, call.Own, sessionNamed, e.sessionGet), // the right is for the node of the session
-		call.Read(e.calls, wire.MethodSessionList, call.ShowsIf(seesSome[wire.SessionSpecificRequest](acl.Session), hideSessions), nil, e.sessionList),
-		call.Read(e.calls, wire.MethodSessionNodeSessions, call.ShowsIf(seesSessionsOf, hideSessions), nodeNamed, e.nodeSessions),
+		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, sessionNamed, e.sessionGet), // the right is for the node of the session
+		call.Read(e.calls, wire.MethodSessionList, call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)), nil, e.sessionList),
+		call.Read(e.calls, wire.MethodSessionNodeSessions, call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), nodeNamed, e.nodeSessions),
 	}
 }
 
@@ -42,20 +40,14 @@ var (
 func sessionID(req *wire.SessionSpecificRequest) string { return cmp.Or(req.SessionID, req.Session) }
 
 func sessionNamed(req *wire.SessionSpecificRequest) error {
-	if sessionID(req) == "" {
-		return errNoSession
-	}
-	return nil
+	return required(sessionID(req), errNoSession)
 }
 
 func (e *API) checkSession(req *wire.SessionRequest) error {
 	s := &req.Session
 	switch req.Op {
 	case wire.SessionDestroy:
-		if s.ID == "" {
-			return errNoSessionID
-		}
-		return nil
+		return required(s.ID, errNoSessionID)
 	case wire.SessionCreate:
 	default:
 		return fmt.Errorf("Invalid session operation '%.32s'", req.Op)
@@ -104,10 +96,7 @@ func (e *API) sessionApply(ctx context.Context, in *wire.SessionRequest, id *str
 	if err != nil {
 		return err
 	}
-	s.Behavior = cmp.Or(s.Behavior, wire.SessionRelease)
-	if s.ID, err = e.newSessionID(); err != nil {
-		return err
-	}
+	s.ID, s.Behavior = call.NewID(), cmp.Or(s.Behavior, wire.SessionRelease)
 	if ttl > 0 { // before the write, which may be done although the caller has hung up
 		e.cfg.Duties.ResetSession(s.ID, ttl)
 	}
@@ -122,19 +111,6 @@ func (e *API) sessionApply(ctx context.Context, in *wire.SessionRequest, id *str
 	}
 	*id = s.ID
 	return nil
-}
-
-// newSessionID returns an id that no session has.
-func (e *API) newSessionID() (string, error) {
-	for {
-		id, err := uuid.GenerateUUID()
-		if err != nil {
-			return "", err
-		}
-		if _, s := e.cfg.State().SessionGet(nil, id); s == nil {
-			return id, err
-		}
-	}
 }
 
 // sessionRenew restarts the TTL of a session. The timer exists only in the leader's

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,10 +18,10 @@ import (
 )
 
 func (e *API) txnMethods() []call.Method {
-	reads := call.ReadAs(e.calls, wire.MethodTxnRead, call.Own, nil, e.txnRead)
+	reads := call.ReadAs(e.calls, wire.MethodTxnRead, call.InHandler, nil, e.txnRead)
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodTxnApply, call.Own, checkTxn, e.txnApply).WithBody(rpc.AnyBody), // the reply says which operation is refused
-		call.Instead(reads, func(ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse, next func(context.Context, *wire.TxnReadRequest, *wire.TxnReadResponse) error) error {
+		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody), // the reply says which operation is refused
+		call.Instead(reads, func(ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse, next call.Func[wire.TxnReadRequest, wire.TxnReadResponse]) error {
 			if err := checkOps(in.Ops); err != nil {
 				return err
 			}
@@ -142,7 +143,7 @@ var errEmptyOp = errors.New("operation is empty")
 // fields. The state store checks the verb.
 func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	switch {
-	case op == nil:
+	case op == nil || *op == (wire.TxnOp{}):
 		return nil, errEmptyOp
 	case op.KV != nil:
 		return op, e.checkKVOp(op.KV)
@@ -151,28 +152,15 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 		set.Node.Datacenter = e.cfg.Datacenter
 		return &wire.TxnOp{Node: &set}, checkNode(set.Node.ID, set.Node.Node, set.Node.Address, true)
 	case op.Service != nil && sets(op.Service.Verb):
-		if op.Service.Node == "" {
-			return op, errNoNode
-		}
-		if err := errors.Join(plain("Node", op.Service.Node), checkService(&op.Service.Service)); err != nil {
-			return op, err
-		}
 		set := *op.Service
 		set.Service = *completed(&set.Service)
-		return &wire.TxnOp{Service: &set}, nil
+		err := errors.Join(plain("Node", set.Node), checkService(&op.Service.Service))
+		return &wire.TxnOp{Service: &set}, cmp.Or(required(set.Node, errNoNode), err)
 	case op.Check != nil && sets(op.Check.Verb):
 		c := &op.Check.Check
-		if c.Node == "" {
-			return op, errNoNode
-		}
-		if err := errors.Join(plain("Node", c.Node), checkCheck(c, c.Node)); err != nil {
-			return op, err
-		}
-		set := *op.Check
-		set.Check = *completedCheck(c, c.Node)
-		return &wire.TxnOp{Check: &set}, nil
-	case op.Node == nil && op.Service == nil && op.Check == nil && op.Session == nil:
-		return nil, errEmptyOp
+		set := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node)}
+		err := errors.Join(plain("Node", c.Node), checkCheck(c, c.Node))
+		return &wire.TxnOp{Check: &set}, cmp.Or(required(c.Node, errNoNode), err)
 	}
 	return op, nil
 }
@@ -203,7 +191,7 @@ func (e *API) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire
 		failed = run.inRequest(tooLong(s, run.ops))
 	}
 	if failed != nil {
-		reply.Results, reply.Errors = nil, failed
+		reply.Errors = failed
 		return 0, nil
 	}
 	idx, results, errs := s.TxnRO(run.ops)
@@ -217,29 +205,26 @@ func (e *API) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire
 // notARead returns why an operation cannot be part of a transaction that only reads, or
 // "" if it can.
 func notARead(op *wire.TxnOp) string {
-	verb := ""
 	switch {
-	case op == nil:
+	case op == nil || *op == (wire.TxnOp{}):
 		return errEmptyOp.Error()
-	case op.KV != nil:
-		switch op.KV.Verb {
-		case wire.KVGet, wire.KVGetOrEmpty, wire.KVGetTree, wire.KVCheckSession, wire.KVCheckIndex, wire.KVCheckNotExists:
-			return ""
-		}
-		verb = string(op.KV.Verb)
-	case op.Node != nil:
-		verb = op.Node.Verb
-	case op.Service != nil:
-		verb = op.Service.Verb
-	case op.Check != nil:
-		verb = op.Check.Verb
-	case op.Session != nil:
-		verb = op.Session.Verb
-	default:
-		return errEmptyOp.Error()
-	}
-	if verb == wire.VerbGet {
+	case state.OnlyReads(op) || verbOf(op) == wire.VerbGet:
 		return ""
 	}
-	return fmt.Sprintf("unknown verb %q, or one that is not for a transaction that only reads", strings.ToValidUTF8(fmt.Sprintf("%.32s", verb), "?"))
+	return fmt.Sprintf("unknown verb %q, or one that is not for a transaction that only reads", strings.ToValidUTF8(fmt.Sprintf("%.32s", verbOf(op)), "?"))
+}
+
+// verbOf returns the verb of an operation that is not empty.
+func verbOf(op *wire.TxnOp) string {
+	switch {
+	case op.KV != nil:
+		return string(op.KV.Verb)
+	case op.Node != nil:
+		return op.Node.Verb
+	case op.Service != nil:
+		return op.Service.Verb
+	case op.Check != nil:
+		return op.Check.Verb
+	}
+	return op.Session.Verb
 }

@@ -28,7 +28,7 @@ import (
 func (e *Enforcer) secureMethods() []call.Method {
 	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
 	set.Handle = call.WithPeer(e.secureSetFor)
-	confirm := call.Permitted[wire.SecureConfirmation, wire.SecureConfirmReply](call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), func(peer rpc.Peer, req *wire.SecureConfirmation) error {
+	confirm := call.Permitted(call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), func(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
 		if !e.speaksFor(peer, req.Node) {
 			return fmt.Errorf("an agent confirms steps only for itself, and the caller is not %s", call.Printable(req.Node))
 		}
@@ -59,7 +59,7 @@ func (e *Enforcer) secureSetFor(ctx context.Context, peer rpc.Peer, req *wire.Se
 	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req):
 		return reply, nil
 	}
-	return reply, e.calls.Call(call.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
+	return reply, e.calls.Call(e.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
 }
 
 // speaksFor reports whether a peer is the agent node, or a server that forwards its call.

@@ -3,7 +3,6 @@ package takeover
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -20,7 +19,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A server that has just taken over the data of another program compares its state with that of the other
+// A server that has just taken over the data of Consul compares its state with that of the other
 // servers. If it came to another state from the same log, it must not lead, and must not be trusted with a vote
 // for long: the operator gives it back.
 
@@ -69,11 +68,11 @@ func (s suspects) round(seen []difference) (bad []string, same bool) {
 // good. It tells announce. It does nothing if the cluster was not taken over, or if that has ended.
 func (e *Manager) CompareState(ctx context.Context, announce func(result string)) error {
 	for !e.cfg.Consensus.CaughtUp() {
-		if call.Sleep(ctx, compareSoon); ctx.Err() != nil {
+		if !call.Sleep(ctx, compareSoon) {
 			return nil
 		}
 	}
-	if s := e.cfg.State(); !s.MayGoBack() {
+	if !e.cfg.State().MayGoBack() {
 		return nil
 	}
 	if some := e.notServed(); len(some) > 0 { // registered since this server was exchanged
@@ -81,16 +80,14 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 	}
 	if e.cfg.Access && e.managementToken() == "" {
 		e.log.Warn("cannot compare the state of this server with that of the others: the cluster has no management token")
-		announce(wire.StateNotCompared)
-		e.awaitFinish(ctx, announce)
+		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
 	} else if !e.cfg.Access && e.cfg.State().ACLBootstrapIndex() != 0 {
 		return errNoACLs
 	}
 	if what := e.tooLarge(); what != "" {
 		e.log.Warn("cannot compare the state of this server with that of the others: they cannot send so much in one answer", "what", what)
-		announce(wire.StateNotCompared)
-		e.awaitFinish(ctx, announce)
+		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
 	}
 	announce(wire.StateUnknown)
@@ -102,8 +99,7 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 			e.log.Debug("could not compare the state with that of the other servers, will try again", "error", err)
 		} else if bad, same := seen.round(different); same {
 			e.log.Info("this server has the same state as the others")
-			announce(wire.StateSame)
-			e.awaitFinish(ctx, announce)
+			e.announceUntilFinish(ctx, announce, wire.StateSame)
 			return nil
 		} else if len(bad) > 0 {
 			e.log.Error("this server has another state than the others. Give it back to Consul: stop it, remove it from Raft (operator raft remove-peer), "+
@@ -158,10 +154,11 @@ func (e *Manager) notServed() (list []string) {
 	return list
 }
 
-// awaitFinish announces nothing any more when the takeover has ended.
-func (e *Manager) awaitFinish(ctx context.Context, announce func(result string)) {
+// announceUntilFinish announces a result, and takes it back when the takeover has ended.
+func (e *Manager) announceUntilFinish(ctx context.Context, announce func(result string), result string) {
+	announce(result)
 	for e.cfg.State().MayGoBack() {
-		if call.Sleep(ctx, compareEvery); ctx.Err() != nil {
+		if !call.Sleep(ctx, compareEvery) {
 			return
 		}
 	}
@@ -185,100 +182,84 @@ func (e *Manager) compareOnce(ctx context.Context) (different []difference, err 
 		return nil, errNotAsked
 	}
 	for _, s := range others {
-		call := func(method string, req, reply any) error {
+		c := &comparison{Manager: e, call: func(method string, req, reply any) error {
 			return e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, s.Addr, method, req, reply)
+		}}
+		if c.run(); c.err != nil {
+			return nil, fmt.Errorf("%s: %w", s.Name, c.err)
 		}
-		for _, compare := range comparisons {
-			some, err := compare(e, call)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", s.Name, err)
-			}
-			different = append(different, some...)
-		}
+		different = append(different, c.different...)
 	}
 	slices.SortFunc(different, func(a, b difference) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.lacks, b.lacks)) })
 	return slices.Compact(different), nil // two servers may have the same one
 }
 
-// caller calls a method of another server.
-type caller func(method string, req, reply any) error
+// comparison compares the state of this server with that of another one. It does nothing after an error.
+type comparison struct {
+	*Manager
+	call      func(method string, req, reply any) error // of the other server
+	different []difference
+	err       error
+}
 
-// comparisons has a function for each kind of objects. It returns those that differ.
-var comparisons = []func(*Manager, caller) ([]difference, error){
-	func(e *Manager, call caller) ([]difference, error) {
-		r := new(wire.IndexedDirEntries)
-		err := call(wire.MethodKVSList, &wire.KeyRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
-		return compareObjects(e, err, r.Index, slices.Values(r.Entries), (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, stateObject) {
-			return "key " + k.Key, summed(k.RaftIndex, k.Value, k.Flags, k.Session, k.LockIndex)
-		})
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		r := new(wire.IndexedNodes)
-		err := call(wire.MethodCatalogListNodes, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
-		inCatalog := e.catalogSum()
-		return compareObjects(e, err, r.Index, slices.Values(r.Nodes), (*state.Snapshot).Nodes, func(n *wire.Node) (string, stateObject) {
-			return "node " + n.Node, inCatalog(n.RaftIndex, n.ID, n.Address)
-		})
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		r := new(wire.IndexedNodeDump)
-		if err := call(wire.MethodInternalNodeDump, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r); err != nil {
-			return nil, err
+// ask returns the other server's reply, which is empty after an error.
+func ask[Reply any](c *comparison, method string, req any) *Reply {
+	reply := new(Reply)
+	if c.err == nil {
+		c.err = c.call(method, req, reply)
+	}
+	return reply
+}
+
+// run compares one kind of objects after the other.
+func (c *comparison) run() {
+	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: c.managementToken()}
+	all, inCatalog := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}, c.catalogSum()
+
+	keys := ask[wire.IndexedDirEntries](c, wire.MethodKVSList, &wire.KeyRequest{Datacenter: dc, QueryOptions: options})
+	compare(c, keys.Index, keys.Entries, (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, stateObject) {
+		return "key " + k.Key, summed(k.RaftIndex, k.Value, k.Flags, k.Session, k.LockIndex)
+	})
+
+	nodes := ask[wire.IndexedNodes](c, wire.MethodCatalogListNodes, all)
+	compare(c, nodes.Index, nodes.Nodes, (*state.Snapshot).Nodes, func(n *wire.Node) (string, stateObject) {
+		return "node " + n.Node, inCatalog(n.RaftIndex, n.ID, n.Address)
+	})
+
+	dump := ask[wire.IndexedNodeDump](c, wire.MethodInternalNodeDump, all)
+	var services []serviceOn
+	var checks []*wire.HealthCheck
+	for _, n := range dump.Dump {
+		for _, s := range n.Services {
+			services = append(services, serviceOn{n.Node, s})
 		}
-		inCatalog := e.catalogSum()
-		services := func(yield func(serviceOn) bool) {
-			for _, n := range r.Dump {
-				for _, s := range n.Services {
-					if !yield(serviceOn{n.Node, s}) {
-						return
-					}
-				}
-			}
-		}
-		ours := func(s *state.Snapshot) iter.Seq[serviceOn] {
-			return func(yield func(serviceOn) bool) {
-				s.Services()(func(node string, svc *wire.NodeService) bool { return yield(serviceOn{node, svc}) })
-			}
-		}
-		different, _ := compareObjects(e, nil, r.Index, services, ours, func(s serviceOn) (string, stateObject) {
-			return "service " + s.ID + " on " + s.node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+		checks = append(checks, n.Checks...)
+	}
+	compare(c, dump.Index, services, servicesOf, func(s serviceOn) (string, stateObject) {
+		return "service " + s.ID + " on " + s.node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+	})
+	compare(c, dump.Index, checks, (*state.Snapshot).Checks, func(h *wire.HealthCheck) (string, stateObject) {
+		return "check " + h.CheckID + " on " + h.Node, inCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceName)
+	})
+
+	sessions := ask[wire.IndexedSessions](c, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: dc, QueryOptions: options})
+	compare(c, sessions.Index, sessions.Sessions, (*state.Snapshot).Sessions, func(s *wire.Session) (string, stateObject) {
+		return "session " + s.ID, summed(s.RaftIndex, s.Node, s.Name, s.TTL, s.Behavior)
+	})
+
+	queries := ask[wire.IndexedPreparedQueries](c, wire.MethodPreparedQueryList, all)
+	compare(c, queries.Index, queries.Queries, (*state.Snapshot).PreparedQueries, func(q *wire.PreparedQuery) (string, stateObject) {
+		return "query " + q.ID, summed(q.RaftIndex, q.Name, q.Service.Service)
+	})
+
+	if c.cfg.Access {
+		compareACL(c, wire.MethodACLTokenList, options, (*state.Snapshot).ACLTokens, func(t *wire.ACLToken) listedObject {
+			return listedObject{AccessorID: t.AccessorID, RaftIndex: t.RaftIndex}
 		})
-		checks := func(yield func(*wire.HealthCheck) bool) {
-			for _, n := range r.Dump {
-				slices.Values(n.Checks)(yield)
-			}
-		}
-		more, _ := compareObjects(e, nil, r.Index, checks, (*state.Snapshot).Checks, func(c *wire.HealthCheck) (string, stateObject) {
-			return "check " + c.CheckID + " on " + c.Node, inCatalog(c.RaftIndex, c.Name, c.Status, c.ServiceName)
+		compareACL(c, wire.MethodACLPolicyList, options, (*state.Snapshot).ACLPolicies, func(p *wire.ACLPolicy) listedObject {
+			return listedObject{ID: p.ID, RaftIndex: p.RaftIndex}
 		})
-		return append(different, more...), nil
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		r := new(wire.IndexedSessions)
-		err := call(wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
-		return compareObjects(e, err, r.Index, slices.Values(r.Sessions), (*state.Snapshot).Sessions, func(s *wire.Session) (string, stateObject) {
-			return "session " + s.ID, summed(s.RaftIndex, s.Node, s.Name, s.TTL, s.Behavior)
-		})
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		r := new(wire.IndexedPreparedQueries)
-		err := call(wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: e.cfg.Datacenter, QueryOptions: e.everything()}, r)
-		return compareObjects(e, err, r.Index, slices.Values(r.Queries), (*state.Snapshot).PreparedQueries, func(q *wire.PreparedQuery) (string, stateObject) {
-			return "query " + q.ID, summed(q.RaftIndex, q.Name, q.Service.Service)
-		})
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		return e.compareACL(call, wire.MethodACLTokenList, func(s *state.Snapshot) iter.Seq[listedObject] {
-			return mapped(s.ACLTokens(), func(t *wire.ACLToken) listedObject {
-				return listedObject{AccessorID: t.AccessorID, RaftIndex: t.RaftIndex}
-			})
-		})
-	},
-	func(e *Manager, call caller) ([]difference, error) {
-		return e.compareACL(call, wire.MethodACLPolicyList, func(s *state.Snapshot) iter.Seq[listedObject] {
-			return mapped(s.ACLPolicies(), func(p *wire.ACLPolicy) listedObject { return listedObject{ID: p.ID, RaftIndex: p.RaftIndex} })
-		})
-	},
+	}
 }
 
 type serviceOn struct {
@@ -286,38 +267,40 @@ type serviceOn struct {
 	*wire.NodeService
 }
 
-// listedObject is a token or a policy in a list, with the fields of all programs of the family.
+func servicesOf(s *state.Snapshot) iter.Seq[serviceOn] {
+	return func(yield func(serviceOn) bool) {
+		s.Services()(func(node string, svc *wire.NodeService) bool { return yield(serviceOn{node, svc}) })
+	}
+}
+
+// listedObject is a token or a policy in a list, with the fields that Consul and Lictor both have.
 type listedObject struct {
 	AccessorID, ID string
 	wire.RaftIndex
 }
 
 // compareACL compares the tokens or the policies.
-func (e *Manager) compareACL(call caller, method string, ours func(*state.Snapshot) iter.Seq[listedObject]) ([]difference, error) {
-	if !e.cfg.Access {
-		return nil, nil
-	}
-	var r struct {
+func compareACL[T any](c *comparison, method string, o wire.QueryOptions, ours func(*state.Snapshot) iter.Seq[T], listed func(T) listedObject) {
+	r := ask[struct {
 		Tokens, Policies, Objects []listedObject
 		wire.QueryMeta
-	}
-	err := call(method, &struct {
+	}](c, method, &struct {
 		IncludeLocal, IncludeGlobal bool
 		Datacenter                  string
 		wire.QueryOptions
-	}{true, true, e.cfg.Datacenter, e.everything()}, &r)
+	}{true, true, c.cfg.Datacenter, o})
 	theirs := slices.Concat(r.Tokens, r.Policies, r.Objects)
-	if err == nil && len(theirs) == 0 {
-		return nil, nil // there are always some: this server has another form of the list
+	if len(theirs) == 0 {
+		return // there are always some: this server has another form of the list
 	}
-	expiring := e.expiringTokens()
+	expiring := c.expiringTokens()
 	theirs = slices.DeleteFunc(theirs, func(o listedObject) bool { return expiring[o.AccessorID] })
 	lasting := func(s *state.Snapshot) iter.Seq[listedObject] {
 		return func(yield func(listedObject) bool) {
-			ours(s)(func(o listedObject) bool { return expiring[o.AccessorID] || yield(o) })
+			ours(s)(func(o T) bool { return expiring[listed(o).AccessorID] || yield(listed(o)) })
 		}
 	}
-	return compareObjects(e, err, r.Index, slices.Values(theirs), lasting, func(o listedObject) (string, stateObject) {
+	compare(c, r.Index, theirs, lasting, func(o listedObject) (string, stateObject) {
 		return "token or policy " + o.AccessorID + o.ID, summed(o.RaftIndex)
 	})
 }
@@ -336,11 +319,6 @@ func (e *Manager) expiringTokens() map[string]bool {
 		}
 	}
 	return expiring
-}
-
-// everything returns the options for a request that reads all objects of another server.
-func (e *Manager) everything() wire.QueryOptions {
-	return wire.QueryOptions{AllowStale: true, Token: e.managementToken()}
 }
 
 // managementToken returns a secret that may read everything, or "". Old releases of Consul have none for their servers. Then it
@@ -381,19 +359,18 @@ func (e *Manager) catalogSum() func(wire.RaftIndex, ...any) stateObject {
 	}
 }
 
-// compareObjects compares the objects of one kind. Another server has sent theirs, with the index of their last change, or
-// err. Objects that have changed since are left out.
-func compareObjects[T any](e *Manager, err error, index uint64, theirs iter.Seq[T], ours func(*state.Snapshot) iter.Seq[T],
-	describe func(T) (name string, o stateObject)) (different []difference, _ error) {
-	if err != nil {
-		return nil, err
+// compare compares the objects of one kind. The other server has sent theirs, with the index of their last change.
+// Objects that have changed since are left out.
+func compare[T any](c *comparison, index uint64, theirs []T, ours func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o stateObject)) {
+	if c.err != nil {
+		return
 	}
 	known := map[string]stateObject{}
-	for o := range theirs {
+	for _, o := range theirs {
 		name, obj := describe(o)
 		known[name], index = obj, max(index, obj.modified)
 	}
-	s := e.cfg.State().Snapshot()
+	s := c.cfg.State().Snapshot()
 	defer s.Close()
 	both := min(index, s.LastIndex())
 	for o := range ours(s) {
@@ -402,23 +379,16 @@ func compareObjects[T any](e *Manager, err error, index uint64, theirs iter.Seq[
 		switch {
 		case mine.modified > both:
 		case !there:
-			different = append(different, difference{name, mine.modified})
+			c.different = append(c.different, difference{name, mine.modified})
 		case other.modified <= both && other.sum != mine.sum:
-			different = append(different, difference{name, 0})
+			c.different = append(c.different, difference{name, 0})
 		}
 		delete(known, name)
 	}
 	for name, other := range known {
 		if other.modified <= both {
-			different = append(different, difference{name, other.modified})
+			c.different = append(c.different, difference{name, other.modified})
 		}
-	}
-	return different, nil
-}
-
-func mapped[A, B any](all iter.Seq[A], f func(A) B) iter.Seq[B] {
-	return func(yield func(B) bool) {
-		all(func(a A) bool { return yield(f(a)) })
 	}
 }
 
@@ -428,28 +398,14 @@ var sumSeed = maphash.MakeSeed()
 func summed(at wire.RaftIndex, parts ...any) stateObject {
 	var h maphash.Hash
 	h.SetSeed(sumSeed)
-	number := func(n uint64) {
-		var b [8]byte
-		binary.BigEndian.PutUint64(b[:], n)
-		h.Write(b[:])
-	}
-	number(at.CreateIndex)
-	number(at.ModifyIndex)
+	maphash.WriteComparable(&h, at)
 	for _, part := range parts {
-		switch v := part.(type) {
-		case []byte:
-			number(uint64(len(v)))
-			h.Write(v)
-		case string:
-			number(uint64(len(v)))
-			h.WriteString(v)
-		case uint64:
-			number(v)
-		default:
-			text := fmt.Sprint(v)
-			number(uint64(len(text)))
-			h.WriteString(text)
+		b, ok := part.([]byte)
+		if !ok {
+			b = fmt.Append(nil, part)
 		}
+		maphash.WriteComparable(&h, len(b))
+		h.Write(b)
 	}
 	return stateObject{at.ModifyIndex, h.Sum64()}
 }

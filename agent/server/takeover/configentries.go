@@ -12,32 +12,10 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
 )
 
 // This file shows the config entries that Consul has left, and the settings of its CA.
-
-// meshMethods returns the methods for the data of Consul's service mesh.
-func (e *Manager) meshMethods(calls *call.Methods) []call.Method {
-	return []call.Method{
-		call.Read(calls, wire.MethodConfigEntryGet, call.Needs(mayReadEntry), checkKind, getEntry),
-		call.Read(calls, wire.MethodConfigEntryList, call.ShowsIf(seesEntries, hideList), checkKind, listEntries),
-		call.Read(calls, wire.MethodConfigEntryListAll, call.ShowsIf(seesEntries, hideAll), nil, listAllEntries),
-		call.Read(calls, wire.MethodIntentionList, call.ShowsIf(seesIntentions, hideIntentions), nil, listIntentions),
-		call.OrError[wire.IntentionQuery](
-			call.ReadAs(calls, wire.MethodIntentionGet, call.Own, nil, getIntention), // the right is for the services of what it finds
-			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
-		call.Read(calls, wire.MethodIntentionMatch, call.Needs(mayMatch), checkMatch, matchIntentions),
-		call.ReadOnce(calls, wire.MethodIntentionCheck, call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
-		// These settings say how the CA reaches its keys.
-		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
-		call.Read(calls, wire.MethodTakeoverKept, call.Needs(mayReadKept), nil, keptAsJSON),
-
-		calls.ForConsul(wire.MethodConfigEntryApply, wire.ErrNoMesh),
-		calls.ForConsul(wire.MethodConfigEntryDelete, wire.ErrNoMesh),
-		calls.ForConsul(wire.MethodConfigEntryResolveServiceConfig, wire.ErrNoMesh),
-		calls.ForConsul(wire.MethodIntentionApply, wire.ErrNoMesh),
-	}
-}
 
 // kindOf says for each kind of config entries which right the name of an entry needs. The name of an entry with acl.Mesh is
 // not that of a service.
@@ -94,7 +72,27 @@ func hideEntries(a *call.Asker, r *wire.ConfigEntries) bool {
 func hideList(a *call.Asker, r *wire.ConfigEntryList) bool { return hideEntries(a, &r.ConfigEntries) }
 func hideAll(a *call.Asker, r *wire.AllConfigEntries) bool { return hideEntries(a, &r.ConfigEntries) }
 
-// fieldsOf returns the fields of a kept object with its indexes, in a new map.
+// entryFields are the fields of config entries that a filter can name.
+type entryFields struct {
+	Kind, Name, Protocol string
+	Meta                 map[string]string
+}
+
+// filterEntries applies a filter to config entries of one kind.
+func filterEntries(r *wire.ConfigEntryList, expr string) error {
+	byName := make(map[string]*entryFields, len(r.Entries))
+	for _, e := range r.Entries {
+		byName[e.Name] = &entryFields{}
+		if err := e.Fields.Into(byName[e.Name]); err != nil {
+			return err
+		}
+	}
+	byName, err := filter.Map(expr, byName)
+	r.Entries = slices.DeleteFunc(r.Entries, func(e wire.ConfigEntry) bool { return byName[e.Name] == nil })
+	return err
+}
+
+// fieldsOf returns the fields of an object with its indexes, in a new map.
 func fieldsOf(k *state.ConsulObject) wire.Fields {
 	fields := wire.Fields{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
 	body, _ := k.Body.(map[string]any)
@@ -166,24 +164,24 @@ func readCAConfiguration(s *state.Store, ws state.WatchSet, to *wire.CAConfigura
 	return idx, wire.Fields(wire.HideSecrets(fieldsOf(all[0]))).Into(to)
 }
 
-func mayReadKept(a *call.Asker, req *wire.KeptRequest) error {
-	if req.What == wire.KeptCA {
+func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
+	if req.What == wire.MeshDataCA {
 		return a.Require(acl.Operator, "", acl.Write)
 	}
 	return a.Require(acl.Operator, "", acl.Read)
 }
 
-// keptAsJSON answers agents that do not know Consul's calls: see wire.KeptRequest.
-func keptAsJSON(s *state.Store, ws state.WatchSet, req *wire.KeptRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
+// meshDataAsJSON answers agents that do not know Consul's calls: see wire.MeshDataRequest.
+func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
 	var answer any
 	switch query := (&wire.ConfigEntryQuery{Kind: req.What, Name: req.Name}); {
-	case req.What == wire.KeptCA:
+	case req.What == wire.MeshDataCA:
 		var c wire.CAConfiguration
 		if idx, err = readCAConfiguration(s, ws, &c); err == wire.ErrNoCAConfiguration {
 			err = call.ErrNothing
 		}
 		answer = c
-	case req.What == wire.KeptIntentions:
+	case req.What == wire.MeshDataIntentions:
 		idx, answer, err = intentions(s, ws, false)
 	case req.Name == "":
 		var list []wire.ConfigEntry

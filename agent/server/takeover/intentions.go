@@ -78,11 +78,10 @@ func seesIntentions(a *call.Asker, _ *wire.IntentionQuery) bool {
 	return seesMesh(a) || a.SeesSome(acl.Intention)
 }
 
-func hideIntentions(a *call.Asker, r *wire.IndexedIntentions) bool {
-	all := len(r.Intentions)
-	r.Intentions = slices.DeleteFunc(r.Intentions, func(i *wire.Intention) bool { return !seesIntention(a, i.SourceName, i.DestinationName) })
-	return len(r.Intentions) < all
-}
+var intentionList = call.Lists(
+	func(r *wire.IndexedIntentions) *[]*wire.Intention { return &r.Intentions },
+	func(a *call.Asker, i *wire.Intention) bool { return seesIntention(a, i.SourceName, i.DestinationName) },
+)
 
 func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (idx uint64, err error) {
 	reply.DataOrigin = "legacy"
@@ -107,7 +106,7 @@ func getIntention(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.In
 		return i.ID != "" && wire.SameName(i.ID, req.IntentionID) && seesIntention(a, i.SourceName, i.DestinationName)
 	})
 	if i < 0 {
-		return idx, call.Nothing(err)
+		return idx, cmp.Or(err, call.ErrNothing)
 	}
 	reply.Intentions = all[i : i+1]
 	return idx, nil

@@ -1,7 +1,7 @@
-// Package takeover has what a server does while its cluster goes over from another program of the family to this one.
+// Package takeover has what a server does while its cluster goes over from Consul to Lictor.
 //
-// The cluster is taken over server by server: each gets this program, with its configuration and its data. Until an operator
-// says that the cluster stays with this program, the way back is open, and only what the other one knows is written.
+// The cluster is taken over server by server: each gets Lictor, with its configuration and its data. Until an operator
+// says that the cluster stays with Lictor, the way back is open, and only what Consul knows is written.
 package takeover
 
 import (
@@ -23,8 +23,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Raft tells which servers form the cluster.
-type Raft interface {
+// ServerList tells which servers form the cluster.
+type ServerList interface {
 	RaftGetConfiguration(context.Context, *wire.DCSpecificRequest, *wire.RaftConfiguration) error
 }
 
@@ -34,7 +34,7 @@ type Config struct {
 	Router     *rpc.Router
 	Consensus  call.Consensus
 	State      func() *state.Store // returns the current store; a restore replaces it
-	Raft       Raft
+	Raft       ServerList
 	Members    func() []serf.Member // of the LAN pool
 	Access     bool                 // access control is on
 	Log        hclog.Logger
@@ -42,27 +42,49 @@ type Config struct {
 	AllowsByDefault bool
 }
 
-// Manager has the methods. It is safe for concurrent use.
+// Manager answers the methods about a takeover, and compares the state of this server with that of the others.
+// It is safe for concurrent use.
 type Manager struct {
 	cfg Config
 	log hclog.Logger
 }
 
-// New returns the endpoints, and adds their methods to calls. It starts no goroutines.
+// New returns the manager, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Manager {
 	e := &Manager{cfg: cfg, log: cfg.Log}
 	calls.Add(e.methods(calls)...)
 	return e
 }
 
+// methods returns Takeover.Finish, and the methods for the data of Consul's service mesh.
 func (e *Manager) methods(calls *call.Methods) []call.Method {
-	return append(e.meshMethods(calls), call.Routed(calls, wire.MethodTakeoverFinish, call.To(acl.Operator, acl.Write), nil, e.finishTakeover))
+	return []call.Method{
+		call.Routed(calls, wire.MethodTakeoverFinish, call.To(acl.Operator, acl.Write), nil, e.finishTakeover),
+
+		call.Read(calls, wire.MethodConfigEntryGet, call.Needs(mayReadEntry), checkKind, getEntry),
+		call.Read(calls, wire.MethodConfigEntryList, call.OnlyIf(seesEntries, call.Shows(hideList).And(call.Filters(filterEntries))), checkKind, listEntries),
+		call.Read(calls, wire.MethodConfigEntryListAll, call.OnlyIf(seesEntries, call.Shows(hideAll)), nil, listAllEntries),
+		call.Read(calls, wire.MethodIntentionList, call.OnlyIf(seesIntentions, intentionList), nil, listIntentions),
+		call.OrError[wire.IntentionQuery](
+			call.ReadAs(calls, wire.MethodIntentionGet, call.InHandler, nil, getIntention), // the right is for the services of what it finds
+			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
+		call.Read(calls, wire.MethodIntentionMatch, call.Needs(mayMatch), checkMatch, matchIntentions),
+		call.ReadOnce(calls, wire.MethodIntentionCheck, call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
+		// These settings say how the CA reaches its keys.
+		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
+		call.Read(calls, wire.MethodTakeoverKept, call.Needs(mayReadMeshData), nil, meshDataAsJSON),
+
+		calls.ForConsul(wire.MethodConfigEntryApply, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodConfigEntryDelete, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodConfigEntryResolveServiceConfig, wire.ErrNoMesh),
+		calls.ForConsul(wire.MethodIntentionApply, wire.ErrNoMesh),
+	}
 }
 
 // errOthers means that a takeover cannot end yet.
 var errOthers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")
 
-// finishTakeover lets the cluster use what only this program has. Nothing can go back to the other one then.
+// finishTakeover lets the cluster use what only Lictor has. Nothing can go back to Consul then.
 func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequest, _ *wire.Empty) error {
 	if !e.cfg.State().MayGoBack() {
 		return nil

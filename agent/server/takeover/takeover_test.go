@@ -73,14 +73,14 @@ func TestServersCompareTheirStates(t *testing.T) {
 	differ("key one", "key three", "service web on n")
 }
 
-// While a server of Consul leads, this program answers itself what Consul does not know, and refuses such writes.
+// While a server of Consul leads, Lictor answers itself what Consul does not know, and refuses such writes.
 func TestCallsThatConsulDoesNotKnow(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a", "b")
 	takenOver(t, nodes...)
 	e := nodes[1].Methods
 	nodes[1].Raft.See(servertest.Consul(nodes[0]))
 	var kept wire.EncodedAnswer
-	if err := e.Call(t.Context(), "Takeover.Kept", &wire.KeptRequest{What: "service-defaults"}, &kept); err != nil || !strings.Contains(string(kept.Body), `"Protocol":"http"`) {
+	if err := e.Call(t.Context(), "Takeover.Kept", &wire.MeshDataRequest{What: "service-defaults"}, &kept); err != nil || !strings.Contains(string(kept.Body), `"Protocol":"http"`) {
 		t.Errorf("config entries: %s, %v", kept.Body, err)
 	}
 	if err := e.Call(t.Context(), "Takeover.Finish", &wire.FinishTakeoverRequest{}, nil); !errors.Is(err, wire.ErrMayGoBack) {
@@ -88,7 +88,7 @@ func TestCallsThatConsulDoesNotKnow(t *testing.T) {
 	}
 }
 
-// A client of Consul that calls a server of this program reaches Consul's leader with requests that only Consul answers.
+// A client of Consul that calls a server of Lictor reaches Consul's leader with requests that only Consul answers.
 func TestCallsOfConsulsClientsArePassedOn(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a", "b")
 	takenOver(t, nodes...)

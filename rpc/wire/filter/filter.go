@@ -1,4 +1,4 @@
-// Package filter applies the family's filter expressions (?filter=...) to lists and maps.
+// Package filter applies Consul's filter expressions (?filter=...) to lists and maps.
 // Any client can send an expression, so its length, its nesting and the time it takes are
 // limited.
 package filter
@@ -39,7 +39,7 @@ const maxFilterTime = 5 * time.Second
 
 var errFilterTime = fmt.Errorf("filter: the expression takes longer than %s; use fewer regular expressions", maxFilterTime)
 
-// filterError returns the error for an invalid expression, with the text of the family.
+// filterError returns the error for an invalid expression, with Consul's text.
 func filterError(err error) error {
 	return fmt.Errorf("Failed to create boolean expression evaluator: %w", err)
 }
@@ -88,9 +88,12 @@ func List[T any](expr string, l []T) ([]T, error) {
 	return out, nil
 }
 
-// Map returns a new map with the entries of m whose values match the expression. Its
-// errors are those of List.
+// Map returns a new map with the entries of m whose values match the expression. Without an
+// expression it returns m. Its errors are those of List.
 func Map[T any](expr string, m map[string]T) (map[string]T, error) {
+	if expr == "" {
+		return m, nil
+	}
 	f, err := newEvaluator(expr, reflect.TypeFor[T]())
 	if err != nil {
 		return nil, err

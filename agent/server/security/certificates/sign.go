@@ -31,7 +31,7 @@ var (
 // signMethod returns the method with which services and existing programs get certificates. A service needs
 // service:write. The certificate of an agent permits to renew it.
 func (iss *Issuer) signMethod() call.Method {
-	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.Own, nil, iss.signAnywhere)
+	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.InHandler, nil, iss.signAnywhere)
 	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
 		if err := iss.maySign(peer, req); err != nil {
 			return nil, iss.refuseCertificate(peer, err)

@@ -64,14 +64,14 @@ func New(cfg Config, calls *call.Methods) *Manager {
 	calls.Add(
 		k.keyringMethod(),
 		call.Raw(wire.MethodSecureGossipKey, call.Free, call.WithPeer(k.giveGossipKey)),
-		call.Permitted[wire.KeyPhaseRequest, wire.KeyPhaseReply](call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase), func(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
+		call.Permitted(call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase), func(_ context.Context, peer rpc.Peer, req *wire.KeyPhaseRequest) error {
 			err := k.mayLeadKeys(peer, req)
 			if err != nil {
 				k.refusals.Log("lead a change of the gossip key", peer.IP().String(), err)
 			}
 			return err
 		}),
-		call.Permitted[wire.RotateKeysRequest, wire.RotateKeysReply](call.Routed(calls, wire.MethodSecureRotateKeys, call.To(acl.Keyring, acl.Write), nil, k.rotateKeys), func(peer rpc.Peer, req *wire.RotateKeysRequest) error {
+		call.Permitted(call.Routed(calls, wire.MethodSecureRotateKeys, call.To(acl.Keyring, acl.Write), nil, k.rotateKeys), func(_ context.Context, peer rpc.Peer, req *wire.RotateKeysRequest) error {
 			if peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 || k.cfg.LAN.Proves(req.Claim(), req.Proof) {
 				return nil
 			}

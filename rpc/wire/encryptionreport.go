@@ -21,9 +21,6 @@ type EncryptionRequest struct {
 	WriteRequest
 }
 
-// RequestDatacenter returns the datacenter that must answer.
-func (r *EncryptionRequest) RequestDatacenter() string { return r.Datacenter }
-
 // EncryptionStatus is the reply of Operator.EncryptionStatus. Servers fill in only Rows. The
 // agent that the operator asked fills in the rest.
 type EncryptionStatus struct {
@@ -57,9 +54,6 @@ type VerifyEncryptionRequest struct {
 	Datacenter string
 	WriteRequest
 }
-
-// RequestDatacenter returns the datacenter that must answer.
-func (r *VerifyEncryptionRequest) RequestDatacenter() string { return r.Datacenter }
 
 // VerifyEncryptionReply has the result of a test: a proof.Report as JSON.
 type VerifyEncryptionReply struct{ Report []byte }

@@ -43,25 +43,19 @@ func (ms *Methods) fromConsul(peer rpc.Peer) bool {
 	})
 }
 
-// askAgain returns a handler that refuses agents of Consul if it cannot answer them at the moment. They then begin again with
-// the token. After any other error they would never ask for its policies again, and the token would have no rights there
-// until the agent restarts.
-func (ms *Methods) askAgain(handle rpc.Handler) rpc.Handler {
-	return func(ctx context.Context, c *rpc.Call) error {
+// AskAgain returns the method as one that refuses agents of Consul if it cannot answer them at the moment. They then begin
+// again with the token. After any other error they would never ask for its policies again, and the token would have no rights
+// there until the agent restarts.
+func (m Method) AskAgain() Method {
+	handle := m.Handle
+	m.Handle = func(ctx context.Context, c *rpc.Call) error {
 		err := handle(ctx, c)
-		if err == nil || wire.RefusedByACLs(err) || wire.WithoutACLs(err) || !ms.fromConsul(c.Peer) {
+		if err == nil || wire.RefusedByACLs(err) || wire.WithoutACLs(err) || !m.ms.fromConsul(c.Peer) {
 			return err
 		}
 		return fmt.Errorf("%w: ask again: %w", wire.ErrPermissionDenied, err)
 	}
-}
-
-// betweenPrograms returns a handler for calls that may come from agents of Consul.
-func (ms *Methods) betweenPrograms(method string, handle rpc.Handler) rpc.Handler {
-	if method == wire.MethodACLPolicyResolve || method == wire.MethodACLRoleResolve {
-		return ms.askAgain(handle)
-	}
-	return handle
+	return m
 }
 
 // ForConsul returns a method that only Consul has. A leader that runs Consul gets the requests of Consul's agents as they

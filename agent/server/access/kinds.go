@@ -1,0 +1,107 @@
+package access
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// kind says how the objects of one kind are found in the state.
+type kind[T any] struct {
+	name         string // for errors
+	byID, byName func(*state.Store, state.WatchSet, string) (uint64, *T)
+	withNames    func(*state.Store, *T) *T // nil if the objects have no links
+	link         func(*T) wire.ACLLink     // nil if nothing links to the objects
+}
+
+var (
+	tokenKind  = kind[wire.ACLToken]{name: "token", byID: (*state.Store).ACLToken, withNames: (*state.Store).ACLTokenWithNames}
+	policyKind = kind[wire.ACLPolicy]{
+		name: "policy", byID: (*state.Store).ACLPolicy, byName: (*state.Store).ACLPolicyByName,
+		link: func(p *wire.ACLPolicy) wire.ACLLink { return wire.ACLLink{ID: p.ID, Name: p.Name} },
+	}
+	roleKind = kind[wire.ACLRole]{
+		name: "role", byID: (*state.Store).ACLRole, byName: (*state.Store).ACLRoleByName, withNames: (*state.Store).ACLRoleWithNames,
+		link: func(r *wire.ACLRole) wire.ACLLink { return wire.ACLLink{ID: r.ID, Name: r.Name} },
+	}
+	authMethodKind  = kind[wire.ACLAuthMethod]{name: "auth method", byID: (*state.Store).ACLAuthMethod, byName: (*state.Store).ACLAuthMethod}
+	bindingRuleKind = kind[wire.ACLBindingRule]{name: "binding rule", byID: (*state.Store).ACLBindingRule}
+)
+
+// find returns an object as callers see it, or nil. It takes the name if there is no ID.
+func (k kind[T]) find(s *state.Store, ws state.WatchSet, id, name string) (uint64, *T) {
+	lookUp := k.byID
+	if id == "" && k.byName != nil {
+		lookUp, id = k.byName, name
+	}
+	idx, object := lookUp(s, ws, id)
+	if object != nil && k.withNames != nil {
+		object = k.withNames(s, object)
+	}
+	return idx, object
+}
+
+func (k kind[T]) read(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[T], reply *wire.ACLReadReply[T]) (idx uint64, _ error) {
+	if idx, reply.Object = k.find(s, ws, req.ID, req.Name); reply.Object == nil {
+		return idx, call.ErrNothing
+	}
+	return idx, nil
+}
+
+func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[T], reply *wire.ACLListReply[T]) (last uint64, _ error) {
+	for _, id := range req.IDs {
+		idx, object := k.find(s, ws, id, "")
+		last = max(last, idx)
+		if object != nil {
+			reply.Objects = append(reply.Objects, object)
+		}
+	}
+	return last, nil
+}
+
+// errChanged means that an object was deleted or changed by somebody else during a request.
+var errChanged = errors.New("the object was changed at the same time: read it and try again")
+
+// stored sets reply to an object that was just written.
+func (k kind[T]) stored(s *state.Store, id string, reply *T) error {
+	_, object := k.find(s, nil, id, "")
+	if object == nil {
+		return errChanged
+	}
+	*reply = *object
+	return nil
+}
+
+// missing returns the error for an object that a request names, and that does not exist.
+func (k kind[T]) missing() error { return fmt.Errorf("%s %w", k.name, wire.ErrNoACLObject) }
+
+// resolveLinks returns links to existing objects, each once. A request names them by ID or by name.
+func (k kind[T]) resolveLinks(s *state.Store, links []wire.ACLLink) (found []wire.ACLLink, _ error) {
+	seen := map[string]bool{}
+	for _, l := range links {
+		_, object := k.find(s, nil, l.ID, l.Name)
+		switch {
+		case object == nil && l.ID != "":
+			return nil, fmt.Errorf("No such ACL %s with ID %.64q", k.name, l.ID)
+		case object == nil:
+			return nil, fmt.Errorf("No such ACL %s with name %.256q", k.name, l.Name)
+		}
+		if l = k.link(object); !seen[l.ID] {
+			seen[l.ID] = true
+			found = append(found, l)
+		}
+	}
+	return found, nil
+}
+
+// exist reports whether all links lead to objects.
+func (k kind[T]) exist(s *state.Store, ws state.WatchSet, links []wire.ACLLink) bool {
+	return !slices.ContainsFunc(links, func(l wire.ACLLink) bool {
+		_, object := k.byID(s, ws, l.ID)
+		return object == nil
+	})
+}
