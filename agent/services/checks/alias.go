@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -24,10 +25,6 @@ type alias struct {
 	id, node, service string
 	token             string
 	opts              Options
-}
-
-func newAlias(d *Definition, o Options) (Check, error) {
-	return &alias{id: d.ID, node: d.AliasNode, service: d.AliasService, token: d.Token, opts: o}, nil
 }
 
 func (c *alias) Run(ctx context.Context) {
@@ -68,10 +65,7 @@ func (c *alias) runRemote(ctx context.Context) {
 				return
 			}
 			c.opts.Notify.UpdateCheck(c.id, status, output)
-			if next < index {
-				next = 0
-			}
-			if next > 0 {
+			if next >= max(index, 1) { // otherwise the servers have another state, and the check begins anew
 				index, wait = next, aliasRetry
 				continue
 			}
@@ -148,18 +142,11 @@ func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool)
 	}
 	switch {
 	case c.service != "" && !found && !hasService(c.service):
-		return wire.HealthCritical, fmt.Sprintf("Service %s could not be found on node %s", c.service, c.nodeName())
+		return wire.HealthCritical, fmt.Sprintf("Service %s could not be found on node %s", c.service, cmp.Or(c.node, c.opts.Node))
 	case status != wire.HealthPassing:
 		return status, output
 	case !found:
 		return status, "No checks found."
 	}
 	return status, "All checks passing."
-}
-
-func (c *alias) nodeName() string {
-	if c.node == "" {
-		return c.opts.Node
-	}
-	return c.node
 }

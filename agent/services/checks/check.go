@@ -1,6 +1,6 @@
 // Package checks runs health checks. A check probes its target at an interval and passes
-// the result to a Notifier. Each kind of check has a file of its own and a row in the
-// table kinds.
+// the result to a Notifier. Each kind of check that runs at an interval has a row in the
+// table probes.
 //
 // A check connects to any address and runs any program that its author chose, with the
 // rights of the agent. So whoever may register checks decides what the agent can be made
@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -82,7 +83,7 @@ type Options struct {
 	FirstTTL time.Duration
 }
 
-// Limits and defaults. They are those of the family.
+// Limits and defaults. They are those of Consul.
 const (
 	DefaultMaxOutput = 4096 // bytes
 	minInterval      = time.Second
@@ -95,18 +96,22 @@ const (
 	stopTimeout = 3 * time.Second
 )
 
-// kinds has a constructor for each kind of check. The definition must be valid.
-var kinds = map[string]func(d *Definition, o Options) (Check, error){
-	KindScript:    newScript,
-	KindDocker:    newDocker,
-	KindHTTP:      newHTTP,
-	KindTCP:       newTCP,
-	KindUDP:       newUDP,
-	KindGRPC:      newGRPC,
-	KindH2Ping:    newH2Ping,
-	KindOSService: newOSService,
-	KindTTL:       newTTL,
-	KindAlias:     newAlias,
+// probe tests the target of c once. ctx ends at the timeout of the check. The output is
+// already limited in size, because only the kind of check knows which part to leave out.
+type probe func(c *periodic, ctx context.Context) (status, output string)
+
+// probes has the kinds of checks that run at an interval, with their default timeouts.
+var probes = map[string]struct {
+	probe   probe
+	timeout time.Duration
+}{
+	KindScript:    {(*periodic).probeScript, programTimeout},
+	KindOSService: {(*periodic).probeOSService, programTimeout},
+	KindHTTP:      {(*periodic).probeHTTP, networkTimeout},
+	KindTCP:       {(*periodic).probeTCP, networkTimeout},
+	KindUDP:       {(*periodic).probeUDP, networkTimeout},
+	KindGRPC:      {(*periodic).probeGRPC, networkTimeout},
+	KindH2Ping:    {(*periodic).probeH2Ping, networkTimeout},
 }
 
 // New returns the check that d defines, or the reason why it cannot run. The check does
@@ -128,64 +133,57 @@ func New(d *Definition, o Options) (Check, error) {
 	if d.OutputMaxSize > 0 {
 		o.MaxOutput = min(d.OutputMaxSize, o.MaxOutput)
 	}
-	if o.TLS == nil {
-		o.TLS = systemTLS
+	switch kind := d.Kind(); {
+	case kind == KindTTL:
+		return newTTL(d, o), nil
+	case kind == KindAlias:
+		return &alias{id: d.ID, node: d.AliasNode, service: d.AliasService, token: d.Token, opts: o}, nil
+	case kind == KindDocker:
+		return nil, errors.New("docker checks are not supported by this agent; use a script check that calls docker exec")
+	case kind == KindOSService && runtime.GOOS != "linux":
+		return nil, errors.New("os_service checks are not supported by this agent on " + runtime.GOOS)
+	default:
+		return newPeriodic(d, o, probes[kind].timeout, probes[kind].probe), nil
 	}
-	return kinds[d.Kind()](d, o)
 }
-
-// probe tests the target once. ctx ends at the timeout of the check. The output is
-// already limited in size, because only the kind of check knows which part to leave out.
-type probe func(ctx context.Context) (status, output string)
 
 // result is what a probe returns.
 type result struct{ status, output string }
 
 // periodic is a check that probes its target at an interval.
 type periodic struct {
-	id                string
+	def               *Definition
+	opts              Options
 	probe             probe
 	interval, timeout time.Duration
-	tally             tally
-	notify            Notifier
 	public            *publicText // hides the secrets of the definition in outputs
-	log               hclog.Logger
-	running           chan result // receives the result of the probe that runs; nil if none does
+
+	// Only the goroutine of Run uses these.
+	passes, failures int         // in a row
+	running          chan result // receives the result of the probe that runs; nil if none does
 }
 
 func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *periodic {
-	c := &periodic{
-		id: d.ID, probe: p, interval: d.Interval, timeout: timeout, notify: o.Notify, log: o.Log, public: d.publicOutput(),
-		tally: tally{needPassing: d.SuccessBeforePassing, needWarning: d.FailuresBeforeWarning, needCritical: d.FailuresBeforeCritical},
+	if d.Interval < minInterval {
+		o.Log.Warn("raising the interval of a check to the minimum", "interval", d.Interval, "minimum", minInterval)
 	}
-	if c.tally.needWarning == 0 {
-		c.tally.needWarning = c.tally.needCritical
+	return &periodic{
+		def: d, opts: o, probe: p, interval: max(d.Interval, minInterval), timeout: cmp.Or(max(d.Timeout, 0), timeout), public: d.publicOutput(),
+		// The first result counts at once, so that a restart of the agent does not delay it.
+		passes: d.SuccessBeforePassing, failures: d.FailuresBeforeCritical,
 	}
-	// The first result counts at once, so that a restart of the agent does not delay it.
-	c.tally.passes, c.tally.failures = c.tally.needPassing, c.tally.needCritical
-	if d.Timeout > 0 {
-		c.timeout = d.Timeout
-	}
-	if c.interval < minInterval {
-		o.Log.Warn("raising the interval of a check to the minimum", "interval", c.interval, "minimum", minInterval)
-		c.interval = minInterval
-	}
-	return c
 }
 
 // Run waits a random part of the interval before the first probe, so that the checks of
 // many agents do not all run at the same moment.
 func (c *periodic) Run(ctx context.Context) {
-	timer := time.NewTimer(rand.N(c.interval))
-	defer timer.Stop()
-	for {
+	for pause := rand.N(c.interval); ; pause = c.interval {
 		select {
 		case <-ctx.Done():
 			return
-		case <-timer.C:
+		case <-time.After(pause):
+			c.runOnce(ctx)
 		}
-		c.runOnce(ctx)
-		timer.Reset(c.interval)
 	}
 }
 
@@ -196,12 +194,12 @@ func (c *periodic) runOnce(ctx context.Context) {
 	if ctx.Err() != nil {
 		return // the check was stopped, so the result means nothing
 	}
-	status, ok := c.tally.add(found.status)
+	status, ok := c.count(found.status)
 	if !ok {
-		c.log.Debug("ignoring a result that has not repeated often enough", "status", found.status)
+		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", found.status)
 		return
 	}
-	c.notify.UpdateCheck(c.id, status, c.public.Replace(found.output))
+	c.opts.Notify.UpdateCheck(c.def.ID, status, c.public.Replace(found.output))
 }
 
 // ask returns the result of a probe. A program that hangs in the kernel, or belongs to another user,
@@ -211,7 +209,7 @@ func (c *periodic) ask(ctx context.Context) result {
 		running := make(chan result, 1)
 		c.running = running
 		go func() {
-			status, output := c.probe(ctx)
+			status, output := c.probe(c, ctx)
 			running <- result{status, output}
 		}()
 	}
@@ -226,44 +224,25 @@ func (c *periodic) ask(ctx context.Context) result {
 		c.running = nil
 		return r
 	case <-time.After(stopTimeout):
-		return result{wire.HealthCritical, timedOut(c.timeout) + ", and it cannot be stopped"}
+		return result{wire.HealthCritical, c.timedOut() + ", and it cannot be stopped"}
 	}
 }
 
-// timeoutOutput returns the output of a check that exceeded its timeout. byDefault is the
-// timeout of checks that set none.
-func (d *Definition) timeoutOutput(byDefault time.Duration) string {
-	timeout := byDefault
-	if d.Timeout > 0 {
-		timeout = d.Timeout
-	}
-	return timedOut(timeout)
-}
+func (c *periodic) timedOut() string { return fmt.Sprintf("Timed out (%s) running check", c.timeout) }
 
-func timedOut(timeout time.Duration) string {
-	return fmt.Sprintf("Timed out (%s) running check", timeout)
-}
-
-// tally counts equal results in a row. With the zero value every result counts.
-type tally struct {
-	needPassing, needWarning, needCritical int
-
-	passes, failures int
-}
-
-// add returns the status of the check after one more result. ok is false if the result
+// count returns the status of the check after one more result. ok is false if the result
 // does not count yet. A warning counts like a passing result, because the target has
 // answered.
-func (t *tally) add(found string) (status string, ok bool) {
+func (c *periodic) count(found string) (status string, ok bool) {
 	if found != wire.HealthCritical {
-		t.passes, t.failures = t.passes+1, 0
-		return found, t.passes >= t.needPassing
+		c.passes, c.failures = c.passes+1, 0
+		return found, c.passes >= c.def.SuccessBeforePassing
 	}
-	t.passes, t.failures = 0, t.failures+1
+	c.passes, c.failures = 0, c.failures+1
 	switch {
-	case t.failures >= t.needCritical:
+	case c.failures >= c.def.FailuresBeforeCritical:
 		return wire.HealthCritical, true
-	case t.failures >= t.needWarning:
+	case c.failures >= cmp.Or(c.def.FailuresBeforeWarning, c.def.FailuresBeforeCritical):
 		return wire.HealthWarning, true
 	}
 	return "", false

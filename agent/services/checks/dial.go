@@ -13,23 +13,28 @@ import (
 	"lictor/tlsutil"
 )
 
-func systemTLS(serverName string, skipVerify bool) *tls.Config {
-	return tlsutil.CheckConfig(nil, serverName, skipVerify)
+func (c *periodic) tlsConfig() *tls.Config {
+	if c.opts.TLS == nil {
+		return tlsutil.CheckConfig(nil, c.def.TLSServerName, c.def.TLSSkipVerify)
+	}
+	return c.opts.TLS(c.def.TLSServerName, c.def.TLSSkipVerify)
 }
 
-// dial connects to a target, with TLS if tc is not nil. The deadline of ctx also applies
-// to the connection.
-func dial(ctx context.Context, network, addr string, tc *tls.Config) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
+// dial connects to a target by TCP. The deadline of ctx also applies to the connection. With TLS, it
+// offers the protocols.
+func (c *periodic) dial(ctx context.Context, addr string, useTLS bool, protocols ...string) (net.Conn, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		_ = conn.SetDeadline(deadline)
 	}
-	if tc == nil {
+	if !useTLS {
 		return conn, nil
 	}
+	tc := c.tlsConfig()
+	tc.NextProtos = protocols
 	if tc.ServerName == "" {
 		tc.ServerName, _, _ = net.SplitHostPort(addr)
 	}
@@ -42,56 +47,48 @@ func dial(ctx context.Context, network, addr string, tc *tls.Config) (net.Conn, 
 }
 
 // failure returns the status and output of a probe that failed.
-func (d *Definition) failure(ctx context.Context, what string, err error) (string, string) {
+func (c *periodic) failure(ctx context.Context, what string, err error) (string, string) {
 	var timeout net.Error // a connection can notice the end of its time before ctx does
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout() {
-		return wire.HealthCritical, what + ": " + d.timeoutOutput(networkTimeout)
+		return wire.HealthCritical, what + ": " + c.timedOut()
 	}
 	return wire.HealthCritical, fmt.Sprintf("%s: %.256s", what, err)
 }
 
-// newTCP returns a check that passes if it can connect, with a TLS handshake if the
+// probeTCP passes if it can connect, with a TLS handshake if the
 // definition asks for it.
-func newTCP(d *Definition, o Options) (Check, error) {
-	what := "TCP connect " + d.TCP
-	return newPeriodic(d, o, networkTimeout, func(ctx context.Context) (string, string) {
-		var tc *tls.Config
-		if d.TCPUseTLS {
-			tc = o.TLS(d.TLSServerName, d.TLSSkipVerify)
-		}
-		conn, err := dial(ctx, "tcp", d.TCP, tc)
-		if err != nil {
-			return d.failure(ctx, what, err)
-		}
-		conn.Close()
-		return wire.HealthPassing, what + ": Success"
-	}), nil
+func (c *periodic) probeTCP(ctx context.Context) (status, output string) {
+	what := "TCP connect " + c.def.TCP
+	conn, err := c.dial(ctx, c.def.TCP, c.def.TCPUseTLS)
+	if err != nil {
+		return c.failure(ctx, what, err)
+	}
+	conn.Close()
+	return wire.HealthPassing, what + ": Success"
 }
 
-// newUDP returns a check that sends an empty datagram. It is critical only if the system
+// probeUDP sends an empty datagram. It is critical only if the system
 // reports that the port is closed. No answer counts as passing, because most services do
 // not answer a message that they do not understand.
-func newUDP(d *Definition, o Options) (Check, error) {
-	what := "UDP connect " + d.UDP
-	return newPeriodic(d, o, networkTimeout, func(ctx context.Context) (string, string) {
-		conn, err := (&net.Dialer{}).DialContext(ctx, "udp", d.UDP)
-		if err != nil {
-			return d.failure(ctx, what, err)
-		}
-		defer conn.Close()
-		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
-		defer stop()
-		if _, err := conn.Write(nil); err != nil {
-			return d.failure(ctx, what, err)
-		}
-		var answer [1]byte
-		_, err = conn.Read(answer[:])
-		switch {
-		case err == nil:
-			return wire.HealthPassing, what + ": Success"
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			return wire.HealthPassing, what + ": Success (no answer, and no word that the port is closed)"
-		}
-		return d.failure(ctx, what, err)
-	}), nil
+func (c *periodic) probeUDP(ctx context.Context) (status, output string) {
+	what := "UDP connect " + c.def.UDP
+	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", c.def.UDP)
+	if err != nil {
+		return c.failure(ctx, what, err)
+	}
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	if _, err := conn.Write(nil); err != nil {
+		return c.failure(ctx, what, err)
+	}
+	var answer [1]byte
+	_, err = conn.Read(answer[:])
+	switch {
+	case err == nil:
+		return wire.HealthPassing, what + ": Success"
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return wire.HealthPassing, what + ": Success (no answer, and no word that the port is closed)"
+	}
+	return c.failure(ctx, what, err)
 }

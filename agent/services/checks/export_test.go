@@ -18,5 +18,5 @@ func NewProbe(d *Definition, o Options, timeout time.Duration, p func(context.Co
 	if o.MaxOutput == 0 {
 		o.MaxOutput = DefaultMaxOutput
 	}
-	return newPeriodic(d, o, timeout, p)
+	return newPeriodic(d, o, timeout, func(_ *periodic, ctx context.Context) (string, string) { return p(ctx) })
 }

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -27,34 +28,28 @@ const (
 
 var grpcStates = map[uint64]string{0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 
-// newGRPC returns a check that passes if the target answers SERVING.
-func newGRPC(d *Definition, o Options) (Check, error) {
-	addr, service := splitGRPC(d.GRPC)
+// probeGRPC passes if the target answers SERVING.
+func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
+	addr, service := splitGRPC(c.def.GRPC)
 	target := url.URL{Scheme: "http", Host: addr, Path: grpcMethod}
 	protocols := new(http.Protocols)
-	if d.GRPCUseTLS {
+	if c.def.GRPCUseTLS {
 		target.Scheme = "https"
 		protocols.SetHTTP2(true)
 	} else {
 		protocols.SetUnencryptedHTTP2(true)
 	}
-	what := "gRPC check " + d.GRPC
-	return newPeriodic(d, o, networkTimeout, func(ctx context.Context) (string, string) {
-		tr := &http.Transport{Protocols: protocols, TLSClientConfig: o.TLS(d.TLSServerName, d.TLSSkipVerify), MaxResponseHeaderBytes: maxBody}
-		defer tr.CloseIdleConnections()
-		state, err := grpcHealth(ctx, tr, target.String(), service)
-		switch {
-		case err != nil:
-			return d.failure(ctx, what, unwrapURL(err))
-		case state != grpcServing:
-			name, ok := grpcStates[state]
-			if !ok {
-				name = fmt.Sprint(state)
-			}
-			return wire.HealthCritical, what + ": the service is " + name
-		}
-		return wire.HealthPassing, what + ": success"
-	}), nil
+	what := "gRPC check " + c.def.GRPC
+	tr := &http.Transport{Protocols: protocols, TLSClientConfig: c.tlsConfig(), MaxResponseHeaderBytes: maxBody}
+	defer tr.CloseIdleConnections()
+	state, err := grpcHealth(ctx, tr, target.String(), service)
+	switch {
+	case err != nil:
+		return c.failure(ctx, what, unwrapURL(err))
+	case state != grpcServing:
+		return wire.HealthCritical, what + ": the service is " + cmp.Or(grpcStates[state], fmt.Sprint(state))
+	}
+	return wire.HealthPassing, what + ": success"
 }
 
 // grpcHealth makes the call and returns the serving status in the answer.
@@ -113,12 +108,11 @@ func grpcState(body []byte) (uint64, error) {
 			return 0, bad
 		}
 		msg = msg[n:]
-		if num == 1 && typ == protowire.VarintType {
-			if state, n = protowire.ConsumeVarint(msg); n < 0 {
-				return 0, bad
-			}
-		} else if n = protowire.ConsumeFieldValue(num, typ, msg); n < 0 {
+		if n = protowire.ConsumeFieldValue(num, typ, msg); n < 0 {
 			return 0, bad
+		}
+		if num == 1 && typ == protowire.VarintType {
+			state, _ = protowire.ConsumeVarint(msg)
 		}
 		msg = msg[n:]
 	}

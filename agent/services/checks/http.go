@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -29,68 +30,59 @@ const (
 // operator, although both may come from the same machine.
 const Mark = "X-Lictor-Health-Check"
 
-// newHTTP returns a check that passes for a 2xx status, warns for 429, and is critical
+// probeHTTP passes for a 2xx status, warns for 429, and is critical
 // for all others.
-func newHTTP(d *Definition, o Options) (Check, error) {
-	target, err := url.Parse(d.HTTP)
+func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
+	method := cmp.Or(strings.ToUpper(c.def.Method), http.MethodGet)
+	what := "HTTP " + method + " " + c.def.HTTP
+	tr := &http.Transport{
+		Proxy:                  http.ProxyFromEnvironment,
+		DisableKeepAlives:      true, // the check includes opening a connection
+		TLSClientConfig:        c.tlsConfig(),
+		MaxResponseHeaderBytes: maxBody,
+	}
+	defer tr.CloseIdleConnections()
+	away := "" // the last host, if a redirect has led away from the target
+	client := &http.Client{Transport: tr, CheckRedirect: func(req *http.Request, via []*http.Request) error {
+		if c.def.DisableRedirects || len(via) >= maxRedirects {
+			return http.ErrUseLastResponse
+		}
+		if away != "" || !sameTarget(via[0].URL, req.URL) {
+			away = net.JoinHostPort(req.URL.Hostname(), portOf(req.URL))
+			maps.DeleteFunc(req.Header, isSecretHeader)
+		}
+		return nil
+	}}
+	req, err := c.def.request(ctx, method)
 	if err != nil {
-		return nil, errors.New("http must be a URL")
+		return wire.HealthCritical, what + ": cannot create the request"
 	}
-	method := strings.ToUpper(d.Method)
-	if method == "" {
-		method = http.MethodGet
+	resp, err := client.Do(req)
+	if err != nil {
+		if err = unwrapURL(err); away != "" && mayQuoteAnswer(err) {
+			err = fmt.Errorf("no valid answer from %s after a redirect", away)
+		}
+		return c.failure(ctx, what, err)
 	}
-	what := "HTTP " + method + " " + d.HTTP
-	return newPeriodic(d, o, networkTimeout, func(ctx context.Context) (string, string) {
-		tr := &http.Transport{
-			Proxy:                  http.ProxyFromEnvironment,
-			DisableKeepAlives:      true, // the check includes opening a connection
-			TLSClientConfig:        o.TLS(d.TLSServerName, d.TLSSkipVerify),
-			MaxResponseHeaderBytes: maxBody,
-		}
-		defer tr.CloseIdleConnections()
-		away := "" // the last host, if a redirect has led away from the target
-		client := &http.Client{Transport: tr, CheckRedirect: func(req *http.Request, via []*http.Request) error {
-			if d.DisableRedirects || len(via) >= maxRedirects {
-				return http.ErrUseLastResponse
-			}
-			if away != "" || !sameTarget(target, req.URL) {
-				away = net.JoinHostPort(req.URL.Hostname(), portOf(req.URL))
-				maps.DeleteFunc(req.Header, isSecretHeader)
-			}
-			return nil
-		}}
-		req, err := d.request(ctx, method)
-		if err != nil {
-			return wire.HealthCritical, what + ": cannot create the request"
-		}
-		resp, err := client.Do(req)
-		if err != nil {
-			if err = unwrapURL(err); away != "" && mayQuoteAnswer(err) {
-				err = fmt.Errorf("no valid answer from %s after a redirect", away)
-			}
-			return d.failure(ctx, what, err)
-		}
-		defer resp.Body.Close()
-		text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
-		out := script.NewOutput(o.MaxOutput)
-		// A page that never ends comes from a program that hangs. After other errors, the status decides.
-		if _, err := io.Copy(out, io.LimitReader(resp.Body, maxBody)); err != nil && ctx.Err() != nil {
-			return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", what, d.timeoutOutput(networkTimeout), resp.Status)
-		}
-		if away != "" { // the target has chosen this address, which perhaps only the agent can reach
-			text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", away)
-		} else {
-			text += out.String()
-		}
-		switch {
-		case resp.StatusCode >= 200 && resp.StatusCode <= 299:
-			return wire.HealthPassing, text
-		case resp.StatusCode == http.StatusTooManyRequests:
-			return wire.HealthWarning, text
-		}
-		return wire.HealthCritical, text
-	}), nil
+	defer resp.Body.Close()
+	text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
+	out := script.NewOutput(c.opts.MaxOutput)
+	// A page that never ends comes from a program that hangs. After other errors, the status decides.
+	if _, err := io.Copy(out, io.LimitReader(resp.Body, maxBody)); err != nil && ctx.Err() != nil {
+		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", what, c.timedOut(), resp.Status)
+	}
+	if away != "" { // the target has chosen this address, which perhaps only the agent can reach
+		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", away)
+	} else {
+		text += out.String()
+	}
+	switch {
+	case resp.StatusCode >= 200 && resp.StatusCode <= 299:
+		return wire.HealthPassing, text
+	case resp.StatusCode == http.StatusTooManyRequests:
+		return wire.HealthWarning, text
+	}
+	return wire.HealthCritical, text
 }
 
 func (d *Definition) request(ctx context.Context, method string) (*http.Request, error) {
@@ -153,8 +145,7 @@ func mayQuoteAnswer(err error) bool {
 // unwrapURL removes the URL from an error. The output already names the target, and the
 // URL may contain a password.
 func unwrapURL(err error) error {
-	var ue *url.Error
-	if errors.As(err, &ue) {
+	if ue, ok := errors.AsType[*url.Error](err); ok {
 		return ue.Err
 	}
 	return err

@@ -35,7 +35,7 @@ func (b *Body) Parsed() *Definition {
 	return &d
 }
 
-// Parse reads a definition. Keys may have any spelling that the family accepts. It checks
+// Parse reads a definition. Keys may have any spelling that Consul accepts. It checks
 // only keys and types; Validate checks the values. Errors never contain values, because
 // they may be secret.
 func Parse(raw map[string]any) (*Definition, error) {
@@ -129,7 +129,7 @@ func (d *Definition) Validate() error {
 
 // ValidateAlone is like Validate, but for a check that is registered by itself and not
 // with its service. It also checks name, ID and first status. Its errors have the texts
-// of the family's API. In a file, an ID is enough, and the name may be missing.
+// of Consul's API. In a file, an ID is enough, and the name may be missing.
 func (d *Definition) ValidateAlone() error {
 	switch {
 	case d.Name == "" && (d.ID == "" || d.Source != SourceLocal):

@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -13,35 +14,27 @@ import (
 // ttl is a check that gets its status from reports. It becomes critical if none arrives
 // within its TTL.
 type ttl struct {
-	id        string
-	period    time.Duration
-	maxOutput int
-	notify    Notifier
-	reported  chan struct{} // capacity 1; signals a report to Run
+	def      *Definition
+	opts     Options
+	reported chan struct{} // capacity 1; signals a report to Run
 
 	mu         sync.Mutex // guards the fields below, and keeps notifications in order
 	expires    time.Time
 	lastOutput string
 }
 
-func newTTL(d *Definition, o Options) (Check, error) {
-	first := o.FirstTTL
-	if first <= 0 {
-		first = d.TTL
-	}
-	return &ttl{
-		id: d.ID, period: d.TTL, maxOutput: o.MaxOutput, notify: o.Notify,
-		reported: make(chan struct{}, 1), expires: time.Now().Add(first),
-	}, nil
+func newTTL(d *Definition, o Options) *ttl {
+	first := cmp.Or(max(o.FirstTTL, 0), d.TTL)
+	return &ttl{def: d, opts: o, reported: make(chan struct{}, 1), expires: time.Now().Add(first)}
 }
 
 // Report implements Reporter.
 func (c *ttl) Report(status, output string) {
-	output = script.Clip(output, c.maxOutput)
+	output = script.Clip(output, c.opts.MaxOutput)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.expires, c.lastOutput = time.Now().Add(c.period), output
-	c.notify.UpdateCheck(c.id, status, output)
+	c.expires, c.lastOutput = time.Now().Add(c.def.TTL), output
+	c.opts.Notify.UpdateCheck(c.def.ID, status, output)
 	select {
 	case c.reported <- struct{}{}:
 	default:
@@ -51,41 +44,30 @@ func (c *ttl) Report(status, output string) {
 // Run makes the check critical when its TTL expires.
 func (c *ttl) Run(ctx context.Context) {
 	for {
-		c.mu.Lock()
-		timer := time.NewTimer(time.Until(c.expires))
-		c.mu.Unlock()
-		select {
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		case <-c.reported:
-			timer.Stop()
-			continue
-		case <-timer.C:
-		}
-		if !c.expire() {
-			continue
+		var due <-chan time.Time // an expired check waits only for a report
+		if left := c.expire(); left > 0 {
+			due = time.After(left)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.reported:
+		case <-due:
 		}
 	}
 }
 
-// expire makes the check critical. It returns false if a report has arrived in the
-// meantime.
-func (c *ttl) expire() bool {
+// expire makes the check critical if its time is over. Otherwise it returns how much time is left.
+func (c *ttl) expire() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Now().Before(c.expires) {
-		return false
+	if left := time.Until(c.expires); left > 0 {
+		return left
 	}
-	output := fmt.Sprintf("TTL expired: no report for %s", c.period)
+	output := fmt.Sprintf("TTL expired: no report for %s", c.def.TTL)
 	if c.lastOutput != "" {
 		output += " (last output before: " + c.lastOutput + ")"
 	}
-	c.notify.UpdateCheck(c.id, wire.HealthCritical, script.Clip(output, c.maxOutput))
-	return true
+	c.opts.Notify.UpdateCheck(c.def.ID, wire.HealthCritical, script.Clip(output, c.opts.MaxOutput))
+	return 0
 }

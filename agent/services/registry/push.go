@@ -167,16 +167,16 @@ func (reg *Registry) write(ctx context.Context, method string, req any) error {
 }
 
 // deregisterRemote removes a service or a check from the catalog. The agent's token is tried first,
-// because that of the service may be gone. own is the token of the service or the check.
-func (reg *Registry) deregisterRemote(ctx context.Context, own, service, check string) error {
-	var err error
-	for i, token := range []string{reg.cfg.Tokens.ForNode(), own} {
-		if i > 0 && (own == "" || !wire.RefusedByACLs(err)) {
-			break
-		}
+// because that of the service may be gone. token is that of the service or the check.
+func (reg *Registry) deregisterRemote(ctx context.Context, token, service, check string) error {
+	send := func(token string) error {
 		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
 		req.Token = token
-		err = reg.write(ctx, wire.MethodCatalogDeregister, req)
+		return reg.write(ctx, wire.MethodCatalogDeregister, req)
+	}
+	err := send(reg.cfg.Tokens.ForNode())
+	if token != "" && wire.RefusedByACLs(err) {
+		err = send(token)
 	}
 	if err == nil {
 		reg.log.Info("deregistered", "service", service, "check", check)
@@ -276,9 +276,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })
 	reg.mu.Unlock()
 	err := reg.withToken("service "+id, token, func(token string) error {
-		ns, own := *sent, *req // copies, because a server in this process may set empty fields
-		own.Service, own.Token = &ns, token
-		return reg.registerRemote(ctx, &own, func() {
+		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
+		attempt.Service, attempt.Token = &ns, token
+		return reg.registerRemote(ctx, &attempt, func() {
 			if e.inCatalog = true; e.ns == sent {
 				reg.unsentServices.put(e, false)
 			}
@@ -296,13 +296,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 // sentLocked marks a check as in sync, unless it has changed since hc was sent. It also
 // stops the timer for a later update of the output.
 func (c *check) sentLocked(hc *wire.HealthCheck) {
-	if c.hc != hc {
-		return
-	}
-	c.registry.unsentChecks.put(c, false)
-	if c.outputTimer != nil {
-		c.outputTimer.Stop()
-		c.outputTimer = nil
+	if c.hc == hc {
+		c.registry.unsentChecks.put(c, false)
+		c.stopOutputTimerLocked()
 	}
 }
 
@@ -332,9 +328,9 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	req := reg.registrationLocked(token)
 	reg.mu.Unlock()
 	err := reg.withToken("check "+id, token, func(token string) error {
-		hc, own := *sent, *req
-		own.Check, own.Token = &hc, token
-		return reg.registerRemote(ctx, &own, func() { e.sentLocked(sent) })
+		hc, attempt := *sent, *req
+		attempt.Check, attempt.Token = &hc, token
+		return reg.registerRemote(ctx, &attempt, func() { e.sentLocked(sent) })
 	})
 	if err == nil {
 		reg.log.Debug("registered", "check", id)

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -39,9 +40,7 @@ func (reg *Registry) checkService(svc *Service) (*Service, error) {
 	if len(ready.Ignored) > 0 {
 		reg.log.Warn("a service was registered with keys that this agent ignores", "service", ready.ID, "keys", strings.Join(ready.Ignored, ", "))
 	}
-	if ready.Source == "" {
-		ready.Source = checks.SourceRemote
-	}
+	ready.Source = cmp.Or(ready.Source, checks.SourceRemote)
 	last := map[key]*checks.Definition{}
 	for _, d := range ready.Checks {
 		d.Source = ready.Source
@@ -77,35 +76,33 @@ func (reg *Registry) checkScriptsAllowed(d *checks.Definition) error {
 // RegisterCheck adds or replaces a check. If the definition has a status, the check gets
 // it at once. Only an alias check that is registered again keeps the status of its target.
 func (reg *Registry) RegisterCheck(def *checks.Definition) error {
-	own, err := checkDefinition(def)
+	d, err := checkDefinition(def)
 	if err == nil {
-		err = reg.checkScriptsAllowed(own)
+		err = reg.checkScriptsAllowed(d)
 	}
 	if err != nil {
 		return err
 	}
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
-	if own.ServiceID != "" {
-		svc, ok := reg.serviceEntry(own.ServiceID)
+	if d.ServiceID != "" {
+		svc, ok := reg.serviceEntry(d.ServiceID)
 		if !ok {
-			return kindError{fmt.Sprintf("ServiceID %q does not exist", own.ServiceID), ErrUnknownService}
+			return kindError{fmt.Sprintf("ServiceID %q does not exist", d.ServiceID), ErrUnknownService}
 		}
-		own.ServiceID = svc.id
-		if own.Token == "" {
-			own.Token = svc.svc.Token
-		}
+		d.ServiceID = svc.id
+		d.Token = cmp.Or(d.Token, svc.svc.Token)
 	}
-	if err := reg.register(nil, []*checks.Definition{own}, false); err != nil {
+	if err := reg.register(nil, []*checks.Definition{d}, false); err != nil {
 		return err
 	}
-	if own.Status != "" && own.Kind() != checks.KindAlias {
+	if d.Status != "" && d.Kind() != checks.KindAlias {
 		reg.mu.Lock()
-		e := reg.checks[keyOf(own.ID)]
+		e := reg.checks[keyOf(d.ID)]
 		output := e.hc.Output
 		reg.mu.Unlock()
 		if !e.unusable {
-			e.report(own.Status, output)
+			e.report(d.Status, output)
 		}
 	}
 	return nil
@@ -113,17 +110,12 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 
 // checkDefinition is like checkService, for a check that is registered by itself.
 func checkDefinition(def *checks.Definition) (*checks.Definition, error) {
-	own := *def
-	if err := own.ValidateAlone(); err != nil {
+	d := *def
+	if err := d.ValidateAlone(); err != nil {
 		return nil, invalid("%s", err)
 	}
-	if own.ID == "" {
-		own.ID = own.Name
-	}
-	if own.Source == "" {
-		own.Source = checks.SourceRemote
-	}
-	return &own, nil
+	d.ID, d.Source = cmp.Or(d.ID, d.Name), cmp.Or(d.Source, checks.SourceRemote)
+	return &d, nil
 }
 
 func (reg *Registry) serviceEntry(id string) (*service, bool) {

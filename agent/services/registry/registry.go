@@ -31,8 +31,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Kinds of errors, for errors.Is. The returned errors have the texts that clients of the
-// family expect.
+// Kinds of errors, for errors.Is. The returned errors have the texts that Consul's
+// clients expect.
 var (
 	// ErrUnknownService and ErrUnknownCheck mean that nothing is registered with this ID.
 	ErrUnknownService = errors.New("unknown service")

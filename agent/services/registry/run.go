@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"strings"
@@ -18,8 +19,6 @@ const kindMaintenance = "maintenance"
 // Run runs the checks and keeps the catalog of the servers up to date until ctx ends. It
 // returns when all of this has stopped. It must be called only once.
 func (reg *Registry) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	reg.mu.Lock()
 	reg.checksCtx = ctx
 	for _, e := range reg.checks {
@@ -44,13 +43,10 @@ func (reg *Registry) Run(ctx context.Context) error {
 func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) *check {
 	e := &check{registry: reg, id: d.ID, key: keyOf(d.ID), service: keyOf(d.ServiceID), def: d}
 	hc := &wire.HealthCheck{
-		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: d.Status, Notes: d.Notes, ServiceID: d.ServiceID,
+		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: cmp.Or(d.Status, wire.HealthCritical), Notes: d.Notes, ServiceID: d.ServiceID,
 		ServiceTags: []string{}, Type: d.Kind(), Interval: durationText(d.Interval), Timeout: durationText(d.Timeout),
 	}
 	e.hc = hc
-	if hc.Status == "" {
-		hc.Status = wire.HealthCritical
-	}
 	o := checks.Options{
 		Notify: e, Log: reg.log, MaxOutput: reg.cfg.MaxOutput, TLS: reg.cfg.TLS,
 		Node: reg.cfg.Node.Node, Datacenter: reg.cfg.Node.Datacenter, Registry: reg, RPC: reg.cfg.RPC,
@@ -106,6 +102,10 @@ func (e *check) stopLocked() {
 	if e.cancel != nil {
 		e.cancel()
 	}
+	e.stopOutputTimerLocked()
+}
+
+func (e *check) stopOutputTimerLocked() {
 	if e.outputTimer != nil {
 		e.outputTimer.Stop()
 		e.outputTimer = nil
@@ -268,12 +268,8 @@ func (reg *Registry) ServiceMaintenance(id string, enable bool, reason, token st
 	if !ok {
 		return kindError{"Unknown service ID \"" + id + "\". Ensure that the service ID is passed, not the service name.", ErrUnknownService}
 	}
-	id = e.id
-	if token == "" {
-		token = e.svc.Token
-	}
 	return reg.maintenance(&checks.Definition{
-		ID: wire.ServiceMaintPrefix + id, Name: "Service Maintenance Mode", Notes: reason, ServiceID: id, Token: token,
+		ID: wire.ServiceMaintPrefix + e.id, Name: "Service Maintenance Mode", Notes: reason, ServiceID: e.id, Token: cmp.Or(token, e.svc.Token),
 	}, enable, "service")
 }
 

@@ -220,10 +220,10 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 	return nil
 }
 
-// Another program of the family may have written a file, and may use it again. A registration that has not changed leaves
+// Consul may have written a file, and may use it again. A registration that has not changed leaves
 // the file as it is.
 
-// serviceOver returns the new content of a service's file: next, with what only the other program reads in old.
+// serviceOver returns the new content of a service's file: next, with what only Consul reads in old.
 func serviceOver(old, next []byte) []byte {
 	var k storedService
 	if json.Unmarshal(old, &k) != nil {
@@ -233,10 +233,10 @@ func serviceOver(old, next []byte) []byte {
 	if err != nil {
 		return next
 	}
-	return addForeign(old, read, next)
+	return addUnread(old, read, next)
 }
 
-// checkOver is like serviceOver. What only the other program reads in the file of a check follows from the rest, so it is
+// checkOver is like serviceOver. What only Consul reads in the file of a check follows from the rest, so it is
 // kept only if nothing has changed.
 func checkOver(old, next []byte) []byte {
 	var k storedCheck
@@ -249,8 +249,8 @@ func checkOver(old, next []byte) []byte {
 	return next
 }
 
-// addForeign adds to next what old has and read lacks. read is what is left of old after it was read.
-func addForeign(old, read, next json.RawMessage) json.RawMessage {
+// addUnread adds to next what old has and read lacks. read is what is left of old after it was read.
+func addUnread(old, read, next json.RawMessage) json.RawMessage {
 	if bytes.Equal(read, next) {
 		return old
 	}
@@ -263,7 +263,7 @@ func addForeign(old, read, next json.RawMessage) json.RawMessage {
 		now, isSet := out[key]
 		switch {
 		case isKnown && isSet:
-			out[key] = addForeign(value, known[key], now)
+			out[key] = addUnread(value, known[key], now)
 		case !isKnown && !isSet:
 			out[key] = value
 		}
@@ -277,9 +277,7 @@ func addForeign(old, read, next json.RawMessage) json.RawMessage {
 
 // fieldsOf returns the fields of a JSON object, or nil if b is none.
 func fieldsOf(b json.RawMessage) (fields map[string]json.RawMessage) {
-	if json.Unmarshal(b, &fields) != nil {
-		return nil
-	}
+	_ = json.Unmarshal(b, &fields)
 	return fields
 }
 

@@ -78,7 +78,7 @@ func TestRegistrationsSurviveARestart(t *testing.T) {
 	}
 }
 
-func TestReadFilesOfTheFamily(t *testing.T) {
+func TestReadFilesOfConsul(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.MkdirAll(filepath.Join(dir, "checks", "state"), 0o700))
 	must(t, os.MkdirAll(filepath.Join(dir, "services"), 0o700))
@@ -93,7 +93,7 @@ func TestReadFilesOfTheFamily(t *testing.T) {
 }
 
 // A program registers its service again through this agent. The file of Consul keeps what only Consul reads.
-func TestFilesOfTheFamilyKeepWhatIsNotRead(t *testing.T) {
+func TestFilesOfConsulKeepWhatIsNotRead(t *testing.T) {
 	dir := t.TempDir()
 	file := hashed(dir, "services", "p")
 	const kept = `{"Token":"","Service":{"Kind":"connect-proxy","ID":"p","Service":"web-proxy","Tags":["a"],"Address":"","Meta":null,"Port":21000,"Weights":{"Passing":1,"Warning":1},` +
@@ -127,7 +127,7 @@ func TestFilesOfTheFamilyKeepWhatIsNotRead(t *testing.T) {
 }
 
 // The checks of such a service keep their files, too.
-func TestFilesOfTheFamilyKeepTheirChecks(t *testing.T) {
+func TestFilesOfConsulKeepTheirChecks(t *testing.T) {
 	dir := t.TempDir()
 	file := hashed(dir, "checks", "service:web")
 	const kept = `{"Check":{"Node":"t1","CheckID":"service:web","Name":"Service 'web' check","Status":"critical","Notes":"","Output":"","ServiceID":"web","ServiceName":"web","ServiceTags":["v2"],"Type":"ttl",` +
@@ -148,7 +148,7 @@ func TestFilesOfTheFamilyKeepTheirChecks(t *testing.T) {
 	if got := register("1s"); got != kept {
 		t.Errorf("the same registration: %s", got)
 	}
-	if got := register("2s"); !strings.Contains(got, `"TTL":2000000000`) { // the form of the family
+	if got := register("2s"); !strings.Contains(got, `"TTL":2000000000`) { // the form of Consul
 		t.Errorf("a registration with another TTL: %s", got)
 	}
 }

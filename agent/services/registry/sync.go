@@ -45,8 +45,6 @@ func backoff(pause time.Duration) time.Duration { return min(max(2*pause, syncFi
 // for the next comparison.
 func (reg *Registry) sync(ctx context.Context) {
 	comparison, retry := time.NewTimer(0), time.NewTimer(0)
-	defer comparison.Stop()
-	defer retry.Stop()
 	comparison.Stop()
 	retry.Stop()
 	var (
@@ -69,7 +67,8 @@ func (reg *Registry) sync(ctx context.Context) {
 				}
 				continue
 			case <-reg.pushRequested:
-				compare = soon && !compared && reg.settling.waits() // a program reads in a moment what it has just registered
+				pending, _ := reg.settling.state()
+				compare = soon && !compared && pending // a program reads in a moment what it has just registered
 			case <-retry.C:
 			case <-comparison.C:
 				compare = true
@@ -85,11 +84,11 @@ func (reg *Registry) sync(ctx context.Context) {
 				comparison.Reset(jitter(syncInterval * time.Duration(intervalFactor(reg.cfg.Nodes()))))
 			}
 		}
-		registered := reg.settling.begin()
+		settled := reg.settling.begin()
 		if err == nil && compared && !left {
 			refused, err = reg.push(ctx, refused)
 		}
-		reg.settling.end(registered)
+		settled()
 		<-reg.sending
 		switch {
 		case ctx.Err() != nil:
@@ -287,12 +286,12 @@ func normalized(ns *wire.NodeService) *wire.NodeService {
 		c.Tags = []string{}
 	}
 	if len(c.Meta) == 0 {
-		c.Meta = nil // clients of the family expect null in the catalog
+		c.Meta = nil // Consul's clients expect null in the catalog
 	}
 	if c.Weights == nil {
 		c.Weights = &wire.Weights{Passing: 1, Warning: 1}
 	}
-	c.MeshSettings = c.MeshSettings.Normal() // some programs of the family leave out empty settings, and others do not
+	c.MeshSettings = c.MeshSettings.Normal() // some releases of Consul leave out empty settings, and others do not
 	c.RaftIndex = wire.RaftIndex{}
 	return &c
 }

@@ -31,11 +31,11 @@ func (noTokens) ForNode() string                         { return "" }
 func (noTokens) ForService(bool) string                  { return "" }
 func (noTokens) Accessor(context.Context, string) string { return "" }
 
-// tokenOf returns the token with which a service or a check is registered. own is the one in its
+// tokenOf returns the token with which a service or a check is registered. given is the one in its
 // definition.
-func (reg *Registry) tokenOf(own, source string) string {
-	if own != "" {
-		return own
+func (reg *Registry) tokenOf(given, source string) string {
+	if given != "" {
+		return given
 	}
 	return reg.cfg.Tokens.ForService(source == checks.SourceLocal)
 }
@@ -73,8 +73,8 @@ func (reg *Registry) withToken(item, token string, send func(token string) error
 		delete(reg.deadTokens, keyOf(item))
 	}
 	reg.mu.Unlock()
-	if own := reg.cfg.Tokens.ForNode(); dead && own != token && own != "" {
-		if retried := send(own); !wire.RefusedByACLs(retried) {
+	if agent := reg.cfg.Tokens.ForNode(); dead && agent != token && agent != "" {
+		if retried := send(agent); !wire.RefusedByACLs(retried) {
 			return retried
 		}
 	}

@@ -27,9 +27,6 @@ type Command struct {
 	MaxOutput int       // how many bytes of output to keep; the last ones are kept
 }
 
-// Shell returns the arguments that run a line in the shell of the system.
-func Shell(line string) []string { return shell(line) }
-
 // Result has the output and the exit status of a program.
 type Result struct {
 	Output string // standard output and standard error, shortened to MaxOutput

@@ -3,18 +3,14 @@
 package script
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"syscall"
 )
 
-func shell(line string) []string {
-	sh := os.Getenv("SHELL")
-	if sh == "" {
-		sh = "/bin/sh"
-	}
-	return []string{sh, "-c", line}
-}
+// Shell returns the arguments that run a line in the shell of the system.
+func Shell(line string) []string { return []string{cmp.Or(os.Getenv("SHELL"), "/bin/sh"), "-c", line} }
 
 // tree is a program with the processes that it started. On Unix that is its process
 // group.

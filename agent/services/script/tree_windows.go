@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-func shell(line string) []string { return []string{"cmd", "/C", line} }
+// Shell returns the arguments that run a line in the shell of the system.
+func Shell(line string) []string { return []string{"cmd", "/C", line} }
 
 // tree is a program with the processes that it started. On Windows that is a job object.
 // It misses processes that were started before the program was added to the job.

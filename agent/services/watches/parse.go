@@ -63,20 +63,11 @@ func Parse(raw map[string]any) (*Definition, error) {
 	if !slices.Contains(types, b.Type) {
 		return nil, fmt.Errorf("type must be one of %s", strings.Join(types, ", "))
 	}
-	d := &Definition{Type: b.Type, Params: map[string]any{}, Args: b.Args}
-	for key, text := range map[string]string{
+	d := &Definition{Type: b.Type, Args: b.Args, Params: map[string]any{
 		"key": b.Key, "prefix": b.Prefix, "service": b.Service, "service_id": b.ServiceID, "state": b.State, "name": b.Name,
-		"filter": b.Filter, "datacenter": b.Datacenter, "token": b.Token,
-	} {
-		if text != "" {
-			d.Params[key] = text
-		}
-	}
-	for key, on := range map[string]bool{"stale": b.Stale, "passingonly": b.PassingOnly} {
-		if on {
-			d.Params[key] = on
-		}
-	}
+		"filter": b.Filter, "datacenter": b.Datacenter, "token": b.Token, "stale": b.Stale, "passingonly": b.PassingOnly,
+	}}
+	maps.DeleteFunc(d.Params, func(_ string, value any) bool { return value == "" || value == false }) // these are not set
 	if b.Tag != nil {
 		tags := []string{}
 		if tag, ok := b.Tag.(string); ok {

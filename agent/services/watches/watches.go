@@ -1,7 +1,7 @@
 // Package watches runs a handler when something in the cluster changes. The handler is a
 // program that gets the new data as JSON on its standard input, or an HTTP request with
 // that JSON as its body. A watch reads the data from the HTTP API of this agent, with
-// blocking queries of the family's client library.
+// blocking queries of Consul's client library.
 //
 // The data can contain anything that others put into the cluster. So it is only passed as
 // input, and never as a part of the command line. A handler may run for any time; the
@@ -18,6 +18,7 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -79,8 +80,6 @@ func (s *Set) Replace(defs []*Definition) {
 // Run runs the watches until ctx ends. It returns when they and their handlers have
 // ended, except for a handler that cannot be killed. It must be called only once.
 func (s *Set) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	s.mu.Lock()
 	s.runCtx = ctx
 	s.updateLocked()
@@ -111,23 +110,17 @@ func (s *Set) updateLocked() {
 	old := s.running
 	s.running = nil
 	for _, def := range s.wanted {
-		found := false
-		for i, r := range old {
-			if r != nil && reflect.DeepEqual(r.def, def) {
-				s.running, old[i], found = append(s.running, r), nil, true
-				break
-			}
+		if i := slices.IndexFunc(old, func(r *running) bool { return reflect.DeepEqual(r.def, def) }); i >= 0 {
+			s.running = append(s.running, old[i])
+			old = slices.Delete(old, i, i+1)
+			continue
 		}
-		if !found {
-			ctx, cancel := context.WithCancel(s.runCtx)
-			s.running = append(s.running, &running{def, cancel})
-			s.tasks.Go(func() { s.watch(ctx, def) })
-		}
+		ctx, cancel := context.WithCancel(s.runCtx)
+		s.running = append(s.running, &running{def, cancel})
+		s.tasks.Go(func() { s.watch(ctx, def) })
 	}
 	for _, r := range old {
-		if r != nil {
-			r.cancel()
-		}
+		r.cancel()
 	}
 }
 

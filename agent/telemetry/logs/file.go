@@ -46,7 +46,7 @@ func newFile(o FileOptions, program string, log hclog.Logger) *file {
 	if filepath.Ext(o.Path) == "" {
 		o.Path += ".log"
 	}
-	return &file{opts: o, log: log, name: "log_file", mode: 0o640} // as in the family
+	return &file{opts: o, log: log, name: "log_file", mode: 0o640} // as in Consul
 }
 
 // nameIn returns the name for the log files in a folder. In one that only Consul has written to, it stays that of

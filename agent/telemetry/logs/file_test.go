@@ -102,7 +102,7 @@ func TestFileThatComesLater(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	l := open(t, Options{Output: &reader{}, File: FileOptions{Path: dir + "/"}})
 	l.Info("early")
-	l.own[0].Flush()
+	l.queues[0].Flush()
 	check(t, os.Mkdir(dir, 0o700))
 	l.CloseFailed(errors.New("boom"))
 	if got := content(filepath.Join(dir, "lictor.log")); !strings.Contains(got, "early") || !strings.Contains(got, "could not start: error=boom") {

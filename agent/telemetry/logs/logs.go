@@ -18,10 +18,10 @@ import (
 )
 
 // streamBuffer is how many lines are queued for a monitor that does not read them at
-// once. The family has the same limit.
+// once. Consul has the same limit.
 const streamBuffer = 512
 
-// timeFormat is UTC with milliseconds, as the family prints it.
+// timeFormat is UTC with milliseconds, as Consul prints it.
 const timeFormat = "2006-01-02T15:04:05.000Z"
 
 // Log is the logger of the agent, with its monitors. It is safe for concurrent use.
@@ -29,7 +29,7 @@ type Log struct {
 	hclog.InterceptLogger
 	json    bool
 	outputs []io.Writer // set by New, never changed
-	own     []*Queue    // those of outputs that Close closes
+	queues  []*Queue    // those of outputs that Close closes
 }
 
 // Options describe where the logger writes, besides the monitors.
@@ -82,7 +82,7 @@ func New(o Options) (*Log, error) {
 	if q, ok := o.Output.(*Queue); ok {
 		q.reportTo(l)
 	}
-	for _, q := range l.own {
+	for _, q := range l.queues {
 		_, _ = q.Write(nil) // opens the output, also if the level lets no line through
 	}
 	return l, nil
@@ -91,7 +91,7 @@ func New(o Options) (*Log, error) {
 func (l *Log) add(name string, out io.WriteCloser) {
 	q := NewQueue(name, out)
 	q.reportTo(l)
-	l.outputs, l.own = append(l.outputs, q), append(l.own, q)
+	l.outputs, l.queues = append(l.outputs, q), append(l.queues, q)
 }
 
 // fanout writes each line to all outputs of a log, also if one fails.
@@ -109,11 +109,11 @@ func (f *fanout) LevelWrite(level hclog.Level, p []byte) (int, error) {
 // Close writes the last lines to the log file and syslog, as Queue.Flush does, and closes both.
 func (l *Log) Close() {
 	var closing sync.WaitGroup
-	for _, q := range l.own {
+	for _, q := range l.queues {
 		closing.Go(q.Flush) // before any is closed: each may have to report to the other
 	}
 	closing.Wait()
-	for _, q := range l.own {
+	for _, q := range l.queues {
 		if q.Close(); q.idle() { // otherwise its goroutine may still use the output
 			q.out.(io.Closer).Close()
 		}
@@ -123,7 +123,7 @@ func (l *Log) Close() {
 // CloseFailed is Close for an agent that could not start. It first writes the reason to the log
 // file and syslog. The caller prints it on the standard error.
 func (l *Log) CloseFailed(reason error) {
-	for _, q := range l.own {
+	for _, q := range l.queues {
 		hclog.New(format(q, hclog.Error, l.json)).Error("the agent could not start", "error", reason)
 	}
 	l.Close()
@@ -133,19 +133,20 @@ func (l *Log) CloseFailed(reason error) {
 type Stream struct {
 	C <-chan string // lines without the final newline
 
-	w    *streamWriter
-	stop func()
-	json bool
+	lines   chan<- string // the other end of C
+	dropped atomic.Uint64
+	stop    func()
+	json    bool
 }
 
 // Gap returns a line that says how many lines were lost since the last such line, because C was
 // not read fast enough. It returns "" if none were, and until the reader has caught up.
 func (s *Stream) Gap() string {
-	if len(s.C) > 0 || s.w.dropped.Load() == 0 {
+	if len(s.C) > 0 || s.dropped.Load() == 0 {
 		return ""
 	}
 	var line strings.Builder
-	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly", "lines", s.w.dropped.Swap(0))
+	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly", "lines", s.dropped.Swap(0))
 	return strings.TrimSuffix(line.String(), "\n")
 }
 
@@ -159,13 +160,15 @@ func (l *Log) Monitor(level string, json bool) (*Stream, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &streamWriter{ch: make(chan string, streamBuffer)}
-	sink := hclog.NewSinkAdapter(format(w, lv, json))
+	lines := make(chan string, streamBuffer)
+	s := &Stream{C: lines, lines: lines, json: json}
+	sink := hclog.NewSinkAdapter(format((*streamWriter)(s), lv, json))
+	s.stop = sync.OnceFunc(func() {
+		l.DeregisterSink(sink) // it waits for a line that is being written, and no other follows
+		close(lines)
+	})
 	l.RegisterSink(sink)
-	return &Stream{C: w.ch, w: w, json: json, stop: sync.OnceFunc(func() {
-		l.DeregisterSink(sink)
-		w.close()
-	})}, nil
+	return s, nil
 }
 
 // format returns the options of a logger that writes the agent's lines to w.
@@ -177,34 +180,14 @@ func format(w io.Writer, level hclog.Level, json bool) *hclog.LoggerOptions {
 }
 
 // streamWriter queues the lines that a sink writes.
-type streamWriter struct {
-	dropped atomic.Uint64
-
-	mu     sync.Mutex // guards closed, and makes sure that nothing is sent on ch after it was closed
-	closed bool
-	ch     chan string
-}
+type streamWriter Stream
 
 func (w *streamWriter) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.closed {
-		return len(p), nil
-	}
 	select {
-	case w.ch <- string(bytes.TrimRight(p, "\n")):
+	case w.lines <- string(bytes.TrimRight(p, "\n")):
 	default:
 		w.dropped.Add(1)
 		countDropped("monitor")
 	}
 	return len(p), nil
-}
-
-func (w *streamWriter) close() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.closed {
-		w.closed = true
-		close(w.ch)
-	}
 }

@@ -22,11 +22,11 @@ func TestSyslog(t *testing.T) {
 		for level, want := range map[hclog.Level]string{hclog.Error: "<131>", hclog.Warn: "<132>", hclog.Info: "<133>", hclog.Debug: "<135>", hclog.Trace: "<135>"} {
 			l.Log(level, "too long for a datagram", "text", strings.Repeat("x", 1<<19))
 			l.Log(level, "a check says [ERROR]")
-			l.own[0].Flush()
+			l.queues[0].Flush()
 			daemon, err := net.ListenPacket("unixgram", path)
 			check(t, err)
 			check(t, daemon.SetDeadline(time.Now().Add(time.Minute)))
-			go l.own[0].Flush() // tries again at once
+			go l.queues[0].Flush() // tries again at once
 			got := ""
 			for b := make([]byte, 300); !strings.Contains(got, "a check says"); {
 				n, _, err := daemon.ReadFrom(b)

@@ -9,6 +9,7 @@ import (
 
 func TestUnitState(t *testing.T) {
 	d := &Definition{OSService: "web", Timeout: 50 * time.Millisecond}
+	c := &periodic{def: d, timeout: d.Timeout}
 	for line, want := range map[string]string{
 		"echo active":             "passing",
 		"echo reloading":          "warning",
@@ -21,12 +22,12 @@ func TestUnitState(t *testing.T) {
 		if strings.HasPrefix(line, "echo") {
 			ctx = t.Context()
 		}
-		if status, output := unitState(ctx, []string{"/bin/sh", "-c", line}, d); status != want {
+		if status, output := c.unitState(ctx, []string{"/bin/sh", "-c", line}); status != want {
 			t.Errorf("%s: %s %q", line, status, output)
 		}
 		cancel()
 	}
-	if status, output := unitState(t.Context(), []string{"/nonexistent"}, d); status != "critical" || !strings.Contains(output, "cannot read the state") {
+	if status, output := c.unitState(t.Context(), []string{"/nonexistent"}); status != "critical" || !strings.Contains(output, "cannot read the state") {
 		t.Errorf("%s %q", status, output)
 	}
 }

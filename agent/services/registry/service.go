@@ -14,6 +14,19 @@ import (
 	"lictor/rpc/wire"
 )
 
+// Service is the registration of a service, from a configuration file or from the API. It
+// must not be changed after it was registered.
+type Service struct {
+	wire.NodeService
+	Checks []*checks.Definition
+	Token  string // a secret
+	Source string // checks.SourceLocal or checks.SourceRemote
+
+	// Ignored has the keys that ParseService accepted but left out, because this agent
+	// does not have their features.
+	Ignored []string
+}
+
 // body is the registration of a service as it is written in files and requests.
 type body struct {
 	ID, Name, Kind    string
@@ -37,8 +50,8 @@ type body struct {
 	} `keys:"any"`
 }
 
-// ParseService reads the registration of a service. Keys may have any spelling that the
-// family accepts. It checks keys, types and Ports; Validate checks the other values. Errors never
+// ParseService reads the registration of a service. Keys may have any spelling that
+// Consul accepts. It checks keys, types and Ports; Validate checks the other values. Errors never
 // contain values, because they may be secret.
 func ParseService(raw map[string]any) (*Service, error) {
 	var b body
@@ -53,13 +66,7 @@ func ParseService(raw map[string]any) (*Service, error) {
 		TaggedAddresses: b.TaggedAddresses, Meta: b.Meta, EnableTagOverride: b.EnableTagOverride, Locality: b.Locality, MeshSettings: b.MeshSettings,
 	}}
 	if w := b.Weights; w != nil {
-		s.Weights = &wire.Weights{Passing: 1, Warning: 1}
-		if w.Passing != nil {
-			s.Weights.Passing = *w.Passing
-		}
-		if w.Warning != nil {
-			s.Weights.Warning = *w.Warning
-		}
+		s.Weights = &wire.Weights{Passing: *cmp.Or(w.Passing, new(1)), Warning: *cmp.Or(w.Warning, new(1))}
 	}
 	// Clients send an empty Check for none. The order decides the default IDs.
 	if b.Check != nil && !reflect.ValueOf(*b.Check.Parsed()).IsZero() {
@@ -85,8 +92,8 @@ const (
 
 var metaKey = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 
-// Validate returns an error if s cannot be registered. Its errors have the texts of the
-// family's API.
+// Validate returns an error if s cannot be registered. Its errors have the texts of
+// Consul's API.
 func (s *Service) Validate() error {
 	if s.Service == "" {
 		return errors.New("Missing service name")
@@ -94,10 +101,8 @@ func (s *Service) Validate() error {
 	if wire.SameName(cmp.Or(s.ID, s.Service), wire.ConsulService) {
 		return fmt.Errorf("Invalid service ID: %q is reserved for the servers", wire.ConsulService)
 	}
-	for _, text := range []string{s.ID, s.Service} {
-		if !wire.PlainName(text) {
-			return errors.New("Invalid service name: name or ID contains a control character")
-		}
+	if !wire.PlainName(s.ID) || !wire.PlainName(s.Service) {
+		return errors.New("Invalid service name: name or ID contains a control character")
 	}
 	if ip := net.ParseIP(s.Address); ip != nil && ip.IsUnspecified() {
 		return errors.New("Invalid service address")
@@ -161,26 +166,19 @@ func (s *Service) IDs() (service string, checks []string) {
 // checks are not changed.
 func (s *Service) withIDs() *Service {
 	c := *s
-	if c.ID == "" {
-		c.ID = c.Service
-	}
+	c.ID = cmp.Or(c.ID, c.Service)
 	c.Checks = make([]*checks.Definition, len(s.Checks))
-	for i, d := range s.Checks {
-		own := *d
-		if own.ID == "" {
-			own.ID = "service:" + c.ID
-			if len(s.Checks) > 1 {
-				own.ID = fmt.Sprintf("service:%s:%d", c.ID, i+1)
-			}
+	for i, given := range s.Checks {
+		id := "service:" + c.ID
+		if len(s.Checks) > 1 {
+			id = fmt.Sprintf("service:%s:%d", c.ID, i+1)
 		}
-		if own.Name == "" {
-			own.Name = fmt.Sprintf("Service '%s' check", c.Service)
-		}
-		if own.Token == "" {
-			own.Token = c.Token
-		}
-		own.ServiceID, own.Source = c.ID, c.Source
-		c.Checks[i] = &own
+		d := *given
+		d.ID = cmp.Or(d.ID, id)
+		d.Name = cmp.Or(d.Name, fmt.Sprintf("Service '%s' check", c.Service))
+		d.Token = cmp.Or(d.Token, c.Token)
+		d.ServiceID, d.Source = c.ID, c.Source
+		c.Checks[i] = &d
 	}
 	return &c
 }
