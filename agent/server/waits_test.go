@@ -350,7 +350,7 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 	if err := errors.Join(err, err2); err != nil {
 		t.Fatal(err)
 	}
-	made := regexp.MustCompile(`\bcall\.Read(?:As)?\([\w.]+, "([A-Za-z.]+)"`)
+	made := regexp.MustCompile(`\b(?:call\.Read|call\.ReadAs|reads|listsTokens)\([\w.]+, wire\.Method(\w+)`)
 	found := 0
 	for _, file := range append(files, rooms...) {
 		source, err := os.ReadFile(file)
@@ -359,7 +359,7 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 		}
 		for _, m := range made.FindAllSubmatch(source, -1) {
 			found++
-			if !slices.Contains(listed, string(m[1])) {
+			if !slices.ContainsFunc(listed, func(name string) bool { return strings.ReplaceAll(name, ".", "") == string(m[1]) }) {
 				t.Errorf("%s: %s is not in waits", file, m[1])
 			}
 		}
