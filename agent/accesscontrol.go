@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
@@ -19,10 +21,10 @@ import (
 // accessPart has the tokens that this agent uses itself, and what others permit.
 type accessPart struct {
 	slots    *tokens.Slots
-	resolver *tokens.Resolver         // asks the servers what the tokens of others permit
-	report   acl.Report               // what this agent would refuse; on in report mode
-	changed  chan struct{}            // has a value if a token in a slot has changed
-	dead     atomic.Pointer[[]string] // slots whose tokens the servers do not know; set by checkTokens
+	resolver *tokens.Resolver // asks the servers what the tokens of others permit
+	report   acl.Report       // what this agent would refuse; on in report mode
+	changed  chan struct{}    // has a value if a token in a slot has changed
+	checker  *tokens.Checker  // finds the slots whose tokens the servers do not know
 }
 
 // token returns the token that this agent uses for a purpose.
@@ -31,11 +33,16 @@ func (p *accessPart) token(slot tokens.Slot) string {
 	return secret
 }
 
-// openTokens makes the slots for the tokens that this agent uses, and, on client agents, what
+// tokensEvery is how often the agent checks that the servers know its tokens. It also does so when
+// one of them changes.
+const tokensEvery = 5 * time.Minute
+
+// open makes the slots for the tokens that this agent uses, and, on client agents, what
 // finds out the rights of others.
-func (a *Agent) openTokens(cfg *config.Config) {
-	log := a.log.Named("acl")
-	a.access.slots = tokens.Open(configuredTokens(cfg.ACL), tokens.Options{Dir: cfg.Node.StateDir(), Persist: cfg.ACL.TokenPersistence, Log: log})
+func (p *accessPart) open(cfg *config.Config, servers tokens.RPC, agentLog hclog.Logger) {
+	log := agentLog.Named("acl")
+	p.changed = make(chan struct{}, 1)
+	p.slots = tokens.Open(configuredTokens(cfg.ACL), tokens.Options{Dir: cfg.Node.StateDir(), Persist: cfg.ACL.TokenPersistence, Log: log})
 	ask := []string{cfg.Node.Datacenter} // local tokens are known only here
 	if cfg.Node.Server {
 		ask = nil // it looks for them in its own state
@@ -43,14 +50,15 @@ func (a *Agent) openTokens(cfg *config.Config) {
 	if cfg.Node.PrimaryDatacenter != cfg.Node.Datacenter {
 		ask = append(ask, cfg.Node.PrimaryDatacenter)
 	}
-	a.useReportMode(cfg.ACL)
-	a.access.resolver = tokens.NewResolver(tokens.ResolverConfig{
+	p.useReportMode(cfg.ACL)
+	p.resolver = tokens.NewResolver(tokens.ResolverConfig{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Ask: ask, Server: cfg.Node.Server,
-		RPC: serverRPC{a}, Unanswered: undecided, Slots: a.access.slots,
+		RPC: servers, Unanswered: undecided, Slots: p.slots,
 		DefaultPolicy: cfg.ACL.DefaultPolicy, DownPolicy: cfg.ACL.DownPolicy,
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
 	})
+	p.checker = &tokens.Checker{Slots: p.slots, RPC: servers, Datacenter: cfg.Node.Datacenter, PrimaryDatacenter: cfg.Node.PrimaryDatacenter, Log: agentLog}
 }
 
 // undecided reports whether an error leaves open if the token is valid. A server that cannot reach the primary
@@ -96,11 +104,11 @@ func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, erro
 }
 
 // useReportMode starts or stops report mode.
-func (a *Agent) useReportMode(c config.ACL) {
+func (p *accessPart) useReportMode(c config.ACL) {
 	if c.Enabled && c.Mode == config.ACLReport {
-		a.access.report.Start()
+		p.report.Start()
 	} else {
-		a.access.report.Stop()
+		p.report.Stop()
 	}
 }
 
@@ -131,38 +139,6 @@ func (a *Agent) tokensChanged() {
 	signal(a.access.changed)
 }
 
-// registryTokens has the tokens for what this agent registers with the servers.
-type registryTokens struct{ a *Agent }
-
-// ForNode implements registry.Tokens.
-func (t registryTokens) ForNode() string { return t.a.access.token(tokens.Agent) }
-
-// ForService implements registry.Tokens.
-func (t registryTokens) ForService(fromFile bool) string {
-	if fromFile {
-		return t.a.access.token(tokens.Registration)
-	}
-	return t.a.access.token(tokens.Default)
-}
-
-// Accessor implements registry.Tokens. Existing alerts know the text for the anonymous token.
-func (t registryTokens) Accessor(ctx context.Context, secret string) string {
-	if secret == "" {
-		return "anonymous token"
-	}
-	c, err := t.a.Authorize(ctx, secret)
-	if err != nil {
-		return "unknown token"
-	}
-	return c.Accessor
-}
-
-// mayReadCheck returns whether the holder of a token may read a health check.
-func (a *Agent) mayReadCheck(secret string, c *wire.HealthCheck) bool {
-	caller, err := a.Authorize(a.life.run, secret)
-	return err == nil && caller.MayReadCheck(c)
-}
-
 // aclChange is the change of tokens and of the mode by a reload.
 type aclChange struct {
 	*tokens.Change
@@ -173,7 +149,7 @@ type aclChange struct {
 // Apply implements change.
 func (c *aclChange) Apply() error {
 	err := c.Change.Apply()
-	c.a.useReportMode(c.next)
+	c.a.access.useReportMode(c.next)
 	c.a.tokensChanged()
 	return err
 }
@@ -181,7 +157,7 @@ func (c *aclChange) Apply() error {
 // Undo implements change.
 func (c *aclChange) Undo() error {
 	err := c.Change.Undo()
-	c.a.useReportMode(c.old)
+	c.a.access.useReportMode(c.old)
 	c.a.tokensChanged()
 	return err
 }

@@ -14,7 +14,8 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"time"
+
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/config"
 	"lictor/agent/config/discover"
@@ -27,7 +28,9 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
+	"lictor/agent/members/userevents"
 	"lictor/agent/membership"
+	"lictor/agent/membership/datadir"
 	"lictor/agent/server"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
@@ -60,8 +63,8 @@ type Options struct {
 // returned.
 type Agent struct {
 	load       func() (*config.Config, error)
-	waits      func()   // see Options.Waits
-	dataDir    *os.File // locked; nil if nothing is kept on disk
+	waits      func() // see Options.Waits
+	dataDir    *datadir.Dir
 	nodeID     string
 	log        *logs.Log
 	audit      *audit.Log // nil if it is off
@@ -84,16 +87,12 @@ type Agent struct {
 	api        *httpapi.API
 	localRPC   *localrpc.Server
 	dns        dnsPart
-	events     *events
+	events     *userevents.Ring
+	announcer  *announcer
 	gatherer   *encryption.Gatherer
 	membership *membership.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
 	autoEncrypt *membership.AutoEncrypt
-
-	announceNow  chan struct{}              // has a value if the gossip tags have to change now
-	callsFrom    atomic.Pointer[callerAddr] // see followCallerAddr
-	tagging      sync.Mutex                 // held while the gossip tags change
-	warnedNoRoom atomic.Bool                // whether the log has said that the tags have no room for a posture
 
 	cfg       atomic.Pointer[config.Config]
 	verifying sync.Mutex // held while VerifyEncryption runs
@@ -105,21 +104,17 @@ type Agent struct {
 // checks everything that can be checked without binding a port. If it returns an error,
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, waits: o.Waits, events: newEvents(), announceNow: make(chan struct{}, 1)}
+	a := &Agent{load: o.Load, waits: o.Waits, events: userevents.NewRing()}
+	a.announcer = newAnnouncer(a)
 	a.servers = remoteServers{a} // until build has started a server
-	a.access.changed = make(chan struct{}, 1)
 	a.life.done = make(chan struct{})
 	a.life.leave = onceError(a.leave)
 	a.cfg.Store(cfg)
-	a.callsFrom.Store(&callerAddr{since: time.Now()})
 
 	if cfg.Member.Wanted() {
 		return nil, errors.New("this agent has to found or join its cluster before it starts, and has no certificate yet")
 	}
-	var unlocked error
-	if a.dataDir, err = openDataDir(cfg.Node, lockFile); errors.Is(err, errNoLocks) {
-		unlocked = err
-	} else if err != nil {
+	if a.dataDir, err = datadir.Open(cfg.Node); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -142,19 +137,12 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	for _, w := range cfg.Warnings {
 		a.log.Warn(w)
 	}
-	if unlocked != nil {
-		a.log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", unlocked)
-	}
-	if a.dataDir != nil {
-		if who := otherWriters(cfg.Node.DataDir); who != "" {
-			a.log.Warn("other users can write to data_dir, and could make the agent change other files: give the folder to the agent's user, with mode 0700", "dir", cfg.Node.DataDir, "who", who)
-		}
-	}
-	a.openTokens(cfg)
+	a.dataDir.WarnOfRisks(a.log)
+	a.access.open(cfg, serverRPC{a}, a.log)
 	if a.metrics, err = telemetry.Open(cfg.Telemetry, telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server}, a.log.Named("telemetry")); err != nil {
 		return nil, err
 	}
-	if a.nodeID, err = nodeID(cfg.Node); err != nil {
+	if a.nodeID, err = datadir.NodeID(cfg.Node); err != nil {
 		return nil, fmt.Errorf("node_id: %w", err)
 	}
 	if cfg.Node.Dev {
@@ -229,7 +217,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 // build does not run any of them, and nothing is served yet. Only gossip and Raft begin to
 // speak with other agents: gossip calls no other part, and Raft only those that exist before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
-	if err := a.openAudit(cfg); err != nil {
+	if a.audit, err = audit.Open(audit.Config{Sinks: cfg.Audit, Identify: a.identify, Log: a.log.Named("audit")}); err != nil {
 		return err
 	}
 	if cfg.AutoEncrypt.TLS {
@@ -274,9 +262,16 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	if err := a.openPools(ctx, cfg); err != nil {
 		return err
 	}
-	a.directory = a.newDirectory()
+	a.directory = members.NewDirectory(members.DirectoryConfig{
+		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
+		Remote: func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
+	})
 	a.openViews(cfg)
-	a.gatherer = a.newGatherer()
+	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
+	if a.wan != nil { // an interface with a nil pool would not be nil
+		gather.WAN = a.wan
+	}
+	a.gatherer = encryption.New(gather)
 	if a.registry, err = a.newRegistry(cfg); err != nil {
 		return err
 	}
@@ -294,7 +289,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.watches = watches.New(watches.Config{API: inprocess.RoundTripper(a.api.Handler()), Log: a.log.Named("watches")})
 	a.watches.Replace(cfg.Watches)
-	if err := a.retag(cfg); err != nil {
+	if err := a.announcer.retag(cfg); err != nil {
 		return fmt.Errorf("gossip tags: %w", err)
 	}
 	return nil
@@ -307,7 +302,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.life.Go("questions about tokens", a.access.resolver.Run)
 	a.servers.run()
 	a.serveClients()
-	a.serveDNS()
+	a.dns.serve(&a.life)
 	if d := a.metrics.Dogstatsd; d != nil {
 		a.life.Go("dogstatsd", d.Run)
 	}
@@ -315,11 +310,13 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.life.Go("expiry warnings", a.tls.WatchExpiry)
 	a.life.Go("membership", a.membership.Run)
 	a.life.Every(outdatedCheck, nil, a.membership.FollowCAs(a.api.OutdateLeaves))
-	a.life.Go("address of calls", a.followCallerAddr)
-	a.life.Every(encryptionEvery, a.announceNow, a.announceEncryption())
+	a.life.Go("address of calls", a.announcer.followCallerAddr)
+	a.life.Every(encryptionEvery, a.announcer.now, a.announcer.updater())
 	a.life.Go("services and checks", a.registry.Run)
 	a.life.Go("watches", a.watches.Run)
-	a.life.Every(tokensEvery, a.access.changed, a.checkTokens)
+	if cfg.ACL.Enabled {
+		a.life.Every(tokensEvery, a.access.changed, func() { a.access.checker.Check(a.life.run) })
+	}
 	if !cfg.HTTP.DisableCoordinates {
 		a.life.Go("coordinates", a.sendCoordinates)
 	}

@@ -5,17 +5,11 @@ import (
 	"context"
 	"time"
 
-	"lictor/agent/config"
 	"lictor/agent/telemetry/audit"
 )
 
 // identifyTimeout is how long a request waits for the servers to say whose its token is.
 const identifyTimeout = time.Second
-
-func (a *Agent) openAudit(cfg *config.Config) (err error) {
-	a.audit, err = audit.Open(audit.Config{Sinks: cfg.Audit, Identify: a.identify, Log: a.log.Named("audit")})
-	return err
-}
 
 // identify implements audit.Config.Identify.
 func (a *Agent) identify(ctx context.Context, secret string, wait bool) (audit.Token, bool) {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/httpapi"
+	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -170,7 +171,7 @@ func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReques
 // own datacenter, where the caller has checked what the token permits. Another datacenter checks
 // it itself.
 func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
-	blob, err := encodeUserEvent(ev)
+	blob, err := userevents.Encode(ev)
 	if err != nil {
 		return err
 	}
@@ -185,10 +186,10 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 }
 
 // Events returns the user events that this agent has received, the oldest first.
-func (a *Agent) Events() []wire.UserEvent { return a.events.list() }
+func (a *Agent) Events() []wire.UserEvent { return a.events.List() }
 
 // EventsChanged returns a channel that is closed when the next user event arrives.
-func (a *Agent) EventsChanged() <-chan struct{} { return a.events.nextEvent() }
+func (a *Agent) EventsChanged() <-chan struct{} { return a.events.Changed() }
 
 // Monitor starts a stream of this agent's log. The caller must close it.
 func (a *Agent) Monitor(level string, json bool) (*logs.Stream, error) {

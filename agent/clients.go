@@ -68,17 +68,6 @@ func ownHosts(cfg *config.Config) []string {
 	return names
 }
 
-// pages returns the web pages. They are a part of the API, and call it.
-func (a *Agent) pages(cfg *config.Config) (*ui.UI, error) {
-	return ui.New(ui.Config{
-		API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
-		Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"),
-		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,
-		Version: version.String(), Program: "lictor",
-		LeftAt: a.lan.LeftAt,
-	})
-}
-
 // newClients creates what the programs on this machine use: the HTTP API with the web pages, and the local RPC.
 func (a *Agent) newClients(cfg *config.Config) (err error) {
 	ac := a.apiConfig(cfg)
@@ -86,7 +75,14 @@ func (a *Agent) newClients(cfg *config.Config) (err error) {
 		ac.Views = a.views
 	}
 	if ac.PagesPath = cfg.HTTP.UIPath; ac.PagesPath != "" {
-		pages, err := a.pages(cfg)
+		pages, err := ui.New(ui.Config{
+			// The pages are a part of the API, and call it.
+			API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
+			Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"),
+			Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,
+			Version: version.String(), Program: "lictor",
+			LeftAt: a.lan.LeftAt,
+		})
 		if err != nil {
 			return err
 		}
@@ -113,10 +109,8 @@ func (a *Agent) newClients(cfg *config.Config) (err error) {
 
 // serveClients serves the HTTP API and the local RPC.
 func (a *Agent) serveClients() {
-	for _, kind := range apiKinds {
-		for _, ln := range a.listeners.ofKind(kind) {
-			a.serveAPI(ln)
-		}
+	for _, ln := range a.listeners.ofKind(apiKinds...) {
+		a.serveAPI(ln)
 	}
 	for _, ln := range a.listeners.ofKind(listenLocalRPC) {
 		a.life.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })

@@ -7,7 +7,6 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/members"
-	"lictor/agent/telemetry"
 	"lictor/rpc/wire"
 )
 
@@ -28,13 +27,11 @@ func (a *Agent) encryptionReport() *wire.EncryptionReport {
 
 // apiListeners describes the listeners of the HTTP API.
 func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
-	for _, kind := range apiKinds {
-		for _, ln := range a.listeners.ofKind(kind) {
-			addr := ln.Addr().String()
-			list = append(list, wire.EncryptionListener{
-				Kind: string(kind), Addr: addr, Local: isLocal(addr), VerifyIncoming: kind == listenHTTPS && a.tls.HTTPS().VerifyIncoming,
-			})
-		}
+	for _, ln := range a.listeners.ofKind(apiKinds...) {
+		addr := ln.Addr().String()
+		list = append(list, wire.EncryptionListener{
+			Kind: string(ln.kind), Addr: addr, Local: isLocal(addr), VerifyIncoming: ln.kind == listenHTTPS && a.tls.HTTPS().VerifyIncoming,
+		})
 	}
 	return list
 }
@@ -43,15 +40,6 @@ func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
 func isLocal(addr string) bool {
 	addrPort, err := netip.ParseAddrPort(addr)
 	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket
-}
-
-// newGatherer returns the Gatherer for the LAN pool.
-func (a *Agent) newGatherer() *encryption.Gatherer {
-	c := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
-	if a.wan != nil { // an interface with a nil pool would not be nil
-		c.WAN = a.wan
-	}
-	return encryption.New(c)
 }
 
 // Time limits for collecting reports: encryptionTimeout for the agents of one datacenter. When all reports are there,
@@ -110,26 +98,4 @@ func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error
 	ctx, cancel := context.WithTimeout(ctx, encryptionTimeout)
 	defer cancel()
 	return a.gatherer.Rows(ctx)
-}
-
-// encryptionEvery is how often this agent updates the posture in its gossip tags. It can
-// change without a reload, for example when the agent accepts plaintext.
-const encryptionEvery = 5 * time.Second
-
-// announceSoon makes the agent update its gossip tags now, and does not wait for that.
-func (a *Agent) announceSoon() { signal(a.announceNow) }
-
-// announceEncryption returns a function that brings the posture in the gossip tags and the
-// metrics up to date.
-func (a *Agent) announceEncryption() func() {
-	failed := false
-	return func() {
-		telemetry.Encryption(a.encryptionReport())
-		a.tls.MeasureExpiry()
-		err := a.retag(a.cfg.Load())
-		if err != nil && !failed && a.life.run.Err() == nil {
-			a.log.Warn("could not update the gossip tags, so other agents see the old encryption of this one", "error", err)
-		}
-		failed = err != nil
-	}
 }

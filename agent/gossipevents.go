@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/agent/members/userevents"
 	"lictor/rpc/wire"
 )
 
@@ -17,14 +18,6 @@ const watchBuffer = 2048
 
 // errPoolStopped is the reason to stop the agent if a gossip pool has stopped by itself.
 var errPoolStopped = errors.New("the pool stopped by itself: most members say that this node's name belongs to another one")
-
-// newDirectory returns the directory of the members of all pools.
-func (a *Agent) newDirectory() *members.Directory {
-	return members.NewDirectory(members.DirectoryConfig{
-		Datacenter: a.cfg.Load().Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
-		Remote: func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
-	})
-}
 
 // watch follows the events of both pools. Member events update the lists of servers, and
 // user events are kept for the API.
@@ -82,15 +75,15 @@ func (a *Agent) handleEvent(ev serf.Event) {
 		if !ok {
 			return
 		}
-		u, err := decodeUserEvent(e.Payload)
+		u, err := userevents.Decode(e.Payload)
 		if err != nil {
 			a.log.Warn("ignoring a malformed user event", "event", name, "error", err)
 			return
 		}
 		u.Name = name // a server has compared this name with the rights of the caller, and not the one in the payload
 		u.LTime = uint64(e.LTime)
-		if isFor(u, a.cfg.Load().Node.Name, a.registry.Services()) {
-			a.events.add(u)
+		if userevents.IsFor(u, a.cfg.Load().Node.Name, a.registry.Services()) {
+			a.events.Add(u)
 		}
 	}
 }

@@ -141,14 +141,15 @@ func (l *listeners) logLocalRPC(client []netip.Addr, log hclog.Logger) {
 	}
 }
 
-// ofKind returns the listeners of a kind.
-func (l *listeners) ofKind(kind listenKind) []*listener {
+// ofKind returns the listeners of some kinds, in the order of kinds.
+func (l *listeners) ofKind(kinds ...listenKind) (found []*listener) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var found []*listener
-	for _, ln := range l.open {
-		if ln.kind == kind {
-			found = append(found, ln)
+	for _, kind := range kinds {
+		for _, ln := range l.open {
+			if ln.kind == kind {
+				found = append(found, ln)
+			}
 		}
 	}
 	return found

@@ -3,8 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"fmt"
 	"os"
 
 	"lictor/agent/acl"
@@ -51,11 +49,7 @@ func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncry
 	if err := b.RPC(ctx, wire.MethodOperatorVerifyEncryption, &req, &reply); err != nil {
 		return nil, err
 	}
-	var report proof.Report
-	if err := json.Unmarshal(reply.Report, &report); err != nil {
-		return nil, fmt.Errorf("datacenter %s has sent a report that cannot be read", req.Datacenter)
-	}
-	return &report, nil
+	return proof.ParseReport(req.Datacenter, &reply)
 }
 
 // Describe implements localrpc.Backend.

@@ -1,30 +1,12 @@
 package agent
 
 import (
-	"context"
-	"errors"
 	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/membership"
 	"lictor/rpc/wire"
 )
-
-// EnrollOptions are the options of Enroll that are not in the configuration.
-type EnrollOptions = membership.EnrollOptions
-
-// Enroll makes an agent a member of its cluster before it starts: see membership.Enroll.
-func Enroll(ctx context.Context, cfg *config.Config, o EnrollOptions) (changed bool, err error) {
-	if !cfg.Member.Wanted() && cfg.Member.File == "" {
-		return false, nil
-	}
-	dir, err := openDataDir(cfg.Node, lockFile)
-	if err != nil && !errors.Is(err, errNoLocks) { // New warns about a file system without locks
-		return false, err
-	}
-	defer dir.Close()
-	return membership.Enroll(ctx, cfg, o)
-}
 
 // outdatedCheck is how often the agent looks whether the certificates of services are from a CA before the present one.
 const outdatedCheck = 10 * time.Second
@@ -41,9 +23,25 @@ func (a *Agent) newKeeper(local membership.Server) *membership.Keeper {
 func (a *Agent) followCluster(lower bool) error {
 	running := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The others wait for this agent, so it does not wait until gossip has told them.
-	later := func(*config.Config) error { a.announceSoon(); return nil }
+	later := func(*config.Config) error { a.announcer.soon(); return nil }
 	_, err := a.reload(running, wire.ReloadRequest{AllowLowerSecurity: lower}, later)
 	return err
 }
 
 func (a *Agent) updateTLS(cfg *config.Config) error { return a.tls.Update(a.tlsConfig(cfg)) }
+
+// replaceTLS calls replace, which puts another certificate in force, and then replaces connections. Unlike a reload, it
+// reads no configuration. It does nothing if the agent is stopping.
+func (a *Agent) replaceTLS(replace func(*config.Config) error) error {
+	a.life.reload.Lock()
+	defer a.life.reload.Unlock()
+	if a.life.halted {
+		return nil
+	}
+	before := a.tls.RPC()
+	if err := replace(a.cfg.Load()); err != nil {
+		return err
+	}
+	a.renewConns(before)
+	return nil
+}

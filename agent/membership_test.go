@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/members"
+	"lictor/agent/membership"
 	"lictor/agent/membership/enroll"
 	"lictor/agent/server/security/authority"
 	"lictor/gossip"
@@ -35,7 +36,7 @@ func (n *node) enroll(token string) (said string, changed bool, err error) {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	changed, err = Enroll(n.t.Context(), cfg, EnrollOptions{
+	changed, err = membership.Enroll(n.t.Context(), cfg, membership.EnrollOptions{
 		Token: func() (string, error) { return token, nil },
 		Say:   func(line string) { said += line + "\n" },
 	})
@@ -200,7 +201,7 @@ func (n *node) logged(key string) time.Time {
 func (n *node) expire() {
 	n.t.Helper()
 	who := enroll.Agent{DataDir: n.path("data"), Node: "n", Server: true, Datacenter: "dc1", Domain: "consul"}
-	if _, err := who.IssueOwn(time.Second); err != nil {
+	if _, err := who.IssueSelf(time.Second); err != nil {
 		n.t.Fatal(err)
 	}
 	cert, err := who.Certificate()
@@ -330,7 +331,7 @@ func TestOldCAsAnnounced(t *testing.T) {
 // before means that the client starts before the change.
 func testOldCAsAnnounced(t *testing.T, before bool) {
 	s, _, n := newJoined(t, false)
-	if err := s.retag(s.cfg.Load()); err != nil {
+	if err := s.announcer.retag(s.cfg.Load()); err != nil {
 		t.Fatal(err)
 	}
 	tags := maps.Clone(s.lan.LocalMember().Tags)
@@ -355,7 +356,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	if err := s.RPC(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.Empty{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.retag(s.cfg.Load()); err != nil {
+	if err := s.announcer.retag(s.cfg.Load()); err != nil {
 		t.Fatal(err)
 	}
 	if !before {
@@ -418,7 +419,7 @@ func TestTagsOfStoppedAgent(t *testing.T) {
 	next := *s.cfg.Load()
 	next.ACL.Enabled = !next.ACL.Enabled // a tag says so
 	tags := s.lan.LocalMember().Tags
-	if err := s.retag(&next); err != nil || !maps.Equal(s.lan.LocalMember().Tags, tags) {
+	if err := s.announcer.retag(&next); err != nil || !maps.Equal(s.lan.LocalMember().Tags, tags) {
 		t.Errorf("%v: the tags went from %v to %v", err, tags, s.lan.LocalMember().Tags)
 	}
 }

@@ -1,52 +1,21 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"iter"
-	"maps"
 	"net/netip"
 	"path/filepath"
-	"strconv"
 
 	"lictor/agent/config"
-	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/membership"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
-	"lictor/version"
 )
-
-// tags returns what this agent announces in a pool, except for its encryption. The tag
-// use_tls follows the TLS settings that are in force.
-func (a *Agent) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
-	t := members.Tags{
-		Role: members.RoleClient, Datacenter: cfg.Node.Datacenter, ID: a.nodeID, Build: version.Tag(),
-		Protocol: strconv.Itoa(cmp.Or(cfg.Server.Protocol, version.ProtocolDefault)),
-	}
-	if kind == gossip.LAN {
-		t.CallsFrom = a.callsFrom.Load().addr
-	}
-	if !cfg.Node.Server {
-		t.ReconnectTimeout = cfg.Join.AdvertiseReconnectTimeout
-		return t
-	}
-	t.Role, t.RPCPort, t.RaftProtocol = members.RoleServer, uint16(cfg.Ports.Server), members.RaftProtocol
-	t.LogFormat = members.LogFormat
-	t.ACLs = cfg.ACL.Enabled
-	t.Bootstrap, t.Expect = cfg.Server.Bootstrap, cfg.Server.BootstrapExpect
-	s := a.tls.RPC()
-	t.TLS = s.HasCA && s.HasCert
-	if kind == gossip.LAN {
-		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0))
-	}
-	return t
-}
 
 // openPools opens the LAN pool. A server also gets its network areas, which are none until it has read its state, and with
 // federation the WAN pool.
@@ -68,18 +37,11 @@ func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
 		Allowed: cfg.Network.SerfWANAllowed, Timers: gossip.Timers(cfg.Gossip.WAN),
 		RejoinAfterLeave: cfg.Join.RejoinAfterLeave, ReconnectTimeout: cfg.Join.ReconnectTimeoutWAN, RetryInterval: cfg.Join.RetryIntervalWAN,
 		DataDir: cfg.Node.StateDir(), LAN: a.lan, Conns: a.conns, TLS: a.tls,
-		Tags:    func() map[string]string { return a.areaTags().Map() },
+		Tags:    func() map[string]string { return a.announcer.areaTags().Map() },
 		Changed: func() { a.directory.Refresh() },
 		Log:     a.log.Named("area"),
 	})
 	return nil
-}
-
-// areaTags returns what this server announces in its network areas.
-func (a *Agent) areaTags() members.Tags {
-	tags := a.tags(a.cfg.Load(), gossip.Area)
-	tags.Encryption = encryption.Summary(a.encryptionReport(), true)
-	return tags
 }
 
 // pools returns the pools that this agent is in, the LAN pool first.
@@ -98,7 +60,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		NodeID:           a.nodeID,
 		Datacenter:       cfg.Node.Datacenter,
 		Server:           cfg.Node.Server,
-		Tags:             a.tags(cfg, kind).Map(),
+		Tags:             a.announcer.tags(cfg, kind).Map(),
 		Bind:             netip.AddrPortFrom(cfg.Network.SerfLAN, uint16(cfg.Ports.SerfLAN)),
 		Advertise:        netip.AddrPortFrom(cfg.Network.AdvertiseLAN, uint16(cfg.Ports.SerfLAN)),
 		Allowed:          cfg.Network.SerfLANAllowed,
@@ -149,51 +111,6 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 // if it announces none.
 func announcedKey(m gossip.Member) string {
 	return members.ParseTags(m.Tags).Encryption.Key
-}
-
-// retag updates the tags in all pools. It keeps tags that an operator has set.
-func (a *Agent) retag(cfg *config.Config) error {
-	a.tagging.Lock()
-	defer a.tagging.Unlock()
-	if a.life.run.Err() != nil {
-		return nil // the agent stops, and SetTags would wait for pools that send nothing any more
-	}
-	report := a.encryptionReport()
-	var errs []error
-	for kind, pool := range a.pools() {
-		if pool.Leaving() {
-			continue // memberlist ignores the tags, and SetTags would wait for it in vain
-		}
-		tags := a.tags(cfg, kind)
-		tags.Encryption = encryption.Summary(report, kind == gossip.WAN)
-		if kind == gossip.LAN {
-			a.servers.AddTags(&tags)
-		}
-		now := pool.LocalMember().Tags
-		if next := a.replaceTags(now, tags); !maps.Equal(next, now) {
-			errs = append(errs, pool.SetTags(next))
-		}
-	}
-	if links := a.areas.Links(); len(links) > 0 {
-		tags := a.areaTags()
-		for _, l := range links {
-			now := l.Pool.LocalMember().Tags
-			if next := a.replaceTags(now, tags); !l.Pool.Leaving() && !maps.Equal(next, now) {
-				errs = append(errs, l.Pool.SetTags(next))
-			}
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// replaceTags returns the tags to announce in place of now. If an operator's tags leave no
-// room for this agent's encryption, the log says so once.
-func (a *Agent) replaceTags(now map[string]string, tags members.Tags) map[string]string {
-	next, full := tags.Replace(now)
-	if full && !a.warnedNoRoom.Swap(true) {
-		a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it", "tag", members.EncryptionTag)
-	}
-	return next
 }
 
 // poolChange is the change of one pool's encryption by a reload.

@@ -3,7 +3,6 @@ package agent
 import (
 	"time"
 
-	"lictor/agent/config"
 	"lictor/tlsutil"
 )
 
@@ -16,22 +15,6 @@ const recheckEvery = time.Minute
 func (a *Agent) closeRefused() {
 	a.servers.Recheck()
 	a.api.Recheck()
-}
-
-// replaceTLS calls replace, which puts another certificate in force, and then replaces connections. Unlike a reload, it
-// reads no configuration. It does nothing if the agent is stopping.
-func (a *Agent) replaceTLS(replace func(*config.Config) error) error {
-	a.life.reload.Lock()
-	defer a.life.reload.Unlock()
-	if a.life.halted {
-		return nil
-	}
-	before := a.tls.RPC()
-	if err := replace(a.cfg.Load()); err != nil {
-		return err
-	}
-	a.renewConns(before)
-	return nil
 }
 
 // renewConns replaces connections after a change of the TLS settings: those that the settings

@@ -31,7 +31,7 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	if a.load == nil {
 		return nil, errors.New("this agent has no configuration to read again")
 	}
-	r, err := a.reload(a.load, req, a.retag)
+	r, err := a.reload(a.load, req, a.announcer.retag)
 	if err != nil {
 		a.log.Error("reload refused", "error", err)
 		return nil, err
@@ -54,7 +54,7 @@ func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadReque
 	if a.life.halted {
 		return nil, errors.New("this agent is stopping")
 	}
-	r, err := a.prepare(load, req)
+	r, err := prepareReload(a, load, req)
 	announced := func() string { return a.lan.LocalMember().Tags[members.EncryptionTag] }
 	posture, broken := announced(), a.gatherer.Broken()
 	if err == nil {
@@ -134,8 +134,8 @@ type reloading struct {
 	report    *wire.ReloadReport
 }
 
-// prepare reads the new configuration with load, and prepares the change of every part.
-func (a *Agent) prepare(load func() (*config.Config, error), req wire.ReloadRequest) (*reloading, error) {
+// prepareReload reads the new configuration with load, and prepares the change of every part.
+func prepareReload(a *Agent, load func() (*config.Config, error), req wire.ReloadRequest) (*reloading, error) {
 	read, err := load()
 	if err != nil {
 		return nil, err

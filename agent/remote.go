@@ -30,7 +30,7 @@ type remoteServers struct{ a *Agent }
 
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
-	for errors.Is(err, wire.ErrUnknownCaller) && r.a.callsFrom.Load().introducing(ctx) {
+	for errors.Is(err, wire.ErrUnknownCaller) && r.a.announcer.callsFrom.Load().introducing(ctx) {
 		err = r.a.router.Call(ctx, method, args, reply, rpc.CallOptions{})
 	}
 	return members.ExplainUnknown(method, err, r.a.lan.Members)
@@ -146,6 +146,9 @@ func (r remoteServers) sendUses() {
 	}
 }
 
+// statementTimeout limits the time for sending an encryption report.
+const statementTimeout = 5 * time.Second
+
 // Notice sends this agent's encryption report to a server, if a gossip query asks for it. Servers are asked over RPC.
 func (r remoteServers) Notice(ev serf.Event) {
 	query, ok := ev.(*serf.Query)
@@ -157,7 +160,7 @@ func (r remoteServers) Notice(ev serf.Event) {
 		return
 	}
 	r.a.life.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(r.a.life.run, reportTimeout)
+		ctx, cancel := context.WithTimeout(r.a.life.run, statementTimeout)
 		defer cancel()
 		statement.Report.Inventory = r.a.inventory()
 		if err := r.a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{}); err != nil {

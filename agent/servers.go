@@ -69,7 +69,7 @@ func (a *Agent) forServer() server.Agent {
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
 		ManualCAs:  func() []byte { return membership.ManualCAs(a.cfg.Load(), a.tls) },
 		Encryption: a.encryptionRows, LocalEncryption: a.localRow, VerifyEncryption: a.verifyForOthers,
-		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announceSoon, CloseRefused: a.closeRefused,
+		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.soon, CloseRefused: a.closeRefused,
 	}
 	if a.dev != nil {
 		parts.DevCA = a.dev.CA

@@ -8,6 +8,7 @@ import (
 
 	"lictor/plural"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 	"lictor/version"
 )
 
@@ -32,7 +33,7 @@ func (a *Agent) Stats() map[string]map[string]string {
 			"version":    runtime.Version(),
 		},
 		"serf_lan":   a.lan.Stats(),
-		"encryption": a.encryptionStats(),
+		"encryption": encryptionStats(a.tls.RPC(), a.encryptionReport()),
 		"acl":        a.aclStats(),
 	}
 	a.servers.AddStats(stats)
@@ -48,8 +49,7 @@ func (a *Agent) Stats() map[string]map[string]string {
 
 // encryptionStats returns the postures, the fingerprints of keys, how much traffic was
 // accepted and refused, and the last failures with peers.
-func (a *Agent) encryptionStats() map[string]string {
-	settings, r := a.tls.RPC(), a.encryptionReport()
+func encryptionStats(settings tlsutil.Settings, r *wire.EncryptionReport) map[string]string {
 	s := map[string]string{
 		"gossip_key":             r.LAN.Key,
 		"gossip_other_keys":      strconv.Itoa(len(r.LAN.OtherKeys)),
@@ -98,4 +98,18 @@ func lastSeen(s *wire.EncryptionSeen) string {
 		text += " from " + s.From
 	}
 	return text
+}
+
+// aclStats returns the section "acl" of the info command.
+func (a *Agent) aclStats() map[string]string {
+	c := a.cfg.Load().ACL
+	if !c.Enabled {
+		return map[string]string{"enabled": "false"}
+	}
+	stats := map[string]string{"enabled": "true", "mode": c.Mode, "default_policy": a.AccessControl().DefaultPolicy, "down_policy": c.DownPolicy}
+	a.access.checker.AddStats(stats)
+	if items := a.registry.DeadTokens(); len(items) > 0 {
+		stats["registrations_with_unknown_tokens"] = strings.Join(items, ", ")
+	}
+	return stats
 }

@@ -74,10 +74,8 @@ func (a *Agent) finish() {
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
 	var parts sync.WaitGroup
-	for _, kind := range apiKinds {
-		for _, ln := range a.listeners.ofKind(kind) {
-			parts.Go(func() { ln.api.Finish(ctx) })
-		}
+	for _, ln := range a.listeners.ofKind(apiKinds...) {
+		parts.Go(func() { ln.api.Finish(ctx) })
 	}
 	for _, l := range a.dns.listeners {
 		parts.Go(func() { l.Finish(ctx) })
@@ -88,9 +86,9 @@ func (a *Agent) finish() {
 
 func (a *Agent) halt() {
 	a.life.endReloads()
-	a.tagging.Lock() // an update of the gossip tags needs the pools, so it ends before they do
+	a.announcer.mu.Lock() // an update of the gossip tags needs the pools, so it ends before they do
 	a.life.cancel()
-	a.tagging.Unlock()
+	a.announcer.mu.Unlock()
 	a.listeners.close()
 	a.dns.close()
 	a.areas.Shutdown()

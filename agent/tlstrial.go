@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -51,7 +52,7 @@ func (r *reloading) tryTLS(ctx context.Context) error {
 		return nil
 	}
 	callers, plaintext := r.a.servers.WouldRefuse(trial)
-	if lost := slices.Concat(r.a.agentsAt(callers), r.withoutCertificate(ctx, trial, plaintext)); len(lost) > 0 {
+	if lost := slices.Concat(agentsAt(r.a.lan, callers), r.withoutCertificate(ctx, trial, plaintext)); len(lost) > 0 {
 		r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("THIS SERVER NOW REFUSES AGENTS that it has accepted until now: %s. They are cut off until they have certificates from a CA in its ca_file",
 			strings.Join(lost, ", ")))
 	}
@@ -73,7 +74,7 @@ func (r *reloading) withoutCertificate(ctx context.Context, trial *tlsutil.Confi
 	}
 	self := r.a.gatherer.Self()
 	self.Trusts = slices.Concat(trial.Trust().CAs, trial.DatacenterCAs())
-	for i, name := range r.a.agentsAt(addrs) {
+	for i, name := range agentsAt(r.a.lan, addrs) {
 		n := slices.IndexFunc(rows, func(row wire.EncryptionRow) bool { return row.Node == name })
 		if n < 0 {
 			list = append(list, addrs[i].String())
@@ -121,9 +122,9 @@ func (r *reloading) callServers(ctx context.Context, trial *tlsutil.Configurator
 
 // agentsAt returns the names of the live agents at these addresses, and the address where there is none
 // or more than one.
-func (a *Agent) agentsAt(addrs []netip.Addr) []string {
+func agentsAt(lan *gossip.Pool, addrs []netip.Addr) []string {
 	names := map[netip.Addr][]string{}
-	for _, m := range a.lan.Members() {
+	for _, m := range lan.Members() {
 		if ip, ok := netip.AddrFromSlice(m.Addr); ok && m.Status == serf.StatusAlive {
 			names[ip.Unmap()] = append(names[ip.Unmap()], m.Name)
 		}

@@ -6,10 +6,10 @@ import (
 	"flag"
 	"os"
 
-	"lictor/agent"
-	"lictor/agent/config"
-
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/config"
+	"lictor/agent/membership"
 )
 
 // joinTokenVariable is the environment variable with the join token.
@@ -47,7 +47,7 @@ func sayBefore(in *invocation, cfg *config.Config, name string) func(line string
 // returns the configuration to start with.
 func enroll(ctx context.Context, in *invocation, cfg *config.Config, load func() (*config.Config, error)) (*config.Config, error) {
 	token := func() (string, error) { return enrollToken(in, cfg) }
-	changed, err := agent.Enroll(ctx, cfg, agent.EnrollOptions{Say: sayBefore(in, cfg, "agent.join"), Token: token})
+	changed, err := membership.Enroll(ctx, cfg, membership.EnrollOptions{Say: sayBefore(in, cfg, "agent.join"), Token: token})
 	if err != nil || !changed {
 		return cfg, err
 	}

@@ -63,6 +63,7 @@ var arrows = []struct {
 	{"lictor/agent/members", []string{"lictor/rpc", "lictor/tlsutil", "lictor/version"}, "what a member announces does not depend on who reads it"},
 	{"lictor/agent/encryption", []string{"lictor/agent/members", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "a verdict depends on what agents say alone"},
 	{"lictor/agent/server/security/authority", []string{"lictor/atomicfile", "lictor/rpc/wire", "lictor/tlsutil"}, "it makes certificates and does not know who asks for them"},
+	{"lictor/agent/membership/datadir", []string{"lictor/agent/config", "lictor/atomicfile", "lictor/rpc/wire"}, "it guards a folder, whatever is in it"},
 	{"lictor/agent/membership/enroll", []string{"lictor/agent/server/security/authority", "lictor/atomicfile", "lictor/rpc", "lictor/tlsutil"}, "it gets an agent into its cluster before the agent starts"},
 	{"lictor/agent/membership", []string{"lictor/agent/server/security/authority", "lictor/agent/config", "lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
 	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/config", "lictor/agent/encryption", "lictor/loglimit", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},

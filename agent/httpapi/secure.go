@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"net/http"
 
@@ -49,12 +48,12 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error
 	if err != nil {
 		return err
 	}
-	var report proof.Report
-	if err := json.Unmarshal(reply.Report, &report); err != nil {
-		return failure(http.StatusBadGateway, "datacenter %s has sent a report that cannot be read", dc)
+	report, err := proof.ParseReport(dc, &reply)
+	if err != nil {
+		return failure(http.StatusBadGateway, "%s", err)
 	}
-	a.cfg.Proofs.Keep(wire.Fold(dc), &report)
-	return a.writeJSON(w, r, &report)
+	a.cfg.Proofs.Keep(wire.Fold(dc), report)
+	return a.writeJSON(w, r, report)
 }
 
 // encryptionVerify makes this agent probe what the ports of every member accept. It is a

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -126,11 +125,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *config.Config, s
 	if before := e.issued.Load(); before != nil {
 		trustDomain = before.trustDomain
 	}
-	key, request, err := tlsutil.NewNamedRequest(trustDomain, tlsutil.NamedRequest{
-		Subject:  tlsutil.Subject{Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name},
-		DNSNames: append([]string{"localhost"}, cfg.AutoEncrypt.DNSNames...),
-		IPs:      append([]net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, cfg.AutoEncrypt.IPs...),
-	})
+	key, request, err := enrolled(cfg).NamedRequest(trustDomain, cfg.AutoEncrypt.DNSNames, cfg.AutoEncrypt.IPs)
 	if err != nil {
 		return nil, err
 	}

@@ -178,15 +178,11 @@ func (f *secureFollower) unanswered(ctx context.Context, err error) time.Duratio
 func (k *Keeper) getSettings(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
-	cfg := k.cfg.Settings()
 	others, err := k.otherServers(ctx)
-	ask := servers(cfg, func(string) {})
-	ask.Max = 1
 	if len(others) == 0 {
 		return cmp.Or(err, error(wire.ErrNoServers))
 	}
-	ask.Find = fixedServers(others)
-	m, err := enrolled(cfg).Renew(ctx, ask, k.joinAddrs())
+	m, err := k.renewAt(ctx, others, sayNothing)
 	if err != nil {
 		return err
 	}

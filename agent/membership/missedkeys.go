@@ -46,14 +46,10 @@ func (k *Keeper) refreshGossipKeys() func(context.Context) {
 func (k *Keeper) getGossipKeys(ctx context.Context) error {
 	k.changing.Lock()
 	defer k.changing.Unlock()
-	cfg := k.cfg.Settings()
 	others, err := k.otherServers(ctx)
-	ask := servers(cfg, func(line string) { k.log.Debug("gossip keys: " + line) })
-	ask.Max = 1
 	answered := false
 	for _, server := range others {
-		ask.Find = fixedServers([]enroll.Server{server})
-		m, askErr := enrolled(cfg).Renew(ctx, ask, k.joinAddrs())
+		m, askErr := k.renewAt(ctx, []enroll.Server{server}, func(line string) { k.log.Debug("gossip keys: " + line) })
 		if askErr != nil {
 			err = errors.Join(err, askErr)
 			continue
@@ -69,9 +65,12 @@ func (k *Keeper) getGossipKeys(ctx context.Context) error {
 	return err
 }
 
-// fixedServers returns a function for enroll.Servers.Find.
-func fixedServers(list []enroll.Server) func(context.Context) ([]enroll.Server, error) {
-	return func(context.Context) ([]enroll.Server, error) { return list, nil }
+// renewAt asks these servers once for a new certificate. It does not put the certificate in force.
+func (k *Keeper) renewAt(ctx context.Context, list []enroll.Server, say func(string)) (*wire.Membership, error) {
+	cfg := k.cfg.Settings()
+	ask := askOnce(cfg, say)
+	ask.Find = func(context.Context) ([]enroll.Server, error) { return list, nil }
+	return enrolled(cfg).Renew(ctx, ask, k.joinAddrs())
 }
 
 // useGossipKeys gives the keys of a server to the pools, if they are newer than their own.
@@ -100,7 +99,7 @@ func (k *Keeper) useGossipKeys(m *wire.Membership) (changed bool, err error) {
 // retry_join.
 func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
 	cfg := k.cfg.Settings()
-	found, err := servers(cfg, func(string) {}).Find(ctx)
+	found, err := servers(cfg, sayNothing).Find(ctx)
 	for _, m := range members.Servers(k.cfg.LAN.Members()) {
 		found = append(found, enroll.Server{Addr: m.RPCAddr.String()})
 	}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/membership/enroll"
@@ -20,9 +19,6 @@ import (
 // This file is for a member that its cluster does not accept any more: its machine was shut out and is
 // in good hands again, it was off for too long, or it has to become a server. With a new join token, it
 // becomes a new member on the same data directory. Its services and checks stay.
-
-// askMember limits the time for the question whether this agent is still a member.
-const askMember = 3 * time.Second
 
 // rejoin joins with the join token of a member if the agent needs that. changed reports whether the agent
 // has a new certificate.
@@ -78,11 +74,7 @@ func stillMember(ctx context.Context, cfg *config.Config, who enroll.Agent) erro
 	if who.Server != strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ") {
 		return errOtherRole
 	}
-	ctx, cancel := context.WithTimeout(ctx, askMember)
-	defer cancel()
-	ask := servers(cfg, func(string) {})
-	ask.Max = 1
-	_, err = who.Renew(ctx, ask, nil)
+	_, err = renewQuickly(ctx, cfg, who)
 	return err
 }
 

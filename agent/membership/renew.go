@@ -143,9 +143,8 @@ func (k *Keeper) joinAddrs() []string {
 
 // anyServer says how to reach the servers that gossip knows, and then those in retry_join.
 func (k *Keeper) anyServer(cfg *config.Config) enroll.Servers {
-	s := servers(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
+	s := askOnce(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
 	configured := s.Find
-	s.Max = 1
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
 		for _, addr := range k.serverAddrs(cfg.Node.Datacenter) {
 			list = append(list, enroll.Server{Addr: addr})

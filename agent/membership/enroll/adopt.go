@@ -36,13 +36,9 @@ func (a Agent) Trusts(ca [sha256.Size]byte) bool {
 // retryJoin. keepCA gets the CA with its private key, or nil if this agent is a client; Adopt calls it
 // before the agent becomes a member.
 func (a Agent) Adopt(ctx context.Context, from netip.Addr, server string, ca [sha256.Size]byte, retryJoin []string, keepCA func([]byte) error) error {
-	key, request, err := a.request()
+	key, request, proof, err := a.provenRequest()
 	if err != nil {
-		return fmt.Errorf("make a key: %w", err)
-	}
-	proof, err := tlsutil.KeyProof(key)
-	if err != nil {
-		return fmt.Errorf("%s: %w", a.path(joiningName), err)
+		return err
 	}
 	conf, err := tlsutil.JoinTarget{CAHash: ca, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}.Config(proof)
 	if err != nil {

@@ -109,13 +109,9 @@ func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, lifetime time.D
 // Join makes the agent a member of the cluster that the token names. It returns the answer of
 // the cluster. If it fails, it can be called again with the same token.
 func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinToken) (*wire.Membership, error) {
-	key, request, err := a.request()
+	key, request, proof, err := a.provenRequest()
 	if err != nil {
-		return nil, fmt.Errorf("make a key: %w", err)
-	}
-	proof, err := tlsutil.KeyProof(key)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", a.path(joiningName), err)
+		return nil, err
 	}
 	target := tlsutil.JoinTarget{CAHash: token.CAHash, Datacenter: token.Datacenter, Domain: token.Domain, KeyExchanges: a.KeyExchanges}
 	m, server, err := servers.ask(ctx, []tlsutil.JoinTarget{target}, proof, wire.MethodAuthorityJoin,
@@ -164,6 +160,17 @@ func (a Agent) request() (key, request []byte, err error) {
 	}
 	both := slices.Concat(key, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: request}))
 	return key, request, atomicfile.Write(path, both, tlsutil.KeyMode)
+}
+
+// provenRequest is like request. It also returns what shows in a TLS handshake that the agent has the key.
+func (a Agent) provenRequest() (key, request, proof []byte, err error) {
+	if key, request, err = a.request(); err != nil {
+		return nil, nil, nil, fmt.Errorf("make a key: %w", err)
+	}
+	if proof, err = tlsutil.KeyProof(key); err != nil {
+		return nil, nil, nil, fmt.Errorf("%s: %w", a.path(joiningName), err)
+	}
+	return key, request, proof, nil
 }
 
 // settings is the content of member.json. The keys are those of a configuration file.

@@ -65,13 +65,13 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	return err
 }
 
-func (a *Agent) serveDNS() {
-	if a.dns.server == nil {
+func (d dnsPart) serve(life *lifecycle) {
+	if d.server == nil {
 		return
 	}
-	a.life.Go("DNS cache", a.dns.server.Run)
-	for _, l := range a.dns.listeners {
-		a.life.Go("DNS", func(ctx context.Context) error { return a.dns.server.Serve(ctx, l) })
+	life.Go("DNS cache", d.server.Run)
+	for _, l := range d.listeners {
+		life.Go("DNS", func(ctx context.Context) error { return d.server.Serve(ctx, l) })
 	}
 }
 

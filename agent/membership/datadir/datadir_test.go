@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"errors"
@@ -17,16 +17,16 @@ import (
 func TestDataDirIsForOneAgent(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	synctest.Test(t, func(t *testing.T) {
-		first, err := openDataDir(config.Node{DataDir: dir}, lockFile)
+		first, err := open(config.Node{DataDir: dir}, lockFile)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openDataDir(config.Node{DataDir: dir}, lockFile); err == nil || !strings.Contains(err.Error(), dir) {
+		if _, err := open(config.Node{DataDir: dir}, lockFile); err == nil || !strings.Contains(err.Error(), dir) {
 			t.Errorf("a second agent: %v", err)
 		}
-		// openDataDir waits for an agent that is about to end.
+		// open waits for an agent that is about to end.
 		time.AfterFunc(time.Second, func() { first.Close() })
-		second, err := openDataDir(config.Node{DataDir: dir}, lockFile)
+		second, err := open(config.Node{DataDir: dir}, lockFile)
 		if err != nil {
 			t.Fatalf("after the first has ended: %v", err)
 		}
@@ -47,7 +47,7 @@ func TestDataDirFollowsNoSymlink(t *testing.T) {
 		if err := os.Symlink(elsewhere, link); err != nil {
 			t.Skip("no symlinks here: ", err)
 		}
-		if _, err := openDataDir(config.Node{DataDir: dir}, lockFile); err == nil || !strings.Contains(err.Error(), link) {
+		if _, err := open(config.Node{DataDir: dir}, lockFile); err == nil || !strings.Contains(err.Error(), link) {
 			t.Errorf("%s is a symlink: %v", name, err)
 		}
 		if _, err := os.Lstat(elsewhere); err == nil {
@@ -59,7 +59,7 @@ func TestDataDirFollowsNoSymlink(t *testing.T) {
 	if err := os.Symlink(t.TempDir(), link); err != nil {
 		t.Fatal(err)
 	}
-	f, err := openDataDir(config.Node{DataDir: link}, lockFile)
+	f, err := open(config.Node{DataDir: link}, lockFile)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestDataOfConsulKeepsItsUser(t *testing.T) {
 
 // An agent starts on a file system without locks, like Consul does.
 func TestDataDirWithoutLocks(t *testing.T) {
-	f, err := openDataDir(config.Node{DataDir: t.TempDir()}, func(*os.File) error { return errNoLocks })
+	f, err := open(config.Node{DataDir: t.TempDir()}, func(*os.File) error { return errNoLocks })
 	if !errors.Is(err, errNoLocks) || f == nil {
 		t.Fatalf("%v, %v", f, err)
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 
 	"lictor/agent/acl/tokens"
@@ -29,7 +30,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		RPC:               serverRPC{a},
 		Unanswered:        unanswered,
 		Tokens:            registryTokens{a},
-		MayRead:           a.mayReadCheck,
+		MayRead:           registryTokens{a}.mayRead,
 		Log:               a.log.Named("registry"),
 		Nodes:             a.lan.NumAlive,
 		AllowScripts:      cfg.Health.EnableScripts,
@@ -73,15 +74,43 @@ func (s serverRPC) Call(ctx context.Context, method string, args, reply any) err
 // unanswered returns whether err means that no server has handled the call. For some calls, that is
 // a server of another datacenter.
 func unanswered(err error) bool {
-	for _, e := range []error{
+	reasons := []error{
 		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable, wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
-	} {
-		if errors.Is(err, e) {
-			return true
-		}
 	}
-	return rpc.NotSent(err) || rpc.Retryable(err)
+	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
 }
 
 // Registry returns the services and checks that were registered with this agent.
 func (a *Agent) Registry() httpapi.Registry { return a.registry }
+
+// registryTokens has the tokens for what this agent registers with the servers.
+type registryTokens struct{ a *Agent }
+
+// ForNode implements registry.Tokens.
+func (t registryTokens) ForNode() string { return t.a.access.token(tokens.Agent) }
+
+// ForService implements registry.Tokens.
+func (t registryTokens) ForService(fromFile bool) string {
+	if fromFile {
+		return t.a.access.token(tokens.Registration)
+	}
+	return t.a.access.token(tokens.Default)
+}
+
+// Accessor implements registry.Tokens. Existing alerts know the text for the anonymous token.
+func (t registryTokens) Accessor(ctx context.Context, secret string) string {
+	if secret == "" {
+		return "anonymous token"
+	}
+	c, err := t.a.Authorize(ctx, secret)
+	if err != nil {
+		return "unknown token"
+	}
+	return c.Accessor
+}
+
+// mayRead returns whether the holder of a token may read a health check.
+func (t registryTokens) mayRead(secret string, c *wire.HealthCheck) bool {
+	caller, err := t.a.Authorize(t.a.life.run, secret)
+	return err == nil && caller.MayReadCheck(c)
+}

@@ -28,11 +28,7 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) 
 	if err := os.MkdirAll(filepath.Dir(a.path(settingsName)), 0o700); err != nil {
 		return nil, err
 	}
-	key, request, err := tlsutil.NewNamedRequest("unknown", tlsutil.NamedRequest{
-		Subject:  tlsutil.Subject{Datacenter: a.Datacenter, Node: a.Node},
-		DNSNames: append([]string{"localhost"}, in.DNSNames...),
-		IPs:      append([]net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, in.IPs...),
-	})
+	key, request, err := a.NamedRequest("unknown", in.DNSNames, in.IPs)
 	if err != nil {
 		return nil, fmt.Errorf("make a certificate request: %w", err)
 	}
@@ -42,7 +38,9 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) 
 		if err := rpc.CallJoining(ctx, servers.From, addr, in.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
 			return nil, err
 		}
-		return member(&reply), nil
+		m := &reply.Config // the same answer as an agent with a join token gets
+		m.Certificate, m.Roots = reply.Certificate.CertPEM, strings.Join(reply.ExtraCACertificates, "\n")
+		return m, nil
 	})
 	if err != nil {
 		return nil, err
@@ -50,9 +48,12 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) 
 	return m, a.save(m, key, &settings{NodeName: a.ChosenNode, RetryJoin: []string{server.Join}})
 }
 
-// member returns the same answer as the cluster gives to an agent with a join token.
-func member(reply *wire.AutoConfigReply) *wire.Membership {
-	m := reply.Config
-	m.Certificate, m.Roots = reply.Certificate.CertPEM, strings.Join(reply.ExtraCACertificates, "\n")
-	return &m
+// NamedRequest returns a new key, and a certificate request as auto_config and auto_encrypt send it. The request has
+// the names of the loopback interface, and the given ones.
+func (a Agent) NamedRequest(trustDomain string, names []string, ips []net.IP) (key, request []byte, err error) {
+	return tlsutil.NewNamedRequest(trustDomain, tlsutil.NamedRequest{
+		Subject:  tlsutil.Subject{Datacenter: a.Datacenter, Node: a.Node},
+		DNSNames: append([]string{"localhost"}, names...),
+		IPs:      append([]net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, ips...),
+	})
 }

@@ -74,19 +74,15 @@ func RenewAt(notBefore, notAfter, now time.Time, jitter float64) time.Time {
 	return now.Add(time.Duration(jitter * float64(max(0, notAfter.Sub(now))/10)))
 }
 
-// IssueOwn renews the certificate of a server that does not run yet and has the key of the CA. It
+// IssueSelf renews the certificate of a server that does not run yet and has the key of the CA. It
 // returns false if the agent does not have that key, and must ask a server.
-func (a Agent) IssueOwn(lifetime time.Duration) (bool, error) {
+func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if _, err := os.Stat(a.path(caName)); errors.Is(err, fs.ErrNotExist) || !a.Server {
 		return false, nil
 	}
-	roots, err := os.ReadFile(a.path(rootsName))
+	trusted, err := a.roots()
 	if err != nil {
 		return false, err
-	}
-	trusted, err := tlsutil.ParseCertificates(roots)
-	if err != nil {
-		return false, fmt.Errorf("%s: %w", a.path(rootsName), err)
 	}
 	ca := authority.New(a.DataDir, "")
 	root, err := ca.Root()
@@ -174,16 +170,25 @@ func (a Agent) settings() (*settings, error) {
 	return s, nil
 }
 
-// targets returns the cluster once for each CA that the agent trusts. There are several while
-// the CA changes.
-func (a Agent) targets() ([]tlsutil.JoinTarget, error) {
-	roots, err := os.ReadFile(a.path(rootsName))
+// roots returns the CAs that the agent trusts.
+func (a Agent) roots() ([]*x509.Certificate, error) {
+	text, err := os.ReadFile(a.path(rootsName))
 	if err != nil {
 		return nil, err
 	}
-	certs, err := tlsutil.ParseCertificates(roots)
+	certs, err := tlsutil.ParseCertificates(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", a.path(rootsName), err)
+	}
+	return certs, nil
+}
+
+// targets returns the cluster once for each CA that the agent trusts. There are several while
+// the CA changes.
+func (a Agent) targets() ([]tlsutil.JoinTarget, error) {
+	certs, err := a.roots()
+	if err != nil {
+		return nil, err
 	}
 	var list []tlsutil.JoinTarget
 	for _, ca := range certs {

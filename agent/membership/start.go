@@ -16,6 +16,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
+	"lictor/agent/membership/datadir"
 	"lictor/agent/membership/enroll"
 	"lictor/agent/server/security/authority"
 	"lictor/gossip"
@@ -31,12 +32,16 @@ type EnrollOptions struct {
 
 // Enroll founds or joins a cluster, if cfg asks for that and the agent is not a member yet. It
 // also renews the certificate of a member if it has expired. If Enroll returns true, the
-// caller must load the configuration again, because the agent has new settings. The caller has locked the
-// data directory.
+// caller must load the configuration again, because the agent has new settings.
 func Enroll(ctx context.Context, cfg *config.Config, o EnrollOptions) (changed bool, err error) {
 	if !cfg.Member.Wanted() && cfg.Member.File == "" {
 		return false, nil
 	}
+	dir, err := datadir.Open(cfg.Node)
+	if err != nil {
+		return false, err
+	}
+	defer dir.Close()
 	who := enrolled(cfg)
 	switch {
 	case cfg.Member.File != "":
@@ -188,21 +193,33 @@ func servers(cfg *config.Config, say func(string)) enroll.Servers {
 	}
 }
 
-// catchUpTimeout limits the time for which an agent looks for the cluster's present step at its start.
-const catchUpTimeout = 3 * time.Second
+// askOnce is like servers, for one round.
+func askOnce(cfg *config.Config, say func(string)) enroll.Servers {
+	s := servers(cfg, say)
+	s.Max = 1
+	return s
+}
+
+func sayNothing(string) {}
+
+// quickTimeout limits how long a question to the servers delays the start.
+const quickTimeout = 3 * time.Second
+
+// renewQuickly renews the certificate of an agent that does not run yet, if a server answers at once. No server has to: all may be starting.
+func renewQuickly(ctx context.Context, cfg *config.Config, who enroll.Agent) (*wire.Membership, error) {
+	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	return who.Renew(ctx, askOnce(cfg, sayNothing), nil)
+}
 
 // catchUp asks for the step that the cluster has reached with lictor secure, if this agent may have
 // missed one while it was off. Otherwise it would send plaintext to others that refuse it by now. It
-// returns whether the agent has a new certificate. No server has to answer: all may be starting.
+// returns whether the agent has a new certificate.
 func catchUp(ctx context.Context, cfg *config.Config, who enroll.Agent, o EnrollOptions) (renewed bool, err error) {
 	if cfg.Member.Step == "" || cfg.Member.Step == wire.SecureStrict.String() {
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-	defer cancel()
-	ask := servers(cfg, func(string) {})
-	ask.Max = 1
-	m, err := who.Renew(ctx, ask, nil)
+	m, err := renewQuickly(ctx, cfg, who)
 	if err != nil {
 		o.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption. Whether it is further by now is not known yet: %s", cfg.Member.Step, err))
 		return false, nil
@@ -233,7 +250,7 @@ func checkMember(ctx context.Context, cfg *config.Config, who enroll.Agent, o En
 		return catchUp(ctx, cfg, who, o)
 	}
 	o.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
-	if own, err := who.IssueOwn(cfg.Server.Authority.CertificateTTL); own || err != nil {
+	if own, err := who.IssueSelf(cfg.Server.Authority.CertificateTTL); own || err != nil {
 		return own, err
 	}
 	m, err := who.Renew(ctx, servers(cfg, o.Say), nil)

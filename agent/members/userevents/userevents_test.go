@@ -1,4 +1,4 @@
-package agent
+package userevents
 
 import (
 	"bytes"
@@ -9,14 +9,14 @@ import (
 
 func TestUserEventRoundTrip(t *testing.T) {
 	sent := wire.UserEvent{Name: "deploy", Payload: []byte("v2"), NodeFilter: "^web-"}
-	blob, err := encodeUserEvent(&sent)
+	blob, err := Encode(&sent)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if sent.ID == "" || sent.Version != userEventVersion {
+	if sent.ID == "" || sent.Version != version {
 		t.Errorf("fired as %+v", sent)
 	}
-	got, err := decodeUserEvent(blob)
+	got, err := Decode(blob)
 	if err != nil || got.ID != sent.ID || got.Name != "deploy" || !bytes.Equal(got.Payload, sent.Payload) || got.NodeFilter != "^web-" {
 		t.Errorf("got %+v, %v", got, err)
 	}
@@ -29,11 +29,11 @@ func TestUserEventRefusals(t *testing.T) {
 		"bad node filter":    {Name: "x", NodeFilter: "("},
 		"bad service filter": {Name: "x", ServiceFilter: "("},
 	} {
-		if _, err := encodeUserEvent(&ev); err == nil {
+		if _, err := Encode(&ev); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
-	if _, err := decodeUserEvent([]byte("plain text")); err == nil {
+	if _, err := Decode([]byte("plain text")); err == nil {
 		t.Error("a bare value was taken for an event")
 	}
 }
@@ -61,19 +61,19 @@ func TestEventsAreForTheirNodes(t *testing.T) {
 		{wire.UserEvent{ServiceFilter: "web", TagFilter: "("}, "n", false},
 		{wire.UserEvent{NodeFilter: "^x", ServiceFilter: "web"}, "n", false},
 	} {
-		if got := isFor(row.ev, row.node, services); got != row.want {
+		if got := IsFor(row.ev, row.node, services); got != row.want {
 			t.Errorf("%+v on %s: %v, want %v", row.ev, row.node, got, row.want)
 		}
 	}
 }
 
 func TestEventRingKeepsTheLast(t *testing.T) {
-	e := newEvents()
-	changed := e.nextEvent()
+	e := NewRing()
+	changed := e.Changed()
 	for i := range maxEvents + 10 {
-		e.add(wire.UserEvent{LTime: uint64(i)})
+		e.Add(wire.UserEvent{LTime: uint64(i)})
 	}
-	list := e.list()
+	list := e.List()
 	if len(list) != maxEvents || list[0].LTime != 10 || list[maxEvents-1].LTime != maxEvents+9 {
 		t.Errorf("kept %d events, %d to %d", len(list), list[0].LTime, list[len(list)-1].LTime)
 	}
@@ -86,7 +86,7 @@ func TestEventRingKeepsTheLast(t *testing.T) {
 
 // No event from another agent may stop this agent or use much of its memory.
 func FuzzDecodeUserEvent(f *testing.F) {
-	good, err := encodeUserEvent(&wire.UserEvent{Name: "deploy", Payload: []byte("x")})
+	good, err := Encode(&wire.UserEvent{Name: "deploy", Payload: []byte("x")})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func FuzzDecodeUserEvent(f *testing.F) {
 	f.Add(bytes.Repeat([]byte{0x81, 0xa1, 'n'}, 100))            // nested
 	f.Add([]byte{0x81, 0xa1, 'v', 0xcf, 255, 255, 255, 255, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		ev, err := decodeUserEvent(b)
+		ev, err := Decode(b)
 		if err == nil && len(ev.Payload) > len(b) {
 			t.Errorf("a payload of %d bytes came out of %d", len(ev.Payload), len(b))
 		}

@@ -1,4 +1,6 @@
-package agent
+// Package datadir opens the folder in which an agent keeps its identity and its state. It makes sure that only one agent uses
+// the folder, and that nothing in it leads elsewhere. What is in the files is left to those who write them.
+package datadir
 
 import (
 	"errors"
@@ -7,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
 )
@@ -56,11 +60,40 @@ func refuseLinks(dir string) error {
 	return nil
 }
 
-// openDataDir creates data_dir and locks it, so that no second agent uses the same
-// identity and state. Closing the file releases the lock. The file is nil if the agent
+// Dir is the data_dir of a running agent.
+type Dir struct {
+	path     string
+	lock     *os.File // nil if nothing is kept on disk
+	unlocked error    // why the file is not locked
+}
+
+// Open creates data_dir and locks it, so that no second agent uses the same identity and state. It also succeeds on a file
+// system without locks.
+func Open(n config.Node) (*Dir, error) {
+	f, err := open(n, lockFile)
+	if err != nil && !errors.Is(err, errNoLocks) {
+		return nil, err
+	}
+	return &Dir{path: n.DataDir, lock: f, unlocked: err}, nil
+}
+
+// Close releases the lock.
+func (d *Dir) Close() { d.lock.Close() }
+
+// WarnOfRisks logs what the folder is not protected against.
+func (d *Dir) WarnOfRisks(log hclog.Logger) {
+	if d.unlocked != nil {
+		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.unlocked)
+	}
+	if who := otherWriters(d.path); d.lock != nil && who != "" {
+		log.Warn("other users can write to data_dir, and could make the agent change other files: give the folder to the agent's user, with mode 0700", "dir", d.path, "who", who)
+	}
+}
+
+// open is Open with a way to lock. Closing the file releases the lock. The file is nil if the agent
 // keeps nothing on disk. If the error is errNoLocks, the file is valid, and the caller
 // may go on without a lock.
-func openDataDir(n config.Node, lock func(*os.File) error) (*os.File, error) {
+func open(n config.Node, lock func(*os.File) error) (*os.File, error) {
 	if n.StateDir() == "" {
 		return nil, nil
 	}

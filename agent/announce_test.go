@@ -22,7 +22,7 @@ func TestPostureGivesWayToOtherTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	a := &Agent{log: log}
+	a := newAnnouncer(&Agent{log: log})
 	tags := members.Tags{Role: members.RoleClient, Datacenter: "dc1", Encryption: members.Encryption{
 		Gossip: tlsutil.Strict, Key: "00112233aabbccdd", RPC: tlsutil.Strict, Hostname: true, Role: "server", NotAfter: 20500}}
 

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"errors"

@@ -1,0 +1,113 @@
+package tokens
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/rpc/wire"
+)
+
+// Checker finds the slots whose token the servers do not know. Requests with such a token fail,
+// although nothing may have changed on this agent. Its exported fields are required.
+type Checker struct {
+	Slots                         *Slots
+	RPC                           RPC
+	Datacenter, PrimaryDatacenter string
+	Log                           hclog.Logger
+
+	dead atomic.Pointer[[]Slot]
+}
+
+// isDead reports whether the last Check has found that the servers do not know the token of a slot.
+func (c *Checker) isDead(slot Slot) bool {
+	dead := c.dead.Load()
+	return dead != nil && slices.Contains(*dead, slot)
+}
+
+// Check asks the servers about each token. It must not be called from several goroutines.
+func (c *Checker) Check(ctx context.Context) {
+	var dead []Slot
+	found := map[string]error{} // by token, which may be in several slots
+	for _, s := range c.Slots.States() {
+		if s.Slot == Recovery {
+			continue // the servers need not know it
+		}
+		secret, _ := c.Slots.For(s.Slot)
+		err, asked := found[secret]
+		if !asked {
+			err = c.findToken(ctx, s.Slot, secret)
+			found[secret] = err
+		}
+		slot, wasDead := s.Slot, c.isDead(s.Slot)
+		switch {
+		case errors.Is(err, wire.ErrACLNotFound):
+			dead = append(dead, slot)
+			if !wasDead {
+				c.Log.Error("the servers do not know a token that this agent uses, so requests with it fail; set another one: lictor acl set-agent-token", "slot", string(slot))
+			}
+		case err != nil && wasDead: // nobody can tell now
+			dead = append(dead, slot)
+		case wasDead:
+			c.Log.Info("the servers know the token of this agent again", "slot", string(slot))
+		}
+	}
+	c.dead.Store(&dead)
+	metrics.SetGauge([]string{"acl", "dead_tokens"}, float32(len(dead)))
+}
+
+// tokenCheckTimeout limits the search for one token.
+const tokenCheckTimeout = 10 * time.Second
+
+// findToken returns wire.ErrACLNotFound if the servers do not know the token of a slot.
+func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error {
+	ctx, cancel := context.WithTimeout(ctx, tokenCheckTimeout)
+	defer cancel()
+	dcs := []string{c.Datacenter, c.PrimaryDatacenter}
+	if slot == Replication {
+		dcs = dcs[1:]
+	}
+	var err error
+	for _, dc := range slices.Compact(dcs) {
+		if err = c.readToken(ctx, dc, secret, true); errors.Is(err, wire.ErrACLNotFound) {
+			err = c.readToken(ctx, dc, secret, false) // a server that has just started may be behind
+		}
+		if !errors.Is(err, wire.ErrACLNotFound) {
+			break
+		}
+	}
+	return err
+}
+
+func (c *Checker) readToken(ctx context.Context, dc, secret string, stale bool) error {
+	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
+	req.Token, req.AllowStale = secret, stale
+	var reply wire.ACLTokenReadReply
+	err := c.RPC.Call(ctx, wire.MethodACLTokenRead, req, &reply)
+	if err == nil && reply.Token == nil {
+		return wire.ErrACLNotFound
+	}
+	return err
+}
+
+// AddStats adds where the token of each slot is from to the values of "lictor info".
+func (c *Checker) AddStats(stats map[string]string) {
+	for _, s := range c.Slots.States() {
+		text := "from the configuration"
+		if s.API {
+			text = "set with the API"
+			if !s.Since.IsZero() {
+				text += " at " + s.Since.UTC().Format(time.RFC3339)
+			}
+		}
+		if c.isDead(s.Slot) {
+			text += ", unknown to the servers"
+		}
+		stats["token_"+string(s.Slot)] = text
+	}
+}
