@@ -85,7 +85,8 @@ lictor kv put greeting hello`)
 		prometheus.finds(strings.NewReplacer("$datacenter", "dc1", "$__rate_interval", "1m").Replace(q.expr))
 	}
 	r.follow(s1, "systemctl start lictor\n```")
-	wantMatch(t, "health", r.follow(s1, "until lictor"), "Everything is healthy")
+	r.follow(s1, "until lictor")
+	r.until(s1, "lictor health", "Everything is healthy")
 	prometheus.finds(`absent(ALERTS{severity="critical"})`)
 	r.allFollowed()
 
