@@ -4,12 +4,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
@@ -157,6 +159,43 @@ func TestBackupInS3OutlivesTheCluster(t *testing.T) {
 			t.Errorf("the agent has shown %s", secret)
 		}
 	}
+}
+
+// The credentials are those of the machine's role, from a stand-in for the metadata service.
+func TestBackupInS3GoesOnWithANewLeader(t *testing.T) {
+	t.Parallel()
+	c := cluster(t)
+	endpoint := startS3(t, c)
+	metadata := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-Aws-Ec2-Metadata-Token-Ttl-Seconds", "600")
+		if !strings.HasSuffix(r.URL.Path, "/security-credentials/backups") {
+			fmt.Fprint(w, "backups") // as the token, and as the name of the role
+			return
+		}
+		json.NewEncoder(w).Encode(keys{"Code": "Success", "AccessKeyId": s3Key, "SecretAccessKey": s3Secret, "Expiration": time.Now().Add(time.Hour)})
+	}))
+	defer metadata.Close()
+	for _, name := range []string{"s1", "s2", "s3"} {
+		a := c.AddServer(name)
+		none := filepath.Join(a.Dir, "none")
+		a.Env("AWS_EC2_METADATA_SERVICE_ENDPOINT="+metadata.URL, "AWS_EC2_METADATA_DISABLED=false", "AWS_ACCESS_KEY_ID=", "AWS_CONFIG_FILE="+none, "AWS_SHARED_CREDENTIALS_FILE="+none)
+		config(t, a, keys{"bootstrap_expect": 3, "backup": keys{"interval": "1s", "keep": 100, "s3": keys{"bucket": "backups", "endpoint": endpoint}}})
+	}
+	must(t, c.StartAll())
+	a := c.Agents()[0]
+	backupAfterNow(t, a)
+	prints(t, a, 2, "| Backups | plaintext within the machine | all 3 members |", "encryption", "report")
+	prints(t, a, 0, "Failure Tolerance: 1", "operator", "autopilot", "state")
+
+	var leader string
+	must(t, a.GetJSON("/v1/status/leader", &leader))
+	c.Agents()[slices.IndexFunc(c.Agents(), func(s *harness.Agent) bool { return s.Addr(harness.RPCPort) == leader })].Kill()
+	a = c.Running()[0]
+	prints(t, a, 0, "", "kv", "put", "key", "under the new leader")
+	file, err := a.Get("/v1/snapshot/backup/" + backupAfterNow(t, a).Latest)
+	must(t, err)
+	must(t, a.Put(map[string][]byte{"copy.snap": file}))
+	prints(t, a, 0, "KVs", "snapshot", "inspect", "copy.snap")
 }
 
 // Only a follower has the backups, and a reload gives the leader its block.
