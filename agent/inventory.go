@@ -18,6 +18,7 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 			pool.AddKeyBits(inv.KeyBits)
 		}
 	}
+	_, inv.KeysSince = a.lan.Keys()
 	describe := func(list []tlsutil.Description) (out []wire.CertificateDescription) {
 		inv.Cut = inv.Cut || len(list) > maxInventoryCAs
 		for _, d := range list[:min(len(list), maxInventoryCAs)] {

@@ -74,6 +74,7 @@ func (s *Server) AddEncryption(p *encryption.Parts) {
 
 // AddInventory adds the CA of the cluster to an agent's inventory.
 func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
+	inv.Bucket = s.snapshots.Backups.Inventory()
 	root, err := s.Security.Certificates.Signer()
 	if err != nil {
 		return

@@ -7,12 +7,21 @@ import "time"
 type EncryptionInventory struct {
 	Module        string         // the cryptographic module and its mode
 	KeyBits       map[string]int // length of each gossip key, by fingerprint
+	KeysSince     time.Time      `json:",omitzero"` // when the keyring of the LAN pool last changed; zero if it has no file
 	RPC           TLSInventory
 	HTTPS         TLSInventory            // zero if the agent does not serve HTTPS
 	Listeners     []EncryptionListener    // of the kinds http, https, dns and local; VerifyIncoming of the last means rpc_auth_key
 	ClusterID     string                  `json:",omitempty"` // only servers know it and the next
 	ClusterSigner *CertificateDescription `json:",omitempty"` // the CA with which the servers sign
+	Bucket        *BucketInventory        `json:",omitempty"` // nil unless the agent is a server that sends backups to S3
 	Cut           bool                    `json:",omitempty"` // the agent trusts more CAs than are listed
+}
+
+// BucketInventory says how a server sends its backups to a bucket.
+type BucketInventory struct {
+	Endpoint         bool // the settings name one; otherwise it is Amazon's, or one from the environment
+	PlainHTTP, Local bool // of that endpoint
+	Age              bool // backups are encrypted before they are sent
 }
 
 // TLSInventory is a tlsutil.Inventory on the wire.

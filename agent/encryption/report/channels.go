@@ -77,6 +77,7 @@ var channels = []struct {
 	{"HTTP", "The same API and web pages without TLS. It carries stored data and access tokens. TCP, port 8500 by default.", httpAPI},
 	{"DNS", "Programs look up the addresses of machines and services. UDP and TCP, port 8600 by default.", dnsPort},
 	{"Local port", "The command line controls the agent, and can read its gossip keys. TCP port 8400 by default, or a unix socket.", localPort},
+	{"Backups", "The leading server sends copies of all stored data and access tokens to a bucket, with the protocol of Amazon S3.", bucketTraffic},
 }
 
 func (r *Report) listChannels(agents []*agent) {
@@ -334,6 +335,32 @@ func localPort(a *agent) Properties {
 		proves = "callers send a shared secret (rpc_auth_key), in plaintext"
 	}
 	return plainPort(a, "local", "the RPC of the Serf agent (MessagePack)", proves)
+}
+
+func bucketTraffic(a *agent) Properties {
+	if a.inventory == nil || a.inventory.Bucket == nil {
+		return Properties{}
+	}
+	b := a.inventory.Bucket
+	const signs = "the server signs its requests with its key for S3"
+	p := overTLS(nil, wire.TLSInventory{})
+	p.Authentication = "the bucket shows a certificate, which is verified with the CAs of the system; " + signs
+	if b.PlainHTTP {
+		p = Properties{Protection: Encrypted, Protocol: "HTTP", Authentication: "the bucket proves nothing; " + signs}
+	}
+	switch {
+	case b.Age:
+		p.Detail = "are encrypted with age before they are sent, and stay so in the bucket"
+	case b.PlainHTTP && b.Local:
+		p.Protection, p.Detail = PlaintextLocal, "are not encrypted, but the bucket is on the same machine"
+	case b.PlainHTTP:
+		p.Protection, p.Detail = Plaintext, "are sent over plain HTTP: whoever is on the network path can read them"
+	case b.Endpoint:
+		p.Detail = "are encrypted on their way, and Lictor does not encrypt them in the bucket"
+	default:
+		p.Detail = "are encrypted on their way, unless the server's environment names an endpoint with plain HTTP; Lictor does not encrypt them in the bucket"
+	}
+	return p
 }
 
 // plainPort returns the properties of listeners that never encrypt.

@@ -109,7 +109,7 @@ var limits = []Finding{
 	{Text: "The tests show one moment, from one place in each datacenter. They cannot show who else has a copy of a key."},
 	{Text: "Connections that members open, DNS, the local port, and ports that listen only to their own machine are not tested. What the report says about them is stated by the members."},
 	{Text: "A test records what one connection negotiated. It does not try every version and cipher suite that a port permits."},
-	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS questions, other connections to third parties, and data on disks and in backups."},
+	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS questions, other connections to third parties, and data on disks, backups in folders among them."},
 }
 
 func (d *document) summary() {
@@ -202,13 +202,18 @@ func (d *document) keys() {
 		if k.Bits > 0 {
 			cipher = fmt.Sprintf("AES-%d", k.Bits)
 		}
-		rows = append(rows, []string{k.Fingerprint, cipher, strings.Join(k.Pools, ", "), d.who(k.Primary), d.who(k.Accepted)})
+		since := "unknown"
+		if !k.Since.IsZero() {
+			since = d.dated(k.Since)
+		}
+		rows = append(rows, []string{k.Fingerprint, cipher, strings.Join(k.Pools, ", "), d.who(k.Primary), d.who(k.Accepted), since})
 	}
 	if len(rows) == 0 {
 		d.text("No member has stated one.")
 	} else {
-		d.table(rows, "Fingerprint", "Kind", "Gossip", "Main key of", "Also accepted by")
-		d.text("A gossip key has no issuer and no end, and agents do not record its age. The fingerprint does not give the key away.")
+		d.table(rows, "Fingerprint", "Kind", "Gossip", "Main key of", "Also accepted by", "Held since")
+		d.text("A gossip key has no issuer and no end. Agents know only when their list of keys last changed, so a key can be older than it says here. " +
+			"The fingerprint does not give the key away.")
 	}
 	d.heading(3, "Certificate authorities (CAs)")
 	for _, c := range d.Certificates {

@@ -10,13 +10,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Key is a gossip key. Agents do not record when a key was made, and it has no end.
+// Key is a gossip key. It has no end.
 type Key struct {
 	Fingerprint string
-	Bits        int      // 0 if unknown
-	Pools       []string // LAN, WAN
-	Primary     []string // members that encrypt with it, if they encrypt
-	Accepted    []string // other members that have it
+	Bits        int       // 0 if unknown
+	Since       time.Time `json:",omitzero"` // a member has had it at least since then; zero if unknown
+	Pools       []string  // LAN, WAN
+	Primary     []string  // members that encrypt with it, if they encrypt
+	Accepted    []string  // other members that have it
 }
 
 // Certificate is the certificate of a member or of a CA.
@@ -49,6 +50,9 @@ func (r *Report) listKeys(agents []*agent) {
 				}
 				k := keyOf(keys, fingerprint, pool)
 				k.Bits = a.keyBits[fingerprint]
+				if inv := a.inventory; pool == lan && inv != nil && !inv.KeysSince.IsZero() && (k.Since.IsZero() || inv.KeysSince.Before(k.Since)) {
+					k.Since = inv.KeysSince.UTC().Truncate(time.Second)
+				}
 				if i == 0 {
 					include(&k.Primary, a.name)
 				} else {

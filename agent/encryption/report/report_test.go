@@ -168,6 +168,15 @@ func TestSaysWhatWasShown(t *testing.T) {
 			m.row.CA, m.row.OlderCAs = "0000000000000002", []string{caID}
 			m.tests.Inventory.RPC.CAs = append(m.tests.Inventory.RPC.CAs, certificate("CN=Next", m.row.CA, m.row.CA))
 		}, report.Strict, []string{"dc1 is changing its CA", "**CN=Next:** Trusted for RPC by c1.dc1", "**CN=CA:** Trusted for RPC by all 2 members"}},
+		{"the age of a key", func(c *cluster, m *member) {
+			c.members[0].tests.Inventory.KeysSince, m.tests.Inventory.KeysSince = now.Add(-72*time.Hour), now.Add(-time.Hour)
+		}, report.Strict, []string{"(3 days ago) |", "!Backups"}},
+		{"backups over plain HTTP", func(c *cluster, _ *member) {
+			c.members[0].tests.Inventory.Bucket = &wire.BucketInventory{Endpoint: true, PlainHTTP: true}
+		}, report.Strict, []string{"In plaintext on the network: Backups (1 member)", "**s1.dc1:** Backups are sent over plain HTTP"}},
+		{"encrypted backups over plain HTTP", func(c *cluster, _ *member) {
+			c.members[0].tests.Inventory.Bucket = &wire.BucketInventory{Endpoint: true, PlainHTTP: true, Age: true}
+		}, report.Strict, []string{"| Backups | encrypted | s1.dc1 | 0 of 1 |", "encrypted with age", "the bucket proves nothing"}},
 		{"the local port is open", func(_ *cluster, m *member) {
 			m.tests.Inventory.Listeners = []wire.EncryptionListener{{Kind: "local", Addr: "0.0.0.0:8400", VerifyIncoming: true}}
 		}, report.Strict, []string{"In plaintext on the network: Local port (1 member)", "(rpc_auth_key), in plaintext"}},

@@ -1,6 +1,8 @@
 package backup
 
 import (
+	"net/netip"
+	"net/url"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -36,6 +38,20 @@ func (b *Backups) Trouble() *wire.BackupTrouble {
 		t.LastGood = n.LastGood.Format(time.RFC3339)
 	}
 	return t
+}
+
+// Inventory says how backups go to their bucket. It returns nil if this server has none.
+func (b *Backups) Inventory() *wire.BucketInventory {
+	s, _ := b.current()
+	if s.Bucket == "" {
+		return nil
+	}
+	inv := &wire.BucketInventory{Age: s.EncryptTo != ""}
+	if u, err := url.Parse(s.Endpoint); err == nil && u.Host != "" {
+		ip, _ := netip.ParseAddr(u.Hostname())
+		inv.Endpoint, inv.PlainHTTP, inv.Local = true, u.Scheme == "http", ip.IsLoopback() || u.Hostname() == "localhost"
+	}
+	return inv
 }
 
 // Measure sets the gauges about backups, which are 0 while backups are off. It must be called regularly.
