@@ -196,21 +196,18 @@ func readFailing(body []byte, now time.Time) (*healthReport, error) {
 // withoutMaintenance returns t with the checks that fail outside of maintenance mode. If there is none, or if all
 // says that maintenance mode covers everything, it returns t with the state HealthMaint and the checks that give the reason.
 func withoutMaintenance(t wire.Trouble, all bool) wire.Trouble {
-	var unwanted, reasons wire.Trouble
+	var reasons wire.Trouble
 	for _, c := range t.Checks {
-		switch {
-		case !c.Maintenance:
-			unwanted.Add(c, len(t.Checks))
-		case wire.IsMaintenance(c.CheckID):
+		if c.Maintenance && wire.IsMaintenance(c.CheckID) {
 			c.Status = wire.HealthMaint
 			reasons.Add(c, len(t.Checks))
 		}
 	}
-	switch {
-	case len(reasons.Checks) > 0 && (all || len(unwanted.Checks) == 0):
+	switch outage := t.Outage(); {
+	case len(reasons.Checks) > 0 && (all || outage.Status == ""):
 		return reasons
-	case len(unwanted.Checks) > 0 && len(unwanted.Checks) < len(t.Checks):
-		return unwanted
+	case outage.Status != "":
+		return outage
 	}
 	return t
 }

@@ -27,9 +27,9 @@ type accessPage struct {
 	Roles map[string]*aclObject // by ID, to show what they hold
 
 	// A list, or the tokens that use Object.
-	Rows          []*aclObject
-	Found, All    int
-	Before, After string
+	Rows       []*aclObject
+	Found, All int
+	turns
 
 	Permitted *wire.ACLPermitted // of a list, only the settings; nil if the servers cannot tell
 	Key       string             // that somebody has asked about
@@ -183,7 +183,7 @@ func (p *accessPage) list(v *visit) error {
 	}
 	list = search(v, list)
 	p.Found = len(list)
-	p.Rows, p.Before, p.After = turn(v.r.URL, list)
+	p.Rows, p.turns = turn(v.r.URL, list)
 	_ = v.get(permittedPath, nil, &p.Permitted) // servers of Consul cannot tell
 	return nil
 }
@@ -225,7 +225,7 @@ func (p *accessPage) askWho(v *visit, key string) error {
 		p.Writers++
 	}
 	p.Found = len(list) - p.Writers
-	p.Permitted.Tokens, p.Before, p.After = turn(v.r.URL, list)
+	p.Permitted.Tokens, p.turns = turn(v.r.URL, list)
 	return nil
 }
 

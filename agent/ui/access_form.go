@@ -44,7 +44,7 @@ var aclFields = []aclField{
 		values: func(o *aclObject) []string { return linkNames(o.Roles) }, item: linkTo},
 	{Name: "ServiceIdentities", Label: "Service identities", Hint: "SERVICE or SERVICE:DC1,DC2", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
-			return textsOf(o.ServiceIdentities, func(s *wire.ACLServiceIdentity) string {
+			return convert(o.ServiceIdentities, func(s *wire.ACLServiceIdentity) string {
 				return joinItem(s.ServiceName, strings.Join(s.Datacenters, ","))
 			})
 		},
@@ -54,7 +54,7 @@ var aclFields = []aclField{
 		}},
 	{Name: "NodeIdentities", Label: "Node identities", Hint: "NODE:DC", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
-			return textsOf(o.NodeIdentities, func(n *wire.ACLNodeIdentity) string { return joinItem(n.NodeName, n.Datacenter) })
+			return convert(o.NodeIdentities, func(n *wire.ACLNodeIdentity) string { return joinItem(n.NodeName, n.Datacenter) })
 		},
 		item: func(text string) any {
 			name, dc, _ := strings.Cut(text, ":")
@@ -62,7 +62,7 @@ var aclFields = []aclField{
 		}},
 	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "TEMPLATE:NAME or TEMPLATE:NAME:DC1,DC2", kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
-			return textsOf(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
+			return convert(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
 				return joinItem(t.TemplateName, variableOf(t), strings.Join(t.Datacenters, ","))
 			})
 		},
@@ -153,7 +153,7 @@ func (p *accessPage) choices(v *visit, f aclField) (names []string) {
 	switch f.Name {
 	case "Policies", "Roles":
 		if list, _ := p.objects(v, aclKind(strings.ToLower(f.Name)), nil); len(list) <= maxChoices {
-			return textsOf(list, (*aclObject).Title)
+			return convert(list, (*aclObject).Title)
 		}
 	case "TemplatedPolicies":
 		for _, t := range acl.Templates() {
@@ -255,7 +255,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	if err != nil {
 		return err
 	}
-	err = p.keeper(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
+	err = p.whereChanged(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
 	if err != nil && strings.Contains(err.Error(), "AccessorID is already in use") {
 		made := f.AccessorID
 		f.AccessorID, _ = uuid.GenerateUUID()

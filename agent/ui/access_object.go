@@ -68,14 +68,14 @@ func variableOf(t *wire.ACLTemplatedPolicy) string {
 }
 
 func linkNames(links []wire.ACLLink) []string {
-	return textsOf(links, func(l wire.ACLLink) string { return l.Name })
+	return convert(links, func(l wire.ACLLink) string { return l.Name })
 }
 
-func textsOf[T any](list []T, text func(T) string) (texts []string) {
+func convert[T, U any](list []T, to func(T) U) (out []U) {
 	for _, item := range list {
-		texts = append(texts, text(item))
+		out = append(out, to(item))
 	}
-	return texts
+	return out
 }
 
 // ToObject returns the address of an object, or with the ID "" that of the list.
@@ -113,8 +113,8 @@ func (p *accessPage) read(v *visit, kind aclKind, id string, orCopy bool) (*aclO
 	return o, err
 }
 
-// keeper returns the visit in the datacenter that changes an object.
-func (p *accessPage) keeper(v *visit, local bool) *visit {
+// whereChanged returns the visit in the datacenter that changes an object.
+func (p *accessPage) whereChanged(v *visit, local bool) *visit {
 	if local {
 		return v
 	}
@@ -193,7 +193,7 @@ func (p *accessPage) readUsers(v *visit, allRoles []*aclObject) error {
 	list, err := p.objects(v, tokens, filter)
 	list = slices.DeleteFunc(list, func(t *aclObject) bool { return !uses(t) })
 	p.Found, p.Own = len(list), p.Self != nil && uses(p.Self)
-	p.Rows, p.Before, p.After = turn(v.r.URL, list)
+	p.Rows, p.turns = turn(v.r.URL, list)
 	return err
 }
 
@@ -240,5 +240,5 @@ func (p *accessPage) delete(v *visit, id string) (string, error) {
 		}
 		return "", notSaved{failure{http.StatusConflict, "Somebody has changed this " + p.Kind.One() + " in the meantime. It was not deleted: look at it again."}, p}
 	}
-	return v.u.address("access", string(p.Kind), v.dc), p.keeper(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
+	return v.u.address("access", string(p.Kind), v.dc), p.whereChanged(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
 }

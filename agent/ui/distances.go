@@ -105,26 +105,22 @@ func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 	if len(list) == 0 {
 		return nil, 0
 	}
-	dims := len(list[0].Vec)
-	mean := make([]float64, dims)
+	mean := make([]float64, len(list[0].Vec))
 	for _, c := range list {
-		for d := range mean {
-			mean[d] += c.Vec[d%len(c.Vec)] / float64(len(list))
-		}
+		addScaled(mean, 1/float64(len(list)), c.Vec)
 	}
 	centred := make([][]float64, len(list))
 	for i, c := range list {
-		centred[i] = make([]float64, dims)
-		for d := range mean {
-			centred[i][d] = c.Vec[d%len(c.Vec)] - mean[d]
-		}
+		centred[i] = make([]float64, len(mean))
+		addScaled(centred[i], 1, c.Vec)
+		addScaled(centred[i], -1, mean)
 	}
 	first := longest(centred, nil)
 	second := longest(centred, first)
 	xy := make([][2]float64, len(list))
 	low, high := [2]float64{math.Inf(1), math.Inf(1)}, [2]float64{math.Inf(-1), math.Inf(-1)}
 	for i, c := range centred {
-		xy[i] = [2]float64{dot2(c, first), dot2(c, second)}
+		xy[i] = [2]float64{dot(c, first), dot(c, second)}
 		for d, at := range xy[i] {
 			low[d], high[d] = min(low[d], at), max(high[d], at)
 		}
@@ -149,30 +145,29 @@ func longest(points [][]float64, not []float64) []float64 {
 	for range 30 {
 		next := make([]float64, dims)
 		for _, p := range points {
-			along := dot2(p, v)
-			for d := range next {
-				next[d] += along * p[d]
-			}
+			addScaled(next, dot(p, v), p)
 		}
 		if not != nil {
-			along := dot2(next, not)
-			for d := range next {
-				next[d] -= along * not[d]
-			}
+			addScaled(next, -dot(next, not), not)
 		}
-		length := math.Sqrt(dot2(next, next))
+		length := math.Sqrt(dot(next, next))
 		if length == 0 || math.IsNaN(length) {
 			return v
 		}
-		for d := range next {
-			next[d] /= length
-		}
-		v = next
+		clear(v)
+		addScaled(v, 1/length, next)
 	}
 	return v
 }
 
-func dot2(a, b []float64) (sum float64) {
+// addScaled adds factor times v to sum. If v has fewer dimensions, they are repeated.
+func addScaled(sum []float64, factor float64, v []float64) {
+	for d := range sum {
+		sum[d] += factor * v[d%len(v)]
+	}
+}
+
+func dot(a, b []float64) (sum float64) {
 	for i := range a {
 		sum += a[i] * b[i]
 	}

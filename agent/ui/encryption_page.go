@@ -32,13 +32,14 @@ const maxOnRung = 18
 type certificate struct {
 	Node, Datacenter string
 	Left             time.Duration
-	Issued           bool // renewed by itself
-	X                int  // position on the line, in per mille
 	Mood             string
 }
 
 // At returns the position in the picture.
-func (c certificate) At() int { return 10 + c.X*98/100 }
+func (c certificate) At() int {
+	perMille := int(1000 * min(max(c.Left, 0), horizon) / horizon)
+	return 10 + perMille*98/100
+}
 
 // refusal is a reason why traffic fails now, with the agents that it concerns.
 type refusal struct {
@@ -58,16 +59,13 @@ type encryptionPage struct {
 	Rungs        []rung
 	Certificates []certificate // the next ones to end
 	Issued       int           // certificates that agents renew by themselves
-	Refusals     []refusal
+	Refusals     []*refusal
 	Proof        *proof.Outcome
 	MayProve     bool
 	Everywhere   bool // the page has agents of other datacenters, too
 }
 
-func (u *UI) encryption(v *visit, rest string) (any, error) {
-	if rest != "" {
-		return nil, failure{http.StatusNotFound, "There is no such page."}
-	}
+func (u *UI) encryption(v *visit) (any, error) {
 	var s struct {
 		wire.EncryptionStatus
 		Verified *proof.Outcome
@@ -126,7 +124,7 @@ func rungs(rows []wire.EncryptionRow) []rung {
 	for i := range list {
 		r := &list[i]
 		slices.SortStableFunc(r.Agents, func(a, b standing) int { return trueFirst(a.Mood != "", b.Mood != "") })
-		r.Agents, r.More = r.Agents[:min(len(r.Agents), maxOnRung)], max(0, len(r.Agents)-maxOnRung)
+		r.Agents, r.More = head(r.Agents, maxOnRung)
 	}
 	return list
 }
@@ -151,7 +149,7 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 			continue
 		}
 		left := r.CertNotAfter.Sub(now)
-		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, X: int(1000 * min(max(left, 0), horizon) / horizon), Mood: moodOfCertificate(r, left)})
+		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, Mood: moodOfCertificate(r, left)})
 	}
 	slices.SortFunc(list, func(a, b certificate) int {
 		return cmp.Or(cmp.Compare(a.Left, b.Left), strings.Compare(a.Node, b.Node))
@@ -173,7 +171,7 @@ func moodOfCertificate(agent *wire.EncryptionRow, left time.Duration) string {
 // maxRefusals is how many reasons the page shows.
 const maxRefusals = 20
 
-func refusals(rows []wire.EncryptionRow) []refusal {
+func refusals(rows []wire.EncryptionRow) []*refusal {
 	byReason := map[string]*refusal{}
 	var list []*refusal
 	for i := range rows {
@@ -200,11 +198,7 @@ func refusals(rows []wire.EncryptionRow) []refusal {
 	slices.SortFunc(list, func(a, b *refusal) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), strings.Compare(a.Reason, b.Reason))
 	})
-	out := make([]refusal, 0, min(len(list), maxRefusals))
-	for _, r := range list[:cap(out)] {
-		out = append(out, *r)
-	}
-	return out
+	return list[:min(len(list), maxRefusals)]
 }
 
 // testEncryption answers the forms of the page Encryption.

@@ -12,7 +12,7 @@ func TestGuidesCanBeFollowed(t *testing.T) {
 	u, _ := pagesOf(t, twoDatacenters())
 	var todo []string
 	for _, p := range u.pages {
-		todo = append(todo, p.name)
+		todo = append(todo, p.Name)
 	}
 	seen := map[string]bool{}
 	links := regexp.MustCompile(`<a href="([^"#]+)`)

@@ -12,11 +12,14 @@ import (
 
 // This file has what the pages say about health checks.
 
-// check is a health check, as the API shows it.
+// check is a health check, as the API shows it. It may pass. For Maintenance, see markMaintenance.
 type check struct {
-	Node, CheckID, Name, Status, Output, Notes, ServiceID, ServiceName, Since string
+	wire.FailingCheck
+	ServiceName string
+}
 
-	Maintenance bool // its node or its instance is in maintenance mode: see markMaintenance
+func checksOf(t wire.Trouble) []check {
+	return convert(t.Checks, func(c wire.FailingCheck) check { return check{FailingCheck: c} })
 }
 
 // markMaintenance notes in each check of a list whether the list puts its node or its instance into maintenance mode.

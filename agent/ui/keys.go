@@ -17,15 +17,15 @@ import (
 )
 
 type keysPage struct {
-	Folder        string // ends in a slash, or is ""
-	Parents       []keyLink
-	Entries       []keyLink
-	Count         int
-	Before, After string
-	Value         *keyValue // nil if the page shows a folder
-	Delete        *question // nil if nobody wants to delete the folder
-	Typed         *keyValue // a new key with a name that cannot be used; nil if there is none
-	MayWrite      bool
+	Folder  string // ends in a slash, or is ""
+	Parents []keyLink
+	Entries []keyLink
+	Count   int
+	turns
+	Value    *keyValue // nil if the page shows a folder
+	Delete   *question // nil if nobody wants to delete the folder
+	Typed    *keyValue // a new key with a name that cannot be used; nil if there is none
+	MayWrite bool
 }
 
 // Subject returns what the tab is about if that is more than the name in the address.
@@ -107,9 +107,8 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		return nil, err
 	}
 	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys), MayWrite: v.mayWrite() == nil}
-	var shown []string
-	shown, p.Before, p.After = turn(v.r.URL, keys)
-	for _, k := range shown {
+	keys, p.turns = turn(v.r.URL, keys)
+	for _, k := range keys {
 		l := keyLink{Name: strings.TrimPrefix(k, key), Key: k, Folder: strings.HasSuffix(k, "/")}
 		if k == key {
 			l = keyLink{Name: "(the folder's own value)", Key: k, Own: true}
@@ -136,9 +135,9 @@ func askToDelete(v *visit, folder string) (*keysPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	named := keys[:min(len(keys), maxNamed)]
+	named, more := head(keys, maxNamed)
 	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.mayWrite() == nil,
-		Delete: &question{Keys: named, Count: len(keys), More: len(keys) - len(named), Index: v.index}}, nil
+		Delete: &question{Keys: named, Count: len(keys), More: more, Index: v.index}}, nil
 }
 
 // maxOps is how many operations the API takes in one transaction.

@@ -35,7 +35,7 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 		s, _ := u.load(u.visit(r), p, rest) // a new visit, because the visitor may have logged out
 		var b bytes.Buffer
 		if err := p.template.ExecuteTemplate(&b, "live", s); err != nil {
-			u.log.Error("a page could not be made", "page", p.title, "error", err)
+			u.cfg.Log.Error("a page could not be made", "page", p.Title, "error", err)
 			return
 		}
 		line := []byte("event: alive\ndata:\n\n")

@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -31,28 +29,9 @@ type nodeService struct {
 	Port                 int
 }
 
-// own returns the checks of the node itself.
-func (n *node) own() []check {
+// nodeChecks returns the checks of the node itself.
+func (n *node) nodeChecks() []check {
 	return slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" })
-}
-
-// health returns the worst state of the node's own checks. It is "" if the node is not an agent and has no checks.
-func (n *node) health() (status string, failed []check) {
-	own := n.own()
-	if len(own) == 0 {
-		return "", nil
-	}
-	return worst(own), failing(own)
-}
-
-// rpc returns the address of a server for RPC, or "" if the node is not a server.
-func (n *node) rpc() string {
-	for _, s := range n.Services {
-		if s.Service == wire.ConsulService {
-			return net.JoinHostPort(n.Address, strconv.Itoa(s.Port))
-		}
-	}
-	return ""
 }
 
 // version returns what the catalog has: the release of Consul that the agent is, or works like. Old ones have none there.
@@ -63,22 +42,18 @@ func (n *node) version() string {
 	return ""
 }
 
-func (n *node) isAgent() bool {
-	return n.version() != "" || slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth })
-}
-
 func (n *node) role() string {
 	switch {
-	case n.rpc() != "":
+	case slices.ContainsFunc(n.Services, func(s nodeService) bool { return s.Service == wire.ConsulService }):
 		return "server"
-	case n.isAgent():
+	case n.version() != "" || slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth }):
 		return "client"
 	}
 	return "not an agent"
 }
 
-// ownMeta returns the metadata without what agents set for other programs.
-func (n *node) ownMeta() map[string]string {
+// userMeta returns the metadata without what agents set for other programs.
+func (n *node) userMeta() map[string]string {
 	meta := maps.Clone(n.Meta)
 	maps.DeleteFunc(meta, func(name, _ string) bool { return strings.HasPrefix(name, "consul-") })
 	return meta
@@ -87,7 +62,7 @@ func (n *node) ownMeta() map[string]string {
 const nodesPath = "/v1/internal/ui/nodes"
 
 // catalog returns all nodes.
-func (v *visit) catalog() (nodes []node, err error) {
+func (v *visit) catalog() (nodes []*node, err error) {
 	err = v.get(nodesPath, nil, &nodes)
 	for _, n := range nodes {
 		markMaintenance(n.Checks)
@@ -95,14 +70,10 @@ func (v *visit) catalog() (nodes []node, err error) {
 	return nodes, err
 }
 
-// announcements returns what the agents that have not left say of themselves, by name. Gossip knows only those of the
-// datacenter of this agent.
+// announcements returns what the agents that have not left say of themselves, by name.
 func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
-	if !v.atHome() {
-		return nil, nil
-	}
-	_, members, err := v.agents()
-	if err != nil && !denied(err) {
+	members, err := v.members()
+	if err != nil {
 		return nil, err
 	}
 	byName := map[string]*wire.EncryptionRow{}
@@ -112,23 +83,22 @@ func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
 	return byName, nil
 }
 
-// nodesPage is the list of all nodes.
-type nodesPage struct {
-	Lost          *losses
-	Nodes         []nodeRow
-	Found, All    int
-	Before, After string
-}
-
 // IsList tells the template which of the two pages it shows.
-func (*nodesPage) IsList() bool { return true }
-func (*nodePage) IsList() bool  { return false }
+func (*nodePage) IsList() bool { return false }
 
 type nodeRow struct {
 	*node
 	Role, Version string
 	Status        string  // of its own checks; "" if it has none
 	Failed        []check // of its own
+}
+
+func (n *node) row() nodeRow {
+	r := nodeRow{node: n, Role: n.role(), Version: n.version()}
+	if checks := n.nodeChecks(); len(checks) > 0 {
+		r.Status, r.Failed = worst(checks), failing(checks)
+	}
+	return r
 }
 
 func (r nodeRow) Mood() string { return moods[r.Status] }
@@ -138,7 +108,7 @@ func (r nodeRow) texts() []string {
 	for _, s := range r.Services {
 		texts = append(texts, s.Service)
 	}
-	for name, value := range r.ownMeta() {
+	for name, value := range r.userMeta() {
 		texts = append(texts, name+"="+value)
 	}
 	return texts
@@ -156,21 +126,16 @@ func (u *UI) nodes(v *visit, name string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	list := make([]nodeRow, len(all))
-	for i := range all {
-		n := &all[i]
-		list[i] = nodeRow{node: n, Role: n.role(), Version: n.version()}
-		list[i].Status, list[i].Failed = n.health()
-		if a := agents[n.Node]; a != nil {
-			list[i].Version = cmp.Or(a.Build, n.version())
+	rows := convert(all, (*node).row)
+	for i, r := range rows {
+		if a := agents[r.Node]; a != nil {
+			rows[i].Version = cmp.Or(a.Build, r.Version)
 		}
 	}
-	list = search(v, list)
-	slices.SortFunc(list, func(a, b nodeRow) int {
+	p := newList(v, rows, func(a, b nodeRow) int {
 		return cmp.Or(byState(a.Status, b.Status), trueFirst(a.Role == "server", b.Role == "server"), strings.Compare(a.Node, b.Node))
 	})
-	p := &nodesPage{Lost: v.losses(), All: len(all), Found: len(list)}
-	p.Nodes, p.Before, p.After = turn(v.r.URL, list)
+	p.Lost = v.losses()
 	return p, nil
 }
 
@@ -188,7 +153,7 @@ type nodePage struct {
 	Meta                   map[string]string
 	Sessions               []holder
 	NoSessions             string // why they are not known
-	Before, After          string // of Sessions
+	turns                         // of Sessions
 }
 
 func (p *nodePage) Mood() string { return moods[p.Status] }
@@ -233,7 +198,7 @@ func (u *UI) node(v *visit, name string) (any, error) {
 		return nil, err
 	}
 	markMaintenance(n.Checks)
-	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.ownMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.own())}
+	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.userMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.nodeChecks())}
 	if len(n.Checks) > 0 {
 		p.Status = worstFirst(n.Checks)[0].counts()
 	}
@@ -246,7 +211,7 @@ func (u *UI) node(v *visit, name string) (any, error) {
 	if err != nil {
 		p.NoSessions = err.Error()
 	}
-	p.Sessions, p.Before, p.After = turn(v.r.URL, sessions)
+	p.Sessions, p.turns = turn(v.r.URL, sessions)
 	agents, err := v.announcements()
 	if err != nil {
 		return nil, err

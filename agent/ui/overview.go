@@ -55,12 +55,10 @@ func (p *overview) Worst() string {
 
 // trouble is a node or a service that is not healthy, as the API shows it.
 type trouble struct {
-	Node, Service, Status, Since string
-	Checks                       []check
-	MoreChecks                   int // that fail and are not in Checks
-	Instances, Failing           int
-	Maintenance                  int // instances; withoutMaintenance takes them out of Failing
-	Services                     []string
+	Node, Service string
+	wire.Trouble
+	Instances, Failing int
+	Maintenance        int // instances; withoutMaintenance takes them out of Failing
 }
 
 func (t trouble) Mood() string { return moods[t.Status] }
@@ -70,24 +68,20 @@ func (t trouble) Mood() string { return moods[t.Status] }
 func (p *overview) withoutMaintenance(all []trouble) (outages []trouble) {
 	for _, t := range all {
 		// Older servers mark no check, and may have left out a failure in favour of maintenance.
-		unsure := t.Service != "" && t.MoreChecks > 0 && !slices.ContainsFunc(t.Checks, func(c check) bool { return c.Maintenance })
-		markMaintenance(t.Checks)
-		checks := failing(t.Checks)
-		unwanted := slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.Maintenance })
+		unsure := t.Service != "" && t.MoreChecks > 0 && !slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
+		checks := checksOf(t.Trouble)
+		markMaintenance(checks)
+		t.Checks = convert(failing(checks), func(c check) wire.FailingCheck { return c.FailingCheck })
 		t.Failing -= t.Maintenance
-		switch {
-		case unsure || len(unwanted) == len(checks):
+		switch outage := t.Outage(); {
+		case unsure || len(outage.Checks) == len(t.Checks):
 			outages = append(outages, t)
-		case len(unwanted) == 0 || t.Maintenance > 0 && t.Failing == 0:
-			t.Status, t.Checks = wire.HealthMaint, slices.DeleteFunc(checks, func(c check) bool { return !c.Maintenance })
+		case outage.Status == "" || t.Maintenance > 0 && t.Failing == 0:
+			t.Status, t.Checks = wire.HealthMaint, slices.DeleteFunc(t.Checks, func(c wire.FailingCheck) bool { return !c.Maintenance })
 			t.Maintenance, t.Since = t.Maintenance+t.Failing, t.Checks[0].Since
 			p.Maintenance = append(p.Maintenance, t)
 		default:
-			var state wire.Trouble
-			for _, c := range unwanted {
-				state.Note(c.Status, c.Since)
-			}
-			t.Status, t.Since, t.Checks, t.MoreChecks = state.Status, state.Since, unwanted, 0 // those that are left out weigh less
+			t.Trouble = outage
 			outages = append(outages, t)
 		}
 	}
@@ -95,16 +89,11 @@ func (p *overview) withoutMaintenance(all []trouble) (outages []trouble) {
 	return outages
 }
 
-// first returns the troubles that the page shows, and the number of the others.
-func first(all []trouble) (list []trouble, more int) {
-	return all[:min(len(all), maxTroubles)], max(0, len(all)-maxTroubles)
-}
-
 // maxReasons is how many checks the front page shows of one node or service, so that all troubles fit on a screen.
 const maxReasons = 3
 
 // Reasons returns the first checks that fail, and More the number of the others.
-func (t trouble) Reasons() []check { return failing(t.Checks)[:min(len(t.Checks), maxReasons)] }
+func (t trouble) Reasons() []check { return checksOf(t.Trouble)[:min(len(t.Checks), maxReasons)] }
 func (t trouble) More() int        { return max(0, len(t.Checks)-maxReasons) + t.MoreChecks }
 
 // maxTroubles is how many services and how many nodes the front page shows.
@@ -114,10 +103,7 @@ const failingPath = "/v1/health/failing"
 
 func failingNews(*visit, string) (string, url.Values) { return failingPath, without("CheckID") }
 
-func (u *UI) overview(v *visit, rest string) (any, error) {
-	if rest != "" {
-		return nil, failure{http.StatusNotFound, "There is no such page."}
-	}
+func (u *UI) overview(v *visit) (any, error) {
 	p := &overview{}
 	var f struct {
 		Services, Nodes []trouble
@@ -135,9 +121,9 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 	f.Nodes = slices.DeleteFunc(f.Nodes, func(t trouble) bool {
 		return f.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})
-	p.Nodes, p.MoreNodes = first(p.withoutMaintenance(f.Nodes))
-	p.Services, p.MoreServices = first(p.withoutMaintenance(f.Services))
-	p.Maintenance, p.MoreMaintenance = first(p.Maintenance)
+	p.Nodes, p.MoreNodes = head(p.withoutMaintenance(f.Nodes), maxTroubles)
+	p.Services, p.MoreServices = head(p.withoutMaintenance(f.Services), maxTroubles)
+	p.Maintenance, p.MoreMaintenance = head(p.Maintenance, maxTroubles)
 	p.NodesNotRead = f.NodesNotRead
 	var leader string
 	if p.Silent == "" { // the page is worth reading without this answer, too
@@ -147,21 +133,24 @@ func (u *UI) overview(v *visit, rest string) (any, error) {
 		p.countElsewhere(v, leader)
 		return p, nil
 	}
-	agents, members, err := v.agents()
-	if err != nil && !denied(err) {
+	members, err := v.members()
+	if err != nil {
 		return nil, err
 	}
-	for _, a := range agents {
-		if a.rpc != "" {
-			p.Servers++
-		} else {
+	for _, m := range members {
+		switch port, err := strconv.Atoi(m.Tags["port"]); {
+		case m.Status == serf.StatusLeft:
+		case err != nil || m.Tags["role"] != wire.ConsulService:
 			p.Clients++
+		default:
+			if p.Servers++; hostPort(m.Addr.String(), port) == leader {
+				p.Leader = m.Name
+			}
 		}
-		if a.rpc != "" && a.rpc == leader {
-			p.Leader = a.name
-		}
-		if a.down && p.Silent != "" && len(p.Nodes) < maxTroubles {
-			p.Nodes = append(p.Nodes, trouble{Node: a.name, Status: wire.HealthCritical, Checks: []check{{Node: a.name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}}})
+		if m.Status == serf.StatusFailed && p.Silent != "" && len(p.Nodes) < maxTroubles {
+			down := trouble{Node: m.Name}
+			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, 1)
+			p.Nodes = append(p.Nodes, down)
 		}
 	}
 	if len(members) > 0 {
@@ -196,27 +185,15 @@ func (p *overview) countElsewhere(v *visit, leader string) {
 	}
 }
 
-// member is an agent of the datacenter of this agent.
-type member struct {
-	name string
-	rpc  string // address for RPC; "" if it is not a server
-	down bool
-}
-
-// agents returns the agents of the datacenter of this agent, and their gossip tags.
-func (v *visit) agents() (list []member, tags []serf.Member, err error) {
-	err = v.get("/v1/agent/members", nil, &tags)
-	for _, m := range tags {
-		if m.Status == serf.StatusLeft {
-			continue
-		}
-		a := member{name: m.Name, down: m.Status == serf.StatusFailed}
-		if port, err := strconv.Atoi(m.Tags["port"]); err == nil && m.Tags["role"] == wire.ConsulService {
-			a.rpc = net.JoinHostPort(m.Addr.String(), strconv.Itoa(port))
-		}
-		list = append(list, a)
+// members returns the members of the gossip pool that the visitor may see. This agent knows only those of its datacenter.
+func (v *visit) members() (list []serf.Member, err error) {
+	if !v.atHome() {
+		return nil, nil
 	}
-	return list, tags, err
+	if err = v.get("/v1/agent/members", nil, &list); denied(err) {
+		return nil, nil
+	}
+	return list, err
 }
 
 // announced says in words how agents encrypt, by what they announce. To ask them all takes seconds while one is down.

@@ -41,19 +41,8 @@ func (s serviceRow) Status() string {
 
 func (s serviceRow) Mood() string { return moods[s.Status()] }
 
-type servicesPage struct {
-	Services   []serviceRow
-	Found, All int
-	Before     string // address of the page before; "" if there is none
-	After      string
-}
-
 // IsList tells the template which of the two pages it shows.
-func (*servicesPage) IsList() bool { return true }
-func (*servicePage) IsList() bool  { return false }
-
-// perPage is how many rows a list has.
-const perPage = 200
+func (*servicePage) IsList() bool { return false }
 
 func servicesNews(_ *visit, name string) (string, url.Values) {
 	if name != "" {
@@ -72,54 +61,12 @@ func (u *UI) services(v *visit, name string) (any, error) {
 	if err := v.get("/v1/internal/ui/services", nil, &all); err != nil {
 		return nil, err
 	}
-	p := &servicesPage{All: len(all)}
-	list := search(v, all)
-	slices.SortFunc(list, func(a, b serviceRow) int {
+	return newList(v, all, func(a, b serviceRow) int {
 		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Name, b.Name))
-	})
-	p.Found = len(list)
-	p.Services, p.Before, p.After = turn(v.r.URL, list)
-	return p, nil
+	}), nil
 }
 
 func (s serviceRow) texts() []string { return slices.Concat([]string{s.Name}, s.Tags, s.Nodes) }
-
-// row is a line of a list with a search form.
-type row interface {
-	Mood() string
-	texts() []string // in which the search looks
-}
-
-// search removes the rows that lack the state or one of the words of the search form.
-func search[R row](v *visit, rows []R) []R {
-	q := v.r.URL.Query()
-	mood, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
-	return slices.DeleteFunc(rows, func(r R) bool {
-		return mood != "" && r.Mood() != mood || slices.ContainsFunc(words, func(word string) bool {
-			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
-		})
-	})
-}
-
-// turn returns the page of a list that an address asks for, and the addresses of the pages before and after it.
-func turn[T any](at *url.URL, list []T) (rows []T, before, after string) {
-	page, _ := strconv.Atoi(at.Query().Get("page"))
-	last := max(len(list)-1, 0) / perPage
-	page = min(max(page, 0), last)
-	address := func(n int) string {
-		q := at.Query()
-		q.Del("live")
-		q.Set("page", strconv.Itoa(n))
-		return "?" + q.Encode()
-	}
-	if page > 0 {
-		before = address(page - 1)
-	}
-	if page < last {
-		after = address(page + 1)
-	}
-	return list[page*perPage : min((page+1)*perPage, len(list))], before, after
-}
 
 // instance is one instance of a service.
 type instance struct {
@@ -149,15 +96,15 @@ func (i instance) Status() string { return worst(i.Checks) }
 func (i instance) Mood() string   { return moods[i.Status()] }
 
 type servicePage struct {
-	Name          string
-	Mood          string // of the worst instance
-	Count         int
-	Failing       int // instances, without those in maintenance mode
-	Maintenance   int
-	Instances     []instance
-	Before, After string
-	DNS, Dig      string
-	Curl          string
+	Name        string
+	Mood        string // of the worst instance
+	Count       int
+	Failing     int // instances, without those in maintenance mode
+	Maintenance int
+	Instances   []instance
+	turns
+	DNS, Dig string
+	Curl     string
 }
 
 func (u *UI) service(v *visit, name string) (any, error) {
@@ -183,7 +130,7 @@ func (u *UI) service(v *visit, name string) (any, error) {
 			p.Maintenance++
 		}
 	}
-	p.Instances, p.Before, p.After = turn(v.r.URL, list)
+	p.Instances, p.turns = turn(v.r.URL, list)
 	p.reach(v)
 	return p, nil
 }

@@ -49,7 +49,6 @@ type Config struct {
 // UI serves the pages. It is safe for concurrent use.
 type UI struct {
 	cfg      Config
-	log      hclog.Logger
 	pages    []*page // in the order of the menu
 	sessions sessions
 
@@ -58,7 +57,7 @@ type UI struct {
 
 // page is one kind of page. Its name is the first part of the path.
 type page struct {
-	name, title string
+	Name, Title string
 	template    *template.Template
 	// load returns what the template shows. rest is the path after the name.
 	load func(v *visit, rest string) (any, error)
@@ -71,22 +70,32 @@ type page struct {
 	guide string        // the file in docs/guides that explains its subject; "" if there is none
 }
 
+// single returns the load of a page that has no others below it.
+func single(load func(*visit) (any, error)) func(*visit, string) (any, error) {
+	return func(v *visit, rest string) (any, error) {
+		if rest != "" {
+			return nil, errNoPage
+		}
+		return load(v)
+	}
+}
+
 // New returns a UI. It returns an error only if a template is wrong.
 func New(cfg Config) (*UI, error) {
-	u := &UI{cfg: cfg, log: cfg.Log}
+	u := &UI{cfg: cfg}
 	u.pages = []*page{
-		{name: "", title: "Overview", load: u.overview, act: u.prove, news: failingNews, every: 10 * time.Second, guide: "web-pages.md"},
-		{name: "services", title: "Services", load: u.services, news: servicesNews, every: 30 * time.Second, guide: "dns.md"},
-		{name: "nodes", title: "Nodes", load: u.nodes, news: nodesNews, every: 10 * time.Second, guide: "web-pages.md"},
-		{name: "cluster", title: "Cluster", load: u.cluster, news: nodesNews, every: 10 * time.Second, guide: "servers.md"},
-		{name: "keys", title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second, guide: "web-pages.md"},
-		{name: "encryption", title: "Encryption", load: u.encryption, act: u.testEncryption, every: 5 * time.Second, guide: "encryption.md"},
-		{name: "access", title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
-		{name: "docs", title: "Guides", load: u.guides},
+		{Name: "", Title: "Overview", load: single(u.overview), act: u.prove, news: failingNews, every: 10 * time.Second, guide: "web-pages.md"},
+		{Name: "services", Title: "Services", load: u.services, news: servicesNews, every: 30 * time.Second, guide: "dns.md"},
+		{Name: "nodes", Title: "Nodes", load: u.nodes, news: nodesNews, every: 10 * time.Second, guide: "web-pages.md"},
+		{Name: "cluster", Title: "Cluster", load: single(u.cluster), news: nodesNews, every: 10 * time.Second, guide: "servers.md"},
+		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, news: keysNews, every: 30 * time.Second, guide: "web-pages.md"},
+		{Name: "encryption", Title: "Encryption", load: single(u.encryption), act: u.testEncryption, every: 5 * time.Second, guide: "encryption.md"},
+		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
+		{Name: "docs", Title: "Guides", load: u.guides},
 	}
 	for _, p := range u.pages {
 		var err error
-		file := "templates/" + cmp.Or(p.name, "overview") + ".html"
+		file := "templates/" + cmp.Or(p.Name, "overview") + ".html"
 		if p.template, err = template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html", file); err != nil {
 			return nil, fmt.Errorf("ui: %w", err)
 		}
@@ -122,9 +131,9 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	rest = cmp.Or(query.Get("key"), query.Get("name"), rest) // see address
 	v := u.visit(r)
-	i := slices.IndexFunc(u.pages, func(p *page) bool { return p.name == name })
+	i := slices.IndexFunc(u.pages, func(p *page) bool { return p.Name == name })
 	if i < 0 {
-		u.fail(w, v, u.pages[0], failure{http.StatusNotFound, "There is no such page."})
+		u.fail(w, v, u.pages[0], errNoPage)
 		return
 	}
 	p := u.pages[i]
@@ -179,8 +188,8 @@ type shown struct {
 }
 
 // Title, Current and the others are for the templates.
-func (s shown) Title() string   { return s.Page.title }
-func (s shown) Current() string { return s.Page.name }
+func (s shown) Title() string   { return s.Page.Title }
+func (s shown) Current() string { return s.Page.Name }
 func (s shown) Config() Config  { return s.cfg }
 
 // Tab returns the title of the browser's tab. What differs most between tabs comes first. Contents that have a method
@@ -190,7 +199,7 @@ func (s shown) Tab() string {
 	if named, ok := s.Content.(interface{ Subject() string }); ok {
 		subject = cmp.Or(named.Subject(), subject)
 	}
-	parts := []string{subject, s.Page.title, s.Shown(), "Lictor"}
+	parts := []string{subject, s.Page.Title, s.Shown(), "Lictor"}
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), " · ")
 }
 
@@ -265,12 +274,7 @@ func (s shown) States() []struct{ Value, Text string } {
 func (s shown) Status() string { return s.Visitor.r.URL.Query().Get("status") }
 
 // Nav returns the pages, in order.
-func (s shown) Nav() (list []struct{ Name, Title string }) {
-	for _, p := range s.pages {
-		list = append(list, struct{ Name, Title string }{p.name, p.title})
-	}
-	return list
-}
+func (s shown) Nav() []*page { return s.pages }
 
 func (u *UI) shown(v *visit, p *page) shown {
 	s := shown{UI: u, Page: p, DC: v.dc, Visitor: v, Query: v.r.URL.Query().Get("q")}
@@ -347,8 +351,7 @@ func (n notSaved) Unwrap() error { return n.error }
 func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 	s := u.shown(v, p)
 	s.Error, s.Live, s.Denied = err.Error(), "", denied(err)
-	var typed notSaved
-	if errors.As(err, &typed) {
+	if typed, ok := errors.AsType[notSaved](err); ok {
 		s.Content = typed.page
 	}
 	u.write(w, s, statusOf(err))
@@ -357,7 +360,7 @@ func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 func (u *UI) write(w http.ResponseWriter, s shown, code int) {
 	var b bytes.Buffer
 	if err := s.Page.template.Execute(&b, s); err != nil {
-		u.log.Error("a page could not be made", "page", s.Page.title, "error", err)
+		u.cfg.Log.Error("a page could not be made", "page", s.Page.Title, "error", err)
 		http.Error(w, "This page could not be made: the agent's log says why.", http.StatusInternalServerError)
 		return
 	}

@@ -115,6 +115,20 @@ func (t *Trouble) Note(status, since string) {
 	}
 }
 
+// Outage returns t without the checks that maintenance mode covers. If it covers all, the result has no Status.
+func (t Trouble) Outage() Trouble {
+	var outage Trouble
+	for _, c := range t.Checks {
+		if !c.Maintenance {
+			outage.Add(c, len(t.Checks))
+		}
+	}
+	if len(outage.Checks) == len(t.Checks) {
+		return t
+	}
+	return outage // checks that t has left out weigh less than those about maintenance
+}
+
 // maxFailingChecks is how many checks an entry of Failing has, because a failed switch can take a thousand nodes with it.
 const maxFailingChecks = 20
 

@@ -1,0 +1,76 @@
+package ui
+
+import (
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// This file has what the lists of all pages share: the search, and their division into pages.
+
+// perPage is how many rows a list has.
+const perPage = 200
+
+// row is a line of a list with a search form.
+type row interface {
+	Mood() string
+	texts() []string // in which the search looks
+}
+
+// search removes the rows that lack the state or one of the words of the search form.
+func search[R row](v *visit, rows []R) []R {
+	q := v.r.URL.Query()
+	mood, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
+	return slices.DeleteFunc(rows, func(r R) bool {
+		return mood != "" && r.Mood() != mood || slices.ContainsFunc(words, func(word string) bool {
+			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
+		})
+	})
+}
+
+// turns has the addresses of the pages of a list before and after the one that is shown. They are "" if there is none.
+type turns struct{ Before, After string }
+
+// turn returns the page of a list that an address asks for.
+func turn[T any](at *url.URL, list []T) (rows []T, around turns) {
+	page, _ := strconv.Atoi(at.Query().Get("page"))
+	last := max(len(list)-1, 0) / perPage
+	page = min(max(page, 0), last)
+	address := func(n int) string {
+		q := at.Query()
+		q.Del("live")
+		q.Set("page", strconv.Itoa(n))
+		return "?" + q.Encode()
+	}
+	if page > 0 {
+		around.Before = address(page - 1)
+	}
+	if page < last {
+		around.After = address(page + 1)
+	}
+	return list[page*perPage : min((page+1)*perPage, len(list))], around
+}
+
+// listPage is the list of all services or all nodes.
+type listPage[R row] struct {
+	Rows       []R
+	Found, All int
+	turns
+	Lost *losses // only of nodes
+}
+
+// IsList tells the template that it does not show one service or one node.
+func (*listPage[R]) IsList() bool { return true }
+
+// newList returns the page that the visitor has asked for, of the rows that match his search.
+func newList[R row](v *visit, all []R, order func(a, b R) int) *listPage[R] {
+	found := search(v, all)
+	slices.SortFunc(found, order)
+	p := &listPage[R]{All: len(all), Found: len(found)}
+	p.Rows, p.turns = turn(v.r.URL, found)
+	return p
+}
+
+// head returns the first n entries of a list, and the number of the others.
+func head[T any](list []T, n int) ([]T, int) { return list[:min(len(list), n)], max(0, len(list)-n) }
