@@ -91,7 +91,7 @@ func (a *Agent) AccessControl() httpapi.AccessControl {
 	if c.Enabled {
 		policy = a.access.resolver.DefaultPolicy()
 	}
-	return httpapi.AccessControl{Enabled: c.Enabled, DefaultPolicy: policy, DownPolicy: c.DownPolicy, Report: c.Enabled && c.Mode == config.ACLReport}
+	return httpapi.AccessControl{Enabled: c.Enabled, DefaultPolicy: policy, Report: c.Enabled && c.Mode == config.ACLReport}
 }
 
 // Authorize returns what the holder of a token may do on this agent. An empty secret means the

@@ -10,7 +10,6 @@ import (
 
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
-	"lictor/agent/httpapi"
 	"lictor/agent/services/registry"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -81,7 +80,7 @@ func unanswered(err error) bool {
 }
 
 // Registry returns the services and checks that were registered with this agent.
-func (a *Agent) Registry() httpapi.Registry { return a.registry }
+func (a *Agent) Registry() *registry.Registry { return a.registry }
 
 // registryTokens has the tokens for what this agent registers with the servers.
 type registryTokens struct{ a *Agent }

@@ -3,14 +3,11 @@ package httpapi
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/acl/tokens"
 	"lictor/rpc"
@@ -123,6 +120,7 @@ func TestAccessControlAPI(t *testing.T) {
 		token      = `{"AccessorID":"` + accessor + `","SecretID":"s3cret","Description":"web","Policies":[{"ID":"` + accessor + `","Name":"kv/read"}],"Local":false,"CreateTime":"2026-01-02T03:04:05Z",` + hash
 		used       = `"LastUsed":"2026-01-02T04:04:05Z","UsesKnownSince":"2026-01-02T03:04:05Z"}`
 		policy     = `{"ID":"` + accessor + `","Name":"kv/read","Description":"","Rules":"operator = \"read\"",` + hash
+		role       = `{"ID":"` + accessor + `","Name":"ops","Description":"",` + hash
 		authMethod = `{"MaxTokenTTL":"5m0s","Name":"ci","Type":"jwt","Config":{"BoundIssuer":"https://ci"},"CreateIndex":7,"ModifyIndex":8}`
 		rule       = `{"ID":"` + accessor + `","Description":"","AuthMethod":"ci","Selector":"","BindType":"service","BindName":"web","CreateIndex":7,"ModifyIndex":8}`
 		unsaved    = `,"Hash":null,"CreateIndex":0,"ModifyIndex":0}`
@@ -161,25 +159,31 @@ func TestAccessControlAPI(t *testing.T) {
 		{"PUT /v1/acl/policy", `{"Name":"x","Rulez":""}`, 400, `Policy decoding failed: json: unknown field "Rulez"`},
 		{"PUT /v1/acl/policy/" + accessor, `{"Name":"x","ID":"` + other + `"}`, 400, "Policy ID in URL and payload do not match"},
 		{"PUT /v1/acl/policy/" + accessor, `{"Name":"x","Datacenters":["dc1"]}`, 200, `{"ID":"` + accessor + `","Name":"x","Description":"","Rules":"","Datacenters":["dc1"]` + unsaved},
+		{"PUT /v1/acl/policy/" + accessor, policy, 200, policy},
 		{"DELETE /v1/acl/policy/" + accessor, "", 200, "true"},
 
-		{"GET /v1/acl/roles", "", 200, `[{"ID":"` + accessor + `","Name":"ops","Description":"",` + hash + "]"},
+		{"GET /v1/acl/roles", "", 200, "[" + role + "]"},
 		{"PUT /v1/acl/role", `{"ID":"` + accessor + `","Name":"x"}`, 400, "Role ID in URL and payload do not match"},
+		{"GET /v1/acl/role/" + accessor, "", 200, role},
+		{"PUT /v1/acl/role/" + accessor, role, 200, role},
 		{"GET /v1/acl/role/name/none", "", 404, "Requested role does not exist: ACL not found"},
 
 		{"GET /v1/acl/auth-methods", "", 200, `[{"MaxTokenTTL":"5m0s","Name":"ci","Type":"jwt","CreateIndex":7,"ModifyIndex":8}]`},
 		{"GET /v1/acl/auth-method/ci", "", 200, authMethod},
 		{"GET /v1/acl/auth-method/x", "", 404, "Requested auth method does not exist: ACL not found"},
 		{"PUT /v1/acl/auth-method", `{"Name":"ci","Type":"jwt","MaxTokenTTL":"5m0s","Config":{"BoundIssuer":"https://ci"},"CreateIndex":7,"ModifyIndex":8}`, 200, authMethod},
+		{"PUT /v1/acl/auth-method/ci", authMethod, 200, authMethod},
 		{"PUT /v1/acl/auth-method/ci", `{"Name":"ci","X":1}`, 400, `AuthMethod decoding failed: json: unknown field "X"`},
 
 		{"GET /v1/acl/binding-rules?authmethod=ci", "", 200, "[" + rule + "]"},
 		{"GET /v1/acl/binding-rule/" + accessor, "", 200, rule},
 		{"GET /v1/acl/binding-rule/" + other, "", 404, "Requested binding rule does not exist: ACL not found"},
+		{"PUT /v1/acl/binding-rule/" + accessor, rule, 200, rule},
 		{"PUT /v1/acl/binding-rule", "", 400, "BindingRule decoding failed: EOF"},
 
 		{"PUT /v1/acl/bootstrap", "", 200, `{"ID":"s3cret",` + token[1:]},
-		{"POST /v1/acl/login", `{"AuthMethod":"ci","BearerToken":"good"}`, 200, token},
+		{"PUT /v1/acl/bootstrap", `{"BootstrapSecret":"` + other + `"}`, 200, `{"ID":"s3cret",` + token[1:]},
+		{"POST /v1/acl/login", `{"AuthMethod":"ci","BearerToken":"good","Meta":{"a":"b"}}`, 200, token},
 		{"POST /v1/acl/login", `{"AuthMethod":"ci","BearerToken":"bad"}`, 403, "rpc error making call: Permission denied: the login is refused (reason: expired): the bearer token is not accepted"},
 		{"POST /v1/acl/login", "", 400, "Failed to decode request body: EOF"},
 		{"POST /v1/acl/login/renew", `{"BearerToken":"good"}`, 200, token},
@@ -206,6 +210,10 @@ func TestAccessControlAPI(t *testing.T) {
 			t.Errorf("%s %s: %d\n%s\nwant %d\n%s", row.request, row.body, resp.StatusCode, got, row.code, row.want)
 		}
 	}
+	golden{"PUT", "/v1/acl/token/" + accessor + "?token=root", `{"ExpirationTTL":3600000000000,` + token[1:], 200, ""}.check(t, addr)
+	if got := lastCall[*wire.ACLSetRequest[wire.ACLToken]](t, f.servers, "ACL.TokenSet"); got.Object.ExpirationTTL != time.Hour || got.Token != "root" || got.Create {
+		t.Errorf("the servers got %+v", got)
+	}
 	if f.slots["agent"] != "a" {
 		t.Errorf("the agent's tokens are %v", f.slots)
 	}
@@ -216,94 +224,6 @@ func TestAccessControlAPI(t *testing.T) {
 		if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusUnauthorized || string(body) != "ACL support disabled" {
 			t.Errorf("%s without access control: %d %s", row.path, resp.StatusCode, body)
 		}
-	}
-}
-
-// The client library understands all answers.
-func TestAccessControlWithTheClientLibrary(t *testing.T) {
-	t.Parallel()
-	f := controlled(t, 1)
-	f.servers.acl = aclServers
-	f.holder("root", everythingBut(0)...)
-	_, addr := serve(t, Config{Backend: f}, false)
-	c, err := api.NewClient(&api.Config{Address: addr, Token: "root"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	acls := c.ACL()
-	token, _, err := acls.TokenRead(accessor, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	token.ExpirationTTL = time.Hour
-	if token, _, err = acls.TokenUpdate(token, nil); err != nil || token.AccessorID != accessor {
-		t.Errorf("TokenUpdate: %+v, %v", token, err)
-	}
-	if got := lastCall[*wire.ACLSetRequest[wire.ACLToken]](t, f.servers, "ACL.TokenSet"); got.Object.ExpirationTTL != time.Hour || got.Token != "root" || got.Create {
-		t.Errorf("the servers got %+v", got)
-	}
-	for what, call := range map[string]func() error{
-		"TokenReadExpanded": func() error { _, _, err := acls.TokenReadExpanded(accessor, nil); return err },
-		"TokenReadSelf":     func() error { _, _, err := acls.TokenReadSelf(nil); return err },
-		"TokenList":         func() error { _, _, err := acls.TokenList(nil); return err },
-		"TokenClone":        func() error { _, _, err := acls.TokenClone(accessor, "x", nil); return err },
-		"TokenDelete":       func() error { _, err := acls.TokenDelete(accessor, nil); return err },
-		"Policy": func() error {
-			p, _, err := acls.PolicyReadByName("kv/read", nil)
-			if err == nil && p == nil {
-				err = errors.New("not found")
-			}
-			if err == nil {
-				_, _, err = acls.PolicyUpdate(p, nil)
-			}
-			return err
-		},
-		"PolicyList": func() error { _, _, err := acls.PolicyList(nil); return err },
-		"Role": func() error {
-			r, _, err := acls.RoleRead(accessor, nil)
-			if err == nil {
-				_, _, err = acls.RoleUpdate(r, nil)
-			}
-			return err
-		},
-		"AuthMethod": func() error {
-			m, _, err := acls.AuthMethodRead("ci", nil)
-			if err == nil && m.MaxTokenTTL != 5*time.Minute {
-				err = errors.New("wrong MaxTokenTTL")
-			}
-			if err == nil {
-				_, _, err = acls.AuthMethodUpdate(m, nil)
-			}
-			return err
-		},
-		"BindingRule": func() error {
-			r, _, err := acls.BindingRuleRead(accessor, nil)
-			if err == nil {
-				_, _, err = acls.BindingRuleUpdate(r, nil)
-			}
-			return err
-		},
-		"BindingRuleList":     func() error { _, _, err := acls.BindingRuleList("ci", nil); return err },
-		"TemplatedPolicyList": func() error { _, _, err := acls.TemplatedPolicyList(nil); return err },
-		"TemplatedPolicyPreview": func() error {
-			_, _, err := acls.TemplatedPolicyPreview(&api.ACLTemplatedPolicy{TemplateName: "builtin/service", TemplateVariables: &api.ACLTemplatedPolicyVariables{Name: "api"}}, nil)
-			return err
-		},
-		"Bootstrap":   func() error { _, _, err := acls.BootstrapWithToken(accessor); return err },
-		"Replication": func() error { _, _, err := acls.Replication(nil); return err },
-		"Login": func() error {
-			_, _, err := acls.Login(&api.ACLLoginParams{AuthMethod: "ci", BearerToken: "good", Meta: map[string]string{"a": "b"}}, nil)
-			return err
-		},
-		"Logout":           func() error { _, err := acls.Logout(nil); return err },
-		"UpdateAgentToken": func() error { _, err := c.Agent().UpdateAgentACLToken("x", nil); return err },
-	} {
-		if err := call(); err != nil {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
-	if p, _, err := acls.PolicyRead("00000000-0000-4000-8000-000000000009", nil); p != nil || err == nil || !strings.Contains(err.Error(), "404") {
-		t.Errorf("a policy that does not exist: %+v, %v", p, err)
 	}
 }
 

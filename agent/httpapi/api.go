@@ -34,6 +34,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/leaf"
+	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/loglimit"
@@ -81,7 +82,7 @@ type Backend interface {
 	// certificate and private key in PEM. It returns an error on a client agent.
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
 	// Registry returns the services and checks that were registered with this agent.
-	Registry() Registry
+	Registry() *registry.Registry
 }
 
 // Self is the part of the answer of /v1/agent/self that no other method of Backend
@@ -277,6 +278,7 @@ type Listener struct {
 	retired chan struct{} // closed by Retire
 	done    chan struct{} // closed when Serve returns
 
+	open   atomic.Int64 // connections that the HTTP server has
 	inHand atomic.Int64 // requests that are running
 	active atomic.Int64 // when the last connection was accepted or the last answer ended, in Unix nanoseconds
 }
@@ -313,28 +315,19 @@ func (l *Listener) Finish(ctx context.Context) {
 // must close the connection.
 const idlePause = 250 * time.Millisecond
 
-// idle returns a channel that is closed when the API finishes and the listener has been
-// idle for idlePause.
-func (l *Listener) idle(ctx context.Context) <-chan struct{} {
-	idle := make(chan struct{})
-	go func() {
+// drain returns when the retired listener has no connection left, when the API finishes and the listener has been idle for
+// idlePause, after DrainTimeout, or when ctx ends.
+func (l *Listener) drain(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, l.api.cfg.DrainTimeout)
+	defer cancel()
+	idle := func() bool { return l.inHand.Load() == 0 && time.Since(time.Unix(0, l.active.Load())) >= idlePause }
+	for l.open.Load() > 0 && !(l.api.finishing.Err() != nil && idle()) {
 		select {
-		case <-l.api.finishing.Done():
+		case <-time.After(idlePause / 25):
 		case <-ctx.Done():
 			return
 		}
-		tick := time.NewTicker(idlePause / 25)
-		defer tick.Stop()
-		for l.inHand.Load() > 0 || time.Since(time.Unix(0, l.active.Load())) < idlePause {
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
-				return
-			}
-		}
-		close(idle)
-	}()
-	return idle
+	}
 }
 
 // Serve serves requests until ctx ends. It closes the socket, gives running answers a
@@ -351,7 +344,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 	base, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer a.cache.use()()
-	var handlers, open sync.WaitGroup
+	var handlers sync.WaitGroup
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			handlers.Add(1)
@@ -382,9 +375,9 @@ func (l *Listener) Serve(ctx context.Context) error {
 			switch s {
 			case http.StateNew:
 				l.active.Store(time.Now().UnixNano())
-				open.Add(1)
+				l.open.Add(1)
 			case http.StateClosed, http.StateHijacked:
-				open.Done()
+				l.open.Add(-1)
 			}
 		},
 	}
@@ -412,14 +405,7 @@ func (l *Listener) Serve(ctx context.Context) error {
 	limited.stop()
 	select {
 	case <-l.retired:
-		drained := make(chan struct{})
-		go func() { open.Wait(); close(drained) }()
-		select {
-		case <-drained:
-		case <-l.idle(base):
-		case <-time.After(a.cfg.DrainTimeout):
-		case <-ctx.Done():
-		}
+		l.drain(ctx)
 		err = nil
 	default:
 	}

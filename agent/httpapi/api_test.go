@@ -15,6 +15,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -24,6 +25,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/services/checks"
+	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -41,7 +44,7 @@ type fake struct {
 	events  []wire.UserEvent
 	*servers
 	fakeTokens
-	reg *fakeRegistry
+	reg *registry.Registry
 
 	encryption wire.EncryptionRequest // the last
 	rows       []wire.EncryptionRow   // nil: one, of node-0
@@ -51,7 +54,23 @@ type fake struct {
 }
 
 // Registry implements Backend.
-func (f *fake) Registry() Registry { return f.reg }
+func (f *fake) Registry() *registry.Registry { return f.reg }
+
+func (f *fake) addService(id, name string) {
+	must(f.t, f.reg.RegisterService(&registry.Service{NodeService: wire.NodeService{ID: id, Service: name}}, false))
+}
+
+// addCheck registers a TTL check that passes. Without a service, it is one of the node.
+func (f *fake) addCheck(id, serviceID string) {
+	must(f.t, f.reg.RegisterCheck(&checks.Definition{ID: id, Name: id, ServiceID: serviceID, TTL: time.Hour, Status: wire.HealthPassing}))
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
 
 func newFake(t testing.TB, n int) *fake {
 	t.Helper()
@@ -59,13 +78,35 @@ func newFake(t testing.TB, n int) *fake {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fake{log: l, changed: make(chan struct{}), servers: newServers(), reg: newFakeRegistry()}
+	f := &fake{log: l, changed: make(chan struct{}), servers: newServers(t), reg: runRegistry(t)}
 	for i := range n {
 		f.members = append(f.members, serf.Member{
 			Name: fmt.Sprintf("node-%d", i), Addr: net.IPv4(10, 0, 0, byte(i)), Port: 8301, Status: serf.StatusAlive,
 			Tags: map[string]string{"role": "node", "dc": "dc1", "build": "1.0.0:abc", "id": fmt.Sprint(i)},
 		})
 	}
+	return f
+}
+
+// nowhere takes the calls of a registry, so that the catalog has only what the test puts there.
+type nowhere struct{}
+
+func (nowhere) Call(context.Context, string, any, any) error { return nil }
+
+// runRegistry runs a registry until the test ends.
+func runRegistry(t testing.TB) *registry.Registry {
+	reg, err := registry.New(registry.Config{Node: wire.Node{Node: "node-0", Datacenter: "dc1"}, RPC: nowhere{}})
+	must(t, err)
+	var running sync.WaitGroup
+	running.Go(func() { reg.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return reg
+}
+
+// agreeing returns a fake agent whose servers refuse nothing.
+func agreeing(t testing.TB) *fake {
+	f := newFake(t, 3)
+	f.agreeing = true
 	return f
 }
 
@@ -94,16 +135,6 @@ func (f *fake) Events() []wire.UserEvent       { return f.events }
 func (f *fake) EventsChanged() <-chan struct{} { return f.changed }
 func (f *fake) Monitor(level string, json bool) (*logs.Stream, error) {
 	return f.log.Monitor(level, json)
-}
-func (f *fake) RPC(ctx context.Context, method string, args, reply any) error {
-	switch method {
-	case "Status.Peers":
-		*reply.(*[]string) = []string{"10.0.0.1:8300"}
-		return f.err
-	case "Status.Leader":
-		return f.err
-	}
-	return f.servers.RPC(ctx, method, args, reply)
 }
 func (f *fake) VerifyEncryption(_ context.Context, lanOnly bool) (*proof.Report, error) {
 	if f.err != nil {
@@ -192,7 +223,7 @@ func do(t testing.TB, method, url, body string, header ...string) *http.Response
 }
 
 func TestEveryRoute(t *testing.T) {
-	a, addr := serve(t, Config{}, false)
+	a, addr := serve(t, Config{Backend: agreeing(t)}, false)
 	for _, row := range a.table() {
 		url := "http://" + addr + row.path
 		resp := do(t, "PATCH", url, "")
@@ -313,43 +344,25 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-func TestClientLibrary(t *testing.T) {
+func TestRoutesOfTheAgent(t *testing.T) {
 	f := newFake(t, 3)
 	f.keyring = []*wire.KeyringResponse{{WAN: true, Datacenter: "dc1", Keys: map[string]int{"k": 1}, PrimaryKeys: map[string]int{"k": 1}, NumNodes: 1}}
 	_, addr := serve(t, Config{Backend: f}, false)
-	c, err := api.NewClient(&api.Config{Address: addr})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if m, err := c.Agent().Members(false); err != nil || len(m) != 3 || m[1].Name != "node-1" {
-		t.Errorf("members: %v, %v", m, err)
-	}
-	if m, err := c.Agent().Members(true); err != nil || m != nil {
-		t.Errorf("WAN members: %v, %v", m, err)
-	}
-	// These are the requests of the members commands of Consul and Lictor.
-	for _, wan := range []bool{false, true} {
-		if _, err := c.Agent().MembersOpts(api.MembersOpts{WAN: wan, Segment: api.AllSegments}); err != nil {
-			t.Errorf("members of all segments, WAN %t: %v", wan, err)
-		}
-	}
-	if self, err := c.Agent().Self(); err != nil || self["Config"]["NodeName"] != "node-0" {
-		t.Errorf("self: %v, %v", self, err)
-	}
-	if p, err := c.Status().Peers(); err != nil || len(p) != 1 {
-		t.Errorf("peers: %v, %v", p, err)
-	}
-	if k, err := c.Operator().KeyringList(nil); err != nil || len(k) != 1 || k[0].Keys["k"] != 1 || !k[0].WAN {
-		t.Errorf("keyring: %+v, %v", k, err)
-	}
-	if id, _, err := c.Event().Fire(&api.UserEvent{Name: "deploy", Payload: []byte("x")}, nil); err != nil || id == "" {
-		t.Errorf("event: %q, %v", id, err)
-	}
-	if _, err := c.Agent().Host(); err != nil {
-		t.Errorf("host: %v", err)
-	}
-	if _, err := c.Agent().Metrics(); err != nil {
-		t.Errorf("metrics: %v", err)
+	const second = `{"Name":"node-1","Addr":"10.0.0.1","Port":8301,`
+	for request, want := range map[string]string{
+		"GET /v1/agent/members":       second,
+		"GET /v1/agent/members?wan=1": "null",
+		// These are the requests of the members commands of Consul and Lictor.
+		"GET /v1/agent/members?segment=_all":       second,
+		"GET /v1/agent/members?segment=_all&wan=1": "null",
+		"GET /v1/agent/self":                       `"NodeName":"node-0"`,
+		"GET /v1/status/peers":                     `["10.0.0.1:8300"]`,
+		"GET /v1/operator/keyring":                 `[{"WAN":true,"Datacenter":"dc1","Segment":"","Keys":{"k":1},"PrimaryKeys":{"k":1},"NumNodes":1}]`,
+		"PUT /v1/event/fire/deploy":                `{"ID":"ae34ca96-4fc0-aa13-0061-d0408e7e0bd7","Name":"deploy","Payload":null,"NodeFilter":"","ServiceFilter":"","TagFilter":"","Version":0,"LTime":0}`,
+		"GET /v1/agent/host":                       `"CollectionTime":`,
+		"GET /v1/agent/metrics":                    `"Gauges":`,
+	} {
+		answerHas(t, addr, request, http.StatusOK, want)
 	}
 	for query, allow := range map[string]bool{"": false, "?allow-lower-security": true, "?allow-lower-security=false": false} {
 		resp := do(t, "PUT", "http://"+addr+"/v1/agent/reload"+query, "")
@@ -361,26 +374,15 @@ func TestClientLibrary(t *testing.T) {
 			t.Errorf("reload%s: Content-Type %q", query, ct)
 		}
 	}
-	for name, call := range map[string]func() error{
-		"join":        func() error { return c.Agent().Join("10.0.0.9", false) },
-		"force-leave": func() error { return c.Agent().ForceLeave("node-2") },
-		"reload":      c.Agent().Reload,
-		"leave":       c.Agent().Leave,
-	} {
+	for _, action := range []string{"join/10.0.0.9", "force-leave/node-2", "reload", "leave"} {
 		f.err = nil
-		if err := call(); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
+		golden{"PUT", "/v1/agent/" + action, "", 200, ""}.check(t, addr)
 		f.err = errors.New("the reason")
-		if err := call(); err == nil || !strings.Contains(err.Error(), "500") || !strings.Contains(err.Error(), "the reason") {
-			t.Errorf("%s that fails: %v", name, err)
-		}
+		golden{"PUT", "/v1/agent/" + action, "", 500, "the reason"}.check(t, addr)
 	}
 	f.err = nil
 	f.keyring = []*wire.KeyringResponse{{WAN: true, Error: "1/2 nodes reported failure", Messages: map[string]string{"a.dc1": "no"}}}
-	if err := c.Operator().KeyringUse("x", nil); err == nil || !strings.Contains(err.Error(), "2 errors occurred:\n\t* WAN error: 1/2 nodes reported failure\n\t* a.dc1: no") {
-		t.Errorf("keyring failure: %v", err)
-	}
+	golden{"PUT", "/v1/operator/keyring", `{"Key":"x"}`, 500, "2 errors occurred:\n\t* WAN error: 1/2 nodes reported failure\n\t* a.dc1: no\n\n"}.check(t, addr)
 }
 
 func TestEventListBlocks(t *testing.T) {
@@ -535,7 +537,7 @@ func FuzzPath(f *testing.F) {
 	for _, p := range []string{"/v1/agent/self", "/v1/agent/join/%00", "//", "/v1/event/fire/..%2f", "/v1/agent/force-leave/a?prune=%zz"} {
 		f.Add(p, "GET")
 	}
-	a, err := New(Config{Backend: newFake(f, 2), Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
+	a, err := New(Config{Backend: agreeing(f), Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
 	if err != nil {
 		f.Fatal(err)
 	}

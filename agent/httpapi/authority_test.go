@@ -85,7 +85,7 @@ func TestAuthorityStatus(t *testing.T) {
 		{Node: "stranger", Source: wire.EncryptionFromNothing},
 		{Datacenter: "dc2", Source: wire.EncryptionUnreachable},
 	}
-	f.tokens = []*wire.JoinToken{{Uses: 1, Expires: now.Add(time.Hour)}, {Uses: 1, Expires: now.Add(-time.Hour)}}
+	f.replies["Authority.ListTokens"] = wire.IndexedJoinTokens{Tokens: []*wire.JoinToken{{Uses: 1, Expires: now.Add(time.Hour)}, {Uses: 1, Expires: now.Add(-time.Hour)}}}
 	ask := func() (status AuthorityStatus) {
 		t.Helper()
 		resp := do(t, "GET", "http://"+addr+"/v1/authority?dc=dc1", "")

@@ -3,6 +3,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -35,11 +36,7 @@ func get(b *testing.B, url string) {
 		resp.Body.Close()
 	}
 	one()
-	start := cpuTime(b)
-	for b.Loop() {
-		one()
-	}
-	b.ReportMetric(float64(cpuTime(b)-start)/float64(b.N), "cpu-ns/op")
+	cpuOf(b, one)
 }
 
 const benchMembers = 50
@@ -71,10 +68,10 @@ func BenchmarkMembersFloor(b *testing.B) {
 // benchmarks of whole agents.
 func loaded(b *testing.B) *fake {
 	f := newFake(b, 1)
-	f.servers.kv["key"] = &wire.DirEntry{Key: "key", Value: make([]byte, 64)}
+	f.apply(setKey("key", make([]byte, 64)))
 	for i := range 50 {
 		node := fmt.Sprintf("node-%d", i)
-		err := f.servers.register(&wire.RegisterRequest{
+		f.register(&wire.RegisterRequest{
 			Node: node, Address: "10.0.0.1", NodeMeta: map[string]string{"consul-network-segment": "", "consul-version": "1.21.4"},
 			TaggedAddresses: map[string]string{"lan": "10.0.0.1", "wan": "10.0.0.1", "lan_ipv4": "10.0.0.1", "wan_ipv4": "10.0.0.1"},
 			Service:         &wire.NodeService{ID: "web", Service: "web", Port: 80, Tags: []string{"v1", "blue"}, Meta: map[string]string{"version": "1"}},
@@ -83,9 +80,6 @@ func loaded(b *testing.B) *fake {
 				{CheckID: "service:web", Name: "Service 'web' check", Status: wire.HealthPassing, ServiceID: "web", ServiceName: "web", Type: "ttl"},
 			},
 		})
-		if err != nil {
-			b.Fatal(err)
-		}
 	}
 	return f
 }
@@ -116,13 +110,40 @@ func BenchmarkService(b *testing.B)      { benchmark(b, benchService) }
 func BenchmarkServiceFloor(b *testing.B) { benchmarkFloor(b, benchService) }
 func BenchmarkCached(b *testing.B)       { benchmark(b, benchService+"&cached") }
 
-// BenchmarkEncode measures how much of an answer's cost is encoding it.
-func BenchmarkEncode(b *testing.B) {
-	list := loaded(b).servers.instances("web")
-	buf := []byte(nil)
-	b.ReportAllocs()
+// cpuOf reports the CPU time of work.
+func cpuOf(b *testing.B, work func()) {
+	start := cpuTime(b)
 	for b.Loop() {
-		buf = answers.AppendInstances(buf[:0], list, false)
+		work()
 	}
-	b.SetBytes(int64(len(buf)))
+	b.ReportMetric(float64(cpuTime(b)-start)/float64(b.N), "cpu-ns/op")
+}
+
+func benchInstances(b *testing.B) []wire.CheckServiceNode {
+	var reply wire.IndexedCheckServiceNodes
+	must(b, loaded(b).RPC(b.Context(), wire.MethodHealthServiceNodes, &wire.ServiceSpecificRequest{ServiceName: "web"}, &reply))
+	return reply.Nodes
+}
+
+// BenchmarkEncode measures what package answers saves.
+func BenchmarkEncode(b *testing.B) {
+	list := benchInstances(b)
+	cpuOf(b, func() { answers.AppendInstances(nil, list, false) })
+}
+
+func BenchmarkEncodeFloor(b *testing.B) {
+	list := benchInstances(b)
+	cpuOf(b, func() { json.Marshal(list) })
+}
+
+// BenchmarkCompress measures what the compressor saves if answers are equal.
+func BenchmarkCompress(b *testing.B) {
+	var c compressor
+	body := answers.AppendInstances(nil, benchInstances(b), false)
+	cpuOf(b, func() { c.compress(bytes.Clone(body)) })
+}
+
+func BenchmarkCompressFloor(b *testing.B) {
+	body := answers.AppendInstances(nil, benchInstances(b), false)
+	cpuOf(b, func() { compressTo(io.Discard, bytes.Clone(body)) })
 }

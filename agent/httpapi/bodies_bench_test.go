@@ -3,33 +3,18 @@
 package httpapi
 
 import (
-	"context"
-	"errors"
+	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
-
-	"lictor/agent/services/registry"
 )
-
-// unheard is a backend that refuses everything once its body is decoded.
-type unheard struct{ *fake }
-
-var errUnheard = errors.New("not here")
-
-func (unheard) RPC(context.Context, string, any, any) error { return errUnheard }
-func (u unheard) Registry() Registry                        { return deaf{u.reg} }
-
-type deaf struct{ *fakeRegistry }
-
-func (deaf) RegisterService(*registry.Service, bool) error { return errUnheard }
 
 // BenchmarkBodies measures requests that programs send all the time, as client libraries write them.
 func BenchmarkBodies(b *testing.B) {
-	a, err := New(Config{Backend: unheard{newFake(b, 1)}, Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
+	a, err := New(Config{Backend: agreeing(b), Metrics: metrics.NewInmemSink(time.Second, time.Minute)})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -48,7 +33,7 @@ func BenchmarkBodies(b *testing.B) {
 			for b.Loop() {
 				w := httptest.NewRecorder()
 				a.serveHTTP(w, httptest.NewRequest("PUT", bm.path, strings.NewReader(bm.body)))
-				if !strings.Contains(w.Body.String(), errUnheard.Error()) {
+				if w.Code != http.StatusOK {
 					b.Fatal(w.Body)
 				}
 			}

@@ -65,14 +65,9 @@ func TestCacheIsBounded(t *testing.T) {
 		t.Errorf("%d entries, %d bytes", n, b)
 	}
 	// The cache no longer refreshes dropped entries.
-	waiting := func() int {
-		f.servers.mu.Lock()
-		defer f.servers.mu.Unlock()
-		return f.servers.waiting
-	}
-	for end := time.Now().Add(patience); waiting() > cacheEntries; {
+	for end := time.Now().Add(patience); f.waits() > cacheEntries; {
 		if time.Now().After(end) {
-			t.Fatalf("%d questions in the background", waiting())
+			t.Fatalf("%d questions in the background", f.waits())
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -131,12 +126,6 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 				t.Errorf("%s, X-Cache %q, Age %q; want %q, %q", resp.Status, resp.Header.Get("X-Cache"), resp.Header.Get("Age"), cache, age)
 			}
 		}
-		fail := func(err error) {
-			f.servers.mu.Lock()
-			defer f.servers.mu.Unlock()
-			f.servers.err = err
-			f.servers.change()
-		}
 		f.servers.err = errors.New("No cluster leader")
 		if resp := serveOne(t, a, path); resp.StatusCode != 500 || resp.Header.Get("X-Consul-Index") != "1" {
 			t.Errorf("without an answer yet: %s", resp.Status)
@@ -144,17 +133,15 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 		if n, _ := a.cache.size(); n != 0 {
 			t.Errorf("%d entries without an answer", n)
 		}
-		fail(nil)
+		f.fail(nil)
 		want("MISS", "")
 		want("HIT", "0")
 		time.Sleep(time.Hour) // the servers answer, so the entry stays fresh
 		want("HIT", "0")
 		// The running query succeeds, and the next one fails.
-		fail(errors.New("No cluster leader"))
+		f.fail(errors.New("No cluster leader"))
 		synctest.Wait()
-		f.servers.mu.Lock()
-		f.servers.change()
-		f.servers.mu.Unlock()
+		f.change()
 		time.Sleep(10*time.Minute + time.Second)
 		synctest.Wait()
 		if age, err := strconv.Atoi(serveOne(t, a, path).Header.Get("Age")); err != nil || age < 300 {
@@ -165,7 +152,7 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 		if n := f.count("Health.ServiceNodesJSON") - before; n > 25 || n < 5 {
 			t.Errorf("%d tries in ten minutes", n)
 		}
-		fail(nil)
+		f.fail(nil)
 		time.Sleep(2 * refreshMaxPause)
 		synctest.Wait()
 		want("HIT", "0")
@@ -184,9 +171,7 @@ func TestCacheAsksAtItsRate(t *testing.T) {
 		calls := func() int {
 			before := f.count("Health.ServiceNodesJSON")
 			for range 1000 { // 100 seconds
-				f.servers.mu.Lock()
-				f.servers.change()
-				f.servers.mu.Unlock()
+				f.change()
 				time.Sleep(100 * time.Millisecond)
 			}
 			return f.count("Health.ServiceNodesJSON") - before
@@ -206,6 +191,8 @@ func TestCachedQueryBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		const path = "/v1/catalog/services?cached"
+		f.change()
+		restore := f.save()
 		index := serveOne(t, a, path).Header.Get("X-Consul-Index")
 		wait := func(index string) chan *http.Response {
 			done := make(chan *http.Response, 1)
@@ -217,9 +204,7 @@ func TestCachedQueryBlocks(t *testing.T) {
 			return done
 		}
 		waiting := wait(index)
-		f.servers.mu.Lock()
-		f.servers.change()
-		f.servers.mu.Unlock()
+		f.change()
 		if got := (<-waiting).Header.Get("X-Consul-Index"); got == index {
 			t.Errorf("it woke with index %s", got)
 		}
@@ -233,12 +218,9 @@ func TestCachedQueryBlocks(t *testing.T) {
 
 		// An index that goes back also ends the wait, as after a restore.
 		waiting = wait("999")
-		f.servers.mu.Lock()
-		f.servers.index, f.servers.restores = 3, 1
-		f.servers.change()
-		f.servers.mu.Unlock()
-		if resp := <-waiting; resp.Header.Get("X-Consul-Index") != "4" {
-			t.Errorf("index %s", resp.Header.Get("X-Consul-Index"))
+		restore()
+		if got := (<-waiting).Header.Get("X-Consul-Index"); got != index {
+			t.Errorf("index %s, want %s", got, index)
 		}
 
 		// A read whose entry is dropped asks the servers itself, for the rest of the wait.
@@ -263,20 +245,17 @@ func TestCacheAfterRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		const path = "/v1/catalog/services?cached"
-		set := func(index uint64, err error) {
-			f.servers.mu.Lock()
-			defer f.servers.mu.Unlock()
-			f.servers.index, f.servers.err = index, err
-			f.servers.change()
-		}
-		set(1000, nil)
+		want, restore := fmt.Sprint(f.change()), f.save()
+		f.change()
 		serveOne(t, a, path)
-		set(1001, errors.New("No cluster leader")) // ends the running query; the next one fails
+		synctest.Wait()
+		f.fail(errors.New("No cluster leader")) // ends the running query; the next one fails
 		time.Sleep(time.Second)
-		set(5, nil)
+		restore()
+		f.locked(func() { f.servers.err = nil })
 		time.Sleep(2 * refreshMaxPause)
-		if got := serveOne(t, a, path).Header.Get("X-Consul-Index"); got != "6" {
-			t.Errorf("index %s, want 6", got)
+		if got := serveOne(t, a, path).Header.Get("X-Consul-Index"); got != want {
+			t.Errorf("index %s, want %s", got, want)
 		}
 	})
 }
@@ -285,16 +264,16 @@ func TestCacheAfterRestore(t *testing.T) {
 func TestLargeCachedAnswerBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
-		f.servers.nodes["n"] = &wire.Node{Node: "n", Meta: map[string]string{"m": strings.Repeat("x", cacheAnswer)}}
-		f.servers.services["n"] = map[string]*wire.NodeService{"web": {ID: "web", Service: "web"}}
+		const instances = 32
+		for i := range instances {
+			f.register(&wire.RegisterRequest{Node: fmt.Sprint("n", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Tags: []string{strings.Repeat("x", cacheAnswer/instances)}}})
+		}
 		const path = "/v1/catalog/service/web?cached"
 		index := serveOne(t, a, path).Header.Get("X-Consul-Index")
 		done := make(chan *http.Response, 1)
 		go func() { done <- serveOne(t, a, path+"&wait=1m&index="+index) }()
 		synctest.Wait()
-		f.servers.mu.Lock()
-		f.servers.change()
-		f.servers.mu.Unlock()
+		f.change()
 		if got := (<-done).Header.Get("X-Consul-Index"); got == index {
 			t.Errorf("the change was missed: index %s", got)
 		}

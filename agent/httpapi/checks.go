@@ -6,6 +6,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/services/checks"
+	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -51,14 +52,14 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 	r.audit.Object("check", cmp.Or(def.ID, def.Name), "")
 	def.Source = checks.SourceRemote
 	def.Token = r.sentToken()
-	return a.register(w, r, func(c registrant) error { return c.registerCheck(def) }, func(reg Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.registerCheck(def) }, func(reg *registry.Registry) error {
 		return reg.RegisterCheck(def)
 	})
 }
 
 func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.writeCheck(id) }, func(reg Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.writeCheck(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
 	})
 }

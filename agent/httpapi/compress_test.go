@@ -8,8 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 func unzip(t *testing.T, r io.Reader) []byte {
@@ -26,7 +24,7 @@ func TestEqualAnswersAreCompressedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		for i, value := range []string{"a", "b"} {
-			f.kv["k"] = &wire.DirEntry{Key: "k", Value: bytes.Repeat([]byte(value), gzipAbove)}
+			f.apply(setKey("k", bytes.Repeat([]byte(value), gzipAbove)))
 			want, _ := io.ReadAll(serveOne(t, a, "/v1/kv/k").Body)
 			for _, token := range []string{"one", "two"} {
 				if got := unzip(t, serveOne(t, a, "/v1/kv/k", "Accept-Encoding", "gzip", "X-Consul-Token", token).Body); !bytes.Equal(got, want) {

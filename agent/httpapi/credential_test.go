@@ -274,6 +274,7 @@ func TestCachedAnswersBelongToTheirToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		f.control = AccessControl{Enabled: true, DefaultPolicy: "deny"}
+		f.change()
 		for _, token := range []string{"", "a", "b"} {
 			f.holder(token)
 		}
@@ -302,8 +303,8 @@ func TestCachedAnswersBelongToTheirToken(t *testing.T) {
 		}
 		f.servers.mu.Lock()
 		f.refuse = map[string]error{"Catalog.ListServices": rpc.RemoteError("Permission denied")}
-		f.change()
 		f.servers.mu.Unlock()
+		f.change()
 		time.Sleep(2 * refreshPause)
 		if code, _ := ask("b"); code != http.StatusForbidden {
 			t.Errorf("a token that may not read the services any more: %d", code)

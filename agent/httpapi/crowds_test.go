@@ -5,22 +5,14 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
-
-func (s *servers) changeNow() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.change()
-}
 
 // Callers follow something that changes every 2 ms. A few hear of each change. Many are paced, whatever they ask for
 // and whatever their tokens are, and all get the last state.
@@ -37,12 +29,12 @@ func TestCrowdsArePaced(t *testing.T) {
 		{"/v1/catalog/service/web?cached&n=%d", many},
 		{"/v1/catalog/nodes?filter=Node!=n%d", many},
 		{"/v1/kv/k?recurse&n=%d", many},
-		{"/v1/kv/k?raw&n=%d", many},
+		{"/v1/kv/k/changes?raw&n=%d", many},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a, f := cachedAPI(t, Data{})
-			f.kv["k"] = &wire.DirEntry{Key: "k"}
-			first, last := f.index, f.index+changes
+			first := f.change()
+			last := first + changes
 			var answers atomic.Int64
 			var callers sync.WaitGroup
 			for i := range row.callers {
@@ -58,7 +50,7 @@ func TestCrowdsArePaced(t *testing.T) {
 			}
 			for range changes {
 				time.Sleep(every)
-				f.changeNow()
+				f.change()
 			}
 			end := time.Now()
 			callers.Wait()
@@ -80,11 +72,12 @@ func TestCrowdsShareCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		const method, groups = "Health.ServiceNodesJSON", 3
+		index := f.change()
 		var callers sync.WaitGroup
 		ask := func(n int, query string) {
 			for range n {
 				callers.Go(func() {
-					if resp := serveOne(t, a, "/v1/health/service/web?index=10&"+query); resp.Header.Get("X-Consul-Index") != "11" {
+					if resp := serveOne(t, a, fmt.Sprintf("/v1/health/service/web?index=%d&%s", index, query)); resp.Header.Get("X-Consul-Index") != fmt.Sprint(index+1) {
 						body, _ := io.ReadAll(resp.Body)
 						t.Errorf("%s: %v, %s", query, resp.Header, body)
 					}
@@ -101,7 +94,7 @@ func TestCrowdsShareCalls(t *testing.T) {
 			t.Errorf("%d calls for %d different requests", n, groups)
 		}
 		changed := time.Now()
-		f.changeNow()
+		f.change()
 		if callers.Wait(); time.Since(changed) > 0 {
 			t.Errorf("answered after %s", time.Since(changed))
 		}
@@ -112,17 +105,17 @@ func TestCrowdsShareCalls(t *testing.T) {
 func TestSharedConsistentReadIsFresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
-		f.kv["k"] = &wire.DirEntry{Key: "k", Value: []byte(strings.Repeat("v", largeAnswer))}
+		path := fmt.Sprint("/v1/kv/k?recurse&consistent&index=", f.apply(setKey("k", make([]byte, largeAnswer))))
 		serveOne(t, a, "/v1/kv/k")
 		for range cap(a.encode) { // an answer that is read from the servers stays on its way
 			a.encode <- struct{}{}
 		}
-		f.kv["k"] = &wire.DirEntry{Key: "k", Value: make([]byte, 2*smallWeight<<10)}
+		f.apply(setKey("k", make([]byte, 2*smallWeight<<10)))
 		var callers sync.WaitGroup
 		for range 2 {
-			want := fmt.Sprint(f.changeNow())
+			want := fmt.Sprint(f.change())
 			callers.Go(func() {
-				if got := serveOne(t, a, "/v1/kv/k?consistent&index=10").Header.Get("X-Consul-Index"); got != want {
+				if got := serveOne(t, a, path).Header.Get("X-Consul-Index"); got != want {
 					t.Errorf("index %s, want %s", got, want)
 				}
 			})

@@ -36,8 +36,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	timeout := time.NewTimer(wait)
-	defer timeout.Stop()
+	timeout := time.After(wait)
 	for {
 		changed := a.cfg.Backend.EventsChanged()
 		c, err := a.caller(r) // the token may have lost rights during the wait
@@ -50,7 +49,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 			select {
 			case <-changed:
 				continue
-			case <-timeout.C:
+			case <-timeout:
 			case <-r.Context().Done(): // the agent stops, or the client has disconnected
 			}
 		}

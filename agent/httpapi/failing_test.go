@@ -11,6 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -24,10 +28,19 @@ func fill(t *testing.T, s *servers, node string, ofNode *wire.HealthCheck, servi
 		regs = append(regs, &wire.RegisterRequest{Node: node, Address: "192.0.2.1", Service: &wire.NodeService{ID: name + "-1", Service: name}, Check: c})
 	}
 	for _, r := range regs {
-		if err := s.RPC(t.Context(), "Catalog.Register", r, &wire.Empty{}); err != nil {
-			t.Fatal(err)
-		}
+		// A check fails since the time of its log entry, which simulated Raft leaves out.
+		at, _ := time.Parse(time.RFC3339, r.Check.Since)
+		encoded, err := s.raft.FSM.Encode(fsm.Register, r)
+		must(t, err)
+		s.raft.FSM.Apply(&raft.Log{Index: uint64(s.changes.Add(1)) + 1, Data: encoded.Entries[0], AppendedAt: at})
 	}
+}
+
+// withConsulServers returns an API whose servers have no method for what fails.
+func withConsulServers(t *testing.T) (*API, *fake) {
+	a, f := cachedAPI(t, Data{})
+	f.refuse = map[string]error{"Health.Failing": rpc.RemoteError("rpc error making call: rpc: can't find method Health.Failing")}
+	return a, f
 }
 
 func getFailing(t *testing.T, a *API, query string) (wire.Failing, string) {
@@ -42,7 +55,7 @@ func getFailing(t *testing.T, a *API, query string) (wire.Failing, string) {
 
 func TestFailing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, f := cachedAPI(t, Data{})
+		a, f := withConsulServers(t)
 		ok := func() *wire.HealthCheck { return &wire.HealthCheck{Status: wire.HealthPassing} }
 		bad := func(status, since string) *wire.HealthCheck {
 			return &wire.HealthCheck{Status: status, Since: since, Output: "no answer"}
@@ -84,7 +97,7 @@ func TestFailing(t *testing.T) {
 // The servers know best what fails, and have to be asked only once.
 func TestFailingFromServers(t *testing.T) {
 	a, f := cachedAPI(t, Data{})
-	f.servers.failing = &wire.Failing{Nodes: []*wire.FailingNode{{Node: "n1"}}, Services: []*wire.FailingService{}}
+	fill(t, f.servers, "n1", &wire.HealthCheck{Status: wire.HealthCritical}, nil)
 	if got, _ := getFailing(t, a, ""); len(got.Nodes) != 1 || f.servers.count("Health.ChecksInState") > 0 {
 		t.Errorf("%+v", got)
 	}
@@ -92,7 +105,7 @@ func TestFailingFromServers(t *testing.T) {
 
 // What an answer costs does not grow with the cluster, nor without end with what fails.
 func TestFailingIsBounded(t *testing.T) {
-	a, f := cachedAPI(t, Data{})
+	a, f := withConsulServers(t)
 	for i := range 2 * maxFailingDetails {
 		fill(t, f.servers, fmt.Sprint("n", i), &wire.HealthCheck{Status: wire.HealthCritical}, map[string]*wire.HealthCheck{"web": {Status: wire.HealthPassing}})
 	}
@@ -107,9 +120,9 @@ func TestFailingIsBounded(t *testing.T) {
 
 // What fails is more important than what runs there, and how many instances there are.
 func TestFailingWithoutDetails(t *testing.T) {
-	a, f := cachedAPI(t, Data{})
+	a, f := withConsulServers(t)
 	fill(t, f.servers, "n1", &wire.HealthCheck{Status: wire.HealthCritical}, map[string]*wire.HealthCheck{"web": {Status: wire.HealthCritical}})
-	f.servers.refuse = map[string]error{"Catalog.NodeServices": wire.ErrBusy, "Health.ServiceNodes": wire.ErrBusy}
+	f.refuse["Catalog.NodeServices"], f.refuse["Health.ServiceNodes"] = wire.ErrBusy, wire.ErrBusy
 	got, _ := getFailing(t, a, "")
 	if len(got.Nodes) != 1 || len(got.Services) != 1 || got.NodesNotRead != 1 || got.Services[0].Instances != 0 {
 		t.Errorf("%+v", got)
@@ -135,7 +148,7 @@ func (d *during) RPC(ctx context.Context, method string, args, reply any) error 
 // A check that changes its state while the states are read is in the answer.
 func TestFailingWhileItChanges(t *testing.T) {
 	for _, states := range [][2]string{{wire.HealthWarning, wire.HealthCritical}, {wire.HealthCritical, wire.HealthWarning}} {
-		a, f := cachedAPI(t, Data{})
+		a, f := withConsulServers(t)
 		fill(t, f.servers, "n1", &wire.HealthCheck{Status: states[0]}, nil)
 		a.cfg.Backend = &during{Backend: f, method: "Health.ChecksInState", do: func() {
 			fill(t, f.servers, "n1", &wire.HealthCheck{Status: states[1]}, nil)
@@ -148,7 +161,7 @@ func TestFailingWhileItChanges(t *testing.T) {
 
 // Nobody gets half an answer because his request has ended.
 func TestFailingEndsWithTheRequest(t *testing.T) {
-	a, f := cachedAPI(t, Data{})
+	a, f := withConsulServers(t)
 	fill(t, f.servers, "n1", &wire.HealthCheck{Status: wire.HealthCritical}, nil)
 	ctx, end := context.WithCancel(t.Context())
 	a.cfg.Backend = &during{Backend: f, method: "Catalog.NodeServices", do: end}

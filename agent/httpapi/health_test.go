@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -41,9 +42,7 @@ func TestHealthServicePassesOnOrEncodes(t *testing.T) {
 		if json, plain := s.count("Health.ServiceNodesJSON"), s.count("Health.ServiceNodes"); json != len(urls) || plain != 0 {
 			t.Errorf("%d encoded answers, %d plain ones", json, plain)
 		}
-		s.mu.Lock()
-		s.old = true
-		s.mu.Unlock()
+		s.refuse = map[string]error{"Health.ServiceNodesJSON": rpc.RemoteError("rpc error making call: rpc: can't find method Health.ServiceNodesJSON")}
 		for i, url := range urls {
 			if got := get(url); got != want[i] {
 				t.Errorf("%s:\n%s\nencoded by servers:\n%s", url, got, want[i])
@@ -53,9 +52,7 @@ func TestHealthServicePassesOnOrEncodes(t *testing.T) {
 			t.Errorf("with old servers: %d encoded answers, %d plain ones", json, plain)
 		}
 		time.Sleep(plainFor + time.Second)
-		s.mu.Lock()
-		s.old = false
-		s.mu.Unlock()
+		s.refuse = nil
 		get(urls[0])
 		if plain := s.count("Health.ServiceNodes"); plain != len(urls) {
 			t.Error("servers that were replaced are still asked for plain replies")

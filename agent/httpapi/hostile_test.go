@@ -77,7 +77,7 @@ func oddForms(path string) []string {
 // Blocked paths are blocked in all forms.
 func TestOddPaths(t *testing.T) {
 	t.Parallel()
-	open, openAddr := serve(t, Config{EnableDebug: true}, false)
+	open, openAddr := serve(t, Config{Backend: agreeing(t), EnableDebug: true}, false)
 	type target struct {
 		method, path string
 		name         bool // the path is followed by a name, which may have any characters

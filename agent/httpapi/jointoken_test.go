@@ -75,12 +75,12 @@ func TestJoinTokenList(t *testing.T) {
 	}
 	later, before := time.Now().Add(time.Hour), time.Now().Add(-time.Hour)
 	use := wire.JoinTokenUse{Key: []byte("public key"), Node: "web-1", Addr: "10.0.0.1:1234", Time: before}
-	f.tokens = []*wire.JoinToken{
+	f.replies["Authority.ListTokens"] = wire.IndexedJoinTokens{Tokens: []*wire.JoinToken{
 		{ID: "open", Uses: 2, Expires: later, UsedBy: []wire.JoinTokenUse{use}, Node: "n", Server: true, Hash: []byte("hash")},
 		{ID: "used", Uses: 1, Expires: before, UsedBy: []wire.JoinTokenUse{use}},
 		{ID: "expired", Uses: 1, Expires: before},
 		{ID: "revoked", Uses: 1, Expires: later, Revoked: true},
-	}
+	}}
 	_, text, tokens := list()
 	if len(tokens) != 4 {
 		t.Fatalf("%d tokens: %s", len(tokens), text)
@@ -108,6 +108,10 @@ func TestJoinTokenRevoke(t *testing.T) {
 	f := newFake(t, 1)
 	_, addr := serve(t, Config{Backend: f}, false)
 	for id, want := range map[string]int{"id1": 200, "other": 404, "": 400} {
+		f.refuse = nil
+		if id == "other" {
+			f.refuse = map[string]error{"Authority.RevokeToken": rpc.RemoteError(`revoke a join token: there is no join token "other"`)}
+		}
 		if resp := do(t, "DELETE", "http://"+addr+"/v1/authority/join-token/"+id, ""); resp.StatusCode != want {
 			t.Errorf("%q: %d, want %d", id, resp.StatusCode, want)
 		}

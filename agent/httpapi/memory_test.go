@@ -9,15 +9,13 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 // Answers that nobody reads and bodies that do not arrive use a limited part of the
 // agent's memory. If there is no room, other requests wait.
 func TestMemoryOfCallers(t *testing.T) {
 	f := newFake(t, 1)
-	f.kv["large"] = &wire.DirEntry{Key: "large", Value: make([]byte, 2900<<10)}
+	f.apply(setKey("large", make([]byte, 2900<<10)))
 	// One address may use as much as one transaction needs, 8 MiB. The test runs as an
 	// operator and may use the total of 16 MiB.
 	_, addr := serve(t, Config{Backend: f, MaxMemory: 1}, false)

@@ -43,6 +43,17 @@ func TestPreparedQueryRequests(t *testing.T) {
 		},
 		DNS: wire.QueryDNS{TTL: "10s"},
 	}
+	// The query has every field, which a server does not accept.
+	f.replies["PreparedQuery.Apply"] = "8f246b77-f3e1-ff88-5b48-8ec93abf3e05"
+	f.replies["PreparedQuery.Get"] = wire.IndexedPreparedQueries{Queries: []*wire.PreparedQuery{&want}}
+	f.replies["PreparedQuery.Explain"] = wire.PreparedQueryExplainResponse{Query: want}
+	f.replies["PreparedQuery.Execute"] = wire.PreparedQueryExecuteResponse{
+		Service: "web", Datacenter: "dc2", Failovers: 1, DNS: want.DNS, QueryMeta: wire.QueryMeta{KnownLeader: true},
+		Nodes: []wire.CheckServiceNode{{
+			Node:    &wire.Node{Node: "n", Address: "10.0.0.1", TaggedAddresses: map[string]string{"wan": "1.2.3.4"}},
+			Service: &wire.NodeService{ID: "web", Service: "web"},
+		}},
+	}
 	if got := ask("POST", "/v1/query?dc=dc2", body, 200); got != `{"ID":"8f246b77-f3e1-ff88-5b48-8ec93abf3e05"}` {
 		t.Errorf("%s", got)
 	}

@@ -11,13 +11,11 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 func TestRedirects(t *testing.T) {
 	f := newFake(t, 1)
-	f.reg.services["/app/web"] = &wire.NodeService{ID: "/app/web", Service: "web"}
+	f.addService("/app/web", "web")
 	_, addr := serve(t, Config{Backend: f, BlockEndpoints: []string{"/v1/kv/secret"}, EnableDebug: true}, false)
 	for request, want := range map[string]string{
 		"GET /v1/kv?keys":                           "301 /v1/kv/?keys",
@@ -49,7 +47,7 @@ func TestRedirects(t *testing.T) {
 
 func TestHeadIsGetWithoutABody(t *testing.T) {
 	f := newFake(t, 1)
-	f.servers.kv["x"] = &wire.DirEntry{Key: "x", Value: []byte("value")}
+	f.apply(setKey("x", []byte("value")))
 	a, addr := serve(t, Config{Backend: f}, false)
 	c, err := net.Dial("tcp", addr)
 	if err != nil {

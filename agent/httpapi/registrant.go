@@ -21,7 +21,7 @@ import (
 type registrant struct {
 	*acl.Caller
 	node string // this agent's
-	reg  Registry
+	reg  *registry.Registry
 }
 
 func (a *API) registrant(r *request) (registrant, error) {
@@ -30,7 +30,7 @@ func (a *API) registrant(r *request) (registrant, error) {
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant) error, change func(Registry) error) error {
+func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

@@ -7,35 +7,22 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-	"time"
 
 	"lictor/agent/acl"
-	"lictor/agent/services/checks"
-	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
 )
 
-// registered is a fake agent with a real registry. It has the service "café-k" with the name db and a check
-// with the same ID, and the check "disk-k" of the node.
-type registered struct {
-	*fake
-	reg *registry.Registry
-}
-
-func (r registered) Registry() Registry { return r.reg }
-
-func newRegistered(t *testing.T) registered {
+// newRegistered returns an agent with the service "café-k" with the name db and a check with the same ID, and the check
+// "disk-k" of the node.
+func newRegistered(t *testing.T) *fake {
 	t.Helper()
-	reg, err := registry.New(registry.Config{Node: wire.Node{Node: "node-0", Datacenter: "dc1"}})
-	must(t, err)
-	must(t, reg.RegisterService(&registry.Service{
-		NodeService: wire.NodeService{ID: "café-k", Service: "db"}, Checks: []*checks.Definition{{ID: "café-k", TTL: time.Hour, Status: "passing"}},
-	}, false))
-	must(t, reg.RegisterCheck(&checks.Definition{ID: "disk-k", Name: "disk", TTL: time.Hour, Status: "passing"}))
 	f := controlled(t, 1)
+	f.addService("café-k", "db")
+	f.addCheck("café-k", "café-k")
+	f.addCheck("disk-k", "")
 	f.holder("web", exact(acl.Service, "web", acl.Write))
 	f.holder("db", exact(acl.Service, "db", acl.Write))
-	return registered{f, reg}
+	return f
 }
 
 // The servers take two IDs that differ in case for one. Otherwise whoever may register one service could

@@ -41,7 +41,7 @@ func TestLongOutputKeepsStatus(t *testing.T) {
 
 	note := strings.Repeat("x", 600<<10) // the header of a request has its own limit
 	golden{"PUT", "/v1/agent/check/warn/c?note=" + url.QueryEscape(note), "", 200, "-"}.check(t, addr)
-	if c := f.Registry().Checks()["c"]; c.Status != "warning" || c.Output != note {
+	if c := f.Registry().Checks()["c"]; c.Status != "warning" || !strings.HasPrefix(c.Output, "Captured 4096 of 614400 bytes\n") {
 		t.Errorf("%s, %d bytes", c.Status, len(c.Output))
 	}
 	golden{"PUT", "/v1/txn", `[{"KV":{"Verb":"set","Key":"` + strings.Repeat("k", 600<<10) + `"}}]`, 413, ""}.status(t, addr)

@@ -14,6 +14,7 @@ func TestAuthorityRevoke(t *testing.T) {
 		code int
 		text string
 	}{"web-1": {200, `{"Known":true}`}, "other": {200, `{"Known":false}`}, "": {400, "Missing the name of the node"}} {
+		f.replies["Authority.Revoke"] = wire.RevokeReply{Known: node == "web-1"}
 		resp := do(t, "PUT", "http://"+addr+"/v1/authority/revoke/"+node+"?dc=dc1", "")
 		text, err := io.ReadAll(resp.Body)
 		if err != nil || resp.StatusCode != want.code || string(text) != want.text {

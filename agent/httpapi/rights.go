@@ -15,8 +15,7 @@ import (
 type AccessControl struct {
 	Enabled       bool
 	DefaultPolicy string // allow or deny: what counts for a token without a rule
-	DownPolicy    string
-	Report        bool // acl.mode is report: nothing is refused
+	Report        bool   // acl.mode is report: nothing is refused
 }
 
 // Tokens is the part of the agent that knows tokens. Its methods are called for each request,

@@ -74,7 +74,7 @@ func (f *fakeTokens) holder(secret string, rules ...acl.Rule) {
 func controlled(t testing.TB, n int) *fake {
 	t.Helper()
 	f := newFake(t, n)
-	f.control = AccessControl{Enabled: true, DefaultPolicy: "deny", DownPolicy: "extend-cache"}
+	f.control = AccessControl{Enabled: true, DefaultPolicy: "deny"}
 	f.holder("")
 	return f
 }
@@ -158,9 +158,9 @@ func TestRightsThatTheAgentDecides(t *testing.T) {
 	t.Parallel()
 	f := controlled(t, 3)
 	_, addr := serve(t, Config{Backend: f, EnableDebug: true}, false)
-	f.reg.services["web-1"] = &wire.NodeService{ID: "web-1", Service: "web"}
-	f.reg.checks["web-ttl"] = &wire.HealthCheck{CheckID: "web-ttl", Name: "ttl", ServiceID: "web-1", ServiceName: "web"}
-	f.reg.checks["disk"] = &wire.HealthCheck{CheckID: "disk", Name: "disk"}
+	f.addService("web-1", "web")
+	f.addCheck("web-ttl", "web-1")
+	f.addCheck("disk", "")
 	web, node, agent, operator := exact(acl.Service, "web", acl.Write), exact(acl.Node, "node-0", acl.Write), exact(acl.Agent, "node-0", acl.Write), exact(acl.Operator, "", acl.Write)
 	reads := func(r acl.Rule) acl.Rule { r.Level = acl.Read; return r }
 	for _, row := range []struct {
@@ -234,9 +234,9 @@ func TestRegistrationsReplaceOnlyTheirOwn(t *testing.T) {
 	t.Parallel()
 	f := controlled(t, 1)
 	_, addr := serve(t, Config{Backend: f}, false)
-	f.reg.services["db"] = &wire.NodeService{ID: "db", Service: "db"}
-	f.reg.checks["db-ttl"] = &wire.HealthCheck{CheckID: "db-ttl", ServiceID: "db", ServiceName: "db"}
-	f.reg.checks["disk"] = &wire.HealthCheck{CheckID: "disk"}
+	f.addService("db", "db")
+	f.addCheck("db-ttl", "db")
+	f.addCheck("disk", "")
 	f.holder("web", exact(acl.Service, "web", acl.Write))
 	for what, body := range map[string]string{
 		"service/register a service":                `{"ID":"db","Name":"web"}`,
@@ -263,10 +263,10 @@ func TestListsAreFiltered(t *testing.T) {
 	f := controlled(t, 3)
 	_, addr := serve(t, Config{Backend: f}, false)
 	f.events = []wire.UserEvent{{ID: "1", Name: "deploy"}, {ID: "2", Name: "secret"}}
-	f.reg.services["web-1"] = &wire.NodeService{ID: "web-1", Service: "web"}
-	f.reg.services["db-1"] = &wire.NodeService{ID: "db-1", Service: "db"}
-	f.reg.checks["web-ttl"] = &wire.HealthCheck{CheckID: "web-ttl", ServiceID: "web-1", ServiceName: "web"}
-	f.reg.checks["disk"] = &wire.HealthCheck{CheckID: "disk"}
+	f.addService("web-1", "web")
+	f.addService("db-1", "db")
+	f.addCheck("web-ttl", "web-1")
+	f.addCheck("disk", "")
 	f.holder("some", exact(acl.Node, "node-1", acl.Read), exact(acl.Service, "web", acl.Read), exact(acl.Event, "deploy", acl.Read))
 	f.holder("all", everythingBut(0)...)
 	for path, parts := range map[string][]string{ // what "some" sees, and then what it does not

@@ -18,28 +18,6 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-// Registry has the services and checks that were registered with the agent. It finds an ID in upper and
-// lower case, as the servers do. Its errors are those of package registry, and their texts are shown to clients.
-type Registry interface {
-	Services() map[string]*wire.NodeService
-	Service(id string) (*wire.NodeService, bool)
-	Checks() map[string]*wire.HealthCheck
-	Check(id string) (*wire.HealthCheck, bool)
-	// ChecksOf returns the checks of a service and those of the node, sorted by ID.
-	ChecksOf(serviceID string) []*wire.HealthCheck
-	// Changed returns a channel that is closed when a service may have changed.
-	Changed(serviceID string) <-chan struct{}
-	// Settle waits until the servers have everything that was registered before the call.
-	Settle(ctx context.Context)
-	RegisterService(svc *registry.Service, replaceChecks bool) error
-	DeregisterService(id string) error
-	RegisterCheck(def *checks.Definition) error
-	DeregisterCheck(id string) error
-	UpdateTTL(checkID, status, output string) error
-	ServiceMaintenance(id string, enable bool, reason, token string) error
-	NodeMaintenance(enable bool, reason, token string) error
-}
-
 // shownService returns a service of this agent in the format of the API, which the client module defines.
 func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
@@ -170,14 +148,14 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	for _, d := range svc.Checks {
 		d.Token = ""
 	}
-	return a.register(w, r, func(c registrant) error { return c.registerService(svc) }, func(reg Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.registerService(svc) }, func(reg *registry.Registry) error {
 		return reg.RegisterService(svc, r.q.flag("replace-existing-checks"))
 	})
 }
 
 func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
 	})
 }
@@ -201,7 +179,7 @@ func (a *API) serviceMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg Registry) error {
+	return a.register(w, r, func(c registrant) error { return c.writeService(id) }, func(reg *registry.Registry) error {
 		return reg.ServiceMaintenance(id, on, r.q.get("reason"), r.sentToken())
 	})
 }

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"fmt"
 	"io"
 	"net"
 	"strings"
@@ -8,8 +9,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 // Many callers wait for the same large list. They share one question to the servers and one answer, and each
@@ -17,10 +16,10 @@ import (
 func TestCallersShareLargeAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{MaxQueryTime: time.Hour})
-		f.kv["a/large"] = &wire.DirEntry{Key: "a/large", Value: make([]byte, 3*largeAnswer)}
-		const path = "/v1/kv/a?recurse"
+		index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*largeAnswer))))
+		const path = "/v1/kv/k?recurse"
 		serveOne(t, a, path) // the agent notices that the answer is large
-		if !a.large.has("/v1/kv/a") {
+		if !a.large.has("/v1/kv/k") {
 			t.Fatal("the answer does not count as large")
 		}
 		before := f.count("KVS.List")
@@ -32,10 +31,10 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 			callers.Go(func() {
 				resp := serveOne(t, a, path+query)
 				body, _ := io.ReadAll(resp.Body)
-				if took := time.Since(begin); resp.StatusCode != 200 || !strings.Contains(string(body), "a/large") || took < least || took > most {
+				if took := time.Since(begin); resp.StatusCode != 200 || !strings.Contains(string(body), "k/large") || took < least || took > most {
 					t.Errorf("%s: %s with %d bytes after %s, want %s to %s", query, resp.Status, len(body), took, least, most)
 				}
-				if resp.Header.Get("X-Consul-Index") == "10" {
+				if resp.Header.Get("X-Consul-Index") == index {
 					mu.Lock()
 					timeouts++
 					mu.Unlock()
@@ -43,17 +42,15 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 			})
 		}
 		for range 50 {
-			wait("&index=10&wait=10m", time.Minute, time.Minute)
+			wait("&wait=10m&index="+index, time.Minute, time.Minute)
 		}
-		wait("&index=10&wait=10s", 10*time.Second, 11*time.Second)
+		wait("&wait=10s&index="+index, 10*time.Second, 11*time.Second)
 		synctest.Wait()
 		if n := f.count("KVS.List") - before; n != 1 {
 			t.Errorf("the servers were asked %d times, want once", n)
 		}
 		time.Sleep(time.Minute)
-		f.servers.mu.Lock()
-		f.servers.change()
-		f.servers.mu.Unlock()
+		next := fmt.Sprint(f.change())
 		callers.Wait()
 		if timeouts != 1 {
 			t.Errorf("%d callers got the old index, want the one that waited for ten seconds", timeouts)
@@ -61,10 +58,10 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 
 		// Nothing changes. Somebody who came later waits for longer.
 		begin = time.Now()
-		wait("&index=11&wait=1m", time.Minute, 64*time.Second)
+		wait("&wait=1m&index="+next, time.Minute, 64*time.Second)
 		synctest.Wait()
 		time.Sleep(30 * time.Second)
-		wait("&index=11&wait=2m", 150*time.Second, 158*time.Second)
+		wait("&wait=2m&index="+next, 150*time.Second, 158*time.Second)
 		callers.Wait()
 	})
 }
@@ -72,15 +69,13 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 // The client whose request asks the servers hangs up. The others still get their answer.
 func TestSharedAnswerWithoutItsFirstCaller(t *testing.T) {
 	f := newFake(t, 1)
-	f.kv["a/large"] = &wire.DirEntry{Key: "a/large", Value: make([]byte, 3*largeAnswer)}
+	index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*largeAnswer))))
 	_, addr := serve(t, Config{Backend: f, Data: Data{MaxQueryTime: time.Hour}}, false)
-	do(t, "GET", "http://"+addr+"/v1/kv/a?recurse", "")
+	do(t, "GET", "http://"+addr+"/v1/kv/k?recurse", "")
 	waiting := func(want int) {
 		t.Helper()
 		for end := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
-			f.servers.mu.Lock()
-			n := f.servers.waiting
-			f.servers.mu.Unlock()
+			n := f.waits()
 			if n == want {
 				return
 			}
@@ -89,9 +84,9 @@ func TestSharedAnswerWithoutItsFirstCaller(t *testing.T) {
 			}
 		}
 	}
-	first := dialAndSend(t, addr, "GET /v1/kv/a?recurse&index=10 HTTP/1.1\r\nHost: x\r\n\r\n")
+	first := dialAndSend(t, addr, "GET /v1/kv/k?recurse&index="+index+" HTTP/1.1\r\nHost: x\r\n\r\n")
 	waiting(1)
-	second := dialAndSend(t, addr, "GET /v1/kv/a?recurse&index=10 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	second := dialAndSend(t, addr, "GET /v1/kv/k?recurse&index="+index+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	before := f.count("KVS.List")
 	first.Close()
 	for end := time.Now().Add(patience); f.count("KVS.List") == before; time.Sleep(time.Millisecond) {
@@ -100,10 +95,8 @@ func TestSharedAnswerWithoutItsFirstCaller(t *testing.T) {
 		}
 	}
 	waiting(1)
-	f.servers.mu.Lock()
-	f.servers.change()
-	f.servers.mu.Unlock()
-	if b, err := io.ReadAll(second); err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 200") || !strings.Contains(string(b), "a/large") {
+	f.change()
+	if b, err := io.ReadAll(second); err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 200") || !strings.Contains(string(b), "k/large") {
 		t.Errorf("%.200s, %v", b, err)
 	}
 }
@@ -125,7 +118,7 @@ func dialAndSend(t *testing.T, addr, text string) net.Conn {
 // All places for encoding large answers are taken. A small answer does not wait for them.
 func TestSmallAnswersDoNotWait(t *testing.T) {
 	a, f := cachedAPI(t, Data{})
-	f.kv["small"] = &wire.DirEntry{Key: "small", Value: []byte("v")}
+	f.apply(setKey("small", []byte("v")))
 	for range cap(a.encode) {
 		a.encode <- struct{}{}
 	}

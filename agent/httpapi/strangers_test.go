@@ -49,7 +49,7 @@ func TestBodiesOfStrangers(t *testing.T) {
 	f.servers.acl = aclServers
 	f.holder("honest", exact(acl.Node, "node-0", acl.Write))
 	a, _ := serve(t, Config{Backend: f}, false)
-	honest := `{"Node":"n","Address":"10.0.0.1","Check":{"Output":"` + strings.Repeat("x", 600<<10) + `"}}`
+	honest := `{"Node":"n","Address":"10.0.0.1","Check":{"CheckID":"c","Output":"` + strings.Repeat("x", 600<<10) + `"}}`
 	for _, row := range a.table() {
 		i := slices.IndexFunc(row.methods, func(m string) bool { return m == http.MethodPut || m == http.MethodPost })
 		if i < 0 || row.path == snapshotPath { // a snapshot is not kept in memory
@@ -183,7 +183,7 @@ func TestLargeBodiesNeedPermission(t *testing.T) {
 			Backend: f, Pages: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), PagesPath: "/ui/",
 			PageToken: func(r *http.Request) string { return r.Header.Get("X-Consul-Token") },
 		}, false)
-		const begin, end = `{"Node":"n","Address":"10.0.0.1","Check":{"Output":"`, `"}}`
+		const begin, end = `{"Node":"n","Address":"10.0.0.1","Check":{"CheckID":"c","Output":"`, `"}}`
 		text := begin + strings.Repeat("x", row.size-len(begin+end)) + end
 		for _, chunked := range []bool{false, true} {
 			var body io.Reader = strings.NewReader(text)

@@ -22,6 +22,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/state"
+	"lictor/agent/services/registry"
 	"lictor/rpc/memory"
 )
 
@@ -121,7 +122,11 @@ func serve(current func() *state.Store) (http.Handler, error) {
 	if err != nil {
 		return nil, err
 	}
-	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: s.Methods, secret: secret}, Data: httpapi.Data{Datacenter: dc}})
+	services, err := registry.New(registry.Config{})
+	if err != nil {
+		return nil, err
+	}
+	api, err := httpapi.New(httpapi.Config{Backend: &backend{methods: s.Methods, secret: secret, services: services}, Data: httpapi.Data{Datacenter: dc}})
 	if err != nil {
 		return nil, err
 	}
@@ -170,6 +175,7 @@ type backend struct {
 	httpapi.Backend // nil: no question is about the agent itself
 	methods         *server.Methods
 	secret          string
+	services        *registry.Registry // empty
 }
 
 func (b *backend) RPC(ctx context.Context, method string, args, reply any) error {
@@ -182,9 +188,4 @@ func (b *backend) Authorize(ctx context.Context, secret string) (*acl.Caller, er
 
 func (b *backend) AccessControl() httpapi.AccessControl       { return httpapi.AccessControl{Enabled: true} }
 func (b *backend) TokenFor(tokens.Slot) (string, tokens.Slot) { return b.secret, tokens.Default }
-func (b *backend) Registry() httpapi.Registry                 { return noServices{} }
-
-// noServices is the registry of an agent at which nothing is registered.
-type noServices struct{ httpapi.Registry }
-
-func (noServices) Settle(context.Context) {}
+func (b *backend) Registry() *registry.Registry               { return b.services }

@@ -90,36 +90,27 @@ type Request struct {
 // Get returns the certificate of a service. If it has to wait for the next one, it returns the
 // present one when the wait is over or ctx ends.
 func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
-	timeout := time.NewTimer(r.Wait)
-	defer timeout.Stop()
+	timeout := time.After(r.Wait)
 	for {
 		c.mu.Lock()
 		outdated := c.outdated
 		c.mu.Unlock()
 		e, err := c.current(ctx, r.Service, r.Token)
-		if err != nil || r.After == 0 || e.cert.ModifyIndex != r.After {
-			return certOf(e), err
+		if err != nil {
+			return nil, err
 		}
-		due := time.NewTimer(time.Until(e.due))
-		select {
-		case <-due.C:
-			continue
-		case <-outdated:
-			due.Stop()
-			continue
-		case <-timeout.C:
-		case <-ctx.Done():
+		if r.After > 0 && e.cert.ModifyIndex == r.After {
+			select {
+			case <-time.After(time.Until(e.due)):
+				continue
+			case <-outdated:
+				continue
+			case <-timeout:
+			case <-ctx.Done():
+			}
 		}
-		due.Stop()
 		return e.cert, nil
 	}
-}
-
-func certOf(e *entry) *Cert {
-	if e == nil {
-		return nil
-	}
-	return e.cert
 }
 
 // current returns the certificate of a service, and renews it first if it is due.
@@ -166,8 +157,7 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	}
 	cert := &Cert{key: &key}
 	sign := &wire.SignRequest{Datacenter: c.cfg.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: token}}
-	err = c.cfg.RPC(ctx, wire.MethodConnectCASign, sign, &cert.IssuedCert)
-	if err != nil {
+	if err := c.cfg.RPC(ctx, wire.MethodConnectCASign, sign, &cert.IssuedCert); err != nil {
 		return nil, err
 	}
 	return cert, nil

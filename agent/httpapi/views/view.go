@@ -125,9 +125,7 @@ func (v *view) current() *Revision {
 func (v *view) get(ctx context.Context, after uint64, wait time.Duration) (*Revision, error) {
 	var timeout <-chan time.Time
 	if after > 0 {
-		timer := time.NewTimer(wait)
-		defer timer.Stop()
-		timeout = timer.C
+		timeout = time.After(wait)
 	}
 	resets := -1
 	for timedOut := false; ; {
@@ -139,22 +137,14 @@ func (v *view) get(ctx context.Context, after uint64, wait time.Duration) (*Revi
 		reset := v.resets != resets
 		v.mu.Unlock()
 		switch {
-		case latest == nil || after > 0:
-			if unavailable {
-				return nil, ErrNoView
-			}
-			if latest != nil && (latest.Index > after || reset) {
-				return latest, nil
-			}
-		default:
-			if !lost.IsZero() {
-				old := *latest
-				old.Lost = lost
-				latest = &old
-			}
+		case latest != nil && after == 0: // also without a server
+			known := *latest
+			known.Lost = lost
+			return &known, nil
+		case unavailable:
+			return nil, ErrNoView
+		case latest != nil && (latest.Index > after || reset):
 			return latest, nil
-		}
-		switch {
 		case timedOut && latest == nil:
 			return nil, ErrNoView
 		case timedOut && latest.Index < after:
@@ -206,17 +196,17 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 			return
 		}
 		v.disconnected()
-		var status *subscribe.StatusError
+		status, byServer := errors.AsType[*subscribe.StatusError](err)
 		switch {
-		case errors.As(err, &status) && status.Code == subscribe.Aborted:
+		case byServer && status.Code == subscribe.Aborted:
 			f.reset = true
 			if f.live {
 				continue // no pause is needed: the server already has its new state
 			}
-		case errors.As(err, &status) && status.Code == subscribe.Unimplemented:
+		case byServer && status.Code == subscribe.Unimplemented:
 			s.unsupported()
 			v.abandon()
-		case errors.As(err, &status) && refuses(status):
+		case byServer && refuses(status):
 			v.forget()
 		case v.current() == nil:
 			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong

@@ -19,8 +19,6 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
-var _ Registry = (*registry.Registry)(nil)
-
 type golden struct {
 	method, path, body string
 	code               int
@@ -49,16 +47,38 @@ func (g golden) check(t *testing.T, addr string) http.Header {
 	return resp.Header
 }
 
+// answerHas checks that the answer to a request without a body has a status and contains texts.
+func answerHas(t *testing.T, addr, request string, code int, texts ...string) {
+	t.Helper()
+	method, path, _ := strings.Cut(request, " ")
+	resp := do(t, method, "http://"+addr+path, "")
+	b, err := io.ReadAll(resp.Body)
+	must(t, err)
+	for _, text := range texts {
+		if resp.StatusCode != code || !strings.Contains(string(b), text) {
+			t.Errorf("%s: %d %.600s, want %d with %s", request, resp.StatusCode, b, code, text)
+		}
+	}
+}
+
 func TestGolden(t *testing.T) {
 	f := newFake(t, 1)
-	f.servers.kv["a"] = &wire.DirEntry{Key: "a", Value: []byte("<script>"), Flags: 3, RaftIndex: wire.RaftIndex{CreateIndex: 5, ModifyIndex: 6}}
-	f.servers.kv["bin\xff"] = &wire.DirEntry{Key: "bin\xff"}
-	f.reg.services["w"] = &wire.NodeService{ID: "w", Service: "web"}
-	f.reg.checks["c"] = &wire.HealthCheck{CheckID: "c", Type: "ttl"}
+	f.apply(setKey("a", nil))
+	f.apply(setKey("bin\xff", nil))
+	f.addService("w", "web")
+	f.addCheck("c", "")
+	f.register(&wire.RegisterRequest{Node: "node-0", Address: "10.0.0.1", Check: &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing}})
+	f.raft.Operators.Servers = []*wire.RaftServer{{ID: "id1"}}
+	f.refuse = map[string]error{ // as a server of an earlier release, which knows only Takeover.Kept
+		"ConfigEntry.Get": rpc.RemoteError("the leader is a Lictor server, " + wire.ErrOnlyKept), "Intention.List": rpc.RemoteError(wire.ErrOnlyKept),
+		"ConnectCA.ConfigurationGet": rpc.RemoteError(wire.ErrNoMethod),
+	}
 	_, addr := serve(t, Config{Backend: f}, false)
 	for _, g := range []golden{
 		// Keys.
-		{"GET", "/v1/kv/a", "", 200, `[{"LockIndex":0,"Key":"a","Flags":3,"Value":"PHNjcmlwdD4=","CreateIndex":5,"ModifyIndex":6}]`},
+		{"GET", "/v1/kv/a", "", 200, `[{"LockIndex":0,"Key":"a","Flags":0,"Value":null,"CreateIndex":1,"ModifyIndex":1}]`},
+		{"PUT", "/v1/kv/a?flags=9223372036854775808", "<script>", 200, "true"},
+		{"GET", "/v1/kv/a", "", 200, `[{"LockIndex":0,"Key":"a","Flags":9223372036854775808,"Value":"PHNjcmlwdD4=","CreateIndex":1,"ModifyIndex":4}]`},
 		{"GET", "/v1/kv/%61", "", 200, ""},
 		{"GET", "/v1/kv/bin%ff", "", 200, ""},
 		{"GET", "/v1/kv/a?raw", "", 200, "<script>"},
@@ -110,7 +130,7 @@ func TestGolden(t *testing.T) {
 		{"GET", "/v1/catalog/nodes?a;b", "", 400, ""},
 		{"GET", "/v1/catalog/nodes?" + strings.Repeat("a&", maxParams+1), "", 400, "Invalid query string: more than 256 parameters; send several requests"},
 		{"GET", "/v1/catalog/nodes?filter=" + strings.Repeat("a", filter.MaxLength+1), "", 400, errFilterLength.Error()},
-		{"GET", "/v1/catalog/nodes?ns=default&partition=default&peer=", "", 200, "[]"},
+		{"GET", "/v1/catalog/service/none?ns=default&partition=default&peer=", "", 200, "[]"},
 		{"GET", "/v1/catalog/nodes?ns=other", "", 400, `Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature`},
 		{"PUT", "/v1/kv/a?partition=other", "", 400, `Invalid query parameter: "partition" - Partitions are a Consul Enterprise feature`},
 		{"GET", "/v1/health/service/web?peer=east", "", 400, `Invalid query parameter: "peer": this agent has no cluster peering`},
@@ -128,9 +148,9 @@ func TestGolden(t *testing.T) {
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"set","Kay":"a"}}]`, 400, ""},
 		{"PUT", "/v1/txn", "[" + strings.Repeat(`{"KV":{"Verb":"get","Key":"a"}},`, 128) + `{"KV":{"Verb":"get","Key":"a"}}]`, 413, "Transaction contains too many operations (129 > 128)"},
 		{"PUT", "/v1/txn", `[{"KV":{"Verb":"get","Key":"none"}}]`, 409, ""},
-		{"PUT", "/v1/txn", `[{"KV":{"Verb":"dance","Key":"a"}}]`, 409, `{"Results":null,"Errors":[{"OpIndex":0,"What":"unknown verb"}],"Index":14,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
+		{"PUT", "/v1/txn", `[{"KV":{"Verb":"dance","Key":"a"}}]`, 409, `{"Results":null,"Errors":[{"OpIndex":0,"What":"unknown verb \"dance\", or one that is not for a transaction that only reads"}],"Index":1,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
 		{"PUT", "/v1/txn", `[{"kv":{"verb":"set","key":"t","value":"eA=="}}]`, 200, ""},
-		{"PUT", "/v1/txn", "[]", 200, `{"Results":[],"Errors":null,"Index":15,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
+		{"PUT", "/v1/txn", "[]", 200, `{"Results":[],"Errors":null,"Index":12,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"","NotModified":false,"Backend":0,"ResultsFilteredByACLs":false}`},
 
 		// Sessions.
 		{"PUT", "/v1/session/create", "", 200, ""},
@@ -261,8 +281,7 @@ func TestGolden(t *testing.T) {
 
 func TestBodiesAreBounded(t *testing.T) {
 	t.Parallel()
-	f := newFake(t, 1)
-	a, addr := serve(t, Config{Backend: f, Data: Data{KVMaxValueSize: 600 << 10}}, false)
+	a, addr := serve(t, Config{Backend: agreeing(t), Data: Data{KVMaxValueSize: 600 << 10}}, false)
 	value := strings.Repeat("x", 600<<10)
 	golden{"PUT", "/v1/kv/big", value, 200, "true"}.check(t, addr)
 	golden{"PUT", "/v1/kv/big", value + "x", 413,
@@ -310,7 +329,7 @@ func TestBodiesAreBounded(t *testing.T) {
 func TestHeadersOfReads(t *testing.T) {
 	f := newFake(t, 1)
 	_, addr := serve(t, Config{Backend: f}, false)
-	f.servers.meta = wire.QueryMeta{KnownLeader: true, LastContact: 1500 * time.Millisecond, Backend: 1}
+	f.meta = func(m *wire.QueryMeta) { m.Index, m.LastContact, m.Backend = 10, 1500*time.Millisecond, 1 }
 	want := func(path string, code int, headers map[string]string) {
 		t.Helper()
 		h := golden{"GET", path, "", code, ""}.check(t, addr)
@@ -330,7 +349,7 @@ func TestHeadersOfReads(t *testing.T) {
 	want("/v1/kv/none", 404, all)
 	want("/v1/kv/?keys", 200, all)
 	want("/v1/session/list", 200, all)
-	f.servers.kv["a"] = &wire.DirEntry{Key: "a", Value: []byte("<html>")}
+	f.apply(setKey("a", []byte("<html>")))
 	all["Content-Type"], all["Content-Security-Policy"], all["X-Content-Type-Options"] = "text/plain", "sandbox", "nosniff"
 	want("/v1/kv/a?raw", 200, all)
 	want("/v1/catalog/datacenters", 200, map[string]string{"X-Consul-Index": ""})
@@ -338,7 +357,7 @@ func TestHeadersOfReads(t *testing.T) {
 	want("/v1/health/service/web", 500, map[string]string{"X-Consul-Index": "1", "X-Consul-KnownLeader": "false", "X-Consul-LastContact": "0"})
 	want("/v1/snapshot", 500, map[string]string{"X-Consul-Index": "1"})
 	f.servers.err = nil
-	f.reg.services["w"] = &wire.NodeService{ID: "w", Service: "web"}
+	f.addService("w", "web")
 	want("/v1/agent/health/service/id/w", 200, map[string]string{"X-Consul-Reason": "passing"})
 }
 
@@ -364,6 +383,7 @@ func TestErrorsOfServers(t *testing.T) {
 func TestConsistencyOfReads(t *testing.T) {
 	f := newFake(t, 1)
 	_, addr := serve(t, Config{Backend: f, Data: Data{DiscoveryMaxStale: time.Minute, MaxQueryTime: time.Hour}}, false)
+	f.agreeing = true // nobody waits
 	for query, want := range map[string]wire.QueryOptions{
 		"":                                     {AllowStale: true, MaxStaleDuration: time.Minute},
 		"leader":                               {},
@@ -387,7 +407,7 @@ func TestConsistencyOfReads(t *testing.T) {
 	}
 
 	// If an answer is too old, the leader is asked.
-	f.servers.meta.LastContact = time.Second
+	f.meta = func(m *wire.QueryMeta) { m.LastContact = time.Second }
 	before := f.count("Health.NodeChecks")
 	golden{"GET", "/v1/health/node/n?max_stale=900ms", "", 200, ""}.check(t, addr)
 	if got := lastCall[*wire.NodeSpecificRequest](t, f.servers, "Health.NodeChecks").QueryOptions; got.AllowStale || f.count("Health.NodeChecks") != before+2 {
@@ -419,7 +439,7 @@ func TestTokensAndSwitches(t *testing.T) {
 }
 
 func TestSessionBody(t *testing.T) {
-	f := newFake(t, 1)
+	f := agreeing(t)
 	_, addr := serve(t, Config{Backend: f}, false)
 	for body, want := range map[string]string{
 		``:                                 `{"Node":"node-0","LockDelay":15000000000,"Behavior":"release","NodeChecks":["serfHealth"]}`,
@@ -448,9 +468,13 @@ func TestSessionBody(t *testing.T) {
 }
 
 func TestTranslateWAN(t *testing.T) {
-	c, f := library(t, Config{Data: Data{TranslateWAN: true}})
-	register(t, c, "n1", "w1", "passing")
-	for dc, wan := range map[string]bool{"": false, "dc1": false, "dc2": true} {
+	_, addr := serve(t, Config{Data: Data{TranslateWAN: true}}, false)
+	golden{"PUT", "/v1/catalog/register", `{"Node":"n1","Address":"10.0.0.1","TaggedAddresses":{"wan":"192.0.2.1"},
+		"Service":{"ID":"w1","Service":"web","Port":80,"TaggedAddresses":{"wan":{"Address":"192.0.2.2","Port":8080}}}}`, 200, "true"}.check(t, addr)
+	c, err := api.NewClient(&api.Config{Address: addr})
+	must(t, err)
+	for _, dc := range []string{"dc2", "", "dc1"} { // the others show that the first has not changed what the server holds
+		wan := dc == "dc2"
 		q := &api.QueryOptions{Datacenter: dc}
 		node, addr, port := "10.0.0.1", "", 80
 		if wan {
@@ -477,9 +501,6 @@ func TestTranslateWAN(t *testing.T) {
 			t.Errorf("%s: %+v, %v", dc, h[0], err)
 		}
 	}
-	if f.servers.nodes["n1"].Address != "10.0.0.1" || f.servers.services["n1"]["w1"].Port != 80 {
-		t.Error("what the servers hold was changed")
-	}
 }
 
 // endless has the routes whose answers do not end.
@@ -489,7 +510,7 @@ var endless = []string{"/v1/agent/monitor", "/v1/agent/metrics/stream"}
 // the agent, and the agent continues to work.
 func TestOddRequests(t *testing.T) {
 	t.Parallel()
-	a, addr := serve(t, Config{}, false)
+	a, addr := serve(t, Config{Backend: agreeing(t)}, false)
 	names := []string{"", "a/b", "a%2fb", "%25", "%2e%2e/x", "..", "%ff", "%20", "a;b", "a%3fb", "%3Cscript%3E", strings.Repeat("n", 16<<10)}
 	for _, row := range a.table() {
 		if slices.Contains(endless, row.path) || row.path == "/v1/agent/host" {

@@ -5,6 +5,8 @@ import (
 	"lictor/rpc/wire"
 )
 
+// Clients send back what they have read, with all its fields. This file makes a request of that.
+
 // ignored is a field of a body that has no effect: one that the client has read in an answer, or a Token, which
 // counts only in a header or a parameter.
 type ignored = decode.Ignored
