@@ -70,7 +70,7 @@ func TestGolden(t *testing.T) {
 	f.register(&wire.RegisterRequest{Node: "node-0", Address: "10.0.0.1", Check: &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing}})
 	f.raft.Operators.Servers = []*wire.RaftServer{{ID: "id1"}}
 	f.refuse = map[string]error{ // as a server of an earlier release, which knows only Takeover.Kept
-		"ConfigEntry.Get": rpc.RemoteError("the leader is a Lictor server, " + wire.ErrOnlyKept), "Intention.List": rpc.RemoteError(wire.ErrOnlyKept),
+		"ConfigEntry.Get": rpc.RemoteError("the leader is a Lictor server, " + wire.ErrMeshDataUnused), "Intention.List": rpc.RemoteError(wire.ErrMeshDataUnused),
 		"ConnectCA.ConfigurationGet": rpc.RemoteError(wire.ErrNoMethod),
 	}
 	_, addr := serve(t, Config{Backend: f}, false)

@@ -106,7 +106,7 @@ func crowdCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, err e
 		if err != nil {
 			return 0, 0, err
 		}
-		open.Go(func() { waitAgain(conn, index, answered, ctx.Done()) })
+		open.Go(func() { waitAgain(conn, waitedPath+"?", index, answered, ctx.Done()) })
 	}
 	var answers atomic.Int64
 	open.Go(func() {

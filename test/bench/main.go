@@ -38,6 +38,8 @@ func main() {
 		run = only(func(dir, bin, _ string) ([]row, error) { return requests(dir, bin) })
 	case "waiting": // the rows of callers that wait alone
 		run = only(waiting)
+	case "reads": // what each way to answer a read saves
+		run = only(reads)
 	case "crowds": // many callers that wait for a service which changes all the time
 		run = only(crowds)
 	case "lookups": // DNS questions about large services
@@ -157,6 +159,8 @@ var pairs = []pair{
 	{"./rpc", "BenchmarkCall100", "BenchmarkRawTLS", "RPC of 100 bytes, pooled TLS and yamux; floor: the bytes over one crypto/tls connection (CPU)", 2.5},
 	{"./rpc", "BenchmarkHandshake", "BenchmarkRawHandshake", "new RPC connection with its first call; floor: a crypto/tls handshake (CPU)", 1.2},
 	{"./agent/httpapi", "BenchmarkMembers", "BenchmarkMembersFloor", "GET /v1/agent/members; floor: a net/http handler that writes the same bytes (CPU)", 2},
+	{"./agent/httpapi", "BenchmarkEncode", "BenchmarkEncodeFloor", "JSON of 50 instances; floor: encoding/json (CPU)", savingAim},
+	{"./agent/httpapi", "BenchmarkCompress", "BenchmarkCompressFloor", "gzip of an answer that another caller has just got; floor: compressing it again (CPU)", savingAim},
 }
 
 // loads are the pairs that take seconds for one operation.
@@ -262,7 +266,11 @@ func agents() (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	waits = slices.Concat(waits, paced, looked)
+	ways, err := reads(dir, bin, key)
+	if err != nil {
+		return nil, err
+	}
+	waits = slices.Concat(waits, paced, looked, ways)
 	writes, err := writing(dir, bin, key)
 	if err != nil {
 		return nil, err

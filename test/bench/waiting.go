@@ -2,12 +2,12 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"sync"
 	"time"
@@ -21,80 +21,92 @@ const callers = 8000
 // waiting measures what callers cost that wait for a service to change, one server and
 // the client agent that they ask.
 func waiting(dir, bin, key string) ([]row, error) {
+	got, err := waiters{callers: callers, instances: 1, changes: 1, target: same(waitedPath + "?")}.measure(dir, bin, key)
+	return []row{
+		{fmt.Sprintf("a change that %d callers wait for at one client agent, for each (CPU of the agent and its server)", callers), "µs", got.both / callers, 0, 0, 300},
+		{fmt.Sprintf("resident memory of both while %d callers wait", callers), "MiB", got.memory, 0, 0, 200},
+	}, err
+}
+
+// waiters are callers that wait at a client agent for a service to change.
+type waiters struct {
+	callers, instances int
+	changes            int                     // in each round
+	target             func(caller int) string // of the requests, up to the parameters wait and index
+}
+
+func same(target string) func(int) string { return func(int) string { return target } }
+
+// waitCost is the CPU time of one change in µs, and the resident memory of both agents in MiB.
+type waitCost struct{ server, both, memory float64 }
+
+// measure starts a server and a client agent for these callers alone.
+func (w waiters) measure(dir, bin, key string) (got waitCost, err error) {
 	both, err := startPair(dir, bin, key)
 	if err != nil {
-		return nil, err
+		return got, err
 	}
 	defer stop(both[0])
 	defer stop(both[1])
-
-	change := func(round int) error {
-		_, err := ask("PUT", "http://"+serverIP+":8500/v1/catalog/register", fmt.Sprintf(`{"Node": "waited", "Address": "10.0.0.1",
-			"Service": {"Service": "waited", "Port": 80, "Meta": {"round": "%d"}}, "Check": {"Name": "alive", "Status": "passing", "ServiceID": "waited"}}`, round))
-		return err
-	}
-	if err := change(0); err != nil {
-		return nil, err
+	if err := registerAll("waited", w.instances); err != nil {
+		return got, err
 	}
 	index, err := waitedIndex()
 	if err != nil {
-		return nil, err
+		return got, err
 	}
-	answered := make(chan error, callers)
+	answered := make(chan error, w.callers)
 	var open sync.WaitGroup
 	defer open.Wait()
 	end := make(chan struct{})
 	defer close(end)
-	for range callers {
+	for i := range w.callers {
 		conn, err := net.Dial("tcp", clientIP+":8500")
 		if err != nil {
-			return nil, err
+			return got, err
 		}
-		open.Go(func() { waitAgain(conn, index, answered, end) })
+		open.Go(func() { waitAgain(conn, w.target(i), index, answered, end) })
 	}
-	all := func() error {
-		for range callers {
+	change := func() error {
+		err := registerInstance("waited", 0, time.Now().UnixNano())
+		for i := 0; i < w.callers && err == nil; i++ {
 			select {
-			case err := <-answered:
-				if err != nil {
-					return err
-				}
+			case err = <-answered:
 			case <-time.After(time.Minute):
-				return errors.New("some callers got no answer")
+				err = errors.New("some callers got no answer")
 			}
 		}
-		return nil
+		return err
 	}
-	var costs []float64
-	for round := range rounds {
-		before, err := quiet(both)
+	used := func() (ofServer, ofBoth time.Duration, err error) {
+		if ofBoth, err = quiet(both); err == nil {
+			ofServer, err = cpu(both[:1])
+		}
+		return ofServer, ofBoth, err
+	}
+	var ofServer, ofBoth []float64
+	serverBefore, bothBefore, err := used()
+	for range rounds {
+		for i := 0; i < w.changes && err == nil; i++ {
+			err = change()
+		}
+		serverAfter, bothAfter, errUsed := used()
+		if err := cmp.Or(err, errUsed); err != nil {
+			return got, err
+		}
+		ofServer = append(ofServer, float64((serverAfter-serverBefore).Microseconds())/float64(w.changes))
+		ofBoth = append(ofBoth, float64((bothAfter-bothBefore).Microseconds())/float64(w.changes))
+		serverBefore, bothBefore = serverAfter, bothAfter
+	}
+	got.server, got.both = median(ofServer), median(ofBoth)
+	for _, cmd := range both {
+		memory, err := settled(cmd.Process.Pid)
 		if err != nil {
-			return nil, err
+			return got, err
 		}
-		if err := change(round + 1); err != nil {
-			return nil, err
-		}
-		if err := all(); err != nil {
-			return nil, err
-		}
-		after, err := quiet(both)
-		if err != nil {
-			return nil, err
-		}
-		costs = append(costs, float64((after-before).Microseconds())/callers)
+		got.memory += memory / (1 << 20)
 	}
-	var memory [2]float64
-	for i, cmd := range both {
-		if memory[i], err = settled(cmd.Process.Pid); err != nil {
-			return nil, err
-		}
-	}
-	const mebi = 1 << 20
-	fmt.Fprintf(os.Stderr, "%d callers wait: the server has %.1f MiB, the client agent %.1f MiB\n", callers, memory[0]/mebi, memory[1]/mebi)
-	return []row{
-		{fmt.Sprintf("a change that %d callers wait for at one client agent, for each (CPU of the agent and its server)", callers), "µs", median(costs), 0, 0, 300},
-		{fmt.Sprintf("resident memory of both while %d callers wait", callers), "MiB", (memory[0] + memory[1]) / mebi, 0, 0, 200},
-	}, nil
+	return got, nil
 }
 
 // waitedIndex is the index of the service, once the client agent knows its server.
@@ -116,11 +128,11 @@ func waitedIndex() (string, error) {
 
 // waitAgain asks for the next change of the service after index, and again after each
 // answer, until end is closed. It says when there is an answer.
-func waitAgain(conn net.Conn, index string, answered chan<- error, end <-chan struct{}) {
+func waitAgain(conn net.Conn, target, index string, answered chan<- error, end <-chan struct{}) {
 	go func() { <-end; conn.Close() }()
 	answers := bufio.NewReaderSize(conn, 1<<10)
 	for {
-		_, err := fmt.Fprintf(conn, "GET %s?wait=10m&index=%s HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n", waitedPath, index)
+		_, err := fmt.Fprintf(conn, "GET %swait=10m&index=%s HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n", target, index)
 		var resp *http.Response
 		if err == nil {
 			resp, err = http.ReadResponse(answers, nil)
