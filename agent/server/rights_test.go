@@ -520,7 +520,7 @@ func TestQueryTokenForConsul(t *testing.T) {
 	create := &wire.PreparedQueryRequest{Op: wire.QueryCreate, Query: wire.PreparedQuery{Name: "open", Token: reader, Service: wire.ServiceQuery{Service: "web"}}}
 	create.Token = servertest.GiveToken(t, r, "admin", `acl = "write" query "open" { policy = "write" }`)
 	id := servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", create)
-	if _, q := r.FSM.State().PreparedQuery(nil, id); q.OwnSecret() != reader || q.TokenAccessor != "" {
+	if _, q := r.FSM.State().PreparedQuery(nil, id); q.StoredSecret() != reader || q.TokenAccessor != "" {
 		t.Errorf("the query is stored as %+v", q)
 	}
 }
@@ -533,7 +533,7 @@ func TestQueryTokenInASnapshot(t *testing.T) {
 	create.Token = servertest.GiveToken(t, r, "writer", `query "open" { policy = "write" }`)
 	id := servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", create)
 	replaceState(t, r)
-	if _, q := r.FSM.State().PreparedQuery(nil, id); q.OwnSecret() != reader {
+	if _, q := r.FSM.State().PreparedQuery(nil, id); q.StoredSecret() != reader {
 		t.Errorf("the snapshot has %+v", q)
 	}
 	get := &wire.PreparedQuerySpecificRequest{QueryID: id, QueryOptions: wire.QueryOptions{Token: create.Token}}

@@ -7,9 +7,10 @@ import (
 )
 
 // This file has the form of the requests and replies about tokens, policies, roles, auth methods and binding rules. It is
-// Consul's: a request or a reply has a different field for each kind of object.
+// Consul's: a request or a reply has a different field for each kind of object. The methods CodecEncodeSelf and
+// CodecDecodeSelf translate between it and the generic types in acl.go.
 //
-// Releases of Lictor up to commit 83c8b90 have a form of their own, with fields that are the same for all kinds (Object,
+// Releases of Lictor up to commit 83c8b90 have an old form, with fields that are the same for all kinds (Object,
 // Objects, ID, Name, IDs). A request has the fields of both forms, because the caller does not know which server answers it
 // in the end. Its sender gets the reply in the form that it knows: see ReplyTo.
 
@@ -65,7 +66,6 @@ type setForm[T any] struct {
 	WriteRequest
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := setForm[T]{Create: r.Create, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
 	*f.field(), f.Object = &r.Object, &r.Object
@@ -75,7 +75,6 @@ func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLSetRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f setForm[T]
 	d.MustDecode(&f)
@@ -90,14 +89,12 @@ type readReplyForm[T any] struct {
 	QueryMeta
 }
 
-// CodecEncodeSelf writes the reply.
 func (r *ACLReadReply[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := readReplyForm[T]{QueryMeta: r.QueryMeta}
 	*f.field() = r.Object
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the reply.
 func (r *ACLReadReply[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f readReplyForm[T]
 	d.MustDecode(&f)
@@ -122,7 +119,6 @@ func (f *listReplyForm[T]) field() **[]*T {
 	return ofKind[T](&f.Tokens, &f.Policies, &f.Roles, &f.AuthMethods, &f.BindingRules)
 }
 
-// CodecEncodeSelf writes the reply.
 func (r *ACLListReply[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := listReplyForm[T]{Uses: r.Uses, Redacted: r.Redacted, QueryMeta: r.QueryMeta}
 	objects := r.Objects
@@ -133,7 +129,6 @@ func (r *ACLListReply[T]) CodecEncodeSelf(e *codec.Encoder) {
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the reply.
 func (r *ACLListReply[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f listReplyForm[T]
 	d.MustDecode(&f)
@@ -193,14 +188,12 @@ type deleteForm[T any] struct {
 	WriteRequest
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLDeleteRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := deleteForm[T]{Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
 	f.set(r.ID, "")
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLDeleteRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f deleteForm[T]
 	d.MustDecode(&f)
@@ -208,12 +201,10 @@ func (r *ACLDeleteRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	r.ID, _, r.older = f.get()
 }
 
-// CodecEncodeSelf writes the reply.
 func (r *ACLDeleteReply) CodecEncodeSelf(e *codec.Encoder) {
 	e.MustEncode(cmp.Or(r.Deleted, any(true)))
 }
 
-// CodecDecodeSelf reads the reply.
 func (r *ACLDeleteReply) CodecDecodeSelf(d *codec.Decoder) {
 	r.Deleted = nil
 	d.MustDecode(&r.Deleted)
@@ -230,14 +221,12 @@ type readForm[T any] struct {
 	QueryOptions
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLReadRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := readForm[T]{Datacenter: r.Datacenter, QueryOptions: r.QueryOptions}
 	f.set(r.ID, r.Name)
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLReadRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f readForm[T]
 	d.MustDecode(&f)
@@ -257,14 +246,12 @@ func batchField[T any](f *batchForm) *[]string {
 	return ofKind[T](&f.AccessorIDs, &f.PolicyIDs, &f.RoleIDs, &f.AccessorIDs, &f.AccessorIDs)
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLBatchReadRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := batchForm{IDs: r.IDs, Datacenter: r.Datacenter, QueryOptions: r.QueryOptions}
 	*batchField[T](&f) = r.IDs
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLBatchReadRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f batchForm
 	d.MustDecode(&f)
@@ -282,7 +269,6 @@ type listForm struct {
 	QueryOptions
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLListRequest) CodecEncodeSelf(e *codec.Encoder) {
 	local, global := !r.GlobalOnly, true
 	e.MustEncode(&listForm{
@@ -291,7 +277,6 @@ func (r *ACLListRequest) CodecEncodeSelf(e *codec.Encoder) {
 	})
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLListRequest) CodecDecodeSelf(d *codec.Decoder) {
 	var f listForm
 	d.MustDecode(&f)
@@ -317,13 +302,11 @@ type loginForm struct {
 	Token          string // always empty
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLLoginRequest) CodecEncodeSelf(e *codec.Encoder) {
 	c := credentialForm{r.AuthMethod, r.BearerToken, r.Meta}
 	e.MustEncode(&loginForm{Auth: &c, credentialForm: c, Datacenter: r.Datacenter})
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLLoginRequest) CodecDecodeSelf(d *codec.Decoder) {
 	var f loginForm
 	d.MustDecode(&f)
@@ -338,14 +321,12 @@ type bootstrapForm struct {
 	DCSpecificRequest
 }
 
-// CodecEncodeSelf writes the request.
 func (r *ACLBootstrapRequest) CodecEncodeSelf(e *codec.Encoder) {
 	f := bootstrapForm{BootstrapSecret: r.Secret, Secret: r.Secret, Reset: r.Reset}
 	f.Datacenter = r.Datacenter
 	e.MustEncode(&f)
 }
 
-// CodecDecodeSelf reads the request.
 func (r *ACLBootstrapRequest) CodecDecodeSelf(d *codec.Decoder) {
 	var f bootstrapForm
 	d.MustDecode(&f)

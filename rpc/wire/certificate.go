@@ -40,7 +40,7 @@ type AutoConfigRequest struct {
 }
 
 // AutoConfigReply is the reply of AutoConfig.InitialConfiguration. The names of the fields are
-// those of Consul. What Config contains is our own, because Consul's form is not documented. So
+// those of Consul. What Config contains is Lictor's, because Consul's form is not documented. So
 // agents of Consul do not understand this reply, and our agents not that of Consul.
 type AutoConfigReply struct {
 	Config              Membership // without Certificate and Roots

@@ -76,7 +76,7 @@ func (c FailingCheck) weight() int {
 	return 3
 }
 
-// Add adds a check that does not pass. At most so many are kept. If there is no room, it replaces one with less weight.
+// Add adds a check that does not pass. The entry has at most so many. If there is no room, it replaces one with less weight.
 func (t *Trouble) Add(c FailingCheck, most int) {
 	t.Note(c.Status, c.Since)
 	if len(t.Checks) < most {
@@ -85,8 +85,8 @@ func (t *Trouble) Add(c FailingCheck, most int) {
 	}
 	t.MoreChecks++
 	lightest := 0
-	for i, kept := range t.Checks {
-		if kept.weight() < t.Checks[lightest].weight() {
+	for i, other := range t.Checks {
+		if other.weight() < t.Checks[lightest].weight() {
 			lightest = i
 		}
 	}

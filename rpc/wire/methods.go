@@ -1,9 +1,7 @@
 package wire
 
-import "strings"
-
-// Method has the facts about an RPC method that its callers and the servers share.
-type Method struct {
+// Facts is what the callers of an RPC method and the servers both know about it.
+type Facts struct {
 	// Leader means that only the leader answers. If the request permits a stale read (see
 	// QueryOptions.AllowStale), any server may.
 	Leader bool
@@ -14,7 +12,7 @@ type Method struct {
 	Counted Counted
 	// Access says who may call the method.
 	Access Access
-	// Program says how the method is treated while some servers of a cluster are Consul's.
+	// Program says whether Consul's servers may get the calls.
 	Program Program
 	// Metric is the name, as Consul documents it, of the metric for how long the method takes on
 	// the server that runs it. Most methods have none.
@@ -22,11 +20,11 @@ type Method struct {
 }
 
 // Methods has the facts about every RPC method, by its name. A method without a row cannot be called.
-var Methods = map[string]Method{}
+var Methods = map[string]Facts{}
 
 // row adds a method to Methods, and returns its name.
 func row(name string, leader, repeatable bool, counted Counted, access Access, program Program, metric ...string) string {
-	Methods[name] = Method{leader, repeatable, counted, access, program, metric}
+	Methods[name] = Facts{leader, repeatable, counted, access, program, metric}
 	return name
 }
 
@@ -49,7 +47,8 @@ const (
 	Uncounted
 )
 
-// Program says which program has a method. Each value includes those before it, except AnyProgram.
+// Program says how a method is treated while some servers are Consul's. What holds for LictorMethod also holds
+// for the values after it, and so on.
 type Program uint8
 
 // Values of Program.
@@ -255,69 +254,3 @@ var (
 	MethodOperatorEncryptionStatements = row("Operator.EncryptionStatements", anyServer, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodOperatorVerifyEncryption     = row("Operator.VerifyEncryption", anyServer, repeatable, Reads, operatorAccess, LictorFeature)
 )
-
-// Access is a set of classes of callers. If verify_incoming is off, callers have no
-// certificate. A caller then counts as an agent if its address is that of an agent in
-// gossip.
-type Access uint8
-
-// Classes of callers.
-const (
-	AllowNobody       Access = 1 << iota // no verified certificate, or one that names no role
-	AllowClient                          // client agents of this datacenter
-	AllowCLI                             // holders of an operator's certificate
-	AllowServer                          // servers of this datacenter
-	AllowRemoteServer                    // servers of other datacenters
-	// AllowJoining means everybody who connects with the first byte for agents that join.
-	// Such a connection belongs to no other class, whatever certificate the caller has.
-	AllowJoining
-	// AllowUnasked means callers that the settings do not ask who they are: see rpc.Peer. They belong
-	// to the classes above, too, if gossip knows their address. It does not for an agent behind NAT
-	// or with a second address.
-	AllowUnasked
-)
-
-// Common sets of classes.
-const (
-	// AllowAll permits every peer that completes the handshake. With verify_incoming,
-	// these are the peers with a certificate that our CA signed.
-	AllowAll = AllowNobody | AllowClient | AllowCLI | AllowServer | AllowRemoteServer
-	// AllowAgents permits identified agents of this datacenter.
-	AllowAgents = AllowClient | AllowServer
-	// AllowServers permits servers of this and of other datacenters.
-	AllowServers = AllowServer | AllowRemoteServer
-
-	// dataAccess is for methods that read or write the state, such as the catalog and the
-	// key-value store. Client agents call them for themselves and for the users of their
-	// HTTP API. Servers, also of other datacenters, call them to forward requests.
-	dataAccess = AllowAgents | AllowRemoteServer | AllowUnasked
-	// operatorAccess is for identified agents and the holders of an operator's certificate.
-	operatorAccess = AllowAgents | AllowRemoteServer | AllowCLI
-)
-
-var accessNames = []struct {
-	class Access
-	name  string
-}{
-	{AllowNobody, "nobody"},
-	{AllowClient, "client"},
-	{AllowCLI, "cli"},
-	{AllowServer, "server"},
-	{AllowRemoteServer, "remote server"},
-	{AllowJoining, "joining agent"},
-	{AllowUnasked, "anybody if nothing is verified"},
-}
-
-// String lists the classes in the set, for logs and errors.
-func (a Access) String() string {
-	var names []string
-	for _, n := range accessNames {
-		if a&n.class != 0 {
-			names = append(names, n.name)
-		}
-	}
-	if len(names) == 0 {
-		return "none"
-	}
-	return strings.Join(names, ", ")
-}

@@ -10,7 +10,7 @@ import (
 // events are compared byte by byte.
 //
 // The state store finds objects by this text, and the rights of callers are for it. A second rule anywhere
-// would let a caller change what his token does not permit.
+// would let a caller change what its token does not permit.
 
 // Fold returns the form in which a name is compared: upper and lower case do not count. Different forms of
 // Unicode for the same letter, and spaces, make different names.

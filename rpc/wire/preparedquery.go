@@ -87,8 +87,8 @@ type PreparedQueryRequest struct {
 	WriteRequest
 }
 
-// OwnSecret returns the secret with which the query runs, if it is in the query itself.
-func (q *PreparedQuery) OwnSecret() string {
+// StoredSecret returns the secret with which the query runs, if it is in the query itself.
+func (q *PreparedQuery) StoredSecret() string {
 	if q.TokenAccessor != "" || q.Token == HiddenToken {
 		return ""
 	}
@@ -97,7 +97,7 @@ func (q *PreparedQuery) OwnSecret() string {
 
 // WithoutSecret returns the query with HiddenToken instead of a secret.
 func (q *PreparedQuery) WithoutSecret() *PreparedQuery {
-	if q.OwnSecret() == "" {
+	if q.StoredSecret() == "" {
 		return q
 	}
 	public := *q

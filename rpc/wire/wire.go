@@ -1,6 +1,7 @@
-// Package wire holds the request and response types of the server RPC port. On the wire
-// each is a msgpack map with the Go field names as keys. The fields of embedded structs
-// are part of the same map, and a duration is an integer number of nanoseconds.
+// Package wire holds what both ends of the server RPC port know: the methods (see Methods), and
+// the types of their requests and responses. On the wire, each of these is a msgpack map with
+// the Go field names as keys. The fields of embedded structs are part of the same map, and a
+// duration is an integer number of nanoseconds.
 //
 // A released field keeps its name and its type: peers of other versions decode these maps
 // by name, and skip the fields that they do not know.
@@ -42,7 +43,7 @@ type QueryMeta struct {
 	NotModified           bool
 	Backend               int
 	ResultsFilteredByACLs bool
-	// SeesNothing is true if the caller's token permits to read nothing of what he asks for, whether or not it exists.
+	// SeesNothing is true if the caller's token permits reading nothing of what the request asks for, whether or not it exists.
 	// Only agents of Lictor know this field.
 	SeesNothing bool `json:"-" codec:",omitempty"`
 }

@@ -7,7 +7,6 @@
 package access
 
 import (
-	"cmp"
 	"context"
 	"sync/atomic"
 
@@ -67,8 +66,6 @@ type Settings struct {
 	// ResetFile is the path of the file BootstrapResetFile. It is "" if the agent has no data
 	// directory.
 	ResetFile string
-	// Memory is how many bytes the rights of tokens may take. The default is 128 MB.
-	Memory int
 }
 
 // Control is the access control of one server. Its methods are safe for concurrent use after AddTo.
@@ -91,7 +88,7 @@ type Control struct {
 // New returns the access control of a server. It starts no goroutines.
 func New(cfg Config) *Control {
 	e := &Control{cfg: cfg, log: cfg.Log, changing: make(chan struct{}, 1)}
-	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, cmp.Or(cfg.Settings.Memory, maxCallers)
+	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, maxCallers
 	e.authMethods.known = map[string]*authMethod{}
 	return e
 }

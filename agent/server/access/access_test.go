@@ -574,7 +574,8 @@ func TestEvictionEndsTokensOfTheNode(t *testing.T) {
 func TestMemoryOfTokens(t *testing.T) {
 	t.Parallel()
 	const limit = 500_000
-	e, r := servertest.WithAccess(t, access.Settings{Memory: limit})
+	e, r := servertest.WithAccess(t, access.Settings{})
+	e.Access.LimitCache(limit)
 	s := r.FSM.State()
 	const policies, tokens, rules = 20, 60, 1000
 	for i := range policies {

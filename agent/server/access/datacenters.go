@@ -26,7 +26,7 @@ func (e *Control) Secondary() bool {
 // asksPrimary reports whether global tokens are only in the primary datacenter.
 func (e *Control) asksPrimary() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
 
-// Errors of a datacenter that has no tokens of its own.
+// Errors of a datacenter without local tokens.
 var (
 	errNoLocalTokens = errors.New("Local tokens are disabled: set acl.enable_token_replication on the servers of this datacenter")
 	errNoAuthMethods = errors.New("Token replication is required for auth methods to function: set acl.enable_token_replication on the servers of this datacenter")

@@ -6,3 +6,10 @@ func (e *Control) Cached() (tokens, bytes int) {
 	defer e.callers.mu.RUnlock()
 	return len(e.callers.known), e.callers.memory.Bytes
 }
+
+// LimitCache sets how many bytes the rights of tokens may take.
+func (e *Control) LimitCache(bytes int) {
+	e.callers.mu.Lock()
+	defer e.callers.mu.Unlock()
+	e.callers.limit = bytes
+}

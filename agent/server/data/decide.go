@@ -15,8 +15,8 @@ import (
 )
 
 // Callers name services and checks by their IDs, and their rights depend on the names behind them. If somebody else
-// registered an ID between the decision about a caller and his write, the caller could take the service over. So whoever may
-// not write all services and nodes has the IDs that he names for himself, from the decision to the end of the write.
+// registered an ID between the decision about a caller and its write, the caller could take the service over. So a caller who may
+// not write all services and nodes locks the IDs in its request, from the decision to the end of the write.
 
 // claims has a semaphore for each group of names.
 type claims struct {
@@ -38,7 +38,7 @@ func newClaims() *claims {
 	return c
 }
 
-// decide returns the caller of a request that may change the catalog. The caller of decide looks at his rights, writes, and
+// decide returns the caller of a request that may change the catalog. The caller of decide checks the rights, writes, and
 // then calls release.
 func (e *API) decide(ctx context.Context, req wire.WithToken) (a *call.Asker, release func(), err error) {
 	if a, err = e.calls.Asker(ctx, req); err != nil || !e.cfg.Access.Enabled() {

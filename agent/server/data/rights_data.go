@@ -100,7 +100,7 @@ func mayChangeQuery(a *call.Asker, req *wire.PreparedQueryRequest) error {
 	return mayWriteSession(a, req.Query.Session)
 }
 
-// mayWriteQuery reports whether the caller may change a query that exists. If q is nil, there is none, and he must
+// mayWriteQuery reports whether the caller may change a query that exists. If q is nil, there is none, and the caller must
 // be able to write some query.
 func mayWriteQuery(a *call.Asker, q *wire.PreparedQuery) bool {
 	switch {
@@ -157,7 +157,7 @@ func querySecret(a *call.Asker, id string) string {
 	if _, t := a.State.ACLToken(nil, q.TokenAccessor); t != nil && q.TokenAccessor != "" {
 		return t.SecretID
 	}
-	return q.OwnSecret()
+	return q.StoredSecret()
 }
 
 // setQueryToken replaces the secret of a query's token by its public name. If this server does not know
@@ -174,13 +174,13 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 			return err
 		}
 		_, now := a.State.PreparedQuery(nil, q.ID)
-		if now == nil || now.TokenAccessor == "" && now.OwnSecret() == "" {
+		if now == nil || now.TokenAccessor == "" && now.StoredSecret() == "" {
 			return err
 		}
 		if !returnsTheSame(now, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {
 			return errQueryToken
 		}
-		q.Token, q.TokenAccessor, req.KeepToken = now.Token, now.TokenAccessor, now.OwnSecret() != ""
+		q.Token, q.TokenAccessor, req.KeepToken = now.Token, now.TokenAccessor, now.StoredSecret() != ""
 		return nil
 	}
 	s := e.cfg.State()
@@ -192,7 +192,7 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 	return nil
 }
 
-// errQueryToken means that somebody wants to read with a token that he does not know.
+// errQueryToken means that a caller wants to read with a token that it does not know.
 var errQueryToken = fmt.Errorf("%w: the query runs with the rights of its own token: to change what it returns, send that token again in the field Token, or another one",
 	wire.ErrPermissionDenied)
 
@@ -212,7 +212,7 @@ func (e *API) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
 	case !e.cfg.Access.Enabled():
 		return caller, nil
 	case q.TokenAccessor == "":
-		return cmp.Or(q.OwnSecret(), caller), nil
+		return cmp.Or(q.StoredSecret(), caller), nil
 	}
 	_, t := e.cfg.State().ACLToken(nil, q.TokenAccessor)
 	if t == nil {

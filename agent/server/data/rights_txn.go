@@ -101,7 +101,7 @@ func mayDo(a *call.Asker, op *wire.TxnOp) error {
 	return nil
 }
 
-// seesNothing reports whether an operation only reads, and the caller may read nothing with the name that he gives.
+// seesNothing reports whether an operation only reads, and the caller may read nothing with the name in it.
 func seesNothing(a *call.Asker, op *wire.TxnOp) bool {
 	switch {
 	case op == nil || !state.OnlyReads(op):

@@ -1,0 +1,69 @@
+package wire
+
+import "strings"
+
+// Access is a set of classes of callers. If verify_incoming is off, callers have no
+// certificate. A caller then counts as an agent if its address is that of an agent in
+// gossip.
+type Access uint8
+
+// Classes of callers.
+const (
+	AllowNobody       Access = 1 << iota // no verified certificate, or one that names no role
+	AllowClient                          // client agents of this datacenter
+	AllowCLI                             // holders of an operator's certificate
+	AllowServer                          // servers of this datacenter
+	AllowRemoteServer                    // servers of other datacenters
+	// AllowJoining means everybody who connects with the first byte for agents that join.
+	// Such a connection belongs to no other class, whatever certificate the caller has.
+	AllowJoining
+	// AllowUnasked means callers that the settings do not ask who they are: see rpc.Peer. They belong
+	// to the classes above, too, if gossip knows their address. It does not for an agent behind NAT
+	// or with a second address.
+	AllowUnasked
+)
+
+// Common sets of classes.
+const (
+	// AllowAll permits every peer that completes the handshake. With verify_incoming,
+	// these are the peers with a certificate that our CA signed.
+	AllowAll = AllowNobody | AllowClient | AllowCLI | AllowServer | AllowRemoteServer
+	// AllowAgents permits identified agents of this datacenter.
+	AllowAgents = AllowClient | AllowServer
+	// AllowServers permits servers of this and of other datacenters.
+	AllowServers = AllowServer | AllowRemoteServer
+
+	// dataAccess is for methods that read or write the state, such as the catalog and the
+	// key-value store. Client agents call them for themselves and for the users of their
+	// HTTP API. Servers, also of other datacenters, call them to forward requests.
+	dataAccess = AllowAgents | AllowRemoteServer | AllowUnasked
+	// operatorAccess is for identified agents and the holders of an operator's certificate.
+	operatorAccess = AllowAgents | AllowRemoteServer | AllowCLI
+)
+
+var accessNames = []struct {
+	class Access
+	name  string
+}{
+	{AllowNobody, "nobody"},
+	{AllowClient, "client"},
+	{AllowCLI, "cli"},
+	{AllowServer, "server"},
+	{AllowRemoteServer, "remote server"},
+	{AllowJoining, "joining agent"},
+	{AllowUnasked, "anybody if nothing is verified"},
+}
+
+// String lists the classes in the set, for logs and errors.
+func (a Access) String() string {
+	var names []string
+	for _, n := range accessNames {
+		if a&n.class != 0 {
+			names = append(names, n.name)
+		}
+	}
+	if len(names) == 0 {
+		return "none"
+	}
+	return strings.Join(names, ", ")
+}
