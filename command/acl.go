@@ -2,10 +2,10 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -60,7 +60,7 @@ type aclKind[T, E any] struct {
 }
 
 // aclChange sets the fields of obj that were given as flags.
-type aclChange[T any] func(in *invocation, c *httpClient, obj *T) error
+type aclChange[T any] func(in *invocation, obj *T) error
 
 // aclFormat has the flags for the output of a command.
 type aclFormat struct {
@@ -85,10 +85,12 @@ func (f *outputFormat) Set(text string) error {
 	return nil
 }
 
-func (o *aclFormat) register(fs *flag.FlagSet) {
-	o.format = "pretty"
+// aclFormatFlags registers the flags for the output.
+func aclFormatFlags(fs *flag.FlagSet) *aclFormat {
+	o := &aclFormat{format: "pretty"}
 	fs.Var(&o.format, "format", "Output `format`: pretty or json.")
 	fs.BoolVar(&o.meta, "meta", false, "Also print the hash and the indexes.")
+	return o
 }
 
 // registerShow registers the flag without which the output has no secrets. Scripts for Consul expect them.
@@ -121,23 +123,18 @@ func (o *aclFormat) registerSink(fs *flag.FlagSet) {
 }
 
 // aclCommands returns all subcommands of acl.
-func aclCommands() []func() *command {
-	all := []func() *command{
-		aclBootstrapCommand, aclSetAgentTokenCommand, aclWhoamiCommand, aclCheckCommand, aclReportCommand, aclSuggestCommand,
-		aclPolicyValidateCommand, aclTokenCloneCommand,
-		templatedPolicyListCommand, templatedPolicyReadCommand, templatedPolicyPreviewCommand,
-	}
+func aclCommands() []*command {
 	tokens := aclTokens()
-	all = append(all, tokens.createCommand, aclTokenReadCommand, tokens.updateCommand, tokens.deleteCommand, aclTokenListCommand)
-	all = append(all, aclPolicies().commands()...)
-	all = append(all, aclRoles().commands()...)
-	all = append(all, aclAuthMethods().commands()...)
-	return append(all, aclBindingRules().commands()...)
+	return slices.Concat(aclPolicies().commands(), aclRoles().commands(), aclAuthMethods().commands(), aclBindingRules().commands(), []*command{
+		tokens.createCommand(), aclTokenReadCommand(), tokens.updateCommand(), tokens.deleteCommand(), aclTokenListCommand(), aclTokenCloneCommand(),
+		aclBootstrapCommand, aclSetAgentTokenCommand, aclWhoamiCommand, aclCheckCommand, aclReportCommand, aclSuggestCommand,
+		aclPolicyValidateCommand, templatedPolicyListCommand, templatedPolicyReadCommand, templatedPolicyPreviewCommand,
+	})
 }
 
 // commands returns the commands for the kind.
-func (k *aclKind[T, E]) commands() []func() *command {
-	return []func() *command{k.createCommand, k.readCommand, k.updateCommand, k.deleteCommand, k.listCommand}
+func (k *aclKind[T, E]) commands() []*command {
+	return []*command{k.createCommand(), k.readCommand(), k.updateCommand(), k.deleteCommand(), k.listCommand()}
 }
 
 // name returns the noun without its article.
@@ -148,76 +145,69 @@ func (k *aclKind[T, E]) name() string {
 
 // command returns a command with the parts that all commands for the kind share.
 func (k *aclKind[T, E]) command(verb, synopsis, about, example string, define func(*flag.FlagSet) action) *command {
-	values := complete.Flags{"-format": complete.PredictSet("pretty", "json")}
-	for name, p := range k.values {
-		values[name] = p
-	}
 	name := "acl " + k.word + " " + verb
 	return &command{
 		name: name, synopsis: synopsis, about: about, example: strings.TrimSpace(name + " " + example),
-		usesAPI: true, picksServer: true, values: values, define: define,
+		reaches: theServers, values: k.values, define: define,
 	}
 }
 
 func (k *aclKind[T, E]) createCommand() *command {
-	return k.command("create", "Create "+k.noun, "Creates "+k.noun+". "+k.about, k.example, func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
+	c := k.command("create", "Create "+k.noun, "Creates "+k.noun+". "+k.about, k.example, func(fs *flag.FlagSet) action {
+		out := aclFormatFlags(fs)
 		if k.secret != nil {
 			out.registerSink(fs)
 		} else if k.hide != nil { // the user has given the secrets
 			out.registerShow(fs)
 		}
 		change := k.define(fs, false)
-		return func(ctx context.Context, in *invocation) int {
+		return func(in *invocation) int {
 			for _, name := range k.required {
 				if fs.Lookup(name).Value.String() == "" {
 					return in.misuse("Missing required '-%s' flag", name)
 				}
 			}
-			return askAPI(func(in *invocation, c *httpClient) int {
-				obj := new(T)
-				if err := change(in, c, obj); err != nil {
-					return in.fail("%s", c.explain(err))
-				}
-				made, _, err := k.create(c.api.ACL(), obj, nil)
-				if err != nil {
-					return in.fail("Failed to create new %s: %s", k.name(), c.explain(err))
-				}
-				return k.printNew(in, &out, made)
-			})(ctx, in)
+			if len(in.args) > 0 {
+				return in.misuse("%s", tooMany("0", in.args))
+			}
+			obj := new(T)
+			if err := change(in, obj); err != nil {
+				return in.fail("%s", err)
+			}
+			made, _, err := k.create(in.api().ACL(), obj, nil)
+			if err != nil {
+				return in.fail("Failed to create new %s: %s", k.name(), err)
+			}
+			return k.printNew(in, out, made)
 		}
 	})
+	c.takes = anyNumber // somebody who gives the name as an argument hears which flag is missing
+	return c
 }
 
 func (k *aclKind[T, E]) readCommand() *command {
 	return k.command("read", "Show "+k.noun, "Prints "+k.noun+".", k.sample(), func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
+		out := aclFormatFlags(fs)
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
 		which := k.selector(fs, true)
-		return askAPI(func(in *invocation, c *httpClient) int {
+		return func(in *invocation) int {
 			out.show = out.show || out.format == "json" // scripts change the JSON, and write it back
-			if problem := which.check(in); problem != "" {
-				return in.misuse("%s", problem)
-			}
-			obj, err := k.find(in, c, which)
+			obj, err := k.find(in, which)
 			if err != nil {
-				return in.fail("%s", c.explain(err))
+				return in.fail("%s", err)
 			}
-			return k.print(in, &out, obj)
-		})
+			return k.print(in, out, obj)
+		}
 	})
 }
 
 func (k *aclKind[T, E]) updateCommand() *command {
 	about := "Changes " + k.noun + ". What you do not give stays as it is. " + k.aboutUpdate
 	return k.command("update", "Change "+k.noun, about, k.sample()+` -description="a new text"`, func(fs *flag.FlagSet) action {
-		var out aclFormat
 		var replace bool
-		out.register(fs)
+		out := aclFormatFlags(fs)
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
@@ -226,55 +216,42 @@ func (k *aclKind[T, E]) updateCommand() *command {
 		if k.bare != nil {
 			fs.BoolVar(&replace, "no-merge", false, "Clear everything that is not given.")
 		}
-		return askAPI(func(in *invocation, c *httpClient) int {
+		return func(in *invocation) int {
 			if which.name == "" && k.readByName != nil {
 				which.name = fs.Lookup("name").Value.String()
 			}
-			if problem := which.check(in); problem != "" {
-				return in.misuse("%s", problem)
-			}
-			obj, err := k.find(in, c, which)
+			obj, err := k.find(in, which)
 			if err != nil {
-				return in.fail("%s", c.explain(err))
+				return in.fail("%s", err)
 			}
 			if replace {
 				obj = k.bare(obj)
 			}
-			if err := change(in, c, obj); err != nil {
-				return in.fail("%s", c.explain(err))
+			if err := change(in, obj); err != nil {
+				return in.fail("%s", err)
 			}
-			changed, _, err := k.update(c.api.ACL(), obj, nil)
+			changed, _, err := k.update(in.api().ACL(), obj, nil)
 			if err != nil {
-				return in.fail("Error updating %s %q: %s", k.name(), k.id(obj), c.explain(err))
+				return in.fail("Error updating %s %q: %s", k.name(), k.id(obj), err)
 			}
-			return k.print(in, &out, changed)
-		})
+			return k.print(in, out, changed)
+		}
 	})
 }
 
 func (k *aclKind[T, E]) deleteCommand() *command {
 	return k.command("delete", "Delete "+k.noun, "Deletes "+k.noun+".", k.sample(), func(fs *flag.FlagSet) action {
 		which := k.selector(fs, true)
-		return askAPI(func(in *invocation, c *httpClient) int {
-			if problem := which.check(in); problem != "" {
-				return in.misuse("%s", problem)
-			}
-			id, err := k.fullID(in, c, which.id)
-			if err == nil && which.id == "" {
-				var obj *T
-				if obj, err = k.find(in, c, which); err == nil {
-					id = k.id(obj)
-				}
-			}
+		return func(in *invocation) int {
+			id, err := k.findID(in, which)
 			if err != nil {
-				return in.fail("%s", c.explain(err))
+				return in.fail("%s", err)
 			}
-			if _, err := k.remove(c.api.ACL(), id, nil); err != nil {
-				return in.fail("Error deleting %s %q: %s", k.name(), id, c.explain(err))
+			if _, err := k.remove(in.api().ACL(), id, nil); err != nil {
+				return in.fail("Error deleting %s %q: %s", k.name(), id, err)
 			}
-			in.ui.Output(fmt.Sprintf("%s %q deleted successfully", upperFirst(k.name()), id))
-			return 0
-		})
+			return in.printf("%s %q deleted successfully", upperFirst(k.name()), id)
+		}
 	})
 }
 
@@ -282,30 +259,25 @@ func (k *aclKind[T, E]) listCommand() *command {
 	name := k.name()
 	many := plural.Of(name)
 	return k.command("list", "List the "+many, "Lists the "+many+" of the cluster.", "", func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
-		return askAPI(func(in *invocation, c *httpClient) int {
-			entries, _, err := k.list(c.api.ACL(), in.query())
+		out := aclFormatFlags(fs)
+		return func(in *invocation) int {
+			entries, _, err := k.list(in.api().ACL(), in.query())
 			if err != nil {
-				return in.fail("Failed to retrieve the %s list: %s", name, c.explain(err))
+				return in.fail("Failed to retrieve the %s list: %s", name, err)
 			}
 			if out.format == "json" {
-				return in.printIndented(entries, aclIndent)
+				return in.printJSON(entries, aclIndent)
 			}
 			for _, e := range entries {
-				obj, err := asObject[T](e)
-				if err != nil {
-					return in.fail("Error formatting the %s list: %s", name, err)
-				}
-				in.ui.Output(k.text(obj, out.meta, true))
+				in.ui.Output(k.text(asObject[T](e), out.meta, true))
 			}
 			return 0
-		})
+		}
 	})
 }
 
 // aclIndent is the indentation of JSON in Consul's acl commands.
-const aclIndent = "    "
+const aclIndent = 4
 
 // print prints one object and returns the exit status.
 func (k *aclKind[T, E]) print(in *invocation, out *aclFormat, obj *T) int {
@@ -313,10 +285,9 @@ func (k *aclKind[T, E]) print(in *invocation, out *aclFormat, obj *T) int {
 		out.noteHidden(in)
 	}
 	if out.format == "json" {
-		return in.printIndented(obj, aclIndent)
+		return in.printJSON(obj, aclIndent)
 	}
-	in.ui.Output(k.text(obj, out.meta, false))
-	return 0
+	return in.print(k.text(obj, out.meta, false))
 }
 
 // printNew is like print, for an object that was just made. It writes the secret to the file that the
@@ -366,30 +337,12 @@ var exampleNames = map[string]string{"auth-method": "ci", "role": "ops"}
 const accessorFlag = "accessor-id"
 
 // aclSelector has the flags that identify one object.
-type aclSelector struct {
-	id, name string
-	idFlag   string
-	byName   bool
-}
-
-// check returns what is wrong with the flags, or "". It warns of an outdated flag.
-func (s *aclSelector) check(in *invocation) (problem string) {
-	if s.idFlag == accessorFlag && in.given("id") {
-		in.ui.Warn("-id is outdated: use -" + accessorFlag + ".")
-	}
-	switch {
-	case s.id != "" || s.name != "":
-		return ""
-	case s.byName:
-		return fmt.Sprintf("Must specify either the -%s or -name parameters", s.idFlag)
-	}
-	return fmt.Sprintf("Missing required '-%s' flag", s.idFlag)
-}
+type aclSelector struct{ id, name string }
 
 // selector registers the flags that identify an object. It leaves out -name if withName is
 // false: the update command has a flag -name already, which can also change the name.
 func (k *aclKind[T, E]) selector(fs *flag.FlagSet, withName bool) *aclSelector {
-	s := &aclSelector{idFlag: k.idFlag, byName: k.readByName != nil}
+	s := &aclSelector{}
 	if k.idFlag == "name" {
 		fs.StringVar(&s.id, k.idFlag, "", "`name` of the "+k.name()+".")
 		return s
@@ -398,23 +351,23 @@ func (k *aclKind[T, E]) selector(fs *flag.FlagSet, withName bool) *aclSelector {
 	if k.idFlag == accessorFlag {
 		fs.StringVar(&s.id, "id", "", "Outdated: use -"+accessorFlag+".")
 	}
-	if s.byName && withName {
+	if k.readByName != nil && withName {
 		fs.StringVar(&s.name, "name", "", "`name` of the "+k.name()+".")
 	}
 	return s
 }
 
 // find reads the object that the flags identify.
-func (k *aclKind[T, E]) find(in *invocation, c *httpClient, which *aclSelector) (*T, error) {
+func (k *aclKind[T, E]) find(in *invocation, which *aclSelector) (*T, error) {
 	read, key := k.readByName, which.name
-	if which.id != "" {
+	if which.id != "" || key == "" {
 		read = k.read
 		var err error
-		if key, err = k.fullID(in, c, which.id); err != nil {
+		if key, err = k.findID(in, which); err != nil {
 			return nil, err
 		}
 	}
-	obj, _, err := read(c.api.ACL(), key, in.query())
+	obj, _, err := read(in.api().ACL(), key, in.query())
 	if err != nil {
 		return nil, fmt.Errorf("Error reading %s %q: %w", k.name(), key, err)
 	}
@@ -424,33 +377,49 @@ func (k *aclKind[T, E]) find(in *invocation, c *httpClient, which *aclSelector) 
 	return obj, nil
 }
 
+// findID returns the ID of the object that the flags identify. It warns of an outdated flag.
+func (k *aclKind[T, E]) findID(in *invocation, which *aclSelector) (string, error) {
+	if k.idFlag == accessorFlag && in.given("id") {
+		in.ui.Warn("-id is outdated: use -" + accessorFlag + ".")
+	}
+	switch {
+	case which.id != "":
+		return k.fullID(in, which.id)
+	case k.readByName == nil:
+		return "", usageError(fmt.Sprintf("Missing required '-%s' flag", k.idFlag))
+	case which.name == "":
+		return "", usageError(fmt.Sprintf("Must specify either the -%s or -name parameters", k.idFlag))
+	}
+	obj, err := k.find(in, which)
+	if err != nil {
+		return "", err
+	}
+	return k.id(obj), nil
+}
+
 // fullID returns the ID that begins with prefix. It asks for a list only if prefix is not
 // complete.
-func (k *aclKind[T, E]) fullID(in *invocation, c *httpClient, prefix string) (string, error) {
+func (k *aclKind[T, E]) fullID(in *invocation, prefix string) (string, error) {
 	if id := k.names[prefix]; id != "" {
 		return id, nil
 	}
 	if prefix == "" || k.idFlag == "name" {
 		return prefix, nil
 	}
-	if prefix == c.token {
+	if prefix == in.api().token {
 		// The ID becomes part of a URL, which may be logged.
 		return "", errors.New("This is the secret of a token, not its ID. To see the ID: " + program + " acl whoami")
 	}
 	if _, err := uuid.ParseUUID(prefix); err == nil {
 		return prefix, nil
 	}
-	entries, _, err := k.list(c.api.ACL(), in.query())
+	entries, _, err := k.list(in.api().ACL(), in.query())
 	if err != nil {
 		return "", fmt.Errorf("Failed to retrieve the %s list: %w", k.name(), err)
 	}
 	var found []string
 	for _, e := range entries {
-		obj, err := asObject[T](e)
-		if err != nil {
-			return "", err
-		}
-		if id := k.id(obj); strings.HasPrefix(id, strings.ToLower(prefix)) {
+		if id := k.id(asObject[T](e)); strings.HasPrefix(id, strings.ToLower(prefix)) {
 			found = append(found, id)
 		}
 	}

@@ -48,22 +48,14 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 		"CACert":            fs.String("kubernetes-ca-cert", "", "The `certificate` of the CA of the Kubernetes API server, in PEM. @FILE reads it from a file."),
 		"ServiceAccountJWT": fs.String("kubernetes-service-account-jwt", "", "The `JWT` of a service account that may review tokens. It is a secret: prefer @FILE, or - for standard input."),
 	}
-	return func(in *invocation, _ *httpClient, m *api.ACLAuthMethod) error {
+	return func(in *invocation, m *api.ACLAuthMethod) error {
 		if !update {
 			m.Name, m.Type = name, kind
 		}
-		if in.given("description") {
-			m.Description = *description
-		}
-		if in.given("display-name") {
-			m.DisplayName = *display
-		}
-		if in.given("max-token-ttl") {
-			m.MaxTokenTTL = *ttl
-		}
-		if in.given("token-locality") {
-			m.TokenLocality = *locality
-		}
+		setIfGiven(in, "description", &m.Description, *description)
+		setIfGiven(in, "display-name", &m.DisplayName, *display)
+		setIfGiven(in, "max-token-ttl", &m.MaxTokenTTL, *ttl)
+		setIfGiven(in, "token-locality", &m.TokenLocality, *locality)
 		if *config != "" {
 			text, err := dataArgument(in, *config)
 			if err != nil {

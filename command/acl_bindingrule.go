@@ -39,7 +39,7 @@ func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRu
 	name := fs.String("bind-name", "", "`name` of what logins get. It may contain facts about the login, such as ${value.project}.")
 	var vars list
 	fs.Var(&vars, "bind-vars", "A variable for the template, as `name:value`. The value may contain facts about the login.")
-	return func(in *invocation, _ *httpClient, r *api.ACLBindingRule) error {
+	return func(in *invocation, r *api.ACLBindingRule) error {
 		if !update {
 			r.AuthMethod = *method
 		}
@@ -49,12 +49,8 @@ func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRu
 		if *name != "" {
 			r.BindName = *name
 		}
-		if in.given("description") {
-			r.Description = *description
-		}
-		if in.given("selector") {
-			r.Selector = *selector
-		}
+		setIfGiven(in, "description", &r.Description, *description)
+		setIfGiven(in, "selector", &r.Selector, *selector)
 		if in.given("bind-vars") {
 			v, err := templateVariables(vars)
 			if err != nil {

@@ -2,9 +2,7 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"flag"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -16,47 +14,36 @@ import (
 	"lictor/rpc/wire"
 )
 
-func aclBootstrapCommand() *command {
-	return &command{
-		name:     "acl bootstrap",
-		args:     "[FILE]",
-		synopsis: "Make the first token, which may do everything",
-		about: "Makes the first token of a cluster whose access control is on. It has the policy global-management, so its holder may do everything. " +
-			"This works once. If all tokens with this policy are lost, run it with -reset as root on the machine of the leader.\n" +
-			"If you give a FILE, its content becomes the secret of the token. It must be a UUID. - means standard input.",
-		example:    "acl bootstrap -token-sink-file=management-token",
-		usesAPI:    true,
-		values:     complete.Flags{"-format": complete.PredictSet("pretty", "json")},
-		positional: complete.PredictFiles("*"),
-		define: func(fs *flag.FlagSet) action {
-			var out aclFormat
-			out.register(fs)
-			out.registerSink(fs)
-			enterpriseFlags(fs)
-			reset := fs.Bool("reset", false, "Make another such token, because all are lost. Run this as root on the machine of the leader. It lists the old ones, which are still valid.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) > 1 {
-					return in.misuse("Too many arguments (expected 0 or 1, got %d)", len(in.args))
+var aclBootstrapCommand = &command{
+	name:     "acl bootstrap",
+	args:     "[FILE]",
+	synopsis: "Make the first token, which may do everything",
+	about: "Makes the first token of a cluster whose access control is on. It has the policy global-management, so its holder may do everything. " +
+		"This works once. If all tokens with this policy are lost, run it with -reset as root on the machine of the leader.\n" +
+		"If you give a FILE, its content becomes the secret of the token. It must be a UUID. - means standard input.",
+	example:    "acl bootstrap -token-sink-file=management-token",
+	reaches:    theAPI,
+	positional: complete.PredictFiles("*"),
+	takes:      atMost(1, "0 or 1"),
+	define: func(fs *flag.FlagSet) action {
+		out := aclFormatFlags(fs)
+		out.registerSink(fs)
+		enterpriseFlags(fs)
+		reset := fs.Bool("reset", false, "Make another such token, because all are lost. Run this as root on the machine of the leader. It lists the old ones, which are still valid.")
+		return func(in *invocation) int {
+			secret := ""
+			if len(in.args) == 1 {
+				var err error
+				if secret, err = secretFile(in, in.args[0]); err != nil {
+					return in.fail("Error reading the secret for the token: %s", err)
 				}
-				secret := ""
-				if len(in.args) == 1 {
-					var err error
-					if secret, err = secretFile(in, in.args[0]); err != nil {
-						return in.fail("Error reading the secret for the token: %s", err)
-					}
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				if *reset {
-					return bootstrapAgain(in, c, secret, &out)
-				}
-				return bootstrap(in, c, secret, &out)
 			}
-		},
-	}
+			if *reset {
+				return bootstrapAgain(in, secret, out)
+			}
+			return bootstrap(in, secret, out)
+		}
+	},
 }
 
 // secretFile returns the content of a file. The name - means standard input.
@@ -67,13 +54,13 @@ func secretFile(in *invocation, name string) (string, error) {
 	return readSecret(name)
 }
 
-func bootstrap(in *invocation, c *httpClient, secret string, out *aclFormat) int {
-	t, _, err := c.api.ACL().BootstrapWithToken(secret)
+func bootstrap(in *invocation, secret string, out *aclFormat) int {
+	t, _, err := in.api().ACL().BootstrapWithToken(secret)
 	if isKind(err, wire.ErrBootstrapped) {
-		return in.fail("Failed ACL bootstrapping: %s\nIf every management token is lost, run this command with -reset as root on the machine of the leader.", err)
+		return in.fail("Failed ACL bootstrapping: %s\nIf every management token is lost, run this command with -reset as root on the machine of the leader.", explained{err})
 	}
 	if err != nil {
-		return in.fail("Failed ACL bootstrapping: %s", c.explain(err))
+		return in.fail("Failed ACL bootstrapping: %s", err)
 	}
 	status := aclTokens().printNew(in, out, t)
 	if out.format == "pretty" && status == 0 {
@@ -83,20 +70,19 @@ func bootstrap(in *invocation, c *httpClient, secret string, out *aclFormat) int
 }
 
 // bootstrapAgain makes another management token, and lists the old ones.
-func bootstrapAgain(in *invocation, c *httpClient, secret string, out *aclFormat) int {
+func bootstrapAgain(in *invocation, secret string, out *aclFormat) int {
 	body := struct {
 		BootstrapSecret string
 		Reset           bool
 	}{secret, true}
 	var t api.ACLToken
-	if _, err := c.api.Raw().Write("/v1/acl/bootstrap", body, &t, nil); err != nil {
-		return in.fail("Error making another management token: %s", err)
+	if _, err := in.api().Raw().Write("/v1/acl/bootstrap", body, &t, nil); err != nil {
+		return in.fail("Error making another management token: %s", explained{err})
 	}
-	q := &api.QueryOptions{Token: t.SecretID}
 	status := aclTokens().printNew(in, out, &t)
-	old, _, err := c.api.ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy}, q.WithContext(in.query().Context()))
+	old, _, err := in.api().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy}, &api.QueryOptions{Token: t.SecretID})
 	if err != nil {
-		return in.fail("Error listing the old management tokens: %s", err)
+		return in.fail("Error listing the old management tokens: %s", explained{err})
 	}
 	rows := [][]string{}
 	for _, o := range old {
@@ -140,51 +126,45 @@ var agentTokens = map[string]func(*api.Agent, string, *api.WriteOptions) (*api.W
 	"dns":                              (*api.Agent).UpdateDNSToken,
 }
 
-func aclSetAgentTokenCommand() *command {
-	types := slices.Sorted(maps.Keys(agentTokens))
-	return &command{
-		name:     "acl set-agent-token",
-		args:     "TYPE TOKEN",
-		synopsis: "Give an agent a token that it uses itself",
-		about: "Gives the agent a token for one purpose:\n" +
-			"  default      requests without a token, and every purpose that has no token\n" +
-			"  agent        the agent's own node in the catalog\n" +
-			"  recovery     operating this agent while no server answers\n" +
-			"  replication  copying tokens and policies from the primary datacenter\n" +
-			"  dns          answers to DNS queries\n" +
-			"  config_file_service_registration\n" +
-			"               services and checks in configuration files\n" +
-			"TOKEN is the secret of the token. Other users of this machine may see it in the process list: prefer @FILE, or - for standard input. An empty TOKEN removes it.",
-		example:      "acl set-agent-token agent @agent-token",
-		usesAPI:      true,
-		positional:   complete.PredictSet(types...),
-		changesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			enterpriseFlags(fs)
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 2 {
-					return in.misuse("Give a type and a token (expected 2 arguments, got %d)", len(in.args))
-				}
-				name := in.args[0]
-				set, ok := agentTokens[name]
-				if !ok {
-					return in.misuse("Unknown token type: give one of %s", strings.Join(types, ", "))
-				}
-				secret, err := secretArgument(in, in.args[1])
-				if err != nil {
-					return in.fail("Error reading the token: %s", err)
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				if _, err := set(c.api.Agent(), secret, nil); err != nil {
-					return in.fail("Failed to set ACL token %q: %s", name, c.explain(err))
-				}
-				in.ui.Output(fmt.Sprintf("ACL token %q set successfully", name))
-				return 0
+var agentTokenTypes = slices.Sorted(maps.Keys(agentTokens))
+
+var aclSetAgentTokenCommand = &command{
+	name:     "acl set-agent-token",
+	args:     "TYPE TOKEN",
+	synopsis: "Give an agent a token that it uses itself",
+	about: "Gives the agent a token for one purpose:\n" +
+		"  default      requests without a token, and every purpose that has no token\n" +
+		"  agent        the agent's own node in the catalog\n" +
+		"  recovery     operating this agent while no server answers\n" +
+		"  replication  copying tokens and policies from the primary datacenter\n" +
+		"  dns          answers to DNS queries\n" +
+		"  config_file_service_registration\n" +
+		"               services and checks in configuration files\n" +
+		"TOKEN is the secret of the token. Other users of this machine may see it in the process list: prefer @FILE, or - for standard input. An empty TOKEN removes it.",
+	example:      "acl set-agent-token agent @agent-token",
+	reaches:      theAPI,
+	positional:   complete.PredictSet(agentTokenTypes...),
+	changesAgent: true,
+	takes:        anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		enterpriseFlags(fs)
+		return func(in *invocation) int {
+			if len(in.args) != 2 {
+				return in.misuse("Give a type and a token (expected 2 arguments, got %d)", len(in.args))
 			}
-		},
-	}
+			name := in.args[0]
+			set, ok := agentTokens[name]
+			if !ok {
+				return in.misuse("Unknown token type: give one of %s", strings.Join(agentTokenTypes, ", "))
+			}
+			secret, err := secretArgument(in, in.args[1])
+			if err != nil {
+				return in.fail("Error reading the token: %s", err)
+			}
+			if _, err := set(in.api().Agent(), secret, nil); err != nil {
+				return in.fail("Failed to set ACL token %q: %s", name, err)
+			}
+			return in.printf("ACL token %q set successfully", name)
+		}
+	},
 }

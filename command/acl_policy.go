@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -37,16 +36,12 @@ func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
 	rules := fs.String("rules", "", "The `rules`. @FILE reads them from a file, and - from standard input.")
 	var dcs list
 	fs.Var(&dcs, "valid-datacenter", "The policy counts only in this `datacenter`. May be given several times.")
-	return func(in *invocation, _ *httpClient, p *api.ACLPolicy) error {
+	return func(in *invocation, p *api.ACLPolicy) error {
 		if *name != "" {
 			p.Name = *name
 		}
-		if in.given("description") {
-			p.Description = *description
-		}
-		if in.given("valid-datacenter") {
-			p.Datacenters = dcs
-		}
+		setIfGiven(in, "description", &p.Description, *description)
+		setIfGiven(in, "valid-datacenter", &p.Datacenters, []string(dcs))
 		if in.given("rules") {
 			text, err := dataArgument(in, *rules)
 			if err != nil {
@@ -87,33 +82,29 @@ func describePolicy(d *description, p *api.ACLPolicy) {
 	}
 }
 
-func aclPolicyValidateCommand() *command {
-	return &command{
-		name:     "acl policy validate",
-		args:     "FILE...",
-		synopsis: "Check the rules of a policy without an agent",
-		about: "Checks files with the rules of policies, and says what is wrong in which line. A file with the name - is standard input. " +
-			"This command does not need an agent. The exit status is 1 if a file has an error.",
-		example:    "acl policy validate kv-read.hcl",
-		positional: complete.PredictFiles("*"),
-		define: func(*flag.FlagSet) action {
-			return func(_ context.Context, in *invocation) int {
-				if len(in.args) == 0 {
-					return in.misuse("Give at least one file")
+var aclPolicyValidateCommand = &command{
+	name:     "acl policy validate",
+	args:     "FILE...",
+	synopsis: "Check the rules of a policy without an agent",
+	about: "Checks files with the rules of policies, and says what is wrong in which line. A file with the name - is standard input. " +
+		"This command does not need an agent. The exit status is 1 if a file has an error.",
+	example:    "acl policy validate kv-read.hcl",
+	positional: complete.PredictFiles("*"),
+	takes:      atLeast(1, "Give at least one file"),
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			status := 0
+			for _, file := range in.args {
+				n, err := validateRules(in, file)
+				if err != nil {
+					status = in.fail("%s", err)
+					continue
 				}
-				status := 0
-				for _, file := range in.args {
-					n, err := validateRules(in, file)
-					if err != nil {
-						status = in.fail("%s", err)
-						continue
-					}
-					in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
-				}
-				return status
+				in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
 			}
-		},
-	}
+			return status
+		}
+	},
 }
 
 // validateRules returns the number of rules in a file.

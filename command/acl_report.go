@@ -13,34 +13,28 @@ import (
 	"lictor/rpc/wire"
 )
 
-func aclReportCommand() *command {
-	return &command{
-		name:     "acl report",
-		synopsis: "Show who would be refused what, before access control refuses anything",
-		about: "With acl.mode = \"report\", the agents decide about every request, and refuse none. This command lists what they would refuse, " +
-			"by token or, for callers without one, by address, with the rule that would permit it. " +
-			"If nothing new appears while all programs run, acl.mode = \"enforce\" will not break them. To see only what is new, use -since.",
-		example:     "acl report\nacl report -since=1h",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(fs *flag.FlagSet) action {
-			all := fs.Bool("all", false, "Also list what is permitted.")
-			since := registerSince(fs)
-			return askAPI(func(in *invocation, c *httpClient) int {
-				var r wire.ACLReportReply
-				if _, err := c.api.Raw().Query("/v1/acl/report", &r, in.query()); err != nil {
-					return in.fail("Error reading the report: %s", c.explain(err))
-				}
-				warnOfGaps(in, &r)
-				if len(r.Uses) == 0 {
-					in.ui.Output("The report is empty. The agents report only what they do while acl.mode is \"report\".")
-					return 0
-				}
-				in.ui.Output(reportText(lately(r.Uses, *since), *all))
-				return 0
-			})
-		},
-	}
+var aclReportCommand = &command{
+	name:     "acl report",
+	synopsis: "Show who would be refused what, before access control refuses anything",
+	about: "With acl.mode = \"report\", the agents decide about every request, and refuse none. This command lists what they would refuse, " +
+		"by token or, for callers without one, by address, with the rule that would permit it. " +
+		"If nothing new appears while all programs run, acl.mode = \"enforce\" will not break them. To see only what is new, use -since.",
+	example: "acl report\nacl report -since=1h",
+	reaches: theServers,
+	define: func(fs *flag.FlagSet) action {
+		all := fs.Bool("all", false, "Also list what is permitted.")
+		since := registerSince(fs)
+		return func(in *invocation) int {
+			r, err := readReport(in)
+			if err != nil {
+				return in.fail("%s", err)
+			}
+			if len(r.Uses) == 0 {
+				return in.print("The report is empty. The agents report only what they do while acl.mode is \"report\".")
+			}
+			return in.print(reportText(lately(r.Uses, *since), *all))
+		}
+	},
 }
 
 func registerSince(fs *flag.FlagSet) *time.Duration {
@@ -55,14 +49,18 @@ func lately(uses []wire.ACLUse, d time.Duration) []wire.ACLUse {
 	return slices.DeleteFunc(uses, func(u wire.ACLUse) bool { return time.Since(u.Last) > d })
 }
 
-// warnOfGaps says what a report does not have.
-func warnOfGaps(in *invocation, r *wire.ACLReportReply) {
+// readReport asks the servers for the report, and warns of what it does not have.
+func readReport(in *invocation) (r wire.ACLReportReply, err error) {
+	if _, err := in.api().Raw().Query("/v1/acl/report", &r, in.query()); err != nil {
+		return r, fmt.Errorf("Error reading the report: %w", err)
+	}
 	if len(r.Missing) > 0 {
 		in.ui.Warn("These servers did not answer, and what they have seen is missing: " + clean(strings.Join(r.Missing, ", ")))
 	}
 	if r.Dropped > 0 {
 		in.ui.Warn(fmt.Sprintf("The servers had no room for %s of other callers.", plural.Count(r.Dropped, "request")))
 	}
+	return r, nil
 }
 
 func reportText(uses []wire.ACLUse, all bool) string {
@@ -100,28 +98,24 @@ func callerName(accessor, from string) string {
 	return accessor
 }
 
-func aclSuggestCommand() *command {
-	return &command{
-		name:     "acl suggest",
-		synopsis: "Write policies that permit what each caller did",
-		about: "Prints a small policy for each caller that the agents saw in report mode (acl.mode = \"report\"). Each policy permits everything that the " +
-			"caller did. If a caller uses many objects, the rules are for the prefixes of their names: read them before you use them.",
-		example:     "acl suggest\nacl suggest -for=10.0.0.7 >app.hcl\nacl policy create -name=app -rules=@app.hcl",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(fs *flag.FlagSet) action {
-			since := registerSince(fs)
-			only := fs.String("for", "", "Print only the rules for one caller, as acl report names it: the AccessorID of a token, or the address of a program without one.")
-			return askAPI(func(in *invocation, c *httpClient) int {
-				var r wire.ACLReportReply
-				if _, err := c.api.Raw().Query("/v1/acl/report", &r, in.query()); err != nil {
-					return in.fail("Error reading the report: %s", c.explain(err))
-				}
-				warnOfGaps(in, &r)
-				return suggest(in, acl.Suggest(lately(r.Uses, *since)), *only)
-			})
-		},
-	}
+var aclSuggestCommand = &command{
+	name:     "acl suggest",
+	synopsis: "Write policies that permit what each caller did",
+	about: "Prints a small policy for each caller that the agents saw in report mode (acl.mode = \"report\"). Each policy permits everything that the " +
+		"caller did. If a caller uses many objects, the rules are for the prefixes of their names: read them before you use them.",
+	example: "acl suggest\nacl suggest -for=10.0.0.7 >app.hcl\nacl policy create -name=app -rules=@app.hcl",
+	reaches: theServers,
+	define: func(fs *flag.FlagSet) action {
+		since := registerSince(fs)
+		only := fs.String("for", "", "Print only the rules for one caller, as acl report names it: the AccessorID of a token, or the address of a program without one.")
+		return func(in *invocation) int {
+			r, err := readReport(in)
+			if err != nil {
+				return in.fail("%s", err)
+			}
+			return suggest(in, acl.Suggest(lately(r.Uses, *since)), *only)
+		}
+	},
 }
 
 func suggest(in *invocation, all []acl.Suggestion, only string) int {
@@ -137,6 +131,5 @@ func suggest(in *invocation, all []acl.Suggestion, only string) int {
 	if len(text) == 0 {
 		return in.fail("The report has no such caller. It begins when acl.mode is set to \"report\".")
 	}
-	in.ui.Output(strings.TrimSuffix(strings.Join(text, "\n"), "\n"))
-	return 0
+	return in.print(strings.TrimSuffix(strings.Join(text, "\n"), "\n"))
 }

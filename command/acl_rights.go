@@ -124,11 +124,11 @@ func registerVar(fs *flag.FlagSet) *list {
 }
 
 // rightsFrom returns the rights that each of flags gives. vars are the values of -var.
-func rightsFrom(in *invocation, c *httpClient, vars []string, flags ...*rightsFlags) ([]aclRights, error) {
+func rightsFrom(in *invocation, vars []string, flags ...*rightsFlags) ([]aclRights, error) {
 	var all []aclRights
 	templates := false
 	for _, f := range flags {
-		r, err := f.rights(in, c, vars)
+		r, err := f.rights(in, vars)
 		if err != nil {
 			return nil, err
 		}
@@ -142,17 +142,17 @@ func rightsFrom(in *invocation, c *httpClient, vars []string, flags ...*rightsFl
 }
 
 // rights returns the rights that the flags give. It looks up IDs that are not complete.
-func (f *rightsFlags) rights(in *invocation, c *httpClient, vars []string) (aclRights, error) {
+func (f *rightsFlags) rights(in *invocation, vars []string) (aclRights, error) {
 	r := tokenRights(&api.ACLToken{})
 	for _, id := range f.policyIDs {
-		full, err := aclPolicies().fullID(in, c, id)
+		full, err := aclPolicies().fullID(in, id)
 		if err != nil {
 			return r, err
 		}
 		*r.policies = append(*r.policies, &api.ACLLink{ID: full})
 	}
 	for _, id := range f.roleIDs {
-		full, err := aclRoles().fullID(in, c, id)
+		full, err := aclRoles().fullID(in, id)
 		if err != nil {
 			return r, err
 		}

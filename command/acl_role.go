@@ -28,14 +28,12 @@ func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
 	var give rightsFlags
 	give.register(fs, false, "", "", "Give the role")
 	vars := registerVar(fs)
-	return func(in *invocation, c *httpClient, r *api.ACLRole) error {
+	return func(in *invocation, r *api.ACLRole) error {
 		if *name != "" {
 			r.Name = *name
 		}
-		if in.given("description") {
-			r.Description = *description
-		}
-		rights, err := rightsFrom(in, c, *vars, &give)
+		setIfGiven(in, "description", &r.Description, *description)
+		rights, err := rightsFrom(in, *vars, &give)
 		if err != nil {
 			return err
 		}

@@ -127,17 +127,11 @@ func datacenters(names []string) string {
 
 // asObject returns an entry of a list as an object. Fields that the entry does not have stay
 // empty.
-func asObject[T any](entry any) (*T, error) {
-	if obj, ok := entry.(*T); ok && obj != nil {
-		return obj, nil
-	}
-	b, err := json.Marshal(entry)
-	if err != nil {
-		return nil, err
-	}
+func asObject[T any](entry any) *T {
 	obj := new(T)
-	if string(b) == "null" { // the API module crashes if it reads this as an auth method
-		return obj, nil
+	// The entry was read from JSON, and its fields have the types of the object's. The API module crashes if it reads null as an auth method.
+	if b, _ := json.Marshal(entry); string(b) != "null" {
+		_ = json.Unmarshal(b, obj)
 	}
-	return obj, json.Unmarshal(b, obj)
+	return obj
 }

@@ -67,8 +67,8 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 	fs.BoolVar(&local, "local", false, "The token is only for the datacenter in which it is made.")
 	give.register(fs, true, "", "", "Give the token")
 	vars := registerVar(fs)
-	return func(in *invocation, c *httpClient, t *api.ACLToken) error {
-		rights, err := rightsFrom(in, c, *vars, &give)
+	return func(in *invocation, t *api.ACLToken) error {
+		rights, err := rightsFrom(in, *vars, &give)
 		if err != nil {
 			return err
 		}
@@ -100,10 +100,8 @@ func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 	for name := range merge {
 		fs.Bool(name, false, "Outdated: use the flags that begin with -append.")
 	}
-	return func(in *invocation, c *httpClient, t *api.ACLToken) error {
-		if in.given("description") {
-			t.Description = *description
-		}
+	return func(in *invocation, t *api.ACLToken) error {
+		setIfGiven(in, "description", &t.Description, *description)
 		for _, name := range slices.Sorted(maps.Keys(merge)) {
 			if !in.given(name) {
 				continue
@@ -114,7 +112,7 @@ func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 				*flags[1] = nil
 			}
 		}
-		rights, err := rightsFrom(in, c, *vars, &replace, &add)
+		rights, err := rightsFrom(in, *vars, &replace, &add)
 		if err != nil {
 			return err
 		}
@@ -130,63 +128,55 @@ func aclTokenReadCommand() *command {
 	k := aclTokens()
 	about := "Prints a token. The output contains its secret only if your own token has the right acl:write."
 	return k.command("read", "Show a token", about, k.sample()+"\nacl token read -self", func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
+		out := aclFormatFlags(fs)
 		which := k.selector(fs, true)
 		self := fs.Bool("self", false, "Show the token that this command uses.")
 		expanded := fs.Bool("expanded", false, "Also print the rules of all policies that the token has, and what the agent does if there is no rule.")
-		return askAPI(func(in *invocation, c *httpClient) int {
+		return func(in *invocation) int {
 			if *self {
 				if *expanded || which.id != "" {
 					return in.misuse("-self cannot be given together with -%s or -expanded", accessorFlag)
 				}
-				t, err := c.readToken("self", in.query())
-				if err != nil {
-					return in.fail("Error reading token: %s", c.explain(err))
+				t := new(usedToken)
+				if _, err := in.api().Raw().Query(tokenPath+"self", t, in.query()); err != nil {
+					return in.fail("Error reading token: %s", err)
 				}
-				return printUsedToken(in, &out, t)
+				return printUsedToken(in, out, t)
 			}
-			if problem := which.check(in); problem != "" {
-				return in.misuse("%s", problem)
+			id, err := k.findID(in, which)
+			if err != nil {
+				return in.fail("%s", err)
 			}
 			if *expanded {
-				return readExpanded(in, c, &out, which)
+				return readExpanded(in, out, id)
 			}
-			id, err := k.fullID(in, c, which.id)
-			if err != nil {
-				return in.fail("%s", c.explain(err))
+			t := new(usedToken)
+			if _, err := in.api().Raw().Query(tokenPath+id, t, in.query()); err != nil {
+				return in.fail("Error reading token %q: %s", id, err)
 			}
-			t, err := c.readToken(id, in.query())
-			if err != nil {
-				return in.fail("Error reading token %q: %s", id, c.explain(err))
-			}
-			return printUsedToken(in, &out, t)
-		})
+			return printUsedToken(in, out, t)
+		}
 	})
 }
 
 func printUsedToken(in *invocation, out *aclFormat, t *usedToken) int {
 	if out.format == "json" {
-		return in.printIndented(t, aclIndent)
+		return in.printJSON(t, aclIndent)
 	}
 	d := &description{meta: out.meta}
 	describeUsedToken(d, &t.ACLToken, t.ACLTokenUse)
-	in.ui.Output(d.String())
-	return 0
+	return in.print(d.String())
 }
 
 // readExpanded prints a token with the rules of all its policies.
-func readExpanded(in *invocation, c *httpClient, out *aclFormat, which *aclSelector) int {
-	id, err := aclTokens().fullID(in, c, which.id)
-	if err != nil {
-		return in.fail("%s", c.explain(err))
-	}
-	t, err := c.readExpandedToken(id, in.query())
+func readExpanded(in *invocation, out *aclFormat, id string) int {
+	t := new(usedTokenExpanded)
+	_, err := in.api().Raw().Query(tokenPath+id, t, in.query().WithContext(withParameter("expanded=true")))
 	switch {
 	case err != nil:
-		return in.fail("Error reading token %q: %s", id, c.explain(err))
+		return in.fail("Error reading token %q: %s", id, err)
 	case out.format == "json":
-		return in.printIndented(t, aclIndent)
+		return in.printJSON(t, aclIndent)
 	}
 	d := &description{meta: out.meta}
 	describeUsedToken(d, &t.ACLToken, t.ACLTokenUse)
@@ -204,48 +194,27 @@ func readExpanded(in *invocation, c *httpClient, out *aclFormat, which *aclSelec
 	d.row("Resolved By Agent", t.ResolvedByAgent)
 	d.row("Default Policy", t.AgentACLDefaultPolicy)
 	d.row("Down Policy", t.AgentACLDownPolicy)
-	in.ui.Output(strings.TrimSuffix(d.String(), "\n"))
-	return 0
+	return in.print(strings.TrimSuffix(d.String(), "\n"))
 }
 
 func aclTokenCloneCommand() *command {
 	k := aclTokens()
 	about := "Creates a token with the same rights as another one, but with its own secret."
 	return k.command("clone", "Create a token with the rights of another one", about, k.sample()+` -description="second frontend"`, func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
+		out := aclFormatFlags(fs)
 		out.registerSink(fs)
 		which := k.selector(fs, true)
 		description := fs.String("description", "", "Any `text`, such as who uses the token. The default is that of the other token.")
-		return askAPI(func(in *invocation, c *httpClient) int {
-			if problem := which.check(in); problem != "" {
-				return in.misuse("%s", problem)
-			}
-			id, err := k.fullID(in, c, which.id)
+		return func(in *invocation) int {
+			id, err := k.findID(in, which)
 			if err != nil {
-				return in.fail("%s", c.explain(err))
+				return in.fail("%s", err)
 			}
-			t, _, err := c.api.ACL().TokenClone(id, *description, nil)
+			t, _, err := in.api().ACL().TokenClone(id, *description, nil)
 			if err != nil {
-				return in.fail("Error cloning token %q: %s", id, c.explain(err))
+				return in.fail("Error cloning token %q: %s", id, err)
 			}
-			return k.printNew(in, &out, t)
-		})
-	})
-}
-
-// secretArgument returns the secret that an argument names. For @FILE, it reads the file. For -, it
-// reads standard input. Any other argument is the secret itself. No error contains the secret.
-func secretArgument(in *invocation, arg string) (string, error) {
-	if path, ok := strings.CutPrefix(arg, "@"); ok {
-		return readSecret(path)
-	}
-	if arg == "-" {
-		s, err := readSecretFrom(in.env.stdin)
-		if err != nil {
-			return "", fmt.Errorf("read the secret from standard input: %w", err)
+			return k.printNew(in, out, t)
 		}
-		return s, nil
-	}
-	return strings.TrimSpace(arg), nil
+	})
 }

@@ -30,23 +30,7 @@ type (
 	}
 )
 
-// readToken reads the token with an ID, or the client's own for "self".
-func (h *httpClient) readToken(id string, q *api.QueryOptions) (*usedToken, error) {
-	t := new(usedToken)
-	_, err := h.api.Raw().Query("/v1/acl/token/"+id, t, q)
-	return t, err
-}
-
-// readExpandedToken is like readToken, with all policies and roles of the token.
-func (h *httpClient) readExpandedToken(id string, q *api.QueryOptions) (*usedTokenExpanded, error) {
-	c, err := h.withQuery("expanded=true")
-	if err != nil {
-		return nil, err
-	}
-	t := new(usedTokenExpanded)
-	_, err = c.Raw().Query("/v1/acl/token/"+id, t, q)
-	return t, err
-}
+const tokenPath = "/v1/acl/token/"
 
 func describeUsedToken(d *description, t *api.ACLToken, u wire.ACLTokenUse) {
 	describeTokenHead(d, t)
@@ -83,15 +67,14 @@ func aclTokenListCommand() *command {
 	about := "Lists the tokens of the cluster, without their secrets unless you give -show-secrets. With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
 		"Uses are recorded to about an hour."
 	return k.command("list", "List the tokens", about, "-unused-for=30d", func(fs *flag.FlagSet) action {
-		var out aclFormat
-		out.register(fs)
+		out := aclFormatFlags(fs)
 		out.registerShow(fs)
 		var unused age
 		fs.Var(&unused, "unused-for", "List only tokens that were not used for this `time`, such as 30d or 12h.")
-		return askAPI(func(in *invocation, c *httpClient) int {
+		return func(in *invocation) int {
 			var tokens []usedTokenEntry
-			if _, err := c.api.Raw().Query("/v1/acl/tokens", &tokens, in.query()); err != nil {
-				return in.fail("Failed to retrieve the token list: %s", c.explain(err))
+			if _, err := in.api().Raw().Query("/v1/acl/tokens", &tokens, in.query()); err != nil {
+				return in.fail("Failed to retrieve the token list: %s", err)
 			}
 			if unused > 0 {
 				var problems []string
@@ -108,19 +91,15 @@ func aclTokenListCommand() *command {
 				out.noteHidden(in)
 			}
 			if out.format == "json" {
-				return in.printIndented(tokens, aclIndent)
+				return in.printJSON(tokens, aclIndent)
 			}
 			for _, e := range tokens {
-				t, err := asObject[api.ACLToken](e.ACLTokenListEntry)
-				if err != nil {
-					return in.fail("Error formatting the token list: %s", err)
-				}
 				d := &description{meta: out.meta}
-				describeUsedToken(d, t, e.ACLTokenUse)
+				describeUsedToken(d, asObject[api.ACLToken](e.ACLTokenListEntry), e.ACLTokenUse)
 				in.ui.Output(d.String())
 			}
 			return 0
-		})
+		}
 	})
 }
 

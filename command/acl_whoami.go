@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"net/http"
@@ -15,26 +14,22 @@ import (
 	"lictor/rpc/wire"
 )
 
-func aclWhoamiCommand() *command {
-	return &command{
-		name:     "acl whoami",
-		synopsis: "Show which token you use, and what it may do",
-		about: "Prints the token that commands use here, where it comes from, and its policies, roles and identities, but not its secret. " +
-			"The last lines say which kinds of objects it may read and write, if no rule for a certain object says otherwise. To ask about one object, use acl check.",
-		example:     "acl whoami\nacl whoami -token-file=token",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(*flag.FlagSet) action {
-			return askAPI(func(in *invocation, c *httpClient) int {
-				t, _, err := c.api.ACL().TokenReadSelf(in.query())
-				if err != nil {
-					return in.fail("Error reading the token%s: %s", tokenOrigin(c), c.explain(err))
-				}
-				in.ui.Output(strings.TrimSuffix(ownToken(c, t), "\n"))
-				return 0
-			})
-		},
-	}
+var aclWhoamiCommand = &command{
+	name:     "acl whoami",
+	synopsis: "Show which token you use, and what it may do",
+	about: "Prints the token that commands use here, where it comes from, and its policies, roles and identities, but not its secret. " +
+		"The last lines say which kinds of objects it may read and write, if no rule for a certain object says otherwise. To ask about one object, use acl check.",
+	example: "acl whoami\nacl whoami -token-file=token",
+	reaches: theServers,
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			t, _, err := in.api().ACL().TokenReadSelf(in.query())
+			if err != nil {
+				return in.fail("Error reading the token%s: %s", tokenOrigin(in.api()), err)
+			}
+			return in.print(strings.TrimSuffix(whoamiText(in.api(), t), "\n"))
+		}
+	},
 }
 
 // tokenOrigin returns where the client's token comes from, for the end of a phrase.
@@ -45,7 +40,7 @@ func tokenOrigin(c *httpClient) string {
 	return " from " + c.tokenFrom
 }
 
-func ownToken(c *httpClient, t *api.ACLToken) string {
+func whoamiText(c *httpClient, t *api.ACLToken) string {
 	d := &description{width: 18}
 	d.row("AccessorID", t.AccessorID)
 	d.row("Description", t.Description)
@@ -57,9 +52,7 @@ func ownToken(c *httpClient, t *api.ACLToken) string {
 	default:
 		d.row("Comes from", "the agent: it is its default token, because you gave none")
 	}
-	if t.AuthMethod != "" {
-		d.row("Auth Method", t.AuthMethod)
-	}
+	d.optional("Auth Method", t.AuthMethod)
 	if t.ExpirationTime != nil && !t.ExpirationTime.IsZero() {
 		d.row("Expiration Time", fmt.Sprint(*t.ExpirationTime))
 	}
@@ -109,69 +102,44 @@ type question struct {
 // authorize asks the servers what the token may do. The answers are in the order of the
 // questions.
 func (h *httpClient) authorize(questions []question) ([]wire.ACLAuthorization, error) {
-	conf := *h.conf
-	conf.HttpClient = &http.Client{Transport: withMethod{h.conf.HttpClient.Transport, http.MethodPost}}
-	c, err := api.NewClient(&conf)
-	if err != nil {
-		return nil, err
-	}
+	post := altering(func(r *http.Request) { r.Method = http.MethodPost }) // the API module has no function that posts to any path
 	var answers []wire.ACLAuthorization
-	_, err = c.Raw().Write("/v1/internal/acl/authorize", questions, &answers, nil)
+	_, err := h.Raw().Write("/v1/internal/acl/authorize", questions, &answers, new(api.WriteOptions).WithContext(post))
 	if err == nil && len(answers) != len(questions) {
 		err = fmt.Errorf("got %s to %s", plural.Count(len(answers), "answer"), plural.Count(len(questions), "question"))
 	}
 	return answers, err
 }
 
-// withMethod sends every request with another method. The API module has no function that
-// posts to any path.
-type withMethod struct {
-	base   http.RoundTripper
-	method string
-}
-
-func (w withMethod) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context())
-	r.Method = w.method
-	return w.base.RoundTrip(r)
-}
-
-func aclCheckCommand() *command {
-	return &command{
-		name:     "acl check",
-		args:     "RESOURCE:ACCESS [NAME]",
-		synopsis: "Ask whether a token may do something, and why",
-		about: "Says whether the token may do something, and which rule of which policy decides. " +
-			"The exit status is 0 if it may, 2 if it may not, and 1 if an error occurs.\n" +
-			"RESOURCE is one of " + strings.Join(resourceNames(), ", ") + ". ACCESS is read, write or, for keys, list. " +
-			"NAME is the name of the object. For a session, it is the name of the node.",
-		example:     "acl check key:write app/db\nacl check -token-file=token service:write web\nacl check operator:read",
-		usesAPI:     true,
-		picksServer: true,
-		positional:  complete.PredictSet(resourceNames()...),
-		define: func(*flag.FlagSet) action {
-			return func(ctx context.Context, in *invocation) int {
-				q, problem := parseQuestion(in.args)
-				if problem != "" {
-					return in.misuse("%s", problem)
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				answers, err := c.authorize([]question{q})
-				if err != nil {
-					return in.fail("Error checking the token%s: %s", tokenOrigin(c), c.explain(err))
-				}
-				in.ui.Output(clean(explainDecision(answers[0])))
-				if !answers[0].Allow {
-					return 2
-				}
-				return 0
+var aclCheckCommand = &command{
+	name:     "acl check",
+	args:     "RESOURCE:ACCESS [NAME]",
+	synopsis: "Ask whether a token may do something, and why",
+	about: "Says whether the token may do something, and which rule of which policy decides. " +
+		"The exit status is 0 if it may, 2 if it may not, and 1 if an error occurs.\n" +
+		"RESOURCE is one of " + strings.Join(resourceNames(), ", ") + ". ACCESS is read, write or, for keys, list. " +
+		"NAME is the name of the object. For a session, it is the name of the node.",
+	example:    "acl check key:write app/db\nacl check -token-file=token service:write web\nacl check operator:read",
+	reaches:    theServers,
+	positional: complete.PredictSet(resourceNames()...),
+	takes:      between(1, 2, "Give a permission and a name, such as key:write app/db"),
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			q, problem := parseQuestion(in.args)
+			if problem != "" {
+				return in.misuse("%s", problem)
 			}
-		},
-	}
+			answers, err := in.api().authorize([]question{q})
+			if err != nil {
+				return in.fail("Error checking the token%s: %s", tokenOrigin(in.api()), err)
+			}
+			in.ui.Output(clean(explainDecision(answers[0])))
+			if !answers[0].Allow {
+				return 2
+			}
+			return 0
+		}
+	},
 }
 
 func resourceNames() []string {
@@ -185,9 +153,6 @@ func resourceNames() []string {
 // parseQuestion reads arguments such as "key:write app/db". If they are wrong, problem says
 // why.
 func parseQuestion(args []string) (q question, problem string) {
-	if len(args) == 0 || len(args) > 2 {
-		return q, "Give a permission and a name, such as key:write app/db"
-	}
 	resource, access, _ := strings.Cut(args[0], ":")
 	r, level := acl.ParseResource(resource), acl.ParseLevel(access)
 	switch {

@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/daemon"
+
 	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
@@ -21,43 +23,33 @@ import (
 	"lictor/command/winservice"
 	"lictor/rpc/wire"
 	"lictor/version"
-
-	"github.com/coreos/go-systemd/v22/daemon"
-	"github.com/posener/complete"
 )
 
 // leaveTimeout is the least time limit for a graceful leave. A long leave_drain_time raises it.
 const leaveTimeout = 15 * time.Second
 
-func agentCommand() *command {
-	return &command{
-		name:     "agent",
-		synopsis: "Run an agent",
-		example: "agent -dev\nagent -config-dir=/etc/lictor.d\nagent -server -authority -data-dir=/var/lib/lictor\n" +
-			"agent -retry-join=10.0.0.1 -join-token-file=token -data-dir=/var/lib/lictor",
-		about: "Runs an agent until it is stopped. SIGHUP makes it reload its configuration. An interrupt or SIGTERM stops it; " +
-			"skip_leave_on_interrupt and leave_on_terminate decide whether it leaves the cluster first. Before it stops, the agent answers the requests " +
-			"that have arrived, and a leader hands over to another server. A second signal stops the agent at once. " +
-			"The exit status is 0 if the agent stopped or left cleanly, also during its start, and 1 if that failed, took too long or was interrupted.",
-		ownSignals: true,
-		values: complete.Flags{
-			"-config-format":   complete.PredictSet("hcl", "json"),
-			"-config-file":     complete.PredictFiles("*"),
-			"-join-token-file": complete.PredictFiles("*"),
-			"-log-level":       complete.PredictSet("TRACE", "DEBUG", "INFO", "WARN", "ERROR"),
-		},
-		define: func(fs *flag.FlagSet) action {
-			flags := &config.Flags{}
-			flags.Register(fs)
-			return func(ctx context.Context, in *invocation) int {
-				status, err := winservice.Run(func(requests <-chan os.Signal) int { return runAgent(ctx, in, flags, requests) })
-				if err != nil {
-					return in.fail("==> Cannot run as a service: %s", err)
-				}
-				return status
+var agentCommand = &command{
+	name:     "agent",
+	synopsis: "Run an agent",
+	example: "agent -dev\nagent -config-dir=/etc/lictor.d\nagent -server -authority -data-dir=/var/lib/lictor\n" +
+		"agent -retry-join=10.0.0.1 -join-token-file=token -data-dir=/var/lib/lictor",
+	about: "Runs an agent until it is stopped. SIGHUP makes it reload its configuration. An interrupt or SIGTERM stops it; " +
+		"skip_leave_on_interrupt and leave_on_terminate decide whether it leaves the cluster first. Before it stops, the agent answers the requests " +
+		"that have arrived, and a leader hands over to another server. A second signal stops the agent at once. " +
+		"The exit status is 0 if the agent stopped or left cleanly, also during its start, and 1 if that failed, took too long or was interrupted.",
+	ownSignals: true,
+	takes:      anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		flags := &config.Flags{}
+		flags.Register(fs)
+		return func(in *invocation) int {
+			status, err := winservice.Run(func(requests <-chan os.Signal) int { return runAgent(in.ctx, in, flags, requests) })
+			if err != nil {
+				return in.fail("==> Cannot run as a service: %s", err)
 			}
-		},
-	}
+			return status
+		}
+	},
 }
 
 // runAgent loads the configuration, and runs an agent until it ends. It returns the exit status.

@@ -2,7 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"flag"
 	"fmt"
 	"net"
@@ -17,75 +16,56 @@ import (
 	"lictor/tlsutil"
 )
 
-func authorityStatusCommand() *command {
-	return &command{
-		name:     "authority status",
-		synopsis: "Show the cluster's CA, and which agents have a certificate from it",
-		example:  "authority status",
-		about: "Prints the CAs of the agent's datacenter and when they expire, which agents do not trust the CA that signs new certificates, " +
-			"how many agents have a certificate that the servers issued or one that was made by hand, and how many join tokens are open.",
-		usesAPI: true,
-		values:  complete.Flags{"-format": complete.PredictSet("pretty", "json")},
-		define: func(fs *flag.FlagSet) action {
-			var format string
-			formatFlag(fs, &format)
-			return askAPI(func(in *invocation, c *httpClient) int {
-				if !knownFormat(format) {
-					return in.fail("Unknown format: %s", format)
-				}
-				var status httpapi.AuthorityStatus
-				if _, err := c.api.Raw().Query("/v1/authority", &status, nil); err != nil {
-					return in.fail("Error asking for the cluster's authority: %s", c.reason(err))
-				}
-				if format == "json" {
-					return in.printJSON(status)
-				}
-				in.ui.Output(authorityText(&status, in.env.terminal()))
-				return 0
-			})
-		},
-	}
+var authorityStatusCommand = &command{
+	name:     "authority status",
+	synopsis: "Show the cluster's CA, and which agents have a certificate from it",
+	about: "Prints the CAs of the agent's datacenter and when they expire, which agents do not trust the CA that signs new certificates, " +
+		"how many agents have a certificate that the servers issued or one that was made by hand, and how many join tokens are open.",
+	reaches: theAPI,
+	define: func(fs *flag.FlagSet) action {
+		format := formatFlag(fs)
+		return func(in *invocation) int {
+			var status httpapi.AuthorityStatus
+			if _, err := in.api().Raw().Query("/v1/authority", &status, nil); err != nil {
+				return in.fail("Error asking for the cluster's authority: %s", in.reason(err))
+			}
+			if *format == "json" {
+				return in.printJSON(status, 2)
+			}
+			return in.print(authorityText(&status, in.env.terminal()))
+		}
+	},
 }
 
-func authorityImportCommand() *command {
-	return &command{
-		name:     "authority import",
-		args:     "CA.pem CA-key.pem",
-		synopsis: "Let the servers issue certificates from your own CA",
-		example:  "authority import consul-agent-ca.pem consul-agent-ca-key.pem",
-		about: "Gives the servers a CA that you have made, with its private key. From then on it signs the certificates of new agents, " +
-			"and agents with certificates that you have made by hand keep working beside them. Agents accept it if they trust it already, or if they trust the present CA of the cluster, which then signs the new one. If anything is wrong, the cluster keeps its present CA.\n" +
-			"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate. The key is never sent in plaintext over a network.",
-		usesAPI:    true,
-		positional: complete.PredictFiles("*.pem"),
-		define: func(*flag.FlagSet) action {
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 2 {
-					return in.misuse("Give the file of the CA's certificate and the file of its private key")
-				}
-				ca, err := readCA(in.args[0], in.args[1])
-				if err != nil {
-					return in.fail("%s", err)
-				}
-				if _, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key)); err != nil {
-					return in.fail("%s and %s are not a CA with its private key: %s", in.args[0], in.args[1], err)
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				if !c.isPrivate() {
-					return in.fail("The private key would cross the network to %s in plaintext, or to somebody else. Run the command on a server, or give an address with https:// and verify its certificate", c.addr)
-				}
-				if _, err := c.api.Raw().Write("/v1/authority/import", map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
-					return in.fail("Error importing the CA: %s", c.reason(err))
-				}
-				in.ui.Output("The servers issue certificates from this CA now. Keep your copy of the key in a safe place, and remove it from this machine.")
-				return 0
+var authorityImportCommand = &command{
+	name:     "authority import",
+	args:     "CA.pem CA-key.pem",
+	synopsis: "Let the servers issue certificates from your own CA",
+	example:  "authority import consul-agent-ca.pem consul-agent-ca-key.pem",
+	about: "Gives the servers a CA that you have made, with its private key. From then on it signs the certificates of new agents, " +
+		"and agents with certificates that you have made by hand keep working beside them. Agents accept it if they trust it already, or if they trust the present CA of the cluster, which then signs the new one. If anything is wrong, the cluster keeps its present CA.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate. The key is never sent in plaintext over a network.",
+	reaches:    theAPI,
+	positional: complete.PredictFiles("*.pem"),
+	takes:      between(2, 2, "Give the file of the CA's certificate and the file of its private key"),
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			ca, err := readCA(in.args[0], in.args[1])
+			if err != nil {
+				return in.fail("%s", err)
 			}
-		},
-	}
+			if _, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key)); err != nil {
+				return in.fail("%s and %s are not a CA with its private key: %s", in.args[0], in.args[1], err)
+			}
+			if c := in.api(); c.err == nil && !c.isPrivate() {
+				return in.fail("The private key would cross the network to %s in plaintext, or to somebody else. Run the command on a server, or give an address with https:// and verify its certificate", c.addr)
+			}
+			if _, err := in.api().Raw().Write("/v1/authority/import", map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
+				return in.fail("Error importing the CA: %s", in.reason(err))
+			}
+			return in.print("The servers issue certificates from this CA now. Keep your copy of the key in a safe place, and remove it from this machine.")
+		}
+	},
 }
 
 // isPrivate reports whether nobody on a network can read what the client sends: the agent is
@@ -109,11 +89,7 @@ func (h *httpClient) isPrivate() bool {
 func authorityText(s *httpapi.AuthorityStatus, term terminal) string {
 	cas := [][]string{{"CA", "Fingerprint", "Expires", "Signs new certificates"}}
 	for _, ca := range s.CAs {
-		signs := "no"
-		if ca.Active {
-			signs = "yes"
-		}
-		cas = append(cas, []string{ca.Name, ca.Fingerprint, formatTime(ca.NotAfter), signs})
+		cas = append(cas, []string{ca.Name, ca.Fingerprint, formatTime(ca.NotAfter), yesNo(ca.Active)})
 	}
 	trust := trustText(s.Agents, term)
 	if len(s.CAs) > 1 { // agents accept certificates from the new CA before they trust it

@@ -9,48 +9,41 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func catalogDatacentersCommand() *command {
-	return &command{
-		name:        "catalog datacenters",
-		synopsis:    "List the datacenters",
-		about:       "Prints the names of the datacenters that the agent knows, nearest first.",
-		example:     "catalog datacenters",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(*flag.FlagSet) action {
-			return askAPI(func(in *invocation, c *httpClient) int {
-				dcs, err := c.api.Catalog().Datacenters()
-				if err != nil {
-					return in.fail("Error listing datacenters: %s", c.explain(err))
-				}
-				for _, dc := range dcs {
-					in.ui.Output(clean(dc))
-				}
-				return 0
-			})
-		},
-	}
+var catalogDatacentersCommand = &command{
+	name:     "catalog datacenters",
+	synopsis: "List the datacenters",
+	about:    "Prints the names of the datacenters that the agent knows, nearest first.",
+	reaches:  theServers,
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			dcs, err := in.api().Catalog().Datacenters()
+			if err != nil {
+				return in.fail("Error listing datacenters: %s", err)
+			}
+			for _, dc := range dcs {
+				in.ui.Output(clean(dc))
+			}
+			return 0
+		}
+	},
 }
 
-func catalogNodesCommand() *command {
-	return &command{
-		name:        "catalog nodes",
-		synopsis:    "List the nodes of a datacenter",
-		about:       "Prints the nodes in the catalog. Flags select nodes by service, metadata or a filter. The exit status is 0 even if no node matches.",
-		example:     "catalog nodes -service=web\ncatalog nodes -detailed -node-meta=rack=r1 -near=_agent",
-		usesAPI:     true,
-		picksServer: true,
-		names:       nameSources{"-near": nodeNames, "-service": serviceNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &catalogNodesOptions{}
-			fs.BoolVar(&o.detailed, "detailed", false, "Show whole ids, all addresses and the metadata.")
-			fs.StringVar(&o.near, "near", "", "Sort by round-trip time from this `node`. _agent means the node of the agent.")
-			fs.Var(&o.meta, "node-meta", "Only nodes with this metadata, as `key=value`. If given several times, all must match.")
-			fs.StringVar(&o.service, "service", "", "Only nodes that run this `service`.")
-			fs.StringVar(&o.filter, "filter", "", "Only nodes that match this filter `expression`, such as 'Meta.rack == r1'.")
-			return askAPI(o.run)
-		},
-	}
+var catalogNodesCommand = &command{
+	name:     "catalog nodes",
+	synopsis: "List the nodes of a datacenter",
+	about:    "Prints the nodes in the catalog. Flags select nodes by service, metadata or a filter. The exit status is 0 even if no node matches.",
+	example:  "catalog nodes -service=web\ncatalog nodes -detailed -node-meta=rack=r1 -near=_agent",
+	reaches:  theServers,
+	names:    nameSources{"-near": nodeNames, "-service": serviceNames},
+	define: func(fs *flag.FlagSet) action {
+		o := &catalogNodesOptions{}
+		fs.BoolVar(&o.detailed, "detailed", false, "Show whole ids, all addresses and the metadata.")
+		fs.StringVar(&o.near, "near", "", "Sort by round-trip time from this `node`. _agent means the node of the agent.")
+		fs.Var(&o.meta, "node-meta", "Only nodes with this metadata, as `key=value`. If given several times, all must match.")
+		fs.StringVar(&o.service, "service", "", "Only nodes that run this `service`.")
+		fs.StringVar(&o.filter, "filter", "", "Only nodes that match this filter `expression`, such as 'Meta.rack == r1'.")
+		return o.run
+	},
 }
 
 type catalogNodesOptions struct {
@@ -59,16 +52,16 @@ type catalogNodesOptions struct {
 	meta                  pairs
 }
 
-func (o *catalogNodesOptions) run(in *invocation, c *httpClient) int {
+func (o *catalogNodesOptions) run(in *invocation) int {
 	q := in.query()
 	q.Near, q.NodeMeta, q.Filter = o.near, o.meta, o.filter
 	var nodes []*api.Node
 	var err error
 	if o.service == "" {
-		nodes, _, err = c.api.Catalog().Nodes(q)
+		nodes, _, err = in.api().Catalog().Nodes(q)
 	} else {
 		var instances []*api.CatalogService
-		instances, _, err = c.api.Catalog().Service(o.service, "", q)
+		instances, _, err = in.api().Catalog().Service(o.service, "", q)
 		seen := map[string]bool{}
 		for _, s := range instances {
 			if !seen[s.Node] {
@@ -81,7 +74,7 @@ func (o *catalogNodesOptions) run(in *invocation, c *httpClient) int {
 		}
 	}
 	if err != nil {
-		return in.fail("Error listing nodes: %s", c.explain(err))
+		return in.fail("Error listing nodes: %s", err)
 	}
 	if len(nodes) == 0 {
 		in.ui.Error("No nodes match the given query - try expanding your search.")
@@ -93,62 +86,57 @@ func (o *catalogNodesOptions) run(in *invocation, c *httpClient) int {
 	}
 	for _, n := range nodes {
 		if o.detailed {
-			rows = append(rows, []string{n.Node, n.ID, n.Address, n.Datacenter, joinPairs(n.TaggedAddresses), joinPairs(n.Meta)})
+			rows = append(rows, []string{n.Node, n.ID, n.Address, n.Datacenter, joinPairs(n.TaggedAddresses, ", "), joinPairs(n.Meta, ", ")})
 		} else {
 			rows = append(rows, []string{n.Node, n.ID[:min(8, len(n.ID))], n.Address, n.Datacenter})
 		}
 	}
-	in.ui.Output(table(rows))
-	return 0
+	return in.print(table(rows))
 }
 
-func catalogServicesCommand() *command {
-	return &command{
-		name:        "catalog services",
-		synopsis:    "List the services of a datacenter",
-		about:       "Prints the names of the services in the catalog. Flags select services by node. The exit status is 0 even if no service matches.",
-		example:     "catalog services -tags\ncatalog services -node=web-1",
-		usesAPI:     true,
-		picksServer: true,
-		names:       nameSources{"-node": nodeNames},
-		define: func(fs *flag.FlagSet) action {
-			var meta pairs
-			node := fs.String("node", "", "Only services on the node with this `name` or id.")
-			tags := fs.Bool("tags", false, "Show the tags of each service.")
-			fs.Var(&meta, "node-meta", "Only services on nodes with this metadata, as `key=value`. If given several times, all must match.")
-			return askAPI(func(in *invocation, c *httpClient) int {
-				services, err := catalogServices(c, in.query(), *node, meta)
-				if err != nil {
-					return in.fail("Error listing services: %s", c.explain(err))
-				}
-				if len(services) == 0 {
-					in.ui.Error("No services match the given query - try expanding your search.")
-					return 0
-				}
-				var rows [][]string
-				for _, name := range slices.Sorted(maps.Keys(services)) {
-					row := []string{name}
-					if t := services[name]; *tags && len(t) > 0 {
-						slices.Sort(t)
-						row = append(row, strings.Join(slices.Compact(t), ","))
-					}
-					rows = append(rows, row)
-				}
-				in.ui.Output(table(rows))
+var catalogServicesCommand = &command{
+	name:     "catalog services",
+	synopsis: "List the services of a datacenter",
+	about:    "Prints the names of the services in the catalog. Flags select services by node. The exit status is 0 even if no service matches.",
+	example:  "catalog services -tags\ncatalog services -node=web-1",
+	reaches:  theServers,
+	names:    nameSources{"-node": nodeNames},
+	define: func(fs *flag.FlagSet) action {
+		var meta pairs
+		node := fs.String("node", "", "Only services on the node with this `name` or id.")
+		tags := fs.Bool("tags", false, "Show the tags of each service.")
+		fs.Var(&meta, "node-meta", "Only services on nodes with this metadata, as `key=value`. If given several times, all must match.")
+		return func(in *invocation) int {
+			services, err := catalogServices(in.api(), in.query(), *node, meta)
+			if err != nil {
+				return in.fail("Error listing services: %s", err)
+			}
+			if len(services) == 0 {
+				in.ui.Error("No services match the given query - try expanding your search.")
 				return 0
-			})
-		},
-	}
+			}
+			var rows [][]string
+			for _, name := range slices.Sorted(maps.Keys(services)) {
+				row := []string{name}
+				if t := services[name]; *tags && len(t) > 0 {
+					slices.Sort(t)
+					row = append(row, strings.Join(slices.Compact(t), ","))
+				}
+				rows = append(rows, row)
+			}
+			return in.print(table(rows))
+		}
+	},
 }
 
 // catalogServices returns the tags of each service, by the service's name.
 func catalogServices(c *httpClient, q *api.QueryOptions, node string, meta map[string]string) (map[string][]string, error) {
 	q.NodeMeta = meta
 	if node == "" {
-		services, _, err := c.api.Catalog().Services(q)
+		services, _, err := c.Catalog().Services(q)
 		return services, err
 	}
-	n, _, err := c.api.Catalog().Node(node, q)
+	n, _, err := c.Catalog().Node(node, q)
 	if err != nil || n == nil {
 		return nil, err
 	}

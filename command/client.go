@@ -76,7 +76,7 @@ type target struct {
 // httpTarget is the address of an HTTP API and the credentials for it.
 type httpTarget struct {
 	Addr, Token, BasicAuth string // the last two are secrets
-	// Agent is the local RPC that the user chose, if he gave no address of an HTTP API. Its agent
+	// Agent is the local RPC that the user chose, if there is no address of an HTTP API. Its agent
 	// then says where its API is. Else Agent is nil.
 	Agent      *target
 	OnlyAgent  bool   // if Agent does not answer, the agent at the default address must not take its place
@@ -314,18 +314,12 @@ func lookupEnv(getenv func(string) string, name string) (value, variable string)
 }
 
 func envBool(getenv func(string) string, name string, def bool) (bool, error) {
-	for _, prefix := range envPrefixes {
-		v := getenv(prefix + name)
-		if v == "" {
-			continue
-		}
-		b, err := strconv.ParseBool(v)
-		if err != nil {
-			return false, fmt.Errorf("%s%s must be true or false, not %q", prefix, name, v)
-		}
-		return b, nil
+	value, variable := lookupEnv(getenv, name)
+	b, err := strconv.ParseBool(cmp.Or(value, strconv.FormatBool(def)))
+	if err != nil {
+		return false, fmt.Errorf("%s must be true or false, not %q", variable, value)
 	}
-	return def, nil
+	return b, nil
 }
 
 // readSecret reads a file that contains one secret, and trims white space around it. An empty

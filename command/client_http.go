@@ -24,8 +24,9 @@ import (
 // httpClient implements agentClient over the HTTP API. Many calls of the API module take no
 // context, so every request also ends with the context that was given to dialHTTP.
 type httpClient struct {
-	api       *api.Client
-	conf      *api.Config // the configuration of api
+	*api.Client
+	conf      *api.Config // the configuration of Client
+	err       error       // why there is no connection, and every request fails; see invocation.api
 	addr      string
 	elsewhere string // tells the user how to name another agent
 	rpcTried  string // the address of the local RPC that was tried before, or ""
@@ -37,28 +38,45 @@ type httpClient struct {
 	beforeChange func() // called before each request that may change something
 }
 
-// boundTransport ends every request and the body of its answer when ctx ends. It sets
-// client.filtered if an answer says that the agent left out what the token may not read.
-type boundTransport struct {
-	ctx    context.Context
-	base   http.RoundTripper
-	client *httpClient
+type roundTripper func(*http.Request) (*http.Response, error)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// alteration changes a request in a way for which the API module has no option.
+type alteration func(*http.Request)
+
+type alterationKey struct{}
+
+// altering returns the context for a request that send has to change.
+func altering(alter alteration) context.Context {
+	return context.WithValue(context.Background(), alterationKey{}, alter)
 }
 
-func (b boundTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+// withParameter returns the context for a request with one more query parameter.
+func withParameter(parameter string) context.Context {
+	return altering(func(r *http.Request) { r.URL.RawQuery = strings.TrimPrefix(r.URL.RawQuery+"&"+parameter, "&") })
+}
+
+// send sends a request, which ends with limit, as does the body of its answer. It sets h.filtered if the answer says that
+// the agent left out what the token may not read.
+func (h *httpClient) send(limit context.Context, r *http.Request) (*http.Response, error) {
 	if r.Method != http.MethodGet {
-		b.client.beforeChange()
+		h.beforeChange()
 	}
 	ctx, cancel := context.WithCancel(r.Context())
-	stop := context.AfterFunc(b.ctx, cancel)
+	stop := context.AfterFunc(limit, cancel)
 	release := func() { stop(); cancel() }
-	resp, err := b.base.RoundTrip(r.WithContext(ctx))
+	r = r.Clone(ctx)
+	if alter, ok := ctx.Value(alterationKey{}).(alteration); ok {
+		alter(r)
+	}
+	resp, err := h.transport.RoundTrip(r)
 	if err != nil {
 		release()
 		return nil, err
 	}
 	if resp.Header.Get("X-Consul-Results-Filtered-By-Acls") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true" {
-		b.client.filtered.Store(true)
+		h.filtered.Store(true)
 	}
 	resp.Body = &boundBody{resp.Body, release}
 	return resp, nil
@@ -109,12 +127,12 @@ func dialHTTP(ctx context.Context, h *httpTarget) (*httpClient, error) {
 		}
 	}
 	client := &httpClient{conf: conf, addr: h.Addr, elsewhere: elsewhereBoth, token: h.Token, tokenFrom: h.TokenFrom, transport: transport, beforeChange: func() {}}
-	conf.HttpClient = &http.Client{Transport: boundTransport{ctx, transport, client}}
+	conf.HttpClient = &http.Client{Transport: roundTripper(func(r *http.Request) (*http.Response, error) { return client.send(ctx, r) })}
 	if h.BasicAuth != "" {
 		user, pass, _ := strings.Cut(h.BasicAuth, ":")
 		conf.HttpAuth = &api.HttpBasicAuth{Username: user, Password: pass}
 	}
-	if client.api, err = api.NewClient(conf); err != nil {
+	if client.Client, err = api.NewClient(conf); err != nil {
 		return nil, err
 	}
 	return client, nil
@@ -163,66 +181,35 @@ func (h *httpClient) Close() error {
 }
 
 func (h *httpClient) Members(_ context.Context, wan bool) ([]*api.AgentMember, error) {
-	out, err := h.api.Agent().MembersOpts(api.MembersOpts{WAN: wan, Segment: api.AllSegments})
+	out, err := h.Agent().MembersOpts(api.MembersOpts{WAN: wan, Segment: api.AllSegments})
 	return out, h.explain(err)
 }
 
-// ownName returns the node name of the agent that answers, or "" if it does not say.
-func (h *httpClient) ownName() string {
-	name, _ := h.api.Agent().NodeName()
-	return name
-}
-
 func (h *httpClient) Join(_ context.Context, addr string, wan bool) error {
-	return h.explain(h.api.Agent().Join(addr, wan))
+	return h.explain(h.Agent().Join(addr, wan))
 }
 
-func (h *httpClient) Leave(context.Context) error { return h.explain(h.api.Agent().Leave()) }
+func (h *httpClient) Leave(context.Context) error { return h.explain(h.Agent().Leave()) }
 
 func (h *httpClient) ForceLeave(_ context.Context, node string, prune, wan bool) error {
-	return h.explain(h.api.Agent().ForceLeaveOpts(node, api.ForceLeaveOpts{Prune: prune, WAN: wan}))
-}
-
-// withQuery adds a query parameter that the API module has no field for to every request.
-type withQuery struct {
-	base  http.RoundTripper
-	query string
-}
-
-func (w withQuery) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context())
-	r.URL.RawQuery = strings.TrimPrefix(r.URL.RawQuery+"&"+w.query, "&")
-	return w.base.RoundTrip(r)
-}
-
-// withQuery returns a client that adds a query parameter to every request.
-func (h *httpClient) withQuery(query string) (*api.Client, error) {
-	conf := *h.conf
-	conf.HttpClient = &http.Client{Transport: withQuery{h.conf.HttpClient.Transport, query}}
-	return api.NewClient(&conf)
+	return h.explain(h.Agent().ForceLeaveOpts(node, api.ForceLeaveOpts{Prune: prune, WAN: wan}))
 }
 
 func (h *httpClient) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
-	c := h.api
+	w := new(api.WriteOptions)
 	if req.AllowLowerSecurity {
-		var err error
-		if c, err = h.withQuery("allow-lower-security"); err != nil {
-			return nil, err
-		}
+		w = w.WithContext(withParameter("allow-lower-security"))
 	}
 	var report wire.ReloadReport
-	_, err := c.Raw().Write("/v1/agent/reload", nil, &report, nil)
+	_, err := h.Raw().Write("/v1/agent/reload", nil, &report, w)
 	if errors.Is(err, io.EOF) {
 		return nil, nil // Consul's agents answer without a body
 	}
-	if err != nil {
-		return nil, h.explain(err)
-	}
-	return &report, nil
+	return &report, h.explain(err)
 }
 
 func (h *httpClient) Stats(context.Context) (map[string]map[string]string, error) {
-	self, err := h.api.Agent().Self()
+	self, err := h.Agent().Self()
 	if err != nil {
 		return nil, h.explain(err)
 	}
@@ -241,7 +228,7 @@ func (h *httpClient) Stats(context.Context) (map[string]map[string]string, error
 }
 
 func (h *httpClient) Keyring(_ context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error) {
-	op := h.api.Operator()
+	op := h.Operator()
 	w := &api.WriteOptions{RelayFactor: req.RelayFactor}
 	switch req.Operation {
 	case wire.KeyringInstall:
@@ -251,21 +238,13 @@ func (h *httpClient) Keyring(_ context.Context, req *wire.KeyringRequest) ([]*wi
 	case wire.KeyringRemove:
 		return nil, h.explain(op.KeyringRemove(req.Key, w))
 	}
-	list, err := op.KeyringList(&api.QueryOptions{RelayFactor: req.RelayFactor, LocalOnly: req.LocalOnly})
+	var all wire.KeyringResponses
+	_, err := h.Raw().Query("/v1/operator/keyring", &all.Responses, &api.QueryOptions{RelayFactor: req.RelayFactor, LocalOnly: req.LocalOnly})
 	if err != nil {
 		return nil, h.explain(err)
 	}
-	out := make([]*wire.KeyringResponse, 0, len(list))
-	for _, r := range list {
-		if r == nil {
-			continue
-		}
-		out = append(out, &wire.KeyringResponse{
-			WAN: r.WAN, Datacenter: r.Datacenter, Segment: r.Segment, Partition: r.Partition,
-			Messages: r.Messages, Keys: r.Keys, PrimaryKeys: r.PrimaryKeys, NumNodes: r.NumNodes,
-		})
-	}
-	return out, nil
+	all.DropNil()
+	return all.Responses, nil
 }
 
 func (h *httpClient) Encryption(_ context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
@@ -274,24 +253,24 @@ func (h *httpClient) Encryption(_ context.Context, req wire.EncryptionRequest, s
 		path = "/v1/agent/encryption"
 	}
 	var out wire.EncryptionStatus
-	_, err := h.api.Raw().Query(path, &out, &api.QueryOptions{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly})
+	_, err := h.Raw().Query(path, &out, &api.QueryOptions{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly})
 	return &out, h.explain(err)
 }
 
 func (h *httpClient) VerifyEncryption(_ context.Context, lanOnly bool) (*proof.Report, error) {
 	var out proof.Report
-	_, err := h.api.Raw().Write("/v1/operator/encryption/verify", map[string]bool{"LANOnly": lanOnly}, &out, nil)
+	_, err := h.Raw().Write("/v1/operator/encryption/verify", map[string]bool{"LANOnly": lanOnly}, &out, nil)
 	return &out, h.explain(err)
 }
 
 func (h *httpClient) VerifyDatacenter(_ context.Context, dc string) (*proof.Report, error) {
 	var out proof.Report
-	_, err := h.api.Raw().Write("/v1/operator/encryption/verify", struct{}{}, &out, &api.WriteOptions{Datacenter: dc})
+	_, err := h.Raw().Write("/v1/operator/encryption/verify", struct{}{}, &out, &api.WriteOptions{Datacenter: dc})
 	return &out, h.explain(err)
 }
 
 func (h *httpClient) FireEvent(_ context.Context, dc string, ev *wire.UserEvent) (string, error) {
-	id, _, err := h.api.Event().Fire(&api.UserEvent{
+	id, _, err := h.Event().Fire(&api.UserEvent{
 		Name: ev.Name, Payload: ev.Payload,
 		NodeFilter: ev.NodeFilter, ServiceFilter: ev.ServiceFilter, TagFilter: ev.TagFilter,
 	}, &api.WriteOptions{Datacenter: dc})
@@ -299,26 +278,26 @@ func (h *httpClient) FireEvent(_ context.Context, dc string, ev *wire.UserEvent)
 }
 
 func (h *httpClient) Monitor(ctx context.Context, level string, json bool, line func(string)) error {
-	start := h.api.Agent().Monitor
+	start := h.Agent().Monitor
 	if json {
-		start = h.api.Agent().MonitorJSON
+		start = h.Agent().MonitorJSON
 	}
 	lines, err := start(level, ctx.Done(), nil)
 	if err != nil {
 		return h.explain(err)
 	}
 	for {
+		var text string
 		select {
 		case <-ctx.Done():
-			return nil
-		case text, open := <-lines:
-			if !open || text == "" { // the API module sends "" at the end of the stream
-				if ctx.Err() != nil {
-					return nil
-				}
-				return errStreamEnded
-			}
-			line(text)
+		case text = <-lines:
 		}
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case text == "": // the API module sends this at the end of the stream
+			return errStreamEnded
+		}
+		line(text)
 	}
 }

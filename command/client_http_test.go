@@ -94,7 +94,7 @@ func TestHTTPClient(t *testing.T) {
 	check("leave", true, c.Leave(ctx))
 	check("force-leave", true, c.ForceLeave(ctx, "n", true, false))
 	report, err := c.Reload(ctx, wire.ReloadRequest{})
-	check("reload of an agent of the family", report == nil, err)
+	check("reload of an agent of Consul", report == nil, err)
 	report, err = c.Reload(ctx, wire.ReloadRequest{AllowLowerSecurity: true})
 	check("reload", report != nil && len(report.Changed) == 1, err)
 	stats, err := c.Stats(ctx)
@@ -271,7 +271,7 @@ func FuzzHTTPAnswer(f *testing.F) {
 		env := &environment{
 			ctx: t.Context(), ui: ui, stdin: strings.NewReader(""), stdout: &out, getenv: func(string) string { return "" },
 			dial: func(context.Context, target) (agentClient, error) {
-				return &httpClient{api: c, addr: "127.0.0.1:1", transport: &http.Transport{}}, nil
+				return &httpClient{Client: c, addr: "127.0.0.1:1", transport: &http.Transport{}}, nil
 			},
 		}
 		run(env, [][]string{{"members"}, {"members", "-detailed"}, {"info"}, {"keyring", "-list"}}[kind%4], &out, &out)

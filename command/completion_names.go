@@ -115,14 +115,14 @@ func (in *invocation) findNames(source nameSource, word string) []string {
 	if strings.HasPrefix(word, "-") || strings.Contains(word, ":") {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(in.env.ctx, completionTimeout)
+	ctx, cancel := context.WithTimeout(in.ctx, completionTimeout)
 	defer cancel()
 	c, err := in.dialAPI(ctx)
 	if err != nil {
 		return nil
 	}
 	defer c.Close()
-	names := slices.DeleteFunc(source(c.api, word), func(name string) bool { return !isPlainWord(name) })
+	names := slices.DeleteFunc(source(c.Client, word), func(name string) bool { return !isPlainWord(name) })
 	slices.Sort(names)
 	return slices.Compact(names)
 }

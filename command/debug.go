@@ -28,26 +28,24 @@ const (
 // debugTargets are the values of -capture.
 var debugTargets = []string{"metrics", "logs", "pprof", "host", "agent", "members"}
 
-func debugCommand() *command {
-	return &command{
-		name:     "debug",
-		synopsis: "Collect logs, metrics and profiles to find a fault",
-		about: "Records the agent's configuration, log, metrics and profiles for some time, and writes them to an archive. " +
-			"An interrupt ends the recording early; the archive then contains what was recorded so far.\n" +
-			"The archive contains no tokens or keys. It does contain names, addresses and the rest of the configuration: check it before you share it.",
-		example: "debug -duration=1m -interval=15s\ndebug -capture=logs -capture=agent -output=/tmp/web-1",
-		usesAPI: true,
-		values:  complete.Flags{"-capture": complete.PredictSet(debugTargets...), "-output": complete.PredictDirs("*")},
-		define: func(fs *flag.FlagSet) action {
-			o := &debugOptions{}
-			fs.DurationVar(&o.duration, "duration", 5*time.Minute, "Record for this `duration`, at least 10s.")
-			fs.DurationVar(&o.interval, "interval", 30*time.Second, "Take profiles of memory and goroutines at this `interval`, at least 5s.")
-			fs.Var(&o.capture, "capture", "What to record, one `target`: "+strings.Join(debugTargets, ", ")+". May be given several times. The default is everything.")
-			fs.StringVar(&o.output, "output", "", "`path` of the archive, without its ending .tar.gz. The default is consul-debug-<time> in the current folder.")
-			fs.BoolVar(&o.archive, "archive", true, "Write an archive. With -archive=false the files stay in a folder.")
-			return o.run
-		},
-	}
+var debugCommand = &command{
+	name:     "debug",
+	synopsis: "Collect logs, metrics and profiles to find a fault",
+	about: "Records the agent's configuration, log, metrics and profiles for some time, and writes them to an archive. " +
+		"An interrupt ends the recording early; the archive then contains what was recorded so far.\n" +
+		"The archive contains no tokens or keys. It does contain names, addresses and the rest of the configuration: check it before you share it.",
+	example: "debug -duration=1m -interval=15s\ndebug -capture=logs -capture=agent -output=/tmp/web-1",
+	reaches: theAPI,
+	values:  complete.Flags{"-capture": complete.PredictSet(debugTargets...), "-output": complete.PredictDirs("*")},
+	define: func(fs *flag.FlagSet) action {
+		o := &debugOptions{}
+		fs.DurationVar(&o.duration, "duration", 5*time.Minute, "Record for this `duration`, at least 10s.")
+		fs.DurationVar(&o.interval, "interval", 30*time.Second, "Take profiles of memory and goroutines at this `interval`, at least 5s.")
+		fs.Var(&o.capture, "capture", "What to record, one `target`: "+strings.Join(debugTargets, ", ")+". May be given several times. The default is everything.")
+		fs.StringVar(&o.output, "output", "", "`path` of the archive, without its ending .tar.gz. The default is consul-debug-<time> in the current folder.")
+		fs.BoolVar(&o.archive, "archive", true, "Write an archive. With -archive=false the files stay in a folder.")
+		return o.run
+	},
 }
 
 type debugOptions struct {
@@ -57,21 +55,14 @@ type debugOptions struct {
 	archive            bool
 }
 
-func (o *debugOptions) run(ctx context.Context, in *invocation) int {
-	if len(in.args) > 0 {
-		return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
-	}
+func (o *debugOptions) run(in *invocation) int {
 	if err := o.check(); err != nil {
 		return in.fail("Capture validation failed: %s", err)
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	self, err := c.api.Agent().Self()
+	c := in.api()
+	self, err := c.Agent().Self()
 	if err != nil {
-		return in.fail("Error querying target agent: %s", c.explain(err))
+		return in.fail("Error querying target agent: %s", err)
 	}
 	if o.output == "" {
 		o.output = "consul-debug-" + time.Now().UTC().Format("2006-01-02T15-04-05Z")
@@ -94,9 +85,9 @@ func (o *debugOptions) run(ctx context.Context, in *invocation) int {
 		in.ui.Output(fmt.Sprintf("%18s: '%s'", row[0], row[1]))
 	}
 	d := &debugCapture{
-		c: c, dir: o.output, targets: o.capture, interrupted: func() bool { return ctx.Err() != nil },
+		c: c, dir: o.output, targets: o.capture, command: in.ctx,
 		warn: func(what string, err error) {
-			in.ui.Warn(fmt.Sprintf("[WARN] Unable to capture %s: %s", what, c.explain(err)))
+			in.ui.Warn(fmt.Sprintf("[WARN] Unable to capture %s: %s", what, err))
 		},
 	}
 	err = d.write("index.json", map[string]any{
@@ -109,11 +100,10 @@ func (o *debugOptions) run(ctx context.Context, in *invocation) int {
 	d.static(self)
 	if d.has("metrics") || d.has("logs") || d.has("pprof") {
 		in.ui.Output("==> Capturing dynamic information for " + o.duration.String() + ". Press Ctrl-C to end it early.")
-		d.follow(ctx, o.duration, o.interval)
+		d.follow(in.ctx, o.duration, o.interval)
 	}
 	if !o.archive {
-		in.ui.Output("Saved debug directory: " + o.output)
-		return 0
+		return in.print("Saved debug directory: " + o.output)
 	}
 	if err := archiveFolder(o.output, o.result()); err != nil {
 		return in.fail("Archive creation failed: %s\nThe files are in the folder %s", err, o.output)
@@ -121,8 +111,7 @@ func (o *debugOptions) run(ctx context.Context, in *invocation) int {
 	if err := os.RemoveAll(o.output); err != nil {
 		return in.fail("Error removing %s: %s", o.output, err)
 	}
-	in.ui.Output("Saved debug archive: " + o.result())
-	return 0
+	return in.print("Saved debug archive: " + o.result())
 }
 
 // check validates the options and fills in the default targets.
@@ -163,8 +152,7 @@ type debugCapture struct {
 	dir     string
 	targets []string
 	warn    func(what string, err error)
-	// interrupted reports whether the whole command was told to end.
-	interrupted func() bool
+	command context.Context // ends if the whole command is told to end
 }
 
 func (d *debugCapture) has(target string) bool { return slices.Contains(d.targets, target) }
@@ -200,10 +188,10 @@ func (d *debugCapture) static(self map[string]map[string]any) {
 		}
 	}
 	save("agent", "agent.json", func() (any, error) { return self, nil })
-	save("host", "host.json", func() (any, error) { return d.c.api.Agent().Host() })
-	save("members", "members.json", func() (any, error) { return d.c.api.Agent().MembersOpts(api.MembersOpts{Segment: api.AllSegments}) })
+	save("host", "host.json", func() (any, error) { return d.c.Agent().Host() })
+	save("members", "members.json", func() (any, error) { return d.c.Agent().MembersOpts(api.MembersOpts{Segment: api.AllSegments}) })
 	save("members", "listpeers.json", func() (any, error) {
-		return d.c.api.Operator().RaftGetConfiguration(&api.QueryOptions{AllowStale: true})
+		return d.c.Operator().RaftGetConfiguration(&api.QueryOptions{AllowStale: true})
 	})
 }
 
@@ -224,7 +212,7 @@ func (d *debugCapture) follow(ctx context.Context, duration, interval time.Durat
 		capture("consul.log", d.logs)
 	}
 	if d.has("metrics") {
-		capture("metrics.json", d.metrics)
+		capture("metrics.json", copying(d.c.Agent().MetricsStream))
 	}
 	if d.has("pprof") {
 		// These two profiles take the whole time, and must be complete before ctx ends.
@@ -245,7 +233,7 @@ func (d *debugCapture) stream(ctx context.Context, name string, f func(context.C
 		return err
 	}
 	err = f(ctx, file)
-	if ctx.Err() != nil || d.interrupted() { // an interrupt can end the request before ctx
+	if ctx.Err() != nil || d.command.Err() != nil { // an interrupt can end the request before ctx
 		err = nil
 	}
 	info, statErr := file.Stat()
@@ -266,19 +254,10 @@ func (d *debugCapture) logs(ctx context.Context, w io.Writer) error {
 	return errors.Join(err, failed)
 }
 
-func (d *debugCapture) metrics(ctx context.Context, w io.Writer) error {
-	body, err := d.c.api.Agent().MetricsStream(ctx)
-	if err != nil {
-		return err
-	}
-	defer body.Close()
-	_, err = io.Copy(w, body)
-	return err
-}
-
-func (d *debugCapture) profile(name string, seconds int) func(context.Context, io.Writer) error {
+// copying returns a function for stream that writes what open returns.
+func copying(open func(context.Context) (io.ReadCloser, error)) func(context.Context, io.Writer) error {
 	return func(ctx context.Context, w io.Writer) error {
-		body, err := d.c.api.Debug().PProf(ctx, name, seconds)
+		body, err := open(ctx)
 		if err != nil {
 			return err
 		}
@@ -286,6 +265,10 @@ func (d *debugCapture) profile(name string, seconds int) func(context.Context, i
 		_, err = io.Copy(w, body)
 		return err
 	}
+}
+
+func (d *debugCapture) profile(name string, seconds int) func(context.Context, io.Writer) error {
+	return copying(func(ctx context.Context) (io.ReadCloser, error) { return d.c.Debug().PProf(ctx, name, seconds) })
 }
 
 // state returns a function for stream that writes what get returns.
@@ -304,7 +287,7 @@ func (d *debugCapture) state(get func() ([]byte, error)) func(context.Context, i
 func (d *debugCapture) profiles(ctx context.Context, interval time.Duration) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	heap, goroutine := d.state(d.c.api.Debug().Heap), d.state(d.c.api.Debug().Goroutine)
+	heap, goroutine := d.state(d.c.Debug().Heap), d.state(d.c.Debug().Goroutine)
 	for since := time.Duration(0); ; since += interval {
 		sub := since.String()
 		err := os.Mkdir(filepath.Join(d.dir, sub), 0o700)

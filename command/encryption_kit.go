@@ -20,26 +20,25 @@ import (
 	"lictor/tlsutil"
 )
 
-func encryptionKitCommand() *command {
-	return &command{
-		name:     "encryption kit",
-		synopsis: "Write the files that each agent needs to encrypt its traffic",
-		example:  "encryption kit ./kit",
-		about: "Writes a new folder DIR. It has one folder for each agent of the running cluster, with the agent's certificate and key, the CA's certificate, " +
-			"and the configuration of each step from plaintext to strict. A README in DIR says where to copy the files, and when.\n" +
-			"The certificates are signed by the CA in the current folder. If gossip is encrypted already, the configuration has the key that is in use, otherwise a new one. " +
-			"DIR contains secrets: remove it when every agent has its files.",
-		args:         "DIR",
-		reachesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			k := &kit{}
-			fs.StringVar(&k.domain, "domain", "consul", "`domain` of the agents.")
-			fs.IntVar(&k.days, "days", tlsutil.DefaultCertDays, "The certificates are valid for this number of `days`, but never longer than the CA.")
-			fs.StringVar(&k.configDir, "path", "/etc/lictor.d", "`folder` of the configuration on the machines of the agents.")
-			caFlags(fs, &k.caFile, &k.keyFile)
-			return k.run
-		},
-	}
+var encryptionKitCommand = &command{
+	name:     "encryption kit",
+	synopsis: "Write the files that each agent needs to encrypt its traffic",
+	example:  "encryption kit ./kit",
+	about: "Writes a new folder DIR. It has one folder for each agent of the running cluster, with the agent's certificate and key, the CA's certificate, " +
+		"and the configuration of each step from plaintext to strict. A README in DIR says where to copy the files, and when.\n" +
+		"The certificates are signed by the CA in the current folder. If gossip is encrypted already, the configuration has the key that is in use, otherwise a new one. " +
+		"DIR contains secrets: remove it when every agent has its files.",
+	args:    "DIR",
+	reaches: anAgent,
+	takes:   between(1, 1, "encryption kit takes the name of one new folder"),
+	define: func(fs *flag.FlagSet) action {
+		k := &kit{}
+		fs.StringVar(&k.domain, "domain", "consul", "`domain` of the agents.")
+		fs.IntVar(&k.days, "days", tlsutil.DefaultCertDays, "The certificates are valid for this number of `days`, but never longer than the CA.")
+		fs.StringVar(&k.configDir, "path", "/etc/lictor.d", "`folder` of the configuration on the machines of the agents.")
+		caFlags(fs, &k.caFile, &k.keyFile)
+		return k.run
+	},
 }
 
 // kit writes the files for all agents.
@@ -58,29 +57,22 @@ var kitSteps = []tlsutil.Posture{tlsutil.Ready, tlsutil.Sending, tlsutil.Strict}
 // a folder in the order of their names, and the last value of a setting counts.
 const kitConfig = "zz-encryption.json"
 
-func (k *kit) run(ctx context.Context, in *invocation) int {
-	if len(in.args) != 1 {
-		return in.misuse("encryption kit takes the name of one new folder")
-	}
+func (k *kit) run(in *invocation) int {
 	k.domain = strings.TrimSuffix(strings.ToLower(k.domain), ".")
 	var err error
 	if k.ca, err = readCA(strings.ReplaceAll(k.caFile, domainMark, k.domain), strings.ReplaceAll(k.keyFile, domainMark, k.domain)); err != nil {
 		return in.fail("%s", err)
 	}
-	c, ok := in.connect(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, false)
+	c := in.agent()
+	status, err := c.Encryption(in.ctx, wire.EncryptionRequest{}, false)
 	if err != nil {
 		return in.fail("Error asking for the agents of the cluster: %s", err)
 	}
-	agents, err := kitAgents(status.Rows)
-	if err != nil {
+	agents := status.Rows
+	if err := checkKitAgents(agents); err != nil {
 		return in.fail("%s", err)
 	}
-	if k.gossipKey, err = keyInUse(ctx, c, agents); err != nil {
+	if k.gossipKey, err = keyInUse(in.ctx, c, agents); err != nil {
 		return in.fail("%s", err)
 	}
 	dir := in.args[0]
@@ -92,26 +84,24 @@ func (k *kit) run(ctx context.Context, in *invocation) int {
 	if err := k.write(dir, agents); err != nil {
 		return in.fail("%s", errors.Join(err, os.RemoveAll(dir)))
 	}
-	in.ui.Output(fmt.Sprintf("==> Saved the files of %s in %s. Read %s next.", plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README")))
-	return 0
+	return in.printf("==> Saved the files of %s in %s. Read %s next.", plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README"))
 }
 
 // folderName matches the node names that can be the name of a folder. Agents choose their
 // names themselves.
 var folderName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
 
-// kitAgents returns the agents among the rows. It returns an error if an agent is missing
-// or has a name that cannot be that of a folder.
-func kitAgents(rows []wire.EncryptionRow) ([]wire.EncryptionRow, error) {
+// checkKitAgents returns an error if an agent is missing or has a name that cannot be that of a folder.
+func checkKitAgents(rows []wire.EncryptionRow) error {
 	for _, r := range rows {
 		switch {
 		case r.Node == "":
-			return nil, fmt.Errorf("the agents of datacenter %s are not known: %s", clean(r.Datacenter), clean(r.Note))
+			return fmt.Errorf("the agents of datacenter %s are not known: %s", clean(r.Datacenter), clean(r.Note))
 		case !folderName.MatchString(r.Node) || !folderName.MatchString(r.Datacenter):
-			return nil, fmt.Errorf("the agent %.64q in datacenter %.64q has a name that cannot be the name of a folder", r.Node, r.Datacenter)
+			return fmt.Errorf("the agent %.64q in datacenter %.64q has a name that cannot be the name of a folder", r.Node, r.Datacenter)
 		}
 	}
-	return rows, nil
+	return nil
 }
 
 // keyInUse returns the gossip key that the agents encrypt with, or a new one if no agent has

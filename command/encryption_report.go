@@ -14,25 +14,23 @@ import (
 	"lictor/textfile"
 )
 
-func encryptionReportCommand() *command {
-	return &command{
-		name:     "encryption report",
-		synopsis: "Write a document for auditors on how the cluster encrypts",
-		example:  "encryption report > report.md\nencryption report -html > report.html\nencryption report -json -since=last.json > new.json",
-		about: "Prints a dated inventory of the channels, cipher suites, keys and certificates of all datacenters, as Markdown. " +
-			"It runs the tests of encryption verify in each datacenter, and says what is in plaintext and what could not be tested. It has no secrets.\n" +
-			"With access control, it needs operator:read, and operator:write for the tests.\n" +
-			"The exit status is 0 if the document was written, whatever it says.",
-		reachesAgent: true,
-		values:       complete.Flags{"-since": complete.PredictFiles("*.json")},
-		define: func(fs *flag.FlagSet) action {
-			o := &encryptionReportOptions{}
-			fs.BoolVar(&o.json, "json", false, "Print JSON, for programs and for -since.")
-			fs.BoolVar(&o.html, "html", false, "Print one HTML file, for a browser or for printing.")
-			fs.StringVar(&o.since, "since", "", "Begin with what has changed since the report in this `file`, which -json has written.")
-			return o.run
-		},
-	}
+var encryptionReportCommand = &command{
+	name:     "encryption report",
+	synopsis: "Write a document for auditors on how the cluster encrypts",
+	example:  "encryption report > report.md\nencryption report -html > report.html\nencryption report -json -since=last.json > new.json",
+	about: "Prints a dated inventory of the channels, cipher suites, keys and certificates of all datacenters, as Markdown. " +
+		"It runs the tests of encryption verify in each datacenter, and says what is in plaintext and what could not be tested. It has no secrets.\n" +
+		"With access control, it needs operator:read, and operator:write for the tests.\n" +
+		"The exit status is 0 if the document was written, whatever it says.",
+	reaches: anAgent,
+	values:  complete.Flags{"-since": complete.PredictFiles("*.json")},
+	define: func(fs *flag.FlagSet) action {
+		o := &encryptionReportOptions{}
+		fs.BoolVar(&o.json, "json", false, "Print JSON, for programs and for -since.")
+		fs.BoolVar(&o.html, "html", false, "Print one HTML file, for a browser or for printing.")
+		fs.StringVar(&o.since, "since", "", "Begin with what has changed since the report in this `file`, which -json has written.")
+		return o.run
+	},
 }
 
 type encryptionReportOptions struct {
@@ -41,7 +39,7 @@ type encryptionReportOptions struct {
 	old        *report.Report // read from since
 }
 
-func (o *encryptionReportOptions) run(ctx context.Context, in *invocation) int {
+func (o *encryptionReportOptions) run(in *invocation) int {
 	if o.json && o.html {
 		return in.fail("Give either -json or -html, not both")
 	}
@@ -54,7 +52,7 @@ func (o *encryptionReportOptions) run(ctx context.Context, in *invocation) int {
 			return o.failSince(in, err)
 		}
 	}
-	return askAgent(o.write)(ctx, in)
+	return o.write(in.ctx, in, in.agent())
 }
 
 func (o *encryptionReportOptions) failSince(in *invocation, err error) int {

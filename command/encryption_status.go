@@ -3,7 +3,6 @@ package command
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"strconv"
@@ -17,27 +16,25 @@ import (
 	"lictor/tlsutil"
 )
 
-func encryptionStatusCommand() *command {
-	return &command{
-		name:     "encryption status",
-		synopsis: "Show how much of the cluster's traffic is encrypted",
-		example:  "encryption status\nencryption status -watch\nencryption status -wait=strict -timeout=10m",
-		about: "Asks the agents of all datacenters how they encrypt their traffic. Prints which step of the encryption guide the cluster has reached, " +
-			"whether the next step is safe, and which agents have to change first. This command believes what agents report; encryption verify tests their ports.\n" +
-			"The exit status is 0 if everything is strict, 2 if something is not, and 1 if the agent could not be asked. With -wait, it is 0 if all agents have reached the step, and 2 if they have not in time.",
-		reachesAgent: true,
-		values:       complete.Flags{"-wait": complete.PredictSet(waitSteps...)},
-		define: func(fs *flag.FlagSet) action {
-			o := &encryptionStatusOptions{}
-			fs.StringVar(&o.dc, "datacenter", "", "Show only this `datacenter`.")
-			fs.BoolVar(&o.local, "local-only", false, "Show only the agent's own datacenter.")
-			fs.BoolVar(&o.json, "json", false, "Print the answer as JSON.")
-			fs.BoolVar(&o.watch, "watch", false, "Update every 2 seconds until interrupted.")
-			fs.StringVar(&o.wait, "wait", "", "Wait until the gossip and RPC of every agent have reached this `step`: ready, sending or strict.")
-			fs.DurationVar(&o.timeout, "timeout", 5*time.Minute, "How long -wait waits.")
-			return o.run
-		},
-	}
+var encryptionStatusCommand = &command{
+	name:     "encryption status",
+	synopsis: "Show how much of the cluster's traffic is encrypted",
+	example:  "encryption status\nencryption status -watch\nencryption status -wait=strict -timeout=10m",
+	about: "Asks the agents of all datacenters how they encrypt their traffic. Prints which step of the encryption guide the cluster has reached, " +
+		"whether the next step is safe, and which agents have to change first. This command believes what agents report; encryption verify tests their ports.\n" +
+		"The exit status is 0 if everything is strict, 2 if something is not, and 1 if the agent could not be asked. With -wait, it is 0 if all agents have reached the step, and 2 if they have not in time.",
+	reaches: anAgent,
+	values:  complete.Flags{"-wait": complete.PredictSet(waitSteps...)},
+	define: func(fs *flag.FlagSet) action {
+		o := &encryptionStatusOptions{}
+		fs.StringVar(&o.dc, "datacenter", "", "Show only this `datacenter`.")
+		fs.BoolVar(&o.local, "local-only", false, "Show only the agent's own datacenter.")
+		fs.BoolVar(&o.json, "json", false, "Print the answer as JSON.")
+		fs.BoolVar(&o.watch, "watch", false, "Update every 2 seconds until interrupted.")
+		fs.StringVar(&o.wait, "wait", "", "Wait until the gossip and RPC of every agent have reached this `step`: ready, sending or strict.")
+		fs.DurationVar(&o.timeout, "timeout", 5*time.Minute, "How long -wait waits.")
+		return o.run
+	},
 }
 
 // watchEvery is the time between two requests of -watch.
@@ -50,26 +47,20 @@ type encryptionStatusOptions struct {
 	timeout            time.Duration
 }
 
-func (o *encryptionStatusOptions) run(ctx context.Context, in *invocation) int {
-	if len(in.args) > 0 {
-		return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
-	}
+func (o *encryptionStatusOptions) run(in *invocation) int {
 	if o.dc != "" && o.local {
 		return in.fail("Give either -datacenter or -local-only, not both")
 	}
 	if o.wait != "" {
-		return o.await(ctx, in)
+		return o.await(in.ctx, in)
 	}
 	term := in.env.terminal()
 	show := func(status *wire.EncryptionStatus) {
 		switch {
 		case o.json:
-			b, err := json.MarshalIndent(status, "", "    ")
-			if err == nil {
-				in.ui.Output(string(b))
-			}
+			in.printJSON(status, 4)
 		case o.watch && term.redraw:
-			fmt.Fprint(in.env.stdout, "\x1b[H\x1b[2J")
+			fmt.Fprint(in.env.stdout, clearScreen)
 			fallthrough
 		default:
 			in.ui.Output(encryptionText(status, time.Now(), term.colour))
@@ -77,9 +68,9 @@ func (o *encryptionStatusOptions) run(ctx context.Context, in *invocation) int {
 	}
 	code := 1
 	for first := true; ; first = false {
-		status, err := o.ask(ctx, in)
+		status, err := o.ask(in.ctx, in)
 		switch {
-		case err != nil && ctx.Err() != nil && !first:
+		case err != nil && in.ctx.Err() != nil && !first:
 			return code // interrupted
 		case err != nil:
 			code = 1
@@ -93,13 +84,8 @@ func (o *encryptionStatusOptions) run(ctx context.Context, in *invocation) int {
 			}
 			show(status)
 		}
-		if !o.watch {
+		if !o.watch || pause(in.ctx, watchEvery) != nil {
 			return code
-		}
-		select {
-		case <-ctx.Done():
-			return code
-		case <-time.After(watchEvery):
 		}
 	}
 }
@@ -107,11 +93,7 @@ func (o *encryptionStatusOptions) run(ctx context.Context, in *invocation) int {
 // ask connects, asks once and closes the connection. With -watch the agent may restart between
 // two requests.
 func (o *encryptionStatusOptions) ask(ctx context.Context, in *invocation) (*wire.EncryptionStatus, error) {
-	t, err := in.target.resolve(in.fs, in.env.getenv)
-	if err != nil {
-		return nil, err
-	}
-	c, err := in.env.dial(ctx, t)
+	c, _, err := in.dialAgent(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -167,10 +149,7 @@ var colours = map[encryption.Mood]string{encryption.Good: good, encryption.Fair:
 
 func encryptionCells(r *wire.EncryptionRow, now time.Time) []string {
 	unknown := "?"
-	name := r.Node
-	if name == "" {
-		name = "-"
-	}
+	name := cmp.Or(r.Node, "-")
 	if r.Status != "" && r.Status != "alive" {
 		name += " (" + r.Status + ")"
 	}

@@ -2,8 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"strings"
@@ -11,43 +9,37 @@ import (
 	"lictor/agent/encryption/proof"
 )
 
-func encryptionVerifyCommand() *command {
-	return &command{
-		name:     "encryption verify",
-		synopsis: "Test whether every member refuses unencrypted traffic",
-		example:  "encryption verify\nencryption verify -json",
-		about: "Makes the agent connect to the ports of every member and test what they accept. " +
-			"It also asks every member for its own settings, over TLS with verified certificates: someone on the network path can refuse plaintext in place of the member, but cannot answer in its name.\n" +
-			"Gossip, over UDP and TCP: the member must refuse a ping in plaintext and a ping with a wrong key, and answer a ping with the cluster's key.\n" +
-			"RPC of servers: the server must refuse plaintext and callers without a certificate, and present a certificate that our CA signed for its name.\n" +
-			"API: plain HTTP must be closed to the network, and HTTPS must present a certificate that our CA signed. The ports tested are this agent's own and those that members report.\n" +
-			"The tests change nothing. Members log what they refuse.\n" +
-			"The exit status is 0 only if every live member passed every test. Members that are not alive are listed, but not tested.",
-		reachesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			asJSON := fs.Bool("json", false, "Print the whole report as JSON.")
-			lan := fs.Bool("lan", false, "Test only the LAN pool, and not the gossip between servers of all datacenters.")
-			return askAgent(func(ctx context.Context, in *invocation, c agentClient) int {
-				r, err := c.VerifyEncryption(ctx, *lan)
-				if err != nil {
-					return in.fail("Error verifying the encryption: %s", err)
-				}
-				if *asJSON {
-					text, err := json.MarshalIndent(r, "", "  ")
-					if err != nil {
-						return in.fail("Error formatting the report: %s", err)
-					}
-					in.ui.Output(string(text))
-				} else {
-					in.ui.Output(proofText(r))
-				}
-				if !r.Strict {
-					return 1
-				}
-				return 0
-			})
-		},
-	}
+var encryptionVerifyCommand = &command{
+	name:     "encryption verify",
+	synopsis: "Test whether every member refuses unencrypted traffic",
+	example:  "encryption verify\nencryption verify -json",
+	about: "Makes the agent connect to the ports of every member and test what they accept. " +
+		"It also asks every member for its own settings, over TLS with verified certificates: someone on the network path can refuse plaintext in place of the member, but cannot answer in its name.\n" +
+		"Gossip, over UDP and TCP: the member must refuse a ping in plaintext and a ping with a wrong key, and answer a ping with the cluster's key.\n" +
+		"RPC of servers: the server must refuse plaintext and callers without a certificate, and present a certificate that our CA signed for its name.\n" +
+		"API: plain HTTP must be closed to the network, and HTTPS must present a certificate that our CA signed. The ports tested are this agent's own and those that members report.\n" +
+		"The tests change nothing. Members log what they refuse.\n" +
+		"The exit status is 0 only if every live member passed every test. Members that are not alive are listed, but not tested.",
+	reaches: anAgent,
+	define: func(fs *flag.FlagSet) action {
+		asJSON := fs.Bool("json", false, "Print the whole report as JSON.")
+		lan := fs.Bool("lan", false, "Test only the LAN pool, and not the gossip between servers of all datacenters.")
+		return func(in *invocation) int {
+			r, err := in.agent().VerifyEncryption(in.ctx, *lan)
+			if err != nil {
+				return in.fail("Error verifying the encryption: %s", err)
+			}
+			if *asJSON {
+				in.printJSON(r, 2)
+			} else {
+				in.ui.Output(proofText(r))
+			}
+			if !r.Strict {
+				return 1
+			}
+			return 0
+		}
+	},
 }
 
 // proofColumn is a column of the report: its title, and the probe whose result it shows.

@@ -43,13 +43,12 @@ func (o *encryptionStatusOptions) await(ctx context.Context, in *invocation) int
 				said = text
 			}
 		}
-		select {
-		case <-limited.Done():
-			if status == nil {
-				return in.fail("Error asking for the cluster's encryption: %s", err)
-			}
+		switch {
+		case pause(limited, watchEvery) == nil:
+		case status == nil:
+			return in.fail("Error asking for the cluster's encryption: %s", err)
+		default:
 			return o.late(in, status, behind)
-		case <-time.After(watchEvery):
 		}
 	}
 }
@@ -57,7 +56,7 @@ func (o *encryptionStatusOptions) await(ctx context.Context, in *invocation) int
 // reached says that all agents have reached the step.
 func (o *encryptionStatusOptions) reached(in *invocation, status *wire.EncryptionStatus) int {
 	if o.json {
-		return in.printJSON(status)
+		return in.printJSON(status, 2)
 	}
 	in.ui.Output(fmt.Sprintf("The gossip and RPC of every agent have reached %q.", o.wait))
 	if o.wait == tlsutil.Strict.String() && !status.Verdict.Strict {
@@ -69,9 +68,7 @@ func (o *encryptionStatusOptions) reached(in *invocation, status *wire.Encryptio
 // late names the agents that have not reached the step in time.
 func (o *encryptionStatusOptions) late(in *invocation, status *wire.EncryptionStatus, behind []wire.EncryptionFinding) int {
 	if o.json {
-		if code := in.printJSON(status); code != 0 {
-			return code
-		}
+		in.printJSON(status, 2)
 	}
 	lines := []string{fmt.Sprintf("Not every agent has reached %q after %s:", o.wait, o.timeout)}
 	for _, f := range behind {

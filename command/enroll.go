@@ -3,7 +3,6 @@ package command
 import (
 	"bytes"
 	"context"
-	"flag"
 	"os"
 
 	"github.com/hashicorp/go-hclog"
@@ -26,9 +25,7 @@ func takeJoinToken(in *invocation, flags *config.Flags) {
 	os.Unsetenv(introTokenVariable)
 	token := in.env.getenv(joinTokenVariable)
 	os.Unsetenv(joinTokenVariable)
-	fromFile := false
-	in.fs.Visit(func(f *flag.Flag) { fromFile = fromFile || f.Name == "join-token-file" })
-	if flags.JoinToken.Empty() && !fromFile {
+	if flags.JoinToken.Empty() && !in.given("join-token-file") {
 		flags.JoinToken = config.NewSecret([]byte(token))
 	}
 }

@@ -1,8 +1,7 @@
 package command
 
 import (
-	"bufio"
-	"context"
+	"cmp"
 	"flag"
 	"fmt"
 	"net/url"
@@ -16,70 +15,58 @@ import (
 	"lictor/rpc/wire"
 )
 
-func evictCommand() *command {
-	return &command{
-		name:     "evict",
-		args:     "NODE",
-		synopsis: "Shut out a machine that was stolen or broken into",
-		example:  "evict web-7\nevict -dry-run web-7",
-		about: "Makes everything useless that the machine knows. Its certificates and join tokens are revoked, and its connections are closed. " +
-			"All other agents get a new gossip key over TLS, which the machine cannot read. If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
-			"Then the machine is removed from the member list and from the catalog.\n" +
-			"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
-			"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
-		usesAPI: true,
-		names:   nameSources{"1": memberNames},
-		define: func(fs *flag.FlagSet) action {
-			yes := fs.Bool("yes", false, "Do not ask.")
-			force := fs.Bool("force", false, "Do not wait for agents that do not answer. Somebody with the gossip key can invent some.")
-			dry := fs.Bool("dry-run", false, "Say what would be done, and do nothing.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 1 || in.args[0] == "" {
-					return in.misuse("Give the name of one node")
-				}
-				return evict(ctx, in, in.args[0], *yes, *dry, *force)
-			}
-		},
-	}
+var evictCommand = &command{
+	name:     "evict",
+	args:     "NODE",
+	synopsis: "Shut out a machine that was stolen or broken into",
+	example:  "evict web-7\nevict -dry-run web-7",
+	about: "Makes everything useless that the machine knows. Its certificates and join tokens are revoked, and its connections are closed. " +
+		"All other agents get a new gossip key over TLS, which the machine cannot read. If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
+		"Then the machine is removed from the member list and from the catalog.\n" +
+		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	reaches: theAPI,
+	names:   nameSources{"1": memberNames},
+	takes:   oneName("Give the name of one node"),
+	define: func(fs *flag.FlagSet) action {
+		yes := fs.Bool("yes", false, "Do not ask.")
+		force := fs.Bool("force", false, "Do not wait for agents that do not answer. Somebody with the gossip key can invent some.")
+		dry := fs.Bool("dry-run", false, "Say what would be done, and do nothing.")
+		return func(in *invocation) int {
+			return evict(in, in.args[0], *yes, *dry, *force)
+		}
+	},
 }
 
-func evict(ctx context.Context, in *invocation, node string, yes, dry, force bool) int {
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	members, err := c.Members(ctx, false)
+func evict(in *invocation, node string, yes, dry, force bool) int {
+	c := in.api()
+	members, err := c.Members(in.ctx, false)
 	if err != nil {
 		return in.fail("Error asking for the members: %s", err)
 	}
 	known, server := false, false
 	for _, m := range members {
 		if wire.SameName(m.Name, node) {
-			node, known, server = m.Name, true, m.Tags["role"] == "consul"
+			node, known, server = m.Name, true, isServer(m)
 		}
 	}
 	if !known {
 		in.ui.Warn(cleanText("No member has the name " + node + ". Check the spelling: " + program + " members"))
 	}
-	if own := c.ownName(); slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == own && m.Tags["role"] != "consul" }) {
+	if self, _ := c.identity(); slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == self && !isServer(m) }) {
 		return in.fail("Only a server can shut out a machine. Run the same command on one.")
 	}
 	in.ui.Output(cleanText(evictionPlan(node, server)))
 	if dry {
 		return 0
 	}
-	if !yes {
-		fmt.Fprintf(in.env.stdout, "\nShut out %s now? [y/N] ", clean(node))
-		line, _ := bufio.NewReader(in.env.stdin).ReadString('\n')
-		if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
-			in.ui.Output("Nothing was changed.")
-			return 1
-		}
+	if !yes && !in.confirm("\nShut out "+clean(node)+" now?") {
+		in.ui.Output("Nothing was changed.")
+		return 1
 	}
 	var done httpapi.Eviction
-	if _, err := c.api.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &done, nil); err != nil {
-		return in.fail("Error shutting out %s: %s", node, c.reason(err))
+	if _, err := c.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &done, nil); err != nil {
+		return in.fail("Error shutting out %s: %s", node, in.reason(err))
 	}
 	text, complete := evictionText(node, &done)
 	in.ui.Output(cleanText(text))
@@ -105,10 +92,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	switch {
 	case len(e.NeedOldCA) > 0:
 		complete = false
-		lines = append(lines, "The cluster has a new CA, but these agents still accept the old one, whose key "+node+" has:")
-		for _, agent := range e.NeedOldCA {
-			lines = append(lines, "  "+agent)
-		}
+		lines = append(lines, "The cluster has a new CA, but these agents still accept the old one, whose key "+node+" has:", "  "+strings.Join(e.NeedOldCA, "\n  "))
 		lines = append(lines, "An agent gives it up by itself when it renews its certificate. If it has a ca_file of its own, remove the old CA there, and reload it.")
 	case e.Server:
 		lines = append(lines, "The cluster has a new CA. Nobody accepts the old one.")
@@ -134,10 +118,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines, node+" was a server, and knows the secrets of all tokens. Replace them, the management tokens first: "+program+" acl token list")
 	}
 	if len(e.Rejoin) > 0 {
-		lines = append(lines, "These agents have no certificate from the new CA. Give each of them a join token:")
-		for _, agent := range e.Rejoin {
-			lines = append(lines, "  "+agent)
-		}
+		lines = append(lines, "These agents have no certificate from the new CA. Give each of them a join token:", "  "+strings.Join(e.Rejoin, "\n  "))
 	}
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
@@ -148,9 +129,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	}
 	if len(e.GossipKey.Left) > 0 {
 		lines = append(lines, "These members did not answer, and did not get the new key. An agent with a certificate from the cluster gets it by itself when it can ask a server:")
-		for _, w := range e.GossipKey.Left {
-			lines = append(lines, "  "+waitingName(&w)+": "+w.Why)
-		}
+		lines = append(lines, waitingLines(e.GossipKey.Left)...)
 	}
 	if e.Removed {
 		lines = append(lines, node+" is no longer in the member list, nor in the catalog.")
@@ -162,16 +141,15 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 
 // rotationWaits says for which agents a change of the gossip key waits, and what that means.
 func rotationWaits(r *httpapi.KeyRotation, consequence string) string {
-	lines := []string{fmt.Sprintf("The change to the gossip key %s waits for these agents, and goes on by itself when they answer. %s", r.Key, consequence)}
-	for _, w := range r.Waiting {
-		lines = append(lines, "  "+waitingName(&w)+": "+w.Why)
-	}
-	return strings.Join(lines, "\n")
+	first := fmt.Sprintf("The change to the gossip key %s waits for these agents, and goes on by itself when they answer. %s", r.Key, consequence)
+	return strings.Join(append([]string{first}, waitingLines(r.Waiting)...), "\n")
 }
 
-func waitingName(w *wire.SecureWaiting) string {
-	if w.Node == "" {
-		return "datacenter " + w.Datacenter
+func waitingLines(all []wire.SecureWaiting) (lines []string) {
+	for _, w := range all {
+		lines = append(lines, "  "+waitingName(w)+": "+w.Why)
 	}
-	return w.Node
+	return lines
 }
+
+func waitingName(w wire.SecureWaiting) string { return cmp.Or(w.Node, "datacenter "+w.Datacenter) }

@@ -29,6 +29,8 @@ type advice struct {
 func (a *advice) Error() string { return strings.TrimSpace(a.happened + "\n" + a.toDo) }
 func (a *advice) Unwrap() error { return a.err }
 
+func advise(err error, happened, toDo string) error { return &advice{happened, toDo, err} }
+
 // adviceIn returns the first advice among the errors in args, or nil if there is none.
 func adviceIn(args ...any) *advice {
 	for _, arg := range args {
@@ -99,35 +101,31 @@ func cause(err error) string {
 
 // explainRPC explains why the local RPC at addr could not be used.
 func explainRPC(addr string, err error) error {
-	var refusal localrpc.RemoteError
+	toDo := "The local RPC is on port " + defaultRPCPort + " by default. For the HTTP API, use -http-addr."
 	switch {
 	case isDialError(err):
 		return unreachable(addr, elsewhereBoth, err)
-	case errors.As(err, &refusal):
+	case errors.As(err, new(localrpc.RemoteError)):
 		return err
 	case errors.Is(err, localrpc.ErrProtocol):
-		return &advice{
-			happened: fmt.Sprintf("%s is not the local RPC of an agent.", addr),
-			toDo:     fmt.Sprintf("The local RPC is on port %s by default. For the HTTP API, use -http-addr.", defaultRPCPort), err: err,
-		}
+		return advise(err, addr+" is not the local RPC of an agent.", toDo)
 	}
-	return &advice{
-		happened: fmt.Sprintf("%s closed the connection, or is not the local RPC of an agent.", addr),
-		toDo:     fmt.Sprintf("The local RPC is on port %s by default. For the HTTP API, use -http-addr.", defaultRPCPort), err: err,
-	}
+	return advise(err, addr+" closed the connection, or is not the local RPC of an agent.", toDo)
 }
 
 // explain replaces an error of the HTTP API by an advice if it knows the cause. It returns
-// other errors unchanged.
+// other errors unchanged, and all errors if h is nil.
 func (h *httpClient) explain(err error) error {
 	var name x509.HostnameError
-	var authority x509.UnknownAuthorityError
 	var invalid x509.CertificateInvalidError
 	var op *net.OpError
-	var request *url.Error
 	switch {
-	case err == nil:
-		return nil
+	case err == nil, h == nil:
+		return err
+	case h.err != nil: // the API module does not always keep the cause
+		return h.err
+	case errors.As(err, new(*advice)), errors.As(err, new(explained)):
+		return err
 	case isDialError(err):
 		place := h.addr
 		if errors.As(err, &op) && op.Addr != nil && op.Net == "tcp" {
@@ -140,63 +138,66 @@ func (h *httpClient) explain(err error) error {
 		}
 		return unreachable(place, h.elsewhere, err)
 	case errors.As(err, &name):
-		return &advice{
-			happened: fmt.Sprintf("The agent's %s.", strings.TrimPrefix(name.Error(), "x509: ")),
-			toDo: "Give a name that is in the certificate with -tls-server-name, or make a certificate for this address: " +
-				program + " tls cert create -additional-ipaddress or -additional-dnsname.", err: err,
-		}
-	case errors.As(err, &authority):
-		return &advice{
-			happened: fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.", h.addr),
-			toDo:     "Give the certificate file of that CA with -ca-file or LICTOR_CACERT.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The agent's %s.", strings.TrimPrefix(name.Error(), "x509: ")),
+			"Give a name that is in the certificate with -tls-server-name, or make a certificate for this address: "+
+				program+" tls cert create -additional-ipaddress or -additional-dnsname.")
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.", h.addr),
+			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")
 	case errors.As(err, &invalid):
-		return &advice{
-			happened: fmt.Sprintf("The certificate of the agent at %s is not valid: %s.", h.addr, strings.TrimPrefix(invalid.Error(), "x509: ")),
-			toDo:     "If it has expired, renew it with " + program + " tls cert renew, and run " + program + " reload on the agent's machine.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The certificate of the agent at %s is not valid: %s.", h.addr, strings.TrimPrefix(invalid.Error(), "x509: ")),
+			"If it has expired, renew it with "+program+" tls cert renew, and run "+program+" reload on the agent's machine.")
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return &advice{
-			happened: fmt.Sprintf("The agent speaks plain HTTP at %s, not HTTPS.", h.addr),
-			toDo:     "Give the address with http://, and unset LICTOR_HTTP_SSL and CONSUL_HTTP_SSL.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The agent speaks plain HTTP at %s, not HTTPS.", h.addr),
+			"Give the address with http://, and unset LICTOR_HTTP_SSL and CONSUL_HTTP_SSL.")
 	case isKind(err, errWantsHTTPS):
-		return &advice{
-			happened: fmt.Sprintf("The agent speaks HTTPS at %s, not plain HTTP.", h.addr),
-			toDo:     "Give the address with https://, and the CA with -ca-file.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The agent speaks HTTPS at %s, not plain HTTP.", h.addr),
+			"Give the address with https://, and the CA with -ca-file.")
 	case errors.As(err, &op) && op.Op == "remote error":
-		return &advice{
-			happened: fmt.Sprintf("The agent at %s refuses this connection: %s.", h.addr, op.Err),
-			toDo:     "If it has verify_incoming set, give a certificate that its CA signed with -client-cert and -client-key.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The agent at %s refuses this connection: %s.", h.addr, op.Err),
+			"If it has verify_incoming set, give a certificate that its CA signed with -client-cert and -client-key.")
 	case isKind(err, errNoRoute):
-		return &advice{
-			happened: fmt.Sprintf("The agent at %s does not know this feature: it runs Consul, or an older version of Lictor.", h.addr),
-			toDo:     "Give the address of another agent with -http-addr. If servers still run Consul, run " + program + " takeover first.", err: err,
-		}
-	case errors.As(err, &request) && (errors.Is(err, io.EOF) || isKind(err, errNotHTTP)):
-		return &advice{
-			happened: fmt.Sprintf("%s is not the HTTP API of an agent.", h.addr),
-			toDo:     "The HTTP API is on port 8500 by default, or on the port that ports.http sets in the agent's configuration.", err: err,
-		}
+		return advise(err, fmt.Sprintf("The agent at %s does not know this feature: it runs Consul, or an older version of Lictor.", h.addr),
+			"Give the address of another agent with -http-addr. If servers still run Consul, run "+program+" takeover first.")
+	case errors.As(err, new(*url.Error)) && (errors.Is(err, io.EOF) || isKind(err, errNotHTTP)):
+		return advise(err, fmt.Sprintf("%s is not the HTTP API of an agent.", h.addr),
+			"The HTTP API is on port 8500 by default, or on the port that ports.http sets in the agent's configuration.")
 	}
 	if why := h.whyNoLeader(err); why != "" {
 		return &advice{happened: why, err: err}
 	}
 	if hint := h.tokenHint(err); hint != "" {
-		return fmt.Errorf("%w\n%s", err, hint)
+		return explained{fmt.Errorf("%w\n%s", err, hint)}
 	}
-	return err
+	return explained{err}
+}
+
+// explained is an error that explain adds nothing to.
+type explained struct{ error }
+
+func (e explained) Unwrap() error { return e.error }
+
+// reason is like explain. Of an error that the API has answered with, it keeps the text without the status.
+func (in *invocation) reason(err error) error {
+	if better := in.api().explain(err); adviceIn(better) != nil {
+		return better
+	}
+	if status, ok := errors.AsType[api.StatusError](err); ok && status.Body != "" {
+		err = errors.New(status.Body)
+	}
+	return explained{err}
+}
+
+// statusCode returns the HTTP status of the answer that has caused err, or 0.
+func statusCode(err error) int {
+	status, _ := errors.AsType[api.StatusError](err)
+	return status.Code
 }
 
 // tokenHint returns what the user can do about an error that concerns the token, or "". It is
 // printed after the error, because scripts search for the text of the error.
 func (h *httpClient) tokenHint(err error) string {
-	status := api.StatusError{}
-	if !errors.As(err, &status) {
-		return ""
-	}
+	status, _ := errors.AsType[api.StatusError](err)
 	token := "the token from " + h.tokenFrom
 	if h.tokenFrom == "" {
 		token = "the agent's default token, which counts because you gave none,"

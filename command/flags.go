@@ -2,6 +2,7 @@ package command
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"slices"
@@ -46,10 +47,31 @@ func (d *destination) Set(path string) error {
 }
 
 // joinPairs returns m as one line, sorted by key.
-func joinPairs(m map[string]string) string {
+func joinPairs(m map[string]string, separator string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, k+"="+m[k])
 	}
-	return strings.Join(out, ", ")
+	return strings.Join(out, separator)
+}
+
+// formatFlag registers the flag -format. Run checks its value.
+func formatFlag(fs *flag.FlagSet) *string {
+	return fs.String("format", "pretty", "Output `format`: pretty or json.")
+}
+
+func knownFormat(format string) bool { return format == "pretty" || format == "json" }
+
+// setIfGiven changes a field only if its flag was on the command line.
+func setIfGiven[T any](in *invocation, name string, field *T, value T) {
+	if in.given(name) {
+		*field = value
+	}
+}
+
+// enterpriseFlags registers flags of Consul Enterprise. They have no effect, but scripts give
+// them. Help texts recognize them by the end of their usage.
+func enterpriseFlags(fs *flag.FlagSet) {
+	fs.String("namespace", "", "any `name`; accepted, without effect")
+	fs.String("partition", "", "any `name`; accepted, without effect")
 }

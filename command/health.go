@@ -2,37 +2,31 @@ package command
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"net/http"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 )
 
-func healthCommand() *command {
-	return &command{
-		name:     "health",
-		args:     "[SERVICE]",
-		synopsis: "Show what is not healthy, since when, and why",
-		about: "Shows lost servers, backups that are overdue, and the nodes and services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; with -node, the checks of that node and of what runs there.\n" +
-			"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node.",
-		example:     "health\nhealth web\nhealth -node=web-3\nhealth -watch",
-		usesAPI:     true,
-		picksServer: true,
-		names:       nameSources{"1": serviceNames, "-node": nodeNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &healthOptions{}
-			fs.StringVar(&o.node, "node", "", "Show the checks of this `node`.")
-			fs.BoolVar(&o.all, "all", false, "Show all that fails and whole lines, even if they do not fit on a screen. This is the default if the output is no terminal.")
-			fs.BoolVar(&o.json, "json", false, "Print the answer of the HTTP API.")
-			fs.BoolVar(&o.watch, "watch", false, "Show each change until interrupted.")
-			return o.run
-		},
-	}
+var healthCommand = &command{
+	name:     "health",
+	args:     "[SERVICE]",
+	synopsis: "Show what is not healthy, since when, and why",
+	about: "Shows lost servers, backups that are overdue, and the nodes and services that have a check that fails, the worst and the newest first. With SERVICE, shows the instances of that service; with -node, the checks of that node and of what runs there.\n" +
+		"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node.",
+	example: "health\nhealth web\nhealth -node=web-3\nhealth -watch",
+	reaches: theServers,
+	names:   nameSources{"1": serviceNames, "-node": nodeNames},
+	takes:   atMost(1, "at most 1"),
+	define: func(fs *flag.FlagSet) action {
+		o := &healthOptions{}
+		fs.StringVar(&o.node, "node", "", "Show the checks of this `node`.")
+		fs.BoolVar(&o.all, "all", false, "Show all that fails and whole lines, even if they do not fit on a screen. This is the default if the output is no terminal.")
+		fs.BoolVar(&o.json, "json", false, "Print the answer of the HTTP API.")
+		fs.BoolVar(&o.watch, "watch", false, "Show each change until interrupted.")
+		return o.run
+	},
 }
 
 type healthOptions struct {
@@ -46,18 +40,14 @@ const (
 	healthPause  = time.Second      // between two answers, so that many changes do not fill the screen
 )
 
-func (o *healthOptions) run(ctx context.Context, in *invocation) int {
-	if len(in.args) > 1 {
-		return in.misuse("Too many arguments (expected at most 1, got %d)", len(in.args))
-	}
+func (o *healthOptions) run(in *invocation) int {
 	if len(in.args) == 1 && o.node != "" {
 		return in.misuse("Give either a service or -node, not both")
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
+	c := in.api()
+	if c.err != nil { // -watch would try again for ever
+		return in.fail("%s", c.err)
 	}
-	defer c.Close()
 	path, read := failingPath, readFailing
 	switch {
 	case o.node != "":
@@ -75,13 +65,13 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 		c.filtered.Store(false) // the token may have got more rights since the last look
 		var body json.RawMessage
 		read := read
-		meta, err := c.api.Raw().Query(path, &body, q)
-		if ctx.Err() != nil && o.watch {
+		meta, err := c.Raw().Query(path, &body, q)
+		if in.ctx.Err() != nil && o.watch {
 			return 0 // interrupted
 		}
-		if e := (api.StatusError{}); o.node != "" && errors.As(err, &e) && e.Code == http.StatusNotFound {
+		if o.node != "" && statusCode(err) == http.StatusNotFound {
 			// A lost server is not in the catalog.
-			meta, err = c.api.Raw().Query(failingPath, &body, in.query())
+			meta, err = c.Raw().Query(failingPath, &body, in.query())
 			read = o.readLostServer
 		}
 		code := 0
@@ -91,7 +81,7 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 		}
 		switch {
 		case err != nil:
-			code, q.WaitIndex = in.fail("Error asking for the health: %s", c.explain(err)), 0
+			code, q.WaitIndex = in.fail("Error asking for the health: %s", err), 0
 		case report.fails():
 			code = 2
 		case c.filtered.Load(): // the rest may fail
@@ -103,7 +93,7 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 				text = report.text(term.width)
 			}
 			if o.watch && term.redraw {
-				fmt.Fprint(in.env.stdout, "\x1b[H\x1b[2J")
+				fmt.Fprint(in.env.stdout, clearScreen)
 			}
 			in.ui.Output(text)
 			last = body
@@ -114,10 +104,8 @@ func (o *healthOptions) run(ctx context.Context, in *invocation) int {
 		if err == nil {
 			q.WaitIndex, q.WaitTime = meta.LastIndex, healthRedraw
 		}
-		select {
-		case <-ctx.Done():
+		if pause(in.ctx, healthPause) != nil {
 			return 0
-		case <-time.After(healthPause):
 		}
 	}
 }

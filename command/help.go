@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -161,4 +162,78 @@ func explainFlag(fs *flag.FlagSet, err error) string {
 		}
 	}
 	return fmt.Sprintf("-%s: %s", name, reason)
+}
+
+// usageLine returns the first line of the help text.
+func (c *command) usageLine() string {
+	return "Usage: " + strings.TrimSpace(program+" "+c.name+" [options] "+c.args)
+}
+
+// Help returns the text of -help.
+func (c *command) Help() string {
+	_, in := c.parser()
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s\n\n%s", c.usageLine(), indent(wrap(c.about, 76), "  "))
+	b.WriteString("\n\nExample\n")
+	for line := range strings.SplitSeq(cmp.Or(c.example, c.name), "\n") {
+		b.WriteString("\n  $ " + program + " " + line)
+	}
+	own, reach := &strings.Builder{}, &strings.Builder{}
+	var ignored []string // flags that are accepted but have no effect
+	in.fs.VisitAll(func(f *flag.Flag) {
+		if strings.HasSuffix(f.Usage, "accepted, without effect") {
+			ignored = append(ignored, "-"+f.Name)
+			return
+		}
+		out := own
+		if c.reaches != 0 && isTargetFlag(f.Name) {
+			out = reach
+		}
+		kind, text := flag.UnquoteUsage(f)
+		if kind != "" {
+			kind = "=<" + kind + ">"
+		}
+		if f.DefValue != "" && kind != "" && !slices.Contains(noDefault, f.DefValue) {
+			text += " (default " + f.DefValue + ")"
+		}
+		fmt.Fprintf(out, "\n  -%s%s\n%s", f.Name, kind, indent(wrap(upperFirst(text), 72), "     "))
+	})
+	if own.Len() > 0 {
+		b.WriteString("\n\nOptions\n" + own.String())
+	}
+	if len(ignored) > 0 {
+		b.WriteString("\n\nAccepted, without effect\n\n" + indent(wrap(strings.Join(ignored, " "), 76), "  "))
+	}
+	if reach.Len() > 0 {
+		b.WriteString("\n\nReaching the agent\n" + reach.String())
+	}
+	return strings.TrimRight(b.String(), "\n")
+}
+
+// noDefault are default values that help texts leave out, because they mean "not set".
+var noDefault = []string{"0", "0s", "-1", ".*"}
+
+// wrap breaks text into lines of at most width letters. It keeps the line breaks of text.
+func wrap(text string, width int) string {
+	var out []string
+	for _, line := range strings.Split(text, "\n") {
+		if strings.HasPrefix(line, "  ") { // an example: keep it as it is
+			out = append(out, line)
+			continue
+		}
+		cur := ""
+		for _, word := range strings.Fields(line) {
+			switch {
+			case cur == "":
+				cur = word
+			case len(cur)+1+len(word) > width:
+				out = append(out, cur)
+				cur = word
+			default:
+				cur += " " + word
+			}
+		}
+		out = append(out, cur)
+	}
+	return strings.Join(out, "\n")
 }

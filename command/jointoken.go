@@ -1,10 +1,8 @@
 package command
 
 import (
-	"context"
+	"cmp"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"net"
@@ -12,35 +10,29 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-	"github.com/posener/complete"
-
 	"lictor/agent/httpapi"
 	"lictor/agent/server/security/authority"
 	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
-func joinTokenCreateCommand() *command {
-	return &command{
-		name:     "join-token create",
-		synopsis: "Make a token with which a new agent joins the cluster",
-		example:  "join-token create\njoin-token create -server -node=server-2 -ttl=10m",
-		about: "Makes a token for a new agent. With it, the agent gets its certificate, the CA and the gossip key from the servers. " +
-			"Standard output has the token alone, so a script can use TOKEN=$(" + program + " join-token create). " +
-			"Whoever has the token can join the cluster: keep it secret. Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
-		usesAPI: true,
-		values:  complete.Flags{"-format": complete.PredictSet("pretty", "json")},
-		define: func(fs *flag.FlagSet) action {
-			o := &joinTokenOptions{}
-			fs.BoolVar(&o.server, "server", false, "The new agent will be a server. Servers see and change everything.")
-			fs.StringVar(&o.node, "node", "", "Only the node with this `name` may use the token.")
-			fs.DurationVar(&o.ttl, "ttl", time.Hour, "How long the token works.")
-			fs.IntVar(&o.uses, "uses", 1, "The `number` of agents that may join with the token.")
-			formatFlag(fs, &o.format)
-			return askAPI(o.create)
-		},
-	}
+var joinTokenCreateCommand = &command{
+	name:     "join-token create",
+	synopsis: "Make a token with which a new agent joins the cluster",
+	example:  "join-token create\njoin-token create -server -node=server-2 -ttl=10m",
+	about: "Makes a token for a new agent. With it, the agent gets its certificate, the CA and the gossip key from the servers. " +
+		"Standard output has the token alone, so a script can use TOKEN=$(" + program + " join-token create). " +
+		"Whoever has the token can join the cluster: keep it secret. Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	reaches: theAPI,
+	define: func(fs *flag.FlagSet) action {
+		o := &joinTokenOptions{}
+		fs.BoolVar(&o.server, "server", false, "The new agent will be a server. Servers see and change everything.")
+		fs.StringVar(&o.node, "node", "", "Only the node with this `name` may use the token.")
+		fs.DurationVar(&o.ttl, "ttl", time.Hour, "How long the token works.")
+		fs.IntVar(&o.uses, "uses", 1, "The `number` of agents that may join with the token.")
+		o.format = formatFlag(fs)
+		return o.create
+	},
 }
 
 type joinTokenOptions struct {
@@ -48,13 +40,11 @@ type joinTokenOptions struct {
 	node   string
 	ttl    time.Duration
 	uses   int
-	format string
+	format *string
 }
 
-func (o *joinTokenOptions) create(in *invocation, c *httpClient) int {
+func (o *joinTokenOptions) create(in *invocation) int {
 	switch {
-	case !knownFormat(o.format):
-		return in.fail("Unknown format: %s", o.format)
 	case o.ttl <= 0:
 		return in.fail("-ttl must be longer than 0")
 	case o.uses < 1:
@@ -62,11 +52,11 @@ func (o *joinTokenOptions) create(in *invocation, c *httpClient) int {
 	}
 	var token wire.CreateJoinTokenReply
 	body := map[string]any{"Server": o.server, "Node": o.node, "TTL": o.ttl.String(), "Uses": o.uses}
-	if _, err := c.api.Raw().Write("/v1/authority/join-token", body, &token, nil); err != nil {
-		return in.fail("Error making a join token: %s", c.reason(err))
+	if _, err := in.api().Raw().Write("/v1/authority/join-token", body, &token, nil); err != nil {
+		return in.fail("Error making a join token: %s", in.reason(err))
 	}
-	if o.format == "json" {
-		return in.printJSON(token)
+	if *o.format == "json" {
+		return in.printJSON(token, 2)
 	}
 	in.ui.Output(token.Token)
 	server := ""
@@ -74,7 +64,7 @@ func (o *joinTokenOptions) create(in *invocation, c *httpClient) int {
 		server = " -server"
 	}
 	in.ui.Error(cleanText(fmt.Sprintf("This token is for %s, until %s. Write it to a file on the new machine, and run there:\n\t%s agent%s -retry-join=%s -join-token-file=FILE -data-dir=DIR\nTo make the token useless: %s join-token revoke %s",
-		o.holder(), formatTime(token.Expires), program, server, wire.ShellWord(c.joinAddress()), program, wire.ShellWord(token.ID))))
+		o.holder(), formatTime(token.Expires), program, server, wire.ShellWord(in.api().joinAddress()), program, wire.ShellWord(token.ID))))
 	return 0
 }
 
@@ -84,10 +74,7 @@ const defaultGossipPort = 8301
 // joinAddress returns the address at which other agents can join the agent, or "ADDRESS" if
 // the agent does not tell it.
 func (h *httpClient) joinAddress() string {
-	self, err := h.api.Agent().Self()
-	if err != nil {
-		return "ADDRESS"
-	}
+	self, _ := h.Agent().Self()
 	addr, _ := self["Member"]["Addr"].(string)
 	port, _ := self["Member"]["Port"].(float64)
 	switch {
@@ -118,37 +105,29 @@ func agentKind(server bool) string {
 	return "client agent"
 }
 
-func joinTokenListCommand() *command {
-	return &command{
-		name:     "join-token list",
-		synopsis: "List the join tokens, and who has used them",
-		example:  "join-token list",
-		about:    "Lists the join tokens of the cluster without their secrets. New agents can join only with a token whose state is open. Run this command on a server, or use the HTTP API of one.",
-		usesAPI:  true,
-		values:   complete.Flags{"-format": complete.PredictSet("pretty", "json")},
-		define: func(fs *flag.FlagSet) action {
-			var format string
-			formatFlag(fs, &format)
-			return askAPI(func(in *invocation, c *httpClient) int {
-				if !knownFormat(format) {
-					return in.fail("Unknown format: %s", format)
-				}
-				tokens := []httpapi.JoinToken{}
-				if _, err := c.api.Raw().Query("/v1/authority/join-tokens", &tokens, nil); err != nil {
-					return in.fail("Error listing the join tokens: %s", c.reason(err))
-				}
-				switch {
-				case format == "json":
-					return in.printJSON(tokens)
-				case len(tokens) == 0:
-					in.ui.Error("There are no join tokens. To make one: " + program + " join-token create")
-				default:
-					in.ui.Output(joinTokenTable(tokens))
-				}
-				return 0
-			})
-		},
-	}
+var joinTokenListCommand = &command{
+	name:     "join-token list",
+	synopsis: "List the join tokens, and who has used them",
+	about:    "Lists the join tokens of the cluster without their secrets. New agents can join only with a token whose state is open. Run this command on a server, or use the HTTP API of one.",
+	reaches:  theAPI,
+	define: func(fs *flag.FlagSet) action {
+		format := formatFlag(fs)
+		return func(in *invocation) int {
+			tokens := []httpapi.JoinToken{}
+			if _, err := in.api().Raw().Query("/v1/authority/join-tokens", &tokens, nil); err != nil {
+				return in.fail("Error listing the join tokens: %s", in.reason(err))
+			}
+			switch {
+			case *format == "json":
+				return in.printJSON(tokens, 2)
+			case len(tokens) == 0:
+				in.ui.Error("There are no join tokens. To make one: " + program + " join-token create")
+			default:
+				in.ui.Output(joinTokenTable(tokens))
+			}
+			return 0
+		}
+	},
 }
 
 func joinTokenTable(tokens []httpapi.JoinToken) string {
@@ -158,83 +137,37 @@ func joinTokenTable(tokens []httpapi.JoinToken) string {
 		for _, u := range t.UsedBy {
 			users = append(users, u.Node+" ("+u.Addr+")")
 		}
-		node := t.Node
-		if node == "" {
-			node = "any"
-		}
 		rows = append(rows, []string{
-			t.ID, t.State, agentKind(t.Server), node, fmt.Sprintf("%d of %d", len(t.UsedBy), t.Uses), formatTime(t.Expires), strings.Join(users, ", "),
+			t.ID, t.State, agentKind(t.Server), cmp.Or(t.Node, "any"), fmt.Sprintf("%d of %d", len(t.UsedBy), t.Uses), formatTime(t.Expires), strings.Join(users, ", "),
 		})
 	}
 	return table(rows)
 }
 
-func joinTokenRevokeCommand() *command {
-	return &command{
-		name:     "join-token revoke",
-		args:     "ID",
-		synopsis: "Make a join token useless",
-		example:  "join-token revoke 5f0c6a1e9b3d7248",
-		about: "Makes a join token useless. Agents that have joined with it stay in the cluster. join-token list shows the IDs. " +
-			"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
-		usesAPI: true,
-		define: func(*flag.FlagSet) action {
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 1 || in.args[0] == "" {
-					return in.misuse("Give the ID of one join token")
-				}
-				id := in.args[0]
-				if token, err := authority.ParseJoinToken(id); err == nil {
-					id = token.ID
-				}
-				// The ID becomes part of a URL, which may be logged. So it must never be a
-				// token with its secret.
-				if _, err := hex.DecodeString(id); err != nil {
-					return in.fail("This is not the ID of a join token. To see the IDs: %s join-token list", program)
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				if _, err := c.api.Raw().Delete("/v1/authority/join-token/"+id, nil); err != nil {
-					return in.fail("Error revoking the join token: %s", c.reason(err))
-				}
-				in.ui.Output("Revoked join token " + id)
-				return 0
+var joinTokenRevokeCommand = &command{
+	name:     "join-token revoke",
+	args:     "ID",
+	synopsis: "Make a join token useless",
+	example:  "join-token revoke 5f0c6a1e9b3d7248",
+	about: "Makes a join token useless. Agents that have joined with it stay in the cluster. join-token list shows the IDs. " +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	reaches: theAPI,
+	takes:   oneName("Give the ID of one join token"),
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			id := in.args[0]
+			if token, err := authority.ParseJoinToken(id); err == nil {
+				id = token.ID
 			}
-		},
-	}
+			// The ID becomes part of a URL, which may be logged. So it must never be a
+			// token with its secret.
+			if _, err := hex.DecodeString(id); err != nil {
+				return in.fail("This is not the ID of a join token. To see the IDs: %s join-token list", program)
+			}
+			if _, err := in.api().Raw().Delete("/v1/authority/join-token/"+id, nil); err != nil {
+				return in.fail("Error revoking the join token: %s", in.reason(err))
+			}
+			return in.print("Revoked join token " + id)
+		}
+	},
 }
-
-// reason returns the text of an error that the API has answered with, without the status.
-// It explains other errors.
-func (h *httpClient) reason(err error) error {
-	if explained := h.explain(err); adviceIn(explained) != nil {
-		return explained
-	}
-	if status := (api.StatusError{}); errors.As(err, &status) && status.Body != "" {
-		return errors.New(status.Body)
-	}
-	return err
-}
-
-func formatFlag(fs *flag.FlagSet, to *string) {
-	fs.StringVar(to, "format", "pretty", "Output `format`: pretty or json.")
-}
-
-func knownFormat(format string) bool { return format == "pretty" || format == "json" }
-
-// printJSON prints v and returns the exit status.
-func (in *invocation) printJSON(v any) int { return in.printIndented(v, "  ") }
-
-func (in *invocation) printIndented(v any, by string) int {
-	text, err := json.MarshalIndent(v, "", by)
-	if err != nil {
-		return in.fail("Error formatting the answer: %s", err)
-	}
-	in.ui.Output(string(text))
-	return 0
-}
-
-func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -18,32 +17,31 @@ import (
 
 const maxRelayFactor = 5
 
-func keyringCommand() *command {
-	return &command{
-		name:     "keyring",
-		synopsis: "List and change the gossip keys of the cluster",
-		example:  "keyring -rotate\nkeyring -list",
-		about: "Lists, installs, uses and removes the keys that gossip is encrypted with, in the WAN pool and the LAN pools of all datacenters. " +
-			"To change the key, use -rotate. It makes a new one, gives it to every agent, and removes the old one when all use the new one. " +
-			"By hand, that is -install of the new key, -use of it, and -remove of the old one; each step only once the one before it has reached every member.\n" +
-			"Lists name each key by its fingerprint, as logs and encryption status do.\n" +
-			"Arguments are visible in the process list. Give a key as @FILE to have it read from a file, or as - to have it read from the standard input.",
-		reachesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			o := &keyringOptions{}
-			fs.StringVar(&o.install, "install", "", "Install this `key` on all members. They can then decrypt with it.")
-			fs.StringVar(&o.use, "use", "", "Encrypt with this `key`, which must be installed on all members.")
-			fs.StringVar(&o.remove, "remove", "", "Remove this `key` from all members. It must not be the one in use.")
-			fs.BoolVar(&o.rotate, "rotate", false, "Change the gossip key of all datacenters.")
-			fs.BoolVar(&o.list, "list", false, "List all keys and how many members hold each.")
-			fs.BoolVar(&o.listPrimary, "list-primary", false, "List the keys in use and how many members use each.")
-			fs.BoolVar(&o.showKeys, "show-keys", asConsul, "Show the keys themselves. Whoever reads one can join the cluster. Only with -list and -list-primary.")
-			fs.BoolVar(&o.fingerprints, "fingerprints", false, "Show the fingerprint of each key behind it, if -show-keys shows the keys. Only with -list and -list-primary.")
-			fs.IntVar(&o.relay, "relay-factor", 0, fmt.Sprintf("Have answers sent through this `number` of other members too, 0 to %d.", maxRelayFactor))
-			fs.BoolVar(&o.localOnly, "local-only", false, "List without asking other datacenters. Only with -list and -list-primary.")
-			return o.run
-		},
-	}
+var keyringCommand = &command{
+	name:     "keyring",
+	synopsis: "List and change the gossip keys of the cluster",
+	example:  "keyring -rotate\nkeyring -list",
+	about: "Lists, installs, uses and removes the keys that gossip is encrypted with, in the WAN pool and the LAN pools of all datacenters. " +
+		"To change the key, use -rotate. It makes a new one, gives it to every agent, and removes the old one when all use the new one. " +
+		"By hand, that is -install of the new key, -use of it, and -remove of the old one; each step only once the one before it has reached every member.\n" +
+		"Lists name each key by its fingerprint, as logs and encryption status do.\n" +
+		"Arguments are visible in the process list. Give a key as @FILE to have it read from a file, or as - to have it read from the standard input.",
+	reaches: anAgent,
+	takes:   anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		o := &keyringOptions{}
+		fs.StringVar(&o.install, "install", "", "Install this `key` on all members. They can then decrypt with it.")
+		fs.StringVar(&o.use, "use", "", "Encrypt with this `key`, which must be installed on all members.")
+		fs.StringVar(&o.remove, "remove", "", "Remove this `key` from all members. It must not be the one in use.")
+		fs.BoolVar(&o.rotate, "rotate", false, "Change the gossip key of all datacenters.")
+		fs.BoolVar(&o.list, "list", false, "List all keys and how many members hold each.")
+		fs.BoolVar(&o.listPrimary, "list-primary", false, "List the keys in use and how many members use each.")
+		fs.BoolVar(&o.showKeys, "show-keys", asConsul, "Show the keys themselves. Whoever reads one can join the cluster. Only with -list and -list-primary.")
+		fs.BoolVar(&o.fingerprints, "fingerprints", false, "Show the fingerprint of each key behind it, if -show-keys shows the keys. Only with -list and -list-primary.")
+		fs.IntVar(&o.relay, "relay-factor", 0, fmt.Sprintf("Have answers sent through this `number` of other members too, 0 to %d.", maxRelayFactor))
+		fs.BoolVar(&o.localOnly, "local-only", false, "List without asking other datacenters. Only with -list and -list-primary.")
+		return o.run
+	},
 }
 
 type keyringOptions struct {
@@ -62,14 +60,9 @@ const noKeys = "gossip is not encrypted, so there are no keys (encryption not en
 // printed before it.
 type keyringWrite struct{ operation, progress, key string }
 
-func (o *keyringOptions) run(ctx context.Context, in *invocation) int {
+func (o *keyringOptions) run(in *invocation) int {
 	actions := 0
-	for _, name := range []string{"install", "use", "remove"} {
-		if in.given(name) {
-			actions++
-		}
-	}
-	for _, on := range []bool{o.rotate, o.list, o.listPrimary} {
+	for _, on := range []bool{in.given("install"), in.given("use"), in.given("remove"), o.rotate, o.list, o.listPrimary} {
 		if on {
 			actions++
 		}
@@ -80,7 +73,7 @@ func (o *keyringOptions) run(ctx context.Context, in *invocation) int {
 	case actions > 1:
 		return in.fail("Only a single action is allowed")
 	case len(in.args) > 0:
-		return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
+		return in.misuse("%s", tooMany("0", in.args))
 	case o.relay < 0 || o.relay > maxRelayFactor:
 		return in.fail("Error parsing relay factor: Relay factor must be in range: [0, %d]", maxRelayFactor)
 	case o.fingerprints && !o.list && !o.listPrimary:
@@ -91,7 +84,7 @@ func (o *keyringOptions) run(ctx context.Context, in *invocation) int {
 		return in.fail("Error: local-only can only be set for list requests")
 	}
 	if o.rotate {
-		return rotateKeys(ctx, in)
+		return rotateKeys(in)
 	}
 	req := &wire.KeyringRequest{Operation: wire.KeyringList, RelayFactor: uint8(o.relay), LocalOnly: o.localOnly}
 	progress := "==> Gathering installed encryption keys..."
@@ -106,20 +99,22 @@ func (o *keyringOptions) run(ctx context.Context, in *invocation) int {
 		if !in.given(flagName) {
 			continue
 		}
-		key, err := o.key(in, w.key)
+		key, err := secretArgument(in, w.key)
+		if w.key == "" {
+			err = errors.New("it is empty")
+		}
 		if err != nil {
 			return in.fail("Error reading the key for -%s: %s", flagName, err)
 		}
 		req.Operation, req.Key, progress = w.operation, key, w.progress
 	}
 
-	c, ok := in.connect(ctx)
-	if !ok {
-		return 1
+	c := in.agent()
+	if in.client == nil {
+		return in.fail("%s", in.http.err)
 	}
-	defer c.Close()
 	in.ui.Output(progress)
-	responses, err := c.Keyring(ctx, req)
+	responses, err := c.Keyring(in.ctx, req)
 	hasKey := func(r *wire.KeyringResponse) bool { return len(r.Keys) > 0 }
 	if isKind(err, errNotEncrypted) && !slices.ContainsFunc(responses, hasKey) && !someEncrypt(err) {
 		return in.fail("error: "+noKeys, program)
@@ -143,34 +138,20 @@ func someEncrypt(err error) bool {
 }
 
 // rotateKeys changes the gossip key of all datacenters.
-func rotateKeys(ctx context.Context, in *invocation) int {
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
+func rotateKeys(in *invocation) int {
 	var done httpapi.KeyRotation
-	_, err := c.api.Raw().Write("/v1/operator/keyring/rotate", nil, &done, nil)
+	_, err := in.api().Raw().Write("/v1/operator/keyring/rotate", nil, &done, nil)
 	if isKind(err, errNotEncrypted) && !someEncrypt(err) {
 		return in.fail("Error changing the gossip key: "+noKeys, program)
 	}
 	if err != nil {
-		return in.fail("Error changing the gossip key: %s", c.reason(err))
+		return in.fail("Error changing the gossip key: %s", in.reason(err))
 	}
 	if !done.Done {
 		in.ui.Error(cleanText(rotationWaits(&done, "Every agent understands all others meanwhile.")))
 		return 2
 	}
-	in.ui.Output(fmt.Sprintf("%d of %s %s the new gossip key %s. The old one is removed.", done.Agents, plural.Count(done.Agents, "agent"), plural.Pick(done.Agents, "uses", "use"), clean(done.Key)))
-	return 0
-}
-
-// key returns the key that value stands for. An error never repeats it.
-func (o *keyringOptions) key(in *invocation, value string) (string, error) {
-	if value == "" {
-		return "", errors.New("it is empty")
-	}
-	return secretArgument(in, value)
+	return in.printf("%d of %s %s the new gossip key %s. The old one is removed.", done.Agents, plural.Count(done.Agents, "agent"), plural.Pick(done.Agents, "uses", "use"), clean(done.Key))
 }
 
 // format lists the keys of each pool, in the order of the answer.

@@ -3,9 +3,6 @@ package command
 import (
 	"encoding/base64"
 	"errors"
-	"fmt"
-	"io"
-	"os"
 	"path"
 	"strings"
 	"unicode/utf8"
@@ -30,7 +27,7 @@ func (h *httpClient) inTransaction(op *api.KVTxnOp, q *api.QueryOptions) (pairs 
 	if !utf8.ValidString(op.Key) {
 		return nil, errors.New("the key can be sent neither in a path nor in JSON, because it is not in UTF-8")
 	}
-	ok, reply, _, err := h.api.Txn().Txn(api.TxnOps{{KV: op}}, q)
+	ok, reply, _, err := h.Txn().Txn(api.TxnOps{{KV: op}}, q)
 	if err != nil {
 		return nil, err
 	}
@@ -59,10 +56,10 @@ func (h *httpClient) readKeys(key string, recurse bool, q *api.QueryOptions) (pa
 		}
 	}
 	if recurse {
-		pairs, _, err = h.api.KV().List(key, q)
+		pairs, _, err = h.KV().List(key, q)
 		return pairs, err
 	}
-	p, _, err := h.api.KV().Get(key, q)
+	p, _, err := h.KV().Get(key, q)
 	if p == nil {
 		return nil, err
 	}
@@ -71,7 +68,7 @@ func (h *httpClient) readKeys(key string, recurse bool, q *api.QueryOptions) (pa
 
 // writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the condition does not hold.
 func (h *httpClient) writeKey(verb api.KVOp, p *api.KVPair) (done bool, err error) {
-	switch kv := h.api.KV(); {
+	switch kv := h.KV(); {
 	case !pathNames(p.Key):
 		_, err = h.inTransaction(&api.KVTxnOp{Verb: verb, Key: p.Key, Value: p.Value, Flags: p.Flags, Index: p.ModifyIndex, Session: p.Session}, nil)
 		done = err == nil
@@ -86,37 +83,6 @@ func (h *httpClient) writeKey(verb api.KVOp, p *api.KVPair) (done bool, err erro
 		done = err == nil
 	}
 	return done, err
-}
-
-// dataArgument returns the content of a file for @FILE, standard input for -, and else the
-// argument itself.
-func dataArgument(in *invocation, arg string) ([]byte, error) {
-	switch {
-	case arg == "-":
-		b, err := io.ReadAll(in.env.stdin)
-		if err != nil {
-			return nil, fmt.Errorf("Failed to read stdin: %w", err)
-		}
-		return b, nil
-	case strings.HasPrefix(arg, "@"):
-		b, err := os.ReadFile(arg[1:])
-		if err != nil {
-			return nil, fmt.Errorf("Failed to read file: %w", err)
-		}
-		return b, nil
-	}
-	return []byte(arg), nil
-}
-
-// sourceName says where the data of an argument is from, for error messages (see dataArgument).
-func sourceName(arg string) string {
-	if file, ok := strings.CutPrefix(arg, "@"); ok {
-		return file
-	}
-	if arg == "-" {
-		return "standard input"
-	}
-	return "the argument"
 }
 
 // kvText returns a value as it is printed: in base64 if encode is set.

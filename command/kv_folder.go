@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -32,7 +31,7 @@ func isFolder(path string) bool {
 }
 
 // importFolder writes the keys of a folder. It writes none if a file cannot be a key.
-func importFolder(ctx context.Context, in *invocation, dir, prefix string) int {
+func importFolder(in *invocation, dir, prefix string) int {
 	entries, wrong, err := readFolder(dir)
 	switch {
 	case err != nil:
@@ -53,7 +52,7 @@ func importFolder(ctx context.Context, in *invocation, dir, prefix string) int {
 	}
 	first := entries[largest]
 	entries = slices.Insert(slices.Delete(entries, largest, largest+1), 0, first)
-	return importEntries(ctx, in, entries, prefix)
+	return importEntries(in, entries, prefix)
 }
 
 // readFolder returns the keys of a folder, and a line for each file that cannot be a key. It does not follow symlinks.
@@ -211,8 +210,7 @@ func sameName(err error) error {
 
 // pathReason returns the cause of err without the path, which the caller prints.
 func pathReason(err error) error {
-	var pe *fs.PathError
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*fs.PathError](err); ok {
 		return pe.Err
 	}
 	return err

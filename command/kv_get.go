@@ -2,7 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"flag"
 	"fmt"
 	"slices"
@@ -11,27 +10,25 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func kvGetCommand() *command {
-	return &command{
-		name:     "kv get",
-		args:     "[KEY_OR_PREFIX]",
-		synopsis: "Print values, or list keys",
-		about: "Prints the value of a key, followed by a line break. With -recurse, prints all keys that begin with a prefix and their values; " +
-			"with -keys, only the keys of one level; with both, the keys of all levels. Control characters in keys are escaped, as in \\x1b, and those in values are printed unchanged.",
-		example:     "kv get redis/config/connections\nkv get -recurse redis/\nkv get -keys -separator='/' redis/",
-		usesAPI:     true,
-		picksServer: true,
-		names:       nameSources{"1": keyNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &kvGetOptions{}
-			fs.BoolVar(&o.base64, "base64", false, "Print values in base64.")
-			fs.BoolVar(&o.detailed, "detailed", false, "Also print indexes, flags and the session that has locked the key.")
-			fs.BoolVar(&o.keys, "keys", false, "List the keys that begin with the prefix, like the files and folders of a folder, or with -recurse all of them.")
-			fs.BoolVar(&o.recurse, "recurse", false, "Print all keys that begin with the prefix.")
-			fs.StringVar(&o.separator, "separator", "/", "Without -recurse, -keys cuts keys after the next `separator`.")
-			return o.run
-		},
-	}
+var kvGetCommand = &command{
+	name:     "kv get",
+	args:     "[KEY_OR_PREFIX]",
+	synopsis: "Print values, or list keys",
+	about: "Prints the value of a key, followed by a line break. With -recurse, prints all keys that begin with a prefix and their values; " +
+		"with -keys, only the keys of one level; with both, the keys of all levels. Control characters in keys are escaped, as in \\x1b, and those in values are printed unchanged.",
+	example: "kv get redis/config/connections\nkv get -recurse redis/\nkv get -keys -separator='/' redis/",
+	reaches: theServers,
+	names:   nameSources{"1": keyNames},
+	takes:   atMost(1, "1"),
+	define: func(fs *flag.FlagSet) action {
+		o := &kvGetOptions{}
+		fs.BoolVar(&o.base64, "base64", false, "Print values in base64.")
+		fs.BoolVar(&o.detailed, "detailed", false, "Also print indexes, flags and the session that has locked the key.")
+		fs.BoolVar(&o.keys, "keys", false, "List the keys that begin with the prefix, like the files and folders of a folder, or with -recurse all of them.")
+		fs.BoolVar(&o.recurse, "recurse", false, "Print all keys that begin with the prefix.")
+		fs.StringVar(&o.separator, "separator", "/", "Without -recurse, -keys cuts keys after the next `separator`.")
+		return o.run
+	},
 }
 
 type kvGetOptions struct {
@@ -39,62 +36,41 @@ type kvGetOptions struct {
 	separator                       string
 }
 
-func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
-	key := ""
-	switch len(in.args) {
-	case 0:
-	case 1:
-		key = kvKey(in.args[0])
-	default:
-		return in.misuse("Too many arguments (expected 1, got %d)", len(in.args))
-	}
+func (o *kvGetOptions) run(in *invocation) int {
+	key := kvKey(in.fs.Arg(0))
 	if key == "" && !o.recurse && !o.keys {
 		return in.misuse("Error! Missing KEY argument")
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	switch {
-	case o.keys:
-		separator := o.separator
+	if o.keys {
 		if o.recurse {
-			separator = ""
+			o.separator = ""
 		}
-		keys, err := listKeys(c, key, separator, in.query())
+		keys, err := listKeys(in.api(), key, o.separator, in.query())
 		if err != nil {
-			return in.fail("Error querying agent: %s", c.explain(err))
+			return in.fail("Error querying agent: %s", err)
 		}
 		for _, k := range keys {
 			fmt.Fprintln(in.env.stdout, clean(k))
 		}
-	case o.recurse:
-		pairs, err := c.readKeys(key, o.recurse, in.query())
-		if err != nil {
-			return in.fail("Error querying agent: %s", c.explain(err))
-		}
-		for i, p := range pairs {
-			if !o.detailed {
-				fmt.Fprintf(in.env.stdout, "%s:%s\n", clean(p.Key), kvText(p.Value, o.base64))
-				continue
-			}
-			if i > 0 {
-				fmt.Fprintln(in.env.stdout)
-			}
-			fmt.Fprint(in.env.stdout, o.details(p))
-		}
-	default:
-		pairs, err := c.readKeys(key, o.recurse, in.query())
+		return 0
+	}
+	pairs, err := in.api().readKeys(key, o.recurse, in.query())
+	switch {
+	case err != nil:
+		return in.fail("Error querying agent: %s", err)
+	case len(pairs) == 0 && !o.recurse:
+		return in.fail("Error! No key exists at: %s", key)
+	}
+	for i, p := range pairs {
 		switch {
-		case err != nil:
-			return in.fail("Error querying agent: %s", c.explain(err))
-		case len(pairs) == 0:
-			return in.fail("Error! No key exists at: %s", key)
+		case o.detailed && i > 0:
+			fmt.Fprint(in.env.stdout, "\n"+o.details(p))
 		case o.detailed:
-			fmt.Fprint(in.env.stdout, o.details(pairs[0]))
+			fmt.Fprint(in.env.stdout, o.details(p))
+		case o.recurse:
+			fmt.Fprintf(in.env.stdout, "%s:%s\n", clean(p.Key), kvText(p.Value, o.base64))
 		default:
-			fmt.Fprintln(in.env.stdout, kvText(pairs[0].Value, o.base64))
+			fmt.Fprintln(in.env.stdout, kvText(p.Value, o.base64))
 		}
 	}
 	return 0
@@ -103,14 +79,14 @@ func (o *kvGetOptions) run(ctx context.Context, in *invocation) int {
 // listKeys returns the keys that begin with prefix, each cut after the next separator.
 func listKeys(c *httpClient, prefix, separator string, q *api.QueryOptions) (keys []string, err error) {
 	if pathNames(prefix) {
-		keys, _, err = c.api.KV().Keys(prefix, separator, q)
+		keys, _, err = c.KV().Keys(prefix, separator, q)
 		return keys, err
 	}
 	pairs, err := c.readKeys(prefix, true, q)
 	for _, p := range pairs {
 		rest, exact := strings.CutPrefix(p.Key, prefix)
 		if !exact { // the agent has led to another prefix
-			keys, _, err = c.api.KV().Keys(prefix, separator, q)
+			keys, _, err = c.KV().Keys(prefix, separator, q)
 			return keys, err
 		}
 		if name, _, cut := strings.Cut(rest, separator); cut && separator != "" {

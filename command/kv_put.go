@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"encoding/base64"
 	"flag"
 	"strings"
@@ -11,31 +10,29 @@ import (
 	"lictor/textfile"
 )
 
-func kvPutCommand() *command {
-	return &command{
-		name:     "kv put",
-		anyArgs:  true,
-		args:     "KEY [DATA]",
-		synopsis: "Set a key",
-		about: "Writes DATA to a key. Without DATA, writes an empty value.\n" +
-			"DATA may be @FILE for the content of a file, or - for standard input. Use one of these for secrets, because other users can see arguments in the process list. " +
-			"Use - for data that begins with @.",
-		example:     "kv put redis/config/connections 5\nkv put redis/config.json @config.json\nkv put -cas -modify-index=844 redis/config/connections 6",
-		usesAPI:     true,
-		picksServer: true,
-		names:       nameSources{"1": keyNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &kvPutOptions{}
-			fs.BoolVar(&o.acquire, "acquire", false, "Lock the key for -session.")
-			fs.BoolVar(&o.release, "release", false, "Unlock the key, which -session must have locked.")
-			fs.StringVar(&o.session, "session", "", "`id` of the session for -acquire and -release.")
-			fs.BoolVar(&o.cas, "cas", false, "Write only if the key has not changed since -modify-index. Without -modify-index, write only if the key does not exist.")
-			fs.Uint64Var(&o.modifyIndex, "modify-index", 0, "`index` of the key's last change that you know, for -cas. kv get -detailed prints it as ModifyIndex.")
-			fs.Uint64Var(&o.flags, "flags", 0, "Store this `number` with the key. Your programs decide what it means.")
-			fs.BoolVar(&o.base64, "base64", false, "Decode DATA from base64 before writing it.")
-			return o.run
-		},
-	}
+var kvPutCommand = &command{
+	name:       "kv put",
+	dashedArgs: true,
+	args:       "KEY [DATA]",
+	synopsis:   "Set a key",
+	about: "Writes DATA to a key. Without DATA, writes an empty value.\n" +
+		"DATA may be @FILE for the content of a file, or - for standard input. Use one of these for secrets, because other users can see arguments in the process list. " +
+		"Use - for data that begins with @.",
+	example: "kv put redis/config/connections 5\nkv put redis/config.json @config.json\nkv put -cas -modify-index=844 redis/config/connections 6",
+	reaches: theServers,
+	names:   nameSources{"1": keyNames},
+	takes:   anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		o := &kvPutOptions{}
+		fs.BoolVar(&o.acquire, "acquire", false, "Lock the key for -session.")
+		fs.BoolVar(&o.release, "release", false, "Unlock the key, which -session must have locked.")
+		fs.StringVar(&o.session, "session", "", "`id` of the session for -acquire and -release.")
+		fs.BoolVar(&o.cas, "cas", false, "Write only if the key has not changed since -modify-index. Without -modify-index, write only if the key does not exist.")
+		fs.Uint64Var(&o.modifyIndex, "modify-index", 0, "`index` of the key's last change that you know, for -cas. kv get -detailed prints it as ModifyIndex.")
+		fs.Uint64Var(&o.flags, "flags", 0, "Store this `number` with the key. Your programs decide what it means.")
+		fs.BoolVar(&o.base64, "base64", false, "Decode DATA from base64 before writing it.")
+		return o.run
+	},
 }
 
 type kvPutOptions struct {
@@ -44,14 +41,14 @@ type kvPutOptions struct {
 	modifyIndex, flags            uint64
 }
 
-func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
+func (o *kvPutOptions) run(in *invocation) int {
 	switch {
 	case len(in.args) == 0 || kvKey(in.args[0]) == "":
 		return in.misuse("Error! Missing KEY argument")
 	case strings.HasPrefix(in.args[0], "//"):
 		return in.fail("Error! A new key must not begin with a slash: %s", clean(kvKey(in.args[0])))
 	case len(in.args) > 2:
-		return in.misuse("Too many arguments (expected 1 or 2, got %d)", len(in.args))
+		return in.misuse("%s", tooMany("1 or 2", in.args))
 	case o.acquire && o.release, o.cas && (o.acquire || o.release):
 		return in.fail("Error! Only one of -cas, -acquire and -release may be given")
 	case (o.acquire || o.release) && o.session == "":
@@ -63,60 +60,31 @@ func (o *kvPutOptions) run(ctx context.Context, in *invocation) int {
 	if len(in.args) == 2 {
 		data, err := dataArgument(in, in.args[1])
 		if err == nil && o.base64 {
-			data, err = decodeBase64(data)
+			data, err = base64.StdEncoding.AppendDecode(nil, textfile.Decode(data)) // its error does not contain the data
 		}
 		if err != nil {
 			return in.fail("Error! %s", err)
 		}
 		p.Value = data
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
+	verb, success, refusal := api.KVSet, "Data written to", ""
 	switch {
+	case o.cas && o.modifyIndex == 0:
+		verb, refusal = api.KVCAS, "write to "+p.Key+": CAS performed with index=0 and key already exists."
 	case o.cas:
-		done, err := c.writeKey(api.KVCAS, p)
-		switch {
-		case err != nil:
-			return in.fail("Error! Did not write to %s: %s", p.Key, c.explain(err))
-		case !done && o.modifyIndex == 0:
-			return in.fail("Error! Did not write to %s: CAS performed with index=0 and key already exists.", p.Key)
-		case !done:
-			return in.fail("Error! Did not write to %s: CAS failed", p.Key)
-		}
-		in.ui.Output("Success! Data written to: " + p.Key)
+		verb, refusal = api.KVCAS, "write to "+p.Key+": CAS failed"
 	case o.acquire:
-		done, err := c.writeKey(api.KVLock, p)
-		if err != nil {
-			return in.fail("Error! Failed writing data: %s", c.explain(err))
-		}
-		if !done {
-			return in.fail("Error! Did not acquire lock")
-		}
-		in.ui.Output("Success! Lock acquired on: " + p.Key)
+		verb, success, refusal = api.KVLock, "Lock acquired on", "acquire lock"
 	case o.release:
-		done, err := c.writeKey(api.KVUnlock, p)
-		if err != nil {
-			return in.fail("Error! Failed writing data: %s", c.explain(err))
-		}
-		if !done {
-			return in.fail("Error! Did not release lock")
-		}
-		in.ui.Output("Success! Lock released on: " + p.Key)
-	default:
-		if _, err := c.writeKey(api.KVSet, p); err != nil {
-			return in.fail("Error! Failed writing data: %s", c.explain(err))
-		}
-		in.ui.Output("Success! Data written to: " + p.Key)
+		verb, success, refusal = api.KVUnlock, "Lock released on", "release lock"
 	}
-	return 0
-}
-
-// decodeBase64 decodes data, which may end with a line break. Its error does not contain data.
-func decodeBase64(data []byte) ([]byte, error) {
-	out := make([]byte, base64.StdEncoding.DecodedLen(len(data)))
-	n, err := base64.StdEncoding.Decode(out, textfile.Decode(data))
-	return out[:n], err
+	switch done, err := in.api().writeKey(verb, p); {
+	case err != nil && o.cas:
+		return in.fail("Error! Did not write to %s: %s", p.Key, err)
+	case err != nil:
+		return in.fail("Error! Failed writing data: %s", err)
+	case !done:
+		return in.fail("Error! Did not %s", refusal)
+	}
+	return in.printf("Success! %s: %s", success, p.Key)
 }

@@ -1,26 +1,19 @@
 package command
 
-import (
-	"context"
-	"flag"
-)
+import "flag"
 
-func leaveCommand() *command {
-	return &command{
-		name:         "leave",
-		synopsis:     "Make an agent leave the cluster and stop",
-		example:      "leave",
-		about:        "Makes the agent leave the cluster gracefully and stop. The other members then list it as left, not as failed.",
-		reachesAgent: true,
-		changesAgent: true,
-		define: func(*flag.FlagSet) action {
-			return askAgent(func(ctx context.Context, in *invocation, c agentClient) int {
-				if err := c.Leave(ctx); err != nil {
-					return in.fail("Error leaving: %s", err)
-				}
-				in.ui.Output("Graceful leave complete")
-				return 0
-			})
-		},
-	}
+var leaveCommand = &command{
+	name:         "leave",
+	synopsis:     "Make an agent leave the cluster and stop",
+	about:        "Makes the agent leave the cluster gracefully and stop. The other members then list it as left, not as failed.",
+	reaches:      anAgent,
+	changesAgent: true,
+	define: func(*flag.FlagSet) action {
+		return func(in *invocation) int {
+			if err := in.agent().Leave(in.ctx); err != nil {
+				return in.fail("Error leaving: %s", err)
+			}
+			return in.print("Graceful leave complete")
+		}
+	},
 }

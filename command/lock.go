@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -23,38 +24,36 @@ const lockTTL = 15 * time.Second
 // childFailed is the exit status with -child-exit-code if the child has failed.
 const childFailed = 2
 
-func lockCommand() *command {
-	return &command{
-		name:     "lock",
-		anyArgs:  true,
-		args:     "PREFIX CHILD...",
-		synopsis: "Run a program while holding a lock",
-		about: "Waits until it can take the lock at PREFIX in the KV store, runs CHILD, and releases the lock when CHILD has ended. With -n, several holders can have the lock at the same time. " +
-			"CHILD has LICTOR_LOCK_HELD=true and CONSUL_LOCK_HELD=true in its environment.\n" +
-			"If the lock is lost while CHILD runs, CHILD and all processes that it started get SIGTERM, and SIGKILL 5 seconds later. " +
-			"The same happens if lock gets SIGTERM, SIGHUP, SIGQUIT or an interrupt. A second signal kills them at once.\n" +
-			"The exit status is 0 if CHILD ran, even if it failed or a signal has stopped lock; 2 if CHILD failed by itself and -child-exit-code is given; " +
-			"and 1 if the lock could not be taken or was lost. If a signal ends the wait for the lock, lock ends by that signal.",
-		example:     "lock service/db/leader 'run-leader --once'\nlock -n=3 -timeout=30s -shell=false batch/slots batch-job -v",
-		usesAPI:     true,
-		picksServer: true,
-		ownSignals:  true,
-		positional:  complete.PredictFiles("*"),
-		names:       nameSources{"1": keyNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &lockOptions{patience: lockTTL}
-			fs.IntVar(&o.limit, "n", 1, "Let up to this `number` of holders have the lock at the same time. All users of PREFIX must give the same number.")
-			fs.StringVar(&o.name, "name", "", "`name` of the session that holds the lock. The default names CHILD's program and PREFIX.")
-			fs.DurationVar(&o.timeout, "timeout", 0, "Give up waiting for the lock after this `duration`. The default is to wait forever.")
-			fs.DurationVar(&o.timeout, "try", 0, "Old name of -timeout: a `duration`.")
-			fs.IntVar(&o.retries, "monitor-retry", 3, "If the servers do not answer, ask this `number` of times more, once a second, before the lock counts as lost.")
-			fs.BoolVar(&o.exitCode, "child-exit-code", false, "Exit with status 2 if CHILD fails.")
-			fs.BoolVar(&o.passStdin, "pass-stdin", false, "Pass standard input to CHILD.")
-			fs.BoolVar(&o.shell, "shell", true, "Run CHILD as a shell command, which is the default. With -shell=false, CHILD is a program and its arguments.")
-			fs.BoolVar(&o.verbose, "verbose", false, "Print each step.")
-			return withChild(o.run)
-		},
-	}
+var lockCommand = &command{
+	name:       "lock",
+	dashedArgs: true,
+	args:       "PREFIX CHILD...",
+	synopsis:   "Run a program while holding a lock",
+	about: "Waits until it can take the lock at PREFIX in the KV store, runs CHILD, and releases the lock when CHILD has ended. With -n, several holders can have the lock at the same time. " +
+		"CHILD has LICTOR_LOCK_HELD=true and CONSUL_LOCK_HELD=true in its environment.\n" +
+		"If the lock is lost while CHILD runs, CHILD and all processes that it started get SIGTERM, and SIGKILL 5 seconds later. " +
+		"The same happens if lock gets SIGTERM, SIGHUP, SIGQUIT or an interrupt. A second signal kills them at once.\n" +
+		"The exit status is 0 if CHILD ran, even if it failed or a signal has stopped lock; 2 if CHILD failed by itself and -child-exit-code is given; " +
+		"and 1 if the lock could not be taken or was lost. If a signal ends the wait for the lock, lock ends by that signal.",
+	example:    "lock service/db/leader 'run-leader --once'\nlock -n=3 -timeout=30s -shell=false batch/slots batch-job -v",
+	reaches:    theServers,
+	ownSignals: true,
+	positional: complete.PredictFiles("*"),
+	names:      nameSources{"1": keyNames},
+	takes:      atLeast(2, "Key prefix and child command must be specified"),
+	define: func(fs *flag.FlagSet) action {
+		o := &lockOptions{patience: lockTTL}
+		fs.IntVar(&o.limit, "n", 1, "Let up to this `number` of holders have the lock at the same time. All users of PREFIX must give the same number.")
+		fs.StringVar(&o.name, "name", "", "`name` of the session that holds the lock. The default names CHILD's program and PREFIX.")
+		fs.DurationVar(&o.timeout, "timeout", 0, "Give up waiting for the lock after this `duration`. The default is to wait forever.")
+		fs.DurationVar(&o.timeout, "try", 0, "Old name of -timeout: a `duration`.")
+		fs.IntVar(&o.retries, "monitor-retry", 3, "If the servers do not answer, ask this `number` of times more, once a second, before the lock counts as lost.")
+		fs.BoolVar(&o.exitCode, "child-exit-code", false, "Exit with status 2 if CHILD fails.")
+		fs.BoolVar(&o.passStdin, "pass-stdin", false, "Pass standard input to CHILD.")
+		fs.BoolVar(&o.shell, "shell", true, "Run CHILD as a shell command, which is the default. With -shell=false, CHILD is a program and its arguments.")
+		fs.BoolVar(&o.verbose, "verbose", false, "Print each step.")
+		return withChild(o.run)
+	},
 }
 
 type lockOptions struct {
@@ -76,8 +75,6 @@ type locker struct {
 // it kills the child.
 func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 	switch {
-	case len(in.args) < 2:
-		return in.misuse("Key prefix and child command must be specified")
 	case o.limit <= 0:
 		return in.misuse("Lock holder limit must be positive")
 	case o.timeout < 0 || o.retries < 0:
@@ -104,28 +101,23 @@ func (o *lockOptions) run(ctx, kill context.Context, in *invocation) int {
 	lockCtx, cancel := context.WithCancel(lastCtx)
 	defer cancel()
 	ignoreSignal := context.AfterFunc(ctx, func() { cancel(); giveUpSoon() })
-	c, ok := in.api(lockCtx)
-	if !ok {
-		return 1
+	c := in.connectAPI(lockCtx)
+	if c.err != nil {
+		return in.fail("%s", c.err)
 	}
-	defer c.Close()
-	sessions, ok := in.api(lastCtx)
-	if !ok {
-		return 1
-	}
-	defer sessions.Close()
-	session, err := o.session(sessions.api, in.args)
+	sessions := in.connectAPI(lastCtx)
+	session, err := o.session(sessions.Client, in.args)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return stoppedWaiting(ctx, in)
 	case err != nil:
-		return in.fail("Lock acquisition failed: failed to create session: %s", sessions.explain(err))
+		return in.fail("Lock acquisition failed: failed to create session: %s", err)
 	}
-	expired, destroy := keepSession(sessions.api, session)
+	expired, destroy := keepSession(sessions.Client, session)
 	defer destroy()
 	defer giveUpSoon()
 
-	h, err := o.prepare(c.api, prefix, session)
+	h, err := o.prepare(c.Client, prefix, session)
 	if err != nil {
 		return in.fail("Lock setup failed: %s", err)
 	}
@@ -214,10 +206,7 @@ func renewSession(ctx context.Context, c *api.Client, id string) {
 	renewed, wait := time.Now(), lockTTL/2
 	for {
 		last, cancel := context.WithDeadline(ctx, renewed.Add(lockTTL))
-		select {
-		case <-time.After(wait):
-		case <-last.Done():
-		}
+		_ = pause(last, wait) // then the request fails at once
 		begun := time.Now()
 		session, _, err := c.Session().Renew(id, new(api.WriteOptions).WithContext(last))
 		over := last.Err() != nil
@@ -309,4 +298,12 @@ func reportStop(in *invocation, kill context.Context, err error) {
 	default:
 		in.ui.Error(fmt.Sprintf("Error running handler: %s", err))
 	}
+}
+
+// childName returns only the program's name, because arguments may contain secrets.
+func childName(args []string) string {
+	if words := strings.Fields(strings.Join(args[:1], "")); len(words) > 0 {
+		return words[0]
+	}
+	return ""
 }

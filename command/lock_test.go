@@ -292,7 +292,7 @@ func TestLockWithASilentAgent(t *testing.T) {
 			t.Cleanup(srv.Close)
 			var stderr strings.Builder
 			in := &invocation{
-				cmd:  lockCommand(),
+				cmd:  lockCommand,
 				env:  &environment{getenv: func(string) string { return "" }, stdout: io.Discard, stderr: &stderr},
 				args: []string{"p", "true"}, target: &targetFlags{httpAddr: srv.URL},
 			}
@@ -303,10 +303,6 @@ func TestLockWithASilentAgent(t *testing.T) {
 		})
 	}
 }
-
-type roundTripper func(*http.Request) (*http.Response, error)
-
-func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // If the agent falls silent while the child runs, the servers give the lock to somebody else soon after lockTTL.
 func TestSessionExpiresWithoutAnswers(t *testing.T) {

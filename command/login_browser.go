@@ -24,27 +24,26 @@ const browserTimeout = 10 * time.Minute
 
 // loginWithBrowser prints an address at which a person proves who it is. The browser then
 // delivers a code to a web server that runs here until the login ends.
-func (o *loginOptions) loginWithBrowser(ctx context.Context, in *invocation, c *httpClient) (*api.ACLToken, error) {
-	ctx, cancel := context.WithTimeout(ctx, browserTimeout)
+func (o *loginOptions) loginWithBrowser(in *invocation) (*api.ACLToken, error) {
+	ctx, cancel := context.WithTimeout(in.ctx, browserTimeout)
 	defer cancel()
 	ln, err := net.Listen("tcp", o.callback)
 	if err != nil {
 		return nil, fmt.Errorf("wait for the browser: %w", err)
 	}
+	defer ln.Close()
 	host, port, err := net.SplitHostPort(o.callback)
 	if err == nil && port == "0" {
 		_, port, err = net.SplitHostPort(ln.Addr().String())
 	}
 	if err != nil {
-		ln.Close()
 		return nil, err
 	}
 	params := &api.ACLOIDCAuthURLParams{
 		AuthMethod: o.method, RedirectURI: "http://" + net.JoinHostPort(host, port) + callbackPath, ClientNonce: rand.Text(), Meta: o.meta,
 	}
-	address, _, err := c.api.ACL().OIDCAuthURL(params, nil)
+	address, _, err := in.api().ACL().OIDCAuthURL(params, nil)
 	if err != nil {
-		ln.Close()
 		return nil, err
 	}
 	in.ui.Error("To log in, open this address in a browser on this machine:\n\n" + clean(address) + "\n")
@@ -52,16 +51,14 @@ func (o *loginOptions) loginWithBrowser(ctx context.Context, in *invocation, c *
 	if err != nil {
 		return nil, err
 	}
-	t, _, err := c.api.ACL().OIDCCallback(&api.ACLOIDCCallbackParams{AuthMethod: o.method, State: state, Code: code, ClientNonce: params.ClientNonce}, nil)
+	t, _, err := in.api().ACL().OIDCCallback(&api.ACLOIDCCallbackParams{AuthMethod: o.method, State: state, Code: code, ClientNonce: params.ClientNonce}, nil)
 	return t, err
 }
 
 // receiveCode serves ln until the browser delivers the code of the login that began at address.
-// It closes ln.
 func receiveCode(ctx context.Context, ln net.Listener, address string) (code, state string, err error) {
 	begun, err := url.Parse(address)
 	if err != nil {
-		ln.Close()
 		return "", "", errors.New("the agent did not return the address of a login")
 	}
 	state = begun.Query().Get("state")

@@ -12,6 +12,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -118,9 +119,7 @@ func run(env *environment, args []string, stdout, stderr io.Writer) int {
 	status, err := c.Run()
 	if err != nil {
 		fmt.Fprintf(stderr, "Error executing CLI: %s\n", err)
-		if status == 0 {
-			status = 1
-		}
+		status = cmp.Or(status, 1)
 	}
 	return status
 }
@@ -128,7 +127,7 @@ func run(env *environment, args []string, stdout, stderr io.Writer) int {
 // commands returns every subcommand by name.
 func commands(env *environment) map[string]cli.CommandFactory {
 	all := map[string]cli.CommandFactory{}
-	for _, define := range append(aclCommands(), []func() *command{
+	for _, c := range append(aclCommands(),
 		agentCommand, completionCommand, encryptionStatusCommand, eventCommand, forceLeaveCommand, infoCommand, joinCommand,
 		keygenCommand, keyringCommand, leaveCommand, membersCommand, monitorCommand, reloadCommand,
 		validateCommand, versionCommand,
@@ -143,17 +142,13 @@ func commands(env *environment) map[string]cli.CommandFactory {
 		authorityStatusCommand, authorityCreateCommand, authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
 		loginCommand, logoutCommand,
-	}...) {
-		all[define().name] = func() (cli.Command, error) {
-			c := define()
-			c.env = env
-			return c, nil
-		}
+	) {
+		c := *c
+		c.env = env
+		all[c.name] = func() (cli.Command, error) { return &c, nil }
 	}
 	for name, synopsis := range groups {
-		if _, ok := all[name]; !ok {
-			all[name] = func() (cli.Command, error) { return &group{env, name, synopsis}, nil }
-		}
+		all[name] = func() (cli.Command, error) { return &group{env, name, synopsis}, nil }
 	}
 	return all
 }

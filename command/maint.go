@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"flag"
 	"maps"
 	"slices"
@@ -10,26 +9,24 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func maintCommand() *command {
-	return &command{
-		name:     "maint",
-		synopsis: "Put a node or a service into maintenance mode",
-		about: "Puts the agent's node, or one of its services, into maintenance mode, or ends it. During maintenance the node or service counts as critical, " +
-			"so DNS and queries for healthy services leave it out. The mode survives a restart of the agent.\n" +
-			"Without flags, maint prints what is in maintenance on this agent, and why.",
-		example:      "maint -enable -reason='new disk'\nmaint -enable -service=web\nmaint -disable",
-		usesAPI:      true,
-		changesAgent: true,
-		names:        nameSources{"-service": localServiceIDs},
-		define: func(fs *flag.FlagSet) action {
-			o := &maintOptions{}
-			fs.BoolVar(&o.enable, "enable", false, "Enter maintenance mode.")
-			fs.BoolVar(&o.disable, "disable", false, "Leave maintenance mode.")
-			fs.StringVar(&o.reason, "reason", "", "`text` that says why, for -enable.")
-			fs.StringVar(&o.service, "service", "", "Apply to the service with this `id`, not to the whole node.")
-			return o.run
-		},
-	}
+var maintCommand = &command{
+	name:     "maint",
+	synopsis: "Put a node or a service into maintenance mode",
+	about: "Puts the agent's node, or one of its services, into maintenance mode, or ends it. During maintenance the node or service counts as critical, " +
+		"so DNS and queries for healthy services leave it out. The mode survives a restart of the agent.\n" +
+		"Without flags, maint prints what is in maintenance on this agent, and why.",
+	example:      "maint -enable -reason='new disk'\nmaint -enable -service=web\nmaint -disable",
+	reaches:      theAPI,
+	changesAgent: true,
+	names:        nameSources{"-service": localServiceIDs},
+	define: func(fs *flag.FlagSet) action {
+		o := &maintOptions{}
+		fs.BoolVar(&o.enable, "enable", false, "Enter maintenance mode.")
+		fs.BoolVar(&o.disable, "disable", false, "Leave maintenance mode.")
+		fs.StringVar(&o.reason, "reason", "", "`text` that says why, for -enable.")
+		fs.StringVar(&o.service, "service", "", "Apply to the service with this `id`, not to the whole node.")
+		return o.run
+	},
 }
 
 type maintOptions struct {
@@ -37,10 +34,8 @@ type maintOptions struct {
 	reason, service string
 }
 
-func (o *maintOptions) run(ctx context.Context, in *invocation) int {
+func (o *maintOptions) run(in *invocation) int {
 	switch {
-	case len(in.args) > 0:
-		return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
 	case o.enable && o.disable:
 		return in.fail("Only one of -enable or -disable may be provided")
 	case !o.enable && o.reason != "":
@@ -48,47 +43,38 @@ func (o *maintOptions) run(ctx context.Context, in *invocation) int {
 	case !o.enable && !o.disable && o.service != "":
 		return in.fail("-service needs -enable or -disable")
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	agent := c.api.Agent()
+	agent := in.api().Agent()
 	var err error
 	switch {
 	case o.enable && o.service != "":
-		if err = agent.EnableServiceMaintenance(o.service, o.reason); err == nil {
-			in.ui.Output("Service maintenance is now enabled for \"" + o.service + "\"")
-		}
+		err = agent.EnableServiceMaintenance(o.service, o.reason)
 	case o.disable && o.service != "":
-		if err = agent.DisableServiceMaintenance(o.service); err == nil {
-			in.ui.Output("Service maintenance is now disabled for \"" + o.service + "\"")
-		}
+		err = agent.DisableServiceMaintenance(o.service)
 	case o.enable:
-		if err = agent.EnableNodeMaintenance(o.reason); err == nil {
-			in.ui.Output("Node maintenance is now enabled")
-		}
+		err = agent.EnableNodeMaintenance(o.reason)
 	case o.disable:
-		if err = agent.DisableNodeMaintenance(); err == nil {
-			in.ui.Output("Node maintenance is now disabled")
-		}
+		err = agent.DisableNodeMaintenance()
 	default:
-		return o.show(in, c)
+		return o.show(in)
+	}
+	doing, done := "enabling", "enabled"
+	if o.disable {
+		doing, done = "disabling", "disabled"
 	}
 	switch {
-	case err == nil:
-		return 0
-	case o.enable:
-		return in.fail("Error enabling maintenance: %s", c.explain(err))
+	case err != nil:
+		return in.fail("Error %s maintenance: %s", doing, err)
+	case o.service != "":
+		return in.printf(`Service maintenance is now %s for "%s"`, done, o.service)
 	}
-	return in.fail("Error disabling maintenance: %s", c.explain(err))
+	return in.print("Node maintenance is now " + done)
 }
 
 // show prints the node if it is in maintenance, and then the services that are, sorted by id.
-func (o *maintOptions) show(in *invocation, c *httpClient) int {
-	checks, err := c.api.Agent().Checks()
+func (o *maintOptions) show(in *invocation) int {
+	checks, err := in.api().Agent().Checks()
 	if err != nil {
-		return in.fail("Error getting checks: %s", c.explain(err))
+		return in.fail("Error getting checks: %s", err)
 	}
 	if check := checks[api.NodeMaint]; check != nil {
 		in.ui.Output("Node:\n  Name:   " + clean(check.Node) + "\n  Reason: " + clean(check.Notes) + "\n")

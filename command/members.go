@@ -27,26 +27,25 @@ import (
 	"github.com/posener/complete"
 )
 
-func membersCommand() *command {
-	return &command{
-		name:     "members",
-		synopsis: "List the members of the cluster",
-		example:  "members -status=failed\nmembers -detailed -wan",
-		about: "Lists the members that the agent knows, and the status of each. If traffic with a member fails, the reason is printed below the table. " +
-			"The exit status is 2 if no member matches.",
-		reachesAgent: true,
-		values:       complete.Flags{"-status": complete.PredictSet("alive", "leaving", "left", "failed")},
-		define: func(fs *flag.FlagSet) action {
-			o := &membersOptions{}
-			fs.BoolVar(&o.detailed, "detailed", false, "Show all tags of each member.")
-			fs.BoolVar(&o.wan, "wan", false, "List the WAN pool: the servers of all datacenters. Only servers know this pool.")
-			fs.StringVar(&o.status, "status", ".*", "Only members whose status matches this regular `expression`.")
-			fs.StringVar(&o.segment, "segment", "", "Only members of this network `segment`, and servers.")
-			fs.StringVar(&o.filter, "filter", "", "Only members that match this filter `expression`, such as 'Tags.dc == dc1'.")
-			enterpriseFlags(fs)
-			return o.run
-		},
-	}
+var membersCommand = &command{
+	name:     "members",
+	synopsis: "List the members of the cluster",
+	example:  "members -status=failed\nmembers -detailed -wan",
+	about: "Lists the members that the agent knows, and the status of each. If traffic with a member fails, the reason is printed below the table. " +
+		"The exit status is 2 if no member matches.",
+	reaches: anAgent,
+	values:  complete.Flags{"-status": complete.PredictSet("alive", "leaving", "left", "failed")},
+	takes:   anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		o := &membersOptions{}
+		fs.BoolVar(&o.detailed, "detailed", false, "Show all tags of each member.")
+		fs.BoolVar(&o.wan, "wan", false, "List the WAN pool: the servers of all datacenters. Only servers know this pool.")
+		fs.StringVar(&o.status, "status", ".*", "Only members whose status matches this regular `expression`.")
+		fs.StringVar(&o.segment, "segment", "", "Only members of this network `segment`, and servers.")
+		fs.StringVar(&o.filter, "filter", "", "Only members that match this filter `expression`, such as 'Tags.dc == dc1'.")
+		enterpriseFlags(fs)
+		return o.run
+	},
 }
 
 type membersOptions struct {
@@ -54,7 +53,7 @@ type membersOptions struct {
 	status, segment, filter string
 }
 
-func (o *membersOptions) run(ctx context.Context, in *invocation) int {
+func (o *membersOptions) run(in *invocation) int {
 	status, err := regexp.Compile(o.status)
 	if err != nil {
 		return in.fail("-status=%s is not a regular expression: %s", o.status, err)
@@ -65,12 +64,8 @@ func (o *membersOptions) run(ctx context.Context, in *invocation) int {
 			return in.fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
 		}
 	}
-	c, ok := in.connect(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
-	all, err := c.Members(ctx, o.wan)
+	c := in.agent()
+	all, err := c.Members(in.ctx, o.wan)
 	if err != nil {
 		return in.fail("Error retrieving members: %s", err)
 	}
@@ -100,7 +95,7 @@ func (o *membersOptions) run(ctx context.Context, in *invocation) int {
 	} else {
 		in.ui.Output(standardMembers(shown))
 	}
-	for _, line := range o.troubles(ctx, c, all, shown) {
+	for _, line := range o.troubles(in.ctx, c, all, shown) {
 		in.ui.Error(line)
 	}
 	return 0
@@ -216,19 +211,13 @@ func standardMembers(list []*api.AgentMember) string {
 func detailedMembers(list []*api.AgentMember) string {
 	rows := [][]string{{"Node", "Address", "Status", "Tags"}}
 	for _, m := range list {
-		tags := maps.Clone(m.Tags)
-		if tags == nil {
-			tags = map[string]string{}
-		}
+		tags := map[string]string{}
+		maps.Copy(tags, m.Tags)
 		tags["ap"] = cmp.Or(tags["ap"], "default")
 		if _, ok := tags["segment"]; ok {
 			tags["segment"] = segment(m)
 		}
-		var pairs []string
-		for _, k := range slices.Sorted(maps.Keys(tags)) {
-			pairs = append(pairs, k+"="+tags[k])
-		}
-		rows = append(rows, []string{m.Name, memberAddr(m), statusName(m), strings.Join(pairs, ",")})
+		rows = append(rows, []string{m.Name, memberAddr(m), statusName(m), joinPairs(tags, ",")})
 	}
 	return table(rows)
 }

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -19,7 +18,7 @@ import (
 // how many are needed. It returns "" for other errors, and if the agent does not list its
 // members.
 func (h *httpClient) whyNoLeader(err error) string {
-	if status := (api.StatusError{}); !errors.As(err, &status) {
+	if statusCode(err) == 0 {
 		return ""
 	}
 	if isKind(err, wire.ErrNoPath) {
@@ -36,7 +35,7 @@ func (h *httpClient) whyNoLeader(err error) string {
 	default:
 		return ""
 	}
-	list, err := h.api.Agent().Members(false)
+	list, err := h.Agent().Members(false)
 	if err != nil {
 		return ""
 	}
@@ -45,7 +44,7 @@ func (h *httpClient) whyNoLeader(err error) string {
 		return fmt.Sprintf("%s in datacenter %s. Run the command on an agent there to see why.", text, dc)
 	}
 	// Every server knows the Raft configuration, even if there is no leader.
-	raft, err := h.api.Operator().RaftGetConfiguration(&api.QueryOptions{AllowStale: true})
+	raft, err := h.Operator().RaftGetConfiguration(&api.QueryOptions{AllowStale: true})
 	if err != nil {
 		raft = &api.RaftConfiguration{}
 	}

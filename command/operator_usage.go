@@ -11,40 +11,36 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-func usageInstancesCommand() *command {
-	return &command{
-		name:        "operator usage instances",
-		synopsis:    "Count services and their instances",
-		about:       "Counts the nodes, services and service instances in the agent's datacenter or, with -all-datacenters, in all datacenters that it can reach.",
-		example:     "operator usage instances\noperator usage instances -all-datacenters",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(fs *flag.FlagSet) action {
-			all := fs.Bool("all-datacenters", false, "Count in all datacenters.")
-			billable := fs.Bool("billable", false, "Count only ordinary services, without those of a service mesh and of the servers themselves.")
-			connect := fs.Bool("connect", false, "Count only services of a service mesh.")
-			return askAPI(func(in *invocation, c *httpClient) int {
-				q := in.query()
-				q.Global = *all
-				res, _, err := c.api.Operator().Usage(q)
-				if err != nil {
-					return in.fail("Error fetching usage information: %s", c.explain(err))
-				}
-				var parts []string
-				if !*connect || *billable {
-					parts = append(parts, billableUsage(res.Usage, *all))
-				}
-				if !*connect && !*billable {
-					parts = append(parts, nodeUsage(res.Usage))
-				}
-				if !*billable || *connect {
-					parts = append(parts, connectUsage(res.Usage, *all))
-				}
-				in.ui.Output(strings.Join(parts, "\n\n"))
-				return 0
-			})
-		},
-	}
+var usageInstancesCommand = &command{
+	name:     "operator usage instances",
+	synopsis: "Count services and their instances",
+	about:    "Counts the nodes, services and service instances in the agent's datacenter or, with -all-datacenters, in all datacenters that it can reach.",
+	example:  "operator usage instances\noperator usage instances -all-datacenters",
+	reaches:  theServers,
+	define: func(fs *flag.FlagSet) action {
+		all := fs.Bool("all-datacenters", false, "Count in all datacenters.")
+		billable := fs.Bool("billable", false, "Count only ordinary services, without those of a service mesh and of the servers themselves.")
+		connect := fs.Bool("connect", false, "Count only services of a service mesh.")
+		return func(in *invocation) int {
+			q := in.query()
+			q.Global = *all
+			res, _, err := in.api().Operator().Usage(q)
+			if err != nil {
+				return in.fail("Error fetching usage information: %s", err)
+			}
+			var parts []string
+			if !*connect || *billable {
+				parts = append(parts, billableUsage(res.Usage, *all))
+			}
+			if !*connect && !*billable {
+				parts = append(parts, nodeUsage(res.Usage))
+			}
+			if !*billable || *connect {
+				parts = append(parts, connectUsage(res.Usage, *all))
+			}
+			return in.print(strings.Join(parts, "\n\n"))
+		}
+	},
 }
 
 // billableUsage returns the section of ordinary services: a row for each datacenter and, if

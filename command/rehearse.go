@@ -15,13 +15,16 @@ import (
 
 // rehearse is "takeover -rehearse". It returns the exit status.
 func (t *takeover) rehearse(ctx context.Context) int {
+	if t.c.err != nil {
+		return t.in.fail("%s", t.c.err)
+	}
 	progress := func(text string) { t.say("%s", text) }
 	if t.json {
 		progress = func(string) {}
 	}
 	// A server must not see a new connection for each of thousands of questions.
 	t.c.transport.DisableKeepAlives, t.c.transport.MaxIdleConnsPerHost = false, rehearsal.Parallel
-	report, err := rehearsal.Run(ctx, t.c.forRehearsal(), progress)
+	report, err := rehearsal.Run(ctx, t.c.plainAPI(), progress)
 	var servers []takeoverServer
 	if err == nil {
 		servers, err = t.servers()
@@ -39,7 +42,7 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	}
 	if !t.json {
 		t.tellRehearsal(report)
-	} else if status := t.in.printJSON(report); status != 0 {
+	} else if status := t.in.printJSON(report, 2); status != 0 {
 		return status
 	}
 	if slices.ContainsFunc(report.Objects, func(c rehearsal.Count) bool { return c.Hidden > 0 }) {
@@ -51,8 +54,8 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	return 0
 }
 
-// forRehearsal returns the address and the credentials of the API.
-func (h *httpClient) forRehearsal() rehearsal.API {
+// plainAPI returns the address and the credentials of the API, for requests whose answers the API module cannot read.
+func (h *httpClient) plainAPI() rehearsal.API {
 	request := http.Request{Header: http.Header{}}
 	if h.conf.Token != "" {
 		request.Header.Set("X-Consul-Token", h.conf.Token)

@@ -2,7 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -11,48 +10,41 @@ import (
 	"lictor/rpc/wire"
 )
 
-func reloadCommand() *command {
-	return &command{
-		name:     "reload",
-		synopsis: "Make an agent read its configuration again",
-		example:  "reload\nreload -allow-lower-security",
-		about: "Makes the agent read its configuration again, waits until the agent has applied it, and prints which agent it is, what changed and what needs a restart. If the new configuration is invalid, nothing changes and the error says why.\n\n" +
-			"In a systemd unit, write ExecReload=/usr/bin/lictor reload -pid=$MAINPID. Then systemctl reload fails if the agent refuses the new configuration.",
-		reachesAgent: true,
-		changesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			allow := fs.Bool("allow-lower-security", false, "Allow the reload to turn off encryption or verification. Without this flag the agent refuses such a reload and says what it would turn off.")
-			pid := fs.Int("pid", 0, "Reload the agent with this process `id`. If the local RPC cannot be used, the agent gets a SIGHUP, and only its log has the result.")
-			ask := func(ctx context.Context, in *invocation, c agentClient) int {
-				report, err := c.Reload(ctx, wire.ReloadRequest{AllowLowerSecurity: *allow})
-				if err != nil {
-					return in.fail("Error reloading: %s", err)
-				}
-				in.ui.Output("Configuration reload triggered")
-				if report != nil {
-					in.printReload(report)
-				}
-				return 0
+var reloadCommand = &command{
+	name:     "reload",
+	synopsis: "Make an agent read its configuration again",
+	example:  "reload\nreload -allow-lower-security",
+	about: "Makes the agent read its configuration again, waits until the agent has applied it, and prints which agent it is, what changed and what needs a restart. If the new configuration is invalid, nothing changes and the error says why.\n\n" +
+		"In a systemd unit, write ExecReload=/usr/bin/lictor reload -pid=$MAINPID. Then systemctl reload fails if the agent refuses the new configuration.",
+	reaches:      anAgent,
+	changesAgent: true,
+	takes:        anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		allow := fs.Bool("allow-lower-security", false, "Allow the reload to turn off encryption or verification. Without this flag the agent refuses such a reload and says what it would turn off.")
+		pid := fs.Int("pid", 0, "Reload the agent with this process `id`. If the local RPC cannot be used, the agent gets a SIGHUP, and only its log has the result.")
+		return func(in *invocation) int {
+			req := wire.ReloadRequest{AllowLowerSecurity: *allow}
+			switch {
+			case in.given("pid"):
+			case len(in.args) > 0:
+				return in.misuse("%s", tooMany("0", in.args))
+			default:
+				return in.reload(in.agent(), req)
 			}
-			return func(ctx context.Context, in *invocation) int {
-				if !in.given("pid") {
-					return askAgent(ask)(ctx, in)
-				}
-				t, err := in.target.localRPC(in.env.getenv)
-				if err != nil {
-					return in.fail("Error connecting to the agent: %s", err)
-				}
-				t.RPCAddr = cmp.Or(t.RPCAddr, in.target.usual.rpc)
-				if a, err := identify(ctx, t); err == nil && a.PID == *pid {
-					if c, err := dialRPC(ctx, t); err == nil {
-						defer c.Close()
-						return ask(ctx, in, c)
-					}
-				}
-				return in.signalReload(*pid, t.RPCAddr)
+			t, err := in.target.localRPC(in.env.getenv)
+			if err != nil {
+				return in.fail("Error connecting to the agent: %s", err)
 			}
-		},
-	}
+			t.RPCAddr = cmp.Or(t.RPCAddr, in.target.usual.rpc)
+			if a, err := identify(in.ctx, t); err == nil && a.PID == *pid {
+				if c, err := dialRPC(in.ctx, t); err == nil {
+					defer c.Close()
+					return in.reload(c, req)
+				}
+			}
+			return in.signalReload(*pid, t.RPCAddr)
+		}
+	},
 }
 
 // signalReload sends SIGHUP to an agent whose local RPC is not at rpcAddr.
@@ -71,7 +63,16 @@ func (in *invocation) signalReload(pid int, rpcAddr string) int {
 	return 0
 }
 
-func (in *invocation) printReload(r *wire.ReloadReport) {
+// reload makes an agent reload, and prints its report.
+func (in *invocation) reload(c agentClient, req wire.ReloadRequest) int {
+	r, err := c.Reload(in.ctx, req)
+	if err != nil {
+		return in.fail("Error reloading: %s", err)
+	}
+	in.ui.Output("Configuration reload triggered")
+	if r == nil {
+		return 0
+	}
 	if r.Node != "" {
 		in.ui.Output(clean(fmt.Sprintf("The agent %s has read %s", r.Node, cmp.Or(enumerate(r.Paths), "no file: it has only its flags"))))
 	}
@@ -87,4 +88,5 @@ func (in *invocation) printReload(r *wire.ReloadReport) {
 			in.ui.Output("    " + line)
 		}
 	}
+	return 0
 }

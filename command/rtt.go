@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -11,58 +10,48 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 )
 
-func rttCommand() *command {
-	return &command{
-		name:     "rtt",
-		args:     "NODE1 [NODE2]",
-		synopsis: "Estimate the round-trip time between two nodes",
-		about: "Estimates the round-trip time between two nodes from their network coordinates. It sends nothing between the nodes. Without NODE2, the second node is the agent's own. " +
-			"With -wan, the nodes are servers of any datacenter and are named NODE.DATACENTER.",
-		example: "rtt web-1 web-2\nrtt -wan s1.dc1 s1.dc2",
-		usesAPI: true,
-		names:   nameSources{"1": nodeNames, "2": nodeNames},
-		define: func(fs *flag.FlagSet) action {
-			wan := fs.Bool("wan", false, "Use the coordinates of the WAN pool.")
-			return func(ctx context.Context, in *invocation) int {
-				if n := len(in.args); n < 1 || n > 2 {
-					return in.misuse("One or two node names must be specified")
+var rttCommand = &command{
+	name:     "rtt",
+	args:     "NODE1 [NODE2]",
+	synopsis: "Estimate the round-trip time between two nodes",
+	about: "Estimates the round-trip time between two nodes from their network coordinates. It sends nothing between the nodes. Without NODE2, the second node is the agent's own. " +
+		"With -wan, the nodes are servers of any datacenter and are named NODE.DATACENTER.",
+	example: "rtt web-1 web-2\nrtt -wan s1.dc1 s1.dc2",
+	reaches: theAPI,
+	names:   nameSources{"1": nodeNames, "2": nodeNames},
+	takes:   between(1, 2, "One or two node names must be specified"),
+	define: func(fs *flag.FlagSet) action {
+		wan := fs.Bool("wan", false, "Use the coordinates of the WAN pool.")
+		return func(in *invocation) int {
+			for _, name := range in.args {
+				if *wan && !isWANName(name) {
+					return in.fail("Node name %q must have the form NODE.DATACENTER for -wan", name)
 				}
-				for _, name := range in.args {
-					if *wan && !isWANName(name) {
-						return in.fail("Node name %q must have the form NODE.DATACENTER for -wan", name)
-					}
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				nodes := in.args
-				if len(nodes) == 1 {
-					self, err := ownName(c, *wan)
-					if err != nil {
-						return in.fail("Unable to look up the agent's own node: %s", c.explain(err))
-					}
-					nodes = append(nodes, self)
-				}
-				find, pool := lanCoordinates, "LAN"
-				if *wan {
-					find, pool = wanCoordinates, "WAN"
-				}
-				all, err := find(c)
-				if err != nil {
-					return in.fail("Error getting coordinates: %s", c.explain(err))
-				}
-				rtt, err := estimate(all, nodes[0], nodes[1])
-				if err != nil {
-					return in.fail("%s", err)
-				}
-				in.ui.Output(fmt.Sprintf("Estimated %s <-> %s rtt: %.3f ms (using %s coordinates)",
-					nodes[0], nodes[1], float64(rtt)/float64(time.Millisecond), pool))
-				return 0
 			}
-		},
-	}
+			nodes := in.args
+			if len(nodes) == 1 {
+				self, err := nodeName(in.api(), *wan)
+				if err != nil {
+					return in.fail("Unable to look up the agent's own node: %s", err)
+				}
+				nodes = append(nodes, self)
+			}
+			find, pool := lanCoordinates, "LAN"
+			if *wan {
+				find, pool = wanCoordinates, "WAN"
+			}
+			all, err := find(in.api())
+			if err != nil {
+				return in.fail("Error getting coordinates: %s", err)
+			}
+			rtt, err := estimate(all, nodes[0], nodes[1])
+			if err != nil {
+				return in.fail("%s", err)
+			}
+			return in.printf("Estimated %s <-> %s rtt: %.3f ms (using %s coordinates)",
+				nodes[0], nodes[1], float64(rtt)/float64(time.Millisecond), pool)
+		}
+	},
 }
 
 func isWANName(name string) bool {
@@ -70,9 +59,9 @@ func isWANName(name string) bool {
 	return i > 0 && i < len(name)-1
 }
 
-// ownName returns the name of the agent's node, in the WAN pool if wan is set.
-func ownName(c *httpClient, wan bool) (string, error) {
-	self, err := c.api.Agent().Self()
+// nodeName returns the name of the agent's node, in the WAN pool if wan is set.
+func nodeName(c *httpClient, wan bool) (string, error) {
+	self, err := c.Agent().Self()
 	if err != nil {
 		return "", err
 	}
@@ -96,7 +85,7 @@ type location struct {
 
 // lanCoordinates returns the locations of each node in the LAN pool, by name.
 func lanCoordinates(c *httpClient) (map[string][]location, error) {
-	entries, _, err := c.api.Coordinate().Nodes(nil)
+	entries, _, err := c.Coordinate().Nodes(nil)
 	all := map[string][]location{}
 	for _, e := range entries {
 		all[e.Node] = append(all[e.Node], location{e.Segment, e.Coord})
@@ -106,7 +95,7 @@ func lanCoordinates(c *httpClient) (map[string][]location, error) {
 
 // wanCoordinates returns the locations of each server in the WAN pool, by name.
 func wanCoordinates(c *httpClient) (map[string][]location, error) {
-	dcs, err := c.api.Coordinate().Datacenters()
+	dcs, err := c.Coordinate().Datacenters()
 	all := map[string][]location{}
 	for _, dc := range dcs {
 		for _, e := range dc.Coordinates {

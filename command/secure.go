@@ -1,7 +1,6 @@
 package command
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"flag"
@@ -19,50 +18,41 @@ import (
 	"lictor/rpc/wire"
 )
 
-func secureCommand() *command {
-	return &command{
-		name:     "secure",
-		synopsis: "Encrypt all traffic of a running cluster, from plaintext to strict",
-		example:  "secure\nsecure -plan\nsecure -yes -wait=30m",
-		about: "Takes a running cluster from plaintext to strict encryption, step by step. No agent restarts, and no request fails. " +
-			"The servers make a CA and a gossip key, and give every agent a certificate. Then all agents encrypt what they send, and then they refuse plaintext. " +
-			"The cluster takes a step only when every agent has taken the one before. At the end, the command tests the ports of all agents.\n" +
-			"Run it on any agent. If it is interrupted, the cluster stays at a step that works, and the same command goes on from there.\n" +
-			"The exit status is 0 if the cluster has reached the target, 2 if it still waits for agents, and 1 after an error.",
-		usesAPI: true,
-		values:  complete.Flags{"-to": complete.PredictSet(secureTargets...)},
-		names:   nameSources{"-except": memberNames},
-		define: func(fs *flag.FlagSet) action {
-			s := &securing{}
-			fs.StringVar(&s.to, "to", wire.SecureStrict.String(), "The `step` to reach: ready (agents have certificates, and accept both plaintext and encryption), sending (they encrypt what they send), strict (they refuse plaintext), or plain.")
-			fs.BoolVar(&s.plan, "plan", false, "Show what would happen and what is in the way. Change nothing.")
-			fs.BoolVar(&s.config, "config", false, "Show which lines in the configuration of the agents say less than the cluster has decided. They have no effect.")
-			fs.BoolVar(&s.yes, "yes", false, "Do not ask.")
-			fs.BoolVar(&s.lower, "allow-lower-security", false, "Let -to choose a lower step than the cluster has reached. Traffic is then less protected.")
-			fs.Var(&s.api, "api", "Also serve the HTTPS API on every agent (port 8501). With -api=only-https, plain HTTP is closed to other machines: check first that no program needs it. With -api=own, the configuration of each agent decides again.")
-			fs.Var(&s.except, "except", "Do not wait for the agent `node`. It may be cut off. Can be given several times.")
-			fs.DurationVar(&s.wait, "wait", 10*time.Minute, "How long to wait while no agent makes progress.")
-			fs.BoolVar(&s.json, "json", false, "Print only the result, as JSON. Needs -yes or -plan.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) > 0 {
-					return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
-				}
-				if s.target = wire.ParseSecureStep(s.to); !slices.Contains(secureTargets, s.to) {
-					return in.fail("-to must be one of %s", strings.Join(secureTargets, ", "))
-				}
-				if s.json && !s.yes && !s.plan && !s.config {
-					return in.fail("-json needs -yes or -plan, because there is nobody to ask")
-				}
-				c, ok := in.api(context.WithoutCancel(ctx)) // after Ctrl-C, the cluster has to be told
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				s.in, s.c, s.term = in, c, in.env.terminal()
-				return s.run(ctx)
+var secureCommand = &command{
+	name:     "secure",
+	synopsis: "Encrypt all traffic of a running cluster, from plaintext to strict",
+	example:  "secure\nsecure -plan\nsecure -yes -wait=30m",
+	about: "Takes a running cluster from plaintext to strict encryption, step by step. No agent restarts, and no request fails. " +
+		"The servers make a CA and a gossip key, and give every agent a certificate. Then all agents encrypt what they send, and then they refuse plaintext. " +
+		"The cluster takes a step only when every agent has taken the one before. At the end, the command tests the ports of all agents.\n" +
+		"Run it on any agent. If it is interrupted, the cluster stays at a step that works, and the same command goes on from there.\n" +
+		"The exit status is 0 if the cluster has reached the target, 2 if it still waits for agents, and 1 after an error.",
+	reaches: theAPI,
+	values:  complete.Flags{"-to": complete.PredictSet(secureTargets...)},
+	names:   nameSources{"-except": memberNames},
+	define: func(fs *flag.FlagSet) action {
+		s := &securing{}
+		fs.StringVar(&s.to, "to", wire.SecureStrict.String(), "The `step` to reach: ready (agents have certificates, and accept both plaintext and encryption), sending (they encrypt what they send), strict (they refuse plaintext), or plain.")
+		fs.BoolVar(&s.plan, "plan", false, "Show what would happen and what is in the way. Change nothing.")
+		fs.BoolVar(&s.config, "config", false, "Show which lines in the configuration of the agents say less than the cluster has decided. They have no effect.")
+		fs.BoolVar(&s.yes, "yes", false, "Do not ask.")
+		fs.BoolVar(&s.lower, "allow-lower-security", false, "Let -to choose a lower step than the cluster has reached. Traffic is then less protected.")
+		fs.Var(&s.api, "api", "Also serve the HTTPS API on every agent (port 8501). With -api=only-https, plain HTTP is closed to other machines: check first that no program needs it. With -api=own, the configuration of each agent decides again.")
+		fs.Var(&s.except, "except", "Do not wait for the agent `node`. It may be cut off. Can be given several times.")
+		fs.DurationVar(&s.wait, "wait", 10*time.Minute, "How long to wait while no agent makes progress.")
+		fs.BoolVar(&s.json, "json", false, "Print only the result, as JSON. Needs -yes or -plan.")
+		return func(in *invocation) int {
+			if s.target = wire.ParseSecureStep(s.to); !slices.Contains(secureTargets, s.to) {
+				return in.fail("-to must be one of %s", strings.Join(secureTargets, ", "))
 			}
-		},
-	}
+			if s.json && !s.yes && !s.plan && !s.config {
+				return in.fail("-json needs -yes or -plan, because there is nobody to ask")
+			}
+			s.in, s.term = in, in.env.terminal()
+			s.c = in.connectAPI(context.WithoutCancel(in.ctx)) // after Ctrl-C, the cluster has to be told
+			return s.run(in.ctx)
+		}
+	},
 }
 
 var secureTargets = []string{wire.SecurePlain.String(), wire.SecureReady.String(), wire.SecureSending.String(), wire.SecureStrict.String()}
@@ -138,7 +128,7 @@ func (s *securing) run(ctx context.Context) int {
 		s.say("\nEvery agent is at the step %q already.", s.to)
 		return s.finish(ctx, result, found.datacenters())
 	case s.plan && s.json:
-		return s.in.printJSON(result)
+		return s.in.printJSON(result, 2)
 	case s.plan && found.refused != "":
 		s.say("Nothing was changed.")
 		return 0
@@ -147,21 +137,21 @@ func (s *securing) run(ctx context.Context) int {
 		return 0
 	case found.refused != "":
 		return s.in.fail("Error changing the encryption of the cluster: %s", found.refused)
-	case found.Highest > s.target && found.isClient(s.c.ownName()):
+	case found.Highest > s.target && found.isClient(s.c):
 		return s.in.fail("Only a server can lower the encryption of the cluster. Run the same command on one.")
 	case !s.yes && !s.agreed(ctx, found):
 		s.say("Nothing was changed.")
 		return 1
 	}
 	if err := s.begin(); err != nil {
-		return s.in.fail("Error changing the encryption of the cluster: %s", s.c.reason(err))
+		return s.in.fail("Error changing the encryption of the cluster: %s", s.in.reason(err))
 	}
 	if result.Datacenters, err = s.follow(ctx, found.start(s.target)); err != nil {
 		if errors.Is(err, context.Canceled) {
 			return s.hold()
 		}
 		if s.json {
-			return max(2, s.in.printJSON(result))
+			return max(2, s.in.printJSON(result, 2))
 		}
 		s.in.fail("%s", err)
 		return 2
@@ -174,14 +164,14 @@ func (s *securing) run(ctx context.Context) int {
 func (s *securing) outdated() int {
 	status, err := s.status()
 	if err != nil {
-		return s.in.fail("Error asking how the agents are configured: %s", s.c.reason(err))
+		return s.in.fail("Error asking how the agents are configured: %s", s.in.reason(err))
 	}
 	list := []wire.SecureOutdated{}
 	for _, dc := range status.Datacenters {
 		list = append(list, dc.Outdated...)
 	}
 	if s.json {
-		return s.in.printJSON(list)
+		return s.in.printJSON(list, 2)
 	}
 	if len(list) == 0 {
 		s.say("No file has to change: agents keep what the cluster has decided in their data_dir.")
@@ -213,12 +203,8 @@ func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
 	case found.Highest > s.target:
 		question, want = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.to), []string{s.to}
 	}
-	fmt.Fprint(s.in.env.stdout, "\n"+question)
 	answer := make(chan string, 1)
-	go func() {
-		line, _ := bufio.NewReader(s.in.env.stdin).ReadString('\n')
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
+	go func() { answer <- s.in.ask("\n" + question) }()
 	select {
 	case <-ctx.Done():
 		s.say("")
@@ -237,7 +223,7 @@ func (s *securing) begin() error {
 		path += "/lower"
 	}
 	var reply struct{ Unreachable []wire.SecureWaiting }
-	if _, err := s.c.api.Raw().Write(path, map[string]any{"Target": s.to, "Except": s.except, "API": string(s.api)}, &reply, nil); err != nil {
+	if _, err := s.c.Raw().Write(path, map[string]any{"Target": s.to, "Except": s.except, "API": string(s.api)}, &reply, nil); err != nil {
 		return err
 	}
 	for _, w := range reply.Unreachable {
@@ -248,8 +234,8 @@ func (s *securing) begin() error {
 
 // hold is for an operator who interrupts the command. It lets the cluster stay at its step.
 func (s *securing) hold() int {
-	if _, err := s.c.api.Raw().Write(securePath, map[string]any{"Hold": true}, nil, nil); err != nil {
-		return s.in.fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.to, s.c.reason(err))
+	if _, err := s.c.Raw().Write(securePath, map[string]any{"Hold": true}, nil, nil); err != nil {
+		return s.in.fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.to, s.in.reason(err))
 	}
 	s.in.ui.Error(fmt.Sprintf("\nInterrupted. The cluster stays at its present step, where all agents understand each other. To go on: %s secure", program))
 	return 1
@@ -258,7 +244,7 @@ func (s *securing) hold() int {
 // status asks how far the cluster is.
 func (s *securing) status() (*httpapi.SecureStatus, error) {
 	var status httpapi.SecureStatus
-	_, err := s.c.api.Raw().Query(securePath, &status, nil)
+	_, err := s.c.Raw().Query(securePath, &status, nil)
 	return &status, err
 }
 
@@ -270,10 +256,10 @@ func (s *securing) finish(ctx context.Context, result *secureResult, dcs []strin
 		for _, dc := range dcs {
 			// A server tests more than a client agent: the gossip between datacenters, too.
 			var report proof.Report
-			if _, err := s.c.api.Raw().Write("/v1/operator/encryption/verify", nil, &report, (&api.WriteOptions{Datacenter: dc}).WithContext(ctx)); ctx.Err() != nil {
+			if _, err := s.c.Raw().Write("/v1/operator/encryption/verify", nil, &report, (&api.WriteOptions{Datacenter: dc}).WithContext(ctx)); ctx.Err() != nil {
 				return s.in.fail("\nInterrupted. The cluster has reached the step %q. Only the test of the ports is missing: %s encryption verify", s.to, program)
 			} else if err != nil {
-				return s.in.fail("The cluster has reached the step %q, but testing it in datacenter %s failed: %s", s.to, dc, s.c.reason(err))
+				return s.in.fail("The cluster has reached the step %q, but testing it in datacenter %s failed: %s", s.to, dc, s.in.reason(err))
 			}
 			result.Proof = append(result.Proof, &report)
 			if !report.Strict {
@@ -283,7 +269,7 @@ func (s *securing) finish(ctx context.Context, result *secureResult, dcs []strin
 		}
 	}
 	if s.json {
-		return max(code, s.in.printJSON(result))
+		return max(code, s.in.printJSON(result, 2))
 	}
 	return code
 }

@@ -38,14 +38,11 @@ func (s *securing) follow(ctx context.Context, from wire.SecureStep) ([]wire.Sec
 			p.awaited(status.Datacenters)
 			p.end()
 			if err != nil {
-				return nil, fmt.Errorf("the cluster does not answer: %w", s.c.reason(err))
+				return nil, fmt.Errorf("the cluster does not answer: %w", s.in.reason(err))
 			}
 			return status.Datacenters, fmt.Errorf("no progress for %s. The cluster goes on by itself when the agents above have taken the step. To see that: %s encryption status", s.wait, program)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(followEvery):
-		}
+		_ = pause(ctx, followEvery) // the next round sees that ctx has ended
 	}
 }
 
@@ -151,10 +148,7 @@ func withoutDigits(reason string) string {
 func (p *progress) awaited(dcs []wire.SecureSummary) {
 	for _, dc := range dcs {
 		for _, w := range dc.Waiting {
-			name := w.Node
-			if name == "" {
-				name = "datacenter " + w.Datacenter
-			}
+			name := waitingName(w)
 			known := name + ": " + withoutDigits(w.Why)
 			if p.shown[known] {
 				continue

@@ -29,7 +29,7 @@ func (s *securing) look(ctx context.Context) (*foundCluster, error) {
 	if isKind(err, wire.ErrMayGoBack) { // a server of Consul leads
 		servers.Datacenters = []wire.SecureSummary{{Refused: string(wire.ErrMayGoBack)}}
 	} else if err != nil {
-		return nil, s.c.reason(err)
+		return nil, s.in.reason(err)
 	}
 	f := &foundCluster{Survey: encryption.NewSurvey(agents.Rows, s.except, time.Now())}
 	for i := range f.Obstacles {
@@ -52,13 +52,10 @@ func (f *foundCluster) reached(target wire.SecureStep) bool {
 }
 
 // unknown returns those names that belong to no agent and to no datacenter.
-func (f *foundCluster) unknown(names []string) (list []string) {
-	for _, name := range names {
-		if !slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name || r.Datacenter == name }) {
-			list = append(list, name)
-		}
-	}
-	return list
+func (f *foundCluster) unknown(names []string) []string {
+	return slices.DeleteFunc(f.noAgents(names), func(name string) bool {
+		return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Datacenter == name })
+	})
 }
 
 // noAgents returns those names that belong to no agent: datacenters. The servers have to hear if one of them is excepted, because
@@ -72,8 +69,9 @@ func (f *foundCluster) noAgents(names []string) (list []string) {
 	return list
 }
 
-// isClient reports whether the agent with this name is known as a client.
-func (f *foundCluster) isClient(name string) bool {
+// isClient reports whether the agent that answers is known as a client.
+func (f *foundCluster) isClient(c *httpClient) bool {
+	name, _ := c.identity()
 	return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name && !r.Server })
 }
 

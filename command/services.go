@@ -1,45 +1,43 @@
 package command
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
+
+	"github.com/posener/complete"
 
 	"lictor/agent/config"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
-
-	"github.com/posener/complete"
 )
 
-func servicesRegisterCommand() *command {
-	return &command{
-		name:     "services register",
-		args:     "[FILE...]",
-		synopsis: "Register services with an agent",
-		about: "Registers services with the agent: all services in definition files, written in HCL or JSON as in the agent's configuration, or one service that you describe with flags. " +
-			"The agent keeps them until you deregister them, even if it restarts.",
-		example:      "services register web.hcl\nservices register -name=web -port=8080 -tag=v1",
-		usesAPI:      true,
-		picksServer:  true,
-		positional:   complete.PredictFiles("*"),
-		changesAgent: true,
-		define: func(fs *flag.FlagSet) action {
-			o := &servicesRegisterOptions{}
-			fs.StringVar(&o.svc.ID, "id", "", "`id` of the service. The default is its name.")
-			fs.StringVar(&o.svc.Service, "name", "", "`name` of the service.")
-			fs.StringVar(&o.svc.Address, "address", "", "`address` of the service. The default is the node's.")
-			fs.IntVar(&o.svc.Port, "port", 0, "`port` of the service.")
-			fs.StringVar(&o.svc.SocketPath, "socket", "", "`path` of the service's unix socket, instead of an address and a port.")
-			fs.Var((*list)(&o.svc.Tags), "tag", "A `tag` of the service. May be given several times.")
-			fs.Var((*pairs)(&o.svc.Meta), "meta", "Metadata of the service, as `key=value`. May be given several times.")
-			fs.Var(&o.tagged, "tagged-address", "An additional address, as `name=address:port`, for example wan=203.0.113.7:80. May be given several times.")
-			fs.StringVar(&o.svc.Kind, "kind", "", "`kind` of the service, if it is part of a service mesh.")
-			return o.run
-		},
-	}
+var servicesRegisterCommand = &command{
+	name:     "services register",
+	args:     "[FILE...]",
+	synopsis: "Register services with an agent",
+	about: "Registers services with the agent: all services in definition files, written in HCL or JSON as in the agent's configuration, or one service that you describe with flags. " +
+		"The agent keeps them until you deregister them, even if it restarts.",
+	example:      "services register web.hcl\nservices register -name=web -port=8080 -tag=v1",
+	reaches:      theServers,
+	positional:   complete.PredictFiles("*"),
+	changesAgent: true,
+	takes:        anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		o := &servicesRegisterOptions{}
+		fs.StringVar(&o.svc.ID, "id", "", "`id` of the service. The default is its name.")
+		fs.StringVar(&o.svc.Service, "name", "", "`name` of the service.")
+		fs.StringVar(&o.svc.Address, "address", "", "`address` of the service. The default is the node's.")
+		fs.IntVar(&o.svc.Port, "port", 0, "`port` of the service.")
+		fs.StringVar(&o.svc.SocketPath, "socket", "", "`path` of the service's unix socket, instead of an address and a port.")
+		fs.Var((*list)(&o.svc.Tags), "tag", "A `tag` of the service. May be given several times.")
+		fs.Var((*pairs)(&o.svc.Meta), "meta", "Metadata of the service, as `key=value`. May be given several times.")
+		fs.Var(&o.tagged, "tagged-address", "An additional address, as `name=address:port`, for example wan=203.0.113.7:80. May be given several times.")
+		fs.StringVar(&o.svc.Kind, "kind", "", "`kind` of the service, if it is part of a service mesh.")
+		return o.run
+	},
 }
 
 type servicesRegisterOptions struct {
@@ -50,11 +48,8 @@ type servicesRegisterOptions struct {
 // definitionFlags are the flags that describe a service.
 var definitionFlags = []string{"id", "name", "address", "port", "socket", "tag", "meta", "tagged-address", "kind"}
 
-func (o *servicesRegisterOptions) run(ctx context.Context, in *invocation) int {
-	described := false
-	for _, name := range definitionFlags {
-		described = described || in.given(name)
-	}
+func (o *servicesRegisterOptions) run(in *invocation) int {
+	described := slices.ContainsFunc(definitionFlags, in.given)
 	var services []*registry.Service
 	switch {
 	case len(in.args) == 0 && !described:
@@ -79,14 +74,9 @@ func (o *servicesRegisterOptions) run(ctx context.Context, in *invocation) int {
 		}
 		services = read
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
 	for _, s := range services {
-		if _, err := c.api.Raw().Write("/v1/agent/service/register", registrationOf(s), nil, nil); err != nil {
-			return in.fail("Error registering service %q: %s", s.Service, c.explain(err))
+		if _, err := in.api().Raw().Write("/v1/agent/service/register", registrationOf(s), nil, nil); err != nil {
+			return in.fail("Error registering service %q: %s", s.Service, err)
 		}
 		in.ui.Output("Registered service: " + s.Service)
 		for _, key := range s.Ignored {
@@ -114,46 +104,39 @@ func (o *servicesRegisterOptions) parseTagged() error {
 	return nil
 }
 
-func servicesDeregisterCommand() *command {
-	return &command{
-		name:         "services deregister",
-		args:         "[FILE...]",
-		synopsis:     "Remove services from an agent",
-		about:        "Removes services from the agent: one service by its id, or all services in definition files. A service in the agent's configuration files is registered again when the agent restarts.",
-		example:      "services deregister -id=web\nservices deregister web.hcl",
-		usesAPI:      true,
-		picksServer:  true,
-		positional:   complete.PredictFiles("*"),
-		changesAgent: true,
-		names:        nameSources{"-id": localServiceIDs},
-		define: func(fs *flag.FlagSet) action {
-			id := fs.String("id", "", "`id` of the service.")
-			return func(ctx context.Context, in *invocation) int {
-				ids := []string{*id}
-				switch {
-				case len(in.args) == 0 && *id == "":
-					return in.misuse("Service deregistration requires at least one argument or -id.")
-				case len(in.args) > 0 && *id != "":
-					return in.misuse("Service deregistration takes files or -id, not both.")
-				case *id == "":
-					var err error
-					if ids, err = config.ServiceIDs(in.args); err != nil {
-						return in.fail("Error reading service definitions: %s%s", err, nameHint(err, in.args, "To remove a service by its id: %s services deregister -id=%s"))
-					}
+var servicesDeregisterCommand = &command{
+	name:         "services deregister",
+	args:         "[FILE...]",
+	synopsis:     "Remove services from an agent",
+	about:        "Removes services from the agent: one service by its id, or all services in definition files. A service in the agent's configuration files is registered again when the agent restarts.",
+	example:      "services deregister -id=web\nservices deregister web.hcl",
+	reaches:      theServers,
+	positional:   complete.PredictFiles("*"),
+	changesAgent: true,
+	names:        nameSources{"-id": localServiceIDs},
+	takes:        anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		id := fs.String("id", "", "`id` of the service.")
+		return func(in *invocation) int {
+			ids := []string{*id}
+			switch {
+			case len(in.args) == 0 && *id == "":
+				return in.misuse("Service deregistration requires at least one argument or -id.")
+			case len(in.args) > 0 && *id != "":
+				return in.misuse("Service deregistration takes files or -id, not both.")
+			case *id == "":
+				var err error
+				if ids, err = config.ServiceIDs(in.args); err != nil {
+					return in.fail("Error reading service definitions: %s%s", err, nameHint(err, in.args, "To remove a service by its id: %s services deregister -id=%s"))
 				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				for _, id := range ids {
-					if err := c.api.Agent().ServiceDeregister(id); err != nil {
-						return in.fail("Error deregistering service %q: %s", id, c.explain(err))
-					}
-					in.ui.Output("Deregistered service: " + id)
-				}
-				return 0
 			}
-		},
-	}
+			for _, id := range ids {
+				if err := in.api().Agent().ServiceDeregister(id); err != nil {
+					return in.fail("Error deregistering service %q: %s", id, err)
+				}
+				in.ui.Output("Deregistered service: " + id)
+			}
+			return 0
+		}
+	},
 }

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -19,56 +18,46 @@ import (
 	"lictor/atomicfile"
 )
 
-func snapshotSaveCommand() *command {
-	return &command{
-		name:     "snapshot save",
-		args:     "FILE",
-		synopsis: "Save the servers' state to a file",
-		about: "Saves the servers' state (nodes, services, checks, keys and sessions) to a file, and verifies the file. " +
-			"It replaces an existing FILE, but only after the new snapshot is verified. The snapshot contains every value of the KV store, so only the file's owner may read it. " +
-			"Consul can restore it, too: the command names the data that only Lictor uses.",
-		example:     "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
-		usesAPI:     true,
-		picksServer: true,
-		positional:  complete.PredictFiles("*"),
-		define: func(fs *flag.FlagSet) action {
-			add := fs.String("append-filename", "", "Add these `parts`, separated by commas, to the file's name before its extension: version, dc, node, status.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 1 || in.args[0] == "" {
-					return in.oneFile()
+var snapshotSaveCommand = &command{
+	name:     "snapshot save",
+	args:     "FILE",
+	synopsis: "Save the servers' state to a file",
+	about: "Saves the servers' state (nodes, services, checks, keys and sessions) to a file, and verifies the file. " +
+		"It replaces an existing FILE, but only after the new snapshot is verified. The snapshot contains every value of the KV store, so only the file's owner may read it. " +
+		"Consul can restore it, too: the command names the data that only Lictor uses.",
+	example:    "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
+	reaches:    theServers,
+	positional: complete.PredictFiles("*"),
+	takes:      oneOperand("Missing FILE argument"),
+	define: func(fs *flag.FlagSet) action {
+		add := fs.String("append-filename", "", "Add these `parts`, separated by commas, to the file's name before its extension: version, dc, node, status.")
+		return func(in *invocation) int {
+			path := in.args[0]
+			if *add != "" {
+				var err error
+				if path, err = appendFacts(in.api(), path, strings.Split(*add, ",")); err != nil {
+					return in.fail("Error naming the snapshot: %s", err)
 				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				path := in.args[0]
-				if *add != "" {
-					var err error
-					if path, err = appendFacts(c, path, strings.Split(*add, ",")); err != nil {
-						return in.fail("Error naming the snapshot: %s", c.explain(err))
-					}
-				}
-				body, meta, err := c.api.Snapshot().Save(in.query())
-				if err != nil {
-					return in.fail("Error saving snapshot: %s", c.explain(err))
-				}
-				defer body.Close()
-				index, forConsul, err := saveVerified(path, body)
-				if err != nil {
-					return in.fail("Error saving snapshot: %s", err)
-				}
-				in.ui.Output(fmt.Sprintf("Saved and verified snapshot to index %d", index))
-				if forConsul != "" && !asConsul {
-					in.ui.Output(forConsul)
-				}
-				if in.stale && (!meta.KnownLeader || !asConsul) { // scripts for Consul may read the errors together with the output
-					in.ui.Warn(snapshotAge(meta))
-				}
-				return 0
 			}
-		},
-	}
+			body, meta, err := in.api().Snapshot().Save(in.query())
+			if err != nil {
+				return in.fail("Error saving snapshot: %s", err)
+			}
+			defer body.Close()
+			index, forConsul, err := saveVerified(path, body)
+			if err != nil {
+				return in.fail("Error saving snapshot: %s", err)
+			}
+			in.ui.Output(fmt.Sprintf("Saved and verified snapshot to index %d", index))
+			if forConsul != "" && !asConsul {
+				in.ui.Output(forConsul)
+			}
+			if in.stale && (!meta.KnownLeader || !asConsul) { // scripts for Consul may read the errors together with the output
+				in.ui.Warn(snapshotAge(meta))
+			}
+			return 0
+		}
+	},
 }
 
 // snapshotAge says how old a snapshot is that any server has saved.
@@ -79,17 +68,9 @@ func snapshotAge(m *api.QueryMeta) string {
 	return fmt.Sprintf("There is no leader. The server that saved it had its last contact with one %s ago: later writes are not in the snapshot", m.LastContact)
 }
 
-// oneFile prints that the command takes exactly one FILE.
-func (in *invocation) oneFile() int {
-	if len(in.args) > 1 {
-		return in.misuse("Too many arguments (expected 1, got %d)", len(in.args))
-	}
-	return in.misuse("Missing FILE argument")
-}
-
 // appendFacts adds facts about the agent to a file's name, before its extension.
 func appendFacts(c *httpClient, path string, facts []string) (string, error) {
-	self, err := c.api.Agent().Self()
+	self, err := c.Agent().Self()
 	if err != nil {
 		return "", err
 	}
@@ -154,8 +135,8 @@ func saveVerified(path string, body io.Reader) (index uint64, forConsul string, 
 	return a.Meta.Index, forConsul, errors.Join(os.Rename(file.Name(), path), atomicfile.SyncDir(dir))
 }
 
-// ownData names the kinds of data that only Lictor uses.
-var ownData = []struct{ kind, name string }{
+// lictorData names the kinds of data that only Lictor uses.
+var lictorData = []struct{ kind, name string }{
 	{"ca", "the cluster's own CA"},
 	{"secure", "the settings of lictor secure"},
 	{"join-token", "join tokens"},
@@ -175,7 +156,7 @@ func inConsul(a *archive.Archive) (string, error) {
 	}
 	kinds, err := fsm.LictorKinds(state)
 	var names []string
-	for _, d := range ownData {
+	for _, d := range lictorData {
 		if kinds[d.kind] {
 			names = append(names, d.name)
 		}
@@ -186,26 +167,24 @@ func inConsul(a *archive.Archive) (string, error) {
 	return "Consul can restore it, too, and will not use: " + strings.Join(names, ", "), nil
 }
 
-func snapshotRestoreCommand() *command {
-	return &command{
-		name:     "snapshot restore",
-		args:     "FILE",
-		synopsis: "Restore the servers' state from a file or a backup",
-		about: "Replaces the servers' state with the state in a snapshot. Everything that was written after the snapshot was saved is lost, except tokens and policies. If the snapshot is damaged, nothing changes. " +
-			"Use it to rebuild a cluster after a disaster.\n" +
-			"If there is no such file, FILE may be \"latest\" or another name from snapshot list. The command then gets that backup from the servers, and asks before it restores it.",
-		example:     "snapshot restore backup.snap\nsnapshot restore -identity=backup-key.txt latest",
-		usesAPI:     true,
-		picksServer: true,
-		values:      complete.Flags{"-identity": complete.PredictFiles("*")},
-		positional:  complete.PredictFiles("*"),
-		define: func(fs *flag.FlagSet) action {
-			o := &restoreOptions{}
-			identityFlag(fs, &o.identity)
-			fs.BoolVar(&o.yes, "yes", false, "Do not ask before a backup is restored.")
-			return o.run
-		},
-	}
+var snapshotRestoreCommand = &command{
+	name:     "snapshot restore",
+	args:     "FILE",
+	synopsis: "Restore the servers' state from a file or a backup",
+	about: "Replaces the servers' state with the state in a snapshot. Everything that was written after the snapshot was saved is lost, except tokens and policies. If the snapshot is damaged, nothing changes. " +
+		"Use it to rebuild a cluster after a disaster.\n" +
+		"If there is no such file, FILE may be \"latest\" or another name from snapshot list. The command then gets that backup from the servers, and asks before it restores it.",
+	example:    "snapshot restore backup.snap\nsnapshot restore -identity=backup-key.txt latest",
+	reaches:    theServers,
+	values:     complete.Flags{"-identity": complete.PredictFiles("*")},
+	positional: complete.PredictFiles("*"),
+	takes:      oneOperand("Missing FILE argument"),
+	define: func(fs *flag.FlagSet) action {
+		o := &restoreOptions{}
+		identityFlag(fs, &o.identity)
+		fs.BoolVar(&o.yes, "yes", false, "Do not ask before a backup is restored.")
+		return o.run
+	},
 }
 
 type restoreOptions struct {
@@ -213,10 +192,7 @@ type restoreOptions struct {
 	yes      bool
 }
 
-func (o *restoreOptions) run(ctx context.Context, in *invocation) int {
-	if len(in.args) != 1 || in.args[0] == "" {
-		return in.oneFile()
-	}
+func (o *restoreOptions) run(in *invocation) int {
 	name := in.args[0]
 	var source io.ReadCloser
 	switch file, err := os.Open(name); {
@@ -226,14 +202,13 @@ func (o *restoreOptions) run(ctx context.Context, in *invocation) int {
 	case !errors.Is(err, os.ErrNotExist) || name != latestBackup && !backup.IsName(name):
 		return in.fail("Error opening snapshot file: %s", err)
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
-	}
-	defer c.Close()
 	if source == nil {
-		if source = o.openBackup(in, c, name); source == nil {
+		var err error
+		if source, err = o.openBackup(in, name); errors.Is(err, errDeclined) {
+			in.ui.Output("Nothing was changed.")
 			return 1
+		} else if err != nil {
+			return in.fail("%s", err)
 		}
 		defer source.Close()
 	} else if name == latestBackup && !asConsul {
@@ -246,9 +221,8 @@ func (o *restoreOptions) run(ctx context.Context, in *invocation) int {
 	if !encrypted && o.identity != "" {
 		in.ui.Warn("This snapshot is not encrypted, so -identity is not used")
 	}
-	if err := c.api.Snapshot().Restore(nil, snapshot); err != nil {
-		return in.fail("Error restoring snapshot: %s", c.explain(err))
+	if err := in.api().Snapshot().Restore(nil, snapshot); err != nil {
+		return in.fail("Error restoring snapshot: %s", err)
 	}
-	in.ui.Output("Restored snapshot")
-	return 0
+	return in.print("Restored snapshot")
 }

@@ -2,13 +2,11 @@ package command
 
 import (
 	"bufio"
-	"context"
 	"crypto/fips140"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"os"
 	"slices"
@@ -17,7 +15,6 @@ import (
 	"time"
 
 	agefile "filippo.io/age"
-	"github.com/hashicorp/consul/api"
 
 	"lictor/rpc/wire"
 )
@@ -25,49 +22,35 @@ import (
 // latestBackup is the argument of snapshot restore that means the newest backup.
 const latestBackup = "latest"
 
-func snapshotListCommand() *command {
-	return &command{
-		name:        "snapshot list",
-		synopsis:    "List the backups that the servers have made",
-		about:       "Lists the backups of this datacenter in the bucket, or in the folders of all servers, the newest first. The servers need a backup block in their configuration.",
-		example:     "snapshot list",
-		usesAPI:     true,
-		picksServer: true,
-		define: func(fs *flag.FlagSet) action {
-			asJSON := fs.Bool("json", false, "Print the answer of the HTTP API.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) > 0 {
-					return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				list, ok := in.listBackups(c)
-				if !ok {
-					return 1
-				}
-				if *asJSON {
-					return in.printJSON(list)
-				}
-				in.ui.Output(backupsText(list, time.Now()))
-				return 0
+var snapshotListCommand = &command{
+	name:     "snapshot list",
+	synopsis: "List the backups that the servers have made",
+	about:    "Lists the backups of this datacenter in the bucket, or in the folders of all servers, the newest first. The servers need a backup block in their configuration.",
+	reaches:  theServers,
+	define: func(fs *flag.FlagSet) action {
+		asJSON := fs.Bool("json", false, "Print the answer of the HTTP API.")
+		return func(in *invocation) int {
+			list, err := in.listBackups()
+			if err != nil {
+				return in.fail("%s", err)
 			}
-		},
-	}
+			if *asJSON {
+				return in.printJSON(list, 2)
+			}
+			return in.print(backupsText(list, time.Now()))
+		}
+	},
 }
 
-// listBackups asks the leader. If it fails, it prints why, and ok is false.
-func (in *invocation) listBackups(c *httpClient) (list *wire.BackupList, ok bool) {
-	if _, err := c.api.Raw().Query("/v1/snapshot/backups", &list, nil); err != nil {
-		in.fail("Error listing the backups: %s", c.explain(err))
-		return nil, false
+// listBackups asks the leader.
+func (in *invocation) listBackups() (list *wire.BackupList, err error) {
+	if _, err := in.api().Raw().Query("/v1/snapshot/backups", &list, nil); err != nil {
+		return nil, fmt.Errorf("Error listing the backups: %w", err)
 	}
 	for _, why := range list.Missing {
 		in.ui.Warn("The list lacks the backups of " + clean(why))
 	}
-	return list, true
+	return list, nil
 }
 
 func backupsText(list *wire.BackupList, now time.Time) string {
@@ -97,70 +80,38 @@ func madeBy(list *wire.BackupList, b wire.Backup) string {
 	return "another cluster"
 }
 
-// openBackup asks the user whether to restore a backup, and then starts its download. If it does not, it prints why, and
-// returns nil.
-func (o *restoreOptions) openBackup(in *invocation, c *httpClient, name string) io.ReadCloser {
-	list, ok := in.listBackups(c)
-	if !ok {
-		return nil
+var errDeclined = errors.New("the user has said no")
+
+// openBackup asks the user whether to restore a backup, and then starts its download.
+func (o *restoreOptions) openBackup(in *invocation, name string) (io.ReadCloser, error) {
+	list, err := in.listBackups()
+	if err != nil {
+		return nil, err
 	}
 	if name == latestBackup {
 		if name = list.Latest; name == "" {
-			in.fail("No backup counts as the latest, because %s. To restore one, give its name from: %s snapshot list", clean(list.NoLatest), program)
-			return nil
+			return nil, fmt.Errorf("No backup counts as the latest, because %s. To restore one, give its name from: %s snapshot list", clean(list.NoLatest), program)
 		}
 	}
 	i := slices.IndexFunc(list.Backups, func(b wire.Backup) bool { return b.Name == name })
 	if i < 0 {
-		in.fail("There is no file and no backup with the name %s. To see the backups: %s snapshot list", name, program)
-		return nil
+		return nil, fmt.Errorf("There is no file and no backup with the name %s. To see the backups: %s snapshot list", name, program)
 	}
 	b := list.Backups[i]
 	if b.Encrypted && o.identity == "" {
-		in.fail("Error restoring %s: %s", clean(name), errNoIdentity)
-		return nil
+		return nil, fmt.Errorf("Error restoring %s: %w", clean(name), errNoIdentity)
 	}
 	in.ui.Output(fmt.Sprintf("%s was made by %s at %s.", clean(name), madeBy(list, b), sinceText(b.Time.Format(time.RFC3339), time.Now())))
-	if !o.yes {
-		fmt.Fprint(in.env.stdout, "Replace the servers' state with it? What was written since is lost. [y/N] ")
-		line, _ := bufio.NewReader(in.env.stdin).ReadString('\n')
-		if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
-			in.ui.Output("Nothing was changed.")
-			return nil
-		}
+	if !o.yes && !in.confirm("Replace the servers' state with it? What was written since is lost.") {
+		return nil, errDeclined
 	}
-	body, err := c.download("/v1/snapshot/backup/" + name)
+	query := url.Values{}
+	if dc := in.api().conf.Datacenter; dc != "" {
+		query.Set("dc", dc)
+	}
+	resp, err := in.api().plainAPI().Open(in.ctx, "/v1/snapshot/backup/"+name, query.Encode())
 	if err != nil {
-		in.fail("Error reading the backup: %s", c.explain(err))
-		return nil
-	}
-	return body
-}
-
-// download returns the body of an answer, which the caller closes. The API's client can only decode JSON.
-func (c *httpClient) download(path string) (io.ReadCloser, error) {
-	u := url.URL{Scheme: c.conf.Scheme, Host: c.conf.Address, Path: c.conf.PathPrefix + path}
-	if c.conf.Datacenter != "" {
-		u.RawQuery = url.Values{"dc": {c.conf.Datacenter}}.Encode()
-	}
-	req, err := http.NewRequest(http.MethodGet, u.String(), nil)
-	if err != nil {
-		return nil, err
-	}
-	if c.conf.Token != "" {
-		req.Header.Set("X-Consul-Token", c.conf.Token)
-	}
-	if auth := c.conf.HttpAuth; auth != nil {
-		req.SetBasicAuth(auth.Username, auth.Password)
-	}
-	resp, err := c.conf.HttpClient.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		defer resp.Body.Close()
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
-		return nil, api.StatusError{Code: resp.StatusCode, Body: strings.TrimSpace(string(text))}
+		return nil, fmt.Errorf("Error reading the backup: %w", err)
 	}
 	return resp.Body, nil
 }

@@ -3,7 +3,6 @@ package command
 import (
 	"bufio"
 	"compress/gzip"
-	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -14,43 +13,41 @@ import (
 	"strconv"
 	"strings"
 
-	"lictor/agent/server/fsm"
-	"lictor/agent/server/snapshots/archive"
-
 	"github.com/hashicorp/raft"
 	"github.com/posener/complete"
+
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/snapshots/archive"
 )
 
 // rawState is the file name of a snapshot's state in a server's data directory. The file
 // meta.json in the same folder describes it.
 const rawState = "state.bin"
 
-func snapshotInspectCommand() *command {
-	return &command{
-		name:     "snapshot inspect",
-		args:     "FILE",
-		synopsis: "Show what a snapshot file contains",
-		about: "Verifies a snapshot, and prints its metadata and how many records of each type it contains. " +
-			"FILE may also be a " + rawState + " in a server's data directory.",
-		example:    "snapshot inspect backup.snap\nsnapshot inspect -kvdetails -kvdepth=3 -kvfilter=vault/ backup.snap",
-		values:     complete.Flags{"-format": complete.PredictSet("pretty", "json")},
-		positional: complete.PredictFiles("*"),
-		define: func(fs *flag.FlagSet) action {
-			o := &inspectOptions{}
-			fs.BoolVar(&o.details, "kvdetails", false, "Show how much space the keys of the KV store take, grouped by prefix.")
-			fs.IntVar(&o.kv.Depth, "kvdepth", 2, "Group keys by their first `number` of parts between slashes. Needs -kvdetails.")
-			fs.StringVar(&o.kv.Filter, "kvfilter", "", "Count only keys that begin with this `prefix`. Needs -kvdetails.")
-			fs.StringVar(&o.format, "format", "pretty", "Output `format`: pretty or json.")
-			identityFlag(fs, &o.identity)
-			return o.run
-		},
-	}
+var snapshotInspectCommand = &command{
+	name:     "snapshot inspect",
+	args:     "FILE",
+	synopsis: "Show what a snapshot file contains",
+	about: "Verifies a snapshot, and prints its metadata and how many records of each type it contains. " +
+		"FILE may also be a " + rawState + " in a server's data directory.",
+	example:    "snapshot inspect backup.snap\nsnapshot inspect -kvdetails -kvdepth=3 -kvfilter=vault/ backup.snap",
+	positional: complete.PredictFiles("*"),
+	takes:      oneOperand("Missing FILE argument"),
+	define: func(fs *flag.FlagSet) action {
+		o := &inspectOptions{}
+		fs.BoolVar(&o.details, "kvdetails", false, "Show how much space the keys of the KV store take, grouped by prefix.")
+		fs.IntVar(&o.kv.Depth, "kvdepth", 2, "Group keys by their first `number` of parts between slashes. Needs -kvdetails.")
+		fs.StringVar(&o.kv.Filter, "kvfilter", "", "Count only keys that begin with this `prefix`. Needs -kvdetails.")
+		o.format = formatFlag(fs)
+		identityFlag(fs, &o.identity)
+		return o.run
+	},
 }
 
 type inspectOptions struct {
 	details  bool
 	kv       archive.KVDetails
-	format   string
+	format   *string
 	identity string
 }
 
@@ -70,13 +67,8 @@ type inspectedMeta struct {
 	Version     raft.SnapshotVersion
 }
 
-func (o *inspectOptions) run(_ context.Context, in *invocation) int {
-	switch {
-	case len(in.args) != 1 || in.args[0] == "":
-		return in.oneFile()
-	case o.format != "pretty" && o.format != "json":
-		return in.fail("Unknown format: %s", o.format)
-	case !o.details && (in.given("kvdepth") || in.given("kvfilter")):
+func (o *inspectOptions) run(in *invocation) int {
+	if !o.details && (in.given("kvdepth") || in.given("kvfilter")) {
 		return in.fail("-kvdepth and -kvfilter need -kvdetails")
 	}
 	meta, state, done, err := openSnapshot(in.args[0], o.identity)
@@ -96,16 +88,10 @@ func (o *inspectOptions) run(_ context.Context, in *invocation) int {
 		inspectedMeta{meta.ID, meta.Size, meta.Index, meta.Term, meta.Version},
 		rep.Stats, rep.StatsKV, rep.TotalSize, rep.TotalSizeKV,
 	}
-	if o.format == "pretty" {
-		in.ui.Output(out.text(o.details))
-		return 0
+	if *o.format == "pretty" {
+		return in.print(out.text(o.details))
 	}
-	text, err := json.MarshalIndent(out, "", "   ")
-	if err != nil {
-		return in.fail("Error formatting snapshot data: %s", err)
-	}
-	in.ui.Output(string(text))
-	return 0
+	return in.printJSON(out, 3)
 }
 
 func (r *inspected) text(details bool) string {
@@ -190,53 +176,49 @@ func readMeta(path string) (*raft.SnapshotMeta, error) {
 	return meta, nil
 }
 
-func snapshotDecodeCommand() *command {
-	return &command{
-		name:     "snapshot decode",
-		args:     "FILE",
-		synopsis: "Print a snapshot file as JSON",
-		about: "Verifies a snapshot and prints it as JSON, one line for each record, with the record's type and data. The first line describes the snapshot itself. " +
-			"The output contains every value of the KV store.",
-		example:    "snapshot decode backup.snap | jq 'select(.Type == \"KVs\") | .Data.Key'",
-		positional: complete.PredictFiles("*"),
-		define: func(fs *flag.FlagSet) action {
-			var identity string
-			identityFlag(fs, &identity)
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) != 1 || in.args[0] == "" {
-					return in.oneFile()
+var snapshotDecodeCommand = &command{
+	name:     "snapshot decode",
+	args:     "FILE",
+	synopsis: "Print a snapshot file as JSON",
+	about: "Verifies a snapshot and prints it as JSON, one line for each record, with the record's type and data. The first line describes the snapshot itself. " +
+		"The output contains every value of the KV store.",
+	example:    "snapshot decode backup.snap | jq 'select(.Type == \"KVs\") | .Data.Key'",
+	positional: complete.PredictFiles("*"),
+	takes:      oneOperand("Missing FILE argument"),
+	define: func(fs *flag.FlagSet) action {
+		var identity string
+		identityFlag(fs, &identity)
+		return func(in *invocation) int {
+			meta, state, done, err := openSnapshot(in.args[0], identity)
+			if err != nil {
+				return in.fail("Error reading snapshot: %s", err)
+			}
+			defer done()
+			out := bufio.NewWriter(in.env.stdout)
+			lines := json.NewEncoder(out)
+			line := func(name string, data any) error {
+				if err := in.ctx.Err(); err != nil {
+					return err
 				}
-				meta, state, done, err := openSnapshot(in.args[0], identity)
-				if err != nil {
-					return in.fail("Error reading snapshot: %s", err)
-				}
-				defer done()
-				out := bufio.NewWriter(in.env.stdout)
-				lines := json.NewEncoder(out)
-				line := func(name string, data any) error {
-					if err := ctx.Err(); err != nil {
+				return lines.Encode(struct {
+					Data any
+					Type string
+				}{data, name})
+			}
+			err = line("SnapshotHeader", meta)
+			if err == nil {
+				err = fsm.Inspect(state, func(r fsm.Record) error {
+					data, err := r.Data()
+					if err != nil {
 						return err
 					}
-					return lines.Encode(struct {
-						Data any
-						Type string
-					}{data, name})
-				}
-				err = line("SnapshotHeader", meta)
-				if err == nil {
-					err = fsm.Inspect(state, func(r fsm.Record) error {
-						data, err := r.Data()
-						if err != nil {
-							return err
-						}
-						return line(r.Type, data)
-					})
-				}
-				if err = errors.Join(err, out.Flush()); err != nil {
-					return in.fail("Error decoding snapshot: %s", err)
-				}
-				return 0
+					return line(r.Type, data)
+				})
 			}
-		},
-	}
+			if err = errors.Join(err, out.Flush()); err != nil {
+				return in.fail("Error decoding snapshot: %s", err)
+			}
+			return 0
+		}
+	},
 }

@@ -19,9 +19,9 @@ const sameStop = time.Second
 // withChild returns the action of a command that runs a program for its user. The first signal that asks the command
 // to stop ends ctx: run then stops the program. The second one ends kill, and run kills it.
 func withChild(run func(ctx, kill context.Context, in *invocation) int) action {
-	return func(ctx context.Context, in *invocation) int {
+	return func(in *invocation) int {
 		signals, release := stopSignals()
-		ctx, kill, stop := untilSignals(ctx, signals, release)
+		ctx, kill, stop := untilSignals(in.ctx, signals, release)
 		defer stop()
 		return run(ctx, kill, in)
 	}

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"flag"
@@ -27,61 +26,52 @@ import (
 	"lictor/version"
 )
 
-func takeoverCommand() *command {
-	return &command{
-		name:     "takeover",
-		synopsis: "Replace the agents of a running Consul cluster: clients, then servers",
-		about: "Guides you while you replace the agents of a running Consul cluster by Lictor, in place: with their configuration and their data. " +
-			"First it reads a snapshot of the cluster, and says what Lictor would not serve. Then it waits while you replace the clients, in any order. " +
-			"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
-			"Until the end, -back guides the other way.\n" +
-			"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
-			"If it is interrupted, the same command goes on from where the cluster is.\n" +
-			"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
-		example: "takeover -rehearse\ntakeover\ntakeover -check backup.snap\ntakeover -back",
-		usesAPI: true,
-		define: func(fs *flag.FlagSet) action {
-			t := &takeover{}
-			fs.StringVar(&t.check, "check", "", "Only read this snapshot `file` of Consul, and say what Lictor would not serve. Needs no agent.")
-			fs.StringVar(&t.config, "config-dir", "", "With -check: also read the servers' configuration in this `folder`, and say what would stop it.")
-			rehearse := fs.Bool("rehearse", false, "Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
-			fs.BoolVar(&t.back, "back", false, "Guide the way back to Consul.")
-			fs.BoolVar(&t.serversFirst, "servers-first", false, "Do not wait for the clients. Requests through clients of Consul can fail while a server stops.")
-			fs.BoolVar(&t.yes, "yes", false, "End the takeover without asking when all servers run Lictor.")
-			fs.BoolVar(&t.json, "json", false, "Print only the servers and how far each one is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
-			return func(ctx context.Context, in *invocation) int {
-				if len(in.args) > 0 {
-					return in.misuse("Too many arguments (expected 0, got %d)", len(in.args))
-				}
-				t.in = in
-				if t.config != "" && t.check == "" {
-					return in.misuse("-config-dir needs -check")
-				}
-				if *rehearse && (t.check != "" || t.back) {
-					return in.misuse("-rehearse cannot be used with -check or -back")
-				}
-				if t.check != "" {
-					f, err := os.Open(t.check)
-					if err != nil {
-						return in.fail("Error opening the snapshot: %s", err)
-					}
-					defer f.Close()
-					return t.examine(f)
-				}
-				c, ok := in.api(ctx)
-				if !ok {
-					return 1
-				}
-				defer c.Close()
-				t.c, t.servers = c, func() ([]takeoverServer, error) { return serversOf(c) }
-				t.clients = func() ([]takeoverClient, error) { return clientsOf(c) }
-				if *rehearse {
-					return t.rehearse(ctx)
-				}
-				return t.run(ctx)
+var takeoverCommand = &command{
+	name:     "takeover",
+	synopsis: "Replace the agents of a running Consul cluster: clients, then servers",
+	about: "Guides you while you replace the agents of a running Consul cluster by Lictor, in place: with their configuration and their data. " +
+		"First it reads a snapshot of the cluster, and says what Lictor would not serve. Then it waits while you replace the clients, in any order. " +
+		"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
+		"Until the end, -back guides the other way.\n" +
+		"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
+		"If it is interrupted, the same command goes on from where the cluster is.\n" +
+		"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
+	example: "takeover -rehearse\ntakeover\ntakeover -check backup.snap\ntakeover -back",
+	reaches: theAPI,
+	define: func(fs *flag.FlagSet) action {
+		t := &takeover{}
+		fs.StringVar(&t.check, "check", "", "Only read this snapshot `file` of Consul, and say what Lictor would not serve. Needs no agent.")
+		fs.StringVar(&t.config, "config-dir", "", "With -check: also read the servers' configuration in this `folder`, and say what would stop it.")
+		rehearse := fs.Bool("rehearse", false, "Only show whether Lictor would give the same answers: restore a snapshot of the cluster on this machine, and compare.")
+		fs.BoolVar(&t.back, "back", false, "Guide the way back to Consul.")
+		fs.BoolVar(&t.serversFirst, "servers-first", false, "Do not wait for the clients. Requests through clients of Consul can fail while a server stops.")
+		fs.BoolVar(&t.yes, "yes", false, "End the takeover without asking when all servers run Lictor.")
+		fs.BoolVar(&t.json, "json", false, "Print only the servers and how far each one is, as JSON, and change nothing. With -rehearse: print its result as JSON.")
+		return func(in *invocation) int {
+			t.in = in
+			if t.config != "" && t.check == "" {
+				return in.misuse("-config-dir needs -check")
 			}
-		},
-	}
+			if *rehearse && (t.check != "" || t.back) {
+				return in.misuse("-rehearse cannot be used with -check or -back")
+			}
+			if t.check != "" {
+				f, err := os.Open(t.check)
+				if err != nil {
+					return in.fail("Error opening the snapshot: %s", err)
+				}
+				defer f.Close()
+				return t.examine(f)
+			}
+			c := in.api()
+			t.c, t.servers = c, func() ([]takeoverServer, error) { return serversOf(c) }
+			t.clients = func() ([]takeoverClient, error) { return clientsOf(c) }
+			if *rehearse {
+				return t.rehearse(in.ctx)
+			}
+			return t.run(in.ctx)
+		}
+	},
 }
 
 // takeover is one run of the command.
@@ -96,7 +86,6 @@ type takeover struct {
 	c       *httpClient
 	servers func() ([]takeoverServer, error) // asks which servers there are, and how far each one is
 	clients func() ([]takeoverClient, error)
-	input   *bufio.Reader
 }
 
 // takeoverServer is a server as the command sees it.
@@ -116,13 +105,12 @@ func (t *takeover) say(format string, args ...any) {
 	t.in.ui.Output(cleanText(fmt.Sprintf(format, args...)))
 }
 
-// explain is httpClient.explain, and also says which token the command needs.
+// explain adds to a refusal which token the command needs.
 func (t *takeover) explain(err error) error {
-	var status api.StatusError
-	if errors.As(err, &status) && wire.Error(status.Body).Is(wire.ErrPermissionDenied) {
+	if status, _ := errors.AsType[api.StatusError](err); wire.Error(status.Body).Is(wire.ErrPermissionDenied) {
 		return fmt.Errorf("%w\nThe token must have the policy global-management", t.c.explain(err))
 	}
-	return t.c.explain(err)
+	return err
 }
 
 func (t *takeover) run(ctx context.Context) int {
@@ -131,7 +119,7 @@ func (t *takeover) run(ctx context.Context) int {
 		return t.in.fail("Error asking for the servers of the cluster: %s", t.explain(err))
 	}
 	if t.json {
-		return t.in.printJSON(servers)
+		return t.in.printJSON(servers, 2)
 	}
 	if t.finished(ctx, servers) {
 		if t.back {
@@ -147,7 +135,7 @@ func (t *takeover) run(ctx context.Context) int {
 			t.in.fail("%s. Nothing was changed.", err)
 			return 2
 		}
-		body, _, err := t.c.api.Snapshot().Save(t.in.query())
+		body, _, err := t.c.Snapshot().Save(t.in.query())
 		if err != nil {
 			return t.in.fail("Error saving a snapshot of the cluster: %s", t.explain(err))
 		}
@@ -166,7 +154,7 @@ func (t *takeover) run(ctx context.Context) int {
 		return t.finish(servers)
 	}
 	if changed, err := t.setCleanup(false); err != nil {
-		return t.in.fail("Error changing the configuration of Autopilot: %s", t.c.explain(err))
+		return t.in.fail("Error changing the configuration of Autopilot: %s", err)
 	} else if changed {
 		t.say("Servers that are stopped now stay in the cluster (autopilot cleanup_dead_servers is off until the end).")
 	} else {
@@ -225,10 +213,8 @@ func (t *takeover) settle(ctx context.Context, servers []takeoverServer) ([]take
 		if err == nil || time.Since(begun) > awayFor {
 			return servers, err
 		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(time.Second):
+		if err := pause(ctx, time.Second); err != nil {
+			return nil, err
 		}
 		if now, err := t.servers(); err == nil { // there may be no leader for a moment
 			servers = now
@@ -264,16 +250,14 @@ func (t *takeover) finished(ctx context.Context, servers []takeoverServer) bool 
 			return false
 		}
 		var status httpapi.SecureStatus
-		if _, err := t.c.api.Raw().Query(securePath, &status, &api.QueryOptions{LocalOnly: true}); err == nil {
+		if _, err := t.c.Raw().Query(securePath, &status, &api.QueryOptions{LocalOnly: true}); err == nil {
 			return !slices.ContainsFunc(status.Datacenters, func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayGoBack) })
 		}
 		if slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.State != "" }) {
 			return false
 		}
-		select {
-		case <-ctx.Done():
+		if pause(ctx, 500*time.Millisecond) != nil {
 			return false
-		case <-time.After(500 * time.Millisecond):
 		}
 		if now, err := t.servers(); err == nil {
 			servers = now
@@ -335,15 +319,15 @@ func (t *takeover) examine(src io.Reader) int {
 
 // serversOf asks an agent for the servers of its cluster.
 func serversOf(c *httpClient) ([]takeoverServer, error) {
-	raft, err := c.api.Operator().RaftGetConfiguration(nil)
+	raft, err := c.Operator().RaftGetConfiguration(nil)
 	if err != nil {
 		return nil, err
 	}
-	list, err := c.api.Agent().Members(false)
+	list, err := c.Agent().Members(false)
 	if err != nil {
 		return nil, err
 	}
-	health, err := c.api.Operator().AutopilotServerHealth(nil)
+	health, err := c.Operator().AutopilotServerHealth(nil)
 	if err != nil { // also the answer while the cluster is not healthy
 		health = &api.OperatorHealthReply{}
 	}
@@ -375,7 +359,7 @@ func (t *takeover) setCleanup(on bool) (changed bool, err error) {
 	if t.keepsOff {
 		return false, nil
 	}
-	op := t.c.api.Operator()
+	op := t.c.Operator()
 	conf, err := op.AutopilotGetConfiguration(nil)
 	if err != nil || conf.CleanupDeadServers == on {
 		return false, err
@@ -396,11 +380,11 @@ const moreTransfers = 5
 // seconds.
 func (t *takeover) giveAway(s takeoverServer) {
 	for range moreTransfers {
-		leader, err := t.c.api.Status().Leader()
+		leader, err := t.c.Status().Leader()
 		if err != nil || leader != s.Address {
 			return
 		}
-		if _, err := t.c.api.Operator().RaftLeaderTransfer("", nil); err != nil {
+		if _, err := t.c.Operator().RaftLeaderTransfer("", nil); err != nil {
 			return // old releases cannot do it
 		}
 		time.Sleep(200 * time.Millisecond)
@@ -453,10 +437,8 @@ func (t *takeover) tellHow(where string) {
 func (t *takeover) await(ctx context.Context, id string) ([]takeoverServer, error) {
 	var gone absence
 	for {
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(time.Second):
+		if err := pause(ctx, time.Second); err != nil {
+			return nil, err
 		}
 		servers, err := t.servers()
 		i := slices.IndexFunc(servers, func(s takeoverServer) bool { return s.id == id })
@@ -533,7 +515,7 @@ func (t *takeover) hint() {
 func (t *takeover) finish(servers []takeoverServer) int {
 	if t.back {
 		if _, err := t.setCleanup(true); err != nil {
-			return t.in.fail("All servers run Consul again, but autopilot's cleanup could not be turned on: %s", t.c.explain(err))
+			return t.in.fail("All servers run Consul again, but autopilot's cleanup could not be turned on: %s", err)
 		}
 		t.say("\nAll servers run Consul again.")
 		t.tellClientsLeft()
@@ -548,21 +530,15 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		}
 		return 0
 	}
-	if !t.yes {
-		fmt.Fprint(t.in.env.stdout, "End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a snapshot leads back to Consul. [y/N] ")
-		if t.input == nil {
-			t.input = bufio.NewReader(t.in.env.stdin)
-		}
-		if line, _ := t.input.ReadString('\n'); !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(line))) {
-			t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
-			return 0
-		}
+	if !t.yes && !t.in.confirm("End the takeover, and stay with Lictor? Then you can use secure, evict, join tokens and areas, and only a snapshot leads back to Consul.") {
+		t.say("Stay as long as you like: the way back is still open. To end the takeover, run the same command again.")
+		return 0
 	}
-	if _, err := t.c.api.Raw().Write("/v1/operator/takeover/finish", nil, nil, nil); err != nil {
-		return t.in.fail("Error ending the takeover: %s", t.c.reason(err))
+	if _, err := t.c.Raw().Write("/v1/operator/takeover/finish", nil, nil, nil); err != nil {
+		return t.in.fail("Error ending the takeover: %s", t.in.reason(err))
 	}
 	if _, err := t.setCleanup(true); err != nil {
-		return t.in.fail("The takeover has ended, but autopilot's cleanup could not be turned on: %s", t.c.explain(err))
+		return t.in.fail("The takeover has ended, but autopilot's cleanup could not be turned on: %s", err)
 	}
 	t.say("The takeover has ended. To encrypt the cluster, run: %s secure", program)
 	return 0
@@ -570,9 +546,8 @@ func (t *takeover) finish(servers []takeoverServer) int {
 
 // asksConsul reports whether the agent that answers runs Consul. It asks for a route that only Lictor has.
 func (t *takeover) asksConsul() bool {
-	_, err := t.c.api.Raw().Query(securePath, new(httpapi.SecureStatus), &api.QueryOptions{LocalOnly: true})
-	var status api.StatusError
-	return errors.As(err, &status) && status.Code == http.StatusNotFound
+	_, err := t.c.Raw().Query(securePath, new(httpapi.SecureStatus), &api.QueryOptions{LocalOnly: true})
+	return statusCode(err) == http.StatusNotFound
 }
 
 // atServer returns this command with the address of a server. Gossip does not announce the HTTP API, so atServer assumes the

@@ -24,7 +24,7 @@ type takeoverClient struct {
 
 // clientsOf asks an agent for the client agents of its datacenter.
 func clientsOf(c *httpClient) (clients []takeoverClient, _ error) {
-	list, err := c.api.Agent().Members(false)
+	list, err := c.Agent().Members(false)
 	for _, m := range list {
 		if tags := members.ParseTags(m.Tags); tags.Role == members.RoleClient && serf.MemberStatus(m.Status) == serf.StatusAlive {
 			clients = append(clients, takeoverClient{m.Name, version.OfMember(tags.Build) != ""})
@@ -73,10 +73,8 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 	t.tellHow("each of them")
 	t.say("Waiting until they are back ... (to begin with the servers: %s takeover -servers-first)", program)
 	for told := len(left); ; {
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(time.Second):
+		if err := pause(ctx, time.Second); err != nil {
+			return nil, err
 		}
 		if alive, err = t.clients(); err != nil {
 			continue // the agent that answers may be the one that is being replaced

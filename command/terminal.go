@@ -9,6 +9,8 @@ import (
 	"lictor/plural"
 )
 
+const clearScreen = "\x1b[H\x1b[2J"
+
 // terminal says what the output may contain: colours, and escapes that clear the screen.
 type terminal struct {
 	colour, redraw bool

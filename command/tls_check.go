@@ -2,8 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"net"
@@ -15,8 +13,6 @@ import (
 	"lictor/agent/config"
 	"lictor/rpc"
 	"lictor/tlsutil"
-
-	"github.com/posener/complete"
 )
 
 // Exit codes of tls check, besides 0 for success and 1 for an error.
@@ -43,40 +39,36 @@ type tlsCheck struct {
 	timeout    time.Duration
 }
 
-func tlsCheckCommand() *command {
-	return &command{
-		name:     "tls check",
-		args:     "ADDRESS[:PORT]",
-		synopsis: "Test whether an agent could connect to a port",
-		example:  "tls check -config-dir=/etc/lictor.d 10.0.0.1:8300\ntls check -ca-file=ca.pem -cert-file=cert.pem -key-file=key.pem 10.0.0.1",
-		about: "Connects to a port as an agent with the given configuration would. Shows whether the port accepts plaintext, which TLS version and certificates it uses, " +
-			"whether it asks for a certificate and accepts ours, and which verify settings would refuse the connection on either side. With -ca-file and no configuration, " +
-			"it acts as an agent that verifies servers and their names. It sends only Status.Ping or, over HTTPS, a HEAD request. The other side logs what it refuses.\n\n" +
-			"The exit status is 0 if an agent with these settings could connect, 2 if it could not, 3 if nothing answers or the port is not an agent's, and 1 for an error.",
-		values: complete.Flags{"-config-format": complete.PredictSet("hcl", "json"), "-config-file": complete.PredictFiles("*")},
-		define: func(fs *flag.FlagSet) action {
-			c := &tlsCheck{}
-			fs.Var(&c.paths, "config-file", "Configuration `file` of the agent. May be given several times.")
-			fs.Var(&c.paths, "config-dir", "`folder` with configuration files of the agent. May be given several times.")
-			fs.StringVar(&c.format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
-			fs.StringVar(&c.material.CAFile, "ca-file", "", "`file` of the CA to verify with. The default is the configuration's.")
-			fs.StringVar(&c.material.CertFile, "cert-file", "", "`file` of the certificate to present. The default is the configuration's.")
-			fs.StringVar(&c.material.KeyFile, "key-file", "", "`file` of the private key for -cert-file.")
-			fs.StringVar(&c.dc, "dc", "", "`datacenter` of the server. The default is the configuration's, or dc1.")
-			fs.StringVar(&c.domain, "domain", "", "`domain` of the agents. The default is the configuration's, or consul.")
-			fs.StringVar(&c.serverName, "server-name", "", "`name` that the certificate must have. The default is server.<dc>.<domain> or, with -https, the address.")
-			fs.BoolVar(&c.https, "https", false, "Test an HTTPS API, not an RPC port.")
-			fs.BoolVar(&c.asJSON, "json", false, "Print the result as JSON.")
-			fs.DurationVar(&c.timeout, "timeout", 5*time.Second, "Time limit for each connection, as a `duration`. There are up to five connections.")
-			return c.run
-		},
-	}
+var tlsCheckCommand = &command{
+	name:     "tls check",
+	args:     "ADDRESS[:PORT]",
+	synopsis: "Test whether an agent could connect to a port",
+	example:  "tls check -config-dir=/etc/lictor.d 10.0.0.1:8300\ntls check -ca-file=ca.pem -cert-file=cert.pem -key-file=key.pem 10.0.0.1",
+	about: "Connects to a port as an agent with the given configuration would. Shows whether the port accepts plaintext, which TLS version and certificates it uses, " +
+		"whether it asks for a certificate and accepts ours, and which verify settings would refuse the connection on either side. With -ca-file and no configuration, " +
+		"it acts as an agent that verifies servers and their names. It sends only Status.Ping or, over HTTPS, a HEAD request. The other side logs what it refuses.\n\n" +
+		"The exit status is 0 if an agent with these settings could connect, 2 if it could not, 3 if nothing answers or the port is not an agent's, and 1 for an error.",
+	takes: between(1, 1, "Give one address, such as 10.0.0.1:8300"),
+	define: func(fs *flag.FlagSet) action {
+		c := &tlsCheck{}
+		fs.Var(&c.paths, "config-file", "Configuration `file` of the agent. May be given several times.")
+		fs.Var(&c.paths, "config-dir", "`folder` with configuration files of the agent. May be given several times.")
+		fs.StringVar(&c.format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
+		fs.StringVar(&c.material.CAFile, "ca-file", "", "`file` of the CA to verify with. The default is the configuration's.")
+		fs.StringVar(&c.material.CertFile, "cert-file", "", "`file` of the certificate to present. The default is the configuration's.")
+		fs.StringVar(&c.material.KeyFile, "key-file", "", "`file` of the private key for -cert-file.")
+		fs.StringVar(&c.dc, "dc", "", "`datacenter` of the server. The default is the configuration's, or dc1.")
+		fs.StringVar(&c.domain, "domain", "", "`domain` of the agents. The default is the configuration's, or consul.")
+		fs.StringVar(&c.serverName, "server-name", "", "`name` that the certificate must have. The default is server.<dc>.<domain> or, with -https, the address.")
+		fs.BoolVar(&c.https, "https", false, "Test an HTTPS API, not an RPC port.")
+		fs.BoolVar(&c.asJSON, "json", false, "Print the result as JSON.")
+		fs.DurationVar(&c.timeout, "timeout", 5*time.Second, "Time limit for each connection, as a `duration`. There are up to five connections.")
+		return c.run
+	},
 }
 
-func (c *tlsCheck) run(ctx context.Context, in *invocation) int {
+func (c *tlsCheck) run(in *invocation) int {
 	switch {
-	case len(in.args) != 1:
-		return in.misuse("Give one address, such as 10.0.0.1:8300")
 	case c.timeout <= 0:
 		return in.misuse("-timeout must be positive")
 	case c.format != "" && c.format != "hcl" && c.format != "json":
@@ -86,16 +78,12 @@ func (c *tlsCheck) run(ctx context.Context, in *invocation) int {
 	if err != nil {
 		return in.fail("Error: %s", err)
 	}
-	r := rpc.Probe(ctx, probe)
-	if ctx.Err() != nil {
+	r := rpc.Probe(in.ctx, probe)
+	if in.ctx.Err() != nil {
 		return in.fail("Interrupted")
 	}
 	if c.asJSON {
-		b, err := json.MarshalIndent(r, "", "    ")
-		if err != nil {
-			return in.fail("Error: %s", err)
-		}
-		in.ui.Output(string(b))
+		in.printJSON(r, 4)
 	} else {
 		in.ui.Output(cleanText(checkReport(r)))
 	}
@@ -221,10 +209,9 @@ func checkReport(r rpc.ProbeResult) string {
 		plaintext = "ACCEPTED"
 	}
 	row("Plaintext", "%s", plaintext)
-	switch {
-	case r.Version != "":
+	if r.Version != "" {
 		row("TLS", "%s, %s, key exchange %s", r.Version, r.CipherSuite, cmp.Or(r.Curve, "-"))
-	default:
+	} else {
 		row("TLS", "no")
 	}
 	if r.TLSWhy != "" {

@@ -2,7 +2,6 @@ package command
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -16,59 +15,55 @@ import (
 
 const hoursPerDay = 24
 
-func tlsCertInspectCommand() *command {
-	return &command{
-		name:     "tls cert inspect",
-		args:     "FILE...",
-		synopsis: "Show certificates, and whether other agents would accept them",
-		example:  "tls cert inspect -days=30 *.pem",
-		about: "Shows the subject, names, role, issuer, dates and key of each certificate, whether the CA in -ca signed it, and whether an agent in -dc " +
-			"would accept it with each of the verify settings. Private keys are skipped, so *.pem is fine.\n" +
-			"The exit status is 1 if a file cannot be read or is not a certificate. With -days, it is also 1 if any certificate in a file, including CAs, expires within that time.",
-		define: func(fs *flag.FlagSet) action {
-			ca := fs.String("ca", "", "`file` of the CA that should have signed the certificates.")
-			dc := fs.String("dc", "dc1", "`datacenter` of the agent that verifies the certificates.")
-			domain := fs.String("domain", "consul", "`domain` of the agents.")
-			days := fs.Int("days", -1, "Exit with status 1 if any certificate in a file expires within this number of `days`.")
-			return func(_ context.Context, in *invocation) int {
-				if len(in.args) == 0 {
-					return in.misuse("Give at least one certificate file")
+var tlsCertInspectCommand = &command{
+	name:     "tls cert inspect",
+	args:     "FILE...",
+	synopsis: "Show certificates, and whether other agents would accept them",
+	example:  "tls cert inspect -days=30 *.pem",
+	about: "Shows the subject, names, role, issuer, dates and key of each certificate, whether the CA in -ca signed it, and whether an agent in -dc " +
+		"would accept it with each of the verify settings. Private keys are skipped, so *.pem is fine.\n" +
+		"The exit status is 1 if a file cannot be read or is not a certificate. With -days, it is also 1 if any certificate in a file, including CAs, expires within that time.",
+	takes: atLeast(1, "Give at least one certificate file"),
+	define: func(fs *flag.FlagSet) action {
+		ca := fs.String("ca", "", "`file` of the CA that should have signed the certificates.")
+		dc := fs.String("dc", "dc1", "`datacenter` of the agent that verifies the certificates.")
+		domain := fs.String("domain", "consul", "`domain` of the agents.")
+		days := fs.Int("days", -1, "Exit with status 1 if any certificate in a file expires within this number of `days`.")
+		return func(in *invocation) int {
+			var caPEM []byte
+			if *ca != "" {
+				var err error
+				if caPEM, err = tlsutil.ReadPEM(*ca); err != nil {
+					return in.fail("Error reading CA: %s", err)
 				}
-				var caPEM []byte
-				if *ca != "" {
-					var err error
-					if caPEM, err = tlsutil.ReadPEM(*ca); err != nil {
-						return in.fail("Error reading CA: %s", err)
-					}
-				}
-				status, now := 0, time.Now()
-				for _, file := range in.args {
-					b, err := tlsutil.ReadPEM(file)
-					var r *tlsutil.Report
-					if err == nil {
-						if r, err = tlsutil.Inspect(b, caPEM, strings.ToLower(*dc), *domain, now); err != nil {
-							err = fmt.Errorf("%s: %w", file, err)
-						}
-					}
-					if errors.Is(err, tlsutil.ErrOnlyKey) { // the user may give *.pem
-						in.ui.Output(file + "\n  a private key: skipped")
-						continue
-					}
-					if err != nil {
-						in.ui.Error(err.Error())
-						status = 1
-						continue
-					}
-					in.ui.Output(inspectText(file, r, now))
-					if *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
-						in.ui.Error(cleanText(fmt.Sprintf("%s: expires within %s: %s", file, plural.Count(*days, "day"), r.FirstToExpire)))
-						status = 1
-					}
-				}
-				return status
 			}
-		},
-	}
+			status, now := 0, time.Now()
+			for _, file := range in.args {
+				b, err := tlsutil.ReadPEM(file)
+				var r *tlsutil.Report
+				if err == nil {
+					if r, err = tlsutil.Inspect(b, caPEM, strings.ToLower(*dc), *domain, now); err != nil {
+						err = fmt.Errorf("%s: %w", file, err)
+					}
+				}
+				if errors.Is(err, tlsutil.ErrOnlyKey) { // the user may give *.pem
+					in.ui.Output(file + "\n  a private key: skipped")
+					continue
+				}
+				if err != nil {
+					in.ui.Error(err.Error())
+					status = 1
+					continue
+				}
+				in.ui.Output(inspectText(file, r, now))
+				if *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
+					in.ui.Error(cleanText(fmt.Sprintf("%s: expires within %s: %s", file, plural.Count(*days, "day"), r.FirstToExpire)))
+					status = 1
+				}
+			}
+			return status
+		}
+	},
 }
 
 // inspectText returns the text that inspect prints for a file.
@@ -112,34 +107,30 @@ func inspectText(file string, r *tlsutil.Report, now time.Time) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-func tlsCertRenewCommand() *command {
-	return &command{
-		name:     "tls cert renew",
-		args:     "FILE",
-		synopsis: "Renew a certificate",
-		example:  "tls cert renew consul-server-dc1-0.pem",
-		about: "Issues a new certificate with the key and names of the one in FILE, a new serial number and new dates. It replaces FILE in one step and keeps " +
-			"the old certificate as FILE.bak. With -out, it writes the new certificate to another file. To use it, run " + program + " reload on the agent.",
-		define: func(fs *flag.FlagSet) action {
-			var caFile, keyFile string
-			caFlags(fs, &caFile, &keyFile)
-			domain := fs.String("domain", "consul", "`domain` of the agents. The names of the CA's files begin with it.")
-			days := fs.Int("days", tlsutil.DefaultCertDays, "The certificate is valid for this number of `days`, but never longer than the CA.")
-			var out destination
-			fs.Var(&out, "out", "Write the new certificate to this `file`, which must not exist, and do not change FILE.")
-			return func(_ context.Context, in *invocation) int {
-				if len(in.args) != 1 {
-					return in.misuse("Give one certificate file")
-				}
-				if *days <= 0 {
-					return in.misuse("-days must be positive")
-				}
-				caFile = strings.ReplaceAll(caFile, domainMark, *domain)
-				keyFile = strings.ReplaceAll(keyFile, domainMark, *domain)
-				return in.renew(in.args[0], string(out), caFile, keyFile, *days)
+var tlsCertRenewCommand = &command{
+	name:     "tls cert renew",
+	args:     "FILE",
+	synopsis: "Renew a certificate",
+	example:  "tls cert renew consul-server-dc1-0.pem",
+	about: "Issues a new certificate with the key and names of the one in FILE, a new serial number and new dates. It replaces FILE in one step and keeps " +
+		"the old certificate as FILE.bak. With -out, it writes the new certificate to another file. To use it, run " + program + " reload on the agent.",
+	takes: between(1, 1, "Give one certificate file"),
+	define: func(fs *flag.FlagSet) action {
+		var caFile, keyFile string
+		caFlags(fs, &caFile, &keyFile)
+		domain := fs.String("domain", "consul", "`domain` of the agents. The names of the CA's files begin with it.")
+		days := fs.Int("days", tlsutil.DefaultCertDays, "The certificate is valid for this number of `days`, but never longer than the CA.")
+		var out destination
+		fs.Var(&out, "out", "Write the new certificate to this `file`, which must not exist, and do not change FILE.")
+		return func(in *invocation) int {
+			if *days <= 0 {
+				return in.misuse("-days must be positive")
 			}
-		},
-	}
+			caFile = strings.ReplaceAll(caFile, domainMark, *domain)
+			keyFile = strings.ReplaceAll(keyFile, domainMark, *domain)
+			return in.renew(in.args[0], string(out), caFile, keyFile, *days)
+		}
+	},
 }
 
 func (in *invocation) renew(file, out, caFile, keyFile string, days int) int {
@@ -160,8 +151,7 @@ func (in *invocation) renew(file, out, caFile, keyFile string, days int) int {
 		if err := tlsutil.SaveNew(out, renewed, tlsutil.CertMode); err != nil {
 			return in.fail("%s", err)
 		}
-		in.ui.Output("==> Saved " + out)
-		return 0
+		return in.print("==> Saved " + out)
 	}
 	if err := atomicfile.Write(file+".bak", old, tlsutil.CertMode); err != nil {
 		return in.fail("%s", err)
@@ -170,6 +160,5 @@ func (in *invocation) renew(file, out, caFile, keyFile string, days int) int {
 		return in.fail("%s", err)
 	}
 	in.ui.Output("==> Saved the old certificate as " + file + ".bak")
-	in.ui.Output("==> Saved " + file)
-	return 0
+	return in.print("==> Saved " + file)
 }

@@ -19,36 +19,34 @@ import (
 	"github.com/posener/complete"
 )
 
-func watchCommand() *command {
-	return &command{
-		name:     "watch",
-		anyArgs:  true,
-		args:     "[CHILD...]",
-		synopsis: "Run a program each time data changes",
-		about: "Without CHILD, prints the data as JSON once. With CHILD, runs that program now and after each change, until interrupted. " +
-			"CHILD gets the data as JSON on standard input, and the index of the change in LICTOR_INDEX and CONSUL_INDEX. If CHILD fails, the watch continues.",
-		example:     "watch -type=service -service=web\nwatch -type=key -key=redis/config 'cat > /etc/redis.json'",
-		usesAPI:     true,
-		picksServer: true,
-		ownSignals:  true,
-		values:      complete.Flags{"-type": complete.PredictSet("key", "keyprefix", "services", "nodes", "service", "checks", "event")},
-		positional:  complete.PredictFiles("*"),
-		names:       nameSources{"-key": keyNames, "-prefix": keyNames, "-service": serviceNames},
-		define: func(fs *flag.FlagSet) action {
-			o := &watchOptions{}
-			fs.StringVar(&o.kind, "type", "", "The `type` of data: key, keyprefix, services, nodes, service, checks or event; required.")
-			fs.StringVar(&o.key, "key", "", "The `key` to watch, for type key.")
-			fs.StringVar(&o.prefix, "prefix", "", "The `prefix` to watch, for type keyprefix.")
-			fs.StringVar(&o.service, "service", "", "The `service` to watch, for types service and checks.")
-			fs.Var(&o.tags, "tag", "Only instances with this `tag`, for type service. If given several times, all must match.")
-			fs.BoolVar(&o.passing, "passingonly", false, "Only healthy instances, for type service: true or false.")
-			fs.StringVar(&o.state, "state", "", "The `state` of the checks to watch, for type checks: any, passing, warning or critical.")
-			fs.StringVar(&o.name, "name", "", "Only events with this `name`, for type event.")
-			fs.StringVar(&o.filter, "filter", "", "Only data that matches this filter `expression`, for types services, nodes, service and checks.")
-			fs.BoolVar(&o.shell, "shell", true, "Run CHILD as a shell command, which is the default. With -shell=false, CHILD is a program and its arguments.")
-			return withChild(o.run)
-		},
-	}
+var watchCommand = &command{
+	name:       "watch",
+	dashedArgs: true,
+	args:       "[CHILD...]",
+	synopsis:   "Run a program each time data changes",
+	about: "Without CHILD, prints the data as JSON once. With CHILD, runs that program now and after each change, until interrupted. " +
+		"CHILD gets the data as JSON on standard input, and the index of the change in LICTOR_INDEX and CONSUL_INDEX. If CHILD fails, the watch continues.",
+	example:    "watch -type=service -service=web\nwatch -type=key -key=redis/config 'cat > /etc/redis.json'",
+	reaches:    theServers,
+	ownSignals: true,
+	values:     complete.Flags{"-type": complete.PredictSet("key", "keyprefix", "services", "nodes", "service", "checks", "event")},
+	positional: complete.PredictFiles("*"),
+	names:      nameSources{"-key": keyNames, "-prefix": keyNames, "-service": serviceNames},
+	takes:      anyNumber,
+	define: func(fs *flag.FlagSet) action {
+		o := &watchOptions{}
+		fs.StringVar(&o.kind, "type", "", "The `type` of data: key, keyprefix, services, nodes, service, checks or event; required.")
+		fs.StringVar(&o.key, "key", "", "The `key` to watch, for type key.")
+		fs.StringVar(&o.prefix, "prefix", "", "The `prefix` to watch, for type keyprefix.")
+		fs.StringVar(&o.service, "service", "", "The `service` to watch, for types service and checks.")
+		fs.Var(&o.tags, "tag", "Only instances with this `tag`, for type service. If given several times, all must match.")
+		fs.BoolVar(&o.passing, "passingonly", false, "Only healthy instances, for type service: true or false.")
+		fs.StringVar(&o.state, "state", "", "The `state` of the checks to watch, for type checks: any, passing, warning or critical.")
+		fs.StringVar(&o.name, "name", "", "Only events with this `name`, for type event.")
+		fs.StringVar(&o.filter, "filter", "", "Only data that matches this filter `expression`, for types services, nodes, service and checks.")
+		fs.BoolVar(&o.shell, "shell", true, "Run CHILD as a shell command, which is the default. With -shell=false, CHILD is a program and its arguments.")
+		return withChild(o.run)
+	},
 }
 
 type watchOptions struct {
@@ -68,32 +66,26 @@ type watchKind struct {
 
 var watchKinds = map[string]watchKind{
 	"key": {[]string{"key"}, "key", func(o *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
-		pair, meta, err := c.KV().Get(kvKey(o.key), q)
-		return pair, meta, err
+		return c.KV().Get(kvKey(o.key), q)
 	}},
 	"keyprefix": {[]string{"prefix"}, "prefix", func(o *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
-		pairs, meta, err := c.KV().List(kvKey(o.prefix), q)
-		return pairs, meta, err
+		return c.KV().List(kvKey(o.prefix), q)
 	}},
 	"services": {[]string{"filter"}, "", func(_ *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
-		services, meta, err := c.Catalog().Services(q)
-		return services, meta, err
+		return c.Catalog().Services(q)
 	}},
 	"nodes": {[]string{"filter"}, "", func(_ *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
-		nodes, meta, err := c.Catalog().Nodes(q)
-		return nodes, meta, err
+		return c.Catalog().Nodes(q)
 	}},
 	"service": {[]string{"service", "tag", "passingonly", "filter"}, "service", func(o *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
-		entries, meta, err := c.Health().ServiceMultipleTags(o.service, o.tags, o.passing, q)
-		return entries, meta, err
+		return c.Health().ServiceMultipleTags(o.service, o.tags, o.passing, q)
 	}},
 	"checks": {[]string{"service", "state", "filter"}, "", func(o *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
 		read, what := c.Health().State, cmp.Or(o.state, api.HealthAny)
 		if o.service != "" {
 			read, what = c.Health().Checks, o.service
 		}
-		checks, meta, err := read(what, q)
-		return checks, meta, err
+		return read(what, q)
 	}},
 	"event": {[]string{"name"}, "", func(o *watchOptions, c *api.Client, q *api.QueryOptions) (any, *api.QueryMeta, error) {
 		events, meta, err := c.Event().List(o.name, q)
@@ -140,18 +132,17 @@ func (o *watchOptions) run(ctx, kill context.Context, in *invocation) int {
 	if err != nil {
 		return in.misuse("%s", err)
 	}
-	c, ok := in.api(ctx)
-	if !ok {
-		return 1
+	c := in.connectAPI(ctx)
+	if c.err != nil { // the watch would try again for ever
+		return in.fail("%s", c.err)
 	}
-	defer c.Close()
 	w := &watcher{
 		read: func(index uint64) (any, uint64, error) {
 			q := in.query()
 			q.Filter, q.WaitIndex = o.filter, index
-			data, meta, err := kind.read(o, c.api, q)
+			data, meta, err := kind.read(o, c.Client, q)
 			if err != nil {
-				return nil, 0, c.explain(err)
+				return nil, 0, err
 			}
 			return data, meta.LastIndex, nil
 		},
@@ -165,12 +156,7 @@ func (o *watchOptions) run(ctx, kill context.Context, in *invocation) int {
 		if err != nil {
 			return in.fail("Error querying agent: %s", err)
 		}
-		text, err := json.MarshalIndent(data, "", "    ")
-		if err != nil {
-			return in.fail("Error encoding output: %s", err)
-		}
-		in.ui.Output(string(text))
-		return 0
+		return in.printJSON(data, 4)
 	}
 	out := in.queueOutput()
 	defer out.close()
@@ -181,8 +167,7 @@ func (o *watchOptions) run(ctx, kill context.Context, in *invocation) int {
 			args: in.args, shell: o.shell, stdin: bytes.NewReader(data),
 			env: []string{"LICTOR_INDEX=" + number, "CONSUL_INDEX=" + number}, kill: kill,
 		}.run(ctx, in.env)
-		var exit *exec.ExitError
-		if errors.As(err, &exit) {
+		if errors.As(err, new(*exec.ExitError)) {
 			if ctx.Err() == nil {
 				in.ui.Error(fmt.Sprintf("Error executing handler: %s", err))
 			}
@@ -225,10 +210,7 @@ func (w *watcher) follow(ctx context.Context, changed func(index uint64, data []
 			failures++
 			wait := min(watchRetry*failures*failures, maxWatchRetry)
 			w.failed(err, wait)
-			select {
-			case <-ctx.Done():
-			case <-time.After(wait):
-			}
+			_ = pause(ctx, wait) // the loop sees that ctx has ended
 			continue
 		}
 		failures = 0
@@ -253,12 +235,4 @@ func (w *watcher) follow(ctx context.Context, changed func(index uint64, data []
 		}
 	}
 	return nil
-}
-
-// childName returns only the program's name, because arguments may contain secrets.
-func childName(args []string) string {
-	if words := strings.Fields(strings.Join(args[:1], "")); len(words) > 0 {
-		return words[0]
-	}
-	return ""
 }

@@ -3,7 +3,6 @@ package command
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -12,8 +11,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/localrpc"
 )
@@ -38,21 +35,25 @@ func identify(ctx context.Context, t target) (*localrpc.Agent, error) {
 	return c.Agent(ctx)
 }
 
-// agentAnswers reports whether there is an agent at h, even if it answers with an error.
-func agentAnswers(ctx context.Context, h *httpTarget) bool {
+// idAt returns the ID of the agent whose HTTP API is at h, or "" if it does not say.
+func idAt(ctx context.Context, h *httpTarget) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	c, err := dialHTTP(ctx, h)
 	if err != nil {
-		return false
+		return "", err
 	}
 	defer c.Close()
-	_, err = c.api.Agent().NodeName()
-	status := api.StatusError{}
-	if errors.As(err, &status) {
-		return status.Code != http.StatusNotFound && status.Code != http.StatusBadRequest
-	}
-	return err == nil
+	self, err := c.Agent().Self()
+	id, _ := self["Config"]["NodeID"].(string)
+	return id, err
+}
+
+// agentAnswers reports whether there is an agent at h, even if it answers with an error.
+func agentAnswers(ctx context.Context, h *httpTarget) bool {
+	_, err := idAt(ctx, h)
+	code := statusCode(err)
+	return err == nil || code != 0 && code != http.StatusNotFound && code != http.StatusBadRequest
 }
 
 // apiIsElsewhere reports whether the HTTP API at h belongs to another agent than the local RPC
@@ -77,10 +78,8 @@ func findAPI(ctx context.Context, h *httpTarget) (*httpTarget, error) {
 		scheme, addrs = "https://", a.HTTPS
 	}
 	if len(addrs) == 0 {
-		return nil, &advice{
-			happened: fmt.Sprintf("The agent at %s serves no HTTP API.", h.Agent.RPCAddr),
-			toDo:     "Set ports.http or ports.https in its configuration, or " + elsewhereHTTP + ".", err: errors.New("no HTTP API"),
-		}
+		return nil, advise(nil, fmt.Sprintf("The agent at %s serves no HTTP API.", h.Agent.RPCAddr),
+			"Set ports.http or ports.https in its configuration, or "+elsewhereHTTP+".")
 	}
 	found := *h
 	if found.Addr = addrs[0]; strings.HasPrefix(found.Addr, "unix://") {
@@ -130,7 +129,7 @@ func isOnThisMachine(addr string) bool {
 
 // identity returns the name and the ID of the agent that answers, or "" if it does not say.
 func (h *httpClient) identity() (name, id string) {
-	self, _ := h.api.Agent().Self()
+	self, _ := h.Agent().Self()
 	name, _ = self["Config"]["NodeName"].(string)
 	id, _ = self["Config"]["NodeID"].(string)
 	return name, id
@@ -157,13 +156,8 @@ func (in *invocation) otherAgents(ctx context.Context, addr string) []string {
 	if addr == usual {
 		return ids
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	if c, err := dialHTTP(ctx, &httpTarget{Addr: usual}); err == nil {
-		defer c.Close()
-		if _, id := c.identity(); id != "" {
-			ids = append(ids, id)
-		}
+	if id, _ := idAt(ctx, &httpTarget{Addr: usual}); id != "" {
+		ids = append(ids, id)
 	}
 	return ids
 }
@@ -236,11 +230,8 @@ func (in *invocation) namesTwoAgents(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	if c, err := dialHTTP(ctx, h); err == nil && a.ID != "" {
-		defer c.Close()
-		if _, id := c.identity(); id != "" {
+	if a.ID != "" {
+		if id, _ := idAt(ctx, h); id != "" {
 			return id != a.ID
 		}
 	}

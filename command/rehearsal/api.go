@@ -24,8 +24,8 @@ type API struct {
 	Header http.Header // has the credentials
 }
 
-// open sends a request. If the status is not 200, the error is an api.StatusError. The caller closes the body.
-func (a API) open(ctx context.Context, path, query string) (*http.Response, error) {
+// Open sends a request. If the status is not 200, the error is an api.StatusError. The caller closes the body.
+func (a API) Open(ctx context.Context, path, query string) (*http.Response, error) {
 	u := a.URL
 	u.Path, u.RawQuery = u.Path+path, query
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
@@ -40,7 +40,7 @@ func (a API) open(ctx context.Context, path, query string) (*http.Response, erro
 		return resp, err
 	}
 	defer resp.Body.Close()
-	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10)) // the status says enough
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, 4<<10)) // the status says enough
 	return nil, api.StatusError{Code: resp.StatusCode, Body: strings.TrimSpace(string(text))}
 }
 
@@ -54,7 +54,7 @@ func status(err error) int {
 // get returns a decoded answer, and its index. It is from the leader, so it is
 // not older than a snapshot that was saved before, and not newer than one that is saved afterwards.
 func (a API) get(ctx context.Context, path, query string) (answer any, index uint64, err error) {
-	resp, err := a.open(ctx, path, strings.TrimPrefix(query+"&consistent", "&"))
+	resp, err := a.Open(ctx, path, strings.TrimPrefix(query+"&consistent", "&"))
 	if err != nil {
 		return nil, 0, err
 	}

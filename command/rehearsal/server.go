@@ -54,7 +54,7 @@ func checkMemory(bytes int64, records int) error {
 func save(ctx context.Context, cluster API) (*archive.Archive, error) {
 	var resp *http.Response
 	err := retry(ctx, func() (err error) {
-		resp, err = cluster.open(ctx, "/v1/snapshot", "")
+		resp, err = cluster.Open(ctx, "/v1/snapshot", "")
 		return err
 	})
 	if err != nil {
