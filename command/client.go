@@ -43,14 +43,10 @@ type agentClient interface {
 	// FireEvent returns the event's id.
 	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
 	// Monitor calls line for each log line. It returns nil when ctx is done, and
-	// errStreamEnded if the agent ends the stream.
+	// localrpc.ErrStreamEnded if the agent ends the stream.
 	Monitor(ctx context.Context, level string, json bool, line func(string)) error
 	io.Closer
 }
-
-// errStreamEnded is returned if the agent closes a log stream by itself, usually because it
-// stops.
-var errStreamEnded = errors.New("the agent ended the log stream")
 
 const (
 	defaultRPCAddr  = "127.0.0.1:8400"

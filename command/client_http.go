@@ -14,11 +14,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/agent/encryption/proof"
+	"lictor/agent/localrpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
-
-	"github.com/hashicorp/consul/api"
 )
 
 // httpClient implements agentClient over the HTTP API. Many calls of the API module take no
@@ -296,7 +297,7 @@ func (h *httpClient) Monitor(ctx context.Context, level string, json bool, line 
 		case ctx.Err() != nil:
 			return nil
 		case text == "": // the API module sends this at the end of the stream
-			return errStreamEnded
+			return localrpc.ErrStreamEnded
 		}
 		line(text)
 	}

@@ -18,10 +18,11 @@ import (
 	"testing"
 	"unicode"
 
-	"lictor/rpc/wire"
-
 	"github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/localrpc"
+	"lictor/rpc/wire"
 )
 
 // apiServer is an HTTP API. answers maps "METHOD path?query" to the body of the answer.
@@ -113,7 +114,7 @@ func TestHTTPClient(t *testing.T) {
 	check("event", id == "an-id", err)
 	var lines []string
 	err = c.Monitor(ctx, "DEBUG", false, func(l string) { lines = append(lines, l) })
-	if !errors.Is(err, errStreamEnded) || strings.Join(lines, ",") != "one,two" {
+	if !errors.Is(err, localrpc.ErrStreamEnded) || strings.Join(lines, ",") != "one,two" {
 		t.Errorf("monitor: %q, %v", lines, err)
 	}
 }

@@ -13,11 +13,12 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/encryption/proof"
-	"lictor/rpc/wire"
-
 	"github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/encryption/proof"
+	"lictor/agent/localrpc"
+	"lictor/rpc/wire"
 )
 
 // fakeAgent is an agentClient that returns the values that the test has set.
@@ -246,7 +247,7 @@ func TestOutputs(t *testing.T) {
 			"agent:\n\tchecks = 0\nserf_lan:\n\tfailed = 1\n\tmembers = 3\n", "", "stats"},
 		{"info error", "info", &fakeAgent{err: boom}, 1, "", "Error querying agent: Unexpected", "stats"},
 
-		{"monitor, the agent ends it", "monitor", &fakeAgent{lines: []string{"one", "two"}, err: errStreamEnded}, 1, "\nThe agent ended the log stream: it has probably stopped.\none\ntwo\n", "", "monitor INFO"},
+		{"monitor, the agent ends it", "monitor", &fakeAgent{lines: []string{"one", "two"}, err: localrpc.ErrStreamEnded}, 1, "\nThe agent ended the log stream: it has probably stopped.\none\ntwo\n", "", "monitor INFO"},
 		{"monitor bad level", "monitor -log-level zz", &fakeAgent{err: errors.New("Unexpected response code: 400 (Unknown log level: zz)")}, 1, "", "400 (Unknown log level: zz)", "monitor zz"},
 
 		{"event", "event -name deploy", &fakeAgent{}, 0, "Event ID: e4a5f1b6-0000-4000-8000-000000000000\n", "", "event"},

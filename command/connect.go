@@ -51,7 +51,7 @@ func (in *invocation) agent() agentClient {
 	case *httpClient:
 		in.useHTTP(in.ctx, c)
 	case *rpcClient:
-		c.beforeChange = sync.OnceFunc(func() { in.nameRPC(in.ctx, t) })
+		c.BeforeChange = sync.OnceFunc(func() { in.nameRPC(in.ctx, t) })
 		in.warnOfTwoAgents(in.ctx, false)
 	}
 	return c

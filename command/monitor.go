@@ -6,6 +6,8 @@ import (
 	"flag"
 	"fmt"
 	"time"
+
+	"lictor/agent/localrpc"
 )
 
 // lastLineWait is how long monitor waits for the reader of its output after a signal.
@@ -37,7 +39,7 @@ var monitorCommand = &command{
 			switch {
 			case in.ctx.Err() != nil, err == nil:
 				return 0
-			case errors.Is(err, errStreamEnded):
+			case errors.Is(err, localrpc.ErrStreamEnded):
 				in.ui.Output("")
 				in.ui.Output("The agent ended the log stream: it has probably stopped.")
 				return 1

@@ -254,3 +254,21 @@ func clip(s string, n int) string {
 	}
 	return s
 }
+
+// ErrBadObject is wrapped by the error of ScanObject for bytes that it refuses.
+var ErrBadObject = errors.New("refused")
+
+// ScanObject is like ReadObject, but returns the bytes of the object, for a caller with a decoder of its own.
+// It returns io.EOF only if nothing was read.
+func ScanObject(r *bufio.Reader, limit int) ([]byte, error) {
+	var sc scanner
+	sc.reset(limit, limit)
+	b, err := readObject(r, nil, &sc, nil, nil)
+	switch {
+	case malformed(err):
+		err = fmt.Errorf("%w: %w", ErrBadObject, err)
+	case len(b) > 0:
+		err = unexpected(err)
+	}
+	return b, err
+}

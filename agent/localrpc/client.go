@@ -2,19 +2,17 @@ package localrpc
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/serf/serf"
-
 	"lictor/agent/encryption/proof"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -38,29 +36,28 @@ type RemoteError string
 
 func (e RemoteError) Error() string { return string(e) }
 
-// ErrClosed is returned if the Client was closed, by Close or by an earlier error.
+// ErrClosed is returned if an earlier error has closed the Client.
 var ErrClosed = errors.New("localrpc: connection is closed")
 
 // ErrProtocol is returned by Dial if the server at the address does not speak the local
 // RPC.
 var ErrProtocol = errors.New("what answers there does not speak the local RPC")
 
-// ErrStreamEnded is the error of a LogStream that the agent ended.
-var ErrStreamEnded = errors.New("localrpc: the agent ended the log stream")
+// ErrStreamEnded is returned if the agent ends a log stream by itself, usually because it stops.
+var ErrStreamEnded = errors.New(" the agent ended the log stream")
 
-// Client is a connection to an agent. Its methods may be called from any goroutine; they
-// run one after the other. Each blocks until the agent has answered, ctx is done, or a
-// timeout passes that no working agent needs. An error other than a RemoteError closes
-// the connection.
+// Client is a connection to an agent. It makes one call at a time; only Close may be called meanwhile. Each call
+// blocks until the agent has answered, ctx is done, or a timeout passes that no working agent needs. An error other
+// than a RemoteError closes the connection.
 type Client struct {
-	addr   string
-	opts   Options
-	conn   net.Conn
-	closed atomic.Bool
+	// BeforeChange is called before each request that changes the agent or its cluster. It may be nil.
+	BeforeChange func()
 
-	mu  sync.Mutex // held for a request and its answer; guards the fields below
-	br  *bufio.Reader
-	seq uint64
+	token  string
+	conn   net.Conn
+	br     *bufio.Reader
+	seq    uint64
+	failed bool
 }
 
 // Dial connects to an agent at host:port, tcp://host:port or unix:///path, and presents
@@ -74,10 +71,10 @@ func Dial(ctx context.Context, addr string, opts Options) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to agent: %w", err)
 	}
-	c := &Client{addr: addr, opts: opts, conn: conn, br: bufio.NewReader(conn)}
+	c := &Client{token: opts.Token, conn: conn, br: bufio.NewReader(conn)}
 	if err := c.call(ctx, dialTimeout, cmdHandshake, &handshakeRequest{Version: protocolVersion}, nil); err != nil {
 		c.Close()
-		if errors.Is(err, errFields) || errors.Is(err, errTooLarge) || errors.Is(err, errTooDeep) {
+		if errors.Is(err, errFields) || errors.Is(err, rpc.ErrBadObject) {
 			err = ErrProtocol // details about another protocol's bytes help nobody
 		}
 		return nil, fmt.Errorf("handshake with agent at %s: %w", addr, err)
@@ -91,182 +88,101 @@ func Dial(ctx context.Context, addr string, opts Options) (*Client, error) {
 	return c, nil
 }
 
-// Close closes the connection at once, even during a call. It may be called more than
-// once.
-func (c *Client) Close() error {
-	if c.closed.Swap(true) {
-		return nil
-	}
-	return c.conn.Close()
-}
+// Close closes the connection at once, even during a call. It may be called more than once.
+func (c *Client) Close() error { return c.conn.Close() }
 
 // Members returns the members of the LAN or WAN pool. If the agent is not in a WAN pool,
 // that pool has no members.
-func (c *Client) Members(ctx context.Context, wan bool) ([]serf.Member, error) {
+func (c *Client) Members(ctx context.Context, wan bool) ([]Member, error) {
 	cmd := cmdMembersLAN
 	if wan {
 		cmd = cmdMembersWAN
 	}
-	var res membersResponse
-	if err := c.call(ctx, shortTimeout, cmd, nil, &res); err != nil {
-		return nil, err
-	}
-	members := make([]serf.Member, len(res.Members))
-	for i, m := range res.Members {
-		members[i] = m.serf()
-	}
-	return members, nil
+	res, err := ask[membersResponse](ctx, c, shortTimeout, cmd, nil)
+	return res.Members, err
 }
 
-// Join makes the agent join a pool, and returns how many of addrs answered. It returns an
-// error, which lists the addresses, only if none answered.
-func (c *Client) Join(ctx context.Context, addrs []string, wan bool) (int, error) {
-	var res joinResponse
-	err := c.call(ctx, longTimeout, cmdJoin, &joinRequest{Existing: addrs, WAN: wan}, &res)
-	return int(res.Num), err
+// Join makes the agent join a pool. If addr is a name with several addresses, one of them has to answer.
+func (c *Client) Join(ctx context.Context, addr string, wan bool) error {
+	return c.change(ctx, cmdJoin, &joinRequest{Existing: []string{addr}, WAN: wan}, new(joinResponse))
 }
 
 // Leave makes the agent leave the cluster gracefully and stop.
 func (c *Client) Leave(ctx context.Context) error {
-	return c.call(ctx, longTimeout, cmdLeave, nil, nil)
+	return c.change(ctx, cmdLeave, nil, nil)
 }
 
 // ForceLeave marks a failed member as left. With prune, it also removes the member from
 // the list. With wan, it does so in the WAN pool only.
 func (c *Client) ForceLeave(ctx context.Context, node string, prune, wan bool) error {
-	return c.call(ctx, longTimeout, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: wan}, nil)
+	return c.change(ctx, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: wan}, nil)
 }
 
 // Reload makes the agent read its configuration again. It returns when the reload has
 // ended.
 func (c *Client) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
-	var res wire.ReloadReport
-	if err := c.call(ctx, longTimeout, cmdReloadRun, &req, &res); err != nil {
-		return nil, err
-	}
-	return &res, nil
+	res := new(wire.ReloadReport)
+	return res, c.change(ctx, cmdReloadRun, &req, res)
 }
 
 // Agent returns which agent this is. Agents of earlier releases return an error and close the
 // connection.
 func (c *Client) Agent(ctx context.Context) (*Agent, error) {
-	var res Agent
-	if err := c.call(ctx, shortTimeout, cmdAgent, nil, &res); err != nil {
-		return nil, err
-	}
-	return &res, nil
+	return ask[Agent](ctx, c, shortTimeout, cmdAgent, nil)
 }
 
 // Stats returns statistics of the agent, grouped by its parts.
 func (c *Client) Stats(ctx context.Context) (map[string]map[string]string, error) {
-	var res map[string]map[string]string
-	err := c.call(ctx, shortTimeout, cmdStats, nil, &res)
-	return res, err
+	res, err := ask[map[string]map[string]string](ctx, c, shortTimeout, cmdStats, nil)
+	return *res, err
 }
 
 // Keyring runs a keyring operation on the pools of all datacenters. Errors of single
 // pools and nodes are in the result.
-func (c *Client) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
-	var res wire.KeyringResponses
-	if err := c.call(ctx, longTimeout, cmdKeyring, req, &res); err != nil {
-		return nil, err
+func (c *Client) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error) {
+	if req.Operation != wire.KeyringList && c.BeforeChange != nil {
+		c.BeforeChange()
 	}
+	res, err := ask[wire.KeyringResponses](ctx, c, longTimeout, cmdKeyring, req)
 	res.DropNil()
-	return &res, nil
+	return res.Responses, err
 }
 
 // Encryption returns how the agents that req selects encrypt their traffic. With self, it
 // returns this for the connected agent alone.
 func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
-	var res wire.EncryptionStatus
-	err := c.call(ctx, longTimeout, cmdEncryption, &encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self}, &res)
-	return &res, err
+	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption, &encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self})
 }
 
 // VerifyEncryption makes the agent probe what the ports of every live member accept.
 func (c *Client) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {
-	return c.verify(ctx, &verifyRequest{LANOnly: lanOnly})
+	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly})
 }
 
 // VerifyDatacenter has a server of a datacenter do that.
 func (c *Client) VerifyDatacenter(ctx context.Context, dc string) (*proof.Report, error) {
-	return c.verify(ctx, &verifyRequest{Datacenter: dc})
+	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{Datacenter: dc})
 }
 
-func (c *Client) verify(ctx context.Context, req *verifyRequest) (*proof.Report, error) {
-	var res proof.Report
-	if err := c.call(ctx, verifyTimeout, cmdVerify, req, &res); err != nil {
-		return nil, err
-	}
-	return &res, nil
-}
-
-// FireEvent sends a user event to a datacenter and sets its ID. dc is "" for the agent's
-// own datacenter.
-func (c *Client) FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) error {
+// FireEvent sends a user event to a datacenter and returns its ID. dc is "" for the agent's datacenter.
+func (c *Client) FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error) {
 	var res eventFireResponse
-	if err := c.call(ctx, longTimeout, cmdEventFire, &eventFireRequest{Datacenter: dc, Event: *ev}, &res); err != nil {
+	err := c.change(ctx, cmdEventFire, &eventFireRequest{Datacenter: dc, Event: *ev}, &res)
+	return res.ID, err
+}
+
+// Monitor calls line for each line of the agent's log, at level and above. It returns nil when ctx is done, and
+// ErrStreamEnded if the agent ends the stream. The Client can only be closed afterwards. If line is too slow, lines
+// are lost, and a line in the stream says how many.
+func (c *Client) Monitor(ctx context.Context, level string, json bool, line func(string)) error {
+	if err := c.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: level, LogJSON: json}, nil); err != nil {
 		return err
 	}
-	ev.ID = res.ID
-	return nil
-}
-
-// LogStream is a log stream that Monitor started.
-type LogStream struct {
-	// C receives the agent's log lines, in order. It is closed at the end of the stream.
-	// Err then returns the reason.
-	C <-chan string
-
-	cancel context.CancelFunc
-	done   chan struct{}
-	err    error // set before done is closed
-}
-
-// Err waits for the end of the stream and returns its reason: nil if ctx or Close ended
-// it, or ErrStreamEnded if the agent did.
-func (s *LogStream) Err() error {
-	<-s.done
-	return s.err
-}
-
-// Close ends the stream and waits for its end. It may be called more than once.
-func (s *LogStream) Close() {
-	s.cancel()
-	<-s.done
-}
-
-// Monitor streams the agent's log, at level and above, until ctx is done. The caller must
-// close the stream. It has its own connection, so that the Client can be used at the same
-// time. If the caller reads too slowly, it loses lines, and a line in the stream says how
-// many.
-func (c *Client) Monitor(ctx context.Context, level string, json bool) (*LogStream, error) {
-	own, err := Dial(ctx, c.addr, c.opts)
-	if err != nil {
-		return nil, err
-	}
-	if err := own.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: level, LogJSON: json}, nil); err != nil {
-		own.Close()
-		return nil, err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	lines := make(chan string)
-	s := &LogStream{C: lines, cancel: cancel, done: make(chan struct{})}
-	go func() {
-		defer close(s.done)
-		defer close(lines)
-		defer cancel()
-		defer own.Close()
-		s.err = own.receive(ctx, lines)
-	}()
-	return s, nil
-}
-
-func (c *Client) receive(ctx context.Context, lines chan<- string) error {
-	defer context.AfterFunc(ctx, func() { c.conn.SetReadDeadline(aLongTimeAgo) })()
+	c.failed = true // the next call would take a line for its answer
+	defer context.AfterFunc(ctx, func() { c.Close() })()
 	for {
 		var rec logRecord
-		_, err := readAnswer(c.br, func(*responseHeader) any { return &rec })
+		_, err := readAnswer(c.br, &rec)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -275,99 +191,78 @@ func (c *Client) receive(ctx context.Context, lines chan<- string) error {
 		case err != nil:
 			return fmt.Errorf("read log stream: %w", err)
 		}
-		select {
-		case lines <- rec.Log:
-		case <-ctx.Done():
-			return nil
-		}
+		line(rec.Log)
 	}
+}
+
+// ask is like call, and returns the answer, which is never nil.
+func ask[T any](ctx context.Context, c *Client, timeout time.Duration, cmd string, req any) (*T, error) {
+	res := new(T)
+	return res, c.call(ctx, timeout, cmd, req, res)
+}
+
+// change is like call, for a request that changes something.
+func (c *Client) change(ctx context.Context, cmd string, req, res any) error {
+	if c.BeforeChange != nil {
+		c.BeforeChange()
+	}
+	return c.call(ctx, longTimeout, cmd, req, res)
 }
 
 // call sends one request and reads its answer into res. res is nil if the answer has no
 // body.
-func (c *Client) call(ctx context.Context, timeout time.Duration, cmd string, req, res any) (err error) {
+func (c *Client) call(ctx context.Context, timeout time.Duration, cmd string, req, res any) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed.Load() {
+	if c.failed {
 		return ErrClosed
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := c.conn.SetDeadline(time.Time{}); err != nil {
-		return errors.Join(err, c.Close())
-	}
-	// Wait for the callback, so that it cannot overwrite the deadline of the next call.
-	over := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() { defer close(over); c.conn.SetDeadline(aLongTimeAgo) })
-	defer func() {
-		if !stop() {
-			<-over
-		}
-		if _, remote := err.(RemoteError); err == nil || remote { // a RemoteError is never wrapped
-			return
-		}
-		if c.closed.Load() {
-			err = ErrClosed
-		} else if cause := ctx.Err(); cause != nil {
-			err = fmt.Errorf("%s: %w", cmd, cause)
-		} else {
-			err = fmt.Errorf("%s: %w", cmd, err)
-		}
-		c.Close() // the rest of the answer must not be taken for the next one; keep the first error
-	}()
-
-	c.seq++
-	h := &requestHeader{Command: cmd, Seq: c.seq}
-	if c.opts.Token != "" {
-		h.Token = &c.opts.Token
-	}
-	frame, err := encodeFrame(h, req)
-	if err != nil {
-		return err
-	}
-	if _, err := c.conn.Write(frame); err != nil {
-		return fmt.Errorf("send: %w", err)
-	}
-	head, err := readAnswer(c.br, func(h *responseHeader) any {
-		if h.Error == errAuthRequired {
-			return nil // no body follows
-		}
-		return res
-	})
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	head, err := c.exchange(cmd, req, res)
 	switch {
-	case errors.Is(err, io.EOF):
-		return errors.New("the agent closed the connection")
 	case err != nil:
-		return fmt.Errorf("read answer: %w", err)
-	case head.Seq != c.seq:
-		return fmt.Errorf("the answer is for request %d, not %d", head.Seq, c.seq)
+		c.failed = true
+		c.Close() // the rest of the answer must not be taken for the next one
+		return fmt.Errorf("%s: %w", cmd, cmp.Or(ctx.Err(), err))
 	case head.Error != "":
 		return RemoteError(head.Error)
 	}
 	return nil
 }
 
-// readAnswer reads a header and, if dest returns a destination, a body into it.
-func readAnswer(br *bufio.Reader, dest func(*responseHeader) any) (responseHeader, error) {
-	var head responseHeader
-	buf, err := readObject(br, nil, answerBytes)
+func (c *Client) exchange(cmd string, req, res any) (head responseHeader, err error) {
+	c.seq++
+	h := &requestHeader{Command: cmd, Seq: c.seq}
+	if c.token != "" {
+		h.Token = &c.token
+	}
+	frame, err := encodeFrame(h, req)
 	if err != nil {
 		return head, err
 	}
-	if err := decode(buf, &head); err != nil {
-		return head, err
+	if _, err := c.conn.Write(frame); err != nil {
+		return head, fmt.Errorf("send: %w", err)
 	}
-	v := dest(&head)
-	if v == nil {
-		return head, nil
+	switch head, err = readAnswer(c.br, res); {
+	case errors.Is(err, io.EOF):
+		return head, errors.New("the agent closed the connection")
+	case err != nil:
+		return head, fmt.Errorf("read answer: %w", err)
+	case head.Seq != c.seq:
+		return head, fmt.Errorf("the answer is for request %d, not %d", head.Seq, c.seq)
 	}
-	if buf, err = readObject(br, buf[:0], answerBytes); err != nil {
-		return head, err
+	return head, nil
+}
+
+// readAnswer reads a header and, unless body is nil or the agent asks for its auth key, a body.
+func readAnswer(br *bufio.Reader, body any) (head responseHeader, err error) {
+	if _, err = readInto(br, &head, answerBytes); err == nil && body != nil && head.Error != errAuthRequired {
+		_, err = readInto(br, body, answerBytes)
 	}
-	return head, decode(buf, v)
+	return head, err
 }
 
 // splitAddr returns the network and address for net.Dial and net.Listen.

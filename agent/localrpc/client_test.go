@@ -8,7 +8,9 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
@@ -39,7 +41,7 @@ func TestClient(t *testing.T) {
 func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	t.Helper()
 	ctx := t.Context()
-	if m, err := c.Members(ctx, false); err != nil || len(m) != 1 || m[0].Name != "n1" || m[0].Status.String() != "alive" {
+	if m, err := c.Members(ctx, false); err != nil || len(m) != 1 || m[0].Name != "n1" || m[0].Status != "alive" {
 		t.Fatal(m, err)
 	}
 	if m, err := c.Members(ctx, true); err != nil || len(m) != 0 {
@@ -51,11 +53,11 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if a, err := c.Agent(ctx); err != nil || a.Name != "n1" || !slices.Equal(a.HTTP, []string{"127.0.0.1:8500"}) {
 		t.Fatal(a, err)
 	}
-	if _, err := c.Join(ctx, []string{"127.0.0.1:0"}, true); err == nil || err.Error() != "this agent is in no WAN pool" {
+	if err := c.Join(ctx, "127.0.0.1:0", true); err == nil || err.Error() != "this agent is in no WAN pool" {
 		t.Fatal(err)
 	}
 	res, err := c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
-	if err != nil || len(res.Responses) != 1 || res.Responses[0].PrimaryKeys[testKey] != 1 || res.Responses[0].NumNodes != 1 {
+	if err != nil || len(res) != 1 || res[0].PrimaryKeys[testKey] != 1 || res[0].NumNodes != 1 {
 		t.Fatal(res, err)
 	}
 	if remote, err := c.VerifyDatacenter(ctx, "dc2"); err != nil || remote.Datacenter != "dc2" {
@@ -66,8 +68,8 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 		t.Fatal(proved, err)
 	}
 	ev := &wire.UserEvent{Name: "deploy"}
-	if err := c.FireEvent(ctx, "dc2", ev); err != nil || ev.ID != "the id" {
-		t.Fatal(ev, err)
+	if id, err := c.FireEvent(ctx, "dc2", ev); err != nil || id != "the id" {
+		t.Fatal(id, err)
 	}
 	if err := c.ForceLeave(ctx, "n9", false, true); err != nil {
 		t.Fatal(err)
@@ -85,6 +87,18 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	}
 }
 
+// keepLogging writes "a line" again and again until the test ends, because a monitor shows only new lines.
+func (f *fakeAgent) keepLogging(t *testing.T) {
+	var writer sync.WaitGroup
+	t.Cleanup(writer.Wait)
+	writer.Go(func() {
+		for t.Context().Err() == nil {
+			f.log.Error("a line")
+			pause(t.Context(), 10*time.Millisecond)
+		}
+	})
+}
+
 func TestClientMonitor(t *testing.T) {
 	t.Parallel()
 	f := newFake(t)
@@ -93,26 +107,19 @@ func TestClientMonitor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	s, err := c.Monitor(t.Context(), "info", true)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.log.Info("a line")
-	for {
-		line := receive(t, "line", s.C)
+	f.keepLogging(t)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	err = c.Monitor(ctx, "info", true, func(line string) {
 		if !strings.HasPrefix(line, "{") {
-			t.Fatal(line)
+			t.Error(line)
 		}
 		if strings.Contains(line, "a line") {
-			break
+			cancel()
 		}
-	}
-	s.Close()
-	if err := s.Err(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Members(t.Context(), false); err != nil { // the monitor has its own connection
-		t.Fatal(err)
+	})
+	if err != nil || ctx.Err() != context.Canceled {
+		t.Fatal(err, ctx.Err())
 	}
 }
 
@@ -122,7 +129,8 @@ func TestMonitorTellsThatTheAgentEnded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := New(Config{Backend: newFake(t)})
+	f := newFake(t)
+	s, err := New(Config{Backend: f})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,22 +142,17 @@ func TestMonitorTellsThatTheAgentEnded(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	lines, err := c.Monitor(t.Context(), "error", false)
-	if err != nil {
+	f.keepLogging(t)
+	if err := c.Monitor(t.Context(), "error", false, func(string) { cancel() }); !errors.Is(err, ErrStreamEnded) {
 		t.Fatal(err)
 	}
-	defer lines.Close()
-	cancel()
 	if err := receive(t, "end of Serve", done); err != nil {
-		t.Fatal(err)
-	}
-	if err := lines.Err(); !errors.Is(err, ErrStreamEnded) {
 		t.Fatal(err)
 	}
 }
 
 // The commands of Consul before 0.8 work in their own dialect.
-func TestFamilyDialect(t *testing.T) {
+func TestConsulDialect(t *testing.T) {
 	t.Parallel()
 	f := newFake(t)
 	c := dialRaw(t, "unix", startUnix(t, Config{Backend: f}))
@@ -163,7 +166,7 @@ func TestFamilyDialect(t *testing.T) {
 		}
 		return h.Error
 	}
-	if e := call(cmdHandshake, &handshakeRequest{Version: 2}, nil); e != errVersionFamily {
+	if e := call(cmdHandshake, &handshakeRequest{Version: 2}, nil); e != errVersionConsul {
 		t.Fatal(e)
 	}
 	if e := call(cmdHandshake, &handshakeRequest{Version: 1}, nil); e != "" {
@@ -185,20 +188,20 @@ func TestFamilyDialect(t *testing.T) {
 	if e := call(cmdReload, nil, nil); e != "" {
 		t.Fatal(e)
 	}
-	var keys familyKeyResponse
+	var keys consulKeyResponse
 	relay := uint8(0)
 	if e := call(cmdListKeys, &keyRequest{RelayFactor: &relay}, &keys); e != "" {
 		t.Fatal(e)
 	}
-	if want := (familyKey{"dc1", "LAN", testKey, 1}); len(keys.Keys) != 1 || keys.Keys[0] != want {
+	if want := (consulKey{"dc1", "LAN", testKey, 1}); len(keys.Keys) != 1 || keys.Keys[0] != want {
 		t.Fatal(keys)
 	}
-	if want := (familyInfo{"dc1", "LAN", 1, ""}); len(keys.Info) != 1 || keys.Info[0] != want {
+	if want := (consulInfo{"dc1", "LAN", 1, ""}); len(keys.Info) != 1 || keys.Info[0] != want {
 		t.Fatal(keys)
 	}
-	// A RelayFactor alone selects the family's dialect.
+	// A RelayFactor alone selects Consul's dialect.
 	c.send(&requestHeader{Command: cmdUseKey}, &keyRequest{Key: testKey, RelayFactor: &relay})
-	keys = familyKeyResponse{}
+	keys = consulKeyResponse{}
 	if h := c.answer(&keys); h.Error != "" || len(keys.Info) != 1 {
 		t.Fatal(h, keys)
 	}
@@ -217,7 +220,7 @@ func FuzzClient(f *testing.F) {
 		{}, {0x82}, {0xc1}, []byte("HTTP/1.1 400 Bad Request\r\n\r\n"),
 		bytes.Repeat([]byte{0x91}, 1000),
 		answer("", nil), answer(errAuthRequired, nil), answer("no such luck", nothing{}),
-		answer("", &membersResponse{Members: []member{{Name: "n", Addr: net.IPv4(10, 0, 0, 1), Tags: map[string]string{"a": "b"}, Status: "alive"}}}),
+		answer("", &membersResponse{Members: []Member{{Name: "n", Addr: net.IPv4(10, 0, 0, 1), Tags: map[string]string{"a": "b"}, Status: "alive"}}}),
 		answer("", map[string]map[string]string{"agent": {"checks": "0"}}),
 		answer("", &wire.KeyringResponses{Responses: []*wire.KeyringResponse{{WAN: true, Keys: map[string]int{"k": 1}}, nil}}),
 		answer("", &joinResponse{Num: -1}), answer("", &eventFireResponse{ID: "x"}),
@@ -253,26 +256,18 @@ func FuzzClient(f *testing.F) {
 		case 1:
 			_, err = c.Stats(ctx)
 		case 2:
-			var res *wire.KeyringResponses
-			if res, err = c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList}); err == nil && slices.Contains(res.Responses, nil) {
+			var res []*wire.KeyringResponse
+			if res, err = c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList}); err == nil && slices.Contains(res, nil) {
 				t.Error("there is nothing in the list of answers")
 			}
 		case 3:
-			_, err = c.Join(ctx, []string{"10.0.0.1"}, false)
+			err = c.Join(ctx, "10.0.0.1", false)
 		case 4:
-			err = c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"})
+			_, err = c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"})
 		case 5:
 			err = c.Leave(ctx)
 		case 6:
-			if err = c.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: "info"}, nil); err == nil {
-				lines := make(chan string)
-				go func() {
-					for range lines {
-					}
-				}()
-				err = c.receive(ctx, lines)
-				close(lines)
-			}
+			err = c.Monitor(ctx, "info", false, func(string) {})
 		}
 		if ctx.Err() != nil {
 			t.Fatalf("the call did not end by itself: %v", err)

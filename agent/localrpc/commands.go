@@ -1,6 +1,7 @@
 package localrpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -19,7 +20,7 @@ import (
 func handshake(_ context.Context, c *session, h *requestHeader, req *handshakeRequest) (any, error) {
 	switch {
 	case req.Version != protocolVersion && h.Token != nil:
-		return nil, errors.New(errVersionFamily)
+		return nil, errors.New(errVersionConsul)
 	case req.Version != protocolVersion:
 		return nil, errors.New(errVersion)
 	case c.greeted:
@@ -34,11 +35,8 @@ func handshake(_ context.Context, c *session, h *requestHeader, req *handshakeRe
 func auth(ctx context.Context, c *session, h *requestHeader, req *authRequest) (any, error) {
 	sum := sha256.Sum256([]byte(req.AuthKey))
 	if c.s.keySum != nil && subtle.ConstantTimeCompare(sum[:], c.s.keySum) == 1 {
-		c.authed = true
-		if !c.trusted {
-			c.trusted = true
-			c.s.promote()
-		}
+		c.trusted = true
+		c.uncount()
 		return nil, nil
 	}
 	c.fails++
@@ -55,35 +53,23 @@ func stopStream(_ context.Context, c *session, _ *requestHeader, req *stopReques
 	return nil, nil
 }
 
-func membersLAN(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
-	return &membersResponse{Members: toMembers(c.s.backend.Members(false))}, nil
-}
-
-func membersWAN(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
-	return &membersResponse{Members: toMembers(c.s.backend.Members(true))}, nil
+func listMembers(_ context.Context, c *session, h *requestHeader, _ *none) (any, error) {
+	return &membersResponse{Members: toMembers(c.s.backend.Members(h.Command == cmdMembersWAN))}, nil
 }
 
 func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membersFilteredRequest) (any, error) {
-	match := func(expr string) (*regexp.Regexp, error) {
+	var invalid error // the first expression that is wrong
+	compile := func(expr string) *regexp.Regexp {
 		re, err := regexp.Compile("^(?:" + expr + ")$")
-		if err != nil {
-			return nil, fmt.Errorf("Failed to compile regex: %w", err) // Serf's text
-		}
-		return re, nil
+		invalid = cmp.Or(invalid, err)
+		return re
 	}
-	status, err := match(req.Status)
-	if err != nil {
-		return nil, err
-	}
-	name, err := match(req.Name)
-	if err != nil {
-		return nil, err
-	}
-	tags := map[string]*regexp.Regexp{}
+	status, name, tags := compile(req.Status), compile(req.Name), map[string]*regexp.Regexp{}
 	for tag, expr := range req.Tags {
-		if tags[tag], err = match(expr); err != nil {
-			return nil, err
-		}
+		tags[tag] = compile(expr)
+	}
+	if invalid != nil {
+		return nil, fmt.Errorf("Failed to compile regex: %w", invalid) // Serf's text
 	}
 	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(false)), func(m serf.Member) bool {
 		if req.Status != "" && !status.MatchString(m.Status.String()) || req.Name != "" && !name.MatchString(m.Name) {
@@ -141,11 +127,7 @@ func reload(ctx context.Context, c *session, _ *requestHeader, _ *none) (any, er
 }
 
 func reloadWith(ctx context.Context, c *session, _ *requestHeader, req *wire.ReloadRequest) (any, error) {
-	report, err := c.s.backend.Reload(ctx, *req)
-	if err != nil {
-		return nil, err
-	}
-	return report, nil
+	return result(c.s.backend.Reload(ctx, *req))
 }
 
 func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) (any, error) {
@@ -154,10 +136,8 @@ func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) 
 			return nil, fmt.Errorf("tag %.64q is the agent's own and follows its configuration", name)
 		}
 	}
-	tags := maps.Clone(c.s.backend.LAN().LocalMember().Tags)
-	if tags == nil {
-		tags = map[string]string{}
-	}
+	tags := map[string]string{}
+	maps.Copy(tags, c.s.backend.LAN().LocalMember().Tags)
 	for _, name := range req.DeleteTags {
 		delete(tags, name)
 	}
@@ -178,33 +158,29 @@ func fireEvent(ctx context.Context, c *session, h *requestHeader, req *eventFire
 
 func keyring(ctx context.Context, c *session, h *requestHeader, req *wire.KeyringRequest) (any, error) {
 	// The other fields are for requests between servers.
-	res, err := c.s.backend.Keyring(ctx, &wire.KeyringRequest{
+	return result(c.s.backend.Keyring(ctx, &wire.KeyringRequest{
 		Operation: req.Operation, Key: req.Key, Datacenter: req.Datacenter, RelayFactor: req.RelayFactor, LocalOnly: req.LocalOnly,
 		QueryOptions: wire.QueryOptions{Token: h.token()},
-	})
-	if err != nil {
-		return nil, err
-	}
-	return res, nil
+	}))
 }
 
 func encryption(ctx context.Context, c *session, h *requestHeader, req *encryptionRequest) (any, error) {
-	res, err := c.s.backend.Encryption(ctx, wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}}, req.Self)
-	if err != nil {
-		return nil, err
-	}
-	return res, nil
+	return result(c.s.backend.Encryption(ctx, wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}}, req.Self))
 }
 
 func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {
 	if req.Datacenter != "" {
 		return c.s.backend.VerifyDatacenter(ctx, wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}})
 	}
-	report, err := c.s.backend.VerifyEncryption(ctx, req.LANOnly)
+	return result(c.s.backend.VerifyEncryption(ctx, req.LANOnly))
+}
+
+// result returns the answer of a command. With an error it is nil, and not a nil pointer: see row.empty.
+func result[T any](res *T, err error) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return report, nil
+	return res, nil
 }
 
 // keyOperations maps the key commands to operations of a KeyringRequest.
@@ -215,23 +191,17 @@ var keyOperations = map[string]string{
 	cmdListKeys:   wire.KeyringList,
 }
 
-// key runs a key command. In the family's dialect it works on all pools, in Serf's on the
+// key runs a key command. In Consul's dialect it works on all pools, in Serf's on the
 // LAN pool only.
 func key(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (any, error) {
-	if req == nil {
-		req = &keyRequest{}
-	}
 	op := keyOperations[h.Command]
 	if h.Token != nil || req.RelayFactor != nil {
-		var relay uint8
-		if req.RelayFactor != nil {
-			relay = *req.RelayFactor
-		}
+		relay := *cmp.Or(req.RelayFactor, new(uint8))
 		all, err := c.s.backend.Keyring(ctx, &wire.KeyringRequest{Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: h.token()}})
 		if err != nil {
-			return familyKeys(nil), err
+			return consulKeys(nil), err
 		}
-		return familyKeys(all.Responses), nil
+		return consulKeys(all.Responses), nil
 	}
 	r, err := c.s.backend.LAN().Keyring(op, req.Key, 0)
 	res := &keyResponse{Messages: r.Messages, NumNodes: r.NumNodes, NumErr: r.NumErr, NumResp: r.NumResp}
@@ -241,19 +211,19 @@ func key(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (an
 	return res, err
 }
 
-func familyKeys(responses []*wire.KeyringResponse) *familyKeyResponse {
-	res := &familyKeyResponse{Keys: []familyKey{}, Messages: []familyMessage{}, Info: []familyInfo{}}
+func consulKeys(responses []*wire.KeyringResponse) *consulKeyResponse {
+	res := &consulKeyResponse{Keys: []consulKey{}, Messages: []consulMessage{}, Info: []consulInfo{}}
 	for _, r := range responses {
 		pool := "LAN"
 		if r.WAN {
 			pool = "WAN"
 		}
-		res.Info = append(res.Info, familyInfo{Datacenter: r.Datacenter, Pool: pool, NumNodes: r.NumNodes, Error: r.Error})
+		res.Info = append(res.Info, consulInfo{Datacenter: r.Datacenter, Pool: pool, NumNodes: r.NumNodes, Error: r.Error})
 		for _, k := range slices.Sorted(maps.Keys(r.Keys)) {
-			res.Keys = append(res.Keys, familyKey{Datacenter: r.Datacenter, Pool: pool, Key: k, Count: r.Keys[k]})
+			res.Keys = append(res.Keys, consulKey{Datacenter: r.Datacenter, Pool: pool, Key: k, Count: r.Keys[k]})
 		}
 		for _, node := range slices.Sorted(maps.Keys(r.Messages)) {
-			res.Messages = append(res.Messages, familyMessage{Datacenter: r.Datacenter, Pool: pool, Node: node, Message: r.Messages[node]})
+			res.Messages = append(res.Messages, consulMessage{Datacenter: r.Datacenter, Pool: pool, Node: node, Message: r.Messages[node]})
 		}
 	}
 	return res

@@ -31,11 +31,11 @@ type session struct {
 	caller  peercred.User
 	opened  time.Time
 	greeted bool   // the handshake is done
-	authed  bool   // the caller has presented the auth key
-	trusted bool   // the caller is trusted and may do everything
+	trusted bool   // the caller is trusted and may do everything; with an auth key, it has presented it
 	fails   int    // number of wrong auth keys
+	uncount func() // takes the connection out of Server.untrusted; may be called again
 	after   func() // called after the answer is sent; set by a command
-	streams streams
+	streams *streams
 
 	write sync.Mutex // held while one message is written
 
@@ -48,25 +48,26 @@ type session struct {
 // answered. When hard ends, the connection is closed at once.
 func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 	defer nc.Close()
-	c := &session{s: s, nc: nc, opened: time.Now()}
-	defer func() { s.leave(c.trusted) }()
-	c.caller = peercred.Identify(nc)
-	if s.keySum == nil && c.caller.Operator {
-		c.trusted = true
-		s.promote()
-	} else if !c.caller.Operator && !s.mayStay() {
-		s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", s.limits.MaxOthers)
-		return
+	defer s.conns.Add(-1)
+	c := &session{s: s, nc: nc, opened: time.Now(), caller: peercred.Identify(nc)}
+	if c.trusted = s.keySum == nil && c.caller.Operator; !c.trusted {
+		others := s.untrusted.Add(1)
+		c.uncount = sync.OnceFunc(func() { s.untrusted.Add(-1) })
+		defer c.uncount()
+		if limit := s.limits.MaxConns / 2; others > limit && !c.caller.Operator {
+			s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", limit)
+			return
+		}
 	}
 
 	life, end := context.WithCancel(ctx)
-	c.streams.init(c, life)
+	c.streams = &streams{c: c, ctx: life, open: map[uint64]*openStream{}, queries: map[uint64]pendingQuery{}}
 	defer context.AfterFunc(hard, func() { nc.Close() })()
 	defer func() {
 		end()
 		// A stream may be blocked because the client does not read.
-		last := time.AfterFunc(s.limits.WriteTimeout, func() { nc.Close() })
-		c.streams.wait()
+		last := time.AfterFunc(writeTimeout, func() { nc.Close() })
+		c.streams.done.Wait()
 		last.Stop()
 	}()
 	defer context.AfterFunc(ctx, c.hangUp)()
@@ -88,14 +89,14 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 
 // ready returns whether the caller has completed the handshake and, if there is an auth
 // key, presented it.
-func (c *session) ready() bool { return c.greeted && (c.authed || c.s.keySum == nil) }
+func (c *session) ready() bool { return c.greeted && (c.trusted || c.s.keySum == nil) }
 
 // hangUp stops reading requests. The running request is still answered.
 func (c *session) hangUp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true
-	c.nc.SetReadDeadline(aLongTimeAgo)
+	c.nc.SetReadDeadline(time.Unix(1, 0))
 }
 
 // awaitRequest sets the deadline for the start of the next request. It returns false if
@@ -111,7 +112,7 @@ func (c *session) awaitRequest() bool {
 	case c.streams.count() > 0:
 		c.nc.SetReadDeadline(time.Time{})
 	default:
-		c.nc.SetReadDeadline(time.Now().Add(c.s.limits.IdleTimeout))
+		c.nc.SetReadDeadline(time.Now().Add(idleTimeout))
 	}
 	return !c.ended
 }
@@ -132,7 +133,7 @@ func (c *session) streamEnded() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.waiting && !c.ended {
-		c.nc.SetReadDeadline(time.Now().Add(c.s.limits.IdleTimeout))
+		c.nc.SetReadDeadline(time.Now().Add(idleTimeout))
 	}
 }
 
@@ -147,11 +148,11 @@ func (c *session) serve(ctx context.Context) error {
 		}
 		c.requestStarted()
 		var head requestHeader
-		n, err := readInto(br, &head, c.s.limits.RequestBytes)
+		n, err := readInto(br, &head, requestBytes)
 		if err != nil {
 			return c.readError(fmt.Errorf("request header: %w", err))
 		}
-		if err := c.request(ctx, br, &head, c.s.limits.RequestBytes-n); err != nil {
+		if err := c.request(ctx, br, &head, requestBytes-n); err != nil {
 			return err
 		}
 	}
@@ -163,16 +164,6 @@ func (c *session) readError(err error) error {
 		return fmt.Errorf("no handshake and authentication within %s: %w", c.s.limits.HandshakeTimeout, err)
 	}
 	return err
-}
-
-// readInto reads one object of at most limit bytes into v. It returns the size of the
-// object.
-func readInto(br *bufio.Reader, v any, limit int) (int, error) {
-	b, err := readObject(br, nil, limit)
-	if err != nil {
-		return len(b), err
-	}
-	return len(b), decode(b, v)
 }
 
 // request reads the rest of a request, of at most limit bytes, runs the command, and
@@ -187,12 +178,10 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 		return c.hangUpWith(head, errHandshakeRequired)
 	}
 	// Read the body even if the request is refused, because the next request follows it.
-	var body any
-	if row.body != nil {
-		if body = row.body(head); body != nil {
-			if _, err := readInto(br, body, limit); err != nil {
-				return c.readError(fmt.Errorf("body of %s: %w", head.Command, err))
-			}
+	body := row.body(head)
+	if body != nil {
+		if _, err := readInto(br, body, limit); err != nil {
+			return c.readError(fmt.Errorf("body of %s: %w", head.Command, err))
 		}
 	}
 	entry, unlogged := c.beginAudit(ctx, head, row.access, body)
@@ -252,7 +241,7 @@ func (c *session) answer(head *requestHeader, err error, body any) error {
 			res.Error = res.Error[:maxErrorText] + "..."
 		}
 	}
-	return c.send(context.Background(), c.s.limits.WriteTimeout, &res, body)
+	return c.send(context.Background(), writeTimeout, &res, body)
 }
 
 func (c *session) hangUpWith(head *requestHeader, text string) error {
@@ -292,5 +281,5 @@ func (c *session) drain() {
 		return
 	}
 	c.nc.SetReadDeadline(time.Now().Add(time.Second))
-	io.CopyN(io.Discard, c.nc, int64(c.s.limits.RequestBytes))
+	io.CopyN(io.Discard, c.nc, int64(requestBytes))
 }

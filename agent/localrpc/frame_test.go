@@ -11,13 +11,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"lictor/rpc"
 )
 
 func TestReadObjectTakesExactlyOne(t *testing.T) {
 	t.Parallel()
 	first := frame(t, &queryRequest{Name: "n", FilterTags: map[string]string{"a": strings.Repeat("b", 300)}, Payload: make([]byte, 70)}, nil)
 	br := bufio.NewReader(bytes.NewReader(append(bytes.Clone(first), "rest"...)))
-	got, err := readObject(br, nil, len(first))
+	got, err := rpc.ScanObject(br, len(first))
 	if err != nil || !bytes.Equal(got, first) {
 		t.Fatal(got, err)
 	}
@@ -25,13 +27,23 @@ func TestReadObjectTakesExactlyOne(t *testing.T) {
 		t.Fatal(string(rest), err)
 	}
 	for limit := range len(first) {
-		if _, err := readObject(bufio.NewReader(bytes.NewReader(first)), nil, limit); !errors.Is(err, errTooLarge) {
+		if _, err := rpc.ScanObject(bufio.NewReader(bytes.NewReader(first)), limit); !errors.Is(err, rpc.ErrBadObject) {
 			t.Fatal(limit, err)
 		}
 	}
 	for n := 1; n < len(first); n++ {
-		if _, err := readObject(bufio.NewReader(bytes.NewReader(first[:n])), nil, len(first)); !errors.Is(err, io.ErrUnexpectedEOF) {
+		if _, err := rpc.ScanObject(bufio.NewReader(bytes.NewReader(first[:n])), len(first)); !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Fatal(n, err)
+		}
+	}
+}
+
+func TestNestingIsLimited(t *testing.T) {
+	t.Parallel()
+	for depth, want := range map[int]error{maxDepth: nil, maxDepth + 1: errFields, 1000: rpc.ErrBadObject} {
+		b := append([]byte{0x81, 0xa1, 'x'}, append(bytes.Repeat([]byte{0x91}, depth-1), 0)...)
+		if _, err := readInto(bufio.NewReader(bytes.NewReader(b)), new(requestHeader), requestBytes); !errors.Is(err, want) {
+			t.Errorf("%d levels: %v", depth, err)
 		}
 	}
 }
@@ -46,10 +58,7 @@ func FuzzServeConn(f *testing.F) {
 	token := ""
 	for cmd, r := range table {
 		h := &requestHeader{Command: cmd, Seq: 1, Token: &token}
-		var body any
-		if r.body != nil {
-			body = r.body(h)
-		}
+		body := r.body(h)
 		f.Add(frame(f, h, body))
 		f.Add(append(bytes.Clone(hello), frame(f, h, body)...))
 	}

@@ -252,7 +252,7 @@ func (c *rawConn) write(b []byte) {
 // answer reads a header and, if body is not nil, a body into it.
 func (c *rawConn) answer(body any) responseHeader {
 	c.t.Helper()
-	h, err := readAnswer(c.br, func(*responseHeader) any { return body })
+	h, err := readAnswer(c.br, body)
 	if err != nil {
 		c.t.Fatalf("read answer: %v", err)
 	}

@@ -1,12 +1,14 @@
 package localrpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net"
 	"os"
+	"os/user"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -35,7 +37,11 @@ var ErrNotLocal = errors.New("not a loopback address, and no auth key is set: " 
 func Listen(ctx context.Context, addr string, auth bool, opts SocketOptions) (net.Listener, error) {
 	network, where := splitAddr(addr)
 	if network == "unix" {
-		return listenUnix(ctx, where, opts)
+		ln, err := listenUnix(ctx, where, opts)
+		if err != nil {
+			return nil, fmt.Errorf("listen on %s: %w", addr, err)
+		}
+		return ln, nil
 	}
 	tcp, err := net.ResolveTCPAddr("tcp", where)
 	if err != nil {
@@ -51,19 +57,16 @@ func Listen(ctx context.Context, addr string, auth bool, opts SocketOptions) (ne
 // its owner and mode, and moves it to its path. So nobody can connect before they are
 // set, whatever the umask.
 func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Listener, err error) {
-	fail := func(err error) (net.Listener, error) {
-		return nil, fmt.Errorf("listen on unix://%s: %w", path, err)
-	}
 	mode, uid, gid, err := opts.resolve()
 	if err != nil {
-		return fail(err)
+		return nil, err
 	}
 	if err := clearSocket(ctx, path); err != nil {
-		return fail(err)
+		return nil, err
 	}
 	dir, err := os.MkdirTemp(filepath.Dir(path), ".l") // 0700
 	if err != nil {
-		return fail(err)
+		return nil, err
 	}
 	defer func() {
 		if rmErr := os.RemoveAll(dir); rmErr != nil && err == nil {
@@ -73,53 +76,71 @@ func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Lis
 	tmp := filepath.Join(dir, "s") // short, because the path of a socket has a low limit
 	inner, err := new(net.ListenConfig).Listen(ctx, "unix", tmp)
 	if err != nil {
-		return fail(err)
+		return nil, err
 	}
 	ln := inner.(*net.UnixListener)
 	ln.SetUnlinkOnClose(false)
-	place := func() error {
-		if uid >= 0 || gid >= 0 {
-			if err := os.Lchown(tmp, uid, gid); err != nil {
-				return err
-			}
-		}
-		if err := os.Chmod(tmp, mode); err != nil {
-			return err
-		}
-		return os.Rename(tmp, path)
-	}
-	if err := place(); err != nil {
-		ln.Close()
-		return fail(err)
-	}
-	st, err := os.Lstat(path)
+	st, err := place(tmp, path, mode, uid, gid)
 	if err != nil {
 		ln.Close()
-		return fail(err)
+		return nil, err
 	}
 	return &unixListener{UnixListener: ln, path: path, file: st}, nil
 }
 
+// place sets the owner and the mode of the socket at tmp, and moves it to path.
+func place(tmp, path string, mode fs.FileMode, uid, gid int) (fs.FileInfo, error) {
+	if uid >= 0 || gid >= 0 {
+		if err := os.Lchown(tmp, uid, gid); err != nil {
+			return nil, err
+		}
+	}
+	if err := os.Chmod(tmp, mode); err != nil {
+		return nil, err
+	}
+	if err := os.Rename(tmp, path); err != nil {
+		return nil, err
+	}
+	return os.Lstat(path)
+}
+
 func (o SocketOptions) resolve() (mode fs.FileMode, uid, gid int, err error) {
-	mode, uid, gid = 0o600, -1, -1
-	if o.Mode != "" {
-		m, err := strconv.ParseUint(o.Mode, 8, 32)
-		if err != nil || m > 0o777 {
-			return 0, 0, 0, fmt.Errorf("unix_sockets.mode: %q is not an octal mode such as 0600", o.Mode)
-		}
-		mode = fs.FileMode(m)
+	m, err := strconv.ParseUint(cmp.Or(o.Mode, "600"), 8, 32)
+	if err != nil || m > 0o777 {
+		return 0, 0, 0, fmt.Errorf("unix_sockets.mode: %q is not an octal mode such as 0600", o.Mode)
 	}
-	if o.User != "" {
-		if uid, err = lookupID("user", o.User); err != nil {
-			return 0, 0, 0, err
-		}
+	uid, userErr := lookupID("user", o.User)
+	gid, groupErr := lookupID("group", o.Group)
+	return fs.FileMode(m), uid, gid, cmp.Or(userErr, groupErr)
+}
+
+// lookupID returns the numeric ID of a user or group. name may be a name or a number. For "" it returns -1.
+func lookupID(kind, name string) (int, error) {
+	if name == "" {
+		return -1, nil
 	}
-	if o.Group != "" {
-		if gid, err = lookupID("group", o.Group); err != nil {
-			return 0, 0, 0, err
-		}
+	if n, err := strconv.ParseUint(name, 10, 31); err == nil {
+		return int(n), nil
 	}
-	return mode, uid, gid, nil
+	var id string
+	if kind == "user" {
+		u, err := user.Lookup(name)
+		if err != nil {
+			return 0, fmt.Errorf("unix_sockets.user: %w", err)
+		}
+		id = u.Uid
+	} else {
+		g, err := user.LookupGroup(name)
+		if err != nil {
+			return 0, fmt.Errorf("unix_sockets.group: %w", err)
+		}
+		id = g.Gid
+	}
+	n, err := strconv.Atoi(id)
+	if err != nil {
+		return 0, fmt.Errorf("unix_sockets.%s: %q has no number on this system", kind, name)
+	}
+	return n, nil
 }
 
 // clearSocket removes a socket at path on which nobody listens. It returns an error if

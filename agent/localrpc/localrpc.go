@@ -12,8 +12,8 @@
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
 // for some commands, a body. The same port also serves the commands of Consul before
-// version 0.8, which this package calls the family's dialect. Some key commands have the
-// same name in both dialects but different answers. The family's clients always send a
+// version 0.8. Some key commands have the same name in the dialects of Serf and of
+// Consul, but different answers. Consul's clients always send a
 // Token in the header, and Serf's never do. So list-keys has a body only if the header
 // has a Token. A key command with a Token, or with a RelayFactor in its body, works on
 // all pools and answers with lists.
@@ -25,12 +25,11 @@
 package localrpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
-	"io"
-	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -93,43 +92,24 @@ type Config struct {
 	DefaultToken func() (secret, slot string)
 }
 
-// Limits limits what callers may use. A zero field means its default.
+// Limits has the limits that tests shorten. A zero field means its default.
 type Limits struct {
-	HandshakeTimeout time.Duration // from accept to the end of handshake and auth; 5s
-	RequestTimeout   time.Duration // from the first to the last byte of a request; 10s
-	IdleTimeout      time.Duration // between requests if no stream is open; 10m
-	WriteTimeout     time.Duration // to write one answer; 10s
-	StreamTimeout    time.Duration // to write one record of a stream, so that a reader may pause; 10m
-	AuthDelay        time.Duration // delay before the answer to a wrong auth key; 500ms
-	StopTimeout      time.Duration // for running requests to end when Serve stops; 5s
-	MaxConns         int           // connections; 128
-	MaxOthers        int           // connections of callers that are not trusted; half of MaxConns
-	MaxStreams       int           // monitors, event streams and queries per connection; 16
-	MaxQueries       int           // received queries that wait for the client's answer, per connection; 256
-	RequestBytes     int           // size of a request with its header; 64 KiB
+	HandshakeTimeout time.Duration // from accept to the end of handshake and auth
+	RequestTimeout   time.Duration // from the first to the last byte of a request
+	AuthDelay        time.Duration // before the answer to a wrong auth key
+	StopTimeout      time.Duration // for running requests to end when Serve stops
+	MaxConns         int32         // connections; callers that are not trusted may have half of them
 }
 
-func (l *Limits) defaults() {
-	setDefault(&l.HandshakeTimeout, 5*time.Second)
-	setDefault(&l.RequestTimeout, 10*time.Second)
-	setDefault(&l.IdleTimeout, 10*time.Minute)
-	setDefault(&l.WriteTimeout, 10*time.Second)
-	setDefault(&l.StreamTimeout, 10*time.Minute)
-	setDefault(&l.AuthDelay, 500*time.Millisecond)
-	setDefault(&l.StopTimeout, 5*time.Second)
-	setDefault(&l.MaxConns, 128)
-	setDefault(&l.MaxOthers, max(l.MaxConns/2, 1))
-	setDefault(&l.MaxStreams, 16)
-	setDefault(&l.MaxQueries, 256)
-	setDefault(&l.RequestBytes, 64<<10)
-}
-
-func setDefault[T comparable](v *T, def T) {
-	var zero T
-	if *v == zero {
-		*v = def
-	}
-}
+// The other limits on what callers may use.
+const (
+	idleTimeout   = 10 * time.Minute // between requests if no stream is open
+	writeTimeout  = 10 * time.Second // to write one answer
+	streamTimeout = 10 * time.Minute // to write one record of a stream, so that a reader may pause
+	maxStreams    = 16               // monitors, event streams and queries per connection
+	maxQueries    = 256              // received queries that wait for the client's answer, per connection
+	requestBytes  = 64 << 10         // size of a request with its header
+)
 
 // Server serves the local RPC. It may serve several listeners. Its methods may be called
 // from any goroutine.
@@ -143,9 +123,7 @@ type Server struct {
 	audit        *audit.Log
 	defaultToken func() (secret, slot string)
 
-	mu        sync.Mutex // guards the fields below
-	conns     int
-	untrusted int
+	conns, untrusted atomic.Int32 // all connections, and those whose callers are not trusted
 }
 
 // New returns a server that does not listen yet.
@@ -155,19 +133,21 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		backend:      cfg.Backend,
-		log:          cfg.Log,
-		limits:       cfg.Limits,
+		log:          cmp.Or(cfg.Log, hclog.NewNullLogger()),
 		logLimit:     rate.NewLimiter(1, 10),
 		audit:        cfg.Audit,
 		defaultToken: cfg.DefaultToken,
-	}
-	s.limits.defaults()
-	if s.log == nil {
-		s.log = hclog.New(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
+		limits: Limits{
+			HandshakeTimeout: cmp.Or(cfg.Limits.HandshakeTimeout, 5*time.Second),
+			RequestTimeout:   cmp.Or(cfg.Limits.RequestTimeout, 10*time.Second),
+			AuthDelay:        cmp.Or(cfg.Limits.AuthDelay, 500*time.Millisecond),
+			StopTimeout:      cmp.Or(cfg.Limits.StopTimeout, 5*time.Second),
+			MaxConns:         cmp.Or(cfg.Limits.MaxConns, 128),
+		},
 	}
 	if len(cfg.AuthKey) > 0 {
 		sum := sha256.Sum256(cfg.AuthKey)
-		s.keySum = slices.Clone(sum[:])
+		s.keySum = sum[:]
 	}
 	return s, nil
 }

@@ -13,7 +13,7 @@ import (
 const protocolVersion = 1
 
 // The commands. The first group is Serf's, the second is from Consul before 0.8, and the
-// third is for our own CLI.
+// third is for Lictor's CLI.
 const (
 	cmdHandshake       = "handshake"
 	cmdAuth            = "auth"
@@ -53,7 +53,7 @@ const (
 	errHandshakeRequired  = "Handshake required"
 	errHandshakeDone      = "Handshake already performed"
 	errVersion            = "Unsupported IPC version"
-	errVersionFamily      = "Unsupported RPC version" // in the family's dialect
+	errVersionConsul      = "Unsupported RPC version" // in Consul's dialect
 	errUnsupportedCommand = "Unsupported command"
 	errAuthRequired       = "Authentication required"
 	errAuthToken          = "Invalid authentication token"
@@ -63,7 +63,7 @@ const (
 	errNoQuery            = "No pending queries matching ID"
 )
 
-// requestHeader starts a request. Token is nil in Serf's dialect. Its value is ignored.
+// requestHeader starts a request. Token is nil in Serf's dialect. .
 type requestHeader struct {
 	Command string
 	Seq     uint64
@@ -99,7 +99,7 @@ type forceLeaveRequest struct {
 	WAN   bool
 }
 
-// joinRequest is used by both dialects: Replay is Serf's, WAN is the family's. Replay has
+// joinRequest is used by both dialects: Replay is Serf's, WAN is Consul's. Replay has
 // no effect, because user events from before the join are never replayed.
 type joinRequest struct {
 	Existing []string
@@ -115,9 +115,10 @@ type membersFilteredRequest struct {
 	Name   string
 }
 
-type membersResponse struct{ Members []member }
+type membersResponse struct{ Members []Member }
 
-type member struct {
+// Member is a member of a pool, as the protocol has it.
+type Member struct {
 	Name        string
 	Addr        net.IP
 	Port        uint16
@@ -131,37 +132,19 @@ type member struct {
 	DelegateCur uint8
 }
 
-func toMember(m serf.Member) member {
-	return member{
-		Name: m.Name, Addr: m.Addr, Port: m.Port, Tags: m.Tags, Status: m.Status.String(),
-		ProtocolMin: m.ProtocolMin, ProtocolMax: m.ProtocolMax, ProtocolCur: m.ProtocolCur,
-		DelegateMin: m.DelegateMin, DelegateMax: m.DelegateMax, DelegateCur: m.DelegateCur,
-	}
-}
-
-func toMembers(all []serf.Member) []member {
-	members := make([]member, len(all)) // not nil: clients expect a list
+func toMembers(all []serf.Member) []Member {
+	members := make([]Member, len(all)) // not nil: clients expect a list
 	for i, m := range all {
-		members[i] = toMember(m)
+		members[i] = Member{
+			Name: m.Name, Addr: m.Addr, Port: m.Port, Tags: m.Tags, Status: m.Status.String(),
+			ProtocolMin: m.ProtocolMin, ProtocolMax: m.ProtocolMax, ProtocolCur: m.ProtocolCur,
+			DelegateMin: m.DelegateMin, DelegateMax: m.DelegateMax, DelegateCur: m.DelegateCur,
+		}
 	}
 	return members
 }
 
-func (m member) serf() serf.Member {
-	sm := serf.Member{
-		Name: m.Name, Addr: m.Addr, Port: m.Port, Tags: m.Tags,
-		ProtocolMin: m.ProtocolMin, ProtocolMax: m.ProtocolMax, ProtocolCur: m.ProtocolCur,
-		DelegateMin: m.DelegateMin, DelegateMax: m.DelegateMax, DelegateCur: m.DelegateCur,
-	}
-	for s := serf.StatusNone; s <= serf.StatusFailed; s++ {
-		if s.String() == m.Status {
-			sm.Status = s
-		}
-	}
-	return sm
-}
-
-// keyRequest is used by both dialects. RelayFactor is the family's, and nil in Serf's.
+// keyRequest is used by both dialects. RelayFactor is Consul's, and nil in Serf's.
 type keyRequest struct {
 	Key         string
 	RelayFactor *uint8 `codec:",omitempty"`
@@ -176,27 +159,27 @@ type keyResponse struct {
 	NumResp  int
 }
 
-// familyKeyResponse answers a key command in the family's dialect.
-type familyKeyResponse struct {
-	Keys     []familyKey
-	Messages []familyMessage
-	Info     []familyInfo
+// consulKeyResponse answers a key command in Consul's dialect.
+type consulKeyResponse struct {
+	Keys     []consulKey
+	Messages []consulMessage
+	Info     []consulInfo
 }
 
-type familyKey struct {
+type consulKey struct {
 	Datacenter, Pool, Key string
 	Count                 int
 }
 
-type familyMessage struct{ Datacenter, Pool, Node, Message string }
+type consulMessage struct{ Datacenter, Pool, Node, Message string }
 
-type familyInfo struct {
+type consulInfo struct {
 	Datacenter, Pool string
 	NumNodes         int
 	Error            string
 }
 
-// monitorRequest is Serf's. LogJSON is added for our own CLI.
+// monitorRequest is Serf's. LogJSON is added for Lictor's CLI.
 type monitorRequest struct {
 	LogLevel string
 	LogJSON  bool
@@ -210,7 +193,7 @@ type stopRequest struct{ Stop uint64 }
 
 type memberEventRecord struct {
 	Event   string
-	Members []member
+	Members []Member
 }
 
 type userEventRecord struct {

@@ -48,20 +48,17 @@ func callAll(addr string) map[string]string {
 	note("members", err)
 	_, err = c.Stats(ctx)
 	note("stats", err)
-	_, err = c.Join(ctx, []string{"127.0.0.1:1"}, false)
-	note("join", err)
+	note("join", c.Join(ctx, "127.0.0.1:1", false))
 	_, err = c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
 	note("keyring", err)
-	note("event", c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"}))
+	_, err = c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"})
+	note("event", err)
 	note("force-leave", c.ForceLeave(ctx, "x", false, false))
 	_, err = c.Reload(ctx, wire.ReloadRequest{})
 	note("reload", err)
-	if s, err := c.Monitor(ctx, "INFO", false); err == nil {
-		s.Close()
-		note("monitor", nil)
-	} else {
-		note("monitor", err)
-	}
+	briefly, cancel := context.WithTimeout(ctx, patience/2) // a monitor that is allowed does not end by itself
+	defer cancel()
+	note("monitor", c.Monitor(briefly, "INFO", false, func(string) {}))
 	note("leave", c.Leave(ctx))
 	return out
 }

@@ -42,48 +42,13 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		case err != nil:
 			s.warn("cannot accept a connection", "err", err)
 			pause(ctx, acceptPause)
-		case !s.enter():
+		case s.conns.Add(1) > s.limits.MaxConns: // handle takes it off again
+			s.conns.Add(-1)
 			s.warn("connection refused: too many", "limit", s.limits.MaxConns)
 			nc.Close()
 		default:
 			conns.Go(func() { s.handle(ctx, hard, nc) })
 		}
-	}
-}
-
-// enter counts a new connection, at first as one that is not trusted. It returns false if
-// there are too many. Each successful call must be followed by one call of exit.
-func (s *Server) enter() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.conns >= s.limits.MaxConns {
-		return false
-	}
-	s.conns++
-	s.untrusted++
-	return true
-}
-
-// mayStay returns whether the connections that are not trusted are within their limit.
-func (s *Server) mayStay() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.untrusted <= s.limits.MaxOthers
-}
-
-// promote counts a connection as trusted.
-func (s *Server) promote() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.untrusted--
-}
-
-func (s *Server) leave(trusted bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.conns--
-	if !trusted {
-		s.untrusted--
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -41,26 +42,10 @@ type pendingQuery struct {
 	deadline time.Time
 }
 
-type streamKind uint8
-
-const (
-	logStream streamKind = iota
-	eventStream
-	queryStream
-)
-
 type openStream struct {
-	kind   streamKind
-	cancel context.CancelFunc
+	isMonitor bool
+	cancel    context.CancelFunc
 }
-
-func (s *streams) init(c *session, ctx context.Context) { // ctx is kept: it is the connection's
-	s.c, s.ctx = c, ctx
-	s.open = map[uint64]*openStream{}
-	s.queries = map[uint64]pendingQuery{}
-}
-
-func (s *streams) wait() { s.done.Wait() }
 
 func (s *streams) count() int {
 	s.mu.Lock()
@@ -77,19 +62,19 @@ func (s *streams) stop(seq uint64) {
 	}
 }
 
-// check returns an error if no stream can be opened under this sequence number.
-func (s *streams) check(kind streamKind, seq uint64) error {
+// check returns an error if no stream can be opened for this request.
+func (s *streams) check(h *requestHeader) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range s.open {
-		if kind == logStream && o.kind == logStream {
+		if h.Command == cmdMonitor && o.isMonitor {
 			return errors.New(errMonitorExists)
 		}
 	}
-	if _, ok := s.open[seq]; ok {
+	if _, ok := s.open[h.Seq]; ok {
 		return errors.New(errStreamExists)
 	}
-	if len(s.open) >= s.c.s.limits.MaxStreams {
+	if len(s.open) >= maxStreams {
 		return errTooManyStreams
 	}
 	return nil
@@ -97,21 +82,21 @@ func (s *streams) check(kind streamKind, seq uint64) error {
 
 // start runs a stream after the answer to the current request is sent. The result of
 // check is still valid then, because only the session's own goroutine opens streams.
-func (s *streams) start(kind streamKind, seq uint64, run func(ctx context.Context, send func(record any) error)) {
+func (s *streams) start(h *requestHeader, run func(ctx context.Context, send func(record any) error)) {
 	s.c.after = func() {
 		ctx, cancel := context.WithCancel(s.ctx)
-		own := &openStream{kind: kind, cancel: cancel}
+		this := &openStream{isMonitor: h.Command == cmdMonitor, cancel: cancel}
 		s.mu.Lock()
-		s.open[seq] = own
+		s.open[h.Seq] = this
 		s.mu.Unlock()
 		s.done.Go(func() {
 			defer cancel()
 			run(ctx, func(record any) error {
-				return s.c.send(ctx, s.c.s.limits.StreamTimeout, &responseHeader{Seq: seq}, record)
+				return s.c.send(ctx, streamTimeout, &responseHeader{Seq: h.Seq}, record)
 			})
 			s.mu.Lock()
-			if s.open[seq] == own {
-				delete(s.open, seq)
+			if s.open[h.Seq] == this {
+				delete(s.open, h.Seq)
 			}
 			left := len(s.open)
 			s.mu.Unlock()
@@ -123,14 +108,14 @@ func (s *streams) start(kind streamKind, seq uint64, run func(ctx context.Contex
 }
 
 func monitor(_ context.Context, c *session, h *requestHeader, req *monitorRequest) (any, error) {
-	if err := c.streams.check(logStream, h.Seq); err != nil {
+	if err := c.streams.check(h); err != nil {
 		return nil, err
 	}
 	lines, err := c.s.backend.Monitor(req.LogLevel, req.LogJSON)
 	if err != nil {
 		return nil, err
 	}
-	c.streams.start(logStream, h.Seq, func(ctx context.Context, send func(any) error) {
+	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
 		sendLines(ctx, lines, send)
 	})
@@ -145,10 +130,7 @@ func sendLines(ctx context.Context, lines *logs.Stream, send func(any) error) {
 		case <-ctx.Done():
 			return
 		case line, ok := <-lines.C:
-			if !ok {
-				return
-			}
-			if send(&logRecord{Log: line}) != nil {
+			if !ok || send(&logRecord{Log: line}) != nil {
 				return
 			}
 		}
@@ -182,11 +164,8 @@ func parseFilters(spec string) ([]eventFilter, error) {
 }
 
 func (f eventFilter) matches(e serf.Event) bool {
-	if f.event == "*" {
-		return true
-	}
 	if e.EventType().String() != f.event {
-		return false
+		return f.event == "*"
 	}
 	switch e := e.(type) {
 	case serf.UserEvent:
@@ -202,32 +181,25 @@ func stream(_ context.Context, c *session, h *requestHeader, req *streamRequest)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.streams.check(eventStream, h.Seq); err != nil {
+	if err := c.streams.check(h); err != nil {
 		return nil, err
 	}
 	sub := c.s.backend.LAN().Subscribe(eventBuffer)
-	c.streams.start(eventStream, h.Seq, func(ctx context.Context, send func(any) error) {
+	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer sub.Close()
-		var lost uint64
-		for {
-			var e serf.Event
-			var ok bool
+		for lost := uint64(0); ; {
 			select {
 			case <-ctx.Done():
 				return
-			case e, ok = <-sub.C:
-			}
-			if !ok {
-				return
-			}
-			for _, f := range filters {
-				if !f.matches(e) {
-					continue
-				}
-				if rec := c.streams.record(e); rec != nil && send(rec) != nil {
+			case e, ok := <-sub.C:
+				if !ok {
 					return
 				}
-				break
+				if slices.ContainsFunc(filters, func(f eventFilter) bool { return f.matches(e) }) {
+					if rec := c.streams.record(e); rec != nil && send(rec) != nil {
+						return
+					}
+				}
 			}
 			if n := sub.Dropped(); n > lost {
 				c.s.warn("events dropped: the reader of a stream is too slow", "count", n-lost, "from", c.caller.Name)
@@ -268,7 +240,7 @@ func (s *streams) register(q *serf.Query) uint64 {
 			oldest = min(oldest, id)
 		}
 	}
-	if len(s.queries) >= s.c.s.limits.MaxQueries {
+	if len(s.queries) >= maxQueries {
 		delete(s.queries, oldest)
 	}
 	id := s.nextID
@@ -291,7 +263,7 @@ func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (
 	if req.Timeout < 0 || req.Timeout > maxQueryTime {
 		return nil, fmt.Errorf("query timeout %s is not between 0 and %s", req.Timeout, maxQueryTime)
 	}
-	if err := c.streams.check(queryStream, h.Seq); err != nil {
+	if err := c.streams.check(h); err != nil {
 		return nil, err
 	}
 	res, err := c.s.backend.LAN().Query(req.Name, req.Payload, &serf.QueryParam{
@@ -304,7 +276,7 @@ func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (
 	if err != nil {
 		return nil, err
 	}
-	c.streams.start(queryStream, h.Seq, func(ctx context.Context, send func(any) error) {
+	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer res.Close()
 		sendQuery(ctx, res, send)
 	})

@@ -1,6 +1,9 @@
 package localrpc
 
-import "context"
+import (
+	"cmp"
+	"context"
+)
 
 // access says who may use a command.
 type access uint8
@@ -36,11 +39,14 @@ type nothing struct{}
 // answering.
 func newRow[Req any](a access, run func(context.Context, *session, *requestHeader, *Req) (any, error)) row {
 	r := row{access: a, run: func(ctx context.Context, c *session, h *requestHeader, body any) (any, error) {
-		req, _ := body.(*Req) // nil if the request has no body
-		return run(ctx, c, h, req)
+		req, _ := body.(*Req)
+		return run(ctx, c, h, cmp.Or(req, new(Req))) // empty if the request has no body
 	}}
-	if _, without := any(new(Req)).(*none); !without {
-		r.body = func(*requestHeader) any { return new(Req) }
+	r.body = func(*requestHeader) any {
+		if _, without := any(new(Req)).(*none); without {
+			return nil
+		}
+		return new(Req)
 	}
 	return r
 }
@@ -51,8 +57,8 @@ func (r row) answering() row {
 	return r
 }
 
-// familyBody returns r changed so that only requests in the family's dialect have a body.
-func (r row) familyBody() row {
+// consulBody returns r changed so that only requests in Consul's dialect have a body.
+func (r row) consulBody() row {
 	body := r.body
 	r.body = func(h *requestHeader) any {
 		if h.Token == nil {
@@ -63,46 +69,42 @@ func (r row) familyBody() row {
 	return r
 }
 
-// table has a row for each command. It does not change after init.
-var table map[string]row
+// table has a row for each command.
+var table = map[string]row{
+	cmdHandshake: newRow(open, handshake),
+	cmdAuth:      newRow(open, auth),
+	cmdStop:      newRow(read, stopStream),
 
-func init() { // in init, because the commands refer to the table
-	table = map[string]row{
-		cmdHandshake: newRow(open, handshake),
-		cmdAuth:      newRow(open, auth),
-		cmdStop:      newRow(read, stopStream),
+	cmdMembers:         newRow(read, listMembers).answering(),
+	cmdMembersFiltered: newRow(read, membersFiltered).answering(),
+	cmdMembersLAN:      newRow(read, listMembers).answering(),
+	cmdMembersWAN:      newRow(read, listMembers).answering(),
+	cmdGetCoordinate:   newRow(read, getCoordinate).answering(),
+	cmdStats:           newRow(readAgent, stats).answering(),
+	// This only returns what members announce to each other anyway, and counters.
+	cmdEncryption: newRow(readAgent, encryption).answering(),
 
-		cmdMembers:         newRow(read, membersLAN).answering(),
-		cmdMembersFiltered: newRow(read, membersFiltered).answering(),
-		cmdMembersLAN:      newRow(read, membersLAN).answering(),
-		cmdMembersWAN:      newRow(read, membersWAN).answering(),
-		cmdGetCoordinate:   newRow(read, getCoordinate).answering(),
-		cmdStats:           newRow(readAgent, stats).answering(),
-		// This only returns what members announce to each other anyway, and counters.
-		cmdEncryption: newRow(readAgent, encryption).answering(),
+	cmdAgent: newRow(anyone, describeAgent).answering(),
 
-		cmdAgent: newRow(anyone, describeAgent).answering(),
+	cmdJoin:       newRow(change, join).answering(),
+	cmdLeave:      newRow(change, leave),
+	cmdForceLeave: newRow(change, forceLeave),
+	cmdReload:     newRow(change, reload),
+	cmdReloadRun:  newRow(change, reloadWith).answering(),
+	cmdTags:       newRow(change, setTags),
 
-		cmdJoin:       newRow(change, join).answering(),
-		cmdLeave:      newRow(change, leave),
-		cmdForceLeave: newRow(change, forceLeave),
-		cmdReload:     newRow(change, reload),
-		cmdReloadRun:  newRow(change, reloadWith).answering(),
-		cmdTags:       newRow(change, setTags),
+	cmdEvent:     newRow(change, fireSerfEvent),
+	cmdEventFire: newRow(change, fireEvent).answering(),
+	cmdQuery:     newRow(change, query),
+	cmdRespond:   newRow(change, respond),
+	cmdStream:    newRow(change, stream), // event payloads may be confidential
 
-		cmdEvent:     newRow(change, fireSerfEvent),
-		cmdEventFire: newRow(change, fireEvent).answering(),
-		cmdQuery:     newRow(change, query),
-		cmdRespond:   newRow(change, respond),
-		cmdStream:    newRow(change, stream), // event payloads may be confidential
+	cmdMonitor: newRow(change, monitor),                      // the log file has mode 0640 as well
+	cmdVerify:  newRow(change, verifyEncryption).answering(), // it makes the agent probe all members
 
-		cmdMonitor: newRow(change, monitor),                      // the log file has mode 0640 as well
-		cmdVerify:  newRow(change, verifyEncryption).answering(), // it makes the agent probe all members
-
-		cmdInstallKey: newRow(change, key).answering(),
-		cmdUseKey:     newRow(change, key).answering(),
-		cmdRemoveKey:  newRow(change, key).answering(),
-		cmdListKeys:   newRow(change, key).answering().familyBody(),
-		cmdKeyring:    newRow(change, keyring).answering(),
-	}
+	cmdInstallKey: newRow(change, key).answering(),
+	cmdUseKey:     newRow(change, key).answering(),
+	cmdRemoveKey:  newRow(change, key).answering(),
+	cmdListKeys:   newRow(change, key).answering().consulBody(),
+	cmdKeyring:    newRow(change, keyring).answering(),
 }

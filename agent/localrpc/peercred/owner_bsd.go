@@ -3,8 +3,6 @@
 package peercred
 
 import (
-	"fmt"
-	"net"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
@@ -16,19 +14,10 @@ const haveUnixPeers = true
 // two systems.
 const solLocal = 0
 
-func unixPeer(c *net.UnixConn) (uid uint32, err error) {
-	raw, err := c.SyscallConn()
+func socketPeer(fd int) (uid uint32, err error) {
+	cred, err := unix.GetsockoptXucred(fd, solLocal, unix.LOCAL_PEERCRED)
 	if err != nil {
 		return 0, err
-	}
-	var cred *unix.Xucred
-	if ctlErr := raw.Control(func(fd uintptr) {
-		cred, err = unix.GetsockoptXucred(int(fd), solLocal, unix.LOCAL_PEERCRED)
-	}); ctlErr != nil {
-		return 0, ctlErr
-	}
-	if err != nil {
-		return 0, fmt.Errorf("read peer credentials: %w", err)
 	}
 	return cred.Uid, nil
 }

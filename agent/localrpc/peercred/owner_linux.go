@@ -3,12 +3,10 @@ package peercred
 import (
 	"bufio"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
 	"net/netip"
 	"os"
 	"strconv"
@@ -19,19 +17,10 @@ import (
 
 const haveUnixPeers = true
 
-func unixPeer(c *net.UnixConn) (uid uint32, err error) {
-	raw, err := c.SyscallConn()
+func socketPeer(fd int) (uid uint32, err error) {
+	cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
 		return 0, err
-	}
-	var cred *unix.Ucred
-	if ctlErr := raw.Control(func(fd uintptr) {
-		cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	}); ctlErr != nil {
-		return 0, ctlErr
-	}
-	if err != nil {
-		return 0, fmt.Errorf("read peer credentials: %w", err)
 	}
 	return cred.Uid, nil
 }
@@ -63,24 +52,21 @@ func socketOwner(self, peer netip.AddrPort) (uint32, error) {
 }
 
 func procOwner(self, peer netip.AddrPort) (uint32, error) {
-	tables := []struct {
-		file string
-		six  bool
-	}{{"/proc/net/tcp6", true}}
-	if self.Addr().Unmap().Is4() { // an IPv6 socket may hold an IPv4 connection
-		tables = append(tables, tables[0])
-		tables[0].file, tables[0].six = "/proc/net/tcp", false
+	tables := []string{"/proc/net/tcp6"} // an IPv6 socket may hold an IPv4 connection
+	if self.Addr().Unmap().Is4() {
+		tables = []string{"/proc/net/tcp", "/proc/net/tcp6"}
 	}
 	err := errNotEstablished
-	for _, t := range tables {
-		f, openErr := os.Open(t.file)
+	for _, file := range tables {
+		six := strings.HasSuffix(file, "6")
+		f, openErr := os.Open(file)
 		if openErr != nil {
 			if !errors.Is(openErr, fs.ErrNotExist) { // no IPv6 in this kernel
 				err = openErr
 			}
 			continue
 		}
-		uid, ok, scanErr := scanProc(f, procAddr(self, t.six), procAddr(peer, t.six))
+		uid, ok, scanErr := scanProc(f, procAddr(self, six), procAddr(peer, six))
 		f.Close()
 		if ok {
 			return uid, nil
@@ -112,17 +98,13 @@ func scanProc(r io.Reader, self, peer string) (uid uint32, ok bool, err error) {
 // procAddr formats an address like /proc/net/tcp does: words of 4 bytes in native byte
 // order, then the port.
 func procAddr(a netip.AddrPort, six bool) string {
-	var raw []byte
+	raw := a.Addr().Unmap().AsSlice()
 	if six {
-		b := a.Addr().As16()
-		raw = b[:]
-	} else {
-		b := a.Addr().Unmap().As4()
-		raw = b[:]
+		raw = new(a.Addr().As16())[:]
 	}
 	var out []byte
 	for i := 0; i < len(raw); i += 4 {
 		out = binary.BigEndian.AppendUint32(out, binary.NativeEndian.Uint32(raw[i:]))
 	}
-	return fmt.Sprintf("%s:%04X", strings.ToUpper(hex.EncodeToString(out)), a.Port())
+	return fmt.Sprintf("%X:%04X", out, a.Port())
 }

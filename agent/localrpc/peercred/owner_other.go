@@ -2,13 +2,10 @@
 
 package peercred
 
-import (
-	"net"
-	"net/netip"
-)
+import "net/netip"
 
 const haveUnixPeers = false
 
-func unixPeer(*net.UnixConn) (uint32, error) { return 0, ErrNoLookup }
+func socketPeer(int) (uint32, error) { return 0, ErrNoLookup }
 
 func socketOwner(_, _ netip.AddrPort) (uint32, error) { return 0, ErrNoLookup }

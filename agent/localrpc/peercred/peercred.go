@@ -14,22 +14,12 @@ import (
 	"os"
 )
 
-// noUser stands for the agent's user on systems where users have no numeric IDs.
-const noUser = ^uint32(0)
-
 var (
 	// ErrElsewhere is User.Unknown for a connection from another machine.
 	ErrElsewhere = errors.New("the connection is not from this machine")
 	// ErrNoLookup is User.Unknown for a TCP connection on a system other than Linux.
 	ErrNoLookup = errors.New("this system does not tell who is at the other end of a loopback connection")
 )
-
-func ownUser() uint32 {
-	if id := os.Geteuid(); id >= 0 {
-		return uint32(id)
-	}
-	return noUser
-}
 
 // User is the user at the other end of a connection.
 type User struct {
@@ -61,8 +51,22 @@ func Identify(conn net.Conn) User {
 	if err != nil {
 		return User{Socket: socket, Name: "unknown user", Unknown: err}
 	}
-	own := ownUser()
-	return User{Operator: uid == 0 || uid == own && own != noUser, Socket: socket, Name: fmt.Sprintf("user %d", uid)}
+	agent := int64(os.Geteuid()) // -1 on systems where users have no numeric IDs
+	return User{Operator: uid == 0 || int64(uid) == agent, Socket: socket, Name: fmt.Sprintf("user %d", uid)}
+}
+
+func unixPeer(c *net.UnixConn) (uid uint32, err error) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	if ctlErr := raw.Control(func(fd uintptr) { uid, err = socketPeer(int(fd)) }); ctlErr != nil {
+		return 0, ctlErr
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read peer credentials: %w", err)
+	}
+	return uid, nil
 }
 
 func tcpPeer(c *net.TCPConn) (uint32, error) {
