@@ -294,19 +294,14 @@ func (k *aclKind[T, E]) print(in *invocation, out *aclFormat, obj *T) int {
 // user has named. If that fails, the output has the secret, because nobody could read it again without
 // the right acl:write.
 func (k *aclKind[T, E]) printNew(in *invocation, out *aclFormat, obj *T) int {
-	if out.sink == "" {
-		return k.print(in, out, obj)
+	if out.sink != "" {
+		if err := writeToken(out.sink, *k.secret(obj)); err != nil {
+			k.print(in, out, obj)
+			return in.fail("Error writing the secret: %s\nThe %s exists, and its secret is only in the output of this command.", err, k.name())
+		}
+		*k.secret(obj) = wire.HiddenToken
 	}
-	secret := k.secret(obj)
-	err := writeToken(out.sink, *secret)
-	if err == nil {
-		*secret = wire.HiddenToken
-	}
-	status := k.print(in, out, obj)
-	if err != nil {
-		return in.fail("Error writing the secret: %s\nThe %s exists, and its secret is only in the output of this command.", err, k.name())
-	}
-	return status
+	return k.print(in, out, obj)
 }
 
 // text returns the lines about an object.

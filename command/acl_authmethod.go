@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -49,9 +50,7 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 		"ServiceAccountJWT": fs.String("kubernetes-service-account-jwt", "", "The `JWT` of a service account that may review tokens. It is a secret: prefer @FILE, or - for standard input."),
 	}
 	return func(in *invocation, m *api.ACLAuthMethod) error {
-		if !update {
-			m.Name, m.Type = name, kind
-		}
+		m.Name, m.Type = cmp.Or(name, m.Name), cmp.Or(kind, m.Type)
 		setIfGiven(in, "description", &m.Description, *description)
 		setIfGiven(in, "display-name", &m.DisplayName, *display)
 		setIfGiven(in, "max-token-ttl", &m.MaxTokenTTL, *ttl)
@@ -107,10 +106,7 @@ func describeAuthMethod(d *description, m *api.ACLAuthMethod) {
 	d.optional("TokenLocality", m.TokenLocality)
 	d.metadata(nil, m.CreateIndex, m.ModifyIndex)
 	if d.heading == "" { // lists have no settings
-		text, err := json.MarshalIndent(m.Config, "", "  ")
-		if err != nil {
-			text = []byte(err.Error())
-		}
+		text, _ := json.MarshalIndent(m.Config, "", "  ") // it was read from JSON
 		d.text("Config", string(text))
 	}
 }

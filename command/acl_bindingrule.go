@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"flag"
 
 	"github.com/hashicorp/consul/api"
@@ -39,26 +40,18 @@ func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRu
 	name := fs.String("bind-name", "", "`name` of what logins get. It may contain facts about the login, such as ${value.project}.")
 	var vars list
 	fs.Var(&vars, "bind-vars", "A variable for the template, as `name:value`. The value may contain facts about the login.")
-	return func(in *invocation, r *api.ACLBindingRule) error {
-		if !update {
-			r.AuthMethod = *method
-		}
+	return func(in *invocation, r *api.ACLBindingRule) (err error) {
+		r.AuthMethod = cmp.Or(*method, r.AuthMethod)
 		if r.BindType == "" || in.given("bind-type") {
 			r.BindType = api.BindingRuleBindType(*kind)
 		}
-		if *name != "" {
-			r.BindName = *name
-		}
+		r.BindName = cmp.Or(*name, r.BindName)
 		setIfGiven(in, "description", &r.Description, *description)
 		setIfGiven(in, "selector", &r.Selector, *selector)
 		if in.given("bind-vars") {
-			v, err := templateVariables(vars)
-			if err != nil {
-				return err
-			}
-			r.BindVars = v
+			r.BindVars, err = templateVariables(vars)
 		}
-		return nil
+		return err
 	}
 }
 

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -37,9 +38,7 @@ func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
 	var dcs list
 	fs.Var(&dcs, "valid-datacenter", "The policy counts only in this `datacenter`. May be given several times.")
 	return func(in *invocation, p *api.ACLPolicy) error {
-		if *name != "" {
-			p.Name = *name
-		}
+		p.Name = cmp.Or(*name, p.Name)
 		setIfGiven(in, "description", &p.Description, *description)
 		setIfGiven(in, "valid-datacenter", &p.Datacenters, []string(dcs))
 		if in.given("rules") {
@@ -91,19 +90,17 @@ var aclPolicyValidateCommand = &command{
 	example:    "acl policy validate kv-read.hcl",
 	positional: complete.PredictFiles("*"),
 	takes:      atLeast(1, "Give at least one file"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			status := 0
-			for _, file := range in.args {
-				n, err := validateRules(in, file)
-				if err != nil {
-					status = in.fail("%s", err)
-					continue
-				}
-				in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
+	run: func(in *invocation) int {
+		status := 0
+		for _, file := range in.args {
+			n, err := validateRules(in, file)
+			if err != nil {
+				status = in.fail("%s", err)
+				continue
 			}
-			return status
+			in.ui.Output(clean(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
 		}
+		return status
 	},
 }
 

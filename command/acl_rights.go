@@ -14,71 +14,59 @@ import (
 	"lictor/textfile"
 )
 
-// aclRights points to the rights of a token or a role, which have the same fields.
+// aclRights are the rights of a token or a role, which have the same fields. A role has no roles.
 type aclRights struct {
-	policies  *[]*api.ACLLink
-	roles     *[]*api.ACLLink // nil for a role
-	services  *[]*api.ACLServiceIdentity
-	nodes     *[]*api.ACLNodeIdentity
-	templates *[]*api.ACLTemplatedPolicy
+	policies, roles []*api.ACLLink
+	services        []*api.ACLServiceIdentity
+	nodes           []*api.ACLNodeIdentity
+	templates       []*api.ACLTemplatedPolicy
 }
 
 func tokenRights(t *api.ACLToken) aclRights {
-	return aclRights{dropNil(&t.Policies), dropNil(&t.Roles), dropNil(&t.ServiceIdentities), dropNil(&t.NodeIdentities), dropNil(&t.TemplatedPolicies)}
+	return aclRights{dropNil(t.Policies), dropNil(t.Roles), dropNil(t.ServiceIdentities), dropNil(t.NodeIdentities), dropNil(t.TemplatedPolicies)}
 }
 
 func roleRights(r *api.ACLRole) aclRights {
-	return aclRights{dropNil(&r.Policies), nil, dropNil(&r.ServiceIdentities), dropNil(&r.NodeIdentities), dropNil(&r.TemplatedPolicies)}
+	return aclRights{dropNil(r.Policies), nil, dropNil(r.ServiceIdentities), dropNil(r.NodeIdentities), dropNil(r.TemplatedPolicies)}
 }
 
-// dropNil removes nil from a list that an agent sent, and returns the list.
-func dropNil[T any](list *[]*T) *[]*T {
-	*list = slices.DeleteFunc(*list, func(v *T) bool { return v == nil })
-	return list
+// dropNil returns a list that an agent sent without nil.
+func dropNil[T any](list []*T) []*T {
+	return slices.DeleteFunc(slices.Clone(list), func(v *T) bool { return v == nil })
 }
 
 func (r aclRights) empty() bool {
-	return len(*r.policies)+len(*r.services)+len(*r.nodes)+len(*r.templates) == 0 && (r.roles == nil || len(*r.roles) == 0)
+	return len(r.policies)+len(r.roles)+len(r.services)+len(r.nodes)+len(r.templates) == 0
 }
 
-// clear removes the rights of every kind that other has.
-func (r aclRights) clear(other aclRights) {
-	clearFor(r.policies, other.policies)
-	clearFor(r.services, other.services)
-	clearFor(r.nodes, other.nodes)
-	clearFor(r.templates, other.templates)
-	if r.roles != nil {
-		clearFor(r.roles, other.roles)
-	}
+func (r aclRights) giveTo(t *api.ACLToken) {
+	t.Policies, t.Roles, t.ServiceIdentities, t.NodeIdentities, t.TemplatedPolicies = r.policies, r.roles, r.services, r.nodes, r.templates
 }
 
-func clearFor[T any](list, other *[]T) {
-	if len(*other) > 0 {
-		*list = nil
-	}
-}
-
-// add adds the rights of other that are not there yet.
-func (r aclRights) add(other aclRights) {
-	addNew(r.policies, other.policies, sameLink)
-	addNew(r.services, other.services, func(a, b *api.ACLServiceIdentity) bool {
+// with returns r and those rights of other that r does not have yet. With replace, r loses its rights of every kind that other has.
+func (r aclRights) with(other aclRights, replace bool) aclRights {
+	r.policies = merged(r.policies, other.policies, replace, sameLink)
+	r.roles = merged(r.roles, other.roles, replace, sameLink)
+	r.services = merged(r.services, other.services, replace, func(a, b *api.ACLServiceIdentity) bool {
 		return a.ServiceName == b.ServiceName && slices.Equal(a.Datacenters, b.Datacenters)
 	})
-	addNew(r.nodes, other.nodes, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
-	addNew(r.templates, other.templates, func(a, b *api.ACLTemplatedPolicy) bool {
+	r.nodes = merged(r.nodes, other.nodes, replace, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
+	r.templates = merged(r.templates, other.templates, replace, func(a, b *api.ACLTemplatedPolicy) bool {
 		return a.TemplateName == b.TemplateName && variable(a) == variable(b) && slices.Equal(a.Datacenters, b.Datacenters)
 	})
-	if r.roles != nil {
-		addNew(r.roles, other.roles, sameLink)
-	}
+	return r
 }
 
-func addNew[T any](to, from *[]T, same func(a, b T) bool) {
-	for _, v := range *from {
-		if !slices.ContainsFunc(*to, func(old T) bool { return same(old, v) }) {
-			*to = append(*to, v)
+func merged[T any](list, more []T, replace bool, same func(a, b T) bool) []T {
+	if replace && len(more) > 0 {
+		list = nil
+	}
+	for _, v := range more {
+		if !slices.ContainsFunc(list, func(old T) bool { return same(old, v) }) {
+			list = append(list, v)
 		}
 	}
+	return list
 }
 
 func sameLink(a, b *api.ACLLink) bool {
@@ -142,27 +130,12 @@ func rightsFrom(in *invocation, vars []string, flags ...*rightsFlags) ([]aclRigh
 }
 
 // rights returns the rights that the flags give. It looks up IDs that are not complete.
-func (f *rightsFlags) rights(in *invocation, vars []string) (aclRights, error) {
-	r := tokenRights(&api.ACLToken{})
-	for _, id := range f.policyIDs {
-		full, err := aclPolicies().fullID(in, id)
-		if err != nil {
-			return r, err
-		}
-		*r.policies = append(*r.policies, &api.ACLLink{ID: full})
+func (f *rightsFlags) rights(in *invocation, vars []string) (r aclRights, err error) {
+	if r.policies, err = aclPolicies().links(in, f.policyIDs, f.policyNames); err != nil {
+		return r, err
 	}
-	for _, id := range f.roleIDs {
-		full, err := aclRoles().fullID(in, id)
-		if err != nil {
-			return r, err
-		}
-		*r.roles = append(*r.roles, &api.ACLLink{ID: full})
-	}
-	for _, name := range f.policyNames {
-		*r.policies = append(*r.policies, &api.ACLLink{Name: name})
-	}
-	for _, name := range f.roleNames {
-		*r.roles = append(*r.roles, &api.ACLLink{Name: name})
+	if r.roles, err = aclRoles().links(in, f.roleIDs, f.roleNames); err != nil {
+		return r, err
 	}
 	for _, s := range f.services {
 		name, dcs, limited := strings.Cut(s, ":")
@@ -173,18 +146,31 @@ func (f *rightsFlags) rights(in *invocation, vars []string) (aclRights, error) {
 		if limited {
 			id.Datacenters = strings.Split(dcs, ",")
 		}
-		*r.services = append(*r.services, id)
+		r.services = append(r.services, id)
 	}
 	for _, n := range f.nodes {
 		name, dc, _ := strings.Cut(n, ":")
 		if name == "" || dc == "" || strings.Contains(dc, ":") {
 			return r, fmt.Errorf("-node-identity must be NODE:DATACENTER, not %q", n)
 		}
-		*r.nodes = append(*r.nodes, &api.ACLNodeIdentity{NodeName: name, Datacenter: dc})
+		r.nodes = append(r.nodes, &api.ACLNodeIdentity{NodeName: name, Datacenter: dc})
 	}
-	templates, err := templatesFrom(f.template, f.templateFile, vars)
-	*r.templates = templates
+	r.templates, err = templatesFrom(f.template, f.templateFile, vars)
 	return r, err
+}
+
+// links returns links to the objects with these IDs and names.
+func (k *aclKind[T, E]) links(in *invocation, ids, names []string) (links []*api.ACLLink, err error) {
+	for _, id := range ids {
+		if id, err = k.fullID(in, id); err != nil {
+			return nil, err
+		}
+		links = append(links, &api.ACLLink{ID: id})
+	}
+	for _, name := range names {
+		links = append(links, &api.ACLLink{Name: name})
+	}
+	return links, nil
 }
 
 // templatesFrom returns the template with a name, or those of a file.

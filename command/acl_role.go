@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"flag"
 
 	"github.com/hashicorp/consul/api"
@@ -29,16 +30,15 @@ func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
 	give.register(fs, false, "", "", "Give the role")
 	vars := registerVar(fs)
 	return func(in *invocation, r *api.ACLRole) error {
-		if *name != "" {
-			r.Name = *name
-		}
+		r.Name = cmp.Or(*name, r.Name)
 		setIfGiven(in, "description", &r.Description, *description)
 		rights, err := rightsFrom(in, *vars, &give)
 		if err != nil {
 			return err
 		}
-		roleRights(r).add(rights[0])
-		if !update && roleRights(r).empty() {
+		has := roleRights(r).with(rights[0], false)
+		r.Policies, r.ServiceIdentities, r.NodeIdentities, r.TemplatedPolicies = has.policies, has.services, has.nodes, has.templates
+		if !update && has.empty() {
 			return errNoRights
 		}
 		return nil

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -86,21 +87,19 @@ func cleanCode(s string) string {
 
 // rights writes the policies, roles and identities of a token or a role.
 func (d *description) rights(r aclRights) {
-	d.section("Policies", linkLines(*r.policies))
-	if r.roles != nil {
-		d.section("Roles", linkLines(*r.roles))
-	}
+	d.section("Policies", linkLines(r.policies))
+	d.section("Roles", linkLines(r.roles))
 	var services, nodes, templates []string
-	for _, s := range *r.services {
+	for _, s := range r.services {
 		services = append(services, fmt.Sprintf("%s (Datacenters: %s)", s.ServiceName, datacenters(s.Datacenters)))
 	}
-	for _, n := range *r.nodes {
+	for _, n := range r.nodes {
 		nodes = append(nodes, fmt.Sprintf("%s (Datacenter: %s)", n.NodeName, n.Datacenter))
 	}
-	for _, t := range *r.templates {
+	for _, t := range r.templates {
 		templates = append(templates, t.TemplateName)
-		if v := t.TemplateVariables; v != nil && v.Name != "" {
-			templates = append(templates, "   Name: "+v.Name)
+		if name := variable(t); name != "" {
+			templates = append(templates, "   Name: "+name)
 		}
 		templates = append(templates, "   Datacenters: "+datacenters(t.Datacenters))
 	}
@@ -118,12 +117,7 @@ func linkLines(links []*api.ACLLink) []string {
 }
 
 // datacenters returns the names in one line, or "all" if there are none.
-func datacenters(names []string) string {
-	if len(names) == 0 {
-		return "all"
-	}
-	return strings.Join(names, ", ")
-}
+func datacenters(names []string) string { return cmp.Or(strings.Join(names, ", "), "all") }
 
 // asObject returns an entry of a list as an object. Fields that the entry does not have stay
 // empty.

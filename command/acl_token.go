@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -56,15 +55,12 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 	if update {
 		return defineTokenUpdate(fs)
 	}
-	var accessor, secret, description string
-	var ttl time.Duration
-	var local bool
+	description := fs.String("description", "", "Any `text`, such as who uses the token.")
+	accessor := fs.String("accessor", "", "Use this UUID as the `ID` of the token.")
+	secret := fs.String("secret", "", "Use this UUID as the `secret` of the token. Other users of this machine may see it in the process list: prefer @FILE, or - for standard input.")
+	ttl := fs.Duration("expires-ttl", 0, "The token expires after this time.")
+	local := fs.Bool("local", false, "The token is only for the datacenter in which it is made.")
 	var give rightsFlags
-	fs.StringVar(&description, "description", "", "Any `text`, such as who uses the token.")
-	fs.StringVar(&accessor, "accessor", "", "Use this UUID as the `ID` of the token.")
-	fs.StringVar(&secret, "secret", "", "Use this UUID as the `secret` of the token. Other users of this machine may see it in the process list: prefer @FILE, or - for standard input.")
-	fs.DurationVar(&ttl, "expires-ttl", 0, "The token expires after this time.")
-	fs.BoolVar(&local, "local", false, "The token is only for the datacenter in which it is made.")
 	give.register(fs, true, "", "", "Give the token")
 	vars := registerVar(fs)
 	return func(in *invocation, t *api.ACLToken) error {
@@ -75,9 +71,9 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 		if rights[0].empty() {
 			return errNoRights
 		}
-		tokenRights(t).add(rights[0])
-		t.AccessorID, t.Description, t.Local, t.ExpirationTTL = accessor, description, local, ttl
-		t.SecretID, err = secretArgument(in, secret)
+		aclRights{}.with(rights[0], false).giveTo(t)
+		t.AccessorID, t.Description, t.Local, t.ExpirationTTL = *accessor, *description, *local, *ttl
+		t.SecretID, err = secretArgument(in, *secret)
 		return err
 	}
 }
@@ -116,10 +112,7 @@ func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 		if err != nil {
 			return err
 		}
-		has := tokenRights(t)
-		has.clear(rights[0])
-		has.add(rights[0])
-		has.add(rights[1])
+		tokenRights(t).with(rights[0], true).with(rights[1], false).giveTo(t)
 		return nil
 	}
 }
@@ -137,11 +130,7 @@ func aclTokenReadCommand() *command {
 				if *expanded || which.id != "" {
 					return in.misuse("-self cannot be given together with -%s or -expanded", accessorFlag)
 				}
-				t := new(usedToken)
-				if _, err := in.api().Raw().Query(tokenPath+"self", t, in.query()); err != nil {
-					return in.fail("Error reading token: %s", err)
-				}
-				return printUsedToken(in, out, t)
+				return printToken(in, out, "self", "token")
 			}
 			id, err := k.findID(in, which)
 			if err != nil {
@@ -150,16 +139,17 @@ func aclTokenReadCommand() *command {
 			if *expanded {
 				return readExpanded(in, out, id)
 			}
-			t := new(usedToken)
-			if _, err := in.api().Raw().Query(tokenPath+id, t, in.query()); err != nil {
-				return in.fail("Error reading token %q: %s", id, err)
-			}
-			return printUsedToken(in, out, t)
+			return printToken(in, out, id, fmt.Sprintf("token %q", id))
 		}
 	})
 }
 
-func printUsedToken(in *invocation, out *aclFormat, t *usedToken) int {
+// printToken prints a token. what names it in an error.
+func printToken(in *invocation, out *aclFormat, id, what string) int {
+	t := new(usedToken)
+	if _, err := in.api().Raw().Query(tokenPath+id, t, in.query()); err != nil {
+		return in.fail("Error reading %s: %s", what, err)
+	}
 	if out.format == "json" {
 		return in.printJSON(t, aclIndent)
 	}

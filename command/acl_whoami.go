@@ -1,7 +1,6 @@
 package command
 
 import (
-	"flag"
 	"fmt"
 	"net/http"
 	"strings"
@@ -21,14 +20,12 @@ var aclWhoamiCommand = &command{
 		"The last lines say which kinds of objects it may read and write, if no rule for a certain object says otherwise. To ask about one object, use acl check.",
 	example: "acl whoami\nacl whoami -token-file=token",
 	reaches: theServers,
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			t, _, err := in.api().ACL().TokenReadSelf(in.query())
-			if err != nil {
-				return in.fail("Error reading the token%s: %s", tokenOrigin(in.api()), err)
-			}
-			return in.print(strings.TrimSuffix(whoamiText(in.api(), t), "\n"))
+	run: func(in *invocation) int {
+		t, _, err := in.api().ACL().TokenReadSelf(in.query())
+		if err != nil {
+			return in.fail("Error reading the token%s: %s", tokenOrigin(in.api()), err)
 		}
+		return in.print(strings.TrimSuffix(whoamiText(in.api(), t), "\n"))
 	},
 }
 
@@ -123,22 +120,20 @@ var aclCheckCommand = &command{
 	reaches:    theServers,
 	positional: complete.PredictSet(resourceNames()...),
 	takes:      between(1, 2, "Give a permission and a name, such as key:write app/db"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			q, problem := parseQuestion(in.args)
-			if problem != "" {
-				return in.misuse("%s", problem)
-			}
-			answers, err := in.api().authorize([]question{q})
-			if err != nil {
-				return in.fail("Error checking the token%s: %s", tokenOrigin(in.api()), err)
-			}
-			in.ui.Output(clean(explainDecision(answers[0])))
-			if !answers[0].Allow {
-				return 2
-			}
-			return 0
+	run: func(in *invocation) int {
+		q, problem := parseQuestion(in.args)
+		if problem != "" {
+			return in.misuse("%s", problem)
 		}
+		answers, err := in.api().authorize([]question{q})
+		if err != nil {
+			return in.fail("Error checking the token%s: %s", tokenOrigin(in.api()), err)
+		}
+		in.ui.Output(clean(explainDecision(answers[0])))
+		if !answers[0].Allow {
+			return 2
+		}
+		return 0
 	},
 }
 

@@ -249,7 +249,7 @@ func (r *agentRun) wait(ctx context.Context, n node) int {
 			r.super.tell(daemon.SdNotifyReady, status)
 		}
 	})
-	endReloads := sync.OnceFunc(func() { close(reloads); reloader.Wait() })
+	endReloads := func() { close(reloads); reloader.Wait() }
 
 	for {
 		select {
@@ -299,10 +299,9 @@ func (r *agentRun) leave(ctx context.Context, n node) int {
 		case <-ctx.Done():
 			return r.in.fail("==> Graceful leave did not finish in %s, stopping without it", r.leaveMax)
 		case s := <-r.signals:
-			if s == syscall.SIGHUP {
-				continue
+			if s != syscall.SIGHUP {
+				return r.in.fail("==> Caught second signal: %s, stopping without leaving", s)
 			}
-			return r.in.fail("==> Caught second signal: %s, stopping without leaving", s)
 		}
 	}
 }
@@ -321,10 +320,9 @@ func (r *agentRun) shutdown(n node, endReloads func(), status int) int {
 		case <-stopped:
 			return status
 		case s := <-r.signals:
-			if s == syscall.SIGHUP {
-				continue
+			if s != syscall.SIGHUP {
+				return 1
 			}
-			return 1
 		}
 	}
 }

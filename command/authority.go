@@ -48,23 +48,21 @@ var authorityImportCommand = &command{
 	reaches:    theAPI,
 	positional: complete.PredictFiles("*.pem"),
 	takes:      between(2, 2, "Give the file of the CA's certificate and the file of its private key"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			ca, err := readCA(in.args[0], in.args[1])
-			if err != nil {
-				return in.fail("%s", err)
-			}
-			if _, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key)); err != nil {
-				return in.fail("%s and %s are not a CA with its private key: %s", in.args[0], in.args[1], err)
-			}
-			if c := in.api(); c.err == nil && !c.isPrivate() {
-				return in.fail("The private key would cross the network to %s in plaintext, or to somebody else. Run the command on a server, or give an address with https:// and verify its certificate", c.addr)
-			}
-			if _, err := in.api().Raw().Write("/v1/authority/import", map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
-				return in.fail("Error importing the CA: %s", in.reason(err))
-			}
-			return in.print("The servers issue certificates from this CA now. Keep your copy of the key in a safe place, and remove it from this machine.")
+	run: func(in *invocation) int {
+		ca, err := readCA(in.args[0], in.args[1])
+		if err != nil {
+			return in.fail("%s", err)
 		}
+		if _, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key)); err != nil {
+			return in.fail("%s and %s are not a CA with its private key: %s", in.args[0], in.args[1], err)
+		}
+		if c := in.api(); c.err == nil && !c.isPrivate() {
+			return in.fail("The private key would cross the network to %s in plaintext, or to somebody else. Run the command on a server, or give an address with https:// and verify its certificate", c.addr)
+		}
+		if _, err := in.api().Raw().Write("/v1/authority/import", map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
+			return in.fail("Error importing the CA: %s", in.reason(err))
+		}
+		return in.print("The servers issue certificates from this CA now. Keep your copy of the key in a safe place, and remove it from this machine.")
 	},
 }
 

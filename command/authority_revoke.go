@@ -1,7 +1,6 @@
 package command
 
 import (
-	"flag"
 	"net/url"
 
 	"lictor/rpc/wire"
@@ -19,19 +18,17 @@ var authorityRevokeCommand = &command{
 	reaches: theAPI,
 	names:   nameSources{"1": memberNames},
 	takes:   oneName("Give the name of one node"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			node := in.args[0]
-			var done wire.RevokeReply
-			if _, err := in.api().Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &done, nil); err != nil {
-				return in.fail("Error revoking the certificates of %s: %s", node, in.reason(err))
-			}
-			in.ui.Output(cleanText("The servers refuse all certificates that " + node + " had until now.\n" +
-				"The machine still knows the gossip key, and can read and send gossip. Change the key next: see \"When a machine was stolen\" in the guide on key rotation."))
-			if !done.Known {
-				in.ui.Warn(cleanText("The catalog has no node with this name: check the spelling (" + program + " members)."))
-			}
-			return 0
+	run: func(in *invocation) int {
+		node := in.args[0]
+		var done wire.RevokeReply
+		if _, err := in.api().Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &done, nil); err != nil {
+			return in.fail("Error revoking the certificates of %s: %s", node, in.reason(err))
 		}
+		in.ui.Output(cleanText("The servers refuse all certificates that " + node + " had until now.\n" +
+			"The machine still knows the gossip key, and can read and send gossip. Change the key next: see \"When a machine was stolen\" in the guide on key rotation."))
+		if !done.Known {
+			in.ui.Warn(cleanText("The catalog has no node with this name: check the spelling (" + program + " members)."))
+		}
+		return 0
 	},
 }

@@ -14,17 +14,15 @@ var catalogDatacentersCommand = &command{
 	synopsis: "List the datacenters",
 	about:    "Prints the names of the datacenters that the agent knows, nearest first.",
 	reaches:  theServers,
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			dcs, err := in.api().Catalog().Datacenters()
-			if err != nil {
-				return in.fail("Error listing datacenters: %s", err)
-			}
-			for _, dc := range dcs {
-				in.ui.Output(clean(dc))
-			}
-			return 0
+	run: func(in *invocation) int {
+		dcs, err := in.api().Catalog().Datacenters()
+		if err != nil {
+			return in.fail("Error listing datacenters: %s", err)
 		}
+		for _, dc := range dcs {
+			in.ui.Output(clean(dc))
+		}
+		return 0
 	},
 }
 
@@ -36,62 +34,54 @@ var catalogNodesCommand = &command{
 	reaches:  theServers,
 	names:    nameSources{"-near": nodeNames, "-service": serviceNames},
 	define: func(fs *flag.FlagSet) action {
-		o := &catalogNodesOptions{}
-		fs.BoolVar(&o.detailed, "detailed", false, "Show whole ids, all addresses and the metadata.")
-		fs.StringVar(&o.near, "near", "", "Sort by round-trip time from this `node`. _agent means the node of the agent.")
-		fs.Var(&o.meta, "node-meta", "Only nodes with this metadata, as `key=value`. If given several times, all must match.")
-		fs.StringVar(&o.service, "service", "", "Only nodes that run this `service`.")
-		fs.StringVar(&o.filter, "filter", "", "Only nodes that match this filter `expression`, such as 'Meta.rack == r1'.")
-		return o.run
-	},
-}
-
-type catalogNodesOptions struct {
-	detailed              bool
-	near, service, filter string
-	meta                  pairs
-}
-
-func (o *catalogNodesOptions) run(in *invocation) int {
-	q := in.query()
-	q.Near, q.NodeMeta, q.Filter = o.near, o.meta, o.filter
-	var nodes []*api.Node
-	var err error
-	if o.service == "" {
-		nodes, _, err = in.api().Catalog().Nodes(q)
-	} else {
-		var instances []*api.CatalogService
-		instances, _, err = in.api().Catalog().Service(o.service, "", q)
-		seen := map[string]bool{}
-		for _, s := range instances {
-			if !seen[s.Node] {
-				seen[s.Node] = true
-				nodes = append(nodes, &api.Node{
-					ID: s.ID, Node: s.Node, Address: s.Address, Datacenter: s.Datacenter,
-					TaggedAddresses: s.TaggedAddresses, Meta: s.NodeMeta,
-				})
+		detailed := fs.Bool("detailed", false, "Show whole ids, all addresses and the metadata.")
+		near := fs.String("near", "", "Sort by round-trip time from this `node`. _agent means the node of the agent.")
+		var meta pairs
+		fs.Var(&meta, "node-meta", "Only nodes with this metadata, as `key=value`. If given several times, all must match.")
+		service := fs.String("service", "", "Only nodes that run this `service`.")
+		filter := fs.String("filter", "", "Only nodes that match this filter `expression`, such as 'Meta.rack == r1'.")
+		return func(in *invocation) int {
+			q := in.query()
+			q.Near, q.NodeMeta, q.Filter = *near, meta, *filter
+			var nodes []*api.Node
+			var err error
+			if *service == "" {
+				nodes, _, err = in.api().Catalog().Nodes(q)
+			} else {
+				var instances []*api.CatalogService
+				instances, _, err = in.api().Catalog().Service(*service, "", q)
+				seen := map[string]bool{}
+				for _, s := range instances {
+					if !seen[s.Node] {
+						seen[s.Node] = true
+						nodes = append(nodes, &api.Node{
+							ID: s.ID, Node: s.Node, Address: s.Address, Datacenter: s.Datacenter,
+							TaggedAddresses: s.TaggedAddresses, Meta: s.NodeMeta,
+						})
+					}
+				}
 			}
+			if err != nil {
+				return in.fail("Error listing nodes: %s", err)
+			}
+			if len(nodes) == 0 {
+				in.ui.Error("No nodes match the given query - try expanding your search.")
+				return 0
+			}
+			rows := [][]string{{"Node", "ID", "Address", "DC"}}
+			if *detailed {
+				rows[0] = append(rows[0], "TaggedAddresses", "Meta")
+			}
+			for _, n := range nodes {
+				if *detailed {
+					rows = append(rows, []string{n.Node, n.ID, n.Address, n.Datacenter, joinPairs(n.TaggedAddresses, ", "), joinPairs(n.Meta, ", ")})
+				} else {
+					rows = append(rows, []string{n.Node, n.ID[:min(8, len(n.ID))], n.Address, n.Datacenter})
+				}
+			}
+			return in.print(table(rows))
 		}
-	}
-	if err != nil {
-		return in.fail("Error listing nodes: %s", err)
-	}
-	if len(nodes) == 0 {
-		in.ui.Error("No nodes match the given query - try expanding your search.")
-		return 0
-	}
-	rows := [][]string{{"Node", "ID", "Address", "DC"}}
-	if o.detailed {
-		rows[0] = append(rows[0], "TaggedAddresses", "Meta")
-	}
-	for _, n := range nodes {
-		if o.detailed {
-			rows = append(rows, []string{n.Node, n.ID, n.Address, n.Datacenter, joinPairs(n.TaggedAddresses, ", "), joinPairs(n.Meta, ", ")})
-		} else {
-			rows = append(rows, []string{n.Node, n.ID[:min(8, len(n.ID))], n.Address, n.Datacenter})
-		}
-	}
-	return in.print(table(rows))
+	},
 }
 
 var catalogServicesCommand = &command{

@@ -45,8 +45,9 @@ type command struct {
 	dashedArgs   bool         // arguments may begin with a dash: they are data, or are passed to a program
 
 	// define registers the command's own flags and returns its action. It is called once
-	// for each parse.
+	// for each parse. A command without flags of its own has run in its place.
 	define func(fs *flag.FlagSet) action
+	run    action
 	// values completes the values of flags, and positional completes arguments.
 	values     complete.Flags
 	positional complete.Predictor
@@ -166,7 +167,10 @@ func (c *command) parser() (action, *invocation) {
 	fs := flag.NewFlagSet(c.name, flag.ContinueOnError)
 	fs.SetOutput(io.Discard)
 	fs.Usage = func() {}
-	act := c.define(fs)
+	act := c.run
+	if c.define != nil {
+		act = c.define(fs)
+	}
 	in := &invocation{ctx: c.env.ctx, env: c.env, ui: c.env.ui, fs: fs, cmd: c, target: &targetFlags{usual: c.env.usual}}
 	switch c.reaches {
 	case anAgent:

@@ -35,18 +35,16 @@ var completionCommand = &command{
 		program + " -autocomplete-install adds the script to your shell's start file, and " + program + " -autocomplete-uninstall removes it.",
 	positional: complete.PredictSet("bash", "zsh", "fish"),
 	takes:      between(1, 1, "Give one shell: bash, zsh or fish"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			script, ok := completionScripts[in.args[0]]
-			if !ok {
-				return in.misuse("Unknown shell %q: give bash, zsh or fish", in.args[0])
-			}
-			self, err := os.Executable()
-			if err != nil {
-				return in.fail("Error finding this program's path: %s", err)
-			}
-			return in.printf(script, wire.ShellWord(self))
+	run: func(in *invocation) int {
+		script, ok := completionScripts[in.args[0]]
+		if !ok {
+			return in.misuse("Unknown shell %q: give bash, zsh or fish", in.args[0])
 		}
+		self, err := os.Executable()
+		if err != nil {
+			return in.fail("Error finding this program's path: %s", err)
+		}
+		return in.printf(script, wire.ShellWord(self))
 	},
 }
 

@@ -153,21 +153,19 @@ var joinTokenRevokeCommand = &command{
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 	reaches: theAPI,
 	takes:   oneName("Give the ID of one join token"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			id := in.args[0]
-			if token, err := authority.ParseJoinToken(id); err == nil {
-				id = token.ID
-			}
-			// The ID becomes part of a URL, which may be logged. So it must never be a
-			// token with its secret.
-			if _, err := hex.DecodeString(id); err != nil {
-				return in.fail("This is not the ID of a join token. To see the IDs: %s join-token list", program)
-			}
-			if _, err := in.api().Raw().Delete("/v1/authority/join-token/"+id, nil); err != nil {
-				return in.fail("Error revoking the join token: %s", in.reason(err))
-			}
-			return in.print("Revoked join token " + id)
+	run: func(in *invocation) int {
+		id := in.args[0]
+		if token, err := authority.ParseJoinToken(id); err == nil {
+			id = token.ID
 		}
+		// The ID becomes part of a URL, which may be logged. So it must never be a
+		// token with its secret.
+		if _, err := hex.DecodeString(id); err != nil {
+			return in.fail("This is not the ID of a join token. To see the IDs: %s join-token list", program)
+		}
+		if _, err := in.api().Raw().Delete("/v1/authority/join-token/"+id, nil); err != nil {
+			return in.fail("Error revoking the join token: %s", in.reason(err))
+		}
+		return in.print("Revoked join token " + id)
 	},
 }

@@ -2,7 +2,6 @@ package command
 
 import (
 	"encoding/base64"
-	"flag"
 
 	"lictor/gossip"
 )
@@ -12,9 +11,7 @@ var keygenCommand = &command{
 	synopsis: "Make a gossip key",
 	about:    "Prints a new gossip encryption key: 32 random bytes as base64. Put it into the encrypt setting of every agent, or install it in a running cluster with keyring -install.",
 	takes:    between(0, 0, "keygen takes no arguments"),
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			return in.print(base64.StdEncoding.EncodeToString(gossip.NewKey()))
-		}
+	run: func(in *invocation) int {
+		return in.print(base64.StdEncoding.EncodeToString(gossip.NewKey()))
 	},
 }

@@ -110,8 +110,8 @@ func (o *keyringOptions) run(in *invocation) int {
 	}
 
 	c := in.agent()
-	if in.client == nil {
-		return in.fail("%s", in.http.err)
+	if h, ok := c.(*httpClient); ok && h.err != nil { // before it says that something happens
+		return in.fail("%s", h.err)
 	}
 	in.ui.Output(progress)
 	responses, err := c.Keyring(in.ctx, req)

@@ -1,11 +1,12 @@
-// Package command implements Lictor's command line. Each subcommand has a file of its own: it
-// reads its flags, makes one call and prints the answer. Outputs and exit codes are those of
-// Consul's command line, so that existing scripts work.
+// Package command implements Lictor's command line. A subcommand is a value of type command: it
+// reads its flags, makes one call and prints the answer. command.Run and invocation do what all of
+// them need: they count the arguments, connect, explain errors and close the connection. Outputs and
+// exit codes are those of Consul's command line, so that existing scripts work.
 //
-// Commands that operate an agent, such as members and join, use the interface agentClient. It
-// is implemented over the agent's local RPC (127.0.0.1:8400) and over its HTTP API; see target
-// for the choice between the two. Commands that read and write the cluster's data, such as kv
-// and catalog, always use the HTTP API (127.0.0.1:8500); see invocation.api.
+// Commands that operate an agent, such as members and join, use invocation.agent. It reaches the
+// agent over its local RPC (127.0.0.1:8400) or over its HTTP API; see target for the choice between
+// the two. Commands that read and write the cluster's data, such as kv and catalog, always use the
+// HTTP API (127.0.0.1:8500); see invocation.api.
 //
 // Other users of the machine can read a command's arguments in the process list. Every secret
 // can therefore also be given in a file, on the standard input or in the environment.

@@ -20,58 +20,50 @@ var maintCommand = &command{
 	changesAgent: true,
 	names:        nameSources{"-service": localServiceIDs},
 	define: func(fs *flag.FlagSet) action {
-		o := &maintOptions{}
-		fs.BoolVar(&o.enable, "enable", false, "Enter maintenance mode.")
-		fs.BoolVar(&o.disable, "disable", false, "Leave maintenance mode.")
-		fs.StringVar(&o.reason, "reason", "", "`text` that says why, for -enable.")
-		fs.StringVar(&o.service, "service", "", "Apply to the service with this `id`, not to the whole node.")
-		return o.run
+		enable := fs.Bool("enable", false, "Enter maintenance mode.")
+		disable := fs.Bool("disable", false, "Leave maintenance mode.")
+		reason := fs.String("reason", "", "`text` that says why, for -enable.")
+		service := fs.String("service", "", "Apply to the service with this `id`, not to the whole node.")
+		return func(in *invocation) int {
+			switch {
+			case *enable && *disable:
+				return in.fail("Only one of -enable or -disable may be provided")
+			case !*enable && *reason != "":
+				return in.fail("Reason may only be provided with -enable")
+			case !*enable && !*disable && *service != "":
+				return in.fail("-service needs -enable or -disable")
+			}
+			agent := in.api().Agent()
+			var err error
+			switch {
+			case *enable && *service != "":
+				err = agent.EnableServiceMaintenance(*service, *reason)
+			case *disable && *service != "":
+				err = agent.DisableServiceMaintenance(*service)
+			case *enable:
+				err = agent.EnableNodeMaintenance(*reason)
+			case *disable:
+				err = agent.DisableNodeMaintenance()
+			default:
+				return showMaintenance(in)
+			}
+			doing, done := "enabling", "enabled"
+			if *disable {
+				doing, done = "disabling", "disabled"
+			}
+			switch {
+			case err != nil:
+				return in.fail("Error %s maintenance: %s", doing, err)
+			case *service != "":
+				return in.printf(`Service maintenance is now %s for "%s"`, done, *service)
+			}
+			return in.print("Node maintenance is now " + done)
+		}
 	},
 }
 
-type maintOptions struct {
-	enable, disable bool
-	reason, service string
-}
-
-func (o *maintOptions) run(in *invocation) int {
-	switch {
-	case o.enable && o.disable:
-		return in.fail("Only one of -enable or -disable may be provided")
-	case !o.enable && o.reason != "":
-		return in.fail("Reason may only be provided with -enable")
-	case !o.enable && !o.disable && o.service != "":
-		return in.fail("-service needs -enable or -disable")
-	}
-	agent := in.api().Agent()
-	var err error
-	switch {
-	case o.enable && o.service != "":
-		err = agent.EnableServiceMaintenance(o.service, o.reason)
-	case o.disable && o.service != "":
-		err = agent.DisableServiceMaintenance(o.service)
-	case o.enable:
-		err = agent.EnableNodeMaintenance(o.reason)
-	case o.disable:
-		err = agent.DisableNodeMaintenance()
-	default:
-		return o.show(in)
-	}
-	doing, done := "enabling", "enabled"
-	if o.disable {
-		doing, done = "disabling", "disabled"
-	}
-	switch {
-	case err != nil:
-		return in.fail("Error %s maintenance: %s", doing, err)
-	case o.service != "":
-		return in.printf(`Service maintenance is now %s for "%s"`, done, o.service)
-	}
-	return in.print("Node maintenance is now " + done)
-}
-
-// show prints the node if it is in maintenance, and then the services that are, sorted by id.
-func (o *maintOptions) show(in *invocation) int {
+// showMaintenance prints the node if it is in maintenance, and then the services that are, sorted by id.
+func showMaintenance(in *invocation) int {
 	checks, err := in.api().Agent().Checks()
 	if err != nil {
 		return in.fail("Error getting checks: %s", err)

@@ -135,18 +135,16 @@ var areaListCommand = &command{
 	synopsis: "List network areas",
 	about:    "Lists the network areas of the agent's datacenter. Each links it with another one. Whether they use TLS is in the output of encryption status.",
 	reaches:  theServers,
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			all, _, err := in.api().Operator().AreaList(in.query())
-			if err != nil {
-				return in.fail("Error listing areas: %s", err)
-			}
-			rows := [][]string{{"Area", "PeerDC", "RetryJoin"}}
-			for _, a := range all {
-				rows = append(rows, []string{a.ID, a.PeerDatacenter, cmp.Or(strings.Join(a.RetryJoin, ","), noneHere)})
-			}
-			return in.print(table(rows))
+	run: func(in *invocation) int {
+		all, _, err := in.api().Operator().AreaList(in.query())
+		if err != nil {
+			return in.fail("Error listing areas: %s", err)
 		}
+		rows := [][]string{{"Area", "PeerDC", "RetryJoin"}}
+		for _, a := range all {
+			rows = append(rows, []string{a.ID, a.PeerDatacenter, cmp.Or(strings.Join(a.RetryJoin, ","), noneHere)})
+		}
+		return in.print(table(rows))
 	},
 }
 

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/consul/api"
 )
@@ -16,17 +15,15 @@ var autopilotGetConfigCommand = &command{
 	synopsis: "Show the configuration of Autopilot",
 	about:    "Prints the configuration of Autopilot, which removes dead servers and decides when new ones may vote.",
 	reaches:  theServers,
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			conf, err := in.api().Operator().AutopilotGetConfiguration(in.query())
-			if err != nil {
-				return in.fail("Error querying Autopilot configuration: %s", err)
-			}
-			return in.printf("CleanupDeadServers = %v\nLastContactThreshold = %v\nMaxTrailingLogs = %v\nMinQuorum = %v\n"+
-				"ServerStabilizationTime = %v\nRedundancyZoneTag = %q\nDisableUpgradeMigration = %v\nUpgradeVersionTag = %q",
-				conf.CleanupDeadServers, conf.LastContactThreshold, conf.MaxTrailingLogs, conf.MinQuorum,
-				conf.ServerStabilizationTime, conf.RedundancyZoneTag, conf.DisableUpgradeMigration, conf.UpgradeVersionTag)
+	run: func(in *invocation) int {
+		conf, err := in.api().Operator().AutopilotGetConfiguration(in.query())
+		if err != nil {
+			return in.fail("Error querying Autopilot configuration: %s", err)
 		}
+		return in.printf("CleanupDeadServers = %v\nLastContactThreshold = %v\nMaxTrailingLogs = %v\nMinQuorum = %v\n"+
+			"ServerStabilizationTime = %v\nRedundancyZoneTag = %q\nDisableUpgradeMigration = %v\nUpgradeVersionTag = %q",
+			conf.CleanupDeadServers, conf.LastContactThreshold, conf.MaxTrailingLogs, conf.MinQuorum,
+			conf.ServerStabilizationTime, conf.RedundancyZoneTag, conf.DisableUpgradeMigration, conf.UpgradeVersionTag)
 	},
 }
 
@@ -38,46 +35,38 @@ var autopilotSetConfigCommand = &command{
 	example: "operator autopilot set-config -cleanup-dead-servers=false\noperator autopilot set-config -min-quorum=3 -last-contact-threshold=500ms",
 	reaches: theServers,
 	define: func(fs *flag.FlagSet) action {
-		o := &autopilotOptions{}
-		fs.BoolVar(&o.CleanupDeadServers, "cleanup-dead-servers", false, "Remove dead servers when new ones join: true or false.")
-		fs.DurationVar(&o.lastContact, "last-contact-threshold", 0, "A server is unhealthy after this `duration` without contact with the leader.")
-		fs.Uint64Var(&o.MaxTrailingLogs, "max-trailing-logs", 0, "A server is unhealthy if it is more than this `number` of log entries behind the leader.")
-		fs.UintVar(&o.MinQuorum, "min-quorum", 0, "Do not remove dead servers if fewer than this `number` of servers would be left.")
-		fs.DurationVar(&o.stabilization, "server-stabilization-time", 0, "A new server may vote after it has been healthy for this `duration`.")
-		fs.StringVar(&o.RedundancyZoneTag, "redundancy-zone-tag", "", "Node metadata `key` that names a server's zone. Stored for Consul Enterprise; has no effect.")
-		fs.BoolVar(&o.DisableUpgradeMigration, "disable-upgrade-migration", false, "True or false. Stored for Consul Enterprise; has no effect.")
-		fs.StringVar(&o.UpgradeVersionTag, "upgrade-version-tag", "", "Node metadata `key` that contains a server's version. Stored for Consul Enterprise; has no effect.")
-		return o.run
+		cleanup := fs.Bool("cleanup-dead-servers", false, "Remove dead servers when new ones join: true or false.")
+		lastContact := fs.Duration("last-contact-threshold", 0, "A server is unhealthy after this `duration` without contact with the leader.")
+		trailing := fs.Uint64("max-trailing-logs", 0, "A server is unhealthy if it is more than this `number` of log entries behind the leader.")
+		minQuorum := fs.Uint("min-quorum", 0, "Do not remove dead servers if fewer than this `number` of servers would be left.")
+		stabilization := fs.Duration("server-stabilization-time", 0, "A new server may vote after it has been healthy for this `duration`.")
+		zoneTag := fs.String("redundancy-zone-tag", "", "Node metadata `key` that names a server's zone. Stored for Consul Enterprise; has no effect.")
+		noMigration := fs.Bool("disable-upgrade-migration", false, "True or false. Stored for Consul Enterprise; has no effect.")
+		versionTag := fs.String("upgrade-version-tag", "", "Node metadata `key` that contains a server's version. Stored for Consul Enterprise; has no effect.")
+		return func(in *invocation) int {
+			op := in.api().Operator()
+			conf, err := op.AutopilotGetConfiguration(in.query())
+			if err != nil {
+				return in.fail("Error querying Autopilot configuration: %s", err)
+			}
+			setIfGiven(in, "cleanup-dead-servers", &conf.CleanupDeadServers, *cleanup)
+			setIfGiven(in, "last-contact-threshold", &conf.LastContactThreshold, api.NewReadableDuration(*lastContact))
+			setIfGiven(in, "max-trailing-logs", &conf.MaxTrailingLogs, *trailing)
+			setIfGiven(in, "min-quorum", &conf.MinQuorum, *minQuorum)
+			setIfGiven(in, "server-stabilization-time", &conf.ServerStabilizationTime, api.NewReadableDuration(*stabilization))
+			setIfGiven(in, "redundancy-zone-tag", &conf.RedundancyZoneTag, *zoneTag)
+			setIfGiven(in, "disable-upgrade-migration", &conf.DisableUpgradeMigration, *noMigration)
+			setIfGiven(in, "upgrade-version-tag", &conf.UpgradeVersionTag, *versionTag)
+			done, err := op.AutopilotCASConfiguration(conf, nil)
+			if err != nil {
+				return in.fail("Error setting Autopilot configuration: %s", err)
+			}
+			if !done {
+				return in.fail("Configuration could not be updated: somebody else has changed it. Please try again.")
+			}
+			return in.print("Configuration updated!")
+		}
 	},
-}
-
-type autopilotOptions struct {
-	api.AutopilotConfiguration
-	lastContact, stabilization time.Duration
-}
-
-func (o *autopilotOptions) run(in *invocation) int {
-	op := in.api().Operator()
-	conf, err := op.AutopilotGetConfiguration(in.query())
-	if err != nil {
-		return in.fail("Error querying Autopilot configuration: %s", err)
-	}
-	setIfGiven(in, "cleanup-dead-servers", &conf.CleanupDeadServers, o.CleanupDeadServers)
-	setIfGiven(in, "last-contact-threshold", &conf.LastContactThreshold, api.NewReadableDuration(o.lastContact))
-	setIfGiven(in, "max-trailing-logs", &conf.MaxTrailingLogs, o.MaxTrailingLogs)
-	setIfGiven(in, "min-quorum", &conf.MinQuorum, o.MinQuorum)
-	setIfGiven(in, "server-stabilization-time", &conf.ServerStabilizationTime, api.NewReadableDuration(o.stabilization))
-	setIfGiven(in, "redundancy-zone-tag", &conf.RedundancyZoneTag, o.RedundancyZoneTag)
-	setIfGiven(in, "disable-upgrade-migration", &conf.DisableUpgradeMigration, o.DisableUpgradeMigration)
-	setIfGiven(in, "upgrade-version-tag", &conf.UpgradeVersionTag, o.UpgradeVersionTag)
-	done, err := op.AutopilotCASConfiguration(conf, nil)
-	if err != nil {
-		return in.fail("Error setting Autopilot configuration: %s", err)
-	}
-	if !done {
-		return in.fail("Configuration could not be updated: somebody else has changed it. Please try again.")
-	}
-	return in.print("Configuration updated!")
 }
 
 var autopilotStateCommand = &command{

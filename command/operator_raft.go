@@ -17,14 +17,12 @@ var raftListPeersCommand = &command{
 	about:    "Prints the servers in the Raft configuration: which one is the leader, which ones vote, and how far each is behind the leader.",
 	example:  "operator raft list-peers\noperator raft list-peers -stale",
 	reaches:  theServers,
-	define: func(*flag.FlagSet) action {
-		return func(in *invocation) int {
-			peers, err := in.api().Operator().RaftGetConfiguration(in.query())
-			if err != nil {
-				return in.fail("Error getting peers: Failed to retrieve raft configuration: %s", err)
-			}
-			return in.print(table(raftPeers(peers.Servers)))
+	run: func(in *invocation) int {
+		peers, err := in.api().Operator().RaftGetConfiguration(in.query())
+		if err != nil {
+			return in.fail("Error getting peers: Failed to retrieve raft configuration: %s", err)
 		}
+		return in.print(table(raftPeers(peers.Servers)))
 	},
 }
 
