@@ -9,9 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 
@@ -37,7 +35,6 @@ import (
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
-	"lictor/atomicfile"
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
@@ -107,7 +104,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, waits: o.Waits, events: userevents.NewRing()}
 	a.announcer = newAnnouncer(a)
 	a.servers = remoteServers{a} // until build has started a server
-	a.life.done = make(chan struct{})
+	a.life.ended, a.life.stop = context.WithCancelCause(context.Background())
 	a.life.leave = onceError(a.leave)
 	a.cfg.Store(cfg)
 
@@ -232,21 +229,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	if a.dns.listeners, err = bindDNS(ctx, cfg); err != nil {
 		return err
 	}
-	a.conns = rpc.NewPool(rpc.PoolConfig{
-		TLS:         a.tls,
-		Log:         a.log.Named("rpc"),
-		LocalAddr:   cfg.Network.Source(),
-		CallTimeout: cfg.Limits.RPCClientTimeout,
-	})
-	a.streams = subscribe.NewClient(a.conns.Dial)
-	a.router = rpc.NewRouter(cfg.Node.Datacenter, a.conns, rpc.RouterOptions{
-		HoldTimeout: cfg.Limits.RPCHoldTimeout,
-		Rate:        cfg.Limits.RPCRate,
-		Burst:       cfg.Limits.RPCMaxBurst,
-		Nodes:       func() int { return a.lan.NumAlive() }, // the pool is opened later
-		// A server learns from Raft who leads, and forwards requests itself.
-		FollowLeader: !cfg.Node.Server,
-	})
+	a.openRouter(cfg)
 	var raftLog *server.RaftLog
 	if cfg.Node.Server { // before other agents hear of this one in gossip
 		if raftLog, err = server.OpenLog(a.forServer()); err != nil {
@@ -295,6 +278,25 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	return nil
 }
 
+// openRouter creates what this agent calls servers with.
+func (a *Agent) openRouter(cfg *config.Config) {
+	a.conns = rpc.NewPool(rpc.PoolConfig{
+		TLS:         a.tls,
+		Log:         a.log.Named("rpc"),
+		LocalAddr:   cfg.Network.Source(),
+		CallTimeout: cfg.Limits.RPCClientTimeout,
+	})
+	a.streams = subscribe.NewClient(a.conns.Dial)
+	a.router = rpc.NewRouter(cfg.Node.Datacenter, a.conns, rpc.RouterOptions{
+		HoldTimeout: cfg.Limits.RPCHoldTimeout,
+		Rate:        cfg.Limits.RPCRate,
+		Burst:       cfg.Limits.RPCMaxBurst,
+		Nodes:       func() int { return a.lan.NumAlive() }, // the pool is opened later
+		// A server learns from Raft who leads, and forwards requests itself.
+		FollowLeader: !cfg.Node.Server,
+	})
+}
+
 // runParts runs all parts until the agent stops. It cannot fail, because build has checked
 // everything.
 func (a *Agent) runParts(cfg *config.Config) {
@@ -322,26 +324,6 @@ func (a *Agent) runParts(cfg *config.Config) {
 	}
 	a.join(cfg)
 }
-
-func writePidFile(path string) error {
-	if path == "" {
-		return nil
-	}
-	// Other users may read the file. Write does not follow a symlink at path.
-	if err := atomicfile.Write(path, []byte(pidLine()), 0o644); err != nil {
-		return fmt.Errorf("pid_file: %w", err)
-	}
-	return nil
-}
-
-// removePidFile removes the file if it is still that of this process.
-func removePidFile(path string) {
-	if b, err := os.ReadFile(path); err == nil && string(b) == pidLine() {
-		os.Remove(path)
-	}
-}
-
-func pidLine() string { return strconv.Itoa(os.Getpid()) + "\n" }
 
 // join starts what keeps this agent in touch with others: joining the pools until it
 // succeeds, adding the servers of this datacenter to the WAN pool, and following the

@@ -23,26 +23,21 @@ var errPoolStopped = errors.New("the pool stopped by itself: most members say th
 // user events are kept for the API.
 func (a *Agent) watch() {
 	for _, pool := range a.pools() {
-		a.life.Go("gossip pool", func(ctx context.Context) error {
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-pool.Done():
-				return errPoolStopped
-			}
-		})
 		sub := pool.Subscribe(watchBuffer)
-		a.life.tasks.Go(func() {
+		a.life.Go("gossip pool", func(ctx context.Context) error {
 			defer sub.Close()
-			for {
+			for events := sub.C; ; {
 				select {
-				case <-a.life.run.Done():
-					return
-				case ev, ok := <-sub.C:
-					if !ok {
-						return
+				case <-ctx.Done():
+					return nil
+				case <-pool.Done():
+					return errPoolStopped
+				case ev, ok := <-events:
+					if ok {
+						a.handleEvent(ev)
+					} else {
+						events = nil // the pool is about to stop
 					}
-					a.handleEvent(ev)
 				}
 			}
 		})

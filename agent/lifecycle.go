@@ -20,10 +20,8 @@ type lifecycle struct {
 	reload sync.Mutex // one reload at a time; guards halted
 	halted bool       // no new reload may start
 
-	done  chan struct{} // closed when the agent wants to stop
-	mu    sync.Mutex    // guards the fields below
-	ended bool
-	err   error
+	ended context.Context         // ends when the agent wants to stop
+	stop  context.CancelCauseFunc // ends it, with an error or nil; the first call counts
 }
 
 // Go runs a part of the agent until the agent stops. If the part fails before, the whole
@@ -59,17 +57,6 @@ func signal(c chan<- struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
-}
-
-// stop closes the channel of Done, unless it is closed.
-func (l *lifecycle) stop(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ended {
-		return
-	}
-	l.ended, l.err = true, err
-	close(l.done)
 }
 
 // endReloads waits for a running reload, because it may start parts of the agent, and

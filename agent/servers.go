@@ -61,8 +61,8 @@ type servers interface {
 }
 
 // forServer returns what the server uses of this agent, as far as it exists.
-func (a *Agent) forServer() server.Agent {
-	parts := server.Agent{
+func (a *Agent) forServer() server.AgentParts {
+	parts := server.AgentParts{
 		Settings: a.cfg.Load, NodeID: a.nodeID, Log: a.log, TLS: a.tls, Router: a.router, Conns: a.conns,
 		Members: func() []serf.Member { return a.lan.Members() }, // the pool is opened after the Raft log
 		LAN:     a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,

@@ -16,13 +16,14 @@ import (
 
 // Done returns a channel that is closed when the agent wants to stop: after a leave, or
 // because a part of it has failed. The owner must then call Shutdown.
-func (a *Agent) Done() <-chan struct{} { return a.life.done }
+func (a *Agent) Done() <-chan struct{} { return a.life.ended.Done() }
 
 // ExitError returns why Done was closed. It is nil after a successful leave.
 func (a *Agent) ExitError() error {
-	a.life.mu.Lock()
-	defer a.life.mu.Unlock()
-	return a.life.err
+	if err := context.Cause(a.life.ended); err != context.Canceled { // which stands for nil
+		return err
+	}
+	return nil
 }
 
 // Leave leaves the cluster gracefully, so that the others see this node as left and not

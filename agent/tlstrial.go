@@ -18,7 +18,7 @@ import (
 )
 
 // This file tests new TLS settings before a reload puts them in force. An agent with the certificate
-// of a foreign CA has a valid configuration, and is cut off.
+// of another CA has a valid configuration, and is cut off.
 
 // trialTimeout limits the time for all calls of a trial. Servers that do not answer by then count as
 // unreachable.

@@ -41,8 +41,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// Agent has the parts of an agent that its server uses. All are required, except those that may be nil.
-type Agent struct {
+// AgentParts has the parts of an agent that its server uses. All are required, except those that may be nil.
+type AgentParts struct {
 	Settings func() *config.Config // returns those in force
 	NodeID   string
 	Log      hclog.Logger
@@ -83,14 +83,14 @@ type Agent struct {
 }
 
 // Configure returns the configuration for the server of an agent.
-func Configure(a Agent, log *RaftLog) (Config, error) {
+func Configure(a AgentParts, log *RaftLog) (Config, error) {
 	cfg := a.Settings()
 	secure, err := a.securitySettings(cfg)
 	if err != nil {
 		return Config{}, err
 	}
 	return Config{
-		Agent: a, Datacenter: cfg.Node.Datacenter, RaftLog: log,
+		AgentParts: a, Datacenter: cfg.Node.Datacenter, RaftLog: log,
 		Leader: a.leaderConfig(cfg, secure.Authority),
 		Snapshots: snapshots.Config{
 			Node: cfg.Node.Name, DataDir: cfg.Node.StateDir(), HoldTimeout: cfg.Limits.RPCHoldTimeout,
@@ -112,7 +112,7 @@ func Configure(a Agent, log *RaftLog) (Config, error) {
 	}, nil
 }
 
-func (a Agent) raftConfig(cfg *config.Config) consensus.Config {
+func (a AgentParts) raftConfig(cfg *config.Config) consensus.Config {
 	dc := cfg.Node.Datacenter
 	addrs := &raftAddrs{
 		members: a.Members, asked: map[question]movedTo{},
@@ -156,7 +156,7 @@ func (a Agent) raftConfig(cfg *config.Config) consensus.Config {
 }
 
 // candidates returns the live servers in gossip, which may form a new cluster together.
-func (a Agent) candidates() (list []consensus.Candidate) {
+func (a AgentParts) candidates() (list []consensus.Candidate) {
 	for _, s := range members.Servers(a.Members()) {
 		if s.Alive() {
 			list = append(list, consensus.Candidate{ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Expect: s.Expect, Alone: s.Bootstrap})
@@ -174,7 +174,7 @@ func raftSettings(c config.Raft) consensus.Settings {
 }
 
 // leaderConfig returns the settings of the leader's duties. ca is nil if the cluster has no CA.
-func (a Agent) leaderConfig(cfg *config.Config, ca *authority.Authority) leader.Config {
+func (a AgentParts) leaderConfig(cfg *config.Config, ca *authority.Authority) leader.Config {
 	pilot := cfg.Server.Autopilot
 	lc := leader.Config{
 		Node: cfg.Node.Name, NodeID: a.NodeID, Datacenter: cfg.Node.Datacenter, Bootstrap: cfg.Server.Bootstrap,
@@ -203,7 +203,7 @@ func (a Agent) leaderConfig(cfg *config.Config, ca *authority.Authority) leader.
 }
 
 // remotePools returns the gossip pools that have servers of other datacenters: the WAN pool and those of network areas.
-func (a Agent) remotePools() (pools []data.Pool) {
+func (a AgentParts) remotePools() (pools []data.Pool) {
 	if a.WAN != nil {
 		pools = append(pools, data.Pool{Area: data.WANArea, Pool: a.WAN})
 	}
@@ -213,7 +213,7 @@ func (a Agent) remotePools() (pools []data.Pool) {
 	return pools
 }
 
-func (a Agent) securitySettings(cfg *config.Config) (s security.Settings, err error) {
+func (a AgentParts) securitySettings(cfg *config.Config) (s security.Settings, err error) {
 	ca, dir := cfg.Server.Authority, cfg.Node.StateDir()
 	s = security.Settings{
 		Settings: certificates.Settings{
@@ -238,7 +238,7 @@ func (a Agent) securitySettings(cfg *config.Config) (s security.Settings, err er
 	return s, nil
 }
 
-func (a Agent) accessSettings(cfg *config.Config, store func() *state.Store) access.Settings {
+func (a AgentParts) accessSettings(cfg *config.Config, store func() *state.Store) access.Settings {
 	c := cfg.ACL
 	s := access.Settings{
 		Enabled: c.Enabled, Default: defaultLevel(c.DefaultPolicy), Down: c.DownPolicy, ListKeys: c.KeyListPolicy, Node: cfg.Node.Name,

@@ -30,8 +30,8 @@ type Duties interface {
 	NoRoom() error
 }
 
-// Consensus has what the methods need of Raft and of the leader.
-type Consensus struct {
+// RaftParts has what the methods need of Raft and of the leader.
+type RaftParts struct {
 	Raft     call.Consensus
 	State    func() *state.Store // returns the current store; a restore replaces it
 	Duties   Duties
@@ -43,7 +43,7 @@ type Consensus struct {
 // must permit. A handler can therefore assume that its caller is allowed to call it.
 type Methods struct {
 	cfg   Config
-	raft  Consensus
+	raft  RaftParts
 	calls *call.Methods
 	// Access finds out what callers may do.
 	Access   *access.Control
@@ -53,7 +53,7 @@ type Methods struct {
 }
 
 // newMethods makes the RPC methods of a server. It starts no goroutines. backupTrouble is that of data.Config.
-func newMethods(cfg Config, raft Consensus, backupTrouble func() *wire.BackupTrouble) *Methods {
+func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
 	e, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	e.Access = access.New(access.Config{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Settings: cfg.ACL, Log: log,

@@ -29,7 +29,7 @@ func TestRaftAddrs(t *testing.T) {
 	}{
 		"where it was":            {[]gossip.Member{at("a", "10.0.0.1", serf.StatusAlive)}, was, "", errors.New("not to be asked"), was, false},
 		"moved":                   {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, was, "a", nil, now, false},
-		"moved, of another make":  {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, was, "", rpc.RemoteError("no such method"), now, false},
+		"moved, runs Consul":      {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, was, "", rpc.RemoteError("no such method"), now, false},
 		"a lie":                   {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, was, "", errors.New("no certificate"), was, false},
 		"another server is there": {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, was, "b", nil, was, false},
 		"they changed places":     {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive), at("b", "10.0.0.1", serf.StatusAlive)}, was, "", errors.New("not up yet"), now, false},

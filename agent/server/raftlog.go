@@ -19,20 +19,23 @@ type RaftLog struct {
 
 // OpenLog opens the Raft log of an agent. It fails if the log is damaged, or has data of Consul that this server would
 // not serve. An agent calls it before other agents hear of it in gossip, and New after that.
-func OpenLog(a Agent) (*RaftLog, error) {
+func OpenLog(a AgentParts) (*RaftLog, error) {
 	cfg := a.Settings()
 	return NewLog(a.raftConfig(cfg), cfg.ACL.Enabled, a.Log)
 }
 
 // NewLog is OpenLog with settings for Raft. It adds the state machine to them. acls says whether access control is on.
 func NewLog(rc consensus.Config, acls bool, log hclog.Logger) (*RaftLog, error) {
-	l := &RaftLog{FSM: fsm.New(log.Named("fsm"))}
-	rc.FSM, rc.CheckSnapshot, rc.CheckEntry, rc.Log = l.FSM, fsm.CheckSnapshot, fsm.CheckEntry, log.Named("raft")
-	err := examineConsulData(&rc, acls)
-	if err == nil {
-		l.node, err = consensus.New(rc)
+	machine := fsm.New(log.Named("fsm"))
+	rc.FSM, rc.CheckSnapshot, rc.CheckEntry, rc.Log = machine, fsm.CheckSnapshot, fsm.CheckEntry, log.Named("raft")
+	if err := examineConsulData(&rc, acls); err != nil {
+		return nil, err
 	}
-	return l, err
+	node, err := consensus.New(rc)
+	if err != nil {
+		return nil, err
+	}
+	return &RaftLog{machine, node}, nil
 }
 
 // Close closes a log that no Server runs with.

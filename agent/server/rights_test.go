@@ -58,8 +58,8 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
 	return servertest.Build(server.Config{
-		Agent:      server.Agent{NodeID: "a", Router: router, TLS: tls, Members: func() []serf.Member { return nil }, Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
-		Datacenter: "dc1", StandIn: server.Consensus{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
+		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, Members: func() []serf.Member { return nil }, Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
+		Datacenter: "dc1", StandIn: server.RaftParts{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
 		Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
 	}).Methods, r
 }

@@ -34,13 +34,13 @@ import (
 // Config configures a Server. The settings of the parts say how they reach gossip and other servers. New adds what
 // the parts need of each other.
 type Config struct {
-	Agent
+	AgentParts
 	Datacenter string
 
 	// RaftLog has the log with which Raft starts. A server without one needs StandIn, and has no leader's duties, snapshots
 	// or streams.
 	RaftLog *RaftLog
-	StandIn Consensus
+	StandIn RaftParts
 
 	Leader    leader.Config
 	Snapshots snapshots.Config
@@ -113,7 +113,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	lc.Backup = func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) }
 	s.Leader = leader.New(lc)
 
-	raft := Consensus{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
+	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
 	s.Methods = newMethods(*cfg, raft, func() *wire.BackupTrouble { return s.snapshots.Backups.Trouble() })
 
 	sc := cfg.Snapshots

@@ -110,8 +110,8 @@ func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 func serve(current func() *state.Store) (http.Handler, error) {
 	secret, dc := rand.Text(), datacenterOf(current())
 	s, err := server.New(server.Config{
-		Agent:      server.Agent{Log: hclog.NewNullLogger(), Members: func() []serf.Member { return nil }},
-		Datacenter: dc, StandIn: server.Consensus{Raft: readOnly{}, State: current},
+		AgentParts: server.AgentParts{Log: hclog.NewNullLogger(), Members: func() []serf.Member { return nil }},
+		Datacenter: dc, StandIn: server.RaftParts{Raft: readOnly{}, State: current},
 		ACL: access.Settings{Enabled: true, AgentCaller: func(shown string) *acl.Caller {
 			if shown != secret {
 				return nil

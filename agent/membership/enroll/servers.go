@@ -80,7 +80,7 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 			s.Say(fmt.Sprintf("Could not look for servers: %s", last))
 		}
 		others := 0
-		var foreign error // says more than that another server cannot be reached
+		var otherCluster error // says more than that another server cannot be reached
 		for _, server := range list {
 			if round == 1 {
 				s.Say(fmt.Sprintf("Asking the server at %s", server.Addr))
@@ -94,7 +94,7 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 			case refused(err):
 				return nil, none, &RefusedError{server.Addr, err}
 			case errors.Is(err, tlsutil.ErrOtherCluster):
-				others, foreign = others+1, err
+				others, otherCluster = others+1, err
 			}
 			last = err
 			s.Say(fmt.Sprintf("Asking the server at %s failed: %s", server.Addr, err))
@@ -108,7 +108,7 @@ func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membershi
 			last = errors.New("there is no address to ask")
 		}
 		if s.Max > 0 && round >= s.Max {
-			return nil, none, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(foreign, last))
+			return nil, none, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherCluster, last))
 		}
 		pause := s.pause(round)
 		s.Say(fmt.Sprintf("Trying again in %s", pause))

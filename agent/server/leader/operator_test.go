@@ -49,7 +49,7 @@ func TestAServerOfAnotherMakeLeaves(t *testing.T) {
 		const patience = 300 * time.Millisecond
 		nodes := c.Three(func(_ *consensus.Config, lc *leader.Config) { lc.Times.Retry = patience })
 		m := servertest.ServerMember("node-b", "b", nodes[1].Addr)
-		nodes[1].Foreign.Store(true)
+		nodes[1].RunsConsul.Store(true)
 		m.Status = serf.StatusLeft
 		longest := time.Duration(0)
 		for begin := time.Now(); time.Since(begin) < 2*patience; {

@@ -65,11 +65,11 @@ func startIssuerWith(t *testing.T, change func(*server.Config), members ...serf.
 		t.Fatal(err)
 	}
 	cfg := server.Config{
-		Agent: server.Agent{
+		AgentParts: server.AgentParts{
 			NodeID: "s1", TLS: i.tls, Members: func() []serf.Member { return append([]serf.Member{}, members...) },
 			Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
 		},
-		Datacenter: "dc1", StandIn: server.Consensus{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
+		Datacenter: "dc1", StandIn: server.RaftParts{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
 		Security: security.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
 	}
 	change(&cfg)

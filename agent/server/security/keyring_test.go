@@ -60,7 +60,7 @@ func openPoolWith(t *testing.T, kind gossip.Kind, keyring gossip.KeyringConfig) 
 // pools would have removed a key that others need.
 func TestKeyringRemovesEverywhereOrNowhere(t *testing.T) {
 	lan, wan := openPool(t, gossip.LAN), openPool(t, gossip.WAN)
-	e := servertest.Build(server.Config{Datacenter: "dc1", Agent: server.Agent{LAN: lan, WAN: wan}})
+	e := servertest.Build(server.Config{Datacenter: "dc1", AgentParts: server.AgentParts{LAN: lan, WAN: wan}})
 	a, b := base64.StdEncoding.EncodeToString(keyA), base64.StdEncoding.EncodeToString(keyB)
 	run := func(op, key string) *wire.KeyringResponses {
 		t.Helper()

@@ -42,11 +42,7 @@ func (p *GossipPool) Members() []serf.Member {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	p.looked++
-	out := []serf.Member{}
-	for _, m := range p.members {
-		out = append(out, m)
-	}
-	return out
+	return slices.Collect(maps.Values(p.members))
 }
 
 func (p *GossipPool) ForceLeave(node string, _ bool) error {
@@ -126,8 +122,8 @@ type RaftServer struct {
 	Addr   string
 	Log    *expect.Log
 
-	Leaving atomic.Bool // whether it answers that it leaves
-	Foreign atomic.Bool // whether it is another program, which does not know the question
+	Leaving    atomic.Bool // whether it answers that it leaves
+	RunsConsul atomic.Bool // whether it does not know the question
 }
 
 func (n *RaftServer) State() *state.Store { return n.FSM.State() }
@@ -162,7 +158,7 @@ func (c *RaftCluster) Call(_ context.Context, addr, method string, _, reply any)
 	case "Status.Peers":
 		return leader.NewOperator(n.Duties).Peers(context.Background(), nil, reply.(*[]string))
 	case "Internal.AgentInfo":
-		if n.Foreign.Load() {
+		if n.RunsConsul.Load() {
 			return rpc.RemoteError("rpc: can't find method " + method)
 		}
 		place := wire.PlaceStays
@@ -216,7 +212,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 		c.t.Fatal(err)
 	}
 	s, err := server.New(server.Config{
-		Agent:      server.Agent{NodeID: id, Log: log, Members: lc.LAN.Members, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
+		AgentParts: server.AgentParts{NodeID: id, Log: log, Members: lc.LAN.Members, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
 		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
 	})
 	if err != nil {

@@ -380,7 +380,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 		return r.FSM.State()
 	}
 	return Build(server.Config{
-		Agent: server.Agent{
+		AgentParts: server.AgentParts{
 			NodeID: r.ID, Log: o.Log, TLS: tls, Router: router, LAN: o.LAN, WAN: o.WAN,
 			Members: func() (list []serf.Member) {
 				r.Locked(func() { list = slices.Clone(r.members) })
@@ -389,7 +389,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 			Info: func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
 		},
 		Datacenter:   o.Datacenter,
-		StandIn:      server.Consensus{Raft: r, State: store, Duties: r, Operator: &r.Operators},
+		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators},
 		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
 		Security: security.Settings{
