@@ -72,19 +72,6 @@ func (d *description) String() string {
 	return d.title + ":\n" + indent(d.b.String(), "   ")
 }
 
-// cleanCode is like clean, but keeps tabs and line breaks.
-func cleanCode(s string) string {
-	lines := strings.Split(strings.ReplaceAll(s, "\r\n", "\n"), "\n")
-	for i, l := range lines {
-		cells := strings.Split(l, "\t")
-		for j, c := range cells {
-			cells[j] = clean(c)
-		}
-		lines[i] = strings.Join(cells, "\t")
-	}
-	return strings.Join(lines, "\n")
-}
-
 // rights writes the policies, roles and identities of a token or a role.
 func (d *description) rights(r aclRights) {
 	d.section("Policies", linkLines(r.policies))

@@ -30,6 +30,7 @@ type (
 	}
 )
 
+// tokenPath is followed by the ID of a token, or by "self".
 const tokenPath = "/v1/acl/token/"
 
 func describeUsedToken(d *description, t *api.ACLToken, u wire.ACLTokenUse) {

@@ -68,10 +68,8 @@ func whoamiText(c *httpClient, t *api.ACLToken) string {
 // rule for a certain object says otherwise. What it may write is not listed under acl.Read.
 func (h *httpClient) overallRights() (map[acl.Level][]string, error) {
 	var questions []question
-	for r := acl.ACL; r <= acl.Session; r++ {
-		for _, level := range []acl.Level{acl.Write, acl.Read} {
-			questions = append(questions, question{Resource: r.String(), Access: level.String()})
-		}
+	for _, r := range resourceNames() {
+		questions = append(questions, question{Resource: r, Access: acl.Write.String()}, question{Resource: r, Access: acl.Read.String()})
 	}
 	answers, err := h.authorize(questions)
 	if err != nil {

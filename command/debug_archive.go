@@ -52,15 +52,11 @@ func archiveFolder(dir, path string) (err error) {
 	}
 	z := gzip.NewWriter(file)
 	t := tar.NewWriter(z)
-	err = filepath.WalkDir(dir, func(name string, entry fs.DirEntry, err error) error {
+	err = filepath.Walk(dir, func(name string, info fs.FileInfo, err error) error {
 		if err != nil {
 			return err
 		}
 		rel, err := filepath.Rel(dir, name)
-		if err != nil {
-			return err
-		}
-		info, err := entry.Info()
 		if err != nil {
 			return err
 		}
@@ -70,7 +66,7 @@ func archiveFolder(dir, path string) (err error) {
 		}
 		h.Name = filepath.ToSlash(filepath.Join(filepath.Base(dir), rel))
 		h.Uname, h.Gname, h.Uid, h.Gid = "", "", 0, 0
-		if entry.IsDir() {
+		if info.IsDir() {
 			h.Name += "/"
 			return t.WriteHeader(h)
 		}

@@ -114,7 +114,7 @@ func explainRPC(addr string, err error) error {
 }
 
 // explain replaces an error of the HTTP API by an advice if it knows the cause. It returns
-// other errors unchanged, and all errors if h is nil.
+// other errors with their text, and all errors if h is nil. It explains no error twice.
 func (h *httpClient) explain(err error) error {
 	var name x509.HostnameError
 	var invalid x509.CertificateInvalidError

@@ -97,9 +97,8 @@ func (f *foundCluster) start(target wire.SecureStep) wire.SecureStep {
 func (f *foundCluster) text(target wire.SecureStep) string {
 	var b strings.Builder
 	rows := [][]string{{"Datacenter", "Servers", "Clients", "Gossip", "RPC"}}
-	dcs := f.datacenters()
 	var servers []string
-	for _, dc := range dcs {
+	for _, dc := range f.datacenters() {
 		var counts [2]int
 		var gossip, rpc []string
 		for _, r := range f.Agents {

@@ -93,18 +93,11 @@ func (s *supervisor) extendStart() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sender sync.WaitGroup
 	sender.Go(func() {
-		tick := time.NewTicker(extendEvery)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-				s.mu.Lock()
-				status := s.status
-				s.mu.Unlock()
-				s.tell(extension(extendBy), status)
-			}
+		for pause(ctx, extendEvery) == nil {
+			s.mu.Lock()
+			status := s.status
+			s.mu.Unlock()
+			s.tell(extension(extendBy), status)
 		}
 	})
 	s.stop = func() { cancel(); sender.Wait() }

@@ -2,6 +2,7 @@ package command
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -65,14 +66,17 @@ func clean(s string) string {
 	return b.String()
 }
 
+var (
+	afterIndentation = regexp.MustCompile(`[^\t\n].*`)
+	betweenTabs      = regexp.MustCompile(`[^\t\n]+`)
+)
+
 // cleanText is like clean, but keeps line breaks, and tabs at the start of a line.
-func cleanText(s string) string {
-	lines := strings.Split(s, "\n")
-	for i, l := range lines {
-		text := strings.TrimLeft(l, "\t")
-		lines[i] = l[:len(l)-len(text)] + clean(text)
-	}
-	return strings.Join(lines, "\n")
+func cleanText(s string) string { return afterIndentation.ReplaceAllStringFunc(s, clean) }
+
+// cleanCode is like clean, but keeps all tabs and line breaks.
+func cleanCode(s string) string {
+	return betweenTabs.ReplaceAllStringFunc(strings.ReplaceAll(s, "\r\n", "\n"), clean)
 }
 
 // unprintable reports whether a terminal could take r for a command, or whether it hides or reorders other letters. The

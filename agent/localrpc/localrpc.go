@@ -13,10 +13,9 @@
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
 // for some commands, a body. The same port also serves the commands of Consul before
 // version 0.8. Some key commands have the same name in the dialects of Serf and of
-// Consul, but different answers. Consul's clients always send a
-// Token in the header, and Serf's never do. So list-keys has a body only if the header
-// has a Token. A key command with a Token, or with a RelayFactor in its body, works on
-// all pools and answers with lists.
+// Consul, but different answers. Consul's clients always send a Token in the header, and
+// Serf's never do. So list-keys has a body only if the header has a Token. A key command
+// with a Token, or with a RelayFactor in its body, works on all pools and answers with lists.
 //
 // The package does not protect against other programs of the same user or of root. Over
 // TCP, the auth key is sent in plaintext. Anybody who can read the traffic learns the

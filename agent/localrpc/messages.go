@@ -63,7 +63,7 @@ const (
 	errNoQuery            = "No pending queries matching ID"
 )
 
-// requestHeader starts a request. Token is nil in Serf's dialect. .
+// requestHeader starts a request. Token is nil in Serf's dialect.
 type requestHeader struct {
 	Command string
 	Seq     uint64

@@ -42,7 +42,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		case err != nil:
 			s.warn("cannot accept a connection", "err", err)
 			pause(ctx, acceptPause)
-		case s.conns.Add(1) > s.limits.MaxConns: // handle takes it off again
+		case s.conns.Add(1) > s.limits.MaxConns: // handle subtracts it when the connection ends
 			s.conns.Add(-1)
 			s.warn("connection refused: too many", "limit", s.limits.MaxConns)
 			nc.Close()
