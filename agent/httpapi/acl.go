@@ -75,10 +75,10 @@ func (a *API) withAccessControl(h handler) handler {
 // objects has the handlers for one kind of object, and the facts in which the kinds differ.
 // T is the type of the object in requests to the servers.
 type objects[T any] struct {
-	api    *API
-	method string // RPC methods begin with it
-	name   string // of the kind, for texts, such as "auth method"
-	thing  string // the same in texts about the body, such as "AuthMethod"
+	api   *API
+	rpc   objectMethods
+	name  string // of the kind, for texts, such as "auth method"
+	thing string // the same in texts about the body, such as "AuthMethod"
 
 	id func(*T) *string // for an auth method, this is the name
 	// errCreateID is the error for a new object whose ID the client has chosen. "" means that
@@ -88,9 +88,12 @@ type objects[T any] struct {
 	shown, listed func(*T) any
 }
 
+// objectMethods has the names of the RPC methods for a kind of object.
+type objectMethods struct{ list, read, set, delete string }
+
 func (o *objects[T]) list(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLListRequest{Datacenter: r.dc(), Policy: r.q.get("policy"), AuthMethod: r.q.get("authmethod")}
-	reply, err := ask[wire.ACLListReply[T]](o.api, w, r, plain, o.method+"List", req)
+	reply, err := ask[wire.ACLListReply[T]](o.api, w, r, plain, o.rpc.list, req)
 	if err != nil {
 		return err
 	}
@@ -108,9 +111,14 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 	return o.set(w, r, object, o.errCreateID != "")
 }
 
+// set sends an object to the servers, and answers with it as they have stored it.
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bool) error {
-	stored, err := aclSet(o.api, r, o.method, "Set", object, create, o.id)
-	if err != nil {
+	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
+	stored := new(T)
+	if err := o.api.write(r, o.rpc.set, req, stored); err != nil {
+		return err
+	}
+	if err := o.checkStored(r, req, stored); err != nil {
 		return err
 	}
 	return o.api.writeJSON(w, r, o.shown(stored))
@@ -123,7 +131,7 @@ func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
 	case http.MethodGet:
 		return o.read(w, r, &wire.ACLReadRequest[T]{ID: id, Datacenter: r.dc()})
 	case http.MethodDelete:
-		return aclDelete[T](o.api, w, r, o.method+"Delete", o.name, id)
+		return o.delete(w, r)
 	}
 	object := new(T)
 	if err := decodeObject(w, r, o.thing, object); err != nil {
@@ -150,7 +158,7 @@ func (o *objects[T]) byName(w http.ResponseWriter, r *request) error {
 }
 
 func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRequest[T]) error {
-	reply, err := ask[wire.ACLReadReply[T]](o.api, w, r, plain, o.method+"Read", req)
+	reply, err := ask[wire.ACLReadReply[T]](o.api, w, r, plain, o.rpc.read, req)
 	if err != nil {
 		return err
 	}
@@ -160,22 +168,12 @@ func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRe
 	return o.api.writeJSON(w, r, o.shown(reply.Object))
 }
 
-// aclSet sends an object to the servers and returns it as they have stored it. The method is kind+verb.
-func aclSet[T any](a *API, r *request, kind, verb string, object *T, create bool, id func(*T) *string) (*T, error) {
-	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	stored := new(T)
-	if err := a.write(r, kind+verb, req, stored); err != nil {
-		return nil, err
-	}
-	return stored, checkStored(a, r, kind, req, stored, *id(stored))
-}
-
-// aclDelete deletes the object with an ID.
-func aclDelete[T any](a *API, w http.ResponseWriter, r *request, method, name, id string) error {
-	req := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	err := a.confirm(w, r, method, req, nil)
+// delete deletes the object whose ID is in the path.
+func (o *objects[T]) delete(w http.ResponseWriter, r *request) error {
+	req := &wire.ACLDeleteRequest[T]{ID: r.name(), Datacenter: r.dc(), WriteRequest: r.withToken()}
+	err := o.api.confirm(w, r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
-		return failure(http.StatusNotFound, "Cannot find %s to delete", name)
+		return failure(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
 	return err
 }

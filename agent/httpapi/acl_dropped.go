@@ -12,16 +12,17 @@ import (
 // beforehand, because a server of another datacenter may answer. So it looks at the answer.
 
 // checkStored returns an error if the servers have stored an object without fields of the request. It deletes such an object if
-// it is new. kind is the beginning of the methods for it, such as "ACL.Token".
-func checkStored[T any](a *API, r *request, kind string, req *wire.ACLSetRequest[T], stored *T, id string) error {
+// it is new.
+func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored *T) error {
 	has := wire.NewerFeatures(stored)
 	dropped := slices.DeleteFunc(wire.NewerFeatures(&req.Object), func(f wire.NewerFeature) bool { return slices.Contains(has, f) })
 	if len(dropped) == 0 {
 		return nil
 	}
+	id := *o.id(stored)
 	result := id + " is stored without them"
 	undo := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: req.Datacenter, WriteRequest: req.WriteRequest}
-	if req.Create && a.write(r, kind+"Delete", undo, nil) == nil {
+	if req.Create && o.api.write(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing is stored"
 	}
 	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not know these fields: %s; %s. Leave them out, or upgrade the servers",

@@ -8,7 +8,8 @@ func same[T any](object *T) any { return object }
 
 func policyObjects(a *API) *objects[wire.ACLPolicy] {
 	return &objects[wire.ACLPolicy]{
-		api: a, method: "ACL.Policy", name: "policy", thing: "Policy",
+		api: a, name: "policy", thing: "Policy",
+		rpc:         objectMethods{wire.MethodACLPolicyList, wire.MethodACLPolicyRead, wire.MethodACLPolicySet, wire.MethodACLPolicyDelete},
 		id:          func(p *wire.ACLPolicy) *string { return &p.ID },
 		errCreateID: "Cannot specify the ID when creating a new policy",
 		shown:       same[wire.ACLPolicy],
@@ -25,7 +26,8 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 
 func roleObjects(a *API) *objects[wire.ACLRole] {
 	return &objects[wire.ACLRole]{
-		api: a, method: "ACL.Role", name: "role", thing: "Role",
+		api: a, name: "role", thing: "Role",
+		rpc:         objectMethods{wire.MethodACLRoleList, wire.MethodACLRoleRead, wire.MethodACLRoleSet, wire.MethodACLRoleDelete},
 		id:          func(r *wire.ACLRole) *string { return &r.ID },
 		errCreateID: otherID("Role"),
 		shown:       same[wire.ACLRole], listed: same[wire.ACLRole],
@@ -34,7 +36,8 @@ func roleObjects(a *API) *objects[wire.ACLRole] {
 
 func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
 	return &objects[wire.ACLBindingRule]{
-		api: a, method: "ACL.BindingRule", name: "binding rule", thing: "BindingRule",
+		api: a, name: "binding rule", thing: "BindingRule",
+		rpc:         objectMethods{wire.MethodACLBindingRuleList, wire.MethodACLBindingRuleRead, wire.MethodACLBindingRuleSet, wire.MethodACLBindingRuleDelete},
 		id:          func(r *wire.ACLBindingRule) *string { return &r.ID },
 		errCreateID: otherID("BindingRule"),
 		shown:       same[wire.ACLBindingRule], listed: same[wire.ACLBindingRule],
@@ -62,8 +65,9 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 
 func authMethodObjects(a *API) *objects[wire.ACLAuthMethod] {
 	return &objects[wire.ACLAuthMethod]{
-		api: a, method: "ACL.AuthMethod", name: "auth method", thing: "AuthMethod",
-		id: func(m *wire.ACLAuthMethod) *string { return &m.Name },
+		api: a, name: "auth method", thing: "AuthMethod",
+		rpc: objectMethods{wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete},
+		id:  func(m *wire.ACLAuthMethod) *string { return &m.Name },
 		shown: func(m *wire.ACLAuthMethod) any {
 			return struct {
 				authMethodSummary

@@ -63,15 +63,15 @@ func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
 	if err := decodeObject(w, r, "Token", &body); err != nil {
 		return err
 	}
-	return a.aclTokenSet(w, r, "Set", &body.ACLToken, true)
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, true)
 }
 
-func (a *API) aclTokenSet(w http.ResponseWriter, r *request, verb string, t *wire.ACLToken, create bool) error {
-	stored, err := aclSet(a, r, "ACL.Token", verb, t, create, func(t *wire.ACLToken) *string { return &t.AccessorID })
-	if err != nil {
-		return err
+// tokenObjects writes tokens with the method set, and deletes them. Reading them differs from other objects.
+func (a *API) tokenObjects(set string) *objects[wire.ACLToken] {
+	return &objects[wire.ACLToken]{
+		api: a, name: "token", rpc: objectMethods{set: set, delete: wire.MethodACLTokenDelete},
+		id: func(t *wire.ACLToken) *string { return &t.AccessorID }, shown: same[wire.ACLToken],
 	}
-	return a.writeJSON(w, r, stored)
 }
 
 // tokenSelf is in the path instead of an accessor ID. It stands for the token of the request.
@@ -84,7 +84,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 	case http.MethodGet:
 		return a.aclTokenRead(w, r, id)
 	case http.MethodDelete:
-		return aclDelete[wire.ACLToken](a, w, r, wire.MethodACLTokenDelete, "token", id)
+		return a.tokenObjects(wire.MethodACLTokenSet).delete(w, r)
 	}
 	var body tokenBody
 	if err := decodeObject(w, r, "Token", &body); err != nil {
@@ -92,13 +92,13 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 	}
 	t := &body.ACLToken
 	if original, ok := strings.CutSuffix(id, "/clone"); ok { // only the description counts
-		return a.aclTokenSet(w, r, "Clone", &wire.ACLToken{AccessorID: original, Description: t.Description}, true)
+		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, &wire.ACLToken{AccessorID: original, Description: t.Description}, true)
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
 		return failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 	}
 	t.AccessorID = id
-	return a.aclTokenSet(w, r, "Set", t, false)
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, t, false)
 }
 
 // expandedToken is a token with everything that it refers to.
