@@ -31,7 +31,7 @@ import (
 	// Binary builds the program from it. Without this import go test would not know that
 	// an old result is void once the program has changed.
 	_ "lictor/command"
-	"lictor/test/familylog"
+	"lictor/test/logreader"
 )
 
 // Patience is how long Poll waits for something that ought to happen. It is
@@ -138,7 +138,7 @@ type Cluster struct {
 
 	// Logs says what the Raft logs and snapshots of the servers may hold. They are read when t is done, after the agents
 	// have stopped. A test that damages one removes it.
-	Logs familylog.Reader
+	Logs logreader.Reader
 
 	t      testing.TB
 	prefix string // "127.x.y.", or that of its network
@@ -164,7 +164,7 @@ func New(t testing.TB, dir string) *Cluster {
 	if err != nil {
 		t.Skip(err)
 	}
-	c := &Cluster{Dir: dir, Logs: familylog.Reader{Sparse: true}, t: t, prefix: prefix, bin: bin}
+	c := &Cluster{Dir: dir, Logs: logreader.Reader{Sparse: true}, t: t, prefix: prefix, bin: bin}
 	t.Cleanup(func() {
 		c.Close()
 		taken.Close()
@@ -186,7 +186,7 @@ func (c *Cluster) readLogs() {
 		if !a.Server {
 			continue
 		}
-		if err := c.Logs.Dir(a.dataDir()); err != nil && !errors.Is(err, familylog.ErrNoLog) {
+		if err := c.Logs.Dir(a.dataDir()); err != nil && !errors.Is(err, logreader.ErrNoLog) {
 			c.t.Errorf("the Raft data of %s is not as Consul writes it:\n%v", a.Name, err)
 		}
 	}

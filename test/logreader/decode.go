@@ -1,4 +1,4 @@
-package familylog
+package logreader
 
 import (
 	"encoding/binary"
@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// decoder reads msgpack into the types of format.go, in the one form in which the family writes each value.
+// decoder reads msgpack into the types of format.go, in the one form in which Consul writes each value.
 type decoder struct {
 	b      []byte // what is still to be read
 	sparse bool   // fields may be left out if they may be zero
@@ -158,7 +158,7 @@ func (d *decoder) next() (item, error) {
 	case c >= 0xe0:
 		it.kind, it.n = negative, uint64(int64(int8(c)))
 	default:
-		err = d.errorf("byte %#x begins a value, and the family writes none with it", c)
+		err = d.errorf("byte %#x begins a value, and Consul writes none with it", c)
 	}
 	if err == nil && it.kind == text {
 		it.text, err = d.take(it.n)

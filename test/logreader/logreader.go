@@ -1,10 +1,10 @@
-// Package familylog reads the Raft log and the snapshots of a server as strictly as it can, and says what Consul would
+// Package logreader reads the Raft log and the snapshots of a server as strictly as it can, and says what Consul would
 // not have written. It is written from observed data alone and shares no code with the program, so that it finds what
 // the program's own reader, which has the same mistakes as its writer, does not.
 //
 // A server of Consul forgives much: it skips an unknown field, and takes a missing one as zero. What it does not
 // forgive ends its process, again at each start. This package forgives nothing of both kinds.
-package familylog
+package logreader
 
 import (
 	"bytes"

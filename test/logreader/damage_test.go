@@ -1,4 +1,4 @@
-package familylog_test
+package logreader_test
 
 import (
 	"os"
@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 
-	"lictor/test/familylog"
+	"lictor/test/logreader"
 )
 
 // Small entries that Consul could have written.
@@ -26,7 +26,7 @@ const (
 
 func TestDamagedEntries(t *testing.T) {
 	for _, whole := range []string{deregister, set, reap, own, federation, mesh, method} {
-		if err := (familylog.Reader{}).Entry([]byte(whole)); err != nil {
+		if err := (logreader.Reader{}).Entry([]byte(whole)); err != nil {
 			t.Errorf("%q: %v", whole, err)
 		}
 	}
@@ -57,7 +57,7 @@ func TestDamagedEntries(t *testing.T) {
 		{method, "\xa1a\x90", "\xa1a\x91\xc0", "ACLAuthMethod: AuthMethods[0].Config[a][0]: nil among settings"},
 	} {
 		damaged := strings.Replace(test.whole, test.old, test.new, 1)
-		if err := (familylog.Reader{}).Entry([]byte(damaged)); damaged == test.whole || err == nil || !strings.Contains(err.Error(), test.want) {
+		if err := (logreader.Reader{}).Entry([]byte(damaged)); damaged == test.whole || err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%q in the place of %q: %v, want %s", test.new, test.old, err, test.want)
 		}
 	}
@@ -65,7 +65,7 @@ func TestDamagedEntries(t *testing.T) {
 
 // A sparse reader accepts what is left out, but not what may not be zero.
 func TestSparseEntry(t *testing.T) {
-	sparse := familylog.Reader{Sparse: true}
+	sparse := logreader.Reader{Sparse: true}
 	if err := sparse.Entry([]byte("\x01\x81\xa4Node\xa1n")); err != nil {
 		t.Error(err)
 	}
@@ -100,7 +100,7 @@ func TestDamagedSnapshots(t *testing.T) {
 		{head + key + strings.Replace(index, "\x06", "\x05", 1) + end, "end: index record kvs: 5, and an object has changed at 6"},
 		{head + strings.Replace(key, "\x02", "\x05", 1) + end, "record 1: Tombstone: k: has more than Key and ModifyIndex"},
 	} {
-		err := familylog.Reader{Sparse: true}.Snapshot(strings.NewReader(test.state))
+		err := logreader.Reader{Sparse: true}.Snapshot(strings.NewReader(test.state))
 		if got := text(err); got != test.want {
 			t.Errorf("%q: %s, want %s", test.state, got, test.want)
 		}
@@ -143,7 +143,7 @@ func TestLogOfAnOlderRelease(t *testing.T) {
 		if err := log.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if err := (familylog.Reader{Before: test.before}).Dir(dir); err == nil != (test.want == "") || !strings.Contains(text(err), test.want) {
+		if err := (logreader.Reader{Before: test.before}).Dir(dir); err == nil != (test.want == "") || !strings.Contains(text(err), test.want) {
 			t.Errorf("%d entries: %v, want %s", len(test.entries), err, test.want)
 		}
 	}

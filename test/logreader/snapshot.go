@@ -1,4 +1,4 @@
-package familylog
+package logreader
 
 import (
 	"errors"

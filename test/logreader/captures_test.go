@@ -1,4 +1,4 @@
-package familylog_test
+package logreader_test
 
 import (
 	"archive/tar"
@@ -13,21 +13,21 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/test/familylog"
+	"lictor/test/logreader"
 )
 
 // captures has logs and snapshots of Consul 1.21.4, and of 1.10.11 in the files whose names begin with old.
 const captures = "../../agent/server/fsm/testdata/family"
 
-func captured(t *testing.T, pattern string) map[string]familylog.Reader {
+func captured(t *testing.T, pattern string) map[string]logreader.Reader {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(captures, pattern))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no captures %s: %v", pattern, err)
 	}
-	readers := map[string]familylog.Reader{}
+	readers := map[string]logreader.Reader{}
 	for _, file := range files {
-		readers[file] = familylog.Reader{Old: strings.HasPrefix(filepath.Base(file), "old")}
+		readers[file] = logreader.Reader{Old: strings.HasPrefix(filepath.Base(file), "old")}
 	}
 	return readers
 }
@@ -102,12 +102,12 @@ func TestCapturedDirectories(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 		for _, dir := range dirs {
-			if err := (familylog.Reader{}).Dir(filepath.Join(to, dir)); err != nil {
+			if err := (logreader.Reader{}).Dir(filepath.Join(to, dir)); err != nil {
 				t.Errorf("%s: %v", dir, err)
 			}
 		}
 	}
-	if err := (familylog.Reader{}).Dir(t.TempDir()); !errors.Is(err, familylog.ErrNoLog) {
+	if err := (logreader.Reader{}).Dir(t.TempDir()); !errors.Is(err, logreader.ErrNoLog) {
 		t.Errorf("an empty directory: %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package familylog
+package logreader
 
 import (
 	"bytes"
@@ -111,7 +111,7 @@ func readBolt(path string, add func(*raft.Log)) error {
 type log struct {
 	Reader
 	index, term uint64
-	family      uint64                    // the first entry in the format of Consul
+	format2     uint64                    // the first entry in the format of Consul
 	pieces      map[uint64]map[int][]byte // of large commands, by their number
 	bootstrap   uint64                    // the first entry that makes a management token
 }
@@ -162,13 +162,13 @@ func (l *log) command(e *raft.Log) error {
 		data = whole
 	}
 	if l.Before && len(data) > 1 && data[1] == 1 {
-		if l.family > 0 && e.Index > l.family+underWay {
-			return fmt.Errorf("is in the format of an older release, and entry %d is in that of Consul", l.family)
+		if l.format2 > 0 && e.Index > l.format2+underWay {
+			return fmt.Errorf("is in the format of an older release, and entry %d is in that of Consul", l.format2)
 		}
 		return nil
 	}
-	if l.family == 0 {
-		l.family = e.Index
+	if l.format2 == 0 {
+		l.format2 = e.Index
 	}
 	if len(e.Extensions) == 0 && len(data) > pieceSize && data[0] == 2 {
 		return fmt.Errorf("KVS: %d bytes in one piece", len(data))

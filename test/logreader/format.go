@@ -1,8 +1,8 @@
-package familylog
+package logreader
 
 import "time"
 
-// The types of this file are the table that every value is compared with: a Go field is a field of the family's
+// The types of this file are the table that every value is compared with: a Go field is a field of Consul's
 // map, under the same name and with the same kind of value. A pointer, a list, a map and []byte may be nil, and
 // nothing else. A tag `log` restricts a field further:
 //
