@@ -207,13 +207,7 @@ var snapshotDecodeCommand = &command{
 			}
 			err = line("SnapshotHeader", meta)
 			if err == nil {
-				err = fsm.Inspect(state, func(r fsm.Record) error {
-					data, err := r.Data()
-					if err != nil {
-						return err
-					}
-					return line(r.Type, data)
-				})
+				err = fsm.Inspect(state, func(r fsm.Record) error { return line(r.Type, r.Data()) })
 			}
 			if err = errors.Join(err, out.Flush()); err != nil {
 				return in.fail("Error decoding snapshot: %s", err)

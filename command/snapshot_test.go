@@ -49,7 +49,7 @@ func makeSnapshot(t testing.TB) (packed, meta, state []byte) {
 	put(fsm.Autopilot, &wire.AutopilotSetConfigRequest{Config: wire.AutopilotConfig{MaxTrailingLogs: 9}})
 	put(fsm.Register, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Check: &wire.HealthCheck{CheckID: "c", Name: "c", Status: "passing"}})
 	put(fsm.Session, &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{ID: "5e551011-0000-4000-8000-000000000000", Node: "n", Behavior: "release"}})
-	put(fsm.CoordinateBatch, &fsm.CoordinateBatchRequest{Updates: []*wire.Coordinate{{Node: "n", Coord: coordinate.NewCoordinate(coordinate.DefaultConfig())}}})
+	put(fsm.CoordinateBatch, []*wire.Coordinate{{Node: "n", Coord: coordinate.NewCoordinate(coordinate.DefaultConfig())}})
 	snap, err := m.Snapshot()
 	if err != nil {
 		t.Fatal(err)

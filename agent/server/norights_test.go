@@ -268,7 +268,7 @@ func TestDecisionsHoldUntilTheWrite(t *testing.T) {
 func TestAnswersTellNothingAboutWhatIsHidden(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	for i := range 5 { // so that indexes differ
-		if err := r.FSM.State().KVSSet(uint64(5000+i), &wire.DirEntry{Key: fmt.Sprint("x", i)}); err != nil {
+		if err := storeKey(r.FSM.State(), uint64(5000+i), wire.KVSet, &wire.DirEntry{Key: fmt.Sprint("x", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -291,7 +291,7 @@ func TestAnswersTellNothingAboutWhatIsHidden(t *testing.T) {
 		asks[method] = append(asks[method], known[method].req)
 	}
 	const nodeID = "11111111-2222-3333-4444-555555555555"
-	if err := r.FSM.State().EnsureRegistration(6000, &wire.RegisterRequest{Node: "n2", ID: nodeID, Address: "10.0.0.2"}); err != nil {
+	if err := storeRegistration(r.FSM.State(), 6000, &wire.RegisterRequest{Node: "n2", ID: nodeID, Address: "10.0.0.2"}); err != nil {
 		t.Fatal(err)
 	}
 	for _, op := range transactions(nodeID, givenSession) {
@@ -345,13 +345,13 @@ func TestCallersWithoutRightsCostLittle(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	s := r.FSM.State()
 	for i := range uint64(20_000) {
-		if err := s.KVSSet(2000+i, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i), Value: []byte("v")}); err != nil {
+		if err := storeKey(s, 2000+i, wire.KVSet, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i), Value: []byte("v")}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range uint64(1000) {
 		req := &wire.RegisterRequest{Node: fmt.Sprintf("n%d", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web"}, Check: &wire.HealthCheck{CheckID: "c", ServiceID: "web", Status: wire.HealthPassing}}
-		if err := s.EnsureRegistration(30_000+i, req); err != nil {
+		if err := storeRegistration(s, 30_000+i, req); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -384,7 +384,7 @@ func TestTransactionsThatListTooMuch(t *testing.T) {
 	e, r := servertest.Alone(t)
 	s := r.FSM.State()
 	for i := range uint64(2000) {
-		if err := s.KVSSet(2000+i, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i)}); err != nil {
+		if err := storeKey(s, 2000+i, wire.KVSet, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -287,7 +287,7 @@ func TestPublishedVulnerabilitiesOfTheCatalog(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			e, r := guarded(t, access.Settings{})
 			s := r.FSM.State()
-			if err := s.EnsureRegistration(5000, &wire.RegisterRequest{Node: "victim", ID: id, Address: "10.0.0.5", Service: &wire.NodeService{Service: "db"},
+			if err := storeRegistration(s, 5000, &wire.RegisterRequest{Node: "victim", ID: id, Address: "10.0.0.5", Service: &wire.NodeService{Service: "db"},
 				Check: &wire.HealthCheck{CheckID: "alive", ServiceID: "db", Status: wire.HealthPassing}}); err != nil {
 				t.Fatal(err)
 			}

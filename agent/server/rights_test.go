@@ -48,10 +48,8 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	session := servertest.AnswerTo[string](t, fill, "Session.Apply", &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1"}})
 	servertest.CreateQuery(t, fill, wire.PreparedQuery{Name: "q", Service: wire.ServiceQuery{Service: "web"}})
 	coord := &wire.Coordinate{Node: "n1", Coord: coordinate.NewCoordinate(coordinate.DefaultConfig())}
-	if err := r.FSM.State().CoordinateBatchUpdate(900, []*wire.Coordinate{coord}); err != nil {
-		t.Fatal(err)
-	}
 	w := r.FSM.State().Begin()
+	w.CoordinateBatchUpdate(900, []*wire.Coordinate{coord})
 	w.PutConsulObject(901, state.KindConfigEntry, "service-defaults/web", map[string]any{"Name": "web"})
 	w.PutConsulObject(901, state.KindConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{map[string]any{"Name": "old"}}})
 	w.Commit()
@@ -449,7 +447,7 @@ func TestDeleteTreeNeedsTheWholeTree(t *testing.T) {
 func TestFoldersOfKeys(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
 	for i, key := range []string{"d/hidden/x", "d/open/x", "d/open/y"} {
-		if err := r.FSM.State().KVSSet(uint64(2000+i), &wire.DirEntry{Key: key}); err != nil {
+		if err := storeKey(r.FSM.State(), uint64(2000+i), wire.KVSet, &wire.DirEntry{Key: key}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -109,38 +109,58 @@ var kinds = []struct {
 	end   func(s *state.Store, idx uint64, name string) error          // nil if they stay
 }{
 	{"node", []string{"n", "n10", "n1", "n100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.EnsureRegistration(idx, &wire.RegisterRequest{Node: name, Address: "10.0.0.9", NodeMeta: map[string]string{"v": version}})
-	}, (*state.Store).DeleteNode},
+		return storeRegistration(s, idx, &wire.RegisterRequest{Node: name, Address: "10.0.0.9", NodeMeta: map[string]string{"v": version}})
+	}, func(s *state.Store, idx uint64, name string) error { return storeDeregistration(s, idx, name, "", "") }},
 	{"service", []string{"we", "webs", "web", "wax"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.EnsureRegistration(idx, on("home", &wire.RegisterRequest{Service: &wire.NodeService{Service: name, Meta: map[string]string{"v": version}}}))
-	}, func(s *state.Store, idx uint64, name string) error { return s.DeleteService(idx, "home", name) }},
+		return storeRegistration(s, idx, on("home", &wire.RegisterRequest{Service: &wire.NodeService{Service: name, Meta: map[string]string{"v": version}}}))
+	}, func(s *state.Store, idx uint64, name string) error {
+		return storeDeregistration(s, idx, "home", name, "")
+	}},
 	{"check", []string{"we", "webs", "web", "wax"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.EnsureRegistration(idx, on("home", &wire.RegisterRequest{Check: &wire.HealthCheck{CheckID: name, ServiceID: name, Status: wire.HealthPassing, Output: version}}))
-	}, func(s *state.Store, idx uint64, name string) error { return s.DeleteCheck(idx, "home", name) }},
+		return storeRegistration(s, idx, on("home", &wire.RegisterRequest{Check: &wire.HealthCheck{CheckID: name, ServiceID: name, Status: wire.HealthPassing, Output: version}}))
+	}, func(s *state.Store, idx uint64, name string) error {
+		return storeDeregistration(s, idx, "home", "", name)
+	}},
 	{"instance", []string{"n", "n10", "n1", "n100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.EnsureRegistration(idx, on(name, &wire.RegisterRequest{Service: &wire.NodeService{Service: "db", Meta: map[string]string{"v": version}}}))
-	}, func(s *state.Store, idx uint64, name string) error { return s.DeleteService(idx, name, "db") }},
+		return storeRegistration(s, idx, on(name, &wire.RegisterRequest{Service: &wire.NodeService{Service: "db", Meta: map[string]string{"v": version}}}))
+	}, func(s *state.Store, idx uint64, name string) error {
+		return storeDeregistration(s, idx, name, "db", "")
+	}},
 	{"nodecheck", []string{"n", "n10", "n1", "n100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.EnsureRegistration(idx, on(name, &wire.RegisterRequest{Check: &wire.HealthCheck{CheckID: "alive", Status: wire.HealthWarning, Output: version}}))
-	}, func(s *state.Store, idx uint64, name string) error { return s.DeleteCheck(idx, name, "alive") }},
+		return storeRegistration(s, idx, on(name, &wire.RegisterRequest{Check: &wire.HealthCheck{CheckID: "alive", Status: wire.HealthWarning, Output: version}}))
+	}, func(s *state.Store, idx uint64, name string) error {
+		return storeDeregistration(s, idx, name, "", "alive")
+	}},
 	{"session", []string{"s", "s10", "s1", "s100"}, func(s *state.Store, idx uint64, name, _ string) error {
-		return errors.Join(s.SessionDestroy(idx, name), s.SessionCreate(idx, &wire.Session{ID: name, Node: "n" + name[1:]}))
-	}, (*state.Store).SessionDestroy},
+		return s.Write(func(w *state.Write) error {
+			w.SessionDestroy(idx, name)
+			return w.SessionCreate(idx, &wire.Session{ID: name, Node: "n" + name[1:]})
+		})
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.Write(func(w *state.Write) error { w.SessionDestroy(idx, name); return nil })
+	}},
 	{"coordinate", []string{"n", "n10", "n1", "n100"}, func(s *state.Store, idx uint64, name, version string) error {
 		c := coordinate.NewCoordinate(coordinate.DefaultConfig())
 		c.Height = float64(len(version))
-		return s.CoordinateBatchUpdate(idx, []*wire.Coordinate{{Node: name, Coord: c}})
+		return s.Write(func(w *state.Write) error {
+			w.CoordinateBatchUpdate(idx, []*wire.Coordinate{{Node: name, Coord: c}})
+			return nil
+		})
 	}, nil},
 	{"key", []string{"a/b0", "a", "a/b/c", "a/b", "a/bc", "x"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.KVSSet(idx, &wire.DirEntry{Key: name, Value: []byte(version)})
-	}, (*state.Store).KVSDelete},
-	{"query", []string{"q", "q10", "q1", "q100"}, func(s *state.Store, idx uint64, name, version string) error {
+		return storeKey(s, idx, wire.KVSet, &wire.DirEntry{Key: name, Value: []byte(version)})
+	}, func(s *state.Store, idx uint64, name string) error {
+		return storeKey(s, idx, wire.KVDelete, &wire.DirEntry{Key: name})
+	}},
+	{"query", []string{"q", "q10", "q1", "q100"}, committed(func(_ *state.Store, w *state.Write, idx uint64, name, version string) error {
 		q := &wire.PreparedQuery{ID: name, Token: version}
-		if err := s.PreparedQueryUpdate(idx, q); !errors.Is(err, state.ErrNoQuery) {
+		if err := w.PreparedQueryUpdate(idx, q); !errors.Is(err, state.ErrNoQuery) {
 			return err
 		}
-		return s.PreparedQueryCreate(idx, q)
-	}, (*state.Store).PreparedQueryDelete},
+		return w.PreparedQueryCreate(idx, q)
+	}), func(s *state.Store, idx uint64, name string) error {
+		return s.Write(func(w *state.Write) error { return w.PreparedQueryDelete(idx, name) })
+	}},
 	{"policy", []string{"p", "p10", "p1", "p100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLPolicySet(idx, []*wire.ACLPolicy{{ID: name, Name: name, Description: version}})
 	}, each((*state.Store).ACLPolicyDelete)},
@@ -197,9 +217,11 @@ var kinds = []struct {
 		return nil
 	}), nil},
 	{"autopilot", []string{"a"}, func(s *state.Store, idx uint64, _, _ string) error {
-		return s.AutopilotSetConfig(idx, &wire.AutopilotConfig{})
+		return s.Write(func(w *state.Write) error { w.AutopilotSetConfig(idx, wire.AutopilotConfig{}, false); return nil })
 	}, nil},
-	{"tombstones", []string{"t"}, func(s *state.Store, idx uint64, _, _ string) error { return s.ReapTombstones(idx, idx) }, nil},
+	{"tombstones", []string{"t"}, func(s *state.Store, idx uint64, _, _ string) error {
+		return s.Write(func(w *state.Write) error { w.ReapTombstones(idx, idx); return nil })
+	}, nil},
 	{"use", []string{"u"}, committed(func(_ *state.Store, w *state.Write, _ uint64, _, _ string) error {
 		w.ACLTokenUses(time.Now(), []string{"t1"})
 		return nil
@@ -219,13 +241,7 @@ func on(node string, r *wire.RegisterRequest) *wire.RegisterRequest {
 // committed makes a write of an operation that is otherwise a part of others.
 func committed(op func(s *state.Store, w *state.Write, idx uint64, name, version string) error) func(*state.Store, uint64, string, string) error {
 	return func(s *state.Store, idx uint64, name, version string) error {
-		w := s.Begin()
-		defer w.Abort()
-		err := op(s, w, idx, name, version)
-		if err == nil {
-			w.Commit()
-		}
-		return err
+		return s.Write(func(w *state.Write) error { return op(s, w, idx, name, version) })
 	}
 }
 
@@ -276,7 +292,7 @@ func TestQueriesWakeForNothingElse(t *testing.T) {
 		idx := uint64(1000)
 		for range 2 {
 			s := r.FSM.State()
-			if err := s.EnsureRegistration(idx, &wire.RegisterRequest{Node: "home", Address: "10.0.0.1"}); err != nil {
+			if err := storeRegistration(s, idx, &wire.RegisterRequest{Node: "home", Address: "10.0.0.1"}); err != nil {
 				t.Fatal(err)
 			}
 			all := waitForAll(t.Context(), t, r)
@@ -367,4 +383,18 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 	if found < 40 {
 		t.Errorf("found only %d methods in the source", found)
 	}
+}
+
+// These functions write to the store of one server, without a log.
+func storeRegistration(s *state.Store, idx uint64, r *wire.RegisterRequest) error {
+	return s.Write(func(w *state.Write) error { return w.EnsureRegistration(idx, r) })
+}
+
+func storeDeregistration(s *state.Store, idx uint64, node, service, check string) error {
+	r := &wire.DeregisterRequest{Node: node, ServiceID: service, CheckID: check}
+	return s.Write(func(w *state.Write) error { w.Deregister(idx, r); return nil })
+}
+
+func storeKey(s *state.Store, idx uint64, op wire.KVOp, e *wire.DirEntry) error {
+	return s.Write(func(w *state.Write) error { _, err := w.KVS(idx, op, e); return err })
 }

@@ -37,6 +37,9 @@ type RaftIndex struct {
 	ModifyIndex uint64
 }
 
+// Indexes returns i. It lets generic code reach the indexes of any entry.
+func (i *RaftIndex) Indexes() *RaftIndex { return i }
+
 // Locality says where a node or service runs. Lictor stores it, and does not use
 // it.
 type Locality struct {

@@ -27,7 +27,9 @@ func TestRepliesForClientsOfConsul(t *testing.T) {
 func TestNodeByItsID(t *testing.T) {
 	const id = "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"
 	e, r := servertest.Bootstrapped(t)
-	if err := r.FSM.State().EnsureRegistration(1000, &wire.RegisterRequest{ID: id, Node: "n1", Address: "10.0.0.1"}); err != nil {
+	if err := r.FSM.State().Write(func(w *state.Write) error {
+		return w.EnsureRegistration(1000, &wire.RegisterRequest{ID: id, Node: "n1", Address: "10.0.0.1"})
+	}); err != nil {
 		t.Fatal(err)
 	}
 	for rules, finds := range map[string]bool{`node "n1" { policy = "read" }`: true, `node_prefix "a" { policy = "read" }`: false} {
@@ -58,18 +60,18 @@ func TestQueryWithTheNameOfATemplate(t *testing.T) {
 
 	s := r.FSM.State()
 	plain.ID = "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"
-	if err := s.PreparedQueryCreate(1000, &plain); err != nil {
+	if err := s.Write(func(w *state.Write) error { return w.PreparedQueryCreate(1000, &plain) }); err != nil {
 		t.Fatalf("an entry of such a log: %v", err)
 	}
 	servertest.AnswerTo[string](t, e, "PreparedQuery.Apply", &wire.PreparedQueryRequest{Op: wire.QueryUpdate, Query: plain})
 
-	if err := s.PreparedQueryDelete(1001, plain.ID); err != nil {
+	if err := s.Write(func(w *state.Write) error { return w.PreparedQueryDelete(1001, plain.ID) }); err != nil {
 		t.Fatal(err)
 	}
 	w := s.Begin()
 	w.PutConsulObject(1002, state.KindFederation, "dc1", map[string]any{})
 	w.Commit()
-	if s.PreparedQueryCreate(1003, &plain) == nil {
+	if s.Write(func(w *state.Write) error { return w.PreparedQueryCreate(1003, &plain) }) == nil {
 		t.Error("this server applies an entry that the servers of Consul beside it refuse")
 	}
 }

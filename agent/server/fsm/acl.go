@@ -9,25 +9,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The message types of access control. Their bodies have the keys that all programs of the family
-// use, and so they contain the secrets of tokens: the log must be kept as safe as the tokens.
-const (
-	ACLBootstrap         MessageType = 11 // ACLBootstrapRequest
-	ACLToken             MessageType = 17 // ACLTokenSetRequest
-	ACLTokenDelete       MessageType = 18
-	ACLPolicy            MessageType = 19
-	ACLPolicyDelete      MessageType = 20
-	ACLRole              MessageType = 23
-	ACLRoleDelete        MessageType = 24
-	ACLBindingRule       MessageType = 25
-	ACLBindingRuleDelete MessageType = 26
-	ACLAuthMethod        MessageType = 27
-	ACLAuthMethodDelete  MessageType = 28
-	// ACLTokenUses is only for information, so a server that does not know it may go on.
-	ACLTokenUses MessageType = 67 | mayIgnore
-)
-
-// Bodies of these entries. Each is written as a whole, or has no effect.
+// The requests of access control. They have the keys of Consul's log entries.
 type (
 	// ACLBootstrapRequest writes the first management token. If there was one before, ResetIndex
 	// must be state.Store.ACLBootstrapIndex.
@@ -70,62 +52,57 @@ type (
 	}
 )
 
-// aclEntry has the functions for one message type.
-type aclEntry struct {
-	body func(msg any) (body any, ok bool)
-	open opener
+func (m *ACLBootstrapRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLBootstrap(idx, m.ResetIndex, &m.Token)
 }
 
-func aclEntryOf[T any](apply func(s *state.Store, idx uint64, m *T) error) aclEntry {
-	return aclEntry{
-		body: func(msg any) (any, bool) {
-			m, ok := as[T](msg)
-			return &m, ok
-		},
-		open: func(decode decoder, body []byte) (command, error) {
-			m := new(T)
-			if err := decode(body, m); err != nil {
-				return command{}, err
-			}
-			return command{txn: func(s *state.Store, idx uint64) any { return result(apply(s, idx, m)) }}, nil
-		},
+func (m *ACLTokenSetRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLTokenSet(idx, m.Tokens, m.ACLTokenOptions)
+}
+
+func (m *ACLTokenDeleteRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLTokenDelete(idx, m.TokenIDs)
+}
+
+func (m *ACLPolicySetRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLPolicySet(idx, m.Policies)
+}
+
+func (m *ACLPolicyDeleteRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLPolicyDelete(idx, m.PolicyIDs)
+}
+
+func (m *ACLRoleSetRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLRoleSet(idx, m.Roles, m.AllowMissingLinks)
+}
+
+func (m *ACLRoleDeleteRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLRoleDelete(idx, m.RoleIDs)
+}
+
+func (m *ACLBindingRuleSetRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLBindingRuleSet(idx, m.BindingRules)
+}
+
+func (m *ACLBindingRuleDeleteRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLBindingRuleDelete(idx, m.BindingRuleIDs)
+}
+
+func (m *ACLAuthMethodSetRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLAuthMethodSet(idx, m.AuthMethods)
+}
+
+func (m *ACLAuthMethodDeleteRequest) apply(s *state.Store, idx uint64) error {
+	return s.ACLAuthMethodDelete(idx, m.AuthMethodNames)
+}
+
+func noteTokenUses(w *state.Write, _ uint64, m *ACLTokenUsesRequest) any {
+	if m.End {
+		w.ACLTokenUsesEnd()
+	} else {
+		w.ACLTokenUses(m.Time, m.TokenIDs)
 	}
-}
-
-var aclEntries = map[MessageType]aclEntry{
-	ACLBootstrap: aclEntryOf(func(s *state.Store, idx uint64, m *ACLBootstrapRequest) error {
-		return s.ACLBootstrap(idx, m.ResetIndex, &m.Token)
-	}),
-	ACLToken: aclEntryOf(func(s *state.Store, idx uint64, m *ACLTokenSetRequest) error {
-		return s.ACLTokenSet(idx, m.Tokens, m.ACLTokenOptions)
-	}),
-	ACLTokenDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLTokenDeleteRequest) error {
-		return s.ACLTokenDelete(idx, m.TokenIDs)
-	}),
-	ACLPolicy: aclEntryOf(func(s *state.Store, idx uint64, m *ACLPolicySetRequest) error {
-		return s.ACLPolicySet(idx, m.Policies)
-	}),
-	ACLPolicyDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLPolicyDeleteRequest) error {
-		return s.ACLPolicyDelete(idx, m.PolicyIDs)
-	}),
-	ACLRole: aclEntryOf(func(s *state.Store, idx uint64, m *ACLRoleSetRequest) error {
-		return s.ACLRoleSet(idx, m.Roles, m.AllowMissingLinks)
-	}),
-	ACLRoleDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLRoleDeleteRequest) error {
-		return s.ACLRoleDelete(idx, m.RoleIDs)
-	}),
-	ACLBindingRule: aclEntryOf(func(s *state.Store, idx uint64, m *ACLBindingRuleSetRequest) error {
-		return s.ACLBindingRuleSet(idx, m.BindingRules)
-	}),
-	ACLBindingRuleDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLBindingRuleDeleteRequest) error {
-		return s.ACLBindingRuleDelete(idx, m.BindingRuleIDs)
-	}),
-	ACLAuthMethod: aclEntryOf(func(s *state.Store, idx uint64, m *ACLAuthMethodSetRequest) error {
-		return s.ACLAuthMethodSet(idx, m.AuthMethods)
-	}),
-	ACLAuthMethodDelete: aclEntryOf(func(s *state.Store, idx uint64, m *ACLAuthMethodDeleteRequest) error {
-		return s.ACLAuthMethodDelete(idx, m.AuthMethodNames)
-	}),
+	return nil
 }
 
 // legacyTokenRequest is the body of the entries that Consul writes for /v1/acl/create, update and destroy. ID is the secret.
@@ -137,7 +114,7 @@ type legacyTokenRequest struct {
 func changeLegacyToken(w *state.Write, idx uint64, m *legacyTokenRequest) any {
 	switch m.Op {
 	case "set":
-		return result(w.ACLLegacySet(idx, wire.ACLToken{SecretID: m.ACL.ID, Description: m.ACL.Name, Type: m.ACL.Type, Rules: m.ACL.Rules}))
+		return w.ACLLegacySet(idx, wire.ACLToken{SecretID: m.ACL.ID, Description: m.ACL.Name, Type: m.ACL.Type, Rules: m.ACL.Rules})
 	case "delete":
 		w.ACLLegacyDelete(idx, m.ACL.ID)
 		return nil

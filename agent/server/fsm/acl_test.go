@@ -212,8 +212,7 @@ func TestInspectHidesSecrets(t *testing.T) {
 	}}}})
 	seen := ""
 	if err := fsm.Inspect(bytes.NewReader(snapshot(t, f)), func(r fsm.Record) error {
-		v, err := r.Data()
-		b, _ := json.Marshal(v)
+		b, err := json.Marshal(r.Data())
 		seen += string(b)
 		return err
 	}); err != nil {

@@ -21,7 +21,7 @@ func BenchmarkEncodeKVS(b *testing.B) {
 	b.ReportAllocs()
 	req := set("key/500", "some value of a usual length")
 	for b.Loop() {
-		if _, err := fsm.EncodeFamily(fsm.KVS, req); err != nil {
+		if _, err := fsm.EncodeFormat2(fsm.KVS, req); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -34,9 +34,9 @@ func BenchmarkApplyKVS(b *testing.B) {
 			f := newFSM(b)
 			var log []*raft.Log
 			for i := range size {
-				log = append(log, familyEntry(b, 0, set(fmt.Sprintf("key/%03d", i), "some value of a usual length")))
+				log = append(log, format2Entry(b, 0, set(fmt.Sprintf("key/%03d", i), "some value of a usual length")))
 			}
-			other := familyEntry(b, 0, set("key/000", "another value"))
+			other := format2Entry(b, 0, set("key/000", "another value"))
 			b.ReportAllocs()
 			for n := 0; n < b.N; n += size {
 				for i := range log {
@@ -49,8 +49,8 @@ func BenchmarkApplyKVS(b *testing.B) {
 	}
 }
 
-func familyEntry(b testing.TB, index uint64, req *wire.KVSRequest) *raft.Log {
-	data, err := fsm.EncodeFamily(fsm.KVS, req)
+func format2Entry(b testing.TB, index uint64, req *wire.KVSRequest) *raft.Log {
+	data, err := fsm.EncodeFormat2(fsm.KVS, req)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -63,7 +63,7 @@ const million = 1_000_000
 func manyKeys(b *testing.B) []*raft.Log {
 	out := make([]*raft.Log, million)
 	for i := range out {
-		out[i] = familyEntry(b, uint64(i+1), set(fmt.Sprintf("many/%03d/%06d", i%997, i), "some value of a usual length"))
+		out[i] = format2Entry(b, uint64(i+1), set(fmt.Sprintf("many/%03d/%06d", i%997, i), "some value of a usual length"))
 	}
 	return out
 }

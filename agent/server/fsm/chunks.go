@@ -3,6 +3,7 @@ package fsm
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	raftchunking "github.com/hashicorp/go-raftchunking"
 	"github.com/hashicorp/go-raftchunking/types"
@@ -63,7 +64,7 @@ const maxPieces = 1 << 12
 func (p *pieces) state() raftchunking.State {
 	copied := raftchunking.ChunkMap{}
 	for op, all := range p.store {
-		copied[op] = append([]*raftchunking.ChunkInfo(nil), all...)
+		copied[op] = slices.Clone(all)
 	}
 	return raftchunking.State{ChunkMap: copied}
 }
@@ -83,7 +84,7 @@ func (p *pieces) restore(s raftchunking.State) {
 	}
 }
 
-// checkpointMagic begins the extensions of entries with which a server of the family checks the logs of the
+// checkpointMagic begins the extensions of entries with which a server of Consul checks the logs of the
 // others. They have no effect on the state.
 const checkpointMagic = 0xafd1f9d60392a503
 
@@ -92,9 +93,9 @@ func isCheckpoint(extensions []byte) bool {
 }
 
 // InPieces reports whether an entry has to be written in pieces: a large change of a key, which is the only
-// kind that the family's other programs write so.
+// kind that Consul writes so.
 func InPieces(entry []byte) bool {
-	return len(entry) > raftchunking.ChunkSize && MessageType(entry[0]) == KVS && entry[1] != firstVersion
+	return len(entry) > raftchunking.ChunkSize && MessageType(entry[0]) == KVS && !isFormat1(entry)
 }
 
 // Incomplete is the result of a piece that does not complete a command. If the last piece has it, nothing was

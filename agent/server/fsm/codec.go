@@ -6,8 +6,6 @@ import (
 	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
-
-	"lictor/plural"
 )
 
 // maxDepth limits the nesting of a body.
@@ -17,19 +15,35 @@ const maxDepth = 32
 // Longer values grow in steps of this size, as their data is read.
 const maxInit = 1 << 20
 
-func newHandle() *codec.MsgpackHandle {
+// msgpack is the encoding of one format. Any goroutine may use it. Encoders and decoders that have failed do not go back to
+// their pools.
+type msgpack struct {
+	handle             *codec.MsgpackHandle
+	encoders, decoders sync.Pool
+}
+
+// consulMsgpack is Consul's encoding of log entries and snapshots: the old msgpack types only, times in their binary form, and
+// the names of fields as keys.
+var consulMsgpack = newMsgpack(func(h *codec.MsgpackHandle) { h.TimeNotBuiltin, h.PositiveIntUnsigned = true, true })
+
+func newMsgpack(adjust func(*codec.MsgpackHandle)) *msgpack {
 	h := &codec.MsgpackHandle{}
 	h.RawToString = true
-	h.WriteExt = true
 	h.MaxDepth = maxDepth
 	h.MapType = reflect.TypeFor[map[string]any]()
 	h.MaxInitLen = maxInit
 	h.Canonical = true // sorts the keys of maps, so that equal values have equal bytes
 	h.ExplicitRelease = true
-	return h
+	adjust(h)
+	m := &msgpack{handle: h}
+	m.encoders.New = func() any {
+		e := &encoder{}
+		e.enc = codec.NewEncoder(&e.out, h)
+		return e
+	}
+	m.decoders.New = func() any { return codec.NewDecoderBytes(nil, h) }
+	return m
 }
-
-var handle = newHandle()
 
 // buffer is the output of an encoder. It has the methods that let the encoder write without
 // a buffer of its own.
@@ -44,64 +58,47 @@ type encoder struct {
 	enc *codec.Encoder
 }
 
-func newEncoder(h *codec.MsgpackHandle) *encoder {
-	e := &encoder{}
-	e.enc = codec.NewEncoder(&e.out, h)
-	return e
-}
-
-var (
-	encoders = sync.Pool{New: func() any { return newEncoder(handle) }}
-	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, handle) }}
-)
-
-// encode appends v to b, encoded for format 1.
-func encode(b []byte, v any) ([]byte, error) { return encodeWith(&encoders, b, v) }
-
-// encodeWith appends v to b with an encoder from a pool. An encoder that has failed does not go back there.
-func encodeWith(pool *sync.Pool, b []byte, v any) (_ []byte, err error) {
-	e := pool.Get().(*encoder)
+// encode appends v to b.
+func (m *msgpack) encode(b []byte, v any) (_ []byte, err error) {
+	defer catch(&err)
+	e := m.encoders.Get().(*encoder)
 	e.out.b = b
-	defer func() {
-		e.out.b = nil
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%v", p)
-		}
-		if err == nil {
-			pool.Put(e)
-		}
-	}()
 	e.enc.Reset(&e.out)
 	if err := e.enc.Encode(v); err != nil {
 		return nil, err
 	}
-	return e.out.b, nil
+	b, e.out.b = e.out.b, nil
+	m.encoders.Put(e)
+	return b, nil
 }
 
-// decodeWhole decodes b, which is of format 1, into v. It returns an error if bytes are left over. The
-// decoded value does not refer to the memory of b.
-func decodeWhole(b []byte, v any) error {
-	n, err := decodeWith(&decoders, b, v)
-	if err == nil && n != len(b) {
-		return fmt.Errorf("%s too many", plural.Count(len(b)-n, "byte"))
+// decode decodes the value at the beginning of b into v, and returns its length. v does not refer to the memory of b.
+func (m *msgpack) decode(b []byte, v any) (n int, err error) {
+	dec := m.decoders.Get().(*codec.Decoder)
+	dec.ResetBytes(b)
+	if err := decodeNext(dec, v); err != nil {
+		return 0, err
 	}
+	n = dec.NumBytesRead()
+	dec.ResetBytes(nil)
+	m.decoders.Put(dec)
+	return n, nil
+}
+
+// decodeConsul decodes the value at the beginning of b into v. Like Consul, it ignores what follows.
+func decodeConsul(b []byte, v any) error {
+	_, err := consulMsgpack.decode(b, v)
 	return err
 }
 
-// decodeWith decodes the value at the beginning of b into v with a decoder from a pool. It returns the length
-// of the value.
-func decodeWith(pool *sync.Pool, b []byte, v any) (n int, err error) {
-	dec := pool.Get().(*codec.Decoder)
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%v", p)
-		}
-		if err == nil {
-			dec.ResetBytes(nil)
-			pool.Put(dec)
-		}
-	}()
-	dec.ResetBytes(b)
-	err = dec.Decode(v)
-	return dec.NumBytesRead(), err
+func decodeNext(dec *codec.Decoder, v any) (err error) {
+	defer catch(&err)
+	return dec.Decode(v)
+}
+
+// catch is deferred. It turns a panic of the library into an error.
+func catch(err *error) {
+	if p := recover(); p != nil {
+		*err = fmt.Errorf("%v", p)
+	}
 }

@@ -9,60 +9,79 @@ import (
 
 // Prepared is a request that is ready for the log.
 type Prepared struct {
-	// Entries are written one after the other. There is more than one only for changes of own data that
-	// concern several objects; if the leader stops between them, the request can be repeated.
+	// Entries are written one after the other. There is more than one only if the leader has decided to change
+	// several objects; if it stops between them, the request can be repeated.
 	Entries [][]byte
 	// Answer is the answer of the request if there is no entry, or if Decided.
 	Answer  any
 	Decided bool
 }
 
-// LeaderDecides reports whether requests of this type change data that only this program has. The leader decides about
-// them, one at a time: between Encode and the end of the last Apply, there must be no other one.
-func (t MessageType) LeaderDecides() bool {
-	_, own := ownCommands[t]
-	return own
-}
-
 // Encode returns the log entries for a request. The request may be a value or a pointer. The entries do not
 // contain the request's token.
 func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
-	if !f.Format1() {
-		if t.LeaderDecides() {
-			return f.decide(t, msg)
-		}
-		body, err := bodyOf(t, msg)
-		if err == nil {
-			err = checkRelease(f.State(), body)
-		}
-		if err != nil {
-			return nil, err
-		}
-		return one(encodeFamily(t, body))
+	body, err := bodyOf(t, msg)
+	switch {
+	case err != nil:
+		return nil, err
+	case f.Format1():
+		return oneEntry(encodeFormat1(t, body))
+	case t.LeaderDecides():
+		return f.decide(t, body)
 	}
-	return one(encodeFirst(t, msg))
-}
-
-func one(entry []byte, err error) (*Prepared, error) {
-	if err != nil {
+	if err := checkRelease(f.State(), body); err != nil {
 		return nil, err
 	}
-	// An entry that cannot be decoded would stop all servers, and again at each start.
-	if _, err := open(entry); err != nil {
-		return nil, fmt.Errorf("fsm: the request cannot be stored: %w", err)
+	return oneEntry(encodeEntry(t, body))
+}
+
+// encodeEntry returns the entry for what bodyOf has made of a request.
+func encodeEntry(t MessageType, body any) ([]byte, error) {
+	switch m := body.(type) {
+	case *TombstoneRequest:
+		body = &consulTombstones{Op: "reap", ReapIndex: m.ReapIndex}
+	case *[]*wire.Coordinate:
+		t |= mayIgnore
+	}
+	addHashes(body)
+	b, err := consulMsgpack.encode([]byte{byte(t)}, body)
+	if err != nil {
+		return nil, fmt.Errorf("fsm: encode %T: %w", body, err)
+	}
+	return b, nil
+}
+
+type consulTombstones struct {
+	Datacenter, Op string
+	ReapIndex      uint64
+}
+
+func oneEntry(entry []byte, err error) (*Prepared, error) {
+	if _, err := reopen(entry, err); err != nil {
+		return nil, err
 	}
 	return &Prepared{Entries: [][]byte{entry}}, nil
 }
 
-// decide runs a request about own data, and returns the entries that have the same effect.
-func (f *FSM) decide(t MessageType, msg any) (*Prepared, error) {
-	entry, err := encodeFirst(t, msg)
+// reopen takes the result of encoding an entry, and decodes it again. An entry that cannot be decoded would stop all servers,
+// and again at each start.
+func reopen(entry []byte, err error) (command, error) {
+	if err != nil {
+		return command{}, err
+	}
+	cmd, err := open(entry)
+	if err != nil {
+		return command{}, fmt.Errorf("fsm: the request cannot be stored: %w", err)
+	}
+	return cmd, nil
+}
+
+// decide runs a request about data that only Lictor has, and returns the entries that have the same effect. The request runs
+// as its entry of format 1 would, so that both formats store the same values: times in UTC, for example.
+func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
+	cmd, err := reopen(encodeFormat1(t, body))
 	if err != nil {
 		return nil, err
-	}
-	cmd, err := openFirst(entry)
-	if err != nil {
-		return nil, fmt.Errorf("fsm: the request cannot be stored: %w", err)
 	}
 	store := f.State()
 	if store.MayGoBack() {
@@ -77,7 +96,7 @@ func (f *FSM) decide(t MessageType, msg any) (*Prepared, error) {
 	if err, failed := answer.(error); failed {
 		return nil, err
 	}
-	changes, err := w.OwnChanges()
+	changes, err := w.MetadataChanges()
 	if err != nil {
 		return nil, err
 	}
@@ -93,15 +112,17 @@ func (f *FSM) decide(t MessageType, msg any) (*Prepared, error) {
 }
 
 func encodeMetadata(c state.MetadataChange) ([]byte, error) {
-	m := &metadataRequest{Op: "upsert", Entry: metadata{Key: c.Key, Value: string(c.Value)}}
+	m := &metadataRequest{Op: "upsert", Entry: state.Metadata{Key: c.Key, Value: string(c.Value)}}
 	if c.Value == nil {
 		m.Op = "delete"
 	}
-	return encodeWith(&familyEncoders, []byte{byte(systemMetadata)}, m)
+	return encodeEntry(systemMetadata, m)
 }
 
-// FinishTakeover returns the entry that lets a cluster use everything that only this program has.
-func FinishTakeover() ([]byte, error) { return encodeMetadata(state.FinishTakeover()) }
+// FinishTakeover returns the entry that lets a cluster use everything that only Lictor has.
+func FinishTakeover() ([]byte, error) {
+	return encodeMetadata(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
+}
 
 // NoteLost returns the entry that replaces the lost servers.
 func NoteLost(l state.Lost) ([]byte, error) { return encodeMetadata(l.Change()) }
@@ -112,9 +133,4 @@ func NoteBackups(b state.Backups) ([]byte, error) { return encodeMetadata(b.Chan
 // ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
 func ForgetServersToken() ([]byte, error) {
 	return encodeMetadata(state.MetadataChange{Key: state.ManagementToken})
-}
-
-// BeginFormat2 returns the entry with which a cluster begins to write the family's format.
-func BeginFormat2() ([]byte, error) {
-	return encodeWith(&familyEncoders, []byte{byte(systemMetadata)}, &metadataRequest{Op: "upsert", Entry: metadata{Key: state.LictorPrefix + "format", Value: "2"}})
 }

@@ -3,39 +3,74 @@ package fsm
 import (
 	"errors"
 	"fmt"
-	"time"
 
-	"lictor/agent/server/state"
 	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
-// MessageType is the first byte of a log entry.
+// A log entry is a type, and a body in msgpack with the names of the fields. A server of Consul stops for good if it cannot
+// decode an entry. Unknown fields are no problem.
+
+// MessageType is the first byte of a log entry, or the type of a request that the leader decides.
 type MessageType uint8
 
-// The message types. The number of a type never changes, and is never reused. A type needs
-// a new version if the meaning of its entries changes, which includes a new operation or
-// verb.
+// The types of requests. The number of a type never changes, and is never reused. A type needs a new format if the meaning of
+// its entries changes, which includes a new operation or verb.
 const (
-	Register        MessageType = 0  // wire.RegisterRequest
-	Deregister      MessageType = 1  // wire.DeregisterRequest
-	KVS             MessageType = 2  // wire.KVSRequest
-	Session         MessageType = 3  // wire.SessionRequest; a new one has its ID
-	Tombstone       MessageType = 5  // TombstoneRequest
-	CoordinateBatch MessageType = 6  // CoordinateBatchRequest
-	PreparedQuery   MessageType = 7  // wire.PreparedQueryRequest; a new one has its ID
-	Txn             MessageType = 8  // wire.TxnRequest
-	Autopilot       MessageType = 9  // wire.AutopilotSetConfigRequest
-	CARoots         MessageType = 13 // wire.CARootsRequest
-	JoinToken       MessageType = 64 // JoinTokenRequest
-	Revocation      MessageType = 65 // wire.Revocation
-	SecurePlan      MessageType = 66 // wire.SecurePlan
-	Area            MessageType = 68 // wire.AreaRequest; a new one has its ID
+	Register        MessageType = 0 // wire.RegisterRequest
+	Deregister      MessageType = 1 // wire.DeregisterRequest
+	KVS             MessageType = 2 // wire.KVSRequest
+	Session         MessageType = 3 // wire.SessionRequest; a new one has its ID
+	Tombstone       MessageType = 5 // TombstoneRequest
+	CoordinateBatch MessageType = 6 // []*wire.Coordinate
+	PreparedQuery   MessageType = 7 // wire.PreparedQueryRequest; a new one has its ID
+	Txn             MessageType = 8 // wire.TxnRequest
+	Autopilot       MessageType = 9 // wire.AutopilotSetConfigRequest
 
-	// mayIgnore is a bit of the type. A server that does not know such a type skips the
-	// entry.
+	// The bodies of these contain the secrets of tokens, as in Consul: the log must be kept as safe as the tokens.
+	ACLBootstrap         MessageType = 11 // ACLBootstrapRequest
+	ACLToken             MessageType = 17 // ACLTokenSetRequest
+	ACLTokenDelete       MessageType = 18
+	ACLPolicy            MessageType = 19
+	ACLPolicyDelete      MessageType = 20
+	ACLRole              MessageType = 23
+	ACLRoleDelete        MessageType = 24
+	ACLBindingRule       MessageType = 25
+	ACLBindingRuleDelete MessageType = 26
+	ACLAuthMethod        MessageType = 27
+	ACLAuthMethodDelete  MessageType = 28
+
+	// The leader decides these: see LeaderDecides.
+	JoinToken    MessageType = 64             // JoinTokenRequest
+	Revocation   MessageType = 65             // wire.Revocation
+	SecurePlan   MessageType = 66             // wire.SecurePlan
+	ACLTokenUses MessageType = 67 | mayIgnore // ACLTokenUsesRequest; only for information
+	Area         MessageType = 68             // wire.AreaRequest; a new one has its ID
+	CARoots      MessageType = 69             // wire.CARootsRequest
+
+	// mayIgnore is a bit of the type. A server that does not know such a type skips the entry.
 	mayIgnore MessageType = 0x80
 )
+
+// Types whose entries only Consul writes, apart from systemMetadata. Records of most of them have the same number in a snapshot.
+const (
+	legacyToken      MessageType = 4
+	intention        MessageType = 12
+	connectCA        MessageType = 13
+	connectLeaf      MessageType = 21
+	configEntry      MessageType = 22
+	federationState  MessageType = 30
+	systemMetadata   MessageType = 31
+	manualVirtualIPs MessageType = 43
+
+	// featureGates is the type with which leaders of Consul 2.1 turn features on. Lictor has none of them. Snapshots
+	// of Consul have the gates as system metadata, which it keeps.
+	featureGates = 45 | mayIgnore
+)
+
+// isPeering reports whether entries of a type belong to cluster peering or to resources. Lictor does not keep them,
+// but stopping would be worse: in a cluster that is taken over, all its servers would stop together.
+func isPeering(t MessageType) bool { return t >= 35 && t <= 40 || t == 42 }
 
 // ErrUnknownEntry means that this server does not know the type of an entry.
 var ErrUnknownEntry = errors.New("unknown log entry")
@@ -43,176 +78,62 @@ var ErrUnknownEntry = errors.New("unknown log entry")
 // ErrCorruptEntry means that the body of an entry does not fit its type.
 var ErrCorruptEntry = errors.New("corrupt log entry")
 
-// TombstoneRequest removes the tombstones with an index up to and including ReapIndex.
-type TombstoneRequest struct{ ReapIndex uint64 }
-
-// CoordinateBatchRequest writes the coordinates that nodes have reported since the last
-// batch.
-type CoordinateBatchRequest struct{ Updates []*wire.Coordinate }
-
-// JoinTokenRequest creates, revokes or uses a join token. Exactly one field is set.
-type JoinTokenRequest struct {
-	Create *wire.JoinToken
-	Revoke *JoinTokenRevocation
-	Use    *state.JoinAttempt
+// unknown returns the error for an entry that Lictor cannot apply.
+func unknown(t MessageType) error {
+	what := "only a newer version or another program of the family knows it"
+	if t == 10 || t >= 64 {
+		what = "it belongs to the enterprise edition of another program"
+	}
+	return fmt.Errorf("%w of type %d: %s", ErrUnknownEntry, t, what)
 }
 
-// JoinTokenRevocation revokes the join token ID.
-type JoinTokenRevocation struct {
-	ID   string
-	Time time.Time
-}
-
-// SaysWhoBelongs reports whether entries of this type say who belongs to the cluster, or what
-// the holders of tokens may do. When an operator restores a snapshot, their effect stays (see
-// Merge).
-func (t MessageType) SaysWhoBelongs() bool {
-	_, acl := aclEntries[t]
-	return acl || t == ACLTokenUses || t == CARoots || t == JoinToken || t == Revocation || t == SecurePlan
-}
-
-// CheckEntry returns an error if this program cannot apply a log entry. It does not decode the body.
+// CheckEntry returns an error if Lictor cannot apply a log entry. It does not decode the body.
 func CheckEntry(b []byte) error {
 	if len(b) < 2 {
 		return fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
 	}
-	if t := MessageType(b[0]); b[1] != firstVersion && t&mayIgnore == 0 && !readable(t) && !unused(t) {
+	switch t := MessageType(b[0]); {
+	case isFormat1(b):
+	case b[1] < 8: // no value of Consul's begins with such a small number
+		return fmt.Errorf("%w: type %d version %d: a newer version of this program wrote it", ErrUnknownEntry, b[0], b[1])
+	case typeInLog(t) == nil && t&mayIgnore == 0 && !isPeering(t):
 		return unknown(t)
 	}
-	return newerVersion(b)
+	return nil
 }
 
-// newerVersion returns an error if the second byte is the number of a format after format 1. No value of the
-// family begins with such a small number.
-func newerVersion(b []byte) error {
-	if b[1] != firstVersion && b[1] < 8 {
-		return fmt.Errorf("%w: type %d version %d: a newer version of this program wrote it", ErrUnknownEntry, b[0], b[1])
+// typeInLog returns the row for the first byte of an entry, or nil if there is none.
+func typeInLog(t MessageType) *entryType {
+	if row := entryTypes[t&^mayIgnore]; row != nil && row.source != decision {
+		return row
 	}
 	return nil
 }
 
 // open decodes the command of a log entry.
 func open(b []byte) (command, error) {
-	if len(b) < 2 {
-		return command{}, fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
-	}
-	if b[1] == firstVersion {
-		return openFirst(b)
-	}
-	if err := newerVersion(b); err != nil {
+	if err := CheckEntry(b); err != nil {
 		return command{}, err
 	}
-	return openFamily(b)
-}
-
-func bodyOf(t MessageType, msg any) (any, error) {
-	switch t {
-	case Register:
-		if m, ok := as[wire.RegisterRequest](msg); ok {
-			m.WriteRequest = wire.WriteRequest{}
-			return &m, nil
-		}
-	case Deregister:
-		if m, ok := as[wire.DeregisterRequest](msg); ok {
-			m.WriteRequest = wire.WriteRequest{}
-			return &m, nil
-		}
-	case KVS:
-		if m, ok := as[wire.KVSRequest](msg); ok {
-			if kvsOps[m.Op] == nil {
-				return nil, fmt.Errorf("Invalid KVS operation '%s'", m.Op)
-			}
-			m.WriteRequest, m.DirEnt = wire.WriteRequest{}, keyTarget(m.Op, m.DirEnt)
-			return &m, nil
-		}
-	case Session:
-		if m, ok := as[wire.SessionRequest](msg); ok {
-			if m.Op != wire.SessionCreate && m.Op != wire.SessionDestroy {
-				return nil, fmt.Errorf("Invalid session operation '%s'", m.Op)
-			}
-			if m.Op == wire.SessionDestroy {
-				m.Session = wire.Session{ID: m.Session.ID}
-			}
-			m.WriteRequest = wire.WriteRequest{}
-			return &m, nil
-		}
-	case PreparedQuery:
-		if m, ok := as[wire.PreparedQueryRequest](msg); ok {
-			if queryOps[m.Op] == nil {
-				return nil, fmt.Errorf("Invalid prepared query operation '%s'", m.Op)
-			}
-			m.WriteRequest = wire.WriteRequest{}
-			if m.Op == wire.QueryDelete {
-				m.Query = wire.PreparedQuery{ID: m.Query.ID}
-			}
-			if m.Query.Token != "" && !m.KeepToken {
-				m.Query.Token = wire.HiddenToken
-			}
-			return &m, nil
-		}
-	case Tombstone:
-		if m, ok := as[TombstoneRequest](msg); ok {
-			return &m, nil
-		}
-	case CoordinateBatch:
-		if m, ok := as[CoordinateBatchRequest](msg); ok {
-			return &m, nil
-		}
-		if u, ok := msg.([]*wire.Coordinate); ok {
-			return &CoordinateBatchRequest{u}, nil
-		}
-	case Txn:
-		if m, ok := as[wire.TxnRequest](msg); ok {
-			m.WriteRequest, m.Ops = wire.WriteRequest{}, txnTargets(m.Ops)
-			return &m, nil
-		}
-	case Autopilot:
-		if m, ok := as[wire.AutopilotSetConfigRequest](msg); ok {
-			m.WriteRequest = wire.WriteRequest{}
-			return &m, nil
-		}
-	case CARoots:
-		if m, ok := as[wire.CARootsRequest](msg); ok {
-			return &m, nil
-		}
-	case JoinToken:
-		if m, ok := as[JoinTokenRequest](msg); ok {
-			return &m, nil
-		}
-	case Revocation:
-		if m, ok := as[wire.Revocation](msg); ok {
-			return &m, nil
-		}
-	case SecurePlan:
-		if m, ok := as[wire.SecurePlan](msg); ok {
-			return &m, nil
-		}
-	case ACLTokenUses:
-		if m, ok := as[ACLTokenUsesRequest](msg); ok {
-			return &m, nil
-		}
-	case Area:
-		if m, ok := as[wire.AreaRequest](msg); ok {
-			m.WriteRequest = wire.WriteRequest{}
-			return &m, nil
-		}
-	default:
-		e, ok := aclEntries[t]
-		if !ok {
-			return nil, fmt.Errorf("fsm: no message type %d", t)
-		}
-		if body, ok := e.body(msg); ok {
-			return body, nil
-		}
+	if isFormat1(b) {
+		return openFormat1(b)
 	}
-	return nil, fmt.Errorf("fsm: a %T in a log entry of type %d", msg, t)
-}
-
-// as returns a copy of msg if it is a T or a *T.
-func as[T any](msg any) (T, bool) {
-	if p, ok := msg.(*T); ok && p != nil {
-		return *p, true
+	t := MessageType(b[0])
+	row := typeInLog(t)
+	if row == nil {
+		return command{}, nil
 	}
-	m, ok := msg.(T)
-	return m, ok
+	body := row.newBody()
+	err := decodeConsul(b[1:], body)
+	var cmd command
+	if m, ok := body.(*wire.TxnRequest); ok && err == nil && hasOldIntentions(m) {
+		cmd, err = oldIntentionsCommand(b[1:])
+	} else if err == nil {
+		cmd, err = row.command(body)
+	}
+	if err != nil {
+		return command{}, fmt.Errorf("%w: type %d: %w", ErrCorruptEntry, t, err)
+	}
+	cmd.row = row
+	return cmd, nil
 }

@@ -12,23 +12,21 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Examiner looks for what this program would not serve in the data of another program of the family.
+// Examiner looks for what Lictor would not serve in Consul's data.
 type Examiner struct {
-	// ByLictor is true if the data has something that only this program writes. Then there is nothing to take over.
+	// ByLictor is true if the data has something that only Lictor writes. Then there is nothing to take over.
 	ByLictor bool
 	mesh     map[string]string // kinds of proxies and gateways, by node and ID
 	provider string            // of the CA
 	peering  bool
-	kept     map[string]int // what is kept and not used
-	tokens   int
-	undated  bool
-	records  int
+	unused   int // config entries and intentions
+	found    Findings
 }
 
 // Findings is what an Examiner has found.
 type Findings struct {
-	Refused []string // this program does not serve it: the cluster cannot be taken over
-	Unused  []string // this program keeps it, and does not use it
+	Refused []string // Lictor does not serve it: the cluster cannot be taken over
+	Unused  []string // Lictor keeps it, and does not use it
 	ACLs    bool     // there are tokens: the configuration must turn access control on
 	// UndatedNodes says that a snapshot lacks the indexes of nodes. A server that restores it has other ones than the server that saved it.
 	UndatedNodes bool
@@ -36,83 +34,77 @@ type Findings struct {
 }
 
 // NewExaminer returns an Examiner that has seen nothing.
-func NewExaminer() *Examiner { return &Examiner{mesh: map[string]string{}, kept: map[string]int{}} }
+func NewExaminer() *Examiner { return &Examiner{mesh: map[string]string{}} }
 
-// Snapshot examines a snapshot. It returns an error if this program cannot read it.
+// Snapshot examines a snapshot. It returns an error if Lictor cannot read it.
 func (x *Examiner) Snapshot(src io.Reader) error {
-	err := Inspect(src, func(r Record) error {
-		x.record(r)
-		x.records++
-		return nil
-	})
+	_, err := readRecords(src, x.record)
 	if errors.Is(err, ErrUnknownEntry) {
 		return fmt.Errorf("this data cannot be taken over: %w", err)
 	}
 	return err
 }
 
-func (x *Examiner) record(r Record) {
-	f, ok := r.raw.(familyRecord)
-	if !ok { // a snapshot of format 1
+func (x *Examiner) record(r record) error {
+	x.found.Records++
+	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
+	if r.format1 {
 		x.ByLictor = true
-		return
+	} else if !r.portable {
+		x.see(MessageType(r.kind), r.value)
 	}
-	switch v := f.value.(type) {
-	case *wire.RegisterRequest:
-		x.register(v)
-		x.undated = x.undated || f.undated
-	case *metadata:
-		x.ByLictor = x.ByLictor || !f.portable && strings.HasPrefix(v.Key, state.LictorPrefix)
-	case *wire.ACLToken:
-		x.tokens++
-	case *object:
-		if f.kind == recordCAConfig {
-			x.provider = state.Text(*v, "Provider")
-		} else if f.kind == byte(intention) {
-			x.kept["config entries and intentions"]++
-		}
-	case *[]byte:
-		switch f.kind {
-		case byte(configEntry):
-			x.kept["config entries and intentions"]++
-		case 35:
-			x.peering = true
-		}
-	}
+	return nil
 }
 
 // Entry examines a log entry.
 func (x *Examiner) Entry(b []byte) {
-	if len(b) < 2 || b[1] == firstVersion {
-		x.ByLictor = x.ByLictor || len(b) >= 2
+	if isFormat1(b) {
+		x.ByLictor = true
 		return
 	}
-	switch MessageType(b[0]) {
-	case Register:
-		m := new(wire.RegisterRequest)
-		if decodeFamily(b[1:], m) == nil {
-			x.register(m)
-		}
-	case Deregister:
-		m := new(wire.DeregisterRequest)
-		if decodeFamily(b[1:], m) == nil {
-			maps.DeleteFunc(x.mesh, func(id, _ string) bool {
-				return id == serviceKey(m.Node, m.ServiceID) || m.ServiceID == "" && m.CheckID == "" && strings.HasPrefix(id, serviceKey(m.Node, ""))
-			})
-		}
-	case systemMetadata:
-		m := new(metadataRequest)
-		x.ByLictor = x.ByLictor || decodeFamily(b[1:], m) == nil && strings.HasPrefix(m.Entry.Key, state.LictorPrefix)
-	case connectCA:
-		m := new(caRequest)
-		if decodeFamily(b[1:], m) == nil && m.Config != nil {
-			x.provider = state.Text(m.Config, "Provider")
+	if len(b) < 2 {
+		return
+	}
+	switch t := MessageType(b[0]); t {
+	case Register, Deregister, systemMetadata, connectCA:
+		if body := entryTypes[t].newBody(); decodeConsul(b[1:], body) == nil {
+			x.see(t, body)
 		}
 	case ACLToken, ACLBootstrap:
-		x.tokens++
+		x.found.ACLs = true
 	case configEntry:
-		x.kept["config entries and intentions"]++
-	case 35, 38, 40:
+		x.unused++
+	case recordPeering, 38, 40:
+		x.peering = true
+	}
+}
+
+// see examines the value of a record, or the body of an entry.
+func (x *Examiner) see(t MessageType, value any) {
+	switch v := value.(type) {
+	case *wire.RegisterRequest:
+		x.register(v)
+	case *wire.DeregisterRequest:
+		maps.DeleteFunc(x.mesh, func(id, _ string) bool {
+			return id == serviceKey(v.Node, v.ServiceID) || v.ServiceID == "" && v.CheckID == "" && strings.HasPrefix(id, serviceKey(v.Node, ""))
+		})
+	case *metadataRequest:
+		x.see(t, &v.Entry)
+	case *state.Metadata:
+		x.ByLictor = x.ByLictor || strings.HasPrefix(v.Key, state.LictorPrefix)
+	case *caRequest:
+		if v.Config != nil {
+			x.provider = state.Text(v.Config, "Provider")
+		}
+	case *wire.ACLToken:
+		x.found.ACLs = true
+	}
+	switch byte(t) {
+	case state.KindCAConfig:
+		x.provider = state.Text(*value.(*object), "Provider")
+	case state.KindIntention, state.KindConfigEntry:
+		x.unused++
+	case recordPeering:
 		x.peering = true
 	}
 }
@@ -130,7 +122,7 @@ func (x *Examiner) register(m *wire.RegisterRequest) {
 	}
 }
 
-// NotServed describes a service that this program keeps, and does not serve: it belongs to a mesh. It returns "" for others.
+// NotServed describes a service that Lictor keeps, and does not serve: it belongs to a mesh. It returns "" for others.
 func NotServed(node string, s *wire.NodeService) string {
 	switch {
 	case s.Kind != "":
@@ -142,7 +134,8 @@ func NotServed(node string, s *wire.NodeService) string {
 }
 
 // Findings returns the result.
-func (x *Examiner) Findings() (f Findings) {
+func (x *Examiner) Findings() Findings {
+	f := x.found
 	f.Refused = slices.Sorted(maps.Values(x.mesh))
 	if x.provider != "" && x.provider != "consul" {
 		f.Refused = append(f.Refused, "the CA provider "+x.provider+", whose key is not in the cluster")
@@ -150,9 +143,8 @@ func (x *Examiner) Findings() (f Findings) {
 	if x.peering {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
-	for what, n := range x.kept {
-		f.Unused = append(f.Unused, fmt.Sprintf("%d %s", n, what))
+	if x.unused > 0 {
+		f.Unused = []string{fmt.Sprintf("%d config entries and intentions", x.unused)}
 	}
-	f.ACLs, f.UndatedNodes, f.Records = x.tokens > 0, x.undated, x.records
 	return f
 }

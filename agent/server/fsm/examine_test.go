@@ -41,7 +41,7 @@ func TestExamineTheProxiesOfALog(t *testing.T) {
 	} {
 		x := fsm.NewExaminer()
 		for _, e := range row.log {
-			b, err := fsm.EncodeFamily(e.t, e.msg)
+			b, err := fsm.EncodeFormat2(e.t, e.msg)
 			if err != nil {
 				t.Fatal(err)
 			}

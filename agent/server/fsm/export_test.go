@@ -2,25 +2,23 @@ package fsm
 
 import "fmt"
 
-// Encode returns the entry of format 1 for a request.
-func Encode(t MessageType, msg any) ([]byte, error) {
-	p, err := one(encodeFirst(t, msg))
-	if err != nil {
-		return nil, err
+// EncodeFormat1 returns the entry of format 1 for a request.
+func EncodeFormat1(t MessageType, msg any) ([]byte, error) { return encodeWith(encodeFormat1, t, msg) }
+
+// EncodeFormat2 returns the entry of format 2 for a request that the leader does not decide.
+func EncodeFormat2(t MessageType, msg any) ([]byte, error) {
+	if t.LeaderDecides() {
+		return nil, fmt.Errorf("the leader decides type %d", t)
 	}
-	return p.Entries[0], nil
+	return encodeWith(encodeEntry, t, msg)
 }
 
-// EncodeFamily returns the entry in the family's format for a request that is not about own data.
-func EncodeFamily(t MessageType, msg any) ([]byte, error) {
-	if t.LeaderDecides() {
-		return nil, fmt.Errorf("type %d is about own data", t)
-	}
+func encodeWith(encode func(MessageType, any) ([]byte, error), t MessageType, msg any) ([]byte, error) {
 	body, err := bodyOf(t, msg)
 	if err != nil {
 		return nil, err
 	}
-	p, err := one(encodeFamily(t, body))
+	p, err := oneEntry(encode(t, body))
 	if err != nil {
 		return nil, err
 	}

@@ -1,9 +1,8 @@
 // Package fsm is the state machine that Raft drives. It applies log entries to the state
 // store, and writes and reads snapshots of it.
 //
-// The log and the snapshots have the format of the family's other programs, so that their servers and
-// those of this program can form one cluster. Format 1, which only the first releases wrote, is read
-// for good. It is written as long as a server of the cluster may not read the other one.
+// The log and the snapshots have Consul's format, so that servers of Consul and of Lictor can form one cluster. That is
+// format 2. All that is only for format 1, which commit 84fec28 wrote, is in format1.go.
 //
 // A server that meets an entry that it does not understand stops. If it skipped the entry,
 // its state would differ from that of the other servers from then on. Only entries whose
@@ -32,7 +31,7 @@ type FSM struct {
 	log   hclog.Logger
 	state atomic.Pointer[state.Store]
 
-	format atomic.Int32 // 0, formatFirst or formatFamily
+	format atomic.Int32 // of the log that led to the state: 1, 2, or 0 if there is no log yet
 
 	mu     sync.Mutex // held while the state changes; guards the fields below
 	pieces pieces
@@ -52,19 +51,6 @@ func New(log hclog.Logger) *FSM {
 // State returns the current store. A restore replaces it by another one. A caller that
 // keeps a store must therefore watch its AbandonCh.
 func (f *FSM) State() *state.Store { return f.state.Load() }
-
-// Formats of the log that led to a state. A state without a log has none yet.
-const (
-	formatFirst  = 1
-	formatFamily = 2
-)
-
-// Format1 reports whether the log has only entries of format 1. An entry in the family's format ends that for
-// good.
-func (f *FSM) Format1() bool { return f.format.Load() == formatFirst }
-
-// BeginFormat1 makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
-func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, formatFirst) }
 
 // Apply applies one entry. The result is an error or nil, with these exceptions: a new
 // session returns its ID, a transaction returns a *wire.TxnResponse, and operations with a
@@ -116,20 +102,17 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		if err != nil {
 			f.halt(entry.Index, err)
 		}
-		if cmd.first {
-			f.format.CompareAndSwap(0, formatFirst)
-		} else if f.format.Load() != formatFamily {
-			f.format.Store(formatFamily)
+		if isFormat1(data) {
+			f.BeginFormat1()
+		} else {
+			f.format.Store(2)
 		}
 		store.At(entry.AppendedAt)
 		begun := time.Now()
 		switch {
-		case cmd.skip && unused(cmd.t):
-			f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there", "index", entry.Index)
-		case cmd.skip && cmd.t == featureGates:
-			f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", entry.Index)
-		case cmd.skip:
-			f.log.Warn("passed over a log entry of a type that only newer servers know", "index", entry.Index, "type", uint8(cmd.t))
+		case cmd.row == nil:
+			f.passOver(entry.Index, MessageType(data[0]))
+			continue
 		case cmd.txn != nil:
 			commit()
 			results[i] = cmd.txn(store, entry.Index)
@@ -137,13 +120,25 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 			if w == nil {
 				w = store.Begin()
 			}
-			w.FirstFormat(cmd.first)
+			w.UseFormat1(isFormat1(data))
 			results[i] = cmd.apply(w, entry.Index)
 		}
 		cmd.measure(begun)
 	}
 	commit()
 	return results
+}
+
+// passOver logs that an entry has no effect here.
+func (f *FSM) passOver(index uint64, t MessageType) {
+	switch {
+	case isPeering(t):
+		f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there", "index", index)
+	case t == featureGates:
+		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)
+	default:
+		f.log.Warn("passed over a log entry of a type that only newer servers know", "index", index, "type", uint8(t))
+	}
 }
 
 // halt logs the error and panics with it. The state machine cannot apply the entry and must

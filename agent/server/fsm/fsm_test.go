@@ -29,7 +29,7 @@ func newFSM(t testing.TB) *fsm.FSM {
 
 func entry(t testing.TB, idx uint64, mt fsm.MessageType, msg any) *raft.Log {
 	t.Helper()
-	b, err := fsm.Encode(mt, msg)
+	b, err := fsm.EncodeFormat1(mt, msg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,9 +96,9 @@ func randomLog(t testing.TB, seed uint64, n int) (log []*raft.Log) {
 	return log
 }
 
-// familyLog is like randomLog, in the format of the family. It contains nothing of requests that the leader
+// format2Log is like randomLog, in the format of the family. It contains nothing of requests that the leader
 // refuses.
-func familyLog(t testing.TB, seed uint64, n int) (log []*raft.Log) {
+func format2Log(t testing.TB, seed uint64, n int) (log []*raft.Log) {
 	leader := newFSM(t)
 	for _, r := range randomRequests(seed, n) {
 		p, err := leader.Encode(r.t, r.msg)
@@ -151,7 +151,7 @@ func randomRequests(seed uint64, n int) []randomRequest {
 		case 6:
 			c := coordinate.NewCoordinate(coordinate.DefaultConfig())
 			c.Height = float64(1 + r.IntN(9))
-			mt, msg = fsm.CoordinateBatch, fsm.CoordinateBatchRequest{Updates: []*wire.Coordinate{{Node: node, Coord: c}}}
+			mt, msg = fsm.CoordinateBatch, []*wire.Coordinate{{Node: node, Coord: c}}
 		case 7:
 			mt, msg = fsm.Txn, wire.TxnRequest{Ops: []*wire.TxnOp{
 				{KV: &wire.TxnKVOp{Verb: "set", DirEnt: wire.DirEntry{Key: key, Value: []byte("t")}}},
@@ -208,7 +208,7 @@ func TestSameLogSameState(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			log := familyLog(t, seed, 1000)
+			log := format2Log(t, seed, 1000)
 			if seed%2 == 0 {
 				log = randomLog(t, seed, 1000)
 			}
@@ -319,7 +319,7 @@ func TestEncodeRefusesWhatNobodyCouldApply(t *testing.T) {
 		{77, wire.KVSRequest{Op: "set"}},
 	}
 	for _, test := range tests {
-		if b, err := fsm.Encode(test.t, test.msg); err == nil {
+		if b, err := fsm.EncodeFormat1(test.t, test.msg); err == nil {
 			t.Errorf("type %d, %T: %x", test.t, test.msg, b)
 		}
 	}
@@ -337,7 +337,7 @@ func TestNoTokenInTheLog(t *testing.T) {
 		fsm.Autopilot:     &wire.AutopilotSetConfigRequest{WriteRequest: w},
 		fsm.PreparedQuery: &wire.PreparedQueryRequest{Op: "create", Query: wire.PreparedQuery{Token: secret}, WriteRequest: w},
 	} {
-		b, err := fsm.Encode(mt, msg)
+		b, err := fsm.EncodeFormat1(mt, msg)
 		if err != nil || bytes.Contains(b, []byte(secret)) {
 			t.Errorf("%T: %q, %v", msg, b, err)
 		}
@@ -349,7 +349,7 @@ func TestNoTokenInTheLog(t *testing.T) {
 
 func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 	t.Parallel()
-	good, err := fsm.Encode(fsm.KVS, set("k", "v"))
+	good, err := fsm.EncodeFormat1(fsm.KVS, set("k", "v"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -565,7 +565,7 @@ func TestEncodeRefusesWhatCannotBeRead(t *testing.T) {
 		deep = map[string]any{"a": deep}
 	}
 	service := &wire.NodeService{Service: "web", MeshSettings: wire.MeshSettings{Proxy: &wire.ProxySettings{Config: deep}}}
-	if _, err := fsm.Encode(fsm.Register, &wire.RegisterRequest{Node: "a", Address: "10.0.0.1", Service: service}); err == nil {
+	if _, err := fsm.EncodeFormat1(fsm.Register, &wire.RegisterRequest{Node: "a", Address: "10.0.0.1", Service: service}); err == nil {
 		t.Error("encoded an entry that stops every server")
 	}
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -30,43 +29,11 @@ import (
 // lost servers, because a restore does not change which servers there are. So does the note about backups: a cluster that
 // is restored for a trial must not take the backups of the original for its own.
 //
-// first says whether the cluster has format 1, and last is the index of its last log entry.
-func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bool, last uint64) error {
-	m := &merging{writer: newWriter(to, first, last), linked: map[string]bool{}, cas: map[string]bool{}, revoked: map[string]bool{}, present: localACL(now), mayGoBack: now.MayGoBack()}
-	for r := range now.CARoots() {
-		m.cas[r.ID] = true
-	}
-	for r := range now.Revocations() {
-		m.revoked[wire.Fold(r.Node)] = true
-	}
-	for name, idx := range now.Indexes() {
-		if staysIndex(name) {
-			if err := m.writer.Index(name, idx); err != nil {
-				return err
-			}
-		}
-	}
-	if err := membership(now, m.writer); err != nil {
-		return err
-	}
-	var metadata []*state.ConsulObject // in a snapshot, it comes after the nodes
-	for k := range now.ConsulObjects() {
-		if stays(k) {
-			m.ownBackups = cmp.Or(m.ownBackups, state.BackupsIn(k).Cluster)
-			m.marked = m.marked || state.IsRestoredMark(k)
-			m.finished = m.finished || state.IsFinished(k)
-			m.founded = m.founded || m.mayGoBack && k.Kind == state.KindCAConfig
-			if k.Kind == state.KindMetadata {
-				metadata = append(metadata, k)
-			} else if err := m.writer.Kept(k); err != nil {
-				return err
-			}
-		}
-	}
-	for a := range now.Areas() {
-		m.linked[a.PeerDatacenter] = true
-	}
-	if _, err := read(saved, m, true); err != nil {
+// format1 says whether the cluster has format 1, and last is the index of its last log entry.
+func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, format1 bool, last uint64) error {
+	m := &merging{out: newWriter(to, format1, last), mayGoBack: now.MayGoBack()}
+	m.begin(now)
+	if _, err := readRecords(saved, func(r record) error { return r.putObjects(m.take) }); err != nil {
 		return err
 	}
 	m.founded = m.founded || state.RegisteredByOldConsul(m.consuls)
@@ -74,36 +41,23 @@ func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, first bo
 		return fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
 	}
 	if m.sameCA {
-		for _, r := range m.revocations {
-			if err := m.writer.Revocation(r); err != nil {
-				return err
-			}
-		}
+		m.write(m.revocations...)
 	}
-	if p := m.plan; m.sameCA && now.SecurePlan() == nil && p != nil && p.Settled && p.Step == wire.SecureStrict {
+	if p := m.plan; m.sameCA && !m.hasPlan && p != nil && p.Settled && p.Step == wire.SecureStrict {
 		p.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
-		if err := errors.Join(m.writer.Index(state.SecurePlanScope, last), m.writer.SecurePlan(p)); err != nil {
-			return err
-		}
+		m.write(&state.ScopeIndex{Name: state.SecurePlanScope, Index: last}, p)
 	}
-	if err := m.accessControl(now, withACL); err != nil {
-		return err
-	}
+	m.writeAccessControl(withACL)
+	at := wire.RaftIndex{CreateIndex: last, ModifyIndex: last}
 	if m.founded && !m.mayGoBack && !m.finished {
 		// Only the data is from Consul: this cluster goes on with what it has.
-		if err := m.writer.Kept(state.Finished(last)); err != nil {
-			return err
-		}
+		m.write(state.NewMetadata(state.FinishedKey, "true", at))
 	}
-	if m.savedBackups != m.ownBackups && !m.marked && !m.mayGoBack && !first {
-		metadata = append(metadata, state.RestoredMark(last))
+	m.write(m.metadata...)
+	if m.saved.backups != m.now.backups && !m.marked && !m.mayGoBack && !format1 {
+		m.write(state.NewMetadata(state.RestoredKey, "true", at))
 	}
-	for _, k := range metadata {
-		if err := m.writer.Kept(k); err != nil {
-			return err
-		}
-	}
-	return m.writer.end()
+	return m.out.end()
 }
 
 // staysIndex reports whether an index is that of something that a restore does not change.
@@ -111,189 +65,194 @@ func staysIndex(name string) bool {
 	return state.SaysWhoBelongs(name) || name == counterRoots || name == counterProvider || name == counterSerial
 }
 
-// stays is like staysIndex, for an object that only the family's other programs use. These have the CA that
-// they share with this cluster, and a token that their servers use among themselves.
+// stays is like staysIndex, for one of Consul's objects. These have the CA that Consul shares with this cluster, a token that
+// its servers use among themselves, and Lictor's notes.
 func stays(k *state.ConsulObject) bool {
-	switch k.Kind {
-	case byte(connectCA), recordProviderState, recordCAConfig:
+	switch k.MetadataKey() {
+	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey, state.RestoredKey:
 		return true
 	}
-	return k.Kind == byte(systemMetadata) && k.Key == state.ManagementToken || state.IsFinished(k) || state.IsLost(k) || state.IsAboutBackups(k)
+	return k.Kind == state.KindCARoot || k.Kind == state.KindCAKey || k.Kind == state.KindCAConfig
 }
 
-// merging passes on what a restore takes from the saved snapshot.
+// merging is the work of Merge.
 type merging struct {
-	writer
-	linked      map[string]bool      // datacenters with a network area
-	cas         map[string]bool      // IDs of the present CAs
-	revoked     map[string]bool      // nodes with a present revocation, in lower case
-	sameCA      bool                 // the saved snapshot has one of the present CAs
-	revocations []*wire.Revocation   // saved ones of other nodes
-	plan        *wire.SecurePlan     // the saved one
-	acl         []func(target) error // the objects of access control
-	local       []func(target) error // those that a secondary datacenter does not copy, and that the present cluster does not have
-	present     map[string]bool      // IDs and names of such objects in the present cluster
-	bootstrap   uint64               // state.Snapshot.ACLBootstrapIndex
-	consuls     []*wire.NodeService  // the saved instances with the name "consul"
-	anonymous   *wire.ACLToken
-	founded     bool // the saved snapshot says that Consul has founded its cluster
-	mayGoBack   bool // the present cluster may go back to Consul, and so gets no data that only this program has
-	finished    bool // the present cluster has ended a takeover
+	out        writer
+	now, saved mergeSide
 
-	ownBackups, savedBackups string // state.Backups.Cluster of the present cluster, and of the saved one
-	marked                   bool   // the present cluster has state.RestoredMark
+	// These are about the present cluster.
+	linked    map[string]bool // datacenters with a network area
+	cas       map[string]bool // IDs of the CAs
+	revoked   map[string]bool // nodes with a revocation, in lower case
+	metadata  []any           // that stays. In a snapshot, it comes after the nodes
+	hasPlan   bool
+	mayGoBack bool // it may go back to Consul, and so gets no data that only Lictor has
+	finished  bool // it has ended a takeover
+	marked    bool // it has state.RestoredKey
+
+	// These are about the saved snapshot.
+	sameCA      bool  // it has one of the present CAs
+	revocations []any // of other nodes than the present ones
+	plan        *wire.SecurePlan
+	consuls     []*wire.NodeService // the instances with the name "consul"
+	founded     bool                // it says that Consul has founded its cluster
 }
 
-func (m *merging) Index(name string, idx uint64) error {
-	switch {
-	case name == "" || staysIndex(name):
-		return nil
-	case state.SaysWhoMay(name):
-		if name == state.ACLBootstrapScope {
-			m.bootstrap = idx
-		}
-		m.acl = append(m.acl, func(to target) error { return to.Index(name, idx) })
-		return nil
+// mergeSide is what Merge collects of both the present cluster and the saved one.
+type mergeSide struct {
+	acl       []any  // the objects of access control, and their indexes
+	bootstrap uint64 // the index of state.ACLBootstrapScope
+	anonymous *wire.ACLToken
+	backups   string // state.Backups.Cluster
+}
+
+// addACL adds an object of access control, or one of their indexes.
+func (s *mergeSide) addACL(obj any) {
+	s.acl = append(s.acl, obj)
+	if i, ok := obj.(*state.ScopeIndex); ok && i.Name == state.ACLBootstrapScope {
+		s.bootstrap = i.Index
 	}
-	return m.writer.Index(name, idx)
-}
-
-func (m *merging) JoinToken(*wire.JoinToken) error { return nil }
-
-func (m *merging) SecurePlan(p *wire.SecurePlan) error {
-	m.plan = p
-	return nil
-}
-
-func (m *merging) Service(node string, svc *wire.NodeService) error {
-	if svc.Service == wire.ConsulService {
-		m.consuls = append(m.consuls, svc)
-	}
-	return m.writer.Service(node, svc)
-}
-
-func (m *merging) CARoot(r *wire.CARoot) error {
-	m.sameCA = m.sameCA || m.cas[r.ID]
-	return nil
-}
-
-func (m *merging) Revocation(r *wire.Revocation) error {
-	if !m.revoked[wire.Fold(r.Node)] {
-		m.revocations = append(m.revocations, r)
-	}
-	return nil
-}
-
-func (m *merging) Area(a *wire.Area) error {
-	if m.linked[a.PeerDatacenter] || m.mayGoBack {
-		return nil
-	}
-	return m.writer.Area(a)
-}
-
-func (m *merging) Kept(k *state.ConsulObject) error {
-	m.savedBackups = cmp.Or(m.savedBackups, state.BackupsIn(k).Cluster)
-	if stays(k) || m.mayGoBack && k.Kind == state.KindMetadata && strings.HasPrefix(k.Key, state.LictorPrefix) {
-		return nil
-	}
-	m.founded = m.founded || k.Kind == state.KindFederation
-	return m.writer.Kept(k)
-}
-
-func (m *merging) ACLToken(t *wire.ACLToken) error {
-	if t.AccessorID == wire.ACLAnonymousAccessor {
-		m.anonymous = t
-	}
-	if t.Local {
-		m.keepLocal(t.AccessorID, func(to target) error { return to.ACLToken(t) })
-	}
-	return later(m, t, target.ACLToken)
-}
-
-func (m *merging) keepLocal(id string, put func(target) error) {
-	if !m.present[id] {
-		m.local = append(m.local, put)
+	if t, ok := obj.(*wire.ACLToken); ok && t.AccessorID == wire.ACLAnonymousAccessor {
+		s.anonymous = t
 	}
 }
 
-func (m *merging) ACLPolicy(p *wire.ACLPolicy) error { return later(m, p, target.ACLPolicy) }
-func (m *merging) ACLRole(r *wire.ACLRole) error     { return later(m, r, target.ACLRole) }
-func (m *merging) ACLAuthMethod(a *wire.ACLAuthMethod) error {
-	m.keepLocal(a.Name, func(to target) error { return to.ACLAuthMethod(a) })
-	return later(m, a, target.ACLAuthMethod)
-}
-func (m *merging) ACLBindingRule(r *wire.ACLBindingRule) error {
-	m.keepLocal(r.ID, func(to target) error { return to.ACLBindingRule(r) })
-	return later(m, r, target.ACLBindingRule)
-}
-
-func (m *merging) ACLTokenUse(u *state.ACLTokenUse) error {
-	if m.mayGoBack {
-		return nil
+func (s *mergeSide) noteBackups(k *state.ConsulObject) {
+	if k.MetadataKey() == state.BackupsKey {
+		s.backups = cmp.Or(s.backups, state.BackupsIn(k).Cluster)
 	}
-	if u.AccessorID == "" {
-		return nil // nobody knows the uses between the snapshot and its restore
+}
+
+// write writes objects. After an error, out.end returns it.
+func (m *merging) write(objects ...any) {
+	for _, obj := range objects {
+		m.out.put(obj)
 	}
-	return later(m, u, target.ACLTokenUse)
 }
 
-func later[T any](m *merging, obj *T, put func(target, *T) error) error {
-	m.acl = append(m.acl, func(to target) error { return put(to, obj) })
-	return nil
-}
-
-// fromOther reports whether the snapshot has the access control of another cluster than now has, or
-// now has none yet. The anonymous token of each cluster was made at another time.
-func (m *merging) fromOther(now *state.Snapshot) bool {
-	current := now.ACLAnonymous()
-	return now.ACLBootstrapIndex() == 0 || current == nil || !current.CreateTime.Equal(m.anonymous.CreateTime)
-}
-
-// accessControl writes the access control that the cluster has after a restore. A snapshot from before the
-// first management token never replaces what there is: everybody could then make that token again.
-func (m *merging) accessControl(now *state.Snapshot, restore bool) error {
-	if m.bootstrap != 0 && m.anonymous != nil && (restore || m.fromOther(now)) {
-		for _, put := range m.acl {
-			if err := put(m.writer); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+// begin writes what stays of the present state, and notes what it needs to know for the rest.
+func (m *merging) begin(now *state.Snapshot) {
+	m.linked, m.cas, m.revoked = map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for name, idx := range now.Indexes() {
-		if state.SaysWhoMay(name) {
-			if err := m.writer.Index(name, idx); err != nil {
-				return err
-			}
+		if staysIndex(name) {
+			m.write(&state.ScopeIndex{Name: name, Index: idx})
+		} else if state.SaysWhoMay(name) {
+			m.now.addACL(&state.ScopeIndex{Name: name, Index: idx})
 		}
 	}
-	if err := accessControl(now, m.writer); err != nil {
-		return err
+	for obj := range now.AccessControl() {
+		m.now.addACL(obj)
 	}
-	if m.bootstrap != 0 || now.ACLBootstrapIndex() != 0 || len(m.present) > 0 && !restore {
-		return nil
-	}
-	for _, put := range m.local {
-		if err := put(m.writer); err != nil {
-			return err
+	for obj := range now.Membership() {
+		m.write(obj)
+		switch o := obj.(type) {
+		case *wire.Area:
+			m.linked[o.PeerDatacenter] = true
+		case *wire.CARoot:
+			m.cas[o.ID] = true
+		case *wire.Revocation:
+			m.revoked[wire.Fold(o.Node)] = true
+		case *wire.SecurePlan:
+			m.hasPlan = true
 		}
 	}
-	return nil
+	for k := range now.ConsulObjects() {
+		m.now.noteBackups(k)
+		m.marked = m.marked || k.MetadataKey() == state.RestoredKey
+		m.finished = m.finished || k.MetadataKey() == state.FinishedKey
+		m.founded = m.founded || m.mayGoBack && k.Kind == state.KindCAConfig
+		switch {
+		case stays(k) && k.Kind == state.KindMetadata:
+			m.metadata = append(m.metadata, k)
+		case stays(k):
+			m.write(k)
+		}
+	}
 }
 
-// localACL returns the IDs and names of the objects that a secondary datacenter does not copy.
-func localACL(now *state.Snapshot) map[string]bool {
-	ids := map[string]bool{}
-	for t := range now.ACLTokens() {
-		if t.Local {
-			ids[t.AccessorID] = true
+// take decides about an object of the saved snapshot: it writes it, leaves it out, or keeps it until all are read.
+func (m *merging) take(obj any) error {
+	write := false
+	switch o := obj.(type) {
+	case *state.ScopeIndex:
+		if state.SaysWhoMay(o.Name) {
+			m.saved.addACL(o)
+		} else {
+			write = o.Name != "" && !staysIndex(o.Name)
+		}
+	case *state.Instance:
+		if write = true; o.Service.Service == wire.ConsulService {
+			m.consuls = append(m.consuls, o.Service)
+		}
+	case *wire.JoinToken:
+	case *wire.SecurePlan:
+		m.plan = o
+	case *wire.CARoot:
+		m.sameCA = m.sameCA || m.cas[o.ID]
+	case *wire.Revocation:
+		if !m.revoked[wire.Fold(o.Node)] {
+			m.revocations = append(m.revocations, o)
+		}
+	case *wire.Area:
+		write = !m.linked[o.PeerDatacenter] && !m.mayGoBack
+	case *state.ConsulObject:
+		m.saved.noteBackups(o)
+		m.founded = m.founded || o.Kind == state.KindFederation
+		write = !stays(o) && !(m.mayGoBack && strings.HasPrefix(o.MetadataKey(), state.LictorPrefix))
+	case *wire.ACLToken, *wire.ACLPolicy, *wire.ACLRole, *wire.ACLAuthMethod, *wire.ACLBindingRule:
+		m.saved.addACL(o)
+	case *state.ACLTokenUse:
+		if !m.mayGoBack && o.AccessorID != "" { // nobody knows the uses between the snapshot and its restore
+			m.saved.addACL(o)
+		}
+	default:
+		write = true
+	}
+	if !write {
+		return nil
+	}
+	return m.out.put(obj)
+}
+
+// fromOther reports whether the snapshot has the access control of another cluster than the present one, or
+// that has none yet. The anonymous token of each cluster was made at another time.
+func (m *merging) fromOther() bool {
+	return m.now.bootstrap == 0 || m.now.anonymous == nil || !m.now.anonymous.CreateTime.Equal(m.saved.anonymous.CreateTime)
+}
+
+// writeAccessControl writes the access control that the cluster has after a restore. A snapshot from before the
+// first management token never replaces what there is: everybody could then make that token again.
+func (m *merging) writeAccessControl(restore bool) {
+	if m.saved.bootstrap != 0 && m.saved.anonymous != nil && (restore || m.fromOther()) {
+		m.write(m.saved.acl...)
+		return
+	}
+	m.write(m.now.acl...)
+	present := map[string]bool{}
+	for _, obj := range m.now.acl {
+		if id, ok := localID(obj); ok {
+			present[id] = true
 		}
 	}
-	for a := range now.ACLAuthMethods() {
-		ids[a.Name] = true
+	if m.saved.bootstrap != 0 || m.now.bootstrap != 0 || len(present) > 0 && !restore {
+		return
 	}
-	for r := range now.ACLBindingRules() {
-		ids[r.ID] = true
+	for _, obj := range m.saved.acl {
+		if id, ok := localID(obj); ok && !present[id] {
+			m.write(obj)
+		}
 	}
-	return ids
+}
+
+// localID returns the ID or the name of an object, and whether it is one that a secondary datacenter does not copy.
+func localID(obj any) (string, bool) {
+	switch o := obj.(type) {
+	case *wire.ACLToken:
+		return o.AccessorID, o.Local
+	case *wire.ACLAuthMethod:
+		return o.Name, true
+	case *wire.ACLBindingRule:
+		return o.ID, true
+	}
+	return "", false
 }

@@ -37,9 +37,6 @@ func contents(f *fsm.FSM) map[string]string {
 	for e := range s.Entries() {
 		add("key "+e.Key, e)
 	}
-	for key, index := range s.Tombstones() {
-		add("tombstone "+key, index)
-	}
 	for v := range s.Sessions() {
 		add("session "+v.ID, v)
 	}
@@ -52,23 +49,23 @@ func contents(f *fsm.FSM) map[string]string {
 	for v := range s.ACLPolicies() {
 		add("policy "+v.ID, v)
 	}
-	for v := range s.JoinTokens() {
-		add("join token "+v.ID, v)
-	}
-	for v := range s.Revocations() {
-		add("revocation of "+v.Node, v)
-	}
-	for v := range s.CARoots() {
-		add("CA "+v.ID, v)
-	}
-	for v := range s.Areas() {
-		add("area "+v.ID, v)
-	}
-	for v := range s.ACLTokenUses() {
-		add("uses of "+v.AccessorID, v)
-	}
-	if p := s.SecurePlan(); p != nil {
-		add("plan", p)
+	for obj := range s.All() {
+		switch v := obj.(type) {
+		case *state.Tombstone:
+			add("tombstone "+v.Name, v.Index)
+		case *wire.JoinToken:
+			add("join token "+v.ID, v)
+		case *wire.Revocation:
+			add("revocation of "+v.Node, v)
+		case *wire.CARoot:
+			add("CA "+v.ID, v)
+		case *wire.Area:
+			add("area "+v.ID, v)
+		case *state.ACLTokenUse:
+			add("uses of "+v.AccessorID, v)
+		case *wire.SecurePlan:
+			add("plan", v)
+		}
 	}
 	for k := range s.ConsulObjects() {
 		add(fmt.Sprint("kept ", k.Kind, " ", k.Key), k)
@@ -140,7 +137,7 @@ func TestRestoringOnTheWayChangesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		log := append(old, &raft.Log{Index: 601, Type: raft.LogCommand, Data: begin})
-		for _, e := range familyLog(t, 8, 600) {
+		for _, e := range format2Log(t, 8, 600) {
 			e.Index += 601
 			log = append(log, e)
 		}

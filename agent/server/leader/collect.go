@@ -185,7 +185,7 @@ func (c *coordinates) flush(ctx context.Context) {
 		if len(batch) == 0 {
 			return
 		}
-		if err := c.l.apply(ctx, fsm.CoordinateBatch, &fsm.CoordinateBatchRequest{Updates: batch}); err != nil && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
+		if err := c.l.apply(ctx, fsm.CoordinateBatch, batch); err != nil && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
 			c.l.log.Warn("could not write coordinates", "error", err)
 		}
 		batch = batch[:0]

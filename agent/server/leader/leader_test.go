@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -349,8 +350,10 @@ func TestTombstonesAreCollected(t *testing.T) {
 			snap := n.State().Snapshot()
 			defer snap.Close()
 			count := 0
-			for range snap.Tombstones() {
-				count++
+			for obj := range snap.All() {
+				if _, is := obj.(*state.Tombstone); is {
+					count++
+				}
 			}
 			return count
 		}

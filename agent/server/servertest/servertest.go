@@ -558,7 +558,7 @@ func Place(t testing.TB, r *FakeRaft, at map[string]float64) {
 		c.Vec[0] = seconds
 		updates = append(updates, &wire.Coordinate{Node: name, Coord: c})
 	}
-	if _, err := r.Apply(context.Background(), fsm.CoordinateBatch, &fsm.CoordinateBatchRequest{Updates: updates}); err != nil {
+	if _, err := r.Apply(context.Background(), fsm.CoordinateBatch, updates); err != nil {
 		t.Fatal(err)
 	}
 }

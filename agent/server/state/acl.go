@@ -3,7 +3,6 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"iter"
 	"slices"
 	"time"
 
@@ -19,79 +18,18 @@ import (
 // A token that has expired does not exist for readers, although it stays in the store until the
 // leader deletes it.
 
-// aclKind is a kind of object of access control. Its table and its scope have the same name.
-type aclKind[T any] struct {
-	table string
-	at    func(*T) *wire.RaftIndex
-}
+// ACLBootstrapScope has the index at which the first management token was made.
+// It must be in every snapshot: without it, anybody can make one.
+const ACLBootstrapScope = "acl-token-bootstrap"
 
-var (
-	aclTokens   = aclKind[wire.ACLToken]{"acl-tokens", func(t *wire.ACLToken) *wire.RaftIndex { return &t.RaftIndex }}
-	aclPolicies = aclKind[wire.ACLPolicy]{"acl-policies", func(p *wire.ACLPolicy) *wire.RaftIndex { return &p.RaftIndex }}
-	aclRoles    = aclKind[wire.ACLRole]{"acl-roles", func(r *wire.ACLRole) *wire.RaftIndex { return &r.RaftIndex }}
-	aclMethods  = aclKind[wire.ACLAuthMethod]{"acl-auth-methods", func(m *wire.ACLAuthMethod) *wire.RaftIndex { return &m.RaftIndex }}
-	aclRules    = aclKind[wire.ACLBindingRule]{"acl-binding-rules", func(r *wire.ACLBindingRule) *wire.RaftIndex { return &r.RaftIndex }}
-)
-
-const (
-	tableACLUses = "acl-token-uses" // *ACLTokenUse
-
-	// scopeACLBootstrap has the index at which the first management token was made.
-	// It must be in every snapshot: without it, anybody can make one.
-	scopeACLBootstrap = "acl-token-bootstrap"
-)
-
-// Indexes of the tables, besides byID and byName.
-const (
-	bySecret = "secret" // SHA-256 of the secret
-	byExpiry = "expiry"
-	byMethod = "method"
-	byFolded = "folded" // the name in lower case, and as it is
-)
-
-// get returns the object with a key in a unique index, or nil if there is none.
-func (k aclKind[T]) get(tx *memdb.Txn, index, arg string) *T { return get[T](tx, k.table, index, arg) }
-
-// find is like get, and also returns the index of a blocking query. It adds the object to ws.
-func (k aclKind[T]) find(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *T) {
-	obj := watch[T](tx, ws, k.table, index, arg)
-	if obj == nil {
-		return lastIndex(tx, nil, k.table), nil
-	}
-	return k.at(obj).ModifyIndex, obj
-}
-
-// named is find for a name. Upper and lower case count only if that is needed to tell two objects apart:
+// named is find for the name of a policy or a role. Upper and lower case count only if that is needed to tell two objects apart:
 // stored names can differ in nothing else.
-func (k aclKind[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
-	all := collect(watchList[T](tx, ws, k.table, byFolded+"_prefix", fold(name)))
+func (t table[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
+	all := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
 	if len(all) == 1 {
-		return k.at(all[0]).ModifyIndex, all[0]
+		return indexesOf(all[0]).ModifyIndex, all[0]
 	}
-	return k.find(tx, nil, byName, name)
-}
-
-// list returns the objects with a key in an index, or all if there is none, in the order of the index.
-func (k aclKind[T]) list(tx *memdb.Txn, index string, args ...any) iter.Seq[*T] {
-	return list[T](tx, k.table, index, args...)
-}
-
-// put writes n, which replaces old. If old is nil, n is a new object.
-func (k aclKind[T]) put(w *Write, idx uint64, old, n *T) {
-	created := uint64(0)
-	if old != nil {
-		created = k.at(old).CreateIndex
-	}
-	stamp(k.at(n), created, idx)
-	w.insert(k.table, n)
-	w.touch(idx, k.table)
-}
-
-func (k aclKind[T]) delete(w *Write, idx uint64, id string) {
-	if old := k.get(w.Txn, byID, id); old != nil {
-		w.remove(k.table, old)
-		w.touch(idx, k.table)
-	}
+	return t.find(tx, nil, byName, name)
 }
 
 // secretKey is the key of a token in the index bySecret. It is a hash, so that the time of a
@@ -109,32 +47,11 @@ func expiryKey(t *wire.ACLToken) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(t.ExpirationTime.Unix())^1<<63)
 }
 
-// aclSchema adds the tables of access control to the schema.
-func aclSchema(unique, many func(string, memdb.Indexer) *memdb.IndexSchema, table func(string, ...*memdb.IndexSchema)) {
-	table(aclTokens.table,
-		unique(byID, indexer[*wire.ACLToken]{keyOf: func(t *wire.ACLToken) []byte { return key(fold(t.AccessorID)) }}),
-		unique(bySecret, indexer[*wire.ACLToken]{keyOf: func(t *wire.ACLToken) []byte { return secretKey(t.SecretID) }, argKey: secretKey}),
-		many(byExpiry, indexer[*wire.ACLToken]{keyOf: expiryKey}))
-	table(aclPolicies.table,
-		unique(byID, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }}),
-		unique(byName, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(p.Name) }}),
-		unique(byFolded, indexer[*wire.ACLPolicy]{keyOf: func(p *wire.ACLPolicy) []byte { return key(fold(p.Name), p.Name) }}))
-	table(aclRoles.table,
-		unique(byID, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.ID)) }}),
-		unique(byName, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(r.Name) }}),
-		unique(byFolded, indexer[*wire.ACLRole]{keyOf: func(r *wire.ACLRole) []byte { return key(fold(r.Name), r.Name) }}))
-	table(aclMethods.table, unique(byID, indexer[*wire.ACLAuthMethod]{keyOf: func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }}))
-	table(aclRules.table,
-		unique(byID, indexer[*wire.ACLBindingRule]{keyOf: func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }}),
-		many(byMethod, indexer[*wire.ACLBindingRule]{keyOf: func(r *wire.ACLBindingRule) []byte { return key(r.AuthMethod) }}))
-	table(tableACLUses, unique(byID, rawOf(func(u *ACLTokenUse) string { return usesKey(u.AccessorID) })))
-}
-
 // liveToken is find for a token. It returns nil for one that has expired.
 func liveToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
-	idx, t := aclTokens.find(tx, ws, index, arg)
+	idx, t := tableTokens.find(tx, ws, index, arg)
 	if t != nil && t.Expired(time.Now()) {
-		return lastIndex(tx, nil, aclTokens.table), nil
+		return lastIndex(tx, nil, string(tableTokens)), nil
 	}
 	return idx, t
 }
@@ -153,41 +70,41 @@ func (s *Store) ACLToken(ws WatchSet, accessor string) (uint64, *wire.ACLToken) 
 // ACLPolicy returns the policy with an ID, or nil if there is none. It returns the same pointer
 // until the policy changes.
 func (s *Store) ACLPolicy(ws WatchSet, id string) (uint64, *wire.ACLPolicy) {
-	return aclPolicies.find(s.read(ws), ws, byID, fold(id))
+	return tablePolicies.find(s.read(ws), ws, byID, fold(id))
 }
 
 // ACLPolicyByName returns the policy with a name, or nil if there is none.
 func (s *Store) ACLPolicyByName(ws WatchSet, name string) (uint64, *wire.ACLPolicy) {
-	return aclPolicies.named(s.read(ws), ws, name)
+	return tablePolicies.named(s.read(ws), ws, name)
 }
 
 // ACLRole returns the role with an ID, or nil if there is none. It returns the same pointer until
 // the role changes.
 func (s *Store) ACLRole(ws WatchSet, id string) (uint64, *wire.ACLRole) {
-	return aclRoles.find(s.read(ws), ws, byID, fold(id))
+	return tableRoles.find(s.read(ws), ws, byID, fold(id))
 }
 
 // ACLRoleByName returns the role with a name, or nil if there is none.
 func (s *Store) ACLRoleByName(ws WatchSet, name string) (uint64, *wire.ACLRole) {
-	return aclRoles.named(s.read(ws), ws, name)
+	return tableRoles.named(s.read(ws), ws, name)
 }
 
 // ACLAuthMethod returns the auth method with a name, or nil if there is none.
 func (s *Store) ACLAuthMethod(ws WatchSet, name string) (uint64, *wire.ACLAuthMethod) {
-	return aclMethods.find(s.read(ws), ws, byID, name)
+	return tableMethods.find(s.read(ws), ws, byID, name)
 }
 
 // ACLBindingRule returns the binding rule with an ID, or nil if there is none.
 func (s *Store) ACLBindingRule(ws WatchSet, id string) (uint64, *wire.ACLBindingRule) {
-	return aclRules.find(s.read(ws), ws, byID, fold(id))
+	return tableRules.find(s.read(ws), ws, byID, fold(id))
 }
 
 // ACLTokens returns the tokens that r selects, with the names of their links.
 func (s *Store) ACLTokens(ws WatchSet, r *wire.ACLListRequest) (uint64, []*wire.ACLToken) {
 	tx := s.read(ws)
-	idx := lastIndex(tx, ws, aclTokens.table, aclPolicies.table, aclRoles.table)
+	idx := lastIndex(tx, ws, string(tableTokens), string(tablePolicies), string(tableRoles))
 	now, tokens := time.Now(), []*wire.ACLToken{}
-	for t := range aclTokens.list(tx, byID) {
+	for t := range tableTokens.list(tx, byID) {
 		if t.Expired(now) || r.GlobalOnly && t.Local ||
 			r.Policy != "" && !linked(t.Policies, r.Policy) || r.Role != "" && !linked(t.Roles, r.Role) ||
 			r.AuthMethod != "" && t.AuthMethod != r.AuthMethod || r.ServiceName != "" && !forService(&t.ACLIdentities, r.ServiceName) {
@@ -209,16 +126,15 @@ func forService(i *wire.ACLIdentities, name string) bool {
 
 // ACLPolicies returns all policies.
 func (s *Store) ACLPolicies(ws WatchSet) (uint64, []*wire.ACLPolicy) {
-	tx := s.read(ws)
-	return lastIndex(tx, ws, aclPolicies.table), collect(aclPolicies.list(tx, byName))
+	return tablePolicies.all(s, ws, byName)
 }
 
 // ACLRoles returns all roles, or those that refer to a policy, with the names of their links.
 func (s *Store) ACLRoles(ws WatchSet, policy string) (uint64, []*wire.ACLRole) {
 	tx := s.read(ws)
-	idx := lastIndex(tx, ws, aclRoles.table, aclPolicies.table)
+	idx := lastIndex(tx, ws, string(tableRoles), string(tablePolicies))
 	roles := []*wire.ACLRole{}
-	for r := range aclRoles.list(tx, byName) {
+	for r := range tableRoles.list(tx, byName) {
 		if policy == "" || linked(r.Policies, policy) {
 			roles = append(roles, roleWithNames(tx, r))
 		}
@@ -228,18 +144,15 @@ func (s *Store) ACLRoles(ws WatchSet, policy string) (uint64, []*wire.ACLRole) {
 
 // ACLAuthMethods returns all auth methods.
 func (s *Store) ACLAuthMethods(ws WatchSet) (uint64, []*wire.ACLAuthMethod) {
-	tx := s.read(ws)
-	return lastIndex(tx, ws, aclMethods.table), collect(aclMethods.list(tx, byID))
+	return tableMethods.all(s, ws, byID)
 }
 
 // ACLBindingRules returns all binding rules, or those of one auth method.
 func (s *Store) ACLBindingRules(ws WatchSet, method string) (uint64, []*wire.ACLBindingRule) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, aclRules.table)
 	if method == "" {
-		return idx, collect(aclRules.list(tx, byID))
+		return tableRules.all(s, ws, byID)
 	}
-	return idx, collect(aclRules.list(tx, byMethod, method))
+	return tableRules.all(s, ws, byMethod, method)
 }
 
 // ACLTokenWithNames returns a copy of a token whose links have names. It leaves out links to
@@ -253,36 +166,24 @@ func (s *Store) ACLRoleWithNames(r *wire.ACLRole) *wire.ACLRole { return roleWit
 
 func tokenWithNames(tx *memdb.Txn, t *wire.ACLToken) *wire.ACLToken {
 	n := *t
-	n.Policies = linksWithNames(t.Policies, policyName(tx))
-	n.Roles = linksWithNames(t.Roles, func(id string) string {
-		if r := aclRoles.get(tx, byID, fold(id)); r != nil {
-			return r.Name
-		}
-		return ""
-	})
+	n.Policies = tablePolicies.withNames(tx, t.Policies, policyName)
+	n.Roles = tableRoles.withNames(tx, t.Roles, func(r *wire.ACLRole) string { return r.Name })
 	return &n
 }
 
 func roleWithNames(tx *memdb.Txn, r *wire.ACLRole) *wire.ACLRole {
 	n := *r
-	n.Policies = linksWithNames(r.Policies, policyName(tx))
+	n.Policies = tablePolicies.withNames(tx, r.Policies, policyName)
 	return &n
 }
 
-func policyName(tx *memdb.Txn) func(id string) string {
-	return func(id string) string {
-		if p := aclPolicies.get(tx, byID, fold(id)); p != nil {
-			return p.Name
-		}
-		return ""
-	}
-}
+func policyName(p *wire.ACLPolicy) string { return p.Name }
 
-func linksWithNames(links []wire.ACLLink, nameOf func(id string) string) []wire.ACLLink {
-	var named []wire.ACLLink
+// withNames returns those of the links whose objects are in the table, with their names.
+func (t table[T]) withNames(tx *memdb.Txn, links []wire.ACLLink, nameOf func(*T) string) (named []wire.ACLLink) {
 	for _, l := range links {
-		if name := nameOf(l.ID); name != "" {
-			named = append(named, wire.ACLLink{ID: l.ID, Name: name})
+		if obj := t.get(tx, byID, fold(l.ID)); obj != nil {
+			named = append(named, wire.ACLLink{ID: l.ID, Name: nameOf(obj)})
 		}
 	}
 	return named
@@ -290,12 +191,12 @@ func linksWithNames(links []wire.ACLLink, nameOf func(id string) string) []wire.
 
 // ACLBootstrapIndex returns the index at which the first management token was made, or 0 if that
 // has not happened. Whoever resets the bootstrap must know this number.
-func (s *Store) ACLBootstrapIndex() uint64 { return lastIndex(s.read(nil), nil, scopeACLBootstrap) }
+func (s *Store) ACLBootstrapIndex() uint64 { return lastIndex(s.read(nil), nil, ACLBootstrapScope) }
 
 // ACLExpiredTokens returns up to limit tokens that have expired, and when the next one expires.
 // This time is zero if no other token does.
 func (s *Store) ACLExpiredTokens(ws WatchSet, now time.Time, limit int) (accessors []string, next time.Time) {
-	for t := range watchList[wire.ACLToken](s.read(ws), ws, aclTokens.table, byExpiry) {
+	for t := range tableTokens.watchList(s.read(ws), ws, byExpiry) {
 		if !t.Expired(now) || len(accessors) == limit {
 			return accessors, *t.ExpirationTime
 		}

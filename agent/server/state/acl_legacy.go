@@ -22,7 +22,7 @@ func provisionalAccessor(secret string, created uint64) string {
 
 // provisionalToken returns the token with a secret if its accessor ID is provisional, and otherwise nil.
 func (w *Write) provisionalToken(secret string) *wire.ACLToken {
-	if t := aclTokens.get(w.Txn, bySecret, secret); t != nil && strings.HasPrefix(t.AccessorID, provisionalPrefix) {
+	if t := tableTokens.get(w.Txn, bySecret, secret); t != nil && strings.HasPrefix(t.AccessorID, provisionalPrefix) {
 		return t
 	}
 	return nil
@@ -31,7 +31,7 @@ func (w *Write) provisionalToken(secret string) *wire.ACLToken {
 // ACLLegacySet writes a legacy token. t has no accessor ID.
 func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
 	t.AccessorID = provisionalAccessor(t.SecretID, idx)
-	if old := aclTokens.get(w.Txn, bySecret, t.SecretID); old != nil {
+	if old := tableTokens.get(w.Txn, bySecret, t.SecretID); old != nil {
 		t.AccessorID = old.AccessorID
 	}
 	return w.putACLToken(idx, &t, ACLTokenOptions{})
@@ -39,7 +39,7 @@ func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
 
 // ACLLegacyDelete deletes the token with a secret, unless it is the anonymous one.
 func (w *Write) ACLLegacyDelete(idx uint64, secret string) {
-	if t := aclTokens.get(w.Txn, bySecret, secret); t != nil && t.AccessorID != wire.ACLAnonymousAccessor {
+	if t := tableTokens.get(w.Txn, bySecret, secret); t != nil && t.AccessorID != wire.ACLAnonymousAccessor {
 		w.deleteACLToken(idx, t.AccessorID)
 	}
 }

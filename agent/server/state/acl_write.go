@@ -54,10 +54,10 @@ func BuiltinACL(id string) bool { return strings.HasPrefix(id, wire.ACLReservedP
 // ACLBootstrapIndex returns.
 func (s *Store) ACLBootstrap(idx, reset uint64, t *wire.ACLToken) error {
 	return s.Write(func(w *Write) error {
-		if done := lastIndex(w.Txn, nil, scopeACLBootstrap); done != 0 && done != reset {
+		if done := lastIndex(w.Txn, nil, ACLBootstrapScope); done != 0 && done != reset {
 			return ErrBootstrapped
 		}
-		w.touch(idx, scopeACLBootstrap)
+		w.touch(idx, ACLBootstrapScope)
 		return w.putACLToken(idx, t, ACLTokenOptions{})
 	})
 }
@@ -71,34 +71,27 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 	if t == nil || t.AccessorID == "" || t.SecretID == "" {
 		return errors.New("a token needs an AccessorID and a SecretID")
 	}
-	old := aclTokens.get(w.Txn, byID, fold(t.AccessorID))
+	old := tableTokens.get(w.Txn, byID, fold(t.AccessorID))
 	if old == nil {
 		old = w.provisionalToken(t.SecretID)
 	}
-	if o.CAS {
-		stored := uint64(0)
-		if old != nil {
-			stored = old.ModifyIndex
-		}
-		if t.ModifyIndex != stored {
-			return nil
-		}
-	}
 	switch {
+	case o.CAS && t.ModifyIndex != indexesOf(old).ModifyIndex:
+		return nil
 	case old != nil && old.SecretID != t.SecretID:
 		return errors.New("Changing a token's SecretID is not permitted")
-	case old == nil && aclTokens.get(w.Txn, bySecret, t.SecretID) != nil:
+	case old == nil && tableTokens.get(w.Txn, bySecret, t.SecretID) != nil:
 		return ErrSecretInUse
 	case o.FromReplication && t.Local:
 		return errors.New("a token that is for one datacenter cannot be copied to another")
-	case t.AuthMethod != "" && !o.FromReplication && aclMethods.get(w.Txn, byID, t.AuthMethod) == nil:
+	case t.AuthMethod != "" && !o.FromReplication && tableMethods.get(w.Txn, byID, t.AuthMethod) == nil:
 		return fmt.Errorf("%w: auth method %.128q not found", wire.ErrACLNotFound, t.AuthMethod)
 	}
 	n := *t
 	n.ExpirationTTL, n.ACLIdentities = 0, withoutNil(t.ACLIdentities)
 	n.Policies, n.Roles = storedLinks(t.Policies), storedLinks(t.Roles)
-	policies, errPolicies := w.checkPolicies(n.Policies)
-	roles, errRoles := w.checkRoles(n.Roles)
+	policies, errPolicies := tablePolicies.checkLinks(w, "policy", n.Policies)
+	roles, errRoles := tableRoles.checkLinks(w, "role", n.Roles)
 	if err := errors.Join(errPolicies, errRoles); err != nil && !o.AllowMissingLinks {
 		return err
 	}
@@ -111,7 +104,7 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 	if old != nil && fold(old.AccessorID) != fold(n.AccessorID) {
 		w.deleteACLToken(idx, old.AccessorID)
 	}
-	aclTokens.put(w, idx, old, &n)
+	tableTokens.put(w, idx, old, &n)
 	return nil
 }
 
@@ -137,18 +130,10 @@ func notNil[T any](list []*T) []*T {
 	return slices.DeleteFunc(slices.Clone(list), func(v *T) bool { return v == nil })
 }
 
-// checkPolicies returns how many of the policies exist, and an error if one does not.
-func (w *Write) checkPolicies(links []wire.ACLLink) (existing int, err error) {
-	return checkLinks[wire.ACLPolicy](w, aclPolicies.table, "policy", links)
-}
-
-func (w *Write) checkRoles(links []wire.ACLLink) (existing int, err error) {
-	return checkLinks[wire.ACLRole](w, aclRoles.table, "role", links)
-}
-
-func checkLinks[T any](w *Write, table, kind string, links []wire.ACLLink) (existing int, err error) {
+// checkLinks returns how many of the linked objects exist, and an error if one does not. kind names them.
+func (t table[T]) checkLinks(w *Write, kind string, links []wire.ACLLink) (existing int, err error) {
 	for _, l := range links {
-		if get[T](w.Txn, table, byID, fold(l.ID)) != nil {
+		if t.get(w.Txn, byID, fold(l.ID)) != nil {
 			existing++
 		} else if err == nil {
 			err = fmt.Errorf("No such ACL %s with ID %.64q", kind, l.ID)
@@ -169,7 +154,7 @@ func (s *Store) ACLTokenDelete(idx uint64, accessors []string) error {
 }
 
 func (w *Write) deleteACLToken(idx uint64, accessor string) {
-	aclTokens.delete(w, idx, fold(accessor))
+	tableTokens.delete(w, idx, tableTokens.get(w.Txn, byID, fold(accessor)))
 	w.removeUse(accessor)
 }
 
@@ -179,15 +164,15 @@ func (s *Store) ACLPolicySet(idx uint64, policies []*wire.ACLPolicy) error {
 		if p == nil || p.ID == "" || p.Name == "" {
 			return errors.New("a policy needs an ID and a Name")
 		}
-		old := aclPolicies.get(w.Txn, byID, fold(p.ID))
-		if same := aclPolicies.get(w.Txn, byName, p.Name); same != nil && same != old {
+		old := tablePolicies.get(w.Txn, byID, fold(p.ID))
+		if same := tablePolicies.get(w.Txn, byName, p.Name); same != nil && same != old {
 			return fmt.Errorf("Invalid Policy: A Policy with Name %.128q already exists", p.Name)
 		}
 		n := *p
 		if len(n.Hash) == 0 {
 			n.Hash = acl.HashPolicy(&n)
 		}
-		aclPolicies.put(w, idx, old, &n)
+		tablePolicies.put(w, idx, old, &n)
 		return nil
 	})
 }
@@ -198,7 +183,7 @@ func (s *Store) ACLPolicyDelete(idx uint64, ids []string) error {
 		if BuiltinACL(id) {
 			return fmt.Errorf("Delete operation not permitted on the builtin policy %s", id)
 		}
-		aclPolicies.delete(w, idx, fold(id))
+		tablePolicies.delete(w, idx, tablePolicies.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
@@ -209,19 +194,19 @@ func (s *Store) ACLRoleSet(idx uint64, roles []*wire.ACLRole, allowMissingLinks 
 		if r == nil || r.ID == "" || r.Name == "" {
 			return errors.New("a role needs an ID and a Name")
 		}
-		old := aclRoles.get(w.Txn, byID, fold(r.ID))
-		if same := aclRoles.get(w.Txn, byName, r.Name); same != nil && same != old {
+		old := tableRoles.get(w.Txn, byID, fold(r.ID))
+		if same := tableRoles.get(w.Txn, byName, r.Name); same != nil && same != old {
 			return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 		}
 		n := *r
 		n.Policies, n.ACLIdentities = storedLinks(r.Policies), withoutNil(r.ACLIdentities)
-		if _, err := w.checkPolicies(n.Policies); err != nil && !allowMissingLinks {
+		if _, err := tablePolicies.checkLinks(w, "policy", n.Policies); err != nil && !allowMissingLinks {
 			return err
 		}
 		if len(n.Hash) == 0 {
 			n.Hash = acl.HashRole(&n)
 		}
-		aclRoles.put(w, idx, old, &n)
+		tableRoles.put(w, idx, old, &n)
 		return nil
 	})
 }
@@ -229,7 +214,7 @@ func (s *Store) ACLRoleSet(idx uint64, roles []*wire.ACLRole, allowMissingLinks 
 // ACLRoleDelete deletes roles. Tokens lose them at once.
 func (s *Store) ACLRoleDelete(idx uint64, ids []string) error {
 	return writeEach(s, ids, func(w *Write, id string) error {
-		aclRoles.delete(w, idx, fold(id))
+		tableRoles.delete(w, idx, tableRoles.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
@@ -241,7 +226,7 @@ func (s *Store) ACLAuthMethodSet(idx uint64, methods []*wire.ACLAuthMethod) erro
 			return errors.New("an auth method needs a Name and a Type")
 		}
 		n := *m
-		aclMethods.put(w, idx, aclMethods.get(w.Txn, byID, m.Name), &n)
+		tableMethods.put(w, idx, tableMethods.get(w.Txn, byID, m.Name), &n)
 		return nil
 	})
 }
@@ -250,19 +235,19 @@ func (s *Store) ACLAuthMethodSet(idx uint64, methods []*wire.ACLAuthMethod) erro
 // got by them. The global tokens of a method with the same name in the primary datacenter stay.
 func (s *Store) ACLAuthMethodDelete(idx uint64, names []string) error {
 	return writeEach(s, names, func(w *Write, name string) error {
-		m := aclMethods.get(w.Txn, byID, name)
+		m := tableMethods.get(w.Txn, byID, name)
 		if m == nil {
 			return nil
 		}
-		for r := range aclRules.list(w.Txn, byMethod, name) {
-			aclRules.delete(w, idx, fold(r.ID))
+		for r := range tableRules.list(w.Txn, byMethod, name) {
+			tableRules.delete(w, idx, r)
 		}
-		for t := range aclTokens.list(w.Txn, byID) {
+		for t := range tableTokens.list(w.Txn, byID) {
 			if t.AuthMethod == name && (t.Local || m.TokenLocality == "global") {
 				w.deleteACLToken(idx, t.AccessorID)
 			}
 		}
-		aclMethods.delete(w, idx, name)
+		tableMethods.delete(w, idx, m)
 		return nil
 	})
 }
@@ -273,11 +258,11 @@ func (s *Store) ACLBindingRuleSet(idx uint64, rules []*wire.ACLBindingRule) erro
 		if r == nil || r.ID == "" {
 			return errors.New("a binding rule needs an ID")
 		}
-		if aclMethods.get(w.Txn, byID, r.AuthMethod) == nil {
+		if tableMethods.get(w.Txn, byID, r.AuthMethod) == nil {
 			return fmt.Errorf("cannot find auth method with name %.128q", r.AuthMethod)
 		}
 		n := *r
-		aclRules.put(w, idx, aclRules.get(w.Txn, byID, fold(r.ID)), &n)
+		tableRules.put(w, idx, tableRules.get(w.Txn, byID, fold(r.ID)), &n)
 		return nil
 	})
 }
@@ -285,7 +270,7 @@ func (s *Store) ACLBindingRuleSet(idx uint64, rules []*wire.ACLBindingRule) erro
 // ACLBindingRuleDelete deletes binding rules.
 func (s *Store) ACLBindingRuleDelete(idx uint64, ids []string) error {
 	return writeEach(s, ids, func(w *Write, id string) error {
-		aclRules.delete(w, idx, fold(id))
+		tableRules.delete(w, idx, tableRules.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }

@@ -8,10 +8,7 @@ import (
 )
 
 // Areas returns all network areas.
-func (s *Store) Areas(ws WatchSet) (uint64, []*wire.Area) {
-	tx := s.read(ws)
-	return lastIndex(tx, ws, scopeAreas), collect(list[wire.Area](tx, tableAreas, byID))
-}
+func (s *Store) Areas(ws WatchSet) (uint64, []*wire.Area) { return tableAreas.all(s, ws, byID) }
 
 // ErrAreaChanged means that somebody else has changed a network area since it was read.
 var ErrAreaChanged = errors.New("somebody else has changed the network area at the same time: try again")
@@ -24,35 +21,28 @@ func (w *Write) AreaSet(idx uint64, a *wire.Area) error {
 	if n.ID == "" || n.PeerDatacenter == "" {
 		return errors.New("a network area needs an ID and a datacenter")
 	}
-	old := get[wire.Area](w.Txn, tableAreas, byID, n.ID)
+	old := tableAreas.get(w.Txn, byID, n.ID)
 	switch {
 	case a.ModifyIndex != 0 && old == nil:
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, a.ID)
 	case old != nil && old.ModifyIndex != a.ModifyIndex:
 		return ErrAreaChanged
 	}
-	for other := range list[wire.Area](w.Txn, tableAreas, byID) {
+	for other := range tableAreas.list(w.Txn, byID) {
 		if other.PeerDatacenter == n.PeerDatacenter && other.ID != n.ID {
 			return fmt.Errorf("there is a network area with datacenter %s already: %s", n.PeerDatacenter, other.ID)
 		}
 	}
-	var created uint64
-	if old != nil {
-		created = old.CreateIndex
-	}
-	stamp(&n.RaftIndex, created, idx)
-	w.insert(tableAreas, &n)
-	w.touch(idx, scopeAreas)
+	tableAreas.put(w, idx, old, &n)
 	return nil
 }
 
 // AreaDelete deletes a network area.
 func (w *Write) AreaDelete(idx uint64, id string) error {
-	old := get[wire.Area](w.Txn, tableAreas, byID, id)
+	old := tableAreas.get(w.Txn, byID, id)
 	if old == nil {
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, id)
 	}
-	w.remove(tableAreas, old)
-	w.touch(idx, scopeAreas)
+	tableAreas.delete(w, idx, old)
 	return nil
 }

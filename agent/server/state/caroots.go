@@ -9,30 +9,22 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Kinds of kept objects that belong to the CA of a cluster that another program of the family has founded. Its
-// private key is in the state. This program goes on with that CA until the cluster gets another one.
-const (
-	KindCARoot   byte = 13
-	KindCAKey    byte = 14
-	KindCAConfig byte = 15
-)
-
 // CARoots returns the CA certificates that the cluster trusts, ordered by ID.
 func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeCARoots)
-	roots := collect(list[wire.CARoot](tx, tableCARoots, byID))
+	roots := collect(tableCARoots.list(tx, byID))
 	if len(roots) == 0 {
-		idx = max(idx, lastIndex(tx, ws, tableConsul))
-		roots = consulRoots(list[ConsulObject](tx, tableConsul, byPrefix, string(KindCARoot)))
+		idx = max(idx, lastIndex(tx, ws, scopeConsul))
+		roots = consulRoots(tableConsul.list(tx, byPrefix, string(KindCARoot)))
 	}
 	return idx, roots
 }
 
-// consulRoots returns the CA certificates that another program has left.
-func consulRoots(kept iter.Seq[*ConsulObject]) []*wire.CARoot {
+// consulRoots returns the CA certificates that Consul has left.
+func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 	out := []*wire.CARoot{}
-	for k := range kept {
+	for k := range objects {
 		o, ok := k.Body.(map[string]any)
 		if !ok {
 			continue
@@ -65,9 +57,9 @@ func consulRoots(kept iter.Seq[*ConsulObject]) []*wire.CARoot {
 	return out
 }
 
-// SharedCAKey returns the private key of a CA certificate, in PEM, if another program has left it in the state.
+// SharedCAKey returns the private key of a CA certificate, in PEM, if Consul has left it in the state.
 func (s *Store) SharedCAKey(root *wire.CARoot) string {
-	for k := range list[ConsulObject](s.read(nil), tableConsul, byPrefix, string(KindCAKey)) {
+	for k := range tableConsul.list(s.read(nil), byPrefix, string(KindCAKey)) {
 		o, _ := k.Body.(map[string]any)
 		if key := Text(o, "PrivateKey"); key != "" && strings.TrimSpace(Text(o, "RootCert")) == strings.TrimSpace(root.RootCert) {
 			return key
@@ -79,13 +71,13 @@ func (s *Store) SharedCAKey(root *wire.CARoot) string {
 // CARootsCAS replaces all CA certificates if cidx is the highest ModifyIndex among them,
 // and reports whether it did. If there are no certificates yet, cidx must be 0.
 func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
-	old := collect(list[wire.CARoot](w.Txn, tableCARoots, byID))
+	old := collect(tableCARoots.list(w.Txn, byID))
 	created := map[string]uint64{}
 	var have uint64
 	for _, r := range old {
 		created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 	}
-	if len(old) == 0 && !w.format1 {
+	if len(old) == 0 {
 		for _, r := range consulRoots(w.ConsulObjects(KindCARoot)) {
 			created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 		}
@@ -94,21 +86,21 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 		return false
 	}
 	for _, r := range old {
-		w.remove(tableCARoots, r)
+		tableCARoots.remove(w, r)
 	}
 	for _, r := range roots {
 		n := *r
 		stamp(&n.RaftIndex, created[n.ID], idx)
-		w.insert(tableCARoots, &n)
+		tableCARoots.insert(w, &n)
 	}
 	w.touch(idx, scopeCARoots)
 	return true
 }
 
-// dropConsulCA removes the CA that another program has left, with its private key, when the cluster no longer
+// dropConsulCA removes the CA that Consul has left, with its private key, when the cluster no longer
 // trusts it.
 func (w *Write) dropConsulCA(idx uint64) {
-	roots := collect(list[wire.CARoot](w.Txn, tableCARoots, byID))
+	roots := collect(tableCARoots.list(w.Txn, byID))
 	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {
 		if len(roots) == 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.ID == old.ID }) {
 			return

@@ -13,21 +13,14 @@ import (
 
 // Nodes returns the nodes that have all key-value pairs of meta, ordered by name.
 func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, scopeNodes)
-	nodes := []*wire.Node{}
-	for n := range list[wire.Node](tx, tableNodes, byID) {
-		if wire.HasMeta(n.Meta, meta) {
-			nodes = append(nodes, n)
-		}
-	}
-	return idx, nodes
+	idx, nodes := tableNodes.all(s, ws, byID)
+	return idx, slices.DeleteFunc(nodes, func(n *wire.Node) bool { return !wire.HasMeta(n.Meta, meta) })
 }
 
 // Node returns the node with this name, or nil if there is none.
 func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 	tx := s.read(ws)
-	n := watch[wire.Node](tx, ws, tableNodes, byID, fold(name))
+	n := tableNodes.watch(tx, ws, byID, fold(name))
 	if n == nil {
 		return lastIndex(tx, nil, scopeNodesGone), nil
 	}
@@ -37,7 +30,7 @@ func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 // NodesBelow returns the names of the nodes that end in a dot and name, as DNS names below it do.
 func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for n := range list[wire.Node](s.read(nil), tableNodes, byEnd+"_prefix", reversed("."+fold(name))) {
+		for n := range tableNodes.list(s.read(nil), byEnd+"_prefix", reversed("."+fold(name))) {
 			if !yield(n.Node) {
 				return
 			}
@@ -47,13 +40,7 @@ func (s *Store) NodesBelow(name string) iter.Seq[string] {
 
 // Instances returns the IDs of the instances of a service, each with the name of its node.
 func (s *Store) Instances(service string) iter.Seq2[string, string] {
-	return func(yield func(node, id string) bool) {
-		for i := range list[instance](s.read(nil), tableServices, byName, fold(service)) {
-			if !yield(i.node, i.svc.ID) {
-				return
-			}
-		}
-	}
+	return pairs(tableServices.list(s.read(nil), byName, fold(service)), func(i *Instance) (string, string) { return i.Node, i.Service.ID })
 }
 
 // AddressOwners returns the name of the node that has the address. If there is none, it
@@ -62,12 +49,12 @@ func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node st
 	tx := s.read(ws)
 	idx = lastIndex(tx, ws, scopeNodes, scopeServices)
 	text := addr.Unmap().WithZone("").String()
-	if n := get[wire.Node](tx, tableNodes, byAddress, text); n != nil {
+	if n := tableNodes.get(tx, byAddress, text); n != nil {
 		return idx, n.Node, nil
 	}
-	for i := range list[instance](tx, tableServices, byAddress, text) {
-		if !slices.Contains(services, i.svc.Service) {
-			services = append(services, i.svc.Service)
+	for i := range tableServices.list(tx, byAddress, text) {
+		if !slices.Contains(services, i.Service.Service) {
+			services = append(services, i.Service.Service)
 		}
 	}
 	return idx, "", services
@@ -77,7 +64,7 @@ func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node st
 // name has the tags of all its instances.
 func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[string][]string) {
 	tx := s.read(ws)
-	sc := watch[scope](tx, ws, tableIndex, byID, scopeNames)
+	sc := tableIndex.watch(tx, ws, byID, scopeNames)
 	if sc == nil {
 		return 0, map[string][]string{}
 	}
@@ -91,27 +78,27 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[s
 func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 	out := map[string][]string{}
 	fits := map[string]bool{} // by node: whether it has all pairs of nodeMeta
-	for i := range list[instance](tx, tableServices, byID) {
+	for i := range tableServices.list(tx, byID) {
 		if len(nodeMeta) > 0 {
-			ok, known := fits[i.node]
+			ok, known := fits[i.Node]
 			if !known {
-				ok = wire.HasMeta(get[wire.Node](tx, tableNodes, byID, fold(i.node)).Meta, nodeMeta)
-				fits[i.node] = ok
+				ok = wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
+				fits[i.Node] = ok
 			}
 			if !ok {
 				continue
 			}
 		}
-		tags := out[i.svc.Service]
+		tags := out[i.Service.Service]
 		if tags == nil {
 			tags = []string{}
 		}
-		for _, t := range i.svc.Tags {
+		for _, t := range i.Service.Tags {
 			if at, ok := slices.BinarySearch(tags, t); !ok {
 				tags = slices.Insert(tags, at, t)
 			}
 		}
-		out[i.svc.Service] = tags
+		out[i.Service.Service] = tags
 	}
 	return out
 }
@@ -143,8 +130,8 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 		return idx, []*wire.ServiceNode{}
 	}
 	all := viewOf(sc, func() (out []*wire.ServiceNode) {
-		for i := range list[instance](tx, tableServices, byName, name) {
-			out = append(out, ServiceNode(get[wire.Node](tx, tableNodes, byID, fold(i.node)), i.svc))
+		for i := range tableServices.list(tx, byName, name) {
+			out = append(out, ServiceNode(tableNodes.get(tx, byID, fold(i.Node)), i.Service))
 		}
 		return out
 	})
@@ -183,21 +170,21 @@ var noMeta = map[string]string{}
 
 // NodeByID returns the node with an ID, or nil if there is none.
 func (s *Store) NodeByID(ws WatchSet, id string) *wire.Node {
-	return watch[wire.Node](s.read(ws), ws, tableNodes, byUUID, fold(id))
+	return tableNodes.watch(s.read(ws), ws, byUUID, fold(id))
 }
 
 // ServicesWithID returns the services of a node that an ID means. There are two if a cluster of format 1 has
 // registered them with IDs that differ in case only.
 func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
-	for i := range list[instance](s.read(nil), tableServices, byPrefix, fold(node), fold(id)) {
-		found = append(found, i.svc)
+	for i := range tableServices.list(s.read(nil), byPrefix, fold(node), fold(id)) {
+		found = append(found, i.Service)
 	}
 	return found
 }
 
 // ChecksWithID is like ServicesWithID, for checks.
 func (s *Store) ChecksWithID(node, id string) []*wire.HealthCheck {
-	return slices.Collect(list[wire.HealthCheck](s.read(nil), tableChecks, byPrefix, fold(node), fold(id)))
+	return slices.Collect(tableChecks.list(s.read(nil), byPrefix, fold(node), fold(id)))
 }
 
 // NodeServices returns a node and its services, or nil if there is no such node.
@@ -205,13 +192,13 @@ func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServic
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
-	n := get[wire.Node](tx, tableNodes, byID, name)
+	n := tableNodes.get(tx, byID, name)
 	if n == nil {
 		return idx, nil
 	}
 	out := &wire.NodeServices{Node: n, Services: map[string]*wire.NodeService{}}
-	for i := range list[instance](tx, tableServices, byPrefix, name) {
-		out.Services[i.svc.ID] = i.svc
+	for i := range tableServices.list(tx, byPrefix, name) {
+		out.Services[i.Service.ID] = i.Service
 	}
 	return idx, out
 }
@@ -222,7 +209,7 @@ func (s *Store) NodeInfo(ws WatchSet, node string) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNode+name, scopeNodesGone)
-	n := get[wire.Node](tx, tableNodes, byID, name)
+	n := tableNodes.get(tx, byID, name)
 	if n == nil {
 		return idx, []*wire.NodeInfo{}
 	}
@@ -234,7 +221,7 @@ func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	out := []*wire.NodeInfo{}
-	for n := range list[wire.Node](tx, tableNodes, byID) {
+	for n := range tableNodes.list(tx, byID) {
 		out = append(out, nodeInfo(tx, n))
 	}
 	return idx, out
@@ -243,13 +230,10 @@ func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
 	info := &wire.NodeInfo{
 		ID: n.ID, Node: n.Node, Partition: n.Partition, PeerName: n.PeerName, Address: n.Address,
-		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{}, Checks: []*wire.HealthCheck{},
+		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{}, Checks: checksOf(tx, nil, byPrefix, fold(n.Node)),
 	}
-	for i := range list[instance](tx, tableServices, byPrefix, fold(n.Node)) {
-		info.Services = append(info.Services, i.svc)
-	}
-	for c := range list[wire.HealthCheck](tx, tableChecks, byPrefix, fold(n.Node)) {
-		info.Checks = append(info.Checks, c)
+	for i := range tableServices.list(tx, byPrefix, fold(n.Node)) {
+		info.Services = append(info.Services, i.Service)
 	}
 	return info
 }
@@ -271,22 +255,22 @@ func (s *Store) Usage() (uint64, wire.ServiceUsage) {
 	for _, k := range meshKinds {
 		u.ConnectServiceInstances[k] = 0
 	}
-	for range list[wire.Node](tx, tableNodes, byID) {
+	for range tableNodes.list(tx, byID) {
 		u.Nodes++
 	}
 	prev := ""
-	for i := range list[instance](tx, tableServices, byName) {
-		if name := fold(i.svc.Service); u.ServiceInstances == 0 || name != prev {
+	for i := range tableServices.list(tx, byName) {
+		if name := fold(i.Service.Service); u.ServiceInstances == 0 || name != prev {
 			u.Services++
 			prev = name
 		}
 		u.ServiceInstances++
-		if i.svc.Native() {
+		if i.Service.Native() {
 			u.ConnectServiceInstances["connect-native"]++
 		}
-		if i.svc.Kind != "" {
-			u.ConnectServiceInstances[i.svc.Kind]++
-		} else if i.svc.Service != wire.ConsulService {
+		if i.Service.Kind != "" {
+			u.ConnectServiceInstances[i.Service.Kind]++
+		} else if i.Service.Service != wire.ConsulService {
 			u.BillableServiceInstances++
 		}
 	}

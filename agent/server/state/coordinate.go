@@ -13,12 +13,7 @@ const dimensions = 8
 
 // CoordinateBatchUpdate writes coordinates of nodes. It skips invalid coordinates and those
 // of unknown nodes.
-func (s *Store) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) error {
-	return s.Write(func(w *Write) error { return w.CoordinateBatchUpdate(idx, updates) })
-}
-
-// CoordinateBatchUpdate is Store.CoordinateBatchUpdate as part of w.
-func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) error {
+func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) {
 	for _, u := range updates {
 		if u == nil || u.Coord == nil || len(u.Coord.Vec) != dimensions || !u.Coord.IsValid() {
 			continue
@@ -27,16 +22,15 @@ func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) er
 		if node == nil {
 			continue
 		}
-		cur := get[nodeCoordinate](w.Txn, tableCoordinates, byID, fold(u.Node), u.Segment)
-		if cur != nil && cur.Node == node.Node && cur.Partition == u.Partition && sameCoordinate(cur.Coord, u.Coord) {
+		cur := tableCoordinates.get(w.Txn, byID, fold(u.Node), u.Segment)
+		if cur != nil && cur.Coordinate.Node == node.Node && cur.Coordinate.Partition == u.Partition && sameCoordinate(cur.Coordinate.Coord, u.Coord) {
 			continue
 		}
 		n := *u
 		n.Node = node.Node
-		w.insert(tableCoordinates, &nodeCoordinate{&n, idx})
+		tableCoordinates.insert(w, &NodeCoordinate{&n, idx})
 		w.touch(idx, scopeCoordinates)
 	}
-	return nil
 }
 
 func sameCoordinate(a, b *coordinate.Coordinate) bool {
@@ -48,7 +42,7 @@ func (s *Store) Coordinates(ws WatchSet) (uint64, []*wire.Coordinate) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeCoordinates)
 	out := []*wire.Coordinate{}
-	for c := range list[nodeCoordinate](tx, tableCoordinates, byID) {
+	for c := range tableCoordinates.list(tx, byID) {
 		out = append(out, c.Coordinate)
 	}
 	return idx, out
@@ -59,8 +53,8 @@ func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coord
 	tx := s.read(ws)
 	var idx uint64
 	out := []*wire.Coordinate{}
-	for c := range watchList[nodeCoordinate](tx, ws, tableCoordinates, byPrefix, fold(node)) {
-		idx = max(idx, c.modified)
+	for c := range tableCoordinates.watchList(tx, ws, byPrefix, fold(node)) {
+		idx = max(idx, c.Index)
 		out = append(out, c.Coordinate)
 	}
 	if idx == 0 {

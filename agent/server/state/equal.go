@@ -7,53 +7,43 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The functions in this file compare two objects without their Raft indexes. A write of an
-// equal object changes nothing and wakes nobody. The family leaves some fields out of the
-// comparison, and tells a nil map or slice from an empty one. By the rules of format 1, all
-// fields count, and nil equals empty.
+// The functions in this file compare two objects without their Raft indexes. A write of an equal object changes nothing and
+// wakes nobody. Like Consul, they leave some fields out, and tell a nil map or slice from an empty one. The functions
+// similar... do not, and are the part that format 1 has, too.
 
 func samePtr[T comparable](a, b *T) bool {
 	return a == b || a != nil && b != nil && *a == *b
 }
 
-func sameMap[M ~map[string]V, V comparable](w *Write, a, b M) bool {
-	return (w.format1 || (a == nil) == (b == nil)) && maps.Equal(a, b)
+func sameNode(a, b *wire.Node) bool {
+	return similarNode(a, b) && (a.TaggedAddresses == nil) == (b.TaggedAddresses == nil) && (a.Meta == nil) == (b.Meta == nil)
 }
 
-func sameList(w *Write, a, b []string) bool {
-	return (w.format1 || (a == nil) == (b == nil)) && slices.Equal(a, b)
-}
-
-func (w *Write) sameNode(a, b *wire.Node) bool {
-	if w.format1 && (a.Node != b.Node || !samePtr(a.Locality, b.Locality)) {
-		return false
-	}
+func similarNode(a, b *wire.Node) bool {
 	return a.ID == b.ID && fold(a.Node) == fold(b.Node) && a.Address == b.Address && a.Datacenter == b.Datacenter &&
 		a.Partition == b.Partition && a.PeerName == b.PeerName &&
-		sameMap(w, a.TaggedAddresses, b.TaggedAddresses) && sameMap(w, a.Meta, b.Meta)
+		maps.Equal(a.TaggedAddresses, b.TaggedAddresses) && maps.Equal(a.Meta, b.Meta)
 }
 
-func (w *Write) sameService(a, b *wire.NodeService) bool {
-	if w.format1 && (a.SocketPath != b.SocketPath || !samePtr(a.Locality, b.Locality)) {
-		return false
-	}
-	mesh, other := a.MeshSettings, b.MeshSettings
-	if !w.format1 { // format 1 stored settings without content
-		mesh, other = mesh.Normal(), other.Normal()
-	}
-	return a.Kind == b.Kind && a.ID == b.ID && a.Service == b.Service && sameList(w, a.Tags, b.Tags) &&
-		a.Address == b.Address && sameMap(w, a.TaggedAddresses, b.TaggedAddresses) && sameMap(w, a.Meta, b.Meta) &&
-		a.Port == b.Port && samePtr(a.Weights, b.Weights) && a.EnableTagOverride == b.EnableTagOverride &&
-		a.PeerName == b.PeerName && mesh.Equal(other)
+func sameService(a, b *wire.NodeService) bool {
+	return similarService(a, b) && a.MeshSettings.Normal().Equal(b.MeshSettings.Normal()) && // format 1 stored settings without content
+		(a.Tags == nil) == (b.Tags == nil) && (a.TaggedAddresses == nil) == (b.TaggedAddresses == nil) && (a.Meta == nil) == (b.Meta == nil)
 }
 
-func (w *Write) sameCheck(a, b *wire.HealthCheck) bool {
-	if w.format1 && (a.Type != b.Type || a.Interval != b.Interval || a.Timeout != b.Timeout || a.ExposedPort != b.ExposedPort) {
-		return false
-	}
+func similarService(a, b *wire.NodeService) bool {
+	return a.Kind == b.Kind && a.ID == b.ID && a.Service == b.Service && slices.Equal(a.Tags, b.Tags) &&
+		a.Address == b.Address && maps.Equal(a.TaggedAddresses, b.TaggedAddresses) && maps.Equal(a.Meta, b.Meta) &&
+		a.Port == b.Port && samePtr(a.Weights, b.Weights) && a.EnableTagOverride == b.EnableTagOverride && a.PeerName == b.PeerName
+}
+
+func sameCheck(a, b *wire.HealthCheck) bool {
+	return similarCheck(a, b) && (a.ServiceTags == nil) == (b.ServiceTags == nil)
+}
+
+func similarCheck(a, b *wire.HealthCheck) bool {
 	return a.Node == b.Node && a.CheckID == b.CheckID && a.Name == b.Name && a.Status == b.Status &&
 		a.Notes == b.Notes && a.Output == b.Output && a.ServiceID == b.ServiceID && a.ServiceName == b.ServiceName &&
-		sameList(w, a.ServiceTags, b.ServiceTags) && a.PeerName == b.PeerName && sameDefinition(&a.Definition, &b.Definition)
+		slices.Equal(a.ServiceTags, b.ServiceTags) && a.PeerName == b.PeerName && sameDefinition(&a.Definition, &b.Definition)
 }
 
 func sameDefinition(a, b *wire.HealthCheckDefinition) bool {

@@ -58,8 +58,8 @@ func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 
 func checksOf(tx *memdb.Txn, nodeMeta map[string]string, index string, args ...any) []*wire.HealthCheck {
 	out := []*wire.HealthCheck{}
-	for c := range list[wire.HealthCheck](tx, tableChecks, index, args...) {
-		if len(nodeMeta) == 0 || wire.HasMeta(get[wire.Node](tx, tableNodes, byID, fold(c.Node)).Meta, nodeMeta) {
+	for c := range tableChecks.list(tx, index, args...) {
+		if len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
 			out = append(out, c)
 		}
 	}
@@ -87,7 +87,7 @@ func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, no
 		return idx, []wire.CheckServiceNode{}
 	}
 	all := viewOf(sc, func() (out []wire.CheckServiceNode) {
-		for i := range list[instance](tx, tableServices, byName, name) {
+		for i := range tableServices.list(tx, byName, name) {
 			out = append(out, withChecks(tx, i))
 		}
 		return slices.Clip(out)
@@ -104,10 +104,10 @@ func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, no
 	return idx, out
 }
 
-func withChecks(tx *memdb.Txn, i *instance) wire.CheckServiceNode {
-	node := fold(i.node)
-	n := wire.CheckServiceNode{Node: get[wire.Node](tx, tableNodes, byID, node), Service: i.svc}
-	n.Checks = append(checksOf(tx, nil, byService, node, ""), checksOf(tx, nil, byService, node, fold(i.svc.ID))...)
+func withChecks(tx *memdb.Txn, i *Instance) wire.CheckServiceNode {
+	node := fold(i.Node)
+	n := wire.CheckServiceNode{Node: tableNodes.get(tx, byID, node), Service: i.Service}
+	n.Checks = append(checksOf(tx, nil, byService, node, ""), checksOf(tx, nil, byService, node, fold(i.Service.ID))...)
 	return n
 }
 
@@ -117,8 +117,8 @@ func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []w
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	out := []wire.CheckServiceNode{}
-	for i := range list[instance](tx, tableServices, byName) {
-		if !useKind || i.svc.Kind == kind {
+	for i := range tableServices.list(tx, byName) {
+		if !useKind || i.Service.Kind == kind {
 			out = append(out, withChecks(tx, i))
 		}
 	}
@@ -132,13 +132,13 @@ func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	var nodes wire.HealthSummary
 	services, checks := map[string]*wire.HealthSummary{}, map[string]*wire.HealthSummary{}
-	for n := range list[wire.Node](tx, tableNodes, byID) {
+	for n := range tableNodes.list(tx, byID) {
 		count(&nodes, checksOf(tx, nil, byService, fold(n.Node), "")...)
 	}
-	for i := range list[instance](tx, tableServices, byName) {
-		count(named(services, i.svc.Service), withChecks(tx, i).Checks...)
+	for i := range tableServices.list(tx, byName) {
+		count(named(services, i.Service.Service), withChecks(tx, i).Checks...)
 	}
-	for c := range list[wire.HealthCheck](tx, tableChecks, byID) {
+	for c := range tableChecks.list(tx, byID) {
 		count(named(checks, c.Name), c)
 	}
 	return idx, &wire.CatalogOverview{

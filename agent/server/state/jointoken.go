@@ -57,14 +57,12 @@ func (a *JoinAttempt) check(t *wire.JoinToken) (again bool, err error) {
 // CheckJoin returns the error that JoinTokenUse would return for a, and whether the agent has
 // used the token before. If a has no key yet, CheckJoin does not look at the earlier uses.
 func (s *Store) CheckJoin(a *JoinAttempt) (again bool, err error) {
-	return a.check(get[wire.JoinToken](s.read(nil), tableJoinTokens, byID, a.TokenID))
+	return a.check(tableJoinTokens.get(s.read(nil), byID, a.TokenID))
 }
 
 // JoinTokens returns all join tokens, ordered by ID.
 func (s *Store) JoinTokens(ws WatchSet) (uint64, []*wire.JoinToken) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, scopeJoinTokens)
-	return idx, collect(list[wire.JoinToken](tx, tableJoinTokens, byID))
+	return tableJoinTokens.all(s, ws, byID)
 }
 
 // JoinTokenCreate adds a join token. It removes tokens that ended more than a day ago, or all
@@ -76,7 +74,7 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if w.joinToken(t.ID) != nil {
 		return fmt.Errorf("there is already a join token %.64q", t.ID)
 	}
-	all, kept := collect(list[wire.JoinToken](w.Txn, tableJoinTokens, byID)), endedTokenKept
+	all, kept := collect(tableJoinTokens.list(w.Txn, byID)), endedTokenKept
 	if len(all) >= maxJoinTokens {
 		kept = 0
 	}
@@ -85,12 +83,9 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(all))
 	}
 	for _, old := range ended {
-		w.remove(tableJoinTokens, old)
+		tableJoinTokens.remove(w, old)
 	}
-	n := *t
-	stamp(&n.RaftIndex, 0, idx)
-	w.insert(tableJoinTokens, &n)
-	w.touch(idx, scopeJoinTokens)
+	tableJoinTokens.put(w, idx, nil, new(*t))
 	return nil
 }
 
@@ -105,7 +100,7 @@ func (w *Write) JoinTokenRevoke(idx uint64, id string, at time.Time) error {
 	if at.Before(n.Expires) {
 		n.Expires = at
 	}
-	w.putJoinToken(idx, &n)
+	tableJoinTokens.put(w, idx, old, &n)
 	return nil
 }
 
@@ -121,17 +116,10 @@ func (w *Write) JoinTokenUse(idx uint64, a *JoinAttempt) error {
 	}
 	n := *old
 	n.UsedBy = append(slices.Clip(n.UsedBy), a.Use)
-	w.putJoinToken(idx, &n)
+	tableJoinTokens.put(w, idx, old, &n)
 	return nil
 }
 
 func (w *Write) joinToken(id string) *wire.JoinToken {
-	return get[wire.JoinToken](w.Txn, tableJoinTokens, byID, id)
-}
-
-// putJoinToken replaces a join token.
-func (w *Write) putJoinToken(idx uint64, t *wire.JoinToken) {
-	stamp(&t.RaftIndex, t.CreateIndex, idx)
-	w.insert(tableJoinTokens, t)
-	w.touch(idx, scopeJoinTokens)
+	return tableJoinTokens.get(w.Txn, byID, id)
 }

@@ -191,7 +191,7 @@ func TestLeaderHearsOfTombstones(t *testing.T) {
 	}
 	next := s.Successor()
 	r := next.Restore()
-	must(t, r.Tombstone("a", 3))
+	must(t, r.Put(&state.Tombstone{Name: "a", Index: 3}))
 	must(t, r.Commit())
 	if !slices.Equal(heard, []uint64{3, 3}) {
 		t.Errorf("%v after a restore", heard)

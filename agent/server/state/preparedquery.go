@@ -20,11 +20,6 @@ func NoQuery(id string) error { return fmt.Errorf("%w: '%.200s'", ErrNoQuery, id
 func patternKey(parts ...string) []byte { return append([]byte{'/'}, parts[0]...) }
 
 // PreparedQueryCreate adds a prepared query, which must have an ID.
-func (s *Store) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
-	return s.Write(func(w *Write) error { return w.PreparedQueryCreate(idx, q) })
-}
-
-// PreparedQueryCreate is Store.PreparedQueryCreate as part of w.
 func (w *Write) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
 	if q.ID == "" {
 		return errors.New("Missing prepared query ID")
@@ -32,26 +27,21 @@ func (w *Write) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
 	if w.query(q.ID) != nil {
 		return fmt.Errorf("prepared query %q exists already", q.ID)
 	}
-	return w.putQuery(idx, 0, q)
+	return w.putQuery(idx, nil, q)
 }
 
 // PreparedQueryUpdate replaces the prepared query with the same ID. It returns ErrNoQuery
 // if there is none.
-func (s *Store) PreparedQueryUpdate(idx uint64, q *wire.PreparedQuery) error {
-	return s.Write(func(w *Write) error { return w.PreparedQueryUpdate(idx, q) })
-}
-
-// PreparedQueryUpdate is Store.PreparedQueryUpdate as part of w.
 func (w *Write) PreparedQueryUpdate(idx uint64, q *wire.PreparedQuery) error {
 	old := w.query(q.ID)
 	if old == nil {
 		return NoQuery(q.ID)
 	}
-	return w.putQuery(idx, old.CreateIndex, q)
+	return w.putQuery(idx, old, q)
 }
 
 func (w *Write) query(id string) *wire.PreparedQuery {
-	return get[wire.PreparedQuery](w.Txn, tableQueries, byID, fold(id))
+	return tableQueries.get(w.Txn, byID, fold(id))
 }
 
 // errQueryName returns the error for a query whose name is taken.
@@ -61,7 +51,7 @@ func errQueryName(q *wire.PreparedQuery) error {
 
 // otherQuery reports whether another query has the name of q in an index.
 func otherQuery(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
-	other := get[wire.PreparedQuery](tx, tableQueries, index, fold(q.Name))
+	other := tableQueries.get(tx, index, fold(q.Name))
 	return other != nil && fold(other.ID) != fold(q.ID)
 }
 
@@ -73,7 +63,7 @@ func nameTaken(tx *memdb.Txn, q *wire.PreparedQuery) bool {
 // CheckQueryName returns an error if a query would get a name that another query or template has.
 func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 	tx := s.read(nil)
-	old := get[wire.PreparedQuery](tx, tableQueries, byID, fold(q.ID))
+	old := tableQueries.get(tx, byID, fold(q.ID))
 	if (old == nil || !wire.SameName(old.Name, q.Name)) && nameTaken(tx, q) {
 		return errQueryName(q)
 	}
@@ -82,7 +72,7 @@ func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 
 // putQuery writes a query. It returns an error if the name is taken. The log of a cluster that never ran Consul may have a
 // template with the name of an ordinary query. The ordinary one then wins.
-func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
+func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	n := *q
 	if n.Name != "" && w.query(n.Name) != nil {
 		return fmt.Errorf("name '%.200s' aliases an existing query ID", n.Name)
@@ -97,48 +87,29 @@ func (w *Write) putQuery(idx, created uint64, q *wire.PreparedQuery) error {
 	if n.Session != "" && w.session(n.Session) == nil {
 		return ErrInvalidSession
 	}
-	stamp(&n.RaftIndex, created, idx)
-	w.insert(tableQueries, &n)
-	w.touch(idx, scopeQueries)
+	tableQueries.put(w, idx, old, &n)
 	return nil
 }
 
 // PreparedQueryDelete deletes a prepared query. It returns ErrNoQuery if there is none.
-func (s *Store) PreparedQueryDelete(idx uint64, id string) error {
-	return s.Write(func(w *Write) error { return w.PreparedQueryDelete(idx, id) })
-}
-
-// PreparedQueryDelete is Store.PreparedQueryDelete as part of w.
 func (w *Write) PreparedQueryDelete(idx uint64, id string) error {
 	q := w.query(id)
 	if q == nil {
 		return NoQuery(id)
 	}
-	w.deleteQuery(idx, q)
+	tableQueries.delete(w, idx, q)
 	return nil
-}
-
-func (w *Write) deleteQuery(idx uint64, q *wire.PreparedQuery) {
-	w.remove(tableQueries, q)
-	w.touch(idx, scopeQueries)
 }
 
 // PreparedQuery returns the prepared query with this ID. If there is none, it returns nil
 // and the index of the last change to any prepared query.
 func (s *Store) PreparedQuery(ws WatchSet, id string) (uint64, *wire.PreparedQuery) {
-	tx := s.read(ws)
-	q := watch[wire.PreparedQuery](tx, ws, tableQueries, byID, fold(id))
-	if q == nil {
-		return lastIndex(tx, nil, scopeQueries), nil
-	}
-	return q.ModifyIndex, q
+	return tableQueries.find(s.read(ws), ws, byID, fold(id))
 }
 
 // PreparedQueries returns all prepared queries, ordered by ID.
 func (s *Store) PreparedQueries(ws WatchSet) (uint64, []*wire.PreparedQuery) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, scopeQueries)
-	return idx, collect(list[wire.PreparedQuery](tx, tableQueries, byID))
+	return tableQueries.all(s, ws, byID)
 }
 
 // ResolvePreparedQuery finds the query to run for an ID or a name. It looks for a query with
@@ -148,11 +119,11 @@ func (s *Store) ResolvePreparedQuery(idOrName string) (*wire.PreparedQuery, erro
 	tx := s.read(nil)
 	name := fold(idOrName)
 	for _, index := range [...]string{byID, byName} {
-		if q := get[wire.PreparedQuery](tx, tableQueries, index, name); q != nil {
+		if q := tableQueries.get(tx, index, name); q != nil {
 			return q, nil
 		}
 	}
-	raw, err := tx.LongestPrefix(tableQueries, byPattern+"_prefix", name)
+	raw, err := tx.LongestPrefix(scopeQueries, byPattern+"_prefix", name)
 	if err != nil || raw == nil {
 		return nil, err
 	}

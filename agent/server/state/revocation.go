@@ -8,14 +8,12 @@ import (
 
 // Revocations returns all revocations, ordered by node.
 func (s *Store) Revocations(ws WatchSet) (uint64, []*wire.Revocation) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, scopeRevocations)
-	return idx, collect(list[wire.Revocation](tx, tableRevocations, byID))
+	return tableRevocations.all(s, ws, byID)
 }
 
 // Revocation returns the last revocation of a node's certificates, or nil if there is none.
 func (s *Store) Revocation(node string) *wire.Revocation {
-	return get[wire.Revocation](s.read(nil), tableRevocations, byID, fold(node))
+	return tableRevocations.get(s.read(nil), byID, fold(node))
 }
 
 // Revoke revokes the certificates of a node, and the join tokens that the node has used:
@@ -26,7 +24,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 		return errors.New("a revocation needs a node and a time")
 	}
 	n := *r
-	for t := range list[wire.JoinToken](w.Txn, tableJoinTokens, byID) {
+	for t := range tableJoinTokens.list(w.Txn, byID) {
 		used := false
 		for _, u := range t.UsedBy {
 			if fold(u.Node) != fold(r.Node) {
@@ -43,7 +41,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 			}
 		}
 	}
-	for old := range list[wire.Revocation](w.Txn, tableRevocations, byID) {
+	for old := range tableRevocations.list(w.Txn, byID) {
 		switch {
 		case fold(old.Node) == fold(r.Node):
 			if old.Time.After(n.Time) {
@@ -54,11 +52,11 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 			}
 			n.CreateIndex = old.CreateIndex
 		case old.Until.Before(r.Time):
-			w.remove(tableRevocations, old)
+			tableRevocations.remove(w, old)
 		}
 	}
 	stamp(&n.RaftIndex, n.CreateIndex, idx)
-	w.insert(tableRevocations, &n)
+	tableRevocations.insert(w, &n)
 	w.touch(idx, scopeRevocations)
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// What all programs of the family agree on, and what was different in format 1. Each case writes to two stores,
+// Consul's rules, and what is different in format 1. Each case writes to two stores,
 // one by the rules of each.
 func TestRulesOfBothFormats(t *testing.T) {
 	t.Parallel()
@@ -27,7 +27,7 @@ func TestRulesOfBothFormats(t *testing.T) {
 		name          string
 		writes        []write // the first one at 1
 		get           func(*state.Store) any
-		family, first any
+		format2, format1 any
 	}{
 		{"a node in other case", []write{register(reg("a")), register(reg("A"))}, node,
 			wire.RaftIndex{CreateIndex: 1, ModifyIndex: 1}, wire.RaftIndex{CreateIndex: 1, ModifyIndex: 2}},
@@ -57,28 +57,28 @@ func TestRulesOfBothFormats(t *testing.T) {
 		}}, func(s *state.Store) any { _, c := s.NodeChecks(nil, "a"); return c[0].ModifyIndex }, uint64(2), uint64(3)},
 		{"the ID of a session in other case", []write{register(reg("a")),
 			func(w *state.Write, idx uint64) error { return w.SessionCreate(idx, &wire.Session{ID: "s", Node: "a"}) },
-			func(w *state.Write, idx uint64) error { _, err := w.KVSLock(idx, held("k", "", "S")); return err },
+			func(w *state.Write, idx uint64) error { _, err := w.KVS(idx, wire.KVLock, held("k", "", "S")); return err },
 		}, func(s *state.Store) any { _, e := s.KVSGet(nil, "k"); return e != nil }, true, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			for _, first := range []bool{false, true} {
+			for _, format1 := range []bool{false, true} {
 				s := newStore(t)
 				for i, write := range test.writes {
 					w := s.Begin()
-					w.FirstFormat(first)
-					if err := write(w, uint64(i+1)); err != nil && !first {
+					w.UseFormat1(format1)
+					if err := write(w, uint64(i+1)); err != nil && !format1 {
 						t.Fatal(err)
 					}
 					w.Commit()
 				}
-				want := test.family
-				if first {
-					want = test.first
+				want := test.format2
+				if format1 {
+					want = test.format1
 				}
 				if got := test.get(s); got != want {
-					t.Errorf("format 1 %t: %v, want %v", first, got, want)
+					t.Errorf("format 1 %t: %v, want %v", format1, got, want)
 				}
 			}
 		})

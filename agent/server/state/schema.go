@@ -15,21 +15,28 @@ import (
 
 // The tables. Every table has the unique index "id".
 const (
-	tableNodes       = "nodes"       // *wire.Node
-	tableServices    = "services"    // *instance
-	tableChecks      = "checks"      // *wire.HealthCheck
-	tableKVS         = "kvs"         // *wire.DirEntry
-	tableTombstones  = "tombstones"  // *tombstone, the root of their tree
-	tableSessions    = "sessions"    // *wire.Session
-	tableCoordinates = "coordinates" // *nodeCoordinate
-	tableAutopilot   = "autopilot"   // *wire.AutopilotConfig, one at most
-	tableQueries     = "queries"     // *wire.PreparedQuery
-	tableCARoots     = "ca-roots"    // *wire.CARoot
-	tableJoinTokens  = "join-tokens" // *wire.JoinToken
-	tableRevocations = "revocations" // *wire.Revocation
-	tableSecurePlan  = "secure-plan" // *wire.SecurePlan, one at most
-	tableAreas       = "areas"       // *wire.Area
-	tableIndex       = "index"       // *scope
+	tableNodes       table[wire.Node]            = scopeNodes
+	tableServices    table[Instance]             = scopeServices
+	tableChecks      table[wire.HealthCheck]     = scopeChecks
+	tableKVS         table[wire.DirEntry]        = scopeKVS
+	tableTombstones  table[tombstone]            = scopeTombstones // the root of their tree
+	tableSessions    table[wire.Session]         = scopeSessions
+	tableCoordinates table[NodeCoordinate]       = scopeCoordinates
+	tableAutopilot   table[wire.AutopilotConfig] = "autopilot" // one at most
+	tableQueries     table[wire.PreparedQuery]   = scopeQueries
+	tableCARoots     table[wire.CARoot]          = scopeCARoots
+	tableJoinTokens  table[wire.JoinToken]       = scopeJoinTokens
+	tableRevocations table[wire.Revocation]      = scopeRevocations
+	tableSecurePlan  table[wire.SecurePlan]      = SecurePlanScope // one at most
+	tableAreas       table[wire.Area]            = scopeAreas
+	tableTokens      table[wire.ACLToken]        = "acl-tokens"
+	tablePolicies    table[wire.ACLPolicy]       = "acl-policies"
+	tableRoles       table[wire.ACLRole]         = "acl-roles"
+	tableMethods     table[wire.ACLAuthMethod]   = "acl-auth-methods"
+	tableRules       table[wire.ACLBindingRule]  = "acl-binding-rules"
+	tableUses        table[ACLTokenUse]          = "acl-token-uses"
+	tableConsul      table[ConsulObject]         = scopeConsul
+	tableIndex       table[scope]                = "index"
 )
 
 // Names of the indexes. The primary keys of services and checks have their ID twice: without regard to
@@ -47,18 +54,22 @@ const (
 	byAddress = "address" // only addresses that are IP addresses, not host names
 	byPattern = "pattern" // templates, by the prefix of the names that they match
 	byEnd     = "end"     // nodes with a dot in their names, by the reversed name
+	bySecret  = "secret"  // SHA-256 of the secret
+	byExpiry  = "expiry"
+	byMethod  = "method"
+	byFolded  = "folded" // the name in lower case, and as it is
 )
 
-// instance is one service of one node.
-type instance struct {
-	node string // name of the node, in the node's own upper and lower case
-	svc  *wire.NodeService
+// Instance is one service of one node.
+type Instance struct {
+	Node    string // in the node's own upper and lower case
+	Service *wire.NodeService
 }
 
-// nodeCoordinate is a coordinate and the index of its last change.
-type nodeCoordinate struct {
-	*wire.Coordinate
-	modified uint64
+// NodeCoordinate is a coordinate and the index of its last change.
+type NodeCoordinate struct {
+	Coordinate *wire.Coordinate
+	Index      uint64
 }
 
 // scope is a part of the store that has an index of its own: a table, a node or a service,
@@ -157,8 +168,12 @@ func joinArgs(join func(...string) []byte, args []any) ([]byte, error) {
 // prefix of the string.
 func rawKey(parts ...string) []byte { return []byte(parts[0]) }
 
-func rawOf[T any](keyOf func(T) string) indexer[T] {
-	return indexer[T]{keyOf: func(v T) []byte { return []byte(keyOf(v)) }, argKey: rawKey}
+// keyIf is the key of an index that has only the objects with a condition.
+func keyIf(condition bool, part string) []byte {
+	if !condition {
+		return nil
+	}
+	return key(part)
 }
 
 // checkIndexer indexes sessions by the checks that they depend on.
@@ -170,7 +185,7 @@ func (checkIndexer) FromObject(raw any) (bool, [][]byte, error) {
 		return false, nil, fmt.Errorf("a %T in the table of sessions", raw)
 	}
 	var keys [][]byte
-	for id := range sessionChecks(s) {
+	for _, id := range sessionChecks(s) {
 		keys = append(keys, key(fold(s.Node), fold(id)))
 	}
 	return len(keys) > 0, keys, nil
@@ -178,94 +193,90 @@ func (checkIndexer) FromObject(raw any) (bool, [][]byte, error) {
 
 func (checkIndexer) FromArgs(args ...any) ([]byte, error) { return joinArgs(nil, args) }
 
+// unique and many return an index whose keys keyOf makes.
+func unique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
+	return uniqueWith(name, nil, keyOf)
+}
+
+func many[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
+	return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: indexer[T]{keyOf: keyOf}}
+}
+
+// uniqueWith is like unique, for an index whose lookups have keys that argKey makes.
+func uniqueWith[T any](name string, argKey func(...string) []byte, keyOf func(T) []byte) *memdb.IndexSchema {
+	return &memdb.IndexSchema{Name: name, Unique: true, AllowMissing: name != byID, Indexer: indexer[T]{keyOf, argKey}}
+}
+
+// define adds the table to a schema.
+func (t table[T]) define(s *memdb.DBSchema, indexes ...*memdb.IndexSchema) {
+	byName := map[string]*memdb.IndexSchema{}
+	for _, x := range indexes {
+		byName[x.Name] = x
+	}
+	s.Tables[string(t)] = &memdb.TableSchema{Name: string(t), Indexes: byName}
+}
+
 func schema() *memdb.DBSchema {
-	unique := func(name string, x memdb.Indexer) *memdb.IndexSchema {
-		return &memdb.IndexSchema{Name: name, Unique: true, AllowMissing: name != byID, Indexer: x}
-	}
-	many := func(name string, x memdb.Indexer) *memdb.IndexSchema {
-		return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: x}
-	}
 	s := &memdb.DBSchema{Tables: map[string]*memdb.TableSchema{}}
-	table := func(name string, indexes ...*memdb.IndexSchema) {
-		t := &memdb.TableSchema{Name: name, Indexes: map[string]*memdb.IndexSchema{}}
-		for _, x := range indexes {
-			t.Indexes[x.Name] = x
-		}
-		s.Tables[name] = t
-	}
-	table(tableNodes,
-		unique(byID, indexer[*wire.Node]{keyOf: func(n *wire.Node) []byte { return key(fold(n.Node)) }}),
-		unique(byUUID, indexer[*wire.Node]{keyOf: func(n *wire.Node) []byte {
-			if n.ID == "" {
-				return nil
-			}
-			return key(fold(n.ID))
-		}}),
-		many(byAddress, indexer[*wire.Node]{keyOf: func(n *wire.Node) []byte { return addressKey(n.Address) }}),
-		many(byEnd, indexer[*wire.Node]{argKey: rawKey, keyOf: func(n *wire.Node) []byte {
-			if !strings.Contains(n.Node, ".") {
-				return nil
-			}
-			return key(reversed(fold(n.Node)))
-		}}))
-	table(tableServices,
-		unique(byID, indexer[*instance]{keyOf: func(i *instance) []byte { return key(fold(i.node), fold(i.svc.ID), i.svc.ID) }}),
-		many(byName, indexer[*instance]{keyOf: func(i *instance) []byte { return key(fold(i.svc.Service)) }}),
-		many(byAddress, indexer[*instance]{keyOf: func(i *instance) []byte { return addressKey(i.svc.Address) }}))
-	table(tableChecks,
-		unique(byID, indexer[*wire.HealthCheck]{keyOf: func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }}),
-		many(byService, indexer[*wire.HealthCheck]{keyOf: func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }}),
-		many(byName, indexer[*wire.HealthCheck]{keyOf: func(c *wire.HealthCheck) []byte {
-			if c.ServiceID == "" {
-				return nil
-			}
-			return key(fold(c.ServiceName))
-		}}),
-		many(byStatus, indexer[*wire.HealthCheck]{keyOf: func(c *wire.HealthCheck) []byte { return key(c.Status) }}))
-	table(tableKVS,
-		unique(byID, rawOf(func(e *wire.DirEntry) string { return e.Key })),
-		many(bySession, indexer[*wire.DirEntry]{keyOf: func(e *wire.DirEntry) []byte {
-			if e.Session == "" {
-				return nil
-			}
-			return key(fold(e.Session))
-		}}))
-	table(tableTombstones, unique(byID, indexer[*tombstone]{keyOf: func(*tombstone) []byte { return key("") }}))
-	table(tableSessions,
-		unique(byID, indexer[*wire.Session]{keyOf: func(s *wire.Session) []byte { return key(fold(s.ID)) }}),
-		many(byNode, indexer[*wire.Session]{keyOf: func(s *wire.Session) []byte { return key(fold(s.Node)) }}),
-		many(byCheck, checkIndexer{}))
-	table(tableCoordinates,
-		unique(byID, indexer[*nodeCoordinate]{keyOf: func(c *nodeCoordinate) []byte { return key(fold(c.Node), c.Segment) }}))
-	table(tableAutopilot,
-		unique(byID, indexer[*wire.AutopilotConfig]{keyOf: func(*wire.AutopilotConfig) []byte { return key("") }}))
-	table(tableQueries,
-		unique(byID, indexer[*wire.PreparedQuery]{keyOf: func(q *wire.PreparedQuery) []byte { return key(fold(q.ID)) }}),
-		unique(byName, indexer[*wire.PreparedQuery]{keyOf: func(q *wire.PreparedQuery) []byte {
-			if q.Name == "" || q.Template.Type != "" {
-				return nil
-			}
-			return key(fold(q.Name))
-		}}),
-		unique(byPattern, indexer[*wire.PreparedQuery]{keyOf: func(q *wire.PreparedQuery) []byte {
+	tableNodes.define(s,
+		unique(byID, func(n *wire.Node) []byte { return key(fold(n.Node)) }),
+		unique(byUUID, func(n *wire.Node) []byte { return keyIf(n.ID != "", fold(n.ID)) }),
+		many(byAddress, func(n *wire.Node) []byte { return addressKey(n.Address) }),
+		&memdb.IndexSchema{Name: byEnd, AllowMissing: true, Indexer: indexer[*wire.Node]{argKey: rawKey, keyOf: func(n *wire.Node) []byte {
+			return keyIf(strings.Contains(n.Node, "."), reversed(fold(n.Node)))
+		}}})
+	tableServices.define(s,
+		unique(byID, func(i *Instance) []byte { return key(fold(i.Node), fold(i.Service.ID), i.Service.ID) }),
+		many(byName, func(i *Instance) []byte { return key(fold(i.Service.Service)) }),
+		many(byAddress, func(i *Instance) []byte { return addressKey(i.Service.Address) }))
+	tableChecks.define(s,
+		unique(byID, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
+		many(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
+		many(byName, func(c *wire.HealthCheck) []byte { return keyIf(c.ServiceID != "", fold(c.ServiceName)) }),
+		many(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
+	tableKVS.define(s,
+		uniqueWith(byID, rawKey, func(e *wire.DirEntry) []byte { return []byte(e.Key) }),
+		many(bySession, func(e *wire.DirEntry) []byte { return keyIf(e.Session != "", fold(e.Session)) }))
+	tableTombstones.define(s, unique(byID, func(*tombstone) []byte { return key("") }))
+	tableSessions.define(s,
+		unique(byID, func(s *wire.Session) []byte { return key(fold(s.ID)) }),
+		many(byNode, func(s *wire.Session) []byte { return key(fold(s.Node)) }),
+		&memdb.IndexSchema{Name: byCheck, AllowMissing: true, Indexer: checkIndexer{}})
+	tableCoordinates.define(s, unique(byID, func(c *NodeCoordinate) []byte { return key(fold(c.Coordinate.Node), c.Coordinate.Segment) }))
+	tableAutopilot.define(s, unique(byID, func(*wire.AutopilotConfig) []byte { return key("") }))
+	tableQueries.define(s,
+		unique(byID, func(q *wire.PreparedQuery) []byte { return key(fold(q.ID)) }),
+		unique(byName, func(q *wire.PreparedQuery) []byte { return keyIf(q.Name != "" && q.Template.Type == "", fold(q.Name)) }),
+		uniqueWith(byPattern, patternKey, func(q *wire.PreparedQuery) []byte {
 			if q.Template.Type == "" {
 				return nil
 			}
 			return patternKey(fold(q.Name))
-		}, argKey: patternKey}),
-		many(bySession, indexer[*wire.PreparedQuery]{keyOf: func(q *wire.PreparedQuery) []byte {
-			if q.Session == "" {
-				return nil
-			}
-			return key(fold(q.Session))
-		}}))
-	table(tableCARoots, unique(byID, indexer[*wire.CARoot]{keyOf: func(r *wire.CARoot) []byte { return key(r.ID) }}))
-	table(tableJoinTokens, unique(byID, indexer[*wire.JoinToken]{keyOf: func(t *wire.JoinToken) []byte { return key(t.ID) }}))
-	table(tableRevocations, unique(byID, indexer[*wire.Revocation]{keyOf: func(r *wire.Revocation) []byte { return key(fold(r.Node)) }}))
-	table(tableSecurePlan, unique(byID, indexer[*wire.SecurePlan]{keyOf: func(*wire.SecurePlan) []byte { return key("") }}))
-	table(tableAreas, unique(byID, indexer[*wire.Area]{keyOf: func(a *wire.Area) []byte { return key(a.ID) }}))
-	aclSchema(unique, many, table)
-	keptSchema(unique, table)
-	table(tableIndex, unique(byID, rawOf(func(c *scope) string { return c.Key })))
+		}),
+		many(bySession, func(q *wire.PreparedQuery) []byte { return keyIf(q.Session != "", fold(q.Session)) }))
+	tableCARoots.define(s, unique(byID, func(r *wire.CARoot) []byte { return key(r.ID) }))
+	tableJoinTokens.define(s, unique(byID, func(t *wire.JoinToken) []byte { return key(t.ID) }))
+	tableRevocations.define(s, unique(byID, func(r *wire.Revocation) []byte { return key(fold(r.Node)) }))
+	tableSecurePlan.define(s, unique(byID, func(*wire.SecurePlan) []byte { return key("") }))
+	tableAreas.define(s, unique(byID, func(a *wire.Area) []byte { return key(a.ID) }))
+	tableTokens.define(s,
+		unique(byID, func(t *wire.ACLToken) []byte { return key(fold(t.AccessorID)) }),
+		uniqueWith(bySecret, secretKey, func(t *wire.ACLToken) []byte { return secretKey(t.SecretID) }),
+		many(byExpiry, expiryKey))
+	tablePolicies.define(s,
+		unique(byID, func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }),
+		unique(byName, func(p *wire.ACLPolicy) []byte { return key(p.Name) }),
+		unique(byFolded, func(p *wire.ACLPolicy) []byte { return key(fold(p.Name), p.Name) }))
+	tableRoles.define(s,
+		unique(byID, func(r *wire.ACLRole) []byte { return key(fold(r.ID)) }),
+		unique(byName, func(r *wire.ACLRole) []byte { return key(r.Name) }),
+		unique(byFolded, func(r *wire.ACLRole) []byte { return key(fold(r.Name), r.Name) }))
+	tableMethods.define(s, unique(byID, func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }))
+	tableRules.define(s,
+		unique(byID, func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }),
+		many(byMethod, func(r *wire.ACLBindingRule) []byte { return key(r.AuthMethod) }))
+	tableUses.define(s, uniqueWith(byID, rawKey, func(u *ACLTokenUse) []byte { return []byte(usesKey(u.AccessorID)) }))
+	tableConsul.define(s, unique(byID, func(k *ConsulObject) []byte { return key(string(k.Kind), k.Key) }))
+	tableIndex.define(s, uniqueWith(byID, rawKey, func(c *scope) []byte { return []byte(c.Key) }))
 	return s
 }

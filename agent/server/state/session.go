@@ -3,7 +3,6 @@ package state
 import (
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 
 	"lictor/rpc/wire"
@@ -11,11 +10,6 @@ import (
 
 // SessionCreate adds a session. The session must have an ID, its node and its checks must
 // exist, and none of the checks may be critical.
-func (s *Store) SessionCreate(idx uint64, sess *wire.Session) error {
-	return s.Write(func(w *Write) error { return w.SessionCreate(idx, sess) })
-}
-
-// SessionCreate is Store.SessionCreate as part of w.
 func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	n := *sess
 	if n.ID == "" {
@@ -42,66 +36,57 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 		}
 	}
 	n.Checks = nil
-	for id := range sessionChecks(&n) {
+	for _, id := range sessionChecks(&n) {
 		switch c := w.check(n.Node, id); {
 		case c == nil:
 			return fmt.Errorf("Missing check '%s' registration", id)
-		case c.Status == wire.HealthCritical && (w.format1 || c.Type != sessionCheck):
+		case c.Status == wire.HealthCritical && !w.rules.isSessionCheck(c):
 			return fmt.Errorf("Check '%s' is in critical state", id)
 		}
 	}
-	stamp(&n.RaftIndex, 0, idx)
-	w.insert(tableSessions, &n)
-	w.touch(idx, scopeSessions, scopeNodeSessions+fold(n.Node))
+	tableSessions.put(w, idx, nil, &n)
+	w.touch(idx, scopeNodeSessions+fold(n.Node))
 	w.reportSession(idx, &n, wire.HealthPassing, "in force")
 	return nil
 }
 
-// session returns the session with an ID, or nil. By the rules of format 1, the case of the ID counts.
+// session returns the session with an ID, or nil.
 func (w *Write) session(id string) *wire.Session {
-	sess := get[wire.Session](w.Txn, tableSessions, byID, fold(id))
-	if sess != nil && w.format1 && sess.ID != id {
+	sess := tableSessions.get(w.Txn, byID, fold(id))
+	if sess != nil && !w.rules.sameID(sess.ID, id) {
 		return nil
 	}
 	return sess
 }
 
-// sessionChecks yields the IDs of the checks that a session depends on.
-func sessionChecks(s *wire.Session) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for _, id := range s.NodeChecks {
-			if !yield(id) {
-				return
-			}
-		}
-		for _, c := range s.ServiceChecks {
-			if !yield(c.ID) {
-				return
-			}
-		}
+// sessionChecks returns the IDs of the checks that a session depends on.
+func sessionChecks(s *wire.Session) []string {
+	ids := slices.Clip(s.NodeChecks)
+	for _, c := range s.ServiceChecks {
+		ids = append(ids, c.ID)
 	}
+	return ids
 }
 
 // SessionDestroy ends a session. The keys that it holds are released or deleted, as its
 // Behavior says, and nobody can lock them for its LockDelay. Prepared queries that are tied
 // to the session are deleted. SessionDestroy does nothing if there is no such session.
-func (s *Store) SessionDestroy(idx uint64, id string) error {
-	return s.Write(func(w *Write) error { return w.SessionDestroy(idx, id) })
-}
-
-// SessionDestroy is Store.SessionDestroy as part of w.
-func (w *Write) SessionDestroy(idx uint64, id string) error {
+func (w *Write) SessionDestroy(idx uint64, id string) {
 	if sess := w.session(id); sess != nil {
 		w.endSession(idx, sess)
 	}
-	return nil
+}
+
+// dropSession is what a transaction does to delete a session. The keys that it holds stay as they are.
+func (w format2) dropSession(idx uint64, sess *wire.Session) {
+	tableSessions.delete(w.Write, idx, sess)
+	w.touch(idx, scopeNodeSessions+fold(sess.Node))
 }
 
 func (w *Write) endSession(idx uint64, sess *wire.Session) {
-	w.remove(tableSessions, sess)
-	w.touch(idx, scopeSessions, scopeNodeSessions+fold(sess.Node))
+	format2{w}.dropSession(idx, sess)
 	var keys []string
-	for e := range list[wire.DirEntry](w.Txn, tableKVS, bySession, fold(sess.ID)) {
+	for e := range tableKVS.list(w.Txn, bySession, fold(sess.ID)) {
 		keys = append(keys, e.Key)
 		if sess.Behavior == wire.SessionDelete {
 			w.deleteEntry(idx, e)
@@ -111,8 +96,8 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 		n.Session = ""
 		w.putEntry(idx, e, &n)
 	}
-	for q := range list[wire.PreparedQuery](w.Txn, tableQueries, bySession, fold(sess.ID)) {
-		w.deleteQuery(idx, q)
+	for q := range tableQueries.list(w.Txn, bySession, fold(sess.ID)) {
+		tableQueries.delete(w, idx, q)
 	}
 	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.replays() {
 		w.delays = append(w.delays, heldKeys{keys, sess.LockDelay})
@@ -120,53 +105,45 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	w.reportSession(idx, sess, wire.HealthCritical, "is invalid")
 }
 
-// sessionCheck is the type of checks that say whether there is a session with a certain name.
-const sessionCheck = "session"
+// isSessionCheck reports whether a check says if there is a session with a certain name.
+func (format2) isSessionCheck(c *wire.HealthCheck) bool { return c.Type == "session" }
 
 // reportSession sets the checks of this type that are for a session. Their ModifyIndex stays.
 func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what string) {
-	if w.format1 || sess.Name == "" {
+	if sess.Name == "" {
 		return
 	}
-	for c := range list[wire.HealthCheck](w.Txn, tableChecks, byPrefix, fold(sess.Node)) {
-		if c.Type != sessionCheck || c.Definition.SessionName != sess.Name {
+	for c := range tableChecks.list(w.Txn, byPrefix, fold(sess.Node)) {
+		if !w.rules.isSessionCheck(c) || c.Definition.SessionName != sess.Name {
 			continue
 		}
 		w.touchCheck(idx, c) // also the scope of its old status
 		n := *c
 		n.Status, n.Output = status, fmt.Sprintf("Session '%s' %s", sess.ID, what)
 		n.Since = w.failingSince(c, &n)
-		w.insert(tableChecks, &n)
+		tableChecks.insert(w, &n)
 		w.touchCheck(idx, &n)
 	}
 }
 
 // endSessionsOf ends the sessions that depend on c.
 func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
-	for sess := range list[wire.Session](w.Txn, tableSessions, byCheck, fold(c.Node), fold(c.CheckID)) {
-		if w.format1 && !slices.Contains(slices.Collect(sessionChecks(sess)), c.CheckID) {
-			continue
+	for sess := range tableSessions.list(w.Txn, byCheck, fold(c.Node), fold(c.CheckID)) {
+		if slices.ContainsFunc(sessionChecks(sess), func(id string) bool { return w.rules.sameID(id, c.CheckID) }) {
+			w.endSession(idx, sess)
 		}
-		w.endSession(idx, sess)
 	}
 }
 
 // SessionGet returns a session. If there is none, it returns nil and the index of the last
 // change to any session.
 func (s *Store) SessionGet(ws WatchSet, id string) (uint64, *wire.Session) {
-	tx := s.read(ws)
-	sess := watch[wire.Session](tx, ws, tableSessions, byID, fold(id))
-	if sess == nil {
-		return lastIndex(tx, nil, scopeSessions), nil
-	}
-	return sess.ModifyIndex, sess
+	return tableSessions.find(s.read(ws), ws, byID, fold(id))
 }
 
 // SessionList returns all sessions, ordered by ID.
 func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session) {
-	tx := s.read(ws)
-	idx := lastIndex(tx, ws, scopeSessions)
-	return idx, collect(list[wire.Session](tx, tableSessions, byID))
+	return tableSessions.all(s, ws, byID)
 }
 
 // NodeSessions returns the sessions of a node, ordered by ID.
@@ -174,10 +151,5 @@ func (s *Store) NodeSessions(ws WatchSet, node string) (uint64, []*wire.Session)
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := lastIndexOr(tx, ws, scopeNodeSessions+name, scopeNodesGone)
-	return idx, collect(list[wire.Session](tx, tableSessions, byNode, name))
-}
-
-// collect is like slices.Collect, but never returns nil.
-func collect[T any](seq iter.Seq[*T]) []*T {
-	return slices.AppendSeq([]*T{}, seq)
+	return idx, collect(tableSessions.list(tx, byNode, name))
 }

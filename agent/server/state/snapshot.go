@@ -2,7 +2,9 @@ package state
 
 import (
 	"errors"
+	"fmt"
 	"iter"
+	"slices"
 
 	"github.com/hashicorp/go-memdb"
 
@@ -22,91 +24,122 @@ func (s *Snapshot) Close() { s.tx = nil }
 
 // LastIndex returns the index of the last write that changed something.
 func (s *Snapshot) LastIndex() (idx uint64) {
-	for _, i := range s.Indexes() {
-		idx = max(idx, i)
+	for c := range tableIndex.list(s.tx, byID) {
+		idx = max(idx, c.Index)
 	}
 	return idx
 }
+
+// ScopeIndex is the index of a scope: of a table, a node or a service, say. With the Name "", it is that of the last change of
+// anything. Restored scopes without an index of their own get this one: it may be too high, which costs a waiting client one
+// more look, but never too low.
+type ScopeIndex struct {
+	Name  string
+	Index uint64
+}
+
+// Tombstone is the name of a deleted key, and the index of its deletion.
+type Tombstone ScopeIndex
+
+// Groups of tables, each in the order of a snapshot.
+var (
+	dataTables       = []string{string(tableIndex), scopeNodes, scopeServices, scopeChecks, scopeKVS, scopeTombstones, scopeSessions, scopeQueries}
+	membershipTables = []string{scopeAreas, scopeCARoots, scopeJoinTokens, scopeRevocations, SecurePlanScope}
+	aclTables        = []string{string(tableTokens), string(tablePolicies), string(tableRoles), string(tableMethods), string(tableRules), string(tableUses)}
+	otherTables      = []string{scopeCoordinates, string(tableAutopilot), scopeConsul}
+)
 
 // SaysWhoBelongs reports whether a scope is that of the CA certificates, the join tokens, the
 // revocations or the plan for encryption. These say who belongs to the cluster, and how its members
 // recognize each other.
 func SaysWhoBelongs(scope string) bool {
-	return scope == scopeCARoots || scope == scopeJoinTokens || scope == scopeRevocations || scope == scopeSecurePlan
+	return scope != scopeAreas && slices.Contains(membershipTables, scope)
 }
 
-// Indexes returns the keys and indexes of all scopes: of tables, nodes and services.
+// SaysWhoMay reports whether a scope is one of access control.
+func SaysWhoMay(scope string) bool {
+	return scope == ACLBootstrapScope || slices.Contains(aclTables, scope)
+}
+
+// All returns all objects, as Restore.Put takes them. Nodes come before their services, and services before their checks.
+func (s *Snapshot) All() iter.Seq[any] {
+	return s.objects(slices.Concat(dataTables, membershipTables, aclTables, otherTables))
+}
+
+// Membership returns the objects that say who belongs to the cluster, and the network areas.
+func (s *Snapshot) Membership() iter.Seq[any] { return s.objects(membershipTables) }
+
+// AccessControl returns the objects of access control.
+func (s *Snapshot) AccessControl() iter.Seq[any] { return s.objects(aclTables) }
+
+func (s *Snapshot) objects(tables []string) iter.Seq[any] {
+	return func(yield func(any) bool) {
+		more := true
+		for _, table := range tables {
+			it := lookUp(s.tx, table, byID)
+			for obj := it.Next(); obj != nil && more; obj = it.Next() {
+				switch o := obj.(type) {
+				case *scope:
+					more = yield(&ScopeIndex{o.Key, o.Index})
+				case *tombstone:
+					more = o.each(func(t *tombstone) bool { return yield(&Tombstone{t.Key, t.Index}) })
+				case *wire.PreparedQuery:
+					more = yield(s.withSecret(o))
+				default:
+					more = yield(obj)
+				}
+			}
+		}
+	}
+}
+
+// withSecret returns a query that has the secret of its token in place of the token's public name. Consul knows only that form.
+// A snapshot has the secrets of all tokens anyway.
+func (s *Snapshot) withSecret(q *wire.PreparedQuery) *wire.PreparedQuery {
+	t := tableTokens.get(s.tx, byID, fold(q.TokenAccessor))
+	if t == nil {
+		return q
+	}
+	whole := *q
+	whole.Token, whole.TokenAccessor = t.SecretID, ""
+	return &whole
+}
+
+// Indexes returns the names and indexes of all scopes.
 func (s *Snapshot) Indexes() iter.Seq2[string, uint64] {
-	return pairs(list[scope](s.tx, tableIndex, byID), func(c *scope) (string, uint64) { return c.Key, c.Index })
+	return pairs(tableIndex.list(s.tx, byID), func(c *scope) (string, uint64) { return c.Key, c.Index })
 }
 
 // Nodes returns all nodes.
-func (s *Snapshot) Nodes() iter.Seq[*wire.Node] { return list[wire.Node](s.tx, tableNodes, byID) }
+func (s *Snapshot) Nodes() iter.Seq[*wire.Node] { return tableNodes.list(s.tx, byID) }
 
 // Services returns all services with the names of their nodes.
 func (s *Snapshot) Services() iter.Seq2[string, *wire.NodeService] {
-	return pairs(list[instance](s.tx, tableServices, byID), func(i *instance) (string, *wire.NodeService) { return i.node, i.svc })
+	return pairs(tableServices.list(s.tx, byID), func(i *Instance) (string, *wire.NodeService) { return i.Node, i.Service })
 }
 
 // Checks returns all checks.
-func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] {
-	return list[wire.HealthCheck](s.tx, tableChecks, byID)
-}
+func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] { return tableChecks.list(s.tx, byID) }
 
 // Entries returns all entries of the key-value store.
-func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] {
-	return list[wire.DirEntry](s.tx, tableKVS, byID)
-}
-
-// Tombstones returns the deleted keys with the indexes of their deletion.
-func (s *Snapshot) Tombstones() iter.Seq2[string, uint64] {
-	return pairs(tombstones(s.tx).all(), func(t *tombstone) (string, uint64) { return t.Key, t.Index })
-}
+func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return tableKVS.list(s.tx, byID) }
 
 // Sessions returns all sessions.
-func (s *Snapshot) Sessions() iter.Seq[*wire.Session] {
-	return list[wire.Session](s.tx, tableSessions, byID)
-}
+func (s *Snapshot) Sessions() iter.Seq[*wire.Session] { return tableSessions.list(s.tx, byID) }
 
 // PreparedQueries returns all prepared queries.
 func (s *Snapshot) PreparedQueries() iter.Seq[*wire.PreparedQuery] {
-	return list[wire.PreparedQuery](s.tx, tableQueries, byID)
+	return tableQueries.list(s.tx, byID)
 }
 
-// CARoots returns all CA certificates that the cluster trusts.
-func (s *Snapshot) CARoots() iter.Seq[*wire.CARoot] {
-	return list[wire.CARoot](s.tx, tableCARoots, byID)
-}
+// ACLTokens returns all tokens, also those that have expired.
+func (s *Snapshot) ACLTokens() iter.Seq[*wire.ACLToken] { return tableTokens.list(s.tx, byID) }
 
-// JoinTokens returns all join tokens.
-func (s *Snapshot) JoinTokens() iter.Seq[*wire.JoinToken] {
-	return list[wire.JoinToken](s.tx, tableJoinTokens, byID)
-}
+// ACLPolicies returns all policies.
+func (s *Snapshot) ACLPolicies() iter.Seq[*wire.ACLPolicy] { return tablePolicies.list(s.tx, byID) }
 
-// Revocations returns all revocations.
-func (s *Snapshot) Revocations() iter.Seq[*wire.Revocation] {
-	return list[wire.Revocation](s.tx, tableRevocations, byID)
-}
-
-// SecurePlan returns the plan for encryption, or nil if there is none.
-func (s *Snapshot) SecurePlan() *wire.SecurePlan {
-	return get[wire.SecurePlan](s.tx, tableSecurePlan, byID, "")
-}
-
-// Areas returns all network areas.
-func (s *Snapshot) Areas() iter.Seq[*wire.Area] { return list[wire.Area](s.tx, tableAreas, byID) }
-
-// Coordinates returns all coordinates with the indexes of their last change.
-func (s *Snapshot) Coordinates() iter.Seq2[*wire.Coordinate, uint64] {
-	return pairs(list[nodeCoordinate](s.tx, tableCoordinates, byID), func(c *nodeCoordinate) (*wire.Coordinate, uint64) {
-		return c.Coordinate, c.modified
-	})
-}
-
-// Autopilot returns autopilot's configuration, or nil if none was ever set.
-func (s *Snapshot) Autopilot() *wire.AutopilotConfig {
-	return get[wire.AutopilotConfig](s.tx, tableAutopilot, byID, "")
-}
+// ConsulObjects returns all of Consul's objects, ordered by kind and key.
+func (s *Snapshot) ConsulObjects() iter.Seq[*ConsulObject] { return tableConsul.list(s.tx, byID) }
 
 func pairs[T, K, V any](seq iter.Seq[*T], split func(*T) (K, V)) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
@@ -118,13 +151,13 @@ func pairs[T, K, V any](seq iter.Seq[*T], split func(*T) (K, V)) iter.Seq2[K, V]
 	}
 }
 
-// Restore fills an empty store with the contents of a Snapshot, in any order. Readers see
-// nothing of it before Commit. The store takes ownership of the objects.
+// Restore fills an empty store with the objects of a Snapshot, in any order. Readers see
+// nothing of it before Commit.
 type Restore struct {
 	tx   *memdb.Txn
 	hook *tombstoneHook
 	last uint64 // index of the last tombstone
-	all  uint64 // see Index
+	all  uint64 // of the ScopeIndex without a name
 }
 
 // Restore begins to fill s, for whose changes nobody may wait yet. The caller ends it with Commit or
@@ -134,24 +167,96 @@ func (s *Store) Restore() *Restore { return &Restore{tx: s.db.Txn(true), hook: s
 // Abort discards everything that was restored. After Commit it does nothing.
 func (r *Restore) Abort() { r.tx.Abort() }
 
+// Put restores an object. The store takes ownership of it.
+func (r *Restore) Put(obj any) error {
+	switch o := obj.(type) {
+	case *ScopeIndex:
+		if o.Name == "" {
+			r.all = o.Index
+			return nil
+		}
+		return tableIndex.restore(r, &scope{Key: o.Name, Index: o.Index})
+	case *wire.Node:
+		return tableNodes.restoreIf(r, o, o.Node != "", "a node without a name")
+	case *Instance:
+		return tableServices.restoreIf(r, o, o.Service != nil && o.Service.ID != "" && o.Service.Service != "", "a service without a name")
+	case *wire.HealthCheck:
+		return tableChecks.restoreIf(r, o, o.CheckID != "", "a check without an ID")
+	case *wire.DirEntry:
+		return tableKVS.restoreIf(r, o, o.Key != "", "an entry without a key")
+	case *Tombstone:
+		r.last = max(r.last, o.Index)
+		return tableTombstones.restoreIf(r, tombstones(r.tx).put(o.Name, o.Index), o.Name != "", "a tombstone without a key")
+	case *wire.Session:
+		return tableSessions.restoreIf(r, o, o.ID != "", "a session without an ID")
+	case *wire.PreparedQuery:
+		return tableQueries.restoreIf(r, o, o.ID != "", "a prepared query without an ID")
+	case *wire.Area:
+		return tableAreas.restoreIf(r, o, o.ID != "" && o.PeerDatacenter != "", "a network area without an ID or a datacenter")
+	case *wire.CARoot:
+		return tableCARoots.restoreIf(r, o, o.ID != "", "a CA certificate without an ID")
+	case *wire.JoinToken:
+		return tableJoinTokens.restoreIf(r, o, o.ID != "" && len(o.Hash) > 0, "a join token without an ID or a hash")
+	case *wire.Revocation:
+		return tableRevocations.restoreIf(r, o, o.Node != "", "a revocation without a node")
+	case *wire.SecurePlan:
+		return tableSecurePlan.restore(r, o)
+	case *wire.ACLToken:
+		if o.AccessorID == "" && o.Type != "" {
+			o.AccessorID = provisionalAccessor(o.SecretID, o.CreateIndex)
+		}
+		o.ACLIdentities = withoutNil(o.ACLIdentities)
+		return tableTokens.restoreIf(r, o, o.AccessorID != "" && o.SecretID != "", "a token without an AccessorID or a SecretID")
+	case *wire.ACLPolicy:
+		return tablePolicies.restoreIf(r, o, o.ID != "" && o.Name != "", "a policy without an ID or a name")
+	case *wire.ACLRole:
+		o.ACLIdentities = withoutNil(o.ACLIdentities)
+		return tableRoles.restoreIf(r, o, o.ID != "" && o.Name != "", "a role without an ID or a name")
+	case *wire.ACLAuthMethod:
+		return tableMethods.restoreIf(r, o, o.Name != "", "an auth method without a name")
+	case *wire.ACLBindingRule:
+		return tableRules.restoreIf(r, o, o.ID != "", "a binding rule without an ID")
+	case *ACLTokenUse:
+		return tableUses.restoreIf(r, o, !o.Time.IsZero(), "a use of a token without a time")
+	case *NodeCoordinate:
+		o.Index = max(o.Index, r.all)
+		return tableCoordinates.restoreIf(r, o, o.Coordinate != nil && o.Coordinate.Coord != nil, "a coordinate that is none")
+	case *wire.AutopilotConfig:
+		return tableAutopilot.restore(r, o)
+	case *ConsulObject:
+		return tableConsul.restore(r, o)
+	}
+	return fmt.Errorf("the store has no table for a %T", obj)
+}
+
+func (t table[T]) restore(r *Restore, obj *T) error { return r.tx.Insert(string(t), obj) }
+
+// restoreIf restores an object if it is valid. Otherwise it returns an error with the text fault.
+func (t table[T]) restoreIf(r *Restore, obj *T, valid bool, fault string) error {
+	if !valid {
+		return errors.New(fault)
+	}
+	return t.restore(r, obj)
+}
+
 // Commit makes the restored objects visible. It returns an error if the node of a service,
 // check or session is missing, or the service of a check.
 func (r *Restore) Commit() error {
-	for i := range list[instance](r.tx, tableServices, byID) {
-		if get[wire.Node](r.tx, tableNodes, byID, fold(i.node)) == nil {
+	for i := range tableServices.list(r.tx, byID) {
+		if tableNodes.get(r.tx, byID, fold(i.Node)) == nil {
 			return ErrMissingNode
 		}
 	}
-	for c := range list[wire.HealthCheck](r.tx, tableChecks, byID) {
-		if get[wire.Node](r.tx, tableNodes, byID, fold(c.Node)) == nil {
+	for c := range tableChecks.list(r.tx, byID) {
+		if tableNodes.get(r.tx, byID, fold(c.Node)) == nil {
 			return ErrMissingNode
 		}
-		if c.ServiceID != "" && get[instance](r.tx, tableServices, byPrefix, fold(c.Node), fold(c.ServiceID)) == nil {
+		if c.ServiceID != "" && tableServices.get(r.tx, byPrefix, fold(c.Node), fold(c.ServiceID)) == nil {
 			return wire.ErrMissingService
 		}
 	}
-	for sess := range list[wire.Session](r.tx, tableSessions, byID) {
-		if get[wire.Node](r.tx, tableNodes, byID, fold(sess.Node)) == nil {
+	for sess := range tableSessions.list(r.tx, byID) {
+		if tableNodes.get(r.tx, byID, fold(sess.Node)) == nil {
 			return ErrMissingNode
 		}
 	}
@@ -166,157 +271,35 @@ func (r *Restore) Commit() error {
 }
 
 // fillScopes gives each scope that has no index the one of the last change.
-func (r *Restore) fillScopes() error {
+func (r *Restore) fillScopes() (err error) {
 	if r.all == 0 {
 		return nil
 	}
-	scopes := map[string]bool{}
-	add := func(names ...string) {
-		for _, n := range names {
-			scopes[n] = true
-		}
-	}
-	// Those of keys, sessions, queries and access control are in every snapshot in which they ever changed.
-	add(scopeNodes, scopeServices, scopeChecks, scopeNames, scopeNodesGone, scopeServicesGone,
-		scopeCARoots, scopeJoinTokens, scopeRevocations, scopeSecurePlan, scopeAreas, tableConsul)
-	for n := range list[wire.Node](r.tx, tableNodes, byID) {
-		name := fold(n.Node)
-		add(scopeNode+name, scopeNodeChecks+name, scopeNodeSessions+name)
-	}
-	for i := range list[instance](r.tx, tableServices, byID) {
-		name := fold(i.svc.Service)
-		add(scopeCatalog+name, scopeHealth+name, scopeSvcChecks+name)
-	}
-	for c := range list[wire.HealthCheck](r.tx, tableChecks, byID) {
-		if c.ServiceID != "" {
-			add(scopeSvcChecks + fold(c.ServiceName))
-		}
-		if hasScope(c.Status) {
-			add(scopeStatus + c.Status)
-		}
-	}
-	for name := range scopes {
-		if get[scope](r.tx, tableIndex, byID, name) == nil {
-			if err := r.tx.Insert(tableIndex, &scope{Key: name, Index: r.all}); err != nil {
-				return err
+	fill := func(names ...string) {
+		for _, name := range names {
+			if err == nil && tableIndex.get(r.tx, byID, name) == nil {
+				err = tableIndex.restore(r, &scope{Key: name, Index: r.all})
 			}
 		}
 	}
-	return nil
-}
-
-// Index restores one pair that Snapshot.Indexes returned. With the name "", idx is that of the last change
-// of anything. Scopes without an index of their own then get this one: it may be too high, which costs a
-// waiting client one more look, but never too low.
-func (r *Restore) Index(name string, idx uint64) error {
-	if name == "" {
-		r.all = idx
-		return nil
+	// Those of keys, sessions, queries and access control are in every snapshot in which they ever changed.
+	fill(scopeNodes, scopeServices, scopeChecks, scopeNames, scopeNodesGone, scopeServicesGone, scopeConsul)
+	fill(membershipTables...)
+	for n := range tableNodes.list(r.tx, byID) {
+		name := fold(n.Node)
+		fill(scopeNode+name, scopeNodeChecks+name, scopeNodeSessions+name)
 	}
-	return r.tx.Insert(tableIndex, &scope{Key: name, Index: idx})
-}
-
-// Node restores a node.
-func (r *Restore) Node(n *wire.Node) error {
-	if n.Node == "" {
-		return errors.New("a node without a name")
+	for i := range tableServices.list(r.tx, byID) {
+		name := fold(i.Service.Service)
+		fill(scopeCatalog+name, scopeHealth+name, scopeSvcChecks+name)
 	}
-	return r.tx.Insert(tableNodes, n)
-}
-
-// Service restores a service of a node.
-func (r *Restore) Service(node string, svc *wire.NodeService) error {
-	if svc == nil || svc.ID == "" || svc.Service == "" {
-		return errors.New("a service without a name")
+	for c := range tableChecks.list(r.tx, byID) {
+		if c.ServiceID != "" {
+			fill(scopeSvcChecks + fold(c.ServiceName))
+		}
+		if hasScope(c.Status) {
+			fill(scopeStatus + c.Status)
+		}
 	}
-	return r.tx.Insert(tableServices, &instance{node, svc})
+	return err
 }
-
-// Check restores a check.
-func (r *Restore) Check(c *wire.HealthCheck) error {
-	if c.CheckID == "" {
-		return errors.New("a check without an ID")
-	}
-	return r.tx.Insert(tableChecks, c)
-}
-
-// Entry restores a key.
-func (r *Restore) Entry(e *wire.DirEntry) error {
-	if e.Key == "" {
-		return errors.New("an entry without a key")
-	}
-	return r.tx.Insert(tableKVS, e)
-}
-
-// Tombstone restores the index at which a key was deleted.
-func (r *Restore) Tombstone(key string, idx uint64) error {
-	if key == "" {
-		return errors.New("a tombstone without a key")
-	}
-	r.last = max(r.last, idx)
-	return r.tx.Insert(tableTombstones, tombstones(r.tx).put(key, idx))
-}
-
-// Session restores a session.
-func (r *Restore) Session(s *wire.Session) error {
-	if s.ID == "" {
-		return errors.New("a session without an ID")
-	}
-	return r.tx.Insert(tableSessions, s)
-}
-
-// PreparedQuery restores a prepared query.
-func (r *Restore) PreparedQuery(q *wire.PreparedQuery) error {
-	if q.ID == "" {
-		return errors.New("a prepared query without an ID")
-	}
-	return r.tx.Insert(tableQueries, q)
-}
-
-// CARoot restores a CA certificate.
-func (r *Restore) CARoot(root *wire.CARoot) error {
-	if root.ID == "" {
-		return errors.New("a CA certificate without an ID")
-	}
-	return r.tx.Insert(tableCARoots, root)
-}
-
-// JoinToken restores a join token.
-func (r *Restore) JoinToken(t *wire.JoinToken) error {
-	if t.ID == "" || len(t.Hash) == 0 {
-		return errors.New("a join token without an ID or a hash")
-	}
-	return r.tx.Insert(tableJoinTokens, t)
-}
-
-// Revocation restores a revocation.
-func (r *Restore) Revocation(v *wire.Revocation) error {
-	if v.Node == "" {
-		return errors.New("a revocation without a node")
-	}
-	return r.tx.Insert(tableRevocations, v)
-}
-
-// Area restores a network area.
-func (r *Restore) Area(a *wire.Area) error {
-	if a.ID == "" || a.PeerDatacenter == "" {
-		return errors.New("a network area without an ID or a datacenter")
-	}
-	return r.tx.Insert(tableAreas, a)
-}
-
-// SecurePlan restores the plan for encryption.
-func (r *Restore) SecurePlan(p *wire.SecurePlan) error {
-	return r.tx.Insert(tableSecurePlan, p)
-}
-
-// Coordinate restores a coordinate.
-func (r *Restore) Coordinate(c *wire.Coordinate, modified uint64) error {
-	if c == nil || c.Coord == nil {
-		return errors.New("a coordinate that is none")
-	}
-	return r.tx.Insert(tableCoordinates, &nodeCoordinate{c, max(modified, r.all)})
-}
-
-// Autopilot restores autopilot's configuration.
-func (r *Restore) Autopilot(c *wire.AutopilotConfig) error { return r.tx.Insert(tableAutopilot, c) }

@@ -19,13 +19,15 @@
 // The maps and slices inside an object that a write received belong to the store. The
 // outermost slice or map that a read returns belongs to the caller.
 //
-// The names of nodes and services are compared without regard to case. The IDs of services
-// and checks are case-sensitive.
+// The names of nodes and services are compared without regard to case, and so are the IDs of services, checks and
+// sessions. Log entries of format 1 follow other rules, which are all in format1.go.
 package state
 
 import (
+	"maps"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-memdb"
@@ -76,27 +78,16 @@ func (s *Store) AbandonCh() <-chan struct{} { return s.abandoned }
 func (s *Store) Abandon() { s.abandon.Do(func() { close(s.abandoned) }) }
 
 // OnTombstone sets the function that is called after each write that left tombstones, with
-// the index of the write. It runs on the writing goroutine and must not block. A nil
-// function removes the previous one.
-func (s *Store) OnTombstone(fn func(idx uint64)) { s.hook.set(fn) }
+// the index of the write. It runs on the writing goroutine and must not block.
+func (s *Store) OnTombstone(fn func(idx uint64)) { s.hook.fn.Store(&fn) }
 
 type tombstoneHook struct {
-	mu sync.Mutex // guards fn
-	fn func(idx uint64)
-}
-
-func (h *tombstoneHook) set(fn func(idx uint64)) {
-	h.mu.Lock()
-	h.fn = fn
-	h.mu.Unlock()
+	fn atomic.Pointer[func(idx uint64)]
 }
 
 func (h *tombstoneHook) call(idx uint64) {
-	h.mu.Lock()
-	fn := h.fn
-	h.mu.Unlock()
-	if fn != nil {
-		fn(idx)
+	if fn := h.fn.Load(); fn != nil {
+		(*fn)(idx)
 	}
 }
 
@@ -125,11 +116,7 @@ func (d *lockDelays) add(keys []string, delay time.Duration) {
 		d.until = map[string]time.Time{}
 	}
 	if now.After(d.sweep) {
-		for k, t := range d.until {
-			if !t.After(now) {
-				delete(d.until, k)
-			}
-		}
+		maps.DeleteFunc(d.until, func(_ string, t time.Time) bool { return !t.After(now) })
 		d.sweep = now.Add(maxLockDelay)
 	}
 	until := now.Add(min(delay, maxLockDelay))

@@ -9,39 +9,27 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Kinds of kept objects. Those of the CA are in caroots.go.
-const (
-	KindIntention   byte = 12 // of Consul before 1.9
-	KindConfigEntry byte = 22 // config entries, which include intentions
-	KindFederation  byte = 30 // other programs write one at each first election
-	KindMetadata    byte = 31
-)
-
-// finishedKey is the key of the metadata with which an operator says that the cluster stays with this program.
-const finishedKey = LictorPrefix + "only"
-
-// MayGoBack reports whether another program of the family has founded the cluster, and nobody has said yet that
-// the cluster stays with this one. Until then, only what the other program knows may be written: its servers
-// may come back.
+// MayGoBack reports whether Consul has founded the cluster, and nobody has said yet that the cluster stays with Lictor.
+// Until then, only what Consul knows may be written: its servers may come back.
 func (s *Store) MayGoBack() bool { return mayGoBack(s.read(nil)) }
 
 // MayGoBack is like Store.MayGoBack.
 func (s *Snapshot) MayGoBack() bool { return mayGoBack(s.tx) }
 
 func mayGoBack(tx *memdb.Txn) bool {
-	return get[ConsulObject](tx, tableConsul, byID, string(KindMetadata), finishedKey) == nil && foundedByConsul(tx)
+	return metadata(tx, nil, FinishedKey) == nil && foundedByConsul(tx)
 }
 
 // foundedByConsul reports whether the state has what only a leader of Consul writes. From release 1.8 on, that is the
 // state of the federation. Consul 1.7 without a CA leaves nothing but the form in which it registers its servers.
 func foundedByConsul(tx *memdb.Txn) bool {
-	if get[ConsulObject](tx, tableConsul, byPrefix, string(KindFederation)) != nil || get[ConsulObject](tx, tableConsul, byPrefix, string(KindCAConfig)) != nil {
+	if tableConsul.get(tx, byPrefix, string(KindFederation)) != nil || tableConsul.get(tx, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
-	return get[wire.CARoot](tx, tableCARoots, byID) == nil && RegisteredByOldConsul(consulServices(tx))
+	return tableCARoots.get(tx, byID) == nil && RegisteredByOldConsul(consulServices(tx))
 }
 
-// Keys in the metadata of the service "consul". This program writes both.
+// Keys in the metadata of the service "consul". Lictor writes both.
 const (
 	RaftVersionMeta = "raft_version" // only very old releases of Consul do not write it
 	ReadReplicaMeta = "read_replica" // Consul writes it from release 1.9 on
@@ -57,8 +45,8 @@ func hasOldForm(server *wire.NodeService) bool { return server.Meta[ReadReplicaM
 
 // consulServices returns all instances with the name "consul".
 func consulServices(tx *memdb.Txn) (all []*wire.NodeService) {
-	for i := range list[instance](tx, tableServices, byName, wire.ConsulService) {
-		all = append(all, i.svc)
+	for i := range tableServices.list(tx, byName, wire.ConsulService) {
+		all = append(all, i.Service)
 	}
 	return all
 }
@@ -98,15 +86,6 @@ func (s *Store) FromBefore(release string) bool {
 // releaseOf returns the release of a server for package semver. Very old ones have none, which sorts first.
 func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
 
-// Finished returns the object that FinishTakeover writes with the log entry at idx.
-func Finished(idx uint64) *ConsulObject {
-	return &ConsulObject{Kind: KindMetadata, Key: finishedKey, Body: map[string]any{"Key": finishedKey, "Value": "true"},
-		RaftIndex: wire.RaftIndex{CreateIndex: idx, ModifyIndex: idx}}
-}
-
-// IsFinished reports whether k is the object that FinishTakeover writes.
-func IsFinished(k *ConsulObject) bool { return k.Kind == KindMetadata && k.Key == finishedKey }
-
 // ManagementToken is the key of the metadata with the secret that Consul's servers use among themselves.
 const ManagementToken = "server-management-token"
 
@@ -114,14 +93,10 @@ const ManagementToken = "server-management-token"
 // reports whether there is one that does not count any more.
 func (s *Store) ServersToken(ws WatchSet) (secret string, expired bool) {
 	tx := s.read(ws)
-	k := watch[ConsulObject](tx, ws, tableConsul, byID, string(KindMetadata), ManagementToken)
-	watch[ConsulObject](tx, ws, tableConsul, byID, string(KindMetadata), finishedKey)
+	k := metadata(tx, ws, ManagementToken)
+	metadata(tx, ws, FinishedKey)
 	if k == nil || !mayGoBack(tx) {
 		return "", k != nil
 	}
-	secret, _ = k.Body.(map[string]any)["Value"].(string)
-	return secret, false
+	return k.metadataValue(), false
 }
-
-// FinishTakeover is the change that ends MayGoBack.
-func FinishTakeover() MetadataChange { return MetadataChange{Key: finishedKey, Value: []byte("true")} }

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"iter"
 	"math/rand/v2"
 	"strings"
 
@@ -109,17 +108,13 @@ func (t *tombstone) lastBelow(prefix string, noneBefore, noneAfter bool) uint64 
 	return t.before.lastBelow(prefix, noneBefore, noneAfter)
 }
 
-// all yields all tombstones in the order of their keys.
-func (t *tombstone) all() iter.Seq[*tombstone] {
-	return func(yield func(*tombstone) bool) { t.each(yield) }
-}
-
+// each calls yield for all tombstones in the order of their keys. It stops and returns false when yield does.
 func (t *tombstone) each(yield func(*tombstone) bool) bool {
 	return t == nil || t.before.each(yield) && yield(t) && t.after.each(yield)
 }
 
 // tombstones returns the tree of all tombstones, or nil.
-func tombstones(tx *memdb.Txn) *tombstone { return get[tombstone](tx, tableTombstones, byID) }
+func tombstones(tx *memdb.Txn) *tombstone { return tableTombstones.get(tx, byID) }
 
 // allTombstones returns the tombstones as w leaves them.
 func (w *Write) allTombstones() *tombstone {
@@ -137,8 +132,8 @@ func (w *Write) writeTombstones() {
 		return
 	}
 	if w.tombstones != nil {
-		w.insert(tableTombstones, w.tombstones)
+		tableTombstones.insert(w, w.tombstones)
 	} else if old := tombstones(w.Txn); old != nil {
-		w.remove(tableTombstones, old)
+		tableTombstones.remove(w, old)
 	}
 }

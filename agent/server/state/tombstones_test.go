@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"lictor/agent/server/state"
+	"lictor/rpc/wire"
 )
 
 // The index of a prefix is that of the last write or deletion below it. The test keeps a list of both, and
@@ -54,7 +55,12 @@ func TestIndexOfAPrefixAfterDeletions(t *testing.T) {
 	snap := s.Snapshot()
 	defer snap.Close()
 	var keys []string
-	for k, idx := range snap.Tombstones() {
+	for obj := range snap.All() {
+		stone, is := obj.(*state.Tombstone)
+		if !is {
+			continue
+		}
+		k, idx := stone.Name, stone.Index
 		if keys = append(keys, k); deleted[k] != idx {
 			t.Errorf("the snapshot has %q with %d, want %d", k, idx, deleted[k])
 		}
@@ -72,16 +78,16 @@ func TestTombstonesWithinOneWrite(t *testing.T) {
 	must(t, s.KVSSet(2, kv("b", "")))
 	must(t, s.KVSDelete(3, "a"))
 	w := s.Begin()
-	must(t, w.KVSDelete(4, "b"))
-	must(t, w.ReapTombstones(4, 3))
+	must(t, changeKey(w, 4, wire.KVDelete, "b"))
+	w.ReapTombstones(4, 3)
 	w.Commit()
 	if got := s.LastTombstone(); got != 4 {
 		t.Errorf("last tombstone %d, want that of b", got)
 	}
 	w = s.Begin()
-	must(t, w.KVSSet(5, kv("c", "")))
-	must(t, w.KVSDelete(5, "c"))
-	must(t, w.ReapTombstones(5, 5))
+	must(t, changeKey(w, 5, wire.KVSet, "c"))
+	must(t, changeKey(w, 5, wire.KVDelete, "c"))
+	w.ReapTombstones(5, 5)
 	w.Commit()
 	if got := s.LastTombstone(); got != 0 {
 		t.Errorf("last tombstone %d, want none", got)
@@ -134,4 +140,9 @@ func BenchmarkKVSDeleteTree(b *testing.B) {
 		b.StartTimer()
 		must(b, s.KVSDeleteTree(10_001, "jobs/"))
 	}
+}
+
+func changeKey(w *state.Write, idx uint64, op wire.KVOp, key string) error {
+	_, err := w.KVS(idx, op, kv(key, ""))
+	return err
 }

@@ -11,52 +11,39 @@ import (
 // TxnRW runs all operations in order, as one write. If any of them fails, the store stays
 // as it was, and TxnRW returns an error for each operation that failed.
 func (s *Store) TxnRW(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
-	return s.txn(idx, ops, false)
+	return s.Begin().commitOps(idx, ops)
 }
 
-// TxnFirstFormat is like TxnRW, by the rules of format 1.
-func (s *Store) TxnFirstFormat(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
-	return s.txn(idx, ops, true)
-}
-
-func (s *Store) txn(idx uint64, ops []*wire.TxnOp, first bool) ([]*wire.TxnResult, []*wire.TxnError) {
-	w := s.Begin()
+// commitOps runs the operations of a transaction, and ends w.
+func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
 	defer w.Abort()
-	w.FirstFormat(first)
 	results, errs := w.runOps(idx, ops, false)
-	if len(errs) > 0 {
-		return nil, errs
+	if len(errs) == 0 {
+		w.Commit()
 	}
-	w.Commit()
-	return results, nil
+	return results, errs
 }
 
 // TxnRO is like TxnRW, but refuses operations that write. It returns the highest index of
 // the tables that a transaction can read.
 func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.TxnError) {
-	w := &Write{Txn: s.read(nil), store: s} // only reads, and is never committed
+	w := s.beginWith(s.read(nil))
 	idx := lastIndex(w.Txn, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
 	results, errs := w.runOps(0, ops, true)
-	if len(errs) > 0 {
-		return idx, nil, errs
-	}
-	return idx, results, nil
+	return idx, results, errs
 }
 
 // TxnIdle runs a transaction that changes nothing: it only reads, or deletes what is not there. It returns false if an
 // operation would change something.
 func (s *Store) TxnIdle(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool) {
-	w := &Write{Txn: s.read(nil), store: s} // see TxnRO
+	w := s.beginWith(s.read(nil))
 	for _, op := range ops {
 		if !OnlyReads(op) && !w.deletesNothing(op) {
 			return nil, nil, false
 		}
 	}
 	results, errs = w.runOps(0, ops, false)
-	if len(errs) > 0 {
-		return nil, errs, true
-	}
-	return results, nil, true
+	return results, errs, true
 }
 
 // deletesNothing reports whether an operation deletes what is not there.
@@ -65,11 +52,11 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	case op.KV != nil && op.KV.Verb == wire.KVDelete:
 		return w.entry(op.KV.DirEnt.Key) == nil
 	case op.KV != nil && op.KV.Verb == wire.KVDeleteTree:
-		return get[wire.DirEntry](w.Txn, tableKVS, byPrefix, op.KV.DirEnt.Key) == nil
+		return tableKVS.get(w.Txn, byPrefix, op.KV.DirEnt.Key) == nil
 	case op.Node != nil && op.Node.Verb == wire.VerbDelete:
 		return w.nodeOf(&op.Node.Node) == nil
 	case op.Service != nil && op.Service.Verb == wire.VerbDelete:
-		return w.instance(op.Service.Node, op.Service.Service.IDOrName()) == nil
+		return w.service(op.Service.Node, op.Service.Service.IDOrName()) == nil
 	case op.Check != nil && op.Check.Verb == wire.VerbDelete:
 		return w.check(op.Check.Check.Node, op.Check.Check.IDOrName()) == nil
 	case op.Session != nil && op.Session.Verb == wire.VerbDelete:
@@ -110,6 +97,7 @@ var errTooManyResults = fmt.Errorf("the results of the transaction are more than
 
 var errReadOnly = errors.New("a transaction that only reads cannot write")
 
+// runOps returns the results of the operations, or the errors of those that failed.
 func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.TxnResult, []*wire.TxnError) {
 	results := make([]*wire.TxnResult, 0, len(ops))
 	var errs []*wire.TxnError
@@ -128,7 +116,10 @@ func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.Tx
 		}
 		results = append(results, got...)
 	}
-	return results, errs
+	if len(errs) > 0 {
+		return nil, errs
+	}
+	return results, nil
 }
 
 // OnlyReads reports whether an operation changes nothing.
@@ -153,7 +144,7 @@ func OnlyReads(op *wire.TxnOp) bool {
 }
 
 func (w *Write) runOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
-	var r *wire.TxnResult
+	var r wire.TxnResult
 	var err error
 	switch {
 	case op == nil:
@@ -161,23 +152,25 @@ func (w *Write) runOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
 	case op.KV != nil:
 		return w.kvOp(idx, op.KV)
 	case op.Node != nil:
-		r, err = w.nodeOp(idx, op.Node)
+		r.Node, err = w.nodeOp(idx, op)
 	case op.Service != nil:
-		r, err = w.serviceOp(idx, op.Service)
+		r.Service, err = w.serviceOp(idx, op)
 	case op.Check != nil:
-		r, err = w.checkOp(idx, op.Check)
+		r.Check, err = w.checkOp(idx, op)
 	case op.Session != nil:
 		if op.Session.Verb != wire.VerbDelete {
 			return nil, fmt.Errorf("unknown session verb %q", op.Session.Verb)
 		}
-		return nil, w.dropSession(idx, op.Session.Session.ID)
+		if sess := w.session(op.Session.Session.ID); sess != nil {
+			w.rules.dropSession(idx, sess)
+		}
 	default:
 		return nil, errors.New("no operation given")
 	}
-	if r == nil {
+	if r == (wire.TxnResult{}) {
 		return nil, err
 	}
-	return []*wire.TxnResult{r}, err
+	return []*wire.TxnResult{&r}, nil
 }
 
 // withoutValue returns the entry as the result of a write, which does not repeat the value.
@@ -187,56 +180,26 @@ func withoutValue(e *wire.DirEntry) []*wire.TxnResult {
 	return []*wire.TxnResult{{KV: &n}}
 }
 
-func (w *Write) kvOp(idx uint64, op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
-	e := &op.DirEnt
-	var n *wire.DirEntry
-	var err error
-	failed := ""
-	switch op.Verb {
-	case wire.KVSet:
-		n, err = w.kvsSet(idx, e)
-	case wire.KVCAS:
-		n, err = w.kvsSetCAS(idx, e)
-		failed = "failed to set key %q, index is stale"
-	case wire.KVLock:
-		n, err = w.kvsLock(idx, e)
-		failed = "failed to lock key %q, lock is already held"
-	case wire.KVUnlock:
-		n, err = w.kvsUnlock(idx, e)
-		failed = "failed to unlock key %q, lock isn't held, or is held by another session"
-	case wire.KVDelete:
-		return nil, w.KVSDelete(idx, e.Key)
-	case wire.KVDeleteTree:
-		return nil, w.KVSDeleteTree(idx, e.Key)
-	case wire.KVDeleteCAS:
-		ok, err := w.KVSDeleteCAS(idx, e.ModifyIndex, e.Key)
-		if err == nil && !ok {
-			err = fmt.Errorf("failed to delete key %q, index is stale", e.Key)
-		}
-		return nil, err
-	default:
-		return w.kvRead(op)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if n == nil {
-		return nil, fmt.Errorf(failed, e.Key)
-	}
-	return withoutValue(n), nil
+// failedConditions are the errors of the operations on keys whose condition does not hold.
+var failedConditions = map[wire.KVOp]string{
+	wire.KVCAS:       "failed to set key %q, index is stale",
+	wire.KVLock:      "failed to lock key %q, lock is already held",
+	wire.KVUnlock:    "failed to unlock key %q, lock isn't held, or is held by another session",
+	wire.KVDeleteCAS: "failed to delete key %q, index is stale",
 }
 
-// dropSession removes a session. By the rules of format 1, it also releases the keys that the session
-// holds.
-func (w *Write) dropSession(idx uint64, id string) error {
-	if w.format1 {
-		return w.SessionDestroy(idx, id)
+func (w *Write) kvOp(idx uint64, op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
+	if !ChangesKeys(op.Verb) {
+		return w.kvRead(op)
 	}
-	if sess := w.session(id); sess != nil {
-		w.remove(tableSessions, sess)
-		w.touch(idx, scopeSessions, scopeNodeSessions+fold(sess.Node))
+	written, done, err := w.rules.changeKey(idx, op.Verb, &op.DirEnt)
+	switch {
+	case written != nil:
+		return withoutValue(written), nil
+	case err == nil && !done:
+		err = fmt.Errorf(failedConditions[op.Verb], op.DirEnt.Key)
 	}
-	return nil
+	return nil, err
 }
 
 func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
@@ -245,7 +208,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	switch op.Verb {
 	case wire.KVGetTree:
 		results := []*wire.TxnResult{}
-		for e := range list[wire.DirEntry](w.Txn, tableKVS, byPrefix, e.Key) {
+		for e := range tableKVS.list(w.Txn, byPrefix, e.Key) {
 			results = append(results, &wire.TxnResult{KV: e})
 		}
 		return results, nil
@@ -280,10 +243,8 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	return withoutValue(cur), nil
 }
 
-func notThere(name string) error { return fmt.Errorf("%s doesn't exist", name) }
-
 // NotThere returns the error of an operation that reads a node, a service or a check that does not exist.
-func NotThere(op *wire.TxnOp) error { return notThere(objectName(op)) }
+func NotThere(op *wire.TxnOp) error { return fmt.Errorf("%s doesn't exist", objectName(op)) }
 
 // objectName returns how errors name the object of an operation.
 func objectName(op *wire.TxnOp) string {
@@ -296,46 +257,30 @@ func objectName(op *wire.TxnOp) string {
 	return fmt.Sprintf("check %q on node %q", op.Check.Check.IDOrName(), op.Check.Check.Node)
 }
 
-// object is the node, service or check that an operation of a transaction reads or changes.
-type object struct {
-	name   string
-	exists bool
-	index  uint64 // ModifyIndex of the object, if it exists
-	get    func() *wire.TxnResult
-	set    func() (*wire.TxnResult, error)
-	delete func()
-}
-
-// apply runs the operation that verb names. The verbs cas and delete-cas compare want with
-// the index of the object.
-func (o object) apply(verb string, want uint64) (*wire.TxnResult, error) {
-	fresh := o.exists && o.index == want
+// runVerb does what the verb of an operation says with a node, a service or a check. cur is the one in the store, or nil. The
+// verbs cas and delete-cas compare want with its index. runVerb returns the object that is the result, if the verb has one.
+func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func() (*T, error), remove func()) (*T, error) {
 	switch verb {
 	case wire.VerbGet:
-		if !o.exists {
-			return nil, notThere(o.name)
+		if cur == nil {
+			return nil, NotThere(op)
 		}
-		return o.get(), nil
-	case wire.VerbSet:
-		return o.set()
-	case wire.VerbCAS:
-		if !fresh && (o.exists || want != 0) {
-			return nil, fmt.Errorf("failed to set %s, index is stale", o.name)
+		return cur, nil
+	case wire.VerbSet, wire.VerbCAS:
+		if verb == wire.VerbCAS && indexesOf(cur).ModifyIndex != want {
+			return nil, fmt.Errorf("failed to set %s, index is stale", objectName(op))
 		}
-		return o.set()
-	case wire.VerbDelete:
-		if o.exists {
-			o.delete()
+		return set()
+	case wire.VerbDelete, wire.VerbDeleteCAS:
+		if verb == wire.VerbDeleteCAS && (want == 0 || !isCurrent(cur, want)) {
+			return nil, fmt.Errorf("failed to delete %s, index is stale", objectName(op))
 		}
-		return nil, nil
-	case wire.VerbDeleteCAS:
-		if !fresh || want == 0 {
-			return nil, fmt.Errorf("failed to delete %s, index is stale", o.name)
+		if cur != nil {
+			remove()
 		}
-		o.delete()
 		return nil, nil
 	}
-	return nil, fmt.Errorf("unknown verb %q for %s", verb, o.name)
+	return nil, fmt.Errorf("unknown verb %q for %s", verb, objectName(op))
 }
 
 // nodeOf returns the node that an operation means, by its ID or its name, or nil.
@@ -348,78 +293,52 @@ func (w *Write) nodeOf(n *wire.Node) *wire.Node {
 	return w.node(n.Node)
 }
 
-func (w *Write) nodeOp(idx uint64, op *wire.TxnNodeOp) (*wire.TxnResult, error) {
-	n := op.Node
+func (w *Write) nodeOp(idx uint64, op *wire.TxnOp) (*wire.Node, error) {
+	n := op.Node.Node
 	cur := w.nodeOf(&n)
-	o := object{
-		name: objectName(&wire.TxnOp{Node: op}), exists: cur != nil,
-		get: func() *wire.TxnResult { return &wire.TxnResult{Node: cur} },
-		set: func() (*wire.TxnResult, error) {
-			if n.Node == "" {
-				return nil, errors.New("Must provide node")
-			}
-			if err := w.nameIsFree(w.node(n.Node), n.ID); err != nil {
-				return nil, err
-			}
-			return &wire.TxnResult{Node: w.ensureNode(idx, &n)}, nil
-		},
-		delete: func() { w.deleteNode(idx, cur) },
+	set := func() (*wire.Node, error) {
+		if n.Node == "" {
+			return nil, errors.New("Must provide node")
+		}
+		if err := w.rules.nameIsFree(w.node(n.Node), n.ID); err != nil {
+			return nil, err
+		}
+		return w.rules.ensureNode(idx, &n), nil
 	}
-	if cur != nil {
-		o.index = cur.ModifyIndex
-	}
-	return o.apply(op.Verb, n.ModifyIndex)
+	return runVerb(op, op.Node.Verb, cur, n.ModifyIndex, set, func() { w.deleteNode(idx, cur) })
 }
 
-func (w *Write) serviceOp(idx uint64, op *wire.TxnServiceOp) (*wire.TxnResult, error) {
-	svc := op.Service
-	id := svc.IDOrName()
-	cur := w.instance(op.Node, id)
-	o := object{
-		name: objectName(&wire.TxnOp{Service: op}), exists: cur != nil,
-		get: func() *wire.TxnResult { return &wire.TxnResult{Service: cur.svc} },
-		set: func() (*wire.TxnResult, error) {
-			node := w.node(op.Node)
-			if node == nil {
-				return nil, ErrMissingNode
-			}
-			if err := w.complete(&svc); err != nil {
-				return nil, err
-			}
-			return &wire.TxnResult{Service: w.ensureService(idx, node, &svc)}, nil
-		},
-		delete: func() { w.deleteService(idx, cur) },
+func (w *Write) serviceOp(idx uint64, op *wire.TxnOp) (*wire.NodeService, error) {
+	svc, name := op.Service.Service, op.Service.Node
+	cur := w.service(name, svc.IDOrName())
+	set := func() (*wire.NodeService, error) {
+		node := w.node(name)
+		if node == nil {
+			return nil, ErrMissingNode
+		}
+		if err := w.rules.completeService(&svc); err != nil {
+			return nil, err
+		}
+		return w.rules.ensureService(idx, node, &svc), nil
 	}
-	if cur != nil {
-		o.index = cur.svc.ModifyIndex
-	}
-	return o.apply(op.Verb, svc.ModifyIndex)
+	return runVerb(op, op.Service.Verb, cur, svc.ModifyIndex, set, func() { w.deleteService(idx, name, cur) })
 }
 
-func (w *Write) checkOp(idx uint64, op *wire.TxnCheckOp) (*wire.TxnResult, error) {
-	c := op.Check
-	id := c.IDOrName()
-	cur := w.check(c.Node, id)
-	o := object{
-		name: objectName(&wire.TxnOp{Check: op}), exists: cur != nil,
-		get: func() *wire.TxnResult { return &wire.TxnResult{Check: cur} },
-		set: func() (*wire.TxnResult, error) {
-			node := w.node(c.Node)
-			if node == nil {
-				return nil, ErrMissingNode
-			}
-			if err := completeCheck(&c); err != nil {
-				return nil, err
-			}
-			if c.ServiceID != "" && w.instance(c.Node, c.ServiceID) == nil {
-				return nil, wire.ErrMissingService
-			}
-			return &wire.TxnResult{Check: w.ensureCheck(idx, node, &c)}, nil
-		},
-		delete: func() { w.deleteCheck(idx, cur) },
+func (w *Write) checkOp(idx uint64, op *wire.TxnOp) (*wire.HealthCheck, error) {
+	c := op.Check.Check
+	cur := w.check(c.Node, c.IDOrName())
+	set := func() (*wire.HealthCheck, error) {
+		node := w.node(c.Node)
+		if node == nil {
+			return nil, ErrMissingNode
+		}
+		if err := completeCheck(&c); err != nil {
+			return nil, err
+		}
+		if c.ServiceID != "" && w.service(c.Node, c.ServiceID) == nil {
+			return nil, wire.ErrMissingService
+		}
+		return w.rules.ensureCheck(idx, node, &c), nil
 	}
-	if cur != nil {
-		o.index = cur.ModifyIndex
-	}
-	return o.apply(op.Verb, c.ModifyIndex)
+	return runVerb(op, op.Check.Verb, cur, c.ModifyIndex, set, func() { w.deleteCheck(idx, cur) })
 }

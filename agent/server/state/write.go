@@ -3,13 +3,9 @@ package state
 import (
 	"errors"
 	"fmt"
-	"iter"
-
 	"time"
 
 	"github.com/hashicorp/go-memdb"
-
-	"lictor/rpc/wire"
 )
 
 // Errors of writes. Clients match the texts, so they must not change.
@@ -38,8 +34,9 @@ const (
 	scopeCARoots      = "ca-roots"
 	scopeJoinTokens   = "join-tokens"
 	scopeRevocations  = "revocations"
-	scopeSecurePlan   = "secure-plan"
+	SecurePlanScope   = "secure-plan"
 	scopeAreas        = "areas"
+	scopeConsul       = "consul-objects"
 	scopeQueries      = "prepared-queries"
 	scopeNames        = "names"         // names and tags of services
 	scopeNodesGone    = "nodes.gone"    // deletions of nodes, and changes of their IDs
@@ -64,7 +61,7 @@ type Write struct {
 	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
 	delays  []heldKeys
 	changes []change
-	format1 bool // see FirstFormat
+	rules   rules // of the format of the log entry
 
 	lastTombstone uint64     // index of the last tombstone of this write, or 0
 	tombstones    *tombstone // all of them, for Commit to write
@@ -84,21 +81,22 @@ type heldKeys struct {
 }
 
 // Begin starts a write. The caller ends it with Commit or Abort.
-func (s *Store) Begin() *Write {
-	return &Write{Txn: s.db.Txn(true), store: s, touched: map[string]uint64{}}
-}
+func (s *Store) Begin() *Write { return s.beginWith(s.db.Txn(true)) }
 
-// FirstFormat says whether the next operations follow the rules of format 1 (see docs/development.md). Log
-// entries of that format have the same effect at each replay, whichever program applies them.
-func (w *Write) FirstFormat(yes bool) { w.format1 = yes }
+// beginWith is like Begin. If tx only reads, so does the Write, and it needs no end.
+func (s *Store) beginWith(tx *memdb.Txn) *Write {
+	w := &Write{Txn: tx, store: s, touched: map[string]uint64{}}
+	w.rules = format2{w}
+	return w
+}
 
 // Commit makes the operations visible, and wakes the readers that watch what they changed.
 func (w *Write) Commit() {
 	for k, idx := range w.touched {
 		if idx > 0 {
-			w.insert(tableIndex, &scope{Key: k, Index: idx})
-		} else if old := get[scope](w.Txn, tableIndex, byID, k); old != nil {
-			w.remove(tableIndex, old)
+			tableIndex.insert(w, &scope{Key: k, Index: idx})
+		} else if old := tableIndex.get(w.Txn, byID, k); old != nil {
+			tableIndex.remove(w, old)
 		}
 	}
 	w.writeTombstones()
@@ -114,7 +112,7 @@ func (w *Write) Commit() {
 	}
 }
 
-// Write runs one operation as a transaction of its own.
+// Write runs op as a transaction of its own, and commits it unless op returns an error.
 func (s *Store) Write(op func(*Write) error) error {
 	w := s.Begin()
 	defer w.Abort()
@@ -123,16 +121,6 @@ func (s *Store) Write(op func(*Write) error) error {
 	}
 	w.Commit()
 	return nil
-}
-
-// writeIf is like write, for operations that have a condition. It returns false if the
-// condition did not hold.
-func (s *Store) writeIf(op func(*Write) (bool, error)) (ok bool, err error) {
-	err = s.Write(func(w *Write) error {
-		ok, err = op(w)
-		return err
-	})
-	return ok, err
 }
 
 // insert and remove can only fail if the schema is wrong.
@@ -164,60 +152,6 @@ func (w *Write) forget(scopes ...string) {
 	}
 }
 
-// stamp sets the indexes of an object that is written at idx. Created is the CreateIndex of
-// the object that it replaces, or 0 if there is none.
-func stamp(i *wire.RaftIndex, created, idx uint64) {
-	if created == 0 {
-		created = idx
-	}
-	i.CreateIndex, i.ModifyIndex = created, idx
-}
-
-// get returns the first object in the index with these arguments, or nil.
-func get[T any](tx *memdb.Txn, table, index string, args ...any) *T {
-	return watch[T](tx, nil, table, index, args...)
-}
-
-// watch is like get, and adds the object to ws, whether it exists or not. The index must be unique.
-func watch[T any](tx *memdb.Txn, ws WatchSet, table, index string, args ...any) *T {
-	ch, raw, err := tx.FirstWatch(table, index, args...)
-	if err != nil {
-		panic(fmt.Sprintf("state: read %s by %s: %v", table, index, err))
-	}
-	if raw == nil {
-		ws.want(ch, table, index, args)
-		return nil
-	}
-	ws.Add(ch)
-	return raw.(*T)
-}
-
-// list returns the objects in the index with these arguments, as they are at the time of
-// the call. The loop over its result may change the store.
-func list[T any](tx *memdb.Txn, table, index string, args ...any) iter.Seq[*T] {
-	return watchList[T](tx, nil, table, index, args...)
-}
-
-// watchList is like list, and adds the result to ws. The index must be unique if there are arguments.
-func watchList[T any](tx *memdb.Txn, ws WatchSet, table, index string, args ...any) iter.Seq[*T] {
-	it, err := tx.Get(table, index, args...)
-	if err != nil {
-		panic(fmt.Sprintf("state: read %s by %s: %v", table, index, err))
-	}
-	if len(args) == 0 {
-		ws.Add(it.WatchCh()) // that of the whole index
-	} else {
-		ws.want(it.WatchCh(), table, index, args)
-	}
-	return func(yield func(*T) bool) {
-		for raw := it.Next(); raw != nil; raw = it.Next() {
-			if !yield(raw.(*T)) {
-				return
-			}
-		}
-	}
-}
-
 // read starts a read-only transaction, and adds AbandonCh to ws.
 func (s *Store) read(ws WatchSet) *memdb.Txn {
 	if ws != nil {
@@ -230,7 +164,7 @@ func (s *Store) read(ws WatchSet) *memdb.Txn {
 // lastIndex returns the highest index of the scopes, and adds them to ws.
 func lastIndex(tx *memdb.Txn, ws WatchSet, scopes ...string) (idx uint64) {
 	for _, k := range scopes {
-		if sc := watch[scope](tx, ws, tableIndex, byID, k); sc != nil {
+		if sc := tableIndex.watch(tx, ws, byID, k); sc != nil {
 			idx = max(idx, sc.Index)
 		}
 	}
@@ -241,7 +175,7 @@ func lastIndex(tx *memdb.Txn, ws WatchSet, scopes ...string) (idx uint64) {
 // returns nil and the index of the scope gone. It does not add gone to ws: only the creation of k
 // changes the answer.
 func lastIndexOr(tx *memdb.Txn, ws WatchSet, k, gone string) (*scope, uint64) {
-	if sc := watch[scope](tx, ws, tableIndex, byID, k); sc != nil {
+	if sc := tableIndex.watch(tx, ws, byID, k); sc != nil {
 		return sc, sc.Index
 	}
 	return nil, lastIndex(tx, nil, gone)

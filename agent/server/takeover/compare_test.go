@@ -55,7 +55,7 @@ func TestStatesThatAreTooLargeToCompare(t *testing.T) {
 	value := make([]byte, 1<<20)
 	for _, n := range nodes {
 		for i := range uint64(70) {
-			if err := n.Raft.FSM.State().KVSSet(1000+i, &wire.DirEntry{Key: fmt.Sprint(i), Value: value}); err != nil {
+			if err := storeKey(n.Raft.FSM.State(), 1000+i, wire.KVSet, &wire.DirEntry{Key: fmt.Sprint(i), Value: value}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -79,7 +79,7 @@ func TestOnlyServersOfTheClusterAreCompared(t *testing.T) {
 	servertest.ShareRaft(nodes[:2]...)
 	servertest.Set(t, nodes[0].Methods, "a", "1")
 	stranger := nodes[2].Raft.FSM.State()
-	if err := stranger.KVSSet(1000, &wire.DirEntry{Key: "made up"}); err != nil {
+	if err := storeKey(stranger, 1000, wire.KVSet, &wire.DirEntry{Key: "made up"}); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := takeover.CompareOnce(t.Context(), nodes[0].Takeover); err != nil || len(got) > 0 {

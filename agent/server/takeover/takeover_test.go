@@ -35,11 +35,11 @@ func TestServersCompareTheirStates(t *testing.T) {
 	for _, n := range nodes {
 		s := n.Raft.FSM.State()
 		for i, key := range []string{"one", "two", "three"} {
-			if err := s.KVSSet(uint64(1000+i), &wire.DirEntry{Key: key, Value: []byte("v")}); err != nil {
+			if err := storeKey(s, uint64(1000+i), wire.KVSet, &wire.DirEntry{Key: key, Value: []byte("v")}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := s.EnsureRegistration(1010, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Port: 80},
+		if err := storeRegistration(s, 1010, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Port: 80},
 			Check: &wire.HealthCheck{CheckID: "c", Status: wire.HealthPassing}}); err != nil {
 			t.Fatal(err)
 		}
@@ -53,21 +53,21 @@ func TestServersCompareTheirStates(t *testing.T) {
 		}
 	}
 	differ()
-	if err := other.KVSSet(1020, &wire.DirEntry{Key: "new", Value: []byte("v")}); err != nil { // this server does not have it yet
+	if err := storeKey(other, 1020, wire.KVSet, &wire.DirEntry{Key: "new", Value: []byte("v")}); err != nil { // this server does not have it yet
 		t.Fatal(err)
 	}
 	differ()
 	// The same index, and another value.
-	if err := other.KVSDelete(1002, "three"); err != nil {
+	if err := storeKey(other, 1002, wire.KVDelete, &wire.DirEntry{Key: "three"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := other.KVSSet(1002, &wire.DirEntry{Key: "three", Value: []byte("other")}); err != nil {
+	if err := storeKey(other, 1002, wire.KVSet, &wire.DirEntry{Key: "three", Value: []byte("other")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := other.EnsureRegistration(1010, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Port: 81}}); err != nil {
+	if err := storeRegistration(other, 1010, &wire.RegisterRequest{Node: "n", Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Port: 81}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := other.KVSDelete(1015, "one"); err != nil {
+	if err := storeKey(other, 1015, wire.KVDelete, &wire.DirEntry{Key: "one"}); err != nil {
 		t.Fatal(err)
 	}
 	differ("key one", "key three", "service web on n")
@@ -163,4 +163,13 @@ func TestFeaturesWaitForTheEndOfATakeover(t *testing.T) {
 			t.Errorf("%s: %v", method, err)
 		}
 	}
+}
+
+// storeRegistration and storeKey write to the store of one server, without a log.
+func storeRegistration(s *state.Store, idx uint64, r *wire.RegisterRequest) error {
+	return s.Write(func(w *state.Write) error { return w.EnsureRegistration(idx, r) })
+}
+
+func storeKey(s *state.Store, idx uint64, op wire.KVOp, e *wire.DirEntry) error {
+	return s.Write(func(w *state.Write) error { _, err := w.KVS(idx, op, e); return err })
 }

@@ -36,11 +36,11 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 		setCAConfig(w, idx, m.Config)
 		return true
 	case "set-provider-state":
-		w.PutConsulObject(idx, recordProviderState, state.Text(m.ProviderState, "ID"), withoutIndexes(m.ProviderState))
+		w.PutConsulObject(idx, state.KindCAKey, state.Text(m.ProviderState, "ID"), withoutIndexes(m.ProviderState))
 		w.SetCounter(counterProvider, idx)
 		return true
 	case "delete-provider-state":
-		w.DeleteConsulObject(idx, recordProviderState, state.Text(m.ProviderState, "ID"))
+		w.DeleteConsulObject(idx, state.KindCAKey, state.Text(m.ProviderState, "ID"))
 		w.SetCounter(counterProvider, idx)
 		return true
 	case "increment-provider-serial":
@@ -56,7 +56,7 @@ var errStaleCAConfig = errors.New("ModifyIndex did not match existing")
 // staleCAConfig reports whether c is a change of a configuration that is no longer the current one.
 func staleCAConfig(w *state.Write, c object) bool {
 	want := state.Number(c, "ModifyIndex")
-	return want != 0 && !fresh(w.ConsulObject(recordCAConfig, ""), want)
+	return want != 0 && !fresh(w.ConsulObject(state.KindCAConfig, ""), want)
 }
 
 func setCAConfig(w *state.Write, idx uint64, c object) any {
@@ -65,10 +65,10 @@ func setCAConfig(w *state.Write, idx uint64, c object) any {
 	}
 	conditional := state.Number(c, "ModifyIndex") != 0
 	c = withoutIndexes(c)
-	if old := w.ConsulObject(recordCAConfig, ""); old != nil && state.Text(c, "ClusterID") == "" {
+	if old := w.ConsulObject(state.KindCAConfig, ""); old != nil && state.Text(c, "ClusterID") == "" {
 		c["ClusterID"] = old.Body.(object)["ClusterID"]
 	}
-	w.PutConsulObject(idx, recordCAConfig, "", c)
+	w.PutConsulObject(idx, state.KindCAConfig, "", c)
 	if conditional {
 		return true
 	}
@@ -88,13 +88,13 @@ func setCARoots(w *state.Write, idx uint64, m *caRequest) any {
 	if w.Counter(counterRoots) != m.Index {
 		return true // somebody else was faster
 	}
-	for old := range w.ConsulObjects(byte(connectCA)) {
+	for old := range w.ConsulObjects(state.KindCARoot) {
 		if !slices.ContainsFunc(m.Roots, func(r object) bool { return state.Text(r, "ID") == old.Key }) {
 			w.DeleteConsulObject(idx, old.Kind, old.Key)
 		}
 	}
 	for _, r := range m.Roots {
-		w.PutConsulObject(idx, byte(connectCA), state.Text(r, "ID"), withoutIndexes(r))
+		w.PutConsulObject(idx, state.KindCARoot, state.Text(r, "ID"), withoutIndexes(r))
 	}
 	w.SetCounter(counterRoots, idx)
 	return true

@@ -15,62 +15,73 @@ import (
 // proxyDefaults is the kind of config entries whose Entry is encoded twice.
 const proxyDefaults = "proxy-defaults"
 
+// configRequest is a change of a config entry.
 type configRequest struct {
-	Datacenter string
-	Op         string
-	Entry      any
+	kind, op string
+	entry    object
 }
 
 // readConfigRequest reads a config entry from the log or a snapshot: a string that holds the kind and then a
 // request.
-func readConfigRequest(blob []byte) (kind string, m configRequest, entry object, err error) {
-	n, err := decodeWith(&familyDecoders, blob, &kind)
+func readConfigRequest(blob []byte) (c configRequest, err error) {
+	var m struct {
+		Datacenter, Op string
+		Entry          any
+	}
+	n, err := consulMsgpack.decode(blob, &c.kind)
 	if err == nil {
-		_, err = decodeWith(&familyDecoders, blob[n:], &m)
+		err = decodeConsul(blob[n:], &m)
 	}
 	if err != nil {
-		return kind, m, nil, err
+		return c, err
 	}
 	switch e := m.Entry.(type) {
 	case object:
-		entry = e
+		c.entry = e
 	case string:
-		_, err = decodeWith(&familyDecoders, []byte(e), &entry)
+		err = decodeConsul([]byte(e), &c.entry)
 	case []byte:
-		_, err = decodeWith(&familyDecoders, e, &entry)
+		err = decodeConsul(e, &c.entry)
 	}
-	if err == nil && entry == nil {
+	if c.op = m.Op; err == nil && c.entry == nil {
 		err = errors.New("a config entry without content")
 	}
-	return kind, m, entry, err
+	return c, err
 }
 
-func configEntryCommand(decode decoder, body []byte) (command, error) {
-	var blob []byte
-	if err := decode(body, &blob); err != nil {
-		return command{}, err
+// configBlob encodes a config entry as readConfigRequest reads it.
+func configBlob(kind string, entry object) (blob []byte, err error) {
+	var content any = entry
+	if kind == proxyDefaults {
+		if content, err = consulMsgpack.encode(nil, entry); err != nil {
+			return nil, err
+		}
 	}
-	kind, m, entry, err := readConfigRequest(blob)
-	if err != nil {
-		return command{}, err
+	if blob, err = consulMsgpack.encode(nil, kind); err != nil {
+		return nil, err
 	}
-	return command{op: m.Op, apply: func(w *state.Write, idx uint64) any { return changeConfig(w, idx, kind, m.Op, entry) }}, nil
+	return consulMsgpack.encode(blob, object{"Datacenter": "", "Op": "", "Entry": content, "Token": ""})
+}
+
+func configEntryCommand(blob *[]byte) (command, error) {
+	c, err := readConfigRequest(*blob)
+	return command{apply: func(w *state.Write, idx uint64) any { return changeConfig(w, idx, c.kind, c.op, c.entry) }}, err
 }
 
 func configKey(kind, name string) string { return kind + "/" + name }
 
 func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any {
 	id := configKey(kind, state.Text(entry, "Name"))
-	old, want := w.ConsulObject(byte(configEntry), id), state.Number(entry, "ModifyIndex")
+	old, want := w.ConsulObject(state.KindConfigEntry, id), state.Number(entry, "ModifyIndex")
 	if strings.HasSuffix(op, "cas") && (!fresh(old, want) || op == "delete-cas" && old == nil) {
 		return false
 	}
 	switch op {
 	case "delete":
-		w.DeleteConsulObject(idx, byte(configEntry), id)
+		w.DeleteConsulObject(idx, state.KindConfigEntry, id)
 		return nil
 	case "delete-cas":
-		w.DeleteConsulObject(idx, byte(configEntry), id)
+		w.DeleteConsulObject(idx, state.KindConfigEntry, id)
 		return true
 	case "upsert", "upsert-cas", "upsert-with-status-cas":
 	default:
@@ -83,14 +94,14 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 	if err := checkRoutes(w, kind, entry); err != nil {
 		return err
 	}
-	w.PutConsulObject(idx, byte(configEntry), id, entry)
+	w.PutConsulObject(idx, state.KindConfigEntry, id, entry)
 	return true
 }
 
 // protocol returns the protocol that config entries give a service.
 func protocol(w *state.Write, service string) string {
 	for _, id := range [...]string{configKey("service-defaults", service), configKey(proxyDefaults, "global")} {
-		k := w.ConsulObject(byte(configEntry), id)
+		k := w.ConsulObject(state.KindConfigEntry, id)
 		if k == nil {
 			continue
 		}
@@ -105,8 +116,7 @@ func protocol(w *state.Write, service string) string {
 	return "tcp"
 }
 
-// checkRoutes refuses an entry that sends requests to services of another protocol, as the family's other
-// programs do.
+// checkRoutes refuses an entry that sends requests to services of another protocol, as Consul does.
 func checkRoutes(w *state.Write, kind string, entry object) error {
 	var list, part string
 	switch kind {
@@ -118,9 +128,9 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 		return nil
 	}
 	name := state.Text(entry, "Name")
-	own := protocol(w, name)
-	if own == "tcp" {
-		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, own)
+	wanted := protocol(w, name)
+	if wanted == "tcp" {
+		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, wanted)
 	}
 	targets, _ := entry[list].([]any)
 	for _, t := range targets {
@@ -128,8 +138,8 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 		if part != "" {
 			target, _ = target[part].(object)
 		}
-		if to := cmp.Or(state.Text(target, "Service"), name); protocol(w, to) != own {
-			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q", name, to, protocol(w, to), own)
+		if to := cmp.Or(state.Text(target, "Service"), name); protocol(w, to) != wanted {
+			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q", name, to, protocol(w, to), wanted)
 		}
 	}
 	return nil
@@ -146,13 +156,13 @@ type intentionRequest struct {
 }
 
 // changeIntention changes one source of the config entry that has the intentions of a service. Its hash, which
-// only the family's other programs compute and compare, stays.
+// only Consul computes and compares, stays.
 func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	if m.Op == "delete-all" {
-		for _, k := range slices.Collect(w.ConsulObjects(byte(intention))) {
+		for _, k := range slices.Collect(w.ConsulObjects(state.KindIntention)) {
 			w.DeleteConsulObject(idx, k.Kind, k.Key)
 		}
-		w.PutConsulObject(idx, byte(systemMetadata), "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
+		w.PutConsulObject(idx, state.KindMetadata, "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
 		return nil
 	}
 	if m.Mutation == nil && m.Intention != nil {
@@ -163,7 +173,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	}
 	source, destination := state.Text(m.Mutation.Source, "Name"), state.Text(m.Mutation.Destination, "Name")
 	id := configKey("service-intentions", destination)
-	old := w.ConsulObject(byte(configEntry), id)
+	old := w.ConsulObject(state.KindConfigEntry, id)
 	entry := object{"Kind": "service-intentions", "Name": destination, "Meta": nil, "JWT": nil, "Hash": uint64(0)}
 	if old != nil {
 		entry = maps.Clone(old.Body.(object))
@@ -178,7 +188,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		}
 		sources = slices.Delete(sources, at, at+1)
 		if len(sources) == 0 {
-			w.DeleteConsulObject(idx, byte(configEntry), id)
+			w.DeleteConsulObject(idx, state.KindConfigEntry, id)
 			return nil
 		}
 	case "create", "update", "upsert":
@@ -200,7 +210,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		return cmp.Compare(state.Number(b.(object), "Precedence"), state.Number(a.(object), "Precedence"))
 	})
 	entry["Sources"] = sources
-	w.PutConsulObject(idx, byte(configEntry), id, entry)
+	w.PutConsulObject(idx, state.KindConfigEntry, id, entry)
 	return nil
 }
 
@@ -209,7 +219,7 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	id := state.Text(o, "ID")
 	switch op {
 	case "delete":
-		w.DeleteConsulObject(idx, byte(intention), id)
+		w.DeleteConsulObject(idx, state.KindIntention, id)
 		return nil
 	case "create", "update":
 	default:
@@ -218,29 +228,34 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	between := func(o object) string {
 		return wire.Fold(state.Text(o, "SourceName") + "\x00" + state.Text(o, "DestinationName"))
 	}
-	for other := range w.ConsulObjects(byte(intention)) {
+	for other := range w.ConsulObjects(state.KindIntention) {
 		if other.Key != id && between(other.Body.(object)) == between(o) {
 			return fmt.Errorf("duplicate intention found: %s", other.Key)
 		}
 	}
 	o = withoutIndexes(o)
-	if old := w.ConsulObject(byte(intention), id); old != nil {
+	if old := w.ConsulObject(state.KindIntention, id); old != nil {
 		o["CreatedAt"] = old.Body.(object)["CreatedAt"]
 	}
 	if o["Meta"] == nil {
 		o["Meta"] = object{}
 	}
-	w.PutConsulObject(idx, byte(intention), id, o)
+	w.PutConsulObject(idx, state.KindIntention, id, o)
 	return nil
 }
 
-// oldIntentionsCommand is the command of a transaction with which Consul before release 1.9 copies the intentions of the primary
-// datacenter.
-func oldIntentionsCommand(decode decoder, body []byte) (command, error) {
+// hasOldIntentions reports whether Consul before release 1.9 copies the intentions of the primary datacenter with a transaction.
+// wire.TxnOp has no field for them.
+func hasOldIntentions(m *wire.TxnRequest) bool {
+	return len(m.Ops) > 0 && m.Ops[0] != nil && *m.Ops[0] == wire.TxnOp{}
+}
+
+// oldIntentionsCommand is the command of such a transaction.
+func oldIntentionsCommand(body []byte) (command, error) {
 	var m struct {
 		Ops []struct{ Intention intentionRequest }
 	}
-	if err := decode(body, &m); err != nil {
+	if err := decodeConsul(body, &m); err != nil {
 		return command{}, err
 	}
 	return command{txn: func(s *state.Store, idx uint64) any {

@@ -12,7 +12,7 @@ import (
 	"lictor/agent/server/state"
 )
 
-// In Raft's snapshots, the data that only this program has is system metadata, which servers of Consul keep and hand back.
+// In Raft's snapshots, the data that only Lictor has is system metadata, which servers of Consul keep and hand back.
 // That is wrong for a snapshot that an operator restores into Consul:
 //
 //   - Releases before 1.9 do not know the type. Their leader dies in the restore.
@@ -23,29 +23,20 @@ import (
 // and skips the fields that it does not know. The real record of that type comes last, and replaces the others.
 //
 // A server of Consul that has restored an archive has these bytes as its Raft snapshot. It sends them to followers, and
-// leaves them to this program in a takeover. So only Merge takes own data from such records: in Raft's snapshots, they mean
-// as little to this program as to Consul.
+// leaves them to Lictor in a takeover. So only Merge takes Lictor's metadata from such records: in Raft's snapshots, they mean
+// as little to Lictor as to Consul.
 
-// chunksOrOwn is a record of the type recordChunks. If it has a key, it is own data.
-type chunksOrOwn struct {
-	ChunkMap                 raftchunking.ChunkMap
-	CreateIndex, ModifyIndex uint64
-	Key, Value               string
-}
-
-// meaning returns the type and the value that the record has in Raft's snapshots.
-func (c *chunksOrOwn) meaning() (kind byte, value any) {
-	if c.Key == "" {
-		return recordChunks, &raftchunking.State{ChunkMap: c.ChunkMap}
-	}
-	return byte(systemMetadata), &metadata{c.CreateIndex, c.ModifyIndex, c.Key, c.Value}
+// chunksOrMetadata is a record of the type recordChunks. If it has a key, it is Lictor's metadata.
+type chunksOrMetadata struct {
+	ChunkMap raftchunking.ChunkMap
+	state.Metadata
 }
 
 // Portable returns a snapshot in the form for an archive, which has the same size. ok is false if Consul cannot restore it,
 // because it is of format 1.
 func Portable(snapshot io.Reader) (_ io.Reader, ok bool, err error) {
-	in := bufio.NewReaderSize(snapshot, 64<<10)
-	if first, err := isFirst(in); first || err != nil {
+	in := bufio.NewReaderSize(snapshot, bufferSize)
+	if format1, err := beginsFormat1(in); format1 || err != nil {
 		return in, false, err
 	}
 	records, err := newRawRecords(in)
@@ -64,11 +55,11 @@ type portable struct {
 func (p *portable) Read(b []byte) (n int, err error) {
 	for n < len(b) {
 		if len(p.rest) == 0 {
-			kind, ownKey, err := p.records.next()
+			kind, lictorKey, err := p.records.next()
 			if err != nil {
 				return n, err
 			}
-			if ownKey != "" {
+			if lictorKey != "" {
 				kind = recordChunks
 			}
 			b[n], p.rest = kind, p.records.raw
@@ -80,9 +71,9 @@ func (p *portable) Read(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// LictorKinds returns the kinds of own data in a snapshot of format 2, such as "join-token".
+// LictorKinds returns the kinds of Lictor's metadata in a snapshot of format 2, such as "join-token".
 func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
-	records, err := newRawRecords(bufio.NewReaderSize(snapshot, 64<<10))
+	records, err := newRawRecords(bufio.NewReaderSize(snapshot, bufferSize))
 	kinds := map[string]bool{}
 	for err == nil {
 		var key string
@@ -100,31 +91,31 @@ func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
 // rawRecords reads the records of a snapshot without decoding them.
 type rawRecords struct {
 	in     *bufio.Reader
-	values *familyValues
+	values *codec.Decoder
 	n      uint64
 	raw    codec.Raw // the value of the current record; the header before the first one
 }
 
 func newRawRecords(in *bufio.Reader) (*rawRecords, error) {
-	r := &rawRecords{in: in, values: newFamilyValues(in)}
-	if err := r.values.next(&r.raw); err != nil {
+	r := &rawRecords{in: in, values: codec.NewDecoder(in, consulMsgpack.handle)}
+	if err := decodeNext(r.values, &r.raw); err != nil {
 		return nil, corrupt(0, err)
 	}
 	return r, nil
 }
 
-// next reads a record. It returns its type, and its key if it is own data. After the last record it returns io.EOF.
-func (r *rawRecords) next() (kind byte, ownKey string, err error) {
+// next reads a record. It returns its type, and its key if it is Lictor's metadata. After the last record it returns io.EOF.
+func (r *rawRecords) next() (kind byte, lictorKey string, err error) {
 	r.n++
 	if kind, err = r.in.ReadByte(); errors.Is(err, io.EOF) {
 		return 0, "", io.EOF
 	}
 	if err == nil {
-		err = r.values.next(&r.raw)
+		err = decodeNext(r.values, &r.raw)
 	}
 	var m struct{ Key string }
-	if err == nil && (kind == byte(systemMetadata) || kind == recordChunks) {
-		err = decodeFamily(r.raw, &m)
+	if err == nil && (kind == state.KindMetadata || kind == recordChunks) {
+		err = decodeConsul(r.raw, &m)
 	}
 	if err != nil {
 		return 0, "", corrupt(r.n, err)

@@ -1,0 +1,156 @@
+package fsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file and the others that begin with consul_ change Consul's objects (see state.ConsulObject). All servers of a cluster
+// must have the same, so these functions follow Consul's rules.
+
+// Names of the counters that belong to the CA.
+const (
+	counterRoots    = "connect-ca-roots"
+	counterProvider = "connect-ca-builtin"
+	counterSerial   = "connect-ca-builtin-serial"
+)
+
+// object is a decoded map.
+type object = map[string]any
+
+// withoutIndexes returns an object without the indexes, which state.ConsulObject has.
+func withoutIndexes(o object) object {
+	o = maps.Clone(o)
+	delete(o, "CreateIndex")
+	delete(o, "ModifyIndex")
+	return o
+}
+
+// recordValue returns the value of the record that has an object in a snapshot.
+func recordValue(k *state.ConsulObject) (any, error) {
+	body, ok := k.Body.(object)
+	if !ok || k.Kind == recordFreeVirtualIP { // the only records without indexes
+		return k.Body, nil
+	}
+	o := object{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
+	maps.Copy(o, body)
+	switch k.Kind {
+	case state.KindFederation:
+		return object{"Datacenter": "", "Op": "upsert", "State": o, "Token": ""}, nil
+	case state.KindConfigEntry:
+		kind, _, _ := strings.Cut(k.Key, "/") // some kinds of entries have no field Kind
+		return configBlob(kind, o)
+	}
+	return o, nil
+}
+
+// consulObjectOf undoes recordValue. value is an *object or a *[]byte.
+func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
+	k := &state.ConsulObject{Kind: kind}
+	var o object
+	switch v := value.(type) {
+	case *object:
+		o = *v
+		k.Key = state.Text(o, "ID")
+	case *[]byte:
+		if kind != state.KindConfigEntry { // its name is in a message that Lictor does not know
+			k.Key, k.Body = string(*v), *v
+			return k, nil
+		}
+		c, err := readConfigRequest(*v)
+		if err != nil {
+			return nil, err
+		}
+		o, k.Key = c.entry, configKey(c.kind, state.Text(c.entry, "Name"))
+	}
+	switch kind {
+	case state.KindFederation:
+		o, _ = o["State"].(object)
+		k.Key = state.Text(o, "Datacenter")
+	case recordVirtualIP:
+		service, _ := o["Service"].(object)
+		k.Key = virtualIPKey(service)
+	case recordFreeVirtualIP:
+		k.Key = fmt.Sprint(o["IP"], o["IsCounter"])
+	case state.KindCAConfig:
+		k.Key = ""
+	}
+	if o == nil {
+		return nil, errors.New("an object without content")
+	}
+	k.Body = withoutIndexes(o)
+	k.RaftIndex = wire.RaftIndex{CreateIndex: state.Number(o, "CreateIndex"), ModifyIndex: state.Number(o, "ModifyIndex")}
+	return k, nil
+}
+
+// fresh reports whether an object has the ModifyIndex that a change expects. 0 means that there is none.
+func fresh(old *state.ConsulObject, want uint64) bool {
+	if old == nil {
+		return want == 0
+	}
+	return old.ModifyIndex == want
+}
+
+type federationRequest struct {
+	Op    string
+	State object
+}
+
+func changeFederation(w *state.Write, idx uint64, m *federationRequest) any {
+	dc := state.Text(m.State, "Datacenter")
+	if m.Op == "delete" {
+		w.DeleteConsulObject(idx, state.KindFederation, dc)
+		return nil
+	}
+	if state.Number(m.State, "PrimaryModifyIndex") == 0 {
+		m.State["PrimaryModifyIndex"] = idx
+	}
+	w.PutConsulObject(idx, state.KindFederation, dc, withoutIndexes(m.State))
+	return true
+}
+
+// metadataRequest changes the system metadata: a text under a key.
+type metadataRequest struct {
+	Datacenter, Op string
+	Entry          state.Metadata
+}
+
+func changeMetadata(w *state.Write, idx uint64, m *metadataRequest) any {
+	if m.Op == "delete" {
+		return w.ChangeMetadata(idx, state.MetadataChange{Key: m.Entry.Key})
+	}
+	if err := w.ChangeMetadata(idx, state.MetadataChange{Key: m.Entry.Key, Value: []byte(m.Entry.Value)}); err != nil {
+		return err
+	}
+	return true
+}
+
+type virtualIPsRequest struct {
+	Service   struct{ Peer, ServiceName any }
+	ManualIPs []string
+}
+
+// changeVirtualIPs sets the addresses that an operator has chosen for a service. Lictor gives out no
+// virtual addresses, because only proxies use them.
+func changeVirtualIPs(w *state.Write, idx uint64, m *virtualIPsRequest) any {
+	id := virtualIPKey(object{"Peer": m.Service.Peer, "ServiceName": m.Service.ServiceName})
+	old := w.ConsulObject(recordVirtualIP, id)
+	if old == nil {
+		return object{"Found": false, "UnassignedFrom": nil}
+	}
+	body := maps.Clone(old.Body.(object))
+	body["ManualIPs"] = m.ManualIPs
+	w.PutConsulObject(idx, recordVirtualIP, id, body)
+	return object{"Found": true, "UnassignedFrom": nil}
+}
+
+func virtualIPKey(service object) string {
+	name, _ := service["ServiceName"].(object)
+	return state.Text(service, "Peer") + "/" + cmp.Or(state.Text(name, "Name"), state.Text(service, "Name"))
+}

@@ -1,0 +1,312 @@
+package fsm
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/agent/server/state"
+	"lictor/plural"
+	"lictor/rpc/wire"
+)
+
+// Format 1 is that of Lictor's first release. It is read for good, and written only while a server of the cluster may not read
+// format 2. This file turns its entries and records into those of today, and back. The rules by which its entries are applied
+// are in the file of the same name in package state.
+
+// Format1 reports whether the log has only entries of format 1. An entry of format 2 ends that for good.
+func (f *FSM) Format1() bool { return f.format.Load() == 1 }
+
+// BeginFormat1 makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
+func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, 1) }
+
+// BeginFormat2 returns the entry with which a cluster ends format 1.
+func BeginFormat2() ([]byte, error) {
+	return encodeMetadata(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
+}
+
+var format1Msgpack = newMsgpack(func(h *codec.MsgpackHandle) { h.WriteExt = true })
+
+// decodeFormat1 decodes b into v. It returns an error if bytes are left over.
+func decodeFormat1(b []byte, v any) error {
+	n, err := format1Msgpack.decode(b, v)
+	if err == nil && n != len(b) {
+		return fmt.Errorf("%s too many", plural.Count(len(b)-n, "byte"))
+	}
+	return err
+}
+
+// isFormat1 reports whether an entry is of format 1: a type, the byte 1, and a body. In format 2, the second byte is the
+// beginning of a msgpack or protobuf value. The requests that the leader decides in format 2 are entries like all others here.
+func isFormat1(entry []byte) bool { return len(entry) >= 2 && entry[1] == 1 }
+
+// swapCA converts a type of today into that of format 1, and back. There, CARoots has the number that Consul uses for its CA.
+func swapCA(t MessageType) MessageType {
+	switch t {
+	case CARoots:
+		return connectCA
+	case connectCA:
+		return CARoots
+	}
+	return t
+}
+
+// These bodies of entries and records differ from today's. Those of keys are arrays, without the names of the fields.
+type (
+	format1KVS struct {
+		_struct     bool `codec:",toarray"` //lint:ignore U1000 the codec reads it
+		Op          wire.KVOp
+		Key         string
+		Value       []byte
+		Flags       uint64
+		Session     string
+		ModifyIndex uint64
+	}
+	format1Coordinates struct{ Updates []*wire.Coordinate }
+	format1Key         struct {
+		_struct                bool `codec:",toarray"` //lint:ignore U1000 the codec reads it
+		Key                    string
+		Value                  []byte
+		Flags, LockIndex       uint64
+		Session                string
+		CreateIndex, ModifyIdx uint64
+	}
+)
+
+// appendFormat1 appends the body of an entry or a record to b.
+func appendFormat1(b []byte, body any) ([]byte, error) {
+	switch m := body.(type) {
+	case *wire.KVSRequest:
+		e := &m.DirEnt
+		body = &format1KVS{Op: m.Op, Key: e.Key, Value: e.Value, Flags: e.Flags, Session: e.Session, ModifyIndex: e.ModifyIndex}
+	case *[]*wire.Coordinate:
+		body = &format1Coordinates{*m}
+	case *wire.DirEntry:
+		body = &format1Key{
+			Key: m.Key, Value: m.Value, Flags: m.Flags, LockIndex: m.LockIndex, Session: m.Session, CreateIndex: m.CreateIndex, ModifyIdx: m.ModifyIndex,
+		}
+	}
+	return format1Msgpack.encode(b, body)
+}
+
+// parseFormat1 decodes what appendFormat1 has made of a body.
+func parseFormat1(b []byte, body any) (err error) {
+	switch m := body.(type) {
+	case *wire.KVSRequest:
+		var old format1KVS
+		err = decodeFormat1(b, &old)
+		m.Op, m.DirEnt = old.Op, wire.DirEntry{Key: old.Key, Value: old.Value, Flags: old.Flags, Session: old.Session}
+		m.DirEnt.ModifyIndex = old.ModifyIndex
+	case *[]*wire.Coordinate:
+		var old format1Coordinates
+		err = decodeFormat1(b, &old)
+		*m = old.Updates
+	case *wire.DirEntry:
+		var old format1Key
+		err = decodeFormat1(b, &old)
+		*m = wire.DirEntry{Key: old.Key, Value: old.Value, Flags: old.Flags, LockIndex: old.LockIndex, Session: old.Session}
+		m.CreateIndex, m.ModifyIndex = old.CreateIndex, old.ModifyIdx
+	default:
+		err = decodeFormat1(b, body)
+	}
+	return err
+}
+
+// encodeFormat1 returns the entry for what bodyOf has made of a request.
+func encodeFormat1(t MessageType, body any) ([]byte, error) {
+	b, err := appendFormat1([]byte{byte(swapCA(t)), 1}, body)
+	if err != nil {
+		return nil, fmt.Errorf("fsm: encode %T: %w", body, err)
+	}
+	return b, nil
+}
+
+// openFormat1 decodes the command of an entry.
+func openFormat1(b []byte) (cmd command, err error) {
+	t := MessageType(b[0])
+	row := entryTypes[swapCA(t)]
+	if row == nil || row.source == noRequest {
+		if t&mayIgnore == 0 {
+			err = fmt.Errorf("%w: type %d of format 1", ErrUnknownEntry, t)
+		}
+		return command{}, err
+	}
+	body := row.newBody()
+	if err = parseFormat1(b[2:], body); err == nil {
+		cmd, err = row.command(body)
+	}
+	if err != nil {
+		return command{}, fmt.Errorf("%w: type %d of format 1: %w", ErrCorruptEntry, t, err)
+	}
+	if m, ok := body.(*wire.TxnRequest); ok {
+		cmd.txn = func(s *state.Store, idx uint64) any { return txnResponse(s.TxnFormat1(idx, m.Ops)) }
+	}
+	cmd.row = row
+	return cmd, nil
+}
+
+// A snapshot of format 1 is a magic string, a version byte, records, and an end record. A record is a
+// type byte, the length of its body as a uvarint, and the body in msgpack. The body of the
+// end record is the number of records before it, and the CRC-32C of all bytes before it,
+// both big-endian.
+const (
+	format1Magic   = "lictor-state"
+	format1Version = 5 // the version that is written; those from 1 on are read
+	format1End     = 0 // the type of the end record
+	// maxRecord limits the size of a record. The reader allocates memory only for bytes that it
+	// has read, not for the declared length.
+	maxRecord = 1 << 30
+)
+
+var format1Records = recordTypes{
+	1:  recordOf[state.ScopeIndex]("Indexes"),
+	2:  recordOf[wire.Node]("Nodes"),
+	3:  recordOf[state.Instance]("Services"),
+	4:  recordOf[wire.HealthCheck]("Checks"),
+	5:  recordOf[wire.DirEntry]("KVs"),
+	6:  recordOf[state.Tombstone]("Tombstones"),
+	7:  recordOf[wire.Session]("Sessions"),
+	8:  recordOf[state.NodeCoordinate]("Coordinates"),
+	9:  recordOf[wire.AutopilotConfig]("Autopilot"),
+	10: recordOf[wire.PreparedQuery]("PreparedQueries"), // from version 2 on
+	11: recordOf[wire.CARoot]("CARoots"),
+	12: recordOf[wire.JoinToken]("JoinTokens"),
+	13: recordOf[wire.Revocation]("Revocations"),
+	14: recordOf[wire.SecurePlan]("SecurePlan"), // from version 3 on
+	15: recordOf[wire.ACLToken]("ACLTokens"),    // from version 4 on
+	16: recordOf[wire.ACLPolicy]("ACLPolicies"),
+	17: recordOf[wire.ACLRole]("ACLRoles"),
+	18: recordOf[wire.ACLAuthMethod]("ACLAuthMethods"),
+	19: recordOf[wire.ACLBindingRule]("ACLBindingRules"),
+	20: recordOf[state.ACLTokenUse]("ACLTokenUses"),
+	21: recordOf[wire.Area]("Areas"), // from version 5 on
+}
+
+var crcTable = crc32.MakeTable(crc32.Castagnoli)
+
+// format1Writer writes a snapshot of format 1.
+type format1Writer struct {
+	out   *bufio.Writer
+	buf   []byte
+	crc   uint32
+	count uint64
+	err   error
+}
+
+func newFormat1Writer(out *bufio.Writer) *format1Writer {
+	w := &format1Writer{out: out}
+	w.write(append([]byte(format1Magic), format1Version))
+	return w
+}
+
+func (w *format1Writer) write(b []byte) {
+	if w.err == nil {
+		w.crc = crc32.Update(w.crc, crcTable, b)
+		_, w.err = w.out.Write(b)
+	}
+}
+
+// put leaves out Consul's objects and the pieces of commands. Format 1 has no place for them, and they come only from the
+// snapshots of other clusters.
+func (w *format1Writer) put(obj any) error {
+	if t, ok := format1Records.numberOf(obj); ok && w.err == nil {
+		w.buf, w.err = appendFormat1(w.buf[:0], obj)
+		w.write(binary.AppendUvarint([]byte{t}, uint64(len(w.buf))))
+		w.write(w.buf)
+		w.count++
+	}
+	return w.err
+}
+
+func (w *format1Writer) end() error {
+	b := binary.BigEndian.AppendUint64([]byte{format1End, 12}, w.count)
+	if w.write(binary.BigEndian.AppendUint32(b, w.crc)); w.err != nil {
+		return w.err
+	}
+	return w.out.Flush()
+}
+
+// beginsFormat1 reports whether the snapshot in in is of format 1.
+func beginsFormat1(in *bufio.Reader) (bool, error) {
+	head, err := in.Peek(len(format1Magic))
+	if err != nil && !errors.Is(err, io.EOF) {
+		return false, err
+	}
+	return string(head) == format1Magic, nil
+}
+
+// readFormat1 reads a snapshot and calls see for each record. The checksum comes last, so no record may count before
+// readFormat1 has returned without an error.
+func readFormat1(in *bufio.Reader, see func(record) error) error {
+	head := make([]byte, len(format1Magic)+1)
+	if _, err := io.ReadFull(in, head); err != nil {
+		return corrupt(0, err)
+	}
+	if v := head[len(format1Magic)]; v == 0 || v > format1Version {
+		return fmt.Errorf("%w: it is version %d, this program reads version 1 to %d", ErrSnapshotVersion, v, format1Version)
+	}
+	crc := crc32.Update(0, crcTable, head)
+	var body bytes.Buffer
+	for n := uint64(0); ; n++ {
+		t, err := readFrame(in, &body)
+		if err != nil {
+			return corrupt(n, err)
+		}
+		if t == format1End {
+			return corrupt(n, checkEnd(in, body.Bytes(), n, crc))
+		}
+		frame := binary.AppendUvarint([]byte{t}, uint64(body.Len()))
+		crc = crc32.Update(crc32.Update(crc, crcTable, frame), crcTable, body.Bytes())
+		r, ok := format1Records.newRecord(n, t)
+		if !ok {
+			return corrupt(n, fmt.Errorf("a record of unknown type %d", t))
+		}
+		if err := parseFormat1(body.Bytes(), r.value); err != nil {
+			return corrupt(n, err)
+		}
+		r.size, r.format1 = len(frame)+body.Len(), true
+		if err := see(r); err != nil {
+			return err
+		}
+	}
+}
+
+// readFrame reads the next record into body, and returns its type.
+func readFrame(in *bufio.Reader, body *bytes.Buffer) (t byte, err error) {
+	if t, err = in.ReadByte(); err != nil {
+		return 0, err
+	}
+	length, err := binary.ReadUvarint(in)
+	if err != nil {
+		return 0, err
+	}
+	if length > maxRecord {
+		return 0, fmt.Errorf("a record of %d bytes", length)
+	}
+	body.Reset()
+	_, err = io.CopyN(body, in, int64(length))
+	return t, err
+}
+
+// checkEnd checks the body b of the end record, and that nothing follows it.
+func checkEnd(in *bufio.Reader, b []byte, count uint64, crc uint32) error {
+	if len(b) != 12 {
+		return errors.New("the end has the wrong length")
+	}
+	if n := binary.BigEndian.Uint64(b); n != count {
+		return fmt.Errorf("%s where there should be %d", plural.Count(count, "record"), n)
+	}
+	if sum := binary.BigEndian.Uint32(b[8:]); sum != crc {
+		return fmt.Errorf("checksum %08x where it should be %08x", crc, sum)
+	}
+	if _, err := in.ReadByte(); !errors.Is(err, io.EOF) {
+		return errors.New("something follows the end")
+	}
+	return nil
+}

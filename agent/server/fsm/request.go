@@ -1,0 +1,117 @@
+package fsm
+
+import (
+	"fmt"
+	"time"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// TombstoneRequest removes the tombstones with an index up to and including ReapIndex.
+type TombstoneRequest struct{ ReapIndex uint64 }
+
+// JoinTokenRequest creates, revokes or uses a join token. Exactly one field is set.
+type JoinTokenRequest struct {
+	Create *wire.JoinToken
+	Revoke *JoinTokenRevocation
+	Use    *state.JoinAttempt
+}
+
+// JoinTokenRevocation revokes the join token ID.
+type JoinTokenRevocation struct {
+	ID   string
+	Time time.Time
+}
+
+// bodyOf returns a pointer to a copy of a request, without what must not or need not go into the log.
+func bodyOf(t MessageType, msg any) (any, error) {
+	row := entryTypes[t]
+	if row == nil || row.source == noRequest {
+		return nil, fmt.Errorf("fsm: no message type %d", t)
+	}
+	body := row.bodyOf(msg)
+	switch m := body.(type) {
+	case nil:
+		return nil, fmt.Errorf("fsm: a %T in a log entry of type %d", msg, t)
+	case *wire.RegisterRequest:
+		m.WriteRequest = wire.WriteRequest{}
+	case *wire.DeregisterRequest:
+		m.WriteRequest = wire.WriteRequest{}
+	case *wire.AutopilotSetConfigRequest:
+		m.WriteRequest = wire.WriteRequest{}
+	case *wire.AreaRequest:
+		m.WriteRequest = wire.WriteRequest{}
+	case *wire.KVSRequest:
+		if !state.ChangesKeys(m.Op) {
+			return nil, fmt.Errorf("Invalid KVS operation '%s'", m.Op)
+		}
+		m.WriteRequest, m.DirEnt = wire.WriteRequest{}, keyTarget(m.Op, m.DirEnt)
+	case *wire.SessionRequest:
+		m.WriteRequest = wire.WriteRequest{}
+		if m.Op == wire.SessionDestroy {
+			m.Session = wire.Session{ID: m.Session.ID}
+		} else if m.Op != wire.SessionCreate {
+			return nil, fmt.Errorf("Invalid session operation '%s'", m.Op)
+		}
+	case *wire.PreparedQueryRequest:
+		m.WriteRequest = wire.WriteRequest{}
+		if queryOps[m.Op] == nil {
+			return nil, fmt.Errorf("Invalid prepared query operation '%s'", m.Op)
+		}
+		if m.Op == wire.QueryDelete {
+			m.Query = wire.PreparedQuery{ID: m.Query.ID}
+		}
+		if m.Query.Token != "" && !m.KeepToken {
+			m.Query.Token = wire.HiddenToken
+		}
+	case *wire.TxnRequest:
+		m.WriteRequest, m.Ops = wire.WriteRequest{}, txnTargets(m.Ops)
+	}
+	return body, nil
+}
+
+// Requests that delete or read something can have all fields of the object. Only those that name it go into
+// the log. So what a delete needs there does not depend on the caller, and deletes still fit when the disk is
+// nearly full.
+
+// keyTarget returns the fields of an entry that count for an operation.
+func keyTarget(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
+	switch op {
+	case wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock:
+		return e
+	}
+	return wire.DirEntry{Key: e.Key, Session: e.Session, RaftIndex: wire.RaftIndex{ModifyIndex: e.ModifyIndex}}
+}
+
+// txnTargets returns the operations of a transaction, each with the fields that count.
+func txnTargets(ops []*wire.TxnOp) []*wire.TxnOp {
+	out := make([]*wire.TxnOp, len(ops))
+	for i, op := range ops {
+		out[i] = txnTarget(op)
+	}
+	return out
+}
+
+func txnTarget(op *wire.TxnOp) *wire.TxnOp {
+	writes := func(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
+	at := func(i wire.RaftIndex) wire.RaftIndex { return wire.RaftIndex{ModifyIndex: i.ModifyIndex} }
+	switch {
+	case op == nil:
+	case op.KV != nil:
+		return &wire.TxnOp{KV: &wire.TxnKVOp{Verb: op.KV.Verb, DirEnt: keyTarget(op.KV.Verb, op.KV.DirEnt)}}
+	case op.Node != nil && !writes(op.Node.Verb):
+		n := &op.Node.Node
+		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: op.Node.Verb, Node: wire.Node{ID: n.ID, Node: n.Node, RaftIndex: at(n.RaftIndex)}}}
+	case op.Service != nil && !writes(op.Service.Verb):
+		s := &op.Service.Service
+		return &wire.TxnOp{Service: &wire.TxnServiceOp{Verb: op.Service.Verb, Node: op.Service.Node,
+			Service: wire.NodeService{ID: s.IDOrName(), RaftIndex: at(s.RaftIndex)}}}
+	case op.Check != nil && !writes(op.Check.Verb):
+		c := &op.Check.Check
+		return &wire.TxnOp{Check: &wire.TxnCheckOp{Verb: op.Check.Verb, Check: wire.HealthCheck{Node: c.Node, CheckID: c.IDOrName(), RaftIndex: at(c.RaftIndex)}}}
+	case op.Session != nil:
+		return &wire.TxnOp{Session: &wire.TxnSessionOp{Verb: op.Session.Verb, Session: wire.Session{ID: op.Session.Session.ID}}}
+	}
+	return op
+}

@@ -1,0 +1,116 @@
+package state
+
+import (
+	"iter"
+
+	"github.com/hashicorp/go-memdb"
+
+	"lictor/rpc/wire"
+)
+
+// ConsulObject is an object for which Lictor has no type, such as an intention. Lictor stores it, changes it as Consul does,
+// and hands it back in snapshots.
+type ConsulObject struct {
+	Kind byte   // number of its records in a snapshot
+	Key  string // unique among those of its kind
+	// Body is what a snapshot has, without the indexes: a map, or the bytes of a protobuf message.
+	Body any
+	wire.RaftIndex
+}
+
+// Kinds of Consul's objects. In a cluster that Consul has founded, the private key of the CA is in the state. Lictor goes on
+// with that CA until the cluster gets another one.
+const (
+	KindIntention   byte = 12 // of Consul before 1.9
+	KindCARoot      byte = 13
+	KindCAKey       byte = 14
+	KindCAConfig    byte = 15
+	KindConfigEntry byte = 22 // config entries, which include intentions
+	KindFederation  byte = 30 // Consul writes one at each first election
+	KindMetadata    byte = 31 // system metadata: a text under a key
+)
+
+// NewMetadata returns the object for an entry of the system metadata.
+func NewMetadata(key, value string, at wire.RaftIndex) *ConsulObject {
+	return &ConsulObject{Kind: KindMetadata, Key: key, Body: map[string]any{"Key": key, "Value": value}, RaftIndex: at}
+}
+
+// metadata returns an entry of the system metadata, or nil, and adds it to ws.
+func metadata(tx *memdb.Txn, ws WatchSet, key string) *ConsulObject {
+	return tableConsul.watch(tx, ws, byID, string(KindMetadata), key)
+}
+
+// MetadataKey returns the key of k if it is system metadata, and otherwise "".
+func (k *ConsulObject) MetadataKey() string {
+	if k.Kind != KindMetadata {
+		return ""
+	}
+	return k.Key
+}
+
+// metadataValue returns the text of an entry of the system metadata, or "" if k is nil.
+func (k *ConsulObject) metadataValue() string {
+	if k == nil {
+		return ""
+	}
+	body, _ := k.Body.(map[string]any)
+	return Text(body, "Value")
+}
+
+// ConsulObject returns the object of a kind with this key, or nil.
+func (w *Write) ConsulObject(kind byte, id string) *ConsulObject {
+	return tableConsul.get(w.Txn, byID, string(kind), id)
+}
+
+// ConsulObjects returns all objects of a kind, ordered by key.
+func (w *Write) ConsulObjects(kind byte) iter.Seq[*ConsulObject] {
+	return tableConsul.list(w.Txn, byPrefix, string(kind))
+}
+
+// PutConsulObject writes an object.
+func (w *Write) PutConsulObject(idx uint64, kind byte, id string, body any) {
+	n := &ConsulObject{Kind: kind, Key: id, Body: body}
+	tableConsul.put(w, idx, w.ConsulObject(kind, id), n)
+	w.touchLost(idx, n)
+}
+
+// DeleteConsulObject deletes an object, if there is one.
+func (w *Write) DeleteConsulObject(idx uint64, kind byte, id string) {
+	if old := w.ConsulObject(kind, id); old != nil {
+		tableConsul.delete(w, idx, old)
+		w.touchLost(idx, old)
+	}
+}
+
+// touchLost wakes the readers of FailingChecks if k has the lost servers.
+func (w *Write) touchLost(idx uint64, k *ConsulObject) {
+	if k.MetadataKey() == LostKey {
+		w.touch(idx, scopeStatus+wire.HealthCritical)
+	}
+}
+
+// Counter returns an index that Consul keeps by name, or 0.
+func (w *Write) Counter(name string) uint64 { return lastIndex(w.Txn, nil, name) }
+
+// SetCounter sets an index that Consul keeps by name.
+func (w *Write) SetCounter(name string, to uint64) {
+	tableIndex.insert(w, &scope{Key: name, Index: to})
+}
+
+// ConsulObjects returns all objects of a kind, ordered by key, and the index of the last change of any kind.
+func (s *Store) ConsulObjects(ws WatchSet, kind byte) (uint64, []*ConsulObject) {
+	return tableConsul.all(s, ws, byPrefix, string(kind))
+}
+
+// Text and Number return a field of the body of an object, or the zero value if it has another type.
+func Text(o map[string]any, field string) string { s, _ := o[field].(string); return s }
+
+func Number(o map[string]any, field string) uint64 {
+	switch v := o[field].(type) {
+	case uint64:
+		return v
+	case int64:
+		return uint64(max(v, 0))
+	}
+	return 0
+}

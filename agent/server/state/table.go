@@ -1,0 +1,122 @@
+package state
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/hashicorp/go-memdb"
+
+	"lictor/rpc/wire"
+)
+
+// table is the name of a table whose objects are of the type *T. If the table as a whole has an index, that is in the scope
+// with the same name. The methods panic if the schema is wrong; nothing else can fail.
+type table[T any] string
+
+// get returns the first object in the index with these arguments, or nil.
+func (t table[T]) get(tx *memdb.Txn, index string, args ...any) *T {
+	return t.watch(tx, nil, index, args...)
+}
+
+// watch is like get, and adds the object to ws, whether it exists or not. The index must be unique.
+func (t table[T]) watch(tx *memdb.Txn, ws WatchSet, index string, args ...any) *T {
+	ch, raw, err := tx.FirstWatch(string(t), index, args...)
+	if err != nil {
+		panic(fmt.Sprintf("state: read %s by %s: %v", t, index, err))
+	}
+	if raw == nil {
+		ws.want(ch, string(t), index, args)
+		return nil
+	}
+	ws.Add(ch)
+	return raw.(*T)
+}
+
+// find is like watch, and also returns the index of a blocking query: that of the object or, if there is none, of the table.
+func (t table[T]) find(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *T) {
+	obj := t.watch(tx, ws, index, arg)
+	if obj == nil {
+		return lastIndex(tx, nil, string(t)), nil
+	}
+	return indexesOf(obj).ModifyIndex, obj
+}
+
+// list returns the objects in the index with these arguments, as they are at the time of
+// the call. The loop over its result may change the store.
+func (t table[T]) list(tx *memdb.Txn, index string, args ...any) iter.Seq[*T] {
+	return t.watchList(tx, nil, index, args...)
+}
+
+// watchList is like list, and adds the result to ws. The index must be unique if there are arguments.
+func (t table[T]) watchList(tx *memdb.Txn, ws WatchSet, index string, args ...any) iter.Seq[*T] {
+	it := lookUp(tx, string(t), index, args...)
+	if len(args) == 0 {
+		ws.Add(it.WatchCh()) // that of the whole index
+	} else {
+		ws.want(it.WatchCh(), string(t), index, args)
+	}
+	return func(yield func(*T) bool) {
+		for raw := it.Next(); raw != nil; raw = it.Next() {
+			if !yield(raw.(*T)) {
+				return
+			}
+		}
+	}
+}
+
+func lookUp(tx *memdb.Txn, table, index string, args ...any) memdb.ResultIterator {
+	it, err := tx.Get(table, index, args...)
+	if err != nil {
+		panic(fmt.Sprintf("state: read %s by %s: %v", table, index, err))
+	}
+	return it
+}
+
+// all is a read of the objects that list finds. It returns the index of the table, and adds the table to ws.
+func (t table[T]) all(s *Store, ws WatchSet, index string, args ...any) (uint64, []*T) {
+	tx := s.read(ws)
+	return lastIndex(tx, ws, string(t)), collect(t.list(tx, index, args...))
+}
+
+// collect is like slices.Collect, but never returns nil.
+func collect[T any](seq iter.Seq[*T]) []*T { return slices.AppendSeq([]*T{}, seq) }
+
+// insert and remove change neither the indexes of an object, nor a scope.
+func (t table[T]) insert(w *Write, obj *T) { w.insert(string(t), obj) }
+func (t table[T]) remove(w *Write, obj *T) { w.remove(string(t), obj) }
+
+// put writes obj with the log entry at idx. It replaces old, which is nil for a new object.
+func (t table[T]) put(w *Write, idx uint64, old, obj *T) {
+	stamp(indexesOf(obj), indexesOf(old).CreateIndex, idx)
+	t.insert(w, obj)
+	w.touch(idx, string(t))
+}
+
+// delete deletes obj with the log entry at idx. It does nothing if obj is nil.
+func (t table[T]) delete(w *Write, idx uint64, obj *T) {
+	if obj != nil {
+		t.remove(w, obj)
+		w.touch(idx, string(t))
+	}
+}
+
+// indexed is an object that embeds wire.RaftIndex.
+type indexed interface{ Indexes() *wire.RaftIndex }
+
+// indexesOf returns the indexes of an indexed object. They are 0 if obj is nil.
+func indexesOf[T any](obj *T) *wire.RaftIndex {
+	if obj == nil {
+		return &wire.RaftIndex{}
+	}
+	return any(obj).(indexed).Indexes()
+}
+
+// stamp sets the indexes of an object that is written at idx. Created is the CreateIndex of
+// the object that it replaces, or 0 if there is none.
+func stamp(i *wire.RaftIndex, created, idx uint64) {
+	if created == 0 {
+		created = idx
+	}
+	i.CreateIndex, i.ModifyIndex = created, idx
+}
