@@ -123,7 +123,7 @@ func (a AgentParts) raftConfig(cfg *config.Config) consensus.Config {
 		},
 	}
 	return consensus.Config{
-		NodeID: a.NodeID, NodeName: cfg.Node.Name,
+		NodeID:  a.NodeID,
 		Address: netip.AddrPortFrom(cfg.Network.AdvertiseLAN, uint16(cfg.Ports.Server)).String(),
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			return a.Router.Dial(ctx, dc, addr, rpc.ByteRaft)

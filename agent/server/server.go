@@ -105,12 +105,14 @@ func (s *Server) startRaft(cfg *Config) error {
 
 	// The leader, the snapshots and the methods call each other, but only once they run.
 	lc := cfg.Leader
-	lc.Raft, lc.State, lc.Format = s.Raft, machine.State, machine
-	if cfg.LAN != nil { // simulated gossip has no keys
-		lc.Secure = func(ctx context.Context) { s.Security.Lead(ctx) }
+	lc.Raft, lc.FSM = s.Raft, machine
+	lc.Duties = []func(context.Context){
+		func(ctx context.Context) { s.Access.Lead(ctx) },
+		func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) },
 	}
-	lc.ACL = func(ctx context.Context) { s.Access.Lead(ctx) }
-	lc.Backup = func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) }
+	if cfg.LAN != nil { // simulated gossip has no keys
+		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
+	}
 	s.Leader = leader.New(lc)
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
@@ -118,7 +120,7 @@ func (s *Server) startRaft(cfg *Config) error {
 
 	sc := cfg.Snapshots
 	sc.Datacenter, sc.NodeID, sc.Log = cfg.Datacenter, cfg.NodeID, cfg.Log
-	sc.Raft, sc.State, sc.Format, sc.Restored = s.Raft, machine.State, machine, s.Leader.Restored
+	sc.Raft, sc.FSM, sc.Restored = s.Raft, machine, s.Leader.Restored
 	sc.Authorize, sc.RemoteToken = s.Access.Authorize, s.Access.RemoteToken
 	sc.Servers = func(dc string) []string { return members.Revoked(s.WasRevoked).ServerAddrs(s.cfg.Router, dc) }
 	s.snapshots = snapshots.New(sc)

@@ -13,7 +13,7 @@ import (
 	"lictor/agent/httpapi/inprocess"
 )
 
-const recordings = "../../agent/server/fsm/testdata/family/"
+const recordings = "../../agent/server/fsm/testdata/consul/"
 
 // Consul 1.10.11 and 1.21.4 have given these snapshots and answers. Lictor's are used for the questions that they did not get.
 func TestRecordedClustersOfConsul(t *testing.T) {

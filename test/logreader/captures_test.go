@@ -17,7 +17,7 @@ import (
 )
 
 // captures has logs and snapshots of Consul 1.21.4, and of 1.10.11 in the files whose names begin with old.
-const captures = "../../agent/server/fsm/testdata/family"
+const captures = "../../agent/server/fsm/testdata/consul"
 
 func captured(t *testing.T, pattern string) map[string]logreader.Reader {
 	t.Helper()

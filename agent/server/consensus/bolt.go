@@ -15,7 +15,7 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// boltLog is the log, the term and the vote in one file. Older programs of the family keep them so, and can
+// boltLog is the log, the term and the vote in one file. Older releases of Consul keep them so, and can
 // read nothing else: a server that finds such a file goes on with it.
 type boltLog struct{ db *bbolt.DB }
 
@@ -29,15 +29,6 @@ var boltHandle = func() *codec.MsgpackHandle {
 	h.TimeNotBuiltin = true
 	return &h
 }()
-
-// boltExists reports whether the folder has such a file.
-func (st *storage) boltExists() (bool, error) {
-	_, err := os.Lstat(filepath.Join(st.dir, boltFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
-}
 
 // openBolt opens the log, and passes the commands after newest, which have yet to be applied, to check.
 func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *boltLog, err error) {
@@ -84,9 +75,9 @@ func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *bol
 	return b, err
 }
 
-// ownBolt reports whether the log in dir still ends where it ended when this program stopped. Old releases of Consul leave
+// boltUnchanged reports whether the log in dir still ends where it ended when Lictor stopped. Old releases of Consul leave
 // server_metadata.json as it is, and all of them have this kind of log. It returns true if nothing is known.
-func ownBolt(dir string) (bool, error) {
+func boltUnchanged(dir string) (bool, error) {
 	path := filepath.Join(dir, boltFile)
 	stopped, err := os.ReadFile(filepath.Join(dir, endFile))
 	if _, missing := os.Lstat(path); errors.Is(err, os.ErrNotExist) || errors.Is(missing, os.ErrNotExist) {

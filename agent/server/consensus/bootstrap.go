@@ -13,36 +13,8 @@ import (
 
 // alone reports whether this server is the only voter.
 func (n *Node) alone() bool {
-	voters := 0
-	for _, s := range n.Servers() {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		if s.ID != raft.ServerID(n.cfg.NodeID) {
-			return false
-		}
-		voters++
-	}
-	return voters == 1
-}
-
-// elect starts an election at once instead of after the heartbeat timeout. It sends this
-// server the message with which a leader tells its successor to stand for election. An
-// election is safe at any time, but disturbs a leader. Call elect only if no other server
-// can be the leader.
-func (n *Node) elect() {
-	self := n.self()
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self.ID), Addr: []byte(self.Address),
-	}}
-	var resp raft.TimeoutNowResponse
-	if err := n.trans.TimeoutNow(self.ID, self.Address, req, &resp); err != nil {
-		select {
-		case <-n.done:
-		default:
-			n.log.Warn("could not stand for election at once", "error", err)
-		}
-	}
+	voters := slices.DeleteFunc(slices.Clone(n.Servers()), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	return len(voters) == 1 && string(voters[0].ID) == n.cfg.NodeID
 }
 
 // Times of bootstrapping with bootstrap_expect.
@@ -56,29 +28,20 @@ const (
 // names. It returns when this server has a log, because it founded a cluster or because a
 // leader added it to one.
 func (n *Node) expect() {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	n.tasks.Go(func() { <-n.done; cancel() })
-	tick := time.NewTicker(expectEvery)
-	defer tick.Stop()
 	var said string
 	var saidAt time.Time
 	belong := map[string]bool{}
-	for n.raft.LastIndex() == 0 {
-		done, why := n.tryBootstrap(ctx, belong)
-		if done {
-			return
+	n.await(n.life, expectEvery, func() bool {
+		if n.raft.LastIndex() > 0 {
+			return true
 		}
-		if why != said || time.Since(saidAt) > saySame {
+		done, why := n.tryBootstrap(n.life, belong)
+		if !done && (why != said || time.Since(saidAt) > saySame) {
 			n.log.Info("not founding the cluster yet", "reason", why)
 			said, saidAt = why, time.Now()
 		}
-		select {
-		case <-n.done:
-			return
-		case <-tick.C:
-		}
-	}
+		return done
+	})
 }
 
 // tryBootstrap founds the cluster if all expected servers are present and none of them is
@@ -137,6 +100,6 @@ func (n *Node) tryBootstrap(ctx context.Context, belong map[string]bool) (done b
 	case err != nil:
 		return false, err.Error()
 	}
-	n.elect()
+	n.Stand(ctx)
 	return true, ""
 }

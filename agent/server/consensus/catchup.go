@@ -79,18 +79,16 @@ func (n *Node) resume() {
 // catchUp sets caughtUp when this server has caught up. lastAtStart is the last index of its
 // log at the start.
 func (n *Node) catchUp(lastAtStart uint64) {
-	ctx, cancel := context.WithCancel(context.Background())
-	n.tasks.Go(func() { <-n.done; cancel() })
 	n.resume()
-	for !n.reachLeader(ctx, lastAtStart) {
-		if ctx.Err() != nil {
+	for !n.reachLeader(n.life, lastAtStart) {
+		if n.stopped() {
 			return
 		}
 	}
 	// Raft counts an entry as applied when it has handed it over. The state machine may
 	// still be working on it.
 	last := n.lastCommand(n.raft.AppliedIndex())
-	if n.await(ctx, catchUpEvery, func() bool { return n.applied() >= last }) == nil {
+	if n.await(n.life, catchUpEvery, func() bool { return n.applied() >= last }) == nil {
 		n.caughtUp.Store(true)
 	}
 }
@@ -114,8 +112,8 @@ func (n *Node) reachLeader(ctx context.Context, lastAtStart uint64) bool {
 	return n.await(ctx, catchUpEvery, func() bool {
 		// The leader may have removed entries of our log that were not committed, so the
 		// log can be shorter than at the start.
-		own := max(n.raft.CommitIndex(), min(lastAtStart, n.raft.LastIndex()))
-		return n.raft.AppliedIndex() >= max(own, target)
+		local := max(n.raft.CommitIndex(), min(lastAtStart, n.raft.LastIndex()))
+		return n.raft.AppliedIndex() >= max(local, target)
 	}) == nil
 }
 

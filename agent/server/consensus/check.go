@@ -27,23 +27,9 @@ import (
 // or 0 if there is no snapshot. It passes the first bytes of the state to check. Raft checks
 // the rest when it opens the snapshot.
 func checkSnapshots(dir string, check func(head []byte) error) (uint64, error) {
-	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir))
-	if errors.Is(err, os.ErrNotExist) {
-		return 0, nil
-	}
-	if err != nil {
-		return 0, fmt.Errorf("consensus: %w", err)
-	}
-	var newest string
-	var term, index uint64
-	for _, e := range entries {
-		t, i, ok := snapshotName(e.Name())
-		if e.IsDir() && ok && (newest == "" || t > term || t == term && (i > index || i == index && e.Name() > newest)) {
-			newest, term, index = e.Name(), t, i
-		}
-	}
+	newest, term, index, err := newestSnapshot(dir)
 	if newest == "" {
-		return 0, nil
+		return 0, err
 	}
 	file := filepath.Join(dir, snapshotDir, newest, "meta.json")
 	b, err := os.ReadFile(file)
@@ -69,6 +55,35 @@ func checkSnapshots(dir string, check func(head []byte) error) (uint64, error) {
 		return 0, unreadable(state, err)
 	}
 	return index, nil
+}
+
+// newestSnapshot returns the name of the snapshot in dir (DATA/raft) that Raft would use, or "" if there is none.
+func newestSnapshot(dir string) (newest string, term, index uint64, err error) {
+	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir)) // in the order of their names
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return "", 0, 0, fmt.Errorf("consensus: %w", err)
+	}
+	for _, e := range entries {
+		if t, i, ok := snapshotName(e.Name()); e.IsDir() && ok && (t > term || t == term && i >= index) {
+			newest, term, index = e.Name(), t, i
+		}
+	}
+	return newest, term, index, nil
+}
+
+// NewestSnapshot returns the state of the newest snapshot below dataDir, or nil if there is none. The caller
+// closes it.
+func NewestSnapshot(dataDir string) (io.ReadCloser, error) {
+	dir := filepath.Join(dataDir, "raft")
+	newest, _, _, err := newestSnapshot(dir)
+	if newest == "" {
+		return nil, err
+	}
+	f, err := os.Open(filepath.Join(dir, snapshotDir, newest, "state.bin"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil // New reports the damage
+	}
+	return f, err
 }
 
 // firstBytes reads up to n bytes of a file.
@@ -416,23 +431,4 @@ func lastByte(f io.ReaderAt, from, size int64) (int64, error) {
 		}
 	}
 	return min((last+frameHeader-1)&^(frameHeader-1), size), nil
-}
-
-// NewestSnapshot returns the state of the newest snapshot below dataDir, or nil if there is none. The caller
-// closes it.
-func NewestSnapshot(dataDir string) (io.ReadCloser, error) {
-	files, err := filepath.Glob(filepath.Join(dataDir, "raft", snapshotDir, "*", "state.bin"))
-	if err != nil || len(files) == 0 {
-		return nil, err
-	}
-	newest, last := "", uint64(0)
-	for _, f := range files {
-		if _, index, ok := snapshotName(filepath.Base(filepath.Dir(f))); ok && index >= last {
-			newest, last = f, index
-		}
-	}
-	if newest == "" {
-		return nil, nil
-	}
-	return os.Open(newest)
 }

@@ -9,6 +9,9 @@
 // is. A write that was cut off when the machine stopped is not damage, because nobody was
 // told that it had succeeded. It is removed.
 //
+// The log is a stack of three: a cache of new entries; the journal, which watches the disk and knows the newest snapshot; and
+// the files of raft-wal or, in a data directory from an older Consul, raft.db. check.go finds damage that raft-wal would not.
+//
 // Package rpc lets only servers of this datacenter open a Raft connection. It identifies
 // them by their certificate, or by their address in gossip. This package trusts them. It
 // does not defend against a server that lies.
@@ -30,8 +33,7 @@ import (
 
 // Config configures a Node. NodeID, Address, FSM and Dial are required.
 type Config struct {
-	NodeID   string
-	NodeName string
+	NodeID string
 	// Address is the advertised ip:port of this server's RPC port.
 	Address string
 	// DataDir holds the log and the snapshots; "" keeps both in memory.

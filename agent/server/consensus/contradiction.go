@@ -35,7 +35,7 @@ func (n *Node) contradicts(m *raft.AppendEntriesRequest) bool {
 func (n *Node) receive(from <-chan raft.RPC, to chan<- raft.RPC) {
 	for {
 		select {
-		case <-n.done:
+		case <-n.life.Done():
 			return
 		case rpc := <-from:
 			if m, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && n.contradicts(m) {
@@ -45,7 +45,7 @@ func (n *Node) receive(from <-chan raft.RPC, to chan<- raft.RPC) {
 			}
 			select {
 			case to <- rpc:
-			case <-n.done:
+			case <-n.life.Done():
 				return
 			}
 		}

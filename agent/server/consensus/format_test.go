@@ -11,12 +11,12 @@ import (
 // The term and the vote of Raft are in a file of bbolt. The one in testdata was written with its
 // version 1.3.6, and must stay readable: a server that forgets its vote may vote twice.
 func TestFilesOfAnOlderLibrary(t *testing.T) {
-	cfg := &Config{DataDir: t.TempDir(), SegmentSize: 16 << 10, CheckEntry: func([]byte) error { return nil }, Checked: func() error { return nil }}
+	cfg := &Config{DataDir: t.TempDir(), SegmentSize: 16 << 10, Log: hclog.NewNullLogger(), CheckEntry: func([]byte) error { return nil }, Checked: func() error { return nil }}
 	if err := os.CopyFS(cfg.DataDir, os.DirFS("testdata/bbolt-1.3.6")); err != nil {
 		t.Fatal(err)
 	}
 	for term := uint64(7); term < 9; term++ { // the second time, this library has written the file
-		st, err := openStorage(cfg, hclog.NewNullLogger())
+		st, err := openStorage(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}

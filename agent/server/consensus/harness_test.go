@@ -188,7 +188,7 @@ func (nw *network) open(id, dir string, change func(*consensus.Config)) (*server
 	addr := fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1))
 	s := &server{fsm: &machine{}, ln: ln, addr: addr}
 	s.cfg = consensus.Config{
-		NodeID: id, NodeName: id, Address: addr, DataDir: dir, FSM: s.fsm,
+		NodeID: id, Address: addr, DataDir: dir, FSM: s.fsm,
 		Encode: func(fsm.MessageType, any) (*fsm.Prepared, error) {
 			return &fsm.Prepared{Entries: [][]byte{[]byte("a request")}}, nil
 		},
@@ -291,7 +291,7 @@ func (s *server) put(t *testing.T, entry string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	if _, err := s.ApplyBytes(ctx, []byte(entry)); err != nil {
+	if _, err := s.ApplyEntry(ctx, []byte(entry)); err != nil {
 		t.Fatalf("apply %q: %v", entry, err)
 	}
 }

@@ -309,7 +309,7 @@ func (n *Node) keepRoom() {
 			due = nil
 		}
 		select {
-		case <-n.done:
+		case <-n.life.Done():
 			return
 		case <-due:
 			begin := time.Now()

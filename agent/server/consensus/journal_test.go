@@ -78,7 +78,7 @@ func TestTheLogIsCutByItsBytes(t *testing.T) {
 			expect.Eventually(t, "an entry to be written", func() bool {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
-				_, err := leader(t, servers...).ApplyBytes(ctx, fmt.Appendf(nil, "replace%d-%s", i, strings.Repeat("x", 50<<10)))
+				_, err := leader(t, servers...).ApplyEntry(ctx, fmt.Appendf(nil, "replace%d-%s", i, strings.Repeat("x", 50<<10)))
 				return err == nil
 			})
 			time.Sleep(time.Millisecond) // of the fake clock: the name of a snapshot has the time, and must be new
@@ -146,13 +146,13 @@ func TestAFullDiskStopsNoServerForGood(t *testing.T) {
 		leader(t, s)
 		large := make([]byte, 2<<20)
 		d.free.Store(1 << 10)
-		if _, err := s.ApplyBytes(t.Context(), large); err == nil {
+		if _, err := s.ApplyEntry(t.Context(), large); err == nil {
 			t.Error("an entry was written to a full disk")
 		}
 		leader(t, s) // the server can still become leader, because Raft's own entries have room
 		d.free.Store(50 << 30)
 		expect.Eventually(t, "writes to go on", func() bool {
-			_, err := s.ApplyBytes(t.Context(), large)
+			_, err := s.ApplyEntry(t.Context(), large)
 			return err == nil
 		})
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -13,42 +14,33 @@ import (
 // When Raft elects this server, watch starts establish, which waits until the state is up to
 // date and then sets Node.leadership. Lead waits for that and calls the duties.
 
-// leadership is a period in which this server leads and has applied everything that was
-// committed before. Its ctx ends with the period. Each period has its own pointer, so that
-// Lead can tell them apart.
-type leadership struct{ ctx context.Context }
-
 // retryBarrier is the pause before a new leader retries its barrier.
 const retryBarrier = time.Second
 
 // watch starts a period of leadership when Raft elects this server, and ends it when this
 // server loses the leadership. It returns when the node stops.
 func (n *Node) watch() {
-	end := func() {}
-	for {
-		select {
-		case <-n.done:
-			end()
-			return
-		case leads := <-n.raft.LeaderCh():
-			// The channel keeps only the last change. If it was true before and is true again,
-			// this server has lost the leadership in between.
-			end()
-			end = func() {}
-			if leads {
-				end = n.begin()
-			}
-		}
+	for leads := false; !n.stopped(); {
+		leads = n.period(leads)
 	}
 }
 
-// begin starts a period of leadership. The function end ends it, and waits until establish
-// has returned.
-func (n *Node) begin() (end func()) {
+// period lasts until Raft says that the leadership has changed, and returns whether this server leads then. Raft's channel
+// keeps only the last change. If it was true before and is true again, this server has lost the leadership in between.
+func (n *Node) period(leads bool) bool {
+	var establishing sync.WaitGroup
+	defer establishing.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() { defer close(done); n.establish(ctx) }()
-	return func() { cancel(); <-done }
+	defer cancel()
+	if leads {
+		establishing.Go(func() { n.establish(ctx) })
+	}
+	select {
+	case <-n.life.Done():
+		return false
+	case leads = <-n.raft.LeaderCh():
+		return leads
+	}
 }
 
 // establish waits until this server has applied everything that was committed before. Then
@@ -76,13 +68,13 @@ func (n *Node) establish(ctx context.Context) {
 		}
 	}
 	metrics.MeasureSince([]string{"leader", "barrier"}, begun)
-	n.setLeadership(&leadership{ctx})
+	n.setLeadership(ctx)
 	<-ctx.Done()
 	n.setLeadership(nil)
 }
 
 // setLeadership sets the current leadership, or nil, and wakes Lead.
-func (n *Node) setLeadership(l *leadership) {
+func (n *Node) setLeadership(l context.Context) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.leadership = l
@@ -95,14 +87,14 @@ func (n *Node) setLeadership(l *leadership) {
 // Lead never runs two calls of duties at the same time. It returns when ctx has ended and
 // duties has returned.
 func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
-	var last *leadership
+	var last context.Context
 	for {
 		n.mu.Lock()
 		current, changed := n.leadership, n.changed
 		n.mu.Unlock()
 		if current != nil && current != last {
 			last = current
-			run, cancel := context.WithCancel(current.ctx)
+			run, cancel := context.WithCancel(current)
 			stop := context.AfterFunc(ctx, cancel)
 			duties(run)
 			stop()
@@ -112,7 +104,7 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-n.done:
+		case <-n.life.Done():
 			return
 		case <-changed:
 		}
@@ -178,7 +170,7 @@ func (n *Node) await(ctx context.Context, every time.Duration, done func() bool)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-n.done:
+		case <-n.life.Done():
 			return ErrShutdown
 		case <-tick.C:
 		}

@@ -30,14 +30,15 @@ type Node struct {
 	// restoring is held during a restore. Entries that say who belongs to the cluster hold it
 	// for reading while they are applied.
 	restoring sync.RWMutex
-	// deciding is held while this server decides about own data and writes the result to the log
-	// (see fsm.MessageType.Own).
+	// deciding is held while this server decides about a request and writes the result to the log
+	// (see fsm.MessageType.LeaderDecides).
 	deciding turn
 	settled  uint64 // the term in which all earlier entries are applied; guarded by deciding
 
-	done  chan struct{} // closed by Shutdown
-	stop  sync.Once
-	tasks sync.WaitGroup
+	life   context.Context // ends at Shutdown
+	cancel context.CancelFunc
+	stop   sync.Once
+	tasks  sync.WaitGroup
 
 	// ready is the last term in which this server led and its barrier was applied. In this
 	// term its reads are consistent.
@@ -52,9 +53,11 @@ type Node struct {
 	restored uint64       // index of the snapshot that was restored at the start, or 0; set by start, never changed
 	resumed  atomic.Int64 // in Unix nanoseconds; older contacts are of resume and not of a leader
 
-	mu         sync.Mutex  // guards the fields below
-	leadership *leadership // while this server leads
-	changed    chan struct{}
+	mu sync.Mutex // guards the fields below
+	// leadership is a period in which this server leads and has applied everything that was committed before, or nil.
+	// It ends with the period.
+	leadership context.Context
+	changed    chan struct{} // closed and replaced when leadership changes
 }
 
 const (
@@ -71,11 +74,13 @@ func New(cfg Config) (*Node, error) {
 	if err := checkAge(cfg.DataDir, cfg.RejoinAgeMax); err != nil {
 		return nil, err
 	}
-	store, err := openStorage(&cfg, cfg.Log)
+	store, err := openStorage(&cfg)
 	if err != nil {
 		return nil, err
 	}
-	return &Node{cfg: cfg, log: cfg.Log, store: store, done: make(chan struct{}), changed: make(chan struct{}), deciding: make(turn, 1)}, nil
+	n := &Node{cfg: cfg, log: cfg.Log, store: store, changed: make(chan struct{}), deciding: make(turn, 1)}
+	n.life, n.cancel = context.WithCancel(context.Background())
+	return n, nil
 }
 
 // Start starts Raft, and does not wait for a leader. After an error the node is shut down
@@ -98,15 +103,15 @@ func (n *Node) Start() (err error) {
 		return err
 	}
 	n.tuning.wanted = n.raft.ReloadableConfig()
-	own := n.raft.LastIndex()
+	last := n.raft.LastIndex()
 	n.tasks.Go(n.watch)
-	n.tasks.Go(func() { n.catchUp(own) })
+	n.tasks.Go(func() { n.catchUp(last) })
 	if cfg.DataDir != "" {
 		n.tasks.Go(n.noteAge)
 		n.tasks.Go(n.keepRoom)
 	}
 	if n.alone() {
-		n.tasks.Go(n.elect)
+		n.tasks.Go(func() { n.Stand(n.life) })
 	} else if cfg.Bootstrap.Expect > 1 && n.raft.LastIndex() == 0 {
 		n.tasks.Go(n.expect)
 	} else if n.raft.LastIndex() == 0 {
@@ -117,8 +122,7 @@ func (n *Node) Start() (err error) {
 
 // start creates the Raft instance from the files on disk.
 func (n *Node) start(rc *raft.Config) (err error) {
-	fsm := &machine{BatchingFSM: n.cfg.FSM, journal: n.store.journal, halted: make(chan error, 1)}
-	n.machine = fsm
+	n.machine = &machine{BatchingFSM: n.cfg.FSM, journal: n.store.journal, halted: make(chan error, 1)}
 	undo, err := n.store.begin()
 	if err != nil {
 		return err
@@ -131,8 +135,8 @@ func (n *Node) start(rc *raft.Config) (err error) {
 		case err == nil:
 		case n.store.snaps.failed != nil:
 			err = n.store.snaps.failed
-		case fsm.failed != nil:
-			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed", filepath.Join(n.store.dir, snapshotDir), fsm.failed)
+		case n.machine.failed != nil:
+			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed", filepath.Join(n.store.dir, snapshotDir), n.machine.failed)
 		}
 		if err != nil {
 			undo()
@@ -142,7 +146,7 @@ func (n *Node) start(rc *raft.Config) (err error) {
 			n.store.forgetRestore(n.log)
 		}
 	}()
-	if err := n.store.recoverPeers(rc, fsm, n.trans); err != nil {
+	if err := n.store.recoverPeers(rc, n.machine, n.trans); err != nil {
 		return err
 	}
 	if n.cfg.Bootstrap.Alone {
@@ -154,14 +158,14 @@ func (n *Node) start(rc *raft.Config) (err error) {
 	}
 	n.received = make(chan raft.RPC)
 	n.tasks.Go(func() { n.receive(n.trans.Consumer(), n.received) })
-	if n.raft, err = raft.NewRaft(rc, fsm, n.store.logs, n.store.stable, n.store.snaps, &transport{n.trans, n.cfg.NoPreVote, n.received}); err != nil {
+	if n.raft, err = raft.NewRaft(rc, n.machine, n.store.logs, n.store.stable, n.store.snaps, &transport{n.trans, n.cfg.NoPreVote, n.received}); err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, n.noteLeader))
 	n.restored = n.raft.AppliedIndex()
 	n.running.Store(n.raft)
 	n.store.snaps.started.Store(true)
-	fsm.started.Store(true)
+	n.machine.started.Store(true)
 	return nil
 }
 
@@ -182,11 +186,8 @@ func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	}
 	configured := ""
 	if running := r.n.running.Load(); running != nil {
-		for _, s := range running.GetConfiguration().Configuration().Servers {
-			if s.ID == id {
-				configured = string(s.Address)
-			}
-		}
+		s, _ := serverWithID(running, string(id))
+		configured = string(s.Address)
 	}
 	if addr, ok := cfg.Resolve(string(id), configured); ok {
 		return raft.ServerAddress(addr), nil
@@ -242,7 +243,7 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 // closed. It may be called more than once, and without Start.
 func (n *Node) Shutdown() {
 	n.stop.Do(func() {
-		close(n.done)
+		n.cancel()
 		if n.raft == nil { // the node has not started, so the files must stay as they are
 			if n.trans != nil {
 				n.trans.Close()
@@ -267,14 +268,7 @@ func (n *Node) Shutdown() {
 
 // stopped reports whether the node stops, or has stopped. Raft might take a command then, and never
 // answer it.
-func (n *Node) stopped() bool {
-	select {
-	case <-n.done:
-		return true
-	default:
-		return false
-	}
-}
+func (n *Node) stopped() bool { return n.life.Err() != nil }
 
 // waitFuture waits for the result of a Raft future, until ctx ends or the node stops. When
 // Raft stops, it leaves some futures without a result.
@@ -286,7 +280,7 @@ func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-n.done:
+	case <-n.life.Done():
 	}
 	select { // Raft is stopping; the other futures get their results now
 	case err := <-done:

@@ -41,10 +41,10 @@ func TestOneServerElectsItselfWithoutWaitingForItsTimers(t *testing.T) {
 				if took := time.Since(begun); took > 10*time.Second {
 					t.Errorf("took %s: the heartbeat timeout", took)
 				}
-				if answer, err := s.ApplyBytes(t.Context(), []byte("x")); err != nil || answer != 1 {
+				if answer, err := s.ApplyEntry(t.Context(), []byte("x")); err != nil || answer != 1 {
 					t.Errorf("answered %v, %v", answer, err)
 				}
-				if _, err := s.ApplyBytes(t.Context(), []byte("refuse")); err == nil || err.Error() != "refused by the state machine" {
+				if _, err := s.ApplyEntry(t.Context(), []byte("refuse")); err == nil || err.Error() != "refused by the state machine" {
 					t.Errorf("the state machine's error came back as %v", err)
 				}
 				if addr, id := s.Leader(); addr != s.addr || id != "a" {
@@ -107,10 +107,10 @@ func TestACommandThatTheLogCouldNotHoldIsRefused(t *testing.T) {
 		s := nw.start("a", dir, alone)
 		leader(t, s)
 		const most = 64<<20 - 64<<10
-		if _, err := s.ApplyBytes(t.Context(), make([]byte, most+1)); !errors.Is(err, consensus.ErrEntryTooLarge) {
+		if _, err := s.ApplyEntry(t.Context(), make([]byte, most+1)); !errors.Is(err, consensus.ErrEntryTooLarge) {
 			t.Errorf("a larger one: %v", err)
 		}
-		if _, err := s.ApplyBytes(t.Context(), make([]byte, most)); err != nil {
+		if _, err := s.ApplyEntry(t.Context(), make([]byte, most)); err != nil {
 			t.Error(err)
 		}
 		nw.stop(s)
@@ -128,7 +128,7 @@ func TestThreeServersFoundAClusterTogether(t *testing.T) {
 		nw := newNetwork(t)
 		first := nw.start("server-0", "", nw.expect(3))
 		second := nw.start("server-1", "", nw.expect(3))
-		if _, err := second.ApplyBytes(t.Context(), []byte("x")); !errors.Is(err, wire.ErrNoLeader) {
+		if _, err := second.ApplyEntry(t.Context(), []byte("x")); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("two of three accept a write: %v", err)
 		}
 		if p := first.Peers(); len(p) != 0 {
@@ -152,7 +152,7 @@ func TestThreeServersFoundAClusterTogether(t *testing.T) {
 				t.Errorf("%s has %q", s.cfg.NodeID, s.fsm.all())
 			}
 		}
-		if _, err := second.ApplyBytes(t.Context(), []byte("x")); !errors.Is(err, wire.ErrNoLeader) {
+		if _, err := second.ApplyEntry(t.Context(), []byte("x")); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("a follower took a write: %v", err)
 		}
 		if err := second.VerifyLeader(t.Context()); !errors.Is(err, wire.ErrNoLeader) {
@@ -294,7 +294,7 @@ func TestALeaderIsLostAndWonAgain(t *testing.T) {
 		if err := old.VerifyLeader(t.Context()); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("a leader that is cut off verified its office: %v", err)
 		}
-		if _, err := old.ApplyBytes(t.Context(), []byte("lost")); err == nil {
+		if _, err := old.ApplyEntry(t.Context(), []byte("lost")); err == nil {
 			t.Error("a leader that is cut off acknowledged a write")
 		}
 
@@ -324,7 +324,7 @@ func TestAnEntryWithoutAMajorityIsCutFromTheLog(t *testing.T) {
 		nw.isolate(old, true)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		if _, err := old.ApplyBytes(ctx, []byte("lost")); !errors.Is(err, consensus.ErrLeadershipLost) && !errors.Is(err, wire.ErrNoLeader) {
+		if _, err := old.ApplyEntry(ctx, []byte("lost")); !errors.Is(err, consensus.ErrLeadershipLost) && !errors.Is(err, wire.ErrNoLeader) {
 			t.Fatalf("a write without a majority: %v", err)
 		}
 		others := slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == old })
@@ -534,7 +534,7 @@ func TestAFollowerFarBehindCatchesUpBySnapshot(t *testing.T) {
 		nw.isolate(behind, true)
 		for i := range 50 {
 			expect.Eventually(t, "a write", func() bool { // on a busy machine the leader may change
-				_, err := leader(t, others...).ApplyBytes(t.Context(), fmt.Append(nil, i))
+				_, err := leader(t, others...).ApplyEntry(t.Context(), fmt.Append(nil, i))
 				return err == nil
 			})
 		}
@@ -561,7 +561,7 @@ func TestClosedConnectionsAreMadeAnew(t *testing.T) {
 				s.CloseConns()
 			}
 			expect.Eventually(t, "writes go on", func() bool {
-				_, err := leader(t, all...).ApplyBytes(t.Context(), fmt.Append(nil, i))
+				_, err := leader(t, all...).ApplyEntry(t.Context(), fmt.Append(nil, i))
 				return err == nil
 			})
 		}
@@ -596,7 +596,7 @@ func TestAStoppedNodeClosesWhatItIsGiven(t *testing.T) {
 		if _, err := ours2.Read(make([]byte, 1)); err != io.EOF {
 			t.Errorf("a connection given to a stopped node: %v", err)
 		}
-		if _, err := s.ApplyBytes(t.Context(), []byte("x")); err == nil {
+		if _, err := s.ApplyEntry(t.Context(), []byte("x")); err == nil {
 			t.Error("a stopped node took a write")
 		}
 	})
@@ -611,7 +611,7 @@ func TestManyWritersAndVerifiers(t *testing.T) {
 		for w := range 16 {
 			tasks.Go(func() {
 				for i := range 20 {
-					if _, err := lead.ApplyBytes(t.Context(), fmt.Appendf(nil, "%d-%d", w, i)); err != nil {
+					if _, err := lead.ApplyEntry(t.Context(), fmt.Appendf(nil, "%d-%d", w, i)); err != nil {
 						t.Error(err)
 						return
 					}

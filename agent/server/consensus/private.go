@@ -11,7 +11,7 @@ import (
 )
 
 // The log and the snapshots have all tokens and every value of the key-value store, so only the agent's user may read
-// them. The libraries create files that everybody may read, and so do other programs of the family. This file changes the
+// them. The libraries create files that everybody may read, and so does Consul. This file changes the
 // modes: of all files at the start, and of each later one when it has been created. Until then, the mode of the folder
 // keeps others out.
 //

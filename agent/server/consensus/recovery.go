@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -47,14 +48,12 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	if err != nil {
 		return fmt.Errorf("consensus: %s: %w", file, err)
 	}
-	self := false
 	for _, s := range servers.Servers {
-		self = self || s.ID == rc.LocalID
 		if s.Address == trans.LocalAddr() && s.ID != rc.LocalID {
 			return fmt.Errorf("consensus: %s: %s is the address of this server, whose id is %s and not %s", file, s.Address, rc.LocalID, s.ID)
 		}
 	}
-	if !self {
+	if !slices.ContainsFunc(servers.Servers, func(s raft.Server) bool { return s.ID == rc.LocalID }) {
 		rc.Logger.Warn("this server is not in the file, and will not take part", "file", file, "id", rc.LocalID)
 	}
 	if err := raft.RecoverCluster(rc, fsm, st.logs, st.stable, st.snaps, trans, servers); err != nil {
@@ -67,26 +66,26 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	return nil
 }
 
-// metadata is the content of the file server_metadata.json. Consul writes it at each start, without Own.
+// metadata is the content of the file server_metadata.json. Consul writes it at each start, without Lictor.
 type metadata struct {
 	LastSeen int64 `json:"last_seen_unix"`
-	Own      bool  `json:"lictor,omitempty"` // this program has written it
+	Lictor   bool  `json:"lictor,omitempty"` // Lictor has written it
 }
 
-// LastUsedByLictor reports whether this program was the last that used the data below dataDir. It returns false if there is none.
+// LastUsedByLictor reports whether Lictor was the last that used the data below dataDir. It returns false if there is none.
 func LastUsedByLictor(dataDir string) (bool, error) {
 	b, err := os.ReadFile(filepath.Join(dataDir, metadataFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
 	var m metadata
-	if err != nil || json.Unmarshal(b, &m) != nil || !m.Own { // checkAge reports a damaged file
+	if err != nil || json.Unmarshal(b, &m) != nil || !m.Lictor { // checkAge reports a damaged file
 		return false, err
 	}
-	return ownBolt(filepath.Join(dataDir, "raft"))
+	return boltUnchanged(filepath.Join(dataDir, "raft"))
 }
 
-// MarkUsedByLictor notes that this program uses the data below dataDir from now on.
+// MarkUsedByLictor notes that Lictor uses the data below dataDir from now on.
 func MarkUsedByLictor(dataDir string) error { return writeAge(dataDir) }
 
 // checkAge returns ErrTooOld if this server was away for longer than limit. The other
@@ -122,7 +121,7 @@ func writeAge(dataDir string) error {
 	if dataDir == "" {
 		return nil
 	}
-	b, err := json.Marshal(metadata{LastSeen: time.Now().Unix(), Own: true})
+	b, err := json.Marshal(metadata{LastSeen: time.Now().Unix(), Lictor: true})
 	if err != nil {
 		return err
 	}
@@ -140,7 +139,7 @@ func (n *Node) noteAge() {
 			n.log.Warn("could not note that this server was seen", "file", metadataFile, "error", err)
 		}
 		select {
-		case <-n.done:
+		case <-n.life.Done():
 			return
 		case <-tick.C:
 		}

@@ -27,13 +27,16 @@ import (
 func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func() (io.Reader, int64, error), restored func()) error {
 	n.restoring.Lock()
 	term := n.raft.CurrentTerm()
-	r, size, err := n.mergeCurrent(ctx, merge)
+	// merge needs everything that was committed. Raft also refuses a restore while a change of the servers is not committed.
+	err := n.Barrier(ctx)
+	merged, r := *meta, io.Reader(nil)
+	if err == nil {
+		r, merged.Size, err = merge()
+	}
 	if err != nil {
 		n.restoring.Unlock()
 		return err
 	}
-	merged := *meta
-	merged.Size = size
 	done := make(chan error, 1)
 	go func() {
 		defer n.restoring.Unlock()
@@ -48,7 +51,7 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 		return leaderError(err)
 	case <-ctx.Done():
 		return leaderError(ctx.Err())
-	case <-n.done:
+	case <-n.life.Done():
 		return ErrShutdown
 	}
 }
@@ -64,15 +67,6 @@ func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 		n.store.forgetRestore(n.log)
 	}
 	return err
-}
-
-// mergeCurrent calls merge when this server has applied everything that was committed. Raft
-// also refuses a restore while a change of the servers is not committed.
-func (n *Node) mergeCurrent(ctx context.Context, merge func() (io.Reader, int64, error)) (io.Reader, int64, error) {
-	if err := n.Barrier(ctx); err != nil {
-		return nil, 0, err
-	}
-	return merge()
 }
 
 // termReader is the snapshot of a restore. Raft reads it while nothing else can happen. If

@@ -43,7 +43,7 @@ func (s *server) restore(t *testing.T, state string) error {
 	}, func() {})
 }
 
-// makeBolt makes the server that starts in dir keep its log as older programs of the family do.
+// makeBolt makes the server that starts in dir keep its log as older releases of Consul do.
 func makeBolt(t *testing.T, dir string) {
 	t.Helper()
 	if err := os.Mkdir(filepath.Join(dir, "raft"), 0o700); err != nil {

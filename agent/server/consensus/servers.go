@@ -15,6 +15,18 @@ import (
 // none if it was never in a cluster.
 func (n *Node) Servers() []raft.Server { return n.raft.GetConfiguration().Configuration().Servers }
 
+// Server returns the one of Servers that has this id, or false if there is none.
+func (n *Node) Server(id string) (raft.Server, bool) { return serverWithID(n.raft, id) }
+
+func serverWithID(r *raft.Raft, id string) (raft.Server, bool) {
+	for _, s := range r.GetConfiguration().Configuration().Servers {
+		if string(s.ID) == id {
+			return s, true
+		}
+	}
+	return raft.Server{}, false
+}
+
 // Peers returns the addresses of Servers.
 func (n *Node) Peers() []string {
 	peers := []string{}
@@ -49,10 +61,8 @@ func (n *Node) LastTerm() uint64 {
 
 // RemoveServer removes a server from the cluster. It works only on the leader.
 func (n *Node) RemoveServer(ctx context.Context, id string) error {
-	for _, s := range n.Servers() {
-		if string(s.ID) == id {
-			return leaderError(n.waitFuture(ctx, n.raft.RemoveServer(s.ID, 0, enqueueTimeout)))
-		}
+	if s, ok := n.Server(id); ok {
+		return leaderError(n.waitFuture(ctx, n.raft.RemoveServer(s.ID, 0, enqueueTimeout)))
 	}
 	return ErrUnknownServer
 }
@@ -61,30 +71,28 @@ func (n *Node) RemoveServer(ctx context.Context, id string) error {
 // server that is most up to date. It returns when the other server was told to stand for
 // election and this one is no longer the leader.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {
-	if id == "" && n.alone() {
+	switch s, known := n.Server(id); {
+	case id == "" && n.alone():
 		return errors.New("cannot find peer: this is the only server with a vote")
-	}
-	if id == "" {
+	case id == "":
 		return leaderError(n.waitFuture(ctx, n.raft.LeadershipTransfer()))
+	case !known:
+		return fmt.Errorf("Could not find address for server id %.64s", id)
+	case s.Suffrage != raft.Voter:
+		return fmt.Errorf("the server %.64s has no vote, so it cannot be the leader", id)
+	default:
+		return leaderError(n.waitFuture(ctx, n.raft.LeadershipTransferToServer(s.ID, s.Address)))
 	}
-	for _, s := range n.Servers() {
-		if string(s.ID) == id && s.Suffrage != raft.Voter {
-			return fmt.Errorf("the server %.64s has no vote, so it cannot be the leader", id)
-		}
-		if string(s.ID) == id {
-			return leaderError(n.waitFuture(ctx, n.raft.LeadershipTransferToServer(s.ID, s.Address)))
-		}
-	}
-	return fmt.Errorf("Could not find address for server id %.64s", id)
 }
 
-// Stand makes this follower stand for election at once, as if the leader had given it the leadership. The others vote although
-// their heartbeat timeout has not passed. Call it only if the leader is gone.
+// Stand makes this server stand for election at once, as if the leader had given it the leadership. The others vote although
+// their heartbeat timeout has not passed. An election is safe at any time, but disturbs a leader. Call Stand only if no other
+// server can be the leader.
 func (n *Node) Stand(ctx context.Context) {
 	select {
 	case n.received <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:
 	case <-ctx.Done():
-	case <-n.done:
+	case <-n.life.Done():
 	}
 }
 
@@ -108,16 +116,10 @@ func (n *Node) Leave(ctx context.Context) error {
 // AwaitRemoval waits until this server is no longer in the cluster, or ctx ends. It returns
 // at once if this server is the only voter, or was never in a cluster.
 func (n *Node) AwaitRemoval(ctx context.Context) error {
-	return n.await(ctx, 50*time.Millisecond, func() bool { return n.alone() || !n.member() })
-}
-
-func (n *Node) member() bool {
-	for _, s := range n.Servers() {
-		if string(s.ID) == n.cfg.NodeID {
-			return true
-		}
-	}
-	return false
+	return n.await(ctx, 50*time.Millisecond, func() bool {
+		_, member := n.Server(n.cfg.NodeID)
+		return n.alone() || !member
+	})
 }
 
 // Snapshot takes a snapshot of the state that this server has applied, and opens it. The

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
@@ -42,7 +41,7 @@ const (
 	endFile          = "end.json"
 	restoringFile    = "restoring"    // exists while storage.restoring is set; it is empty
 	contradictedFile = "contradicted" // names a snapshot that must not be used
-	boltFile         = "raft.db"      // the family's older log store
+	boltFile         = "raft.db"      // the log of older releases of Consul
 	metadataFile     = "server_metadata.json"
 )
 
@@ -60,7 +59,7 @@ func corrupt(dir, file, format string, args ...any) error {
 // openStorage opens or creates the files on disk. It looks for damage first, because the
 // libraries take some damage for the end of the log and overwrite what follows. After an
 // error nothing stays open.
-func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
+func openStorage(cfg *Config) (_ *storage, err error) {
 	if cfg.DataDir == "" {
 		mem := raft.NewInmemStore()
 		return &storage{
@@ -70,8 +69,9 @@ func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
 		}, nil
 	}
 	st := &storage{dir: filepath.Join(cfg.DataDir, "raft")}
-	bolt, err := st.boltExists()
-	if err != nil {
+	_, err = os.Lstat(filepath.Join(st.dir, boltFile))
+	bolt := err == nil
+	if !bolt && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
 	folder := filepath.Join(st.dir, walDir)
@@ -88,7 +88,7 @@ func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
 	}
 	disk := newDisk(st.dir, cfg.SegmentSize, cfg.DiskUsage)
 	disk.minFree.Store(cfg.Settings.MinFreeDisk)
-	w, err := openLog(st.dir, bolt, newest, cfg, func() (logFiles, error) { return openWAL(st.dir, disk, log) })
+	w, err := openLog(st.dir, bolt, newest, cfg, disk)
 	if err != nil {
 		return nil, err
 	}
@@ -116,12 +116,12 @@ func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
 	if err := st.checkEnd(last, newestEntry.Term); err != nil {
 		return nil, err
 	}
-	files, err := raft.NewFileSnapshotStoreWithLogger(st.dir, snapshotsKept, log)
+	files, err := raft.NewFileSnapshotStoreWithLogger(st.dir, snapshotsKept, cfg.Log)
 	if err != nil {
 		return nil, fmt.Errorf("consensus: snapshots in %s: %w", st.dir, err)
 	}
 	if err := onlyOwner(st.dir, os.Chmod); err != nil {
-		log.Warn("other users of this machine may be able to read the log and the snapshots, which have all tokens: make the agent's user the owner of these files", "dir", st.dir, "error", err)
+		cfg.Log.Warn("other users of this machine may be able to read the log and the snapshots, which have all tokens: make the agent's user the owner of these files", "dir", st.dir, "error", err)
 	}
 	list, err := files.List()
 	if err != nil {
@@ -131,7 +131,7 @@ func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
 	if len(st.cutOff) > 0 {
-		log.Warn("the restore of a snapshot was cut off, and this server goes on without it: restore it again if you need it", "snapshot", filepath.Base(st.cutOff[0]))
+		cfg.Log.Warn("the restore of a snapshot was cut off, and this server goes on without it: restore it again if you need it", "snapshot", filepath.Base(st.cutOff[0]))
 	}
 	if st.journal, err = newJournal(st.dir, w, disk, list); err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
@@ -149,7 +149,7 @@ func openStorage(cfg *Config, log hclog.Logger) (_ *storage, err error) {
 }
 
 // openLog checks the log, asks whether this server may go on with the data, and opens it.
-func openLog(dir string, bolt bool, newest uint64, cfg *Config, open func() (logFiles, error)) (logFiles, error) {
+func openLog(dir string, bolt bool, newest uint64, cfg *Config, d *disk) (logFiles, error) {
 	if !bolt {
 		if err := checkWAL(dir, newest, cfg.CheckEntry); err != nil {
 			return nil, err
@@ -157,7 +157,7 @@ func openLog(dir string, bolt bool, newest uint64, cfg *Config, open func() (log
 		if err := cfg.Checked(); err != nil {
 			return nil, err
 		}
-		return open()
+		return openWAL(dir, d, cfg.Log)
 	}
 	w, err := openBolt(dir, newest, cfg.CheckEntry)
 	if err != nil {
@@ -200,8 +200,8 @@ type progress struct {
 	Contact time.Time `json:"last_contact,omitzero"`
 }
 
-// checkEnd compares the last entry of the log with end.json. If the entry has a later term, another program of the
-// family has gone on with the log since.
+// checkEnd compares the last entry of the log with end.json. If the entry has a later term, Consul
+// has gone on with the log since.
 func (st *storage) checkEnd(last, term uint64) error {
 	file := filepath.Join(st.dir, endFile)
 	b, err := os.ReadFile(file)

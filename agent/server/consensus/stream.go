@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,21 +23,20 @@ func (a address) String() string  { return string(a) }
 // and opens others with Config.Dial. It tracks the open connections so that it can close
 // them. A connection to the node itself is a pipe.
 type streams struct {
-	self address
-	dial func(ctx context.Context, addr string) (net.Conn, error)
-	in   chan net.Conn
-	done chan struct{}
+	self   address
+	dial   func(ctx context.Context, addr string) (net.Conn, error)
+	in     chan net.Conn
+	life   context.Context // ends at Close
+	cancel context.CancelFunc
 
-	mu     sync.Mutex // guards the fields below
-	open   map[*stream]struct{}
-	closed bool
+	mu   sync.Mutex // guards open
+	open map[*stream]struct{}
 }
 
 func newStreams(cfg *Config) *streams {
-	return &streams{
-		self: address(cfg.Address), dial: cfg.Dial,
-		in: make(chan net.Conn), done: make(chan struct{}), open: map[*stream]struct{}{},
-	}
+	s := &streams{self: address(cfg.Address), dial: cfg.Dial, in: make(chan net.Conn), open: map[*stream]struct{}{}}
+	s.life, s.cancel = context.WithCancel(context.Background())
+	return s
 }
 
 // stream is one open Raft connection.
@@ -56,7 +57,7 @@ func (s *streams) track(conn net.Conn) *stream {
 	c := &stream{Conn: conn, owner: s}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
+	if s.life.Err() != nil {
 		conn.Close()
 		return nil
 	}
@@ -73,7 +74,7 @@ func (s *streams) handOver(conn net.Conn) {
 	}
 	select {
 	case s.in <- &inbound{stream: c}:
-	case <-s.done:
+	case <-s.life.Done():
 		c.Close()
 	}
 }
@@ -81,10 +82,7 @@ func (s *streams) handOver(conn net.Conn) {
 // closeAll closes all open connections. Raft then opens new ones.
 func (s *streams) closeAll() {
 	s.mu.Lock()
-	open := make([]*stream, 0, len(s.open))
-	for c := range s.open {
-		open = append(open, c)
-	}
+	open := slices.Collect(maps.Keys(s.open))
 	s.mu.Unlock()
 	for _, c := range open {
 		c.Close()
@@ -96,7 +94,7 @@ func (s *streams) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.in:
 		return c, nil
-	case <-s.done:
+	case <-s.life.Done():
 		return nil, net.ErrClosed
 	}
 }
@@ -106,13 +104,7 @@ func (s *streams) Addr() net.Addr { return s.self }
 
 // Close closes the layer and all its connections.
 func (s *streams) Close() error {
-	s.mu.Lock()
-	was := s.closed
-	s.closed = true
-	s.mu.Unlock()
-	if !was {
-		close(s.done)
-	}
+	s.cancel()
 	s.closeAll()
 	return nil
 }
@@ -124,17 +116,8 @@ func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn
 		s.handOver(far)
 		return s.outbound(near)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(s.life, timeout)
 	defer cancel()
-	stop := make(chan struct{})
-	defer close(stop)
-	go func() { // cancel the dial when the node stops
-		select {
-		case <-s.done:
-			cancel()
-		case <-stop:
-		}
-	}()
 	conn, err := s.dial(ctx, string(addr))
 	if err != nil {
 		return nil, err

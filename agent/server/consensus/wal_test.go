@@ -42,7 +42,7 @@ func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 				d.free.Store(1 << 10)
 				entry, n := make([]byte, 8<<10), uint64(0)
 				for ; n < last; n++ {
-					if _, err := s.ApplyBytes(t.Context(), entry); err != nil {
+					if _, err := s.ApplyEntry(t.Context(), entry); err != nil {
 						break
 					}
 				}
@@ -63,7 +63,7 @@ func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 					s = start()
 				}
 				expect.Eventually(t, "writes to go on", func() bool {
-					_, err := s.ApplyBytes(t.Context(), []byte("last"))
+					_, err := s.ApplyEntry(t.Context(), []byte("last"))
 					return err == nil
 				})
 				if got := s.fsm.all(); uint64(len(got)) != n+2 || got[0] != "first" || got[n+1] != "last" {

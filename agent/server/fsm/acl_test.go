@@ -174,8 +174,8 @@ func TestMergeOfLocalTokens(t *testing.T) {
 		"the same datacenter":                  {old, false, []string{"copied", "kept"}},
 		"the same datacenter, with its tokens": {old, true, []string{"copied", "deleted", "kept"}},
 	} {
-		for _, first := range []bool{true, false} {
-			f := restoreInto(t, c.now, saved, c.withACL, first, 99)
+		for _, format1 := range []bool{true, false} {
+			f := restoreInto(t, c.now, saved, c.withACL, format1, 99)
 			if got := accessors(f); !reflect.DeepEqual(got, c.want) {
 				t.Errorf("%s: tokens %q, want %q", name, got, c.want)
 			}

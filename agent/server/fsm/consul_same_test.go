@@ -33,7 +33,7 @@ func objects(f *fsm.FSM) map[string]any {
 	return all
 }
 
-// A server that has restored a snapshot has exactly the objects of one that has the whole log. The family tells an empty
+// A server that has restored a snapshot has exactly the objects of one that has the whole log. Consul tells an empty
 // map from none when it decides whether a write changes an object, so a difference would lead to other indexes.
 func TestASnapshotKeepsWhatDecidesAboutChanges(t *testing.T) {
 	t.Parallel()

@@ -24,14 +24,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The files in testdata/family come from servers of the family: NAME.log.gz has the log from its first entry on, one
+// The files in testdata/consul come from servers of Consul: NAME.log.gz has the log from its first entry on, one
 // entry a line (index, term, type, extensions, data), NAME.snap the archive of a snapshot at its end, and
 // NAME.expected.json.gz what the HTTP API of the same server answered. All names and keys in them were
 // invented.
 
 func unzipped(t testing.TB, name string) []byte {
 	t.Helper()
-	f, err := os.Open(filepath.Join("testdata", "family", name))
+	f, err := os.Open(filepath.Join("testdata", "consul", name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,8 +250,8 @@ func compare(t *testing.T, f *fsm.FSM, want map[string]expectation) {
 	}
 }
 
-// The log of another server of the family gives the same state, with every index. So does a snapshot of it.
-func TestStateOfTheFamily(t *testing.T) {
+// The log of a server of Consul gives the same state, with every index. So does a snapshot of it.
+func TestStateOfConsul(t *testing.T) {
 	t.Parallel()
 	// Some of the tokens have an end. The clock of synctest is always before it.
 	during := func(name string, check func(*testing.T)) {

@@ -124,6 +124,10 @@ func FinishTakeover() ([]byte, error) {
 	return encodeMetadata(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
+// TakesNotes reports whether the log may have the entries of NoteLost and NoteBackups. Servers of Consul and those with
+// format 1 could not read them.
+func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }
+
 // NoteLost returns the entry that replaces the lost servers.
 func NoteLost(l state.Lost) ([]byte, error) { return encodeMetadata(l.Change()) }
 

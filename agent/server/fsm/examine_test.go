@@ -8,7 +8,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A proxy in the log of another program counts until its service or its node is deregistered, or until
+// A proxy in the log of Consul counts until its service or its node is deregistered, or until
 // another kind of service takes its place.
 func TestExamineTheProxiesOfALog(t *testing.T) {
 	t.Parallel()
@@ -51,7 +51,7 @@ func TestExamineTheProxiesOfALog(t *testing.T) {
 			t.Errorf("%s: found %q, want %q", name, got, row.want)
 		}
 		if x.ByLictor {
-			t.Errorf("%s: the log counts as that of this program", name)
+			t.Errorf("%s: the log counts as that of Lictor", name)
 		}
 	}
 }

@@ -96,7 +96,7 @@ func randomLog(t testing.TB, seed uint64, n int) (log []*raft.Log) {
 	return log
 }
 
-// format2Log is like randomLog, in the format of the family. It contains nothing of requests that the leader
+// format2Log is like randomLog, in format 2. It contains nothing of requests that the leader
 // refuses.
 func format2Log(t testing.TB, seed uint64, n int) (log []*raft.Log) {
 	leader := newFSM(t)
@@ -364,11 +364,11 @@ func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 		want string // error text, or "" if the entry is skipped
 	}{
 		{"an unknown type", edit(0, 77), "unknown log entry: type 77 of format 1"},
-		{"a type of the family that is not ours", edit(0, 4), "unknown log entry: type 4"},
+		{"a type of Consul that format 1 lacks", edit(0, 4), "unknown log entry: type 4"},
 		{"another version", edit(1, 2), "unknown log entry: type 2 version 2"},
 		{"cluster peering", []byte("\x23\x0a\x00"), ""},
 		{"the enterprise edition", []byte("\x0a\x80"), "unknown log entry of type 10: it belongs to the enterprise edition"},
-		{"half a body of the family", []byte("\x02\x84\xaaDatacenter"), "corrupt log entry: type 2"},
+		{"half a body of format 2", []byte("\x02\x84\xaaDatacenter"), "corrupt log entry: type 2"},
 		{"a type to ignore", edit(0, 0x80|77), ""},
 		{"a known type is not to be ignored", edit(0, 0x80|2), ""},
 		{"nothing", nil, "corrupt log entry: 0 bytes"},
@@ -572,12 +572,12 @@ func TestEncodeRefusesWhatCannotBeRead(t *testing.T) {
 
 // restoreInto returns the state after an operator has restored the snapshot saved in the cluster now. The arguments after that
 // are those of fsm.Merge.
-func restoreInto(t *testing.T, now *fsm.FSM, saved []byte, withACL, first bool, last uint64) *fsm.FSM {
+func restoreInto(t *testing.T, now *fsm.FSM, saved []byte, withACL, format1 bool, last uint64) *fsm.FSM {
 	t.Helper()
 	current := now.State().Snapshot()
 	defer current.Close()
 	var merged bytes.Buffer
-	if err := fsm.Merge(&merged, bytes.NewReader(saved), current, withACL, first, last); err != nil {
+	if err := fsm.Merge(&merged, bytes.NewReader(saved), current, withACL, format1, last); err != nil {
 		t.Fatal(err)
 	}
 	f := newFSM(t)
@@ -667,10 +667,10 @@ func TestMergeKeepsRevocationsOfTheSameCA(t *testing.T) {
 	}
 	saved := snapshot(t, start("old", "web", "Db"))
 	for ca, want := range map[string]int{"old": 2, "new": 1} {
-		for _, first := range []bool{true, false} {
-			g := restoreInto(t, start(ca, "db"), saved, false, first, 9)
+		for _, format1 := range []bool{true, false} {
+			g := restoreInto(t, start(ca, "db"), saved, false, format1, 9)
 			if idx, list := g.State().Revocations(nil); idx == 0 || len(list) != want || (g.State().Revocation("web") != nil) != (want == 2) {
-				t.Errorf("with the CA %s, first format %t: index %d, %d revocations", ca, first, idx, len(list))
+				t.Errorf("with the CA %s, format 1 %t: index %d, %d revocations", ca, format1, idx, len(list))
 			}
 		}
 	}
@@ -692,21 +692,21 @@ func TestMergeKeepsTheStrictPlanOfTheSameCA(t *testing.T) {
 		Datacenters: []wire.SecureDatacenter{{Name: "dc2", CAs: "its CA"}}, Keys: wire.KeyChange{Phase: wire.KeysInstall, Key: "old"},
 	}
 	ready := wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady, Settled: true}
-	for _, first := range []bool{true, false} {
+	for _, format1 := range []bool{true, false} {
 		plan := func(now *fsm.FSM, saved wire.SecurePlan) (uint64, *wire.SecurePlan) {
-			return restoreInto(t, now, snapshot(t, start("old", saved)), false, first, 9).State().SecurePlan(nil)
+			return restoreInto(t, now, snapshot(t, start("old", saved)), false, format1, 9).State().SecurePlan(nil)
 		}
 		if idx, p := plan(start("old"), strict); idx < 2 || p == nil || !reflect.DeepEqual(p.Datacenters, strict.Datacenters) || p.Keys.Key != "" {
-			t.Errorf("first format %t: the same CA: index %d, %+v", first, idx, p)
+			t.Errorf("format 1 %t: the same CA: index %d, %+v", format1, idx, p)
 		}
 		if _, p := plan(start("new"), strict); p != nil {
-			t.Errorf("first format %t: the plan of another cluster counts: %+v", first, p)
+			t.Errorf("format 1 %t: the plan of another cluster counts: %+v", format1, p)
 		}
 		if _, p := plan(start("old"), ready); p != nil {
-			t.Errorf("first format %t: a plan that accepts plaintext counts: %+v", first, p)
+			t.Errorf("format 1 %t: a plan that accepts plaintext counts: %+v", format1, p)
 		}
 		if _, p := plan(start("old", ready), strict); p == nil || p.Step != wire.SecureReady {
-			t.Errorf("first format %t: the present plan is lost: %+v", first, p)
+			t.Errorf("format 1 %t: the present plan is lost: %+v", format1, p)
 		}
 	}
 }

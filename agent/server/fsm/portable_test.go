@@ -47,8 +47,8 @@ func recordTypes(t *testing.T, snapshot []byte) (types []byte) {
 	}
 }
 
-// withOwnData returns a cluster with a key, and with data that only this program has.
-func withOwnData(t *testing.T) *fsm.FSM {
+// withLictorsData returns a cluster with a key, and with data that only Lictor has.
+func withLictorsData(t *testing.T) *fsm.FSM {
 	f, now := newFSM(t), time.Unix(1e9, 0).UTC()
 	apply(t, f, 1, fsm.KVS, set("key", "value"))
 	apply(t, f, 2, fsm.CARoots, wire.CARootsRequest{Roots: []*wire.CARoot{{ID: "ca", Active: true}}})
@@ -66,14 +66,14 @@ func withOwnData(t *testing.T) *fsm.FSM {
 // Consul 1.7 dies of the types above 29.
 func TestPortableHasOnlyTypesThatAllReleasesKnow(t *testing.T) {
 	t.Parallel()
-	stored := snapshotOf(t, withOwnData(t))
+	stored := snapshotOf(t, withLictorsData(t))
 	b := portable(t, stored)
 	if before, after := recordTypes(t, stored), recordTypes(t, b); slices.Max(before) != 31 || slices.Max(after) != 29 {
 		t.Errorf("the types %v became %v", before, after)
 	}
 	kinds, err := fsm.LictorKinds(bytes.NewReader(b))
 	if got := slices.Sorted(maps.Keys(kinds)); err != nil || !slices.Equal(got, []string{"area", "ca", "only", "revocation", "secure"}) {
-		t.Errorf("own data: %v, %v", got, err)
+		t.Errorf("kinds of Lictor: %v, %v", got, err)
 	}
 	if _, err := fsm.LictorKinds(bytes.NewReader(b[:len(b)-1])); !errors.Is(err, fsm.ErrSnapshotCorrupt) || errors.Is(err, io.EOF) {
 		t.Errorf("a snapshot that is cut off: %v", err)
@@ -82,7 +82,7 @@ func TestPortableHasOnlyTypesThatAllReleasesKnow(t *testing.T) {
 
 func TestPortableIsRestoredWhole(t *testing.T) {
 	t.Parallel()
-	stored, anew := snapshotOf(t, withOwnData(t)), newFSM(t)
+	stored, anew := snapshotOf(t, withLictorsData(t)), newFSM(t)
 	apply(t, anew, 1, fsm.CARoots, wire.CARootsRequest{Roots: []*wire.CARoot{{ID: "ca", Active: true}}})
 	want, got := contents(restoreInto(t, anew, stored, false, false, 9)), contents(restoreInto(t, anew, portable(t, stored), false, false, 9))
 	if !maps.Equal(got, want) || got["revocation of web"] == "" || got["area a1"] == "" {
@@ -90,10 +90,10 @@ func TestPortableIsRestoredWhole(t *testing.T) {
 	}
 }
 
-// Consul has restored an archive, and this program gets it as a Raft snapshot. It must come to the same state as Consul.
-func TestPortableFromRaftHasNoOwnData(t *testing.T) {
+// Consul has restored an archive, and Lictor gets it as a Raft snapshot. It must come to the same state as Consul.
+func TestPortableFromRaftHasNoDataOfLictor(t *testing.T) {
 	t.Parallel()
-	b, f, x := portable(t, snapshotOf(t, withOwnData(t))), newFSM(t), fsm.NewExaminer()
+	b, f, x := portable(t, snapshotOf(t, withLictorsData(t))), newFSM(t), fsm.NewExaminer()
 	load(t, f, b)
 	if got := slices.Collect(maps.Keys(contents(f))); !slices.Equal(got, []string{"key key"}) {
 		t.Errorf("restored %q", got)

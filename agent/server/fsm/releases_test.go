@@ -110,7 +110,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 	now := ofRelease(t, "1.7.3").State().Snapshot()
 	defer now.Close()
 	if err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, newFSM(t))), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
-		t.Errorf("the snapshot of a cluster of this program: %v", err)
+		t.Errorf("the snapshot of a cluster of Lictor: %v", err)
 	}
 	finished := ofRelease(t, "1.21.4")
 	end, _ := fsm.FinishTakeover()
@@ -121,7 +121,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 	}
 	finished.Apply(&raft.Log{Index: 4, Data: area.Entries[0]})
 	if got := snapshot(t, restoreInto(t, ofRelease(t, "1.21.4"), snapshot(t, finished), true, false, 10)); bytes.Contains(got, []byte(state.LictorPrefix)) {
-		t.Error("a cluster that may go back has got data that only this program has")
+		t.Error("a cluster that may go back has got data that only Lictor has")
 	}
 	old := snapshot(t, ofRelease(t, "1.7.3"))
 	if !restoreInto(t, ofRelease(t, "1.7.3"), old, true, false, 10).State().MayGoBack() {

@@ -68,7 +68,7 @@ func contents(f *fsm.FSM) map[string]string {
 		}
 	}
 	for k := range s.ConsulObjects() {
-		add(fmt.Sprint("kept ", k.Kind, " ", k.Key), k)
+		add(fmt.Sprint("object of Consul ", k.Kind, " ", k.Key), k)
 	}
 	return out
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -23,10 +24,8 @@ func raftID(id string) raft.ServerID { return raft.ServerID(id) }
 
 // pilot connects the autopilot library with this server.
 type pilot struct {
-	l *Leader
-
-	mu    sync.Mutex                // guards heard
-	heard map[raft.ServerID]hearing // of the servers that FetchServerStats has last asked
+	l     *Leader
+	heard atomic.Pointer[map[raft.ServerID]hearing] // of the servers that FetchServerStats has last asked; may be nil
 }
 
 // hearing is what has come of asking a server for its state, while this server leads.
@@ -70,16 +69,23 @@ func (failedChange) Index() uint64  { return 0 }
 // seedAutopilot writes the settings from the configuration file if the cluster has none.
 // After that, only the API changes them.
 func (l *Leader) seedAutopilot(ctx context.Context) error {
-	_, c := l.cfg.State().AutopilotConfig()
-	if c != nil {
+	if _, c := l.state().AutopilotConfig(); c != nil {
 		return nil
 	}
 	return l.apply(ctx, fsm.Autopilot, &wire.AutopilotSetConfigRequest{Datacenter: l.cfg.Datacenter, Config: l.cfg.Autopilot})
 }
 
+// runAutopilot lets autopilot work until ctx ends.
+func (l *Leader) runAutopilot(ctx context.Context) {
+	l.autopilot.Start(ctx)
+	<-ctx.Done()
+	<-l.autopilot.Stop()
+	l.pilot.heard.Store(nil)
+}
+
 // AutopilotConfig implements autopilot.ApplicationIntegration.
 func (p *pilot) AutopilotConfig() *autopilot.Config {
-	_, c := p.l.cfg.State().AutopilotConfig()
+	_, c := p.l.state().AutopilotConfig()
 	if c == nil {
 		return nil
 	}
@@ -134,12 +140,12 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 		}
 		out[raft.ServerID(s.ID)] = pilotServer(s, s.ID == leader)
 	}
-	d, leads := p.l.leadsFor()
-	if !leads {
+	since := p.l.since.Load()
+	if since == nil {
 		return out
 	}
 	for _, s := range p.l.cfg.Raft.Servers() {
-		if out[s.ID] == nil && (d < p.l.cfg.Times.Forget && !p.isReplaced(s.ID, out) || p.answers(s.ID)) {
+		if out[s.ID] == nil && (time.Since(*since) < p.l.cfg.Times.Forget && !p.isReplaced(s.ID, out) || p.answers(s.ID)) {
 			out[s.ID] = &autopilot.Server{
 				ID: s.ID, Name: string(s.ID), Address: s.Address, NodeStatus: autopilot.NodeAlive,
 				IsLeader: string(s.ID) == leader, NodeType: autopilot.NodeVoter,
@@ -155,9 +161,9 @@ func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.
 	if !p.hearing(id).silent() {
 		return false
 	}
-	lost := p.l.cfg.State().Lost()
+	lost := p.l.state().Lost()
 	if !hasLost(lost.Servers, string(id)) {
-		return p.l.mayNoteLost() && p.l.cfg.State().NodeByID(nil, string(id)) == nil // the catalog has given its name away
+		return p.l.cfg.FSM.TakesNotes() && p.l.state().NodeByID(nil, string(id)) == nil // the catalog has given its name away
 	}
 	for _, s := range known {
 		if s.NodeStatus == autopilot.NodeAlive && !slices.Contains(lost.Voters, string(s.ID)) && p.answers(s.ID) {
@@ -174,16 +180,10 @@ func (p *pilot) answers(id raft.ServerID) bool {
 }
 
 func (p *pilot) hearing(id raft.ServerID) hearing {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.heard[id]
-}
-
-// setHeard replaces what is known of all servers.
-func (p *pilot) setHeard(heard map[raft.ServerID]hearing) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.heard = heard
+	if heard := p.heard.Load(); heard != nil {
+		return (*heard)[id]
+	}
+	return hearing{}
 }
 
 // never is the last contact of a server that has not heard from a leader, as text.
@@ -214,7 +214,7 @@ func (p *pilot) FetchServerStats(ctx context.Context, servers map[raft.ServerID]
 		})
 	}
 	calls.Wait()
-	p.setHeard(heard)
+	p.heard.Store(&heard)
 	return out
 }
 
@@ -267,10 +267,8 @@ func (l *Leader) pilotState(ctx context.Context) (*autopilot.State, error) {
 		if s := l.autopilot.GetState(); s != nil && len(s.Servers) > 0 {
 			return s, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !pause(ctx, firstCheckPoll) {
 			return nil, errNoAutopilot
-		case <-time.After(firstCheckPoll):
 		}
 	}
 }

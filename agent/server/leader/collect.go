@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,16 +19,11 @@ import (
 // every blocking query has ended. It groups them by the time at which they are due,
 // rounded up to Times.TombstoneGrain.
 type tombstones struct {
-	l *Leader
+	l    *Leader
+	wake chan struct{}
 
-	mu     sync.Mutex // guards the fields below
-	active bool
-	due    map[time.Time]uint64 // for each time, the highest index that is due then
-	wake   chan struct{}
-}
-
-func newTombstones(l *Leader) *tombstones {
-	return &tombstones{l: l, wake: make(chan struct{}, 1)}
+	mu  sync.Mutex           // guards due
+	due map[time.Time]uint64 // for each time, the highest index that is due then; nil while this server does not lead
 }
 
 // hint records that the write with this index left tombstones. The state store calls it
@@ -34,7 +31,7 @@ func newTombstones(l *Leader) *tombstones {
 func (t *tombstones) hint(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.active {
+	if t.due == nil {
 		return
 	}
 	grain := t.l.cfg.Times.TombstoneGrain
@@ -46,45 +43,38 @@ func (t *tombstones) hint(index uint64) {
 	}
 }
 
+func (t *tombstones) setDue(due map[time.Time]uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.due = due
+}
+
 // run deletes tombstones when they are due, until ctx ends.
 func (t *tombstones) run(ctx context.Context) {
-	t.mu.Lock()
-	t.active, t.due = true, map[time.Time]uint64{}
-	t.mu.Unlock()
-	defer func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.active, t.due = false, nil
-	}()
-	t.l.cfg.State().OnTombstone(t.hint)
+	t.setDue(map[time.Time]uint64{})
+	defer t.setDue(nil)
+	t.l.state().OnTombstone(t.hint)
 	// The age of older tombstones is not known, so they are kept for the whole time.
 	t.hint(t.l.cfg.Raft.LastIndex())
 	for {
-		next, ok := t.next()
-		var timer <-chan time.Time
-		if ok {
-			timer = time.After(time.Until(next))
-		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.wake:
-		case <-timer:
+		case <-t.next():
 			t.collect(ctx)
 		}
 	}
 }
 
-// next returns the earliest time at which tombstones are due, or false if there are none.
-func (t *tombstones) next() (first time.Time, ok bool) {
+// next returns a channel that gets a value when the next tombstones are due, or nil if there are none.
+func (t *tombstones) next() <-chan time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for at := range t.due {
-		if !ok || at.Before(first) {
-			first, ok = at, true
-		}
+	if len(t.due) == 0 {
+		return nil
 	}
-	return first, ok
+	return time.After(time.Until(slices.MinFunc(slices.Collect(maps.Keys(t.due)), time.Time.Compare)))
 }
 
 func (t *tombstones) collect(ctx context.Context) {
@@ -116,15 +106,12 @@ const (
 type coordinates struct {
 	l *Leader
 
-	mu      sync.Mutex // guards the fields below
-	active  bool
-	pending map[coordinateKey]*wire.Coordinate
+	mu      sync.Mutex                         // guards the fields below
+	pending map[coordinateKey]*wire.Coordinate // nil while this server does not lead
 	dropped int
 }
 
 type coordinateKey struct{ node, segment string }
-
-func newCoordinates(l *Leader) *coordinates { return &coordinates{l: l} }
 
 // errCoordinate means that a coordinate is missing or invalid.
 var errCoordinate = errors.New("invalid coordinate")
@@ -138,7 +125,7 @@ func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) error {
 	c := l.coords
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.active {
+	if c.pending == nil {
 		return nil
 	}
 	key := coordinateKey{req.Node, req.Segment}
@@ -152,8 +139,8 @@ func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) error {
 
 // run writes the pending coordinates from time to time, until ctx ends.
 func (c *coordinates) run(ctx context.Context) {
-	c.set(true)
-	defer c.set(false)
+	c.replace(map[coordinateKey]*wire.Coordinate{})
+	defer c.replace(nil)
 	tick := time.NewTicker(c.l.cfg.Times.CoordinateFlush)
 	defer tick.Stop()
 	for {
@@ -166,34 +153,23 @@ func (c *coordinates) run(ctx context.Context) {
 	}
 }
 
-func (c *coordinates) set(active bool) {
+// replace replaces the pending coordinates. It returns them, and how many were dropped.
+func (c *coordinates) replace(next map[coordinateKey]*wire.Coordinate) (pending []*wire.Coordinate, dropped int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.active, c.pending, c.dropped = active, map[coordinateKey]*wire.Coordinate{}, 0
+	pending, dropped = slices.Collect(maps.Values(c.pending)), c.dropped
+	c.pending, c.dropped = next, 0
+	return pending, dropped
 }
 
 func (c *coordinates) flush(ctx context.Context) {
-	c.mu.Lock()
-	pending, dropped := c.pending, c.dropped
-	c.pending, c.dropped = map[coordinateKey]*wire.Coordinate{}, 0
-	c.mu.Unlock()
+	pending, dropped := c.replace(map[coordinateKey]*wire.Coordinate{})
 	if dropped > 0 {
 		c.l.log.Warn("dropped coordinates: too many since the last write", "dropped", dropped)
 	}
-	batch := make([]*wire.Coordinate, 0, min(len(pending), coordinateBatch))
-	write := func() {
-		if len(batch) == 0 {
-			return
-		}
+	for batch := range slices.Chunk(pending, coordinateBatch) {
 		if err := c.l.apply(ctx, fsm.CoordinateBatch, batch); err != nil && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
 			c.l.log.Warn("could not write coordinates", "error", err)
 		}
-		batch = batch[:0]
 	}
-	for _, coord := range pending {
-		if batch = append(batch, coord); len(batch) == coordinateBatch {
-			write()
-		}
-	}
-	write()
 }

@@ -9,22 +9,16 @@ import (
 	"lictor/agent/server/fsm"
 )
 
-// formatRetry is how often the leader looks whether all servers read the family's format.
+// formatRetry is how often the leader looks whether all servers read format 2.
 const formatRetry = 5 * time.Second
 
-// Format is the format of the log and the snapshots. *fsm.FSM implements it.
-type Format interface {
-	Format1() bool
-	BeginFormat1()
-}
-
-// endFirstFormat lets the cluster write the family's format from now on, as soon as every server in the Raft
+// endFormat1 lets the cluster write format 2 from now on, as soon as every server in the Raft
 // configuration has announced that it reads it. That includes servers that are off: an older program could not
 // start again. It returns when that is done.
-func (l *Leader) endFirstFormat(ctx context.Context) {
+func (l *Leader) endFormat1(ctx context.Context) {
 	waiting := false
-	for l.cfg.Format.Format1() {
-		old := l.withFirstFormat()
+	for l.cfg.FSM.Format1() {
+		old := l.needFormat1()
 		if len(old) == 0 {
 			entry, err := fsm.BeginFormat2()
 			if err == nil {
@@ -38,16 +32,14 @@ func (l *Leader) endFirstFormat(ctx context.Context) {
 			waiting = true
 			l.log.Info("the log keeps its old format until all servers run this version", "others", old)
 		}
-		select {
-		case <-ctx.Done():
+		if !pause(ctx, formatRetry) {
 			return
-		case <-time.After(formatRetry):
 		}
 	}
 }
 
-// withFirstFormat returns the servers that have not announced that they read the family's format.
-func (l *Leader) withFirstFormat() (old []string) {
+// needFormat1 returns the servers that have not announced that they read format 2.
+func (l *Leader) needFormat1() (old []string) {
 	known := members.Servers(l.cfg.LAN.Members())
 	for _, s := range l.cfg.Raft.Servers() {
 		if string(s.ID) == l.cfg.NodeID {

@@ -14,7 +14,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While servers of another program of the family are in the cluster, one of them should lead: it knows best what
+// While servers of Consul are in the cluster, one of them should lead: it knows best what
 // its own clients expect.
 
 const (
@@ -22,7 +22,7 @@ const (
 	giveWayMost   = 3 // times within giveWayWithin; then this server leads
 )
 
-// giveWay makes a server of another program the leader, if there is one that can lead. It reports whether it
+// giveWay makes a server of Consul the leader, if there is one that can lead. It reports whether it
 // did. The server that has led until now does not get the leadership back: it may have given it away because it is
 // about to stop.
 func (l *Leader) giveWay(ctx context.Context) bool {
@@ -61,7 +61,7 @@ const (
 func (l *Leader) followConsul(ctx context.Context) {
 	missed := "" // the id of the leader that has not been heard since it was found gone
 	for pause(ctx, silentFor/2) {
-		if !l.cfg.State().MayGoBack() {
+		if !l.state().MayGoBack() {
 			pause(ctx, l.cfg.Times.Retry) // a server that has just started may not have the state yet
 			continue
 		}
@@ -123,7 +123,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 // awaitTakeover restarts the duties when the takeover has ended. Until then, they leave out what Consul would not write.
 func (l *Leader) awaitTakeover(ctx context.Context) {
 	for ctx.Err() == nil {
-		s, ws := l.cfg.State(), state.NewWatchSet()
+		s, ws := l.state(), state.NewWatchSet()
 		if s.ConsulObjects(ws, state.KindMetadata); !s.MayGoBack() {
 			l.Restored()
 			return

@@ -3,8 +3,10 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -43,9 +45,8 @@ type Config struct {
 	// leader also checks all members from time to time.
 	Events func() (events <-chan serf.Event, stop func())
 
-	Raft   *consensus.Node
-	State  func() *state.Store
-	Format Format
+	Raft *consensus.Node
+	FSM  *fsm.FSM
 	// Call calls a method of the server at addr.
 	Call func(ctx context.Context, addr, method string, args, reply any) error
 	// Autopilot has autopilot's first settings. The first leader of a cluster writes them
@@ -54,15 +55,11 @@ type Config struct {
 	// CARoot creates the CA of a cluster that has none. If it is nil, the cluster gets no
 	// CA.
 	CARoot func() (*wire.CARoot, error)
-	// Secure does the leader's part in keeping the cluster private until ctx ends. It may be nil.
-	Secure func(ctx context.Context)
-	// Ended is called when this server no longer leads. It may be nil.
+	// Duties are those of other packages. Each runs until ctx ends with the leadership, or with a restore.
+	Duties []func(ctx context.Context)
+	// Ended is called when all duties have returned. It may be nil.
 	Ended func()
-	// ACL does the leader's work for access control until ctx ends. It may be nil.
-	ACL func(ctx context.Context)
-	// Backup makes backups until ctx ends. It may be nil.
-	Backup func(ctx context.Context)
-	Log    hclog.Logger
+	Log   hclog.Logger
 
 	Times Times
 }
@@ -83,25 +80,16 @@ type Times struct {
 }
 
 func (t Times) withDefaults() Times {
-	for _, d := range []struct {
-		v   *time.Duration
-		def time.Duration
-	}{
-		{&t.Reconcile, time.Minute},
-		{&t.Retry, 3 * time.Second},
-		{&t.Forget, 5 * time.Minute},
-		{&t.Reconnect, 72 * time.Hour},
-		{&t.TombstoneTTL, 15 * time.Minute},
-		{&t.TombstoneGrain, 30 * time.Second},
-		{&t.CoordinateFlush, 5 * time.Second},
-		{&t.SessionRetry, 10 * time.Second},
-		{&t.AutopilotLoop, 5 * time.Second},
-		{&t.AutopilotHealth, autopilot.DefaultUpdateInterval},
-	} {
-		if *d.v == 0 {
-			*d.v = d.def
-		}
-	}
+	t.Reconcile = cmp.Or(t.Reconcile, time.Minute)
+	t.Retry = cmp.Or(t.Retry, 3*time.Second)
+	t.Forget = cmp.Or(t.Forget, 5*time.Minute)
+	t.Reconnect = cmp.Or(t.Reconnect, 72*time.Hour)
+	t.TombstoneTTL = cmp.Or(t.TombstoneTTL, 15*time.Minute)
+	t.TombstoneGrain = cmp.Or(t.TombstoneGrain, 30*time.Second)
+	t.CoordinateFlush = cmp.Or(t.CoordinateFlush, 5*time.Second)
+	t.SessionRetry = cmp.Or(t.SessionRetry, 10*time.Second)
+	t.AutopilotLoop = cmp.Or(t.AutopilotLoop, 5*time.Second)
+	t.AutopilotHealth = cmp.Or(t.AutopilotHealth, autopilot.DefaultUpdateInterval)
 	return t
 }
 
@@ -134,11 +122,9 @@ type Leader struct {
 	restart    chan struct{}     // has a value after the state was replaced
 	gaveWay    []time.Time       // belongs to giveWay
 
-	added  sync.Map   // when this leader has added a server to the cluster, by ID
-	noting sync.Mutex // held while the note about lost servers is changed, or a server in it is removed
-
-	mu    sync.Mutex // guards since
-	since time.Time  // when this server became the leader; zero while it is not
+	added  sync.Map                  // when this leader has added a server to the cluster, by ID
+	noting sync.Mutex                // held while the note about lost servers is changed, or a server in it is removed
+	since  atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
 }
 
 // New returns a Leader. It does nothing until Run is called.
@@ -151,9 +137,9 @@ func New(cfg Config) *Leader {
 		cfg.Remote = func() []Gossip { return nil }
 	}
 	l := &Leader{cfg: cfg, log: cfg.Log.Named("leader"), restart: make(chan struct{}, 1), rooms: newRooms()}
-	l.sessions = newSessionTimers(l)
-	l.tombstones = newTombstones(l)
-	l.coords = newCoordinates(l)
+	l.sessions = &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
+	l.tombstones = &tombstones{l: l, wake: make(chan struct{}, 1)}
+	l.coords = &coordinates{l: l}
 	l.pilot = &pilot{l: l}
 	l.autopilot = autopilot.New(pilotRaft{cfg.Raft.Raft()}, l.pilot,
 		autopilot.WithLogger(pilotLog{cfg.Log}),
@@ -196,48 +182,30 @@ func (l *Leader) lead(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	l.log.Info("this server leads now", "node", l.cfg.Node)
-	l.setSince(time.Now())
-	defer l.setSince(time.Time{})
+	l.since.Store(new(time.Now()))
+	defer l.since.Store(nil)
 	defer l.added.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
 	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), false); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)
 	}
-	if len(l.withFirstFormat()) > 0 {
-		l.cfg.Format.BeginFormat1()
+	if len(l.needFormat1()) > 0 {
+		l.cfg.FSM.BeginFormat1()
 	}
 	if err := l.seedAutopilot(ctx); err != nil && ctx.Err() == nil {
 		l.log.Error("could not write autopilot's first configuration", "error", err)
 	}
-	mayGoBack := l.cfg.State().MayGoBack() // before the duties look
+	duties := append([]func(context.Context){
+		l.seedCA, l.endFormat1, l.reconcileMembers, l.sessions.run, l.tombstones.run, l.coords.run,
+		l.leaveFullDisk, l.nameSilentVoters, l.watchLost, l.runAutopilot,
+	}, l.cfg.Duties...)
+	if l.state().MayGoBack() { // before the duties look
+		duties = append(duties, l.awaitTakeover)
+	}
 	var tasks sync.WaitGroup
-	tasks.Go(func() { l.seedCA(ctx) })
-	tasks.Go(func() { l.endFirstFormat(ctx) })
-	if mayGoBack {
-		tasks.Go(func() { l.awaitTakeover(ctx) })
+	for _, duty := range duties {
+		tasks.Go(func() { duty(ctx) })
 	}
-	tasks.Go(func() { l.reconcileMembers(ctx) })
-	tasks.Go(func() { l.sessions.run(ctx) })
-	tasks.Go(func() { l.tombstones.run(ctx) })
-	tasks.Go(func() { l.coords.run(ctx) })
-	tasks.Go(func() { l.leaveFullDisk(ctx) })
-	tasks.Go(func() { l.nameSilentVoters(ctx) })
-	tasks.Go(func() { l.watchLost(ctx) })
-	if l.cfg.Secure != nil {
-		tasks.Go(func() { l.cfg.Secure(ctx) })
-	}
-	if l.cfg.Backup != nil {
-		tasks.Go(func() { l.cfg.Backup(ctx) })
-	}
-	if l.cfg.ACL != nil {
-		tasks.Go(func() { l.cfg.ACL(ctx) })
-	}
-	tasks.Go(func() {
-		l.autopilot.Start(ctx)
-		<-ctx.Done()
-		<-l.autopilot.Stop()
-		l.pilot.setHeard(nil)
-	})
 	select {
 	case <-ctx.Done():
 		l.log.Info("this server is no longer the leader", "node", l.cfg.Node)
@@ -248,19 +216,8 @@ func (l *Leader) lead(ctx context.Context) {
 	l.cfg.Ended()
 }
 
-// setSince sets when the duties began.
-func (l *Leader) setSince(at time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.since = at
-}
-
-// leadsFor returns how long this server has been the leader, or false if it is not.
-func (l *Leader) leadsFor() (time.Duration, bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return time.Since(l.since), !l.since.IsZero()
-}
+// state returns the current store. A restore replaces it.
+func (l *Leader) state() *state.Store { return l.cfg.FSM.State() }
 
 func (l *Leader) apply(ctx context.Context, t fsm.MessageType, msg any) error {
 	_, err := l.cfg.Raft.Apply(ctx, t, msg)
@@ -275,11 +232,11 @@ const seedRetryMax = 5 * time.Minute
 func (l *Leader) seedCA(ctx context.Context) {
 	for pause := l.cfg.Times.Retry; l.cfg.CARoot != nil && ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
 		ws := state.NewWatchSet()
-		_, roots := l.cfg.State().CARoots(ws) // without a CA, the end of a takeover wakes ws, too
+		_, roots := l.state().CARoots(ws) // without a CA, the end of a takeover wakes ws, too
 		if len(roots) > 0 {
 			return
 		}
-		if l.cfg.State().MayGoBack() {
+		if l.state().MayGoBack() {
 			ws.WatchCtx(ctx)
 			continue
 		}

@@ -22,9 +22,6 @@ import (
 // for Consul expect that, but then nothing shows that the cluster has a server less than its operator wants. So the leader
 // first notes the loss in the state, from which health and the metrics read it.
 
-// mayNoteLost reports whether the state can take the note. Servers of Consul and those with format 1 could not read it.
-func (l *Leader) mayNoteLost() bool { return !l.cfg.Format.Format1() && !l.cfg.State().MayGoBack() }
-
 // watchLost keeps the note up to date until ctx ends.
 func (l *Leader) watchLost(ctx context.Context) {
 	for pause(ctx, l.cfg.Times.AutopilotHealth) {
@@ -42,10 +39,10 @@ func (l *Leader) noteLost(ctx context.Context, edit func(roll, *state.Lost)) err
 }
 
 func (l *Leader) noteLostLocked(ctx context.Context, edit func(roll, *state.Lost)) error {
-	if !l.mayNoteLost() {
+	if !l.cfg.FSM.TakesNotes() {
 		return nil
 	}
-	lost := l.cfg.State().Lost()
+	lost := l.state().Lost()
 	before, stored := slices.Clone(lost.Servers), lost.Change()
 	r := roll{Leader: l, peers: l.cfg.Raft.Servers(), gossip: l.cfg.LAN.Members()}
 	for _, p := range r.peers {
@@ -82,7 +79,7 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(roll, *state.Lost
 			continue
 		}
 		l.log.Info("a server no longer counts as lost", "server", s.Node)
-		if n := l.cfg.State().NodeByID(nil, s.ID); n != nil && !r.inCluster(s.ID) && members.Named(r.gossip, n.Node) == nil {
+		if n := l.state().NodeByID(nil, s.ID); n != nil && !r.inCluster(s.ID) && members.Named(r.gossip, n.Node) == nil {
 			err = errors.Join(err, l.deregister(ctx, n.Node, "it was a server, and will not come back"))
 		}
 	}
@@ -146,7 +143,7 @@ func (r roll) voters() (ids []string) {
 func (r roll) add(lost *state.Lost, p raft.Server) {
 	id := string(p.ID)
 	name := r.member(id).Name
-	if n := r.cfg.State().NodeByID(nil, id); n != nil {
+	if n := r.state().NodeByID(nil, id); n != nil {
 		name = n.Node
 	}
 	if p.Suffrage != raft.Voter && len(lost.Servers) > 0 || hasLost(lost.Servers, id) || name == "" { // without a name, another machine has taken it
@@ -175,7 +172,7 @@ func (r roll) isSettled(s wire.LostServer) bool {
 		return true // it came back and left. Had it failed again, Back would be false by now
 	}
 	since, _ := time.Parse(time.RFC3339, s.Since)
-	if evicted := r.cfg.State().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationSettles)) {
+	if evicted := r.state().Revocation(s.Node); evicted != nil && evicted.Time.After(since.Add(-revocationSettles)) {
 		return true
 	}
 	return slices.ContainsFunc(r.gossip, func(c serf.Member) bool {
@@ -235,7 +232,7 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 	}
 	l.log.Info("removing a failed server", "server", name, "id", id)
 	defer l.leaveRemote(name)
-	if !l.mayNoteLost() && m.Status == serf.StatusFailed && m.IsLictor() {
+	if !l.cfg.FSM.TakesNotes() && m.Status == serf.StatusFailed && m.IsLictor() {
 		return l.autopilot.RemoveServer(raftID(id)) // without the note, the failed member is the trace
 	}
 	return l.cfg.LAN.ForceLeave(name, false) // removeLeft does the rest
@@ -255,8 +252,8 @@ func (l *Leader) welcome(ctx context.Context, s members.Member, before []raft.Se
 
 // dropFailed forces one failed server out of gossip that is no longer in the cluster, because a new server takes its place.
 func (l *Leader) dropFailed(newcomer members.Member) {
-	lost := l.cfg.State().Lost()
-	if hasLost(lost.Servers, newcomer.ID) || len(l.cfg.State().ServicesWithID(newcomer.Name, wire.ConsulService)) > 0 {
+	lost := l.state().Lost()
+	if hasLost(lost.Servers, newcomer.ID) || len(l.state().ServicesWithID(newcomer.Name, wire.ConsulService)) > 0 {
 		return // it takes its own place
 	}
 	r := roll{Leader: l, peers: l.cfg.Raft.Servers()}
@@ -273,12 +270,12 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	l := c.l
 	l.noting.Lock()
 	defer l.noting.Unlock()
-	_, node := l.cfg.State().Node(nil, req.Node)
+	_, node := l.state().Node(nil, req.Node)
 	var id string
 	if node != nil {
 		id = node.ID
 	}
-	lost := l.cfg.State().Lost()
+	lost := l.state().Lost()
 	for _, s := range lost.Servers {
 		if wire.SameName(s.Node, req.Node) {
 			id, *known = s.ID, true

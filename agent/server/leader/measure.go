@@ -46,7 +46,7 @@ func (l *Leader) Measure() {
 	setCount(servers, "members", "servers_lost")
 	setCount(clients, "members", "clients_lost")
 
-	l.size.update(l.cfg.State())
+	l.size.update(l.state())
 	setCount(l.size.usage.Nodes, "state", "nodes")
 	setCount(l.size.usage.Services, "state", "services")
 	setCount(l.size.usage.ServiceInstances, "state", "service_instances")
@@ -56,7 +56,7 @@ func (l *Leader) Measure() {
 
 // measureLost sets the gauge of each lost server, and returns how many servers and clients are gone without having left.
 func (l *Leader) measureLost() (servers, clients int) {
-	s, gone := l.cfg.State(), map[string]string{} // since when, by name
+	s, gone := l.state(), map[string]string{} // since when, by name
 	_, checks := s.FailingChecks(nil)
 	for _, c := range checks {
 		switch {

@@ -120,7 +120,7 @@ func (c *Operator) TransferLeader(ctx context.Context, req *wire.TransferLeaderR
 
 // AutopilotGetConfiguration returns autopilot's configuration.
 func (c *Operator) AutopilotGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error {
-	_, conf := c.l.cfg.State().AutopilotConfig()
+	_, conf := c.l.state().AutopilotConfig()
 	if conf == nil {
 		return errors.New("autopilot config not initialized yet")
 	}

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -76,8 +77,8 @@ func (r *rooms) judge(self raft.ServerID, servers map[raft.ServerID]*autopilot.S
 		}
 	}
 	slices.Sort(r.short)
-	for own := range consensus.RoomNone + 1 {
-		r.cluster[own].Store(int32(majority(append(slices.Clone(others), own), gone)))
+	for local := range consensus.RoomNone + 1 {
+		r.cluster[local].Store(int32(majority(append(slices.Clone(others), local), gone)))
 	}
 }
 
@@ -104,10 +105,7 @@ func (l *Leader) Room() consensus.Room {
 
 // NoRoom returns the error for a write that is refused because the disks are full.
 func (l *Leader) NoRoom() error {
-	names := l.rooms.names()
-	if names == "" {
-		names = l.cfg.Node
-	}
+	names := cmp.Or(l.rooms.names(), l.cfg.Node)
 	return fmt.Errorf("%w: make room on the disk that has the data_dir of %s, or delete what is not needed", wire.ErrNoRoom, names)
 }
 
@@ -121,13 +119,8 @@ const (
 // leaveFullDisk makes another server the leader if this one has less room than the
 // cluster. A leader needs room, because it must write each entry itself.
 func (l *Leader) leaveFullDisk(ctx context.Context) {
-	for pause := roomLook; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
-		}
-		pause = roomLook
+	for wait := roomLook; pause(ctx, wait); {
+		wait = roomLook
 		if l.cfg.Raft.Room() <= l.Room() {
 			continue
 		}
@@ -137,6 +130,6 @@ func (l *Leader) leaveFullDisk(ctx context.Context) {
 			l.log.Warn("could not hand the leadership over", "error", err)
 		}
 		cancel()
-		pause = roomRetry
+		wait = roomRetry
 	}
 }

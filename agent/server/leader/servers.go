@@ -23,14 +23,18 @@ import (
 // askTimeout limits each question to a server.
 const askTimeout = 2 * time.Second
 
-// ask asks the server at an address for its status. An error of type rpc.RemoteError means
-// that the server answers but does not know the method. It is then another program of the
-// family.
+// ask asks the server at an address for its status. See isRemote for its errors.
 func (l *Leader) ask(ctx context.Context, addr string) (s wire.NodeStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	err = l.cfg.Call(ctx, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: l.cfg.Datacenter}, &s)
 	return s, err
+}
+
+// isRemote reports whether an error of ask means that the server answers but does not know the method, as Consul does.
+func isRemote(err error) bool {
+	_, is := errors.AsType[rpc.RemoteError](err)
+	return is
 }
 
 // place says whether a server wants to stay in the cluster.
@@ -39,32 +43,28 @@ type place uint8
 const (
 	placeGone   place = iota // the server leaves, or does not answer at its address in the cluster
 	placeStays               // the server answers that it stays
-	placeUnsaid              // the server answers but cannot say: it is older, or another program
+	placeUnsaid              // the server answers but cannot say: it is older, or Consul's
 )
 
 // place asks the server with this id whether it stays in the cluster.
 func (l *Leader) place(ctx context.Context, id string) place {
-	for _, peer := range l.cfg.Raft.Servers() {
-		if string(peer.ID) != id {
-			continue
-		}
-		s, err := l.ask(ctx, string(peer.Address))
-		if other := rpc.RemoteError(""); errors.As(err, &other) {
-			return placeUnsaid
-		}
-		switch {
-		case err != nil || s.ID != id || s.Place == wire.PlaceLeaves:
-			return placeGone
-		case s.Place == wire.PlaceStays:
-			return placeStays
-		}
-		return placeUnsaid
+	peer, ok := l.cfg.Raft.Server(id)
+	if !ok {
+		return placeGone
 	}
-	return placeGone
+	switch s, err := l.ask(ctx, string(peer.Address)); {
+	case isRemote(err):
+		return placeUnsaid
+	case err != nil || s.ID != id || s.Place == wire.PlaceLeaves:
+		return placeGone
+	case s.Place == wire.PlaceStays:
+		return placeStays
+	}
+	return placeUnsaid
 }
 
-// errForeign means that a server is in another cluster.
-var errForeign = errors.New("it has a cluster of its own")
+// errOtherCluster means that a server is in another cluster.
+var errOtherCluster = errors.New("it has a cluster of its own")
 
 // errStays means that a server has left according to gossip, but still answers.
 var errStays = errors.New("it answers, and does not say that it leaves")
@@ -82,17 +82,11 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		}
 		return nil
 	}
-	ours, listed := map[string]bool{}, false
-	for _, peer := range m.cfg.Raft.Servers() {
-		ours[string(peer.Address)] = true
-		if string(peer.ID) == s.ID {
-			listed = true
-			if string(peer.Address) == s.RPCAddr.String() {
-				m.accepts(s.Name)
-				return nil
-			}
-		}
+	if m.inCluster(s) {
+		m.accepts(s.Name)
+		return nil
 	}
+	_, listed := m.cfg.Raft.Server(s.ID)
 	since := time.Now().Add(-revocationSettles)
 	if m.revokedAfter(s, since) {
 		return errRevokedServer
@@ -101,8 +95,8 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		return err
 	}
 	if !listed {
-		switch err := m.foreign(ctx, s, ours); {
-		case errors.Is(err, errForeign):
+		switch err := m.otherCluster(ctx, s); {
+		case errors.Is(err, errOtherCluster):
 			if m.refuses(s.Name, err.Error()) {
 				m.log.Error("not adding a server to the cluster, which would take its data from it: two clusters have joined each other's gossip. "+
 					"If it is to become part of this one, stop it and move its data directory away", "member", s.Name, "reason", err)
@@ -136,7 +130,7 @@ const revocationSettles = 10 * time.Second
 var errRevokedServer = errors.New("its certificate was revoked a moment ago")
 
 func (m *memberSync) revokedAfter(s members.Member, t time.Time) bool {
-	r := m.cfg.State().Revocation(s.Name)
+	r := m.state().Revocation(s.Name)
 	return r != nil && r.Time.After(t)
 }
 
@@ -160,7 +154,7 @@ func (m *memberSync) accepts(name string) {
 // identify checks that the server at the address in gossip has the node id in gossip.
 func (m *memberSync) identify(ctx context.Context, s members.Member) error {
 	who, err := m.ask(ctx, s.RPCAddr.String())
-	if other := rpc.RemoteError(""); errors.As(err, &other) {
+	if isRemote(err) {
 		return nil
 	}
 	if err != nil {
@@ -187,24 +181,20 @@ func (m *memberSync) unfit(s members.Member) string {
 	return ""
 }
 
-// foreign returns errForeign if a server is in a cluster that has none of our servers.
+// otherCluster returns errOtherCluster if a server is in a cluster that has none of our servers.
 // Such a server must not be added, because it would lose its data.
-func (m *memberSync) foreign(ctx context.Context, s members.Member, ours map[string]bool) error {
+func (m *memberSync) otherCluster(ctx context.Context, s members.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var peers []string
 	if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: m.cfg.Datacenter}, &peers); err != nil {
 		return err
 	}
-	for _, p := range peers {
-		if ours[p] {
-			return nil // the server was in this cluster before
-		}
+	ours := m.cfg.Raft.Peers()
+	if len(peers) == 0 || slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ours, p) }) {
+		return nil // the server is new, or was in this cluster before
 	}
-	if len(peers) > 0 {
-		return fmt.Errorf("%w: %s", errForeign, strings.Join(peers, ", "))
-	}
-	return nil
+	return fmt.Errorf("%w: %s", errOtherCluster, strings.Join(peers, ", "))
 }
 
 // leftLongAgo reports whether gossip has said for a while that a server has left. If that is
@@ -269,7 +259,7 @@ func (m *memberSync) removeClients(ctx context.Context, list []serf.Member) bool
 		if id == m.cfg.NodeID || slices.ContainsFunc(servers, func(s members.Member) bool { return s.ID == id && s.Answers() }) {
 			continue
 		}
-		node := m.cfg.State().NodeByID(nil, id)
+		node := m.state().NodeByID(nil, id)
 		i := slices.IndexFunc(list, func(c serf.Member) bool {
 			return c.Status == serf.StatusAlive && c.Tags["role"] == members.RoleClient &&
 				(wire.SameName(c.Tags["id"], id) || node != nil && wire.SameName(c.Name, node.Node))

@@ -30,17 +30,13 @@ const sessionWriters = 16
 // sessionRetryMax is the longest pause between two attempts to end a session. The pauses double until then.
 const sessionRetryMax = 5 * time.Minute
 
-func newSessionTimers(l *Leader) *sessionTimers {
-	return &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
-}
-
 // run starts the timers of all sessions, and stops them when ctx ends.
 func (s *sessionTimers) run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	s.mu.Lock()
 	s.ctx, s.timers, s.tasks = ctx, map[string]*time.Timer{}, &tasks
 	// Session.Apply starts the timers of sessions that are created from now on.
-	_, sessions := s.l.cfg.State().SessionList(nil)
+	_, sessions := s.l.state().SessionList(nil)
 	for _, sess := range sessions {
 		if ttl, err := time.ParseDuration(sess.TTL); err == nil {
 			s.resetLocked(sess.ID, ttl)
@@ -71,7 +67,7 @@ func (l *Leader) RenewSession(id string, ttl time.Duration) bool {
 	s := l.sessions
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, sess := l.cfg.State().SessionGet(nil, id); sess == nil || s.ending[id] {
+	if _, sess := l.state().SessionGet(nil, id); sess == nil || s.ending[id] {
 		return false
 	}
 	s.resetLocked(id, ttl) // without ctx, the next run starts all timers anew
@@ -123,17 +119,12 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	defer s.forget(id)
 	err := s.end(ctx, id)
 	<-s.slots
-	for pause := s.l.cfg.Times.SessionRetry; err != nil; pause = min(2*pause, sessionRetryMax) {
-		if ctx.Err() != nil {
-			return // the next leader ends the session
-		}
+	// If ctx ends, the next leader ends the session.
+	for wait := s.l.cfg.Times.SessionRetry; err != nil && ctx.Err() == nil; wait = min(2*wait, sessionRetryMax) {
 		s.l.log.Warn("could not end a session whose time is over", "session", id, "error", err)
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
+		if pause(ctx, wait) {
+			err = s.end(ctx, id)
 		}
-		err = s.end(ctx, id)
 	}
 }
 
@@ -165,7 +156,7 @@ func (s *sessionTimers) count() int {
 
 func (s *sessionTimers) end(ctx context.Context, id string) error {
 	defer metrics.MeasureSince([]string{"session_ttl", "invalidate"}, time.Now())
-	_, sess := s.l.cfg.State().SessionGet(nil, id)
+	_, sess := s.l.state().SessionGet(nil, id)
 	if sess == nil {
 		return nil // the session has ended in another way, for example with its node
 	}

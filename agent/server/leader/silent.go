@@ -17,10 +17,10 @@ import (
 // nameSilentVoters adds and removes these checks until ctx ends.
 func (l *Leader) nameSilentVoters(ctx context.Context) {
 	for pause(ctx, l.cfg.Times.AutopilotHealth) {
-		if l.cfg.State().MayGoBack() {
+		if l.state().MayGoBack() {
 			continue // a leader of Consul would never remove the check
 		}
-		_, servers := l.cfg.State().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
+		_, servers := l.state().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
 		var err error
 		for i := 0; err == nil && i < len(servers); i++ {
 			err = l.judgeVoter(ctx, servers[i])
@@ -33,21 +33,21 @@ func (l *Leader) nameSilentVoters(ctx context.Context) {
 
 // judgeVoter adds or removes the check of one server.
 func (l *Leader) judgeVoter(ctx context.Context, s wire.CheckServiceNode) error {
-	peers := l.cfg.Raft.Servers()
-	i := slices.IndexFunc(peers, func(p raft.Server) bool { return string(p.ID) == s.Node.ID && p.Suffrage == raft.Voter })
+	peer, listed := l.cfg.Raft.Server(s.Node.ID)
+	votes := listed && peer.Suffrage == raft.Voter
 	named := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
 	h := l.pilot.hearing(raftID(s.Node.ID))
-	switch silent := i >= 0 && h.silent(); {
+	switch silent := votes && h.silent(); {
 	case silent && !named:
-		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peers[i].Address)
+		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peer.Address)
 		return l.apply(ctx, fsm.Register, &wire.RegisterRequest{
 			Datacenter: l.cfg.Datacenter, Node: s.Node.Node, Address: s.Node.Address, SkipNodeUpdate: true,
 			Check: &wire.HealthCheck{
 				Node: s.Node.Node, CheckID: wire.VoterHealth, Name: "Vote", ServiceID: s.Service.ID, Status: wire.HealthCritical,
-				Output: "the server does not answer the leader at " + string(peers[i].Address),
+				Output: "the server does not answer the leader at " + string(peer.Address),
 			},
 		})
-	case !silent && named && (i < 0 || h.stats != nil): // a new leader keeps the check until it has an answer
+	case !silent && named && (!votes || h.stats != nil): // a new leader keeps the check until it has an answer
 		return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: s.Node.Node, CheckID: wire.VoterHealth})
 	}
 	return nil

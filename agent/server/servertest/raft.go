@@ -180,7 +180,7 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	n := &RaftServer{ln: ln, ID: id, Addr: fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), Log: &expect.Log{}}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	cc := consensus.Config{
-		NodeID: id, NodeName: "node-" + id, Address: n.Addr,
+		NodeID: id, Address: n.Addr,
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			c.Mu.Lock()
 			n := c.Nodes[addr]

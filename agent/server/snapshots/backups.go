@@ -13,7 +13,7 @@ import (
 // newBackups gives the backups what they need of this server.
 func (s *Snapshots) newBackups() *backup.Backups {
 	return backup.New(backup.Config{
-		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState, State: s.cfg.State, Log: s.cfg.Log.Named("backup"),
+		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState, State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"),
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
 			resp, saved, err := s.save(ctx, false)
 			if err != nil {
@@ -28,7 +28,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			}
 			return err
 		},
-		MayNote: func() bool { return !s.cfg.Format.Format1() && !s.cfg.State().MayGoBack() },
+		MayNote: s.cfg.FSM.TakesNotes,
 		Others:  s.otherServers,
 		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
 			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
@@ -44,7 +44,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 func (s *Snapshots) otherServers() (others []backup.Server) {
 	for _, p := range s.cfg.Raft.Servers() {
 		server := backup.Server{Name: string(p.Address), Addr: string(p.Address)}
-		if n := s.cfg.State().NodeByID(nil, string(p.ID)); n != nil {
+		if n := s.cfg.FSM.State().NodeByID(nil, string(p.ID)); n != nil {
 			server.Name = n.Node
 		}
 		if string(p.ID) != s.cfg.NodeID {

@@ -86,10 +86,10 @@ func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (int6
 	if err != nil {
 		return 0, err
 	}
-	now := s.cfg.State().Snapshot()
+	now := s.cfg.FSM.State().Snapshot()
 	defer now.Close()
 	last := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	if err := fsm.Merge(file, saved, now, withACL, s.cfg.Format.Format1(), last); err != nil {
+	if err := fsm.Merge(file, saved, now, withACL, s.cfg.FSM.Format1(), last); err != nil {
 		return 0, err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)

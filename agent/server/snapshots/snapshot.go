@@ -4,6 +4,7 @@ package snapshots
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,7 +26,6 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
-	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -34,8 +35,7 @@ type Config struct {
 	Datacenter   string
 	Node, NodeID string
 	Raft         *consensus.Node
-	State        func() *state.Store         // returns the current store
-	Format       interface{ Format1() bool } // of this server's log and snapshots
+	FSM          *fsm.FSM
 	// Servers returns the addresses of another datacenter's servers, the best one first.
 	Servers func(dc string) []string
 	// Dial opens a connection with first byte 5 to the server at addr.
@@ -45,7 +45,7 @@ type Config struct {
 	// Authorize returns what the holder of a token may do. The default permits everything.
 	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
 	// RemoteToken is access.Control.RemoteToken. The default sends all tokens to other datacenters.
-	RemoteToken func(ctx context.Context, secret string) (token string, kept bool, err error)
+	RemoteToken func(ctx context.Context, secret string) (token string, withheld bool, err error)
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
 	DataDir string
@@ -72,21 +72,13 @@ type Snapshots struct {
 
 	restoring sync.Mutex // held during a restore
 	saves     *saves
-
-	mu    sync.Mutex // guards conns
-	conns map[net.Conn]struct{}
-	tasks sync.WaitGroup
+	serving   sync.RWMutex // each exchange holds it for reading, so that Close can wait for all
 }
 
 // New returns a Snapshots. The caller closes it.
 func New(cfg Config) *Snapshots {
-	if cfg.MaxState == 0 {
-		cfg.MaxState = archive.MaxState
-	}
-	if cfg.HoldTimeout == 0 {
-		cfg.HoldTimeout = 7 * time.Second
-	}
-	s := &Snapshots{cfg: cfg, log: cfg.Log.Named("snapshot"), conns: map[net.Conn]struct{}{}, saves: newSaves()}
+	cfg.MaxState, cfg.HoldTimeout = cmp.Or(cfg.MaxState, archive.MaxState), cmp.Or(cfg.HoldTimeout, 7*time.Second)
+	s := &Snapshots{cfg: cfg, log: cfg.Log.Named("snapshot"), saves: newSaves()}
 	if cfg.DataDir != "" {
 		if err := os.RemoveAll(filepath.Join(cfg.DataDir, restoreFolder)); err != nil {
 			s.log.Warn("could not remove what a restore has left that ended with the process", "error", err)
@@ -100,19 +92,8 @@ func New(cfg Config) *Snapshots {
 // Close aborts all exchanges, and returns when they have ended.
 func (s *Snapshots) Close() {
 	s.cancel()
-	s.mu.Lock()
-	for c := range s.conns {
-		c.Close()
-	}
-	s.mu.Unlock()
-	s.tasks.Wait()
-}
-
-// Open returns the number of exchanges that are running.
-func (s *Snapshots) Open() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.conns)
+	s.serving.Lock()
+	defer s.serving.Unlock()
 }
 
 // Times and sizes of an exchange.
@@ -130,22 +111,14 @@ const snapshotAccess = wire.AllowClient | wire.AllowCLI | wire.AllowServer | wir
 
 // Serve serves one exchange and then closes conn. It is for rpc.ServerConfig.Snapshot.
 func (s *Snapshots) Serve(conn net.Conn, peer rpc.Peer) {
-	s.mu.Lock()
+	s.serving.RLock()
+	defer s.serving.RUnlock()
+	defer conn.Close()
 	if s.ctx.Err() != nil {
-		s.mu.Unlock()
-		conn.Close()
 		return
 	}
-	s.conns[conn] = struct{}{}
-	s.tasks.Add(1)
-	s.mu.Unlock()
-	defer func() {
-		conn.Close()
-		s.mu.Lock()
-		delete(s.conns, conn)
-		s.mu.Unlock()
-		s.tasks.Done()
-	}()
+	stop := context.AfterFunc(s.ctx, func() { conn.Close() })
+	defer stop()
 	if err := s.serve(conn, peer); err != nil && s.ctx.Err() == nil {
 		s.log.Warn("a snapshot exchange failed", "from", conn.RemoteAddr(), "error", err)
 	}
@@ -161,26 +134,14 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	}
 	conn.SetDeadline(time.Time{})
 	p.timed = true
-	if peer.Classes()&snapshotAccess == 0 {
-		err := fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s", wire.ErrPermissionDenied, snapshotAccess, peer.Classes())
-		s.refuse(conn, err)
-		return err
-	}
-	if req.Local && peer.Classes()&wire.AllowServer == 0 { // it has no token
-		err := fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s", wire.ErrPermissionDenied, wire.AllowServer, peer.Classes())
-		s.refuse(conn, err)
-		return err
-	}
-	if !s.isHere(&req) && peer.Classes()&snapshotAccess == wire.AllowRemoteServer {
-		s.refuse(conn, call.ErrSecondHop)
-		return call.ErrSecondHop
+	if err := s.admit(peer, &req); err != nil {
+		return refuse(conn, err)
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 	resp, out, err := s.Do(ctx, &req, in)
 	if err != nil {
-		s.refuse(conn, err)
-		return err
+		return refuse(conn, err)
 	}
 	defer out.Close()
 	b, err := rpc.AppendObject(nil, resp)
@@ -199,16 +160,27 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	return nil
 }
 
-// refuse answers with an error.
-func (s *Snapshots) refuse(conn net.Conn, cause error) {
-	b, err := rpc.AppendObject(nil, &wire.SnapshotResponse{Error: cause.Error()})
-	if err != nil {
-		return
+// admit returns an error if a peer may not make a request.
+func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
+	switch is := peer.Classes(); {
+	case is&snapshotAccess == 0:
+		return fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s", wire.ErrPermissionDenied, snapshotAccess, is)
+	case req.Local && is&wire.AllowServer == 0: // it has no token
+		return fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s", wire.ErrPermissionDenied, wire.AllowServer, is)
+	case !s.isHere(req) && is&snapshotAccess == wire.AllowRemoteServer:
+		return call.ErrSecondHop
 	}
-	conn.SetWriteDeadline(time.Now().Add(snapshotStall))
-	if _, err := conn.Write(b); err == nil {
-		linger(conn)
+	return nil
+}
+
+// refuse answers with an error, and returns it.
+func refuse(conn net.Conn, cause error) error {
+	if b, err := rpc.AppendObject(nil, &wire.SnapshotResponse{Error: cause.Error()}); err == nil {
+		if _, err := (&patient{Conn: conn}).Write(b); err == nil {
+			linger(conn)
+		}
 	}
+	return cause
 }
 
 // linger reads what the peer still sends, such as the alert with which TLS ends. Closing a connection with
@@ -317,7 +289,7 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 	case in == nil:
 		return nil, nil, errors.New("a restore needs an archive")
 	}
-	if req.Datacenter == "" { // the leader may be another program, which needs the name
+	if req.Datacenter == "" { // the leader may be Consul's, which needs the name
 		named := *req
 		named.Datacenter = s.cfg.Datacenter
 		req = &named
@@ -397,11 +369,11 @@ func (s *Snapshots) place(ctx context.Context, req *wire.SnapshotRequest) (net.C
 
 // elsewhere forwards a request to another datacenter.
 func (s *Snapshots) elsewhere(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
-	dc, kept := wire.Fold(req.Datacenter), false
+	dc, withheld := wire.Fold(req.Datacenter), false
 	if s.cfg.RemoteToken != nil {
 		sent := *req
 		var err error
-		if sent.Token, kept, err = s.cfg.RemoteToken(ctx, req.Token); err != nil {
+		if sent.Token, withheld, err = s.cfg.RemoteToken(ctx, req.Token); err != nil {
 			return nil, nil, err
 		}
 		req = &sent
@@ -411,7 +383,7 @@ func (s *Snapshots) elsewhere(ctx context.Context, req *wire.SnapshotRequest, in
 		var conn net.Conn
 		if conn, err = s.cfg.Dial(ctx, dc, addr); err == nil {
 			resp, out, err := oneHop(Call(ctx, conn, req, in))
-			if kept && errors.Is(err, wire.ErrPermissionDenied) {
+			if withheld && errors.Is(err, wire.ErrPermissionDenied) {
 				err = access.ErrOnlyHere(err, s.cfg.Datacenter, dc)
 			}
 			return resp, out, err
@@ -440,14 +412,10 @@ func (s *Snapshots) here(ctx context.Context, req *wire.SnapshotRequest, in io.R
 	}
 	if req.Op == wire.SnapshotRestore {
 		resp, err := s.restore(ctx, in, req.RestoreACL)
-		return resp, io.NopCloser(eof{}), err
+		return resp, io.NopCloser(strings.NewReader("")), err
 	}
 	return s.save(ctx, req.AllowStale)
 }
-
-type eof struct{}
-
-func (eof) Read([]byte) (int, error) { return 0, io.EOF }
 
 // save takes a snapshot and returns its archive. The archive is written while the caller
 // reads it.

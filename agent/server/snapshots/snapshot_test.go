@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -42,7 +43,7 @@ func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpc.Peer, dial 
 	t.Helper()
 	e := &exchange{temp: t.TempDir()}
 	e.Snapshots = snapshots.New(snapshots.Config{
-		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, State: n.State, Format: n.FSM, Dial: dial, Restored: n.Duties.Restored, DataDir: e.temp, MaxState: 256 << 20,
+		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, FSM: n.FSM, Dial: dial, Restored: n.Duties.Restored, DataDir: e.temp, MaxState: 256 << 20,
 		HoldTimeout: 100 * time.Millisecond, Log: hclog.NewNullLogger(),
 		Servers: func(dc string) []string {
 			if dc == "dc2" {
@@ -426,7 +427,10 @@ func TestCloseEndsExchanges(t *testing.T) {
 	}
 	conn.Write(b)
 	conn.Write([]byte{0x1f, 0x8b}) // the beginning of an archive; the rest never comes
-	expect.Eventually(t, "the archive is being read", func() bool { return e.Open() == 1 })
+	expect.Eventually(t, "the archive is being read", func() bool {
+		_, err := os.Stat(filepath.Join(e.temp, "restore"))
+		return err == nil
+	})
 	e.Close()
 	conn.SetDeadline(time.Now().Add(20 * time.Second))
 	if got, err := io.ReadAll(conn); len(got) > 0 {

@@ -24,9 +24,9 @@ func TestRulesOfBothFormats(t *testing.T) {
 	alive := check("a", wire.SerfHealth, "", "passing")
 	node := func(s *state.Store) any { _, n := s.Node(nil, "a"); return n.RaftIndex }
 	tests := []struct {
-		name          string
-		writes        []write // the first one at 1
-		get           func(*state.Store) any
+		name             string
+		writes           []write // the first one at 1
+		get              func(*state.Store) any
 		format2, format1 any
 	}{
 		{"a node in other case", []write{register(reg("a")), register(reg("A"))}, node,
@@ -57,7 +57,10 @@ func TestRulesOfBothFormats(t *testing.T) {
 		}}, func(s *state.Store) any { _, c := s.NodeChecks(nil, "a"); return c[0].ModifyIndex }, uint64(2), uint64(3)},
 		{"the ID of a session in other case", []write{register(reg("a")),
 			func(w *state.Write, idx uint64) error { return w.SessionCreate(idx, &wire.Session{ID: "s", Node: "a"}) },
-			func(w *state.Write, idx uint64) error { _, err := w.KVS(idx, wire.KVLock, held("k", "", "S")); return err },
+			func(w *state.Write, idx uint64) error {
+				_, err := w.KVS(idx, wire.KVLock, held("k", "", "S"))
+				return err
+			},
 		}, func(s *state.Store) any { _, e := s.KVSGet(nil, "k"); return e != nil }, true, false},
 	}
 	for _, test := range tests {

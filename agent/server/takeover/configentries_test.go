@@ -15,7 +15,7 @@ import (
 )
 
 // The snapshot is of Consul 1.21.4, and the other file has what its API answered.
-const recording = "../fsm/testdata/family/acl-mesh"
+const recording = "../fsm/testdata/consul/acl-mesh"
 
 // A server with Consul's data gives Consul's answers about the service mesh, also to agents that ask in the older way.
 func TestMeshDataAsConsulShowsIt(t *testing.T) {

@@ -4,9 +4,9 @@
 // machine. The file SHA256SUMS has the checksums of the other two, as sha256sum(1) writes
 // them.
 //
-// The family's other programs do not look at the state before they replace theirs, and a state that they cannot read
-// stops their leader for good. So if the state is not in the form that fsm.Portable gives it, the Version in meta.json is a
-// number that they refuse.
+// Consul does not look at the state before it replaces its own, and a state that it cannot read
+// stops its leader for good. So if the state is not in the form that fsm.Portable gives it, the Version in meta.json is a
+// number that Consul refuses.
 //
 // Open does not trust the archive. It checks every size before it writes anything, and the
 // checksums before anybody reads the state. A file that is missing, comes twice or follows
@@ -41,7 +41,7 @@ const (
 	sumsName  = "SHA256SUMS"
 )
 
-// metaVersion is the Version in meta.json of archives that only this program can read.
+// metaVersion is the Version in meta.json of archives that only Lictor can read.
 const metaVersion = 1000 + raft.SnapshotVersionMax
 
 // Limits on the sizes of the three files. MaxState is the default limit of the state, which
@@ -89,17 +89,17 @@ func invalidf(cause error, format string, args ...any) error {
 	return &invalid{text, cause}
 }
 
-// Write writes an archive to w. The state must have exactly meta.Size bytes. shared says that the family's
-// other programs can restore it, too.
+// Write writes an archive to w. The state must have exactly meta.Size bytes. shared says that Consul
+// can restore it, too.
 func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, shared bool) error {
 	z := gzip.NewWriter(w)
 	t := tar.NewWriter(z)
-	own := *meta
-	own.Version = metaVersion
+	written := *meta
+	written.Version = metaVersion
 	if shared {
-		own.Version = raft.SnapshotVersionMax
+		written.Version = raft.SnapshotVersionMax
 	}
-	head, err := json.Marshal(&own)
+	head, err := json.Marshal(&written)
 	if err != nil {
 		return fmt.Errorf("archive: %w", err)
 	}
@@ -138,7 +138,7 @@ func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, shared bool) e
 // goroutine may use it. The caller closes it.
 type Archive struct {
 	Meta raft.SnapshotMeta
-	// Shared says that the family's other programs can restore it, too.
+	// Shared says that Consul can restore it, too.
 	Shared bool
 	file   *os.File
 	named  bool // the file could not be removed while it is open

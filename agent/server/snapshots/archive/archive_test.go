@@ -82,7 +82,7 @@ func TestAnArchiveIsReadAsItWasWritten(t *testing.T) {
 	}
 }
 
-// The family's other programs accept an archive of Version 1, and stop for good when they
+// Servers of Consul accept an archive of Version 1, and stop for good when they
 // cannot read its state. An archive with such a state must have another version.
 func TestOtherProgramsRefuseTheVersion(t *testing.T) {
 	t.Parallel()

@@ -1,0 +1,330 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file writes one member into the catalog: as alive, as failed or as gone. members.go says when.
+
+// Texts of the check serfHealth. Existing tools match them.
+const (
+	serfAlive  = "Agent alive and reachable"
+	serfFailed = "Agent not live or unreachable"
+	serfName   = "Serf Health Status"
+)
+
+// The notes of a failed member's check say since when it has failed. If the member has its own reconnect timeout, that follows.
+const (
+	failedSince = "since "
+	failedFor   = ", is forgotten after "
+)
+
+// versionMeta is the key in a node's metadata that has the version of its agent.
+const versionMeta = "consul-version"
+
+// catalogEntry is a node in the catalog with its check serfHealth and its service "consul".
+// Each of them may be nil.
+type catalogEntry struct {
+	node    *wire.Node
+	health  *wire.HealthCheck
+	service *wire.NodeService
+}
+
+func (m *memberSync) look(name string) (e catalogEntry) {
+	s := m.state()
+	if _, e.node = s.Node(nil, name); e.node == nil {
+		return e
+	}
+	if found := s.ChecksWithID(name, wire.SerfHealth); len(found) > 0 {
+		e.health = found[0]
+	}
+	if found := s.ServicesWithID(name, wire.ConsulService); len(found) > 0 {
+		e.service = found[0]
+	}
+	return e
+}
+
+// isOf reports whether the node, which has the name of the member, is the node of its machine. If
+// not, another machine has taken over the name, or somebody has registered the node by hand.
+func (e catalogEntry) isOf(member members.Member) bool {
+	return wire.SameName(e.node.ID, member.ID) || e.node.ID == "" && e.health != nil
+}
+
+// A machine keeps its node ID when it is renamed. Gossip has the old name beside the new one,
+// alive for some seconds and then failed for days. The catalog has one node for each ID, so
+// a registration of the old name would delete the new one with its services.
+
+// renamed returns the name under which the catalog has the machine of a member, if that is
+// another one than the member's.
+func (m *memberSync) renamed(member members.Member) (name string, is bool) {
+	n := m.state().NodeByID(nil, member.ID)
+	if n == nil || wire.SameName(n.Node, member.Name) {
+		return "", false
+	}
+	return n.Node, true
+}
+
+// errUnclear means that gossip does not say yet which of two members is right. They are
+// checked again soon.
+var errUnclear = errors.New("gossip has two members for one node")
+
+// isAlive reports whether a member with this name and ID is alive.
+func (m *memberSync) isAlive(name, id string) bool {
+	return slices.ContainsFunc(m.cfg.LAN.Members(), func(other serf.Member) bool {
+		return other.Status == serf.StatusAlive && wire.SameName(other.Name, name) && wire.SameName(other.Tags["id"], id)
+	})
+}
+
+// registration returns the request that registers a member with its check serfHealth. An
+// existing node keeps the metadata and addresses that its agent has registered.
+func (m *memberSync) registration(member members.Member, e catalogEntry, status, output string) *wire.RegisterRequest {
+	addr := memberAddr(member.Member)
+	req := &wire.RegisterRequest{
+		Datacenter: m.cfg.Datacenter,
+		ID:         member.ID,
+		Node:       member.Name,
+		Address:    addr,
+		Check: &wire.HealthCheck{
+			Node: member.Name, CheckID: wire.SerfHealth, Name: serfName, Status: status, Output: output,
+		},
+	}
+	if e.node != nil {
+		req.NodeMeta = maps.Clone(e.node.Meta)
+		req.TaggedAddresses = maps.Clone(e.node.TaggedAddresses)
+		req.Locality = e.node.Locality
+	}
+	if req.NodeMeta == nil {
+		req.NodeMeta = map[string]string{}
+	}
+	if _, has := req.NodeMeta[versionMeta]; has || !m.state().MayGoBack() { // old releases of Consul do not write it
+		req.NodeMeta[versionMeta] = member.Release()
+	}
+	if e.node == nil || e.node.Address != addr {
+		if req.TaggedAddresses == nil {
+			req.TaggedAddresses = map[string]string{}
+		}
+		maps.Copy(req.TaggedAddresses, m.tagged(member))
+	}
+	// The agent of a new node may register the node at the same time, with more details. Do
+	// not overwrite them.
+	req.SkipNodeUpdate = e.node == nil || m.sameNode(member, e.node)
+	return req
+}
+
+// sameNode reports whether the catalog's node is up to date with the member. It compares
+// the version only if the node has one. Some of Consul's agents register their node
+// without it, and would undo the change each time.
+func (m *memberSync) sameNode(member members.Member, n *wire.Node) bool {
+	version, has := n.Meta[versionMeta]
+	return wire.SameName(n.ID, member.ID) && n.Address == memberAddr(member.Member) && (!has || version == member.Release())
+}
+
+func sameCheck(c *wire.HealthCheck, status, output string) bool {
+	return c != nil && c.Status == status && c.Output == output && c.Name == serfName
+}
+
+func memberAddr(member serf.Member) string {
+	addr, ok := netip.AddrFromSlice(member.Addr)
+	if !ok {
+		return ""
+	}
+	return addr.Unmap().String()
+}
+
+// tagged returns the tagged addresses that the leader knows. The node's agent adds others.
+func (m *memberSync) tagged(member members.Member) map[string]string {
+	lan := memberAddr(member.Member)
+	wan := lan
+	if member.Role == members.RoleServer {
+		for _, pool := range m.cfg.Remote() {
+			for _, w := range pool.Members() {
+				if w.Name == member.Name+"."+m.cfg.Datacenter {
+					wan = memberAddr(w)
+				}
+			}
+		}
+	}
+	out := map[string]string{"lan": lan, "wan": wan}
+	for tag, addr := range map[string]string{"lan": lan, "wan": wan} {
+		suffix := "_ipv4"
+		if strings.Contains(addr, ":") {
+			suffix = "_ipv6"
+		}
+		out[tag+suffix] = addr
+	}
+	return out
+}
+
+// consulService returns the service "consul" of a server.
+func consulService(s members.Member) *wire.NodeService {
+	return &wire.NodeService{
+		ID: wire.ConsulService, Service: wire.ConsulService, Tags: []string{}, Port: int(s.RPCPort),
+		Weights: &wire.Weights{Passing: 1, Warning: 1},
+		Meta: map[string]string{
+			"non_voter":             "false",
+			state.ReadReplicaMeta:   "false",
+			state.RaftVersionMeta:   s.RaftProtocol,
+			"serf_protocol_current": strconv.Itoa(int(s.ProtocolCur)),
+			"serf_protocol_min":     strconv.Itoa(int(s.ProtocolMin)),
+			"serf_protocol_max":     strconv.Itoa(int(s.ProtocolMax)),
+			"version":               s.Release(),
+		},
+	}
+}
+
+// serviceOf returns the service "consul" to register for a server. While the cluster may go back, the metadata stays as
+// Consul writes it: it says which release was there, and a leader of that release would not correct it.
+func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.NodeService {
+	svc, s := consulService(server), m.state()
+	like := s.OldestServer()
+	if like == nil || !s.MayGoBack() {
+		return svc
+	}
+	if !server.IsLictor() && e.service != nil {
+		like = e.service
+	}
+	svc.Meta = maps.Clone(like.Meta)
+	if !server.IsLictor() && svc.Meta != nil {
+		svc.Meta["version"] = server.Release()
+	}
+	return svc
+}
+
+// registerAlive registers a member that is alive, unless the catalog is up to date.
+func (m *memberSync) registerAlive(ctx context.Context, member members.Member) error {
+	e := m.look(member.Name)
+	// Any member can claim in gossip that it is a server. Register the service only for
+	// servers in the cluster. Those have answered over RPC, with a verified certificate
+	// if the settings require one.
+	var svc *wire.NodeService
+	if member.RPCAddr.IsValid() && m.inCluster(member) {
+		svc = m.serviceOf(member, e)
+	}
+	if err := m.removeService(ctx, member, e); err != nil {
+		return err
+	}
+	if e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) &&
+		(svc == nil || e.service != nil && e.service.Port == svc.Port && maps.Equal(e.service.Meta, svc.Meta)) {
+		return nil
+	}
+	if name, is := m.renamed(member); is && m.isAlive(name, member.ID) {
+		return errUnclear // the agent registers its new name itself
+	}
+	if err := m.failReplaced(ctx, member, e); err != nil {
+		return err
+	}
+	m.log.Info("member joined, marking health alive", "member", member.Name)
+	req := m.registration(member, e, wire.HealthPassing, serfAlive)
+	req.Service = svc
+	return m.apply(ctx, fsm.Register, req)
+}
+
+// removeService removes the service "consul" from the node of a client agent that was a server. Agents leave this
+// service to the leader.
+func (m *memberSync) removeService(ctx context.Context, member members.Member, e catalogEntry) error {
+	if member.Role != members.RoleClient || e.service == nil || e.service.Meta[state.RaftVersionMeta] == "" {
+		return nil
+	}
+	if _, listed := m.cfg.Raft.Server(e.node.ID); listed {
+		return nil
+	}
+	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
+}
+
+// failReplaced marks the node with the name of a member as critical, if it is the node of another
+// machine that gossip does not know any more. The catalog has such a node after a restore from a
+// backup, for example. The state store gives its name to the member's machine only then.
+func (m *memberSync) failReplaced(ctx context.Context, member members.Member, e catalogEntry) error {
+	if e.health == nil || e.health.Status == wire.HealthCritical || member.ID == "" || e.isOf(member) || m.isAlive(e.node.Node, e.node.ID) {
+		return nil
+	}
+	m.log.Info("another machine has the name of a node, marking health critical", "member", member.Name, "was", e.node.ID, "is", member.ID)
+	return m.markMissing(ctx, e.health)
+}
+
+// inCluster reports whether a server is in the cluster with the address that gossip has.
+func (m *memberSync) inCluster(s members.Member) bool {
+	peer, listed := m.cfg.Raft.Server(s.ID)
+	return listed && string(peer.Address) == s.RPCAddr.String()
+}
+
+// markFailed marks a member that cannot be reached as critical. Its node and its services stay.
+func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
+	e := m.look(member.Name)
+	if e.node != nil && !e.isOf(member) {
+		return m.failReplaced(ctx, member, e)
+	}
+	if name, is := m.renamed(member); is {
+		if e.node == nil {
+			return nil
+		}
+		return m.deregister(ctx, member.Name, "its name is now "+name)
+	}
+	if e.node != nil && sameCheck(e.health, wire.HealthCritical, serfFailed) {
+		return nil
+	}
+	m.log.Info("member failed, marking health critical", "member", member.Name)
+	req := m.registration(member, e, wire.HealthCritical, serfFailed)
+	req.ID = "" // its machine may register a new name at this moment
+	req.Check.Notes = failedSince + time.Now().UTC().Format(time.RFC3339)
+	if member.ReconnectTimeout > 0 {
+		req.Check.Notes += failedFor + member.ReconnectTimeout.String()
+	}
+	req.SkipNodeUpdate = e.node != nil
+	return m.apply(ctx, fsm.Register, req)
+}
+
+// removeLeft removes a member that has left from the cluster and from the catalog, with its
+// services and checks.
+func (m *memberSync) removeLeft(ctx context.Context, member members.Member) error {
+	if member.Name == m.cfg.Node {
+		m.log.Warn("this server is said to have left; the leader does not deregister itself", "member", member.Name)
+		return nil
+	}
+	if err := m.removeServer(ctx, member); err != nil {
+		return err
+	}
+	switch e := m.look(member.Name); {
+	case e.node != nil && e.isOf(member):
+	case e.health == nil:
+		return nil // there is no such node, or it was never a member
+	case !m.leftLongAgo(member.Name):
+		return errUnclear // perhaps a new machine with this name is about to join gossip
+	}
+	return m.deregister(ctx, member.Name, "member left")
+}
+
+func (l *Leader) deregister(ctx context.Context, node, why string) error {
+	if _, n := l.state().Node(nil, node); n == nil {
+		return nil
+	}
+	l.log.Info("deregistering a node", "node", node, "reason", why)
+	return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: node})
+}
+
+func (m *memberSync) markMissing(ctx context.Context, c *wire.HealthCheck) error {
+	_, n := m.state().Node(nil, c.Node)
+	if n == nil {
+		return nil
+	}
+	check := *c
+	check.Status, check.Output = wire.HealthCritical, serfFailed
+	// Without an ID, the request takes the node from nobody if the machine has been renamed just now.
+	return m.apply(ctx, fsm.Register, &wire.RegisterRequest{
+		Datacenter: m.cfg.Datacenter, Node: n.Node, Address: n.Address, Check: &check, SkipNodeUpdate: true,
+	})
+}
