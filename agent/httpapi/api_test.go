@@ -98,7 +98,8 @@ func runRegistry(t testing.TB) *registry.Registry {
 	reg, err := registry.New(registry.Config{Node: wire.Node{Node: "node-0", Datacenter: "dc1"}, RPC: nowhere{}})
 	must(t, err)
 	var running sync.WaitGroup
-	running.Go(func() { reg.Run(t.Context()) })
+	ctx := t.Context()
+	running.Go(func() { reg.Run(ctx) })
 	t.Cleanup(running.Wait)
 	return reg
 }
