@@ -130,7 +130,7 @@ func (c *Certs) current(ctx context.Context, service, token string) (*entry, err
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
-			half := cert.ValidBefore.Sub(now) / 2
+			half := max(cert.ValidBefore.Sub(now)/2, 0) // the clock of this machine may be ahead
 			next.cert, next.due = cert, now.Add(half+rand.N(half/4+1))
 		case old != nil && now.Before(old.cert.ValidBefore):
 			next.cert, next.due = old.cert, now.Add(retryPause)
