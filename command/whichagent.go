@@ -3,6 +3,7 @@ package command
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -23,10 +24,15 @@ import (
 // the port and never answer.
 const askTimeout = time.Second
 
-// identify returns which agent serves the local RPC at t. Older agents do not say.
+// identify is like describe, and gives up after askTimeout.
 func identify(ctx context.Context, t target) (*localrpc.Agent, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
+	return describe(ctx, t)
+}
+
+// describe returns which agent serves the local RPC at t. Older agents do not say.
+func describe(ctx context.Context, t target) (*localrpc.Agent, error) {
 	c, err := localrpc.Dial(ctx, t.RPCAddr, localrpc.Options{AuthKey: t.RPCAuth})
 	if err != nil {
 		return nil, err
@@ -64,10 +70,11 @@ func apiIsElsewhere(ctx context.Context, t target, h *httpTarget) bool {
 }
 
 // findAPI sets the address of h to the HTTP API of the agent whose local RPC the user chose. If
-// that agent does not say where its API is, h keeps the default address.
+// that agent does not say where its API is, h keeps the default address. An agent that is slow is
+// waited for, because another one may have that address.
 func findAPI(ctx context.Context, h *httpTarget) (*httpTarget, error) {
-	a, err := identify(ctx, *h.Agent)
-	if h.OnlyAgent && isDialError(err) {
+	a, err := describe(ctx, *h.Agent)
+	if h.OnlyAgent && isDialError(err) || errors.Is(err, context.DeadlineExceeded) {
 		return nil, unreachable(h.Agent.RPCAddr, elsewhereHTTP, err)
 	}
 	if err != nil || !h.SSL && servesAPI(a, h.Addr) {

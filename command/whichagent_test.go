@@ -5,7 +5,9 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -18,13 +20,17 @@ type neighbour struct {
 	localrpc.Backend // nil: other methods are not called
 	*fakeAPI
 	name string
-	rpc  string // the address of the local RPC
+	rpc  string      // the address of the local RPC
+	slow atomic.Bool // the next answer of Describe is late
 
 	mu   sync.Mutex // guards the field below
 	left bool
 }
 
 func (n *neighbour) Describe() *localrpc.Agent {
+	if n.slow.Swap(false) {
+		time.Sleep(askTimeout + 100*time.Millisecond)
+	}
 	return &localrpc.Agent{Name: n.name, ID: "id of " + n.name, HTTP: []string{strings.TrimPrefix(n.addr, "http://")}}
 }
 
@@ -159,5 +165,15 @@ func TestVariablesThatNameTwoAgents(t *testing.T) {
 		if got := runIn(env, tt.vars, words(tt.args)...); !strings.Contains(got.errOut, tt.errOut) || tt.errOut == "" && got.errOut != "" {
 			t.Errorf("%v %s: %+v", tt.vars, tt.args, got)
 		}
+	}
+}
+
+func TestSlowAgentIsNotReplacedByAnother(t *testing.T) {
+	t.Parallel()
+	production, mine := startNode(t, "production", true), startNode(t, "mine", true)
+	mine.slow.Store(true)
+	env := &environment{ctx: t.Context(), dial: dial, usual: addresses{production.rpc, strings.TrimPrefix(production.addr, "http://")}}
+	if got := runIn(env, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, "kv", "get", "who"); got.out != "mine\n" {
+		t.Errorf("%+v", got)
 	}
 }

@@ -72,7 +72,7 @@ func (s *Server) AddEncryption(p *encryption.Parts) {
 	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.HeldCA()
 }
 
-// AddInventory adds the CA of the cluster to an agent's inventory.
+// AddInventory adds the CA of the cluster, and the way of backups, to an agent's inventory.
 func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
 	inv.Bucket = s.snapshots.Backups.Inventory()
 	root, err := s.Security.Certificates.Signer()
