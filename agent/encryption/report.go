@@ -1,20 +1,14 @@
 package encryption
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -200,101 +194,6 @@ func valid(r *wire.EncryptionReport) bool {
 		return false
 	}
 	return tlsutil.ParsePosture(r.RPC.Posture) != tlsutil.Unknown
-}
-
-// reportGossip returns the part of a report about one gossip pool.
-func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip.Traffic, now time.Time) wire.EncryptionGossip {
-	g := wire.EncryptionGossip{
-		Posture: posture.String(), Key: key, OtherKeys: others, Since: t.Since,
-		PlaintextPackets: t.Total.PlaintextPackets, PlaintextStreams: t.Total.PlaintextStreams,
-		EncryptedPackets: t.Total.EncryptedPackets, EncryptedStreams: t.Total.EncryptedStreams,
-		RefusedPlaintext: t.Total.RefusedPlaintext, RefusedKey: t.Total.RefusedKey, RefusedLabel: t.Total.RefusedLabel,
-		Probes: t.Total.Probes,
-	}
-	var from netip.Addr
-	for addr, c := range t.Peers {
-		g.Peers = append(g.Peers, wire.EncryptionPeer{
-			Addr: addr.String(), Plaintext: c.PlaintextPackets + c.PlaintextStreams,
-			Encrypted: c.EncryptedPackets + c.EncryptedStreams, Refused: c.RefusedPlaintext + c.RefusedKey + c.RefusedLabel,
-		})
-		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(t.Total.LastPlaintext) {
-			from = addr
-		}
-	}
-	sortPeers(g.Peers)
-	g.LastPlaintext = seen(t.Total.LastPlaintext, from, now)
-	return g
-}
-
-// apart returns whether the gossip failure t separates this agent, called self, from a
-// member that it should see alive. It returns false if the pool sees the peer alive, or
-// if the peer does not belong in the pool. Otherwise it returns true in three cases:
-//
-//   - The pool lists the peer as failed.
-//   - This agent started the exchange. If the peer started it, the peer may be any
-//     stranger.
-//   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
-//     may well be the only member.
-func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, self string) bool {
-	if t.Unfit {
-		return false
-	}
-	alone, down := kind == gossip.LAN, false
-	for _, m := range pool {
-		if m.Name == self || m.Status == serf.StatusLeft {
-			continue
-		}
-		addr, _ := netip.AddrFromSlice(m.Addr)
-		switch here := addr.Unmap() == t.Peer; {
-		case m.Status == serf.StatusFailed:
-			down = down || here
-		case here:
-			return false
-		default:
-			alone = false
-		}
-	}
-	return alone || down || t.Began
-}
-
-// countRPC fills in the counters of the RPC part of a report. accepted has the counters
-// of the agent's RPC port. It is zero if the agent has none.
-func countRPC(r *wire.EncryptionRPC, accepted, dialled rpc.Traffic, now time.Time) {
-	r.Accepted, r.Dialled = rpcCount(accepted.Total), rpcCount(dialled.Total)
-	var from netip.Addr
-	for addr, c := range accepted.Peers {
-		r.Peers = append(r.Peers, wire.EncryptionPeer{
-			Addr: addr.String(), Plaintext: c.Plaintext, Encrypted: c.Verified + c.Unverified, Refused: c.Refused,
-		})
-		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(accepted.Total.LastPlaintext) {
-			from = addr
-		}
-	}
-	sortPeers(r.Peers)
-	r.LastPlaintext = seen(accepted.Total.LastPlaintext, from, now)
-}
-
-func rpcCount(c rpc.Counts) wire.EncryptionRPCCount {
-	return wire.EncryptionRPCCount{Plaintext: c.Plaintext, Unverified: c.Unverified, Verified: c.Verified, Refused: c.Refused, Probes: c.Probes}
-}
-
-// sortPeers sorts the peers that need an operator's attention first.
-func sortPeers(list []wire.EncryptionPeer) {
-	slices.SortFunc(list, func(a, b wire.EncryptionPeer) int {
-		return cmp.Or(cmp.Compare(b.Plaintext+b.Refused, a.Plaintext+a.Refused), cmp.Compare(b.Encrypted, a.Encrypted), strings.Compare(a.Addr, b.Addr))
-	})
-}
-
-// seen returns when something last happened, or nil if t is zero.
-func seen(t time.Time, from netip.Addr, now time.Time) *wire.EncryptionSeen {
-	if t.IsZero() {
-		return nil
-	}
-	s := &wire.EncryptionSeen{AgoSeconds: max(0, int64(now.Sub(t)/time.Second))}
-	if from.IsValid() {
-		s.From = from.Unmap().String()
-	}
-	return s
 }
 
 // Summary returns what an agent with this report announces in the LAN or the WAN pool.
