@@ -159,9 +159,9 @@ func (c *Changes) keys(old, now *Report) {
 }
 
 func (c *Changes) certificates(old, now *Report) {
-	// own has the certificates of members, by use and member.
-	split := func(r *Report) (cas []string, own map[[2]string]Certificate) {
-		own = map[[2]string]Certificate{}
+	// held has the certificates of members, by use and member.
+	split := func(r *Report) (cas []string, held map[[2]string]Certificate) {
+		held = map[[2]string]Certificate{}
 		for _, cert := range r.Certificates {
 			if cert.Kind != kindMember {
 				cas = append(cas, fmt.Sprintf("%s (key ID %s, ends %s)", cert.Subject, cert.KeyID, date(cert.NotAfter)))
@@ -169,11 +169,11 @@ func (c *Changes) certificates(old, now *Report) {
 			}
 			for _, use := range cert.Uses {
 				for _, m := range cert.Members {
-					own[[2]string{use, m}] = cert
+					held[[2]string{use, m}] = cert
 				}
 			}
 		}
-		return cas, own
+		return cas, held
 	}
 	oldCAs, before := split(old)
 	cas, after := split(now)

@@ -152,16 +152,10 @@ func gossipPool(a *agent, pool, stated string, refuses bool, key string) Propert
 	if bits := a.keyBits[key]; bits > 0 {
 		p.CipherSuite = fmt.Sprintf("AES-%d-GCM", bits)
 	}
-	var tested []string
 	if keyed.OK {
-		tested = append(tested, "it answered a message with the key, encrypted")
+		p.Tested = "it answered a message with the key, encrypted"
 	}
-	if plain.OK {
-		tested = append(tested, "it refused plaintext")
-	} else if plain.SawPlaintext() {
-		tested = append(tested, "it accepted plaintext")
-	}
-	p.Tested = strings.Join(tested, "; ")
+	p.addTest(plain)
 	accepts := plain.SawPlaintext() || posture != tlsutil.Unknown && !refuses
 	switch {
 	case posture == tlsutil.Plain:
@@ -179,6 +173,15 @@ func gossipPool(a *agent, pool, stated string, refuses bool, key string) Propert
 		p.Authentication = "a sender of plaintext proves nothing"
 	}
 	return p
+}
+
+// addTest adds what a test with plaintext has shown.
+func (p *Properties) addTest(plain proof.Check) {
+	if plain.OK {
+		p.Tested = joinTexts("; ", p.Tested, "it refused plaintext")
+	} else if plain.SawPlaintext() {
+		p.Tested = joinTexts("; ", p.Tested, "it accepted plaintext")
+	}
 }
 
 func areaGossip(a *agent) Properties {
@@ -199,19 +202,11 @@ func rpcTraffic(a *agent) Properties {
 	posture := tlsutil.ParsePosture(a.RPC)
 	plain, noCert := a.check(proof.RPCPlain, pools...), a.check(proof.RPCNoCert, pools...)
 	handshake, _ := a.handshakes()
-	var inventory wire.TLSInventory
-	if a.inventory != nil {
-		inventory = a.inventory.RPC
-	}
-	p := overTLS(handshake, inventory)
+	p := overTLS(handshake, a.listed().RPC)
 	if !a.Server {
 		p.Detail = "has no port on a client agent, which only calls servers"
 	}
-	if plain.OK {
-		p.Tested = joinTexts("; ", p.Tested, "it refused plaintext")
-	} else if plain.SawPlaintext() {
-		p.Tested = joinTexts("; ", p.Tested, "it accepted plaintext")
-	}
+	p.addTest(plain)
 	accepts := a.Server && (plain.SawPlaintext() || posture != tlsutil.Unknown && !a.RefusesRPC)
 	var proves []string
 	switch {
@@ -298,11 +293,7 @@ func httpsAPI(a *agent) Properties {
 	case handshake == nil && len(list) == 0:
 		return Properties{Protection: Unknown}
 	}
-	var inventory wire.TLSInventory
-	if a.inventory != nil {
-		inventory = a.inventory.HTTPS
-	}
-	p := overTLS(handshake, inventory)
+	p := overTLS(handshake, a.listed().HTTPS)
 	if handshake == nil && !slices.ContainsFunc(list, func(l wire.EncryptionListener) bool { return !l.Local }) {
 		p.Detail = "listens only to its own machine, where the tests do not reach it"
 	}

@@ -90,7 +90,7 @@ func (r *Report) listCertificates(agents []*agent) {
 	}
 	for _, a := range agents {
 		rpc, https := a.handshakes()
-		inventory := cmp.Or(a.inventory, &wire.EncryptionInventory{})
+		inventory := a.listed()
 		for _, p := range []struct {
 			use    string
 			seen   *proof.Handshake

@@ -98,6 +98,11 @@ func (a *agent) check(probe string, pools ...string) proof.Check {
 	return proof.Check{}
 }
 
+// listed returns its inventory, which is empty if it has sent none.
+func (a *agent) listed() *wire.EncryptionInventory {
+	return cmp.Or(a.inventory, &wire.EncryptionInventory{})
+}
+
 // handshakes returns what its ports have negotiated. Each is nil if no test got that far.
 func (a *agent) handshakes() (rpc, https *proof.Handshake) {
 	for _, pool := range pools {
@@ -159,9 +164,7 @@ func (r *Report) addMember(a *agent) {
 	} else {
 		d.Clients++
 	}
-	if a.inventory != nil {
-		m.Module, d.ClusterID = a.inventory.Module, cmp.Or(d.ClusterID, a.inventory.ClusterID)
-	}
+	m.Module, d.ClusterID = a.listed().Module, cmp.Or(d.ClusterID, a.listed().ClusterID)
 	weaknesses := a.weaknesses()
 	for _, why := range weaknesses {
 		worsen(NotStrict)
