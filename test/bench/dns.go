@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -43,12 +44,12 @@ type dnsQuestion struct {
 var dnsMix = []dnsQuestion{
 	{"dnsbench.service.consul.", dns.TypeA, dns.RcodeSuccess, 3},
 	{"dnsbench.service.consul.", dns.TypeSRV, dns.RcodeSuccess, 3},
-	{"bench-1.node.consul.", dns.TypeA, dns.RcodeSuccess, 1},
+	{"dnsbench-1.node.consul.", dns.TypeA, dns.RcodeSuccess, 1},
 	{"nobody.service.consul.", dns.TypeA, dns.RcodeNameError, 0},
 }
 
 // dnsFull has questions whose answers fill the packet. The agent assembles these from packed records, and the
-// floor has the library pack them.
+// floor has the library pack them: see shuffledFor.
 var dnsFull = []dnsQuestion{
 	{"dnsfull.service.consul.", dns.TypeA, dns.RcodeSuccess, 70},
 	{"dnsfull.service.consul.", dns.TypeSRV, dns.RcodeSuccess, 15},
@@ -75,15 +76,15 @@ func dnsRows(c *cluster) (rows []row, err error) {
 		}
 		rows = append(rows, r)
 	}
-	if err := c.registerForDNS("dnsfull", 100, dnsFull); err != nil {
-		return nil, err
-	}
-	full, err := dnsRow(c, "DNS query at a server, UDP: A and SRV of 100 instances", followerOf(c), dnsFull, 0.67)
+	memory, err := manyNames(c, benchNames)
 	if err != nil {
 		return nil, err
 	}
-	more, err := manyNames(c, benchNames)
-	return append(append(rows, full), more...), err
+	if err := c.registerForDNS("dnsfull", 100, dnsFull); err != nil {
+		return nil, err
+	}
+	full, err := dnsRow(c, "DNS query at a server, UDP: A and SRV of 100 instances, which the floor shuffles", followerOf(c), dnsFull, 0.67)
+	return append(append(rows, full), memory...), err
 }
 
 // dnsRow measures a mix of questions at the agent with the address ip.
@@ -117,10 +118,11 @@ func dnsRow(c *cluster, what, ip string, mix []dnsQuestion, aim float64) (row, e
 func (c *cluster) fillDNS() error { return c.registerForDNS("dnsbench", 3, dnsMix) }
 
 // registerForDNS registers a service and waits until every agent answers the questions of mix.
+// It does not use the nodes of fill: they have a check serfHealth, so the leader soon marks them as failed.
 func (c *cluster) registerForDNS(service string, instances int, mix []dnsQuestion) error {
 	for i := range instances {
 		b, err := json.Marshal(map[string]any{
-			"Node": fmt.Sprintf("bench-%d", i), "Address": fmt.Sprintf("10.0.0.%d", i+1),
+			"Node": fmt.Sprintf("%s-%d", service, i), "Address": fmt.Sprintf("10.0.0.%d", i+1),
 			"Service": map[string]any{"ID": service, "Service": service, "Port": 80},
 		})
 		if err != nil {
@@ -298,8 +300,22 @@ func serveDNSFloor() error {
 		m.SetRcode(r, f.Rcode)
 		m.Authoritative, m.Compress = true, true
 		m.Answer, m.Ns, m.Extra = f.Answer, f.Ns, f.Extra
+		if q := r.Question[0]; q.Name == dnsFull[0].name {
+			m.Answer = shuffledFor(q.Name, f.Answer)
+		}
 		w.WriteMsg(m)
 	})}).ListenAndServe()
+}
+
+// shuffledFor does the least that an agent without packed records would have to do for each answer: it
+// puts the records in a random order, and gives them the name as the question spells it.
+func shuffledFor(name string, records []dns.RR) []dns.RR {
+	out := make([]dns.RR, len(records))
+	for i, at := range rand.Perm(len(records)) {
+		out[i] = dns.Copy(records[at])
+		out[i].Header().Name = name
+	}
+	return out
 }
 
 // benchNames is how many names manyNames asks for in a benchmark; soakNames in
