@@ -76,7 +76,7 @@ func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P)
 func (a *API) newAnswer(weight int, encode func([]byte) []byte) *answer {
 	const usualObject = 512 // bytes
 	got := &answer{}
-	a.encode.run(weight, func() { got.body = encode(make([]byte, 0, usualObject*min(weight+1, smallWeight))) })
+	a.encode.run(weight, func() { got.body = encode(make([]byte, 0, usualObject*min(max(weight, 1), smallWeight))) })
 	return got
 }
 
