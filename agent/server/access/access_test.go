@@ -480,11 +480,7 @@ func TestSecretOfConsulsServersEndsWithTheTakeover(t *testing.T) {
 		if c, err := e.Access.Authorize(ctx, "of the servers"); err != nil || !c.May(acl.ACL, "", acl.Write) || secrets() != 1 {
 			t.Errorf("during the takeover: %v, %d secrets", err, secrets())
 		}
-		entry, err := fsm.FinishTakeover()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := r.ApplyEntry(ctx, entry); err != nil {
+		if _, err := r.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := e.Access.Authorize(ctx, "of the servers"); !errors.Is(err, wire.ErrACLNotFound) {

@@ -137,10 +137,7 @@ func (e *Control) seedManagement(ctx context.Context) error {
 
 // forgetServersToken deletes the secret that Consul's servers used among themselves, after the end of a takeover.
 func (e *Control) forgetServersToken(ctx context.Context) error {
-	entry, err := fsm.ForgetServersToken()
-	if err == nil {
-		_, err = e.cfg.Consensus.ApplyEntry(ctx, entry)
-	}
+	_, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.ForgetServersToken())
 	return err
 }
 

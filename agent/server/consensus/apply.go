@@ -44,10 +44,10 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 		defer n.restoring.RUnlock()
 	}
 	if t.LeaderDecides() {
-		if err := n.deciding.lock(ctx); err != nil {
+		if err := n.deciding.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
-		defer n.deciding.unlock()
+		defer n.deciding.Release(1)
 		if err := n.settle(ctx); err != nil {
 			return nil, err
 		}
@@ -85,20 +85,6 @@ func (n *Node) settle(ctx context.Context) error {
 	n.settled = term
 	return nil
 }
-
-// turn is a lock whose holders may wait for the network.
-type turn chan struct{}
-
-func (t turn) lock(ctx context.Context) error {
-	select {
-	case t <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (t turn) unlock() { <-t }
 
 // ApplyEntry is like Apply, for an encoded entry.
 func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (any, error) {

@@ -350,10 +350,10 @@ func (n *Node) shortenLog() error {
 	if err != nil {
 		return err
 	}
-	if err := n.tuning.limitTrailing(n.raft, trailing); err != nil {
+	if err := n.tune(func(t *tuning) { t.trailing = trailing }); err != nil {
 		return err
 	}
-	defer n.tuning.limitTrailing(n.raft, 0)
+	defer n.tune(func(t *tuning) { t.trailing = 0 })
 	err = n.waitFuture(context.Background(), n.raft.Snapshot())
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		n.store.journal.unsaved.Store(0)
@@ -369,28 +369,17 @@ type tuning struct {
 	trailing uint64 // limit for wanted.TrailingLogs; 0 means no limit
 }
 
-func (t *tuning) set(r *raft.Raft, wanted raft.ReloadableConfig) error {
+// tune changes the settings, and gives them to Raft.
+func (n *Node) tune(change func(*tuning)) error {
+	t := &n.tuning
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.wanted = wanted
-	return t.applyLocked(r)
-}
-
-// limitTrailing limits the number of entries that the log keeps after a snapshot. 0 removes
-// the limit.
-func (t *tuning) limitTrailing(r *raft.Raft, trailing uint64) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.trailing = trailing
-	return t.applyLocked(r)
-}
-
-func (t *tuning) applyLocked(r *raft.Raft) error {
+	change(t)
 	now := t.wanted
 	if t.trailing > 0 {
 		now.TrailingLogs = min(now.TrailingLogs, t.trailing)
 	}
-	return r.ReloadConfig(now)
+	return n.raft.ReloadConfig(now)
 }
 
 // Room returns how much room this server's disk has. It is RoomEnough for a node without a

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"golang.org/x/sync/semaphore"
 
 	"lictor/rpc/flight"
 )
@@ -32,7 +33,7 @@ type Node struct {
 	restoring sync.RWMutex
 	// deciding is held while this server decides about a request and writes the result to the log
 	// (see fsm.MessageType.LeaderDecides).
-	deciding turn
+	deciding *semaphore.Weighted
 	settled  uint64 // the term in which all earlier entries are applied; guarded by deciding
 
 	life   context.Context // ends at Shutdown
@@ -78,7 +79,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, log: cfg.Log, store: store, changed: make(chan struct{}), deciding: make(turn, 1)}
+	n := &Node{cfg: cfg, log: cfg.Log, store: store, changed: make(chan struct{}), deciding: semaphore.NewWeighted(1)}
 	n.life, n.cancel = context.WithCancel(context.Background())
 	return n, nil
 }
@@ -221,10 +222,11 @@ func (n *Node) Reload(s Settings) error {
 	if n.store.journal != nil {
 		n.store.journal.disk.minFree.Store(next.Settings.MinFreeDisk)
 	}
-	return n.tuning.set(n.raft, raft.ReloadableConfig{
+	wanted := raft.ReloadableConfig{
 		TrailingLogs: rc.TrailingLogs, SnapshotInterval: rc.SnapshotInterval, SnapshotThreshold: rc.SnapshotThreshold,
 		HeartbeatTimeout: max(rc.HeartbeatTimeout, lease), ElectionTimeout: max(rc.ElectionTimeout, lease),
-	})
+	}
+	return n.tune(func(t *tuning) { t.wanted = wanted })
 }
 
 // Halted returns a channel that receives an error when the state machine cannot read a log

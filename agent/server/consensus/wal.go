@@ -83,51 +83,41 @@ func (l *walLog) do(use func(*wal.WAL) error) error {
 	return use(l.wal)
 }
 
-// StoreLog implements raft.LogStore.
+// read is like do, for a use that has a result.
+func read[T any](l *walLog, use func(*wal.WAL) (T, error)) (T, error) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return use(l.wal)
+}
+
+// These methods implement the rest of raft.LogStore and raft.StableStore.
+
 func (l *walLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+func (l *walLog) FirstIndex() (uint64, error)    { return read(l, (*wal.WAL).FirstIndex) }
+func (l *walLog) LastIndex() (uint64, error)     { return read(l, (*wal.WAL).LastIndex) }
 
-// FirstIndex implements raft.LogStore.
-func (l *walLog) FirstIndex() (i uint64, err error) {
-	err = l.do(func(w *wal.WAL) error { i, err = w.FirstIndex(); return err })
-	return i, err
-}
-
-// LastIndex implements raft.LogStore.
-func (l *walLog) LastIndex() (i uint64, err error) {
-	err = l.do(func(w *wal.WAL) error { i, err = w.LastIndex(); return err })
-	return i, err
-}
-
-// GetLog implements raft.LogStore.
 func (l *walLog) GetLog(index uint64, entry *raft.Log) error {
 	return l.do(func(w *wal.WAL) error { return w.GetLog(index, entry) })
 }
 
-// DeleteRange implements raft.LogStore.
 func (l *walLog) DeleteRange(first, last uint64) error {
 	return l.do(func(w *wal.WAL) error { return w.DeleteRange(first, last) })
 }
 
-// Set implements raft.StableStore.
 func (l *walLog) Set(key, value []byte) error {
 	return l.do(func(w *wal.WAL) error { return w.Set(key, value) })
 }
 
-// Get implements raft.StableStore.
-func (l *walLog) Get(key []byte) (value []byte, err error) {
-	err = l.do(func(w *wal.WAL) error { value, err = w.Get(key); return err })
-	return value, err
+func (l *walLog) Get(key []byte) ([]byte, error) {
+	return read(l, func(w *wal.WAL) ([]byte, error) { return w.Get(key) })
 }
 
-// SetUint64 implements raft.StableStore.
 func (l *walLog) SetUint64(key []byte, value uint64) error {
 	return l.do(func(w *wal.WAL) error { return w.SetUint64(key, value) })
 }
 
-// GetUint64 implements raft.StableStore.
-func (l *walLog) GetUint64(key []byte) (value uint64, err error) {
-	err = l.do(func(w *wal.WAL) error { value, err = w.GetUint64(key); return err })
-	return value, err
+func (l *walLog) GetUint64(key []byte) (uint64, error) {
+	return read(l, func(w *wal.WAL) (uint64, error) { return w.GetUint64(key) })
 }
 
 // Close closes the log.

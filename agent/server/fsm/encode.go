@@ -102,25 +102,22 @@ func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
 	}
 	p := &Prepared{Answer: answer, Decided: true}
 	for _, c := range changes {
-		entry, err := encodeMetadata(c)
-		if err != nil {
-			return nil, err
-		}
-		p.Entries = append(p.Entries, entry)
+		p.Entries = append(p.Entries, encodeMetadata(c))
 	}
 	return p, nil
 }
 
-func encodeMetadata(c state.MetadataChange) ([]byte, error) {
+func encodeMetadata(c state.MetadataChange) []byte {
 	m := &metadataRequest{Op: "upsert", Entry: state.Metadata{Key: c.Key, Value: string(c.Value)}}
 	if c.Value == nil {
 		m.Op = "delete"
 	}
-	return encodeEntry(systemMetadata, m)
+	entry, _ := encodeEntry(systemMetadata, m) // it has only texts and numbers
+	return entry
 }
 
 // FinishTakeover returns the entry that lets a cluster use everything that only Lictor has.
-func FinishTakeover() ([]byte, error) {
+func FinishTakeover() []byte {
 	return encodeMetadata(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
@@ -129,12 +126,12 @@ func FinishTakeover() ([]byte, error) {
 func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }
 
 // NoteLost returns the entry that replaces the lost servers.
-func NoteLost(l state.Lost) ([]byte, error) { return encodeMetadata(l.Change()) }
+func NoteLost(l state.Lost) []byte { return encodeMetadata(l.Change()) }
 
 // NoteBackups returns the entry that replaces the note about backups.
-func NoteBackups(b state.Backups) ([]byte, error) { return encodeMetadata(b.Change()) }
+func NoteBackups(b state.Backups) []byte { return encodeMetadata(b.Change()) }
 
 // ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
-func ForgetServersToken() ([]byte, error) {
+func ForgetServersToken() []byte {
 	return encodeMetadata(state.MetadataChange{Key: state.ManagementToken})
 }

@@ -27,7 +27,7 @@ func (f *FSM) Format1() bool { return f.format.Load() == 1 }
 func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, 1) }
 
 // BeginFormat2 returns the entry with which a cluster ends format 1.
-func BeginFormat2() ([]byte, error) {
+func BeginFormat2() []byte {
 	return encodeMetadata(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
 }
 

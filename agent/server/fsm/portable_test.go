@@ -55,10 +55,7 @@ func withLictorsData(t *testing.T) *fsm.FSM {
 	apply(t, f, 3, fsm.Revocation, wire.Revocation{Node: "web", Time: now, Until: now.Add(time.Hour)})
 	apply(t, f, 4, fsm.SecurePlan, wire.SecurePlan{Step: wire.SecureSending, Target: wire.SecureStrict})
 	apply(t, f, 5, fsm.Area, wire.AreaRequest{Area: wire.Area{ID: "a1", PeerDatacenter: "dc2"}})
-	finish, err := fsm.FinishTakeover()
-	if err != nil {
-		t.Fatal(err)
-	}
+	finish := fsm.FinishTakeover()
 	f.Apply(&raft.Log{Index: 6, Type: raft.LogCommand, Data: finish})
 	return f
 }

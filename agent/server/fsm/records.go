@@ -238,21 +238,19 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 	if b, err := in.Peek(len(magic)); err != nil || string(b) != magic {
 		return errNoSnapshot
 	}
-	counted := &counter{in: in}
-	values := codec.NewDecoder(counted, consulMsgpack.handle)
+	values := codec.NewDecoder(in, consulMsgpack.handle)
 	var head header
 	if err := decodeNext(values, &head); err != nil {
 		return corrupt(0, err)
 	}
 	r, _ := consulRecords.newRecord(0, recordIndex)
-	r.value = &namedIndex{"", head.LastIndex}
+	r.value, r.size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
 	for {
-		r.size, counted.n = counted.n, 0
 		if err := see(r); err != nil {
 			return err
 		}
-		n := r.n + 1
-		kind, err := counted.ReadByte()
+		n, before := r.n+1, values.NumBytesRead()
+		kind, err := in.ReadByte()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -266,6 +264,7 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 		if err := decodeNext(values, r.value); err != nil {
 			return corrupt(n, err)
 		}
+		r.size = 1 + values.NumBytesRead() - before
 		r.complete(head.LastIndex)
 	}
 }
@@ -288,34 +287,6 @@ func (r *record) complete(last uint64) {
 			r.name = "Checks"
 		}
 	}
-}
-
-// counter counts the bytes that were read.
-type counter struct {
-	in *bufio.Reader
-	n  int
-}
-
-func (c *counter) Read(b []byte) (int, error) {
-	n, err := c.in.Read(b)
-	c.n += n
-	return n, err
-}
-
-func (c *counter) ReadByte() (byte, error) {
-	b, err := c.in.ReadByte()
-	if err == nil {
-		c.n++
-	}
-	return b, err
-}
-
-func (c *counter) UnreadByte() error {
-	err := c.in.UnreadByte()
-	if err == nil {
-		c.n--
-	}
-	return err
 }
 
 // putObjects calls put for each object of the record. An error means that the record is corrupt.

@@ -65,7 +65,7 @@ func TestOnlyWhatTheReleaseKnowsIsWritten(t *testing.T) {
 			if _, err := f.Encode(c.t, c.msg); errors.Is(err, wire.ErrMayGoBack) != (i < c.refused) {
 				t.Errorf("%s with %s: %v", name, release, err)
 			}
-			end, _ := fsm.FinishTakeover()
+			end := fsm.FinishTakeover()
 			f.Apply(&raft.Log{Index: 3, Data: end})
 			if _, err := f.Encode(c.t, c.msg); err != nil {
 				t.Errorf("%s after the end of a takeover of %s: %v", name, release, err)
@@ -113,7 +113,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 		t.Errorf("the snapshot of a cluster of Lictor: %v", err)
 	}
 	finished := ofRelease(t, "1.21.4")
-	end, _ := fsm.FinishTakeover()
+	end := fsm.FinishTakeover()
 	finished.Apply(&raft.Log{Index: 3, Data: end})
 	area, err := finished.Encode(fsm.Area, &wire.AreaRequest{Area: wire.Area{ID: "a", PeerDatacenter: "dc2"}})
 	if err != nil {

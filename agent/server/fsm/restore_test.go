@@ -132,10 +132,7 @@ func TestRestoringOnTheWayChangesNothing(t *testing.T) {
 	}
 	t.Run("both formats", func(t *testing.T) {
 		old := randomLog(t, 7, 600)
-		begin, err := fsm.BeginFormat2()
-		if err != nil {
-			t.Fatal(err)
-		}
+		begin := fsm.BeginFormat2()
 		log := append(old, &raft.Log{Index: 601, Type: raft.LogCommand, Data: begin})
 		for _, e := range format2Log(t, 8, 600) {
 			e.Index += 601
@@ -174,10 +171,7 @@ func TestRestoreKeepsTheLostServers(t *testing.T) {
 		for _, name := range names {
 			lost.Servers = append(lost.Servers, wire.LostServer{Node: name})
 		}
-		entry, err := fsm.NoteLost(lost)
-		if err != nil {
-			t.Fatal(err)
-		}
+		entry := fsm.NoteLost(lost)
 		f := newFSM(t)
 		f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: entry})
 		return f
@@ -202,10 +196,7 @@ func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 	w.PutConsulObject(2, state.KindFederation, "dc1", map[string]any{"Datacenter": "dc1"})
 	w.Commit()
 	ofConsul := snapshotOf(t, taken)
-	finish, err := fsm.FinishTakeover()
-	if err != nil {
-		t.Fatal(err)
-	}
+	finish := fsm.FinishTakeover()
 	finished := newFSM(t)
 	load(t, finished, ofConsul)
 	finished.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: finish})

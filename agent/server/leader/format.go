@@ -20,10 +20,7 @@ func (l *Leader) endFormat1(ctx context.Context) {
 	for l.cfg.FSM.Format1() {
 		old := l.needFormat1()
 		if len(old) == 0 {
-			entry, err := fsm.BeginFormat2()
-			if err == nil {
-				_, err = l.cfg.Raft.ApplyEntry(ctx, entry)
-			}
+			_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.BeginFormat2())
 			if err == nil {
 				return
 			}

@@ -90,10 +90,7 @@ func TestServersAreRegisteredAsConsulDoes(t *testing.T) {
 		if meta := c.Node(a, "node-b").Meta; len(meta) > 0 || !a.State().MayGoBack() {
 			t.Errorf("the new node has the metadata %v, and the way back is open: %t", meta, a.State().MayGoBack())
 		}
-		end, err := fsm.FinishTakeover()
-		if err == nil {
-			_, err = a.ApplyEntry(t.Context(), end)
-		}
+		_, err := a.ApplyEntry(t.Context(), fsm.FinishTakeover())
 		if err != nil {
 			t.Fatal(err)
 		}

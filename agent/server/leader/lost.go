@@ -62,10 +62,7 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(roll, *state.Lost
 	if bytes.Equal(stored.Value, lost.Change().Value) {
 		return nil
 	}
-	entry, err := fsm.NoteLost(lost)
-	if err == nil {
-		_, err = l.cfg.Raft.ApplyEntry(ctx, entry)
-	}
+	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.NoteLost(lost))
 	if err != nil {
 		return err
 	}

@@ -22,10 +22,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			return resp.Index, saved, nil
 		},
 		Note: func(ctx context.Context, note state.Backups) error {
-			entry, err := fsm.NoteBackups(note)
-			if err == nil {
-				_, err = s.cfg.Raft.ApplyEntry(ctx, entry)
-			}
+			_, err := s.cfg.Raft.ApplyEntry(ctx, fsm.NoteBackups(note))
 			return err
 		},
 		MayNote: s.cfg.FSM.TakesNotes,

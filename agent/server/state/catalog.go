@@ -125,24 +125,25 @@ func (format2) sameID(a, b string) bool { return a == b || fold(a) == fold(b) }
 func (w *Write) node(name string) *wire.Node   { return tableNodes.get(w.Txn, byID, fold(name)) }
 func (w *Write) nodeByID(id string) *wire.Node { return tableNodes.get(w.Txn, byUUID, fold(id)) }
 
-// service returns a service of a node, or nil.
+// service returns a service of a node, or nil. If several IDs differ in case only, the rules say which one is meant.
 func (w *Write) service(node, id string) *wire.NodeService {
-	for i := range tableServices.list(w.Txn, byPrefix, fold(node), fold(id)) {
-		if w.rules.sameID(i.Service.ID, id) {
-			return i.Service
-		}
+	i := tableServices.get(w.Txn, byPrefix, fold(node), fold(id))
+	if i != nil && !w.rules.sameID(i.Service.ID, id) {
+		i = tableServices.get(w.Txn, byID, fold(node), fold(id), id)
 	}
-	return nil
+	if i == nil {
+		return nil
+	}
+	return i.Service
 }
 
-// check returns a check of a node, or nil.
+// check is like service, for a check.
 func (w *Write) check(node, id string) *wire.HealthCheck {
-	for c := range tableChecks.list(w.Txn, byPrefix, fold(node), fold(id)) {
-		if w.rules.sameID(c.CheckID, id) {
-			return c
-		}
+	c := tableChecks.get(w.Txn, byPrefix, fold(node), fold(id))
+	if c != nil && !w.rules.sameID(c.CheckID, id) {
+		return tableChecks.get(w.Txn, byID, fold(node), fold(id), id)
 	}
-	return nil
+	return c
 }
 
 // ErrNameTaken means that a node cannot have a name because another node has it, and is alive.

@@ -77,17 +77,13 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[s
 
 func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 	out := map[string][]string{}
-	fits := map[string]bool{} // by node: whether it has all pairs of nodeMeta
+	node, fits := "", true // the instances of a node follow each other
 	for i := range tableServices.list(tx, byID) {
-		if len(nodeMeta) > 0 {
-			ok, known := fits[i.Node]
-			if !known {
-				ok = wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
-				fits[i.Node] = ok
-			}
-			if !ok {
-				continue
-			}
+		if len(nodeMeta) > 0 && i.Node != node {
+			node, fits = i.Node, wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
+		}
+		if !fits {
+			continue
 		}
 		tags := out[i.Service.Service]
 		if tags == nil {

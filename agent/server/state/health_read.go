@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/hashicorp/go-memdb"
@@ -130,59 +131,41 @@ func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []w
 func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
-	var nodes wire.HealthSummary
-	services, checks := map[string]*wire.HealthSummary{}, map[string]*wire.HealthSummary{}
+	nodes, services, checks := summaries{"": {}}, summaries{}, summaries{}
 	for n := range tableNodes.list(tx, byID) {
-		count(&nodes, checksOf(tx, nil, byService, fold(n.Node), "")...)
+		nodes.count("", checksOf(tx, nil, byService, fold(n.Node), "")...)
 	}
 	for i := range tableServices.list(tx, byName) {
-		count(named(services, i.Service.Service), withChecks(tx, i).Checks...)
+		services.count(i.Service.Service, withChecks(tx, i).Checks...)
 	}
 	for c := range tableChecks.list(tx, byID) {
-		count(named(checks, c.Name), c)
+		checks.count(c.Name, c)
 	}
-	return idx, &wire.CatalogOverview{
-		Nodes: []wire.HealthSummary{nodes}, Services: sorted(services), Checks: sorted(checks),
-	}
+	return idx, &wire.CatalogOverview{Nodes: nodes.sorted(), Services: services.sorted(), Checks: checks.sorted()}
 }
 
-func named(m map[string]*wire.HealthSummary, name string) *wire.HealthSummary {
-	if m[name] == nil {
-		m[name] = &wire.HealthSummary{Name: name}
-	}
-	return m[name]
-}
+// summaries are counts of nodes, instances or checks, by name.
+type summaries map[string]wire.HealthSummary
 
-func sorted(m map[string]*wire.HealthSummary) []wire.HealthSummary {
-	out := make([]wire.HealthSummary, 0, len(m))
-	for _, h := range m {
-		out = append(out, *h)
-	}
+func (all summaries) sorted() []wire.HealthSummary {
+	out := slices.AppendSeq([]wire.HealthSummary{}, maps.Values(all))
 	slices.SortFunc(out, func(a, b wire.HealthSummary) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
-// count adds one node, instance or check to h. Its status is the worst of these checks.
-func count(h *wire.HealthSummary, checks ...*wire.HealthCheck) {
-	h.Total++
-	status := wire.HealthPassing
-	for _, c := range checks {
-		switch c.Status {
-		case wire.HealthPassing:
-		case wire.HealthWarning:
-			if status == wire.HealthPassing {
-				status = c.Status
-			}
-		default:
-			status = wire.HealthCritical
-		}
-	}
-	switch status {
-	case wire.HealthPassing:
-		h.Passing++
-	case wire.HealthWarning:
+// count adds one node, instance or check. Its status is the worst of these checks.
+func (all summaries) count(name string, checks ...*wire.HealthCheck) {
+	h := all[name]
+	h.Name, h.Total = name, h.Total+1
+	switch {
+	case slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
+		return c.Status != wire.HealthPassing && c.Status != wire.HealthWarning
+	}):
+		h.Critical++
+	case slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool { return c.Status == wire.HealthWarning }):
 		h.Warning++
 	default:
-		h.Critical++
+		h.Passing++
 	}
+	all[name] = h
 }

@@ -275,11 +275,13 @@ func (r *Restore) fillScopes() (err error) {
 	if r.all == 0 {
 		return nil
 	}
+	seen := map[string]bool{}
 	fill := func(names ...string) {
 		for _, name := range names {
-			if err == nil && tableIndex.get(r.tx, byID, name) == nil {
+			if err == nil && !seen[name] && tableIndex.get(r.tx, byID, name) == nil {
 				err = tableIndex.restore(r, &scope{Key: name, Index: r.all})
 			}
+			seen[name] = true
 		}
 	}
 	// Those of keys, sessions, queries and access control are in every snapshot in which they ever changed.

@@ -34,7 +34,6 @@ const (
 	scopeCARoots      = "ca-roots"
 	scopeJoinTokens   = "join-tokens"
 	scopeRevocations  = "revocations"
-	SecurePlanScope   = "secure-plan"
 	scopeAreas        = "areas"
 	scopeConsul       = "consul-objects"
 	scopeQueries      = "prepared-queries"
@@ -50,6 +49,9 @@ const (
 	scopeSvcChecks    = "service-checks/"
 	scopeStatus       = "status/" // checks that have, or had, a status
 )
+
+// SecurePlanScope is the scope of the plan for encryption.
+const SecurePlanScope = "secure-plan"
 
 // Write is a transaction of one or more operations. Commit makes all of them visible at
 // once; Abort discards them. Only one goroutine may use a Write, and Begin blocks while

@@ -103,11 +103,7 @@ func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequ
 	if len(others) > 0 {
 		return fmt.Errorf("%w: %s", errOthers, strings.Join(others, ", "))
 	}
-	entry, err := fsm.FinishTakeover()
-	if err != nil {
-		return err
-	}
-	if _, err := e.cfg.Consensus.ApplyEntry(ctx, entry); err != nil {
+	if _, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
 		return err
 	}
 	e.log.Info("the takeover is finished: this cluster can use everything now, and no longer go back to Consul")

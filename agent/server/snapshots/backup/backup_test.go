@@ -57,9 +57,9 @@ func (c *cluster) elect() {
 		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), MaxState: archive.MaxState, State: c.machine.State, Log: hclog.NewNullLogger(),
 		Save: func(context.Context) (uint64, io.ReadCloser, error) { return c.archived(c.snapshot()) },
 		Note: func(_ context.Context, n state.Backups) error {
-			entry, err := fsm.NoteBackups(n)
+			entry := fsm.NoteBackups(n)
 			c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: entry})
-			return err
+			return nil
 		},
 		MayNote: func() bool { return true },
 		Others:  func() []Server { return nil },
