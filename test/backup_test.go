@@ -184,7 +184,7 @@ func TestBackupInS3GoesOnWithANewLeader(t *testing.T) {
 	must(t, c.StartAll())
 	a := c.Agents()[0]
 	backupAfterNow(t, a)
-	prints(t, a, 2, "| Backups | plaintext within the machine | all 3 members |", "encryption", "report")
+	prints(t, a, 0, "| Backups | plaintext within the machine | all 3 members |", "encryption", "report")
 	prints(t, a, 0, "Failure Tolerance: 1", "operator", "autopilot", "state")
 
 	var leader string
