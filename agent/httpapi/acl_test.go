@@ -3,6 +3,7 @@ package httpapi
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -224,6 +225,21 @@ func TestAccessControlAPI(t *testing.T) {
 		if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusUnauthorized || string(body) != "ACL support disabled" {
 			t.Errorf("%s without access control: %d %s", row.path, resp.StatusCode, body)
 		}
+	}
+}
+
+// Servers of an older Consul skip fields without a word. The client hears of that, and a new object is deleted again.
+func TestFieldsThatServersDrop(t *testing.T) {
+	f := controlled(t, 1)
+	f.servers.acl = aclServers
+	f.replies["ACL.TokenSet"] = wire.ACLToken{AccessorID: accessor}
+	_, addr := serve(t, Config{Backend: f}, false)
+	const body = `{"Name":"n","NodeIdentities":[{"NodeName":"n","Datacenter":"dc1"}]}`
+	const text = "The servers run a release of Consul that does not know these fields: Name, NodeIdentities; %s. Leave them out, or upgrade the servers"
+	golden{"PUT", "/v1/acl/token/" + accessor, body, 400, fmt.Sprintf(text, accessor+" is stored without them")}.check(t, addr)
+	golden{"PUT", "/v1/acl/token", body, 400, fmt.Sprintf(text, "nothing is stored")}.check(t, addr)
+	if n := f.count("ACL.TokenDelete"); n != 1 {
+		t.Errorf("%d tokens were deleted, want only the new one", n)
 	}
 }
 
