@@ -336,6 +336,34 @@ func TestDeclaredLengthsAreNotAllocated(t *testing.T) {
 	}
 }
 
+// The decoder of headers allocates nothing from a number in them, whatever type a key or a value has.
+func TestHeadersAreDecodedInLittleMemory(t *testing.T) {
+	const huge = "\x3b\x9a\xca\x00" // 1,000,000,000
+	var headers []string
+	for c := range 256 {
+		for _, rest := range []string{huge, "\xdd" + huge, "\x00\x00\x00\x05\xdb" + huge} {
+			object := string([]byte{byte(c)}) + strings.Repeat(rest, 8)
+			for _, key := range []string{"", "\xa3Seq", "\xadServiceMethod", "\xa5Error", "\xa5Other"} {
+				headers = append(headers, "\x81"+key+object)
+			}
+		}
+	}
+	var before, after runtime.MemStats
+	w := getWire(nil)
+	defer w.release()
+	runtime.ReadMemStats(&before)
+	for _, h := range headers {
+		w.br.Reset(strings.NewReader(h))
+		if err := w.readHeader(512, nil, &responseHeader{}); err != nil && err != io.EOF && !malformed(err) {
+			t.Errorf("% x: %v", h, err)
+		}
+	}
+	runtime.ReadMemStats(&after)
+	if each := (after.TotalAlloc - before.TotalAlloc) / uint64(len(headers)); each > 8<<10 {
+		t.Errorf("allocated %d bytes for each header", each)
+	}
+}
+
 func TestHeadersOverTheLimitAreRefused(t *testing.T) {
 	var sc scanner
 	for _, row := range []struct {

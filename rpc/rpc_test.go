@@ -136,17 +136,17 @@ func TestAccess(t *testing.T) {
 		{"plaintext from another datacenter's", tlsutil.Stanza{}, false, tlsutil.RoleRemoteServer, "For.Remote"},
 	}
 	// A certificate of another CA, shown to a server that requires ours.
-	foreign := good.stanza(nil, false, true, true)
-	foreign.CAPEM = append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)
+	otherCA := good.stanza(nil, false, true, true)
+	otherCA.CAPEM = append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)
 	cert := evil.issue(t, tlsutil.RoleServer, "dc1")
-	foreign.CertPEM, foreign.KeyPEM = cert.Cert, cert.Key
+	otherCA.CertPEM, otherCA.KeyPEM = cert.Cert, cert.Key
 	callers = append(callers, struct {
 		name     string
 		stanza   tlsutil.Stanza
 		incoming bool
 		addr     tlsutil.Role
 		want     string
-	}{"server of another CA", foreign, true, tlsutil.RoleServer, ""})
+	}{"server of another CA", otherCA, true, tlsutil.RoleServer, ""})
 
 	for _, c := range callers {
 		t.Run(c.name, func(t *testing.T) {

@@ -221,7 +221,7 @@ func extent(c byte, length []byte) (payload, children uint64) {
 // before. It calls keep after each part; if that returns false, it reads the object to its
 // end and discards it. Both functions may be nil.
 func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), keep func() bool) ([]byte, error) {
-	kept := true
+	keeping := true
 	for {
 		if br.Buffered() == 0 {
 			if beforeBlock != nil {
@@ -235,10 +235,10 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), k
 		b, _ := br.Peek(br.Buffered())
 		n, done, err := sc.feed(b)
 		switch {
-		case kept && (keep == nil || keep()):
+		case keeping && (keep == nil || keep()):
 			dst = append(withRoom(dst, n), b[:n]...)
-		case kept:
-			dst, kept = shed(dst), false
+		case keeping:
+			dst, keeping = shed(dst), false
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {

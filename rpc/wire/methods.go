@@ -47,8 +47,8 @@ const (
 	Uncounted
 )
 
-// Program says how a method is treated while some servers are Consul's. What holds for LictorMethod also holds
-// for the values after it, and so on.
+// Program says how a method is treated while some servers are Consul's. From LictorMethod on, what is said of
+// a value also holds for those after it.
 type Program uint8
 
 // Values of Program.
