@@ -78,7 +78,7 @@ func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecureP
 	revoked, list := s.Revocations(ws)
 	cas, roots := s.CARoots(ws)
 	idx, reply.Plan = s.SecurePlan(ws)
-	reply.CA, err = certificates.KeyHash(certificates.ActiveRoot(s, nil))
+	reply.CA, err = e.Certificates.SignerHash(s)
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
 	}

@@ -178,11 +178,30 @@ func (iss *Issuer) RenewableFor() time.Duration {
 	return iss.cfg.CertificateTTL + iss.cfg.RenewExpiredFor
 }
 
-// KeyHash returns the PublicKeyHash of a CA. It is zero for nil: the leader is about to make the CA.
-func KeyHash(root *wire.CARoot) (hash [sha256.Size]byte, err error) {
+// hashedCA is the certificate of a CA in PEM, with its PublicKeyHash.
+type hashedCA struct {
+	cert string
+	hash [sha256.Size]byte
+}
+
+// SignerHash returns the PublicKeyHash of the CA that signs new certificates. It computes the hash once for each CA:
+// every agent asks for it with the plan, and parsing the certificate would be most of the work for an answer.
+func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error) {
+	root := ActiveRoot(s, nil)
 	if root == nil {
-		return hash, nil
+		return hash, nil // the leader is about to make it
 	}
+	if known := iss.lastSigner.Load(); known != nil && known.cert == root.RootCert {
+		return known.hash, nil
+	}
+	if hash, err = keyHash(root); err == nil {
+		iss.lastSigner.Store(&hashedCA{root.RootCert, hash})
+	}
+	return hash, err
+}
+
+// keyHash returns the PublicKeyHash of a CA.
+func keyHash(root *wire.CARoot) (hash [sha256.Size]byte, err error) {
 	certs, err := tlsutil.ParseCertificates([]byte(root.RootCert))
 	if err != nil {
 		return hash, err

@@ -6,6 +6,7 @@ package certificates
 import (
 	"cmp"
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -70,11 +71,12 @@ const (
 
 // Issuer gives out certificates. It is safe for concurrent use.
 type Issuer struct {
-	cfg      Config
-	log      hclog.Logger
-	logLimit loglimit.Limiter // limits log lines that callers can cause
-	refusals *call.Refusals
-	calls    *call.Methods
+	cfg        Config
+	log        hclog.Logger
+	logLimit   loglimit.Limiter // limits log lines that callers can cause
+	refusals   *call.Refusals
+	calls      *call.Methods
+	lastSigner atomic.Pointer[hashedCA] // what SignerHash has found
 	// Guard says who can get a certificate while a server is shut out.
 	Guard Guard
 }

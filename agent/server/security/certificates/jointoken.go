@@ -104,7 +104,7 @@ func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	if oldest == nil {
 		return iss.cfg.TLS.SignerHash()
 	}
-	return KeyHash(oldest)
+	return keyHash(oldest)
 }
 
 func checkRevokeToken(req *wire.RevokeJoinTokenRequest) error {
