@@ -65,7 +65,8 @@ func Suggest(all []wire.ACLUse) []Suggestion {
 func fewRules(res Resource, levels map[Rule]Level) []Rule {
 	byLevel := map[Level][]Rule{}
 	for r, level := range levels {
-		if r.Level = level; r.Resource == res {
+		if r.Resource == res {
+			r.Level = level
 			byLevel[level] = append(byLevel[level], r)
 		}
 	}

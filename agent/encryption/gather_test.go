@@ -125,7 +125,7 @@ func TestGather(t *testing.T) {
 		}
 	}
 	if r := g.Self(); r.Node != "me" || r.Report == nil {
-		t.Errorf("Own returns %+v", r)
+		t.Errorf("Self returns %+v", r)
 	}
 }
 

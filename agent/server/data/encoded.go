@@ -7,7 +7,7 @@ import "sync"
 const (
 	encodedEntries = 256
 	encodedBytes   = 32 << 20
-	encodedBody    = encodedBytes / 8 // larger answers are not kept
+	encodedBody    = encodedBytes / 8 // larger answers are not cached
 )
 
 // encodedAnswers is a cache of encoded answers. An answer serves equal requests for as long
@@ -62,7 +62,7 @@ func (e *encodedAnswers) drop(key string) {
 	}
 }
 
-// CachedAnswers returns the number of encoded answers that are kept, and their size in bytes.
+// CachedAnswers returns the number of encoded answers that are cached, and their size in bytes.
 func (e *API) CachedAnswers() (n, bytes int) {
 	e.encoded.mu.Lock()
 	defer e.encoded.mu.Unlock()

@@ -105,15 +105,13 @@ func epoch(a *call.Asker, s *state.Store) uint64 {
 // API. Only Lictor agents call it. The encoded answer serves all equal requests, from any
 // agent, until the service changes.
 //
-// Answers for callers that may not see every instance are not kept. Answers that are sorted by distance
-// are not kept either, because a change of a coordinate does
-// not change their index. Requests for the mesh are not kept either: they are always
-// empty.
+// Three kinds of answers are not cached: those for callers that may not see every instance, those that are sorted by
+// distance, because a change of a coordinate does not change their index, and those for the mesh, which are always empty.
 func (e *API) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer) (uint64, error) {
-	kept := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && seesAllInstances(a, req.ServiceName)
+	cached := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && seesAllInstances(a, req.ServiceName)
 	var room [256]byte
 	var key []byte
-	if kept {
+	if cached {
 		key = serviceNodesKey(room[:0], req)
 		idx := s.HealthIndex(ws, req.ServiceName)
 		if body, ok := e.encoded.get(s.AbandonCh(), key, idx); ok {
@@ -129,13 +127,13 @@ func (e *API) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.Wat
 		return idx, err
 	}
 	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, plain.Nodes, req.Passing), plain.QueryMeta
-	if kept {
+	if cached {
 		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
 	}
 	return idx, nil
 }
 
-// serviceNodesKey appends to b the parts of a request on which a kept answer depends. Each
+// serviceNodesKey appends to b the parts of a request on which a cached answer depends. Each
 // part follows its length, so two different requests never have the same key.
 func serviceNodesKey(b []byte, req *wire.ServiceNodesJSONRequest) []byte {
 	part := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }

@@ -175,7 +175,7 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 		}
 		_, now := a.State.PreparedQuery(nil, q.ID)
 		if now == nil || now.TokenAccessor == "" && now.StoredSecret() == "" {
-			return err
+			return nil
 		}
 		if !returnsTheSame(now, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {
 			return errQueryToken

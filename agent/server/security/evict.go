@@ -166,7 +166,7 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
 	if reply.Server { // calls that it has begun to forward would fail
-		if call.Sleep(ctx, lastCalls); ctx.Err() != nil {
+		if !call.Sleep(ctx, lastCalls) {
 			return nil, ctx.Err()
 		}
 	}

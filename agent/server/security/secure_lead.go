@@ -166,8 +166,8 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	})
 }
 
-// standing returns how many agents have to take the step of the plan, how many have taken it, and
-// those that have to take it, or to prepare for the next one, before the cluster can go on.
+// standing returns how many agents have to take the step of the plan, how many have taken it, and for which the
+// cluster waits: they have not taken it, or are not ready for the next one.
 func (e *Enforcer) standing(plan *wire.SecurePlan) (p wire.SecureProgress) {
 	for _, m := range e.cfg.Members() {
 		member := members.Parse(m)

@@ -135,7 +135,7 @@ func (iss *Issuer) trustsAny(roots []*wire.CARoot) bool {
 // useStandbyKey begins to use the key that this server has had on standby while another server was shut out. This server
 // refuses certificates from the old CA now, but a call that began before that may not have ended.
 func (iss *Issuer) useStandbyKey(ctx context.Context) error {
-	if call.Sleep(ctx, keyRetryFirst); ctx.Err() != nil {
+	if !call.Sleep(ctx, keyRetryFirst) {
 		return nil
 	}
 	if err := iss.cfg.Authority.UseStandby(); err != nil {

@@ -32,14 +32,14 @@ func (iss *Issuer) checkAuthority(*wire.DCSpecificRequest) error {
 	return nil
 }
 
-func caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedCARoots) (idx uint64, err error) {
+func caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedCARoots) (idx uint64, _ error) {
 	idx, reply.Roots = s.CARoots(ws)
 	for _, r := range reply.Roots {
 		if r.Active {
 			reply.ActiveRootID, reply.TrustDomain = r.ID, authority.TrustDomain(authority.ClusterID(r))
 		}
 	}
-	return idx, err
+	return idx, nil
 }
 
 // ActiveRoot returns the CA that signs new certificates, or nil if there is none yet.

@@ -113,8 +113,7 @@ func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.Keyr
 // keyring runs a keyring operation on this server's WAN and LAN pools, and through other
 // servers on the LAN pools of all other datacenters. The errors of single pools and nodes
 // are in the responses. keyring itself returns an error only if the request is invalid.
-// It waits for the slowest datacenter, but not longer than
-// keyringTimeout.
+// It waits for the slowest datacenter, but not longer than keyringTimeout.
 func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
 	switch {
 	case req.Operation != wire.KeyringList && !changesKeys(req):
@@ -141,7 +140,8 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 		} else if n > 0 {
 			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 		}
-		r.Keys, r.PrimaryKeys, refused = nil, nil, refused || r.Error != ""
+		r.Keys, r.PrimaryKeys = nil, nil
+		refused = refused || r.Error != ""
 	}
 	if refused {
 		return found
