@@ -87,7 +87,7 @@ func (o *debugOptions) run(in *invocation) int {
 	d := &debugCapture{
 		c: c, dir: o.output, targets: o.capture, command: in.ctx,
 		warn: func(what string, err error) {
-			in.ui.Warn(fmt.Sprintf("[WARN] Unable to capture %s: %s", what, err))
+			in.ui.Warn(fmt.Sprintf("[WARN] Unable to capture %s: %s", what, c.explain(err)))
 		},
 	}
 	err = d.write("index.json", map[string]any{

@@ -201,6 +201,15 @@ func TestDebugOfAnAgentThatIsNotProfiled(t *testing.T) {
 	}
 }
 
+func TestDebugExplainsWhatItCannotCapture(t *testing.T) {
+	t.Parallel()
+	api := serveAPI(t, map[string]string{"GET /v1/agent/self": "{}", "GET /v1/agent/host": "403 Permission denied"})
+	got := lictorCtx(t.Context(), nil, "", nil, "debug", "-http-addr="+api.addr, "-capture=host", "-output="+filepath.Join(t.TempDir(), "out"))
+	if !strings.Contains(got.errOut, "Unable to capture host.json") || !strings.Contains(got.errOut, "Give a token with -token-file") {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestDebugMisuse(t *testing.T) {
 	dir := t.TempDir()
 	for args, want := range map[string]string{

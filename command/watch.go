@@ -148,7 +148,7 @@ func (o *watchOptions) run(ctx, kill context.Context, in *invocation) int {
 		},
 		unordered: o.kind == "event",
 		failed: func(err error, wait time.Duration) {
-			in.ui.Error(fmt.Sprintf("Watch errored, retrying in %s: %s", wait, err))
+			in.ui.Error(fmt.Sprintf("Watch errored, retrying in %s: %s", wait, c.explain(err)))
 		},
 	}
 	if len(in.args) == 0 {

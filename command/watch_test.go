@@ -1,6 +1,39 @@
 package command
 
-import "testing"
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+)
+
+// stopAtLine passes on the first message of a command, and stops the command.
+type stopAtLine struct {
+	text chan string
+	stop context.CancelFunc
+}
+
+func (s stopAtLine) Write(p []byte) (int, error) {
+	select {
+	case s.text <- string(p):
+	default:
+	}
+	s.stop()
+	return len(p), nil
+}
+
+func TestWatchExplainsWhyItRetries(t *testing.T) {
+	t.Parallel()
+	api := serveAPI(t, map[string]string{"GET /v1/kv/a": "403 Permission denied"})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stderr := stopAtLine{make(chan string, 1), cancel}
+	env := &environment{ctx: ctx, stdout: io.Discard, stderr: stderr, getenv: func(string) string { return "" }}
+	run(env, words("watch -http-addr="+api.addr+" -type=key -key=a true"), io.Discard, io.Discard)
+	if got := <-stderr.text; !strings.Contains(got, "Watch errored") || !strings.Contains(got, "Give a token with -token-file") {
+		t.Error(got)
+	}
+}
 
 func TestWatchOnce(t *testing.T) {
 	events := `[{"ID":"b54fe110-7af5-cafc-d1fb-afc8ba432b1c","Name":"d","Version":1,"LTime":5}]`
