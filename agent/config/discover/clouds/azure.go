@@ -61,6 +61,7 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 		return nil, fmt.Errorf("find the credentials: %w", err)
 	}
 	var addrs []string
+	interfaces := 0
 	for next := client.Endpoint() + path; next != ""; {
 		page, err := listInterfaces(ctx, client, next)
 		if err != nil {
@@ -73,7 +74,10 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 				}
 			}
 		}
-		next = page.NextLink
+		next, interfaces = page.NextLink, interfaces+len(page.Value)
+	}
+	if interfaces == 0 {
+		return nil, errors.New("there are no interfaces, or the credentials may not read them")
 	}
 	l.Printf("found %s", plural.Count(len(addrs), "address"))
 	return addrs, nil

@@ -37,6 +37,8 @@ func (fakeAzure) RoundTrip(r *http.Request) (*http.Response, error) {
 		fmt.Fprint(w, `{"value":[`+nic("10.0.0.2", `{"role":"consul"}`)+`,{"tags":{"role":"consul"}}]}`)
 	case at == api+"/resourceGroups/group/providers/microsoft.Compute/virtualMachineScaleSets/servers/networkInterfaces?api-version=2018-10-01":
 		fmt.Fprint(w, `{"value":[`+nic("10.0.1.1", "null")+`,`+nic("10.0.1.2", `{"role":"web"}`)+`]}`)
+	case strings.Contains(at, "/virtualMachineScaleSets/empty/"):
+		fmt.Fprint(w, `{"value":[]}`)
 	default:
 		w.WriteHeader(http.StatusNotFound)
 		fmt.Fprint(w, `{"error":{"code":"ResourceNotFound","message":"nothing for SECRET-CANARY"}}`)
@@ -57,6 +59,8 @@ func TestAzure(t *testing.T) {
 	}{
 		{query: "tag_name=role tag_value=consul", want: []string{"10.0.0.1", "10.0.0.2"}},
 		{query: "resource_group=group vm_scale_set=servers", want: []string{"10.0.1.1", "10.0.1.2"}},
+		{query: "tag_name=role tag_value=nobody"},
+		{query: "resource_group=group vm_scale_set=empty", err: "no interfaces"},
 		{query: "resource_group=group vm_scale_set=others", err: "ResourceNotFound"},
 		{query: "tag_name=role tag_value=consul vm_scale_set=servers", err: "set either"},
 		{query: `tag_name=role tag_value=consul subscription_id=""`, err: "subscription_id is missing"},
