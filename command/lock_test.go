@@ -103,9 +103,9 @@ func TestLockThatSomebodyElseHolds(t *testing.T) {
 	}
 }
 
-// family is a shell command that starts a grandchild, writes the grandchild's process id
+// withGrandchild returns a shell command that starts a grandchild, writes the grandchild's process id
 // into a fifo, and runs until it gets a signal.
-func family(t *testing.T) (line string, grandchild func() int) {
+func withGrandchild(t *testing.T) (line string, grandchild func() int) {
 	t.Helper()
 	fifo := filepath.Join(t.TempDir(), "fifo")
 	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
@@ -147,7 +147,7 @@ func TestLostLockEndsTheChild(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"p"}, {"-n=2", "p"}} {
 		f := serveKV(t)
-		line, grandchild := family(t)
+		line, grandchild := withGrandchild(t)
 		done := make(chan outcome)
 		go func() { done <- lock(t.Context(), f, "", append(args, line)...) }()
 		pid := grandchild()
@@ -164,7 +164,7 @@ func TestLostLockEndsTheChild(t *testing.T) {
 func TestStoppedLockEndsTheChildAndReleases(t *testing.T) {
 	t.Parallel()
 	f := serveKV(t)
-	line, grandchild := family(t)
+	line, grandchild := withGrandchild(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan outcome)
 	go func() { done <- lock(ctx, f, "", "-verbose", "p", line) }()
@@ -477,7 +477,7 @@ func TestStoppedWatchEndsItsChild(t *testing.T) {
 	t.Parallel()
 	f := serveKV(t)
 	f.put(&api.KVPair{Key: "k"})
-	line, grandchild := family(t)
+	line, grandchild := withGrandchild(t)
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "watch", "-type=key", "-key=k", line)
 	cmd.Env = append(os.Environ(), asProgram+"=1", "LICTOR_HTTP_ADDR="+f.addr)
 	if err := cmd.Start(); err != nil {

@@ -44,7 +44,7 @@ var ErrClosed = errors.New("localrpc: connection is closed")
 var ErrProtocol = errors.New("what answers there does not speak the local RPC")
 
 // ErrStreamEnded is returned if the agent ends a log stream by itself, usually because it stops.
-var ErrStreamEnded = errors.New(" the agent ended the log stream")
+var ErrStreamEnded = errors.New("localrpc: the agent ended the log stream")
 
 // Client is a connection to an agent. It makes one call at a time; only Close may be called meanwhile. Each call
 // blocks until the agent has answered, ctx is done, or a timeout passes that no working agent needs. An error other
