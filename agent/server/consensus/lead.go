@@ -14,6 +14,10 @@ import (
 // When Raft elects this server, watch starts establish, which waits until the state is up to
 // date and then sets Node.leadership. Lead waits for that and calls the duties.
 
+// leadership is a period in which this server leads and has applied everything that was
+// committed before. Its ctx ends with the period.
+type leadership struct{ ctx context.Context }
+
 // retryBarrier is the pause before a new leader retries its barrier.
 const retryBarrier = time.Second
 
@@ -68,13 +72,13 @@ func (n *Node) establish(ctx context.Context) {
 		}
 	}
 	metrics.MeasureSince([]string{"leader", "barrier"}, begun)
-	n.setLeadership(ctx)
+	n.setLeadership(&leadership{ctx})
 	<-ctx.Done()
 	n.setLeadership(nil)
 }
 
 // setLeadership sets the current leadership, or nil, and wakes Lead.
-func (n *Node) setLeadership(l context.Context) {
+func (n *Node) setLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.leadership = l
@@ -87,14 +91,14 @@ func (n *Node) setLeadership(l context.Context) {
 // Lead never runs two calls of duties at the same time. It returns when ctx has ended and
 // duties has returned.
 func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
-	var last context.Context
+	var last *leadership
 	for {
 		n.mu.Lock()
 		current, changed := n.leadership, n.changed
 		n.mu.Unlock()
 		if current != nil && current != last {
 			last = current
-			run, cancel := context.WithCancel(current)
+			run, cancel := context.WithCancel(current.ctx)
 			stop := context.AfterFunc(ctx, cancel)
 			duties(run)
 			stop()

@@ -57,7 +57,7 @@ type Node struct {
 	mu sync.Mutex // guards the fields below
 	// leadership is a period in which this server leads and has applied everything that was committed before, or nil.
 	// It ends with the period.
-	leadership context.Context
+	leadership *leadership
 	changed    chan struct{} // closed and replaced when leadership changes
 }
 

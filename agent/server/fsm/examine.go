@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
+	"lictor/plural"
 	"lictor/rpc/wire"
 )
 
@@ -144,7 +145,7 @@ func (x *Examiner) Findings() Findings {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
 	if x.unused > 0 {
-		f.Unused = []string{fmt.Sprintf("%d config entries and intentions", x.unused)}
+		f.Unused = []string{fmt.Sprintf("%d %s", x.unused, plural.Pick(x.unused, "config entry or intention", "config entries and intentions"))}
 	}
 	return f
 }
