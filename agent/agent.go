@@ -231,17 +231,18 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.openRouter(cfg)
 	var raftLog *server.RaftLog
-	if cfg.Node.Server { // before other agents hear of this one in gossip
+	var local membership.Server // nil on clients
+	if cfg.Node.Server {
+		// A bad log must be found before other agents hear of this one in gossip.
 		if raftLog, err = server.OpenLog(a.forServer()); err != nil {
 			return err
 		}
+		defer func() {
+			if local == nil { // otherwise the server closes the log when it stops
+				raftLog.Close()
+			}
+		}()
 	}
-	var local membership.Server // nil on clients
-	defer func() {
-		if raftLog != nil && local == nil {
-			raftLog.Close()
-		}
-	}()
 	if err := a.openPools(ctx, cfg); err != nil {
 		return err
 	}

@@ -198,7 +198,7 @@ func (n *announcer) updateCallerAddr(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if own, ok := netip.AddrFromSlice(n.a.lan.LocalMember().Addr); ok && own.Unmap() == addr.Unmap() {
+	if advertised, ok := netip.AddrFromSlice(n.a.lan.LocalMember().Addr); ok && advertised.Unmap() == addr.Unmap() {
 		addr = netip.Addr{}
 	}
 	if n.callsFrom.Load().addr == addr {

@@ -42,7 +42,7 @@ func isLocal(addr string) bool {
 	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket
 }
 
-// Time limits for collecting reports: encryptionTimeout for the agents of one datacenter. When all reports are there,
+// encryptionTimeout limits the time for collecting the reports of one datacenter. When all reports are there,
 // secureGrace is for the leader to say how far "lictor secure" is: there may be no leader.
 const (
 	encryptionTimeout = 12 * time.Second

@@ -32,7 +32,7 @@ func TestJoinAgain(t *testing.T) {
 	}
 	_, tokens := s.server().State().JoinTokens(nil)
 	if !slices.ContainsFunc(tokens, func(token *wire.JoinToken) bool { return token.ID == parsed.ID && len(token.UsedBy) == 0 }) {
-		t.Errorf("a member has used up a token: %+v, %v", tokens, err)
+		t.Errorf("a member has used up a token: %+v", tokens)
 	}
 
 	// The agent has gossiped before, and the cluster has another key now.

@@ -311,12 +311,12 @@ func TestReloadRefusalsKeepTheOldState(t *testing.T) {
 		// A listener on all addresses replaces one that is closed first, and then cannot
 		// be bound because another process has the port. The old one must come back.
 		all := keys{"http": "0.0.0.0", "rpc": "unix://" + n.dir + "/rpc.sock"}
-		foreign, err := net.Listen("tcp", someAddress()+":8500")
+		other, err := net.Listen("tcp", someAddress()+":8500")
 		if err != nil {
 			t.Skip(err)
 		}
 		n.refuses([]string{"ports.http", "address already in use"}, files, strict, keys{"addresses": all, "ports": keys{"https": 9502, "http": 8500}, "reload_allow_lower_security": true})
-		foreign.Close()
+		other.Close()
 		if err := n.get(n.http()); err != nil {
 			t.Errorf("after the listeners were bound again: %v", err)
 		}

@@ -56,17 +56,17 @@ func (remoteServers) ImportCA(context.Context, []byte, wire.WriteRequest) error 
 }
 
 func (r remoteServers) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
-	own := &r.a.access
-	caller, err := own.resolver.Resolve(ctx, secret)
-	if errors.Is(err, wire.ErrACLNotFound) && own.report.Observer() != nil {
-		if caller, err = own.resolver.Resolve(ctx, ""); err == nil {
+	access := &r.a.access
+	caller, err := access.resolver.Resolve(ctx, secret)
+	if errors.Is(err, wire.ErrACLNotFound) && access.report.Observer() != nil {
+		if caller, err = access.resolver.Resolve(ctx, ""); err == nil {
 			caller = caller.AsUnknown()
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	return own.report.Watch(caller), nil
+	return access.report.Watch(caller), nil
 }
 
 func (r remoteServers) Known(secret string) *acl.Caller { return r.a.access.resolver.Known(secret) }

@@ -250,8 +250,8 @@ func checkMember(ctx context.Context, cfg *config.Config, who enroll.Agent, o En
 		return catchUp(ctx, cfg, who, o)
 	}
 	o.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
-	if own, err := who.IssueSelf(cfg.Server.Authority.CertificateTTL); own || err != nil {
-		return own, err
+	if issued, err := who.IssueSelf(cfg.Server.Authority.CertificateTTL); issued || err != nil {
+		return issued, err
 	}
 	m, err := who.Renew(ctx, servers(cfg, o.Say), nil)
 	if errors.Is(err, wire.ErrTooLate) && cfg.AutoConfig.HasToken() {

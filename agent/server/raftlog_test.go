@@ -83,28 +83,28 @@ func TestDataOfConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 func TestDataOfOldConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 	t.Parallel()
 	dir := consulData(t, "single-bolt", "data")
-	own := func(want bool) {
+	usedByLictor := func(want bool) {
 		t.Helper()
 		if got, err := consensus.LastUsedByLictor(dir); err != nil || got != want {
-			t.Errorf("the data is our own: %t, %v", got, err)
+			t.Errorf("Lictor was the last to use the data: %t, %v", got, err)
 		}
 	}
 	before, err := os.ReadFile(filepath.Join(dir, "raft", "raft.db"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	own(false)
+	usedByLictor(false)
 	if err := openData(t, dir, true); err != nil {
 		t.Fatal(err)
 	}
-	own(true)
+	usedByLictor(true)
 	end := filepath.Join(dir, "raft", "end.json")
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "raft", "raft.db"), before, 0o600), os.WriteFile(end, []byte(`{"last_index": 3}`), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	own(false)
+	usedByLictor(false)
 	if err := os.Remove(end); err != nil { // this program was killed, and nobody knows
 		t.Fatal(err)
 	}
-	own(true)
+	usedByLictor(true)
 }

@@ -37,8 +37,8 @@ type Config struct {
 	AgentParts
 	Datacenter string
 
-	// RaftLog has the log with which Raft starts. A server without one needs StandIn, and has no leader's duties, snapshots
-	// or streams.
+	// RaftLog has the log with which Raft starts. A server without one needs StandIn, and has only Methods and RPC:
+	// it has no leader's duties, snapshots or streams, and is neither run nor stopped.
 	RaftLog *RaftLog
 	StandIn RaftParts
 

@@ -98,10 +98,10 @@ func (v View) HasNodesBelow(name string) bool {
 }
 
 // Owners implements dns.State.
-func (v View) Owners(addr netip.Addr) (node string, services []string, err error) {
-	_, node, services = v.s.State().AddressOwners(nil, addr)
+func (v View) Owners(addr netip.Addr) (string, []string, error) {
+	_, node, services := v.s.State().AddressOwners(nil, addr)
 	if node != "" && !v.maySeeNode(node) {
 		node = ""
 	}
-	return node, slices.DeleteFunc(slices.Clone(services), func(name string) bool { return !v.maySeeService(name) }), err
+	return node, slices.DeleteFunc(slices.Clone(services), func(name string) bool { return !v.maySeeService(name) }), nil
 }

@@ -330,11 +330,11 @@ func TestRenew(t *testing.T) {
 	if _, err := a.Renew(t.Context(), once, []string{"10.0.0.5"}); err == nil || read(t, a, "member.pem") != before {
 		t.Errorf("%v: the old certificate must stay", err)
 	}
-	if own, err := a.IssueSelf(time.Hour); own || err != nil {
-		t.Errorf("a client issued its own certificate: %t, %v", own, err)
+	if issued, err := a.IssueSelf(time.Hour); issued || err != nil {
+		t.Errorf("a client issued its own certificate: %t, %v", issued, err)
 	}
-	if own, err := f.member.IssueSelf(2 * time.Hour); !own || err != nil {
-		t.Errorf("the server with the CA: %t, %v", own, err)
+	if issued, err := f.member.IssueSelf(2 * time.Hour); !issued || err != nil {
+		t.Errorf("the server with the CA: %t, %v", issued, err)
 	}
 	if cert, err := f.member.Certificate(); err != nil || cert.Role != "server of dc1" || time.Until(cert.NotAfter) < 90*time.Minute {
 		t.Errorf("%+v, %v", cert, err)
