@@ -301,7 +301,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 // runParts runs all parts until the agent stops. It cannot fail, because build has checked
 // everything.
 func (a *Agent) runParts(cfg *config.Config) {
-	a.watch()
+	a.watchPools()
 	a.life.Go("questions about tokens", a.access.resolver.Run)
 	a.servers.run()
 	a.serveClients()

@@ -19,9 +19,8 @@ const watchBuffer = 2048
 // errPoolStopped is the reason to stop the agent if a gossip pool has stopped by itself.
 var errPoolStopped = errors.New("the pool stopped by itself: most members say that this node's name belongs to another one")
 
-// watch follows the events of both pools. Member events update the lists of servers, and
-// user events are kept for the API.
-func (a *Agent) watch() {
+// watchPools passes the events of both pools to handleEvent.
+func (a *Agent) watchPools() {
 	for _, pool := range a.pools() {
 		sub := pool.Subscribe(watchBuffer)
 		a.life.Go("gossip pool", func(ctx context.Context) error {
@@ -45,6 +44,8 @@ func (a *Agent) watch() {
 	a.directory.Refresh()
 }
 
+// handleEvent acts on an event of a pool. A member event updates the directory of servers. A user event is
+// stored for the API, unless it announces a new leader or an eviction.
 func (a *Agent) handleEvent(ev serf.Event) {
 	switch e := ev.(type) {
 	case serf.MemberEvent:

@@ -351,7 +351,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	if before {
 		n.start()
 		expect.Eventually(t, "the client hears which CAs members trust", func() bool { return announcesTrust(s, n) })
-		n.membership.Look()
+		n.membership.CheckRenewal()
 	}
 	if err := s.RPC(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.Empty{}); err != nil {
 		t.Fatal(err)
@@ -364,7 +364,7 @@ func testOldCAsAnnounced(t *testing.T, before bool) {
 	}
 	for _, member := range []*node{s, n} {
 		expect.Eventually(t, member.cfg.Load().Node.Name+" has the new CAs", func() bool {
-			member.membership.Look()
+			member.membership.CheckRenewal()
 			return member.tls.Trust().Fingerprint() == s.server().Security.Certificates.MemberTrust()
 		})
 	}

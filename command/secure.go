@@ -92,9 +92,9 @@ func (m *apiMode) Set(text string) error {
 
 // apiTexts say what the values of -api do.
 var apiTexts = map[apiMode]string{
-	apiMode(wire.APIHTTPS.String()):     "All agents also serve the HTTPS API, on port 8501.",
-	apiMode(wire.APIOnlyHTTPS.String()): "All agents serve the HTTPS API, on port 8501, and close plain HTTP to other machines.",
-	apiMode(wire.APIOwn.String()):       "The configuration of each agent decides again how it serves the API.",
+	apiMode(wire.APIHTTPS.String()):        "All agents also serve the HTTPS API, on port 8501.",
+	apiMode(wire.APIOnlyHTTPS.String()):    "All agents serve the HTTPS API, on port 8501, and close plain HTTP to other machines.",
+	apiMode(wire.APIAsConfigured.String()): "The configuration of each agent decides again how it serves the API.",
 }
 
 // secureResult is the output of -json.
@@ -219,7 +219,7 @@ func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
 // begin gives the cluster its target.
 func (s *securing) begin() error {
 	path := securePath
-	if s.lower || s.api == apiMode(wire.APIOwn.String()) {
+	if s.lower || s.api == apiMode(wire.APIAsConfigured.String()) {
 		path += "/lower"
 	}
 	var reply struct{ Unreachable []wire.SecureWaiting }

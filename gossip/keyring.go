@@ -51,9 +51,10 @@ func Fingerprint(key []byte) string {
 // checkEvery is how often the pool checks its snapshot file and its keys.
 const checkEvery = time.Second
 
-// check runs until the pool stops. It restricts the permissions of Serf's snapshot, which
-// Serf replaces from time to time with a file that everybody can read.
-func (p *Pool) check() {
+// maintain does the regular work of the pool until it stops. It looks after the keys, and joins again when it is asked to.
+// It also restricts the permissions of Serf's snapshot, which Serf replaces from time to time with a file that
+// everybody can read.
+func (p *Pool) maintain() {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {

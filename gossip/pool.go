@@ -187,7 +187,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	}
 	p.started.Store(s)
 	p.link.serve()
-	p.loops.Go(p.check)
+	p.loops.Go(p.maintain)
 	p.loops.Go(p.pushPullAfterJoins)
 	primary, _ := p.Fingerprints()
 	p.log.Info("pool started", "pool", cfg.Kind.String(), "addr", cfg.Bind, "posture", p.Posture(), "key", primary)

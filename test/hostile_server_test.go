@@ -108,7 +108,7 @@ func TestHostileServerAnswers(t *testing.T) {
 					t.Errorf("keyring -list: exit %d, %q %q", r.Code, r.Stdout, r.Stderr)
 				}
 			}
-			if err := familyKeys(a); err != nil {
+			if err := listKeysOverLocalRPC(a); err != nil {
 				t.Errorf("list-keys: %v", err)
 			}
 			if asked.Load() == 0 {
@@ -132,9 +132,9 @@ func TestHostileServerAnswers(t *testing.T) {
 	}
 }
 
-// familyKeys asks for the keys as the family's old clients do, and waits for the
+// listKeysOverLocalRPC asks for the keys as Consul's old clients do, and waits for the
 // header of the answer.
-func familyKeys(a *harness.Agent) error {
+func listKeysOverLocalRPC(a *harness.Agent) error {
 	conn, err := net.DialTimeout("tcp", a.Addr(harness.LocalPort), harness.Patience)
 	if err != nil {
 		return err

@@ -119,7 +119,7 @@ func String() string {
 // program with -ldflags "-X lictor/version.tagMark=", whose servers look like Consul's.
 var tagMark = "lictor-"
 
-// Tag is the build as gossip tags carry it: "2.0.0:lictor-0.1.0". Agents of the family
+// Tag is the build as gossip tags carry it: "2.0.0:lictor-0.1.0". Consul's agents
 // read what is before the colon.
 func Tag() string { return Level + ":" + tagMark + String() }
 

@@ -139,7 +139,7 @@ func (a *API) checkKey(key string) error {
 }
 
 func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
-	if err := a.checkKey(key); err != nil && (key == "" || !r.q.has("release")) { // a release makes no key
+	if err := a.checkKey(key); err != nil && (key == "" || !r.q.has("release")) { // releasing a lock creates no key
 		return err
 	}
 	if err := exclusive(r.q, "acquire", "cas", "release"); err != nil {

@@ -134,7 +134,7 @@ func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what,
 	if !errors.Is(err, wire.ErrMeshDataUnused) && !errors.Is(err, wire.ErrNoMethod) {
 		return err
 	}
-	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverKept, &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name})
+	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverMeshData, &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name})
 	if err != nil {
 		return err
 	}

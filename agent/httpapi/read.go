@@ -11,12 +11,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file answers the reads that programs send all the time. Each is a read, whose fetch asks the servers and returns an
-// encoded answer. serveRead decides whose call that is:
+// This file answers the reads that programs send all the time. The type read describes one: its fetch asks the servers and
+// returns an encoded answer. serveRead decides who calls fetch:
 //
-//   - with ?cached, that of the cache, which keeps the answer (cache.go);
-//   - for a large answer or a crowd, that of any caller who asks for the same at the same time (shared.go);
-//   - otherwise, the caller's.
+//   - With ?cached, the cache calls it and stores the answer (cache.go).
+//   - For a large answer or many callers, identical requests at the same time share one call (shared.go).
+//   - Otherwise each request makes a call.
 //
 // Callers who wait for the instances of a service get their answer from a view instead, if there is one (viewed.go).
 

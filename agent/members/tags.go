@@ -57,8 +57,8 @@ type Tags struct {
 	ACLs         bool // access control is on
 	Expect       int  // bootstrap_expect
 	TLS          bool // the server has a certificate and a CA for RPC
-	// LogFormat is the newest format of log entries that the server reads; 0 is that of the first releases,
-	// and of other programs.
+	// LogFormat is the newest format of log entries that the server reads; it is 0 if the server announces
+	// none, like Consul's and those that read only format 1.
 	LogFormat int
 	// Compared says whether this server has the same state as the others. Only a cluster that is being taken over
 	// from Consul has it: see takeover.Manager.CompareState.

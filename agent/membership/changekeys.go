@@ -17,12 +17,12 @@ import (
 // whether the agent has to try again.
 func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange) (again bool) {
 	k := f.k
-	own := k.cfg.Settings().Node
-	if change.Phase == wire.KeysSettled || change.Lacks(own.Datacenter, own.Name) || !k.cfg.LAN.Encrypted() {
+	node := k.cfg.Settings().Node
+	if change.Phase == wire.KeysSettled || change.Lacks(node.Datacenter, node.Name) || !k.cfg.LAN.Encrypted() {
 		return false
 	}
 	err := k.changeKeys(ctx, change)
-	c := &wire.SecureConfirmation{Node: own.Name, Keys: change.Phase, Key: change.Key}
+	c := &wire.SecureConfirmation{Node: node.Name, Keys: change.Phase, Key: change.Key}
 	if err != nil && f.failures == 0 { // this server may not have the key yet
 		k.log.Debug("could not take part in a change of the gossip key at once; will try again", "key", change.Key, "error", err)
 		return true
@@ -31,11 +31,11 @@ func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange)
 		k.log.Warn("could not take part in a change of the gossip key; will try again", "key", change.Key, "error", err)
 		c.Error = err.Error()
 	}
-	told := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &wire.SecureConfirmReply{})
-	if told != nil && ctx.Err() == nil {
-		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", told)
+	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &wire.SecureConfirmReply{})
+	if confirmErr != nil && ctx.Err() == nil {
+		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
 	}
-	return ctx.Err() == nil && (err != nil || told != nil)
+	return ctx.Err() == nil && (err != nil || confirmErr != nil)
 }
 
 func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {

@@ -21,13 +21,13 @@ import (
 
 // Times of followSecure.
 const (
-	secureWait       = 10 * time.Minute       // for which a server may hold the question for the plan
+	secureWait       = 10 * time.Minute       // how long a blocking query for the plan may wait
 	secureTellAgain  = time.Minute            // the same, for an agent with outdated settings: a new leader does not know of them
 	secureRetry      = 200 * time.Millisecond // first pause after a failure; each further one is longer
 	secureRetryMax   = 5 * time.Second
 	secureStale      = 10 * time.Second // maximum age of what a server knows
-	secureNoMethod   = 5 * time.Minute  // if the servers do not know the method, because they are older
-	secureCatchUp    = 3 * time.Second  // after which an agent that cannot ask for the plan asks in another way
+	secureNoMethod   = 5 * time.Minute  // pause if the servers do not know the method
+	secureCatchUp    = 3 * time.Second  // time without an answer before the agent asks for a new certificate instead
 	rehearsalTimeout = 5 * time.Second
 )
 
@@ -213,8 +213,8 @@ func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (a
 		c.Ahead, c.Clock = k.rehearse(ctx), time.Now()
 	}
 	var reply wire.SecureConfirmReply
-	if told := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &reply); told != nil {
-		return true, told
+	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &reply); confirmErr != nil {
+		return true, confirmErr
 	}
 	f.outdated = len(c.Outdated) > 0
 	return len(c.Ahead) > 0 || reply.Again, err
@@ -264,7 +264,7 @@ func (k *Keeper) useMembership(lower bool) error {
 		k.log.Warn("this setting says less than the cluster has decided, and has no effect", "where", line)
 	}
 	k.log.Info("this agent follows the cluster's encryption", "step", cfg.Member.Step, "gossip", k.cfg.LAN.Posture(), "rpc", k.cfg.TLS.RPC().Posture())
-	k.Look() // the agent may have its first certificate
+	k.CheckRenewal() // the agent may have its first certificate
 	return nil
 }
 
@@ -291,7 +291,7 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 			k.joinAddrs(),
 		)
 	}
-	addr, err := k.giver(ctx, plan)
+	addr, err := k.issuingServer(ctx, plan)
 	if err != nil {
 		return err
 	}
@@ -314,8 +314,8 @@ func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
 	return nil
 }
 
-// giver returns the address of the server that gives certificates now.
-func (k *Keeper) giver(ctx context.Context, plan *wire.SecurePlan) (string, error) {
+// issuingServer returns the address of the server that gives certificates now.
+func (k *Keeper) issuingServer(ctx context.Context, plan *wire.SecurePlan) (string, error) {
 	if plan.Step > wire.SecureServers {
 		var leader string
 		err := k.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)

@@ -115,11 +115,11 @@ func (k *Keeper) Run(ctx context.Context) error {
 // RenewSoon makes the agent renew its certificate now, and does not wait for that.
 func (k *Keeper) RenewSoon() {
 	k.mustRenew.Store(true)
-	k.Look()
+	k.CheckRenewal()
 }
 
-// Look makes Run look now whether the certificate has to be renewed, and does not wait for that.
-func (k *Keeper) Look() {
+// CheckRenewal makes Run check now whether the certificate has to be renewed, and does not wait for that.
+func (k *Keeper) CheckRenewal() {
 	select {
 	case k.renewNow <- struct{}{}:
 	default:

@@ -47,8 +47,8 @@ const (
 	Uncounted
 )
 
-// Program says how a method is treated while some servers are Consul's. From LictorMethod on, what is said of
-// a value also holds for those after it.
+// Program says how a method is treated while some servers are Consul's. Each value after LictorMethod also
+// has the restrictions of those before it.
 type Program uint8
 
 // Values of Program.
@@ -178,8 +178,8 @@ var (
 
 	MethodConnectCARoots = row("ConnectCA.Roots", leader, repeatable, Uncounted, dataAccess, AnyProgram)
 
-	MethodTakeoverKept   = row("Takeover.Kept", leader, repeatable, Reads, dataAccess, LictorFeature)
-	MethodTakeoverFinish = row("Takeover.Finish", leader, repeatable, Writes, operatorAccess, LictorFeature)
+	MethodTakeoverMeshData = row("Takeover.Kept", leader, repeatable, Reads, dataAccess, LictorFeature)
+	MethodTakeoverFinish   = row("Takeover.Finish", leader, repeatable, Writes, operatorAccess, LictorFeature)
 
 	// The data of Consul's service mesh. Lictor only keeps it, and only a leader that runs Consul changes it.
 	MethodConfigEntryGet                  = row("ConfigEntry.Get", leader, repeatable, Reads, dataAccess, AnyProgram)

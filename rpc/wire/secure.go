@@ -68,9 +68,9 @@ type SecureAPI uint8
 
 // The decisions about the API.
 const (
-	APIOwn       SecureAPI = iota // each agent follows its own configuration
-	APIHTTPS                      // all agents also serve HTTPS
-	APIOnlyHTTPS                  // besides that, they serve plain HTTP only to their own machine
+	APIAsConfigured SecureAPI = iota // each agent follows its own configuration
+	APIHTTPS                         // all agents also serve HTTPS
+	APIOnlyHTTPS                     // besides that, they serve plain HTTP only to their own machine
 )
 
 var secureAPIs = []string{"own", "https", "only-https"}

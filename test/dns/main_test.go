@@ -250,7 +250,7 @@ func TestOneServer(t *testing.T) {
 		{"shuffled", shuffled},
 		{"reload", reloads},
 		{"reload under load", reloadsUnderLoad},
-		{"foreign names", foreign},
+		{"external names", externalNames},
 		{"alternative domain", altDomain},
 		{"dig", dig},
 		{"forwarders", forwarders},

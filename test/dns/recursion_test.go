@@ -369,9 +369,9 @@ func (p *place) backTo(t testing.TB, base int) {
 	}))
 }
 
-// foreign: an agent with servers and recursors looks up the names that services
+// externalNames: an agent with servers and recursors looks up the names that services
 // are given, and addresses that the catalog does not have.
-func foreign(t *testing.T, p *place) {
+func externalNames(t *testing.T, p *place) {
 	u := startUpstream(t, p.cluster.IP(100), "192.0.2.1")
 	defer p.reload(t, keys{})
 	p.register(t, instance{node: "w8", addr: "10.0.0.8", name: "aliased", service: "alias.example.net", port: 95})

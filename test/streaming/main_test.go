@@ -1,6 +1,6 @@
 // Package streaming tests the streams by which client agents follow services: at a
-// server with the gRPC library, which agents of other makes use, and through this
-// family's own client agents.
+// server with the gRPC library, which Consul's agents use, and through
+// Lictor's client agents.
 package streaming
 
 import (

@@ -1,6 +1,6 @@
-// Package areas links this server to servers of other datacenters. A network area is a gossip pool of
-// the servers of two datacenters, whose traffic uses only their RPC ports. Each datacenter creates its
-// own side of an area, and keeps it in Raft.
+// Package areas runs the gossip pools that a server has besides LAN and WAN: one for each network area.
+// An area links the servers of two datacenters, and its traffic uses only their RPC ports. Each datacenter creates its
+// side of an area, and stores it in Raft. Package cluster has the RPC methods for that.
 package areas
 
 import (

@@ -216,7 +216,7 @@ func (s *settings) take(m wire.MemberSettings, step wire.SecureStep) {
 	rpc := &s.TLS.InternalRPC
 	rpc.VerifyIncoming, rpc.VerifyOutgoing, rpc.VerifyServerHostname = m.VerifyIncoming, m.VerifyOutgoing, m.VerifyServerHostname
 	s.ClusterStep, s.ClusterAPI, s.AllowPlaintext = step.String(), "", false
-	if m.API != wire.APIOwn {
+	if m.API != wire.APIAsConfigured {
 		s.ClusterAPI = m.API.String()
 	}
 }

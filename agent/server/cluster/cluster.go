@@ -1,5 +1,6 @@
-// Package cluster has the RPC methods about the cluster itself: its servers and their votes, network areas, user events,
-// and the log of an agent.
+// Package cluster answers the RPC calls with which operators and agents inspect or change the cluster itself: its servers
+// and their votes, network areas, user events, and the log of an agent. Package leader decides about the votes, and
+// package areas runs the pools of the areas.
 package cluster
 
 import (

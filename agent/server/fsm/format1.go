@@ -17,7 +17,7 @@ import (
 )
 
 // Format 1 is that of Lictor's first release. It is read for good, and written only while a server of the cluster may not read
-// format 2. This file turns its entries and records into those of today, and back. The rules by which its entries are applied
+// format 2. This file turns its entries and records into those of format 2, and back. The rules by which its entries are applied
 // are in the file of the same name in package state.
 
 // Format1 reports whether the log has only entries of format 1. An entry of format 2 ends that for good.

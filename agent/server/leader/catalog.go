@@ -44,7 +44,8 @@ type catalogEntry struct {
 	service *wire.NodeService
 }
 
-func (m *memberSync) look(name string) (e catalogEntry) {
+// catalogEntryOf returns what the catalog has about the node with this name.
+func (m *memberSync) catalogEntryOf(name string) (e catalogEntry) {
 	s := m.state()
 	if _, e.node = s.Node(nil, name); e.node == nil {
 		return e
@@ -206,7 +207,7 @@ func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.Node
 
 // registerAlive registers a member that is alive, unless the catalog is up to date.
 func (m *memberSync) registerAlive(ctx context.Context, member members.Member) error {
-	e := m.look(member.Name)
+	e := m.catalogEntryOf(member.Name)
 	// Any member can claim in gossip that it is a server. Register the service only for
 	// servers in the cluster. Those have answered over RPC, with a verified certificate
 	// if the settings require one.
@@ -264,7 +265,7 @@ func (m *memberSync) inCluster(s members.Member) bool {
 
 // markFailed marks a member that cannot be reached as critical. Its node and its services stay.
 func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
-	e := m.look(member.Name)
+	e := m.catalogEntryOf(member.Name)
 	if e.node != nil && !e.isOf(member) {
 		return m.failReplaced(ctx, member, e)
 	}
@@ -298,7 +299,7 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 	if err := m.removeServer(ctx, member); err != nil {
 		return err
 	}
-	switch e := m.look(member.Name); {
+	switch e := m.catalogEntryOf(member.Name); {
 	case e.node != nil && e.isOf(member):
 	case e.health == nil:
 		return nil // there is no such node, or it was never a member

@@ -1,5 +1,6 @@
-// Package leader does the work that only one server of a datacenter may do: it registers gossip members in the
-// catalog, ends sessions, deletes what is dead, and decides about the votes of the servers.
+// Package leader writes what gossip says about members into the catalog and the Raft configuration, which only the
+// leader of a datacenter may do. It also ends sessions, deletes what is dead, and decides about the votes of the servers.
+// Package gossip finds out who is alive, and package members reads their tags.
 package leader
 
 import (

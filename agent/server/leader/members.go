@@ -182,12 +182,12 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	case serf.StatusAlive:
 		// If a known server fails addServer, its entry in the catalog stays as it is. Gossip
 		// alone must not change it.
-		if err = m.addServer(ctx, member); err == nil || m.look(member.Name).node == nil {
+		if err = m.addServer(ctx, member); err == nil || m.catalogEntryOf(member.Name).node == nil {
 			err = errors.Join(err, m.registerAlive(ctx, member))
 		}
 	case serf.StatusFailed:
 		if member.Role == members.RoleServer {
-			err = m.noteLost(ctx, nil) // first, so that health does not show a failed server beside an old margin
+			err = m.noteLost(ctx, nil) // before markFailed, so that lictor health never shows a failed server without counting it as lost
 		}
 		err = errors.Join(err, m.markFailed(ctx, member))
 	case serf.StatusLeft:

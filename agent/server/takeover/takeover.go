@@ -72,7 +72,7 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 		call.ReadOnce(calls, wire.MethodIntentionCheck, call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
 		// These settings say how the CA reaches its keys.
 		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
-		call.Read(calls, wire.MethodTakeoverKept, call.Needs(mayReadMeshData), nil, meshDataAsJSON),
+		call.Read(calls, wire.MethodTakeoverMeshData, call.Needs(mayReadMeshData), nil, meshDataAsJSON),
 
 		calls.ForConsul(wire.MethodConfigEntryApply, wire.ErrNoMesh),
 		calls.ForConsul(wire.MethodConfigEntryDelete, wire.ErrNoMesh),

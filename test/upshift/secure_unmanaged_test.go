@@ -20,9 +20,9 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// foreignAgent is a client agent of another program, as far as gossip is concerned. It does not know the
+// unmanagedAgent is a client agent of another program, as far as gossip is concerned. It does not know the
 // plan of the cluster. Without a key it sends plaintext; sends says whether it encrypts what it sends.
-func foreignAgent(t testing.TB, ip, join string, key []byte, sends bool) *serf.Serf {
+func unmanagedAgent(t testing.TB, ip, join string, key []byte, sends bool) *serf.Serf {
 	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	t.Helper()
 	id, err := uuid.GenerateUUID()
@@ -86,14 +86,14 @@ func pass[T any](ctx context.Context, open <-chan struct{}, from <-chan T, to ch
 
 // An agent of another program cannot be told what to do. The cluster names it with what to configure, waits
 // for it before each step that would cut it off, and goes on when it is ready, or when an operator says so.
-func TestSecureWaitsForForeignAgents(t *testing.T) {
+func TestSecureWaitsForUnmanagedAgents(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
 	s1, c1 := f.add("s1", "dc1", true, keys{"bootstrap": true}), f.add("c1", "dc1", false, nil)
 	harness.Must(t, f.StartAll())
 	f.settled()
 	ip := f.IP(100)
-	old := foreignAgent(t, ip, s1.IP, nil, false)
+	old := unmanagedAgent(t, ip, s1.IP, nil, false)
 	defer func() { old.Shutdown() }()
 	waits := func(step, why string) {
 		t.Helper()
@@ -135,7 +135,7 @@ func TestSecureWaitsForForeignAgents(t *testing.T) {
 	}
 	again := func(sends bool) {
 		harness.Must(t, old.Shutdown())
-		old = foreignAgent(t, ip, s1.IP, key, sends)
+		old = unmanagedAgent(t, ip, s1.IP, key, sends)
 	}
 	again(false)
 	waits("sending", "It still sends plaintext gossip. Set encrypt_verify_outgoing = true")
