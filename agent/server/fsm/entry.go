@@ -80,7 +80,7 @@ var ErrCorruptEntry = errors.New("corrupt log entry")
 
 // unknown returns the error for an entry that Lictor cannot apply.
 func unknown(t MessageType) error {
-	what := "only a newer version or another program of the family knows it"
+	what := "only a newer version of Lictor or Consul knows it"
 	if t == 10 || t >= 64 {
 		what = "it belongs to the enterprise edition of another program"
 	}
