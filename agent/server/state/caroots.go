@@ -78,7 +78,7 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 		created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 	}
 	if len(old) == 0 {
-		for _, r := range consulRoots(w.ConsulObjects(KindCARoot)) {
+		for _, r := range w.rules.inheritedRoots() {
 			created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
 		}
 	}
@@ -96,6 +96,9 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 	w.touch(idx, scopeCARoots)
 	return true
 }
+
+// inheritedRoots returns the CA certificates that count for CARootsCAS while Lictor has written none.
+func (w format2) inheritedRoots() []*wire.CARoot { return consulRoots(w.ConsulObjects(KindCARoot)) }
 
 // dropConsulCA removes the CA that Consul has left, with its private key, when the cluster no longer
 // trusts it.

@@ -235,10 +235,13 @@ func (w *Write) instanceGone(idx uint64, service string) {
 	}
 	w.forget(scopeCatalog+name, scopeHealth+name)
 	w.touch(idx, scopeServicesGone)
-	if !w.hasChecks(name) {
+	if !w.rules.tracksOldNames() || !w.hasChecks(name) {
 		w.forget(scopeSvcChecks + name)
 	}
 }
+
+// tracksOldNames reports whether a name that only checks still have keeps the index of these checks.
+func (format2) tracksOldNames() bool { return true }
 
 // hasChecks reports whether a check has the name of a service. After a service got another name, its checks
 // have the old one until they are written again.
@@ -314,6 +317,7 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	switch {
 	case tableServices.get(w.Txn, byName, name) != nil:
 		w.touch(idx, scopeSvcChecks+name, scopeHealth+name)
+	case !w.rules.tracksOldNames():
 	case w.hasChecks(name):
 		w.touch(idx, scopeSvcChecks+name)
 	default:

@@ -18,10 +18,12 @@ type rules interface {
 	ensureNode(idx uint64, n *wire.Node) *wire.Node
 	ensureService(idx uint64, node *wire.Node, svc *wire.NodeService) *wire.NodeService
 	ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck
+	tracksOldNames() bool
 	isSessionCheck(c *wire.HealthCheck) bool
 	dropSession(idx uint64, sess *wire.Session)
 	changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, done bool, err error)
 	reapTombstones(idx, upTo uint64) bool
+	inheritedRoots() []*wire.CARoot
 }
 
 type (
@@ -94,6 +96,9 @@ func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 	return w.putCheck(idx, cur, c)
 }
 
+// The index of a service's checks ends with its last instance, even if a restored check still has its name.
+func (format1) tracksOldNames() bool { return false }
+
 // Checks of the type "session" are like all others.
 func (format1) isSessionCheck(*wire.HealthCheck) bool { return false }
 
@@ -124,6 +129,9 @@ func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written 
 	}
 	return format2(w).changeKey(idx, op, e)
 }
+
+// The CA certificates that Consul has left do not count.
+func (format1) inheritedRoots() []*wire.CARoot { return nil }
 
 // The tombstones have an index of their own.
 func (w format1) reapTombstones(idx, upTo uint64) bool {
