@@ -15,7 +15,8 @@ import (
 // date and then sets Node.leadership. Lead waits for that and calls the duties.
 
 // leadership is a period in which this server leads and has applied everything that was
-// committed before. Its ctx ends with the period.
+// committed before. Its ctx ends with the period. Each period has its own pointer, so that
+// Lead can tell them apart.
 type leadership struct{ ctx context.Context }
 
 // retryBarrier is the pause before a new leader retries its barrier.

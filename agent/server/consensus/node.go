@@ -54,10 +54,8 @@ type Node struct {
 	restored uint64       // index of the snapshot that was restored at the start, or 0; set by start, never changed
 	resumed  atomic.Int64 // in Unix nanoseconds; older contacts are of resume and not of a leader
 
-	mu sync.Mutex // guards the fields below
-	// leadership is a period in which this server leads and has applied everything that was committed before, or nil.
-	// It ends with the period.
-	leadership *leadership
+	mu         sync.Mutex    // guards the fields below
+	leadership *leadership   // nil unless this server leads
 	changed    chan struct{} // closed and replaced when leadership changes
 }
 

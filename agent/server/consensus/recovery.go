@@ -66,7 +66,7 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	return nil
 }
 
-// metadata is the content of the file server_metadata.json. Consul writes it at each start, without Lictor.
+// metadata is the content of the file server_metadata.json. Consul writes it at each start, without the field Lictor.
 type metadata struct {
 	LastSeen int64 `json:"last_seen_unix"`
 	Lictor   bool  `json:"lictor,omitempty"` // Lictor has written it

@@ -138,12 +138,12 @@ func TestAServerOfAnotherClusterIsNotAdded(t *testing.T) {
 		c := servertest.NewRaftCluster(t)
 		n := c.First(nil)
 		other := servertest.NewRaftCluster(t)
-		foreign := other.Start("z", servertest.FoundsAlone)
-		expect.Eventually(t, "the other cluster has its leader", foreign.ReadyForConsistentReads)
+		stranger := other.Start("z", servertest.FoundsAlone)
+		expect.Eventually(t, "the other cluster has its leader", stranger.ReadyForConsistentReads)
 		c.Mu.Lock()
-		c.Nodes[foreign.Addr] = foreign
+		c.Nodes[stranger.Addr] = stranger
 		c.Mu.Unlock()
-		c.Join(foreign)
+		c.Join(stranger)
 		expect.Eventually(t, "it is refused", func() bool { return strings.Contains(n.Log.String(), "two clusters have joined each other's gossip") })
 		passes := c.LAN.Passes()
 		expect.Eventually(t, "more passes", func() bool { return c.LAN.Passes() > passes+40 })
