@@ -350,3 +350,18 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 		}
 	})
 }
+
+// Names, tags and tokens are bytes. Reads that differ only in invalid UTF-8 have different answers.
+func TestInvalidUTF8HasItsOwnAnswer(t *testing.T) {
+	a, _ := cachedAPI(t, Data{})
+	for _, path := range []string{"service/web%s?cached", "service/web?cached&tag=%s", "services?cached&node-meta=%s:a", "services?cached&token=%s"} {
+		for _, text := range []string{"%ff", "%fe", "%ef%bf%bd", "%5cufffd"} {
+			path := "/v1/catalog/" + fmt.Sprintf(path, text)
+			for _, want := range []string{"MISS", "HIT"} {
+				if got := serveOne(t, a, path).Header.Get("X-Cache"); got != want {
+					t.Errorf("%s: X-Cache %q, want %s", path, got, want)
+				}
+			}
+		}
+	}
+}

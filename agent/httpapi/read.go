@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"reflect"
 	"sync"
@@ -39,6 +41,9 @@ func (rd read) key(ignore func(*wire.QueryOptions)) (string, error) {
 	defer func() { *o = saved }()
 	ignore(o)
 	b, err := json.Marshal(rd.req)
+	if bytes.Contains(b, []byte(`\ufffd`)) { // JSON has this for every byte that is not UTF-8
+		b = fmt.Appendf(nil, "%#v", rd.req) // exact, but slower
+	}
 	return rd.name + " " + o.From + " " + string(b), err
 }
 
