@@ -237,7 +237,11 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Datacenter: r.dc(), Force: body.Force, WriteRequest: r.withToken()})
+	req := &wire.DropOldCAsRequest{Datacenter: r.dc(), Force: body.Force, WriteRequest: r.withToken()}
+	finish := func(w http.ResponseWriter, r *request) error {
+		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
+	}
+	return a.onServers(changeCA, finish)(w, r) // a client agent, too, first says what is wrong with the body
 }
 
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {

@@ -158,3 +158,22 @@ func TestAuthorityImport(t *testing.T) {
 		t.Errorf("%d %s", code, text)
 	}
 }
+
+// A client agent refuses what only servers do, and does not ask them.
+func TestRoutesOfServersOnAClientAgent(t *testing.T) {
+	f := newFake(t, 1)
+	f.client = true
+	_, addr := serve(t, Config{Backend: f}, false)
+	for request, what := range map[string]string{
+		"PUT /v1/authority/rotate":          "change its CA",
+		"PUT /v1/authority/finish":          "change its CA",
+		"PUT /v1/authority/revoke/n":        "revoke its certificates",
+		"PUT /v1/authority/join-token":      "manage its join tokens",
+		"DELETE /v1/authority/join-token/x": "manage its join tokens",
+		"GET /v1/authority/join-tokens":     "manage its join tokens",
+		"PUT /v1/operator/evict/n":          "shut out a machine",
+	} {
+		answerHas(t, addr, request, 403, "only the servers of a datacenter "+what)
+	}
+	golden{"PUT", "/v1/authority/finish", "{", 400, ""}.check(t, addr)
+}

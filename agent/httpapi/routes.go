@@ -111,7 +111,7 @@ func (a *API) table() []route {
 		{"/v1/authority", get, anyone, operatorRights, a.authorityStatus},
 		{"/v1/authority/import", put, authority, managerRights, a.authorityImport},
 		{"/v1/authority/rotate", put, authority, byServers, a.onServers(changeCA, a.authorityRotate)},
-		{"/v1/authority/finish", put, authority, byServers, a.onServers(changeCA, a.authorityFinish)},
+		{"/v1/authority/finish", put, authority, byServers, a.authorityFinish},
 		{"/v1/authority/revoke/", put, authority, byServers, named("the name of the node", a.onServers(revokeCertificates, a.authorityRevoke))},
 		{"/v1/authority/join-token", put, authority, byServers, a.onServers(manageJoinTokens, a.joinTokenCreate)},
 		{joinTokenPath, []string{http.MethodDelete}, authority, byServers, named("the ID of the join token", a.onServers(manageJoinTokens, a.joinTokenRevoke))},
