@@ -1,11 +1,10 @@
 package data
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"lictor/agent/acl"
@@ -201,9 +200,7 @@ func returnsTheSame(a, b *wire.PreparedQuery) bool {
 	if a.Template != b.Template || a.Template.Type != "" && a.Name != b.Name { // the name is part of what a template looks for
 		return false
 	}
-	x, errX := json.Marshal(a.Service)
-	y, errY := json.Marshal(b.Service)
-	return errX == nil && errY == nil && bytes.Equal(x, y)
+	return reflect.DeepEqual(a.Service, b.Service)
 }
 
 // queryToken returns the token with whose rights a query runs: its own, or that of the caller.
