@@ -367,6 +367,7 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	made := regexp.MustCompile(`\b(?:call\.Read|call\.ReadAs|reads|listsTokens)\([\w.]+, wire\.Method(\w+)`)
+	inCode := strings.NewReplacer(wire.MethodTakeoverMeshData, "TakeoverMeshData", ".", "") // that one has another name on the wire
 	found := 0
 	for _, file := range append(files, rooms...) {
 		source, err := os.ReadFile(file)
@@ -375,7 +376,7 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 		}
 		for _, m := range made.FindAllSubmatch(source, -1) {
 			found++
-			if !slices.ContainsFunc(listed, func(name string) bool { return strings.ReplaceAll(name, ".", "") == string(m[1]) }) {
+			if !slices.ContainsFunc(listed, func(name string) bool { return inCode.Replace(name) == string(m[1]) }) {
 				t.Errorf("%s: %s is not in waits", file, m[1])
 			}
 		}
