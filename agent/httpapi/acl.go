@@ -115,7 +115,7 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bool) error {
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)
-	if err := o.api.write(r, o.rpc.set, req, stored); err != nil {
+	if err := o.api.callServers(r, o.rpc.set, req, stored); err != nil {
 		return err
 	}
 	if err := o.checkStored(r, req, stored); err != nil {

@@ -22,7 +22,7 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 	id := *o.id(stored)
 	result := id + " is stored without them"
 	undo := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: req.Datacenter, WriteRequest: req.WriteRequest}
-	if req.Create && o.api.write(r, o.rpc.delete, undo, nil) == nil {
+	if req.Create && o.api.callServers(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing is stored"
 	}
 	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not know these fields: %s; %s. Leave them out, or upgrade the servers",

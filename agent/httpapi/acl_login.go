@@ -52,7 +52,7 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.ACLOIDCAuthURLRequest{AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc()}
 	var login struct{ AuthURL string }
-	if err := a.write(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
+	if err := a.callServers(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, login)

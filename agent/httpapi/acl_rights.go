@@ -76,7 +76,7 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	}
 	r.putToken(req)
 	var answers []wire.ACLAuthorization
-	if err := a.write(r, wire.MethodACLAuthorize, req, &answers); err != nil {
+	if err := a.callServers(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, orEmpty(answers))
@@ -121,7 +121,7 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 // aclReplication answers how a secondary datacenter copies tokens and policies.
 func (a *API) aclReplication(w http.ResponseWriter, r *request) error {
 	var status wire.ACLReplicationStatus
-	if err := a.write(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
+	if err := a.callServers(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
 		return err
 	}
 	status.LastSuccess, status.LastError = status.LastSuccess.UTC(), status.LastError.UTC()

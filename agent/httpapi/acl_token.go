@@ -164,7 +164,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 		}
 	}
 	t := &wire.ACLToken{}
-	err := a.write(r, wire.MethodACLBootstrapTokens, req, t)
+	err := a.callServers(r, wire.MethodACLBootstrapTokens, req, t)
 	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
 		return failure(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
 	}

@@ -36,7 +36,7 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
-	err := a.write(r, wire.MethodOperatorAreaList, req, &reply)
+	err := a.callServers(r, wire.MethodOperatorAreaList, req, &reply)
 	return reply.Areas, err
 }
 
@@ -57,7 +57,7 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	}
 	if r.Method == http.MethodDelete {
 		req := &wire.AreaRequest{Datacenter: r.dc(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.withToken()}
-		return empty(w, a.write(r, wire.MethodOperatorAreaApply, req, new(string)))
+		return empty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -86,7 +86,7 @@ func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.A
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, now.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
-	if err := a.write(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
+	if err := a.callServers(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, reply)
@@ -127,7 +127,7 @@ func (a *API) areaJoin(w http.ResponseWriter, r *request, id string) error {
 		return err
 	}
 	var reply wire.AreaJoinReply
-	if err := a.write(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
+	if err := a.callServers(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, reply.Joined)

@@ -145,7 +145,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.putToken(list)
-		if err := a.write(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
+		if err := a.callServers(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
 		open, now := 0, time.Now()
@@ -245,7 +245,7 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
-	err := a.write(r, method, req, nil)
+	err := a.callServers(r, method, req, nil)
 	if errors.Is(err, wire.ErrOldCANeeded) {
 		return failure(http.StatusConflict, "%s", err)
 	}

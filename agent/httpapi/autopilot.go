@@ -63,7 +63,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 		req.CAS, c.ModifyIndex = true, index
 	}
 	var done bool
-	if err := a.write(r, wire.MethodOperatorAutopilotSetConfiguration, req, &done); err != nil {
+	if err := a.callServers(r, wire.MethodOperatorAutopilotSetConfiguration, req, &done); err != nil {
 		return err
 	}
 	return a.writeBool(w, r, done)

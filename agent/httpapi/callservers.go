@@ -164,8 +164,8 @@ func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind r
 	return reply, nil
 }
 
-// write calls a method of the servers that changes data or has no metadata.
-func (a *API) write(r *request, method string, args, reply any) error {
+// callServers calls a method of the servers that changes data or has no metadata.
+func (a *API) callServers(r *request, method string, args, reply any) error {
 	err := a.cfg.Backend.RPC(r.Context(), method, args, reply)
 	if r.audit != nil {
 		auditCall(r.audit, args, reply, err == nil)
@@ -179,20 +179,20 @@ func (a *API) readOnce(r *request, method string, req wire.ReadRequest, reply an
 		return err
 	}
 	req.Options().MinQueryIndex = 0
-	return a.write(r, method, req, reply)
+	return a.callServers(r, method, req, reply)
 }
 
-// relay calls a method like write, and answers with its reply, to which reply points.
+// relay calls a method like callServers, and answers with its reply, to which reply points.
 func (a *API) relay(w http.ResponseWriter, r *request, method string, args, reply any) error {
-	if err := a.write(r, method, args, reply); err != nil {
+	if err := a.callServers(r, method, args, reply); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, reply)
 }
 
-// confirm calls a method like write, and answers with true.
+// confirm calls a method like callServers, and answers with true.
 func (a *API) confirm(w http.ResponseWriter, r *request, method string, args, reply any) error {
-	if err := a.write(r, method, args, reply); err != nil {
+	if err := a.callServers(r, method, args, reply); err != nil {
 		return err
 	}
 	return a.writeBool(w, r, true)

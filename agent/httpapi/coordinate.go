@@ -40,7 +40,7 @@ func (a *API) withCoordinates(h handler) handler {
 
 func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 	var maps []wire.DatacenterMap
-	if err := a.write(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
+	if err := a.callServers(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
 	type shown struct {
@@ -90,5 +90,5 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *request) error {
 		return failure(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.putToken(req)
-	return empty(w, a.write(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
+	return empty(w, a.callServers(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

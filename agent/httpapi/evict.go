@@ -29,7 +29,7 @@ func (a *API) evict(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.EvictRequest{Datacenter: r.dc(), Node: r.name(), Force: body.Force, WriteRequest: r.withToken()}
 	var reply wire.EvictReply
-	if err := a.write(r, wire.MethodSecureEvict, req, &reply); err != nil {
+	if err := a.callServers(r, wire.MethodSecureEvict, req, &reply); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, Eviction{

@@ -72,7 +72,7 @@ func (a *API) joinTokens(w http.ResponseWriter, r *request) error {
 // joinTokenRevoke makes the join token in the path useless.
 func (a *API) joinTokenRevoke(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	err := a.write(r, wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}, nil)
+	err := a.callServers(r, wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}, nil)
 	if err != nil && wire.Error(err.Error()).Is(wire.ErrNoJoinToken) {
 		return failure(http.StatusNotFound, "There is no join token %.64q", id)
 	}

@@ -190,7 +190,7 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 // it was applied, any other with true.
 func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) error {
 	var done bool
-	if err := a.write(r, wire.MethodKVSApply, req, &done); err != nil {
+	if err := a.callServers(r, wire.MethodKVSApply, req, &done); err != nil {
 		return err
 	}
 	return a.writeBool(w, r, done || req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree)

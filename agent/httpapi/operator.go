@@ -40,7 +40,7 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return empty(w, a.write(r, method, req, &wire.Empty{}))
+	return empty(w, a.callServers(r, method, req, &wire.Empty{}))
 }
 
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
@@ -101,5 +101,5 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
 
 // takeoverFinish lets the cluster use everything that only this program has.
 func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
-	return empty(w, a.write(r, wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
+	return empty(w, a.callServers(r, wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
 }

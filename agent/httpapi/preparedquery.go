@@ -77,7 +77,7 @@ func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (stri
 		req.Query.ID = id
 	}
 	var reply string
-	err := a.write(r, wire.MethodPreparedQueryApply, req, &reply)
+	err := a.callServers(r, wire.MethodPreparedQueryApply, req, &reply)
 	return reply, err
 }
 

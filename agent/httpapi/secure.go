@@ -44,7 +44,7 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.Encryp
 // verifyByServer lets a server of a datacenter test the members of its pools.
 func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error {
 	var reply wire.VerifyEncryptionReply
-	err := a.write(r, wire.MethodOperatorVerifyEncryption, &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
+	err := a.callServers(r, wire.MethodOperatorVerifyEncryption, &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
-		if err := a.write(r, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
+		if err := a.callServers(r, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
 			return err
 		}
 		return a.writeJSON(w, r, SecureStatus{convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })})
@@ -114,7 +114,7 @@ func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
 		return failure(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
-	if err := a.write(r, wire.MethodSecureSet, req, &reply); err != nil {
+	if err := a.callServers(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{orEmpty(reply.Unreachable)})

@@ -67,7 +67,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
 	var created struct{ ID string }
-	if err := a.write(r, wire.MethodSessionApply, req, &created.ID); err != nil {
+	if err := a.callServers(r, wire.MethodSessionApply, req, &created.ID); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, created)
@@ -87,7 +87,7 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	req := r.ofSession()
 	r.putToken(req)
 	reply := &wire.IndexedSessions{}
-	if err := a.write(r, wire.MethodSessionRenew, req, reply); err != nil {
+	if err := a.callServers(r, wire.MethodSessionRenew, req, reply); err != nil {
 		return err
 	}
 	if len(reply.Sessions) == 0 {

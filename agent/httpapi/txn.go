@@ -146,7 +146,7 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
 	var reply wire.TxnResponse
-	if err := a.write(r, wire.MethodTxnApply, req, &reply); err != nil {
+	if err := a.callServers(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
 	return a.writeTxn(w, r, &reply, nil)
