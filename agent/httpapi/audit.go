@@ -33,9 +33,8 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	if a.isPage(path) { // the requests of the page to this API have the details
 		c = a.pageCredential(r)
 	} else {
-		q, _ := parseParams(r.URL.RawQuery) // such a request is refused later, like one with two tokens
-		c, _ = a.credentialOf(r, q)
-		line.Params = auditedParams(path, q)
+		sent := a.parse(w, r) // if that fails, the request is refused later
+		c, line.Params = sent.credential, auditedParams(path, sent.q)
 	}
 	line.Secret, line.AgentToken = c.secret, string(c.slot)
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
@@ -57,14 +56,6 @@ func (w *timedWriter) endAudit(r *http.Request) {
 		status = statusHungUp
 	}
 	w.audit.End(status)
-}
-
-// auditOf returns the entry of the request that w answers, or nil.
-func auditOf(w http.ResponseWriter) *audit.Entry {
-	if t, ok := w.(*timedWriter); ok {
-		return t.audit
-	}
-	return nil
 }
 
 // user returns who has opened the connection on this machine, or "" if that is not known.

@@ -25,6 +25,25 @@ const (
 	tokenParam  = "token"
 )
 
+// parsed has the parameters and the token of a request. Invalid parameters have no token.
+type parsed struct {
+	q                  params
+	credential         credential
+	badQuery, badToken error
+	done               bool
+}
+
+// parse reads the parameters and the token of a request once, so the audit log names the token with which the request runs.
+func (a *API) parse(w *timedWriter, r *http.Request) *parsed {
+	p := &w.sent
+	if !p.done {
+		p.q, p.badQuery = parseParams(r.URL.RawQuery)
+		p.credential, p.badToken = a.credentialOf(r, p.q)
+		p.done = true
+	}
+	return p
+}
+
 // credentialOf returns the token of a request: from ?token, X-Consul-Token or Authorization,
 // in this order, or else this agent's own token for requests without one.
 //

@@ -93,6 +93,9 @@ func (a *API) publicPath(path string) string {
 
 // hideStrayToken hides a token in a path or a value. It gets there if a script appends it to a URL with the wrong one of ? and &.
 func hideStrayToken(text string) string {
+	if !strings.Contains(text, "=") {
+		return text
+	}
 	for _, mark := range []string{"?token=", "&token="} {
 		if before, _, found := strings.Cut(text, mark); found {
 			text = before + mark + wire.HiddenToken

@@ -283,7 +283,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 }
 
 // dispatch hands a request to its route, to the profiles or to the web pages.
-func (a *API) dispatch(w http.ResponseWriter, r *http.Request) error {
+func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	path := r.URL.Path
 	if err := a.admit(r, path); err != nil {
 		return err
@@ -312,10 +312,8 @@ func (a *API) dispatch(w http.ResponseWriter, r *http.Request) error {
 
 // serveProfile has the handlers of net/http/pprof without cmdline, because the command line may have a gossip key. There
 // is no http.ServeMux, because it resolves ".." in names.
-func (a *API) serveProfile(w http.ResponseWriter, r *http.Request) {
-	q, _ := parseParams(r.URL.RawQuery) // invalid parameters have no token
-	credential, err := a.credentialOf(r, q)
-	if err != nil || a.require(&request{Request: r, credential: credential}, acl.Operator, "", acl.Read) != nil {
+func (a *API) serveProfile(w *timedWriter, r *http.Request) {
+	if sent := a.parse(w, r); sent.badToken != nil || a.require(&request{Request: r, credential: sent.credential}, acl.Operator, "", acl.Read) != nil {
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
@@ -373,6 +371,7 @@ type timedWriter struct {
 
 	status int          // of the answer; 0 until that begins
 	audit  *audit.Entry // nil without an audit log, and after the request was parked
+	sent   parsed       // see API.parse
 }
 
 // WriteHeader tells the client to use another connection if the agent stops.
@@ -462,7 +461,7 @@ func (a *API) refuseBlocked(path string) error {
 }
 
 // serve checks the method and the caller of a request for a route, and measures the answer.
-func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) error {
+func (a *API) serve(w *timedWriter, r *http.Request, row *compiled) error {
 	h := w.Header()
 	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()
 	// Handlers take HEAD for GET, and net/http drops the body. It would wait for the end of a stream or a snapshot.
@@ -492,22 +491,19 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, row *compiled) error
 }
 
 // run parses the parameters and the limits that all routes share, and calls the handler.
-func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bool) error {
-	q, err := parseParams(r.URL.RawQuery)
-	if err != nil {
-		return failure(http.StatusBadRequest, "Invalid query string: %.200s", err)
+func (a *API) run(w *timedWriter, r *http.Request, row *compiled, head bool) error {
+	sent := a.parse(w, r)
+	if sent.badQuery != nil {
+		return failure(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
 	}
-	if err := refuseUnsupported(q, r.Header); err != nil {
-		return err
-	}
-	credential, err := a.credentialOf(r, q)
-	if err != nil {
+	q, credential := sent.q, sent.credential
+	if err := cmp.Or(refuseUnsupported(q, r.Header), sent.badToken); err != nil {
 		return err
 	}
 	if a.cfg.Backend.AccessControl().Report {
 		credential.from = remoteAddr(r).String()
 	}
-	req := &request{Request: r, credential: credential, row: row, q: q, head: head, held: a.held(r), audit: auditOf(w)}
+	req := &request{Request: r, credential: credential, row: row, q: q, head: head, held: a.held(r), audit: w.audit}
 	defer req.held.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err
@@ -527,7 +523,7 @@ func (a *API) run(w http.ResponseWriter, r *http.Request, row *compiled, head bo
 			defer func() { cancel(); <-checked }()
 		}
 	}
-	err = a.authorized(w, req)
+	err := a.authorized(w, req)
 	if req.held.refused == nil {
 		return err
 	}

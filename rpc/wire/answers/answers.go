@@ -15,6 +15,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 
 	"lictor/rpc/wire"
 )
@@ -22,7 +23,7 @@ import (
 // appendString appends s as a JSON string, with the same escapes as encoding/json.
 func appendString(b []byte, s string) []byte {
 	for i := range len(s) {
-		if c := s[i]; c < ' ' || c >= 0x7f || c == '"' || c == '\\' || c == '<' || c == '>' || c == '&' {
+		if !literal[s[i]] {
 			return appendEscaped(b, s)
 		}
 	}
@@ -30,6 +31,14 @@ func appendString(b []byte, s string) []byte {
 	b = append(b, s...)
 	return append(b, '"')
 }
+
+// literal has the bytes that encoding/json writes as they are.
+var literal = func() (set [256]bool) {
+	for c := ' '; c < 0x7f; c++ {
+		set[c] = !strings.ContainsRune(`"\<>&`, c)
+	}
+	return set
+}()
 
 func appendEscaped(b []byte, s string) []byte {
 	q, err := json.Marshal(s)
