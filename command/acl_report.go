@@ -49,7 +49,7 @@ func lately(uses []wire.ACLUse, d time.Duration) []wire.ACLUse {
 	return slices.DeleteFunc(uses, func(u wire.ACLUse) bool { return time.Since(u.Last) > d })
 }
 
-// readReport asks the servers for the report, and warns of what it does not have.
+// readReport asks the servers for the report, and warns if it is incomplete.
 func readReport(in *invocation) (r wire.ACLReportReply, err error) {
 	if _, err := in.api().Raw().Query("/v1/acl/report", &r, in.query()); err != nil {
 		return r, fmt.Errorf("Error reading the report: %w", err)

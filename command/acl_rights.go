@@ -30,7 +30,7 @@ func roleRights(r *api.ACLRole) aclRights {
 	return aclRights{dropNil(r.Policies), nil, dropNil(r.ServiceIdentities), dropNil(r.NodeIdentities), dropNil(r.TemplatedPolicies)}
 }
 
-// dropNil returns a list that an agent sent without nil.
+// dropNil returns a copy of list without its nil items.
 func dropNil[T any](list []*T) []*T {
 	return slices.DeleteFunc(slices.Clone(list), func(v *T) bool { return v == nil })
 }

@@ -112,8 +112,8 @@ func (c *Caller) MaySome(res Resource, prefix string, want Level) bool {
 	return c != nil && (c.Observe != nil && res != ACL || c.rules.AllowSome(res, prefix, want))
 }
 
-// MayOther is MaySome for something that does not exist: whoever may do it elsewhere may try it. Report mode notes the name
-// that the caller has given.
+// MayOther checks a request for something that does not exist. Like MaySome, it permits a caller who has the right for any
+// name. Report mode notes the name that the caller has given.
 func (c *Caller) MayOther(res Resource, name string, want Level) bool {
 	return c != nil && c.decided(Permission{res, name, want}, c.rules.AllowSome(res, "", want))
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// decoder reads msgpack into the types of format.go, in the one form in which Consul writes each value.
+// decoder reads msgpack into the types of format.go. It accepts each value only in the form that Consul writes.
 type decoder struct {
 	b      []byte // what is still to be read
 	sparse bool   // fields may be left out if they may be zero

@@ -108,7 +108,7 @@ func (k metadataKind) encode(objects []any) ([]byte, error) {
 	return json.Marshal(objects[0])
 }
 
-// decodeAt returns the objects in a text, with the indexes of the text. Each CA certificate has its own CreateIndex.
+// decodeAt decodes the objects in text, and gives them the indexes in at. A CA certificate keeps its own CreateIndex.
 func (k metadataKind) decodeAt(text []byte, at wire.RaftIndex) ([]any, error) {
 	objects, err := k.decode(text)
 	if err != nil {
