@@ -3,6 +3,7 @@ package test
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -40,6 +41,18 @@ func startS3(t *testing.T, c *harness.Cluster) string {
 	must(t, err)
 	cmd := exec.Command(weed, "-logtostderr", "server", "-dir=.", "-ip="+ip, "-master.telemetry=false", "-master.volumeSizeLimitMB=16", "-volume.max=100", "-volume.minFreeSpace=0",
 		"-filer", "-filer.localSocket=filer.sock", "-s3", "-s3.config=s3.json", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0")
+	// The parts of SeaweedFS call each other through sockets in /tmp, whose names have only the gRPC port. With the same
+	// ports, one server takes the sockets of another. No other test gets a port that is taken on 127.0.0.1.
+	for _, part := range []string{"master", "volume", "filer", "s3"} {
+		taken, err := net.Listen("tcp", "127.0.0.1:0")
+		must(t, err)
+		port := taken.Addr().(*net.TCPAddr).Port
+		cmd.Args = append(cmd.Args, fmt.Sprintf("-%s.port.grpc=%d", part, port))
+		t.Cleanup(func() {
+			os.Remove(fmt.Sprintf("/tmp/seaweedfs-%s-grpc-%d.sock", part, port))
+			taken.Close()
+		})
+	}
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, []string{"HOME=" + dir, "TMPDIR=" + dir, "AWS_EC2_METADATA_DISABLED=true"}, log, log
 	must(t, cmd.Start())
 	t.Cleanup(func() {
