@@ -30,6 +30,7 @@ type machine struct {
 	refuse  error // result of Restore
 
 	restoring func() // called by Restore before the state changes; may be nil
+	saving    func() // called by Snapshot; may be nil
 }
 
 func (m *machine) Apply(l *raft.Log) any {
@@ -75,6 +76,9 @@ func (i image) Persist(s raft.SnapshotSink) error {
 func (image) Release() {}
 
 func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
+	if m.saving != nil {
+		m.saving()
+	}
 	b, err := json.Marshal(m.all())
 	return image(b), err
 }

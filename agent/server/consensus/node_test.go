@@ -406,6 +406,27 @@ func whole(state string) func() (io.Reader, int64, error) {
 	return func() (io.Reader, int64, error) { return strings.NewReader(state), int64(len(state)), nil }
 }
 
+// Raft refuses a snapshot of a state that lacks the newest list of servers.
+func TestSnapshotWhileAServerIsAdded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := leader(t, newNetwork(t).start("one", t.TempDir(), alone))
+		s.put(t, "a")
+		s.fsm.saving = sync.OnceFunc(func() {
+			s.Raft().AddNonvoter("two", "127.0.0.1:1", 0, 0)
+			time.Sleep(time.Second) // simulated: the change is committed, and waits for the state machine
+		})
+		meta, r, err := s.Snapshot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Close()
+		if got := meta.Configuration.Servers; len(got) != 2 {
+			t.Errorf("the snapshot has the servers %v", got)
+		}
+	})
+}
+
 func TestASnapshotIsRestoredOnEveryServer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -122,11 +123,23 @@ func (n *Node) AwaitRemoval(ctx context.Context) error {
 	})
 }
 
+// snapshotPatience limits how long a snapshot waits for a change of the servers. Without a leader, the change is never applied.
+const snapshotPatience = 5 * time.Second
+
 // Snapshot takes a snapshot of the state that this server has applied, and opens it. The
 // caller closes the reader.
 func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	f := n.raft.Snapshot()
-	err := n.waitFuture(ctx, f)
+	var f raft.SnapshotFuture
+	var err error
+	end := time.Now().Add(snapshotPatience)
+	if ended := n.await(ctx, 50*time.Millisecond, func() bool {
+		f = n.raft.Snapshot()
+		err = n.waitFuture(ctx, f)
+		// Raft refuses while a server is added or removed, and has only a text for that.
+		return err == nil || !strings.HasPrefix(err.Error(), "cannot take snapshot now") || time.Now().After(end)
+	}); ended != nil {
+		return nil, nil, ended
+	}
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		list, err := n.store.snaps.List()
 		if err != nil {
