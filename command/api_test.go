@@ -273,7 +273,7 @@ func TestServices(t *testing.T) {
 		{name: "a file", args: []string{"services", "register", one}, answers: put, out: "Registered service: web\n", asked: []string{
 			ask + `{"Name":"web","Tags":["v1"],"TaggedAddresses":{"lan":{"Address":"10.0.0.1","Port":81}},"Port":80,"Token":"s3cret","Checks":[{"HTTP":"http://localhost/","Header":{"x":["y"]},"Interval":"10s"}]}`}},
 		{name: "several", args: []string{"services", "register", two}, answers: put, out: "Registered service: a\nRegistered service: b\n", asked: []string{
-			ask + `{"ID":"a1","Name":"a","Checks":[{"TTL":"30s","DeregisterCriticalServiceAfter":"5m0s"}]}`, ask + `{"Name":"b"}`}},
+			ask + `{"ID":"a1","Name":"a","Checks":[{"DeregisterCriticalServiceAfter":"5m0s","TTL":"30s"}]}`, ask + `{"Name":"b"}`}},
 		{name: "flags", args: words("services register -name=web -id=w1 -port=80 -address=10.0.0.1 -tag=a -tag=b -meta=k=v -tagged-address=lan=10.0.0.2:81"), answers: put, out: "Registered service: web\n", asked: []string{
 			ask + `{"ID":"w1","Name":"web","Tags":["a","b"],"Address":"10.0.0.1","TaggedAddresses":{"lan":{"Address":"10.0.0.2","Port":81}},"Port":80,"Meta":{"k":"v"}}`}},
 		{name: "nothing", args: words("services register"), status: 1, errOut: "~Service registration requires at least one argument or flags.\n"},
