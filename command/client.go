@@ -36,10 +36,9 @@ type agentClient interface {
 	// Encryption returns how the agents that req selects encrypt their traffic. If self is
 	// set, it returns only the report of the connected agent.
 	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
-	// VerifyEncryption makes the agent test what the ports of every live member accept.
-	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
-	// VerifyDatacenter has a server of a datacenter do that.
-	VerifyDatacenter(ctx context.Context, dc string) (*proof.Report, error)
+	// VerifyEncryption makes the agent test what the ports of every live member accept. Unless dc
+	// is "", a server of that datacenter does it.
+	VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error)
 	// FireEvent returns the event's id.
 	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
 	// Monitor calls line for each log line. It returns nil when ctx is done, and

@@ -258,15 +258,9 @@ func (h *httpClient) Encryption(_ context.Context, req wire.EncryptionRequest, s
 	return &out, h.explain(err)
 }
 
-func (h *httpClient) VerifyEncryption(_ context.Context, lanOnly bool) (*proof.Report, error) {
+func (h *httpClient) VerifyEncryption(_ context.Context, dc string, lanOnly bool) (*proof.Report, error) {
 	var out proof.Report
-	_, err := h.Raw().Write("/v1/operator/encryption/verify", map[string]bool{"LANOnly": lanOnly}, &out, nil)
-	return &out, h.explain(err)
-}
-
-func (h *httpClient) VerifyDatacenter(_ context.Context, dc string) (*proof.Report, error) {
-	var out proof.Report
-	_, err := h.Raw().Write("/v1/operator/encryption/verify", struct{}{}, &out, &api.WriteOptions{Datacenter: dc})
+	_, err := h.Raw().Write("/v1/operator/encryption/verify", map[string]bool{"LANOnly": lanOnly}, &out, &api.WriteOptions{Datacenter: dc})
 	return &out, h.explain(err)
 }
 

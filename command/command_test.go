@@ -106,11 +106,10 @@ func (f *fakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, se
 	return f.status, f.call("encryption")
 }
 
-func (f *fakeAgent) VerifyDatacenter(context.Context, string) (*proof.Report, error) {
-	return nil, errors.New("no path to the datacenter")
-}
-
-func (f *fakeAgent) VerifyEncryption(context.Context, bool) (*proof.Report, error) {
+func (f *fakeAgent) VerifyEncryption(_ context.Context, dc string, _ bool) (*proof.Report, error) {
+	if dc != "" {
+		return nil, errors.New("no path to the datacenter")
+	}
 	return &proof.Report{}, f.call("encryption verify")
 }
 

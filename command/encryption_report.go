@@ -65,10 +65,7 @@ func (o *encryptionReportOptions) write(ctx context.Context, in *invocation, c a
 		return in.fail("Error asking for the cluster's encryption: %s", err)
 	}
 	source := report.Source{Status: status, Verify: func(dc string) (*proof.Report, error) {
-		if dc == "" {
-			return c.VerifyEncryption(ctx, false)
-		}
-		return c.VerifyDatacenter(ctx, dc)
+		return c.VerifyEncryption(ctx, dc, false)
 	}}
 	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, true); err == nil && len(self.Rows) == 1 { // it needs another right
 		source.From = self.Rows[0].Node + "." + self.Rows[0].Datacenter

@@ -25,7 +25,7 @@ var encryptionVerifyCommand = &command{
 		asJSON := fs.Bool("json", false, "Print the whole report as JSON.")
 		lan := fs.Bool("lan", false, "Test only the LAN pool, and not the gossip between servers of all datacenters.")
 		return func(in *invocation) int {
-			r, err := in.agent().VerifyEncryption(in.ctx, *lan)
+			r, err := in.agent().VerifyEncryption(in.ctx, "", *lan)
 			if err != nil {
 				return in.fail("Error verifying the encryption: %s", err)
 			}

@@ -154,14 +154,10 @@ func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, sel
 	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption, &encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self})
 }
 
-// VerifyEncryption makes the agent probe what the ports of every live member accept.
-func (c *Client) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {
-	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly})
-}
-
-// VerifyDatacenter has a server of a datacenter do that.
-func (c *Client) VerifyDatacenter(ctx context.Context, dc string) (*proof.Report, error) {
-	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{Datacenter: dc})
+// VerifyEncryption makes the agent probe what the ports of every live member accept. Unless dc is "", a server
+// of that datacenter does it, and lanOnly has no effect.
+func (c *Client) VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error) {
+	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly, Datacenter: dc})
 }
 
 // FireEvent sends a user event to a datacenter and returns its ID. dc is "" for the agent's datacenter.

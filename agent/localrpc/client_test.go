@@ -60,10 +60,10 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if err != nil || len(res) != 1 || res[0].PrimaryKeys[testKey] != 1 || res[0].NumNodes != 1 {
 		t.Fatal(res, err)
 	}
-	if remote, err := c.VerifyDatacenter(ctx, "dc2"); err != nil || remote.Datacenter != "dc2" {
-		t.Errorf("VerifyDatacenter: %+v, %v", remote, err)
+	if remote, err := c.VerifyEncryption(ctx, "dc2", false); err != nil || remote.Datacenter != "dc2" {
+		t.Errorf("VerifyEncryption in dc2: %+v, %v", remote, err)
 	}
-	proved, err := c.VerifyEncryption(ctx, true)
+	proved, err := c.VerifyEncryption(ctx, "", true)
 	if err != nil || !proved.Strict || len(proved.Members) != 1 || !slices.Equal(proved.Members[0].Checks, []proof.Check{{Probe: proof.HTTP, Saw: "closed", OK: true}}) {
 		t.Fatal(proved, err)
 	}
