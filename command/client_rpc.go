@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
 	"lictor/rpc/wire"
 )
@@ -55,5 +56,5 @@ func (r *rpcClient) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*w
 			return nil, advise(err, string(wire.ErrNoServers)+": "+quorum(members, nil), "")
 		}
 	}
-	return res, cmp.Or(err, keyringFailure(res))
+	return res, cmp.Or(err, httpapi.KeyringErrors(res, clean))
 }

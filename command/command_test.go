@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
 	"lictor/rpc/wire"
 )
@@ -467,13 +468,13 @@ func TestMonitorUntilInterrupted(t *testing.T) {
 }
 
 func TestKeyringFailureText(t *testing.T) {
-	if err := keyringFailure(poolKeys()); err != nil {
+	if err := httpapi.KeyringErrors(poolKeys(), clean); err != nil {
 		t.Errorf("no failure, but %v", err)
 	}
-	err := keyringFailure([]*wire.KeyringResponse{
+	err := httpapi.KeyringErrors([]*wire.KeyringResponse{
 		{WAN: true, Error: "2/2 nodes reported failure", Messages: map[string]string{"b": "no\x1b", "a": "no"}},
 		{Datacenter: "dc1"},
-	})
+	}, clean)
 	want := "3 errors occurred:\n\t* WAN error: 2/2 nodes reported failure\n\t* a: no\n\t* b: no\\x1b"
 	if err == nil || err.Error() != want {
 		t.Errorf("error is %q, want %q", err, want)

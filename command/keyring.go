@@ -189,29 +189,3 @@ func (o *keyringOptions) format(responses []*wire.KeyringResponse) string {
 	}
 	return strings.Join(pools, "\n\n")
 }
-
-// keyringFailure is the error of answers in which a pool or a node failed, in
-// the shape that the HTTP API gives it. Nil where none did.
-func keyringFailure(responses []*wire.KeyringResponse) error {
-	var lines []string
-	for _, r := range responses {
-		if r.Error == "" {
-			continue
-		}
-		pool := "WAN"
-		if !r.WAN {
-			pool = r.Datacenter + " (LAN)"
-		}
-		lines = append(lines, fmt.Sprintf("%s error: %s", clean(pool), clean(r.Error)))
-		for _, node := range slices.Sorted(maps.Keys(r.Messages)) {
-			lines = append(lines, fmt.Sprintf("%s: %s", clean(node), clean(r.Messages[node])))
-		}
-	}
-	switch len(lines) {
-	case 0:
-		return nil
-	case 1:
-		return fmt.Errorf("1 error occurred:\n\t* %s", lines[0])
-	}
-	return fmt.Errorf("%d errors occurred:\n\t* %s", len(lines), strings.Join(lines, "\n\t* "))
-}

@@ -71,8 +71,8 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return rpcError(err)
 	}
-	if err := keyringErrors(reply.Responses); err != nil {
-		return err
+	if err := KeyringErrors(reply.Responses, func(line string) string { return line }); err != nil {
+		return fmt.Errorf("%w\n\n", err)
 	}
 	if r.Method != http.MethodGet {
 		return empty(w, nil)
@@ -82,9 +82,9 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	}))
 }
 
-// keyringErrors combines the errors of pools and nodes into one, in the format that
-// clients know. It returns nil if nothing failed.
-func keyringErrors(responses []*wire.KeyringResponse) error {
+// KeyringErrors combines the errors of pools and nodes into one, in the format that
+// clients know. It passes each line through escape, and returns nil if nothing failed.
+func KeyringErrors(responses []*wire.KeyringResponse, escape func(string) string) error {
 	var lines []string
 	for _, p := range responses {
 		if p.Error == "" {
@@ -94,18 +94,18 @@ func keyringErrors(responses []*wire.KeyringResponse) error {
 		if p.WAN {
 			pool = "WAN"
 		}
-		lines = append(lines, pool+" error: "+p.Error)
+		lines = append(lines, escape(pool+" error: "+p.Error))
 		for _, n := range slices.Sorted(maps.Keys(p.Messages)) {
-			lines = append(lines, n+": "+p.Messages[n])
+			lines = append(lines, escape(n+": "+p.Messages[n]))
 		}
 	}
 	switch len(lines) {
 	case 0:
 		return nil
 	case 1:
-		return fmt.Errorf("1 error occurred:\n\t* %s\n\n", lines[0])
+		return fmt.Errorf("1 error occurred:\n\t* %s", lines[0])
 	}
-	return fmt.Errorf("%d errors occurred:\n\t* %s\n\n", len(lines), strings.Join(lines, "\n\t* "))
+	return fmt.Errorf("%d errors occurred:\n\t* %s", len(lines), strings.Join(lines, "\n\t* "))
 }
 
 // KeyRotation says how a change of the gossip key went.
