@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"lictor/agent/acl/tokens"
@@ -60,7 +59,7 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	a.dns.server, err = dns.New(dns.Config{
 		Source: dnsSource{a}, Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name,
 		Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain, TranslateWAN: cfg.HTTP.TranslateWAN,
-		Listening: listening, Log: a.log.Named("dns"), Settings: dnsSettings(cfg.DNS),
+		Listening: listening, Log: a.log.Named("dns"), Settings: cfg.DNS,
 	})
 	return err
 }
@@ -72,16 +71,6 @@ func (d dnsPart) serve(life *lifecycle) {
 	life.Go("DNS cache", d.server.Run)
 	for _, l := range d.listeners {
 		life.Go("DNS", func(ctx context.Context) error { return d.server.Serve(ctx, l) })
-	}
-}
-
-func dnsSettings(c config.DNS) dns.Settings {
-	return dns.Settings{
-		AllowStale: c.AllowStale, MaxStale: c.MaxStale, NodeTTL: c.NodeTTL, ServiceTTL: c.ServiceTTL,
-		EnableTruncate: c.EnableTruncate, OnlyPassing: c.OnlyPassing, DisableCompression: c.DisableCompression,
-		UDPAnswerLimit: c.UDPAnswerLimit, ARecordLimit: c.ARecordLimit, NodeMetaTXT: c.NodeMetaTXT,
-		SOA: dns.SOA(c.SOA), UseCache: c.UseCache, CacheMaxAge: c.CacheMaxAge,
-		Recursors: slices.Clone(c.Recursors), RandomRecursor: c.RandomRecursor, RecursorTimeout: c.RecursorTimeout,
 	}
 }
 

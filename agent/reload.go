@@ -220,13 +220,6 @@ func (harmless) Describe(*wire.ReloadReport) {}
 // prepareSettings prepares the change of everything else.
 func (r *reloading) prepareSettings() error {
 	r.changes = append(r.changes, harmless{settings{r.a, r.old, r.next}}, &aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
-	if server := r.a.dns.server; server != nil {
-		queries, err := server.Prepare(dnsSettings(r.next.DNS))
-		if err != nil {
-			return err
-		}
-		r.changes = append(r.changes, harmless{queries})
-	}
 	services, err := r.a.registry.Prepare(r.next.Services, r.next.Checks)
 	if err != nil {
 		return err
@@ -267,6 +260,9 @@ func (a *Agent) use(cfg *config.Config) error {
 	a.api.SetMaxConnsPerClient(cfg.Limits.HTTPMaxConnsPerClient)
 	a.api.SetEnableDebug(cfg.HTTP.EnableDebug)
 	a.api.SetCacheRate(cfg.HTTP.CacheFetchRate, cfg.HTTP.CacheFetchBurst)
+	if a.dns.server != nil {
+		a.dns.server.Reload(cfg.DNS)
+	}
 	return nil
 }
 

@@ -8,12 +8,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"lictor/agent/dns"
 )
 
 // portDNS is the port of recursors that are given without one.
 const portDNS = 53
 
-func (b *builder) dns(d *DNS, listeners []string) {
+func (b *builder) dns(d *dns.Settings, listeners []string) {
 	b.oneOf("dns_config.recursor_strategy", "sequential", "random")
 	d.RandomRecursor = b.str("dns_config.recursor_strategy") == "random"
 	if !isTTL(d.NodeTTL) {

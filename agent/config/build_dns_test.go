@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/agent/dns"
 )
 
 func TestDNS(t *testing.T) {
@@ -19,11 +21,11 @@ func TestDNS(t *testing.T) {
 	if len(c.Warnings) > 0 {
 		t.Errorf("warnings %q", c.Warnings)
 	}
-	want := DNS{
+	want := dns.Settings{
 		MaxStale: time.Minute, NodeTTL: 90 * time.Second,
 		ServiceTTL:     map[string]time.Duration{"web": 10 * time.Second, "db*": 5 * time.Second, "*": time.Second},
 		EnableTruncate: true, OnlyPassing: true, DisableCompression: true, UDPAnswerLimit: 5, ARecordLimit: 6,
-		SOA: SOA{1, 2, 3, 4}, UseCache: true, CacheMaxAge: 7 * time.Second, Recursors: c.DNS.Recursors,
+		SOA: dns.SOA{Refresh: 1, Retry: 2, Expire: 3, MinTTL: 4}, UseCache: true, CacheMaxAge: 7 * time.Second, Recursors: c.DNS.Recursors,
 		RandomRecursor: true, RecursorTimeout: 3 * time.Second,
 	}
 	if got := fmt.Sprintf("%+v", c.DNS); got != fmt.Sprintf("%+v", want) {
@@ -36,7 +38,7 @@ func TestDNS(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := c.DNS
-	if !d.AllowStale || d.MaxStale != 87600*time.Hour || d.UDPAnswerLimit != 3 || !d.NodeMetaTXT || d.SOA != (SOA{3600, 600, 86400, 0}) ||
+	if !d.AllowStale || d.MaxStale != 87600*time.Hour || d.UDPAnswerLimit != 3 || !d.NodeMetaTXT || d.SOA != (dns.SOA{Refresh: 3600, Retry: 600, Expire: 86400}) ||
 		d.RecursorTimeout != 2*time.Second || d.RandomRecursor || d.UseCache || len(d.Recursors) > 0 {
 		t.Errorf("defaults %+v", d)
 	}

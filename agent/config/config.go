@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"lictor/agent/config/discover"
+	"lictor/agent/dns"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
@@ -44,7 +45,7 @@ type Config struct {
 	Limits      Limits
 	Server      ServerOptions
 	HTTP        HTTP
-	DNS         DNS
+	DNS         dns.Settings
 	Log         Log
 	Audit       []audit.Sink // nil if the audit log is off
 	Telemetry   Telemetry    `key:"telemetry"`
@@ -325,31 +326,6 @@ type HTTP struct {
 	// RPCAuthKey is the key of the local RPC. It is required if the local RPC
 	// listens on anything but loopback and unix sockets.
 	RPCAuthKey Secret `key:"rpc_auth_key"`
-}
-
-// DNS has the settings of dns_config, and the recursors. A reload applies all of them.
-type DNS struct {
-	AllowStale         bool                     `key:"dns_config.allow_stale"`
-	MaxStale           time.Duration            `key:"dns_config.max_stale"` // maximum age of a stale answer
-	NodeTTL            time.Duration            `key:"dns_config.node_ttl"`
-	ServiceTTL         map[string]time.Duration // by service name; "web*" is a prefix, "*" matches all
-	EnableTruncate     bool                     `key:"dns_config.enable_truncate"` // set the TC bit if instances were left out
-	OnlyPassing        bool                     `key:"dns_config.only_passing"`
-	DisableCompression bool                     `key:"dns_config.disable_compression"`
-	UDPAnswerLimit     int                      `key:"dns_config.udp_answer_limit"` // answers over UDP to clients without EDNS
-	ARecordLimit       int                      `key:"dns_config.a_record_limit"`   // address records in one answer; 0 = no limit
-	NodeMetaTXT        bool                     `key:"dns_config.enable_additional_node_meta_txt"`
-	SOA                SOA                      `key:"dns_config.soa"`
-	UseCache           bool                     `key:"dns_config.use_cache"`
-	CacheMaxAge        time.Duration            `key:"dns_config.cache_max_age"` // 0 = no limit
-	Recursors          []netip.AddrPort
-	RandomRecursor     bool          // recursor_strategy is "random"
-	RecursorTimeout    time.Duration `key:"dns_config.recursor_timeout"` // for each recursor
-}
-
-// SOA has the times in the zone's SOA record, in seconds.
-type SOA struct {
-	Refresh, Retry, Expire, MinTTL uint32
 }
 
 // Log has the settings for logging.

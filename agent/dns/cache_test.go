@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"sync"
 	"testing"
@@ -145,9 +144,7 @@ func TestReloadDuringLookup(t *testing.T) {
 	old := get()
 	settings := r.gen.Load().Settings
 	settings.OnlyPassing = true
-	if err := r.Reload(settings); err != nil {
-		t.Fatal(err)
-	}
+	r.Reload(settings)
 	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.keepFresh)
 	get()
 	before := len(c.calledMethods())
@@ -186,12 +183,12 @@ func TestReloadWithoutChange(t *testing.T) {
 	expect.Eventually(t, "the slot", func() bool { r.get("web.service.consul.", dns.TypeA); return kept() != nil })
 	same := defaults()
 	same.UseCache = true
-	if err := r.Reload(same); err != nil || kept() == nil {
-		t.Errorf("kept: %v, error %v", kept(), err)
+	if r.Reload(same); kept() == nil {
+		t.Errorf("kept: %v", kept())
 	}
 	same.OnlyPassing = true
-	if err := r.Reload(same); err != nil || kept() != nil {
-		t.Errorf("after a change, kept: %v, error %v", kept(), err)
+	if r.Reload(same); kept() != nil {
+		t.Errorf("after a change, kept: %v", kept())
 	}
 }
 
@@ -266,9 +263,7 @@ func TestStaleAnswers(t *testing.T) {
 			// Data older than max_stale is read again from the leader.
 			g := defaults()
 			g.MaxStale = 10 * time.Second
-			if err := s.Reload(g); err != nil {
-				t.Fatal(err)
-			}
+			s.Reload(g)
 			before := len(c.calledMethods())
 			if m := get(); len(m.Answer) != 1 || len(c.calledMethods()) == before {
 				t.Errorf("%v after %d calls", m, len(c.calledMethods())-before)
@@ -281,9 +276,7 @@ func TestStaleAnswers(t *testing.T) {
 			g = defaults()
 			g.AllowStale = false
 			c.locked(func() { c.fail, c.lastContact = nil, 0 })
-			if err := s.Reload(g); err != nil {
-				t.Fatal(err)
-			}
+			s.Reload(g)
 			before = len(c.calledMethods())
 			get()
 			if len(c.calledMethods()) == before {
@@ -432,17 +425,8 @@ func TestBigServicesAreCached(t *testing.T) {
 	}
 }
 
-func TestInvalidSettings(t *testing.T) {
+func TestInvalidDomain(t *testing.T) {
 	t.Parallel()
-	r := start(t, filled(true), nil)
-	bad := defaults()
-	bad.RecursorTimeout, bad.Recursors, bad.OnlyPassing = 0, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53")}, true
-	if err := r.Reload(bad); err == nil {
-		t.Error("taken over")
-	}
-	if m := r.get("warned.service.consul.", dns.TypeA); len(m.Answer) != 1 {
-		t.Errorf("%v", m)
-	}
 	for _, domain := range []string{"", "a..b", "."} {
 		if _, err := New(Config{Source: newCatalog(true), Domain: domain}); err == nil {
 			t.Errorf("domain %q", domain)

@@ -80,25 +80,25 @@ type Config struct {
 	Settings  Settings
 }
 
-// Settings are the options that Reload can change: dns_config and the recursors. Their
-// zero values are not the defaults.
+// Settings are the options that Reload can change: dns_config and the recursors. Package config fills the fields by their
+// tags, and checks the values. The zero values are not the defaults.
 type Settings struct {
-	AllowStale         bool
-	MaxStale           time.Duration            // maximum age of a stale read
-	NodeTTL            time.Duration            // of records about nodes
+	AllowStale         bool                     `key:"dns_config.allow_stale"`
+	MaxStale           time.Duration            `key:"dns_config.max_stale"` // maximum age of a stale read
+	NodeTTL            time.Duration            `key:"dns_config.node_ttl"`
 	ServiceTTL         map[string]time.Duration // by service name in lower case; "web*" matches a prefix, "*" matches all
-	EnableTruncate     bool                     // set the TC flag if instances were left out
-	OnlyPassing        bool
-	DisableCompression bool
-	UDPAnswerLimit     int // maximum number of answers over UDP without EDNS
-	ARecordLimit       int // address records in one answer; 0: no limit
-	NodeMetaTXT        bool
-	SOA                SOA
-	UseCache           bool
-	CacheMaxAge        time.Duration    // 0: no limit
-	Recursors          []netip.AddrPort // in the order in which they are asked
-	RandomRecursor     bool
-	RecursorTimeout    time.Duration // for each recursor
+	EnableTruncate     bool                     `key:"dns_config.enable_truncate"` // set the TC flag if instances were left out
+	OnlyPassing        bool                     `key:"dns_config.only_passing"`
+	DisableCompression bool                     `key:"dns_config.disable_compression"`
+	UDPAnswerLimit     int                      `key:"dns_config.udp_answer_limit"` // maximum number of answers over UDP without EDNS
+	ARecordLimit       int                      `key:"dns_config.a_record_limit"`   // address records in one answer; 0: no limit
+	NodeMetaTXT        bool                     `key:"dns_config.enable_additional_node_meta_txt"`
+	SOA                SOA                      `key:"dns_config.soa"`
+	UseCache           bool                     `key:"dns_config.use_cache"`
+	CacheMaxAge        time.Duration            `key:"dns_config.cache_max_age"` // 0: no limit
+	Recursors          []netip.AddrPort         // in the order in which they are asked
+	RandomRecursor     bool                     // recursor_strategy is "random"
+	RecursorTimeout    time.Duration            `key:"dns_config.recursor_timeout"` // for each recursor
 }
 
 // SOA has the timers of the SOA record, in seconds.
@@ -172,39 +172,14 @@ func New(cfg Config) (*Server, error) {
 		}
 	}
 	slices.SortStableFunc(s.zones, func(a, b zone) int { return len(b.name) - len(a.name) })
-	if err := s.Reload(cfg.Settings); err != nil {
-		return nil, err
-	}
+	s.Reload(cfg.Settings)
 	return s, nil
 }
 
-// Reload uses next for all later queries. If next is invalid, it returns an error and
-// changes nothing.
-func (s *Server) Reload(next Settings) error {
-	r, err := s.Prepare(next)
-	if err != nil {
-		return err
-	}
-	return r.Apply()
-}
-
-// Replacement has settings that have been checked, but are not in use yet.
-type Replacement struct {
-	s         *Server
-	old, next *generation
-}
-
-// Prepare checks settings that are to replace the current ones. It changes nothing.
-func (s *Server) Prepare(next Settings) (*Replacement, error) {
-	switch {
-	case next.RecursorTimeout <= 0 && len(next.Recursors) > 0:
-		return nil, errors.New("dns: recursor_timeout must be more than zero")
-	case next.UDPAnswerLimit < 0 || next.ARecordLimit < 0:
-		return nil, errors.New("dns: udp_answer_limit and a_record_limit must not be negative")
-	}
-	old := s.gen.Load()
-	if old != nil && reflect.DeepEqual(old.Settings, next) {
-		return &Replacement{s, old, old}, nil
+// Reload uses next for all later queries. If the settings are the same, the cache stays.
+func (s *Server) Reload(next Settings) {
+	if old := s.gen.Load(); old != nil && reflect.DeepEqual(old.Settings, next) {
+		return
 	}
 	g := &generation{Settings: next, nodeTTL: ttlSeconds(next.NodeTTL)}
 	for _, r := range next.Recursors {
@@ -214,27 +189,19 @@ func (s *Server) Prepare(next Settings) (*Replacement, error) {
 		}
 		g.recursors = append(g.recursors, &resolver{addr: r, send: exchangeWith})
 	}
-	return &Replacement{s, old, g}, nil
+	s.use(g)
 }
 
-// Apply uses the new settings for all later queries. It never returns an error.
-func (r *Replacement) Apply() error { return r.s.use(r.next) }
-
-// Undo brings the old settings back. It never returns an error.
-func (r *Replacement) Undo() error { return r.s.use(r.old) }
-
-func (s *Server) use(g *generation) error {
-	if s.gen.Swap(g) != g {
-		s.cache.clear() // it has records made with the other settings
-	}
-	return nil
+func (s *Server) use(g *generation) {
+	s.gen.Store(g)
+	s.cache.clear() // it has records made with the other settings
 }
 
 // Forget drops everything that was looked up. It is called when the source may give other answers
 // than before, because the agent has another token.
 func (s *Server) Forget() {
 	next := *s.gen.Load()
-	_ = s.use(&next)
+	s.use(&next)
 }
 
 // ttlSeconds converts a duration to a TTL. It rounds down.

@@ -36,9 +36,7 @@ func TestInstancesAreFetchedOnce(t *testing.T) {
 		s := newServer(t, c)
 		settings := defaults()
 		settings.AllowStale = stale
-		if err := s.Reload(settings); err != nil {
-			t.Fatal(err)
-		}
+		s.Reload(settings)
 		for name, answers := range map[string]int{
 			"web.service": 3, "v1.2.web.service": 3, "_web._tcp.service": 3, "web.service.dc2": 3, "web.service.admin.port": 3,
 			"web.service.none.port": 0, "none.web.service": 0, "2.web.service": 0, "down.service": 0,
@@ -94,9 +92,7 @@ func TestConfirmationIsTooStale(t *testing.T) {
 	s := newServer(t, c)
 	settings := defaults()
 	settings.MaxStale = time.Second
-	if err := s.Reload(settings); err != nil {
-		t.Fatal(err)
-	}
+	s.Reload(settings)
 	handled(t, s, question("web.service.consul.", dns.TypeA), stranger)
 	c.lastContact, c.calls, c.sent = time.Minute, nil, 0
 	if m := handled(t, s, question("web.service.consul.", dns.TypeA), stranger); len(m.Answer) != 3 || len(c.calls) != 2 || c.sent > 0 {

@@ -120,9 +120,7 @@ func TestForward(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	// A reload can remove the recursors.
-	if err := r.Reload(defaults()); err != nil {
-		t.Fatal(err)
-	}
+	r.Reload(defaults())
 	if m := r.get("example.com.", dns.TypeA); m.Rcode != dns.RcodeRefused || m.RecursionAvailable {
 		t.Errorf("%v", m)
 	}
@@ -419,9 +417,7 @@ func TestRecursionLimitPerHost(t *testing.T) {
 	s := newServer(t, filled(true))
 	with := defaults()
 	with.Recursors = []netip.AddrPort{u.addr}
-	if err := s.Reload(with); err != nil {
-		t.Fatal(err)
-	}
+	s.Reload(with)
 	held := 0
 	for s.upstream.clients.acquire(netip.MustParseAddrPort(stranger).Addr()) { // as if this host already had the maximum of waiting queries
 		held++
