@@ -61,6 +61,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
+	"golang.org/x/sync/semaphore"
 
 	"lictor/rpc/flight"
 )
@@ -155,7 +156,7 @@ func New(cfg Config) (*Server, error) {
 		serverLookups:   sharedLimit{total: maxLookups},
 		remoteLookups:   sharedLimit{total: maxRemote},
 		preparedQueries: sharedLimit{total: maxPrepared},
-		catalogScans:    catalogScans{running: newSemaphore(maxScans), waiting: sharedLimit{total: maxScansWaiting}},
+		catalogScans:    catalogScans{running: semaphore.NewWeighted(maxScans), waiting: sharedLimit{total: maxScansWaiting}},
 		upstream:        upstreamQuestions{questions: sharedLimit{total: maxRecursions}, clients: sharedLimit{total: maxForwards}},
 		counters:        counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
 	}

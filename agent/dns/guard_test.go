@@ -401,6 +401,7 @@ func TestReverseLookupsLeaveRoomForOthers(t *testing.T) {
 		c.locked(func() { c.consulServers = true })
 		ask(1) // learns that the method is missing
 		c.locked(func() { c.stall = stall })
+		before := len(c.calledMethods())
 		var refused atomic.Int32
 		var questions sync.WaitGroup
 		for i := range 3 * maxScansWaiting {
@@ -414,7 +415,7 @@ func TestReverseLookupsLeaveRoomForOthers(t *testing.T) {
 		if n := refused.Load(); n != 2*maxScansWaiting {
 			t.Errorf("%d questions were refused", n)
 		}
-		if running, waiting := len(s.catalogScans.running), s.serverLookups.taken(); running != maxScans || waiting != maxScansWaiting {
+		if running, waiting := len(c.calledMethods())-before, s.serverLookups.taken(); running != maxScans || waiting != maxScansWaiting {
 			t.Errorf("%d searches run, and %d questions wait", running, waiting)
 		}
 		close(stall)

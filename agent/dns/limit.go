@@ -1,7 +1,6 @@
 package dns
 
 import (
-	"context"
 	"hash/maphash"
 	"net/netip"
 	"sync"
@@ -174,23 +173,6 @@ func (l *limits) remove(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.connsLocked(c).Remove(c)
-}
-
-// semaphore limits how many things run at the same time.
-type semaphore chan struct{}
-
-func newSemaphore(n int) semaphore { return make(semaphore, n) }
-
-func (s semaphore) release() { <-s }
-
-// acquire waits for a place until ctx ends.
-func (s semaphore) acquire(ctx context.Context) error {
-	select {
-	case s <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // limitedLog limits the warnings that clients can cause. It logs each message at most

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sync/semaphore"
 
 	"lictor/rpc/wire"
 )
@@ -128,7 +129,7 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 // method Catalog.AddressOwners, so they have to search for an address. That costs a server
 // as much as a hundred other lookups, so few searches may run and few may wait at a time.
 type catalogScans struct {
-	running            semaphore
+	running            *semaphore.Weighted
 	waiting            sharedLimit
 	methodMissingUntil atomic.Int64 // until then the method is not tried again, in Unix nanoseconds
 }
@@ -151,10 +152,10 @@ func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.Qu
 		return nil, errBusy
 	}
 	defer s.catalogScans.waiting.release(from)
-	if err := s.catalogScans.running.acquire(ctx); err != nil {
+	if err := s.catalogScans.running.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
-	defer s.catalogScans.running.release()
+	defer s.catalogScans.running.Release(1)
 	return s.scan(ctx, addr, o)
 }
 

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"lictor/connlimit"
 )
 
@@ -18,13 +20,13 @@ import (
 type conn struct {
 	net.Conn
 	from    netip.AddrPort
-	waiting semaphore // limits its questions that wait for servers or recursors
+	waiting *semaphore.Weighted // limits its questions that wait for servers or recursors
 
 	mu sync.Mutex // held while an answer is written
 }
 
 func newConn(c net.Conn) *conn {
-	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr()), waiting: newSemaphore(maxWaitingPerConn)}
+	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr()), waiting: semaphore.NewWeighted(maxWaitingPerConn)}
 }
 
 // readFull fills b. Once the listener is finishing, it only reads what has arrived.
@@ -114,11 +116,11 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 		if q != nil {
 			var err error
 			if answer, err = s.answer(ctx, q, false, nil); errors.Is(err, errWouldBlock) {
-				if c.waiting.acquire(ctx) != nil {
+				if c.waiting.Acquire(ctx, 1) != nil {
 					return
 				}
 				tasks.Go(func() {
-					defer c.waiting.release()
+					defer c.waiting.Release(1)
 					s.send(c, s.answerWaiting(ctx, q))
 				})
 				continue
