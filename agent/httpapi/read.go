@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"reflect"
 	"sync"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -33,6 +34,13 @@ type read struct {
 
 type fetchFunc func(context.Context, wire.ReadRequest) (*answer, error)
 
+// exactForm writes strings byte for byte, follows pointers, and sorts the keys of maps.
+var exactForm = func() *codec.MsgpackHandle {
+	h := &codec.MsgpackHandle{}
+	h.Canonical = true
+	return h
+}()
+
 // key returns a string with everything that the answer depends on, except for the options that ignore clears. This includes
 // the token, because different tokens may see different data.
 func (rd read) key(ignore func(*wire.QueryOptions)) (string, error) {
@@ -42,7 +50,7 @@ func (rd read) key(ignore func(*wire.QueryOptions)) (string, error) {
 	ignore(o)
 	b, err := json.Marshal(rd.req)
 	if bytes.Contains(b, []byte(`\ufffd`)) { // JSON has this for every byte that is not UTF-8
-		b = fmt.Appendf(nil, "%#v", rd.req) // exact, but slower
+		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.req)
 	}
 	return rd.name + " " + o.From + " " + string(b), err
 }
