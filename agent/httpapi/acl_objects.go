@@ -1,6 +1,10 @@
 package httpapi
 
-import "lictor/rpc/wire"
+import (
+	"github.com/hashicorp/consul/api"
+
+	"lictor/rpc/wire"
+)
 
 // This file says how policies, roles, auth methods and binding rules look in the API.
 
@@ -14,12 +18,9 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 		errCreateID: "Cannot specify the ID when creating a new policy",
 		shown:       same[wire.ACLPolicy],
 		listed: func(p *wire.ACLPolicy) any {
-			return struct {
-				ID, Name, Description string
-				Datacenters           []string
-				Hash                  []byte
-				wire.RaftIndex
-			}{p.ID, p.Name, p.Description, p.Datacenters, p.Hash, p.RaftIndex}
+			return api.ACLPolicyListEntry{
+				ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash, CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
+			}
 		},
 	}
 }

@@ -4,24 +4,19 @@ import (
 	"cmp"
 	"net/http"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
 )
 
-// template is a built-in policy in the format of the API.
-type template struct {
-	TemplateName string
-	Schema       string
-	Template     string
-	Description  string
-}
-
-func templateOf(t *acl.Template) template {
-	return template{t.Name, t.Schema(), t.Text(), t.Description}
+// templateOf returns a built-in policy in the format of the API.
+func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
+	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
 func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
-	all := map[string]template{}
+	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
 	}

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
@@ -41,7 +42,7 @@ func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
 		Config      SelfConfig
 		DebugConfig map[string]any
 		Coord       *coordinate.Coordinate
-		Member      member
+		Member      api.AgentMember
 		Stats       map[string]map[string]string
 		Meta        map[string]string
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.cfg.Backend.LocalMember()), a.cfg.Backend.Stats(), self.Meta})
@@ -146,24 +147,11 @@ func (e flushEncoder) Encode(v any) error {
 	return http.NewResponseController(e.w).Flush()
 }
 
-// member is a gossip member in the format of the API.
-type member struct {
-	Name        string
-	Addr        string
-	Port        uint16
-	Tags        map[string]string
-	Status      int
-	ProtocolMin uint8
-	ProtocolMax uint8
-	ProtocolCur uint8
-	DelegateMin uint8
-	DelegateMax uint8
-	DelegateCur uint8
-}
-
-func memberOf(m serf.Member) member {
-	return member{
-		m.Name, m.Addr.String(), m.Port, m.Tags, int(m.Status),
-		m.ProtocolMin, m.ProtocolMax, m.ProtocolCur, m.DelegateMin, m.DelegateMax, m.DelegateCur,
+// memberOf returns a gossip member in the format of the API.
+func memberOf(m serf.Member) api.AgentMember {
+	return api.AgentMember{
+		Name: m.Name, Addr: m.Addr.String(), Port: m.Port, Tags: m.Tags, Status: int(m.Status),
+		ProtocolMin: m.ProtocolMin, ProtocolMax: m.ProtocolMax, ProtocolCur: m.ProtocolCur,
+		DelegateMin: m.DelegateMin, DelegateMax: m.DelegateMax, DelegateCur: m.DelegateCur,
 	}
 }

@@ -8,16 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/rpc/wire"
 )
-
-// area is a network area in the format of the API.
-type area struct {
-	ID             string
-	PeerDatacenter string
-	RetryJoin      []string
-	UseTLS         bool
-}
 
 func (a *API) areas(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodPost {
@@ -41,8 +35,8 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 }
 
 func (a *API) writeAreas(w http.ResponseWriter, r *request, list []*wire.Area) error {
-	return a.writeJSON(w, r, convert(list, func(one *wire.Area) area {
-		return area{one.ID, one.PeerDatacenter, orEmpty(one.RetryJoin), one.UseTLS}
+	return a.writeJSON(w, r, convert(list, func(one *wire.Area) api.Area {
+		return api.Area{ID: one.ID, PeerDatacenter: one.PeerDatacenter, RetryJoin: orEmpty(one.RetryJoin), UseTLS: one.UseTLS}
 	}))
 }
 
@@ -76,7 +70,7 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 // areaApply creates an area, or updates now. An update keeps the fields that the body does not have.
 func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: now, WriteRequest: r.withToken()}
-	body := area{RetryJoin: now.RetryJoin, UseTLS: now.UseTLS}
+	body := api.Area{RetryJoin: now.RetryJoin, UseTLS: now.UseTLS}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}

@@ -6,26 +6,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/rpc/wire"
 )
-
-// duration is a time.Duration that is encoded as text.
-type duration time.Duration
-
-func (d duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
-
-// autopilotConfig is the autopilot configuration in the format of the API.
-type autopilotConfig struct {
-	CleanupDeadServers      bool
-	LastContactThreshold    duration
-	MaxTrailingLogs         uint64
-	MinQuorum               uint
-	ServerStabilizationTime duration
-	RedundancyZoneTag       string
-	DisableUpgradeMigration bool
-	UpgradeVersionTag       string
-	wire.RaftIndex
-}
 
 func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodPut {
@@ -35,9 +19,11 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 	if err := a.readOnce(r, wire.MethodOperatorAutopilotGetConfiguration, a.ofDatacenter(r), &c); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, autopilotConfig{
-		c.CleanupDeadServers, duration(c.LastContactThreshold), c.MaxTrailingLogs, c.MinQuorum, duration(c.ServerStabilizationTime),
-		c.RedundancyZoneTag, c.DisableUpgradeMigration, c.UpgradeVersionTag, c.RaftIndex,
+	return a.writeJSON(w, r, api.AutopilotConfiguration{
+		CleanupDeadServers: c.CleanupDeadServers, LastContactThreshold: api.NewReadableDuration(c.LastContactThreshold),
+		MaxTrailingLogs: c.MaxTrailingLogs, MinQuorum: c.MinQuorum, ServerStabilizationTime: api.NewReadableDuration(c.ServerStabilizationTime),
+		RedundancyZoneTag: c.RedundancyZoneTag, DisableUpgradeMigration: c.DisableUpgradeMigration, UpgradeVersionTag: c.UpgradeVersionTag,
+		CreateIndex: c.CreateIndex, ModifyIndex: c.ModifyIndex,
 	})
 }
 
@@ -80,19 +66,8 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	type shown struct {
-		ID          string
-		Name        string
-		Address     string
-		SerfStatus  string
-		Version     string
-		Leader      bool
-		LastContact duration
-		LastTerm    uint64
-		LastIndex   uint64
-		Healthy     bool
-		Voter       bool
-		StableSince time.Time
-		DiskFull    bool `json:",omitempty"`
+		api.ServerHealth
+		DiskFull bool `json:",omitempty"`
 	}
 	out := struct {
 		Healthy          bool
@@ -100,10 +75,11 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 		Servers          []shown
 	}{reply.Healthy, reply.FailureTolerance, make([]shown, 0, len(reply.Servers))}
 	for _, s := range reply.Servers {
-		out.Servers = append(out.Servers, shown{
-			s.ID, s.Name, s.Address, s.SerfStatus.String(), s.Version, s.Leader, duration(s.LastContact), s.LastTerm, s.LastIndex,
-			s.Healthy, s.Voter, s.StableSince.UTC(), s.DiskFull,
-		})
+		out.Servers = append(out.Servers, shown{api.ServerHealth{
+			ID: s.ID, Name: s.Name, Address: s.Address, SerfStatus: s.SerfStatus.String(), Version: s.Version, Leader: s.Leader,
+			LastContact: api.NewReadableDuration(s.LastContact), LastTerm: s.LastTerm, LastIndex: s.LastIndex,
+			Healthy: s.Healthy, Voter: s.Voter, StableSince: s.StableSince.UTC(),
+		}, s.DiskFull})
 	}
 	code := http.StatusOK
 	if !reply.Healthy {
@@ -117,35 +93,17 @@ func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
 	if err := a.readOnce(r, wire.MethodOperatorAutopilotState, a.ofDatacenter(r), &reply); err != nil {
 		return err
 	}
-	type shown struct {
-		ID          string
-		Name        string
-		Address     string
-		NodeStatus  string
-		Version     string
-		LastContact duration
-		LastTerm    uint64
-		LastIndex   uint64
-		Healthy     bool
-		StableSince time.Time
-		ReadReplica bool
-		Status      string
-		Meta        map[string]string
-		NodeType    string
-	}
-	servers := make(map[string]shown, len(reply.Servers))
+	servers := make(map[string]api.AutopilotServer, len(reply.Servers))
 	for id, s := range reply.Servers {
-		servers[id] = shown{
-			s.ID, s.Name, s.Address, s.NodeStatus, s.Version, duration(s.LastContact), s.LastTerm, s.LastIndex, s.Healthy,
-			s.StableSince.UTC(), s.ReadReplica, s.Status, s.Meta, s.NodeType,
+		servers[id] = api.AutopilotServer{
+			ID: s.ID, Name: s.Name, Address: s.Address, NodeStatus: s.NodeStatus, Version: s.Version,
+			LastContact: api.NewReadableDuration(s.LastContact), LastTerm: s.LastTerm, LastIndex: s.LastIndex,
+			Healthy: s.Healthy, StableSince: s.StableSince.UTC(), ReadReplica: s.ReadReplica,
+			Status: api.AutopilotServerStatus(s.Status), Meta: s.Meta, NodeType: api.AutopilotServerType(s.NodeType),
 		}
 	}
-	return a.writeJSON(w, r, struct {
-		Healthy                    bool
-		FailureTolerance           int
-		OptimisticFailureTolerance int
-		Servers                    map[string]shown
-		Leader                     string
-		Voters                     []string
-	}{reply.Healthy, reply.FailureTolerance, reply.OptimisticFailureTolerance, servers, reply.Leader, reply.Voters})
+	return a.writeJSON(w, r, api.AutopilotState{
+		Healthy: reply.Healthy, FailureTolerance: reply.FailureTolerance, OptimisticFailureTolerance: reply.OptimisticFailureTolerance,
+		Servers: servers, Leader: reply.Leader, Voters: reply.Voters,
+	})
 }

@@ -3,26 +3,20 @@ package httpapi
 import (
 	"net/http"
 
+	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/coordinate"
 
 	"lictor/rpc/wire"
 )
 
-// coordinateShown is a node's coordinate in the format of the API.
-type coordinateShown struct {
-	Node    string
-	Segment string
-	Coord   *coordinate.Coordinate
-}
-
 // coordinatesOf returns the coordinates of the segment that the request names, or all if
 // it names none.
-func coordinatesOf(r *request, list []*wire.Coordinate) []coordinateShown {
-	out := make([]coordinateShown, 0, len(list))
+func coordinatesOf(r *request, list []*wire.Coordinate) []api.CoordinateEntry {
+	out := make([]api.CoordinateEntry, 0, len(list))
 	segment, one := r.q.get("segment"), r.q.has("segment")
 	for _, c := range list {
 		if !one || c.Segment == segment {
-			out = append(out, coordinateShown{c.Node, c.Segment, c.Coord})
+			out = append(out, api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord})
 		}
 	}
 	return out
@@ -43,13 +37,8 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 	if err := a.callServers(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
-	type shown struct {
-		Datacenter  string
-		AreaID      string
-		Coordinates []coordinateShown
-	}
-	return a.writeJSON(w, r, convert(maps, func(m wire.DatacenterMap) shown {
-		return shown{m.Datacenter, m.AreaID, coordinatesOf(&request{}, m.Coordinates)}
+	return a.writeJSON(w, r, convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
+		return api.CoordinateDatacenterMap{Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(&request{}, m.Coordinates)}
 	}))
 }
 

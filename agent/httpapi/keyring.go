@@ -8,20 +8,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/rpc/wire"
 )
-
-// keyringItem is one pool in the answer of GET /v1/operator/keyring.
-type keyringItem struct {
-	WAN         bool
-	Datacenter  string
-	Segment     string
-	Messages    map[string]string `json:",omitempty"`
-	Keys        map[string]int
-	PrimaryKeys map[string]int
-	NumNodes    int
-	Error       string `json:",omitempty"`
-}
 
 // maxRelayFactor is the maximum of ?relay-factor.
 const maxRelayFactor = 5
@@ -77,8 +67,10 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	if r.Method != http.MethodGet {
 		return empty(w, nil)
 	}
-	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) keyringItem {
-		return keyringItem{p.WAN, p.Datacenter, p.Segment, p.Messages, p.Keys, p.PrimaryKeys, p.NumNodes, p.Error}
+	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) api.KeyringResponse {
+		return api.KeyringResponse{
+			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages, Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
+		}
 	}))
 }
 

@@ -3,25 +3,13 @@ package httpapi
 import (
 	"net/http"
 	"strconv"
-	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/leaf"
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
-
-// leafCert is the certificate of a service in the format of the API.
-type leafCert struct {
-	SerialNumber  string
-	CertPEM       string
-	PrivateKeyPEM string
-	Service       string
-	ServiceURI    string
-	ValidAfter    time.Time
-	ValidBefore   time.Time
-	wire.RaftIndex
-}
 
 // caLeaf answers with a certificate for a service, and its private key.
 func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
@@ -47,10 +35,10 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	}
 	w.Header().Set("X-Consul-Index", strconv.FormatUint(cert.ModifyIndex, 10))
 	w.Header().Set("Cache-Control", "no-store") // the answer has a private key
-	return a.writeJSON(w, r, leafCert{
+	return a.writeJSON(w, r, api.LeafCert{
 		SerialNumber: cert.SerialNumber, CertPEM: cert.CertPEM, PrivateKeyPEM: cert.PrivateKey(),
 		Service: cert.Service, ServiceURI: cert.ServiceURI, ValidAfter: cert.ValidAfter, ValidBefore: cert.ValidBefore,
-		RaftIndex: cert.RaftIndex,
+		CreateIndex: cert.CreateIndex, ModifyIndex: cert.ModifyIndex,
 	})
 }
 

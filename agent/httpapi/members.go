@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
@@ -87,7 +88,7 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
 	}
 	list := convert(visible(w, c, members, wan), memberOf)
-	matches, err := filterOf[member](r)
+	matches, err := filterOf[api.AgentMember](r)
 	if err != nil {
 		return err
 	}
