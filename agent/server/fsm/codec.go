@@ -1,7 +1,7 @@
 package fsm
 
 import (
-	"fmt"
+	"bytes"
 	"reflect"
 	"sync"
 
@@ -45,29 +45,20 @@ func newMsgpack(adjust func(*codec.MsgpackHandle)) *msgpack {
 	return m
 }
 
-// buffer is the output of an encoder. It has the methods that let the encoder write without
-// a buffer of its own.
-type buffer struct{ b []byte }
-
-func (o *buffer) Write(p []byte) (int, error)       { o.b = append(o.b, p...); return len(p), nil }
-func (o *buffer) WriteByte(c byte) error            { o.b = append(o.b, c); return nil }
-func (o *buffer) WriteString(s string) (int, error) { o.b = append(o.b, s...); return len(s), nil }
-
 type encoder struct {
-	out buffer
+	out bytes.Buffer
 	enc *codec.Encoder
 }
 
 // encode appends v to b.
-func (m *msgpack) encode(b []byte, v any) (_ []byte, err error) {
-	defer catch(&err)
+func (m *msgpack) encode(b []byte, v any) ([]byte, error) {
 	e := m.encoders.Get().(*encoder)
-	e.out.b = b
+	e.out = *bytes.NewBuffer(b)
 	e.enc.Reset(&e.out)
 	if err := e.enc.Encode(v); err != nil {
 		return nil, err
 	}
-	b, e.out.b = e.out.b, nil
+	b, e.out = e.out.Bytes(), bytes.Buffer{}
 	m.encoders.Put(e)
 	return b, nil
 }
@@ -76,7 +67,7 @@ func (m *msgpack) encode(b []byte, v any) (_ []byte, err error) {
 func (m *msgpack) decode(b []byte, v any) (n int, err error) {
 	dec := m.decoders.Get().(*codec.Decoder)
 	dec.ResetBytes(b)
-	if err := decodeNext(dec, v); err != nil {
+	if err := dec.Decode(v); err != nil {
 		return 0, err
 	}
 	n = dec.NumBytesRead()
@@ -89,16 +80,4 @@ func (m *msgpack) decode(b []byte, v any) (n int, err error) {
 func decodeConsul(b []byte, v any) error {
 	_, err := consulMsgpack.decode(b, v)
 	return err
-}
-
-func decodeNext(dec *codec.Decoder, v any) (err error) {
-	defer catch(&err)
-	return dec.Decode(v)
-}
-
-// catch is deferred. It turns a panic of the library into an error.
-func catch(err *error) {
-	if p := recover(); p != nil {
-		*err = fmt.Errorf("%v", p)
-	}
 }

@@ -98,7 +98,7 @@ type rawRecords struct {
 
 func newRawRecords(in *bufio.Reader) (*rawRecords, error) {
 	r := &rawRecords{in: in, values: codec.NewDecoder(in, consulMsgpack.handle)}
-	if err := decodeNext(r.values, &r.raw); err != nil {
+	if err := r.values.Decode(&r.raw); err != nil {
 		return nil, corrupt(0, err)
 	}
 	return r, nil
@@ -111,7 +111,7 @@ func (r *rawRecords) next() (kind byte, lictorKey string, err error) {
 		return 0, "", io.EOF
 	}
 	if err == nil {
-		err = decodeNext(r.values, &r.raw)
+		err = r.values.Decode(&r.raw)
 	}
 	var m struct{ Key string }
 	if err == nil && (kind == state.KindMetadata || kind == recordChunks) {

@@ -240,7 +240,7 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 	}
 	values := codec.NewDecoder(in, consulMsgpack.handle)
 	var head header
-	if err := decodeNext(values, &head); err != nil {
+	if err := values.Decode(&head); err != nil {
 		return corrupt(0, err)
 	}
 	r, _ := consulRecords.newRecord(0, recordIndex)
@@ -261,7 +261,7 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 		if r, known = consulRecords.newRecord(n, kind); !known {
 			return corrupt(n, unknown(MessageType(kind)))
 		}
-		if err := decodeNext(values, r.value); err != nil {
+		if err := values.Decode(r.value); err != nil {
 			return corrupt(n, err)
 		}
 		r.size = 1 + values.NumBytesRead() - before
