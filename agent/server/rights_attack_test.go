@@ -124,7 +124,7 @@ func TestQueryWithATokenOfTheFuture(t *testing.T) {
 			s := r.FSM.State()
 			token := &wire.ACLToken{AccessorID: "future", SecretID: future, Policies: []wire.ACLLink{{ID: wire.ACLReadOnlyPolicy}}}
 			policy := &wire.ACLPolicy{ID: wire.ACLReadOnlyPolicy, Name: "read", Rules: acl.ReadOnlyRules}
-			if err := errors.Join(s.ACLPolicySet(900, []*wire.ACLPolicy{policy}), s.ACLTokenSet(901, []*wire.ACLToken{token}, state.ACLTokenOptions{})); err != nil {
+			if err := errors.Join(s.ACLPolicySet(900, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{policy}}), s.ACLTokenSet(901, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}})); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -322,7 +322,7 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 		if attempt(t, e, "KVS.Get", known["KVS.Get"], deleted) {
 			t.Error("the token was refused before it was deleted")
 		}
-		if err := r.FSM.State().ACLTokenDelete(1100, []string{"accessor-deleted"}); err != nil {
+		if err := r.FSM.State().ACLTokenDelete(1100, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-deleted"}}); err != nil {
 			t.Fatal(err)
 		}
 		for method := range e.Table() {
@@ -354,9 +354,11 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 // A blocking query ends when its token loses the right, and not at the end of its wait.
 func TestBlockingQueryLosesItsToken(t *testing.T) {
 	for name, lose := range map[string]func(s *state.Store) error{
-		"token deleted": func(s *state.Store) error { return s.ACLTokenDelete(2000, []string{"accessor-token deleted"}) },
+		"token deleted": func(s *state.Store) error {
+			return s.ACLTokenDelete(2000, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-token deleted"}})
+		},
 		"policy changed": func(s *state.Store) error {
-			return s.ACLPolicySet(2000, []*wire.ACLPolicy{{ID: "policy changed", Name: "policy changed", Rules: `key "a" { policy = "deny" }`}})
+			return s.ACLPolicySet(2000, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "policy changed", Name: "policy changed", Rules: `key "a" { policy = "deny" }`}}})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -500,7 +502,7 @@ func TestQueriesWithTokens(t *testing.T) {
 	if err := e.Call(servertest.Context(t), "PreparedQuery.Get", get, nil); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("a token without query:read got the query: %v", err)
 	}
-	if err := r.FSM.State().ACLTokenDelete(3000, []string{"accessor-reader"}); err != nil {
+	if err := r.FSM.State().ACLTokenDelete(3000, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-reader"}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := e.Call(servertest.Context(t), "PreparedQuery.Execute", run, nil); !errors.Is(err, wire.ErrACLNotFound) {
@@ -608,7 +610,7 @@ func BenchmarkFirstDecision(b *testing.B) {
 	before := heap()
 	for i := range policies {
 		p := &wire.ACLPolicy{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: fmt.Sprintf(`key_prefix "app-%d/" { policy = "write" } service "app-%d" { policy = "write" }`, i, i)}
-		if err := s.ACLPolicySet(uint64(1000+i), []*wire.ACLPolicy{p}); err != nil {
+		if err := s.ACLPolicySet(uint64(1000+i), &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{p}}); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -617,7 +619,7 @@ func BenchmarkFirstDecision(b *testing.B) {
 		for k := range 10 {
 			t.Policies = append(t.Policies, wire.ACLLink{ID: fmt.Sprint((i + 97*k) % policies)})
 		}
-		if err := s.ACLTokenSet(uint64(3000+i), []*wire.ACLToken{t}, state.ACLTokenOptions{}); err != nil {
+		if err := s.ACLTokenSet(uint64(3000+i), &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -649,7 +651,7 @@ func BenchmarkManyRules(b *testing.B) {
 					for k := range rules / c.each {
 						fmt.Fprintf(&text, "service \"team-%d-app-%d\" { policy = \"write\" }\n", i, k)
 					}
-					if err := s.ACLPolicySet(uint64(1000+i), []*wire.ACLPolicy{{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: text.String()}}); err != nil {
+					if err := s.ACLPolicySet(uint64(1000+i), &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: text.String()}}}); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -658,7 +660,7 @@ func BenchmarkManyRules(b *testing.B) {
 					for _, id := range rand.New(rand.NewPCG(1, uint64(i))).Perm(c.policies)[:c.each] {
 						t.Policies = append(t.Policies, wire.ACLLink{ID: fmt.Sprint(id)})
 					}
-					if err := s.ACLTokenSet(uint64(3000+i), []*wire.ACLToken{t}, state.ACLTokenOptions{}); err != nil {
+					if err := s.ACLTokenSet(uint64(3000+i), &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
 						b.Fatal(err)
 					}
 				}

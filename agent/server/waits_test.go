@@ -162,19 +162,19 @@ var kinds = []struct {
 		return s.Write(func(w *state.Write) error { return w.PreparedQueryDelete(idx, name) })
 	}},
 	{"policy", []string{"p", "p10", "p1", "p100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.ACLPolicySet(idx, []*wire.ACLPolicy{{ID: name, Name: name, Description: version}})
+		return s.ACLPolicySet(idx, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: name, Name: name, Description: version}}})
 	}, each((*state.Store).ACLPolicyDelete)},
 	{"role", []string{"r", "r10", "r1", "r100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.ACLRoleSet(idx, []*wire.ACLRole{{ID: name, Name: name, Description: version}}, false)
+		return s.ACLRoleSet(idx, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: name, Name: name, Description: version}}})
 	}, each((*state.Store).ACLRoleDelete)},
 	{"token", []string{"t", "t10", "t1", "t100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.ACLTokenSet(idx, []*wire.ACLToken{{AccessorID: name, SecretID: "secret " + name, Description: version}}, state.ACLTokenOptions{})
+		return s.ACLTokenSet(idx, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: name, SecretID: "secret " + name, Description: version}}})
 	}, each((*state.Store).ACLTokenDelete)},
 	{"method", []string{"m", "m10", "m1", "m100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.ACLAuthMethodSet(idx, []*wire.ACLAuthMethod{{Name: name, Type: "jwt", Description: version}})
+		return s.ACLAuthMethodSet(idx, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: name, Type: "jwt", Description: version}}})
 	}, each((*state.Store).ACLAuthMethodDelete)},
 	{"rule", []string{"b", "b10", "b1", "b100"}, func(s *state.Store, idx uint64, name, version string) error {
-		return s.ACLBindingRuleSet(idx, []*wire.ACLBindingRule{{ID: name, AuthMethod: "m" + name[1:], Description: version}})
+		return s.ACLBindingRuleSet(idx, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: name, AuthMethod: "m" + name[1:], Description: version}}})
 	}, each((*state.Store).ACLBindingRuleDelete)},
 
 	{"ca", []string{"c"}, committed(func(s *state.Store, w *state.Write, idx uint64, _, version string) error {

@@ -17,7 +17,6 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -66,8 +65,8 @@ func newCluster(t *testing.T) *cluster {
 	c.index++
 	s := machine.State()
 	if err := errors.Join(
-		s.ACLPolicySet(c.index, []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "all", Rules: `acl = "write"`}}),
-		s.ACLTokenSet(c.index, []*wire.ACLToken{{AccessorID: accessor, SecretID: secret}}, state.ACLTokenOptions{})); err != nil {
+		s.ACLPolicySet(c.index, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "all", Rules: `acl = "write"`}}}),
+		s.ACLTokenSet(c.index, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: accessor, SecretID: secret}}})); err != nil {
 		t.Fatal(err)
 	}
 	var err error

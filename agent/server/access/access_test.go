@@ -220,8 +220,8 @@ func TestIdentitiesAreMerged(t *testing.T) {
 func TestNamesInCapitals(t *testing.T) {
 	t.Parallel()
 	e, r := servertest.Bootstrapped(t)
-	write(t, r, fsm.ACLPolicy, fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p1", Name: "Web"}, {ID: "p2", Name: "ops"}, {ID: "p3", Name: "Ops"}}})
-	write(t, r, fsm.ACLRole, fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "web"}}})
+	write(t, r, fsm.ACLPolicy, state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p1", Name: "Web"}, {ID: "p2", Name: "ops"}, {ID: "p3", Name: "Ops"}}})
+	write(t, r, fsm.ACLRole, state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "web"}}})
 	token := newToken(t, e, wire.ACLToken{Policies: []wire.ACLLink{{Name: "wEB"}, {Name: "ops"}, {Name: "Ops"}}, Roles: []wire.ACLLink{{Name: "Web"}}})
 	if want := []wire.ACLLink{{ID: "p1", Name: "Web"}, {ID: "p2", Name: "ops"}, {ID: "p3", Name: "Ops"}}; !reflect.DeepEqual(token.Policies, want) || token.Roles[0].ID != "r1" {
 		t.Errorf("policies %v, roles %v", token.Policies, token.Roles)
@@ -520,7 +520,7 @@ func TestTokenSetAfterLogout(t *testing.T) {
 	r.Locked(func() {
 		r.BeforeApply = func() {
 			r.BeforeApply = nil
-			if _, err := r.Apply(context.Background(), fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: []string{tok.AccessorID}}); err != nil {
+			if _, err := r.Apply(context.Background(), fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{tok.AccessorID}}); err != nil {
 				t.Error(err)
 			}
 		}
@@ -579,13 +579,13 @@ func TestMemoryOfTokens(t *testing.T) {
 		for k := range rules {
 			fmt.Fprintf(&text, "key \"%d/%d\" { policy = \"read\" }\n", i, k)
 		}
-		if err := s.ACLPolicySet(uint64(1000+i), []*wire.ACLPolicy{{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: text.String()}}); err != nil {
+		if err := s.ACLPolicySet(uint64(1000+i), &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: text.String()}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	give := func(secret string, links ...wire.ACLLink) {
 		token := &wire.ACLToken{AccessorID: secret, SecretID: secret, Policies: links}
-		if err := s.ACLTokenSet(uint64(5000), []*wire.ACLToken{token}, state.ACLTokenOptions{}); err != nil {
+		if err := s.ACLTokenSet(uint64(5000), &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}}); err != nil {
 			t.Fatal(err)
 		}
 		if !may(e, secret, links[0].ID+"/7") || may(e, secret, "other") {
@@ -615,7 +615,7 @@ func TestLegacyToken(t *testing.T) {
 	t.Parallel()
 	e, r := servertest.Bootstrapped(t)
 	legacy := &wire.ACLToken{AccessorID: "a", SecretID: "s", Type: "client", Rules: `key "app/" { policy = "read" }`}
-	write(t, r, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{legacy}})
+	write(t, r, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{legacy}})
 	set := &wire.ACLSetRequest[wire.ACLToken]{Object: wire.ACLToken{AccessorID: "a", Description: "renamed"}, WriteRequest: root()}
 	fails(t, e, "ACL.TokenSet", set, "loses its rules")
 	fails(t, e, "ACL.TokenClone", set, "Cannot clone a legacy ACL")
@@ -641,7 +641,7 @@ func TestRulesOfBuiltinPolicyStay(t *testing.T) {
 		t.Fatal("the rules have another form")
 	}
 	for stored, want := range map[string]string{older: older, `acl = "write"`: acl.ManagementRules} {
-		write(t, r, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management", Rules: stored}}})
+		write(t, r, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management", Rules: stored}}})
 		if err := e.Access.Seed(servertest.Context(t)); err != nil {
 			t.Fatal(err)
 		}

@@ -37,7 +37,7 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 		return err
 	}
 	return changes(e, func(ctx context.Context, m *wire.ACLAuthMethod, reply *wire.ACLAuthMethod) error {
-		if err := e.apply(ctx, fsm.ACLAuthMethod, &fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}}); err != nil {
+		if err := e.apply(ctx, fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}}); err != nil {
 			return err
 		}
 		return authMethodKind.stored(e.cfg.State(), m.Name, reply)
@@ -52,7 +52,7 @@ func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteReque
 	}
 	// With a method that gives local tokens now, the state machine leaves the global ones that it gave before. They go first: if
 	// that fails, the command can be repeated.
-	var others fsm.ACLTokenDeleteRequest
+	var others state.ACLTokenDeleteRequest
 	if !e.Secondary() && m.TokenLocality != "global" {
 		_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{AuthMethod: req.ID})
 		for _, t := range tokens {
@@ -66,7 +66,7 @@ func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteReque
 			return err
 		}
 	}
-	return e.apply(ctx, fsm.ACLAuthMethodDelete, &fsm.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{req.ID}})
+	return e.apply(ctx, fsm.ACLAuthMethodDelete, &state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{req.ID}})
 }
 
 func authMethodList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLAuthMethod]) (idx uint64, err error) {
@@ -110,7 +110,7 @@ func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wi
 	if err := e.checkBindingRule(&r); err != nil {
 		return err
 	}
-	if err := e.apply(ctx, fsm.ACLBindingRule, &fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{&r}}); err != nil {
+	if err := e.apply(ctx, fsm.ACLBindingRule, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{&r}}); err != nil {
 		return err
 	}
 	return bindingRuleKind.stored(e.cfg.State(), r.ID, reply)
@@ -121,7 +121,7 @@ func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequ
 	if r == nil {
 		return bindingRuleKind.missing()
 	}
-	return e.apply(ctx, fsm.ACLBindingRuleDelete, &fsm.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
+	return e.apply(ctx, fsm.ACLBindingRuleDelete, &state.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
 }
 
 func bindingRuleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLBindingRule]) (idx uint64, err error) {

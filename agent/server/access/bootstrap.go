@@ -105,7 +105,7 @@ func (e *Control) adoptCopies(ctx context.Context) error {
 	// objects that do not exist.
 	t = s.ACLTokenWithNames(t)
 	t.Hash = acl.HashToken(t)
-	if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLBootstrap, &fsm.ACLBootstrapRequest{Token: *t}); err != nil {
+	if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *t}); err != nil {
 		return err
 	}
 	e.log.Info("this datacenter is the primary now, and keeps the tokens that it has copied")
@@ -114,7 +114,7 @@ func (e *Control) adoptCopies(ctx context.Context) error {
 
 func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, reset uint64) error {
 	t.AccessorID, t.CreateTime = call.NewID(), time.Now().UTC()
-	err := e.apply(ctx, fsm.ACLBootstrap, &fsm.ACLBootstrapRequest{Token: *t, ResetIndex: reset})
+	err := e.apply(ctx, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *t, ResetIndex: reset})
 	if errors.Is(err, state.ErrBootstrapped) { // another call was faster
 		return errBootstrapped(e.cfg.State().ACLBootstrapIndex())
 	}

@@ -121,7 +121,7 @@ func TestReplication(t *testing.T) {
 	// Consul stores nil here, and its servers crash on that.
 	bare := &wire.ACLToken{AccessorID: "bare", SecretID: "bare", ACLIdentities: wire.ACLIdentities{TemplatedPolicies: []*wire.ACLTemplatedPolicy{
 		{TemplateID: acl.FindTemplate("builtin/dns").ID, TemplateName: "builtin/dns"}}}}
-	applyTo(t, d.east.Raft, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{bare}})
+	applyTo(t, d.east.Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{bare}})
 	d.lead(d.west[0])
 	expect.Eventually(t, "the token works in the other datacenter", func() bool { return may(west, global.SecretID, "a") })
 	for _, tok := range []string{dns.SecretID, bare.SecretID} {
@@ -147,7 +147,7 @@ func TestReplication(t *testing.T) {
 	q := newPolicy(t, east, "b", fmt.Sprintf(readsKeys, "b"))
 	expect.Eventually(t, "the new policy is copied", func() bool { _, c := d.west[0].Raft.FSM.State().ACLPolicy(nil, q.ID); return c != nil })
 	p.Rules, p.Name, q.Name = fmt.Sprintf(readsKeys, "c"), "b", "a"
-	applyTo(t, d.east.Raft, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{
+	applyTo(t, d.east.Raft, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{
 		{ID: p.ID, Name: "temporary"}, {ID: q.ID, Name: "a", Rules: q.Rules}, {ID: p.ID, Name: "b", Rules: p.Rules},
 	}})
 	expect.Eventually(t, "the names are swapped, and the rules changed", func() bool {
@@ -246,7 +246,7 @@ func TestPrimaryIsFoundedAnew(t *testing.T) {
 	d.east = renewed
 	d.connect()
 	_, anonymous := west.Raft.FSM.State().ACLToken(nil, wire.ACLAnonymousAccessor)
-	applyTo(t, west.Raft, fsm.ACLBootstrap, &fsm.ACLBootstrapRequest{Token: *anonymous}) // it was the primary for a moment
+	applyTo(t, west.Raft, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *anonymous}) // it was the primary for a moment
 	d.lead(west)
 	expect.Eventually(t, "takes over what the new primary has", func() bool { return !may(west.Methods, token.SecretID, "a") && d.status().Running })
 }
@@ -373,7 +373,7 @@ func TestSecondaryWithoutTokens(t *testing.T) {
 	}
 	// An old copy of a token does not count: it may have been deleted since.
 	old := &wire.ACLToken{AccessorID: "old", SecretID: "old", Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}}
-	applyTo(t, d.west[0].Raft, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{old}})
+	applyTo(t, d.west[0].Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{old}})
 	if may(west, "old", "a") {
 		t.Error("an old copy of a token works")
 	}
@@ -512,8 +512,8 @@ func TestSecondaryBecomesThePrimary(t *testing.T) {
 	t.Parallel()
 	e, r := servertest.AloneWith(t, servertest.Options{Datacenter: "dc2", ACL: access.Settings{Enabled: true, PrimaryDatacenter: "dc2"}})
 	made := time.Now().Add(-time.Hour).UTC()
-	applyTo(t, r, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management", Rules: acl.ManagementRules}}})
-	applyTo(t, r, fsm.ACLToken, &fsm.ACLTokenSetRequest{
+	applyTo(t, r, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management", Rules: acl.ManagementRules}}})
+	applyTo(t, r, fsm.ACLToken, &state.ACLTokenSetRequest{
 		Tokens: []*wire.ACLToken{
 			{AccessorID: wire.ACLAnonymousAccessor, SecretID: wire.ACLAnonymousSecret, CreateTime: made, Policies: []wire.ACLLink{{ID: "not copied yet"}}},
 			{AccessorID: "copied", SecretID: servertest.RootSecret, CreateTime: made, AuthMethod: "of the old primary", Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}},

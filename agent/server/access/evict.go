@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -14,7 +15,7 @@ func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, 
 	if !e.Enabled() {
 		return 0, 0, nil
 	}
-	var req fsm.ACLTokenDeleteRequest
+	var req state.ACLTokenDeleteRequest
 	_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{})
 	for _, t := range tokens {
 		switch {

@@ -83,13 +83,13 @@ func (e *Control) Seed(ctx context.Context) error {
 		policies = append(policies, p)
 	}
 	if len(policies) > 0 {
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: policies}); err != nil {
+		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: policies}); err != nil {
 			return err
 		}
 	}
 	if _, t := s.ACLToken(nil, wire.ACLAnonymousAccessor); t == nil && !e.Secondary() {
 		t := &wire.ACLToken{AccessorID: wire.ACLAnonymousAccessor, SecretID: wire.ACLAnonymousSecret, Description: "Anonymous Token", CreateTime: time.Now().UTC()}
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
+		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
 			return err
 		}
 	}
@@ -135,18 +135,13 @@ func (e *Control) seedManagement(ctx context.Context) error {
 	return nil
 }
 
-// forgetServersToken deletes the secret that Consul's servers used among themselves, after the end of a takeover.
-func (e *Control) forgetServersToken(ctx context.Context) error {
-	_, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.ForgetServersToken())
-	return err
-}
-
 // deleteExpired deletes the tokens that have expired, and waits until another one may have.
 func (e *Control) deleteExpired(ctx context.Context) {
 	s, ws := e.cfg.State(), state.NewWatchSet()
 	ws.Add(s.AbandonCh())
 	if _, expired := s.ServersToken(ws); expired {
-		if err := e.forgetServersToken(ctx); err != nil && ctx.Err() == nil {
+		forget := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken}) // the takeover has ended
+		if _, err := e.cfg.Consensus.ApplyEntry(ctx, forget); err != nil && ctx.Err() == nil {
 			e.log.Warn("could not delete the token of Consul's servers; it is not valid any more", "error", err)
 			call.Sleep(ctx, retryACL)
 		}
@@ -154,7 +149,7 @@ func (e *Control) deleteExpired(ctx context.Context) {
 	}
 	accessors, next := s.ACLExpiredTokens(ws, time.Now(), maxExpired)
 	if len(accessors) > 0 {
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
+		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
 			if ctx.Err() == nil {
 				e.log.Warn("could not delete tokens that have expired; they are not valid any more", "error", err)
 				call.Sleep(ctx, retryACL)

@@ -207,7 +207,7 @@ func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 		t.Hash = acl.HashRenewedToken(t)
 	}
 	// With CAS, a token that was deleted meanwhile does not come back.
-	_, err := e.calls.WriteAs(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{
+	_, err := e.calls.WriteAs(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{
 		Tokens: []*wire.ACLToken{t}, ACLTokenOptions: state.ACLTokenOptions{CAS: true, AllowMissingLinks: true, ProhibitUnprivileged: true},
 	}, "log in")
 	return err
@@ -236,7 +236,7 @@ func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.AC
 	if err != nil {
 		return err
 	}
-	_, err = e.calls.WriteAs(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}}, "log out")
+	_, err = e.calls.WriteAs(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}}, "log out")
 	return err
 }
 

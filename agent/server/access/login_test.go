@@ -17,6 +17,7 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -49,9 +50,9 @@ func loginServerWith(t *testing.T, ac access.Settings, change func(*wire.ACLAuth
 	if change != nil {
 		change(m)
 	}
-	write(t, r, fsm.ACLAuthMethod, fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}})
-	write(t, r, fsm.ACLRole, fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "builders"}}})
-	write(t, r, fsm.ACLBindingRule, fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{
+	write(t, r, fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}})
+	write(t, r, fsm.ACLRole, state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "builders"}}})
+	write(t, r, fsm.ACLBindingRule, state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{
 		{ID: "b1", AuthMethod: "ci", BindType: "service", BindName: "${value.user}", Selector: `value.user != "lost" and value.user != "nobody"`},
 		{ID: "b2", AuthMethod: "ci", BindType: "role", BindName: "builders", Selector: "value.user == ann"},
 		{ID: "b3", AuthMethod: "ci", BindType: "policy", BindName: "absent", Selector: `value.user != "nobody"`},
@@ -128,7 +129,7 @@ func TestLogin(t *testing.T) {
 	_, m := r.FSM.State().ACLAuthMethod(nil, "ci")
 	changed := *m
 	changed.Config = map[string]any{"JWTValidationPubKeys": []any{tokentest.PublicPEM(t, tokentest.NewKey(t))}}
-	write(t, r, fsm.ACLAuthMethod, fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{&changed}})
+	write(t, r, fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{&changed}})
 	if err := e.Call(servertest.Context(t), "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: good}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("after the method has another key: %v", err)
 	}
@@ -141,7 +142,7 @@ func TestLogout(t *testing.T) {
 		return servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("ann")})
 	}
 	first, second := login(), login()
-	write(t, r, fsm.ACLToken, fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "t1", SecretID: "made by hand"}}})
+	write(t, r, fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "t1", SecretID: "made by hand"}}})
 	logout := func(secret, other string) error {
 		return e.Call(servertest.Context(t), "ACL.Logout", &wire.ACLDeleteRequest[wire.ACLToken]{ID: other, WriteRequest: wire.WriteRequest{Token: secret}}, nil)
 	}
@@ -235,7 +236,7 @@ func TestRenewedLoginHasANewHash(t *testing.T) {
 func TestStoredRuleWithAnInvalidSelector(t *testing.T) {
 	t.Parallel()
 	e, r, log, bearer := loginServer(t, nil)
-	write(t, r, fsm.ACLBindingRule, fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{
+	write(t, r, fsm.ACLBindingRule, state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{
 		{ID: "b4", AuthMethod: "ci", BindType: "role", BindName: "builders", Selector: "value.usr != ann"},
 	}})
 	token := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("bob")})

@@ -39,7 +39,7 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 		return err
 	}
 	p.Hash = nil // the store computes it
-	if err := e.apply(ctx, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{&p}}); err != nil {
+	if err := e.apply(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{&p}}); err != nil {
 		return err
 	}
 	return policyKind.stored(e.cfg.State(), p.ID, reply)
@@ -54,7 +54,7 @@ func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[w
 		return fmt.Errorf("Delete operation not permitted on the builtin %s policy", p.Name)
 	}
 	reply.Deleted = p.Name
-	return e.apply(ctx, fsm.ACLPolicyDelete, &fsm.ACLPolicyDeleteRequest{PolicyIDs: []string{p.ID}})
+	return e.apply(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: []string{p.ID}})
 }
 
 func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLPolicy]) (idx uint64, err error) {
@@ -88,7 +88,7 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 		return err
 	}
 	r.Hash = nil // the store computes it
-	if err := e.apply(ctx, fsm.ACLRole, &fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{&r}}); err != nil {
+	if err := e.apply(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{&r}}); err != nil {
 		return err
 	}
 	return roleKind.stored(e.cfg.State(), r.ID, reply)
@@ -100,7 +100,7 @@ func (e *Control) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wir
 		return roleKind.missing()
 	}
 	reply.Deleted = r.Name
-	return e.apply(ctx, fsm.ACLRoleDelete, &fsm.ACLRoleDeleteRequest{RoleIDs: []string{r.ID}})
+	return e.apply(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: []string{r.ID}})
 }
 
 func roleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLRole]) (idx uint64, err error) {

@@ -301,10 +301,10 @@ func (e *Control) policyCopier() copier[wire.ACLPolicy] {
 				}
 				all = append(all, &copied)
 			}
-			return e.copy(ctx, fsm.ACLPolicy, &fsm.ACLPolicySetRequest{Policies: all})
+			return e.copy(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: all})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLPolicyDelete, &fsm.ACLPolicyDeleteRequest{PolicyIDs: ids})
+			return e.copy(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: ids})
 		},
 	}
 }
@@ -332,10 +332,10 @@ func (e *Control) roleCopier() copier[wire.ACLRole] {
 				}
 			}
 			e.awaitLinked(ctx, policies, nil)
-			return e.copy(ctx, fsm.ACLRole, &fsm.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
+			return e.copy(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLRoleDelete, &fsm.ACLRoleDeleteRequest{RoleIDs: ids})
+			return e.copy(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: ids})
 		},
 	}
 }
@@ -386,16 +386,16 @@ func (e *Control) tokenCopier() copier[wire.ACLToken] {
 			}
 			e.awaitLinked(ctx, policies, roles)
 			if len(again) > 0 {
-				if err := e.copy(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: again}); err != nil {
+				if err := e.copy(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: again}); err != nil {
 					return err
 				}
 			}
-			return e.copy(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{
+			return e.copy(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{
 				Tokens: objects, ACLTokenOptions: state.ACLTokenOptions{AllowMissingLinks: true, FromReplication: true},
 			})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: ids})
+			return e.copy(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: ids})
 		},
 	}
 }

@@ -132,7 +132,7 @@ func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.
 		}
 	}
 	t.Hash = acl.HashToken(t)
-	if err := e.apply(ctx, fsm.ACLToken, &fsm.ACLTokenSetRequest{
+	if err := e.apply(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{
 		Tokens: []*wire.ACLToken{t}, ACLTokenOptions: state.ACLTokenOptions{CAS: true},
 	}); err != nil {
 		return err
@@ -181,7 +181,7 @@ func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wi
 		return errors.New("Deletion of the request's authorization token is not permitted")
 	}
 	reply.Deleted = t.AccessorID
-	return e.apply(ctx, fsm.ACLTokenDelete, &fsm.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}})
+	return e.apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}})
 }
 
 // tokenRead needs no right for the token with a secret that the caller knows.

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -75,7 +76,7 @@ func TestUsesOfGlobalTokensReachThePrimary(t *testing.T) {
 func TestGlobalLoginInUseElsewhere(t *testing.T) {
 	t.Parallel()
 	d := startDatacenters(t, nil)
-	applyTo(t, d.east.Raft, fsm.ACLAuthMethod, &fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{
+	applyTo(t, d.east.Raft, fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{
 		Name: "ci", Type: "jwt", TokenLocality: "global",
 		Config: map[string]any{"JWTValidationPubKeys": []any{tokentest.PublicPEM(t, tokentest.NewKey(t))}, "JWTSupportedAlgs": []any{"ES256"}},
 	}}})
@@ -83,7 +84,7 @@ func TestGlobalLoginInUseElsewhere(t *testing.T) {
 	login := func(id string) *wire.ACLToken {
 		return &wire.ACLToken{AccessorID: id, SecretID: "secret of " + id, AuthMethod: "ci", ExpirationTime: &soon, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}}
 	}
-	applyTo(t, d.east.Raft, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{login("used"), login("unused")}})
+	applyTo(t, d.east.Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{login("used"), login("unused")}})
 	d.lead(d.west[0])
 	west := d.west[1].Methods
 	useIn(t, west, "secret of used")
@@ -109,7 +110,7 @@ func TestRemoteServersTellOnlyOfGlobalTokens(t *testing.T) {
 	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{ACL: access.Settings{Enabled: true}, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleRemoteServer }})
 	c.Lead(n.Raft)
-	applyTo(t, n.Raft, fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "global", SecretID: "g"}, {AccessorID: "local", SecretID: "l", Local: true}}})
+	applyTo(t, n.Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "global", SecretID: "g"}, {AccessorID: "local", SecretID: "l", Local: true}}})
 	other := servertest.StartNode(t, &servertest.Cluster{}, "b", servertest.Options{Datacenter: "dc2"})
 	other.Router.SetServers("dc1", []rpc.Target{n.Target})
 	tell := func(ids ...string) error {

@@ -21,8 +21,8 @@ func Grows(s *state.Store, msg any) bool {
 		return r.Op != wire.QueryDelete
 	case *wire.AreaRequest:
 		return r.Op != wire.AreaDelete
-	case *wire.DeregisterRequest, *wire.Revocation, *fsm.ACLTokenDeleteRequest, *fsm.ACLPolicyDeleteRequest, *fsm.ACLRoleDeleteRequest,
-		*fsm.ACLAuthMethodDeleteRequest, *fsm.ACLBindingRuleDeleteRequest:
+	case *wire.DeregisterRequest, *wire.Revocation, *state.ACLTokenDeleteRequest, *state.ACLPolicyDeleteRequest, *state.ACLRoleDeleteRequest,
+		*state.ACLAuthMethodDeleteRequest, *state.ACLBindingRuleDeleteRequest:
 		return false
 	case *fsm.JoinTokenRequest:
 		return r.Revoke == nil

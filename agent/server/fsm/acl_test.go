@@ -34,31 +34,31 @@ func randomACL(r *rand.Rand, pick func(...string) string, i int) (fsm.MessageTyp
 	name := pick("a", "b", "c")
 	switch r.IntN(15) {
 	case 0:
-		return fsm.ACLBootstrap, fsm.ACLBootstrapRequest{Token: token, ResetIndex: uint64(r.IntN(i + 1))}
+		return fsm.ACLBootstrap, state.ACLBootstrapRequest{Token: token, ResetIndex: uint64(r.IntN(i + 1))}
 	case 1:
-		return fsm.ACLTokenDelete, fsm.ACLTokenDeleteRequest{TokenIDs: []string{pick("t1", "t2"), pick("t3", wire.ACLAnonymousAccessor)}}
+		return fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{pick("t1", "t2"), pick("t3", wire.ACLAnonymousAccessor)}}
 	case 2, 3:
-		return fsm.ACLPolicy, fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: pick("p1", "p2"), Name: name, Rules: "x"}}}
+		return fsm.ACLPolicy, state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: pick("p1", "p2"), Name: name, Rules: "x"}}}
 	case 4:
-		return fsm.ACLPolicyDelete, fsm.ACLPolicyDeleteRequest{PolicyIDs: []string{pick("p1", "p2", wire.ACLManagementPolicy)}}
+		return fsm.ACLPolicyDelete, state.ACLPolicyDeleteRequest{PolicyIDs: []string{pick("p1", "p2", wire.ACLManagementPolicy)}}
 	case 5, 6:
-		return fsm.ACLRole, fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: pick("r1", "r2"), Name: name, Policies: links("p1", "p2")}}, AllowMissingLinks: r.IntN(2) == 0}
+		return fsm.ACLRole, state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: pick("r1", "r2"), Name: name, Policies: links("p1", "p2")}}, AllowMissingLinks: r.IntN(2) == 0}
 	case 7:
-		return fsm.ACLRoleDelete, &fsm.ACLRoleDeleteRequest{RoleIDs: []string{pick("r1", "r2")}}
+		return fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: []string{pick("r1", "r2")}}
 	case 8:
-		return fsm.ACLAuthMethod, fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "m1", Type: "jwt", Config: map[string]any{"a": "b", "c": []any{"d"}}}}}
+		return fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "m1", Type: "jwt", Config: map[string]any{"a": "b", "c": []any{"d"}}}}}
 	case 9:
-		return fsm.ACLAuthMethodDelete, fsm.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{"m1"}}
+		return fsm.ACLAuthMethodDelete, state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{"m1"}}
 	case 10:
-		return fsm.ACLBindingRule, fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: pick("b1", "b2"), AuthMethod: "m1", BindVars: &wire.ACLTemplateVariables{Name: "v"}}}}
+		return fsm.ACLBindingRule, state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: pick("b1", "b2"), AuthMethod: "m1", BindVars: &wire.ACLTemplateVariables{Name: "v"}}}}
 	case 11:
-		return fsm.ACLBindingRuleDelete, fsm.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{pick("b1", "b2")}}
+		return fsm.ACLBindingRuleDelete, state.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{pick("b1", "b2")}}
 	case 12, 13:
 		uses := fsm.ACLTokenUsesRequest{Time: expires.Add(time.Second), TokenIDs: []string{pick("t1", "t2", "x"), pick("T3", "t1")}, End: r.IntN(4) == 0}
 		return fsm.ACLTokenUses, uses
 	}
 	options := state.ACLTokenOptions{CAS: r.IntN(3) == 0, AllowMissingLinks: r.IntN(2) == 0, ProhibitUnprivileged: r.IntN(2) == 0, FromReplication: r.IntN(4) == 0}
-	return fsm.ACLToken, fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{&token}, ACLTokenOptions: options}
+	return fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{&token}, ACLTokenOptions: options}
 }
 
 // aclCluster returns a state machine with the objects that the first leader of a cluster makes at
@@ -74,16 +74,16 @@ func aclCluster(t *testing.T, born time.Time, root string) (f *fsm.FSM, apply fu
 			t.Fatal(err)
 		}
 	}
-	apply(fsm.ACLPolicy, fsm.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management"}}})
-	apply(fsm.ACLToken, fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: wire.ACLAnonymousAccessor, SecretID: "anonymous", CreateTime: born}}})
+	apply(fsm.ACLPolicy, state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management"}}})
+	apply(fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: wire.ACLAnonymousAccessor, SecretID: "anonymous", CreateTime: born}}})
 	if root != "" {
-		apply(fsm.ACLBootstrap, fsm.ACLBootstrapRequest{Token: wire.ACLToken{AccessorID: root, SecretID: "secret of " + root}})
+		apply(fsm.ACLBootstrap, state.ACLBootstrapRequest{Token: wire.ACLToken{AccessorID: root, SecretID: "secret of " + root}})
 	}
 	return f, apply
 }
 
-func tokenSet(accessors ...string) fsm.ACLTokenSetRequest {
-	var m fsm.ACLTokenSetRequest
+func tokenSet(accessors ...string) state.ACLTokenSetRequest {
+	var m state.ACLTokenSetRequest
 	for _, a := range accessors {
 		m.Tokens = append(m.Tokens, &wire.ACLToken{AccessorID: a, SecretID: "secret of " + a})
 	}
@@ -109,7 +109,7 @@ func TestMergeOfTokens(t *testing.T) {
 	old, apply := aclCluster(t, born, "root")
 	apply(fsm.ACLToken, tokenSet("deleted", "kept"))
 	saved := snapshot(t, old)
-	apply(fsm.ACLTokenDelete, fsm.ACLTokenDeleteRequest{TokenIDs: []string{"deleted"}})
+	apply(fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{"deleted"}})
 	apply(fsm.ACLToken, tokenSet("later"))
 	closed, _ := aclCluster(t, born.Add(time.Nanosecond), "")
 	other, _ := aclCluster(t, born.Add(time.Nanosecond), "other-root")
@@ -146,7 +146,7 @@ func TestMergeOfTokens(t *testing.T) {
 func TestMergeOfLocalTokens(t *testing.T) {
 	t.Parallel()
 	born := time.Unix(1e9, 0).UTC()
-	local := func(accessors ...string) fsm.ACLTokenSetRequest {
+	local := func(accessors ...string) state.ACLTokenSetRequest {
 		m := tokenSet(accessors...)
 		for _, t := range m.Tokens {
 			t.Local = true
@@ -160,10 +160,10 @@ func TestMergeOfLocalTokens(t *testing.T) {
 	}
 	old, apply := start("copied")
 	apply(fsm.ACLToken, local("deleted", "kept"))
-	apply(fsm.ACLAuthMethod, fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "k8s", Type: "kubernetes"}}})
-	apply(fsm.ACLBindingRule, fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: "rule", AuthMethod: "k8s"}}})
+	apply(fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "k8s", Type: "kubernetes"}}})
+	apply(fsm.ACLBindingRule, state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: "rule", AuthMethod: "k8s"}}})
 	saved := snapshot(t, old)
-	apply(fsm.ACLTokenDelete, fsm.ACLTokenDeleteRequest{TokenIDs: []string{"deleted"}})
+	apply(fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{"deleted"}})
 	rebuilt, _ := start("copied later")
 	for name, c := range map[string]struct {
 		now     *fsm.FSM
@@ -207,7 +207,7 @@ func TestMergeOfTokenUses(t *testing.T) {
 func TestInspectHidesSecrets(t *testing.T) {
 	t.Parallel()
 	f, apply := aclCluster(t, time.Unix(1e9, 0), "root")
-	apply(fsm.ACLAuthMethod, fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "k8s", Type: "kubernetes", Config: map[string]any{
+	apply(fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "k8s", Type: "kubernetes", Config: map[string]any{
 		"Host": "public", "ServiceAccountJWT": "secret 1", "Nested": map[string]any{"oidcclientsecret": "secret 2"},
 	}}}})
 	seen := ""
@@ -242,7 +242,7 @@ func TestLegacyTokenEntries(t *testing.T) {
 	name := func(secret string, modified uint64) {
 		t.Helper()
 		token := &wire.ACLToken{AccessorID: "of " + secret, SecretID: secret, Type: "client", Rules: "first", RaftIndex: wire.RaftIndex{ModifyIndex: modified}}
-		apply(entry(t, 0, fsm.ACLToken, fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}, ACLTokenOptions: state.ACLTokenOptions{CAS: true}}).Data)
+		apply(entry(t, 0, fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}, ACLTokenOptions: state.ACLTokenOptions{CAS: true}}).Data)
 	}
 	legacy("set", "kept", "first")
 	legacy("set", "gone", "first")

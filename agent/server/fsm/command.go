@@ -44,7 +44,7 @@ const (
 
 // entryTypes has all types of requests and log entries.
 var entryTypes = map[MessageType]*entryType{
-	Register:        inBatch(request, register).timed("", "register"),
+	Register:        inBatch(request, (*state.Write).EnsureRegistration).timed("", "register"),
 	Deregister:      inBatch(request, deregister).timed("", "deregister"),
 	KVS:             withOps(request, kvsCommand).timed("", "kvs"),
 	Session:         withOps(request, sessionCommand).timed("", "session"),
@@ -54,21 +54,21 @@ var entryTypes = map[MessageType]*entryType{
 	Txn:             withOps(request, txnCommand).timed("", "txn"),
 	Autopilot:       inBatch(request, setAutopilot).timed("", "autopilot"),
 
-	ACLBootstrap:         ofACL((*ACLBootstrapRequest).apply),
-	ACLToken:             ofACL((*ACLTokenSetRequest).apply).timed("upsert", "acl", "token"),
-	ACLTokenDelete:       ofACL((*ACLTokenDeleteRequest).apply).timed("delete", "acl", "token"),
-	ACLPolicy:            ofACL((*ACLPolicySetRequest).apply).timed("upsert", "acl", "policy"),
-	ACLPolicyDelete:      ofACL((*ACLPolicyDeleteRequest).apply).timed("delete", "acl", "policy"),
-	ACLRole:              ofACL((*ACLRoleSetRequest).apply).timed("upsert", "acl", "role"),
-	ACLRoleDelete:        ofACL((*ACLRoleDeleteRequest).apply).timed("delete", "acl", "role"),
-	ACLBindingRule:       ofACL((*ACLBindingRuleSetRequest).apply).timed("upsert", "acl", "bindingrule"),
-	ACLBindingRuleDelete: ofACL((*ACLBindingRuleDeleteRequest).apply).timed("delete", "acl", "bindingrule"),
-	ACLAuthMethod:        ofACL((*ACLAuthMethodSetRequest).apply).timed("upsert", "acl", "authmethod"),
-	ACLAuthMethodDelete:  ofACL((*ACLAuthMethodDeleteRequest).apply).timed("delete", "acl", "authmethod"),
+	ACLBootstrap:         ofACL((*state.Store).ACLBootstrap),
+	ACLToken:             ofACL((*state.Store).ACLTokenSet).timed("upsert", "acl", "token"),
+	ACLTokenDelete:       ofACL((*state.Store).ACLTokenDelete).timed("delete", "acl", "token"),
+	ACLPolicy:            ofACL((*state.Store).ACLPolicySet).timed("upsert", "acl", "policy"),
+	ACLPolicyDelete:      ofACL((*state.Store).ACLPolicyDelete).timed("delete", "acl", "policy"),
+	ACLRole:              ofACL((*state.Store).ACLRoleSet).timed("upsert", "acl", "role"),
+	ACLRoleDelete:        ofACL((*state.Store).ACLRoleDelete).timed("delete", "acl", "role"),
+	ACLBindingRule:       ofACL((*state.Store).ACLBindingRuleSet).timed("upsert", "acl", "bindingrule"),
+	ACLBindingRuleDelete: ofACL((*state.Store).ACLBindingRuleDelete).timed("delete", "acl", "bindingrule"),
+	ACLAuthMethod:        ofACL((*state.Store).ACLAuthMethodSet).timed("upsert", "acl", "authmethod"),
+	ACLAuthMethodDelete:  ofACL((*state.Store).ACLAuthMethodDelete).timed("delete", "acl", "authmethod"),
 
 	JoinToken:    withOps(decision, joinTokenCommand).staying(),
-	Revocation:   inBatch(decision, revoke).staying(),
-	SecurePlan:   inBatch(decision, setSecurePlan).staying(),
+	Revocation:   inBatch(decision, (*state.Write).Revoke).staying(),
+	SecurePlan:   inBatch(decision, (*state.Write).SecurePlanCAS).staying(),
 	ACLTokenUses: inBatch(decision, noteTokenUses).staying(),
 	Area:         inBatch(decision, changeArea),
 	CARoots:      inBatch(decision, replaceCARoots).staying(),
@@ -102,16 +102,16 @@ func withOps[T any](from source, commandOf func(m *T) (command, error)) *entryTy
 }
 
 // inBatch is like withOps, for a type whose command is always apply.
-func inBatch[T any](from source, apply func(w *state.Write, idx uint64, m *T) any) *entryType {
+func inBatch[T, Result any](from source, apply func(w *state.Write, idx uint64, m *T) Result) *entryType {
 	return withOps(from, func(m *T) (command, error) {
 		return command{apply: func(w *state.Write, idx uint64) any { return apply(w, idx, m) }}, nil
 	})
 }
 
 // ofACL is like withOps, for a type of access control. Each of its entries is written as a whole, or has no effect.
-func ofACL[T any](apply func(m *T, s *state.Store, idx uint64) error) *entryType {
+func ofACL[T any](apply func(s *state.Store, idx uint64, m *T) error) *entryType {
 	return withOps(request, func(m *T) (command, error) {
-		return command{txn: func(s *state.Store, idx uint64) any { return apply(m, s, idx) }}, nil
+		return command{txn: func(s *state.Store, idx uint64) any { return apply(s, idx, m) }}, nil
 	}).staying()
 }
 
@@ -145,10 +145,6 @@ func (c *command) measure(begun time.Time) {
 		labels = []metrics.Label{{Name: "op", Value: op}}
 	}
 	metrics.MeasureSinceWithLabels(c.row.metric, begun, labels)
-}
-
-func register(w *state.Write, idx uint64, m *wire.RegisterRequest) any {
-	return w.EnsureRegistration(idx, m)
 }
 
 func deregister(w *state.Write, idx uint64, m *wire.DeregisterRequest) any {
@@ -227,11 +223,6 @@ func joinTokenCommand(m *JoinTokenRequest) (command, error) {
 		return command{apply: func(w *state.Write, idx uint64) any { return w.JoinTokenUse(idx, m.Use) }}, nil
 	}
 	return command{}, fmt.Errorf("%w: an operation on join tokens", ErrUnknownEntry)
-}
-
-func revoke(w *state.Write, idx uint64, m *wire.Revocation) any { return w.Revoke(idx, m) }
-func setSecurePlan(w *state.Write, idx uint64, m *wire.SecurePlan) any {
-	return w.SecurePlanCAS(idx, m)
 }
 
 func replaceCARoots(w *state.Write, idx uint64, m *wire.CARootsRequest) any {

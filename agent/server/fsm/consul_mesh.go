@@ -12,9 +12,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-// proxyDefaults is the kind of config entries whose Entry is encoded twice.
-const proxyDefaults = "proxy-defaults"
-
 // configRequest is a change of a config entry.
 type configRequest struct {
 	kind, op string
@@ -52,7 +49,7 @@ func readConfigRequest(blob []byte) (c configRequest, err error) {
 // configBlob encodes a config entry as readConfigRequest reads it.
 func configBlob(kind string, entry object) (blob []byte, err error) {
 	var content any = entry
-	if kind == proxyDefaults {
+	if kind == wire.ProxyDefaults {
 		if content, err = consulMsgpack.encode(nil, entry); err != nil {
 			return nil, err
 		}
@@ -100,7 +97,7 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 
 // protocol returns the protocol that config entries give a service.
 func protocol(w *state.Write, service string) string {
-	for _, id := range [...]string{configKey("service-defaults", service), configKey(proxyDefaults, "global")} {
+	for _, id := range [...]string{configKey("service-defaults", service), configKey(wire.ProxyDefaults, "global")} {
 		k := w.ConsulObject(state.KindConfigEntry, id)
 		if k == nil {
 			continue

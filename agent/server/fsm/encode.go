@@ -102,12 +102,13 @@ func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
 	}
 	p := &Prepared{Answer: answer, Decided: true}
 	for _, c := range changes {
-		p.Entries = append(p.Entries, encodeMetadata(c))
+		p.Entries = append(p.Entries, MetadataEntry(c))
 	}
 	return p, nil
 }
 
-func encodeMetadata(c state.MetadataChange) []byte {
+// MetadataEntry returns the entry for a change of the system metadata.
+func MetadataEntry(c state.MetadataChange) []byte {
 	m := &metadataRequest{Op: "upsert", Entry: state.Metadata{Key: c.Key, Value: string(c.Value)}}
 	if c.Value == nil {
 		m.Op = "delete"
@@ -118,20 +119,9 @@ func encodeMetadata(c state.MetadataChange) []byte {
 
 // FinishTakeover returns the entry that lets a cluster use everything that only Lictor has.
 func FinishTakeover() []byte {
-	return encodeMetadata(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
+	return MetadataEntry(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
-// TakesNotes reports whether the log may have the entries of NoteLost and NoteBackups. Servers of Consul and those with
+// TakesNotes reports whether the log may have the notes about lost servers and backups. Servers of Consul and those with
 // format 1 could not read them.
 func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }
-
-// NoteLost returns the entry that replaces the lost servers.
-func NoteLost(l state.Lost) []byte { return encodeMetadata(l.Change()) }
-
-// NoteBackups returns the entry that replaces the note about backups.
-func NoteBackups(b state.Backups) []byte { return encodeMetadata(b.Change()) }
-
-// ForgetServersToken returns the entry that deletes the secret that Consul's servers use among themselves.
-func ForgetServersToken() []byte {
-	return encodeMetadata(state.MetadataChange{Key: state.ManagementToken})
-}

@@ -28,8 +28,8 @@ const (
 	Autopilot       MessageType = 9 // wire.AutopilotSetConfigRequest
 
 	// The bodies of these contain the secrets of tokens, as in Consul: the log must be kept as safe as the tokens.
-	ACLBootstrap         MessageType = 11 // ACLBootstrapRequest
-	ACLToken             MessageType = 17 // ACLTokenSetRequest
+	ACLBootstrap         MessageType = 11 // state.ACLBootstrapRequest
+	ACLToken             MessageType = 17 // state.ACLTokenSetRequest
 	ACLTokenDelete       MessageType = 18
 	ACLPolicy            MessageType = 19
 	ACLPolicyDelete      MessageType = 20

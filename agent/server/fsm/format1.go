@@ -28,7 +28,7 @@ func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, 1) }
 
 // BeginFormat2 returns the entry with which a cluster ends format 1.
 func BeginFormat2() []byte {
-	return encodeMetadata(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
+	return MetadataEntry(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
 }
 
 var format1Msgpack = newMsgpack(func(h *codec.MsgpackHandle) { h.WriteExt = true })

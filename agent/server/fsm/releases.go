@@ -30,13 +30,13 @@ func featuresOf(msg any) []wire.NewerFeature {
 		if slices.ContainsFunc(m.Ops, func(op *wire.TxnOp) bool { return op != nil && op.KV != nil && op.KV.Verb == wire.KVGetOrEmpty }) {
 			return []wire.NewerFeature{{Name: "get-or-empty", Since: "1.14"}}
 		}
-	case *ACLTokenSetRequest:
+	case *state.ACLTokenSetRequest:
 		return featuresIn(m.Tokens, m.FromReplication)
-	case *ACLRoleSetRequest:
+	case *state.ACLRoleSetRequest:
 		return featuresIn(m.Roles, m.AllowMissingLinks)
-	case *ACLAuthMethodSetRequest:
+	case *state.ACLAuthMethodSetRequest:
 		return featuresIn(m.AuthMethods, false)
-	case *ACLBindingRuleSetRequest:
+	case *state.ACLBindingRuleSetRequest:
 		return featuresIn(m.BindingRules, false)
 	}
 	return nil

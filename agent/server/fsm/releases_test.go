@@ -50,11 +50,11 @@ func TestOnlyWhatTheReleaseKnowsIsWritten(t *testing.T) {
 	}{
 		"a key":                  {fsm.KVS, set("a", "b"), 0},
 		"get-or-empty":           {fsm.Txn, wire.TxnRequest{Ops: []*wire.TxnOp{{KV: &wire.TxnKVOp{Verb: wire.KVGetOrEmpty}}}}, 2},
-		"a node identity":        {fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}}, 1},
-		"a copy of such a token": {fsm.ACLToken, &fsm.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}, ACLTokenOptions: state.ACLTokenOptions{FromReplication: true}}, 0},
-		"a templated policy":     {fsm.ACLRole, &fsm.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ACLIdentities: templates}}}, 2},
-		"an auth method for JWT": {fsm.ACLAuthMethod, &fsm.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Type: "jwt"}}}, 1},
-		"a binding to a policy":  {fsm.ACLBindingRule, &fsm.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{BindType: "policy"}}}, 2},
+		"a node identity":        {fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}}, 1},
+		"a copy of such a token": {fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}, ACLTokenOptions: state.ACLTokenOptions{FromReplication: true}}, 0},
+		"a templated policy":     {fsm.ACLRole, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ACLIdentities: templates}}}, 2},
+		"an auth method for JWT": {fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Type: "jwt"}}}, 1},
+		"a binding to a policy":  {fsm.ACLBindingRule, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{BindType: "policy"}}}, 2},
 		"an area":                {fsm.Area, &wire.AreaRequest{Area: wire.Area{ID: "a", PeerDatacenter: "dc2"}}, 3},
 	} {
 		for i, release := range releases {

@@ -31,31 +31,25 @@ func bodyOf(t MessageType, msg any) (any, error) {
 		return nil, fmt.Errorf("fsm: no message type %d", t)
 	}
 	body := row.bodyOf(msg)
+	if r, ok := body.(wire.WithToken); ok {
+		r.SetToken("")
+		*r.Caller() = ""
+	}
 	switch m := body.(type) {
 	case nil:
 		return nil, fmt.Errorf("fsm: a %T in a log entry of type %d", msg, t)
-	case *wire.RegisterRequest:
-		m.WriteRequest = wire.WriteRequest{}
-	case *wire.DeregisterRequest:
-		m.WriteRequest = wire.WriteRequest{}
-	case *wire.AutopilotSetConfigRequest:
-		m.WriteRequest = wire.WriteRequest{}
-	case *wire.AreaRequest:
-		m.WriteRequest = wire.WriteRequest{}
 	case *wire.KVSRequest:
 		if !state.ChangesKeys(m.Op) {
 			return nil, fmt.Errorf("Invalid KVS operation '%s'", m.Op)
 		}
-		m.WriteRequest, m.DirEnt = wire.WriteRequest{}, keyTarget(m.Op, m.DirEnt)
+		m.DirEnt = keyTarget(m.Op, m.DirEnt)
 	case *wire.SessionRequest:
-		m.WriteRequest = wire.WriteRequest{}
 		if m.Op == wire.SessionDestroy {
 			m.Session = wire.Session{ID: m.Session.ID}
 		} else if m.Op != wire.SessionCreate {
 			return nil, fmt.Errorf("Invalid session operation '%s'", m.Op)
 		}
 	case *wire.PreparedQueryRequest:
-		m.WriteRequest = wire.WriteRequest{}
 		if queryOps[m.Op] == nil {
 			return nil, fmt.Errorf("Invalid prepared query operation '%s'", m.Op)
 		}
@@ -66,7 +60,7 @@ func bodyOf(t MessageType, msg any) (any, error) {
 			m.Query.Token = wire.HiddenToken
 		}
 	case *wire.TxnRequest:
-		m.WriteRequest, m.Ops = wire.WriteRequest{}, txnTargets(m.Ops)
+		m.Ops = txnTargets(m.Ops)
 	}
 	return body, nil
 }

@@ -171,7 +171,7 @@ func TestRestoreKeepsTheLostServers(t *testing.T) {
 		for _, name := range names {
 			lost.Servers = append(lost.Servers, wire.LostServer{Node: name})
 		}
-		entry := fsm.NoteLost(lost)
+		entry := fsm.MetadataEntry(lost.Change())
 		f := newFSM(t)
 		f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: entry})
 		return f

@@ -62,7 +62,7 @@ func (l *Leader) noteLostLocked(ctx context.Context, edit func(roll, *state.Lost
 	if bytes.Equal(stored.Value, lost.Change().Value) {
 		return nil
 	}
-	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.NoteLost(lost))
+	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(lost.Change()))
 	if err != nil {
 		return err
 	}

@@ -142,7 +142,7 @@ func GiveToken(t testing.TB, r *FakeRaft, name, rules string, change ...func(*wi
 	for _, c := range change {
 		c(token)
 	}
-	if err := errors.Join(s.ACLPolicySet(1000, []*wire.ACLPolicy{policy}), s.ACLTokenSet(1001, []*wire.ACLToken{token}, state.ACLTokenOptions{})); err != nil {
+	if err := errors.Join(s.ACLPolicySet(1000, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{policy}}), s.ACLTokenSet(1001, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}})); err != nil {
 		t.Fatal(err)
 	}
 	return token.SecretID

@@ -22,7 +22,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			return resp.Index, saved, nil
 		},
 		Note: func(ctx context.Context, note state.Backups) error {
-			_, err := s.cfg.Raft.ApplyEntry(ctx, fsm.NoteBackups(note))
+			_, err := s.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(note.Change()))
 			return err
 		},
 		MayNote: s.cfg.FSM.TakesNotes,

@@ -20,12 +20,12 @@ func aclToken(accessor string, policies ...string) *wire.ACLToken {
 }
 
 func setTokens(idx uint64, s *state.Store, o state.ACLTokenOptions, tokens ...*wire.ACLToken) error {
-	return s.ACLTokenSet(idx, tokens, o)
+	return s.ACLTokenSet(idx, &state.ACLTokenSetRequest{Tokens: tokens, ACLTokenOptions: o})
 }
 
 func setPolicy(t *testing.T, s *state.Store, idx uint64, id, name string) {
 	t.Helper()
-	must(t, s.ACLPolicySet(idx, []*wire.ACLPolicy{{ID: id, Name: name}}))
+	must(t, s.ACLPolicySet(idx, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: id, Name: name}}}))
 }
 
 // Whoever watches a token, a role or a policy is woken when it changes, and not by another one.
@@ -33,7 +33,7 @@ func TestACLWatchesAreExact(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	setPolicy(t, s, 1, "p1", "one")
-	must(t, s.ACLRoleSet(2, []*wire.ACLRole{{ID: "r1", Name: "one"}}, false))
+	must(t, s.ACLRoleSet(2, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "one"}}}))
 	must(t, setTokens(3, s, state.ACLTokenOptions{}, aclToken("t1", "p1")))
 	for name, c := range map[string]struct {
 		watch  func(state.WatchSet) uint64
@@ -42,15 +42,17 @@ func TestACLWatchesAreExact(t *testing.T) {
 		"token by secret":   {func(ws state.WatchSet) uint64 { i, _ := s.ACLTokenBySecret(ws, "secret of t1"); return i }, func(i uint64) error { return setTokens(i, s, state.ACLTokenOptions{}, aclToken("t1")) }},
 		"token by accessor": {func(ws state.WatchSet) uint64 { i, _ := s.ACLToken(ws, "T1"); return i }, func(i uint64) error { return setTokens(i, s, state.ACLTokenOptions{}, aclToken("t1", "p1")) }},
 		"policy": {func(ws state.WatchSet) uint64 { i, _ := s.ACLPolicy(ws, "p1"); return i }, func(i uint64) error {
-			return s.ACLPolicySet(i, []*wire.ACLPolicy{{ID: "p1", Name: "one", Rules: "new"}})
+			return s.ACLPolicySet(i, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p1", Name: "one", Rules: "new"}}})
 		}},
-		"role": {func(ws state.WatchSet) uint64 { i, _ := s.ACLRole(ws, "r1"); return i }, func(i uint64) error { return s.ACLRoleSet(i, []*wire.ACLRole{{ID: "r1", Name: "new"}}, false) }},
+		"role": {func(ws state.WatchSet) uint64 { i, _ := s.ACLRole(ws, "r1"); return i }, func(i uint64) error {
+			return s.ACLRoleSet(i, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "new"}}})
+		}},
 	} {
 		ws := state.NewWatchSet()
 		before := c.watch(ws)
 		idx := s.Snapshot().LastIndex() + 1
 		setPolicy(t, s, idx, "p10", "other")
-		must(t, s.ACLRoleSet(idx, []*wire.ACLRole{{ID: "r10", Name: "other"}}, false))
+		must(t, s.ACLRoleSet(idx, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r10", Name: "other"}}}))
 		must(t, setTokens(idx, s, state.ACLTokenOptions{}, aclToken("t10"), aclToken("a"), aclToken("z")))
 		if fired(ws) {
 			t.Errorf("%s: woken by another object", name)
@@ -69,9 +71,9 @@ func TestACLLinkNames(t *testing.T) {
 	setPolicy(t, s, 1, "p1", "old")
 	setPolicy(t, s, 1, "p2", "gone")
 	must(t, setTokens(2, s, state.ACLTokenOptions{}, aclToken("t", "p1", "p2", "p1")))
-	must(t, s.ACLRoleSet(3, []*wire.ACLRole{{ID: "r", Name: "r", Policies: []wire.ACLLink{{ID: "p1", Name: "wrong"}, {ID: "p2"}}}}, false))
+	must(t, s.ACLRoleSet(3, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r", Name: "r", Policies: []wire.ACLLink{{ID: "p1", Name: "wrong"}, {ID: "p2"}}}}}))
 	setPolicy(t, s, 4, "p1", "new")
-	must(t, s.ACLPolicyDelete(5, []string{"p2"}))
+	must(t, s.ACLPolicyDelete(5, &state.ACLPolicyDeleteRequest{PolicyIDs: []string{"p2"}}))
 	want := []wire.ACLLink{{ID: "p1", Name: "new"}}
 	_, tokens := s.ACLTokens(nil, &wire.ACLListRequest{Policy: "p1"})
 	_, roles := s.ACLRoles(nil, "p1")
@@ -135,7 +137,7 @@ func TestACLTokenRules(t *testing.T) {
 			}
 		}
 		if err == nil {
-			must(t, s.ACLTokenDelete(idx, []string{other.AccessorID}))
+			must(t, s.ACLTokenDelete(idx, &state.ACLTokenDeleteRequest{TokenIDs: []string{other.AccessorID}}))
 		}
 	}
 }
@@ -143,16 +145,16 @@ func TestACLTokenRules(t *testing.T) {
 func TestACLBootstrapOnce(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
-	must(t, s.ACLBootstrap(5, 0, aclToken("first")))
+	must(t, s.ACLBootstrap(5, &state.ACLBootstrapRequest{Token: *aclToken("first"), ResetIndex: 0}))
 	for _, reset := range []uint64{0, 4, 6} {
-		if err := s.ACLBootstrap(6, reset, aclToken("second")); !errors.Is(err, state.ErrBootstrapped) {
+		if err := s.ACLBootstrap(6, &state.ACLBootstrapRequest{Token: *aclToken("second"), ResetIndex: reset}); !errors.Is(err, state.ErrBootstrapped) {
 			t.Errorf("reset index %d: %v", reset, err)
 		}
 	}
-	if err := s.ACLBootstrap(7, 5, &wire.ACLToken{AccessorID: "x", SecretID: "secret of first"}); !errors.Is(err, state.ErrSecretInUse) || s.ACLBootstrapIndex() != 5 {
+	if err := s.ACLBootstrap(7, &state.ACLBootstrapRequest{Token: wire.ACLToken{AccessorID: "x", SecretID: "secret of first"}, ResetIndex: 5}); !errors.Is(err, state.ErrSecretInUse) || s.ACLBootstrapIndex() != 5 {
 		t.Errorf("a secret that is in use: %v, index %d", err, s.ACLBootstrapIndex())
 	}
-	must(t, s.ACLBootstrap(8, 5, aclToken("second")))
+	must(t, s.ACLBootstrap(8, &state.ACLBootstrapRequest{Token: *aclToken("second"), ResetIndex: 5}))
 	if _, tokens := s.ACLTokens(nil, &wire.ACLListRequest{}); len(tokens) != 2 || s.ACLBootstrapIndex() != 8 {
 		t.Errorf("%d tokens, index %d", len(tokens), s.ACLBootstrapIndex())
 	}
@@ -195,14 +197,14 @@ func TestACLNamesAndBuiltins(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	setPolicy(t, s, 1, wire.ACLManagementPolicy, "global-management")
-	must(t, s.ACLRoleSet(1, []*wire.ACLRole{{ID: "r1", Name: "ops"}}, false))
+	must(t, s.ACLRoleSet(1, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r1", Name: "ops"}}}))
 	must(t, setTokens(1, s, state.ACLTokenOptions{}, &wire.ACLToken{AccessorID: wire.ACLAnonymousAccessor, SecretID: "anonymous"}))
 	for name, err := range map[string]error{
-		"second policy with a name":  s.ACLPolicySet(2, []*wire.ACLPolicy{{ID: "p2", Name: "global-management"}}),
-		"second role with a name":    s.ACLRoleSet(2, []*wire.ACLRole{{ID: "r2", Name: "ops"}}, false),
-		"delete a built-in policy":   s.ACLPolicyDelete(2, []string{wire.ACLManagementPolicy}),
-		"delete the anonymous token": s.ACLTokenDelete(2, []string{wire.ACLAnonymousAccessor}),
-		"rule without a method":      s.ACLBindingRuleSet(2, []*wire.ACLBindingRule{{ID: "b", AuthMethod: "m"}}),
+		"second policy with a name":  s.ACLPolicySet(2, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p2", Name: "global-management"}}}),
+		"second role with a name":    s.ACLRoleSet(2, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: "r2", Name: "ops"}}}),
+		"delete a built-in policy":   s.ACLPolicyDelete(2, &state.ACLPolicyDeleteRequest{PolicyIDs: []string{wire.ACLManagementPolicy}}),
+		"delete the anonymous token": s.ACLTokenDelete(2, &state.ACLTokenDeleteRequest{TokenIDs: []string{wire.ACLAnonymousAccessor}}),
+		"rule without a method":      s.ACLBindingRuleSet(2, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: "b", AuthMethod: "m"}}}),
 	} {
 		if err == nil {
 			t.Errorf("%s: no error", name)
@@ -214,15 +216,15 @@ func TestACLNamesAndBuiltins(t *testing.T) {
 func TestACLAuthMethodDelete(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
-	must(t, s.ACLAuthMethodSet(1, []*wire.ACLAuthMethod{{Name: "m", Type: "jwt"}, {Name: "m2", Type: "jwt"}}))
-	must(t, s.ACLBindingRuleSet(2, []*wire.ACLBindingRule{{ID: "b1", AuthMethod: "m"}, {ID: "b2", AuthMethod: "m2"}}))
+	must(t, s.ACLAuthMethodSet(1, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "m", Type: "jwt"}, {Name: "m2", Type: "jwt"}}}))
+	must(t, s.ACLBindingRuleSet(2, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: "b1", AuthMethod: "m"}, {ID: "b2", AuthMethod: "m2"}}}))
 	from := func(accessor, method string, local bool) *wire.ACLToken {
 		n := aclToken(accessor)
 		n.AuthMethod, n.Local = method, local
 		return n
 	}
 	must(t, setTokens(3, s, state.ACLTokenOptions{}, from("own", "m", true), from("primary's", "m", false), from("other", "m2", true), aclToken("plain")))
-	must(t, s.ACLAuthMethodDelete(4, []string{"m"}))
+	must(t, s.ACLAuthMethodDelete(4, &state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{"m"}}))
 	_, tokens := s.ACLTokens(nil, &wire.ACLListRequest{})
 	_, rules := s.ACLBindingRules(nil, "")
 	if got := keysOf(tokens, func(t *wire.ACLToken) string { return t.AccessorID }); !slices.Equal(got, []string{"other", "plain", "primary's"}) || len(rules) != 1 {

@@ -12,7 +12,7 @@ import (
 func TestACLTokenUses(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
-	must(t, s.ACLAuthMethodSet(1, []*wire.ACLAuthMethod{{Name: "m", Type: "jwt"}}))
+	must(t, s.ACLAuthMethodSet(1, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: "m", Type: "jwt"}}}))
 	login := aclToken("login")
 	login.AuthMethod, login.Local = "m", true
 	must(t, setTokens(2, s, state.ACLTokenOptions{}, aclToken("A"), aclToken("b"), aclToken("unused"), login))
@@ -44,8 +44,8 @@ func TestACLTokenUses(t *testing.T) {
 		t.Errorf("a use wakes watchers of tokens, or changes the index from %d to %d", before, after)
 	}
 
-	must(t, s.ACLTokenDelete(3, []string{"a"}))
-	must(t, s.ACLAuthMethodDelete(4, []string{"m"}))
+	must(t, s.ACLTokenDelete(3, &state.ACLTokenDeleteRequest{TokenIDs: []string{"a"}}))
+	must(t, s.ACLAuthMethodDelete(4, &state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{"m"}}))
 	must(t, setTokens(5, s, state.ACLTokenOptions{}, aclToken("a")))
 	expect("after a deletion", map[string]time.Time{"": first, "a": {}, "b": later, "login": {}})
 

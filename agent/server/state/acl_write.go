@@ -14,6 +14,30 @@ import (
 // The caller has checked what the objects say: if the store did that, servers that run different
 // versions could disagree.
 
+// The requests for these writes. They are log entries, with the keys that Consul gives to them.
+type (
+	ACLBootstrapRequest struct {
+		Token      wire.ACLToken
+		ResetIndex uint64
+	}
+	ACLTokenSetRequest struct {
+		Tokens []*wire.ACLToken
+		ACLTokenOptions
+	}
+	ACLTokenDeleteRequest  struct{ TokenIDs []string } // accessor IDs
+	ACLPolicySetRequest    struct{ Policies []*wire.ACLPolicy }
+	ACLPolicyDeleteRequest struct{ PolicyIDs []string }
+	ACLRoleSetRequest      struct {
+		Roles             []*wire.ACLRole
+		AllowMissingLinks bool
+	}
+	ACLRoleDeleteRequest        struct{ RoleIDs []string }
+	ACLBindingRuleSetRequest    struct{ BindingRules []*wire.ACLBindingRule }
+	ACLBindingRuleDeleteRequest struct{ BindingRuleIDs []string }
+	ACLAuthMethodSetRequest     struct{ AuthMethods []*wire.ACLAuthMethod }
+	ACLAuthMethodDeleteRequest  struct{ AuthMethodNames []string }
+)
+
 // ACLTokenOptions say how tokens are written.
 type ACLTokenOptions struct {
 	// CAS writes a token only if its ModifyIndex is that of the stored one, or 0 if there is
@@ -50,21 +74,21 @@ func writeEach[T any](s *Store, objects []T, put func(*Write, T) error) error {
 // BuiltinACL reports whether an ID is reserved for built-in objects.
 func BuiltinACL(id string) bool { return strings.HasPrefix(id, wire.ACLReservedPrefix) }
 
-// ACLBootstrap writes the first management token. After that it works again only if reset is what
+// ACLBootstrap writes the first management token. After that it works again only if ResetIndex is what
 // ACLBootstrapIndex returns.
-func (s *Store) ACLBootstrap(idx, reset uint64, t *wire.ACLToken) error {
+func (s *Store) ACLBootstrap(idx uint64, req *ACLBootstrapRequest) error {
 	return s.Write(func(w *Write) error {
-		if done := lastIndex(w.Txn, nil, ACLBootstrapScope); done != 0 && done != reset {
+		if done := lastIndex(w.Txn, nil, ACLBootstrapScope); done != 0 && done != req.ResetIndex {
 			return ErrBootstrapped
 		}
 		w.touch(idx, ACLBootstrapScope)
-		return w.putACLToken(idx, t, ACLTokenOptions{})
+		return w.putACLToken(idx, &req.Token, ACLTokenOptions{})
 	})
 }
 
 // ACLTokenSet writes tokens.
-func (s *Store) ACLTokenSet(idx uint64, tokens []*wire.ACLToken, o ACLTokenOptions) error {
-	return writeEach(s, tokens, func(w *Write, t *wire.ACLToken) error { return w.putACLToken(idx, t, o) })
+func (s *Store) ACLTokenSet(idx uint64, req *ACLTokenSetRequest) error {
+	return writeEach(s, req.Tokens, func(w *Write, t *wire.ACLToken) error { return w.putACLToken(idx, t, req.ACLTokenOptions) })
 }
 
 func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) error {
@@ -143,8 +167,8 @@ func (t table[T]) checkLinks(w *Write, kind string, links []wire.ACLLink) (exist
 }
 
 // ACLTokenDelete deletes tokens. Those that do not exist are no error.
-func (s *Store) ACLTokenDelete(idx uint64, accessors []string) error {
-	return writeEach(s, accessors, func(w *Write, id string) error {
+func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
+	return writeEach(s, req.TokenIDs, func(w *Write, id string) error {
 		if fold(id) == wire.ACLAnonymousAccessor {
 			return errors.New("Delete operation not permitted on the anonymous token")
 		}
@@ -159,8 +183,8 @@ func (w *Write) deleteACLToken(idx uint64, accessor string) {
 }
 
 // ACLPolicySet writes policies. Their names must be unique.
-func (s *Store) ACLPolicySet(idx uint64, policies []*wire.ACLPolicy) error {
-	return writeEach(s, policies, func(w *Write, p *wire.ACLPolicy) error {
+func (s *Store) ACLPolicySet(idx uint64, req *ACLPolicySetRequest) error {
+	return writeEach(s, req.Policies, func(w *Write, p *wire.ACLPolicy) error {
 		if p == nil || p.ID == "" || p.Name == "" {
 			return errors.New("a policy needs an ID and a Name")
 		}
@@ -178,8 +202,8 @@ func (s *Store) ACLPolicySet(idx uint64, policies []*wire.ACLPolicy) error {
 }
 
 // ACLPolicyDelete deletes policies. Tokens and roles lose them at once.
-func (s *Store) ACLPolicyDelete(idx uint64, ids []string) error {
-	return writeEach(s, ids, func(w *Write, id string) error {
+func (s *Store) ACLPolicyDelete(idx uint64, req *ACLPolicyDeleteRequest) error {
+	return writeEach(s, req.PolicyIDs, func(w *Write, id string) error {
 		if BuiltinACL(id) {
 			return fmt.Errorf("Delete operation not permitted on the builtin policy %s", id)
 		}
@@ -189,8 +213,8 @@ func (s *Store) ACLPolicyDelete(idx uint64, ids []string) error {
 }
 
 // ACLRoleSet writes roles. Their names must be unique.
-func (s *Store) ACLRoleSet(idx uint64, roles []*wire.ACLRole, allowMissingLinks bool) error {
-	return writeEach(s, roles, func(w *Write, r *wire.ACLRole) error {
+func (s *Store) ACLRoleSet(idx uint64, req *ACLRoleSetRequest) error {
+	return writeEach(s, req.Roles, func(w *Write, r *wire.ACLRole) error {
 		if r == nil || r.ID == "" || r.Name == "" {
 			return errors.New("a role needs an ID and a Name")
 		}
@@ -200,7 +224,7 @@ func (s *Store) ACLRoleSet(idx uint64, roles []*wire.ACLRole, allowMissingLinks 
 		}
 		n := *r
 		n.Policies, n.ACLIdentities = storedLinks(r.Policies), withoutNil(r.ACLIdentities)
-		if _, err := tablePolicies.checkLinks(w, "policy", n.Policies); err != nil && !allowMissingLinks {
+		if _, err := tablePolicies.checkLinks(w, "policy", n.Policies); err != nil && !req.AllowMissingLinks {
 			return err
 		}
 		if len(n.Hash) == 0 {
@@ -212,16 +236,16 @@ func (s *Store) ACLRoleSet(idx uint64, roles []*wire.ACLRole, allowMissingLinks 
 }
 
 // ACLRoleDelete deletes roles. Tokens lose them at once.
-func (s *Store) ACLRoleDelete(idx uint64, ids []string) error {
-	return writeEach(s, ids, func(w *Write, id string) error {
+func (s *Store) ACLRoleDelete(idx uint64, req *ACLRoleDeleteRequest) error {
+	return writeEach(s, req.RoleIDs, func(w *Write, id string) error {
 		tableRoles.delete(w, idx, tableRoles.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
 
 // ACLAuthMethodSet writes auth methods.
-func (s *Store) ACLAuthMethodSet(idx uint64, methods []*wire.ACLAuthMethod) error {
-	return writeEach(s, methods, func(w *Write, m *wire.ACLAuthMethod) error {
+func (s *Store) ACLAuthMethodSet(idx uint64, req *ACLAuthMethodSetRequest) error {
+	return writeEach(s, req.AuthMethods, func(w *Write, m *wire.ACLAuthMethod) error {
 		if m == nil || m.Name == "" || m.Type == "" {
 			return errors.New("an auth method needs a Name and a Type")
 		}
@@ -233,8 +257,8 @@ func (s *Store) ACLAuthMethodSet(idx uint64, methods []*wire.ACLAuthMethod) erro
 
 // ACLAuthMethodDelete deletes auth methods, with their binding rules and the tokens that people
 // got by them. The global tokens of a method with the same name in the primary datacenter stay.
-func (s *Store) ACLAuthMethodDelete(idx uint64, names []string) error {
-	return writeEach(s, names, func(w *Write, name string) error {
+func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest) error {
+	return writeEach(s, req.AuthMethodNames, func(w *Write, name string) error {
 		m := tableMethods.get(w.Txn, byID, name)
 		if m == nil {
 			return nil
@@ -253,8 +277,8 @@ func (s *Store) ACLAuthMethodDelete(idx uint64, names []string) error {
 }
 
 // ACLBindingRuleSet writes binding rules. Their auth methods must exist.
-func (s *Store) ACLBindingRuleSet(idx uint64, rules []*wire.ACLBindingRule) error {
-	return writeEach(s, rules, func(w *Write, r *wire.ACLBindingRule) error {
+func (s *Store) ACLBindingRuleSet(idx uint64, req *ACLBindingRuleSetRequest) error {
+	return writeEach(s, req.BindingRules, func(w *Write, r *wire.ACLBindingRule) error {
 		if r == nil || r.ID == "" {
 			return errors.New("a binding rule needs an ID")
 		}
@@ -268,8 +292,8 @@ func (s *Store) ACLBindingRuleSet(idx uint64, rules []*wire.ACLBindingRule) erro
 }
 
 // ACLBindingRuleDelete deletes binding rules.
-func (s *Store) ACLBindingRuleDelete(idx uint64, ids []string) error {
-	return writeEach(s, ids, func(w *Write, id string) error {
+func (s *Store) ACLBindingRuleDelete(idx uint64, req *ACLBindingRuleDeleteRequest) error {
+	return writeEach(s, req.BindingRuleIDs, func(w *Write, id string) error {
 		tableRules.delete(w, idx, tableRules.get(w.Txn, byID, fold(id)))
 		return nil
 	})

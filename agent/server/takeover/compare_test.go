@@ -110,7 +110,7 @@ func TestTokensThatExpireAreNotCompared(t *testing.T) {
 		t.Helper()
 		at := time.Now().Add(expires)
 		token := &wire.ACLToken{AccessorID: id, SecretID: "secret-" + id, ExpirationTime: &at, Policies: []wire.ACLLink{{ID: "p"}}}
-		if err := n.Raft.FSM.State().ACLTokenSet(1001, []*wire.ACLToken{token}, state.ACLTokenOptions{}); err != nil {
+		if err := n.Raft.FSM.State().ACLTokenSet(1001, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -118,7 +118,7 @@ func TestTokensThatExpireAreNotCompared(t *testing.T) {
 		w := n.Raft.FSM.State().Begin()
 		w.PutConsulObject(902, state.KindMetadata, state.ManagementToken, map[string]any{"Value": "of the servers"})
 		w.Commit()
-		if err := n.Raft.FSM.State().ACLPolicySet(1000, []*wire.ACLPolicy{{ID: "p", Name: "p"}}); err != nil {
+		if err := n.Raft.FSM.State().ACLPolicySet(1000, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: "p", Name: "p"}}}); err != nil {
 			t.Fatal(err)
 		}
 		token(n, "both", time.Hour)

@@ -57,7 +57,7 @@ func (c *cluster) elect() {
 		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), MaxState: archive.MaxState, State: c.machine.State, Log: hclog.NewNullLogger(),
 		Save: func(context.Context) (uint64, io.ReadCloser, error) { return c.archived(c.snapshot()) },
 		Note: func(_ context.Context, n state.Backups) error {
-			entry := fsm.NoteBackups(n)
+			entry := fsm.MetadataEntry(n.Change())
 			c.machine.Apply(&raft.Log{Index: c.index.Add(1), Type: raft.LogCommand, Data: entry})
 			return nil
 		},
