@@ -150,11 +150,7 @@ func inConsul(a *archive.Archive) (string, error) {
 	if !a.Shared {
 		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
 	}
-	state, err := a.State()
-	if err != nil {
-		return "", err
-	}
-	kinds, err := fsm.LictorKinds(state)
+	kinds, err := fsm.LictorKinds(a.State())
 	var names []string
 	for _, d := range lictorData {
 		if kinds[d.kind] {

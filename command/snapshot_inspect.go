@@ -156,11 +156,7 @@ func openSnapshot(path, identity string) (meta *raft.SnapshotMeta, state io.Read
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if state, err = a.State(); err != nil {
-		a.Close()
-		return nil, nil, nil, err
-	}
-	return &a.Meta, state, func() { a.Close() }, nil
+	return &a.Meta, a.State(), func() { a.Close() }, nil
 }
 
 func readMeta(path string) (*raft.SnapshotMeta, error) {

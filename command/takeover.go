@@ -273,12 +273,8 @@ func (t *takeover) examine(src io.Reader) int {
 		return t.in.fail("Error reading the snapshot: %s", err)
 	}
 	defer a.Close()
-	state, err := a.State()
-	if err != nil {
-		return t.in.fail("Error reading the snapshot: %s", err)
-	}
 	x := fsm.NewExaminer()
-	if err := x.Snapshot(state); err != nil {
+	if err := x.Snapshot(a.State()); err != nil {
 		return t.in.fail("%s", err)
 	}
 	found := x.Findings()

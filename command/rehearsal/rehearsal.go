@@ -142,12 +142,8 @@ func (r *run) start(ctx context.Context, examine bool) (*standby, error) {
 	}
 	defer a.Close()
 	if examine {
-		state, err := stateOf(ctx, a)
-		if err != nil {
-			return nil, err
-		}
 		x := fsm.NewExaminer()
-		if err := x.Snapshot(state); err != nil {
+		if err := x.Snapshot(stateOf(ctx, a)); err != nil {
 			return nil, err
 		}
 		found := x.Findings()

@@ -69,9 +69,8 @@ func save(ctx context.Context, cluster API) (*archive.Archive, error) {
 }
 
 // stateOf returns a reader of the state in an archive, which fails when ctx has ended.
-func stateOf(ctx context.Context, a *archive.Archive) (io.ReadCloser, error) {
-	r, err := a.State()
-	return io.NopCloser(interruptible{ctx, r}), err
+func stateOf(ctx context.Context, a *archive.Archive) io.ReadCloser {
+	return io.NopCloser(interruptible{ctx, a.State()})
 }
 
 type interruptible struct {
@@ -90,11 +89,7 @@ func (r interruptible) Read(b []byte) (int, error) {
 func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 	begun := time.Now()
 	machine := fsm.New(hclog.NewNullLogger())
-	src, err := stateOf(ctx, a)
-	if err != nil {
-		return nil, err
-	}
-	if err := machine.Restore(src); err != nil {
+	if err := machine.Restore(stateOf(ctx, a)); err != nil {
 		return nil, err
 	}
 	s := &standby{state: machine.State(), info: Snapshot{Index: a.Meta.Index, Bytes: a.Meta.Size, RestoreSeconds: time.Since(begun).Seconds()}}

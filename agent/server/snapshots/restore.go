@@ -57,11 +57,7 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 		return nil, err
 	}
 	defer a.Close()
-	state, err := a.State()
-	if err != nil {
-		return nil, err
-	}
-	if err := fsm.CheckState(state); err != nil {
+	if err := fsm.CheckState(a.State()); err != nil {
 		return nil, fmt.Errorf("the snapshot cannot be restored, and nothing was changed: %w", err)
 	}
 	s.log.Info("restoring a snapshot", "index", a.Meta.Index, "bytes", a.Meta.Size)
@@ -82,14 +78,10 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 // merge writes the snapshot that replaces the present state to file: the data of the archive,
 // and the join tokens, CA certificates and revocations that the cluster has now. It returns the size.
 func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (int64, error) {
-	saved, err := a.State()
-	if err != nil {
-		return 0, err
-	}
 	now := s.cfg.FSM.State().Snapshot()
 	defer now.Close()
 	last := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	if err := fsm.Merge(file, saved, now, withACL, s.cfg.FSM.Format1(), last); err != nil {
+	if err := fsm.Merge(file, a.State(), now, withACL, s.cfg.FSM.Format1(), last); err != nil {
 		return 0, err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)

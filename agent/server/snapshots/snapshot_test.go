@@ -179,7 +179,7 @@ func TestASnapshotThatCannotBeRestored(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer a.Close()
-		r, _ := a.State()
+		r := a.State()
 		b, _ := io.ReadAll(r)
 		b = change(b)
 		meta := a.Meta

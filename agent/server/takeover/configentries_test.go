@@ -35,9 +35,7 @@ func TestMeshDataAsConsulShowsIt(t *testing.T) {
 	saved, err := archive.Open(open(".snap"), t.TempDir(), 1<<30)
 	must(err)
 	defer saved.Close()
-	state, err := saved.State()
-	must(err)
-	must(r.FSM.Restore(io.NopCloser(state)))
+	must(r.FSM.Restore(io.NopCloser(saved.State())))
 	plain, err := gzip.NewReader(open(".expected.json.gz"))
 	must(err)
 	var answers map[string]json.RawMessage

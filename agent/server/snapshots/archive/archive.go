@@ -344,14 +344,8 @@ func compare(file string, sums map[string][]byte) error {
 	return nil
 }
 
-// State returns a reader of the state that starts at its beginning. Each call moves the
-// readers of earlier calls back to the beginning too.
-func (a *Archive) State() (io.Reader, error) {
-	if _, err := a.file.Seek(0, io.SeekStart); err != nil {
-		return nil, fmt.Errorf("archive: %w", err)
-	}
-	return a.file, nil
-}
+// State returns a new reader of the state. It works until Close.
+func (a *Archive) State() io.Reader { return io.NewSectionReader(a.file, 0, a.Meta.Size) }
 
 // Close removes the temporary file.
 func (a *Archive) Close() error {

@@ -66,11 +66,7 @@ func TestAnArchiveIsReadAsItWasWritten(t *testing.T) {
 		t.Errorf("a process that is killed would leave %s behind", files[0].Name())
 	}
 	for range 2 {
-		r, err := a.State()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got, err := io.ReadAll(r); err != nil || string(got) != state {
+		if got, err := io.ReadAll(a.State()); err != nil || string(got) != state {
 			t.Errorf("read %d bytes, %v", len(got), err)
 		}
 	}
@@ -124,7 +120,7 @@ func TestTampering(t *testing.T) {
 			return false
 		}
 		defer a.Close()
-		r, _ := a.State()
+		r := a.State()
 		got, _ := io.ReadAll(r)
 		m, _ := json.Marshal(a.Meta)
 		want, _ := json.Marshal(meta(len(state)))
@@ -343,9 +339,5 @@ func TestInspectCountsWhatIsInside(t *testing.T) {
 }
 
 func inspect(a *archive.Archive, kv *archive.KVDetails) (*archive.Report, error) {
-	state, err := a.State()
-	if err != nil {
-		return nil, err
-	}
-	return archive.InspectState(state, kv)
+	return archive.InspectState(a.State(), kv)
 }
