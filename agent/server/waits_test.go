@@ -163,19 +163,29 @@ var kinds = []struct {
 	}},
 	{"policy", []string{"p", "p10", "p1", "p100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLPolicySet(idx, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: name, Name: name, Description: version}}})
-	}, each((*state.Store).ACLPolicyDelete)},
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.ACLPolicyDelete(idx, &state.ACLPolicyDeleteRequest{PolicyIDs: []string{name}})
+	}},
 	{"role", []string{"r", "r10", "r1", "r100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLRoleSet(idx, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ID: name, Name: name, Description: version}}})
-	}, each((*state.Store).ACLRoleDelete)},
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.ACLRoleDelete(idx, &state.ACLRoleDeleteRequest{RoleIDs: []string{name}})
+	}},
 	{"token", []string{"t", "t10", "t1", "t100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLTokenSet(idx, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: name, SecretID: "secret " + name, Description: version}}})
-	}, each((*state.Store).ACLTokenDelete)},
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.ACLTokenDelete(idx, &state.ACLTokenDeleteRequest{TokenIDs: []string{name}})
+	}},
 	{"method", []string{"m", "m10", "m1", "m100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLAuthMethodSet(idx, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{Name: name, Type: "jwt", Description: version}}})
-	}, each((*state.Store).ACLAuthMethodDelete)},
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.ACLAuthMethodDelete(idx, &state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{name}})
+	}},
 	{"rule", []string{"b", "b10", "b1", "b100"}, func(s *state.Store, idx uint64, name, version string) error {
 		return s.ACLBindingRuleSet(idx, &state.ACLBindingRuleSetRequest{BindingRules: []*wire.ACLBindingRule{{ID: name, AuthMethod: "m" + name[1:], Description: version}}})
-	}, each((*state.Store).ACLBindingRuleDelete)},
+	}, func(s *state.Store, idx uint64, name string) error {
+		return s.ACLBindingRuleDelete(idx, &state.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{name}})
+	}},
 
 	{"ca", []string{"c"}, committed(func(s *state.Store, w *state.Write, idx uint64, _, version string) error {
 		var last uint64
@@ -226,10 +236,6 @@ var kinds = []struct {
 		w.ACLTokenUses(time.Now(), []string{"t1"})
 		return nil
 	}), nil},
-}
-
-func each(end func(*state.Store, uint64, []string) error) func(*state.Store, uint64, string) error {
-	return func(s *state.Store, idx uint64, name string) error { return end(s, idx, []string{name}) }
 }
 
 // on completes a registration of something on a node that exists.
