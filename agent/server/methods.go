@@ -55,12 +55,12 @@ type Methods struct {
 // newMethods makes the RPC methods of a server. It starts no goroutines. backupTrouble is that of data.Config.
 func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
 	e, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
-	e.Access = access.New(access.Config{
-		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Settings: cfg.ACL, Log: log,
-	})
+	server := call.Server{
+		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Members: cfg.Members, Log: log,
+	}
+	e.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
 	common := call.Config{
-		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Log: log,
-		Members: cfg.Members, Everyone: e.everyMember, HasCertificate: e.hasServerCertificate,
+		Server: server, Everyone: e.everyMember, HasCertificate: e.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: e.Access.CallRemote, Refuse: e.refuse,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
@@ -71,22 +71,22 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	e.calls.SetLimits(cfg.RequestLimits)
 	e.Access.AddTo(e.calls)
 	e.Data = data.New(data.Config{
-		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Duties: raft.Duties, Access: e.Access, Remote: cfg.remotePools, Log: log,
+		Server: server, Duties: raft.Duties, Access: e.Access, Remote: cfg.remotePools,
 		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe, FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
 		BackupTrouble: backupTrouble,
 	}, e.calls)
 	cluster.New(cluster.Config{
-		Datacenter: cfg.Datacenter, Node: cfg.ACL.Node, NodeID: cfg.NodeID, TLS: cfg.TLS, LAN: cfg.LAN, Members: cfg.Members, Areas: cfg.Areas,
-		Router: cfg.Router, Consensus: raft.Raft, Operator: raft.Operator, State: raft.State, Access: e.Access, Datacenters: e.Data.Datacenters,
-		Monitor: cfg.Monitor, Info: cfg.Info, Log: log,
+		Server: server, Node: cfg.ACL.Node, TLS: cfg.TLS, LAN: cfg.LAN, Areas: cfg.Areas,
+		Operator: raft.Operator, Access: e.Access, Datacenters: e.Data.Datacenters,
+		Monitor: cfg.Monitor, Info: cfg.Info,
 	}, e.calls)
 	e.Security = security.New(security.Config{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, LAN: cfg.LAN, WAN: cfg.WAN, Members: cfg.Members, Remote: e.remoteGossip, Router: cfg.Router,
 		Consensus: raft.Raft, Raft: raft.Operator, State: raft.State, Access: e.Access, Settings: cfg.Security, Log: log,
 	}, e.calls)
 	e.Takeover = takeover.New(takeover.Config{
-		Datacenter: cfg.Datacenter, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Raft: raft.Operator,
-		Members: cfg.Members, Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write, Log: log,
+		Server: server, Raft: raft.Operator,
+		Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write,
 	}, e.calls)
 	return e
 }

@@ -15,21 +15,14 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
-	"lictor/agent/server/state"
 	"lictor/loglimit"
-	"lictor/rpc"
 	"lictor/rpc/flight"
 )
 
 // Config configures Control. All fields are required.
 type Config struct {
-	Datacenter string
-	NodeID     string
-	Router     *rpc.Router
-	Consensus  call.Consensus
-	State      func() *state.Store // returns the current store; a restore replaces it
-	Settings   Settings
-	Log        hclog.Logger
+	call.Server
+	Settings Settings
 }
 
 // Settings has the settings of access control by tokens. The zero value turns it off.

@@ -48,17 +48,22 @@ type Consensus interface {
 	CaughtUp() bool
 }
 
-// Config configures Methods. All fields are required, except those that say what nil does.
-type Config struct {
+// Server is what the methods of every subject need of the server that answers them.
+type Server struct {
 	Datacenter string
 	NodeID     string
 	Router     *rpc.Router
 	Consensus  Consensus
-	State      func() *state.Store // returns the current store; a restore replaces it
+	State      func() *state.Store  // returns the current store; a restore replaces it
+	Members    func() []serf.Member // of the LAN pool; the caller may change the slice
 	Log        hclog.Logger
+}
 
-	// Members returns the members of this datacenter, and Everyone also the servers of all others.
-	Members, Everyone func() []serf.Member
+// Config configures Methods. All fields are required, except those that say what nil does.
+type Config struct {
+	Server
+	// Everyone returns Members, and the servers of all other datacenters.
+	Everyone func() []serf.Member
 	// HasCertificate reports whether other servers can see from the certificate of this one that it is
 	// a server.
 	HasCertificate func() bool

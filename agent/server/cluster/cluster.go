@@ -7,37 +7,27 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members/areas"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
-	"lictor/agent/server/state"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
 // Config has what the methods need. All fields are required, except Areas.
 type Config struct {
-	Datacenter string
-	Node       string // the name of this agent
-	NodeID     string
-	TLS        *tlsutil.Configurator
-	Log        hclog.Logger
+	call.Server
+	Node string // the name of this agent
+	TLS  *tlsutil.Configurator
 
-	LAN *gossip.Pool
-	// Members returns the members of the LAN pool. The caller may change the slice.
-	Members func() []serf.Member
-	Areas   *areas.Set // nil has none
+	LAN   *gossip.Pool
+	Areas *areas.Set // nil has none
 
-	Router    *rpc.Router
-	Consensus call.Consensus
-	Operator  Operator
-	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Control
+	Operator Operator
+	Access   *access.Control
 	// Datacenters returns the names of all datacenters that this server can reach.
 	Datacenters func() []string
 

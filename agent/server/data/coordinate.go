@@ -53,7 +53,8 @@ func checkCoordinate(req *wire.CoordinateUpdateRequest) error {
 
 // updateCoordinate adds a coordinate to the leader's next batch.
 func (e *API) updateCoordinate(_ context.Context, req *wire.CoordinateUpdateRequest, _ *wire.Empty) error {
-	return e.cfg.Duties.UpdateCoordinate(req)
+	e.cfg.Duties.UpdateCoordinate(req)
+	return nil
 }
 
 func (e *API) coordinates(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {

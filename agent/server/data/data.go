@@ -12,9 +12,7 @@ import (
 
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
-	"lictor/agent/server/state"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -27,7 +25,7 @@ type Duties interface {
 	// RenewSession restarts the TTL of a session. It returns false if the session is being ended.
 	RenewSession(id string, ttl time.Duration) bool
 	ClearSession(id string)
-	UpdateCoordinate(req *wire.CoordinateUpdateRequest) error
+	UpdateCoordinate(req *wire.CoordinateUpdateRequest)
 }
 
 // Pool is a gossip pool that has servers of other datacenters.
@@ -41,15 +39,11 @@ const WANArea = "wan"
 
 // Config configures API. All fields are required, except those that have a default.
 type Config struct {
-	Datacenter string
-	Router     *rpc.Router
-	Consensus  call.Consensus
-	State      func() *state.Store // returns the current store; a restore replaces it
-	Duties     Duties
-	Access     *access.Control
+	call.Server
+	Duties Duties
+	Access *access.Control
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []Pool
-	Log    hclog.Logger
 
 	SessionTTLMin time.Duration // session_ttl_min; the default is 10s
 	// NoStreaming turns off the streams over which client agents follow services.

@@ -20,7 +20,7 @@ import (
 
 // A single client cannot use up all streams.
 func TestStreamsAreBounded(t *testing.T) {
-	s := NewSubscriptions(New(Config{Log: hclog.NewNullLogger()}, call.New(call.Config{})))
+	s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}}, call.New(call.Config{})))
 	defer s.Close()
 	var leave []func()
 	enter := func(from string) bool {
@@ -52,9 +52,9 @@ func TestStreamsAreBounded(t *testing.T) {
 
 // A new stream counts as a read for limits.request_limits.
 func TestStreamsCountAsReads(t *testing.T) {
-	calls := call.New(call.Config{Log: hclog.NewNullLogger()})
+	calls := call.New(call.Config{Server: call.Server{Log: hclog.NewNullLogger()}})
 	calls.SetLimits(call.RequestLimits{ReadRate: 1e-4, Enforce: true})
-	s := NewSubscriptions(New(Config{Log: hclog.NewNullLogger()}, calls))
+	s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}}, calls))
 	defer s.Close()
 	r := httptest.NewRequest(http.MethodPost, subscribe.Method, nil)
 	r = r.WithContext(context.WithValue(r.Context(), allowKey{}, rpc.Allow(func(string, wire.Access) error { return nil })))
@@ -70,7 +70,7 @@ func TestStreamsCountAsReads(t *testing.T) {
 // Consul's servers ask the leader over gRPC to make another server the leader. Their users learn whom to ask.
 func TestTransferOfTheLeadershipOverGRPC(t *testing.T) {
 	for _, off := range []bool{false, true} {
-		s := NewSubscriptions(New(Config{Log: hclog.NewNullLogger(), NoStreaming: off}, call.New(call.Config{})))
+		s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}, NoStreaming: off}, call.New(call.Config{})))
 		defer s.Close()
 		answer := httptest.NewRecorder()
 		s.ServeHTTP(answer, httptest.NewRequest(http.MethodPost, transferMethod, nil))

@@ -3,7 +3,6 @@ package leader
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -113,28 +112,21 @@ type coordinates struct {
 
 type coordinateKey struct{ node, segment string }
 
-// errCoordinate means that a coordinate is missing or invalid.
-var errCoordinate = errors.New("invalid coordinate")
-
 // UpdateCoordinate adds a node's coordinate to the next flush. If there are more coordinates
-// than a flush can write, it drops them and logs a warning later.
-func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) error {
-	if req.Coord == nil || !req.Coord.IsValid() {
-		return fmt.Errorf("%w of node %.128q", errCoordinate, req.Node)
-	}
+// than a flush can write, it drops them and logs a warning later. The caller has validated the request.
+func (l *Leader) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 	c := l.coords
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pending == nil {
-		return nil
+		return
 	}
 	key := coordinateKey{req.Node, req.Segment}
 	if c.pending[key] == nil && len(c.pending) >= coordinateBatch*coordinateBatches {
 		c.dropped++
-		return nil
+		return
 	}
 	c.pending[key] = &wire.Coordinate{Node: req.Node, Segment: req.Segment, Partition: req.Partition, Coord: req.Coord.Clone()}
-	return nil
 }
 
 // run writes the pending coordinates from time to time, until ctx ends.

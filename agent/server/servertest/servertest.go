@@ -220,9 +220,8 @@ func (n *FakeRaft) Room() (room consensus.Room) {
 }
 func (n *FakeRaft) NoRoom() error          { return ErrNoRoom }
 func (n *FakeRaft) ClearSession(id string) { n.Locked(func() { delete(n.Sessions, id) }) }
-func (n *FakeRaft) UpdateCoordinate(req *wire.CoordinateUpdateRequest) error {
+func (n *FakeRaft) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 	n.Locked(func() { n.Coordinates = append(n.Coordinates, req) })
-	return nil
 }
 
 // Operators is a cluster.Operator whose answers say which method was called.

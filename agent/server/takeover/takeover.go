@@ -12,14 +12,11 @@ import (
 	"strings"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/state"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -30,14 +27,9 @@ type ServerList interface {
 
 // Config configures Manager. All fields are required.
 type Config struct {
-	Datacenter string
-	Router     *rpc.Router
-	Consensus  call.Consensus
-	State      func() *state.Store // returns the current store; a restore replaces it
-	Raft       ServerList
-	Members    func() []serf.Member // of the LAN pool
-	Access     bool                 // access control is on
-	Log        hclog.Logger
+	call.Server
+	Raft   ServerList
+	Access bool // access control is on
 	// AllowsByDefault is true if access control is off, or permits what no rule denies. Intentions have the same default.
 	AllowsByDefault bool
 }
