@@ -60,34 +60,13 @@ const (
 	freeSize = 64 << 20
 )
 
-// Errors of Open. All errors that are due to the archive wrap ErrInvalid.
+// Errors of Open that callers can test for. Existing tools match the texts of its errors.
 var (
-	// ErrInvalid means that the data is not an archive, or that the archive cannot be used.
-	ErrInvalid = errors.New("invalid snapshot archive")
 	// ErrVersion means that this program does not read this version of archives.
 	ErrVersion = errors.New("snapshot archive of another version")
 	// ErrTooLarge means that the contents are larger than the limit.
 	ErrTooLarge = errors.New("snapshot archive too large")
 )
-
-// invalid is an error of Open. Its text does not mention ErrInvalid, because existing tools
-// match the text.
-type invalid struct {
-	text  string
-	cause error
-}
-
-func (e *invalid) Error() string   { return e.text }
-func (e *invalid) Unwrap() []error { return []error{ErrInvalid, e.cause} }
-
-// invalidf returns an error that wraps ErrInvalid and cause. The cause may be nil.
-func invalidf(cause error, format string, args ...any) error {
-	text := fmt.Sprintf(format, args...)
-	if cause != nil {
-		text += ": " + cause.Error()
-	}
-	return &invalid{text, cause}
-}
 
 // Write writes an archive to w. The state must have exactly meta.Size bytes. shared says that Consul
 // can restore it, too.
@@ -181,7 +160,7 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	in := bufio.NewReader(packed)
 	z, err := gzip.NewReader(in)
 	if err != nil {
-		return invalidf(err, "failed to decompress snapshot")
+		return fmt.Errorf("failed to decompress snapshot: %w", err)
 	}
 	z.Multistream(false)
 	t := tar.NewReader(&unpacked{z: z, packed: packed})
@@ -202,7 +181,7 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 		return err
 	}
 	if state.n != a.Meta.Size {
-		return invalidf(nil, "%s has %d bytes, and should have %d", stateName, state.n, a.Meta.Size)
+		return fmt.Errorf("%s has %d bytes, and should have %d", stateName, state.n, a.Meta.Size)
 	}
 	if _, err := readFile(t, sumsName, maxSums, copyTo(&sums)); err != nil {
 		return err
@@ -212,20 +191,20 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	}
 	switch _, err := t.Next(); {
 	case err == nil:
-		return invalidf(nil, "there is more than %s, %s and %s in it", metaName, stateName, sumsName)
+		return fmt.Errorf("there is more than %s, %s and %s in it", metaName, stateName, sumsName)
 	case err != io.EOF:
-		return invalidf(err, "failed to read the archive")
+		return fmt.Errorf("failed to read the archive: %w", err)
 	}
 	// The gzip stream goes on after the end of the tar, with padding and its own checksum.
 	if _, err := io.CopyN(io.Discard, z, maxTrail); err == nil {
-		return invalidf(ErrTooLarge, "too much follows the last file")
+		return fmt.Errorf("too much follows the last file: %w", ErrTooLarge)
 	} else if err != io.EOF {
-		return invalidf(err, "failed to decompress snapshot")
+		return fmt.Errorf("failed to decompress snapshot: %w", err)
 	}
 	if _, err := in.ReadByte(); err == nil {
-		return invalidf(nil, "something follows the end of the archive")
+		return errors.New("something follows the end of the archive")
 	} else if err != io.EOF {
-		return invalidf(err, "failed to read the archive")
+		return fmt.Errorf("failed to read the archive: %w", err)
 	}
 	return nil
 }
@@ -273,22 +252,22 @@ const maxTrail = 1 << 20
 func readFile(t *tar.Reader, name string, limit int64, use func(io.Reader) error) (hash.Hash, error) {
 	h, err := t.Next()
 	if err == io.EOF {
-		return nil, invalidf(io.ErrUnexpectedEOF, "%s is missing", name)
+		return nil, fmt.Errorf("%s is missing: %w", name, io.ErrUnexpectedEOF)
 	}
 	if err != nil {
-		return nil, invalidf(err, "failed to read the archive")
+		return nil, fmt.Errorf("failed to read the archive: %w", err)
 	}
 	switch {
 	case h.Name != name || h.Typeflag != tar.TypeReg:
-		return nil, invalidf(nil, "there is %.64q where %s should be", h.Name, name)
+		return nil, fmt.Errorf("there is %.64q where %s should be", h.Name, name)
 	case sparse(h):
-		return nil, invalidf(nil, "%s is a sparse file", name)
+		return nil, fmt.Errorf("%s is a sparse file", name)
 	case h.Size > limit:
-		return nil, invalidf(ErrTooLarge, "%s has %d bytes, and may have %d", name, h.Size, limit)
+		return nil, fmt.Errorf("%s has %d bytes, and may have %d: %w", name, h.Size, limit, ErrTooLarge)
 	}
 	sum := sha256.New()
 	if err := use(io.TeeReader(t, sum)); err != nil {
-		return nil, invalidf(err, "failed to read %s", name)
+		return nil, fmt.Errorf("failed to read %s: %w", name, err)
 	}
 	return sum, nil
 }
@@ -306,7 +285,7 @@ func sparse(h *tar.Header) bool {
 
 func (a *Archive) readMeta(b []byte, limit int64) error {
 	if err := json.Unmarshal(b, &a.Meta); err != nil {
-		return invalidf(err, "failed to read %s", metaName)
+		return fmt.Errorf("failed to read %s: %w", metaName, err)
 	}
 	m := &a.Meta
 	a.Shared = m.Version != metaVersion
@@ -315,11 +294,11 @@ func (a *Archive) readMeta(b []byte, limit int64) error {
 	}
 	switch {
 	case m.Version != raft.SnapshotVersionMax:
-		return invalidf(ErrVersion, "%s is of version %d, and this program reads %d and %d", metaName, m.Version, raft.SnapshotVersionMax, metaVersion)
+		return fmt.Errorf("%s is of version %d, and this program reads %d and %d: %w", metaName, m.Version, raft.SnapshotVersionMax, metaVersion, ErrVersion)
 	case m.Index == 0 || m.Term == 0 || m.Size <= 0:
-		return invalidf(nil, "%s describes no snapshot", metaName)
+		return fmt.Errorf("%s describes no snapshot", metaName)
 	case m.Size > limit:
-		return invalidf(ErrTooLarge, "it claims %d bytes of state, and may have %d", m.Size, limit)
+		return fmt.Errorf("it claims %d bytes of state, and may have %d: %w", m.Size, limit, ErrTooLarge)
 	}
 	return nil
 }
@@ -331,15 +310,15 @@ func compare(file string, sums map[string][]byte) error {
 		sum, name, ok := strings.Cut(strings.TrimRight(line, "\r\n"), "  ")
 		want, known := sums[name]
 		if !ok || !known || seen[name] {
-			return invalidf(nil, "%s has the line %.64q", sumsName, line)
+			return fmt.Errorf("%s has the line %.64q", sumsName, line)
 		}
 		seen[name] = true
 		if got, err := hex.DecodeString(sum); err != nil || !bytes.Equal(got, want) {
-			return invalidf(nil, "the checksum of %s is wrong", name)
+			return fmt.Errorf("the checksum of %s is wrong", name)
 		}
 	}
 	if len(seen) != len(sums) {
-		return invalidf(nil, "%s does not have the sum of every file", sumsName)
+		return fmt.Errorf("%s does not have the sum of every file", sumsName)
 	}
 	return nil
 }

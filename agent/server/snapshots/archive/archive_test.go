@@ -114,9 +114,6 @@ func TestTampering(t *testing.T) {
 	same := func(b []byte) bool {
 		a, err := open(t, b, limit)
 		if err != nil {
-			if !errors.Is(err, archive.ErrInvalid) {
-				t.Errorf("not ErrInvalid: %v", err)
-			}
 			return false
 		}
 		defer a.Close()
@@ -243,7 +240,7 @@ func TestArchivesThatAreNone(t *testing.T) {
 				a.Close()
 				t.Fatal("it was taken")
 			}
-			if !strings.Contains(err.Error(), c.want) || !errors.Is(err, archive.ErrInvalid) || c.is != nil && !errors.Is(err, c.is) {
+			if !strings.Contains(err.Error(), c.want) || c.is != nil && !errors.Is(err, c.is) {
 				t.Errorf("the error is %q, want %q (%v)", err, c.want, c.is)
 			}
 		})
