@@ -176,7 +176,8 @@ func ofOthers(s *state.Store) map[string]uint64 {
 	for n := range snap.Nodes() {
 		add("node", n.Node, n.ID, n.ModifyIndex)
 	}
-	for node, svc := range snap.Services() {
+	for instance := range snap.Services() {
+		node, svc := instance.Node, instance.Service
 		if node != "mine" {
 			add("service", svc.Service, node+" "+svc.ID, svc.ModifyIndex)
 		}

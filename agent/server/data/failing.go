@@ -47,7 +47,8 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 		}
 	}, func(services []*wire.FailingService) {
 		for _, svc := range services {
-			for node, id := range s.Instances(svc.Service) {
+			for i := range s.Instances(svc.Service) {
+				node, id := i.Node, i.Service.ID
 				if !a.May(acl.Node, node, acl.Read) {
 					continue
 				}

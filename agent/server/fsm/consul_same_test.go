@@ -15,7 +15,8 @@ func objects(f *fsm.FSM) map[string]any {
 	for n := range s.Nodes() {
 		all["node "+n.Node] = n
 	}
-	for node, svc := range s.Services() {
+	for instance := range s.Services() {
+		node, svc := instance.Node, instance.Service
 		all["service "+svc.ID+" on "+node] = svc
 	}
 	for c := range s.Checks() {

@@ -46,7 +46,7 @@ func (x *Examiner) Snapshot(src io.Reader) error {
 	return err
 }
 
-func (x *Examiner) record(r record) error {
+func (x *Examiner) record(r Record) error {
 	x.found.Records++
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
 	if r.format1 {

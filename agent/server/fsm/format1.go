@@ -243,7 +243,7 @@ func beginsFormat1(in *bufio.Reader) (bool, error) {
 
 // readFormat1 reads a snapshot and calls see for each record. The checksum comes last, so no record may count before
 // readFormat1 has returned without an error.
-func readFormat1(in *bufio.Reader, see func(record) error) error {
+func readFormat1(in *bufio.Reader, see func(Record) error) error {
 	head := make([]byte, len(format1Magic)+1)
 	if _, err := io.ReadFull(in, head); err != nil {
 		return corrupt(0, err)
@@ -270,7 +270,7 @@ func readFormat1(in *bufio.Reader, see func(record) error) error {
 		if err := parseFormat1(body.Bytes(), r.value); err != nil {
 			return corrupt(n, err)
 		}
-		r.size, r.format1 = len(frame)+body.Len(), true
+		r.Size, r.format1 = len(frame)+body.Len(), true
 		if err := see(r); err != nil {
 			return err
 		}

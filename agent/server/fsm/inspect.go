@@ -9,27 +9,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Record is one record of a snapshot, as Inspect sees it.
-type Record struct {
-	Type string // "Nodes", "KVs", ...
-	Size int    // bytes in the snapshot, with its type
-	Key  string // only for entries of the key-value store
-
-	value any
-}
-
 // Inspect reads a snapshot without restoring it, and calls see for each record. It returns
 // the error of see, or an error if the snapshot is damaged.
 func Inspect(src io.Reader, see func(Record) error) error {
-	_, err := readRecords(src, func(r record) error {
-		shown := Record{Type: r.name, Size: r.size, value: r.value}
-		if r.name == "KVs" {
-			shown.Key = r.value.(*wire.DirEntry).Key
-		}
-		return see(shown)
-	})
+	_, err := readRecords(src, see)
 	return err
 }
+
+// Key returns the key of a record of the type "KVs".
+func (r Record) Key() string { return r.value.(*wire.DirEntry).Key }
 
 // Data returns the content of the record as a value that can be written as JSON, without secrets.
 func (r Record) Data() any {

@@ -33,7 +33,7 @@ import (
 func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, format1 bool, last uint64) error {
 	m := &merging{out: newWriter(to, format1, last), mayGoBack: now.MayGoBack()}
 	m.begin(now)
-	if _, err := readRecords(saved, func(r record) error { return r.putObjects(m.take) }); err != nil {
+	if _, err := readRecords(saved, func(r Record) error { return r.putObjects(m.take) }); err != nil {
 		return err
 	}
 	m.founded = m.founded || state.RegisteredByOldConsul(m.consuls)

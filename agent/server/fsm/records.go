@@ -82,19 +82,19 @@ func (all recordTypes) numberOf(obj any) (byte, bool) {
 }
 
 // newRecord returns record n with an empty value. It returns false if no type has the number kind.
-func (all recordTypes) newRecord(n uint64, kind byte) (record, bool) {
+func (all recordTypes) newRecord(n uint64, kind byte) (Record, bool) {
 	if int(kind) >= len(all) || all[kind] == nil {
-		return record{}, false
+		return Record{}, false
 	}
-	return record{n: n, kind: kind, name: all[kind].name, value: all[kind].newValue()}, true
+	return Record{n: n, kind: kind, Type: all[kind].name, value: all[kind].newValue()}, true
 }
 
-// record is a record of a snapshot.
-type record struct {
+// Record is one record of a snapshot.
+type Record struct {
+	Type  string // "Nodes", "KVs", ...
+	Size  int    // bytes in the snapshot, with its type
 	n     uint64 // its place in the snapshot
 	kind  byte
-	name  string // of its type
-	size  int    // bytes, with the type
 	value any
 
 	format1  bool // the value is an object as it is
@@ -234,7 +234,7 @@ func (w *recordWriter) end() error {
 }
 
 // readFormat2 reads a snapshot and calls see for each record. The header counts as an index without a name.
-func readFormat2(in *bufio.Reader, see func(record) error) error {
+func readFormat2(in *bufio.Reader, see func(Record) error) error {
 	if b, err := in.Peek(len(magic)); err != nil || string(b) != magic {
 		return errNoSnapshot
 	}
@@ -244,7 +244,7 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 		return corrupt(0, err)
 	}
 	r, _ := consulRecords.newRecord(0, recordIndex)
-	r.value, r.size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
+	r.value, r.Size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
 	for {
 		if err := see(r); err != nil {
 			return err
@@ -264,40 +264,40 @@ func readFormat2(in *bufio.Reader, see func(record) error) error {
 		if err := values.Decode(r.value); err != nil {
 			return corrupt(n, err)
 		}
-		r.size = 1 + values.NumBytesRead() - before
+		r.Size = 1 + values.NumBytesRead() - before
 		r.complete(head.LastIndex)
 	}
 }
 
 // complete sets the fields that depend on the value. last is the index of the snapshot.
-func (r *record) complete(last uint64) {
+func (r *Record) complete(last uint64) {
 	switch v := r.value.(type) {
 	case *chunksOrMetadata:
 		r.value = &raftchunking.State{ChunkMap: v.ChunkMap}
 		if r.portable = v.Key != ""; r.portable {
-			r.name, r.value = consulRecords[systemMetadata].name, &v.Metadata
+			r.Type, r.value = consulRecords[systemMetadata].name, &v.Metadata
 		}
 	case *wire.RegisterRequest:
 		if r.undated = v.ModifyIndex == 0; r.undated {
 			v.RaftIndex = wire.RaftIndex{CreateIndex: last, ModifyIndex: last}
 		}
 		if v.Service != nil {
-			r.name = "Services"
+			r.Type = "Services"
 		} else if v.Check != nil {
-			r.name = "Checks"
+			r.Type = "Checks"
 		}
 	}
 }
 
 // putObjects calls put for each object of the record. An error means that the record is corrupt.
-func (r record) putObjects(put func(obj any) error) error {
+func (r Record) putObjects(put func(obj any) error) error {
 	if r.format1 {
 		return corrupt(r.n, put(r.value))
 	}
 	return corrupt(r.n, r.convert(put))
 }
 
-func (r record) convert(put func(obj any) error) (err error) {
+func (r Record) convert(put func(obj any) error) (err error) {
 	switch v := r.value.(type) {
 	case *wire.RegisterRequest:
 		switch {

@@ -28,7 +28,8 @@ func contents(f *fsm.FSM) map[string]string {
 	for n := range s.Nodes() {
 		add("node "+n.Node, n, n.Meta == nil, n.TaggedAddresses == nil)
 	}
-	for node, v := range s.Services() {
+	for instance := range s.Services() {
+		node, v := instance.Node, instance.Service
 		add("service "+v.ID+" on "+node, v, v.Tags == nil, v.Meta == nil, v.TaggedAddresses == nil)
 	}
 	for c := range s.Checks() {

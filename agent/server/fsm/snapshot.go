@@ -122,7 +122,7 @@ func fill(s *state.Store, src io.Reader, values bool) (format int32, pieces raft
 		}
 		return to.Put(obj)
 	}
-	format, err = readRecords(src, func(r record) error {
+	format, err = readRecords(src, func(r Record) error {
 		if r.portable { // it counts only if an operator restores the archive
 			return nil
 		}
@@ -138,7 +138,7 @@ func fill(s *state.Store, src io.Reader, values bool) (format int32, pieces raft
 }
 
 // readRecords calls see for each record of a snapshot, and returns its format.
-func readRecords(src io.Reader, see func(record) error) (format int32, err error) {
+func readRecords(src io.Reader, see func(Record) error) (format int32, err error) {
 	in := bufio.NewReaderSize(src, bufferSize)
 	switch format1, err := beginsFormat1(in); {
 	case err != nil:

@@ -38,9 +38,9 @@ func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	}
 }
 
-// Instances returns the IDs of the instances of a service, each with the name of its node.
-func (s *Store) Instances(service string) iter.Seq2[string, string] {
-	return pairs(tableServices.list(s.read(nil), byName, fold(service)), func(i *Instance) (string, string) { return i.Node, i.Service.ID })
+// Instances returns the instances of a service.
+func (s *Store) Instances(service string) iter.Seq[*Instance] {
+	return tableServices.list(s.read(nil), byName, fold(service))
 }
 
 // AddressOwners returns the name of the node that has the address. If there is none, it

@@ -107,16 +107,16 @@ func (s *Snapshot) withSecret(q *wire.PreparedQuery) *wire.PreparedQuery {
 
 // Indexes returns the names and indexes of all scopes.
 func (s *Snapshot) Indexes() iter.Seq2[string, uint64] {
-	return pairs(tableIndex.list(s.tx, byID), func(c *scope) (string, uint64) { return c.Key, c.Index })
+	return func(yield func(string, uint64) bool) {
+		tableIndex.list(s.tx, byID)(func(c *scope) bool { return yield(c.Key, c.Index) })
+	}
 }
 
 // Nodes returns all nodes.
 func (s *Snapshot) Nodes() iter.Seq[*wire.Node] { return tableNodes.list(s.tx, byID) }
 
 // Services returns all services with the names of their nodes.
-func (s *Snapshot) Services() iter.Seq2[string, *wire.NodeService] {
-	return pairs(tableServices.list(s.tx, byID), func(i *Instance) (string, *wire.NodeService) { return i.Node, i.Service })
-}
+func (s *Snapshot) Services() iter.Seq[*Instance] { return tableServices.list(s.tx, byID) }
 
 // Checks returns all checks.
 func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] { return tableChecks.list(s.tx, byID) }
@@ -140,16 +140,6 @@ func (s *Snapshot) ACLPolicies() iter.Seq[*wire.ACLPolicy] { return tablePolicie
 
 // ConsulObjects returns all of Consul's objects, ordered by kind and key.
 func (s *Snapshot) ConsulObjects() iter.Seq[*ConsulObject] { return tableConsul.list(s.tx, byID) }
-
-func pairs[T, K, V any](seq iter.Seq[*T], split func(*T) (K, V)) iter.Seq2[K, V] {
-	return func(yield func(K, V) bool) {
-		for v := range seq {
-			if !yield(split(v)) {
-				return
-			}
-		}
-	}
-}
 
 // Restore fills an empty store with the objects of a Snapshot, in any order. Readers see
 // nothing of it before Commit.

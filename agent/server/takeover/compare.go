@@ -124,7 +124,7 @@ func (e *Manager) tooLarge() (what string) {
 		return "keys"
 	}
 	services := func(yield func(*wire.NodeService) bool) {
-		s.Services()(func(_ string, svc *wire.NodeService) bool { return yield(svc) })
+		s.Services()(func(i *state.Instance) bool { return yield(i.Service) })
 	}
 	if sum(services)+sum(s.Checks()) > maxCompared {
 		return "services and checks"
@@ -146,8 +146,8 @@ func sum[T any](objects iter.Seq[T]) (bytes int) {
 func (e *Manager) notServed() (list []string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
-	for node, svc := range s.Services() {
-		if what := fsm.NotServed(node, svc); what != "" {
+	for i := range s.Services() {
+		if what := fsm.NotServed(i.Node, i.Service); what != "" {
 			list = append(list, what)
 		}
 	}
@@ -227,16 +227,17 @@ func (c *comparison) run() {
 	})
 
 	dump := ask[wire.IndexedNodeDump](c, wire.MethodInternalNodeDump, all)
-	var services []serviceOn
+	var services []*state.Instance
 	var checks []*wire.HealthCheck
 	for _, n := range dump.Dump {
 		for _, s := range n.Services {
-			services = append(services, serviceOn{n.Node, s})
+			services = append(services, &state.Instance{Node: n.Node, Service: s})
 		}
 		checks = append(checks, n.Checks...)
 	}
-	compare(c, dump.Index, services, servicesOf, func(s serviceOn) (string, stateObject) {
-		return "service " + s.ID + " on " + s.node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+	compare(c, dump.Index, services, (*state.Snapshot).Services, func(i *state.Instance) (string, stateObject) {
+		s := i.Service
+		return "service " + s.ID + " on " + i.Node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
 	})
 	compare(c, dump.Index, checks, (*state.Snapshot).Checks, func(h *wire.HealthCheck) (string, stateObject) {
 		return "check " + h.CheckID + " on " + h.Node, inCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceName)
@@ -259,17 +260,6 @@ func (c *comparison) run() {
 		compareACL(c, wire.MethodACLPolicyList, options, (*state.Snapshot).ACLPolicies, func(p *wire.ACLPolicy) listedObject {
 			return listedObject{ID: p.ID, RaftIndex: p.RaftIndex}
 		})
-	}
-}
-
-type serviceOn struct {
-	node string
-	*wire.NodeService
-}
-
-func servicesOf(s *state.Snapshot) iter.Seq[serviceOn] {
-	return func(yield func(serviceOn) bool) {
-		s.Services()(func(node string, svc *wire.NodeService) bool { return yield(serviceOn{node, svc}) })
 	}
 }
 
