@@ -81,8 +81,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 		Monitor: cfg.Monitor, Info: cfg.Info,
 	}, e.calls)
 	e.Security = security.New(security.Config{
-		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, LAN: cfg.LAN, WAN: cfg.WAN, Members: cfg.Members, Remote: e.remoteGossip, Router: cfg.Router,
-		Consensus: raft.Raft, Raft: raft.Operator, State: raft.State, Access: e.Access, Settings: cfg.Security, Log: log,
+		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: e.remoteGossip, Raft: raft.Operator, Access: e.Access, Settings: cfg.Security,
 	}, e.calls)
 	e.Takeover = takeover.New(takeover.Config{
 		Server: server, Raft: raft.Operator,

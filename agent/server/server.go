@@ -184,11 +184,11 @@ type follower func(*state.Store, state.WatchSet) error
 func (s *Server) follow(tasks Tasks, name string, use follower) {
 	err := use(s.State(), state.NewWatchSet())
 	tasks.Go(name, func(ctx context.Context) error {
-		for err == nil && ctx.Err() == nil {
-			ws := state.NewWatchSet()
-			if err = use(s.State(), ws); err == nil {
-				ws.WatchCtx(ctx)
-			}
+		if err == nil {
+			state.Await(ctx, s.State, func(store *state.Store, ws state.WatchSet) bool {
+				err = use(store, ws)
+				return err != nil
+			})
 		}
 		return err
 	})

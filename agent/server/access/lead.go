@@ -138,7 +138,6 @@ func (e *Control) seedManagement(ctx context.Context) error {
 // deleteExpired deletes the tokens that have expired, and waits until another one may have.
 func (e *Control) deleteExpired(ctx context.Context) {
 	s, ws := e.cfg.State(), state.NewWatchSet()
-	ws.Add(s.AbandonCh())
 	if _, expired := s.ServersToken(ws); expired {
 		forget := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken}) // the takeover has ended
 		if _, err := e.cfg.Consensus.ApplyEntry(ctx, forget); err != nil && ctx.Err() == nil {
@@ -176,13 +175,11 @@ func (e *Control) awaitInitial(ctx context.Context, secret string) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.Router.HoldTimeout())
 	defer cancel()
-	for ctx.Err() == nil {
-		s, ws := e.cfg.State(), state.NewWatchSet()
+	var t *wire.ACLToken
+	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		made := s.ACLBootstrapIndex() != 0
-		if _, t := s.ACLTokenBySecret(ws, secret); t != nil || made {
-			return t != nil
-		}
-		ws.WatchCtx(ctx)
-	}
-	return false
+		_, t = s.ACLTokenBySecret(ws, secret)
+		return t != nil || made
+	})
+	return t != nil
 }

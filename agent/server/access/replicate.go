@@ -267,7 +267,7 @@ func (e *Control) copy(ctx context.Context, t fsm.MessageType, msg any) error {
 func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
-	e.await(ctx, func(s *state.Store, ws state.WatchSet) bool {
+	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		return policyKind.exist(s, ws, policies) && roleKind.exist(s, ws, roles)
 	})
 }

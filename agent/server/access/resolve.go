@@ -234,23 +234,9 @@ func (e *Control) learnToken(secret string) (bool, error) {
 	return true, nil
 }
 
-// await calls done again after each change of what it has watched, until it returns true. It returns false if ctx ends before.
-func (e *Control) await(ctx context.Context, done func(*state.Store, state.WatchSet) bool) bool {
-	for {
-		s, ws := e.cfg.State(), state.NewWatchSet()
-		ws.Add(s.AbandonCh())
-		if done(s, ws) {
-			return true
-		}
-		if ws.WatchCtx(ctx) != nil {
-			return false
-		}
-	}
-}
-
 // awaitToken waits until this server has a token. It returns false if ctx ends before.
 func (e *Control) awaitToken(ctx context.Context, secret string) bool {
-	return e.await(ctx, func(s *state.Store, ws state.WatchSet) bool {
+	return state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		_, t := s.ACLTokenBySecret(ws, secret)
 		return t != nil
 	})

@@ -16,8 +16,13 @@ func Inspect(src io.Reader, see func(Record) error) error {
 	return err
 }
 
-// Key returns the key of a record of the type "KVs".
-func (r Record) Key() string { return r.value.(*wire.DirEntry).Key }
+// Key returns the key of a record of the type "KVs", and "" for other records.
+func (r Record) Key() string {
+	if r.Type != "KVs" {
+		return ""
+	}
+	return r.value.(*wire.DirEntry).Key
+}
 
 // Data returns the content of the record as a value that can be written as JSON, without secrets.
 func (r Record) Data() any {

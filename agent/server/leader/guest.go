@@ -122,12 +122,11 @@ func pause(ctx context.Context, d time.Duration) bool {
 
 // awaitTakeover restarts the duties when the takeover has ended. Until then, they leave out what Consul would not write.
 func (l *Leader) awaitTakeover(ctx context.Context) {
-	for ctx.Err() == nil {
-		s, ws := l.state(), state.NewWatchSet()
-		if s.ConsulObjects(ws, state.KindMetadata); !s.MayGoBack() {
-			l.Restored()
-			return
-		}
-		ws.WatchCtx(ctx)
+	ended := state.Await(ctx, l.state, func(s *state.Store, ws state.WatchSet) bool {
+		s.ConsulObjects(ws, state.KindMetadata)
+		return !s.MayGoBack()
+	})
+	if ended && ctx.Err() == nil {
+		l.Restored()
 	}
 }

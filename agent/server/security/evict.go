@@ -76,16 +76,14 @@ func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
 func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
-	for {
-		ws := state.NewWatchSet()
-		e.cfg.State().Revocations(ws)
-		if e.cfg.State().Revocation(node) != nil {
-			return nil
-		}
-		if ws.WatchCtx(ctx) != nil {
-			return fmt.Errorf("the leader says that %s is shut out, but this server has not heard of that: stop that machine, and run the command again", node)
-		}
+	revoked := func(s *state.Store, ws state.WatchSet) bool {
+		s.Revocations(ws)
+		return s.Revocation(node) != nil
 	}
+	if !state.Await(ctx, e.cfg.State, revoked) {
+		return fmt.Errorf("the leader says that %s is shut out, but this server has not heard of that: stop that machine, and run the command again", node)
+	}
+	return nil
 }
 
 var errEvictSelf = errors.New("a server cannot shut itself out: run the command on another server")

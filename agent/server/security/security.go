@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption"
 	"lictor/agent/server/access"
@@ -21,10 +20,8 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/gossipkeys"
 	"lictor/agent/server/security/secureplan"
-	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/loglimit"
-	"lictor/rpc"
 	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
@@ -38,21 +35,12 @@ type RaftOperator interface {
 
 // Config configures an Enforcer. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
-	Datacenter string
-	NodeID     string
-	Log        hclog.Logger
-
+	call.Server
 	LAN, WAN *gossip.Pool
-	// Members returns the members of the LAN pool. The caller may change the slice.
-	Members func() []serf.Member
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
-
-	Router    *rpc.Router
-	Consensus call.Consensus
-	Raft      RaftOperator
-	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Control
+	Raft   RaftOperator
+	Access *access.Control
 
 	Settings
 }
@@ -100,17 +88,11 @@ type Enforcer struct {
 // New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Enforcer {
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
-	e.Certificates = certificates.New(certificates.Config{
-		Datacenter: cfg.Datacenter, LAN: cfg.LAN, Members: cfg.Members, Router: cfg.Router, Consensus: cfg.Consensus,
-		RaftServers: e.raftServers, State: cfg.State, Settings: cfg.Settings.Settings, Log: cfg.Log,
-	}, calls)
-	e.Plan = secureplan.New(secureplan.Config{
-		Datacenter: cfg.Datacenter, WAN: cfg.WAN, Remote: cfg.Remote, Router: cfg.Router, State: cfg.State, Access: cfg.Access, Memory: cfg.Datacenters, Log: cfg.Log,
-	}, calls)
+	e.Certificates = certificates.New(certificates.Config{Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Settings: cfg.Settings.Settings}, calls)
+	e.Plan = secureplan.New(secureplan.Config{Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
-		Datacenter: cfg.Datacenter, LAN: cfg.LAN, WAN: cfg.WAN, Members: cfg.Members, Router: cfg.Router, Consensus: cfg.Consensus,
-		State: cfg.State, Access: cfg.Access, Plan: e.Plan, RefusesPlaintext: e.refusesPlaintext, RefuseCA: e.refuseCA,
-		RotateEvery: cfg.RotateKeysEvery, Log: cfg.Log,
+		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
+		RefusesPlaintext: e.refusesPlaintext, RefuseCA: e.refuseCA, RotateEvery: cfg.RotateKeysEvery,
 	}, calls)
 	e.statements = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
 	for _, kind := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {

@@ -93,6 +93,20 @@ func (w *watchSet) WatchCtx(ctx context.Context) error {
 	return all.WatchCtx(ctx)
 }
 
+// Await calls done with the current store, and again after each change of what it has read, until it returns true. It returns
+// false if ctx ends before.
+func Await(ctx context.Context, current func() *Store, done func(*Store, WatchSet) bool) bool {
+	for {
+		ws := NewWatchSet()
+		if done(current(), ws) {
+			return true
+		}
+		if ws.WatchCtx(ctx) != nil || ctx.Err() != nil {
+			return false
+		}
+	}
+}
+
 // WatchFor is like WatchCtx. It also returns an error when d has passed.
 func (w *watchSet) WatchFor(ctx context.Context, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d)

@@ -145,13 +145,9 @@ func (iss *Issuer) AcceptsHandMade() bool {
 func (iss *Issuer) AwaitCA(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, iss.cfg.Router.HoldTimeout())
 	defer cancel()
-	for iss.cfg.Authority != nil && ctx.Err() == nil {
-		ws := state.NewWatchSet()
-		if ActiveRoot(iss.cfg.State(), ws) != nil {
-			return
-		}
-		ws.WatchCtx(ctx)
-	}
+	state.Await(ctx, iss.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
+		return iss.cfg.Authority == nil || ActiveRoot(s, ws) != nil
+	})
 }
 
 // CertificatesEnd returns when the last certificate that exists now becomes useless. None is

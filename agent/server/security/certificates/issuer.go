@@ -10,32 +10,21 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/authority"
-	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/loglimit"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
 // Config configures an Issuer. All fields are required. Only tests leave out LAN and Members.
 type Config struct {
-	Datacenter string
-	Log        hclog.Logger
-
+	call.Server
 	LAN *gossip.Pool
-	// Members returns the members of the LAN pool. The caller may change the slice.
-	Members func() []serf.Member
-
-	Router    *rpc.Router
-	Consensus call.Consensus
-	State     func() *state.Store // returns the current store; a restore replaces it
 	// RaftServers returns the servers in the Raft configuration.
 	RaftServers func(context.Context) ([]*wire.RaftServer, error)
 

@@ -9,13 +9,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
-	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/loglimit"
 	"lictor/rpc"
@@ -24,16 +22,10 @@ import (
 
 // Config configures a Manager. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
-	Datacenter string
-	Log        hclog.Logger
-	LAN, WAN   *gossip.Pool
-	// Members returns the members of the LAN pool. The caller may change the slice.
-	Members   func() []serf.Member
-	Router    *rpc.Router
-	Consensus call.Consensus
-	State     func() *state.Store // returns the current store; a restore replaces it
-	Access    *access.Control
-	Plan      *secureplan.Keeper // a change of the key is in the plan
+	call.Server
+	LAN, WAN *gossip.Pool
+	Access   *access.Control
+	Plan     *secureplan.Keeper // a change of the key is in the plan
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool
 	// RefuseCA returns the servers of this datacenter that refuse agents with a certificate from a CA in PEM.

@@ -101,15 +101,14 @@ func (k *Manager) rotateKeys(ctx context.Context, _ *wire.RotateKeysRequest, rep
 func (k *Manager) AwaitEnd(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, rotationWait)
 	defer cancel()
-	for {
-		ws := state.NewWatchSet()
-		if _, plan := k.cfg.State().SecurePlan(ws); !k.Leads(plan) {
-			return nil
-		}
-		if ws.WatchCtx(ctx) != nil {
-			return k.busy()
-		}
+	ended := func(s *state.Store, ws state.WatchSet) bool {
+		_, plan := s.SecurePlan(ws)
+		return !k.Leads(plan)
 	}
+	if !state.Await(ctx, k.cfg.State, ended) {
+		return k.busy()
+	}
+	return nil
 }
 
 // Leads reports whether this datacenter leads a change of the gossip key. plan may be nil.

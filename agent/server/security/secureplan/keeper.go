@@ -13,21 +13,16 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/state"
 	"lictor/gossip"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
 // Config configures a Keeper. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
-	Datacenter string
-	Log        hclog.Logger
-	WAN        *gossip.Pool
+	call.Server
+	WAN *gossip.Pool
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
-	Router *rpc.Router
-	State  func() *state.Store // returns the current store; a restore replaces it
 	Access *access.Control
 	Memory
 }
