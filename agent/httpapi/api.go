@@ -1,6 +1,6 @@
 // Package httpapi serves the HTTP and HTTPS API. Each group of endpoints has a file of
-// its own, and routes.go has the table of all routes. If Consul's client module has a type with
-// exactly the fields of an answer, the package uses that type.
+// its own, and routes.go has the table of all routes. If a type of Consul's client module gives
+// the JSON of an answer, the package uses that type.
 //
 // The package protects the agent before a route runs. It limits the connections of each
 // client, and the size of headers and bodies. It refuses a browser that asks for the

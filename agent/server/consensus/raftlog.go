@@ -64,6 +64,8 @@ func (l raftLog) level(given hclog.Level, msg string, args []any) hclog.Level {
 		case !ok:
 		case strings.Contains(err.Error(), net.ErrClosed.Error()): // this server has closed it, because its TLS settings have changed
 			return hclog.Debug
+		case serversChange(err): // the snapshot is tried again
+			return hclog.Debug
 		case errors.Is(err, raft.ErrLogNotFound) && (msg == "failed to get log" || msg == "failed to get previous log"): // older entries or a snapshot follow
 			return hclog.Info
 		case slices.Contains(peerLines, msg) && slices.ContainsFunc(peerStopped, func(end string) bool { return strings.HasSuffix(err.Error(), end) }):

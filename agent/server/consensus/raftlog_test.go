@@ -23,6 +23,8 @@ func TestRaftWarnsOnlyOfFaults(t *testing.T) {
 		{"failed to heartbeat to", errors.New("i/o timeout"), 0, true},
 		{"failed to get log", raft.ErrLogNotFound, 0, false},
 		{"failed to get log", io.ErrUnexpectedEOF, 0, true},
+		{"failed to take snapshot", errors.New("cannot take snapshot now, wait until the configuration entry at 5 has been applied"), 0, false},
+		{"failed to take snapshot", io.ErrShortWrite, 0, true},
 		{"failed to contact quorum of nodes, stepping down", nil, 0, true},
 		{"heartbeat timeout reached, starting election", nil, -time.Hour, false},
 		{"heartbeat timeout reached, starting election", nil, time.Hour, true},

@@ -123,8 +123,15 @@ func (n *Node) AwaitRemoval(ctx context.Context) error {
 	})
 }
 
-// snapshotPatience limits how long a snapshot waits for a change of the servers. Without a leader, the change is never applied.
+// snapshotPatience limits how long a snapshot waits for a change of the servers. A server that has restarted may not apply
+// the change before there is a leader.
 const snapshotPatience = 5 * time.Second
+
+// serversChange reports whether Raft has refused a snapshot because the state machine lacks the last change of the servers.
+// Raft has only a text for that.
+func serversChange(err error) bool {
+	return err != nil && strings.HasPrefix(err.Error(), "cannot take snapshot now")
+}
 
 // Snapshot takes a snapshot of the state that this server has applied, and opens it. The
 // caller closes the reader.
@@ -135,8 +142,7 @@ func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser,
 	if ended := n.await(ctx, 50*time.Millisecond, func() bool {
 		f = n.raft.Snapshot()
 		err = n.waitFuture(ctx, f)
-		// Raft refuses while a server is added or removed, and has only a text for that.
-		return err == nil || !strings.HasPrefix(err.Error(), "cannot take snapshot now") || time.Now().After(end)
+		return !serversChange(err) || time.Now().After(end)
 	}); ended != nil {
 		return nil, nil, ended
 	}

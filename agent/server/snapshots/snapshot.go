@@ -436,8 +436,7 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 		}
 	}
 	if node.IsLeader() {
-		// The snapshot must have all acknowledged writes. Raft also refuses a snapshot
-		// while a change of the servers is not committed.
+		// The snapshot must have all acknowledged writes.
 		if err := node.Barrier(ctx); err != nil {
 			return nil, nil, err
 		}
