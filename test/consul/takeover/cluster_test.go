@@ -62,6 +62,7 @@ func newCluster(t *testing.T, secure bool) *cluster {
 	m.clients = []*harness.Agent{m.add(m.agents.AddClient("c1")), m.add(m.agents.AddClient("c2"))}
 	m.client = m.clients[0]
 	m.start(m.clients...)
+	must(t, m.agents.WaitMembers()) // the command counts the clients that its agent knows when it begins
 	m.fill()
 	return m
 }
