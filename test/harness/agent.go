@@ -48,6 +48,8 @@ type process struct {
 	done chan struct{} // closed once it has exited
 	args []string      // of Launch
 	mark int           // where its log begins
+
+	consul bool // the program is Consul
 }
 
 // Set sets keys of the agent's second configuration file, which holds what is
@@ -236,7 +238,7 @@ func (a *Agent) Launch(args ...string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	p := &process{cmd: cmd, done: make(chan struct{}), args: args, mark: mark}
+	p := &process{cmd: cmd, done: make(chan struct{}), args: args, mark: mark, consul: a.program != ""}
 	go func() {
 		cmd.Wait() // the status is read from ProcessState
 		close(p.done)
@@ -287,6 +289,9 @@ func (a *Agent) Signal(sig syscall.Signal) error {
 	p := a.process()
 	if p == nil {
 		return fmt.Errorf("%s does not run", a.Name)
+	}
+	if sig == syscall.SIGINT && p.consul { // Consul 1.7 misses one now and then
+		time.AfterFunc(15*time.Second, func() { p.cmd.Process.Signal(sig) }) // it does nothing if the process has ended
 	}
 	return p.cmd.Process.Signal(sig)
 }

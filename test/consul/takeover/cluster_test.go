@@ -9,7 +9,6 @@ import (
 	"slices"
 	"syscall"
 	"testing"
-	"time"
 
 	"lictor/test/consul"
 	"lictor/test/harness"
@@ -99,9 +98,7 @@ func (m *cluster) exchange(program string, agents ...*harness.Agent) {
 		must(m, a.Signal(syscall.SIGINT))
 	}
 	for _, a := range agents {
-		again := time.AfterFunc(15*time.Second, func() { a.Signal(syscall.SIGINT) }) // Consul 1.7 misses one now and then
 		_, err := a.Wait()
-		again.Stop()
 		must(m, err)
 		a.Run(program)
 	}
