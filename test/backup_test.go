@@ -200,9 +200,7 @@ func TestBackupInS3GoesOnWithANewLeader(t *testing.T) {
 	prints(t, a, 0, "| Backups | plaintext within the machine | all 3 members |", "encryption", "report")
 	prints(t, a, 0, "Failure Tolerance: 1", "operator", "autopilot", "state")
 
-	var leader string
-	must(t, a.GetJSON("/v1/status/leader", &leader))
-	c.Agents()[slices.IndexFunc(c.Agents(), func(s *harness.Agent) bool { return s.Addr(harness.RPCPort) == leader })].Kill()
+	leaderOf(t, c).Kill()
 	a = c.Running()[0]
 	prints(t, a, 0, "", "kv", "put", "key", "under the new leader")
 	file, err := a.Get("/v1/snapshot/backup/" + backupAfterNow(t, a).Latest)
