@@ -279,33 +279,6 @@ func (p *Pool) changeKeys(change func(*keys) (*keys, error)) error {
 	return nil
 }
 
-// rejoinSoon makes check call rejoin.
-func (p *Pool) rejoinSoon() {
-	select {
-	case p.rejoinNow <- struct{}{}:
-	default: // it will run already
-	}
-}
-
-// maxRejoin is how many failed members rejoin tries to reach.
-const maxRejoin = 8
-
-// rejoin tries to reach failed members at once, because this node's key or posture may
-// have been the reason. Serf itself tries one member every 30 s.
-func (p *Pool) rejoin() {
-	tried := 0
-	for _, m := range p.Members() {
-		if m.Status != serf.StatusFailed || tried == maxRejoin {
-			continue
-		}
-		tried++
-		// This node has been a member all the time, so it wants the events of the meantime.
-		if _, err := p.joinSerf([]string{memberAddr(m)}, false); err != nil {
-			p.log.Debug("a failed member does not answer yet", "member", m.Name, "error", oneLineError{err})
-		}
-	}
-}
-
 // follow finds out whether all other members encrypt with another key of the keyring than this
 // node. That happens if encrypt has changed, and if the node was away while an operator changed
 // the key. When an operator changes the keyring, that counts, and nothing is followed any more.

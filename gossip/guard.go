@@ -193,7 +193,7 @@ const leaveAsked = 3
 // only in the next regular exchange, half a minute later.
 func (p *Pool) verifyLeave(m Member) {
 	// All servers check servers: there are few of them, and the leader has to know.
-	servers := p.cfg.Server && m.Tags["role"] == "consul"
+	servers := p.cfg.Server && isServer(m)
 	if m.Name == p.cfg.name() || !servers && rand.N(max(p.NumAlive(), 1)) >= leaveAsked {
 		return
 	}

@@ -223,7 +223,7 @@ func flood(ctx context.Context, lan, to *Pool, failing *loglimit.Streak) (comple
 	}
 	for _, m := range lan.Members() {
 		name := m.Name + "." + lan.cfg.Datacenter
-		if m.Tags["role"] != "consul" || m.Status != serf.StatusAlive || known[name] || m.Name == lan.cfg.Node {
+		if !isServer(m) || m.Status != serf.StatusAlive || known[name] || m.Name == lan.cfg.Node {
 			continue
 		}
 		port := to.LocalMember().Port

@@ -37,6 +37,9 @@ import (
 // Member is a member of a pool.
 type Member = serf.Member
 
+// isServer reports whether a member says that it is a server.
+func isServer(m Member) bool { return m.Tags["role"] == "consul" }
+
 // Kind is the kind of a pool.
 type Kind uint8
 
@@ -137,7 +140,7 @@ type Pool struct {
 	markedUntried bool
 	rotating      sync.Mutex // held to change the keyrings of all members
 
-	rejoinNow chan struct{} // makes check start rejoin
+	rejoinNow chan struct{} // makes maintain start rejoin
 
 	loops sync.WaitGroup // only its own goroutines may add to it, because Shutdown waits for them
 	stop  chan struct{}  // closed by Shutdown
@@ -189,6 +192,9 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p.link.serve()
 	p.loops.Go(p.maintain)
 	p.loops.Go(p.pushPullAfterJoins)
+	if !cfg.Server {
+		p.loops.Go(p.seekServers)
+	}
 	primary, _ := p.Fingerprints()
 	p.log.Info("pool started", "pool", cfg.Kind.String(), "addr", cfg.Bind, "posture", p.Posture(), "key", primary)
 	return p, nil
