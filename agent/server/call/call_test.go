@@ -3,11 +3,16 @@ package call_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/call"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -181,6 +186,23 @@ func TestWriteIsNotSentTwice(t *testing.T) {
 	leader.Listener.Cut()
 	if got := servertest.Get(t, follower.Methods, wire.KeyRequest{Key: "a"}); string(got.Entries[0].Value) != "2" {
 		t.Errorf("got %+v", got)
+	}
+}
+
+// A leader that is replaced during a write does not know whether the write counts. It tries again only if that does no harm.
+func TestLeadershipLostDuringAWrite(t *testing.T) {
+	e, r := servertest.Alone(t)
+	router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{HoldTimeout: time.Minute})
+	calls := call.New(call.Config{Server: call.Server{Router: router, Consensus: r, State: e.State, Log: hclog.NewNullLogger()}})
+	for method, want := range map[string]error{wire.MethodSecureSet: nil, wire.MethodKVSApply: raft.ErrLeadershipLost} {
+		answers := []error{fmt.Errorf("write: %w", raft.ErrLeadershipLost), nil}
+		err := calls.AtLeader(t.Context(), call.LeaderCall{Method: method}, func(context.Context) (err error) {
+			err, answers = answers[0], answers[1:]
+			return err
+		})
+		if !errors.Is(err, want) {
+			t.Errorf("%s: got %v, want %v", method, err, want)
+		}
 	}
 }
 

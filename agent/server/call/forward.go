@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
 
 	"lictor/agent/members"
 	"lictor/rpc"
@@ -91,7 +92,7 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 			metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
 		}
 		err := here(ctx)
-		return errors.Is(err, wire.ErrNoLeader), err
+		return errors.Is(err, wire.ErrNoLeader) || errors.Is(err, raft.ErrLeadershipLost) && wire.Methods[c.Method].Repeatable, err
 	}
 	addr, id := ms.cfg.Consensus.Leader()
 	if addr == "" || id == ms.cfg.NodeID { // there is no leader, or this server is about to lead
