@@ -117,12 +117,11 @@ func (w *watch) whole(a *harness.Agent) error {
 		return nil
 	}
 	s.Verdict.Damage = slices.DeleteFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool {
-		for name, e := range before {
-			if !e.Up && (name == f.Node || strings.Contains(f.Why, name)) {
-				return true
-			}
-		}
-		return false
+		// A finding has only the address of a peer if the agent did not know its name when their gossip failed.
+		return slices.ContainsFunc(w.f.Agents(), func(o *harness.Agent) bool {
+			e, known := before[o.Name]
+			return known && !e.Up && (o.Name == f.Node || strings.Contains(f.Why, o.Name) || strings.Contains(f.Why, " "+o.IP+" "))
+		})
 	})
 	if err == nil && len(s.Verdict.Damage) > 0 {
 		err = fmt.Errorf("it says that something is broken: %+v", s.Verdict.Damage)
