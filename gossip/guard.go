@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
@@ -194,7 +193,7 @@ const leaveAsked = 3
 func (p *Pool) verifyLeave(m Member) {
 	// All servers check servers: there are few of them, and the leader has to know.
 	servers := p.cfg.Server && isServer(m)
-	if m.Name == p.cfg.name() || !servers && rand.N(max(p.NumAlive(), 1)) >= leaveAsked {
+	if m.Name == p.cfg.name() || !servers && !p.chosen(leaveAsked) {
 		return
 	}
 	p.link.joins.Add(1) // so that nobody logs a warning if the member has really left

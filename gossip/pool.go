@@ -266,6 +266,9 @@ func (p *Pool) LocalMember() Member {
 // NumAlive returns how many members are alive, including this one.
 func (p *Pool) NumAlive() int { return p.serf().Memberlist().NumMembers() }
 
+// chosen returns true at random. If all live members call it, it returns true for about n of them.
+func (p *Pool) chosen(n int) bool { return rand.N(max(p.NumAlive(), 1)) < n }
+
 // Leave tells the others that this node leaves and waits until they had time to
 // hear of it, or ctx ends. It may be called more than once.
 func (p *Pool) Leave(ctx context.Context) error {

@@ -37,11 +37,11 @@ func (p *Pool) rejoin() {
 	}
 }
 
-// About seekers members of a pool look for its servers in each seekEvery, however large the pool is. One success is
-// enough: the server then knows all members.
+// Only a few members look for the servers in each round, even in a large pool. One success is enough, because the
+// server then knows all members.
 const (
-	seekEvery = 10 * time.Second
-	seekers   = 3
+	seekEvery = 10 * time.Second // the pause between two rounds
+	seekers   = 3                // how many members look in one round, on average
 )
 
 // seekServers tries to reach the failed servers while none is alive, until the pool stops. A server that was set up again
@@ -53,7 +53,7 @@ func (p *Pool) seekServers() {
 			return
 		case <-time.After(seekEvery):
 		}
-		if rand.IntN(max(p.NumAlive(), 1)) >= seekers {
+		if !p.chosen(seekers) {
 			continue
 		}
 		for _, m := range p.lostServers() {

@@ -123,8 +123,8 @@ func (n *Node) AwaitRemoval(ctx context.Context) error {
 	})
 }
 
-// snapshotPatience limits how long a snapshot waits for a change of the servers. A server that has restarted may not apply
-// the change before there is a leader.
+// snapshotPatience limits how long a snapshot waits while a server is added or removed. After a restart, this server
+// may be unable to apply that change until there is a leader.
 const snapshotPatience = 5 * time.Second
 
 // serversChange reports whether Raft has refused a snapshot because the state machine lacks the last change of the servers.
