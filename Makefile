@@ -16,7 +16,14 @@ endif
 # for nothing (golang.org/issue/75804).
 FUZZTIME ?= 100000x
 
-.PHONY: all run build release dist test-dist test test-long test-consul test-nomad test-backup test-upgrade test-guides test-fips race flaky screenshots short bench chaos soak lint fuzz cross clean
+# The program, its tests, the linters and older releases are built with the same settings, so that Go compiles each library
+# once for all of them. Only the race detector needs cgo, and with it a C compiler: RACE gives a command the machine's setting.
+RACE := CGO_ENABLED=$(or $(CGO_ENABLED),$(shell $(GO) env CGO_ENABLED))
+override CGO_ENABLED := 0
+override GOFLAGS := $(strip -trimpath $(filter-out -trimpath,$(or $(GOFLAGS),$(shell $(GO) env GOFLAGS))))
+export CGO_ENABLED GOFLAGS
+
+.PHONY: all run build release dist test-dist test test-long test-consul test-nomad test-patroni test-backup test-upgrade test-guides test-network test-network-short test-scale test-waves good-day test-fips test-fips-short race race-short flaky screenshots short bench chaos simulate soak lint fuzz cross clean
 
 all: build
 
@@ -25,7 +32,7 @@ PATIENCE = @test -e bin/lictor || echo "Building bin/lictor. A first build takes
 
 build:
 	$(PATIENCE)
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/lictor .
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/lictor .
 
 # release is build without symbols: the binary whose size docs/benchmarks.md gives.
 # With FIPS=1 it has Go's frozen cryptographic module, and FIPS 140-3 mode is on by default.
@@ -38,7 +45,7 @@ endif
 
 release:
 	$(PATIENCE)
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w $(LDFLAGS)' -o bin/lictor .
+	$(GO) build -ldflags '-s -w $(LDFLAGS)' -o bin/lictor .
 
 # dist writes archives, Linux packages and container images to dist/. The program that makes them
 # is a module of its own, so that its dependencies are not Lictor's.
@@ -66,39 +73,44 @@ run: build
 	./bin/lictor agent -dev
 
 # PKG is what make test, make race and make flaky test: make race PKG=./gossip
+# With PKG, make test has the long tests too, and RUN selects some: make test PKG=./test/upgrade RUN=TestExchange
 PKG ?= ./...
+RUN ?= .
 
 # All tests start the program that is built once, before them. Most of them wait half of the time,
 # so more packages are tested at once than there are processors, and those that take longest start
 # first. The vet checks of go test are left to lint. The seeds of the fuzz targets run as tests.
 # A test program with the race detector sleeps before it ends, by default for a second.
-LONGEST = ./test ./test/upshift ./test/chaos ./test/api ./test/api/module ./test/dns
+LONGEST = ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/encryption ./test/operations ./test/hostile \
+          ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test -json -vet=off -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+# The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
+ALONE    = -parallel 4
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
-
-# SHARING has packages whose tests share memory between goroutines, and which are cheap to build and
-# run with the race detector: make test does that for them.
-SHARING = connlimit|loglimit|rpc
 
 test:
 	@echo "Building the program and its tests. A first build takes a few minutes."
 	@$(MAKE) --no-print-directory build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(if $(filter ./...,$(PKG)),sh -c '\
-		$(TESTS) -race $$($(GO) list ./... | grep -E "/($(SHARING))$$"); shared=$$?; \
-		$(TESTS) -short $(LONGEST) $$($(GO) list ./... | grep -vE "/($(SHARING))$$") && exit $$shared',$(TESTS) $(PKG))
+ifeq ($(filter ./...,$(PKG)),)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -run '$(RUN)' $(PKG)
+else
+	@LICTOR_TEST_BIN=$(CURDIR)/bin LONGEST='$(LONGEST)' RACE='$(RACE)' $(PROGRESS) sh test/short.sh $(TESTS)
+endif
 
 # The tests that make test leaves out for their length (see harness.Long). make race has them, too.
-LONG = TestAccessControlInARunningCluster|TestExchange|TestLongLivedCluster|TestClientModule
+LONG = TestReinstalledServer|TestHealthWhileWritesFail|TestWeakerMemberOpensNothing|TestAnswersEndWithTheirRightsHoweverWithdrawn|TestAccessControlInARunningCluster|TestServerComesBackWithLessAccessControl|TestExchange|TestLongLivedCluster|TestClientModule|TestServersWithDifferentData|TestRestartIsNoLeave
 
 test-long: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test ./test/api/module -run '^($(LONG))$$'
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -run '^($(LONG))$$' \
+	  ./test/access ./test/upgrade ./test/encryption/identity ./test/operations ./test/api/module
 
 # The tests with the real Consul, which make test skips unless the variable is set:
 # LICTOR_TEST_CONSUL=/path/to/consul make test-consul
 test-consul:
 	@test -n "$$LICTOR_TEST_CONSUL" || { echo "Say where Consul is: LICTOR_TEST_CONSUL=/path/to/consul make test-consul"; exit 1; }
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
 
 # Nomad runs a job with a workload identity, in namespaces of its own (Linux): LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad
 test-nomad: build
@@ -108,35 +120,91 @@ test-nomad: build
 # Backups in a real server with the protocol of S3, and in folders: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup
 test-backup: build
 	@test -n "$$LICTOR_TEST_SEAWEEDFS" || { echo "Say where SeaweedFS is: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup"; exit 1; }
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestBackupIn'
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/operations -run '^TestBackupIn'
 
-# An upgrade from an older commit, agent by agent. It builds that commit, so it needs the history.
-OLD ?= 8190aae
+# For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
+# It builds these commits, so it needs the history.
+OLD ?= 8190aae 7cecea04
 
-bin/old/$(OLD)/lictor:
-	rm -rf bin/old/$(OLD) && mkdir -p bin/old/$(OLD)/src
-	git archive $(OLD) | tar -x -C bin/old/$(OLD)/src
-	CGO_ENABLED=0 $(GO) build -C bin/old/$(OLD)/src -trimpath -buildvcs=false -o ../lictor .
-	rm -rf bin/old/$(OLD)/src
+bin/old/%/lictor:
+	rm -rf $(@D) && mkdir -p $(@D)/src
+	git archive $* | tar -x -C $(@D)/src
+	$(GO) build -C $(@D)/src -buildvcs=false -o ../lictor .
+	rm -rf $(@D)/src
 
-test-upgrade: build bin/old/$(OLD)/lictor
-	@LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(OLD)/lictor $(PROGRESS) $(TESTS) ./test -run '^(TestUpgradeWithAccessControl|TestLongLivedCluster)$$'
+test-upgrade: build $(OLD:%=bin/old/%/lictor)
+	@for commit in $(OLD); do \
+	  echo "From $$commit:"; \
+	  LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$$commit/lictor LICTOR_TEST_OLD_COMMIT=$$commit $(PROGRESS) \
+	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
+	    -run '^(TestUpgradeWithAccessControl|TestUpgradeIsNoLeave|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
+	done
+
+# Patroni keeps its primary while all agents are upgraded from the last of OLD, and while the leader dies DEATHS times. It takes
+# some minutes, and skips itself without Debian's packages patroni, python3-consul and postgresql.
+DEATHS ?= 20
+
+test-patroni: build bin/old/$(lastword $(OLD))/lictor
+	LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(lastword $(OLD))/lictor \
+	  $(GO) test -count 1 -timeout 1h -v ./test/upgrade -run '^TestPatroni$$' -deaths $(DEATHS)
 
 # The commands of the guides for operators, as they stand there. Most of the time goes to waiting.
 test-guides: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test -run '^TestOperatorGuides$$' -guides
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/operations -run '^TestOperatorGuides$$' -guides
+
+# Clusters with default timers on a virtual network, while servers die and packets are lost. It needs Linux with user namespaces,
+# iproute2 and nftables. The tag keeps these tests out of make test and make race. RUN selects some: RUN=Faults/leader-killed
+NETWORK = -tags network -count 1 ./test/chaos/network
+
+test-network-short: RUN = ^TestFaults$$/^(leader-killed|leader-vanishes|clients-without-leader)$$/^acl$$
+test-network test-network-short: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)'
+
+# Three servers with thousands of client agents, which share one process and have simulated gossip (Linux). It prints what each change
+# of the whole cluster costs. AGENTS="500 5000" compares two sizes, and RUN selects some rows: RUN=token/gossip-key
+AGENTS ?= 5000
+
+test-scale: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./test/scale -run '^TestScale$$/./$(RUN)' \
+	  -agents '$(AGENTS)' $(ARGS)
+
+# Real gossip on a simulated network and clock. It prints how long each kind of change keeps gossip busy. MEMBERS=200,600 compares two sizes.
+MEMBERS ?= 200
+
+test-scale: $(if $(filter .,$(RUN)),test-waves)
+
+test-waves:
+	$(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./gossip -run '^TestWaves$$' -members '$(MEMBERS)'
+
+# Counts the elections in three clusters in which no server fails: on a busy machine, with 20 % packet loss, and with 100 ms delay.
+# RUN selects some of them: RUN='loss|delay'
+DURATION ?= 30m
+
+good-day: build
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -timeout 0 -v $(NETWORK) -run '^TestGoodDay$$/($(RUN))' -good-day $(DURATION)
 
 # The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
 # A test that needs such an algorithm skips itself, and says which. They have the frozen module of a release:
 # the toolchain's own takes its entropy from the clock, and panics in tests whose clock stands still.
-test-fips: export GOFIPS140 = $(FIPS_MODULE)
+test-fips test-fips-short: export GOFIPS140 = $(FIPS_MODULE)
 test-fips: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
 
+# The part of make test-fips that CI runs: the packages that encrypt, and make keys and certificates. It needs neither the program nor
+# gotestsum, which Go would compile again for the frozen module.
+test-fips-short:
+	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority
+
 # The same tests with the race detector, in them and in all agents that they start.
 race:
-	$(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
-	@LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race $(ALL)
+	$(RACE) $(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
+	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race $(ALL)
+
+# The part of make race that CI runs: the packages of the product, and whole agents under faults and under DNS queries. It leaves out
+# packages that mostly parse and print, and take minutes with the detector.
+race-short: SLOW = test|docs|command|agent/config$$|agent/ui|agent/encryption/report
+race-short: PKG = ./test/chaos ./test/api/dns ./test/api/streaming $(shell $(GO) list ./... | grep -vE '^lictor/($(SLOW))')
+race-short: race
 
 # The same tests N times, while something else takes one processor and keeps the disk busy. At the
 # end it lists the slowest tests, and how often each one failed.
@@ -148,15 +216,20 @@ flaky: build
 short:
 	$(GO) test ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/...
 
+# With LICTOR_BENCH_PEER=/path/to/consul, it prints one table that compares the two programs.
 bench:
+ifdef LICTOR_BENCH_PEER
+	@$(GO) run ./test/bench peer
+else
 	$(GO) run ./test/bench
 	$(GO) test -run '^$$' -bench Packet -benchtime 200x -count 3 ./gossip
+endif
 
 # Pictures of all web pages, wide and on a phone: with failures, a lost server, 200 clients and two
 # datacenters. Some are for docs/pictures. It needs Chromium.
 screenshots:
 	mkdir -p bin/screenshots
-	$(GO) test -count 1 -timeout 30m ./test/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
+	$(GO) test -count 1 -timeout 30m ./test/api/pages -run '^TestScreenshots$$' -screenshots $(CURDIR)/bin/screenshots
 
 # A long run of the fault tests; make test has a short one of them. TURNS is how often a
 # cluster goes from plaintext to strict, or back, while its agents are killed.
@@ -164,8 +237,16 @@ FAULTS ?= 200
 TURNS ?= 20
 
 chaos:
-	$(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS)
-	$(GO) test -race -timeout 1h -v ./test/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
+	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS)
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
+
+# Servers on a simulated clock, network and disk, on all processors. Each run has a hundred faults and a seed of its own,
+# from SEED upwards. make test has two runs.
+SEED ?= 1
+
+simulate: FAULTS = 100000
+simulate:
+	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^TestSimulation$$' -faults $(FAULTS) -seed $(SEED)
 
 # Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
 # each step until it is called safe, the memory of agents after very many different DNS
@@ -176,20 +257,20 @@ RELOADS ?= 200
 NAMES ?= 10000000
 
 soak:
-	$(GO) test -race -timeout 15m -v ./test/upshift -run '^TestClimbByReload$$' -patient
-	$(GO) test -race -timeout 1h -v ./test -run '^TestReloads$$' -reloads $(RELOADS)
-	$(GO) test -race -timeout 1h -v ./test -run '^TestRotateKeysUnderFire$$' -rotations 50
+	$(RACE) $(GO) test -race -timeout 15m -v ./test/encryption/upshift -run '^TestClimbByReload$$' -patient
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption -run '^TestReloads$$' -reloads $(RELOADS)
+	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/identity -run '^TestRotateKeysUnderFire$$' -rotations 50
 	$(GO) run ./test/bench soak $(NAMES)
-	$(GO) test -timeout 15m -v ./test -run '^(TestMemoryOfRequests|TestHostileSnapshots)$$' -queries 1500 -state 750 -honest 300
-	$(GO) test -count 5 -timeout 15m -v ./test -run '^TestAgentsStartTogether$$' -together 80
+	$(GO) test -timeout 15m -v ./test/hostile -run '^(TestMemoryOfRequests|TestHostileSnapshots)$$' -queries 1500 -state 750 -honest 300
+	$(GO) test -count 5 -timeout 15m -v ./test/operations -run '^TestAgentsStartTogether$$' -together 80
 	$(GO) test -count 20 -timeout 15m -v ./gossip -run '^TestManyMembersStartTogether$$' -within 20s
 	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -crowd 1000 -within 2s
 
 lint:
 	@unformatted=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
-	$(GO) vet ./...
-	$(GO) tool staticcheck ./...
+	$(GO) vet -tags network,scale ./...
+	$(GO) tool staticcheck -tags network,scale ./...
 
 # Every fuzz target of every package, one after the other.
 fuzz:
@@ -204,8 +285,8 @@ fuzz:
 
 cross:
 	@for os in linux darwin freebsd windows; do \
-	  echo "build $$os/amd64"; GOOS=$$os GOARCH=amd64 CGO_ENABLED=0 $(GO) build -o /dev/null . || exit 1; \
-	  GOOS=$$os GOARCH=amd64 CGO_ENABLED=0 $(GO) vet ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/... || exit 1; \
+	  echo "build $$os/amd64"; GOOS=$$os GOARCH=amd64 $(GO) build -o /dev/null . || exit 1; \
+	  GOOS=$$os GOARCH=amd64 $(GO) vet ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/... || exit 1; \
 	done
 
 clean:

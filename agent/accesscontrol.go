@@ -4,26 +4,31 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
+	"lictor/agent/members"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// This file has what the agent decides itself about tokens, and the tokens that it uses.
+// This file has the agent's side of access control: the tokens that the agent uses itself, and how it authorizes the
+// tokens of callers.
 
-// accessPart has the tokens that this agent uses itself, and what others permit.
+// accessPart holds this agent's own tokens, and resolves the tokens of callers.
 type accessPart struct {
-	slots    *tokens.Slots
-	resolver *tokens.Resolver // asks the servers what the tokens of others permit
+	slots    *tokens.Slots    // this agent's own tokens; a slot holds the token for one purpose, such as DNS
+	resolver *tokens.Resolver // asks the servers what a caller's token permits
 	report   acl.Report       // what this agent would refuse; on in report mode
-	changed  chan struct{}    // has a value if a token in a slot has changed
+	changed  chan struct{}    // signaled when the token in a slot changes
 	checker  *tokens.Checker  // finds the slots whose tokens the servers do not know
 }
 
@@ -33,19 +38,18 @@ func (p *accessPart) token(slot tokens.Slot) string {
 	return secret
 }
 
-// tokensEvery is how often the agent checks that the servers know its tokens. It also does so when
-// one of them changes.
+// tokensEvery is how often the agent checks that the servers know its tokens. It also checks when a token changes.
 const tokensEvery = 5 * time.Minute
 
-// open makes the slots for the tokens that this agent uses, and, on client agents, what
-// finds out the rights of others.
+// open creates the slots for this agent's own tokens, the resolver for the tokens of callers, and the checker.
 func (p *accessPart) open(cfg *config.Config, servers tokens.RPC, agentLog hclog.Logger) {
 	log := agentLog.Named("acl")
 	p.changed = make(chan struct{}, 1)
 	p.slots = tokens.Open(configuredTokens(cfg.ACL), tokens.Options{Dir: cfg.Node.StateDir(), Persist: cfg.ACL.TokenPersistence, Log: log})
-	ask := []string{cfg.Node.Datacenter} // local tokens are known only here
+	// ask has the datacenters that the resolver asks about a token. Only this datacenter knows its local tokens.
+	ask := []string{cfg.Node.Datacenter}
 	if cfg.Node.Server {
-		ask = nil // it looks for them in its own state
+		ask = nil // a server finds local tokens in its own state
 	}
 	if cfg.Node.PrimaryDatacenter != cfg.Node.Datacenter {
 		ask = append(ask, cfg.Node.PrimaryDatacenter)
@@ -58,16 +62,98 @@ func (p *accessPart) open(cfg *config.Config, servers tokens.RPC, agentLog hclog
 		TokenTTL: cfg.ACL.TokenTTL, PolicyTTL: cfg.ACL.PolicyTTL, RoleTTL: cfg.ACL.RoleTTL,
 		Log: log,
 	})
-	p.checker = &tokens.Checker{Slots: p.slots, RPC: servers, Datacenter: cfg.Node.Datacenter, PrimaryDatacenter: cfg.Node.PrimaryDatacenter, Log: agentLog}
+	p.checker = &tokens.Checker{
+		Slots: p.slots, RPC: servers,
+		Datacenter: cfg.Node.Datacenter, PrimaryDatacenter: cfg.Node.PrimaryDatacenter, Log: agentLog}
 }
 
-// undecided reports whether an error leaves open if the token is valid. A server that cannot reach the primary
-// datacenter reports that with many different errors, and one of Consul 1.7 does not answer until it has seen the other servers.
+// tokenRPC asks the servers about tokens.
+type tokenRPC struct{ a *Agent }
+
+// Call implements tokens.RPC. A client agent permits everything if its servers have ACLs disabled. One server with ACLs
+// disabled must not cause that while other servers have them enabled, so Call treats its answer as no answer.
+func (t tokenRPC) Call(ctx context.Context, method string, args, reply any) error {
+	err := serverRPC(t).Call(ctx, method, args, reply)
+	if errors.Is(err, wire.ErrACLDisabled) && t.a.asksOwnServers(args) && t.a.directory.ServersHaveACLs() {
+		return fmt.Errorf("%w: only a server without access control has answered", wire.ErrNoServers)
+	}
+	return err
+}
+
+// asksOwnServers reports whether a request is for this agent's datacenter.
+func (a *Agent) asksOwnServers(args any) bool {
+	req, ok := args.(interface{ RequestDatacenter() string })
+	return ok && wire.SameName(req.RequestDatacenter(), a.cfg.Load().Node.Datacenter)
+}
+
+// A client agent performs two actions directly through gossip, where no server sees the request: it fires user events,
+// and it forces members to leave. If its access control is weaker than that of its servers, a server must authorize
+// these actions.
+
+// isWeakerThanServers reports whether this is a client agent whose access control is weaker than that of one of its servers. The
+// result depends on this agent's settings, and on what a server that has not left announces in gossip:
+//
+//	this client agent                         true if a server announces
+//	ACLs disabled, or report mode             all the given protections
+//	enforces, default_policy = "allow"        all the given protections, and DenyByDefault
+//	enforces, any other default_policy        (never true)
+//
+// A protection is a setting of access control that a server announces: see members.Protections.
+func (a *Agent) isWeakerThanServers(protections members.Protections) bool {
+	cfg := a.cfg.Load()
+	enforces := cfg.ACL.Enabled && cfg.ACL.Mode == config.ACLEnforce
+	isAtLeastAsStrict := enforces && cfg.ACL.DefaultPolicy != "allow"
+	if cfg.Node.Server || isAtLeastAsStrict {
+		return false
+	}
+	if enforces {
+		protections |= members.DenyByDefault
+	}
+	return slices.ContainsFunc(members.Servers(a.lan.ServerMembers()), func(s members.Member) bool {
+		return s.Status != serf.StatusLeft && s.Has().Includes(protections)
+	})
+}
+
+// firesThroughServer reports whether this agent must fire its events through a server, so that the server checks the token. If
+// this agent has ACLs disabled, any server with ACLs counts: a Consul server, or one in report mode, too. Otherwise only servers
+// that announce Enforcing count.
+func (a *Agent) firesThroughServer() bool {
+	if !a.cfg.Load().ACL.Enabled {
+		return a.isWeakerThanServers(members.AccessControl) // Consul servers announce only this protection
+	}
+	return a.isWeakerThanServers(members.Enforcing)
+}
+
+// mayForceLeave asks the servers whether the token may remove members, if their access control is stricter than this agent's. It
+// returns nil if the force-leave may proceed.
+//
+// Unlike firesThroughServer, it counts only servers that announce Enforcing, even if this agent has ACLs disabled. A server in
+// report mode would refuse nothing. Consul servers never announce Enforcing, so if all servers run Consul, this agent decides
+// alone.
+func (a *Agent) mayForceLeave(ctx context.Context, token string) error {
+	if !a.isWeakerThanServers(members.Enforcing) {
+		return nil
+	}
+	return acl.AskServers(ctx, a.RPC, a.cfg.Load().Node.Datacenter, token, acl.Operator, acl.Write)
+}
+
+// undecided reports whether err leaves it unknown whether the token is valid. Only an ACL error from a server is a
+// verdict: a server that cannot reach the primary datacenter returns many different errors, and a Consul 1.7 server
+// gives no verdict until it has seen the other servers.
 func undecided(err error) bool {
 	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
 		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)
 	}
 	return unanswered(err) || rpc.Lost(err)
+}
+
+// rightsTTL returns how long the agent may cache the permissions of a token. On a server the time is short, because a
+// lookup in the local state is cheap.
+func rightsTTL(cfg *config.Config) time.Duration {
+	if cfg.Node.Server && cfg.ACL.Enabled {
+		return acl.RecheckEvery
+	}
+	return max(min(cfg.ACL.TokenTTL, cfg.ACL.PolicyTTL, cfg.ACL.RoleTTL), acl.RecheckEvery)
 }
 
 // configuredTokens returns the tokens in the configuration by their slots.
@@ -135,6 +221,7 @@ func (a *Agent) tokensChanged() {
 	if a.dns.server != nil {
 		a.dns.server.Forget()
 	}
+	a.api.TokensChanged()
 	a.registry.SyncNow()
 	signal(a.access.changed)
 }
@@ -170,5 +257,5 @@ func (c *aclChange) Weakens() []string {
 	return nil
 }
 
-// Describe implements change. The report names the settings, which says enough.
+// Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
 func (c *aclChange) Describe(*wire.ReloadReport) {}

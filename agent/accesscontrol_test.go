@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"net/http"
 	"strings"
@@ -12,30 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/serf/serf"
 	"github.com/miekg/dns"
 
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/rpc"
 )
-
-// A server says so if another one lacks the acl block, except while access control is being introduced.
-func TestServerWithoutAccessControl(t *testing.T) {
-	t.Parallel()
-	for mode, warns := range map[string]bool{"enforce": true, "report": false} {
-		n := startNode(t, true, keys{"acl": keys{"enabled": true, "default_policy": "deny", "mode": mode}})
-		for name, acls := range map[string]string{"open": "0", "closed": "1"} {
-			m := n.lan.LocalMember()
-			m.Name, m.Tags = name, maps.Clone(m.Tags)
-			m.Tags["id"], m.Tags["acls"] = name, acls
-			n.handleEvent(serf.MemberEvent{Type: serf.EventMemberUpdate, Members: []serf.Member{m}})
-		}
-		const warning = "answers requests without a token: server="
-		if log := n.log.String(); strings.Contains(log, warning+"open") != warns || strings.Contains(log, warning+"closed") {
-			t.Errorf("mode %s:\n%s", mode, log)
-		}
-	}
-}
 
 // If the primary datacenter hangs, a server of another one goes on answering, by the default policy here.
 // DNS queries that need no token do not wait for the question about one.

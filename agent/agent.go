@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -23,12 +24,12 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
 	"lictor/agent/httpapi/views"
+	"lictor/agent/identity"
+	"lictor/agent/identity/datadir"
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/members/userevents"
-	"lictor/agent/membership"
-	"lictor/agent/membership/datadir"
 	"lictor/agent/server"
 	"lictor/agent/services/registry"
 	"lictor/agent/services/watches"
@@ -38,8 +39,13 @@ import (
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// ErrStartAgain is wrapped by the ExitError of an agent that needs a restart. The caller must call Shutdown, and then
+// create and start a new agent.
+var ErrStartAgain = server.ErrStartAgain
 
 // Options are the options of New that are not in the configuration.
 type Options struct {
@@ -54,46 +60,54 @@ type Options struct {
 	// Waits is called if Start has to wait for the servers. The log then says why. It may be
 	// nil.
 	Waits func()
+	// AdjustLAN changes the settings of the LAN pool before it is opened. It is nil, except in tests that simulate gossip.
+	AdjustLAN func(*gossip.Config)
 }
 
 // Agent is one running agent. Its methods may be called from any goroutine once Start has
 // returned.
 type Agent struct {
-	load       func() (*config.Config, error)
-	waits      func() // see Options.Waits
-	dataDir    *datadir.Dir
-	nodeID     string
-	log        *logs.Log
-	audit      *audit.Log // nil if it is off
-	metrics    *telemetry.Sinks
-	dev        *membership.Dev // nil unless the agent runs with -dev
-	tls        *tlsutil.Configurator
-	listeners  *listeners
-	lan        *gossip.Pool
-	wan        *gossip.Pool // nil on clients and if federation is off
-	areas      *areas.Set   // nil on clients
-	router     *rpc.Router
-	conns      *rpc.Pool
-	streams    *subscribe.Client // streams of service changes from servers
-	views      *views.Set        // nil on servers, and without use_streaming_backend
-	directory  *members.Directory
-	servers    servers
-	registry   *registry.Registry
-	access     accessPart
-	watches    *watches.Set
-	api        *httpapi.API
-	localRPC   *localrpc.Server
-	dns        dnsPart
-	events     *userevents.Ring
-	announcer  *announcer
-	gatherer   *encryption.Gatherer
-	membership *membership.Keeper
+	load      func() (*config.Config, error)
+	waits     func()               // see Options.Waits
+	adjustLAN func(*gossip.Config) // see Options.AdjustLAN
+	dataDir   *datadir.Dir
+	nodeID    string
+	log       *logs.Log
+	audit     *audit.Log // nil if it is off
+	metrics   *telemetry.Sinks
+	dev       *identity.Dev // nil unless the agent runs with -dev
+	tls       *tlsutil.Configurator
+	listeners *listeners
+	lan       *gossip.Pool
+	wan       *gossip.Pool // nil on clients and if federation is off
+	areas     *areas.Set   // nil on clients
+	router    *rpc.Router
+	conns     *rpc.Pool
+	streams   *subscribe.Client // streams of service changes from servers
+	views     *views.Set        // nil on servers, and without use_streaming_backend
+	directory *members.Directory
+	home      *members.Home               // decides which cluster a client agent uses; nil on servers
+	cluster   func() wire.ClusterIdentity // returns the identity of this agent's cluster
+	servers   servers
+	reports   roleReports
+	role      role
+	registry  *registry.Registry
+	access    accessPart
+	watches   *watches.Set
+	api       *httpapi.API
+	localRPC  *localrpc.Server
+	dns       dnsPart
+	events    *userevents.Ring
+	announcer *announcer
+	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
+	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
-	autoEncrypt *membership.AutoEncrypt
+	autoEncrypt *identity.AutoEncrypt
 
 	cfg       atomic.Pointer[config.Config]
-	verifying sync.Mutex // held while VerifyEncryption runs
-	proofs    proof.Latest
+	triedJoin atomic.Bool  // each address of retry_join was tried
+	verifying sync.Mutex   // held while VerifyEncryption runs
+	proofs    proof.Latest // the latest results of VerifyEncryption
 	life      lifecycle
 }
 
@@ -101,17 +115,18 @@ type Agent struct {
 // checks everything that can be checked without binding a port. If it returns an error,
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, waits: o.Waits, events: userevents.NewRing()}
+	a := &Agent{load: o.Load, waits: o.Waits, adjustLAN: o.AdjustLAN, events: userevents.NewRing()}
 	a.announcer = newAnnouncer(a)
-	a.servers = remoteServers{a} // until build has started a server
+	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
+	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a} // until build has started a server
 	a.life.ended, a.life.stop = context.WithCancelCause(context.Background())
 	a.life.leave = onceError(a.leave)
 	a.cfg.Store(cfg)
 
-	if cfg.Member.Wanted() {
+	if cfg.Member.Wanted() { // the caller has not called Enroll
 		return nil, errors.New("this agent has to found or join its cluster before it starts, and has no certificate yet")
 	}
-	if a.dataDir, err = datadir.Open(cfg.Node); err != nil {
+	if a.dataDir, err = datadir.Open(cfg.Node.StateDir()); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -128,6 +143,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		}
 	}()
 	a.life.log = a.log
+	// Faults are mistakes in the configuration that do not keep the agent from starting.
 	for _, f := range cfg.Faults {
 		a.log.Error(f)
 	}
@@ -135,23 +151,26 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		a.log.Warn(w)
 	}
 	a.dataDir.WarnOfRisks(a.log)
-	a.access.open(cfg, serverRPC{a}, a.log)
-	if a.metrics, err = telemetry.Open(cfg.Telemetry, telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server}, a.log.Named("telemetry")); err != nil {
+	a.access.open(cfg, tokenRPC{a}, a.log)
+	if a.metrics, err = telemetry.Open(cfg.Telemetry,
+		telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server},
+		a.log.Named("telemetry")); err != nil {
 		return nil, err
 	}
-	if a.nodeID, err = datadir.NodeID(cfg.Node); err != nil {
+	id := datadir.IDSettings{Configured: cfg.Node.ID, FromHost: !cfg.Node.DisableHostNodeID}
+	if a.nodeID, err = datadir.NodeID(cfg.Node.StateDir(), id); err != nil {
 		return nil, fmt.Errorf("node_id: %w", err)
 	}
 	if cfg.Node.Dev {
-		if a.dev, err = membership.NewDev(cfg); err != nil {
+		if a.dev, err = newDevIdentity(cfg); err != nil {
 			return nil, fmt.Errorf("dev certificates: %w", err)
 		}
 	}
 	if a.tls, err = tlsutil.New(a.tlsConfig(cfg), a.log.Named("tls")); err != nil {
 		return nil, err
 	}
-	a.autoEncrypt = membership.NewAutoEncrypt(a.tls, a.updateTLS, registryTokens{a}.ForNode, a.log)
-	membership.RefuseKnown(cfg, a.tls, a.log)
+	a.autoEncrypt = identity.NewAutoEncrypt(a.tls, a.updateTLS, registryTokens{a}.ForNode, a.log)
+	identity.RefuseKnown(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
 	return a, nil
 }
 
@@ -166,19 +185,20 @@ func openLogger(cfg config.Log, o Options) (*logs.Log, error) {
 	})
 }
 
-// LibraryLog returns a writer for the log of the standard library, which belongs to the process.
-// Libraries write there what nobody has to act on, and those of clouds may quote credentials.
+// LibraryLog returns a writer for the standard library's process-wide logger. The messages that libraries write there
+// need no action from an operator, and those of cloud libraries may contain credentials.
 func (a *Agent) LibraryLog() io.Writer {
 	j := a.cfg.Load().Join
 	return clouds.LogWriter(a.log.Named("library"), slices.Concat(j.CloudLAN, j.CloudWAN)...)
 }
 
+// tlsConfig returns the TLS settings of cfg, with the certificates of -dev or of auto_encrypt if the agent has them.
 func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 	tc := cfg.TLSUtil()
 	if a.dev != nil {
 		a.dev.Apply(&tc)
 	}
-	a.autoEncrypt.Apply(&tc, cfg.TLS)
+	a.autoEncrypt.Apply(&tc, identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming})
 	return tc
 }
 
@@ -188,7 +208,7 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 func (a *Agent) Start(ctx context.Context) (err error) {
 	cfg := a.cfg.Load()
 	a.life.run, a.life.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	a.life.reload.Lock() // a reload changes parts that run
+	a.life.reload.Lock() // a reload must wait until the parts are running
 	defer func() {
 		a.life.halted = err != nil
 		a.life.reload.Unlock()
@@ -201,8 +221,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 	if err := a.build(ctx, cfg); err != nil {
 		return err
 	}
-	// All ports are bound, and none answers yet. So the file exists before the first
-	// answer.
+	// All ports are bound, but nothing is served yet, so the PID file exists before the first response.
 	if err := writePidFile(cfg.Node.PidFile); err != nil {
 		a.log.Error("the agent runs without its pid_file", "error", err)
 	}
@@ -210,15 +229,19 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 	return nil
 }
 
-// build creates all parts of the agent, and binds their ports. Parts call each other, so
-// build does not run any of them, and nothing is served yet. Only gossip and Raft begin to
-// speak with other agents: gossip calls no other part, and Raft only those that exist before it.
+// build creates all parts of the agent and binds their ports. The parts call each other, so build runs none of them,
+// and nothing is served yet. Only gossip and Raft already talk to other agents. That is safe because gossip calls no
+// other part, and Raft calls only parts that were created before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
-	if a.audit, err = audit.Open(audit.Config{Sinks: cfg.Audit, Identify: a.identify, Log: a.log.Named("audit")}); err != nil {
+	auditConfig := audit.Config{
+		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.soon, Log: a.log.Named("audit"),
+	}
+	if a.audit, err = audit.Open(auditConfig); err != nil {
 		return err
 	}
+	// With auto_encrypt, the agent needs its first certificate before it goes on. That may have to wait for the servers.
 	if cfg.AutoEncrypt.TLS {
-		if err := a.autoEncrypt.First(ctx, cfg, a.waits); err != nil {
+		if err := a.autoEncrypt.First(ctx, identitySettings(cfg), a.waits); err != nil {
 			return err
 		}
 	}
@@ -231,24 +254,29 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.openRouter(cfg)
 	var raftLog *server.RaftLog
-	var local membership.Server // nil on clients
+	var local identity.Server // nil on clients
 	if cfg.Node.Server {
-		// A bad log must be found before other agents hear of this one in gossip.
-		if raftLog, err = server.OpenLog(a.forServer()); err != nil {
+		// Detect a bad Raft log before this server announces itself in gossip.
+		if raftLog, err = server.OpenLog(a.partsForServer(), serverSettings(cfg)); err != nil {
 			return err
 		}
 		defer func() {
-			if local == nil { // otherwise the server closes the log when it stops
+			if local == nil { // no server was started; a server closes the log itself when it stops
 				raftLog.Close()
 			}
 		}()
+		a.cluster = raftLog.Cluster
+	} else {
+		a.loadHomeCluster(cfg)
 	}
 	if err := a.openPools(ctx, cfg); err != nil {
 		return err
 	}
 	a.directory = members.NewDirectory(members.DirectoryConfig{
 		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
-		Remote: func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
+		Home: a.home, Cluster: a.cluster,
+		NeedsACLs: cfg.ACL.Enabled && !cfg.Node.Server,
+		Remote:    func() []serf.Member { return append(a.Members(true), a.areas.Members()...) },
 	})
 	a.openViews(cfg)
 	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
@@ -260,12 +288,12 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		return err
 	}
 	if cfg.Node.Server {
-		if local, err = a.startServer(raftLog); err != nil {
+		if local, err = a.startServer(cfg, raftLog); err != nil {
 			return err
 		}
 	}
-	a.membership = a.newKeeper(local)
-	if err := a.newClients(cfg); err != nil {
+	a.identity = a.newKeeper(local)
+	if err := a.newAPIs(cfg); err != nil {
 		return err
 	}
 	if err := a.newDNS(cfg); err != nil {
@@ -279,12 +307,13 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	return nil
 }
 
-// openRouter creates what this agent calls servers with.
+// openRouter creates the connection pool, the stream client and the router, which this agent uses to call servers.
 func (a *Agent) openRouter(cfg *config.Config) {
 	a.conns = rpc.NewPool(rpc.PoolConfig{
 		TLS:         a.tls,
 		Log:         a.log.Named("rpc"),
 		LocalAddr:   cfg.Network.Source(),
+		Introducer:  a.announcer.callsFrom,
 		CallTimeout: cfg.Limits.RPCClientTimeout,
 	})
 	a.streams = subscribe.NewClient(a.conns.Dial)
@@ -303,18 +332,19 @@ func (a *Agent) openRouter(cfg *config.Config) {
 func (a *Agent) runParts(cfg *config.Config) {
 	a.watchPools()
 	a.life.Go("questions about tokens", a.access.resolver.Run)
-	a.servers.run()
-	a.serveClients()
+	a.role.run()
+	a.serveAPIs()
 	a.dns.serve(&a.life)
 	if d := a.metrics.Dogstatsd; d != nil {
 		a.life.Go("dogstatsd", d.Run)
 	}
 	a.life.Every(recheckEvery, nil, a.closeRefused)
 	a.life.Go("expiry warnings", a.tls.WatchExpiry)
-	a.life.Go("membership", a.membership.Run)
-	a.life.Every(outdatedCheck, nil, a.membership.FollowCAs(a.api.OutdateLeaves))
-	a.life.Go("address of calls", a.announcer.followCallerAddr)
+	a.life.Go("identity", a.identity.Run)
+	a.life.Every(outdatedCheck, nil, a.identity.FollowCAs(a.api.OutdateLeaves))
+	a.life.Go("address of calls", a.announcer.callsFrom.follow)
 	a.life.Every(encryptionEvery, a.announcer.now, a.announcer.updater())
+	a.life.Go("encryption for the web pages", a.gatherer.Run)
 	a.life.Go("services and checks", a.registry.Run)
 	a.life.Go("watches", a.watches.Run)
 	if cfg.ACL.Enabled {
@@ -326,26 +356,28 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.join(cfg)
 }
 
-// join starts what keeps this agent in touch with others: joining the pools until it
-// succeeds, adding the servers of this datacenter to the WAN pool, and following the
-// servers for RPC.
+// join starts the tasks that keep this agent connected: retry_join for both pools, the flooding of this datacenter's
+// servers into the WAN pool, and the RPC router. It also starts the automatic reload.
 func (a *Agent) join(cfg *config.Config) {
 	j := cfg.Join
 	retry := func(name string, pool *gossip.Pool, queries []*discover.Query, o gossip.RetryOptions) {
 		if len(queries) > 0 {
 			o.Find = clouds.Find(queries, a.log.Named("discover"))
 		}
-		if pool != nil && (len(o.Addrs) > 0 || o.Find != nil) {
+		hasTargets := len(o.Addrs) > 0 || o.Find != nil
+		if pool != nil && hasTargets {
 			a.life.Go(name, func(ctx context.Context) error { return pool.RetryJoin(ctx, o) })
 		}
 	}
-	retry("retry_join", a.lan, j.CloudLAN, gossip.RetryOptions{Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN})
+	retry("retry_join", a.lan, j.CloudLAN, gossip.RetryOptions{
+		Addrs: j.RetryLAN, Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Tried: func() { a.triedJoin.Store(true) },
+	})
 	retry("retry_join_wan", a.wan, j.CloudWAN, gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN})
 	if a.wan != nil {
 		a.life.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
 	}
 	a.life.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
-		a.life.Every(autoReloadEvery, nil, a.autoReload())
+		a.life.Every(autoReloadEvery, nil, a.autoReload(time.Now))
 	}
 }

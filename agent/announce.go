@@ -2,10 +2,8 @@ package agent
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"maps"
-	"net/netip"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -13,47 +11,49 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/encryption"
+	"lictor/agent/identity"
 	"lictor/agent/members"
 	"lictor/agent/telemetry"
 	"lictor/gossip"
-	"lictor/rpc/wire"
 	"lictor/version"
 )
 
-// announcer keeps this agent's gossip tags up to date.
+// announcer keeps this agent's gossip tags up to date. Among other things, the tags have the agent's posture: how strictly it
+// encrypts gossip and RPC (see tlsutil.Posture).
 type announcer struct {
 	a            *Agent
-	now          chan struct{}              // has a value if the tags have to change now
-	callsFrom    atomic.Pointer[callerAddr] // see followCallerAddr
-	mu           sync.Mutex                 // held while the tags change
-	warnedNoRoom atomic.Bool                // whether the log has said that the tags have no room for a posture
+	now          chan struct{} // signaled to update the tags at once
+	callsFrom    *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
+	warnedNoRoom atomic.Bool   // the warning that the posture does not fit into the tags was logged
+	lanSize      atomic.Int64  // size of the LAN pool at the last update
+	adoptionKey  identity.AdoptionKey
+
+	mu       sync.Mutex // held while the tags change; guards schedule
+	schedule members.TagSchedule
 }
 
 func newAnnouncer(a *Agent) *announcer {
-	n := &announcer{a: a, now: make(chan struct{}, 1)}
-	n.callsFrom.Store(&callerAddr{since: time.Now()})
-	return n
+	return &announcer{a: a, now: make(chan struct{}, 1), callsFrom: &callerAddrs{a: a, started: time.Now()}}
 }
 
 // encryptionEvery is how often this agent updates the posture in its gossip tags. It can
 // change without a reload, for example when the agent accepts plaintext.
 const encryptionEvery = 5 * time.Second
 
-// soon makes the agent update its gossip tags now, and does not wait for that.
+// soon requests an immediate retag. It does not wait for the update.
 func (n *announcer) soon() { signal(n.now) }
 
 // updater returns a function that brings the posture in the gossip tags and the
 // metrics up to date.
 func (n *announcer) updater() func() {
-	failed := false
+	failedLastTime := false
 	return func() {
-		telemetry.Encryption(n.a.encryptionReport())
 		n.a.tls.MeasureExpiry()
 		err := n.retag(n.a.cfg.Load())
-		if err != nil && !failed && n.a.life.run.Err() == nil {
+		if err != nil && !failedLastTime && n.a.life.run.Err() == nil {
 			n.a.log.Warn("could not update the gossip tags, so other agents see the old encryption of this one", "error", err)
 		}
-		failed = err != nil
+		failedLastTime = err != nil
 	}
 }
 
@@ -62,23 +62,27 @@ func (n *announcer) updater() func() {
 func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	t := members.Tags{
 		Role: members.RoleClient, Datacenter: cfg.Node.Datacenter, ID: n.a.nodeID, Build: version.Tag(),
-		Protocol: strconv.Itoa(cmp.Or(cfg.Server.Protocol, version.ProtocolDefault)),
+		Protocol: strconv.Itoa(cmp.Or(cfg.Server.Protocol, version.ProtocolDefault)), Cluster: n.a.cluster(),
 	}
+	hasOtherDatacenters := kind != gossip.LAN
+	t.SetCallerAddrs(n.callsFrom.announced(hasOtherDatacenters))
 	if kind == gossip.LAN {
-		t.CallsFrom = n.callsFrom.Load().addr
+		if name, fails := n.a.audit.FailingSink(); fails {
+			t.FailingSink = cmp.Or(name, "-") // "" would mean that no sink fails
+		}
 	}
 	if !cfg.Node.Server {
-		t.ReconnectTimeout = cfg.Join.AdvertiseReconnectTimeout
+		t.ReconnectTimeout, t.AdoptionKey = cfg.Join.AdvertiseReconnectTimeout, n.adoptionKey.Fingerprint(identitySettings(cfg), n.a.log)
 		return t
 	}
 	t.Role, t.RPCPort, t.RaftProtocol = members.RoleServer, uint16(cfg.Ports.Server), members.RaftProtocol
 	t.LogFormat = members.LogFormat
-	t.ACLs = cfg.ACL.Enabled
+	t.ACLs, t.Protections = cfg.ACL.Enabled, protections(cfg)
 	t.Bootstrap, t.Expect = cfg.Server.Bootstrap, cfg.Server.BootstrapExpect
 	s := n.a.tls.RPC()
 	t.TLS = s.HasCA && s.HasCert
 	if kind == gossip.LAN {
-		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0))
+		t.WANPort, t.ElectionTimeout = uint16(max(cfg.Ports.SerfWAN, 0)), electionTimeout(cfg)
 	}
 	return t
 }
@@ -86,25 +90,33 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 // areaTags returns what this server announces in its network areas.
 func (n *announcer) areaTags() members.Tags {
 	tags := n.tags(n.a.cfg.Load(), gossip.Area)
-	tags.Encryption = encryption.Summary(n.a.encryptionReport(), true)
+	tags.Encryption = n.a.encryptionSummary(true) // the same as in the WAN pool
 	return tags
 }
 
-// retag updates the tags in all pools. It keeps tags that an operator has set.
+// retag updates the tags in all pools, and the metrics of encryption. It keeps tags that an operator has set. A client agent in a large
+// pool postpones most changes: see members.TagsMayLag.
 func (n *announcer) retag(cfg *config.Config) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.a.life.run.Err() != nil {
 		return nil // the agent stops, and SetTags would wait for pools that send nothing any more
 	}
-	report := n.a.encryptionReport()
+	report := n.a.encryptionParts().Brief()
+	telemetry.Encryption(report)
+	n.lanSize.Store(int64(members.PoolSize(n.a.lan)))
 	var errs []error
 	announce := func(pool *gossip.Pool, tags members.Tags) {
 		if pool.Leaving() {
 			return // memberlist ignores the tags, and SetTags would wait for it in vain
 		}
-		now := pool.LocalMember().Tags
-		if next := n.replaceTags(now, tags); !maps.Equal(next, now) {
+		current := pool.LocalMember().Tags
+		next := n.replaceTags(current, tags)
+		due := !maps.Equal(next, current)
+		if pool == n.a.lan {
+			due = n.schedule.IsDue(current, next, pool.NumAlive(), time.Now())
+		}
+		if due {
 			errs = append(errs, pool.SetTags(next))
 		}
 	}
@@ -112,7 +124,7 @@ func (n *announcer) retag(cfg *config.Config) error {
 		tags := n.tags(cfg, kind)
 		tags.Encryption = encryption.Summary(report, kind == gossip.WAN)
 		if kind == gossip.LAN {
-			n.a.servers.AddTags(&tags)
+			n.a.reports.AddTags(&tags)
 		}
 		announce(pool, tags)
 	}
@@ -125,89 +137,22 @@ func (n *announcer) retag(cfg *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// replaceTags returns the tags to announce in place of now. If an operator's tags leave no
-// room for this agent's encryption, the log says so once.
-func (n *announcer) replaceTags(now map[string]string, tags members.Tags) map[string]string {
-	next, full := tags.Replace(now)
+// replaceTags returns the tags to announce in place of the current tags. If the operator's own tags leave no room
+// for the encryption posture, it logs a warning once.
+func (n *announcer) replaceTags(current map[string]string, tags members.Tags) map[string]string {
+	next, full := tags.Replace(current)
 	if full && !n.warnedNoRoom.Swap(true) {
-		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it", "tag", members.EncryptionTag)
+		n.a.log.Warn("the gossip tags have no room for this agent's encryption posture, so other agents do not see it",
+			"tag", members.EncryptionTag)
 	}
 	return next
 }
 
-// Servers find out who calls by looking up the caller's address in gossip, unless a certificate says it.
-// Gossip has the address that an agent advertises. Behind NAT, or on a machine with several addresses, the
-// agent's calls come from another address, which only the servers see. So the agent asks a server for that
-// address, and announces it in gossip, too.
-
-// callerAddrEvery is how often the agent asks again. The address behind NAT can change.
-const callerAddrEvery = 5 * time.Minute
-
-// callerAddrRetry is the pause until the agent asks again if no server has answered.
-const callerAddrRetry = time.Second
-
-// callerAddr is an address from which calls of this agent come.
-type callerAddr struct {
-	addr  netip.Addr // zero if it is the one that the agent advertises
-	since time.Time  // when the agent began to announce it, or started
-}
-
-// introduction is how long all servers may need to hear of a new address, and introductionPause how long to wait
-// before a call is tried again meanwhile.
-const (
-	introduction      = 5 * time.Second
-	introductionPause = 50 * time.Millisecond
-)
-
-// introducing waits a moment if the servers may not know yet from where this agent calls. It returns false if they
-// do, or if ctx has ended.
-func (c *callerAddr) introducing(ctx context.Context) bool {
-	if time.Since(c.since) > introduction {
-		return false
+// keyOf returns the fingerprint of the gossip key that a member announces, or "" if it announces none, or if its tags may lag.
+func (n *announcer) keyOf(m gossip.Member) string {
+	tags := members.ParseTags(m.Tags)
+	if members.TagsMayLag(tags.Role, int(n.lanSize.Load())) {
+		return ""
 	}
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(introductionPause):
-		return true
-	}
-}
-
-// followCallerAddr keeps callsFrom up to date. It returns when ctx ends.
-func (n *announcer) followCallerAddr(ctx context.Context) error {
-	for ctx.Err() == nil {
-		pause := callerAddrEvery
-		if err := n.updateCallerAddr(ctx); err != nil && !errors.Is(err, wire.ErrNoMethod) { // an older server, or one of Consul
-			pause = callerAddrRetry
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
-	}
-	return nil
-}
-
-// updateCallerAddr asks for the address, and announces it unless it is the one that this agent advertises.
-func (n *announcer) updateCallerAddr(ctx context.Context) error {
-	var text string
-	if err := n.a.servers.askCallerAddr(ctx, &text); err != nil {
-		return err
-	}
-	addr, err := netip.ParseAddr(text)
-	if err != nil {
-		return err
-	}
-	if advertised, ok := netip.AddrFromSlice(n.a.lan.LocalMember().Addr); ok && advertised.Unmap() == addr.Unmap() {
-		addr = netip.Addr{}
-	}
-	if n.callsFrom.Load().addr == addr {
-		return nil
-	}
-	n.callsFrom.Store(&callerAddr{addr, time.Now()})
-	if addr.IsValid() {
-		n.a.log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both", "address", addr)
-	}
-	n.soon()
-	return nil
+	return tags.Encryption.Key
 }

@@ -2,6 +2,11 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -10,10 +15,11 @@ import (
 	"lictor/agent/config"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
+	"lictor/tlsutil"
 )
 
 // A client agent with auto_encrypt keeps its certificate over a reload, and renews it without
-// a restart.
+// a restart. A certificate of another CA in cert_file is for HTTPS alone.
 func TestAutoEncryptRenewal(t *testing.T) {
 	t.Parallel()
 	strict := keys{"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true}
@@ -27,7 +33,12 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	t.Cleanup(stop)
 
 	settings := []keys{strict, {"node_name": "c", "ca_file": s.path("ca.pem"), "retry_join": []string{s.ip}, "retry_interval": "100ms", "auto_encrypt": keys{"tls": true}}}
+	public := newFiles(t, false).issue(t) // for the pages, from another CA
+	settings = append(settings, keys{"cert_file": public["cert_file"], "key_file": public["key_file"]})
 	c := startNode(t, false, settings...)
+	if c.tls.HTTPS().CertNotAfter.Equal(c.tls.RPC().CertNotAfter) {
+		t.Error("RPC and HTTPS have the same certificate")
+	}
 	call := func() {
 		t.Helper()
 		var roots wire.IndexedCARoots
@@ -51,7 +62,7 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	// If no server answers, the certificate stays in use.
 	renewed := c.tls.RPC()
 	stop()
-	c.membership.RenewSoon()
+	c.identity.RenewSoon()
 	const refused = "could not renew the certificate of this agent, will try again"
 	expect.Eventually(t, "the log says that the renewal failed", func() bool { return strings.Contains(c.log.String(), refused) })
 	if c.tls.RPC() != renewed {
@@ -59,28 +70,106 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	}
 }
 
+// A client agent is set up as by Consul's Helm chart: it has only HTTPS, with the certificate from the servers. These sign with the
+// operator's CA, so one file verifies all agents. The certificate does not open an API that asks for one.
+func TestAutoEncryptServesHTTPS(t *testing.T) {
+	t.Parallel()
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := newFiles(t, true)
+	s.write("ca.pem", ca.Cert)
+	s.write("cert.pem", slices.Concat(cert.Cert, cert.Key))
+	s.put(keys{
+		"ca_file": s.path("ca.pem"), "cert_file": s.path("cert.pem"), "key_file": s.path("cert.pem"), "ports": keys{"https": 8501},
+		"verify_incoming": true, "verify_outgoing": true, "auto_encrypt": keys{"allow_tls": true}, "performance": keys{"raft_multiplier": 1},
+		"connect": keys{"ca_config": keys{"root_cert": string(ca.Cert), "private_key": string(ca.Key)}},
+	})
+	s.build(func() (*config.Config, error) { return config.LoadPaths([]string{s.path("agent.json")}, "") })
+	s.start()
+
+	c := newFiles(t, false)
+	c.put(keys{
+		"node_name": "c", "ca_file": s.path("ca.pem"), "retry_join": []string{s.ip}, "retry_interval": "100ms",
+		"ports":        keys{"http": -1, "https": 8501, "grpc_tls": 8502},
+		"auto_encrypt": keys{"tls": true, "ip_san": []string{c.ip}, "dns_san": []string{"c.node.consul", "n.node.consul", ""}},
+	})
+	c.build(func() (*config.Config, error) { return config.LoadPaths([]string{c.path("agent.json")}, "") })
+	c.start()
+
+	get := func(n *node, name string, own ...tls.Certificate) error {
+		conf := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: name, Certificates: own}
+		conf.RootCAs.AppendCertsFromPEM(ca.Cert)
+		transport := &http.Transport{TLSClientConfig: conf}
+		defer transport.CloseIdleConnections()
+		resp, err := (&http.Client{Transport: transport}).Get(n.https())
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			return errors.New(resp.Status)
+		}
+		return nil
+	}
+	c.renew()
+	for name, valid := range map[string]bool{c.ip: true, "localhost": true, "c.node.consul": true, "n.node.consul": false} {
+		if err := get(c, name); (err == nil) != valid {
+			t.Errorf("HTTPS with the name %s: %v", name, err)
+		}
+	}
+	if !strings.Contains(c.log.String(), "names=n.node.consul") {
+		t.Error("the client does not say which name it lacks")
+	}
+	issued := c.tlsConfig(c.cfg.Load()).InternalRPC
+	for valid, p := range map[bool]*tlsutil.Pair{true: cert, false: {Cert: issued.CertPEM, Key: issued.KeyPEM}} {
+		own, err := tls.X509KeyPair(p.Cert, p.Key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := get(s, "localhost", own); (err == nil) != valid {
+			t.Errorf("the server's API with a certificate made by hand (%t): %v", valid, err)
+		}
+	}
+	if strings.Contains(s.log.String(), strings.Split(string(ca.Key), "\n")[1]) {
+		t.Error("the log has the private key of the CA")
+	}
+}
+
 // A server reads its state before it accepts connections. It must know by then from which CA its client agents have certificates:
 // otherwise it would refuse those that come at once.
 func TestServerFollowsTheStateAtOnce(t *testing.T) {
 	t.Parallel()
-	s := startNode(t, true)
-	var root *wire.CARoot
-	for end := time.Now().Add(30 * time.Second); root == nil; time.Sleep(10 * time.Millisecond) {
-		if _, roots := s.server().State().CARoots(nil); len(roots) > 0 {
-			root = roots[0]
-		}
-		if time.Now().After(end) {
-			t.Fatal("the cluster has no CA")
-		}
+	start := func(allowTLS bool) (s *node, ca []byte) {
+		s = startNode(t, true, keys{"auto_encrypt": keys{"allow_tls": allowTLS}})
+		expect.Eventually(t, "the cluster has a CA", func() bool {
+			if _, roots := s.server().State().CARoots(nil); len(roots) > 0 {
+				ca = []byte(roots[0].RootCert)
+			}
+			return ca != nil
+		})
+		return s, ca
 	}
-	if s.tls.AcceptsClients([]byte(root.RootCert)) {
+
+	s, ca := start(false)
+	s.server().Run(noTasks{}, nil)
+	if s.tls.AcceptsClients(ca) {
 		t.Fatal("the server accepts the CA without auto_encrypt")
 	}
-	cfg := *s.cfg.Load()
-	cfg.AutoEncrypt.AllowTLS = true
-	s.cfg.Store(&cfg)
+
+	// The running task acts only when the CAs change. So if the server forgets the CA, only Run can bring it back.
+	s, ca = start(true)
+	expect.Eventually(t, "the server accepts the CA", func() bool { return s.tls.AcceptsClients(ca) })
+	if err := s.tls.AcceptClients(nil); err != nil || s.tls.AcceptsClients(ca) {
+		t.Fatalf("the server has not forgotten the CA: %v", err)
+	}
 	s.server().Run(noTasks{}, nil)
-	if !s.tls.AcceptsClients([]byte(root.RootCert)) {
+	if !s.tls.AcceptsClients(ca) {
 		t.Error("the server does not accept the CA yet")
 	}
 }

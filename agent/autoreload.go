@@ -59,22 +59,47 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 	return states
 }
 
-// autoReload returns a function that reloads the configuration if a file has changed since
-// the last reload, and has stayed the same since the last call. So it does not read a
-// half-written file. After a failed reload, it waits for the next change.
-func (a *Agent) autoReload() func() {
+// After a failed reload, the backoff starts at firstReloadPause and doubles up to longestReloadPause.
+const (
+	firstReloadPause   = 5 * time.Second
+	longestReloadPause = 5 * time.Minute
+)
+
+// autoReload returns a function that reloads the configuration if a file has changed since the last reload. To avoid
+// reading a half-written file, the function waits until the files are unchanged between two calls. It retries a failed
+// reload, because the cause may lie outside these files: a server may not have the new CA yet, or its clock may be
+// behind.
+func (a *Agent) autoReload(clock func() time.Time) func() {
 	loaded := watchedFiles(a.cfg.Load())
 	last := loaded
+	var pause time.Duration // backoff after the last reload; 0 if it succeeded
+	var lastAttempt time.Time
 	return func() {
-		now := watchedFiles(a.cfg.Load())
-		settled := maps.Equal(now, last)
-		last = now
-		if maps.Equal(now, loaded) || !settled {
+		current := watchedFiles(a.cfg.Load())
+		settled := maps.Equal(current, last)
+		last = current
+		switch {
+		case !settled:
+			return
+		case !maps.Equal(current, loaded):
+			a.log.Info("configuration or certificate files have changed")
+			pause = 0
+		case pause == 0 || clock().Sub(lastAttempt) < pause: // no file has changed, and no retry is due
 			return
 		}
-		a.log.Info("configuration or certificate files have changed")
-		_, _ = a.Reload(a.life.run, wire.ReloadRequest{}) // Reload has logged the result, and nobody else waits for it
-		loaded = watchedFiles(a.cfg.Load())
+		if _, err := a.Reload(a.life.run, wire.ReloadRequest{}); err != nil { // Reload has logged it
+			pause = min(max(2*pause, firstReloadPause), longestReloadPause)
+		} else {
+			pause = 0
+		}
+		loaded, lastAttempt = watchedFiles(a.cfg.Load()), clock()
+		// The new configuration may name other files. Known files keep their state from before the reload, so that a change
+		// during the reload causes another one.
+		for path := range loaded {
+			if before, isKnown := current[path]; isKnown {
+				loaded[path] = before
+			}
+		}
 		last = loaded
 	}
 }

@@ -1,15 +1,18 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/httpapi"
+	"lictor/agent/members"
 	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
@@ -17,8 +20,8 @@ import (
 	"lictor/version"
 )
 
-// This file has the methods that the HTTP API and the local RPC call. They share them, so
-// that a command gives the same answer over both.
+// This file has the methods that both the HTTP API and the local RPC call, so that a command gives the same answer over
+// either.
 
 // errNoWAN is returned for a WAN request if this agent is not in a WAN pool.
 var errNoWAN = errors.New("this agent is not in a WAN pool: only servers are, and only where ports.serf_wan is on")
@@ -49,12 +52,20 @@ func (a *Agent) LocalMember() serf.Member { return a.lan.LocalMember() }
 // LAN returns the LAN pool, for commands of Serf's own protocol.
 func (a *Agent) LAN() *gossip.Pool { return a.lan }
 
-// Join joins a pool through the given addresses and returns how many answered. The error
-// lists those that did not, even if others did.
+// Join joins a pool through the given addresses and returns how many of them answered. The error lists the addresses
+// that failed, even if some succeeded.
 func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error) {
 	pool, err := a.pool(wan)
 	if err != nil {
 		return 0, err
+	}
+	for _, addr := range addrs { // keep secrets that were given as addresses out of the log and of DNS queries
+		switch {
+		case strings.Contains(addr, wire.JoinTokenPrefix):
+			return 0, errors.New("this is a join token, not an address: give it to the new agent with -join-token")
+		case strings.Contains(addr, "="):
+			return 0, errors.New(`an address has no "=": a query for a cloud belongs in retry_join`)
+		}
 	}
 	n, failed := pool.Join(ctx, addrs)
 	var errs []error
@@ -63,16 +74,23 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 		kind = gossip.WAN
 	}
 	for _, f := range failed {
-		a.log.Warn("join failed", "pool", kind, "addr", f.Addr, "error", f.Err)
+		// Redact only the parts of the error that come from the caller's input, so that a node ID stays readable.
+		isFromCaller := func(part string) bool { return strings.Contains(strings.ToLower(f.Addr), strings.ToLower(part)) }
+		a.log.Warn("join failed", "pool", kind, "addr", wire.Redact(f.Addr), "error", wire.RedactIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
 	return n, errors.Join(errs...)
 }
 
-// ForceLeave marks a failed member as left. With prune, it also removes the member from
-// the list. The leader also removes what only it knows of the node. If nobody knows the node, the error text is the one that
-// existing clients know.
+// ForceLeave marks a failed member as left. With prune, it also removes the member from the list. Unless wan is set, it
+// also asks the leader to remove its own records of the node. If neither gossip nor the leader knows the node, the
+// error has the text that existing clients expect.
 func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
+	if err := a.mayForceLeave(ctx, token); err != nil {
+		return err
+	}
+	// With wan, only the WAN pool is changed. Without it, a server changes both pools, and adds the datacenter to the name for
+	// the WAN pool.
 	pools := []*gossip.Pool{a.lan}
 	if wan {
 		pool, err := a.pool(true)
@@ -102,7 +120,8 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 		case err != nil && !found:
 			return fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
 		case err != nil: // operators also need force-leave while there is no leader
-			a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node", "node", node, "error", err)
+			a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node",
+				"node", node, "error", err)
 		}
 		found = found || known
 	}
@@ -115,8 +134,8 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 // forceLeaveTimeout limits the wait for the leader, which may first have to ask a server that does not answer.
 const forceLeaveTimeout = 4 * time.Second
 
-// forceLeaveAtLeader tells the leader that a node is gone for good, and returns whether it knew the node. A leader that
-// lacks the method knows none.
+// forceLeaveAtLeader tells the leader that a node is gone permanently, and returns whether the leader knew the node. If
+// the leader does not have the RPC method, known is false and there is no error.
 func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (known bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, forceLeaveTimeout)
 	defer cancel()
@@ -127,22 +146,24 @@ func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (kno
 	return known, err
 }
 
-// Keyring runs a keyring operation on the LAN and WAN pools of all datacenters. On a
-// client agent, a server runs it. A server tells a client only the fingerprints of keys.
-// Keyring replaces them by the keys that this agent has, and leaves the others.
+// Keyring runs a keyring operation on the LAN and WAN pools of all datacenters. A client agent has a server run it, and
+// the server's reply has only the fingerprints of keys. Keyring replaces each fingerprint with its key if this agent
+// has that key.
+//
+// A client agent also adds a proof that it has the gossip key.
 func (a *Agent) Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 	proven, reply := *req, &wire.KeyringResponses{}
-	proven.Proof = a.servers.prove(req.Claim())
+	proven.Proof = a.servers.proveGossipKey(req.Claim())
 	err := a.RPC(ctx, wire.MethodInternalKeyringOperation, &proven, reply)
 	reply.DropNil()
-	a.servers.nameKeys(reply, req.Key)
+	a.servers.resolveFingerprints(reply, req.Key)
 	return reply, err
 }
 
 // RotateKeys changes the gossip key of all datacenters.
 func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error) {
 	req, reply := &wire.RotateKeysRequest{WriteRequest: wire.WriteRequest{Token: token}}, &wire.RotateKeysReply{}
-	req.Proof = a.servers.prove(req.Claim())
+	req.Proof = a.servers.proveGossipKey(req.Claim())
 	return reply, a.RPC(ctx, wire.MethodSecureRotateKeys, req, reply)
 }
 
@@ -154,12 +175,8 @@ func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 }
 
 // Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
-func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.QueryMeta, io.ReadCloser, error) {
-	resp, out, err := a.servers.Snapshot(ctx, req, in)
-	if err != nil {
-		return nil, nil, err
-	}
-	return &resp.QueryMeta, out, nil
+func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	return a.servers.Snapshot(ctx, req, in)
 }
 
 // ImportCA makes a CA of the operator the one that signs new certificates. It returns an error on a client agent.
@@ -167,21 +184,23 @@ func (a *Agent) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReques
 	return a.servers.ImportCA(ctx, ca, caller)
 }
 
-// FireEvent sends a user event to a datacenter and sets its ID. dc is "" for this agent's
-// own datacenter, where the caller has checked what the token permits. Another datacenter checks
-// it itself.
+// FireEvent sends a user event to a datacenter and sets its ID. An empty dc means this agent's own datacenter, for
+// which the caller must have authorized the token. Another datacenter authorizes the token itself.
 func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
 	blob, err := userevents.Encode(ev)
 	if err != nil {
 		return err
 	}
-	if dc == "" || dc == a.cfg.Load().Node.Datacenter {
+	own := a.cfg.Load().Node.Datacenter
+	dc = cmp.Or(dc, own)
+	if dc == own && !a.firesThroughServer() {
 		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, blob, false); err != nil {
 			return fmt.Errorf("error broadcasting event: %w", err)
 		}
 		return nil
 	}
-	req := &wire.EventFireRequest{Datacenter: dc, Name: ev.Name, Payload: blob, QueryOptions: wire.QueryOptions{AllowStale: true, Token: token}}
+	req := &wire.EventFireRequest{Datacenter: dc, Name: ev.Name, Payload: blob,
+		QueryOptions: wire.QueryOptions{AllowStale: true, Token: token}}
 	return a.RPC(ctx, wire.MethodInternalEventFire, req, &wire.EventFireResponse{})
 }
 
@@ -212,7 +231,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: debugConfig(cfg, a.nodeID),
+		DebugConfig: debugConfig(cfg, a.nodeID, a.AccessControl().DefaultPolicy),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}
@@ -234,6 +253,10 @@ func (a *Agent) info() wire.NodeStatus {
 	}
 	if a.lan.Leaving() {
 		s.Place = wire.PlaceLeaves
+	}
+	if cfg.Node.Server {
+		self := members.Parse(a.lan.LocalMember())
+		s.Gossip = &wire.ServerGossip{Port: self.Port, Cluster: self.Cluster.String(), Withdrawn: a.lan.Withdrawn()}
 	}
 	if a.wan != nil {
 		s.GossipWAN = a.wan.Posture().String()

@@ -40,9 +40,13 @@ func TestFieldsOfSelf(t *testing.T) {
 	for _, want := range []string{
 		`"ConnectEnabled":false`, `"GRPCPort":-1`, `"ACLsEnabled":false`, `"EnableDebug":false`, `"DNSDomain":"consul."`,
 		`"ClientAddrs":["` + n.ip + `"]`, `"lan":"` + n.ip + `"`, `"NodeID":"` + n.nodeID + `"`,
+		`"PrometheusOpts":{"Expiration":"0s","Name":"consul"}`, `"MetricsPrefix":"consul"`, `"DisableHostname":false`,
 	} {
 		if !strings.Contains(string(text), want) {
 			t.Errorf("%s is not in %s", want, text)
 		}
+	}
+	if strings.Contains(string(text), ":null") {
+		t.Errorf("a list or a map is null in %s", text)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lictor/agent/acl/tokens"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -17,13 +18,10 @@ const coordinateFirst = time.Second
 // cluster keeps to the configured rate. It does not retry a failed report, because the
 // next one follows soon.
 func (a *Agent) sendCoordinates(ctx context.Context) error {
-	h, blocked := a.cfg.Load().HTTP, false // blocked: the log says that the token does not permit it
-	for least := coordinateFirst; ; least = h.CoordinateInterval {
-		interval := max(least, time.Duration(float64(a.lan.NumAlive())/h.CoordinateRate*float64(time.Second)))
-		select {
-		case <-ctx.Done():
+	h, warnedOfACLs := a.cfg.Load().HTTP, false
+	for minInterval := coordinateFirst; ; minInterval = h.CoordinateInterval {
+		if !awaitTurn(ctx, minInterval, h.CoordinateRate, a.lan.NumAlive) {
 			return nil
-		case <-time.After(interval + rand.N(interval)):
 		}
 		cfg := a.cfg.Load()
 		c, ok := a.lan.Coordinate(cfg.Node.Name)
@@ -36,13 +34,30 @@ func (a *Agent) sendCoordinates(ctx context.Context) error {
 		denied := wire.RefusedByACLs(err)
 		switch {
 		case err == nil:
-			blocked = false
+			warnedOfACLs = false
 		case ctx.Err() != nil:
-		case denied && !blocked:
-			blocked = true
+		case denied && !warnedOfACLs:
+			warnedOfACLs = true
 			a.log.Warn("Coordinate update blocked by ACLs", "accessorID", registryTokens{a}.Accessor(ctx, req.Token), "error", err)
 		default:
 			a.log.Debug("could not send this node's coordinate to the servers", "error", err)
+		}
+	}
+}
+
+// awaitTurn waits for one to two intervals, and returns false if ctx ends first. The interval is agents()/rate seconds,
+// so that the whole cluster sends at most rate reports per second, but not shorter than minInterval. It is recomputed after
+// each wait, because an agent that has just started knows no other members yet.
+func awaitTurn(ctx context.Context, minInterval time.Duration, rate float64, agents func() int) bool {
+	begun, intervals := time.Now(), 1+rand.Float64()
+	for {
+		interval := max(minInterval.Seconds(), float64(agents())/rate)
+		left := time.Duration(intervals*interval*float64(time.Second)) - time.Since(begun)
+		if left <= 0 {
+			return true
+		}
+		if !sleep.For(ctx, left) {
+			return false
 		}
 	}
 }

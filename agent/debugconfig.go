@@ -10,18 +10,21 @@ import (
 	"lictor/version"
 )
 
-// debugConfig returns the configuration for people to read: every setting by its key, and
-// some values, mostly addresses, under the names that existing clients read.
-func debugConfig(cfg *config.Config, nodeID string) map[string]any {
+// debugConfig returns the configuration without secrets. For people, it lists every setting by its key. For monitoring
+// programs and schedulers, it lists settings under Consul's field names: such programs read a missing field as a
+// different value, and then send wrong requests.
+func debugConfig(cfg *config.Config, nodeID, defaultPolicy string) map[string]any {
 	n, p := cfg.Network, cfg.Ports
 	out := map[string]any{
 		"AdvertiseAddrLAN": n.AdvertiseLAN.String(), "AdvertiseAddrWAN": n.AdvertiseWAN.String(), "BindAddr": n.Bind.String(),
-		"SerfAdvertiseAddrLAN": tcpAddr(n.AdvertiseLAN.String(), p.SerfLAN), "SerfAdvertiseAddrWAN": tcpAddr(n.AdvertiseWAN.String(), p.SerfWAN),
-		"SerfBindAddrLAN": tcpAddr(n.SerfLAN.String(), p.SerfLAN), "SerfBindAddrWAN": tcpAddr(n.SerfWAN.String(), p.SerfWAN),
+		"SerfAdvertiseAddrLAN": tcpAddr(n.AdvertiseLAN.String(), p.SerfLAN),
+		"SerfAdvertiseAddrWAN": tcpAddr(n.AdvertiseWAN.String(), p.SerfWAN),
+		"SerfBindAddrLAN":      tcpAddr(n.SerfLAN.String(), p.SerfLAN), "SerfBindAddrWAN": tcpAddr(n.SerfWAN.String(), p.SerfWAN),
 		"RPCAdvertiseAddr": tcpAddr(n.AdvertiseLAN.String(), p.Server), "RPCBindAddr": tcpAddr(n.Bind.String(), p.Server),
 		"HTTPAddrs": listenURLs("tcp://", cfg.Listeners.HTTP), "HTTPSAddrs": listenURLs("tcp://", cfg.Listeners.HTTPS),
 		"DNSAddrs": append(listenURLs("tcp://", cfg.Listeners.DNS), listenURLs("udp://", cfg.Listeners.DNS)...),
-		"DNSPort":  p.DNS, "HTTPPort": p.HTTP, "HTTPSPort": p.HTTPS, "SerfPortLAN": p.SerfLAN, "SerfPortWAN": p.SerfWAN, "ServerPort": p.Server,
+		"DNSPort":  p.DNS, "HTTPPort": p.HTTP, "HTTPSPort": p.HTTPS,
+		"SerfPortLAN": p.SerfLAN, "SerfPortWAN": p.SerfWAN, "ServerPort": p.Server,
 		"ConnectEnabled": false, "GRPCPort": -1, "GRPCTLSPort": -1, // there is no service mesh
 		"ClientAddrs": n.Client, "TaggedAddresses": n.TaggedAddrs, "DNSDomain": cfg.Node.Domain + ".",
 		"ACLsEnabled": cfg.ACL.Enabled, "EnableDebug": cfg.HTTP.EnableDebug, "DevMode": cfg.Node.Dev,
@@ -30,10 +33,108 @@ func debugConfig(cfg *config.Config, nodeID string) map[string]any {
 		"Datacenter": cfg.Node.Datacenter, "PrimaryDatacenter": cfg.Node.PrimaryDatacenter, "NodeName": cfg.Node.Name,
 		"NodeMeta": cfg.Node.Meta, "DataDir": cfg.Node.DataDir, "ServerMode": cfg.Node.Server,
 		"Bootstrap": cfg.Server.Bootstrap, "BootstrapExpect": cfg.Server.BootstrapExpect,
+		"Telemetry": debugTelemetry(cfg.Telemetry),
 	}
-	maps.Copy(out, cfg.DebugMap())
+	for _, part := range []map[string]any{
+		debugSecurity(cfg, defaultPolicy), debugCluster(cfg), debugDNS(cfg), debugAPI(cfg), debugLog(cfg.Log), cfg.DebugMap(),
+	} {
+		maps.Copy(out, part)
+	}
 	return out
 }
+
+func debugTelemetry(t config.Telemetry) map[string]any {
+	retention := t.PrometheusRetention.String()
+	return map[string]any{
+		"Disable": false, "MetricsPrefix": t.Prefix, "DisableHostname": t.DisableHostname, "FilterDefault": t.FilterDefault,
+		"AllowedPrefixes": notNull(t.AllowedPrefixes), "BlockedPrefixes": notNull(t.BlockedPrefixes),
+		"StatsdAddr": t.StatsdAddr, "StatsiteAddr": t.StatsiteAddr,
+		"DogstatsdAddr": t.DogstatsdAddr, "DogstatsdTags": notNull(t.DogstatsdTags),
+		"RetryFailedConfiguration": t.RetryFailedConfiguration,
+		"PrometheusOpts":           map[string]any{"Expiration": retention, "Name": t.Prefix},
+		"PrometheusRetentionTime":  retention, // the name in old releases
+	}
+}
+
+// debugSecurity shows the default policy that is in force: a client agent may have it from its servers.
+func debugSecurity(cfg *config.Config, defaultPolicy string) map[string]any {
+	acl, rpc := cfg.ACL, cfg.TLS.InternalRPC
+	return map[string]any{
+		"ACLEnableKeyListPolicy": acl.KeyListPolicy, "ACLTokenReplication": acl.TokenReplication,
+		"ACLResolverSettings": map[string]any{
+			"ACLsEnabled": acl.Enabled, "ACLDefaultPolicy": defaultPolicy, "ACLDownPolicy": acl.DownPolicy,
+			"ACLTokenTTL": acl.TokenTTL.String(), "ACLPolicyTTL": acl.PolicyTTL.String(), "ACLRoleTTL": acl.RoleTTL.String(),
+		},
+		"EncryptVerifyIncoming": cfg.Gossip.VerifyIncoming, "EncryptVerifyOutgoing": cfg.Gossip.VerifyOutgoing,
+		"DisableKeyringFile": cfg.Gossip.DisableKeyringFile, "EnableAgentTLSForChecks": cfg.Health.AgentTLS,
+		"TLS": map[string]any{
+			"InternalRPC": map[string]any{
+				"VerifyIncoming": rpc.VerifyIncoming, "VerifyOutgoing": rpc.VerifyOutgoing,
+				"VerifyServerHostname": rpc.VerifyServerHostname,
+			},
+			"HTTPS": map[string]any{"VerifyIncoming": cfg.TLS.HTTPS.VerifyIncoming},
+		},
+	}
+}
+
+func debugCluster(cfg *config.Config) map[string]any {
+	j, s, pilot := cfg.Join, cfg.Server, cfg.Server.Autopilot
+	out := map[string]any{
+		"RetryJoinIntervalLAN": j.RetryIntervalLAN.String(), "RetryJoinIntervalWAN": j.RetryIntervalWAN.String(),
+		"RetryJoinMaxAttemptsLAN": j.RetryMaxLAN, "RetryJoinMaxAttemptsWAN": j.RetryMaxWAN, "RejoinAfterLeave": j.RejoinAfterLeave,
+		"LeaveOnTerm": j.LeaveOnTerminate, "SkipLeaveOnInt": j.SkipLeaveOnInterrupt, "LeaveDrainTime": j.LeaveDrainTime.String(),
+		"ReconnectTimeoutLAN": j.ReconnectTimeoutLAN.String(), "ReconnectTimeoutWAN": j.ReconnectTimeoutWAN.String(),
+		"RPCProtocol": s.Protocol, "RaftProtocol": s.RaftProtocol, "SessionTTLMin": s.SessionTTLMin.String(),
+		"RaftSnapshotThreshold": s.Raft.SnapshotThreshold, "RaftSnapshotInterval": s.Raft.SnapshotInterval.String(),
+		"RaftTrailingLogs": s.Raft.TrailingLogs, "PidFile": cfg.Node.PidFile, "DisableHostNodeID": cfg.Node.DisableHostNodeID,
+		"AutopilotCleanupDeadServers": pilot.CleanupDeadServers, "AutopilotLastContactThreshold": pilot.LastContactThreshold.String(),
+		"AutopilotMaxTrailingLogs": pilot.MaxTrailingLogs, "AutopilotMinQuorum": pilot.MinQuorum,
+		"AutopilotServerStabilizationTime": pilot.ServerStabilizationTime.String(),
+	}
+	for pool, timers := range map[string]config.GossipTimers{"GossipLAN": cfg.Gossip.LAN, "GossipWAN": cfg.Gossip.WAN} {
+		out[pool+"GossipNodes"], out[pool+"GossipInterval"] = timers.GossipNodes, timers.GossipInterval.String()
+		out[pool+"ProbeInterval"], out[pool+"ProbeTimeout"] = timers.ProbeInterval.String(), timers.ProbeTimeout.String()
+		out[pool+"SuspicionMult"], out[pool+"RetransmitMult"] = timers.SuspicionMult, timers.RetransmitMult
+	}
+	return out
+}
+
+func debugDNS(cfg *config.Config) map[string]any {
+	d, serviceTTL := cfg.DNS, map[string]string{}
+	for name, ttl := range d.ServiceTTL {
+		serviceTTL[name] = ttl.String()
+	}
+	return map[string]any{
+		"DNSAllowStale": d.AllowStale, "DNSMaxStale": d.MaxStale.String(), "DNSNodeTTL": d.NodeTTL.String(), "DNSServiceTTL": serviceTTL,
+		"DNSEnableTruncate": d.EnableTruncate, "DNSOnlyPassing": d.OnlyPassing, "DNSDisableCompression": d.DisableCompression,
+		"DNSUDPAnswerLimit": d.UDPAnswerLimit, "DNSARecordLimit": d.ARecordLimit, "DNSNodeMetaTXT": d.NodeMetaTXT,
+		"DNSUseCache": d.UseCache, "DNSCacheMaxAge": d.CacheMaxAge.String(),
+		"DNSRecursors": notNull(d.Recursors), "DNSRecursorTimeout": d.RecursorTimeout.String(),
+	}
+}
+
+func debugAPI(cfg *config.Config) map[string]any {
+	h, l := cfg.HTTP, cfg.Limits
+	return map[string]any{
+		"HTTPBlockEndpoints": notNull(h.BlockEndpoints), "HTTPUseCache": h.UseCache, "HTTPMaxConnsPerClient": l.HTTPMaxConnsPerClient,
+		"RPCMaxConnsPerClient": l.RPCMaxConnsPerClient, "RPCHoldTimeout": l.RPCHoldTimeout.String(),
+		"KVMaxValueSize": l.KVMaxValueSize, "TxnMaxReqLen": l.TxnMaxReqLen,
+		"DefaultQueryTime": l.DefaultQueryTime.String(), "MaxQueryTime": l.MaxQueryTime.String(),
+		"DiscoveryMaxStale": h.DiscoveryMaxStale.String(), "DisableCoordinates": h.DisableCoordinates, "TranslateWANAddrs": h.TranslateWAN,
+		"CheckUpdateInterval": cfg.Health.UpdateInterval.String(), "CheckOutputMaxSize": cfg.Health.OutputMaxSize,
+		"DiscardCheckOutput": cfg.Health.DiscardOutput, "UIConfig": map[string]any{"Enabled": h.UIPath != "", "ContentPath": h.UIPath},
+	}
+}
+
+func debugLog(l config.Log) map[string]any {
+	return map[string]any{"Logging": map[string]any{
+		"LogLevel": l.Level, "LogJSON": l.JSON, "LogFilePath": l.File, "EnableSyslog": l.Syslog, "SyslogFacility": l.SyslogFacility,
+		"LogRotateBytes": l.RotateBytes, "LogRotateDuration": l.RotateDuration.String(), "LogRotateMaxFiles": l.RotateMaxFiles,
+	}}
+}
+
+// notNull returns a list that JSON shows as [] if it is empty.
+func notNull[T any](list []T) []T { return append([]T{}, list...) }
 
 func tcpAddr(ip string, port int) string { return "tcp://" + net.JoinHostPort(ip, strconv.Itoa(port)) }
 

@@ -81,8 +81,8 @@ type dnsSource struct{ a *Agent }
 // as joining takes. The resolver that sent the query has other agents to ask.
 const joinWait = 500 * time.Millisecond
 
-// headStart is how long one server has to answer before others are asked too. A server
-// that hangs must not use up the time in which others could answer.
+// headStart is how long a DNS query waits for one server before it is also sent to other servers. A server that hangs
+// must not use up the whole timeout of the query.
 const headStart = time.Second
 
 // RPC implements dns.Source. All queries have the rights of this agent's token for DNS.
@@ -93,7 +93,7 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 	if viewedForDNS(ctx, d.a.views, method, args, reply) {
 		return nil
 	}
-	if d.a.servers.absent() {
+	if d.a.servers.noneKnown() {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, joinWait)
 		defer cancel()

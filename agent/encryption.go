@@ -10,19 +10,27 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file describes this agent's own encryption, and asks all other agents for theirs.
+// This file reports this agent's own encryption state, and collects the reports of all other agents.
 
 // encryptionReport returns the current state of this agent's encryption.
-func (a *Agent) encryptionReport() *wire.EncryptionReport {
-	parts := encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, API: a.apiListeners()}
+func (a *Agent) encryptionReport() *wire.EncryptionReport { return a.encryptionParts().Report() }
+
+// encryptionSummary returns what this agent would announce about its encryption in the LAN pool, or in the WAN pool.
+func (a *Agent) encryptionSummary(wan bool) members.Encryption {
+	return encryption.Summary(a.encryptionParts().Brief(), wan)
+}
+
+// encryptionParts returns the parts of this agent from which package encryption builds a report.
+func (a *Agent) encryptionParts() *encryption.Parts {
+	parts := &encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, API: a.apiListeners(), Ports: a.plainPorts()}
 	parts.IsShutOut = func(name string) bool {
-		return members.Revoked(a.servers.WasRevoked).IsShutOut(name, a.cfg.Load().Node.Datacenter, a.lan)
+		return members.Revoked(a.reports.WasRevoked).IsShutOut(name, a.cfg.Load().Node.Datacenter, a.lan)
 	}
-	a.servers.AddEncryption(&parts)
+	a.reports.AddEncryption(parts)
 	for _, l := range a.areas.Links() {
 		parts.Areas = append(parts.Areas, wire.EncryptionArea{Datacenter: l.Area().PeerDatacenter, TLS: l.Encrypts()})
 	}
-	return parts.Report()
+	return parts
 }
 
 // apiListeners describes the listeners of the HTTP API.
@@ -36,24 +44,34 @@ func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
 	return list
 }
 
+// plainPorts says whether other machines can reach DNS and the local RPC, which have no TLS.
+func (a *Agent) plainPorts() (open wire.EncryptionPlainPorts) {
+	for _, l := range a.dns.listeners {
+		open.DNS = open.DNS || !isLocal(l.Addr().String())
+	}
+	for _, addr := range a.listeners.addrs(listenLocalRPC) {
+		open.Local = open.Local || !isLocal(addr)
+	}
+	return open
+}
+
 // isLocal returns whether an address of the API can be reached only from this machine.
 func isLocal(addr string) bool {
 	addrPort, err := netip.ParseAddrPort(addr)
 	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket
 }
 
-// encryptionTimeout limits the time for collecting the reports of one datacenter. When all reports are there,
-// secureGrace is for the leader to say how far "lictor secure" is: there may be no leader.
+// encryptionTimeout limits the time for collecting the reports of one datacenter. After that, secureGrace limits the
+// further wait for the progress of "lictor secure", because there may be no leader to report it.
 const (
 	encryptionTimeout = 12 * time.Second
 	secureGrace       = time.Second
 )
 
-// Encryption returns how agents encrypt their traffic, and a verdict on the cluster. req
-// selects one datacenter or all that can be reached; with self, it is about this agent
-// alone. If no server answers, a client agent asks the agents of its own datacenter
-// itself, and the result says that the others could not be asked. It returns an error
-// only if nothing could be asked.
+// Encryption returns how agents encrypt their traffic, and a verdict on the cluster. req selects one datacenter or all
+// reachable datacenters. With self, the result covers only this agent. If no server answers, a client agent queries the
+// agents of its own datacenter directly, and marks the other datacenters as unreachable. Encryption returns an error
+// only if no query was possible.
 func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
 	reply := &wire.EncryptionStatus{}
 	if self {
@@ -61,6 +79,7 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
 		return reply, nil
 	}
+	// Ask for the progress of "lictor secure" in the background, while the reports are collected.
 	progress, stop := context.WithCancel(ctx)
 	defer stop()
 	secure := make(chan []wire.SecureSummary, 1)
@@ -68,14 +87,14 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 	if err := a.servers.askEncryption(ctx, &req, reply); err != nil {
 		return nil, err
 	}
-	defer time.AfterFunc(secureGrace, stop).Stop()
+	defer time.AfterFunc(secureGrace, stop).Stop() // wait at most secureGrace for the progress
 	reply.Secure = <-secure
 	reply.Verdict = encryption.JudgeSecured(reply.Rows, reply.Secure, time.Now())
 	return reply, nil
 }
 
-// secureProgress asks the leader how far "lictor secure" is. It returns nothing if nobody has run it,
-// or if there is no answer.
+// secureProgress asks the leader for the progress of "lictor secure". It returns nil if the command was never run, or
+// if the leader does not answer.
 func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest) []wire.SecureSummary {
 	var status wire.SecureStatus
 	ask := &wire.SecureStatusRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly || req.Datacenter != ""}
@@ -93,7 +112,7 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 	return out
 }
 
-// encryptionRows collects the rows of this server's datacenter.
+// encryptionRows collects the encryption reports of this datacenter, one row for each agent.
 func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error) {
 	ctx, cancel := context.WithTimeout(ctx, encryptionTimeout)
 	defer cancel()

@@ -1,9 +1,13 @@
 package agent
 
 import (
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"lictor/agent/config"
 	"lictor/test/harness/expect"
 )
 
@@ -20,8 +24,11 @@ func TestAgentRunsWithoutWhatIsWrong(t *testing.T) {
 		}
 		return s
 	}
+	if err := os.WriteFile(n.path("file"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
 	wrong := keys{
-		"log_file": n.path("missing/agent.log"), "pid_file": n.path("missing/agent.pid"),
+		"log_file": n.path("file/agent.log"), "pid_file": n.path("file/agent.pid"),
 		"raft_snapshot_interval": "0s",
 		"services":               []keys{service("good", nil), service("bad", keys{"check": keys{"interval": "1s"}}), service("everywhere", keys{"address": "0.0.0.0"})},
 		"checks":                 []keys{{"id": "lost", "name": "lost", "ttl": "1m", "service_id": "nothing"}, {"id": "kept", "name": "kept", "ttl": "1m"}},
@@ -51,4 +58,36 @@ func TestAgentRunsWithoutWhatIsWrong(t *testing.T) {
 	}
 	wrong["services"] = []keys{service("good", keys{"port": "x"})}
 	n.refuses([]string{"services[0].port"}, wrong)
+}
+
+// Each setting that names a file which the agent writes may name a folder that does not exist yet.
+func TestMissingFoldersAreCreated(t *testing.T) {
+	n := newFiles(t, true)
+	n.put(keys{
+		"log_file": n.path("l/l") + "/", "pid_file": n.path("p/p/pid"),
+		"addresses": keys{"http": "unix://" + n.path("h/s"), "rpc": "unix://" + n.path("r/s")},
+		"audit": keys{"enabled": true, "sink": keys{
+			"own": keys{"path": n.path("a/a/audit.json")}, "shared": keys{"path": n.path("g/audit.json"), "mode": "0640"},
+		}},
+	})
+	cfg, err := n.loadMember()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := config.CheckMachine(cfg); err != nil {
+		t.Errorf("validate: %v", err)
+	}
+	n.build(n.loadMember)
+	n.start()
+	for file, most := range map[string]fs.FileMode{
+		"l/l/lictor.log": 0o750, "p/p/pid": 0o755, "h/s": 0o755, "r/s": 0o755, "a/a/audit.json": 0o700, "g/audit.json": 0o750,
+	} {
+		expect.Eventually(t, file, func() bool {
+			_, err := os.Lstat(n.path(file))
+			return err == nil
+		})
+		if folder, err := os.Stat(filepath.Dir(n.path(file))); err != nil || folder.Mode().Perm()&^most != 0 {
+			t.Errorf("the folder of %s: %v, %v", file, folder.Mode(), err)
+		}
+	}
 }

@@ -12,19 +12,21 @@ import (
 	"lictor/rpc/wire"
 )
 
-// watchBuffer is how many events may wait. A lost member event does no harm, because
-// the directory reads the whole member list at the next one.
+// watchBuffer is how many gossip events may be queued. Dropping a member event does not make the directory stale,
+// because the directory is refreshed whenever the pool's counter of server changes has moved.
 const watchBuffer = 2048
 
 // errPoolStopped is the reason to stop the agent if a gossip pool has stopped by itself.
 var errPoolStopped = errors.New("the pool stopped by itself: most members say that this node's name belongs to another one")
 
-// watchPools passes the events of both pools to handleEvent.
+// watchPools passes the events of both pools to handleEvent. If a server has changed, it refreshes the directory of servers
+// before it passes the event on. The agent stops if a pool stops by itself.
 func (a *Agent) watchPools() {
 	for _, pool := range a.pools() {
 		sub := pool.Subscribe(watchBuffer)
 		a.life.Go("gossip pool", func(ctx context.Context) error {
 			defer sub.Close()
+			var refreshedAt uint64
 			for events := sub.C; ; {
 				select {
 				case <-ctx.Done():
@@ -32,11 +34,15 @@ func (a *Agent) watchPools() {
 				case <-pool.Done():
 					return errPoolStopped
 				case ev, ok := <-events:
-					if ok {
-						a.handleEvent(ev)
-					} else {
+					if !ok {
 						events = nil // the pool is about to stop
+						continue
 					}
+					if changes := pool.ServerChanges(); changes != refreshedAt {
+						refreshedAt = changes
+						a.directory.Refresh()
+					}
+					a.handleEvent(ev)
 				}
 			}
 		})
@@ -44,19 +50,18 @@ func (a *Agent) watchPools() {
 	a.directory.Refresh()
 }
 
-// handleEvent acts on an event of a pool. A member event updates the directory of servers. A user event is
-// stored for the API, unless it announces a new leader or an eviction.
+// handleEvent acts on an event of a pool. Two user events are internal: they announce a new leader, and the eviction of a node.
+// Other user events are stored for the API, if their filters match this agent.
 func (a *Agent) handleEvent(ev serf.Event) {
 	switch e := ev.(type) {
 	case serf.MemberEvent:
-		a.directory.Refresh()
-		a.servers.Notice(e)
+		a.role.Notice(e)
 		if e.Type == serf.EventMemberJoin && len(members.Servers(e.Members)) > 0 {
-			a.registry.SyncNow() // the new server may have another catalog
+			a.registry.SyncSoon() // the catalog may be from a backup, or have lost this node while it was cut off
 		}
 	case *serf.Query:
-		if !a.gatherer.Answer(e.Name, e.Respond) {
-			a.servers.Notice(e)
+		if !a.gatherer.Answer(e.Name, e.Payload, e.Respond) { // the gatherer answers only its own query
+			a.role.Notice(e)
 		}
 	case serf.UserEvent:
 		if e.Name == wire.ElectedEvent {
@@ -64,7 +69,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 			return
 		}
 		if e.Name == wire.EvictedEvent {
-			a.life.tasks.Go(func() { a.membership.CheckEviction(a.life.run, string(e.Payload)) })
+			a.life.tasks.Go(func() { a.identity.CheckEviction(a.life.run, string(e.Payload)) })
 			return
 		}
 		name, ok := strings.CutPrefix(e.Name, wire.EventPrefix)
@@ -76,7 +81,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 			a.log.Warn("ignoring a malformed user event", "event", name, "error", err)
 			return
 		}
-		u.Name = name // a server has compared this name with the rights of the caller, and not the one in the payload
+		u.Name = name // use the name that a server authorized, not the name in the payload
 		u.LTime = uint64(e.LTime)
 		if userevents.IsFor(u, a.cfg.Load().Node.Name, a.registry.Services()) {
 			a.events.Add(u)

@@ -26,13 +26,15 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 		}
 		return out
 	}
-	protocol := func(https bool) wire.TLSInventory {
+	tlsInventory := func(https bool) wire.TLSInventory {
 		t := a.tls.Inventory(https)
-		return wire.TLSInventory{Chain: describe(t.Chain), CAs: describe(t.CAs), MinVersion: t.MinVersion, CipherSuites: t.CipherSuites, KeyExchanges: t.KeyExchanges}
+		return wire.TLSInventory{Chain: describe(t.Chain), CAs: describe(t.CAs),
+			MinVersion: t.MinVersion, CipherSuites: t.CipherSuites, KeyExchanges: t.KeyExchanges}
 	}
-	inv.RPC = protocol(false)
+	const forRPC, forHTTPS = false, true
+	inv.RPC = tlsInventory(forRPC)
 	if len(a.listeners.ofKind(listenHTTPS)) > 0 {
-		inv.HTTPS = protocol(true)
+		inv.HTTPS = tlsInventory(forHTTPS)
 	}
 	for _, l := range a.dns.listeners {
 		addr := l.Addr().String()
@@ -40,13 +42,14 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 	}
 	hasKey := !a.cfg.Load().HTTP.RPCAuthKey.Empty()
 	for _, addr := range a.listeners.addrs(listenLocalRPC) {
-		inv.Listeners = append(inv.Listeners, wire.EncryptionListener{Kind: "local", Addr: addr, Local: isLocal(addr), VerifyIncoming: hasKey})
+		inv.Listeners = append(inv.Listeners,
+			wire.EncryptionListener{Kind: "local", Addr: addr, Local: isLocal(addr), VerifyIncoming: hasKey})
 	}
-	a.servers.AddInventory(inv)
+	a.reports.AddInventory(inv)
 	return inv
 }
 
-// localRow describes this agent, with its inventory.
+// localRow returns this agent's row of the encryption status, with its inventory.
 func (a *Agent) localRow() wire.EncryptionRow {
 	row := a.gatherer.Self()
 	row.Report.Inventory = a.inventory()

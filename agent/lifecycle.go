@@ -2,45 +2,52 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/tlsutil"
 )
 
 // lifecycle runs the tasks of the agent, and says when the agent stops. It implements server.Tasks.
 type lifecycle struct {
 	log    hclog.Logger
-	run    context.Context // ends with the agent
+	run    context.Context // the context of all tasks; ends when the agent stops
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
-	leave  func(context.Context) error
+	leave  func(context.Context) error // calls Agent.leave once; later callers wait for the same result
 
-	reload sync.Mutex // one reload at a time; guards halted
-	halted bool       // no new reload may start
+	reload     sync.Mutex       // one reload at a time; guards the two fields below
+	halted     bool             // set when the agent stops; no new reload may start
+	refusedTLS tlsutil.Settings // the last TLS settings that the servers refused in a trial
 
-	ended context.Context         // ends when the agent wants to stop
-	stop  context.CancelCauseFunc // ends it, with an error or nil; the first call counts
+	// ended ends when the agent asks its owner to call Shutdown: see Agent.Done. The tasks go on until run ends, too.
+	ended context.Context
+	stop  context.CancelCauseFunc // cancels ended, with an error or nil; only the first call counts
 }
 
-// Go runs a part of the agent until the agent stops. If the part fails before, the whole
-// agent stops.
+// Go runs a part of the agent until the agent stops. If the part returns an error earlier, the whole agent stops.
 func (l *lifecycle) Go(name string, run func(context.Context) error) {
 	l.tasks.Go(func() {
 		if err := run(l.run); err != nil && l.run.Err() == nil {
-			l.log.Error("a part of the agent stopped", "part", name, "error", err)
+			if !errors.Is(err, ErrStartAgain) {
+				l.log.Error("a part of the agent stopped", "part", name, "error", err)
+			}
 			l.stop(fmt.Errorf("%s: %w", name, err))
 		}
 	})
 }
 
-// Every calls fn at once, then at an interval, and whenever now has a value, until the agent stops. now may be nil.
+// Every calls fn immediately, then at each interval and whenever now is signaled, until the agent stops. now may be
+// nil.
 func (l *lifecycle) Every(interval time.Duration, now <-chan struct{}, fn func()) {
 	l.tasks.Go(func() {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
-		for l.run.Err() == nil { // a tick may be waiting, too
+		for l.run.Err() == nil { // select may pick a pending tick although the agent has stopped
 			fn()
 			select {
 			case <-l.run.Done():
@@ -51,7 +58,7 @@ func (l *lifecycle) Every(interval time.Duration, now <-chan struct{}, fn func()
 	})
 }
 
-// signal gives c a value, unless it has one already.
+// signal sends on c without blocking. It does nothing if a signal is already pending.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

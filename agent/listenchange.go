@@ -10,17 +10,18 @@ import (
 	"lictor/rpc/wire"
 )
 
-// listenChange is the change of the addresses on which the API listens. Apply binds the new
-// addresses while the old ones still answer. After that, serve starts the API on the new
-// ones, and closeOld closes the old ones.
+// listenChange changes the addresses on which the API listens. Apply binds the new addresses while the old listeners
+// still answer. Then serve starts the API on the new listeners, and closeOld closes the old listeners.
 type listenChange struct {
 	a             *Agent
 	old, next     *config.Config
 	opening       []*listener // not bound until Apply
 	closing       []*listener
-	closedByApply []*listener // those of closing that Apply has closed, to free an address
+	closedByApply []*listener // the subset of closing that Apply has closed to free an address
 }
 
+// prepareListeners finds the listeners of the API that the reload opens and closes. It refuses to open a listener while a
+// changed setting of http_config waits for a restart, because the new listener would be served with the old setting.
 func (r *reloading) prepareListeners() error {
 	c := &listenChange{a: r.a, old: r.old, next: r.next}
 	for _, kind := range apiKinds {
@@ -62,12 +63,13 @@ func overlap(x, y string) bool {
 	}
 	a, errA := netip.ParseAddrPort(x)
 	b, errB := netip.ParseAddrPort(y)
-	return errA == nil && errB == nil && a.Port() == b.Port() && (a.Addr().IsUnspecified() || b.Addr().IsUnspecified())
+	hasWildcard := a.Addr().IsUnspecified() || b.Addr().IsUnspecified()
+	return errA == nil && errB == nil && a.Port() == b.Port() && hasWildcard
 }
 
 // Apply implements change.
 func (c *listenChange) Apply() error {
-	// Free addresses come first: if one of them cannot be bound, no old listener was closed.
+	// Bind free addresses first, so that a failure there leaves all old listeners open.
 	slices.SortStableFunc(c.opening, func(x, y *listener) int { return len(c.blocking(x.addr)) - len(c.blocking(y.addr)) })
 	for _, ln := range c.opening {
 		for _, old := range c.blocking(ln.addr) {
@@ -81,7 +83,7 @@ func (c *listenChange) Apply() error {
 	return nil
 }
 
-// Undo implements change.
+// Undo implements change. It closes the new listeners, and binds again the addresses that Apply has freed.
 func (c *listenChange) Undo() error {
 	for _, ln := range c.opening {
 		if ln.Listener != nil {
@@ -101,25 +103,24 @@ func (c *listenChange) Undo() error {
 	return errors.Join(errs...)
 }
 
-// Weakens implements change. A reload can open the API in plaintext in two ways: it turns
-// plain HTTP on although TCP clients could use only HTTPS before, or it opens plain HTTP to
-// other machines although only this one could use it before.
+// Weakens implements change. A reload can expose the API in plaintext in two ways: it enables plain HTTP over TCP where
+// only HTTPS was served, or it opens plain HTTP to other machines where it was served only locally.
 func (c *listenChange) Weakens() []string {
-	network := func(addr string) bool { return !strings.HasPrefix(addr, "unix://") }
-	others := func(addr string) bool { return !isLocal(addr) }
+	isTCP := func(addr string) bool { return !strings.HasPrefix(addr, "unix://") }
+	isOpenToOthers := func(addr string) bool { return !isLocal(addr) }
 	var lines []string
-	opened := func(is func(string) bool, how string) {
+	reportEach := func(matches func(string) bool, how string) {
 		for _, addr := range c.next.Listeners.HTTP {
-			if is(addr) {
+			if matches(addr) {
 				lines = append(lines, "plain HTTP on "+addr+": "+how)
 			}
 		}
 	}
 	switch old := c.old.Listeners; {
-	case !slices.ContainsFunc(old.HTTP, network) && slices.ContainsFunc(old.HTTPS, network):
-		opened(network, "off -> on")
-	case !slices.ContainsFunc(old.HTTP, others):
-		opened(others, "closed to other machines -> open")
+	case !slices.ContainsFunc(old.HTTP, isTCP) && slices.ContainsFunc(old.HTTPS, isTCP):
+		reportEach(isTCP, "off -> on")
+	case !slices.ContainsFunc(old.HTTP, isOpenToOthers):
+		reportEach(isOpenToOthers, "closed to other machines -> open")
 	}
 	return lines
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
-	"lictor/agent/httpapi"
+	apilistener "lictor/agent/httpapi/listener"
 	"lictor/agent/localrpc"
 )
 
@@ -33,8 +33,8 @@ var apiKinds = []listenKind{listenHTTP, listenHTTPS}
 type listener struct {
 	net.Listener
 	kind listenKind
-	addr string            // as written in config.Listeners
-	api  *httpapi.Listener // nil until the API serves it
+	addr string                // as written in config.Listeners
+	api  *apilistener.Listener // nil until the API serves it
 }
 
 // name returns the listener's name in reports, such as "HTTPS on 127.0.0.1:8501".
@@ -59,9 +59,8 @@ type listeners struct {
 	open []*listener
 }
 
-// bindListeners binds the listeners that cfg names. If it fails, nothing stays bound. If
-// the local RPC is on only by default, it may be left out: agents that share an address
-// cannot all have its port.
+// bindListeners binds the listeners that cfg names. If it fails, nothing stays bound. If the local RPC is enabled only
+// by default, a failure to bind it is not an error: agents that share an address cannot all have the default port.
 func bindListeners(ctx context.Context, cfg *config.Config, log hclog.Logger) (_ *listeners, err error) {
 	l := &listeners{}
 	defer func() {
@@ -82,7 +81,9 @@ func bindListeners(ctx context.Context, cfg *config.Config, log hclog.Logger) (_
 			ln := &listener{kind: kind, addr: addr}
 			err := ln.bind(ctx, cfg)
 			if err != nil && kind == listenLocalRPC && cfg.Listeners.RPCByDefault {
-				log.Info("the local RPC is off, because its address cannot be used; commands use the HTTP API (set ports.rpc to choose another port)", "addr", addr, "error", err)
+				log.Info("the local RPC is off, because its address cannot be used; "+
+					"commands use the HTTP API (set ports.rpc to choose another port)",
+					"addr", addr, "error", err)
 				continue
 			}
 			if err != nil {
@@ -112,6 +113,7 @@ func wantedAddrs(cfg *config.Config, kind listenKind) []string {
 func (l *listener) bind(ctx context.Context, cfg *config.Config) (err error) {
 	if l.kind == listenLocalRPC || strings.HasPrefix(l.addr, "unix://") {
 		u := cfg.Network.UnixSockets
+		// The HTTP API checks tokens itself. The local RPC authenticates its callers only if it has a key.
 		authenticates := l.kind != listenLocalRPC || !cfg.HTTP.RPCAuthKey.Empty()
 		l.Listener, err = localrpc.Listen(ctx, l.addr, authenticates, localrpc.SocketOptions{User: u.User, Group: u.Group, Mode: u.Mode})
 	} else {
@@ -130,8 +132,8 @@ func (a *Agent) serveAPI(ln *listener) {
 	a.life.Go(string(ln.kind), ln.api.Serve)
 }
 
-// logLocalRPC logs the address of the local RPC if it is none of the client addresses, which
-// the agent prints when it starts. The local RPC stays on loopback even if the API does not.
+// logLocalRPC logs the address of the local RPC if it is not one of the client addresses in the start banner. The local
+// RPC stays on loopback even if the API does not.
 func (l *listeners) logLocalRPC(client []netip.Addr, log hclog.Logger) {
 	for _, ln := range l.ofKind(listenLocalRPC) {
 		addr, err := netip.ParseAddrPort(ln.Addr().String())
@@ -168,13 +170,12 @@ func (l *listeners) addrs(kind listenKind) []string {
 	return found
 }
 
-// replace removes the listeners in out from the list, without closing them, and adds
-// those in in.
-func (l *listeners) replace(out, in []*listener) {
+// replace removes some listeners from the list, without closing them, and adds others.
+func (l *listeners) replace(removed, added []*listener) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.open = slices.DeleteFunc(l.open, func(ln *listener) bool { return slices.Contains(out, ln) })
-	l.open = append(l.open, in...)
+	l.open = slices.DeleteFunc(l.open, func(ln *listener) bool { return slices.Contains(removed, ln) })
+	l.open = append(l.open, added...)
 }
 
 // port returns the TCP port of the first listener of a kind. It returns -1 if there is

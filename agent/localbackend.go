@@ -12,16 +12,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// localBackend is the agent for the local RPC. Most of its callers are root or the agent's own user, and may
-// operate this agent. For what concerns the whole cluster, a token decides. For other users of the machine, a
-// token decides everything, as with the HTTP API.
+// localBackend adapts the agent to the local RPC. Most callers are root or the agent's own user. They may operate this
+// agent without a token, and need one only for actions that affect the whole cluster. Other users of the machine need a
+// token for everything, as with the HTTP API.
 type localBackend struct{ *Agent }
 
-// orDefault returns a token, or that of the default slot if there is none.
+// orDefault returns secret, or the agent's default token if secret is empty.
 func (b localBackend) orDefault(secret string) string {
 	return cmp.Or(secret, b.access.token(tokens.Default))
 }
 
+// require returns an error unless the token may write a resource.
 func (b localBackend) require(ctx context.Context, secret string, res acl.Resource, name string) error {
 	c, err := b.Authorize(ctx, secret)
 	if err != nil {
@@ -40,6 +41,19 @@ func (b localBackend) MayRead(ctx context.Context, token string, agent bool) err
 		return c.Require(acl.Agent, b.cfg.Load().Node.Name, acl.Read)
 	}
 	return c.RequireAll(acl.Node, "", acl.Read)
+}
+
+// permits is localrpc.Config.Permits. It checks the token of a caller who is neither root nor the agent's own user. Such a
+// caller needs a token of its own, so the default token is not used.
+func (b localBackend) permits(ctx context.Context, token string, right acl.Permission) error {
+	c, err := b.Authorize(ctx, token)
+	if err != nil {
+		return err
+	}
+	if right.Resource == acl.Agent {
+		right.Name = b.cfg.Load().Node.Name
+	}
+	return c.RequireOwn(right)
 }
 
 // VerifyDatacenter implements localrpc.Backend.
@@ -71,7 +85,7 @@ func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune,
 // FireEvent implements localrpc.Backend.
 func (b localBackend) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error {
 	token = b.orDefault(token)
-	if dc == "" || dc == b.cfg.Load().Node.Datacenter { // another datacenter decides itself
+	if dc == "" || dc == b.cfg.Load().Node.Datacenter { // another datacenter authorizes the token itself
 		if err := b.require(ctx, token, acl.Event, ev.Name); err != nil {
 			return err
 		}

@@ -1,26 +1,68 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"strconv"
+	"syscall"
 
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 )
 
+// writePidFile writes the PID of this process to path, unless path is "". It replaces a file, and writes into a pipe or a
+// device.
 func writePidFile(path string) error {
 	if path == "" {
 		return nil
 	}
-	// Other users may read the file. Write does not follow a symlink at path.
-	if err := atomicfile.Write(path, []byte(pidLine()), 0o644); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return fmt.Errorf("pid_file: %w", err)
+	}
+	var err error
+	if isPipeOrDevice(path) {
+		err = writePidInto(path)
+	} else {
+		// Other users may read the file. If path is a symlink, Write replaces the link and does not follow it.
+		err = atomicfile.Write(path, []byte(pidLine()), 0o644)
+	}
+	if err != nil {
 		return fmt.Errorf("pid_file: %w", err)
 	}
 	return nil
 }
 
-// removePidFile removes the file if it is still that of this process.
+// isPipeOrDevice reports whether path must be written in place and not replaced. A symlink counts only if it is in /dev
+// or /dev/fd, such as /dev/stdout.
+func isPipeOrDevice(path string) bool {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return false
+	}
+	if info.Mode()&fs.ModeSymlink != 0 {
+		dir := filepath.Dir(path)
+		return dir == "/dev" || dir == "/dev/fd"
+	}
+	return info.Mode()&(fs.ModeNamedPipe|fs.ModeCharDevice) != 0
+}
+
+// writePidInto fails if path is a pipe without a reader.
+func writePidInto(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(pidLine())
+	return errors.Join(err, f.Close())
+}
+
+// removePidFile removes the file if it still has the PID of this process.
 func removePidFile(path string) {
+	if isPipeOrDevice(path) {
+		return
+	}
 	if b, err := os.ReadFile(path); err == nil && string(b) == pidLine() {
 		os.Remove(path)
 	}

@@ -11,16 +11,19 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
-	"lictor/agent/membership"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// openPools opens the LAN pool. A server also gets its network areas, which are none until it has read its state, and with
-// federation the WAN pool.
+// openPools opens the LAN pool. On a server it also opens the WAN pool, if that is enabled, and creates the set of
+// network areas. The set is empty until the server has read its state.
 func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
-	if a.lan, err = gossip.Open(ctx, a.poolConfig(cfg, gossip.LAN)); err != nil {
+	lan := a.poolConfig(cfg, gossip.LAN)
+	if a.adjustLAN != nil {
+		a.adjustLAN(&lan)
+	}
+	if a.lan, err = gossip.Open(ctx, lan); err != nil {
 		return fmt.Errorf("LAN pool: %w", err)
 	}
 	if !cfg.Node.Server {
@@ -31,12 +34,13 @@ func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
 			return fmt.Errorf("WAN pool: %w", err)
 		}
 	}
-	a.areas = areas.New(areas.Config{ // their gossip has the settings of the WAN pool
+	a.areas = areas.New(areas.Config{ // areas gossip with the settings of the WAN pool
 		Node: cfg.Node.Name, NodeID: a.nodeID, Datacenter: cfg.Node.Datacenter,
 		Addr:    netip.AddrPortFrom(cfg.Network.AdvertiseWAN, uint16(cfg.Ports.Server)),
 		Allowed: cfg.Network.SerfWANAllowed, Timers: gossip.Timers(cfg.Gossip.WAN),
-		RejoinAfterLeave: cfg.Join.RejoinAfterLeave, ReconnectTimeout: cfg.Join.ReconnectTimeoutWAN, RetryInterval: cfg.Join.RetryIntervalWAN,
-		DataDir: cfg.Node.StateDir(), LAN: a.lan, Conns: a.conns, TLS: a.tls,
+		RejoinAfterLeave: cfg.Join.RejoinAfterLeave, ReconnectTimeout: cfg.Join.ReconnectTimeoutWAN,
+		RetryInterval: cfg.Join.RetryIntervalWAN,
+		DataDir:       cfg.Node.StateDir(), LAN: a.lan, Conns: a.conns, TLS: a.tls,
 		Tags:    func() map[string]string { return a.announcer.areaTags().Map() },
 		Changed: func() { a.directory.Refresh() },
 		Log:     a.log.Named("area"),
@@ -53,6 +57,7 @@ func (a *Agent) pools() iter.Seq2[gossip.Kind, *gossip.Pool] {
 	}
 }
 
+// poolConfig returns the settings of the LAN pool or of the WAN pool.
 func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 	pc := gossip.Config{
 		Kind:             kind,
@@ -67,12 +72,13 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		Timers:           gossip.Timers(cfg.Gossip.LAN),
 		RejoinAfterLeave: cfg.Join.RejoinAfterLeave,
 		ReconnectTimeout: cfg.Join.ReconnectTimeoutLAN,
-		KeyOf:            announcedKey,
+		KeyOf:            a.announcer.keyOf,
+		CallsFrom:        func(m gossip.Member) []netip.Addr { return members.CallerAddrs(m.Tags) },
 		Log:              a.log.Named("lan"),
 	}
-	name := "local"
+	fileName := "local" // begins the names of the pool's files
 	if kind == gossip.WAN {
-		name = "remote"
+		fileName = "remote"
 		pc.Bind = netip.AddrPortFrom(cfg.Network.SerfWAN, uint16(cfg.Ports.SerfWAN))
 		pc.Advertise = netip.AddrPortFrom(cfg.Network.AdvertiseWAN, uint16(cfg.Ports.SerfWAN))
 		pc.Allowed = cfg.Network.SerfWANAllowed
@@ -86,15 +92,17 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		VerifyOutgoing: cfg.Gossip.VerifyOutgoing,
 		AllowPlaintext: cfg.Gossip.AllowPlaintext,
 	}
-	if cfg.Member.File != "" {
-		pc.Keyring.Since = membership.KeySince(cfg)
+	if cfg.Member.File != "" { // the agent has enrolled, and got its gossip key from the cluster
+		pc.Keyring.Since = identitySettings(cfg).Self.KeySince()
 	}
 	if a.dev != nil {
 		pc.Keyring.Key = a.dev.GossipKey
 	}
 	if dir := cfg.Node.StateDir(); dir != "" {
-		pc.SnapshotPath = filepath.Join(dir, "serf", name+".snapshot")
-		keyring := filepath.Join(dir, "serf", name+".keyring")
+		pc.SnapshotPath = filepath.Join(dir, "serf", fileName+".snapshot")
+		keyring := filepath.Join(dir, "serf", fileName+".keyring")
+		// With disable_keyring_file, the file is never written. Like all files in Others, it is read only if there is no other
+		// key.
 		if cfg.Gossip.DisableKeyringFile {
 			pc.Keyring.Others = append(pc.Keyring.Others, keyring)
 		} else {
@@ -107,21 +115,18 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 	return pc
 }
 
-// announcedKey returns the fingerprint of the gossip key that a member announces, or ""
-// if it announces none.
-func announcedKey(m gossip.Member) string {
-	return members.ParseTags(m.Tags).Encryption.Key
-}
-
 // poolChange is the change of one pool's encryption by a reload.
 type poolChange struct {
 	*gossip.Change
 	kind gossip.Kind
 }
 
+// preparePools prepares the change of the gossip keys and of the verify settings, in each pool.
 func (r *reloading) preparePools() error {
 	if !r.old.Gossip.Encrypt.Empty() && r.next.Gossip.Encrypt.Empty() && !r.next.Gossip.AllowPlaintext {
-		r.report.Warnings = append(r.report.Warnings, "encrypt is not set any more: this agent goes on with the gossip keys in its data_dir. To stop the encryption of gossip, set encrypt_allow_plaintext = true")
+		r.report.Warnings = append(r.report.Warnings,
+			"encrypt is not set any more: this agent goes on with the gossip keys in its data_dir. "+
+				"To stop the encryption of gossip, set encrypt_allow_plaintext = true")
 	}
 	for kind, pool := range r.a.pools() {
 		c, err := pool.Prepare(r.a.poolConfig(r.next, kind).Keyring)
@@ -131,7 +136,7 @@ func (r *reloading) preparePools() error {
 		if err != nil {
 			return err
 		}
-		if c.From == tlsutil.Plain {
+		if c.From == tlsutil.Plain { // the pool is not encrypted yet
 			if err := r.mustWaitFor("disable_keyring_file", "the agent cannot take its first gossip key"); err != nil {
 				return err
 			}

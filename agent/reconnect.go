@@ -10,15 +10,16 @@ import (
 // expired.
 const recheckEvery = time.Minute
 
-// closeRefused closes the connections that the TLS settings would refuse by now, after
-// their current calls.
+// closeRefused closes the connections that the current TLS settings would refuse. Calls in progress finish first.
 func (a *Agent) closeRefused() {
-	a.servers.Recheck()
+	a.role.Recheck()
 	a.api.Recheck()
 }
 
-// renewConns replaces connections after a change of the TLS settings: those that the settings
-// refuse, and those that last long and were opened with the settings before.
+// renewConns replaces connections after a change of the TLS settings: connections that the new settings refuse, and
+// long-lived connections that were opened with the old settings.
+//
+// before has the RPC settings from before the change.
 func (a *Agent) renewConns(before tlsutil.Settings) {
 	a.conns.Recheck()
 	a.closeRefused()
@@ -26,5 +27,5 @@ func (a *Agent) renewConns(before tlsutil.Settings) {
 		return
 	}
 	a.streams.Reset()
-	a.servers.RenewConns()
+	a.role.RenewConns()
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/server/security/authority"
+	"lictor/agent/identity/authority"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 )

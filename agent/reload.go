@@ -11,11 +11,14 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
-	"lictor/agent/members"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// A reload changes all settings or none. It has four phases. prepareReload lets each part of the agent validate its new
+// settings. tryTLS tests new TLS settings against the servers. applyAll puts the settings in force, and undoes that if a part
+// fails. Finally, finish performs the steps that cannot be undone.
 
 // Reload reads the configuration again and applies what has changed: gossip encryption,
 // TLS files and verify settings, listeners of the API, limits, the log level, services,
@@ -48,15 +51,19 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 }
 
 // reload applies the configuration that load returns. It calls announce to tell the other agents.
-func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadRequest, announce func(*config.Config) error) (*reloading, error) {
+func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadRequest,
+	announce func(*config.Config) error) (*reloading, error) {
 	a.life.reload.Lock()
 	defer a.life.reload.Unlock()
 	if a.life.halted {
 		return nil, errors.New("this agent is stopping")
 	}
 	r, err := prepareReload(a, load, req)
-	announced := func() string { return a.lan.LocalMember().Tags[members.EncryptionTag] }
-	posture, broken := announced(), a.gatherer.Broken()
+	// Note the agents that this agent cannot talk to already, so that warnOfEarlyStep names only those that the reload cuts
+	// off.
+	const wan = false
+	before := a.encryptionSummary(wan)
+	brokenBefore := a.gatherer.Broken(before)
 	if err == nil {
 		err = r.tryTLS(a.life.run)
 	}
@@ -70,14 +77,13 @@ func (a *Agent) reload(load func() (*config.Config, error), req wire.ReloadReque
 		return nil, err
 	}
 	r.finish(announce)
-	if announced() != posture {
-		r.warnOfEarlyStep(broken, a.gatherer.Broken())
+	if after := a.encryptionSummary(wan); after != before {
+		r.warnOfEarlyStep(brokenBefore, a.gatherer.Broken(after))
 	}
 	return r, nil
 }
 
-// replacement has new settings of a part of the agent. The part has checked them, and does
-// not use them yet.
+// replacement holds new settings for one part of the agent. The part has validated them, but does not use them yet.
 type replacement interface {
 	// Apply puts the new settings in force. After an error, the old ones are in force.
 	Apply() error
@@ -95,8 +101,7 @@ type change interface {
 	Describe(*wire.ReloadReport)
 }
 
-// applyAll applies changes in their order. If one fails, it undoes those before it, the
-// last one first.
+// applyAll applies the changes in order. If a change fails, applyAll undoes the earlier changes in reverse order.
 func applyAll(changes []change) error {
 	for i, c := range changes {
 		err := c.Apply()
@@ -144,22 +149,24 @@ func prepareReload(a *Agent, load func() (*config.Config, error), req wire.Reloa
 	if r.next, r.keys, r.report.RestartNeeded, err = config.Reloaded(r.old, read); err != nil {
 		return nil, err
 	}
-	// What is easiest to undo comes first.
+	// The changes that are easiest to undo come first.
 	for _, prepare := range []func() error{r.prepareListeners, r.preparePools, r.prepareTLS, r.prepareSettings} {
 		if err := prepare(); err != nil {
 			return nil, err
 		}
 	}
-	var lower []string
+	weakenings := config.Weakened(r.old, r.next, r.keys)
 	for _, c := range r.changes {
-		lower = append(lower, c.Weakens()...)
+		weakenings = append(weakenings, c.Weakens()...)
 	}
-	if len(lower) > 0 && !req.AllowLowerSecurity && !r.next.RunTime.AllowLowerSecurity {
-		return nil, fmt.Errorf("this reload would lower security: %s. If that is what you want: lictor reload -allow-lower-security, PUT /v1/agent/reload?allow-lower-security, or reload_allow_lower_security = true beside the change",
-			strings.Join(lower, "; "))
+	if len(weakenings) > 0 && !req.AllowLowerSecurity && !r.next.RunTime.AllowLowerSecurity {
+		return nil, fmt.Errorf("this reload would lower security: %s. If that is what you want: "+
+			"lictor reload -allow-lower-security, "+
+			"PUT /v1/agent/reload?allow-lower-security, or reload_allow_lower_security = true beside the change",
+			strings.Join(weakenings, "; "))
 	}
-	if len(lower) > 0 {
-		r.report.Warnings = append(r.report.Warnings, securityLowered+strings.Join(lower, "; "))
+	if len(weakenings) > 0 {
+		r.report.Warnings = append(r.report.Warnings, securityLowered+strings.Join(weakenings, "; "))
 	}
 	r.report.Warnings = append(append(r.report.Warnings, r.next.Faults...), r.next.Warnings...)
 	return r, nil
@@ -178,8 +185,8 @@ func (r *reloading) mustWaitFor(prefix, consequence string) error {
 	return fmt.Errorf("settings that need a restart: %s; until the restart, %s", strings.Join(keys, ", "), consequence)
 }
 
-// finish does what cannot be undone, after every part has its new settings, and completes
-// the report.
+// finish performs the steps that cannot be undone, and completes the report. It runs after every part has its new
+// settings.
 func (r *reloading) finish(announce func(*config.Config) error) {
 	a := r.a
 	a.renewConns(r.rpcBefore)
@@ -194,9 +201,10 @@ func (r *reloading) finish(announce func(*config.Config) error) {
 		r.report.Changed = []string{"nothing"}
 	}
 	if err := announce(r.next); err != nil {
-		r.report.Warnings = append(r.report.Warnings, "could not update the gossip tags, so other agents see the old settings: "+err.Error())
+		r.report.Warnings = append(r.report.Warnings,
+			"could not update the gossip tags, so other agents see the old settings: "+err.Error())
 	}
-	r.listen.closeOld() // last, because the answer to this reload may use one of them
+	r.listen.closeOld() // last, because the response to this reload may use an old listener
 }
 
 // addPosture adds the posture of gossip or RPC to the report, before and after the reload.
@@ -208,18 +216,20 @@ func addPosture(rep *wire.ReloadReport, name string, before, after tlsutil.Postu
 	}
 }
 
-// harmless is the change of a part that cannot make the agent less secure.
+// harmless wraps a replacement that lowers security in no way beyond what config.Weakened detects.
 type harmless struct{ replacement }
 
 // Weakens implements change.
 func (harmless) Weakens() []string { return nil }
 
-// Describe implements change. The report names the settings, which says enough.
+// Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
 func (harmless) Describe(*wire.ReloadReport) {}
 
-// prepareSettings prepares the change of everything else.
+// prepareSettings prepares the change of the simple settings (see Agent.useSettings), of the tokens, and of the services and
+// checks.
 func (r *reloading) prepareSettings() error {
-	r.changes = append(r.changes, harmless{settings{r.a, r.old, r.next}}, &aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
+	r.changes = append(r.changes, harmless{settings{r.a, r.old, r.next}},
+		&aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
 	services, err := r.a.registry.Prepare(r.next.Services, r.next.Checks)
 	if err != nil {
 		return err
@@ -235,18 +245,17 @@ type settings struct {
 }
 
 func (s settings) Apply() error {
-	if err := s.a.use(s.next); err != nil {
+	if err := s.a.useSettings(s.next); err != nil {
 		return undo(s, err) // Raft may have taken some of its settings
 	}
 	return nil
 }
 
-func (s settings) Undo() error { return s.a.use(s.old) }
+func (s settings) Undo() error { return s.a.useSettings(s.old) }
 
-// use gives every part its settings in cfg, except for those that have changes of their
-// own. Only Raft can refuse its settings.
-func (a *Agent) use(cfg *config.Config) error {
-	if err := a.servers.Reload(cfg); err != nil {
+// useSettings passes the settings in cfg to every part that has no change type of its own. Only Raft can refuse its settings.
+func (a *Agent) useSettings(cfg *config.Config) error {
+	if err := a.role.Reload(reloadableServerSettings(cfg)); err != nil {
 		return err
 	}
 	a.cfg.Store(cfg)
@@ -269,13 +278,15 @@ func (a *Agent) use(cfg *config.Config) error {
 // maxEarly is the maximum number of agents that the warnings about an early step name.
 const maxEarly = 5
 
-// warnOfEarlyStep adds a warning for each agent with which the traffic is broken after the
-// reload, but was not before.
+// warnOfEarlyStep warns about each agent that this agent could talk to before the reload, but cannot talk to after it.
+// Encryption is turned on in steps, and that happens if this agent takes a step before the other agent is ready for it. before
+// and after map node names to the reason why traffic with the node fails.
 func (r *reloading) warnOfEarlyStep(before, after map[string]string) {
-	early := slices.DeleteFunc(slices.Sorted(maps.Keys(after)), func(node string) bool { return before[node] != "" })
-	for i, node := range early {
+	cutOff := slices.DeleteFunc(slices.Sorted(maps.Keys(after)), func(node string) bool { return before[node] != "" })
+	for i, node := range cutOff {
 		if i == maxEarly {
-			r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("this step was too early for %s: run lictor encryption status", plural.Count(len(early)-i, "more agent")))
+			r.report.Warnings = append(r.report.Warnings,
+				fmt.Sprintf("this step was too early for %s: run lictor encryption status", plural.Count(len(cutOff)-i, "more agent")))
 			return
 		}
 		r.report.Warnings = append(r.report.Warnings, "this step was too early: "+after[node])

@@ -393,7 +393,7 @@ func TestReloadOpensPlainHTTPOnlyInWords(t *testing.T) {
 	if err := get("https"); err != nil {
 		t.Error(err)
 	}
-	n.reloads(files, keys{"ports": keys{"https": 8501, "http": -1}})
+	n.reloads(files, keys{"ports": keys{"https": 8501, "http": -1}, "addresses": keys{"https": n.ip, "rpc": local["rpc"]}})
 	if _, err := os.Lstat(sock); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the socket of a listener that was closed: %v", err)
 	}

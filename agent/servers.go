@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/netip"
+	"time"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -11,48 +12,58 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
+	"lictor/agent/identity"
 	"lictor/agent/members"
-	"lictor/agent/membership"
 	"lictor/agent/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// servers answers for the cluster. It has two kinds: localServer, which is this agent's own, and remoteServers for a client agent.
-// server.Server describes the exported methods.
+// The three interfaces in this file hide whether an agent is a server. On a server agent, localServer implements all three. On a
+// client agent, they are remoteServers, clientReports and clientRole. The exported methods are documented on server.Server.
+
+// servers answers the requests that need the servers of this datacenter.
 type servers interface {
 	Call(ctx context.Context, method string, args, reply any) error
 	Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
 	Authorize(ctx context.Context, secret string) (*acl.Caller, error)
 	Known(secret string) *acl.Caller
-	WasRevoked(node string) bool
 
-	// absent reports whether no server of this datacenter is known.
-	absent() bool
-	// prove returns what a request about gossip keys needs to show that this agent has the key.
-	prove(claim string) []byte
-	// nameKeys replaces the fingerprints in an answer by the keys, if the answer has come over the network and this agent has them.
-	nameKeys(reply *wire.KeyringResponses, asked string)
-	// askCallerAddr asks another server from which address it sees the calls of this agent.
+	// noneKnown reports whether no server of this datacenter is known.
+	noneKnown() bool
+	// proveGossipKey returns the proof that this agent has the gossip key, for a keyring request.
+	proveGossipKey(claim string) []byte
+	// resolveFingerprints replaces the fingerprints in a reply from a remote server with the keys that this agent has.
+	resolveFingerprints(reply *wire.KeyringResponses, asked string)
+	// askCallerAddr asks another server for the source address of this agent's calls.
 	askCallerAddr(ctx context.Context, addr *string) error
-	// askEncryption asks how the agents encrypt.
+	// askEncryption asks for the encryption status of the agents.
 	askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error
 	// stateFor returns the state as the holder of a token may see it, or nil if this agent has none.
 	stateFor(secret string) dns.State
+}
 
+// roleReports supplies the parts of an agent's statistics, gossip tags and encryption report that depend on its role.
+type roleReports interface {
 	AddStats(map[string]map[string]string)
 	AddTags(*members.Tags)
 	AddEncryption(*encryption.Parts)
 	AddInventory(*wire.EncryptionInventory)
+	WasRevoked(node string) bool
+}
 
-	// run starts the tasks of this kind of agent.
+// role runs, reloads and stops what only a server agent has, or what only a client agent has.
+type role interface {
+	// run starts the tasks of the role.
 	run()
 	Notice(serf.Event)
-	Reload(*config.Config) error
+
+	Reload(server.Reloadable) error
 	WouldRefuse(*tlsutil.Configurator) (refused, plaintext []netip.Addr)
 	Recheck()
 	RenewConns()
+
 	HandOver(context.Context)
 	Leave(context.Context)
 	Drain(context.Context) error
@@ -60,15 +71,17 @@ type servers interface {
 	Stop()
 }
 
-// forServer returns what the server uses of this agent, as far as it exists.
-func (a *Agent) forServer() server.AgentParts {
+// partsForServer returns the parts of this agent that the server uses. Parts that are not built yet are nil.
+func (a *Agent) partsForServer() server.AgentParts {
 	parts := server.AgentParts{
-		Settings: a.cfg.Load, NodeID: a.nodeID, Log: a.log, TLS: a.tls, Router: a.router, Conns: a.conns,
-		Members: func() []serf.Member { return a.lan.Members() }, // the pool is opened after the Raft log
-		LAN:     a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
+		NodeID: a.nodeID, Log: a.log, TLS: a.tls, Router: a.router, Conns: a.conns,
+		Lookup:    lanLookup{a},
+		TriedJoin: a.triedJoin.Load,
+		LAN:       a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
-		ManualCAs:  func() []byte { return membership.ManualCAs(a.cfg.Load(), a.tls) },
-		Encryption: a.encryptionRows, LocalEncryption: a.localRow, VerifyEncryption: a.verifyForOthers,
+		ManualCAs:       func() []byte { return identity.ManualCAs(a.identitySettings(), a.tls) },
+		RotateKeysEvery: func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
+		Encryption:      a.encryptionRows, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.soon, CloseRefused: a.closeRefused,
 	}
 	if a.dev != nil {
@@ -77,31 +90,46 @@ func (a *Agent) forServer() server.AgentParts {
 	return parts
 }
 
+// lanLookup implements members.Lookup. It reads Agent.lan on each call, so that parts can be built before the pool is opened, such
+// as the Raft log.
+type lanLookup struct{ a *Agent }
+
+func (l lanLookup) Members() []serf.Member                  { return l.a.lan.Members() }
+func (l lanLookup) ServerMembers() []serf.Member            { return l.a.lan.ServerMembers() }
+func (l lanLookup) MembersNamed(name string) []serf.Member  { return l.a.lan.MembersNamed(name) }
+func (l lanLookup) MembersAt(addr netip.Addr) []serf.Member { return l.a.lan.MembersAt(addr) }
+func (l lanLookup) MembersCallingFrom(addr netip.Addr) []serf.Member {
+	return l.a.lan.MembersCallingFrom(addr)
+}
+func (l lanLookup) CountMembers(s ...serf.MemberStatus) int { return l.a.lan.CountMembers(s...) }
+
 // startServer makes this agent a server, and starts Raft.
-func (a *Agent) startServer(log *server.RaftLog) (membership.Server, error) {
-	cfg, err := server.Configure(a.forServer(), log)
+func (a *Agent) startServer(cfg *config.Config, log *server.RaftLog) (identity.Server, error) {
+	sc, err := server.Configure(a.partsForServer(), serverSettings(cfg), log)
 	if err != nil {
 		return nil, err
 	}
-	s, err := server.New(cfg)
+	s, err := server.New(sc)
 	if err != nil {
 		return nil, err
 	}
-	a.servers = localServer{s, a}
+	local := localServer{s, a}
+	a.servers, a.reports, a.role = local, local, local
 	return s, nil
 }
 
-// localServer is the server of a server agent.
+// localServer is the server of a server agent. Its calls stay within this process, so it needs no proof of the gossip key, and
+// has no fingerprints to resolve.
 type localServer struct {
 	*server.Server
 	a *Agent
 }
 
-func (s localServer) run()                                  { s.Run(&s.a.life, s.a.listeners.ofKind(listenRPC)[0]) }
-func (s localServer) stateFor(secret string) dns.State      { return s.ViewFor(secret) }
-func (localServer) absent() bool                            { return false }
-func (localServer) prove(string) []byte                     { return nil }
-func (localServer) nameKeys(*wire.KeyringResponses, string) {}
+func (s localServer) run()                                             { s.Run(&s.a.life, s.a.listeners.ofKind(listenRPC)[0]) }
+func (s localServer) stateFor(secret string) dns.State                 { return s.ViewFor(secret) }
+func (localServer) noneKnown() bool                                    { return false }
+func (localServer) proveGossipKey(string) []byte                       { return nil }
+func (localServer) resolveFingerprints(*wire.KeyringResponses, string) {}
 
 func (s localServer) askCallerAddr(ctx context.Context, addr *string) error {
 	dc := s.a.cfg.Load().Node.Datacenter

@@ -61,8 +61,7 @@ func nodeMeta(cfg *config.Config) map[string]string {
 // serverRPC lets a part of the agent call the servers.
 type serverRPC struct{ a *Agent }
 
-// Call implements checks.RPC. A request without a token gets that of the default slot, as a request
-// to the HTTP API does.
+// Call implements checks.RPC. A request without a token gets the default token, as a request to the HTTP API does.
 func (s serverRPC) Call(ctx context.Context, method string, args, reply any) error {
 	if r, ok := args.(wire.WithToken); ok && r.RequestToken() == "" {
 		r.SetToken(s.a.access.token(tokens.Default))
@@ -70,11 +69,12 @@ func (s serverRPC) Call(ctx context.Context, method string, args, reply any) err
 	return s.a.RPC(ctx, method, args, reply)
 }
 
-// unanswered returns whether err means that no server has handled the call. For some calls, that is
-// a server of another datacenter.
+// unanswered reports whether err means that no server handled the call. This includes a forwarded call that did not
+// reach a server of the other datacenter.
 func unanswered(err error) bool {
 	reasons := []error{
-		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable, wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
+		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
+		wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
 	}
 	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
 }
@@ -96,7 +96,7 @@ func (t registryTokens) ForService(fromFile bool) string {
 	return t.a.access.token(tokens.Default)
 }
 
-// Accessor implements registry.Tokens. Existing alerts know the text for the anonymous token.
+// Accessor implements registry.Tokens. Existing alerts match the text "anonymous token".
 func (t registryTokens) Accessor(ctx context.Context, secret string) string {
 	if secret == "" {
 		return "anonymous token"

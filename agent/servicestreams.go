@@ -12,12 +12,15 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file connects the agent to the streams over which servers send the changes of a service. A client agent keeps a view of
+// each service that it follows: a local copy of the instances, from which it answers blocking queries.
+
 // subscribe opens a stream of changes from a server. A server agent asks the datacenter
 // that the request names. A client agent asks its own datacenter, whose servers forward
 // the request. subscribe tries all known servers; attempt selects the first one.
 func (a *Agent) subscribe(ctx context.Context, attempt int, req *subscribe.Request) (stream *subscribe.Stream, err error) {
 	node := &a.cfg.Load().Node
-	dc, err := node.Datacenter, wire.ErrNoServers
+	dc, err := node.Datacenter, wire.ErrNoServers // err is the result if no server is known
 	if node.Server && req.Datacenter != dc {
 		dc, err = cmp.Or(req.Datacenter, dc), wire.ErrNoPath
 	}
@@ -38,24 +41,32 @@ func (a *Agent) openViews(cfg *config.Config) {
 			Datacenter: cfg.Node.Datacenter,
 			Subscribe: func(ctx context.Context, attempt int, r *subscribe.Request) (views.Stream, error) {
 				if !a.directory.StreamsReadable() {
-					return nil, subscribe.Status(subscribe.Unimplemented, "servers of Consul 1.22 or later send ports in streams, which Lictor cannot read")
+					return nil, subscribe.Status(subscribe.Unimplemented,
+						"servers of Consul 1.22 or later send ports in streams, which Lictor cannot read")
 				}
 				return a.subscribe(ctx, attempt, r)
 			},
-			Log: a.log.Named("views"),
+			Nodes: func() int { return a.lan.NumAlive() },
+			Log:   a.log.Named("views"),
 		})
 	}
 }
 
-// viewedForDNS answers a blocking query for the instances of a service from a view. It returns
-// false if it cannot. The caller then sends args to the servers, for the rest of the wait. set may be nil.
+// viewedForDNS answers a blocking query for the instances of a service from a streaming view. set may be nil. If the
+// view cannot answer, viewedForDNS reduces the wait time in args to what remains and returns false. The caller then
+// sends args to the servers.
 func viewedForDNS(ctx context.Context, set *views.Set, method string, args, reply any) bool {
 	req, ok := args.(*wire.ServiceSpecificRequest)
-	if set == nil || !ok || method != wire.MethodHealthServiceNodes || req.MinQueryIndex == 0 || !req.AllowStale {
+	if set == nil || !ok || method != wire.MethodHealthServiceNodes {
+		return false
+	}
+	isStaleBlockingQuery := req.MinQueryIndex != 0 && req.AllowStale
+	if !isStaleBlockingQuery {
 		return false
 	}
 	end := time.Now().Add(req.MaxQueryTime)
-	revision, err := set.Get(ctx, views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}, req.MinQueryIndex, req.MaxQueryTime)
+	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}
+	revision, err := set.GetWithRights(ctx, service, req.MinQueryIndex, req.KnownRights, req.MaxQueryTime)
 	switch {
 	case errors.Is(err, views.ErrBehind):
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0 // the wait is over
@@ -70,6 +81,7 @@ func viewedForDNS(ctx context.Context, set *views.Set, method string, args, repl
 			out.Nodes = append(out.Nodes, n)
 		}
 	}
-	out.QueryMeta = wire.QueryMeta{Index: revision.Index, KnownLeader: true, ConsistencyLevel: "stale", Backend: 1}
+	// Backend 1 says that the answer is from a stream.
+	out.QueryMeta = wire.QueryMeta{Index: revision.Index, KnownLeader: true, ConsistencyLevel: "stale", Backend: 1, Rights: revision.Rights}
 	return true
 }

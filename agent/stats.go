@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 	"lictor/version"
@@ -36,7 +36,7 @@ func (a *Agent) Stats() map[string]map[string]string {
 		"encryption": encryptionStats(a.tls.RPC(), a.encryptionReport()),
 		"acl":        a.aclStats(),
 	}
-	a.servers.AddStats(stats)
+	a.reports.AddStats(stats)
 	stats["consul"]["acl"] = "disabled"
 	if a.cfg.Load().ACL.Enabled {
 		stats["consul"]["acl"] = "enabled"
@@ -80,7 +80,8 @@ func encryptionStats(settings tlsutil.Settings, r *wire.EncryptionReport) map[st
 	number("rpc_dialled_verified", r.RPC.Dialled.Verified)
 	number("rpc_dialled_refused", r.RPC.Dialled.Refused)
 	for i, t := range r.Troubles {
-		s[fmt.Sprintf("trouble_%02d", i+1)] = fmt.Sprintf("%s with %s (%s, %s): %s", t.Traffic, strings.TrimSpace(t.Node+" "+t.Peer), lastSeen(t.Last), plural.Count(t.Count, "time"), t.Reason)
+		s[fmt.Sprintf("trouble_%02d", i+1)] = fmt.Sprintf("%s with %s (%s, %s): %s", t.Traffic,
+			strings.TrimSpace(t.Node+" "+t.Peer), lastSeen(t.Last), plural.Count(t.Count, "time"), t.Reason)
 	}
 	if settings.HasCert {
 		s["certificate_role"] = settings.CertRole.String()
@@ -106,7 +107,8 @@ func (a *Agent) aclStats() map[string]string {
 	if !c.Enabled {
 		return map[string]string{"enabled": "false"}
 	}
-	stats := map[string]string{"enabled": "true", "mode": c.Mode, "default_policy": a.AccessControl().DefaultPolicy, "down_policy": c.DownPolicy}
+	stats := map[string]string{"enabled": "true", "mode": c.Mode,
+		"default_policy": a.AccessControl().DefaultPolicy, "down_policy": c.DownPolicy}
 	a.access.checker.AddStats(stats)
 	if items := a.registry.DeadTokens(); len(items) > 0 {
 		stats["registrations_with_unknown_tokens"] = strings.Join(items, ", ")

@@ -9,10 +9,9 @@ import (
 	"lictor/gossip"
 )
 
-// This file stops the agent in steps, so that the others can go on without it. First, a
-// leader hands over the leadership. Then the agent accepts no new requests and answers
-// those that have arrived. Then everything stops. An agent that leaves the cluster tells
-// the other members before it stops.
+// This file stops the agent in steps, so that the cluster is not disturbed. First, a leader transfers its leadership.
+// Then the agent stops accepting requests and answers the requests in progress. Then all parts stop. An agent that
+// leaves the cluster tells the other members before it stops.
 
 // Done returns a channel that is closed when the agent wants to stop: after a leave, or
 // because a part of it has failed. The owner must then call Shutdown.
@@ -20,37 +19,37 @@ func (a *Agent) Done() <-chan struct{} { return a.life.ended.Done() }
 
 // ExitError returns why Done was closed. It is nil after a successful leave.
 func (a *Agent) ExitError() error {
-	if err := context.Cause(a.life.ended); err != context.Canceled { // which stands for nil
+	if err := context.Cause(a.life.ended); err != context.Canceled { // a nil cause is stored as context.Canceled
 		return err
 	}
 	return nil
 }
 
-// Leave leaves the cluster gracefully, so that the others see this node as left and not
-// as failed. It blocks until they had time to notice, or until ctx ends. The leave
-// continues even if ctx ends, and Done is closed afterwards. A second call waits for the
-// first.
+// Leave leaves the cluster gracefully, so that other members see this node as left and not as failed. It blocks until
+// they have had time to notice, or until ctx ends. The leave continues even if ctx ends, and Done is closed afterwards.
+// A second call waits for the first.
 func (a *Agent) Leave(ctx context.Context) error { return a.life.leave(ctx) }
 
+// leave leaves Raft, the WAN pool, the network areas and finally the LAN pool. It goes on after an error, and then closes Done.
 func (a *Agent) leave(ctx context.Context) error {
 	a.log.Info("leaving the cluster")
 	var errs []error
-	a.servers.Leave(ctx)
+	a.role.Leave(ctx)
 	if a.wan != nil {
 		errs = append(errs, a.wan.Leave(ctx))
 	}
 	errs = append(errs, a.areas.Leave(ctx))
-	sent, cancel := context.WithTimeout(ctx, lastUpdateTimeout)
-	a.registry.Leave(sent)
+	updateCtx, cancel := context.WithTimeout(ctx, lastUpdateTimeout)
+	a.registry.Leave(updateCtx)
 	cancel()
-	errs = append(errs, a.lan.Leave(ctx), a.servers.Drain(ctx))
+	errs = append(errs, a.lan.Leave(ctx), a.role.Drain(ctx))
 	err := errors.Join(errs...)
 	a.life.stop(err)
 	return err
 }
 
-// The longest times to wait for an update of the catalog before the agent leaves gossip, and
-// for running requests to be answered.
+// lastUpdateTimeout limits the last catalog update before the agent leaves gossip. finishTimeout limits the wait for
+// requests in progress.
 const (
 	lastUpdateTimeout = time.Second
 	finishTimeout     = 5 * time.Second
@@ -62,7 +61,8 @@ const (
 func (a *Agent) Shutdown() {
 	a.life.stop(nil)
 	a.life.endReloads()
-	a.servers.HandOver(context.Background())
+	a.registry.StopChecks()
+	a.role.HandOver(context.Background())
 	a.finish()
 	a.halt()
 	a.log.Info("agent stopped")
@@ -81,13 +81,15 @@ func (a *Agent) finish() {
 	for _, l := range a.dns.listeners {
 		parts.Go(func() { l.Finish(ctx) })
 	}
-	parts.Go(func() { a.servers.Finish(ctx) })
+	parts.Go(func() { a.role.Finish(ctx) })
 	parts.Wait()
 }
 
+// halt stops all parts without waiting for requests, and releases the data directory. Start also calls it after an error, so
+// some parts may be nil.
 func (a *Agent) halt() {
 	a.life.endReloads()
-	a.announcer.mu.Lock() // an update of the gossip tags needs the pools, so it ends before they do
+	a.announcer.mu.Lock() // wait for a running tag update, which needs the pools
 	a.life.cancel()
 	a.announcer.mu.Unlock()
 	a.listeners.close()
@@ -100,7 +102,7 @@ func (a *Agent) halt() {
 			}
 		}
 	}
-	a.servers.Stop()
+	a.role.Stop()
 	a.life.tasks.Wait()
 	a.audit.Close()
 	if a.views != nil {

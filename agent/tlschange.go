@@ -24,14 +24,14 @@ type protocolChange struct {
 }
 
 func (r *reloading) prepareTLS() error {
-	now := r.a.tls
-	next, err := now.Prepare(r.a.tlsConfig(r.next))
+	current := r.a.tls
+	next, err := current.Prepare(r.a.tlsConfig(r.next))
 	if err != nil {
 		return err
 	}
-	c := &tlsChange{next, []protocolChange{{"RPC", now.RPC(), next.RPC()}}}
+	c := &tlsChange{next, []protocolChange{{"RPC", current.RPC(), next.RPC()}}}
 	if len(r.old.Listeners.HTTPS) > 0 && len(r.next.Listeners.HTTPS) > 0 {
-		c.protocols = append(c.protocols, protocolChange{"HTTPS", now.HTTPS(), next.HTTPS()})
+		c.protocols = append(c.protocols, protocolChange{"HTTPS", current.HTTPS(), next.HTTPS()})
 	}
 	r.tls = c
 	r.changes = append(r.changes, c)
@@ -82,7 +82,10 @@ func (c protocolChange) weakens() []string {
 	if c.to.MinVersion < c.from.MinVersion {
 		out = append(out, c.minVersion())
 	}
-	if c.from.Curves != c.to.Curves && (c.to.OnlyClassical && !c.from.OnlyClassical || c.from.OnlyPostQuantum && !c.to.OnlyPostQuantum) {
+	dropsPostQuantum := c.to.OnlyClassical && !c.from.OnlyClassical
+	addsClassical := c.from.OnlyPostQuantum && !c.to.OnlyPostQuantum
+	weakerKeyExchange := dropsPostQuantum || addsClassical
+	if c.from.Curves != c.to.Curves && weakerKeyExchange {
 		out = append(out, c.curves())
 	}
 	return out

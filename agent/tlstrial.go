@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -9,61 +10,94 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/serf/serf"
-
 	"lictor/agent/encryption"
+	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file tests new TLS settings before a reload puts them in force. An agent with the certificate
-// of another CA has a valid configuration, and is cut off.
+// This file tests new TLS settings against the servers before a reload applies them. Validation alone is not enough: a
+// certificate from another CA is a valid configuration, but cuts the agent off from its cluster.
 
 // trialTimeout limits the time for all calls of a trial. Servers that do not answer by then count as
 // unreachable.
 const trialTimeout = 3 * time.Second
 
-// tryTLS calls the other servers with the old and the new TLS settings. It returns an error if the old
-// ones work with a server and the new ones with none, because of TLS.
+// tryTLS calls the other servers with the new TLS settings, and with the old settings if that fails. It returns an
+// error if no server accepts the new settings, and at least one server refuses them in TLS but accepts the old
+// settings.
 //
-// It does not insist on more than one server, because CAs and certificates change agent by agent: in
-// the middle of that, some servers may refuse what others already need. It adds a warning about those.
-// Servers that are down, or that refuse the old settings too, prove nothing: a reload must be able to
-// repair an agent that is cut off, and to change one that is alone.
+// One server that accepts the new settings is enough, because CAs and certificates are changed agent by agent. During
+// such a change, some servers may refuse the settings that other servers already require. tryTLS warns about the
+// servers that refuse. Servers that are down, or that also refuse the old settings, are ignored: a reload must be able
+// to repair an agent that is cut off, and to change an agent that is alone.
 //
-// A server also has to accept the calls of others. It cannot know whether they get new certificates
-// next, and in a cluster with a single server that server may have to go first. So what only affects
-// the calls of others causes a warning, and no error.
+// A server must also accept incoming calls. It cannot know whether its callers will get new certificates next, and the
+// only server of a cluster may have to change first. So a problem that affects only incoming calls causes a warning,
+// not an error.
 func (r *reloading) tryTLS(ctx context.Context) error {
-	if r.tls == nil || r.tls.RPC() == r.rpcBefore || r.next.Member.Step != r.old.Member.Step {
-		return nil // nothing changes, or the cluster has tried the step already (lictor secure)
+	if r.tls == nil || r.tls.RPC() == r.rpcBefore {
+		return nil // the settings for RPC do not change
+	}
+	if r.next.Member.Step != r.old.Member.Step {
+		return nil // the change is a step of "lictor secure", which the cluster has tried already
 	}
 	trial := r.tls.Trial()
-	works, refused := r.callServers(ctx, trial)
-	if len(refused) > 0 && !works {
+	accepted, refused := r.callServers(ctx, trial)
+	if len(refused) > 0 && !accepted {
+		r.a.life.refusedTLS = r.tls.RPC()
 		return fmt.Errorf("with the new TLS settings, no server would talk to this agent any more, and now they do: %s. "+
-			"To change the CA, first give all agents a ca_file with both CAs, and then the new certificates. If the agent has to change all the same, restart it", strings.Join(refused, "; "))
+			"To change the CA, first give all agents a ca_file with both CAs, and then the new certificates. "+
+			"If the agent has to change all the same, restart it",
+			strings.Join(refused, "; "))
+	}
+	// Early means that the new certificate is not valid yet. The trial has then presented the old certificate, so its success
+	// does not confirm the new settings.
+	if accepted && !r.tls.Early() {
+		r.a.life.refusedTLS = tlsutil.Settings{}
+	} else if err := r.checkUnconfirmedTLS(); err != nil {
+		return err
 	}
 	for _, why := range refused {
-		r.report.Warnings = append(r.report.Warnings, "THIS AGENT IS CUT OFF from a server with which it could talk before this reload: "+why)
+		r.report.Warnings = append(r.report.Warnings,
+			"THIS AGENT IS CUT OFF from a server with which it could talk before this reload: "+why)
 	}
 	if !r.old.Node.Server {
 		return nil
 	}
-	callers, plaintext := r.a.servers.WouldRefuse(trial)
+	// The rest warns about incoming calls: about the current callers that the new settings would refuse, and about a new
+	// certificate that the old CAs do not verify (Known is false).
+	callers, plaintext := r.a.role.WouldRefuse(trial)
 	if lost := slices.Concat(agentsAt(r.a.lan, callers), r.withoutCertificate(ctx, trial, plaintext)); len(lost) > 0 {
-		r.report.Warnings = append(r.report.Warnings, fmt.Sprintf("THIS SERVER NOW REFUSES AGENTS that it has accepted until now: %s. They are cut off until they have certificates from a CA in its ca_file",
+		r.report.Warnings = append(r.report.Warnings, fmt.Sprintf(
+			"THIS SERVER NOW REFUSES AGENTS that it has accepted until now: %s. "+
+				"They are cut off until they have certificates from a CA in its ca_file",
 			strings.Join(lost, ", ")))
 	}
-	if !works && !r.tls.Known() {
-		r.report.Warnings = append(r.report.Warnings, "THE NEW CERTIFICATE OF THIS SERVER IS FROM ANOTHER CA. Agents with the old ca_file are cut off until they have a ca_file with the new CA")
+	if !accepted && !r.tls.Known() {
+		r.report.Warnings = append(r.report.Warnings,
+			"THE NEW CERTIFICATE OF THIS SERVER IS FROM ANOTHER CA. "+
+				"Agents with the old ca_file are cut off until they have a ca_file with the new CA")
 	}
 	return nil
 }
 
-// withoutCertificate returns which of the agents at these addresses could not call this server over TLS
-// with the settings of trial, each with the reason. It judges as lictor encryption status does.
+// checkUnconfirmedTLS returns an error if the new settings are too risky to apply without a server that has accepted them.
+func (r *reloading) checkUnconfirmedTLS() error {
+	const otherwise = "If the agent has to change all the same, restart it"
+	switch next := r.tls.RPC(); {
+	// If no settings were refused, refusedTLS is zero. next never equals that, because it has a MinVersion.
+	case next == r.a.life.refusedTLS:
+		return errors.New("the servers have refused these TLS settings before, and none has accepted them since. " + otherwise)
+	case next.VerifyOutgoing && r.tls.TurnsForeign():
+		return errors.New("the new cert_file is not signed by a CA in ca_file, and no server has accepted it. " + otherwise)
+	}
+	return nil
+}
+
+// withoutCertificate lists the agents at addrs that could not call this server over TLS with the settings of trial,
+// each with the reason. It applies the same rules as "lictor encryption status".
 func (r *reloading) withoutCertificate(ctx context.Context, trial *tlsutil.Configurator, addrs []netip.Addr) (list []string) {
 	if len(addrs) == 0 {
 		return nil
@@ -85,9 +119,9 @@ func (r *reloading) withoutCertificate(ctx context.Context, trial *tlsutil.Confi
 	return list
 }
 
-// callServers reports whether the settings of trial work with any other server of this datacenter, and
-// which servers refuse them but accept the present ones, with the reason.
-func (r *reloading) callServers(ctx context.Context, trial *tlsutil.Configurator) (works bool, refused []string) {
+// callServers reports whether any other server of this datacenter accepts the settings of trial. refused lists the
+// servers that refuse these settings but accept the current settings, each with the reason.
+func (r *reloading) callServers(ctx context.Context, trial *tlsutil.Configurator) (accepted bool, refused []string) {
 	a := r.a
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
@@ -102,10 +136,10 @@ func (r *reloading) callServers(ctx context.Context, trial *tlsutil.Configurator
 			if err == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				works = true
+				accepted = true
 				return
 			}
-			if !why.Kind.Encryption() {
+			if !why.Kind.Encryption() { // the failure has nothing to do with TLS: the server may be down
 				return
 			}
 			if _, err := a.conns.Try(ctx, t, a.tls); err == nil {
@@ -117,22 +151,16 @@ func (r *reloading) callServers(ctx context.Context, trial *tlsutil.Configurator
 	}
 	tried.Wait()
 	slices.Sort(refused)
-	return works, refused
+	return accepted, refused
 }
 
-// agentsAt returns the names of the live agents at these addresses, and the address where there is none
-// or more than one.
+// agentsAt returns the name of the live agent at each address. If an address has no live agent, or more than one, the
+// result has the address itself.
 func agentsAt(lan *gossip.Pool, addrs []netip.Addr) []string {
-	names := map[netip.Addr][]string{}
-	for _, m := range lan.Members() {
-		if ip, ok := netip.AddrFromSlice(m.Addr); ok && m.Status == serf.StatusAlive {
-			names[ip.Unmap()] = append(names[ip.Unmap()], m.Name)
-		}
-	}
 	var out []string
 	for _, ip := range addrs {
-		if at := names[ip]; len(at) == 1 {
-			out = append(out, at[0])
+		if at := members.Live(lan.MembersAt(ip)); len(at) == 1 {
+			out = append(out, at[0].Name)
 		} else {
 			out = append(out, ip.String())
 		}

@@ -12,8 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// defaultHTTPPort is the port on which an agent without an HTTP port of its own looks for
-// the API of others.
+// defaultHTTPPort is the port on which this agent probes the API of other agents if it has no HTTP port itself.
 const defaultHTTPPort = 8500
 
 // VerifyEncryption probes what the ports of every live member accept. It returns
@@ -23,11 +22,13 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 		return nil, proof.ErrBusy
 	}
 	defer a.verifying.Unlock()
+	// Before the probes, collect what the agents report about themselves, in two ways at the same time: the statements that
+	// client agents send to the servers, and the rows that come over gossip.
 	var statements wire.EncryptionStatements
-	var stated error
+	var statementsErr error
 	var asked sync.WaitGroup
 	asked.Go(func() {
-		stated = a.RPC(ctx, wire.MethodOperatorEncryptionStatements, &wire.EncryptionRequest{}, &statements)
+		statementsErr = a.RPC(ctx, wire.MethodOperatorEncryptionStatements, &wire.EncryptionRequest{}, &statements)
 	})
 	rows, err := a.gatherer.Rows(ctx)
 	asked.Wait()
@@ -36,7 +37,8 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	}
 	cfg := a.cfg.Load()
 	key, _ := a.lan.Fingerprints()
-	witness := proof.Witness{Node: a.lan.LocalMember().Name, Self: a.localRow, TLS: a.tls, Conns: a.conns, Statements: statements.Statements, Failed: stated}
+	witness := proof.Witness{Node: a.lan.LocalMember().Name, Self: a.localRow, TLS: a.tls, Conns: a.conns,
+		Statements: statements.Statements, Failed: statementsErr}
 	pc := proof.Config{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Key: key, LAN: a.lan, TLS: a.tls, Source: cfg.Network.Source(),
 		HTTPPort: cmp.Or(max(cfg.Ports.HTTP, 0), defaultHTTPPort), HTTPSPort: cfg.Ports.HTTPS,
@@ -45,6 +47,8 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	if a.wan != nil { // an interface with a nil pool would not be nil
 		pc.WAN = a.wan
 	}
+	// Name the peers that this agent is cut off from. It cannot probe them, so the result must not claim to cover the whole
+	// cluster.
 	for _, t := range a.encryptionReport().Troubles {
 		if t.Apart && encryption.IsRecent(t.Last) {
 			pc.Apart = append(pc.Apart, strings.TrimSpace(t.Node+" "+t.Peer)+": "+t.Reason)
@@ -59,8 +63,8 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	return report, nil
 }
 
-// verifyForOthers is VerifyEncryption for an operator who asks through another agent. The result is JSON.
-func (a *Agent) verifyForOthers(ctx context.Context) ([]byte, error) {
+// verifyEncryptionAsJSON is VerifyEncryption for an operator who asks through another agent. The result is JSON.
+func (a *Agent) verifyEncryptionAsJSON(ctx context.Context) ([]byte, error) {
 	report, err := a.VerifyEncryption(ctx, false)
 	if err != nil {
 		return nil, err

@@ -6,11 +6,14 @@ import (
 	"testing"
 
 	"github.com/posener/complete"
+
+	"lictor/command/cli"
+	"lictor/command/clitest"
 )
 
 func TestCompletionOfNames(t *testing.T) {
 	t.Parallel()
-	agent := serveAPI(t, map[string]string{
+	agent := clitest.ServeAPI(t, map[string]string{
 		"GET /v1/catalog/nodes?stale=":               `[{"Node":"n2"},{"Node":"n1"},{"Node":"$(reboot)"},{"Node":"a\nb"},{"Node":"-force"},null]`,
 		"GET /v1/catalog/nodes?dc=dc2&stale=":        `[{"Node":"far"}]`,
 		"GET /v1/agent/members":                      `[{"Name":"n1"},{"Name":"gone"}]`,
@@ -19,8 +22,8 @@ func TestCompletionOfNames(t *testing.T) {
 		"GET /v1/catalog/datacenters":                `["dc1","dc2"]`,
 		"GET /v1/kv/app/?keys=&separator=%2F&stale=": `["app/db/","app/port"]`,
 	})
-	vars := map[string]string{"LICTOR_HTTP_ADDR": agent.addr, "NOBODY": "127.0.0.1:1"}
-	all := commands(&environment{ctx: t.Context(), getenv: func(k string) string { return vars[k] }})
+	vars := map[string]string{"LICTOR_HTTP_ADDR": agent.Addr, "NOBODY": "127.0.0.1:1"}
+	all := commands(&cli.Environment{Ctx: t.Context(), Getenv: func(k string) string { return vars[k] }})
 	for _, tt := range []struct{ command, before, word, want string }{
 		{"health", "", "", "web"},
 		{"health", "web", "", ""},
@@ -36,25 +39,25 @@ func TestCompletionOfNames(t *testing.T) {
 		{"kv delete", "", "refused/", ""},
 	} {
 		made, _ := all[tt.command]()
-		c := made.(*command)
-		a := complete.Args{Completed: words(tt.before), Last: tt.word}
+		c := made.(*cli.Command)
+		a := complete.Args{Completed: clitest.Words(tt.before), Last: tt.word}
 		if n := len(a.Completed); n > 0 {
 			a.LastCompleted = a.Completed[n-1]
 		}
 		got := (&complete.Command{Flags: c.AutocompleteFlags(), Args: c.AutocompleteArgs()}).Predict(a)
-		if !slices.Equal(got, words(tt.want)) {
+		if !slices.Equal(got, clitest.Words(tt.want)) {
 			t.Errorf("%s %s %s: got %q, want %s", tt.command, tt.before, tt.word, got, tt.want)
 		}
 	}
 	for name, make := range all {
 		made, _ := make()
-		c, ok := made.(*command)
+		c, ok := made.(*cli.Command)
 		if !ok {
 			continue
 		}
-		_, in := c.parser()
-		for place := range c.names {
-			if flag, isFlag := strings.CutPrefix(place, "-"); isFlag && in.fs.Lookup(flag) == nil {
+		_, in := c.NewInvocation()
+		for place := range c.Names {
+			if flag, isFlag := strings.CutPrefix(place, "-"); isFlag && in.Flags.Lookup(flag) == nil {
 				t.Errorf("%s has no flag %s", name, place)
 			}
 		}

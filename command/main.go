@@ -1,15 +1,11 @@
-// Package command implements Lictor's command line. A subcommand is a value of type command: it
-// reads its flags, makes one call and prints the answer. command.Run and invocation do what all of
-// them need: they count the arguments, connect, explain errors and close the connection. Outputs and
+// Package command is Lictor's command line: Main, the list of commands, the help, and the completion in shells. Outputs and
 // exit codes are those of Consul's command line, so that existing scripts work.
 //
-// Commands that operate an agent, such as members and join, use invocation.agent. It reaches the
-// agent over its local RPC (127.0.0.1:8400) or over its HTTP API; see target for the choice between
-// the two. Commands that read and write the cluster's data, such as kv and catalog, always use the
-// HTTP API (127.0.0.1:8500); see invocation.api.
+// The commands themselves are in one package for each subject: agent, data, acl, security, operator and takeover. No subject
+// imports another. What they share is in package cli.
 //
-// Other users of the machine can read a command's arguments in the process list. Every secret
-// can therefore also be given in a file, on the standard input or in the environment.
+// Other users of the machine can read a command's arguments in the process list. Every secret can therefore also be given in
+// a file, on the standard input or in the environment.
 package command
 
 import (
@@ -19,85 +15,67 @@ import (
 	"io"
 	"maps"
 	"os"
-	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
-	"github.com/hashicorp/cli"
+	hashicli "github.com/hashicorp/cli"
+	"golang.org/x/term"
+
+	"lictor/command/acl"
+	"lictor/command/agent"
+	"lictor/command/cli"
+	"lictor/command/data"
+	"lictor/command/operator"
+	"lictor/command/security"
+	"lictor/command/takeover"
 )
-
-// consul is the name of a link to this program, or of a copy, that replaces Consul.
-const consul = "consul"
-
-// asConsul reports whether this program was called as consul. Its outputs and file names are
-// then the ones that scripts for Consul expect.
-var asConsul = calledAs(os.Args[0]) == consul
-
-// program and product are the names that help texts, completions and messages use.
-var program, product = names(asConsul)
-
-func names(asConsul bool) (program, product string) {
-	if asConsul {
-		return consul, "Consul"
-	}
-	return "lictor", "Lictor"
-}
-
-// calledAs returns the name of the program at path, without the ending .exe.
-func calledAs(path string) string {
-	name := strings.ToLower(filepath.Base(path))
-	return strings.TrimSuffix(name, ".exe")
-}
-
-// environment is the part of the process that commands may use. Tests replace it.
-type environment struct {
-	ctx    context.Context
-	ui     cli.Ui
-	stdin  io.Reader
-	stdout io.Writer
-	stderr io.Writer
-	getenv func(string) string
-	dial   func(context.Context, target) (agentClient, error)
-	usual  addresses
-
-	// endedBy is the signal that has ended the command, or 0. Main ends the process in the same way, if the command
-	// still returns the exit status for it.
-	endedBy syscall.Signal
-}
 
 // Main runs the command line args (without the program's name) and returns the exit status.
 // It blocks until the command is done. The first interrupt or SIGTERM cancels the command, and
 // a second one kills the process. The commands agent, lock and watch handle signals themselves.
 // If a signal has ended the wait for a lock, Main does not return, but lets that signal end the process.
 func Main(ctx context.Context, args []string) int {
-	env := &environment{
-		ctx: ctx,
-		ui: &cli.ConcurrentUi{Ui: &cli.BasicUi{
-			Reader: os.Stdin, Writer: os.Stdout, ErrorWriter: os.Stderr,
+	return runWithFiles(ctx, args, os.Stdin, os.Stdout, os.Stderr)
+}
+
+// runWithFiles is like Main, with the given standard streams.
+func runWithFiles(ctx context.Context, args []string, stdin io.Reader, stdoutFile *os.File, stderr io.Writer) int {
+	stdout := cli.NewCheckedOutput(stdoutFile)
+	env := &cli.Environment{
+		Ctx: ctx,
+		UI: &hashicli.ConcurrentUi{Ui: &hashicli.BasicUi{
+			Reader: stdin, Writer: stdout, ErrorWriter: stderr,
 		}},
-		stdin:  os.Stdin,
-		stdout: os.Stdout,
-		stderr: os.Stderr,
-		getenv: os.Getenv,
-		dial:   dial,
-		usual:  addresses{rpc: defaultRPCAddr, http: defaultHTTPAddr},
+		Stdin:    stdin,
+		Stdout:   stdout,
+		Stderr:   stderr,
+		Getenv:   os.Getenv,
+		Dial:     cli.Dial,
+		Defaults: cli.Addresses{RPC: cli.DefaultRPCAddr, HTTP: cli.DefaultHTTPAddr},
+
+		OnTerminal: term.IsTerminal(int(stdoutFile.Fd())),
 	}
-	status := run(env, args, os.Stdout, os.Stderr)
-	if s := env.endedBy; s != 0 && status == 128+int(s) { // else something has failed after the signal
+	status := Run(env, args, stdout, stderr)
+	if err := stdout.Err(); err != nil && status == 0 {
+		fmt.Fprintf(stderr, "Error writing the output, which is incomplete: %s\n", err)
+		status = 1
+	}
+	// A command that a signal has stopped can ask for the process to die of that signal; see Invocation.EndBy. If its status
+	// is not 128 plus the signal, something has failed afterwards, and that status is returned instead.
+	if s := env.EndedBy; s != 0 && status == 128+int(s) {
 		dieOf(s)
 	}
 	return status
 }
 
-func run(env *environment, args []string, stdout, stderr io.Writer) int {
-	env.ui = calmUI{env.ui}
+// Run is like Main, in the environment env. Help texts go to stdout, and errors of the command line to stderr.
+func Run(env *cli.Environment, args []string, stdout, stderr io.Writer) int {
+	env.UI = cli.EscapingUI{Ui: env.UI}
 	args = helpArgs(args)
-	if len(args) > 0 && (args[0] == "-v" || args[0] == "-version" || args[0] == "--version") {
+	if len(args) > 0 && slices.Contains(versionFlags, args[0]) {
 		args = append([]string{"version"}, args[1:]...)
 	}
-	c := cli.NewCLI(program, "")
+	c := hashicli.NewCLI(cli.Program, "")
 	c.Args = args
 	c.Commands = commands(env)
 	for short, name := range shortNames {
@@ -107,13 +85,15 @@ func run(env *environment, args []string, stdout, stderr io.Writer) int {
 	c.HelpFunc = overview
 	c.HelpWriter = stdout
 	c.ErrorWriter = stderr
-	if len(args) > 0 && env.getenv("COMP_LINE") == "" { // a shell sets it to ask for completions
+	// Explain an unknown command or a misplaced flag here, with a better message than the library has. Skip this if a shell
+	// asks for completions, which it does by setting COMP_LINE.
+	if len(args) > 0 && env.Getenv("COMP_LINE") == "" {
 		switch first := args[0]; {
 		case !strings.HasPrefix(first, "-") && c.Commands[first] == nil:
 			fmt.Fprintln(stderr, unknownCommand("", first, slices.Collect(maps.Keys(c.Commands))))
 			return 127
 		case strings.HasPrefix(first, "-") && !slices.Contains(topFlags, strings.TrimLeft(first, "-")):
-			fmt.Fprintf(stderr, "Flags come after the command, as in: %s agent -dev\nAll commands: %s help\n", program, program)
+			fmt.Fprintf(stderr, "Flags come after the command, as in: %s agent -dev\nAll commands: %s help\n", cli.Program, cli.Program)
 			return 127
 		}
 	}
@@ -126,35 +106,22 @@ func run(env *environment, args []string, stdout, stderr io.Writer) int {
 }
 
 // commands returns every subcommand by name.
-func commands(env *environment) map[string]cli.CommandFactory {
-	all := map[string]cli.CommandFactory{}
-	for _, c := range append(aclCommands(),
-		agentCommand, completionCommand, encryptionStatusCommand, eventCommand, forceLeaveCommand, infoCommand, joinCommand,
-		keygenCommand, keyringCommand, leaveCommand, membersCommand, monitorCommand, reloadCommand,
-		validateCommand, versionCommand,
-		kvGetCommand, kvPutCommand, kvDeleteCommand, kvExportCommand, kvImportCommand,
-		catalogDatacentersCommand, catalogNodesCommand, catalogServicesCommand,
-		healthCommand, servicesRegisterCommand, servicesDeregisterCommand, maintCommand, rttCommand, watchCommand, lockCommand, debugCommand,
-		raftListPeersCommand, raftRemovePeerCommand, raftTransferLeaderCommand,
-		autopilotGetConfigCommand, autopilotSetConfigCommand, autopilotStateCommand, usageInstancesCommand,
-		areaCreateCommand, areaDeleteCommand, areaJoinCommand, areaListCommand, areaMembersCommand, areaUpdateCommand,
-		snapshotSaveCommand, snapshotListCommand, snapshotRestoreCommand, snapshotInspectCommand, snapshotDecodeCommand,
-		secureCommand, takeoverCommand, evictCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
-		authorityStatusCommand, authorityCreateCommand, authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
-		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
-		loginCommand, logoutCommand,
+func commands(env *cli.Environment) map[string]hashicli.CommandFactory {
+	all := map[string]hashicli.CommandFactory{}
+	for _, c := range slices.Concat(
+		agent.Commands(), data.Commands(), acl.Commands(), security.Commands(), operator.Commands(), takeover.Commands(),
+		[]*cli.Command{completionCommand, versionCommand},
 	) {
-		c := *c
-		c.env = env
-		all[c.name] = func() (cli.Command, error) { return &c, nil }
+		bound := c.WithEnvironment(env)
+		all[c.Name] = func() (hashicli.Command, error) { return bound, nil }
 	}
 	for name, synopsis := range groups {
-		all[name] = func() (cli.Command, error) { return &group{env, name, synopsis}, nil }
+		all[name] = func() (hashicli.Command, error) { return &group{env, name, synopsis}, nil }
 	}
 	return all
 }
 
-// shortNames are other names of commands, which people try first. Help texts do not list them.
+// shortNames are aliases of commands, which people are likely to try. Help texts do not list them.
 var shortNames = map[string]string{"tls inspect": "tls cert inspect"}
 
 // otherNames maps names that people know from other programs to the command to suggest.
@@ -173,6 +140,9 @@ var missingCommands = map[string]string{
 	"peering": peering, "services export": peering,
 	"exec": "", "resource": "",
 }
+
+// versionFlags stand for the command version.
+var versionFlags = []string{"-v", "-version", "--version"}
 
 // topFlags are the flags that work without a command.
 var topFlags = []string{"h", "help", "autocomplete-install", "autocomplete-uninstall"}
@@ -205,28 +175,20 @@ var groups = map[string]string{
 
 // group is a command that only has subcommands. Without one it prints its help and fails.
 type group struct {
-	env            *environment
+	env            *cli.Environment
 	name, synopsis string
 }
 
 func (g *group) Run(args []string) int {
 	if len(args) == 0 {
-		return cli.RunResultHelp
+		return hashicli.RunResultHelp
 	}
-	g.env.ui.Error(unknownCommand(g.name, args[0], slices.Collect(maps.Keys(commands(g.env)))))
+	g.env.UI.Error(unknownCommand(g.name, args[0], slices.Collect(maps.Keys(commands(g.env)))))
 	return 1
 }
 
 func (g *group) Synopsis() string { return g.synopsis }
 
 func (g *group) Help() string {
-	return "Usage: " + program + " " + g.name + " <subcommand> [options]\n\n  " + g.synopsis + "."
-}
-
-// untilSignal returns a context that ends at the first interrupt or SIGTERM. Their default
-// handling is then restored, so that a second one kills the process.
-func untilSignal(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop)
-	return ctx, stop
+	return "Usage: " + cli.Program + " " + g.name + " <subcommand> [options]\n\n  " + g.synopsis + "."
 }

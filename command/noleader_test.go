@@ -11,6 +11,9 @@ import (
 
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/command/cli"
+	"lictor/command/clitest"
 )
 
 // serverMembers returns the members of a cluster with total servers. The first up of them
@@ -37,26 +40,23 @@ func voters(n int) []*api.RaftServer {
 	return out
 }
 
-func TestQuorum(t *testing.T) {
-	client := &api.AgentMember{Name: "c", Status: int(serf.StatusAlive), Tags: map[string]string{"role": "node", "id": "id-c"}}
-	replica := &api.RaftServer{ID: "id-r", Node: "r"}
-	for name, c := range map[string]struct {
-		members []*api.AgentMember
-		voters  []*api.RaftServer
-		want    string
-	}{
-		"too few":                    {append(serverMembers(1, 3, "3"), client), voters(3), "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
-		"too few of five":            {serverMembers(2, 5, ""), append(voters(5), replica), "2 of 5 servers are up, 3 are needed. Start s3, s4 and s5."},
-		"never seen since a start":   {serverMembers(1, 1, ""), voters(3), "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
-		"an election":                {serverMembers(2, 3, ""), voters(3), "2 of 3 servers are up, which is enough to elect a leader. Try again in a few seconds."},
-		"not founded":                {serverMembers(2, 2, "3"), nil, "2 of 3 servers are up, and bootstrap_expect waits for all of them."},
-		"nobody founds":              {serverMembers(2, 2, ""), nil, "Set bootstrap_expect on every server"},
-		"all down":                   {append(serverMembers(0, 2, ""), client), voters(2), "no server is up. Start s1 and s2."},
-		"a client that never joined": {[]*api.AgentMember{client}, nil, "this agent knows no server. Join a cluster with lictor join"},
-	} {
-		if got := quorum(c.members, c.voters); !strings.Contains(got, c.want) {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+// On a server that is cut off, gossip takes the other servers for failed. No command tells the operator to start them.
+func TestCommandsOnAServerThatIsCutOff(t *testing.T) {
+	const problem = `{"Problems":[{"Kind":"cut-off","Text":"s1 is cut off.","Advice":"Check the network."}]}`
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/v1/agent/members":
+			_ = json.NewEncoder(w).Encode(serverMembers(1, 3, ""))
+		case cli.FailingPath:
+			fmt.Fprint(w, problem)
+		default:
+			http.Error(w, "No cluster leader", http.StatusInternalServerError)
 		}
+	}))
+	t.Cleanup(srv.Close)
+	got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": srv.URL}, "kv", "get", "a")
+	if want := "No cluster leader: s1 is cut off. Check the network.\n"; got.Status != 1 || got.ErrOut != want {
+		t.Errorf("%+v, want %q", got, want)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestWithoutALeaderTheCommandSaysWhy(t *testing.T) {
 		{"boom", "kv get a", "Error querying agent: Unexpected response code: 500 (boom)\n"},
 	} {
 		answer.Store(c.answer)
-		if got := lictor(t, nil, vars, strings.Fields(c.args)...); got.status != 1 || got.errOut != c.want {
+		if got := clitest.Run(t, nil, vars, strings.Fields(c.args)...); got.Status != 1 || got.ErrOut != c.want {
 			t.Errorf("%s: %+v, want %q", c.args, got, c.want)
 		}
 	}

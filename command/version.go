@@ -4,37 +4,41 @@ import (
 	"flag"
 	"fmt"
 
+	"lictor/command/cli"
 	"lictor/version"
 )
 
-var versionCommand = &command{
-	name:     "version",
-	synopsis: "Print the version",
-	example:  "version -format=json",
-	about:    "Prints the version of this program, the date on which it was built, the versions of the gossip protocol that it supports, and its cryptographic module with the mode of FIPS 140-3.",
-	define: func(fs *flag.FlagSet) action {
-		format := formatFlag(fs)
-		return func(in *invocation) int {
+var versionCommand = &cli.Command{
+	Name:    "version",
+	Summary: "Print the version",
+	Example: "version -format=json",
+	About: "Prints the version of this program, the date on which it was built, the versions of the gossip protocol that it " +
+		"supports, and its cryptographic module with the mode of FIPS 140-3.",
+	Define: func(fs *flag.FlagSet) cli.Action {
+		format := cli.FormatFlag(fs)
+		return func(in *cli.Invocation) int {
 			v := version.Get()
+			// If the program was called as consul, both formats lead with version.Level, the Consul version that Lictor
+			// announces, and add Lictor's own version.
 			if *format == "json" {
 				text := versionJSON{
 					Version: v.Version, Revision: v.Revision, Prerelease: v.Prerelease, BuildDate: v.BuildDate,
 					RPC:    protocolRange{version.ProtocolDefault, version.ProtocolMin, version.ProtocolMax},
 					Crypto: version.Crypto(),
 				}
-				if asConsul {
+				if cli.AsConsul {
 					text.Version, text.Prerelease, text.Lictor = version.Level, "", version.String()
 				}
-				return in.printJSON(text, 3)
+				return in.PrintJSON(text, 3)
 			}
-			if asConsul {
-				in.ui.Output("Consul v" + version.Level)
+			if cli.AsConsul {
+				in.UI.Output("Consul v" + version.Level)
 			}
-			in.ui.Output("Lictor v" + version.String())
-			in.ui.Output("Build Date " + v.BuildDate)
-			in.ui.Output(fmt.Sprintf("Protocol %d spoken by default, understands %d to %d (agents use the highest that all of them speak)",
+			in.UI.Output("Lictor v" + version.String())
+			in.UI.Output("Build Date " + v.BuildDate)
+			in.UI.Output(fmt.Sprintf("Protocol %d spoken by default, understands %d to %d (agents use the highest that all of them speak)",
 				version.ProtocolDefault, version.ProtocolMin, version.ProtocolMax))
-			return in.print(version.Crypto().String() + "\n")
+			return in.Print(version.Crypto().String() + "\n")
 		}
 	},
 }

@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"encoding/base64"
 	"net"
 	"strings"
 	"sync"
@@ -12,13 +13,15 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/localrpc"
+	"lictor/command/cli"
+	"lictor/command/clitest"
 	"lictor/rpc/wire"
 )
 
 // neighbour is an agent of the test's machine, with an HTTP API and perhaps a local RPC.
 type neighbour struct {
 	localrpc.Backend // nil: other methods are not called
-	*fakeAPI
+	*clitest.FakeAPI
 	name string
 	rpc  string      // the address of the local RPC
 	slow atomic.Bool // the next answer of Describe is late
@@ -29,9 +32,9 @@ type neighbour struct {
 
 func (n *neighbour) Describe() *localrpc.Agent {
 	if n.slow.Swap(false) {
-		time.Sleep(askTimeout + 100*time.Millisecond)
+		time.Sleep(cli.IdentifyTimeout + 100*time.Millisecond)
 	}
-	return &localrpc.Agent{Name: n.name, ID: "id of " + n.name, HTTP: []string{strings.TrimPrefix(n.addr, "http://")}}
+	return &localrpc.Agent{Name: n.name, ID: "id of " + n.name, HTTP: []string{strings.TrimPrefix(n.Addr, "http://")}}
 }
 
 func (n *neighbour) Members(bool) []serf.Member {
@@ -53,15 +56,15 @@ func (n *neighbour) Encryption(context.Context, wire.EncryptionRequest, bool) (*
 func (n *neighbour) hasLeft() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.left || strings.Contains(strings.Join(n.requests(), "\n"), "PUT /v1/agent/leave")
+	return n.left || strings.Contains(strings.Join(n.Requests(), "\n"), "PUT /v1/agent/leave")
 }
 
 func startNode(t *testing.T, name string, withRPC bool) *neighbour {
 	t.Helper()
-	n := &neighbour{name: name, fakeAPI: serveAPI(t, map[string]string{
+	n := &neighbour{name: name, FakeAPI: clitest.ServeAPI(t, map[string]string{
 		"GET /v1/agent/self":                 `{"Config":{"NodeName":"` + name + `","NodeID":"id of ` + name + `"}}`,
 		"GET /v1/agent/members?segment=_all": `[{"Name":"` + name + `","Addr":"127.0.0.1"}]`,
-		"GET /v1/kv/who":                     `[{"Key":"who","Value":"` + kvText([]byte(name), true) + `"}]`,
+		"GET /v1/kv/who":                     `[{"Key":"who","Value":"` + base64.StdEncoding.EncodeToString([]byte(name)) + `"}]`,
 		"PUT /v1/kv/who":                     "true",
 		"PUT /v1/agent/leave":                "",
 	})}
@@ -89,7 +92,7 @@ func startNode(t *testing.T, name string, withRPC bool) *neighbour {
 func TestAllCommandsUseOneAgent(t *testing.T) {
 	production, mine := startNode(t, "production", true), startNode(t, "mine", true)
 	noRPC := startNode(t, "no-rpc", false)
-	none := &neighbour{fakeAPI: &fakeAPI{addr: "http://127.0.0.1:1"}, rpc: "127.0.0.1:1"}
+	none := &neighbour{FakeAPI: &clitest.FakeAPI{Addr: "http://127.0.0.1:1"}, rpc: "127.0.0.1:1"}
 	for name, c := range map[string]struct {
 		rpc, http *neighbour // who has the default addresses
 		vars      map[string]string
@@ -100,28 +103,28 @@ func TestAllCommandsUseOneAgent(t *testing.T) {
 		"without a local RPC":           {none, noRPC, nil, noRPC, false},
 		"without an API":                {mine, none, nil, mine, false},
 		"the ports of two":              {production, noRPC, nil, noRPC, true},
-		"the address of an API":         {production, production, map[string]string{"CONSUL_HTTP_ADDR": noRPC.addr}, noRPC, true},
-		"the address of the only API":   {mine, mine, map[string]string{"LICTOR_HTTP_ADDR": mine.addr}, mine, false},
+		"the address of an API":         {production, production, map[string]string{"CONSUL_HTTP_ADDR": noRPC.Addr}, noRPC, true},
+		"the address of the only API":   {mine, mine, map[string]string{"LICTOR_HTTP_ADDR": mine.Addr}, mine, false},
 		"the address of a local RPC":    {production, production, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, mine, true},
 		"the address of the only RPC":   {mine, mine, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, mine, false},
 		"a local RPC that is not there": {none, noRPC, map[string]string{"LICTOR_RPC_ADDR": none.rpc}, nil, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run := func(args string) outcome {
-				env := &environment{ctx: t.Context(), dial: dial, usual: addresses{c.rpc.rpc, strings.TrimPrefix(c.http.addr, "http://")}}
-				return runIn(env, c.vars, strings.Fields(args)...)
+			run := func(args string) clitest.Outcome {
+				env := &cli.Environment{Ctx: t.Context(), Dial: cli.Dial, Defaults: cli.Addresses{RPC: c.rpc.rpc, HTTP: strings.TrimPrefix(c.http.Addr, "http://")}}
+				return clitest.RunIn(env, c.vars, strings.Fields(args)...)
 			}
 			if c.want == nil { // only members fails: the user did not name an API
-				if got := run("members"); got.status != 1 || !strings.Contains(got.errOut, "No agent answers") {
+				if got := run("members"); got.Status != 1 || !strings.Contains(got.ErrOut, "No agent answers") {
 					t.Errorf("members: %+v", got)
 				}
 				return
 			}
-			if got := run("members"); !strings.Contains(got.out, "\n"+c.want.name+" ") || got.errOut != "" {
+			if got := run("members"); !strings.Contains(got.Out, "\n"+c.want.name+" ") || got.ErrOut != "" {
 				t.Errorf("members: %+v", got)
 			}
 			if c.http != none {
-				if got := run("kv get who"); got.out != c.want.name+"\n" || got.errOut != "" {
+				if got := run("kv get who"); got.Out != c.want.name+"\n" || got.ErrOut != "" {
 					t.Errorf("kv get: %+v", got)
 				}
 			}
@@ -130,8 +133,8 @@ func TestAllCommandsUseOneAgent(t *testing.T) {
 					continue
 				}
 				got := run(change)
-				named := strings.Contains(got.errOut, "This command goes to "+c.want.name+" at ")
-				if got.status != 0 || named != (c.several || change == "leave") || strings.Contains(got.errOut, "Several") != c.several || !named && got.errOut != "" {
+				named := strings.Contains(got.ErrOut, "This command goes to "+c.want.name+" at ")
+				if got.Status != 0 || named != (c.several || change == "leave") || strings.Contains(got.ErrOut, "Several") != c.several || !named && got.ErrOut != "" {
 					t.Errorf("%s: %+v", change, got)
 				}
 			}
@@ -151,18 +154,18 @@ func TestVariablesThatNameTwoAgents(t *testing.T) {
 		vars         map[string]string
 		args, errOut string
 	}{
-		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": a.rpc}, "members", ""},
-		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members -rpc-addr=" + b.rpc, ""},
-		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "LICTOR_HTTP_ADDR and LICTOR_RPC_ADDR name different agents. This command uses LICTOR_HTTP_ADDR"},
-		{map[string]string{"CONSUL_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "This command uses LICTOR_RPC_ADDR"},
-		{map[string]string{"CONSUL_HTTP_ADDR": a.addr, "LICTOR_RPC_ADDR": b.rpc}, "kv get who", "This command uses CONSUL_HTTP_ADDR"},
-		{map[string]string{"LICTOR_HTTP_ADDR": a.addr, "CONSUL_HTTP_ADDR": b.addr}, "reload", "This command goes to a at " + a.addr + " (LICTOR_HTTP_ADDR)."},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.Addr, "LICTOR_RPC_ADDR": a.rpc}, "members", ""},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.Addr, "LICTOR_RPC_ADDR": b.rpc}, "members -rpc-addr=" + b.rpc, ""},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.Addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "LICTOR_HTTP_ADDR and LICTOR_RPC_ADDR name different agents. This command uses LICTOR_HTTP_ADDR"},
+		{map[string]string{"CONSUL_HTTP_ADDR": a.Addr, "LICTOR_RPC_ADDR": b.rpc}, "members", "This command uses LICTOR_RPC_ADDR"},
+		{map[string]string{"CONSUL_HTTP_ADDR": a.Addr, "LICTOR_RPC_ADDR": b.rpc}, "kv get who", "This command uses CONSUL_HTTP_ADDR"},
+		{map[string]string{"LICTOR_HTTP_ADDR": a.Addr, "CONSUL_HTTP_ADDR": b.Addr}, "reload", "This command goes to a at " + a.Addr + " (LICTOR_HTTP_ADDR)."},
 		// The agent at the default address must not take the place of one that is down.
 		{map[string]string{"LICTOR_RPC_ADDR": "127.0.0.1:1"}, "maint -enable", "No agent answers at 127.0.0.1:1"},
 		{map[string]string{"LICTOR_RPC_ADDR": "127.0.0.1:1"}, "leave -token=t", "No agent answers at 127.0.0.1:1"},
 	} {
-		env := &environment{ctx: t.Context(), dial: dial, usual: addresses{a.rpc, strings.TrimPrefix(a.addr, "http://")}}
-		if got := runIn(env, tt.vars, words(tt.args)...); !strings.Contains(got.errOut, tt.errOut) || tt.errOut == "" && got.errOut != "" {
+		env := &cli.Environment{Ctx: t.Context(), Dial: cli.Dial, Defaults: cli.Addresses{RPC: a.rpc, HTTP: strings.TrimPrefix(a.Addr, "http://")}}
+		if got := clitest.RunIn(env, tt.vars, clitest.Words(tt.args)...); !strings.Contains(got.ErrOut, tt.errOut) || tt.errOut == "" && got.ErrOut != "" {
 			t.Errorf("%v %s: %+v", tt.vars, tt.args, got)
 		}
 	}
@@ -172,8 +175,8 @@ func TestSlowAgentIsNotReplacedByAnother(t *testing.T) {
 	t.Parallel()
 	production, mine := startNode(t, "production", true), startNode(t, "mine", true)
 	mine.slow.Store(true)
-	env := &environment{ctx: t.Context(), dial: dial, usual: addresses{production.rpc, strings.TrimPrefix(production.addr, "http://")}}
-	if got := runIn(env, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, "kv", "get", "who"); got.out != "mine\n" {
+	env := &cli.Environment{Ctx: t.Context(), Dial: cli.Dial, Defaults: cli.Addresses{RPC: production.rpc, HTTP: strings.TrimPrefix(production.Addr, "http://")}}
+	if got := clitest.RunIn(env, map[string]string{"LICTOR_RPC_ADDR": mine.rpc}, "kv", "get", "who"); got.Out != "mine\n" {
 		t.Errorf("%+v", got)
 	}
 }

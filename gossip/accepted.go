@@ -8,10 +8,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// accepted remembers what members announced when mergeRules accepted them. memberlist hears of each
-// member many times. Without accepted, Serf would decode the same tags each time, and mergeRules would
-// check them again. accepted is memberlist's delegate, and passes only news on to Serf's.
-type accepted struct {
+// acceptedCache remembers what each member announced when mergeRules accepted it. memberlist receives the same
+// announcement many times. Without the cache, Serf would decode the same tags each time, and mergeRules would check
+// them again. acceptedCache is memberlist's alive and merge delegate, and passes only changed announcements on to
+// Serf's delegates.
+type acceptedCache struct {
 	alive memberlist.AliveDelegate
 	merge memberlist.MergeDelegate
 
@@ -22,7 +23,7 @@ type accepted struct {
 // announcement is everything about a member that mergeRules looks at.
 type announcement struct {
 	addr netip.AddrPort
-	tags string // as memberlist has them
+	tags string // encoded, as in memberlist.Node.Meta
 	left bool
 }
 
@@ -32,8 +33,8 @@ func announcementOf(n *memberlist.Node) announcement {
 }
 
 // NotifyAlive implements memberlist.AliveDelegate.
-func (a *accepted) NotifyAlive(n *memberlist.Node) error {
-	if a.has(n) {
+func (a *acceptedCache) NotifyAlive(n *memberlist.Node) error {
+	if a.isUnchanged(n) {
 		return nil
 	}
 	err := a.alive.NotifyAlive(n)
@@ -43,24 +44,27 @@ func (a *accepted) NotifyAlive(n *memberlist.Node) error {
 	return err
 }
 
-// NotifyMerge implements memberlist.MergeDelegate. It remembers nobody, because two of
-// the nodes may have the same ID. NotifyAlive finds that, when it checks them one by one.
-func (a *accepted) NotifyMerge(nodes []*memberlist.Node) error {
-	news := slices.DeleteFunc(slices.Clone(nodes), a.has)
-	if len(news) == 0 {
+// NotifyMerge implements memberlist.MergeDelegate. It caches nothing, because two of the nodes may have the same ID.
+// NotifyAlive detects that when it checks the nodes one by one.
+func (a *acceptedCache) NotifyMerge(nodes []*memberlist.Node) error {
+	changed := slices.DeleteFunc(slices.Clone(nodes), a.isUnchanged)
+	if len(changed) == 0 {
 		return nil
 	}
-	return a.merge.NotifyMerge(news)
+	return a.merge.NotifyMerge(changed)
 }
 
-func (a *accepted) has(n *memberlist.Node) bool {
+// isUnchanged reports whether n announces the same as when it was last accepted.
+func (a *acceptedCache) isUnchanged(n *memberlist.Node) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	last, ok := a.nodes[n.Name]
 	return ok && last == announcementOf(n)
 }
 
-func (a *accepted) add(n *memberlist.Node) {
+// add records an accepted announcement. The cache has the same size limit as mergeRules.owners, and starts empty when it is
+// full.
+func (a *acceptedCache) add(n *memberlist.Node) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.nodes == nil || len(a.nodes) >= maxOwners {
@@ -69,8 +73,8 @@ func (a *accepted) add(n *memberlist.Node) {
 	a.nodes[n.Name] = announcementOf(n)
 }
 
-// forget has mergeRules look at every member again.
-func (a *accepted) forget() {
+// reset empties the cache, so that mergeRules checks every member again.
+func (a *acceptedCache) reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.nodes = nil

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 )
 
 // tagsDecoder stands in for Serf's delegate. The tags of a node are only its ID.

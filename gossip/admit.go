@@ -6,29 +6,31 @@ import (
 	"slices"
 	"sync"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
-// maxStreams limits the open incoming streams of members, and separately those of
-// strangers. A stream lasts for one exchange, for which memberlist allows 10 s. Pools of
-// thousands of members need far fewer. At the limit, the oldest stream of the busiest
-// address is closed for a new one.
+// This file decides which incoming TCP streams the link accepts. Any host can connect to the gossip port, so the link checks
+// the address and limits the open streams before it reads from them.
+
+// maxStreams limits the open incoming streams of members, and separately those of all other addresses. A stream lasts
+// for one exchange, for which memberlist allows 10 s. Pools of thousands of members need far fewer streams. At the
+// limit, a new stream evicts the oldest stream of the busiest address.
 const maxStreams = 1024
 
 const (
-	notAllowed = "its address is not in serf_lan_allowed_cidrs / serf_wan_allowed_cidrs"
-	tooMany    = "too many gossip streams are open"
+	reasonNotAllowed     = "its address is not in serf_lan_allowed_cidrs / serf_wan_allowed_cidrs"
+	reasonTooManyStreams = "too many gossip streams are open"
 )
 
+// permits reports whether addr is in one of the allowed networks. If none are configured, every address is permitted.
 func (l *link) permits(addr netip.Addr) bool {
 	return len(l.allowed) == 0 || slices.ContainsFunc(l.allowed, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// countedBy returns the address by which streams from addr are counted, and whether it is
-// a member's. A member counts by its full address, because a whole datacenter may share
-// one IPv6 network.
-func (l *link) countedBy(addr netip.Addr) (from netip.Addr, member bool) {
-	if _, member = l.directory.find(addr); member {
+// quotaAddr returns the address under which limits count a peer, and whether the peer is a member. A member counts
+// under its full address, because a whole datacenter may share one IPv6 network. Other peers count under their network.
+func (l *link) quotaAddr(addr netip.Addr) (from netip.Addr, member bool) {
+	if _, member = l.index.memberAt(addr); member {
 		return addr, true
 	}
 	return connlimit.Network(addr), false
@@ -40,13 +42,13 @@ func (l *link) admit(c net.Conn) *stream {
 	addr := connlimit.AddrPort(c.RemoteAddr()).Addr()
 	if !l.permits(addr) {
 		c.Close()
-		l.streamRefused(c, notAllowed)
+		l.streamRefused(c, reasonNotAllowed)
 		return nil
 	}
-	from, member := l.countedBy(addr)
-	open := &l.strangers
+	from, member := l.quotaAddr(addr)
+	open := &l.nonMemberStreams
 	if member {
-		open = &l.members
+		open = &l.memberStreams
 	}
 	counted := &countedConn{Conn: c}
 	counted.done = sync.OnceFunc(func() {
@@ -56,16 +58,16 @@ func (l *link) admit(c net.Conn) *stream {
 	})
 	l.mu.Lock()
 	open.Add(from, counted)
-	var out *countedConn
+	var evicted *countedConn
 	if open.Len() > maxStreams {
-		out = open.Evict()
+		evicted = open.Evict()
 	}
 	l.mu.Unlock()
-	if out != nil {
-		out.Close()
-		l.streamRefused(out, tooMany)
+	if evicted != nil {
+		evicted.Close()
+		l.streamRefused(evicted, reasonTooManyStreams)
 	}
-	return newStream(l, counted, holder{from, member}, true)
+	return newStream(l, counted, quotaKey{from, member}, true)
 }
 
 func (l *link) streamRefused(c net.Conn, reason string) {

@@ -241,9 +241,9 @@ func TestEndlessPlaintext(t *testing.T) {
 		t.Errorf("%d MiB were taken: %v", sent>>20, err)
 	}
 	expect.Eventually(t, "nothing to be held", func() bool {
-		p.link.collected.mu.Lock()
-		defer p.link.collected.mu.Unlock()
-		return p.link.collected.all == 0 && len(p.link.collected.by) == 0
+		p.link.buffered.mu.Lock()
+		defer p.link.buffered.mu.Unlock()
+		return p.link.buffered.total == 0 && len(p.link.buffered.byPeer) == 0
 	})
 }
 
@@ -296,7 +296,7 @@ func TestLibraryLinesAreLimited(t *testing.T) {
 		for range 10_000 {
 			w.Print("[ERR] memberlist: Too many pending push/pull requests")
 		}
-		if n := strings.Count(out.String(), "\n"); n > 2*othersBurst {
+		if n := strings.Count(out.String(), "\n"); n > 2*generalBurst {
 			t.Errorf("%d lines", n)
 		}
 		expect.Eventually(t, "a line to say what was left out", func() bool {
@@ -374,10 +374,17 @@ func TestApplyWhileItEnds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p.loops.Go(func() { time.Sleep(100 * time.Millisecond) }) // so that Shutdown has to wait
-		go p.Shutdown()
-		time.Sleep(500 * time.Millisecond)
-		change.Apply()
+		applied, ended := make(chan struct{}), make(chan error)
+		p.loops.Go(func() { <-applied }) // so that Shutdown has to wait
+		go func() { ended <- p.Shutdown() }()
+		<-p.Done()
+		if err := change.Apply(); err != nil || p.Posture() != change.To {
+			t.Errorf("the posture is %s, want %s: %v", p.Posture(), change.To, err)
+		}
+		close(applied)
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
 	})
 }
 
@@ -392,7 +399,7 @@ func TestOpenLeavesNoFiles(t *testing.T) {
 		p.Shutdown()
 		t.Fatal("it started")
 	}
-	for _, path := range []string{c.Keyring.Path, c.marker()} {
+	for _, path := range []string{c.Keyring.Path, c.markerPath()} {
 		if _, err := os.Stat(path); err == nil {
 			t.Errorf("%s was left behind", path)
 		}
@@ -414,7 +421,7 @@ func TestStreamFromBeforeStrict(t *testing.T) {
 		expect.Eventually(t, "the stream to be open", func() bool {
 			p.link.mu.Lock()
 			defer p.link.mu.Unlock()
-			return p.link.strangers.Len()+p.link.members.Len() == 1
+			return p.link.nonMemberStreams.Len()+p.link.memberStreams.Len() == 1
 		})
 		reconfigure(t, p, "strict")
 		evil := pushState{Name: "evil", Addr: net.IPv4(127, 0, 0, 1).To4(), Port: 9, Incarnation: 1, Vsn: []uint8{1, 5, 2, 2, 5, 4},

@@ -12,17 +12,17 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file drops messages that make an impossible claim about a member, before memberlist
-// sees them. They would do lasting harm:
+// This file drops messages that make an impossible claim about a member, before memberlist sees them. Such messages
+// would do lasting harm:
 //
-//   - If two messages about a member differ, the one with the higher incarnation counts. A
-//     member contradicts a lie with the next incarnation. After the highest one there is no
-//     next, so such a lie, for example about the member's port or role, would last as long as
-//     the pool.
-//   - Members exchange their state only if the versions of all members are compatible. One
-//     invented member with incompatible versions would keep every new member from joining.
+//   - If two messages about a member differ, the one with the higher incarnation wins. A member refutes a false message
+//     with the next incarnation. The highest incarnation has no successor, so a forged message with it, for example
+//     about the member's port or role, would last as long as the pool.
+//   - Members exchange their state only if the protocol versions of all members are compatible. One forged member with
+//     incompatible versions would keep every new member from joining.
 //
-// memberlist shows no delegate an incarnation, so these messages are decoded here and again there.
+// memberlist passes no incarnation to its delegates. So this file decodes the messages, and memberlist decodes them
+// again.
 
 // pushHeader and pushState are memberlist's messages in an exchange of the whole state
 // (push/pull): a header, and an entry for each member.
@@ -58,30 +58,35 @@ type claim struct {
 	Vsn         []uint8 // minimum, maximum and current version of memberlist, and of Serf
 }
 
-// possible reports whether a claim can be true. The limit for incarnations is the number of
-// seconds since 1970. It grows faster than the incarnations of real members, so a member can
-// contradict a lie just below the limit one second later.
+// possible reports whether a claim can be true. The limit for incarnations is the number of seconds since 1970. It
+// grows faster than the incarnations of real members, so a member can refute a forged incarnation just below the limit
+// one second later.
 func (c claim) possible() bool {
-	if int64(c.Incarnation) > max(time.Now().Unix(), firstTime/1000) {
+	if int64(c.Incarnation) > max(time.Now().Unix(), minClockMillis/1000) {
 		return false
 	}
-	return len(c.Vsn) < 6 || // it says nothing about versions, or memberlist refuses it
-		fits(c.Vsn[:3], memberlist.ProtocolVersion2Compatible, memberlist.ProtocolVersionMin, memberlist.ProtocolVersionMax) &&
-			fits(c.Vsn[3:6], serfVersion, serf.ProtocolVersionMin, serf.ProtocolVersionMax)
+	if len(c.Vsn) < 6 {
+		return true // the message has no versions, or memberlist refuses it
+	}
+	memberlistIsCompatible := versionsCompatible(c.Vsn[:3],
+		memberlist.ProtocolVersion2Compatible, memberlist.ProtocolVersionMin, memberlist.ProtocolVersionMax)
+	serfIsCompatible := versionsCompatible(c.Vsn[3:6], serfVersion, serf.ProtocolVersionMin, serf.ProtocolVersionMax)
+	return memberlistIsCompatible && serfIsCompatible
 }
 
-// serfVersion is the one that Lictor and Consul speak.
+// serfVersion is the version of Serf's protocol that Lictor and Consul use.
 const serfVersion = 4
 
-// fits reports whether a member understands our version, and whether we understand its.
-func fits(v []uint8, ours, least, highest uint8) bool {
-	return v[0] <= ours && ours <= v[1] && least <= v[2] && v[2] <= highest
+// versionsCompatible reports whether a member supports our version, and whether we support the version that the member
+// uses. v has the member's minimum, maximum and current version.
+func versionsCompatible(v []uint8, ours, lowest, highest uint8) bool {
+	return v[0] <= ours && ours <= v[1] && lowest <= v[2] && v[2] <= highest
 }
 
-// believable reports whether all claims in a packet are possible. It accepts messages that it
-// cannot read, because memberlist refuses them and logs that.
-func believable(b []byte) bool {
-	return every(b, 0, func(kind byte, body []byte) bool {
+// claimsPossible reports whether all claims in a packet are possible. It accepts messages that it cannot read, because
+// memberlist refuses them and logs that. It refuses a packet that is nested too deeply or cannot be decompressed.
+func claimsPossible(b []byte) bool {
+	return everyMessage(b, 0, func(kind byte, body []byte) bool {
 		switch kind {
 		case msgSuspect, msgDead:
 			var m struct{ Incarnation uint32 }
@@ -94,9 +99,10 @@ func believable(b []byte) bool {
 	})
 }
 
-// sift returns a message of a stream without the impossible members of a push/pull exchange.
-// It calls refused for each of them.
-func sift(r io.Reader, refused func()) (io.Reader, error) {
+// filterStream returns a reader for the message of a stream. If the message is a push/pull, the entries with impossible claims
+// are removed. filterStream calls onDropped for each removed entry, and onKept for each other entry. It returns an error for a
+// message that is compressed twice, and for a message to Serf.
+func filterStream(r io.Reader, onKept func(pushState), onDropped func()) (io.Reader, error) {
 	in := bufio.NewReader(r)
 	kind, err := in.ReadByte()
 	if err != nil {
@@ -110,7 +116,8 @@ func sift(r io.Reader, refused func()) (io.Reader, error) {
 		kind = b[0]
 		in.Reset(bytes.NewReader(b[1:]))
 	}
-	if kind == msgCompressed { // memberlist would unpack it, and believe what is in it
+	if kind == msgCompressed {
+		// The decompressed message is compressed again. memberlist would decompress it, and accept its content unchecked.
 		return nil, errors.New("a message is compressed twice")
 	}
 	if kind == msgUser {
@@ -132,14 +139,15 @@ func sift(r io.Reader, refused func()) (io.Reader, error) {
 			return nil, err
 		}
 		if !(claim{s.Incarnation, s.Vsn}).possible() {
-			refused()
+			onDropped()
 			continue
 		}
+		onKept(s)
 		nodes++
 		if err := enc.Encode(s); err != nil {
 			return nil, err
 		}
-		if states.Len() > 2*maxFrame { // an empty entry takes one byte there, and many here
+		if states.Len() > 2*maxFrame { // an empty entry takes one byte on the wire, and many when it is encoded again
 			return nil, errors.New("a list of members is too large")
 		}
 	}

@@ -123,7 +123,7 @@ func TestSift(t *testing.T) {
 	state = append(state, "rest"...)
 	for _, msg := range [][]byte{state, compressed(state)} {
 		refused := 0
-		r, err := sift(bytes.NewReader(msg), func() { refused++ })
+		r, err := filterStream(bytes.NewReader(msg), func(pushState) {}, func() { refused++ })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -141,7 +141,7 @@ func TestSift(t *testing.T) {
 	}
 }
 
-// memberlist gets nothing from a stream that sift has not seen, and the members that it keeps have a limit.
+// memberlist gets nothing from a stream that filterStream has not seen, and the members that it keeps have a limit.
 func TestSiftRefuses(t *testing.T) {
 	t.Parallel()
 	lie := append(message(msgPushPull, pushHeader{Nodes: 1}), encoded(pushState{Name: "b", Incarnation: math.MaxUint32})...)
@@ -150,7 +150,7 @@ func TestSiftRefuses(t *testing.T) {
 		"compressed and cut": compressed(lie[:len(lie)-1]),
 		"empty members":      append(message(msgPushPull, pushHeader{Nodes: 1 << 20}), bytes.Repeat([]byte{0x80}, 1<<20)...),
 	} {
-		if _, err := sift(bytes.NewReader(msg), func() {}); err == nil {
+		if _, err := filterStream(bytes.NewReader(msg), func(pushState) {}, func() {}); err == nil {
 			t.Errorf("%s is passed on", name)
 		}
 	}
@@ -168,7 +168,7 @@ func TestPossible(t *testing.T) {
 		deep = compressed(deep)
 	}
 	bomb := compressed([]byte(strings.Repeat("x", maxPacket+1)))
-	if believable(deep) || believable(bomb) {
+	if claimsPossible(deep) || claimsPossible(bomb) {
 		t.Error("a message that unfolds without end is believed")
 	}
 }
@@ -219,14 +219,14 @@ func TestLiesInOtherEncodings(t *testing.T) {
 			"Incarnation": uint32(math.MaxUint32), "Node": "b", "From": "b", "Vsn": true}),
 	}
 	for name, lie := range lies {
-		if believable(lie) {
+		if claimsPossible(lie) {
 			t.Errorf("%s is believed", name)
 		}
 	}
 	state := append(array(msgPushPull, pushHeader{Nodes: 1}), array(0, pushState{Name: "b", Incarnation: math.MaxUint32})[1:]...)
 	for _, msg := range [][]byte{state, compressed(state)} {
 		refused := 0
-		if _, err := sift(bytes.NewReader(msg), func() { refused++ }); err != nil || refused != 1 {
+		if _, err := filterStream(bytes.NewReader(msg), func(pushState) {}, func() { refused++ }); err != nil || refused != 1 {
 			t.Errorf("%d members of a state are refused, %v", refused, err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -119,4 +120,25 @@ func TestPushPullDue(t *testing.T) {
 			t.Errorf("%s: push/pulls are due in %s, want %s", what, got, row.due)
 		}
 	}
+}
+
+// Gossip takes each intent to all members. So a member says once that it has joined, however many push/pulls follow.
+func TestMembersSayOnceThatTheyHaveJoined(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		s := newSimulated()
+		var pools []*Pool
+		for i := range 6 {
+			p := s.member(t, i)
+			defer p.Shutdown()
+			pools = append(pools, p)
+			if i > 0 {
+				join(t, p, pools[0])
+			}
+			time.Sleep(5 * time.Second)
+		}
+		// Each intent raises Serf's clock by one. It starts at 1.
+		if intents, _ := strconv.Atoi(pools[0].Stats()["member_time"]); intents-1 > len(pools) {
+			t.Errorf("%d members have sent %d intents", len(pools), intents-1)
+		}
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/serf/serf"
 )
@@ -14,7 +13,7 @@ import (
 type Subscription struct {
 	C <-chan serf.Event
 
-	out     *outbox
+	list    *subscribers
 	ch      chan serf.Event
 	dropped atomic.Uint64
 }
@@ -24,13 +23,13 @@ type Subscription struct {
 // subscription.
 func (p *Pool) Subscribe(n int) *Subscription {
 	ch := make(chan serf.Event, n)
-	s := &Subscription{C: ch, out: &p.out, ch: ch}
-	p.out.mu.Lock()
-	defer p.out.mu.Unlock()
-	if p.out.closed {
+	s := &Subscription{C: ch, list: &p.subscribers, ch: ch}
+	p.subscribers.mu.Lock()
+	defer p.subscribers.mu.Unlock()
+	if p.subscribers.closed {
 		close(ch)
 	} else {
-		p.out.subs = append(p.out.subs, s)
+		p.subscribers.subs = append(p.subscribers.subs, s)
 	}
 	return s
 }
@@ -40,52 +39,54 @@ func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
 
 // Close ends the subscription. It may be called more than once.
 func (s *Subscription) Close() {
-	s.out.mu.Lock()
-	defer s.out.mu.Unlock()
-	if i := slices.Index(s.out.subs, s); i >= 0 {
-		s.out.subs = slices.Delete(s.out.subs, i, i+1)
+	s.list.mu.Lock()
+	defer s.list.mu.Unlock()
+	if i := slices.Index(s.list.subs, s); i >= 0 {
+		s.list.subs = slices.Delete(s.list.subs, i, i+1)
 		close(s.ch)
 	}
 }
 
-// outbox passes a pool's events on to its subscribers.
-type outbox struct {
+// subscribers are the open subscriptions of a pool.
+type subscribers struct {
 	mu     sync.Mutex // guards the fields below
 	subs   []*Subscription
 	closed bool
 }
 
 // close ends all subscriptions.
-func (o *outbox) close() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for _, s := range o.subs {
+func (l *subscribers) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.subs {
 		close(s.ch)
 	}
-	o.subs, o.closed = nil, true
+	l.subs, l.closed = nil, true
 }
 
-// publish passes events on until Serf has ended and no more are waiting. Serf must never
-// wait for a subscriber, because that would delay the whole pool.
+// publish passes events on to the subscribers, until Serf has stopped and the channel is empty. Serf must never wait
+// for a subscriber, because that would delay the whole pool.
 func (p *Pool) publish(events <-chan serf.Event, ended <-chan struct{}) {
 	for {
 		select {
 		case ev := <-events:
 			p.observe(ev)
-			p.out.send(ev)
+			p.subscribers.send(ev)
 		case <-ended:
+			// Serf has stopped. The subscribers still get the remaining events. observe is skipped, because its work, such as
+			// contacting a member, is of use only to a running pool.
 			for len(events) > 0 {
-				p.out.send(<-events)
+				p.subscribers.send(<-events)
 			}
 			return
 		}
 	}
 }
 
-func (o *outbox) send(ev serf.Event) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for _, s := range o.subs {
+func (l *subscribers) send(ev serf.Event) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.subs {
 		select {
 		case s.ch <- ev:
 		default:
@@ -94,25 +95,27 @@ func (o *outbox) send(ev serf.Event) {
 	}
 }
 
-// observe reacts to news about members: see guard.go. It must not call memberlist, which
-// may hold its lock until this event has been read.
+// observe lets the pool itself react to member events. It tracks members that change their address (moved.go), and notes when
+// another member joins. It also checks that a member that is reported as left or reaped is really gone (leave.go).
+//
+// observe must not call memberlist, which may hold its lock until this event has been read. So the checks run in their own
+// goroutines.
 func (p *Pool) observe(ev serf.Event) {
 	e, ok := ev.(serf.MemberEvent)
 	if !ok {
 		return
 	}
 	for _, m := range e.Members {
+		p.observeMove(e.Type, m)
 		switch e.Type {
 		case serf.EventMemberJoin:
-			p.left.Delete(m.Name)
 			if m.Name != p.cfg.name() {
 				p.joined.note()
+				p.link.troubles.resolve(addrPort(&m).Addr())
 			}
 		case serf.EventMemberReap:
-			p.left.Delete(m.Name)
-			p.loops.Go(func() { p.restore(m) })
+			p.loops.Go(func() { p.restoreIfAlive(m) })
 		case serf.EventMemberLeave:
-			p.left.Store(m.Name, time.Now())
 			p.loops.Go(func() { p.verifyLeave(m) })
 		}
 	}

@@ -1,9 +1,8 @@
 package gossip
 
 import (
-	"net"
+	"maps"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -11,44 +10,55 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file checks what members tell each other in Serf's messages, before Serf sees them.
-// Serf believes every message, and some lies would do lasting harm:
+// This file checks Serf's messages before Serf sees them. Serf trusts every message, and some forged or outdated
+// messages would do lasting harm:
 //
-//   - Serf forgets a member that somebody asks to prune, even if that member is alive. This
-//     file turns a prune of a live member into a plain leave, which the member contradicts.
-//   - Serf accepts every later Lamport time. A time near the end of the range can make the
-//     clocks start again at 0, and later messages would then look old.
-//   - Serf contradicts a leave of its own node only if that is later than its join. If both have the same time, others
-//     that hear of the leave first would see the node as leaving for ever. So this file makes the leave later.
-//   - Serf makes up a leave for each member that another one lists as left. If that list is out of date, a member that
-//     is back would be seen as leaving for ever. It notices the time of that leave in a push/pull, and joins again.
-//   - A member that is said to have left gets no more messages, so it cannot contradict.
-//     Some of the other members ask it.
-//   - A client that is said to be at another address asks all members where it is, and stops
-//     if most answers name the other address. Anybody can answer under many names. Here
-//     only an agent that has just joined gives way.
+//   - Serf removes a member on a request to prune it, even if the member is alive. The guard turns such a prune into a
+//     plain leave, which the member refutes.
+//   - Serf accepts any later Lamport time. A time near the end of the range can make the clocks wrap to 0, and later
+//     messages would then look old. The guard drops messages with implausible times.
+//   - Serf refutes a leave intent about its own node only if the leave is later than the node's join. If both have the
+//     same time, members that get the leave first would list the node as leaving for ever. The guard adds one to the
+//     time of such a leave.
+//   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
+//     outdated, a member that has rejoined would be listed as leaving for ever. The guard of that member sees the time
+//     of the leave in a later push/pull, and makes the member join again.
+//   - In a push/pull, Serf takes the time of a leave for the time of a join, and then ignores the leave itself. The
+//     member would be listed as failed. So a node that is leaving omits its own time.
+//   - A member that is listed as left gets no more messages, so it cannot refute a false leave. A few other members
+//     contact it: see verifyLeave.
+//   - If another machine claims a client's name, the client asks all members for the right address, and stops if most
+//     answers name the other machine. One peer can answer under many names. So only an agent that has just joined gives
+//     up its name: see conflicts.
 
-// guard is memberlist's delegate. It passes on to Serf's.
+// guard is memberlist's delegate. It wraps Serf's delegate.
 type guard struct {
 	memberlist.Delegate
-	pool     *Pool
-	compared atomic.Uint64 // the latest time that compare has seen
+	pool          *Pool
+	latestChecked atomic.Uint64 // the latest Lamport time that checkOwnStatusTime has checked
 }
 
-// interpose puts this pool in front of Serf's delegates and event handlers. Serf has set
-// them at this point, and memberlist has not started anything yet.
+// interpose wraps Serf's delegates and its event channel with those of this pool. It must be called after Serf has set
+// them, and before memberlist starts any goroutine.
 func (p *Pool) interpose(conf *serf.Config) {
-	p.delegates.Delegate = &guard{Delegate: p.delegates.Delegate, pool: p}
-	p.delegates.Conflict = &conflicts{p.delegates.Conflict, p}
-	p.local.EventDelegate, p.local.name = p.delegates.Events, p.cfg.name()
-	p.delegates.Events = &p.local
-	known := &conf.Merge.(*mergeRules).accepted
-	known.alive, known.merge = p.delegates.Alive, p.delegates.Merge
-	p.delegates.Alive, p.delegates.Merge = known, known
-	conf.EventCh = p.interceptKeyQueries(conf.EventCh)
+	// Serf's messages pass the guard, and name conflicts pass conflicts.
+	p.memberlistConfig.Delegate = &guard{Delegate: p.memberlistConfig.Delegate, pool: p}
+	p.memberlistConfig.Conflict = &conflicts{p.memberlistConfig.Conflict, p}
+	// memberlist's events pass localAddress, and then indexedEvents.
+	p.local.EventDelegate, p.local.name = indexedEvents{p.memberlistConfig.Events, p}, p.cfg.name()
+	p.memberlistConfig.Events = &p.local
+	// The announcement of a member passes moveTracker, and then acceptedCache. A merge passes only the cache.
+	cache := &conf.Merge.(*mergeRules).accepted
+	cache.alive, cache.merge = p.memberlistConfig.Alive, p.memberlistConfig.Merge
+	p.moves.AliveDelegate = cache
+	p.memberlistConfig.Alive, p.memberlistConfig.Merge = &p.moves, cache
+	// Serf's own events pass interceptEvents on their way to the original channel.
+	next := conf.EventCh
+	conf.EventCh = p.feed.events
+	p.loops.Go(func() { p.interceptEvents(next) })
 }
 
-// Types of Serf's messages. The first four set one of its clocks.
+// Types of Serf's messages. The first four carry a Lamport time, which advances one of Serf's clocks.
 const (
 	serfLeave     = 0
 	serfJoin      = 1
@@ -58,7 +68,7 @@ const (
 	serfRelay     = 9 // a message that the receiver passes on to another member
 )
 
-// leaveIntent says that a member leaves, or has to go.
+// leaveIntent is Serf's message that a member leaves, or is forced to leave.
 type leaveIntent struct {
 	LTime uint64
 	Node  string
@@ -72,29 +82,46 @@ func (g *guard) NotifyMsg(b []byte) {
 	}
 	switch b[0] {
 	case serfLeave, serfJoin, serfUserEvent, serfQuery:
-		var first struct{ LTime uint64 } // each of them begins with it
+		var first struct{ LTime uint64 } // the first field of each of these messages
 		if err := decode(b[1:], &first); err != nil {
 			break // Serf finds the same error, and logs it
 		}
-		if !plausible(first.LTime) {
+		if !plausibleLamportTime(first.LTime) {
 			g.refuse("a message")
 			return
 		}
 		if b[0] == serfLeave {
-			b = g.leaveOf(b)
+			b = g.rewriteLeave(b)
 		}
 	}
 	g.Delegate.NotifyMsg(b)
+	g.noteIntent(b)
 }
 
-// leaveOf returns what Serf should see of a leave.
-func (g *guard) leaveOf(b []byte) []byte {
+// noteIntent tells the index that Serf has handled the message b, if b is a join intent or a leave intent.
+func (g *guard) noteIntent(b []byte) {
+	var intent struct { // a leave has a third field
+		LTime uint64
+		Node  string
+	}
+	from, isIntent := statusBefore[b[0]]
+	if isIntent && decode(b[1:], &intent) == nil {
+		g.pool.noteIntents(from, intent.Node)
+	}
+}
+
+// statusBefore maps each type of intent to the status that it changes. A leave intent turns "alive" into "leaving", and a join
+// intent undoes that. Serf sends no event for either change.
+var statusBefore = map[byte]serf.MemberStatus{serfLeave: serf.StatusAlive, serfJoin: serf.StatusLeaving}
+
+// rewriteLeave returns the leave intent that Serf should see in place of b.
+func (g *guard) rewriteLeave(b []byte) []byte {
 	var m leaveIntent
 	if decode(b[1:], &m) != nil {
 		return b
 	}
 	if m.Node == g.pool.cfg.name() {
-		m.LTime++
+		m.LTime++ // so that Serf refutes a leave that has the same time as this node's join
 		return message(serfLeave, m)
 	}
 	if m.Prune && g.pool.isAlive(m.Node) {
@@ -115,141 +142,84 @@ type serfState struct {
 	QueryLTime   uint64
 }
 
+// hasPlausibleTimes reports whether all Lamport times in s are plausible.
+func (s *serfState) hasPlausibleTimes() bool {
+	if !plausibleLamportTime(s.LTime) || !plausibleLamportTime(s.EventLTime) || !plausibleLamportTime(s.QueryLTime) {
+		return false
+	}
+	for _, t := range s.StatusLTimes {
+		if !plausibleLamportTime(t) {
+			return false
+		}
+	}
+	for _, e := range s.Events {
+		if e != nil && !plausibleLamportTime(e.LTime) {
+			return false
+		}
+	}
+	return true
+}
+
+// LocalState implements memberlist.Delegate. While this node leaves, it omits the node's own Lamport time.
+func (g *guard) LocalState(join bool) []byte {
+	b := g.Delegate.LocalState(join)
+	if len(b) == 0 || g.pool.leaving.Load() == nil {
+		return b
+	}
+	var state serfState
+	if decode(b[1:], &state) != nil {
+		return b
+	}
+	delete(state.StatusLTimes, g.pool.cfg.name())
+	state.Events = nil // serfState has decoded only their times; the remaining members pass the events on
+	return message(b[0], state)
+}
+
 // MergeRemoteState implements memberlist.Delegate.
 func (g *guard) MergeRemoteState(b []byte, join bool) {
 	var state serfState
 	if len(b) > 0 && decode(b[1:], &state) == nil {
-		ok := plausible(state.LTime) && plausible(state.EventLTime) && plausible(state.QueryLTime)
-		for _, t := range state.StatusLTimes {
-			ok = ok && plausible(t)
-		}
-		for _, e := range state.Events {
-			ok = ok && (e == nil || plausible(e.LTime))
-		}
-		if !ok {
+		if !state.hasPlausibleTimes() {
 			g.refuse("the state of a member")
 			return
 		}
-		g.compare(state.StatusLTimes[g.pool.cfg.name()])
+		g.checkOwnStatusTime(state.StatusLTimes[g.pool.cfg.name()])
 	}
 	g.Delegate.MergeRemoteState(b, join)
+	// Serf has handled each entry as an intent.
+	g.pool.noteIntents(serf.StatusAlive, state.LeftMembers...)
+	g.pool.noteIntents(serf.StatusLeaving, slices.Collect(maps.Keys(state.StatusLTimes))...)
 }
 
-// compare looks at the time that another member has for this node's last join or leave. If this node does not know of
-// one so late, it has to say again that it has joined.
-func (g *guard) compare(theirs uint64) {
-	if theirs <= g.compared.Load() {
+// checkOwnStatusTime checks the Lamport time that another member has for this node's last join or leave. If that time
+// is later than this node's own, the member may know of a leave that this node has missed. This node must then announce
+// its join again.
+func (g *guard) checkOwnStatusTime(theirs uint64) {
+	if theirs <= g.latestChecked.Load() {
 		return
 	}
 	var ours serfState
-	if b := g.LocalState(false); len(b) == 0 || decode(b[1:], &ours) != nil {
+	if b := g.Delegate.LocalState(false); len(b) == 0 || decode(b[1:], &ours) != nil {
 		return
 	}
-	g.compared.Store(theirs)
+	g.latestChecked.Store(theirs)
 	if theirs > ours.StatusLTimes[g.pool.cfg.name()] {
-		g.pool.doubted.Store(true)
+		g.pool.mustAnnounceJoin.Store(true)
 	}
 }
 
+// refuse logs that a message was dropped because of its Lamport time.
 func (g *guard) refuse(what string) {
 	g.pool.warn("clock", "gossip refused: "+what+" has a Lamport time that no cluster can have reached")
 }
 
-// firstTime is a time in 2026. It replaces the clock of machines that is not set yet.
-const firstTime = 1_767_225_600_000
+// minClockMillis is the start of 2026, in Unix milliseconds. It stands in for the clock of a machine whose time is not
+// set yet.
+const minClockMillis = 1_767_225_600_000
 
-// plausible reports whether a cluster can have reached a Lamport time. Each event increases
-// it by one, so even a cluster with an event every millisecond since 1970 stays within the
-// limit. The limit grows faster than the clocks of real clusters, so a lie just below it
-// does no lasting harm.
-func plausible(t uint64) bool { return t <= uint64(max(time.Now().UnixMilli(), firstTime)) }
-
-// isAlive reports whether memberlist sees a member as alive, or only suspects it.
-func (p *Pool) isAlive(name string) bool {
-	s := p.started.Load()
-	return s != nil && slices.ContainsFunc(s.Memberlist().Members(), func(n *memberlist.Node) bool { return n.Name == name })
+// plausibleLamportTime reports whether a cluster can have reached a Lamport time. The limit is the number of
+// milliseconds since 1970. Each event advances a Lamport clock by one, so the limit grows faster than the clocks of
+// real clusters. A forged time just below the limit therefore does no lasting harm.
+func plausibleLamportTime(t uint64) bool {
+	return t <= uint64(max(time.Now().UnixMilli(), minClockMillis))
 }
-
-// restore tells Serf again about a member that it has forgotten, if that member is alive.
-// It makes its own copy of the node, because memberlist may change its nodes at any time.
-func (p *Pool) restore(m Member) {
-	if !p.isAlive(m.Name) {
-		return
-	}
-	p.warn("restore", "a member was forgotten although it is alive: it was added again", "member", m.Name)
-	p.delegates.Events.NotifyJoin(&memberlist.Node{
-		Name: m.Name, Addr: m.Addr, Port: m.Port, Meta: encodeTags(m.Tags),
-		PMin: m.ProtocolMin, PMax: m.ProtocolMax, PCur: m.ProtocolCur,
-		DMin: m.DelegateMin, DMax: m.DelegateMax, DCur: m.DelegateCur,
-	})
-}
-
-// leaveAsked is how many members check that a member has really left.
-const leaveAsked = 3
-
-// verifyLeave exchanges the state with a member that is said to have left. If that member is
-// alive, it hears of the rumour this way and contradicts it. Otherwise it would hear of it
-// only in the next regular exchange, half a minute later.
-func (p *Pool) verifyLeave(m Member) {
-	// All servers check servers: there are few of them, and the leader has to know.
-	servers := p.cfg.Server && isServer(m)
-	if m.Name == p.cfg.name() || !servers && !p.chosen(leaveAsked) {
-		return
-	}
-	p.link.joins.Add(1) // so that nobody logs a warning if the member has really left
-	defer p.link.joins.Add(-1)
-	if _, err := p.serf().Memberlist().Join([]string{memberAddr(m)}); err != nil {
-		p.log.Debug("a member that is said to have left does not answer", "member", m.Name, "error", oneLineError{err})
-	}
-}
-
-// memberAddr returns the address of a member in the form that Join takes.
-func memberAddr(m Member) string {
-	return m.Name + "/" + net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(m.Port)))
-}
-
-// warn logs a warning that members can cause, with a rate limit for each kind.
-func (p *Pool) warn(kind, msg string, args ...any) {
-	if p.link.limit.Allow(kind, "") {
-		p.log.Warn(msg, args...)
-	}
-}
-
-// conflicts is called when somebody claims a member's name at another address.
-type conflicts struct {
-	memberlist.ConflictDelegate
-	pool *Pool
-}
-
-// NotifyConflict implements memberlist.ConflictDelegate. memberlist holds its lock during
-// the call, so it must neither wait nor call memberlist.
-func (c *conflicts) NotifyConflict(known, other *memberlist.Node) {
-	if known.Name == c.pool.cfg.name() && c.pool.joined.longAgo() {
-		c.pool.warn("name", "another machine uses the name of this agent: if it is yours, give it another node_name",
-			"name", known.Name, "addr", other.Address())
-		return
-	}
-	c.ConflictDelegate.NotifyConflict(known, other)
-}
-
-// joinTime is when a pool first had other members. If two machines have the same name, the
-// one that joins later gives way. It learns of the other as soon as it joins.
-type joinTime struct{ first atomic.Pointer[time.Time] }
-
-// newcomerTime is how long an agent counts as one that has just joined.
-const newcomerTime = 10 * time.Second
-
-func (j *joinTime) note() {
-	if j.first.Load() == nil {
-		now := time.Now()
-		j.first.CompareAndSwap(nil, &now)
-	}
-}
-
-func (j *joinTime) longAgo() bool {
-	first := j.first.Load()
-	return first != nil && time.Since(*first) > newcomerTime
-}
-
-// encodeTags returns tags in Serf's format: a magic byte and a map.
-func encodeTags(tags map[string]string) []byte { return message(255, tags) }

@@ -72,6 +72,27 @@ func TestLeaveAtTheTimeOfTheJoin(t *testing.T) {
 	})
 }
 
+// Serf joins again at once when guard gives it a leave of this node with the time of its join. No push/pull is needed.
+func TestSerfContradictsALeaveAtOnce(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c, _ := config("a", keyA)
+		p := open(t, c)
+		joinedAt := func() uint64 {
+			synctest.Wait()
+			var state serfState
+			if err := decode(p.memberlistConfig.Delegate.LocalState(false)[1:], &state); err != nil {
+				t.Fatal(err)
+			}
+			return state.StatusLTimes["a"]
+		}
+		before := joinedAt()
+		hears(p, serfLeave, leaveIntent{LTime: before, Node: "a"})
+		if after := joinedAt(); after <= before || status(p, "a") != serf.StatusAlive {
+			t.Errorf("the node is %s, and has joined at %d, as before at %d", status(p, "a"), after, before)
+		}
+	})
+}
+
 // A member has left and is back. One that has heard only half of that tells another one, which then sees it as leaving.
 func TestOutdatedListOfLeftMembers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
@@ -79,8 +100,8 @@ func TestOutdatedListOfLeftMembers(t *testing.T) {
 		cb, _ := config("b", keyA)
 		a, b := open(t, ca), open(t, cb)
 		join(t, b, a)
-		time.Sleep(2 * newFor) // of the fake clock
-		a.delegates.Delegate.MergeRemoteState(message(2, serfState{StatusLTimes: map[string]uint64{"b": 50}, LeftMembers: []string{"b"}}), false)
+		time.Sleep(2 * announceJoinWindow) // of the fake clock
+		a.memberlistConfig.Delegate.MergeRemoteState(message(2, serfState{StatusLTimes: map[string]uint64{"b": 50}, LeftMembers: []string{"b"}}), false)
 		if got := status(a, "b"); got != serf.StatusLeaving {
 			t.Fatalf("b is seen as %v, so this test shows nothing", got)
 		}
@@ -101,6 +122,7 @@ func TestForgottenMemberRejoins(t *testing.T) {
 		if _, err := b.serf().Memberlist().Join([]string{memberAddr(a.LocalMember())}); err != nil {
 			t.Fatal(err)
 		}
+		synctest.Wait() // a answers before it merges the list of b
 		if got := status(a, "b"); got != serf.StatusLeaving {
 			t.Fatalf("b is seen as %v, so this test shows nothing", got)
 		}
@@ -175,6 +197,35 @@ func TestLeaveDuringAJoin(t *testing.T) {
 	})
 }
 
+// A member that leaves is seen as left, at whichever moment another one exchanges lists with it.
+func TestPushPullDuringALeave(t *testing.T) {
+	for after := time.Duration(0); after < 500*time.Millisecond; after += 100 * time.Millisecond {
+		t.Run("after "+after.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				ca, _ := config("a", keyA)
+				cb, _ := config("b", keyA)
+				cb.Timers.GossipInterval = 200 * time.Millisecond
+				a, b := open(t, ca), open(t, cb)
+				join(t, b, a)
+				time.Sleep(2 * announceJoinWindow) // of the fake clock
+				left := make(chan error, 1)
+				go func() { left <- b.Leave(t.Context()) }()
+				synctest.Wait()
+				time.Sleep(after)
+				a.pushPull(false)
+				if err := <-left; err != nil {
+					t.Fatal(err)
+				}
+				expect.Eventually(t, "a to lose b", func() bool { return !a.isAlive("b") })
+				synctest.Wait()
+				if s := status(a, "b"); s != serf.StatusLeft {
+					t.Errorf("the member that has left is %s", s)
+				}
+			})
+		})
+	}
+}
+
 // If Serf forgets a live member, the pool adds it again.
 func TestForgottenMemberComesBack(t *testing.T) {
 	simulate(t, func(t *testing.T) {
@@ -221,9 +272,9 @@ func TestForgedLamportTimes(t *testing.T) {
 			map[string]any{"StatusLTimes": map[string]uint64{"b": math.MaxUint64}},
 			map[string]any{"Events": []any{nil, at{math.MaxUint64}}},
 		} {
-			a.delegates.Delegate.MergeRemoteState(message(2, state), false)
+			a.memberlistConfig.Delegate.MergeRemoteState(message(2, state), false)
 		}
-		a.delegates.Delegate.MergeRemoteState(array(2, struct {
+		a.memberlistConfig.Delegate.MergeRemoteState(array(2, struct {
 			LTime        uint64
 			StatusLTimes map[string]uint64
 			LeftMembers  []string
@@ -255,7 +306,7 @@ func TestForgedLamportTimes(t *testing.T) {
 func TestPlausible(t *testing.T) {
 	now := uint64(time.Now().UnixMilli())
 	for at, want := range map[uint64]bool{0: true, 1 << 36: true, now - 1: true, now + 1e9: false, math.MaxUint64: false} {
-		if plausible(at) != want {
+		if plausibleLamportTime(at) != want {
 			t.Errorf("%d: %v", at, !want)
 		}
 	}

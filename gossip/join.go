@@ -8,14 +8,13 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
-	"lictor/loglimit"
-	"lictor/plural"
+	"lictor/internal/loglimit"
+	"lictor/internal/plural"
+	"lictor/internal/sleep"
 )
 
 // AddrError says why joining through an address has failed.
@@ -61,18 +60,24 @@ func (p *Pool) Join(ctx context.Context, addrs []string) (n int, failed []AddrEr
 func (p *Pool) joinOne(addr string) (int, error) {
 	p.link.joins.Add(1)
 	defer p.link.joins.Add(-1)
-	// An agent that joins gets no old events. But if the others have found it before, it would take new ones for old.
-	return p.joinSerf([]string{addr}, p.NumAlive() < 2)
+	// A node that is alone ignores the events from before its join. If other members have already found this node, it
+	// must not ignore any: it would take new events for old ones.
+	isAlone := p.NumAlive() < 2
+	return p.joinSerf([]string{addr}, isAlone)
 }
 
-// joinSerf calls Serf's Join, one call after the other, as Serf does itself. It returns errLeaving as soon as this node
-// leaves.
+// joinSerf calls Serf's Join. With ignoreOld, Serf ignores the user events from before the join. Calls run one at a time, as
+// they do inside Serf. A call that waits for its turn returns errLeaving as soon as this node leaves.
 func (p *Pool) joinSerf(addrs []string, ignoreOld bool) (int, error) {
 	select {
-	case p.joining <- struct{}{}:
-		defer func() { <-p.joining }()
-		return p.serf().Join(addrs, ignoreOld)
-	case <-p.goes:
+	case p.joinSlot <- struct{}{}:
+		defer func() { <-p.joinSlot }()
+		n, err := p.serf().Join(addrs, ignoreOld)
+		if n > 0 && p.NumAlive() > 1 {
+			p.announcedJoin.Store(true)
+		}
+		return n, err
+	case <-p.leaveStarted:
 		return 0, errLeaving
 	}
 }
@@ -83,11 +88,13 @@ type RetryOptions struct {
 	// Find looks for more addresses before each round. It may be nil.
 	Find     func(context.Context) ([]string, error)
 	Interval time.Duration // between rounds; see pause
-	Max      int           // rounds that may fail; 0: no end
+	Max      int           // rounds that may fail; 0: no limit
+	Tried    func()        // called after each round, when the members that have answered are known; may be nil
 }
 
-// candidates returns the addresses for one round. It removes this agent from the found
-// addresses, because joining itself would look like a success.
+// candidates returns the addresses for one round: those of o.Addrs, and up to maxFound random ones from o.Find. It removes this
+// agent from the found addresses, because joining itself would look like a success. If Find fails, candidates returns the error
+// together with the addresses that it has.
 func (p *Pool) candidates(ctx context.Context, o RetryOptions) ([]string, error) {
 	if o.Find == nil {
 		return o.Addrs, nil
@@ -117,18 +124,19 @@ func (o RetryOptions) pause(round int) time.Duration {
 	return min(o.Interval, time.Second<<max(0, round-1))
 }
 
-// RetryJoin tries to join through the addresses until another agent answers. It returns nil when it
-// has joined or when ctx ends, and an error after Max failed rounds.
+// RetryJoin tries to join through the addresses until another agent answers. It returns nil when it has joined or when
+// ctx is done, and an error after Max failed rounds.
 //
-// All servers may have the same list of addresses, which then has their own, too. An agent that has found only itself goes on:
-// if all did that at a time when the others could not be reached, nobody would look for them any more.
+// All servers may have the same list of addresses, which then includes each server's own. An agent that has reached
+// only itself keeps trying. Otherwise servers that start while they cannot reach each other would all stop, and never
+// form one pool.
 func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	p.log.Info("joining", "pool", p.cfg.Kind.String(), "addrs", o.Addrs)
 	failures, alone := 0, false
-	var waiting loglimit.Streak // the others may still be starting
+	var waiting loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
 	for round := 1; ; round++ {
 		if alone && p.NumAlive() > 1 {
-			return nil // the others have found this agent
+			return nil // other members have found this agent
 		}
 		addrs, err := p.candidates(ctx, o)
 		if err != nil && ctx.Err() == nil {
@@ -138,13 +146,19 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+		if o.Tried != nil {
+			o.Tried()
+		}
 		if n > 0 && p.NumAlive() > 1 {
 			p.log.Info("joined", "pool", p.cfg.Kind.String(), "contacted", n)
 			return nil
 		}
-		// The first agent of a cluster finds no others. That is not a failure, because the next one finds it.
-		before := alone
-		if alone = n > 0 || len(addrs) == 0 && err == nil; !alone {
+		// alone means that this round has reached only this agent, or had no address to try. That is normal for the first agent
+		// of a cluster. It does not count as a failure, because the next agent will join this one.
+		wasAlone := alone
+		nothingToJoin := len(addrs) == 0 && err == nil
+		alone = n > 0 || nothingToJoin
+		if !alone {
 			failures++
 		}
 		level := waiting.Failed()
@@ -158,91 +172,34 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		}
 		pause := o.pause(round)
 		switch {
-		case alone && !before:
+		case alone && !wasAlone:
 			p.log.Info("no other agent is there yet; this one goes on looking", "pool", p.cfg.Kind.String())
 		case !alone && p.link.limit.Allow("no join", ""):
 			p.log.Log(level, "no address could be joined, will try again", "pool", p.cfg.Kind.String(), "in", pause)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }
 
-// allowJoinFailed reports whether a line may say now that a join has failed.
+// allowJoinFailed is the rate limit for log lines about a failed join.
 func (p *Pool) allowJoinFailed(f AddrError) bool {
 	if refused, ok := errors.AsType[*joinRefused](f.Err); ok && refused.peer.IsValid() {
-		return p.link.allowBegan(refused.reason, refused.peer)
+		return p.link.allowOutgoingLog(refused.reason, refused.peer)
 	}
 	return p.link.limit.Allow("join", f.Addr)
 }
 
-// floodInterval is how often Flood looks for servers that are missing in the other pool.
-const floodInterval = time.Minute
-
-// Flood adds the servers of the LAN pool to the WAN pool or to the pool of a network area,
-// when they join the LAN pool and every minute. It returns when ctx ends.
-func Flood(ctx context.Context, lan, to *Pool) error {
-	sub := lan.Subscribe(eventBuffer)
-	defer sub.Close()
-	tick := time.NewTicker(floodInterval)
-	defer tick.Stop()
-	var failing loglimit.Streak // a server may be restarting
-	for {
-		if flood(ctx, lan, to, &failing) {
-			failing.End()
-		}
-		for again := false; !again; {
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-tick.C:
-				again = true
-			case ev, ok := <-sub.C:
-				if !ok {
-					return nil
-				}
-				again = ev.EventType() == serf.EventMemberJoin
-			}
-		}
-	}
-}
-
-// flood reports whether all servers are in the pool.
-func flood(ctx context.Context, lan, to *Pool, failing *loglimit.Streak) (complete bool) {
-	complete = true
-	tag := "wan_join_port"
-	if to.cfg.Kind == Area {
-		tag = "port" // that of RPC
-	}
-	known := map[string]bool{}
-	for _, m := range to.Members() {
-		known[m.Name] = m.Status == serf.StatusAlive
-	}
-	for _, m := range lan.Members() {
-		name := m.Name + "." + lan.cfg.Datacenter
-		if !isServer(m) || m.Status != serf.StatusAlive || known[name] || m.Name == lan.cfg.Node {
-			continue
-		}
-		port := to.LocalMember().Port
-		if v, err := strconv.ParseUint(m.Tags[tag], 10, 16); err == nil && v > 0 {
-			port = uint16(v)
-		}
-		addr := name + "/" + net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(port)))
-		if _, failed := to.Join(ctx, []string{addr}); len(failed) > 0 && ctx.Err() == nil {
-			complete = false
-			to.log.Log(joinLevel(failed[0].Err, failing.Failed()), "could not bring a server of this datacenter into the pool", "pool", to.cfg.Kind.String(), "server", m.Name, "error", failed[0].Err)
-		}
-	}
-	return complete
-}
-
-// joinLevel returns the level for a failed join: absent if no agent answers, and Warn if one has refused.
-func joinLevel(err error, absent hclog.Level) hclog.Level {
-	if strings.HasPrefix(err.Error(), noAnswer) {
-		return absent
+// joinLevel returns the log level for a failed join: noAnswerLevel if no agent answers, and Warn for any other failure.
+func joinLevel(err error, noAnswerLevel hclog.Level) hclog.Level {
+	if errors.Is(err, errNoAnswer) {
+		return noAnswerLevel
 	}
 	return hclog.Warn
+}
+
+// memberAddr returns the address of a member in the form that Join takes.
+func memberAddr(m Member) string {
+	return m.Name + "/" + net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(m.Port)))
 }

@@ -4,15 +4,16 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file answers the queries with which members manage the keyrings of all members
-// (keyquery.go sends them). Serf would answer them itself, but only from a keyring that it
-// has had since its start, and it overwrites the keyring file in place.
+// This file answers the queries that manage the keyrings of all members (keyquery.go sends them). Serf could answer
+// them itself, but only from a keyring that it has had since its start, and it would not replace the keyring file
+// atomically.
 
 // keyAnswer is Serf's message with the answer to a query about keys.
 type keyAnswer struct {
@@ -29,44 +30,32 @@ var errNoKeyring = errors.New("Keyring is empty (encryption not enabled)")
 // dropped; members ask again.
 const maxKeyQueries = 64
 
-// interceptKeyQueries returns a channel for Serf's events. It answers queries about keys and
-// passes all other events on to next, until the link is closed.
-func (p *Pool) interceptKeyQueries(next chan<- serf.Event) chan<- serf.Event {
-	events, queries := make(chan serf.Event, eventBuffer), make(chan *serf.Query, maxKeyQueries)
-	// Serf may wait for the other loop while it holds the lock that an answer needs.
-	p.loops.Go(func() {
-		for {
-			select {
-			case <-p.link.life.Done():
-				return
-			case q := <-queries:
-				p.answerKeyQuery(q)
-			}
+// takeKeyQuery puts q into waiting if q is a query about keys, and returns a harmless substitute for Serf. It returns
+// any other query unchanged.
+func (p *Pool) takeKeyQuery(q *serf.Query, waiting chan<- *serf.Query) *serf.Query {
+	if !isKeyQuery(q.Name) {
+		return q
+	}
+	select {
+	case waiting <- q:
+	default:
+		p.warn("key queries", "too many requests about gossip keys: some get no answer", "pool", p.cfg.Kind.String())
+	}
+	// Serf's snapshot must still record the Lamport time of the query. Serf does nothing else with a ping query.
+	return &serf.Query{LTime: q.LTime, Name: serf.InternalQueryPrefix + "ping"}
+}
+
+// answerKeyQueries answers the waiting queries until the link is closed. It needs its own goroutine, because Serf may
+// wait for interceptEvents while it holds the lock that an answer needs.
+func (p *Pool) answerKeyQueries(waiting <-chan *serf.Query) {
+	for {
+		select {
+		case <-p.link.lifetime.Done():
+			return
+		case q := <-waiting:
+			p.answerKeyQuery(q)
 		}
-	})
-	p.loops.Go(func() {
-		for {
-			select {
-			case <-p.link.life.Done():
-				return
-			case event := <-events:
-				if q, ok := event.(*serf.Query); ok && isKeyQuery(q.Name) {
-					select {
-					case queries <- q:
-					default:
-						p.warn("key queries", "too many requests about gossip keys: some get no answer", "pool", p.cfg.Kind.String())
-					}
-					// Serf's snapshot notes the time of each query. Serf does nothing else with
-					// a query of this name.
-					event = &serf.Query{LTime: q.LTime, Name: serf.InternalQueryPrefix + "ping"}
-				}
-				if !deliver(p.link, next, event) {
-					return
-				}
-			}
-		}
-	})
-	return events
+	}
 }
 
 func isKeyQuery(name string) bool {
@@ -88,7 +77,9 @@ func (p *Pool) answerKeyQuery(q *serf.Query) {
 		p.warn(op, "a request to "+op+" failed", "pool", p.cfg.Kind.String(), "from", from, "error", err)
 	}
 	a.Result = err == nil
-	all := len(a.Keys)
+	p.delayAnswer(q)
+	// Respond fails if the answer is too large for a packet. Drop keys from the end of the list until the answer fits.
+	totalKeys := len(a.Keys)
 	for {
 		err := q.Respond(message(msgKeyResponse, a))
 		if err == nil {
@@ -98,11 +89,26 @@ func (p *Pool) answerKeyQuery(q *serf.Query) {
 			p.warn("answer", "could not answer a request to "+op, "pool", p.cfg.Kind.String(), "from", from, "error", err)
 			return
 		}
-		a.Keys = a.Keys[:len(a.Keys)-1] // the answer may have been too large for a packet
-		a.Message = fmt.Sprintf("truncated key list response, showing first %d of %d keys", len(a.Keys), all)
+		a.Keys = a.Keys[:len(a.Keys)-1]
+		a.Message = fmt.Sprintf("truncated key list response, showing first %d of %d keys", len(a.Keys), totalKeys)
 	}
 }
 
+// answerSpacing is the average time between two answers, as the asking member receives them. If thousands of members
+// answered at once, their packets would overflow its buffers.
+const answerSpacing = 400 * time.Microsecond
+
+// delayAnswer waits for a random time that grows with the size of the pool. It uses at most half of the time until the
+// query's deadline.
+func (p *Pool) delayAnswer(q *serf.Query) {
+	longest := min(time.Duration(p.NumAlive())*answerSpacing, time.Until(q.Deadline())/2)
+	select {
+	case <-time.After(rand.N(max(longest, 1))):
+	case <-p.link.lifetime.Done():
+	}
+}
+
+// runKeyQuery runs one operation on this node's keyring. op is the name of Serf's query.
 func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 	if op == keyQueries["list"] {
 		e := p.link.encryption.Load()
@@ -123,54 +129,10 @@ func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 		keyQueries["install"]: (*keys).with, keyQueries["use"]: (*keys).using, keyQueries["remove"]: (*keys).without,
 	}[op]
 	return a, p.changeKeys(func(k *keys) (*keys, error) {
-		now, err := change(k, request.Key)
-		if now != k {
+		changed, err := change(k, request.Key)
+		if changed != k {
 			p.log.Info("asked to "+op, "pool", p.cfg.Kind.String(), "key", Fingerprint(request.Key))
 		}
-		return now, err
+		return changed, err
 	})
-}
-
-// A pool with a key sends gossip keys only encrypted, also while it sends all else in
-// plaintext. In plaintext, it accepts no request to change keys. Otherwise a stranger could
-// ask for the keys, or install his own, while a cluster turns encryption on.
-
-// changesNoKeys reports whether a message of memberlist is no request to change keys, nor one
-// to pass on another message, which could be such a request.
-func changesNoKeys(kind byte, body []byte) bool {
-	if kind != msgUser || len(body) == 0 {
-		return true
-	}
-	if body[0] != serfQuery {
-		return body[0] != serfRelay
-	}
-	var q struct { // Serf's fields in Serf's order: see decode
-		LTime       uint64
-		ID          uint32
-		Addr        []byte
-		Port        uint16
-		SourceNode  string
-		Filters     [][]byte
-		Flags       uint32
-		RelayFactor uint8
-		Timeout     time.Duration
-		Name        string
-	}
-	return decode(body[1:], &q) != nil ||
-		!isKeyQuery(q.Name) || q.Name == serf.InternalQueryPrefix+keyQueries["list"]
-}
-
-// hasNoKeys reports whether a message of memberlist contains no gossip keys.
-func hasNoKeys(kind byte, body []byte) bool {
-	if kind != msgUser || len(body) == 0 || body[0] != serfAnswer {
-		return changesNoKeys(kind, body)
-	}
-	var a struct {
-		LTime   uint64
-		ID      uint32
-		From    string
-		Flags   uint32
-		Payload []byte
-	}
-	return decode(body[1:], &a) != nil || len(a.Payload) == 0 || a.Payload[0] != msgKeyResponse
 }

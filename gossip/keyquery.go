@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
 // This file changes the keyrings of all members, with Serf's own queries. Serf's key
@@ -19,31 +19,30 @@ import (
 // then a key rotation would stop half-way without naming the member that missed it. So
 // this file sends the query again, and names the members that have not answered.
 
-// KeyResult is what the nodes of a pool answered to a keyring operation: how
-// many hold each base64 key, and what is to be said of single nodes, also that one
-// has not answered.
+// KeyResult has the answers of a pool's members to a keyring operation.
 type KeyResult struct {
-	Messages                  map[string]string
-	Keys, PrimaryKeys         map[string]int
+	Messages                  map[string]string // by node name: its error or remark, or that it has not answered
+	Keys, PrimaryKeys         map[string]int    // by base64 key: how many nodes have it, and how many encrypt with it
 	NumNodes, NumResp, NumErr int
 }
 
-// Names of Serf's queries by operation, and the types of their messages.
+// keyQueries has the name of Serf's query for each operation.
 var keyQueries = map[string]string{"list": "list-keys", "install": "install-key", "use": "use-key", "remove": "remove-key"}
 
 // ErrNotEncrypted is the error of a change of keys in a pool that has none. Its text is
 // Consul's.
 var ErrNotEncrypted = errors.New("No keyring to modify (encryption not enabled)")
 
+// Types of Serf's messages in the payload of a query about keys, and in the payload of its answer.
 const (
 	msgKeyRequest  = 7
 	msgKeyResponse = 8
 )
 
-// Keyring runs an operation on all members of the pool: list, install, use or remove. key
-// is in base64, and not needed for list. Keyring waits at most for the time of two
-// queries. It always returns a result, even with an error; the result then names the
-// members that failed. It refuses to remove a key that a member still encrypts with.
+// Keyring runs an operation on all members of the pool: list, install, use or remove. key is in base64, and not needed for
+// list. relay is Serf's relay factor: how many other members pass on each answer. Keyring waits at most for the time of two
+// queries. Before it removes a key, it also lists the keys, and refuses if a member still encrypts with that key. It always
+// returns a result, even with an error; the result then names the members that failed.
 func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 	if keyQueries[op] == "" {
 		return &KeyResult{}, fmt.Errorf("gossip: no keyring operation %.32q", op)
@@ -61,8 +60,8 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 	if err := memberlist.ValidateKey(raw); err != nil {
 		return &KeyResult{}, err
 	}
-	p.rotating.Lock()
-	defer p.rotating.Unlock()
+	p.keyringOpMu.Lock()
+	defer p.keyringOpMu.Unlock()
 	if op == "remove" {
 		if err := p.mayRemove(key, relay); err != nil {
 			return &KeyResult{NumNodes: p.NumAlive()}, err
@@ -72,11 +71,12 @@ func (p *Pool) Keyring(op, key string, relay uint8) (*KeyResult, error) {
 }
 
 // mayRemove returns an error if a member still encrypts with the key. Members that have
-// removed the key could no longer understand that one.
+// removed the key could not decrypt that member's gossip.
 func (p *Pool) mayRemove(key string, relay uint8) error {
 	r, err := p.askKeyrings("list", nil, relay)
 	if n := r.PrimaryKeys[key]; n > 0 {
-		return fmt.Errorf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
+		return fmt.Errorf("Removing the primary key is not allowed: %d of %s %s with it",
+			n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 	}
 	if err != nil {
 		return fmt.Errorf("cannot tell whether every node has stopped using the key: %w", err)
@@ -84,27 +84,27 @@ func (p *Pool) mayRemove(key string, relay uint8) error {
 	return nil
 }
 
-// againTime limits the second query. By then few members are missing, and the caller has
+// retryTimeout limits the second query. By then few members are missing, and the caller has
 // a deadline of its own. maxFiltered keeps the list of their names within the size of a
 // query.
 const (
-	againTime   = 5 * time.Second
-	maxFiltered = 400 // bytes of names
+	retryTimeout = 5 * time.Second
+	maxFiltered  = 400 // bytes of names
 )
 
-// askKeyrings sends an operation to all members that are alive, and a second time to
-// those that did not answer. If these are too many to name in a query, it asks everybody
-// again. That is safe, because every operation may run twice.
+// askKeyrings sends an operation to all live members, and a second time to the members that did not answer. If their
+// names do not fit into a query, the second query goes to all members. That is safe, because every operation is
+// idempotent.
 func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, error) {
 	res := &KeyResult{Messages: map[string]string{}, Keys: map[string]int{}, PrimaryKeys: map[string]int{}}
 	request := message(msgKeyRequest, struct{ Key []byte }{key})
 	answered := map[string]bool{}
-	missing := p.silent(answered)
+	missing := p.missingMembers(answered)
 	for try := 0; try < 2 && len(missing) > 0; try++ {
 		params := p.serf().DefaultQueryParams()
 		params.RelayFactor = relay
 		if try > 0 {
-			params.Timeout = min(params.Timeout, againTime)
+			params.Timeout = min(params.Timeout, retryTimeout)
 			if len(strings.Join(missing, " ")) <= maxFiltered {
 				params.FilterNodes = missing
 			}
@@ -113,18 +113,22 @@ func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, erro
 		if err != nil {
 			return res, err
 		}
+		awaited := len(missing)
 		for r := range q.ResponseCh() {
 			if answered[r.From] {
 				continue
 			}
 			answered[r.From] = true
 			res.add(r)
-			if missing = slices.DeleteFunc(missing, func(name string) bool { return name == r.From }); len(missing) == 0 {
+			if _, wasMissing := slices.BinarySearch(missing, r.From); wasMissing {
+				awaited--
+			}
+			if awaited == 0 {
 				break
 			}
 		}
 		q.Close()
-		missing = p.silent(answered)
+		missing = p.missingMembers(answered)
 	}
 	for _, name := range missing {
 		res.Messages[name] = "no answer: check that the agent runs and has this pool's gossip key"
@@ -140,8 +144,8 @@ func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, erro
 	return res, nil
 }
 
-// silent returns the names of the live members that have not answered, sorted.
-func (p *Pool) silent(answered map[string]bool) (names []string) {
+// missingMembers returns the names of the live members that have not answered, sorted.
+func (p *Pool) missingMembers(answered map[string]bool) (names []string) {
 	for _, m := range p.Members() {
 		if m.Status == serf.StatusAlive && !answered[m.Name] {
 			names = append(names, m.Name)
@@ -151,7 +155,7 @@ func (p *Pool) silent(answered map[string]bool) (names []string) {
 	return names
 }
 
-// add takes in what one node has answered.
+// add adds the answer of one node to the result.
 func (r *KeyResult) add(from serf.NodeResponse) {
 	var answer keyAnswer
 	if len(from.Payload) < 1 || from.Payload[0] != msgKeyResponse || decode(from.Payload[1:], &answer) != nil {

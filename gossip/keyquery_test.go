@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -211,23 +212,34 @@ func TestKeyringFileStaysReadable(t *testing.T) {
 // A configured key that waits to be used is forgotten when it is removed.
 func TestRemovePendingKey(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		ca, log := config("a", keyA)
+		ca, _ := config("a", keyA)
 		cb, _ := config("b", keyA)
 		a, b := open(t, ca), open(t, cb)
 		join(t, a, b)
-		if _, err := change(a, KeyringConfig{Key: keyB, VerifyIncoming: true, VerifyOutgoing: true}); err != nil {
-			t.Fatal(err)
+		configureKeyB := func() {
+			t.Helper()
+			if _, err := change(a, KeyringConfig{Key: keyB, VerifyIncoming: true, VerifyOutgoing: true}); err != nil {
+				t.Fatal(err)
+			}
 		}
+		wantKeys := func(when string, waiting ...string) {
+			t.Helper()
+			if primary, others := a.Fingerprints(); primary != Fingerprint(keyA) || !slices.Equal(others, waiting) {
+				t.Errorf("%s: the keys are %s and %v, want %s and %v", when, primary, others, Fingerprint(keyA), waiting)
+			}
+		}
+		configureKeyB()
+		wantKeys("before the removal", Fingerprint(keyB))
 		if r, err := b.Keyring("remove", base64.StdEncoding.EncodeToString(keyB), 0); err != nil {
 			t.Fatal(r, err)
 		}
+		wantKeys("after the removal")
 		if err := b.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2500 * time.Millisecond)
-		if strings.Contains(log.String(), "could not change to the configured key") {
-			t.Errorf("log:\n%s", log)
-		}
+		time.Sleep(2 * silentProbes * maintainInterval) // a member that is alone could change its key at once
+		configureKeyB()
+		wantKeys("alone, and after a reload")
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/hex"
 	"fmt"
 	"maps"
@@ -14,18 +15,26 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"lictor/internal/atomicfile"
 )
 
-// KeyringConfig configures a pool's encryption. Key begins a keyring. It may be nil if there
-// is a keyring file: see keyringfile.go. Path is that file. If it is "", the keyring is kept
-// in memory only.
+// This file has the methods that read and change the keyring of this agent alone. keyquery.go changes the keyrings of all
+// members. Keys are "untried" until another member has used one of them. A marker file records that: see keyringfile.go.
+
+// KeyringConfig configures a pool's encryption. keyringfile.go explains how the keys at the start are chosen.
 type KeyringConfig struct {
-	Key                            []byte
-	Since                          time.Time // when others began to use Key; for a new file at Path. Zero means now
-	Path                           string
-	Others                         []string // more keyring files, which are only read: for a pool with neither a Key nor a file at Path
+	// Key is the configured key, with which a new keyring starts. It may be nil if there is a keyring file.
+	Key []byte
+	// Since is when the cluster began to use Key. It becomes the modification time of a new keyring file. Zero means now.
+	Since time.Time
+	// Path is the keyring file. If it is "", the keyring is kept in memory only.
+	Path string
+	// Others are the keyring files of other pools. They are read if there is neither a Key nor a file at Path, and never written.
+	Others []string
+
 	VerifyIncoming, VerifyOutgoing bool
-	AllowPlaintext                 bool // run without a key although there was one
+	AllowPlaintext                 bool // run without a key although the pool had one before
 }
 
 // NewKey returns a new random key.
@@ -35,9 +44,17 @@ func NewKey() []byte {
 	return key
 }
 
-// Fingerprint names a key in logs and answers without giving it away. It is the
-// start of an HMAC of the key: guessing a key from it is as hard as guessing the
-// key from a packet.
+// EncodedFingerprint returns the Fingerprint of a key in base64, or "" if the text is not base64.
+func EncodedFingerprint(key string) string {
+	raw, err := base64.StdEncoding.DecodeString(key)
+	if err != nil {
+		return ""
+	}
+	return Fingerprint(raw)
+}
+
+// Fingerprint identifies a key in logs and answers without revealing it. It is the start of an HMAC under the key:
+// guessing the key from the fingerprint is as hard as guessing it from a packet.
 func Fingerprint(key []byte) string {
 	if len(key) == 0 {
 		return ""
@@ -47,10 +64,10 @@ func Fingerprint(key []byte) string {
 	return hex.EncodeToString(mac.Sum(nil)[:8])
 }
 
-// noteUse notes that another member has used one of the keys.
-func (p *Pool) noteUse() {
-	p.keying.Lock()
-	defer p.keying.Unlock()
+// persistKeyUse updates the marker file once another member has used one of the keys.
+func (p *Pool) persistKeyUse() {
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
 	if p.link.untried.Load() {
 		return
 	}
@@ -67,12 +84,12 @@ func (p *Pool) rawKeys() [][]byte {
 	return nil
 }
 
-// Keys returns the keys in this agent's keyring, the primary one first, or nil without
-// encryption. They are only for agents that belong to the cluster. since is when the keyring
-// last changed: the time of its file. It is zero without a file.
+// Keys returns the keys in this agent's keyring, the primary one first, or nil without encryption. The caller must give
+// them only to agents of the cluster. since is when the keyring last changed: the modification time of its file, or
+// zero without a file.
 func (p *Pool) Keys() (raw [][]byte, since time.Time) {
-	p.keying.Lock()
-	defer p.keying.Unlock()
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
 	for _, key := range p.rawKeys() {
 		raw = append(raw, slices.Clone(key))
 	}
@@ -82,11 +99,13 @@ func (p *Pool) Keys() (raw [][]byte, since time.Time) {
 	return raw, since
 }
 
-// ReplaceKeys makes these the only keys in this agent's keyring, the primary one first. They
-// and since are from Keys of another agent. This is for an agent that was away while the cluster
-// changed its keys: it must also forget those that the cluster has removed. ReplaceKeys changes
-// nothing, and returns false, if the agent's own keyring has changed after the other one, or is
-// the same. It returns an error if the pool is not encrypted or if a key is invalid.
+// ReplaceKeys replaces this agent's keyring with raw, the primary key first. raw and since are the result of Keys on another
+// agent. This is for an agent that was down while the cluster changed its keys: it must also forget the keys that the cluster
+// has removed.
+//
+// ReplaceKeys changes nothing, and returns false, if this agent has the same keys already. It does the same if this agent's
+// keyring has changed after since, unless its keys are untried. It returns an error if the pool is not encrypted or if a key is
+// invalid.
 func (p *Pool) ReplaceKeys(raw [][]byte, since time.Time) (changed bool, err error) {
 	if len(raw) == 0 || len(raw) > maxKeys {
 		return false, fmt.Errorf("gossip: a keyring has 1 to %d keys, not %d", maxKeys, len(raw))
@@ -96,12 +115,14 @@ func (p *Pool) ReplaceKeys(raw [][]byte, since time.Time) (changed bool, err err
 			return false, fmt.Errorf("gossip: %w", err)
 		}
 	}
-	if _, ours := p.Keys(); ours.After(since) && !p.link.untried.Load() {
+	_, ourSince := p.Keys()
+	oursIsNewer := ourSince.After(since) && !p.link.untried.Load()
+	if oursIsNewer {
 		return false, nil
 	}
-	err = p.changeKeys(func(now *keys) (*keys, error) {
-		if slices.EqualFunc(now.raw, raw, bytes.Equal) {
-			return now, nil
+	err = p.changeKeys(func(current *keys) (*keys, error) {
+		if slices.EqualFunc(current.raw, raw, bytes.Equal) {
+			return current, nil
 		}
 		changed = true
 		return newKeys(raw...), nil
@@ -116,9 +137,11 @@ func (p *Pool) ReplaceKeys(raw [][]byte, since time.Time) (changed bool, err err
 	return true, err
 }
 
-// MetOtherKey reports whether a peer has used a key that this pool does not have, since the
-// time after. The peer may be a stranger.
-func (p *Pool) MetOtherKey(after time.Time) bool { return p.link.otherKey.Load() > after.UnixNano() }
+// MetOtherKey reports whether a peer has used a key that this pool does not have, later than the time after. The peer
+// is not authenticated, and may not belong to the cluster.
+func (p *Pool) MetOtherKey(after time.Time) bool {
+	return p.link.lastUnknownKey.Load() > after.UnixNano()
+}
 
 // Fingerprints returns the fingerprints of the primary key and of the others. They are ""
 // and nil if the pool has no keys.
@@ -145,7 +168,7 @@ func (p *Pool) InstallKey(key []byte) error {
 	return p.changeKeys(func(k *keys) (*keys, error) { return k.with(key) })
 }
 
-// UseKey makes the pool encrypt with a key of its keyring.
+// UseKey makes a key the primary key. It adds the key to the keyring if necessary.
 func (p *Pool) UseKey(key []byte) error {
 	return p.changeKeys(func(k *keys) (*keys, error) {
 		with, err := k.with(key)
@@ -166,8 +189,8 @@ func (p *Pool) OnlyKey(key []byte) error {
 	})
 }
 
-// KeyFinder returns a function that converts the fingerprint of a key into the key. It knows
-// the keys of the pools, and the key asked. It returns any other string unchanged.
+// KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the
+// keys of the pools, and the key in the argument asked. It returns any other string unchanged.
 func KeyFinder(asked string, pools ...*Pool) func(string) string {
 	known := map[string]string{KeyName(asked): asked}
 	for _, p := range pools {
@@ -176,4 +199,55 @@ func KeyFinder(asked string, pools ...*Pool) func(string) string {
 		}
 	}
 	return func(name string) string { return cmp.Or(known[name], name) }
+}
+
+// persist is Config.persist for a running pool. The caller holds keyMu.
+func (p *Pool) persist(keys *keys, untried, allowPlaintext bool) error {
+	if err := p.cfg.persist(keys, untried, allowPlaintext); err != nil {
+		return err
+	}
+	p.markedUntried = keys != nil && untried
+	return nil
+}
+
+// markTried records in the marker file that the keys are in use: another member has used one of them, or an operator
+// has chosen them. The caller holds keyMu.
+func (p *Pool) markTried() error {
+	if !p.markedUntried {
+		return nil
+	}
+	if err := p.cfg.writeMarker(p.link.encryption.Load().fingerprint()); err != nil {
+		return err
+	}
+	p.markedUntried = false
+	return nil
+}
+
+// changeKeys replaces the keys of an encrypted pool and writes them to the keyring file. If that fails, the keys stay as they
+// were. The new keys are a deliberate choice. So they do not count as untried, and the pool stops following the primary key of
+// the other members (see keyFollower).
+func (p *Pool) changeKeys(change func(*keys) (*keys, error)) error {
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
+	next := *p.link.encryption.Load()
+	if next.keys == nil {
+		return ErrNotEncrypted
+	}
+	changed, err := change(next.keys)
+	if err != nil || changed == next.keys {
+		return err
+	}
+	next.keys = changed
+	if err := p.markTried(); err != nil {
+		return err
+	}
+	p.link.untried.Store(false)
+	if path := p.cfg.Keyring.Path; path != "" {
+		if err := atomicfile.Write(path, encodeKeyring(next.keys), 0o600); err != nil {
+			return fmt.Errorf("write keyring: %w", err)
+		}
+	}
+	next.follower = nil
+	p.link.encryption.Store(&next)
+	return nil
 }

@@ -15,15 +15,16 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
 
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 )
 
 // This file decides which keys a pool starts with, and writes them to disk.
 //
-// The keyring file counts more than the configured key, because key rotations change the file.
-// An old key in the configuration would take back a rotation, and cut the agent off. There is
-// one exception: if no other member has ever used a key of the file, its key was wrong from the
-// start, and the configured one corrects it.
+// The keyring file takes precedence over the configured key, because key rotations change the file. An old key in the
+// configuration would undo a rotation, and cut the agent off. But the configured key replaces the keys of the file in two cases:
+//   - No other member has used any of the keys, so they may have been wrong from the start. Such keys are called "untried".
+//   - The pool has since run in plaintext because of encrypt_allow_plaintext (see markPlaintext). The keys then count as untried
+//     again, even if other members have used them before.
 
 // ErrKeyMissing means that this node had a gossip key and is now started without one. The
 // error that wraps it names the old key and the setting that permits plaintext.
@@ -32,12 +33,13 @@ var ErrKeyMissing = errors.New("gossip: refusing to start without encryption")
 // maxKeyringBytes bounds a keyring file: some hundreds of keys.
 const maxKeyringBytes = 64 << 10
 
-// marker returns the file that records how this pool was encrypted. It is beside the
-// snapshot, and has one line. If the keyring file is lost, it still keeps the pool from
-// starting in plaintext. The line is the fingerprint of the primary key, and markUntried
-// follows if no other member has used a key of the pool yet. It is markPlaintext if there is
-// a keyring file that is not in use, because encrypt_allow_plaintext has said so.
-func (c Config) marker() string {
+// markerPath returns the path of the marker file, which records how this pool was encrypted. The marker is beside the
+// snapshot. If the keyring file is lost, the marker still keeps the pool from starting in plaintext. It has one line,
+// in one of three forms:
+//   - the fingerprint of the primary key;
+//   - that fingerprint followed by markUntried, if no other member has used a key of the pool yet;
+//   - markPlaintext, if a keyring file exists but is not in use because of encrypt_allow_plaintext.
+func (c Config) markerPath() string {
 	base := c.SnapshotPath
 	if base == "" {
 		base = c.Keyring.Path
@@ -55,7 +57,7 @@ const (
 
 // readMarker returns the line in the marker, or "" if there is no marker.
 func (c Config) readMarker() (string, error) {
-	path := c.marker()
+	path := c.markerPath()
 	if path == "" {
 		return "", nil
 	}
@@ -69,8 +71,7 @@ func (c Config) readMarker() (string, error) {
 	return strings.TrimSpace(string(b)), nil
 }
 
-// loadKeys returns the keys that the pool starts with, nil for none. untried is as in
-// storedKeys. loadKeys writes nothing.
+// loadKeys returns the keys that the pool starts with, nil for none, and whether they are untried. It writes nothing.
 func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 	k := c.Keyring
 	if len(k.Key) == 0 {
@@ -87,21 +88,22 @@ func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 		return newKeys(k.Key), true, nil
 	}
 	if !stored.has(k.Key) {
-		log.Warn("encrypt is ignored: its key is not in the keyring file, whose keys other agents have used. Set encrypt to the key that is in use. To begin with encrypt instead, stop this agent, remove the file, and start it again",
+		log.Warn("encrypt is ignored: its key is not in the keyring file, whose keys other agents have used. "+
+			"Set encrypt to the key that is in use. "+
+			"To begin with encrypt instead, stop this agent, remove the file, and start it again",
 			"pool", c.Kind.String(), "file", k.Path, "file_key", Fingerprint(stored.primary()), "encrypt_key", Fingerprint(k.Key))
 	}
 	return stored, false, nil
 }
 
-// storedKeys returns the keys in the keyring file, nil if there is no file. untried reports
-// whether the configured key may replace them: no other member has used one of them yet, or
-// encrypt_allow_plaintext has put them out of use.
+// storedKeys returns the keys in the keyring file, nil if there is no file. untried reports whether the configured key may
+// replace the keys. It is true in both cases that the top of this file lists, and if there is no file.
 func (c Config) storedKeys() (_ *keys, untried bool, err error) {
 	stored, err := c.Keyring.stored()
 	if stored == nil || err != nil {
 		return nil, true, err
 	}
-	mark, _ := c.readMarker() // nobody has marked a keyring of another program
+	mark, _ := c.readMarker() // a keyring that another program has written has no marker
 	return stored, mark == markPlaintext || strings.HasSuffix(mark, markUntried), nil
 }
 
@@ -116,7 +118,12 @@ func ForgetKeys(keyring string) error {
 	return c.writeMarker(Fingerprint(stored.primary()) + markUntried)
 }
 
-// keysOnDisk is loadKeys for a pool without a configured key.
+// keysOnDisk is loadKeys for a pool without a configured key. The first case that applies decides:
+//   - encrypt_allow_plaintext is set: no keys.
+//   - The pool has a keyring file that is not marked as plaintext: the keys of that file.
+//   - Another pool has a keyring file (KeyringConfig.Others): the keys of that file, as untried keys.
+//   - The pool had a key before, or its marker cannot be read: ErrKeyMissing.
+//   - The pool has no sign of an earlier key: no keys.
 func (c Config) keysOnDisk(log hclog.Logger) (_ *keys, untried bool, err error) {
 	k := c.Keyring
 	stored, untried, err := c.storedKeys()
@@ -124,41 +131,47 @@ func (c Config) keysOnDisk(log hclog.Logger) (_ *keys, untried bool, err error) 
 		return nil, false, err
 	}
 	mark, markErr := c.readMarker()
-	had := ""
+	formerKey := "" // the evidence that this node had a key, for messages
 	switch {
 	case stored != nil:
-		had = fmt.Sprintf("%s holds a key (fingerprint %s)", k.Path, Fingerprint(stored.primary()))
+		formerKey = fmt.Sprintf("%s holds a key (fingerprint %s)", k.Path, Fingerprint(stored.primary()))
 	case markErr != nil:
-		had = markErr.Error()
+		formerKey = markErr.Error()
 	case mark != "" && mark != markPlaintext:
-		had = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.marker(), mark)
+		formerKey = fmt.Sprintf("%s says that this node had one (fingerprint %.16q)", c.markerPath(), mark)
 	}
 	switch {
-	case k.AllowPlaintext && had != "":
-		log.Warn("GOSSIP IS PLAINTEXT because encrypt_allow_plaintext says so, although this node had a key", "pool", c.Kind.String(), "was", had)
+	case k.AllowPlaintext && formerKey != "":
+		log.Warn("GOSSIP IS PLAINTEXT because encrypt_allow_plaintext says so, although this node had a key",
+			"pool", c.Kind.String(), "was", formerKey)
 		return nil, false, nil
 	case k.AllowPlaintext:
 		return nil, false, nil
 	case stored != nil && mark != markPlaintext:
 		return stored, untried, nil
 	}
+	// The pool has no keyring file, or its file is marked as plaintext. A marked file supplies no keys, but still sets formerKey.
 	for _, path := range k.Others {
 		others, err := KeyringConfig{Path: path}.stored()
 		if err != nil {
 			return nil, false, err
 		}
 		if others != nil {
-			log.Info("encrypt is not set, and this pool has no keyring file of its own: it begins with the keys of another one", "pool", c.Kind.String(), "file", path, "key", Fingerprint(others.primary()))
+			log.Info("encrypt is not set, and this pool has no keyring file of its own: it begins with the keys of another one",
+				"pool", c.Kind.String(), "file", path, "key", Fingerprint(others.primary()))
 			return others, true, nil
 		}
 	}
-	if had != "" {
-		return nil, false, fmt.Errorf("%w: encrypt is not set, but %s; set encrypt, or encrypt_allow_plaintext = true to lower the security of this node to plaintext gossip", ErrKeyMissing, had)
+	if formerKey != "" {
+		return nil, false, fmt.Errorf("%w: encrypt is not set, but %s; "+
+			"set encrypt, or encrypt_allow_plaintext = true to lower the security of this node to plaintext gossip",
+			ErrKeyMissing, formerKey)
 	}
 	return nil, false, nil
 }
 
-// onDisk reports whether the next start without a configured key finds this primary key.
+// onDisk reports whether the next start without a configured key finds this primary key. The pool's own keyring file always has
+// the key, because every change of the keys is written to it.
 func (k KeyringConfig) onDisk(primary []byte) bool {
 	return k.Path != "" || slices.ContainsFunc(k.Others, func(path string) bool {
 		stored, _ := KeyringConfig{Path: path}.stored()
@@ -205,7 +218,7 @@ func (k KeyringConfig) stored() (*keys, error) {
 		if err != nil || memberlist.ValidateKey(key) != nil {
 			return fail("entry %d is not a base64 key of 16, 24 or 32 bytes; restore it, or move it away to start from encrypt", i+1)
 		}
-		// Only one of two equal keys would be removed later.
+		// Drop duplicates: a later removal of the key would remove only one copy.
 		if !slices.ContainsFunc(raw, func(have []byte) bool { return bytes.Equal(have, key) }) {
 			raw = append(raw, key)
 		}
@@ -213,9 +226,9 @@ func (k KeyringConfig) stored() (*keys, error) {
 	return newKeys(raw...), nil
 }
 
-// persist writes the keys to the keyring file, unless it has them already, and the marker. If
-// there are no keys, it leaves the keyring file alone. The marker then says so if plaintext is
-// allowed.
+// persist writes the keyring file, unless it has the same keys already, and then the marker. Without keys it leaves the
+// keyring file alone. If plaintext is allowed, it then marks an existing keyring file as not in use, or removes the
+// marker if there is no such file.
 func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	if keys == nil && !allowPlaintext {
 		return nil
@@ -229,10 +242,13 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	case keys == nil:
 		return c.writeMarker(markPlaintext)
 	}
-	if c.Keyring.Path != "" && (stored == nil || !slices.EqualFunc(stored.raw, keys.raw, bytes.Equal)) {
+	isUpToDate := stored != nil && slices.EqualFunc(stored.raw, keys.raw, bytes.Equal)
+	if c.Keyring.Path != "" && !isUpToDate {
 		if err := atomicfile.Write(c.Keyring.Path, encodeKeyring(keys), 0o600); err != nil {
 			return fmt.Errorf("write keyring: %w", err)
 		}
+		// Pool.Keys reports the file's modification time as the time of the last key change, and ReplaceKeys uses that time to
+		// decide which of two keyrings is newer. So a new file gets the time at which the cluster began to use the key.
 		if since := c.Keyring.Since; stored == nil && !since.IsZero() {
 			if err := os.Chtimes(c.Keyring.Path, since, since); err != nil {
 				return fmt.Errorf("write keyring: %w", err)
@@ -246,9 +262,9 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	return c.writeMarker(mark)
 }
 
-// writeMarker replaces the line in the marker. If it is "", there is no marker any more.
+// writeMarker replaces the line in the marker file. If line is "", it removes the file.
 func (c Config) writeMarker(line string) error {
-	path := c.marker()
+	path := c.markerPath()
 	if path == "" {
 		return nil
 	}

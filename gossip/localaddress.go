@@ -7,30 +7,31 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// localAddress guards the address of this node, which memberlist keeps. memberlist writes it each time
-// the tags change, and Serf reads it for each query, without memberlist's lock. localAddress is also
-// memberlist's event delegate, to hear when the address is written. It passes all events on to Serf.
+// localAddress prevents a data race on this node's address inside memberlist. memberlist writes the address each time
+// the tags change, and Serf reads it for each query without memberlist's lock. So a change of tags holds mu for
+// writing, and a query holds it for reading. localAddress is also memberlist's event delegate, because NotifyUpdate
+// signals that the write is over. It passes all events on to Serf.
 type localAddress struct {
 	memberlist.EventDelegate        // Serf's
 	name                     string // of this node
 
 	mu      sync.RWMutex
-	written atomic.Pointer[writing] // nil while tags are not being changed
+	pending atomic.Pointer[tagUpdate] // nil while tags are not being changed
 }
 
-// writing is one change of this node's tags.
-type writing struct {
+// tagUpdate is one change of this node's tags.
+type tagUpdate struct {
 	unlock func()        // unlocks mu, once
-	done   chan struct{} // closed when the tags are in force
+	done   chan struct{} // closed when the tags are in effect
 }
 
-// write calls change, which sets tags, and returns when they are in force. memberlist writes the
-// address at the beginning, and then waits until others have heard of the tags: for five seconds at
-// most, also while the pool stops. Queries and the caller wait only for the beginning.
-func (o *localAddress) write(change func() error) error {
-	o.mu.Lock()
-	w := &writing{unlock: sync.OnceFunc(o.mu.Unlock), done: make(chan struct{})}
-	o.written.Store(w)
+// write calls change, which sets the tags, and returns when the tags are in effect. memberlist first writes the
+// address, and then waits for the broadcast of the tags: up to five seconds, even while the pool stops. Queries and the
+// caller of write wait only for the first step.
+func (a *localAddress) write(change func() error) error {
+	a.mu.Lock()
+	w := &tagUpdate{unlock: sync.OnceFunc(a.mu.Unlock), done: make(chan struct{})}
+	a.pending.Store(w)
 	changed := make(chan error, 1)
 	go func() {
 		defer w.unlock()
@@ -44,16 +45,17 @@ func (o *localAddress) write(change func() error) error {
 	}
 }
 
-// NotifyUpdate implements memberlist.EventDelegate.
-func (o *localAddress) NotifyUpdate(n *memberlist.Node) {
-	var w *writing
-	if n.Name == o.name {
-		w = o.written.Swap(nil)
+// NotifyUpdate implements memberlist.EventDelegate. An update of this node means that memberlist has written the address, so
+// queries may run again. write returns only after Serf has seen the update, too.
+func (a *localAddress) NotifyUpdate(n *memberlist.Node) {
+	var w *tagUpdate
+	if n.Name == a.name {
+		w = a.pending.Swap(nil)
 	}
 	if w != nil {
 		w.unlock()
 	}
-	o.EventDelegate.NotifyUpdate(n)
+	a.EventDelegate.NotifyUpdate(n)
 	if w != nil {
 		close(w.done)
 	}

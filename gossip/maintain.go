@@ -1,19 +1,15 @@
 package gossip
 
-import (
-	"os"
-	"runtime"
-	"time"
-)
+import "time"
 
-// checkEvery is how often the pool checks its snapshot file and its keys.
-const checkEvery = time.Second
+// maintainInterval is how often the pool checks its snapshot file and its keys.
+const maintainInterval = time.Second
 
-// maintain does the regular work of the pool until it stops. It looks after the keys, and joins again when it is asked to.
-// It also restricts the permissions of Serf's snapshot, which Serf replaces from time to time with a file that
-// everybody can read.
+// maintain does the periodic work of the pool until the pool stops. It switches to the key that the other members use,
+// records that the keys are in use, and starts rejoin on request. It also restricts the mode of Serf's snapshot, which
+// Serf replaces from time to time with a world-readable file.
 func (p *Pool) maintain() {
-	tick := time.NewTicker(checkEvery)
+	tick := time.NewTicker(maintainInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -24,24 +20,10 @@ func (p *Pool) maintain() {
 			continue
 		case <-tick.C:
 		}
-		if err := restrict(p.cfg.SnapshotPath); err != nil && p.link.limit.Allow("snapshot", "") {
+		if err := restrictToOwner(p.cfg.SnapshotPath); err != nil && p.link.limit.Allow("snapshot", "") {
 			p.log.Error("others may read the snapshot", "file", p.cfg.SnapshotPath, "error", err)
 		}
 		p.followOthers()
-		p.noteUse()
+		p.persistKeyUse()
 	}
-}
-
-// restrict lets only the owner of a file read it.
-func restrict(path string) error {
-	st, err := os.Lstat(path)
-	if err != nil || !isExposed(st) {
-		return nil // there is nothing to do
-	}
-	return os.Chmod(path, 0o600)
-}
-
-// isExposed reports whether users other than the owner may use a file.
-func isExposed(st os.FileInfo) bool {
-	return st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 && runtime.GOOS != "windows"
 }

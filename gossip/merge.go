@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 )
 
 // mergeRules refuses members that do not belong in the pool. Serf calls it for every
@@ -19,29 +19,29 @@ type mergeRules struct {
 	kind     Kind
 	dc       string
 	peer     string         // see Config.Peer
-	id, name string         // this node's
-	addr     netip.AddrPort // what this node announces
+	id, name string         // the node ID and the member name of this node
+	addr     netip.AddrPort // the address that this node announces
 	log      hclog.Logger
 	limit    *loglimit.Limiter
 	troubles *troubles
-	joining  func() bool // whether a Join runs, whose caller says what failed
-	// known returns the members of the pool, nil while it starts.
+	joining  func() bool // reports whether Join is running; its caller then reports the failures
+	// known returns the members of the pool, or nil while the pool starts.
 	known func() []serf.Member
 
-	accepted accepted
+	accepted acceptedCache
 
 	mu     sync.Mutex       // guards owners
-	owners map[string]owner // all members are in it
+	owners map[string]owner // by node ID; has at least all current members
 }
 
-// owner is the member that was last accepted with a node ID. A member is compared with all others
-// only if another one has owned its ID.
+// owner is the member that was last accepted with a node ID. It saves work: a new member is compared with the whole
+// member list only if its ID has had another owner.
 type owner struct {
 	name string
 	addr netip.AddrPort
 }
 
-// maxOwners limits how many IDs of former members are remembered, because members choose them themselves.
+// maxOwners limits how many node IDs are remembered, because members choose their IDs themselves.
 const maxOwners = 1 << 16
 
 // NotifyMerge implements serf.MergeDelegate.
@@ -62,61 +62,81 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 	return nil
 }
 
+// check returns an error if m does not belong in the pool. ids has the members of the same message that were checked
+// before, by node ID.
 func (r *mergeRules) check(m *serf.Member, ids map[string]*serf.Member) error {
-	role, dc, id := m.Tags["role"], m.Tags["dc"], m.Tags["id"]
-	if r.kind != LAN {
-		if role != "consul" || dc == "" || m.Tags["port"] == "" {
-			return fmt.Errorf("Member '%.128s' is not a server", m.Name)
-		}
-		if r.kind == Area && !strings.EqualFold(dc, r.dc) && !strings.EqualFold(dc, r.peer) {
-			return fmt.Errorf("Member '%.128s' is in datacenter '%.128s', but this network area links %s and %s", m.Name, dc, r.dc, r.peer)
-		}
-	} else {
+	if err := r.checkRoleAndDatacenter(m); err != nil {
+		return err
+	}
+	return r.checkNodeID(m, ids)
+}
+
+// checkRoleAndDatacenter returns an error if the tags of m do not fit the kind of pool. As in Consul, the role of a server is
+// "consul", and the role of a client is "node".
+func (r *mergeRules) checkRoleAndDatacenter(m *serf.Member) error {
+	role, dc := m.Tags["role"], m.Tags["dc"]
+	if r.kind == LAN {
 		if role != "consul" && role != "node" {
 			return fmt.Errorf("Member '%.128s' is not an agent of this kind (role tag %.32q)", m.Name, role)
 		}
 		if dc != r.dc {
 			return fmt.Errorf("Member '%.128s' part of wrong datacenter '%.128s'; expected '%s'", m.Name, dc, r.dc)
 		}
+		return nil
 	}
+	if role != "consul" || dc == "" || m.Tags["port"] == "" {
+		return fmt.Errorf("Member '%.128s' is not a server", m.Name)
+	}
+	if r.kind == Area && !strings.EqualFold(dc, r.dc) && !strings.EqualFold(dc, r.peer) {
+		return fmt.Errorf("Member '%.128s' is in datacenter '%.128s', but this network area links %s and %s", m.Name, dc, r.dc, r.peer)
+	}
+	return nil
+}
+
+// checkNodeID returns an error if another agent has the node ID of m. Otherwise it records m as the owner of the ID.
+func (r *mergeRules) checkNodeID(m *serf.Member, ids map[string]*serf.Member) error {
+	id := m.Tags["id"]
 	if id == "" {
 		return nil
 	}
+	// Compare m with this agent, then with the other members of the same message, and then with the members of the pool.
 	if id == r.id && m.Name != r.name && addrPort(m) != r.addr {
-		return conflicting(m, id, "this agent's ID")
+		return duplicateIDError(m, id, "this agent's ID")
 	}
-	if other, ok := ids[id]; ok && conflict(m, other) {
-		return conflicting(m, id, fmt.Sprintf("member '%.128s'", other.Name))
+	if other, ok := ids[id]; ok && areDifferentAgents(m, other) {
+		return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", other.Name))
 	}
 	ids[id] = m
-	now := owner{m.Name, addrPort(m)}
+	claimant := owner{m.Name, addrPort(m)}
 	r.mu.Lock()
-	last, known := r.owners[id]
+	last, hadOwner := r.owners[id]
 	r.mu.Unlock()
-	if last == now {
+	if last == claimant {
 		return nil
 	}
-	if known {
+	if hadOwner {
 		for _, k := range r.known() {
-			if k.Tags["id"] == id && k.Status == serf.StatusAlive && conflict(m, &k) {
-				return conflicting(m, id, fmt.Sprintf("member '%.128s'", k.Name))
+			if k.Tags["id"] == id && k.Status == serf.StatusAlive && areDifferentAgents(m, &k) {
+				return duplicateIDError(m, id, fmt.Sprintf("member '%.128s'", k.Name))
 			}
 		}
-		r.accepted.forget() // the last owner must not come back
+		r.accepted.reset() // the previous owner must be checked again if it returns
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// Build the map at its first use, and again when it is full, from the current members.
 	if r.owners == nil || len(r.owners) >= maxOwners {
 		r.owners = ownersOf(r.known())
-		r.accepted.forget()
+		r.accepted.reset()
 	}
-	r.owners[id] = now
+	r.owners[id] = claimant
 	return nil
 }
 
 // ownersOf returns the owner of each ID. If several members have the same ID, one that is alive owns it.
 func ownersOf(members []serf.Member) map[string]owner {
 	owners := map[string]owner{}
+	// Live members come in the second pass, so that they overwrite the others.
 	for _, alive := range []bool{false, true} {
 		for _, m := range members {
 			if (m.Status == serf.StatusAlive) == alive {
@@ -127,15 +147,18 @@ func ownersOf(members []serf.Member) map[string]owner {
 	return owners
 }
 
-// conflicting is the error for a node ID that two agents have, which happens when a machine
-// is copied with its data directory.
-func conflicting(m *serf.Member, id, other string) error {
-	return fmt.Errorf("Member '%.128s' has conflicting node ID '%.64s' with %s: delete data_dir/node-id on one of the two machines and restart its agent", m.Name, id, other)
+// duplicateIDError returns the error for a node ID that two agents have. That happens when a machine is cloned with its
+// data directory.
+func duplicateIDError(m *serf.Member, id, other string) error {
+	return fmt.Errorf("Member '%.128s' has conflicting node ID '%.64s' with %s: "+
+		"delete data_dir/node-id on one of the two machines and restart its agent", m.Name, id, other)
 }
 
-// conflict reports whether two members with the same node ID are different agents. At the
+// areDifferentAgents reports whether two members with the same node ID are different agents. At the
 // same address they are one agent that was renamed.
-func conflict(a, b *serf.Member) bool { return a.Name != b.Name && addrPort(a) != addrPort(b) }
+func areDifferentAgents(a, b *serf.Member) bool {
+	return a.Name != b.Name && addrPort(a) != addrPort(b)
+}
 
 func addrPort(m *serf.Member) netip.AddrPort {
 	addr, _ := netip.AddrFromSlice(m.Addr)

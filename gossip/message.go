@@ -45,20 +45,20 @@ func message(kind byte, body any) []byte {
 
 // decode decodes the body of a message into v.
 //
-// memberlist and Serf also read bodies that are arrays, without names of fields. So a type that is
-// used to check their messages has the same fields in the same order, up to the last one that is checked.
+// memberlist and Serf also accept a body that is an array of values, without field names. So a type that is used to
+// check their messages must have the same fields in the same order, up to the last field that is checked.
 func decode(body []byte, v any) error { return codec.NewDecoderBytes(body, &msgpack).Decode(v) }
 
-// maxPacket is the maximum size of a decompressed packet. maxNesting is the maximum depth of
-// messages within messages; memberlist nests three: a checksum, compressed, of several.
+// maxPacket is the maximum size of a decompressed packet. maxNesting limits the depth of messages within messages.
+// memberlist nests three levels: a checksum around a compressed message around a compound message.
 const (
 	maxPacket  = 64 << 10
 	maxNesting = 4
 )
 
-// every reports whether ok is true for every message in a packet. It is false for a packet
-// that unfolds without end. It skips the parts that memberlist drops, because they are damaged.
-func every(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
+// everyMessage reports whether ok returns true for every message in a packet. It returns false if the packet is nested
+// too deeply, or cannot be decompressed. It skips damaged parts, which memberlist drops too.
+func everyMessage(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
 	if len(b) == 0 {
 		return true
 	}
@@ -68,11 +68,13 @@ func every(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
 	kind, body := b[0], b[1:]
 	switch kind {
 	case msgCRC:
-		return len(body) < 4 || crc32.ChecksumIEEE(body[4:]) != binary.BigEndian.Uint32(body) || every(body[4:], depth+1, ok)
+		isDamaged := len(body) < 4 || crc32.ChecksumIEEE(body[4:]) != binary.BigEndian.Uint32(body)
+		return isDamaged || everyMessage(body[4:], depth+1, ok)
 	case msgCompressed:
 		inner, err := inflate(codec.NewDecoderBytes(body, &msgpack), maxPacket)
-		return err == nil && every(inner, depth+1, ok)
+		return err == nil && everyMessage(inner, depth+1, ok)
 	case msgCompound:
+		// The body has the number of parts (1 byte), the size of each part (2 bytes each), and then the parts.
 		if len(body) == 0 || len(body) < 1+2*int(body[0]) {
 			return true
 		}
@@ -82,7 +84,7 @@ func every(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
 			if n > len(rest) {
 				return true
 			}
-			if !every(rest[:n], depth+1, ok) {
+			if !everyMessage(rest[:n], depth+1, ok) {
 				return false
 			}
 			rest = rest[n:]
@@ -93,7 +95,7 @@ func every(b []byte, depth int, ok func(kind byte, body []byte) bool) bool {
 }
 
 // inflate reads the body of a compressed message and decompresses it.
-func inflate(dec *codec.Decoder, most int64) ([]byte, error) {
+func inflate(dec *codec.Decoder, limit int64) ([]byte, error) {
 	var c struct {
 		Algo uint8
 		Buf  []byte
@@ -103,9 +105,20 @@ func inflate(dec *codec.Decoder, most int64) ([]byte, error) {
 	}
 	r := lzw.NewReader(bytes.NewReader(c.Buf), lzw.LSB, 8)
 	defer r.Close()
-	out, err := io.ReadAll(io.LimitReader(r, most+1))
-	if err == nil && int64(len(out)) > most {
+	out, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if err == nil && int64(len(out)) > limit {
 		err = errors.New("a compressed message is too large")
 	}
 	return out, err
+}
+
+// encodeTags returns tags in Serf's format: a magic byte and a map.
+func encodeTags(tags map[string]string) []byte { return message(255, tags) }
+
+// decodeTags is the reverse of encodeTags. It returns nil for tags that cannot be read.
+func decodeTags(meta []byte) (tags map[string]string) {
+	if len(meta) == 0 || decode(meta[1:], &tags) != nil {
+		return nil
+	}
+	return tags
 }

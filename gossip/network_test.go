@@ -34,6 +34,7 @@ type simulated struct {
 	hosts map[netip.AddrPort]*host
 
 	packets, bytes, streams, lost atomic.Int64
+	streamBytes                   atomic.Int64
 	ports                         atomic.Uint32 // that listenPacket has used
 }
 
@@ -100,8 +101,8 @@ func (s *simulated) Dial(ctx context.Context, from *net.TCPAddr, to string, time
 	s.streams.Add(1)
 	near, far := connected()
 	select {
-	case h.streams <- &streamEnd{Conn: far, peer: from}:
-		return &streamEnd{Conn: near, peer: net.TCPAddrFromAddrPort(h.at)}, nil
+	case h.streams <- &streamEnd{Conn: far, net: s, peer: from}:
+		return &streamEnd{Conn: near, net: s, peer: net.TCPAddrFromAddrPort(h.at)}, nil
 	case <-h.closed:
 		return nil, refused
 	case <-ctx.Done():
@@ -126,6 +127,7 @@ func connected() (near, far net.Conn) {
 // streamEnd is an end of a stream that knows who is at the other one.
 type streamEnd struct {
 	net.Conn
+	net  *simulated
 	peer *net.TCPAddr
 	lost atomic.Bool
 }
@@ -135,6 +137,7 @@ func (c *streamEnd) RemoteAddr() net.Addr { return c.peer }
 // Write succeeds once after the peer has closed its end, as with TCP.
 func (c *streamEnd) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
+	c.net.streamBytes.Add(int64(n))
 	if !errors.Is(err, io.ErrClosedPipe) {
 		return n, err
 	}

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// This file encodes and recognizes the pings of a Probe, and reads the answers.
+// This file encodes and recognizes the pings of a Probe, and reads the answers. A Probe (Pool.Probe) is Lictor's test of which
+// encryption a member accepts. It is not memberlist's probe for failed members.
 
 // pingMsg is memberlist's ping. It has no source address, so the answer comes back to the
 // socket that sent the ping, even through NAT.
@@ -21,9 +22,9 @@ func encodePing(seq uint32, node, from string) []byte {
 	return message(msgPing, pingMsg{seq, node, from, true})
 }
 
-// isProbe reports whether a decrypted or plaintext message is the ping of a Probe, without
-// anything else in it. Such pings must not count as gossip in plaintext or under another
-// key. Anybody can use the mark, but can hide nothing except a ping with it.
+// isProbe reports whether a decrypted or plaintext message is the ping of a Probe, and contains nothing else. Such
+// pings must not be counted as plaintext gossip or as gossip under a wrong key. Any peer can set the Probe field, but
+// can hide only a ping from the counters that way.
 func isProbe(msg []byte) bool {
 	if len(msg) < 2 || msg[0] != msgPing || !bytes.Contains(msg, []byte("Probe")) {
 		return false
@@ -32,7 +33,7 @@ func isProbe(msg []byte) bool {
 	return decode(msg[1:], &p) == nil && p.Probe && bytes.Equal(message(msgPing, p), msg)
 }
 
-// probeReply is the content of an answer. It is zero for anything else.
+// probeReply is the parsed answer to a ping. It is zero if the message is neither an ack nor an error.
 type probeReply struct {
 	acked   bool
 	seq     uint32 // of an ack
@@ -41,7 +42,7 @@ type probeReply struct {
 
 // parseReply reads a decrypted answer.
 func parseReply(b []byte) (r probeReply) {
-	every(b, 0, func(kind byte, body []byte) bool {
+	everyMessage(b, 0, func(kind byte, body []byte) bool {
 		var ack struct{ SeqNo uint32 }
 		if kind == msgAck && decode(body, &ack) == nil {
 			r.acked, r.seq = true, ack.SeqNo
@@ -52,10 +53,9 @@ func parseReply(b []byte) (r probeReply) {
 	return r
 }
 
-// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's
-// encrypted ping begins with it. A member that accepts plaintext and lacks the key may
-// take the packet for an indirect ping with the nonce as its body. Because of this byte
-// it cannot decode that, and does nothing. 88 random bits remain in the nonce.
+// neverMsgpack is the only byte that msgpack does not use. The nonce of a Probe's encrypted ping begins with this byte.
+// A member that accepts plaintext and lacks the key may take the packet for an indirect ping with the nonce as its
+// body. The byte makes decoding fail, so the member does nothing. 88 random bits remain in the nonce.
 const neverMsgpack = 0xc1
 
 // sealProbe is like seal, with a nonce that begins with neverMsgpack. The cipher chooses the
@@ -69,16 +69,16 @@ func (k *keys) sealProbe(dst, msg, aad []byte) []byte {
 	}
 }
 
-// otherKey is a key that no member has. A Probe encrypts the ping with it that should be
-// refused. The key is public, so that a member can recognize the ping.
-var otherKey = newKeys([]byte("no member has this gossip key..."))
+// wrongKey is a key that no member has. A Probe uses it for the ping that the member should refuse. The key is public,
+// so that a member can recognize that ping.
+var wrongKey = newKeys([]byte("no member has this gossip key..."))
 
 // isRefusedProbe reports whether a packet that the pool's keys cannot decrypt is a Probe's
-// ping under otherKey.
+// ping under wrongKey.
 func isRefusedProbe(box, aad []byte) bool {
 	if len(box) < sealOverhead || box[0] != sealVersion || box[1] != neverMsgpack {
 		return false
 	}
-	ping, _, err := otherKey.open(box, aad)
+	ping, _, err := wrongKey.open(box, aad)
 	return err == nil && isProbe(ping)
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// With this file, an agent proves over other connections than gossip that it has a pool's
-// key. It also names keys for agents that may not see them.
+// This file lets an agent prove, outside gossip, that it has a pool's key. It also converts keys to fingerprints, for
+// agents that may not see the keys.
 
-// proofLabel makes sure that nothing else that is derived from the key is also a proof.
+// proofLabel separates proofs from all other values that are derived from the key.
 const proofLabel = "lictor gossip key possession v1\x00"
 
 func prove(key []byte, text string) []byte {
@@ -40,8 +40,8 @@ func (p *Pool) Proves(text string, proof []byte) bool {
 	return slices.ContainsFunc(p.rawKeys(), func(key []byte) bool { return hmac.Equal(proof, prove(key, text)) })
 }
 
-// HasKey reports whether a member has the pool's primary key: it answers a ping that is encrypted with it. This is for
-// members that cannot send a proof. It takes at most three seconds.
+// HasKey reports whether a member has the pool's primary key, by sending it a ping that is encrypted with that key.
+// This is for members that cannot send a proof. HasKey takes at most three seconds.
 func (p *Pool) HasKey(ctx context.Context, m Member) bool {
 	pr := p.prober(m)
 	if pr.keys == nil {

@@ -2,18 +2,18 @@ package gossip
 
 import "lictor/tlsutil"
 
-// encryption is how a pool encrypts. A value is never changed: Pool replaces it.
+// encryption has the keys and the verify settings of a pool. It is immutable: a change replaces the whole value.
 type encryption struct {
 	keys *keys // nil if the pool has none
 	// verifyIncoming refuses plaintext; verifyOutgoing encrypts what is sent. They have no
 	// effect without keys.
 	verifyIncoming, verifyOutgoing bool
 
-	follow *follow // nil if the pool encrypts with the primary key whatever the others do
+	follower *keyFollower // nil if the primary key stays the same, whichever key the other members use
 }
 
-// posture returns the posture. Refusing plaintext while sending it is none of the postures:
-// it counts as Ready, which is the least that it gives.
+// posture returns the level of encryption. A pool that refuses plaintext but sends plaintext fits no posture exactly. It counts
+// as Ready, which promises only that the pool has a key.
 func (e *encryption) posture() tlsutil.Posture {
 	switch {
 	case e.keys == nil:
@@ -40,14 +40,14 @@ func (e *encryption) fingerprint() string {
 	return Fingerprint(e.keys.primary())
 }
 
-// open decrypts a message.
+// open decrypts a message, and tells the keyFollower which key has decrypted it.
 func (e *encryption) open(sealed, aad []byte) ([]byte, error) {
 	if e.keys == nil {
 		return nil, errUndecryptable
 	}
 	plain, key, err := e.keys.open(sealed, aad)
-	if err == nil && e.follow != nil {
-		e.follow.received(key, e.keys.primary())
+	if err == nil && e.follower != nil {
+		e.follower.received(key, e.keys.primary())
 	}
 	return plain, err
 }

@@ -16,9 +16,9 @@ import (
 	"time"
 )
 
-// This file tests what a member's gossip port accepts. It sends memberlist's own pings,
-// which change nothing at the member. Each ping names the member that it is for, so that
-// no other member answers it.
+// This file tests what a member's gossip port accepts. The test is called a Probe, and is not memberlist's probe for failed
+// members. It sends memberlist's own pings, which change nothing at the member. Each ping names the member that it is for, so
+// that no other member answers it.
 
 // Outcome is the result of one ping of a Probe. The values are texts for people. Programs
 // compare them with the constants.
@@ -95,16 +95,16 @@ func (p *Pool) Probe(ctx context.Context, m Member) ProbeResult {
 func (p *Pool) prober(m Member) prober {
 	return prober{
 		to: addrPort(&m), node: m.Name, from: p.cfg.name(), local: p.cfg.Bind.Addr(),
-		keys: p.link.encryption.Load().keys, network: cmp.Or[probeNetwork](p.cfg.probes, machine{}),
+		keys: p.link.encryption.Load().keys, network: cmp.Or[probeNetwork](p.cfg.probes, hostNetwork{}),
 	}
 }
 
 // prober runs one Probe.
 type prober struct {
 	to         netip.AddrPort
-	node, from string
+	node, from string     // the names of the tested member and of this node
 	local      netip.Addr // source address of the pings; invalid or unspecified means any
-	keys       *keys      // of the pool; nil if it has none, and then the ping Key is not sent
+	keys       *keys      // of the pool; if nil, the ping for Pings.Key is not sent
 	network    probeNetwork
 }
 
@@ -112,7 +112,7 @@ func unreachable(detail string) Pings {
 	return Pings{Unreachable, Unreachable, Unreachable, "", detail}
 }
 
-// attempt is one kind of ping.
+// attempt is one ping of a Probe, and its outcome.
 type attempt struct {
 	seq     uint32
 	seal    *keys // to encrypt the ping; nil for plaintext
@@ -121,17 +121,18 @@ type attempt struct {
 }
 
 const (
+	// The kinds of pings, as indexes into the result of attempts.
 	tryPlain = iota
 	tryOther
 	tryKey
-	tries
+	pingKinds
 )
 
 // attempts returns the pings for one transport, each with a different sequence number. The
 // ping that the member should answer is the last one. When its answer arrives, the member
 // has already seen the others.
-func (p prober) attempts() (a [tries]attempt) {
-	var seqs [4 * tries]byte
+func (p prober) attempts() (a [pingKinds]attempt) {
+	var seqs [4 * pingKinds]byte
 	for distinct := false; !distinct; {
 		rand.Read(seqs[:])
 		for i := range a {
@@ -139,14 +140,14 @@ func (p prober) attempts() (a [tries]attempt) {
 		}
 		distinct = a[0].seq != a[1].seq && a[1].seq != a[2].seq && a[0].seq != a[2].seq
 	}
-	a[tryOther].seal, a[tryKey].seal = otherKey, p.keys
+	a[tryOther].seal, a[tryKey].seal = wrongKey, p.keys
 	if p.keys == nil {
 		a[tryKey].outcome = NotSent
 	}
 	return a
 }
 
-func pingsOf(a [tries]attempt, detail string) Pings {
+func pingsOf(a [pingKinds]attempt, detail string) Pings {
 	return Pings{a[tryPlain].outcome, a[tryOther].outcome, a[tryKey].outcome, a[tryKey].key, detail}
 }
 
@@ -157,15 +158,16 @@ func (p prober) udp(ctx context.Context) Pings {
 	// another one.
 	conn, err := p.network.listenPacket(p.source())
 	if err != nil {
-		return unreachable(cause(err))
+		return unreachable(errorCause(err))
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 
-	var packets [tries][]byte
+	var packets [pingKinds][]byte
 	for i, t := range a {
-		switch ping := encodePing(t.seq, p.node, p.from); {
+		ping := encodePing(t.seq, p.node, p.from)
+		switch {
 		case t.outcome == NotSent:
 		case t.seal == nil:
 			packets[i] = ping
@@ -173,7 +175,7 @@ func (p prober) udp(ctx context.Context) Pings {
 			packets[i] = t.seal.sealProbe(nil, ping, nil)
 		}
 	}
-	l := listener{prober: p, conn: conn, a: &a, buf: make([]byte, probeBytes)}
+	l := answerReader{prober: p, conn: conn, pings: &a, buf: make([]byte, probeBytes)}
 	start, detail := time.Now(), ""
 	for round := 0; round < probeTries && ctx.Err() == nil; round++ {
 		for i, packet := range packets {
@@ -181,7 +183,7 @@ func (p prober) udp(ctx context.Context) Pings {
 				continue
 			}
 			if _, err := conn.WriteToUDPAddrPort(packet, p.to); err != nil {
-				detail = cause(err)
+				detail = errorCause(err)
 			}
 		}
 		l.listen(ctx, start.Add(time.Duration(round+1)*probeInterval))
@@ -194,32 +196,33 @@ func (p prober) udp(ctx context.Context) Pings {
 	if !l.first.IsZero() {
 		l.listen(ctx, l.first.Add(probeGrace))
 	}
+	// detail has the error of a failed send. It counts only if the member has answered neither ping that it could accept.
 	if detail != "" && !a[tryPlain].outcome.Answered() && !a[tryKey].outcome.Answered() {
 		return unreachable(detail)
 	}
 	return pingsOf(a, "")
 }
 
-// listener reads the answers to the pings of one socket.
-type listener struct {
+// answerReader reads the answers to the pings of one socket.
+type answerReader struct {
 	prober
 	conn  probeSocket
-	a     *[tries]attempt
+	pings *[pingKinds]attempt
 	buf   []byte
 	first time.Time // when the first answer came; zero if there is none
 }
 
 // listen reads until the given time, or until all pings have been answered.
-func (l *listener) listen(ctx context.Context, until time.Time) {
-	open := func(t attempt) bool { return t.outcome != NotSent && !t.outcome.Answered() }
-	for slices.ContainsFunc(l.a[:], open) {
+func (l *answerReader) listen(ctx context.Context, until time.Time) {
+	isPending := func(t attempt) bool { return t.outcome != NotSent && !t.outcome.Answered() }
+	for slices.ContainsFunc(l.pings[:], isPending) {
 		l.conn.SetReadDeadline(until)
 		if ctx.Err() != nil {
 			return
 		}
 		n, from, err := l.conn.ReadFromUDPAddrPort(l.buf)
 		if err != nil {
-			// Some systems report a closed port like this. Another answer may still come.
+			// Some systems report a closed port as a read error. Wait out the time, because an answer may still come.
 			if !isTimeout(err) {
 				select {
 				case <-ctx.Done():
@@ -228,26 +231,28 @@ func (l *listener) listen(ctx context.Context, until time.Time) {
 			}
 			return
 		}
-		if l.heard(l.buf[:n], from) && l.first.IsZero() {
+		if l.handleDatagram(l.buf[:n], from) && l.first.IsZero() {
 			l.first = time.Now()
 		}
 	}
 }
 
-// heard processes one datagram and reports whether it is an answer. Other datagrams count
-// only if they come from the member, because anybody can send to the socket.
-func (l *listener) heard(packet []byte, from netip.AddrPort) bool {
+// handleDatagram processes one datagram, and reports whether it acknowledges a ping. Any other datagram is recorded
+// only if it comes from the member's address, because any host can send to the socket.
+func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) bool {
 	plain, key := l.open(packet, nil)
 	reply := parseReply(plain)
-	for i := range l.a {
-		if t := &l.a[i]; reply.acked && t.outcome != NotSent && t.seq == reply.seq {
+	for i := range l.pings {
+		if t := &l.pings[i]; reply.acked && t.outcome != NotSent && t.seq == reply.seq {
 			t.answered(key)
 			return true
 		}
 	}
-	t := &l.a[tryKey]
+	// The datagram acknowledges no ping. Record it for the ping that the member was most likely to answer: the one under the
+	// pool's key, or the plaintext one if the pool has no key.
+	t := &l.pings[tryKey]
 	if t.outcome == NotSent {
-		t = &l.a[tryPlain]
+		t = &l.pings[tryPlain]
 	}
 	if t.outcome == Ignored && netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) == l.to {
 		t.outcome = AnsweredOtherwise
@@ -255,7 +260,8 @@ func (l *listener) heard(packet []byte, from netip.AddrPort) bool {
 	return false
 }
 
-// answered notes the first answer. A ping that was sent again may get a second one.
+// answered records the answer to a ping. key is the fingerprint of the key that encrypted the answer, or "" for plaintext. Only
+// the first answer counts: a ping that was sent again may get a second one.
 func (t *attempt) answered(key string) {
 	if t.outcome.Answered() {
 		return
@@ -266,8 +272,9 @@ func (t *attempt) answered(key string) {
 	}
 }
 
-// source returns the address that the pings come from. It is the pool's own address, in case
-// the member allows only certain addresses.
+// source returns the address that the pings come from. It is the pool's own address, in case the member allows only certain
+// addresses. The result is the zero Addr, for any address, if the pool is bound to all addresses or to one of another IP
+// version.
 func (p prober) source() netip.Addr {
 	if !p.local.IsValid() || p.local.IsUnspecified() || p.local.Unmap().Is4() != p.to.Addr().Is4() {
 		return netip.Addr{}
@@ -280,7 +287,7 @@ func (p prober) tcp(ctx context.Context) Pings {
 	ctx, cancel := context.WithTimeout(ctx, probeTCP)
 	defer cancel()
 	a := p.attempts()
-	var details [tries]string
+	var details [pingKinds]string
 	var wg sync.WaitGroup
 	for i := range a {
 		if a[i].outcome != NotSent {
@@ -291,7 +298,8 @@ func (p prober) tcp(ctx context.Context) Pings {
 	return pingsOf(a, cmp.Or(details[tryPlain], details[tryKey]))
 }
 
-// stream sends one ping over TCP. memberlist closes the stream after its answer.
+// stream sends one ping over TCP, and sets t.outcome. memberlist closes the stream after its answer. If the member is
+// unreachable, stream returns the cause.
 func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	var from *net.TCPAddr
 	if s := p.source(); s.IsValid() {
@@ -300,7 +308,7 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	conn, err := p.network.Dial(ctx, from, p.to.String(), probeTCP)
 	if err != nil {
 		t.outcome = Unreachable
-		return cause(err)
+		return errorCause(err)
 	}
 	defer conn.Close()
 	if end, ok := ctx.Deadline(); ok {
@@ -318,7 +326,8 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	}
 	answer, err := io.ReadAll(io.LimitReader(conn, probeBytes))
 	answer, key := p.openStream(answer)
-	switch reply := parseReply(answer); {
+	reply := parseReply(answer)
+	switch {
 	case len(answer) == 0 && isTimeout(err):
 		t.outcome = Ignored
 	case len(answer) == 0:
@@ -327,7 +336,7 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 		t.answered(key)
 	case reply.refusal:
 		t.outcome = Refused
-	case key == "" && isBox(answer) && !bytes.Equal(answer, frame):
+	case key == "" && isEncryptedFrame(answer) && !bytes.Equal(answer, frame): // an echo of the ping is no answer
 		t.outcome = AnsweredUnknown
 	default:
 		t.outcome = AnsweredOtherwise
@@ -335,12 +344,12 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 	return ""
 }
 
-// cause returns the text of a network error without the addresses in it.
-func cause(err error) string {
-	var no syscall.Errno
+// errorCause returns the text of a network error without the addresses in it.
+func errorCause(err error) string {
+	var errno syscall.Errno
 	switch {
-	case errors.As(err, &no):
-		return no.Error()
+	case errors.As(err, &errno):
+		return errno.Error()
 	case isTimeout(err):
 		return "no answer in time"
 	}
@@ -362,15 +371,15 @@ func (p prober) open(box, aad []byte) (msg []byte, key string) {
 	return box, ""
 }
 
-// isBox reports whether b is one complete encrypted message of a stream.
-func isBox(b []byte) bool {
+// isEncryptedFrame reports whether b is one complete encrypted message of a stream.
+func isEncryptedFrame(b []byte) bool {
 	return len(b) >= frameHeader+sealOverhead && b[0] == msgEncrypted && b[frameHeader] == sealVersion &&
 		uint64(binary.BigEndian.Uint32(b[1:])) == uint64(len(b)-frameHeader)
 }
 
 // openStream is like open, for the message of a stream.
 func (p prober) openStream(b []byte) (msg []byte, key string) {
-	if isBox(b) {
+	if isEncryptedFrame(b) {
 		if plain, key := p.open(b[frameHeader:], b[:frameHeader]); key != "" {
 			return plain, key
 		}

@@ -7,25 +7,24 @@ import (
 
 // This file makes sure that members know each other soon after many have joined at once.
 //
-// Gossip sends the news of a new member to random members, so a few of them miss it. When
-// 80 members start together, that happens to a few of the 6,400 pairs. Members also compare
-// their whole member lists with each other (memberlist calls this push/pull), but not often:
-// in a pool of 80, such a gap can last a minute and a half. So after others have joined, a
-// member starts a push/pull itself: every second while many join, and once when no more
-// join.
+// Gossip announces a new member to random members, so a few members miss the announcement. When 80 members start
+// together, that happens to a few of the 6,400 pairs. memberlist repairs such gaps with a push/pull, in which two
+// members exchange their whole lists, but it does so rarely: in a pool of 80, a gap can last a minute and a half. So a
+// member starts extra push/pulls after other members have joined: one every second during a burst of joins, and one
+// more when the joins stop.
 //
-// If each of n members sends its list of n members, n*n entries are sent. In a large pool, a
-// member therefore waits until enough others have joined to be worth that.
+// If each of n members sends its list of n members, n*n entries are sent. In a large pool, a member therefore waits
+// until enough members have joined to justify that cost.
 
 const (
 	countInterval = time.Second
 	// entriesPerJoin is how many entries of member lists all members together may send for
 	// each new member.
 	entriesPerJoin = 10_000
-	// Many join if in one countInterval at least one member in manyShare is new. Then up to
-	// maxEarly push/pulls are done before the last member has joined.
-	manyShare = 8
-	maxEarly  = 10
+	// A burst begins if at least one in burstShare members is new within one countInterval. Up to maxEarly push/pulls
+	// are done during a burst.
+	burstShare = 8
+	maxEarly   = 10
 )
 
 // pushPullAfterJoins does a push/pull each time one is due. It returns when the pool stops.
@@ -42,21 +41,23 @@ func (p *Pool) pushPullAfterJoins() {
 			wait.Reset(countInterval)
 		}
 		due := joins.pushPullDue(p.NumAlive())
-		if p.doubted.Swap(false) {
-			if !p.pushPull(true) {
-				p.doubted.Store(true)
+		if p.mustAnnounceJoin.Swap(false) {
+			announced := p.pushPull(true)
+			if !announced {
+				p.mustAnnounceJoin.Store(true) // try again in the next round
 			}
 		} else if due {
-			p.pushPull(time.Since(begun) < newFor)
+			announceJoin := time.Since(begun) < announceJoinWindow && !p.announcedJoin.Load()
+			p.pushPull(announceJoin)
 		}
 	}
 }
 
 // joinCounter decides when a push/pull is due. The zero value is for a new pool.
 type joinCounter struct {
-	members int // at the last count
-	joined  int // since the last push/pull
-	early   int // push/pulls that may still be done while others join
+	members int // the number of members at the last count
+	joined  int // the members that have joined since the last push/pull that followed the end of the joins
+	early   int // push/pulls that may still be done during the current burst
 }
 
 // pushPullDue reports whether a push/pull is due, given the current number of members.
@@ -64,8 +65,10 @@ func (c *joinCounter) pushPullDue(members int) bool {
 	joined := members - max(c.members, 1) // this node itself does not count
 	c.members = members
 	if joined <= 0 {
+		// The joins have stopped. One more push/pull is due, if enough members have joined to justify its cost.
 		c.early = 0
-		if c.joined == 0 || c.joined*entriesPerJoin < members*members {
+		isWorthItsCost := c.joined > 0 && c.joined*entriesPerJoin >= members*members
+		if !isWorthItsCost {
 			return false
 		}
 		c.joined = 0
@@ -76,27 +79,31 @@ func (c *joinCounter) pushPullDue(members int) bool {
 		c.early--
 		return true
 	}
-	if joined*manyShare >= members {
-		c.early = maxEarly // from the next count on: if this node has just joined, it has done a push/pull
+	burstBegins := joined*burstShare >= members
+	if burstBegins {
+		// The push/pulls start at the next count. The members may be new because this node has just joined, which was a push/pull.
+		c.early = maxEarly
 	}
 	return false
 }
 
-// newFor is how long a member says again that it has joined. Serf does not say it when it goes back to the members in its
-// snapshot. Others that have heard that this node has to go, and have forgotten it, would see it as leaving for ever.
-const newFor = time.Minute
+// announceJoinWindow is how long after the start a push/pull also broadcasts a join intent. Serf sends no join intent
+// when it reconnects to the members of its snapshot. Members that have received a forced leave for this node, and have
+// since forgotten the node, would list it as leaving for ever. The intent is sent only once, because gossip carries it
+// to all members.
+const announceJoinWindow = time.Minute
 
-// pushPull exchanges member lists with a random other member. With again, it also tells all that this node has joined.
-// It reports whether that member has answered.
-func (p *Pool) pushPull(again bool) bool {
-	others := p.others()
+// pushPull exchanges member lists with a random other member, and reports whether that member has answered. With
+// announceJoin, it also broadcasts a join intent.
+func (p *Pool) pushPull(announceJoin bool) bool {
+	others := p.otherLiveMembers()
 	if len(others) == 0 {
 		return false
 	}
 	m := others[0]
 	// To join through a member that is already known is nothing but a push/pull.
 	exchange := p.serf().Memberlist().Join
-	if again {
+	if announceJoin {
 		// Events that are still on their way must not count as old.
 		exchange = func(addrs []string) (int, error) { return p.joinSerf(addrs, false) }
 	}

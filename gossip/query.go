@@ -5,32 +5,33 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// Query asks all members, or those that params selects. params may be nil. The caller reads the
-// response until it is finished. No query may start in another way, because Serf reads this node's address.
+// Query sends a query to all members, or to those that params selects. params may be nil. The caller reads the response
+// until it is finished. All queries must go through this method, because it holds the lock of localAddress.
 func (p *Pool) Query(name string, payload []byte, params *serf.QueryParam) (*serf.QueryResponse, error) {
 	p.local.mu.RLock()
 	r, err := p.serf().Query(name, payload, params)
 	p.local.mu.RUnlock()
 	if err == nil {
-		p.sendNow()
+		p.sendBroadcastsNow()
 	}
 	return r, err
 }
 
-// Limits of sendNow. More members would answer at the same moment, and some answers would be lost.
+// Limits of sendBroadcastsNow. With more recipients, too many answers would arrive at the same moment, and some would
+// be lost.
 const (
 	maxSentTo  = 256
 	maxSentNow = 1024 // bytes
 )
 
-// sendNow sends the news that this node has for others to up to maxSentTo of them at once. Gossip also takes
-// it to everybody, but that needs several intervals of 200 ms.
-func (p *Pool) sendNow() {
-	others := p.others()
-	news := p.delegates.Delegate.GetBroadcasts(0, maxSentNow)
+// sendBroadcastsNow sends this node's queued broadcasts directly to up to maxSentTo members. Gossip also carries them
+// to all members, but needs several intervals of 200 ms for that.
+func (p *Pool) sendBroadcastsNow() {
+	others := p.otherLiveMembers()
+	broadcasts := p.memberlistConfig.Delegate.GetBroadcasts(0, maxSentNow)
 	for _, m := range others[:min(len(others), maxSentTo)] {
 		to := memberlist.Address{Addr: addrPort(&m).String(), Name: m.Name}
-		for _, msg := range news {
+		for _, msg := range broadcasts {
 			if err := p.serf().Memberlist().SendToAddress(to, msg); err != nil {
 				p.log.Debug("could not send a message at once", "member", to.Name, "error", err)
 			}

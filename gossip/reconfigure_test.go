@@ -476,9 +476,9 @@ func TestAnnouncedLengths(t *testing.T) {
 		}
 	}
 	held := func() int64 {
-		p.link.collected.mu.Lock()
-		defer p.link.collected.mu.Unlock()
-		return p.link.collected.all
+		p.link.buffered.mu.Lock()
+		defer p.link.buffered.mu.Unlock()
+		return p.link.buffered.total
 	}
 	expect.Eventually(t, "the bytes to arrive", func() bool { return held() > 0 })
 	if n := held(); n > 50*1000 {
@@ -497,13 +497,13 @@ func TestAnnouncedLengths(t *testing.T) {
 	if _, err := io.ReadAll(conn); errors.As(err, &silent) && silent.Timeout() {
 		t.Errorf("one that announces more than a message may have is not closed: %v", err)
 	}
-	from := func(by holder) error {
-		_, err := p.link.collect(bytes.NewReader(make([]byte, 10)), by, 10)
+	from := func(by quotaKey) error {
+		_, err := p.link.readWithinQuota(bytes.NewReader(make([]byte, 10)), by, 10)
 		return err
 	}
-	stranger := func(n byte) holder { return holder{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
-	p.link.collected.hold(stranger(1), maxCollectedPeer)
-	if err := from(stranger(1)); !errors.Is(err, errCollected) {
+	stranger := func(n byte) quotaKey { return quotaKey{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
+	p.link.buffered.reserve(stranger(1), maxBufferedPerPeer)
+	if err := from(stranger(1)); !errors.Is(err, errBufferQuota) {
 		t.Errorf("one peer over its bound: %v", err)
 	}
 	if err := from(stranger(2)); err != nil {
@@ -511,23 +511,23 @@ func TestAnnouncedLengths(t *testing.T) {
 	}
 	// Several peers send as much as they can.
 	const part = 64 << 10
-	parts := map[holder]int64{stranger(1): maxCollectedPeer}
+	parts := map[quotaKey]int64{stranger(1): maxBufferedPerPeer}
 	for n := byte(2); n < 20; n++ {
 		for ok := true; ok; {
-			ok = p.link.collected.hold(stranger(n), part)
+			ok = p.link.buffered.reserve(stranger(n), part)
 			parts[stranger(n)] += part
 		}
-		p.link.collected.release(stranger(n), part) // the last one is refused
+		p.link.buffered.release(stranger(n), part) // the last one is refused
 		parts[stranger(n)] -= part
 	}
 	if err := from(stranger(20)); err != nil {
 		t.Errorf("another peer beside many: %v", err)
 	}
-	if err := from(holder{stranger(21).from, true}); err != nil {
+	if err := from(quotaKey{stranger(21).from, true}); err != nil {
 		t.Errorf("a member beside many: %v", err)
 	}
 	for by, n := range parts {
-		p.link.collected.release(by, n)
+		p.link.buffered.release(by, n)
 	}
 	other, _ := onMachine("b", keyA)
 	join(t, open(t, other), p)
@@ -567,7 +567,7 @@ func FuzzReceive(f *testing.F) {
 			theirs.Write(b)
 		}()
 		ours.SetDeadline(time.Now().Add(time.Second))
-		s := newStream(l, ours, holder{}, true)
+		s := newStream(l, ours, quotaKey{}, true)
 		body, _ := io.ReadAll(io.LimitReader(s, 1<<20)) // errors are what refusals are
 		ours.Close()
 		if len(body) > 0 && e.refusesPlaintext() && l.counts.traffic().Total.EncryptedStreams == 0 {

@@ -8,29 +8,30 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file reaches failed members sooner than Serf does, which tries a random one every 30 s.
+// This file reconnects to failed members sooner than Serf does. Serf tries one random failed member every 30 s.
 
 // rejoinSoon makes maintain call rejoin.
 func (p *Pool) rejoinSoon() {
 	select {
 	case p.rejoinNow <- struct{}{}:
-	default: // it will run already
+	default: // a call is already pending
 	}
 }
 
 // maxRejoin is how many failed members are tried in one round.
 const maxRejoin = 8
 
-// rejoin tries to reach failed members at once, because this node's key or posture may
-// have been the reason.
+// rejoin tries to reach failed members at once. It runs after this node has changed its key or its posture, because the old one
+// may have caused the failures. All members may change their key at the same time, so only about maxRejoin members try each
+// failed member.
 func (p *Pool) rejoin() {
 	tried := 0
 	for _, m := range p.Members() {
-		if m.Status != serf.StatusFailed || tried == maxRejoin {
+		if m.Status != serf.StatusFailed || tried == maxRejoin || !p.inRandomSample(maxRejoin) {
 			continue
 		}
 		tried++
-		// This node has been a member all the time, so it wants the events of the meantime.
+		// This node has been a member all the time, so it must not ignore the events that it has missed.
 		if _, err := p.joinSerf([]string{memberAddr(m)}, false); err != nil {
 			p.log.Debug("a failed member does not answer yet", "member", m.Name, "error", oneLineError{err})
 		}
@@ -40,24 +41,24 @@ func (p *Pool) rejoin() {
 // Only a few members look for the servers in each round, even in a large pool. One success is enough, because the
 // server then knows all members.
 const (
-	seekEvery = 10 * time.Second // the pause between two rounds
-	seekers   = 3                // how many members look in one round, on average
+	seekInterval = 10 * time.Second // the pause between two rounds
+	seekers      = 3                // how many members look in one round, on average
 )
 
-// seekServers tries to reach the failed servers while none is alive, until the pool stops. A server that was set up again
-// from a backup knows no member, and waits to be found.
+// seekServers tries to reach the failed servers while no server is alive, until the pool stops. A server that was
+// restored from a backup knows no member, so a client has to contact it.
 func (p *Pool) seekServers() {
 	for {
 		select {
 		case <-p.stop:
 			return
-		case <-time.After(seekEvery):
+		case <-time.After(seekInterval):
 		}
-		if !p.chosen(seekers) {
+		if !p.inRandomSample(seekers) {
 			continue
 		}
 		for _, m := range p.lostServers() {
-			// Unlike joinSerf, this does not hold up a leave while the machine of the server is off.
+			// This does not use joinSerf, which would delay a leave of this node while it waits for a machine that is off.
 			if _, err := p.serf().Memberlist().Join([]string{memberAddr(m)}); err == nil {
 				break
 			}
@@ -67,7 +68,7 @@ func (p *Pool) seekServers() {
 
 // lostServers returns some of the failed servers in random order, or none if a server is alive.
 func (p *Pool) lostServers() []Member {
-	servers := slices.DeleteFunc(p.Members(), func(m Member) bool { return !isServer(m) })
+	servers := p.ServerMembers()
 	if p.Leaving() || slices.ContainsFunc(servers, func(m Member) bool { return m.Status == serf.StatusAlive }) {
 		return nil
 	}

@@ -29,7 +29,7 @@ func TestClientFindsAServerThatKnowsNobody(t *testing.T) {
 			}
 			expect.Eventually(t, "the client to be alone", func() bool { return client.NumAlive() == 1 })
 			servers = []*Pool{open(t, c)}
-			time.Sleep(seekEvery + time.Second) // of the fake clock
+			time.Sleep(seekInterval + time.Second) // of the fake clock
 			if got := status(client, c.Node); got != serf.StatusAlive {
 				t.Fatalf("the client sees %s as %v", c.Node, got)
 			}

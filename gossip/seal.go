@@ -22,7 +22,7 @@ import (
 //	type (1 byte: 10) | length of what follows (4, big endian) | a packet as above
 //
 // whose tag also covers the first five bytes. Version 0 pads the message to blocks of 16
-// bytes (PKCS #7). It is understood and never written.
+// bytes (PKCS #7). The pool reads that version, and never writes it.
 //
 // memberlist could encrypt by itself, but it reads its settings only when it starts. With
 // this file, the keys and the posture can change while the pool runs, and the link can
@@ -36,14 +36,14 @@ const (
 	paddedBlockSize = aes.BlockSize
 )
 
-// errUndecryptable's text is memberlist's: Consul reads it.
+// errUndecryptable has the text of memberlist's error, because Consul matches that text.
 var errUndecryptable = errors.New("no installed keys could decrypt the message")
 
 // keys are a pool's gossip keys, ready for use: at least one, the primary one first. A
 // value is never changed.
 type keys struct {
 	raw   [][]byte
-	aeads []cipher.AEAD // by raw
+	aeads []cipher.AEAD // the cipher of each key in raw
 }
 
 // newKeys returns the keys. It panics if one has a wrong length: see memberlist.ValidateKey.
@@ -72,14 +72,12 @@ func (k *keys) index(key []byte) int {
 	return slices.IndexFunc(k.raw, func(have []byte) bool { return hmac.Equal(have, key) })
 }
 
-// The next three functions return changed keys, or the same pointer if nothing changes.
-// Agents of Consul compare the texts of the errors.
-
-// maxKeys limits the keys that others can install, because every packet may be tried with
-// each of them, and the keyring file must stay readable.
+// maxKeys limits the keys that other members can install. Every packet may be tried with each key, and the keyring file
+// must stay below maxKeyringBytes.
 const maxKeys = 128
 
-// with returns the keys and one more.
+// with returns k with key added. Like using and without, it returns k itself if nothing changes. The errors of these
+// three methods keep their texts, because agents of Consul compare them.
 func (k *keys) with(key []byte) (*keys, error) {
 	if err := memberlist.ValidateKey(key); err != nil || k.has(key) {
 		return k, err
@@ -90,7 +88,7 @@ func (k *keys) with(key []byte) (*keys, error) {
 	return newKeys(append(slices.Clone(k.raw), key)...), nil
 }
 
-// using returns the keys with another primary one.
+// using returns k with key as the primary key.
 func (k *keys) using(key []byte) (*keys, error) {
 	i := k.index(key)
 	switch i {
@@ -103,7 +101,7 @@ func (k *keys) using(key []byte) (*keys, error) {
 	return newKeys(slices.Insert(others, 0, k.raw[i])...), nil
 }
 
-// without returns the keys except one.
+// without returns k with key removed.
 func (k *keys) without(key []byte) (*keys, error) {
 	switch i := k.index(key); i {
 	case -1:
@@ -121,7 +119,7 @@ func (k *keys) seal(dst, msg, aad []byte) []byte {
 	return k.aeads[0].Seal(dst, nil, msg, aad) // it writes the nonce, too
 }
 
-// open decrypts a message, and returns the key that fitted.
+// open decrypts a message, and returns the key that decrypted it.
 func (k *keys) open(sealed, aad []byte) (plain, key []byte, err error) {
 	if len(sealed) < sealOverhead || sealed[0] > sealVersion {
 		return nil, nil, errUndecryptable
@@ -132,7 +130,8 @@ func (k *keys) open(sealed, aad []byte) (plain, key []byte, err error) {
 			continue
 		}
 		if sealed[0] == 0 {
-			if plain, err = unpad(plain); err != nil {
+			plain, err = unpad(plain)
+			if err != nil {
 				return nil, nil, err
 			}
 		}
@@ -144,8 +143,8 @@ func (k *keys) open(sealed, aad []byte) (plain, key []byte, err error) {
 	return nil, nil, errUndecryptable
 }
 
-// unpad removes the padding, and checks every byte of it. No tag covers the version, so an
-// attacker can make a message of version 1 arrive here.
+// unpad removes the padding of version 0, and checks every byte of it. The tag does not cover the version byte, so an
+// attacker can change a message of version 1 to version 0.
 func unpad(b []byte) ([]byte, error) {
 	bad := errors.New("an encrypted message is badly padded")
 	if len(b) == 0 || len(b)%paddedBlockSize != 0 {
@@ -173,10 +172,9 @@ func frameFor(msg []byte) []byte {
 	return frame
 }
 
-// looksPlain reports whether a packet begins like a plaintext message of memberlist. An
-// encrypted packet begins with its version, 0 or 1, and these are also the types of pings.
-// In a ping, a map follows whose first key is a word. Random bytes look like that once in
-// 600 times.
+// looksPlain reports whether a packet begins like a plaintext message of memberlist. An encrypted packet begins with
+// its version, 0 or 1, and these are also the message types of pings. In a ping, a msgpack map follows whose first key
+// is a word. A random nonce looks like that once in 600 times.
 func looksPlain(b []byte) bool {
 	if len(b) < 2 {
 		return false
@@ -184,5 +182,11 @@ func looksPlain(b []byte) bool {
 	if b[0] > msgIndirectPing {
 		return b[0] <= msgError && b[0] != msgEncrypted
 	}
-	return len(b) >= 4 && b[1]&0xf0 == 0x80 && b[2]&0xe0 == 0xa0 && (b[3]|0x20) >= 'a' && (b[3]|0x20) <= 'z'
+	if len(b) < 4 {
+		return false
+	}
+	isMap := b[1]&0xf0 == 0x80       // msgpack's fixmap
+	keyIsString := b[2]&0xe0 == 0xa0 // msgpack's fixstr
+	lower := b[3] | 0x20
+	return isMap && keyIsString && 'a' <= lower && lower <= 'z'
 }

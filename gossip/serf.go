@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"cmp"
-	"fmt"
 	"net"
 	"strings"
 	"sync"
@@ -21,8 +20,10 @@ import (
 func (p *Pool) startSerf() (*serf.Serf, error) {
 	events := make(chan serf.Event, eventBuffer)
 	conf := p.serfConfig(events)
-	p.delegates = conf.MemberlistConfig
-	p.link.starting = sync.OnceFunc(func() { p.interpose(conf) }) // memberlist asks twice for the address
+	p.memberlistConfig = conf.MemberlistConfig
+	// Serf sets memberlist's delegates inside Create, so they can be wrapped only during that call. The link calls onStart
+	// when memberlist asks it for the address to advertise. memberlist asks twice.
+	p.link.onStart = sync.OnceFunc(func() { p.interpose(conf) })
 	s, err := serf.Create(conf)
 	if err != nil {
 		return nil, err
@@ -53,12 +54,12 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	}
 	sc.ReconnectTimeoutOverride = reconnectOverride{}
 	// If another member has the same name, a client that has just joined stops. A server
-	// does not: otherwise anybody could stop it by joining under its name.
+	// does not: otherwise any peer could stop it by joining under its name.
 	sc.EnableNameConflictResolution = !c.Server
 
 	mc := memberlist.DefaultLANConfig()
-	// Compression takes a third of the processor time of gossip. It saves no packets, because
-	// they are filled before they are compressed.
+	// The LAN pool does not compress. Compression takes a third of the processor time of gossip. It saves no packets, because
+	// they are filled before they are compressed. The other pools keep memberlist's default, and compress.
 	mc.EnableCompression = false
 	if c.Kind != LAN {
 		mc = memberlist.DefaultWANConfig()
@@ -67,17 +68,21 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	sc.MemberlistConfig = mc
 	sc.MetricLabels = []metrics.Label{{Name: "network", Value: strings.ToLower(c.Kind.String())}}
 	mc.Transport = p.link
+	if c.Simulation != nil {
+		mc.Transport = c.Simulation.Transport(p.link)
+	}
 	mc.Logger = logger
 	mc.BindAddr, mc.BindPort = c.Bind.Addr().String(), int(c.Bind.Port())
 	if a := c.Advertise.Addr(); a.IsValid() && !a.IsUnspecified() {
 		mc.AdvertiseAddr = a.String()
 	}
 	mc.AdvertisePort = int(c.announced().Port())
-	mc.UDPBufferSize -= sealOverhead // the link adds it to each packet
-	mc.DeadNodeReclaimTime = 30 * time.Second
+	mc.UDPBufferSize = packetBudget
+	mc.DeadNodeReclaimTime = time.Nanosecond // moveTracker reserves the names of failed members; 0 would reserve them for ever
 	for _, a := range c.Allowed {
 		a = a.Masked()
-		mc.CIDRsAllowed = append(mc.CIDRsAllowed, net.IPNet{IP: a.Addr().AsSlice(), Mask: net.CIDRMask(a.Bits(), a.Addr().BitLen())})
+		network := net.IPNet{IP: a.Addr().AsSlice(), Mask: net.CIDRMask(a.Bits(), a.Addr().BitLen())}
+		mc.CIDRsAllowed = append(mc.CIDRsAllowed, network)
 	}
 	t := c.Timers
 	mc.GossipNodes = cmp.Or(t.GossipNodes, mc.GossipNodes)
@@ -89,27 +94,13 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	return sc
 }
 
-// lastJoin is how long leaveOnce waits for a join that looks up a name.
-const lastJoin = 2 * time.Second
+// reconnectOverride applies the tag rc_tm. With that tag, a client sets how long other members keep it in their lists
+// after it has failed.
+type reconnectOverride struct{}
 
-// leaveOnce leaves the pool. Serf ends each join that was successful with the news that this node has joined. If that
-// came after the news that it leaves, others would see the node as failed. So leaveOnce first makes a running join fail.
-// memberlist panics if it has already stopped. That can happen at any time, because Serf stops by itself when it
-// loses its name.
-func (p *Pool) leaveOnce() (err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("gossip: the %s pool stopped while this node was leaving it (%v)", p.cfg.Kind, r)
-		}
-	}()
-	close(p.goes)
-	p.link.endOutgoing()
-	select {
-	case p.joining <- struct{}{}: // for good
-	case <-time.After(lastJoin):
+func (reconnectOverride) ReconnectTimeout(m *serf.Member, def time.Duration) time.Duration {
+	if d, err := time.ParseDuration(m.Tags["rc_tm"]); err == nil && d > 0 {
+		return d
 	}
-	self := p.serf().LocalMember()
-	self.Status = serf.StatusLeaving
-	p.leaving.Store(&self)
-	return p.serf().Leave()
+	return def
 }

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// Network is where a pool has its sockets. A pool without one uses the machine's.
+// Network opens the sockets of a pool. A pool without a Network uses the host's network.
 type Network interface {
 	// Listen opens a listener for streams and a socket for packets, both at the same address. The
 	// listener's address is a *net.TCPAddr.
 	Listen(at netip.AddrPort) (net.Listener, PacketSocket, error)
-	// Dial opens a stream to an address, from another one if that is not nil.
+	// Dial opens a stream to the address to. from is the source address, or nil for any.
 	Dial(ctx context.Context, from *net.TCPAddr, to string, timeout time.Duration) (net.Conn, error)
 }
 
@@ -26,9 +26,9 @@ type PacketSocket interface {
 	Close() error
 }
 
-// probeNetwork is where a Probe has its sockets.
+// probeNetwork opens the sockets of a Probe, the test of which encryption a member accepts (see Pool.Probe).
 type probeNetwork interface {
-	// listenPacket opens a socket at any port of an address. Each address is right if it is not valid.
+	// listenPacket opens a socket on any port of from. If from is the zero Addr, it listens on all addresses.
 	listenPacket(from netip.Addr) (probeSocket, error)
 	Dial(ctx context.Context, from *net.TCPAddr, to string, timeout time.Duration) (net.Conn, error)
 }
@@ -41,10 +41,10 @@ type probeSocket interface {
 	Close() error
 }
 
-// machine is the network of this machine.
-type machine struct{}
+// hostNetwork is the network of this machine.
+type hostNetwork struct{}
 
-func (machine) Listen(at netip.AddrPort) (net.Listener, PacketSocket, error) {
+func (hostNetwork) Listen(at netip.AddrPort) (net.Listener, PacketSocket, error) {
 	for attempt := 1; ; attempt++ {
 		tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
 		if err != nil {
@@ -64,11 +64,11 @@ func (machine) Listen(at netip.AddrPort) (net.Listener, PacketSocket, error) {
 }
 
 // listenPacket opens the socket from which a Probe sends its packets.
-func (machine) listenPacket(from netip.Addr) (probeSocket, error) {
+func (hostNetwork) listenPacket(from netip.Addr) (probeSocket, error) {
 	return net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
 }
 
-func (machine) Dial(ctx context.Context, from *net.TCPAddr, to string, timeout time.Duration) (net.Conn, error) {
+func (hostNetwork) Dial(ctx context.Context, from *net.TCPAddr, to string, timeout time.Duration) (net.Conn, error) {
 	d := net.Dialer{Timeout: timeout}
 	if from != nil { // an interface that holds a nil address would not be nil
 		d.LocalAddr = from

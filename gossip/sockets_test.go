@@ -21,7 +21,7 @@ func TestListenAnyPort(t *testing.T) {
 		defer busy.Close()
 	}
 	for range 200 {
-		streams, packets, err := machine{}.Listen(netip.AddrPortFrom(addr, 0))
+		streams, packets, err := hostNetwork{}.Listen(netip.AddrPortFrom(addr, 0))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,28 +12,28 @@ import (
 	"sync"
 	"time"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
-// stream is one TCP exchange. memberlist reads and writes plain messages, and the stream
-// encrypts and decrypts them as the posture demands, also if it has changed since the stream
-// was opened. An exchange has one message in each direction, which memberlist writes with one
-// Write. A stream has one reader and one writer.
+// stream is one TCP exchange. memberlist reads and writes plaintext messages, and the stream encrypts and decrypts them
+// according to the current posture, even if the posture has changed since the stream was opened. An exchange has one
+// message in each direction, and memberlist writes a message with a single Write. A stream has one reader and one
+// writer.
 type stream struct {
 	net.Conn
 	link     *link
 	peer     netip.Addr
-	holder   holder
+	quotaKey quotaKey
 	incoming bool
 
-	body   io.Reader // what is left of the message; nil before the first Read
-	failed error     // why there is no message
-	plain  int64     // bytes of plaintext that were read
-	once   sync.Once // for Close
+	body       io.Reader // the unread rest of the message; nil before the first Read
+	failed     error     // why the message could not be received
+	plainBytes int64     // bytes of plaintext that were read
+	once       sync.Once // for Close
 }
 
-func newStream(l *link, c net.Conn, by holder, incoming bool) *stream {
-	return &stream{Conn: c, link: l, peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), holder: by, incoming: incoming}
+func newStream(l *link, c net.Conn, key quotaKey, incoming bool) *stream {
+	return &stream{Conn: c, link: l, peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: incoming}
 }
 
 // Errors of streams. They are also sent to the peer, and have the texts of memberlist's
@@ -59,7 +59,13 @@ func (s *stream) Write(b []byte) (int, error) {
 // Read reads the message, decrypted.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.body == nil && s.failed == nil {
-		if s.body, s.failed = s.receive(); s.failed != nil && !s.incoming {
+		s.body, s.failed = s.receive()
+		switch {
+		case s.failed == nil && s.incoming: // this node has accepted the peer's message
+			s.link.troubles.accepted(s.peer)
+		case s.failed == nil: // the peer has answered this node
+			s.link.troubles.resolve(s.peer)
+		case !s.incoming: // on an incoming stream, receive has reported a refusal already
 			s.link.streamFailed(s.peer, s.RemoteAddr().String(), s.failed)
 		}
 	}
@@ -78,23 +84,23 @@ func (s *stream) receive() (io.Reader, error) {
 	}
 	switch {
 	case head[0] == msgLabel:
-		return nil, s.refuse(refusedLabel, reasonLabel, errLabel, s.label())
+		return nil, s.refuse(refusedLabel, reasonLabel, errLabel, s.readLabel())
 	case head[0] == msgPing && s.incoming:
-		return s.ping()
-	case head[0] == msgError && !s.incoming: // also in plaintext, because it is only shown to the operator
+		return s.readPing()
+	case head[0] == msgError && !s.incoming: // the peer's refusal may be plaintext: it is only shown to the operator
 		return nil, remoteError(s.Conn)
 	case head[0] != msgEncrypted && s.link.encryption.Load().refusesPlaintext():
 		return nil, s.refuse(refusedPlain, reasonPlain, errPlaintext)
 	case head[0] == msgEncrypted:
-		return s.sealed(head)
-	default:
+		return s.readEncrypted(head)
+	default: // plaintext, which the pool accepts
 		s.link.counts.add(plainStream, s.peer)
 	}
-	return sift(io.MultiReader(bytes.NewReader(head[:1]), plaintext{s}), s.link.impossible)
+	return filterStream(io.MultiReader(bytes.NewReader(head[:1]), plaintextReader{s}), s.link.onMemberEntry, s.link.logImpossibleClaim)
 }
 
-// label reads the rest of a label and returns it for reasonLabel.
-func (s *stream) label() string {
+// readLabel reads the rest of a label and returns it for reasonLabel.
+func (s *stream) readLabel() string {
 	head := [2 + math.MaxUint8]byte{msgLabel}
 	if _, err := io.ReadFull(s.Conn, head[1:2]); err != nil {
 		return labelIn(nil)
@@ -103,9 +109,10 @@ func (s *stream) label() string {
 	return labelIn(head[:2+n])
 }
 
-// ping reads a plaintext ping, which arrives in one piece. Pings of a Probe are counted
-// separately.
-func (s *stream) ping() (io.Reader, error) {
+// readPing reads a plaintext ping, which arrives in one piece. The ping of a Probe is counted as a probe, not as plaintext
+// gossip. A Probe (Pool.Probe) is Lictor's test of which encryption a member accepts. It is not memberlist's probe for failed
+// members.
+func (s *stream) readPing() (io.Reader, error) {
 	msg := make([]byte, 1, 1024)
 	msg[0] = msgPing
 	n, err := s.Conn.Read(msg[1:cap(msg)])
@@ -126,57 +133,61 @@ func (s *stream) ping() (io.Reader, error) {
 	default:
 		s.link.counts.add(plainStream, s.peer)
 	}
-	return io.MultiReader(bytes.NewReader(msg), plaintext{s}), nil
+	return io.MultiReader(bytes.NewReader(msg), plaintextReader{s}), nil
 }
 
-func (s *stream) sealed(head [frameHeader]byte) (io.Reader, error) {
-	now := s.link.encryption.Load()
+// readEncrypted reads and decrypts a whole encrypted message. head has its first byte. Without keys, it reads only a message that
+// is small enough to be the ping of Pool.Probe, the encryption test. That ping must not be counted as gossip under a wrong key.
+func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
+	enc := s.link.encryption.Load()
 	if _, err := io.ReadFull(s.Conn, head[1:]); err != nil {
 		return nil, err
 	}
 	n := binary.BigEndian.Uint32(head[1:])
-	if now.keys == nil && n > probeBytes { // it is not the ping of a Probe
+	if enc.keys == nil && n > probeBytes {
 		return nil, s.refuse(refusedKey, reasonNoKey, errNoKeyHere)
 	}
 	if n > maxFrame {
 		return nil, fmt.Errorf("a message of %d bytes is larger than the limit of %d", n, maxFrame)
 	}
-	box, err := s.link.collect(s.Conn, s.holder, int64(n))
+	box, err := s.link.readWithinQuota(s.Conn, s.quotaKey, int64(n))
 	if err != nil {
 		return nil, err
 	}
-	plain, err := now.open(box, head[:])
+	plain, err := enc.open(box, head[:])
 	switch {
 	case err == nil:
 	case isRefusedProbe(box, head[:]):
+		// The pool's keys cannot decrypt the message, but wrongKey can. A Probe uses that public key for the ping that it expects
+		// to be refused.
 		s.link.refusedProbe(s.peer, s.RemoteAddr().String())
 		s.Write(errorMessage(err.Error()))
 		s.linger()
 		return nil, io.EOF
-	case now.keys == nil:
+	case enc.keys == nil:
 		return nil, s.refuse(refusedKey, reasonNoKey, errNoKeyHere)
 	default:
 		return nil, s.refuse(refusedKey, reasonKey, err)
 	}
 	s.link.counts.add(sealedStream, s.peer)
-	s.link.noteUse(s.peer == s.link.self.Addr(), plain)
+	s.link.noteKeyUse(s.peer == s.link.self.Addr(), plain)
 	if plain[0] == msgError && !s.incoming {
 		return nil, remoteError(bytes.NewReader(plain[1:]))
 	}
-	return sift(bytes.NewReader(plain), s.link.impossible)
+	return filterStream(bytes.NewReader(plain), s.link.onMemberEntry, s.link.logImpossibleClaim)
 }
 
-// plaintext reads a stream that is not encrypted. It limits the bytes, because memberlist
-// keeps everything that it receives of a text, whatever length was announced.
-type plaintext struct{ s *stream }
+// plaintextReader reads a stream that is not encrypted. It limits the number of bytes, because memberlist buffers all
+// that it receives of a string, whatever length the peer has announced.
+type plaintextReader struct{ s *stream }
 
-func (r plaintext) Read(b []byte) (int, error) {
+func (r plaintextReader) Read(b []byte) (int, error) {
 	n, err := r.s.Conn.Read(b)
-	r.s.plain += int64(n)
+	r.s.plainBytes += int64(n)
 	switch {
-	case !r.s.link.collected.hold(r.s.holder, int64(n)):
-		return 0, errCollected
-	case r.s.plain > maxFrame:
+	case !r.s.link.buffered.reserve(r.s.quotaKey, int64(n)):
+		return 0, errBufferQuota
+	case r.s.plainBytes > maxFrame:
 		return 0, fmt.Errorf("a plaintext stream is larger than the limit of %d bytes", maxFrame)
 	}
 	return n, err
@@ -184,79 +195,8 @@ func (r plaintext) Read(b []byte) (int, error) {
 
 // Close ends the stream.
 func (s *stream) Close() error {
-	s.once.Do(func() { s.link.collected.release(s.holder, s.plain) })
+	s.once.Do(func() { s.link.buffered.release(s.quotaKey, s.plainBytes) })
 	return s.Conn.Close()
-}
-
-// Limits on the incomplete messages that streams have sent, in total and for each peer.
-// Nobody can tell whether a peer has the key before its message is complete. The limits
-// are many times what all members of a large pool send at once. connlimit.Share keeps a
-// few peers from using up the total.
-const (
-	maxCollected     = 128 << 20
-	maxCollectedPeer = maxCollected / 4
-)
-
-var errCollected = errors.New("too much is being received on gossip streams")
-
-// holder identifies the peer for which the bytes and places of a stream are counted. See
-// link.countedBy.
-type holder struct {
-	from   netip.Addr
-	member bool
-}
-
-// collected counts the bytes that are held, by peer. It is safe for concurrent use.
-type collected struct {
-	mu  sync.Mutex // guards the fields below
-	all int64
-	by  map[netip.Addr]int64
-}
-
-// hold counts n more bytes and reports whether they are within the limits. The caller has
-// to release them in either case.
-func (c *collected) hold(by holder, n int64) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.by == nil {
-		c.by = map[netip.Addr]int64{}
-	}
-	most := min(maxCollectedPeer, connlimit.Share(maxCollected, int(c.all), by.member))
-	c.all += n
-	c.by[by.from] += n
-	return c.by[by.from] <= int64(most)
-}
-
-func (c *collected) release(by holder, n int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.all -= n
-	if left := c.by[by.from] - n; left > 0 {
-		c.by[by.from] = left
-	} else {
-		delete(c.by, by.from)
-	}
-}
-
-// collect reads a message of n bytes. It allocates memory as bytes arrive, because a peer
-// can announce any length.
-func (l *link) collect(r io.Reader, by holder, n int64) ([]byte, error) {
-	var box bytes.Buffer
-	defer func() { l.collected.release(by, int64(box.Len())) }()
-	part := make([]byte, min(n, 16<<10))
-	for int64(box.Len()) < n {
-		got, err := r.Read(part[:min(n-int64(box.Len()), int64(len(part)))])
-		box.Write(part[:got])
-		switch {
-		case !l.collected.hold(by, int64(got)):
-			return nil, errCollected
-		case err == io.EOF && int64(box.Len()) < n:
-			return nil, io.ErrUnexpectedEOF
-		case err != nil && err != io.EOF:
-			return nil, err
-		}
-	}
-	return box.Bytes(), nil
 }
 
 // maxRemoteError is the maximum number of bytes that are read of a peer's error.
@@ -277,10 +217,10 @@ func remoteError(r io.Reader) error {
 	return fmt.Errorf("remote error: %s", body.Error)
 }
 
-// refuse ends a stream and tells both ends the reason. On a stream that this node opened,
-// it returns the reason, which the caller reports. On an incoming one it logs the reason,
-// sends it to the peer, and returns io.EOF to memberlist.
-func (s *stream) refuse(k arrival, reason string, err error, presented ...any) error {
+// refuse ends a stream and reports the reason. On an outgoing stream it returns err, which the caller reports. On an incoming
+// stream it logs the reason, sends err to the peer, and returns io.EOF for memberlist. presented has the values from the peer
+// that the reason quotes.
+func (s *stream) refuse(k trafficKind, reason string, err error, presented ...any) error {
 	if !s.incoming {
 		s.link.counts.add(k, s.peer)
 		return err

@@ -27,7 +27,7 @@ type ignoreEvents struct{ memberlist.EventDelegate }
 
 func (ignoreEvents) NotifyUpdate(*memberlist.Node) {}
 
-// New tags are in force on this node even if it cannot send the news.
+// New tags are in force on this node even if it cannot send the news. memberlist reports them to its event delegate before it waits.
 func TestTagsAreSetBeforeTheNewsIsSent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		pools := make([]*Pool, 2)
@@ -39,8 +39,12 @@ func TestTagsAreSetBeforeTheNewsIsSent(t *testing.T) {
 		join(t, pools[0], pools[1])
 		tags := pools[0].LocalMember().Tags
 		tags["new"] = "1"
+		begun := time.Now()
 		if err := pools[0].SetTags(tags); err != nil {
 			t.Error(err)
+		}
+		if waited := time.Since(begun); waited > 0 { // the simulated clock goes on only if SetTags waits for a timer
+			t.Errorf("SetTags has waited for %s", waited)
 		}
 		if now := pools[0].LocalMember().Tags["new"]; now != "1" {
 			t.Errorf("the new tag is %q", now)

@@ -14,8 +14,8 @@ type Counts struct {
 	RefusedPlaintext                   uint64 // plaintext to a pool that accepts only encrypted gossip
 	RefusedKey                         uint64 // encrypted with a key that this pool does not have, or it has none
 	RefusedLabel                       uint64 // of a cluster with another label
-	// Probes counts the messages of a Probe, whether they were accepted or refused. They are
-	// not in the other counts.
+	// Probes counts the messages of Pool.Probe, the encryption test, whether they were accepted or refused. They are not in the
+	// other counts. memberlist's probes for failed members do not count here.
 	Probes uint64
 
 	// LastPlaintext is when plaintext was last accepted; zero for never.
@@ -26,24 +26,31 @@ type Counts struct {
 type Traffic struct {
 	Since time.Time // when counting began
 	Total Counts
-	// Peers has the counts by the peer's address. The number of peers is limited; messages
-	// from others are only in Total. Refusals of strangers are counted by connlimit.Network.
+	// Peers has the counts by the peer's address. The number of entries is limited; messages from further peers are
+	// only in Total. Refused messages from addresses of no member are counted by network: see connlimit.Network.
 	Peers map[netip.Addr]Counts
 }
 
 // Traffic returns a copy of the pool's counts.
 func (p *Pool) Traffic() Traffic { return p.link.counts.traffic() }
 
-// maxCounted is how many peers are counted by address. Half of the places are reserved for
-// peers whose messages were accepted, so that a stranger with many addresses cannot take
-// them.
+// TotalTraffic is Traffic without Peers, which grows with the pool.
+func (p *Pool) TotalTraffic() Traffic {
+	c := p.link.counts
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return Traffic{Since: c.since, Total: c.total}
+}
+
+// maxCounted is how many peers are counted by address. Half of the entries are reserved for peers whose messages were
+// accepted, so that an attacker with many addresses cannot fill the map.
 const maxCounted = 8192
 
-// arrival is how a packet or a stream was encrypted, and whether it was accepted.
-type arrival uint8
+// trafficKind is how a packet or a stream was encrypted, and whether it was accepted.
+type trafficKind uint8
 
 const (
-	plainPacket arrival = iota
+	plainPacket trafficKind = iota
 	plainStream
 	sealedPacket
 	sealedStream
@@ -53,8 +60,11 @@ const (
 	probed
 )
 
-// counts counts what comes in. It is safe for concurrent use.
-type counts struct {
+func (k trafficKind) isAcceptedPlaintext() bool { return k <= plainStream }
+func (k trafficKind) isRefusalOrProbe() bool    { return k >= refusedPlain }
+
+// trafficCounters counts incoming packets and streams. It is safe for concurrent use.
+type trafficCounters struct {
 	since time.Time
 
 	mu    sync.Mutex // guards the fields below
@@ -62,10 +72,12 @@ type counts struct {
 	peers map[netip.Addr]*Counts
 }
 
-func newCounts() *counts { return &counts{since: time.Now(), peers: map[netip.Addr]*Counts{}} }
+func newTrafficCounters() *trafficCounters {
+	return &trafficCounters{since: time.Now(), peers: map[netip.Addr]*Counts{}}
+}
 
-// add counts one packet or stream. A nil counts does nothing; the benchmark compares with it.
-func (c *counts) add(k arrival, peer netip.Addr) {
+// add counts one packet or stream. It does nothing if c is nil, which a benchmark uses as its baseline.
+func (c *trafficCounters) add(k trafficKind, peer netip.Addr) {
 	if c == nil {
 		return
 	}
@@ -73,7 +85,7 @@ func (c *counts) add(k arrival, peer netip.Addr) {
 	defer c.mu.Unlock()
 	t := c.peers[peer]
 	room := maxCounted
-	if k >= refusedPlain {
+	if k.isRefusalOrProbe() {
 		room = maxCounted / 2
 	}
 	if t == nil && len(c.peers) < room {
@@ -81,7 +93,7 @@ func (c *counts) add(k arrival, peer netip.Addr) {
 		c.peers[peer] = t
 	}
 	var now time.Time
-	if k <= plainStream {
+	if k.isAcceptedPlaintext() {
 		now = time.Now()
 	}
 	c.total.add(k, now)
@@ -90,18 +102,19 @@ func (c *counts) add(k arrival, peer netip.Addr) {
 	}
 }
 
-func (c *Counts) add(k arrival, now time.Time) {
+func (c *Counts) add(k trafficKind, now time.Time) {
 	counters := [...]*uint64{
-		plainPacket: &c.PlaintextPackets, plainStream: &c.PlaintextStreams, sealedPacket: &c.EncryptedPackets, sealedStream: &c.EncryptedStreams,
+		plainPacket: &c.PlaintextPackets, plainStream: &c.PlaintextStreams,
+		sealedPacket: &c.EncryptedPackets, sealedStream: &c.EncryptedStreams,
 		refusedPlain: &c.RefusedPlaintext, refusedKey: &c.RefusedKey, refusedLabel: &c.RefusedLabel, probed: &c.Probes,
 	}
 	*counters[k]++
-	if k <= plainStream {
+	if k.isAcceptedPlaintext() {
 		c.LastPlaintext = now
 	}
 }
 
-func (c *counts) traffic() Traffic {
+func (c *trafficCounters) traffic() Traffic {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := Traffic{Since: c.since, Total: c.total, Peers: make(map[netip.Addr]Counts, len(c.peers))}

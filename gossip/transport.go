@@ -9,15 +9,15 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
 // This file makes a link the transport of memberlist.
 
-// FinalAdvertiseAddr implements memberlist.Transport. It returns the configured address
-// with the port that was bound.
+// FinalAdvertiseAddr implements memberlist.Transport. It returns the configured address and port, or the bound ones where none
+// are configured. It also calls onStart, because memberlist calls this method while it starts.
 func (l *link) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
-	l.starting()
+	l.onStart()
 	bound := l.tcp.Addr().(*net.TCPAddr)
 	if port == 0 {
 		port = bound.Port
@@ -31,7 +31,8 @@ func (l *link) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 		addr = parsed.Unmap().AsSlice()
 	}
 	if addr.IsUnspecified() {
-		return nil, 0, errors.New("gossip: the pool is bound to every address: set advertise_addr, so that the other members know which one to use")
+		return nil, 0, errors.New("gossip: the pool is bound to every address: " +
+			"set advertise_addr, so that the other members know which one to use")
 	}
 	if v4 := addr.To4(); v4 != nil {
 		addr = v4
@@ -56,10 +57,20 @@ func (l *link) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error)
 	if err != nil {
 		return time.Time{}, err
 	}
-	if e := l.encryption.Load(); e.encrypts() || e.keys != nil && !every(b, 0, hasNoKeys) {
-		b = e.keys.seal(nil, b, nil)
+	e := l.encryption.Load()
+	// A packet with gossip keys is encrypted even if the posture sends plaintext.
+	carriesKeys := !e.encrypts() && e.keys != nil && !everyMessage(b, 0, hasNoKeys)
+	mustEncrypt := e.encrypts() || carriesKeys
+	if !mustEncrypt {
+		_, err = l.udp.WriteToUDPAddrPort(b, to)
+		return time.Now(), err
 	}
-	_, err = l.udp.WriteToUDPAddrPort(b, to)
+	for _, packet := range repack(b, maxSent-sealOverhead) {
+		_, err = l.udp.WriteToUDPAddrPort(e.keys.seal(nil, packet, nil), to)
+		if err != nil {
+			break
+		}
+	}
 	return time.Now(), err
 }
 
@@ -78,17 +89,21 @@ func (l *link) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 	}
 	c, err := l.network.Dial(l.outgoing, from, a.Addr, timeout)
 	if err != nil {
+		// The peer is unreachable, so an earlier refusal does not explain its absence any more: see Trouble.Over.
+		if peer, parseErr := netip.ParseAddrPort(a.Addr); parseErr == nil {
+			l.troubles.resolve(peer.Addr().Unmap().WithZone(""))
+		}
 		return nil, err
 	}
-	forget := context.AfterFunc(l.outgoing, func() { c.Close() })
+	stopClosing := context.AfterFunc(l.outgoing, func() { c.Close() })
 	// This node has chosen the peer, so the peer counts as a member.
-	peer := holder{connlimit.AddrPort(c.RemoteAddr()).Addr(), true}
-	return newStream(l, &countedConn{Conn: c, done: func() { forget() }}, peer, false), nil
+	peer := quotaKey{connlimit.AddrPort(c.RemoteAddr()).Addr(), true}
+	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, false), nil
 }
 
 // Shutdown implements memberlist.Transport. It closes the sockets and all streams that
 // this node has opened. It does not wait; see close.
 func (l *link) Shutdown() error {
-	l.end()
+	l.endLifetime()
 	return errors.Join(l.tcp.Close(), l.udp.Close())
 }

@@ -2,28 +2,35 @@ package gossip
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
-// Trouble is the last reason for which gossip with a peer was refused, by this
-// node or by the peer.
+// This file remembers and logs why gossip with a peer fails, so that an operator can find out why a member is missing.
+// explain.go has the texts of the reasons.
+
+// Trouble records the most recent failure of gossip with a peer: this node refused the peer, or the peer refused this
+// node.
 type Trouble struct {
 	Peer   netip.Addr
 	Name   string // of the member that is or was at that address, "" if there is none or more than one
 	Reason string
 	Time   time.Time // of the last occurrence
 	Count  uint64    // how often this reason has occurred
-	// Began reports whether this node opened the exchange. Otherwise it refused a message
-	// that claimed to come from the peer.
+	// Began reports whether the exchange was outgoing: this node opened it. Otherwise this node refused an incoming
+	// message with the peer's source address.
 	Began bool
-	// Unfit reports whether the peer does not belong into the pool, for example because it is
-	// in another datacenter. The reason has nothing to do with encryption.
+	// Unfit reports whether the peer was refused as a member, for example because it is in another datacenter. The
+	// reason then has nothing to do with encryption.
 	Unfit bool
+	// Over reports whether the trouble is resolved or outdated: the same kind of exchange has succeeded since, or the
+	// peer has become unreachable. Reason then does not explain why the peer is missing from the pool.
+	Over bool
 }
 
 // Troubles returns the pool's troubles, the newest first. The pool forgets a trouble one
@@ -41,57 +48,164 @@ const (
 
 // troubles remembers the last trouble with each peer. It is safe for concurrent use.
 type troubles struct {
-	mu sync.Mutex              // guards by
-	by map[netip.Addr]*Trouble // strangers are in it by connlimit.Network
+	mu     sync.Mutex              // guards byPeer
+	byPeer map[netip.Addr]*Trouble // peers that are not members are keyed by connlimit.Network
 }
 
-func newTroubles() *troubles { return &troubles{by: map[netip.Addr]*Trouble{}} }
+func newTroubles() *troubles { return &troubles{byPeer: map[netip.Addr]*Trouble{}} }
 
 // note remembers a trouble that occurs now. It sets Time and Count.
 func (t *troubles) note(n Trouble) {
 	now, peer := time.Now(), n.Peer
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if was := t.by[peer]; n.Name == "" && was != nil {
-		n.Name = was.Name // it is no member any more
+	if last := t.byPeer[peer]; n.Name == "" && last != nil {
+		n.Name = last.Name // the peer is not a member any more, so keep the name that it had
 	}
 	if n.Name == "" {
 		peer = connlimit.Network(peer)
 	}
-	was := t.by[peer]
+	last := t.byPeer[peer]
 	switch {
-	case was != nil && was.Reason == n.Reason:
-		was.Time, was.Peer = now, n.Peer
-		was.Count++
+	case last != nil && last.Reason == n.Reason:
+		last.Time, last.Peer, last.Over = now, n.Peer, false
+		last.Count++
 		return
-	case was == nil && len(t.by) >= maxTroubles:
-		// A peer with many addresses replaces only the oldest of a random sample.
+	case last == nil && len(t.byPeer) >= maxTroubles:
+		// The map is full. Remove the oldest trouble of a random sample. oldest equals peer until the first one has been seen.
 		oldest, looked := peer, 0
-		for addr, o := range t.by { // the order is random
-			if oldest == peer || o.Time.Before(t.by[oldest].Time) {
+		for addr, o := range t.byPeer { // the order is random
+			if oldest == peer || o.Time.Before(t.byPeer[oldest].Time) {
 				oldest = addr
 			}
-			if looked++; looked == troubleSample {
+			looked++
+			if looked == troubleSample {
 				break
 			}
 		}
-		delete(t.by, oldest)
+		delete(t.byPeer, oldest)
 	}
 	n.Time, n.Count = now, 1
-	t.by[peer] = &n
+	t.byPeer[peer] = &n
+}
+
+// resolve marks the trouble with a peer as over: the peer has answered this node, has joined, or cannot be reached.
+func (t *troubles) resolve(peer netip.Addr) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if last := t.findLocked(peer); last != nil {
+		last.Over = true
+	}
+}
+
+// accepted records that this node has accepted a message from a peer. That resolves only a trouble with incoming
+// messages: the peer may still refuse this node's messages, or be refused as a member.
+func (t *troubles) accepted(peer netip.Addr) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if last := t.findLocked(peer); last != nil && !last.Began && !last.Unfit {
+		last.Over = true
+	}
+}
+
+// findLocked returns the last trouble with a peer, or nil.
+func (t *troubles) findLocked(peer netip.Addr) *Trouble {
+	if len(t.byPeer) == 0 {
+		return nil
+	}
+	last := cmp.Or(t.byPeer[peer], t.byPeer[connlimit.Network(peer)])
+	if last == nil || last.Peer != peer {
+		return nil
+	}
+	return last
 }
 
 func (t *troubles) list(now time.Time) []Trouble {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var out []Trouble
-	for addr, o := range t.by {
+	for addr, o := range t.byPeer {
 		if now.Sub(o.Time) > troubleLife {
-			delete(t.by, addr)
+			delete(t.byPeer, addr)
 			continue
 		}
 		out = append(out, *o)
 	}
 	slices.SortFunc(out, func(a, b Trouble) int { return cmp.Or(b.Time.Compare(a.Time), a.Peer.Compare(b.Peer)) })
 	return out
+}
+
+// refuse counts a refused message and calls reportTrouble. presented has the values from the peer that the reason
+// quotes.
+func (l *link) refuse(k trafficKind, peer netip.Addr, addr, reason string, presented ...any) {
+	from, _ := l.quotaAddr(peer)
+	l.counts.add(k, from)
+	l.reportTrouble(false, peer, addr, reason, presented...)
+}
+
+// refusedProbe counts and logs that this node refused a Probe's ping under wrongKey. The Probe expects the refusal, so
+// it is not recorded as a Trouble.
+func (l *link) refusedProbe(peer netip.Addr, addr string) {
+	l.counts.add(probed, peer)
+	if l.limit.Allow("probe", addr) {
+		l.log.Info("refused a test ping of lictor encryption verify, as it expects", "peer", addr)
+	}
+}
+
+// formatReason returns the text of a reason. presented has the values from the peer that the reason quotes.
+func (l *link) formatReason(reason string, presented ...any) string {
+	return fmt.Sprintf(reason, append([]any{l.encryption.Load().fingerprint()}, presented...)...)
+}
+
+// reportTrouble records why gossip with a peer failed, and logs it, with a rate limit for each reason and peer.
+// outgoing says whether this node has opened the exchange. addr is the peer's address for the log line.
+func (l *link) reportTrouble(outgoing bool, peer netip.Addr, addr, reason string, presented ...any) {
+	text, originalReason := l.formatReason(reason, presented...), reason
+	if reason == reasonPeerKey {
+		reason = reasonKey // the same problem, seen from the other end
+	}
+	if reason == reasonKey {
+		l.lastUnknownKey.Store(time.Now().UnixNano())
+	}
+	m, _ := l.index.memberAt(peer)
+	name, key := m.Name, ""
+	if name != "" && l.keyOf != nil {
+		key = l.keyOf(m)
+	}
+	// The keys differ. Add which key the member at this address has announced in its tags.
+	if reason == reasonKey && key != "" {
+		if key == l.encryption.Load().fingerprint() {
+			text += fmt.Sprintf(" (the member %s at this address announced our key before: "+
+				"it has changed its key, or another agent uses the address)", name)
+		} else {
+			text += fmt.Sprintf(" (the member %s at this address announced the key %s)", name, key)
+		}
+	}
+	l.troubles.note(Trouble{Peer: peer, Name: name, Reason: text, Began: outgoing})
+	// The rest of the function logs the trouble, if the rate limits allow it.
+	limitKey := addr
+	if name != "" {
+		limitKey = peer.String() // without the port, because the limiter groups addresses with a port by network
+	}
+	if !l.limit.Allow(reason, limitKey) {
+		return
+	}
+	if outgoing && !l.allowOutgoingLog(originalReason, peer) {
+		return
+	}
+	line := []any{"peer", addr}
+	if name != "" {
+		line = append(line, "member", name)
+	}
+	msg := "gossip refused"
+	if outgoing {
+		msg = "gossip with a peer failed"
+	}
+	l.log.Warn(msg, append(line, "reason", text)...)
+}
+
+// allowOutgoingLog is the rate limit for log lines about failed exchanges that this node has opened. Serf reconnects to
+// known members while RetryJoin runs. Both share this limit, so that a reason is not logged twice.
+func (l *link) allowOutgoingLog(reason string, peer netip.Addr) bool {
+	return l.limit.Allow("began: "+reason, peer.String())
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs, upgrades, removes and purges a .deb, and checks what each step leaves behind. Then it
-# installs and removes an .rpm, if the machine has the program rpm. All this happens in a copy of
+# does the same with an .rpm, if the machine has the program rpm. All this happens in a copy of
 # this machine's root that is thrown away. It needs root, and a machine with dpkg. It also asks
 # lintian about the .deb, and checks the name of the container image.
 #
@@ -22,11 +22,26 @@ root=$work/root
 mkdir -p "$root/run/systemd/system" "$root/test"
 trap 'umount "$root" "$work"; rmdir "$work"' EXIT
 
-# A systemctl that only writes down how it was called.
+# A systemctl that writes down how it was called. For "reload", it runs the command of the unit as
+# systemd.service(5) says: without a shell, and $NAME is expanded only as a word of its own.
 rm -f "$root/bin/systemctl"
 cat >"$root/bin/systemctl" <<'END'
-#!/bin/sh
+#!/bin/bash
+case $1 in
+show) exec echo MainPID=7 ;;
+daemon-reload) cat /usr/lib/systemd/system/lictor.service /run/systemd/system/lictor.service.d/*.conf >/test/loaded 2>/dev/null ;;
+try-restart) cp /test/loaded /test/restarted ;;
+esac
 echo "$*" >>/test/calls
+if [ "$1" = reload ]; then
+	line=$(sed -n 's/^ExecReload=//p' "/usr/lib/systemd/system/$2")
+	read -ra words <<<"$line"
+	for i in "${!words[@]}"; do
+		[ "${words[i]}" != '$MAINPID' ] || words[i]=$MAINPID
+		words[i]=${words[i]//'${MAINPID}'/$MAINPID}
+	done
+	exec "${words[@]}"
+fi
 END
 chmod 755 "$root/bin/systemctl"
 
@@ -48,11 +63,55 @@ step() {
 	[ "$got" = "$want" ] || fail "systemctl was called with \"$got\", not \"$want\""
 }
 
+# signal prints the last value of a setting in the unit: as it is loaded, or as it was when the agent was restarted.
+signal() { sed -n "s/^$1=//p" "$root/test/$2" | tail -n 1; }
+
+# upgrades installs a package over each kind of running agent, and checks which signal restarts the agent.
+upgrades() {
+	local version open setting want
+	mkdir -p "$root/proc/7/fd"
+	while read -r version open setting want; do
+		[ "$version" = this ] || sed -i '/^RestartKillSignal=/d' "$root/usr/lib/systemd/system/lictor.service"
+		ln -sfn "/var/lib/lictor/$open" "$root/proc/7/fd/3"
+		echo "$setting = true" >"$root/etc/lictor.d/more.hcl"
+		step "try-restart lictor.service" "$@"
+		[ "$(signal KillSignal restarted) $(signal RestartKillSignal restarted)" = "$want $want" ] ||
+			fail "$version version with $open and $setting is not restarted with $want"
+		[ "$(signal KillSignal loaded),$(signal RestartKillSignal loaded)" = ,SIGQUIT ] || fail "the signal of the upgrade has stayed"
+	done <<-END
+		this    serf/local.snapshot  enable_syslog       SIGQUIT
+		this    raft/wal/wal-meta.db leave_on_terminate  SIGQUIT
+		earlier serf/local.snapshot  enable_syslog       SIGKILL
+		earlier raft/wal/wal-meta.db enable_syslog       SIGTERM
+		earlier raft/wal/wal-meta.db leave_on_terminate  SIGKILL
+	END
+	rm "$root/etc/lictor.d/more.hcl"
+}
+
 # owned checks the mode and the owner of a file.
 owned() {
 	local got
 	got=$(chroot "$root" stat -c '%a %U:%G' "$1")
 	[ "$got" = "$2" ] || fail "$1 is $got, not $2"
+}
+
+# unit_works checks the installed unit. Its reload must reach the main process, which here has no local RPC and ends at the signal.
+unit_works() {
+	local main status=0 complaints
+	env --default-signal=HUP sleep 60 &
+	main=$!
+	{
+		chroot "$root" env MAINPID=$main LICTOR_RPC_ADDR=unix:///test/none systemctl reload lictor.service || kill $main
+		wait $main || status=$?
+	} >"$root/test/reload" 2>&1
+	[ $status = 129 ] || fail "systemctl reload has not sent SIGHUP to the main process: $(cat "$root/test/reload")"
+	if ! command -v systemd-analyze >/dev/null; then
+		echo "There is no program systemd-analyze on this machine: the unit is not verified."
+		return
+	fi
+	# A line that systemd ignores is only a warning.
+	complaints=$(systemd-analyze verify --root="$root" --man=no lictor.service 2>&1) || fail "systemd-analyze verify: $complaints"
+	! grep 'lictor\.service' <<<"$complaints" || fail "systemd-analyze verify has objections"
 }
 
 # installed checks what a package has installed.
@@ -61,6 +120,7 @@ installed() {
 	owned /etc/lictor.d/lictor.hcl "640 root:lictor"
 	owned /var/lib/lictor "700 lictor:lictor"
 	chroot "$root" setpriv --reuid=lictor --regid=lictor --clear-groups lictor validate -partial /etc/lictor.d
+	unit_works
 	local file page section variable
 	for file in README.md guides/servers.md reference/cli.md monitoring/alerts.yml monitoring/dashboard.json; do
 		owned "/usr/share/doc/lictor/$file" "644 root:root"
@@ -120,6 +180,7 @@ owned /var/lib/lictor "700 lictor:lictor"
 [ -L "$root$enabled" ] || fail "the upgrade has disabled the agent"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl" || fail "the upgrade changed the configuration"
 [ -e "$root/etc/lictor.d/lictor.hcl.dpkg-dist" ] || fail "the upgrade did not leave its new sample configuration"
+upgrades dpkg --force-confold --install /test/new.deb
 
 step "stop lictor.service" dpkg --remove lictor
 [ ! -L "$root$enabled" ] || fail "the agent is still enabled"
@@ -152,6 +213,7 @@ chroot "$root" userdel lictor
 step "try-restart lictor.service" rpm --install --nodeps /test/lictor.rpm
 next_steps yes
 installed
+upgrades rpm --upgrade --replacepkgs --nodeps /test/lictor.rpm
 echo '# My line' >>"$root/etc/lictor.d/lictor.hcl"
 echo state >"$root/var/lib/lictor/state"
 step $'disable lictor.service\nstop lictor.service' rpm --erase lictor
@@ -159,4 +221,4 @@ step $'disable lictor.service\nstop lictor.service' rpm --erase lictor
 [ ! -e "$root/usr/bin/lictor" ] || fail "the program is still there"
 grep -q '^# My line$' "$root/etc/lictor.d/lictor.hcl.rpmsave" || fail "the removal deleted the configuration"
 [ -e "$root/var/lib/lictor/state" ] || fail "the removal deleted the state"
-echo "The .rpm is installed and removed correctly."
+echo "The .rpm is installed, upgraded and removed correctly."

@@ -10,21 +10,26 @@ import (
 	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/rpc/wire"
 )
+
+// This file encodes and decodes the msgpack messages of a conversation. A server has thousands of idle conversations, so their
+// buffers come from pools, and large buffers are given back after each message.
 
 // maxInit is how much memory the decoder allocates at once for a value, in bytes. Longer
 // values are copied each time they grow by this amount. The declared lengths can be
 // trusted, because the scanner has read the whole message before it is decoded.
 const maxInit = 1 << 20
 
-// newHandle returns the encoding of the wire: the old msgpack types only, times in their
-// binary form, and strings for raw values that have no Go type.
+// newHandle returns the msgpack settings of the wire format: only the old msgpack types, times in their binary form, and
+// strings for raw values that have no Go type.
 func newHandle() *codec.MsgpackHandle {
 	h := &codec.MsgpackHandle{}
 	h.RawToString = true
 	h.WriteExt = false
 	h.TimeNotBuiltin = true
-	h.MaxDepth = maxDepth + 4
+	h.MaxDepth = wire.MaxStoredDepth // for replies; the scanner has a lower limit for requests
 	h.MaxInitLen = maxInit
 	h.MapType = reflect.TypeFor[map[string]any]()
 	h.ExplicitRelease = true
@@ -90,6 +95,7 @@ func (o *outBuf) grow(n int) error {
 	return o.enlarge(n)
 }
 
+// enlarge replaces the buffer with one that has room for n more bytes. It returns an error if reserve refuses the memory.
 func (o *outBuf) enlarge(n int) error {
 	size := max(len(o.b)+n, cap(o.b)+cap(o.b)/2, 512)
 	if size > keepBuffer && o.reserve != nil {
@@ -109,10 +115,10 @@ func (o *outBuf) enlarge(n int) error {
 // time.
 type wireState struct {
 	br   *bufio.Reader
-	sc   scanner
-	head []byte
-	body []byte
-	out  outBuf
+	scan scanner
+	head []byte // the last header that was read, not decoded
+	body []byte // the last body that was read, not decoded
+	out  outBuf // the message to send
 	enc  *codec.Encoder
 	dec  *codec.Decoder
 }
@@ -138,13 +144,13 @@ func withRoom(b []byte, n int) []byte {
 		return append(sharedBuffers.Get().(*[keepBuffer]byte)[:0], b...)
 	}
 	larger := slices.Grow(b, n)
-	shed(b)
+	shrinkBuffer(b)
 	return larger
 }
 
-// shed empties b. It returns b itself if it is small. It gives a large buffer back and
-// returns nil.
-func shed(b []byte) []byte {
+// shrinkBuffer returns b with length zero if b is small. For a larger buffer it returns nil, after it has put the buffer back
+// into sharedBuffers if it has their size.
+func shrinkBuffer(b []byte) []byte {
 	if cap(b) <= idleBuffer {
 		return b[:0]
 	}
@@ -161,6 +167,7 @@ var wirePool = sync.Pool{New: func() any {
 	return w
 }}
 
+// getWire returns a wireState from the pool that reads from r. The caller must release it.
 func getWire(r io.Reader) *wireState {
 	w := wirePool.Get().(*wireState)
 	w.br.Reset(r)
@@ -177,7 +184,7 @@ func (w *wireState) release() {
 
 // trim gives back large buffers.
 func (w *wireState) trim() {
-	w.head, w.body, w.out.b = shed(w.head), shed(w.body), shed(w.out.b)
+	w.head, w.body, w.out.b = shrinkBuffer(w.head), shrinkBuffer(w.body), shrinkBuffer(w.out.b)
 }
 
 // compose begins a new message in w.out, with these objects.
@@ -230,8 +237,9 @@ func (n *countingWriter) Write(p []byte) (int, error) {
 
 // readHeader reads a header of at most limit bytes into v. beforeBlock is as in readObject.
 func (w *wireState) readHeader(limit int, beforeBlock func(), v any) (err error) {
-	w.sc.reset(limit, maxElements)
-	if w.head, err = readObject(w.br, w.head[:0], &w.sc, beforeBlock, nil); err != nil {
+	w.scan.reset(limit, maxElements)
+	w.head, err = readObject(w.br, w.head[:0], &w.scan, beforeBlock, nil)
+	if err != nil {
 		return err
 	}
 	if !isMap(w.head[0]) {
@@ -275,9 +283,10 @@ func AppendObject(b []byte, v any) ([]byte, error) {
 func ReadObject(r *bufio.Reader, limit int, v any) error {
 	w := getWire(nil)
 	defer w.release()
-	w.sc.reset(limit, maxElements)
+	w.scan.reset(limit, maxElements)
 	var err error
-	if w.body, err = readObject(r, w.body[:0], &w.sc, nil, nil); err != nil {
+	w.body, err = readObject(r, w.body[:0], &w.scan, nil, nil)
+	if err != nil {
 		return unexpected(err)
 	}
 	return w.decode(w.body, v)

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"io"
 	"net"
+	"regexp"
+	"strings"
 	"syscall"
 
 	"lictor/rpc/wire"
@@ -18,9 +20,49 @@ type RemoteError string
 
 func (e RemoteError) Error() string { return string(e) }
 
-// Is reports whether the text contains that of target, which must be a wire.Error.
-func (e RemoteError) Is(target error) bool { return wire.Error(e).Is(target) }
+// quoted matches a string in double quotes, as %q writes it.
+var quoted = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
+// Is reports whether e contains the text of target, which must be a wire.Error.
+//
+// Text in double quotes is ignored, because it is a name that the caller has chosen. Otherwise an error about a service named
+// "No cluster leader" would make the agent treat the servers as unavailable, and send no other registration.
+func (e RemoteError) Is(target error) bool {
+	return wire.Error(e).Is(target) && wire.Error(quoted.ReplaceAllString(string(e), `""`)).Is(target)
+}
+
+// maxErrorText limits the error text that a peer receives, in bytes.
+const maxErrorText = 8 << 10
+
+// serverStateErrors lists the errors that describe the server rather than one request. An agent that receives one of them
+// changes how it sends the calls of all its users.
+var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService}, retryable...)
+
+// errorText returns the text that a peer receives for the error of a call.
+//
+// An error may echo part of the request without double quotes, as the error of a regular expression does. If the peer would
+// mistake the echo for one of serverStateErrors, errorText replaces the spaces in the echo with underscores.
+func errorText(err error) string {
+	text := clip(err.Error(), maxErrorText)
+	for _, kind := range serverStateErrors {
+		if RemoteError(text).Is(kind) && !causedBy(err, kind) {
+			text = strings.ReplaceAll(text, string(kind), strings.ReplaceAll(string(kind), " ", "_"))
+		}
+	}
+	return text
+}
+
+// causedBy is like errors.Is. It also matches errors of the Raft library, which have the text of kind but another type.
+func causedBy(err error, kind wire.Error) bool {
+	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
+		if cause.Error() == string(kind) {
+			return true
+		}
+	}
+	return errors.Is(err, kind)
+}
+
+// isRemote reports whether err is an answer from a server, as opposed to a failure of the transport.
 func isRemote(err error) bool {
 	_, ok := errors.AsType[RemoteError](err)
 	return ok
@@ -42,16 +84,27 @@ func (e lost) Unwrap() error { return e.error }
 
 // Lost reports whether err says that a call has no answer, because its connection has ended or the
 // server has taken too long. The call may have run.
-func Lost(err error) bool { return errors.As(err, &lost{}) }
+func Lost(err error) bool { return errors.As(err, &lost{}) && !NotSent(err) }
 
-// unreached is the error of a call to a server that takes no connection.
+// unfit is the error of a call whose request cannot be encoded, or whose answer cannot be used. The server and the
+// session are not at fault, and another attempt would end in the same way.
+type unfit struct{ error }
+
+func (e unfit) Unwrap() error { return e.error }
+
+// Unfit reports whether err says that the request of a call cannot be encoded, or that its answer is too large or cannot
+// be decoded. Another attempt would end in the same way. The call has run, unless NotSent reports that it has not.
+func Unfit(err error) bool { return errors.As(err, &unfit{}) }
+
+// unreached is the error of a call to a server that does not accept connections.
 type unreached struct{ error }
 
 func (e unreached) Unwrap() error { return e.error }
 
 // hungUp reports whether err means that the peer closed the connection.
 func hungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
 // isAlert reports whether err is a TLS alert that the peer has sent.
@@ -60,6 +113,7 @@ func isAlert(err error) bool {
 	return ok && op.Op == "remote error"
 }
 
+// unexpected turns io.EOF into io.ErrUnexpectedEOF.
 func unexpected(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

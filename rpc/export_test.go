@@ -5,17 +5,17 @@ const FreeBytes = freeBytes
 // Open is the number of open connections, as in the metric rpc.open.
 type Open struct{ Plaintext, Unverified, Verified int }
 
-func (s *Server) Open() Open { return s.ledger.opens() }
-func (p *Pool) Open() Open   { return p.ledger.opens() }
+func (s *Server) Open() Open { return s.counters.opens() }
+func (p *Pool) Open() Open   { return p.counters.opens() }
 
-func (l *ledger) opens() Open {
+func (l *trafficCounters) opens() Open {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return Open{l.open[kindPlaintext], l.open[kindUnverified], l.open[kindVerified]}
 }
 
-// DialPatience exports dialPatience.
-const DialPatience = dialPatience
+// SlowDialWait exports slowDialWait.
+const SlowDialWait = slowDialWait
 
 // Stats has the numbers of what is open now, and of all connections that have come so far.
 type Stats struct {
@@ -27,8 +27,18 @@ func (s *Server) Stats() Stats {
 	all := s.Traffic().Total
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	pending := 0
+	for g := range numGroups {
+		pending += s.conns[g].pending.Len()
+	}
 	return Stats{
-		Conns: len(s.connsLocked()), Pending: s.members.pending.Len() + s.strangers.pending.Len(), Streams: s.streams,
+		Conns: len(s.connsLocked()), Pending: pending, Streams: s.streams,
 		Accepted: all.Plaintext + all.Unverified + all.Verified + all.Refused + all.Probes,
 	}
 }
+
+// CloseSessions ends all connections of the pool, with their calls.
+func (p *Pool) CloseSessions() { p.retireIf(func(s *session) bool { s.close(); return true }) }
+
+// IgnoreSilence keeps calls on their connection when a ping is late. It must be called after NewRouter.
+func (p *Pool) IgnoreSilence() { p.router.Store(nil) }

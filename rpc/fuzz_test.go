@@ -208,8 +208,10 @@ func over(t testing.TB, p *Pool, conn net.Conn) (*session, Target) {
 	}
 	ready := make(chan struct{})
 	close(ready)
+	monitor := newLivenessMonitor(p, target)
+	monitor.connected(s)
 	p.mu.Lock()
-	p.sessions[target.Datacenter+"/"+target.Addr] = &entry{ready: ready, s: s}
+	p.sessions[target.Datacenter+"/"+target.Addr] = &poolEntry{ready: ready, s: s, monitor: monitor}
 	p.mu.Unlock()
 	return s, target
 }
@@ -320,8 +322,8 @@ func TestDeclaredLengthsAreNotAllocated(t *testing.T) {
 	for _, b := range hostile() {
 		for _, limit := range []int{512, 1 << 20} {
 			w.br.Reset(bytes.NewReader(b))
-			w.sc.reset(limit, maxElements)
-			out, err := readObject(w.br, w.body[:0], &w.sc, nil, nil)
+			w.scan.reset(limit, maxElements)
+			out, err := readObject(w.br, w.body[:0], &w.scan, nil, nil)
 			w.body = out
 			if err == nil {
 				var v any

@@ -255,6 +255,21 @@ func TestTroubleIsOver(t *testing.T) {
 	}
 }
 
+// A server that has stopped is not unreachable because it once refused a connection.
+func TestTroubleIsOverWhenTheServerStops(t *testing.T) {
+	good := newCA(t)
+	poolTLS, _ := clocked(t, good.stanza(nil, false, true, true), "dc1")
+	p := pool(t, poolTLS)
+	serverTLS, _ := clocked(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	_, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
+	if call(t, p, target, "") == nil {
+		t.Fatal("a caller without a certificate was let in")
+	}
+	expect.Eventually(t, "a trouble", func() bool { list := p.Troubles(); return len(list) == 1 && !list[0].Over })
+	target.Addr = "127.0.0.1:0" // nothing can listen there, while another test could get the port of a stopped server
+	expect.Eventually(t, "the trouble to be over", func() bool { return call(t, p, target, "") != nil && p.Troubles()[0].Over })
+}
+
 // What an end that is not ours may do wrong, as the other end sees it.
 func TestMistakesOfOthers(t *testing.T) {
 	good := newCA(t)

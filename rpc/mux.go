@@ -9,31 +9,36 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
 )
 
 // mux is a yamux session, at either end of a connection.
 //
-// yamux closes a session in the wrong order: first it announces the end, then it closes the
-// connection, then the streams. In between, every Read and Write that waits on a stream runs in
-// a loop without a pause. With 1,000 streams, these loops keep the session from closing, and
-// take all processors for a minute. So mux ends the waiting before yamux announces the end.
+// mux works around the order in which yamux closes a session: first its shutdown channel, then the connection, then the
+// streams. In between, every blocked Read and Write on a stream spins in a busy loop. With 1,000 streams, these loops keep the
+// session from closing, and use all processors for a minute. So mux unblocks all reads and writes, with a deadline in the
+// past, before yamux begins to close.
 type mux struct {
 	*yamux.Session
 	ended atomic.Bool // the connection has failed or is being closed
+	// connErr is the first error that a read or a write on the connection has returned.
+	connErr atomic.Pointer[error]
 
 	mu      sync.Mutex // guards the field below
 	streams map[*muxStream]struct{}
 }
 
-// keepAlive is the time between two pings. If one has no answer, the connection is closed.
+// keepAlive is the time between two pings. If a ping has no answer, the connection is closed.
 const keepAlive = 30 * time.Second
 
-// newMux starts a session on conn, which ends with ctx at the latest. start is yamux.Client or
-// yamux.Server.
-func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)) (*mux, error) {
+// startSession is yamux.Client or yamux.Server.
+type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
+
+// newMux starts a session on conn. The session ends with ctx at the latest.
+func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession) (*mux, error) {
 	m := &mux{streams: map[*muxStream]struct{}{}}
-	conf.EnableKeepAlive = false // it would announce the end before mux has ended the waiting
+	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
 	session, err := start(&muxConn{conn, m}, conf)
 	if err != nil {
 		return nil, err
@@ -72,7 +77,7 @@ func (m *mux) Close() error {
 	return m.Session.Close()
 }
 
-// end ends all reads and writes that wait on streams, and those that follow.
+// end makes all blocked reads and writes on streams return. Later ones do not block.
 func (m *mux) end() {
 	if m.ended.Swap(true) {
 		return
@@ -80,16 +85,32 @@ func (m *mux) end() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for s := range m.streams {
-		s.Stream.SetDeadline(past)
+		s.Stream.SetDeadline(pastDeadline)
 	}
+}
+
+// fail ends the session because the connection has returned err.
+func (m *mux) fail(err error) {
+	if !m.ended.Load() { // after Close, an error is only its consequence
+		m.connErr.CompareAndSwap(nil, &err)
+	}
+	m.end()
 }
 
 // OpenStream opens a stream to the other end.
 func (m *mux) OpenStream() (*muxStream, error) { return m.register(m.Session.OpenStream()) }
 
-// AcceptStream waits for a stream that the other end opens.
-func (m *mux) AcceptStream() (*muxStream, error) { return m.register(m.Session.AcceptStream()) }
+// AcceptStream waits for a stream that the other end opens. If the connection fails, AcceptStream returns the connection's error.
+func (m *mux) AcceptStream() (*muxStream, error) {
+	stream, err := m.Session.AcceptStream()
+	// yamux hides that error if the connection fails while it acknowledges a stream.
+	if connErr := m.connErr.Load(); err != nil && connErr != nil {
+		err = *connErr
+	}
+	return m.register(stream, err)
+}
 
+// register takes the results of opening or accepting a stream. It remembers the stream, so that end can unblock it.
 func (m *mux) register(st *yamux.Stream, err error) (*muxStream, error) {
 	if err != nil {
 		return nil, err
@@ -98,12 +119,11 @@ func (m *mux) register(st *yamux.Stream, err error) (*muxStream, error) {
 	m.mu.Lock()
 	m.streams[s] = struct{}{}
 	m.mu.Unlock()
-	s.SetDeadline(time.Time{}) // the session may have ended meanwhile
+	s.SetDeadline(time.Time{}) // sets a deadline in the past if the session has ended meanwhile
 	return s, nil
 }
 
-// muxConn is the connection under a session. It tells the streams that the connection has
-// ended, before it tells yamux.
+// muxConn is the connection under a session. When the connection ends, muxConn unblocks the streams before yamux sees the error.
 type muxConn struct {
 	net.Conn
 	m *mux
@@ -116,7 +136,7 @@ func (c *muxConn) Read(p []byte) (int, error) {
 	case n > 0: // the streams get these bytes first; the next Read returns the error again
 		err = nil
 	default:
-		c.m.end()
+		c.m.fail(err)
 	}
 	return n, err
 }
@@ -124,7 +144,7 @@ func (c *muxConn) Read(p []byte) (int, error) {
 func (c *muxConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if err != nil {
-		c.m.end()
+		c.m.fail(err)
 	}
 	return n, err
 }
@@ -134,8 +154,8 @@ func (c *muxConn) Close() error {
 	return c.Conn.Close()
 }
 
-// muxStream is a stream of a session. When the session has ended, its deadline stays in the
-// past. It then still returns the data that has arrived, and after that io.EOF.
+// muxStream is a stream of a session. After the session has ended, the deadline of the stream stays in the past. Read still
+// returns the data that has arrived, and then io.EOF.
 type muxStream struct {
 	*yamux.Stream
 	m *mux
@@ -164,7 +184,7 @@ func (s *muxStream) SetDeadline(t time.Time) error {
 func (s *muxStream) SetReadDeadline(t time.Time) error {
 	err := s.Stream.SetReadDeadline(t)
 	if s.m.ended.Load() { // checked last, because end may run at the same time
-		err = s.Stream.SetReadDeadline(past)
+		err = s.Stream.SetReadDeadline(pastDeadline)
 	}
 	return err
 }
@@ -172,15 +192,39 @@ func (s *muxStream) SetReadDeadline(t time.Time) error {
 func (s *muxStream) SetWriteDeadline(t time.Time) error {
 	err := s.Stream.SetWriteDeadline(t)
 	if s.m.ended.Load() {
-		err = s.Stream.SetWriteDeadline(past)
+		err = s.Stream.SetWriteDeadline(pastDeadline)
 	}
 	return err
 }
 
 func (s *muxStream) Close() error {
-	err := s.Stream.Close()
+	defer s.unregister()
+	return s.Stream.Close()
+}
+
+// closeAndDiscard closes the stream. It then discards incoming data until the other end closes the stream too, or limit has passed.
+func (s *muxStream) closeAndDiscard(limit time.Duration) {
+	defer s.unregister() // last, so that mux.end can still unblock the read
+	s.Stream.Close()
+	s.SetReadDeadline(time.Now().Add(limit))
+	io.Copy(io.Discard, s)
+}
+
+func (s *muxStream) unregister() {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()
 	delete(s.m.streams, s)
-	return err
 }
+
+// muxConfig returns the yamux settings that Consul uses. yamux logs at debug level,
+// because this package logs what matters.
+func muxConfig(log hclog.Logger, writeTimeout time.Duration) *yamux.Config {
+	c := yamux.DefaultConfig()
+	c.LogOutput = nil
+	c.Logger = log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
+	c.ConnectionWriteTimeout = writeTimeout
+	return c
+}
+
+// pastDeadline is a deadline in the past. A read with this deadline returns only data that has already arrived.
+var pastDeadline = time.Unix(1, 0)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"testing"
 	"time"
 
@@ -100,5 +101,46 @@ func TestDataBeforeTheEnd(t *testing.T) {
 	}
 	if n, err := conn.Read(b); n != 0 || err != io.EOF || !m.ended.Load() {
 		t.Errorf("then read %q, %v, ended: %v", b[:n], err, m.ended.Load())
+	}
+}
+
+// failsDuringWrite is a connection whose peer opens a stream. Its next read times out when the acknowledgement is being written.
+type failsDuringWrite struct {
+	net.Conn
+	opened          bool
+	writing, closed chan struct{}
+}
+
+func (c *failsDuringWrite) Read(p []byte) (int, error) {
+	if !c.opened {
+		c.opened = true
+		return copy(p, "\x00\x01\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00"), nil // a window update with SYN for stream 1
+	}
+	<-c.writing
+	return 0, os.ErrDeadlineExceeded
+}
+
+func (c *failsDuringWrite) Write([]byte) (int, error) {
+	close(c.writing)
+	<-c.closed
+	return 0, net.ErrClosed
+}
+
+func (c *failsDuringWrite) Close() error {
+	close(c.closed)
+	return nil
+}
+
+// The server decides by this error what to log about the peer.
+func TestAcceptStreamReturnsTheErrorOfTheConnection(t *testing.T) {
+	t.Parallel()
+	pipe, _ := net.Pipe()
+	conn := &failsDuringWrite{Conn: pipe, writing: make(chan struct{}), closed: make(chan struct{})}
+	m, err := newMux(t.Context(), conn, muxConfig(hclog.NewNullLogger(), time.Minute), yamux.Server)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := m.AcceptStream(); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("AcceptStream returns %v, want the timeout of the connection", err)
 	}
 }

@@ -16,8 +16,7 @@ type Counts struct {
 	Unverified uint64 // TLS, but the peer showed no certificate, or it was not verified
 	Verified   uint64 // TLS with a verified peer
 	Refused    uint64 // refused by either end because of encryption or identity
-	// Probes counts the connections of Probe, also the refused ones. The other fields do
-	// not count them.
+	// Probes counts the connections of Probe, including the refused ones. The other fields do not count them.
 	Probes uint64
 
 	LastPlaintext time.Time // zero if there was no plaintext connection
@@ -27,9 +26,8 @@ type Counts struct {
 type Traffic struct {
 	Since time.Time // when counting began
 	Total Counts
-	// Peers has the counts by address. The number of peers is limited; Total also counts
-	// the others. Strangers of one IPv6 /64 network count as one peer, under the address
-	// that was seen last.
+	// Peers has the counts by address. The number of peers is limited; Total also counts the peers that are missing here.
+	// Non-members in one IPv6 /64 network count as one peer, under the address that was seen last.
 	Peers map[netip.Addr]Counts
 }
 
@@ -41,18 +39,20 @@ type Trouble struct {
 	Reason string
 	Fix    string // what to change, or "" if it is unknown
 	Time   time.Time
-	Count  int  // number of failures of this kind in a row
-	Over   bool // a connection of the kind that failed has worked since
+	Count  int // number of failures of this kind in a row
+	// Over means that the trouble has ended: a connection of the kind that failed has worked since, or the server accepts no TCP
+	// connection any more.
+	Over bool
 }
 
 // Traffic returns a copy of the counts of accepted connections.
-func (s *Server) Traffic() Traffic { return s.ledger.traffic() }
+func (s *Server) Traffic() Traffic { return s.counters.traffic() }
 
 // Traffic returns a copy of the counts of dialled connections.
-func (p *Pool) Traffic() Traffic { return p.ledger.traffic() }
+func (p *Pool) Traffic() Traffic { return p.counters.traffic() }
 
-// WithoutPostQuantum returns the addresses of the peers with an open connection whose key
-// exchange is not post-quantum. Plaintext connections have none, and do not count here.
+// WithoutPostQuantum returns the addresses of the peers with an open TLS connection whose key exchange is not post-quantum. It
+// ignores plaintext connections.
 func (s *Server) WithoutPostQuantum() []netip.Addr {
 	var out []netip.Addr
 	for _, sc := range s.establishedConns() {
@@ -66,7 +66,7 @@ func (s *Server) WithoutPostQuantum() []netip.Addr {
 
 // Troubles returns the last trouble of each peer that connected, the latest first. The
 // number of peers is limited.
-func (s *Server) Troubles() []Trouble { return s.ledger.listTroubles() }
+func (s *Server) Troubles() []Trouble { return s.counters.listTroubles() }
 
 // Troubles returns the last trouble of each server that was dialled, the latest first.
-func (p *Pool) Troubles() []Trouble { return p.ledger.listTroubles() }
+func (p *Pool) Troubles() []Trouble { return p.counters.listTroubles() }

@@ -13,89 +13,112 @@ import (
 // arrows says, for each package, which packages of ours it may import: imports
 // point down only (main, command, agent, its parts, rpc and gossip, tlsutil).
 // The first prefix that fits a package counts. A package that is not here may
-// import none of ours.
+// import none of ours. Every package may import those in internal/.
 var arrows = []struct {
 	pkg string
 	may []string
 	why string
 }{
-	{"lictor/tlsutil", []string{"lictor/textfile"}, "it is at the bottom"},
+	{"lictor/tlsutil", nil, "it is at the bottom"},
 	{"lictor/version", nil, "it is a fact, not a part"},
-	{"lictor/plural", nil, "a noun follows its number, whatever it names"},
-	{"lictor/atomicfile", nil, "a file is written the same way, whatever is in it"},
-	{"lictor/textfile", nil, "text is read the same way, whatever it says"},
-	{"lictor/connlimit", nil, "who has to go depends on addresses alone"},
-	{"lictor/loglimit", []string{"lictor/connlimit"}, "who causes a line does not depend on what the line says"},
+	{"lictor/internal", nil, "small things know nothing of the parts that use them"},
 	{"lictor/rpc/wire", nil, "types as they are on the wire know nothing"},
 	{"lictor/rpc/subscribe", []string{"lictor/rpc"}, "it is one protocol of the RPC port"},
-	{"lictor/rpc", []string{"lictor/rpc/wire", "lictor/connlimit", "lictor/loglimit", "lictor/tlsutil", "lictor/version"}, "rpc knows nothing of the agent and nothing of gossip"},
-	{"lictor/gossip", []string{"lictor/atomicfile", "lictor/connlimit", "lictor/loglimit", "lictor/tlsutil", "lictor/version"}, "gossip knows nothing of the agent and nothing of rpc"},
+	{"lictor/rpc", []string{"lictor/tlsutil", "lictor/version"}, "rpc knows nothing of the agent and nothing of gossip"},
+	{"lictor/gossip", []string{"lictor/tlsutil", "lictor/version"}, "gossip knows nothing of the agent and nothing of rpc"},
 	{"lictor/agent/telemetry/logs", nil, "a log serves everyone"},
 	{"lictor/agent/telemetry/audit", []string{"lictor/agent/telemetry/logs", "lictor/rpc/wire"}, "it writes down requests, whoever serves them"},
 	{"lictor/rpc/wire/answers", []string{"lictor/rpc/wire"}, "how an object is written depends on the object alone"},
-	{"lictor/agent/acl", []string{"lictor/agent/config/spelling", "lictor/rpc/wire", "lictor/textfile"}, "a decision depends on the token and its rules alone"},
-	{"lictor/agent/acl/tokens", []string{"lictor/agent/acl", "lictor/atomicfile", "lictor/rpc/wire"}, "it keeps tokens, and does not know who shows them"},
-	{"lictor/rpc/wire/filter", nil, "an expression is applied to values of any type"},
+	{"lictor/agent/acl", []string{"lictor/rpc/wire"}, "a decision depends on the token and its rules alone"},
+	{"lictor/agent/acl/tokens", []string{"lictor/agent/acl", "lictor/rpc/wire"}, "it keeps tokens, and does not know who shows them"},
+	{"lictor/rpc/wire/filter", []string{"lictor/rpc/wire"}, "an expression is applied to values of any type"},
+	{"lictor/rpc/wire/parselimit", nil, "a text is too deep or not, whoever has sent it"},
 	{"lictor/agent/httpapi/views", []string{"lictor/rpc"}, "it follows servers, and does not know who waits"},
-	{"lictor/agent/acl/issuer", []string{"lictor/tlsutil"}, "a third party is asked for its keys, whoever trusts it"},
-	{"lictor/agent/acl/introtoken", []string{"lictor/rpc/wire/filter", "lictor/agent/acl/issuer", "lictor/tlsutil"}, "a token is valid or not, whoever asks"},
+	{"lictor/agent/httpapi/listener", []string{"lictor/agent/telemetry/audit", "lictor/rpc", "lictor/tlsutil"}, "it owns connections, and knows no route"},
+	{"lictor/agent/httpapi/reads", []string{"lictor/rpc"}, "it keeps and shares answers, and does not know how they are fetched"},
+	{"lictor/agent/acl/issuer", []string{"lictor/rpc/wire/parselimit", "lictor/tlsutil"}, "a third party is asked for its keys, whoever trusts it"},
+	{"lictor/agent/acl/introtoken", []string{"lictor/rpc/wire", "lictor/agent/acl/issuer", "lictor/tlsutil"}, "a token is valid or not, whoever asks"},
 	{"lictor/agent/acl/login", []string{"lictor/agent/acl", "lictor/agent/config/decode", "lictor/rpc/wire/filter", "lictor/agent/acl/issuer", "lictor/rpc/wire", "lictor/tlsutil"}, "who somebody is does not depend on who asks"},
-	{"lictor/agent/config", []string{"lictor/agent/dns", "lictor/agent/telemetry/audit", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/agent/config/discover", "lictor/agent/acl/introtoken", "lictor/agent/acl/issuer", "lictor/agent/services/registry", "lictor/agent/config/spelling", "lictor/agent/services/watches", "lictor/textfile", "lictor/tlsutil", "lictor/version"}, "the configuration starts nothing"},
-	{"lictor/agent/config/discover", []string{"lictor/agent/config/discover"}, "a cloud is asked for addresses, whoever joins them"},
+	{"lictor/agent/config", []string{"lictor/rpc/wire/parselimit", "lictor/agent/dns", "lictor/agent/telemetry/audit", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/acl/introtoken", "lictor/agent/acl/issuer", "lictor/agent/services/registry", "lictor/agent/services/watches", "lictor/tlsutil", "lictor/version"}, "the configuration starts nothing"},
+	{"lictor/agent/config/discover", []string{"lictor/agent/config/awsapi", "lictor/agent/config/discover"}, "a cloud is asked for addresses, whoever joins them"},
+	{"lictor/agent/config/awsapi", nil, "the settings of Amazon's tools are the same for all its services"},
 	{"lictor/agent/server/state", []string{"lictor/agent/acl", "lictor/rpc/wire"}, "a store knows nothing of who asks it"},
 	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
-	{"lictor/agent/server/consensus", []string{"lictor/rpc/flight", "lictor/agent/server/fsm", "lictor/atomicfile", "lictor/rpc"}, "it carries entries and does not know what they say"},
+	{"lictor/agent/server/consensus", []string{"lictor/rpc/flight", "lictor/agent/server/fsm", "lictor/rpc"}, "it carries entries and does not know what they say"},
 	{"lictor/agent/server/snapshots/archive", []string{"lictor/agent/server/fsm"}, "an archive holds what the state machine wrote"},
-	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/atomicfile", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},
-	{"lictor/agent/server/call", []string{"lictor/agent/acl", "lictor/rpc/wire/filter", "lictor/agent/members", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/loglimit", "lictor/rpc", "lictor/tlsutil"}, "it knows how a method is called, and no method"},
-	{"lictor/agent/server/access", []string{"lictor/agent/acl", "lictor/rpc/flight", "lictor/agent/acl/login", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/loglimit", "lictor/rpc"}, "what a caller may do does not depend on what he asks for"},
+	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/config/awsapi", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},
+	{"lictor/agent/server/call", []string{"lictor/agent/acl", "lictor/rpc/wire/filter", "lictor/agent/members", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc", "lictor/tlsutil"}, "it knows how a method is called, and no method"},
+	{"lictor/agent/server/access/admission", []string{"lictor/agent/members", "lictor/rpc"}, "it compares the settings of servers, and does not know what they guard"},
+	{"lictor/agent/server/access", []string{"lictor/agent/acl", "lictor/rpc/flight", "lictor/agent/acl/login", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "what a caller may do does not depend on what he asks for"},
 	{"lictor/agent/server/data", []string{"lictor/agent/acl", "lictor/rpc/wire/answers", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc/wire/filter", "lictor/gossip", "lictor/rpc"}, "what users store does not depend on how the cluster is run"},
-	{"lictor/agent/server/security", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/gossip", "lictor/loglimit", "lictor/rpc", "lictor/tlsutil"}, "who belongs to the cluster does not depend on what it stores"},
-	{"lictor/agent/server/security/certificates", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/security/authority", "lictor/agent/server/state", "lictor/gossip", "lictor/loglimit", "lictor/rpc", "lictor/tlsutil"}, "who gets a certificate does not depend on how the cluster changes"},
-	{"lictor/agent/server/security/secureplan", []string{"lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/atomicfile", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps the plan, and does not know who follows it"},
-	{"lictor/agent/server/security/gossipkeys", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/security/secureplan", "lictor/agent/server/state", "lictor/gossip", "lictor/loglimit", "lictor/rpc", "lictor/tlsutil"}, "it changes keys, and does not know why"},
+	{"lictor/agent/server/security", []string{"lictor/agent/acl", "lictor/agent/identity/authority", "lictor/agent/encryption", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "who belongs to the cluster does not depend on what it stores"},
+	{"lictor/agent/server/security/certificates", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/identity/authority", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "who gets a certificate does not depend on how the cluster changes"},
+	{"lictor/agent/server/security/secureplan", []string{"lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps the plan, and does not know who follows it"},
+	{"lictor/agent/server/security/gossipkeys", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/security/secureplan", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it changes keys, and does not know why"},
 	{"lictor/agent/server/cluster", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/agent/telemetry/logs", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "how the servers are linked does not depend on what they store"},
+	{"lictor/agent/server/cluster/verification", []string{"lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/rpc/wire", "lictor/version"}, "it compares digests, and does not know what the state means"},
 	{"lictor/agent/server/leader", []string{"lictor/agent/members", "lictor/agent/server/consensus", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc"}, "the leader's duties do not depend on who calls the servers"},
-	{"lictor/agent/server/snapshots", []string{"lictor/agent/acl", "lictor/agent/server/access", "lictor/agent/server/snapshots/archive", "lictor/agent/server/call", "lictor/agent/server/consensus", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "a snapshot has the whole state, whatever it means"},
+	{"lictor/agent/server/snapshots", []string{"lictor/agent/acl", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/consensus", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "a snapshot has the whole state, whatever it means"},
 	{"lictor/agent/server/takeover", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "it goes away with the last cluster of another program"},
-	{"lictor/agent/server/servertest", []string{"lictor/test/harness/expect", "lictor/agent/server", "lictor/agent/acl", "lictor/agent/server/security/authority", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "only tests use it"},
-	{"lictor/agent/members/areas", []string{"lictor/agent/members", "lictor/gossip", "lictor/loglimit", "lictor/rpc", "lictor/tlsutil"}, "it links servers, and does not know who created the link"},
+	{"lictor/agent/server/servertest", []string{"lictor/test/harness/expect", "lictor/agent/server", "lictor/agent/acl", "lictor/agent/members", "lictor/agent/identity/authority", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "only tests use it"},
+	{"lictor/agent/members/areas", []string{"lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it links servers, and does not know who created the link"},
 	{"lictor/agent/members", []string{"lictor/rpc", "lictor/tlsutil", "lictor/version"}, "what a member announces does not depend on who reads it"},
 	{"lictor/agent/encryption", []string{"lictor/agent/members", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "a verdict depends on what agents say alone"},
-	{"lictor/agent/server/security/authority", []string{"lictor/atomicfile", "lictor/rpc/wire", "lictor/tlsutil"}, "it makes certificates and does not know who asks for them"},
-	{"lictor/agent/membership/datadir", []string{"lictor/agent/config", "lictor/atomicfile", "lictor/rpc/wire"}, "it guards a folder, whatever is in it"},
-	{"lictor/agent/membership/enroll", []string{"lictor/agent/server/security/authority", "lictor/atomicfile", "lictor/rpc", "lictor/tlsutil"}, "it gets an agent into its cluster before the agent starts"},
-	{"lictor/agent/membership", []string{"lictor/agent/server/security/authority", "lictor/agent/config", "lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
-	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/config", "lictor/agent/encryption", "lictor/loglimit", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},
+	{"lictor/agent/identity/authority", []string{"lictor/rpc/wire", "lictor/tlsutil"}, "it makes certificates and does not know who asks for them"},
+	{"lictor/agent/identity/datadir", []string{"lictor/rpc/wire"}, "it guards a folder, whatever is in it"},
+	{"lictor/agent/identity/enroll", []string{"lictor/agent/identity/authority", "lictor/rpc", "lictor/tlsutil"}, "it gets an agent into its cluster before the agent starts"},
+	{"lictor/agent/identity", []string{"lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
+	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/agent/identity/authority", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},
 	{"lictor/agent/httpapi/leaf", []string{"lictor/rpc/flight", "lictor/rpc/wire", "lictor/tlsutil"}, "it keeps certificates, and does not know who asks for them"},
 	{"lictor/rpc/flight", nil, "callers share a call, whatever it does"},
-	{"lictor/agent/config/spelling", nil, "a word is similar to others, whatever they name"},
 	{"lictor/agent/config/decode", nil, "reading keys in any spelling needs no meaning"},
 	{"lictor/agent/services/script", nil, "it runs a program, whoever asks"},
 	{"lictor/agent/services/checks", []string{"lictor/agent/config/decode", "lictor/agent/services/script", "lictor/rpc/wire", "lictor/tlsutil"}, "a check knows its target and whom it tells"},
-	{"lictor/agent/services/registry", []string{"lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/atomicfile", "lictor/loglimit", "lictor/rpc/wire"}, "what is registered here does not know who registers it"},
-	{"lictor/agent/services/watches", []string{"lictor/agent/config/decode", "lictor/agent/httpapi/inprocess", "lictor/agent/services/script", "lictor/tlsutil"}, "a watch asks the API as any client does"},
+	{"lictor/agent/services/registry", []string{"lictor/agent/services/checks", "lictor/agent/config/decode", "lictor/rpc/wire"}, "what is registered here does not know who registers it"},
+	{"lictor/agent/services/watches", []string{"lictor/agent/config/decode", "lictor/agent/services/script", "lictor/tlsutil"}, "a watch asks the API as any client does, in an agent or in a command"},
 	{"lictor/agent/httpapi/inprocess", nil, "a handler is called, whatever it serves"},
 	{"lictor/docs", nil, "it is text"},
 	{"lictor/agent/ui", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/docs", "lictor/agent/httpapi/inprocess", "lictor/rpc/wire", "lictor/tlsutil"}, "a page shows what the API gives to its visitor, and no more"},
-	{"lictor/agent/dns", []string{"lictor/rpc/flight", "lictor/connlimit", "lictor/rpc"}, "it asks a source, and does not know whose"},
-	{"lictor/agent/localrpc/peercred", nil, "the kernel tells it all"},
-	{"lictor/agent/localrpc", []string{"lictor/agent/telemetry/audit", "lictor/agent/localrpc/peercred", "lictor/agent/telemetry/logs", "lictor/agent/members", "lictor/agent/encryption/proof", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
+	{"lictor/agent/dns", []string{"lictor/rpc/flight", "lictor/rpc"}, "it asks a source, and does not know whose"},
+	{"lictor/agent/localrpc", []string{"lictor/agent/acl", "lictor/agent/telemetry/audit", "lictor/agent/telemetry/logs", "lictor/agent/members", "lictor/agent/encryption/proof", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
 	{"lictor/agent/encryption/proof", []string{"lictor/agent/encryption", "lictor/agent/members", "lictor/rpc", "lictor/gossip", "lictor/tlsutil"}, "it judges what it sees from outside, and what agents say of themselves"},
 	{"lictor/agent/encryption/report", []string{"lictor/agent/encryption", "lictor/gossip", "lictor/rpc/wire", "lictor/tlsutil", "lictor/version"}, "it writes down what status and proof have found"},
-	{"lictor/agent/httpapi", []string{"lictor/agent/telemetry/audit", "lictor/agent/acl", "lictor/agent/acl/tokens", "lictor/agent/localrpc/peercred", "lictor/rpc/wire/answers", "lictor/rpc/wire/filter", "lictor/rpc/flight", "lictor/agent/httpapi/leaf", "lictor/agent/httpapi/views", "lictor/agent/encryption/proof", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/services/registry", "lictor/agent/config/decode", "lictor/agent/services/script", "lictor/connlimit", "lictor/loglimit", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
+	{"lictor/agent/httpapi", []string{"lictor/agent/telemetry/audit", "lictor/agent/acl", "lictor/agent/acl/tokens", "lictor/rpc/wire/answers", "lictor/rpc/wire/filter", "lictor/rpc/flight", "lictor/agent/encryption/proof", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/services/registry", "lictor/agent/config/decode", "lictor/agent/services/script", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it gets its few fields, never the agent"},
 	{"lictor/agent/telemetry", []string{"lictor/agent/config", "lictor/rpc/wire", "lictor/tlsutil", "lictor/version"}, "it sends metrics, and does not know who measures"},
-	{"lictor/agent", []string{"lictor/agent", "lictor/atomicfile", "lictor/loglimit", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it does not know who starts it"},
-	{"lictor/command/winservice", nil, "the service manager starts a process, whatever it does"},
-	{"lictor/command", []string{"lictor/command/winservice", "lictor/agent", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/textfile", "lictor/tlsutil", "lictor/version"}, "it is started by main"},
-	{"lictor/test", []string{"lictor/test", "lictor/atomicfile", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/agent", "lictor/command", "lictor/version"}, "tests may know everything"},
+	{"lictor/agent", []string{"lictor/agent", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "it does not know who starts it"},
+	{"lictor/command/cli", []string{"lictor/agent", "lictor/rpc", "lictor/tlsutil"}, "what all commands share knows no command"},
+	{"lictor/command/clitest", []string{"lictor/command/cli", "lictor/agent", "lictor/rpc"}, "the tests of every subject import it"},
+	{"lictor/command/agent/winservice", nil, "the service manager starts a process, whatever it does"},
+	{"lictor/command/agent", belowCommands, "one subject does not know another"},
+	{"lictor/command/data", belowCommands, "one subject does not know another"},
+	{"lictor/command/acl", belowCommands, "one subject does not know another"},
+	{"lictor/command/security", belowCommands, "one subject does not know another"},
+	{"lictor/command/operator", belowCommands, "one subject does not know another"},
+	{"lictor/command/takeover", belowCommands, "one subject does not know another"},
+	{"lictor/command", []string{"lictor/version", "lictor/rpc/wire"}, "it is started by main"},
+	{"lictor/test", []string{"lictor/test", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/agent", "lictor/command", "lictor/version"}, "tests may know everything"},
 	{"lictor", []string{"lictor/command", "lictor/version"}, "main only wires"},
 }
+
+// belowCommands are the packages that a subject of the command line may import.
+var belowCommands = []string{"lictor/command/cli", "lictor/agent", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}
 
 // unwanted are names that say nothing of what a package promises.
 var unwanted = []string{"util", "utils", "common", "helpers", "types", "structs"}
 
 func below(pkg, prefix string) bool { return pkg == prefix || strings.HasPrefix(pkg, prefix+"/") }
+
+// Go ignores the replace line of our go.mod when another program imports our packages, and Raft does not compile without it.
+func TestImportsOfOtherProgramsNeedNoReplace(t *testing.T) {
+	t.Parallel()
+	out, err := exec.Command("go", "list", "-deps", "lictor/gossip", "lictor/rpc", "lictor/tlsutil").CombinedOutput()
+	if err != nil {
+		t.Fatalf("go list: %v: %s", err, out)
+	}
+	if slices.Contains(strings.Fields(string(out)), "github.com/hashicorp/go-metrics/compat") {
+		t.Error("gossip, rpc or tlsutil depends on go-metrics/compat, probably through Raft")
+	}
+}
 
 func TestImportsPointDown(t *testing.T) {
 	t.Parallel()
@@ -153,7 +176,7 @@ func TestImportsPointDown(t *testing.T) {
 			if path == "lictor/agent" && strings.HasPrefix(imp, "lictor/agent/server/") {
 				t.Errorf("%s imports %s: package server is the only door to the parts of a server", path, imp)
 			}
-			if !below(imp, "lictor") || below(imp, path) || imp == "lictor/plural" { // every package has messages
+			if !below(imp, "lictor") || below(imp, path) || below(imp, "lictor/internal") {
 				continue
 			}
 			if !slices.ContainsFunc(arrows[i].may, func(may string) bool { return below(imp, may) }) {

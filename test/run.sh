@@ -30,10 +30,17 @@ run=0 passed=0
 while [ "$run" -lt "$runs" ]; do
 	run=$((run + 1))
 	[ "$runs" = 1 ] || echo "run $run of $runs"
-	gotestsum --format "$format" --format-hide-empty-pkg --jsonfile "$tmp/$run.json" --ignore-non-json-output-lines --raw-command -- "$@" &&
-		passed=$((passed + 1))
+	gotestsum --format "$format" --format-hide-empty-pkg --hide-summary skipped --jsonfile "$tmp/$run.json" \
+		--ignore-non-json-output-lines --raw-command -- "$@" && passed=$((passed + 1))
 done
 cat "$tmp"/*.json >"$tmp/all"
+
+mkdir -p bin
+gotestsum --format none --hide-summary failed,errors --no-color --raw-command -- cat "$tmp/all" 2>/dev/null >bin/skipped.txt
+if grep -q '^=== SKIP: ' bin/skipped.txt; then
+	echo "The skipped tests are long, or need another program. bin/skipped.txt has each one with its reason."
+	echo "make test-long runs the long ones, and docs/development.md has the targets for the others."
+fi
 
 if [ "$runs" != 1 ]; then
 	printf '\nThe slowest tests, with their median time:\n'

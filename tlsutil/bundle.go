@@ -17,7 +17,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/textfile"
+	"lictor/internal/textfile"
 )
 
 // Limits on the size of PEM files.
@@ -61,9 +61,9 @@ var errNoCertificate = errors.New("the file has no CERTIFICATE block (it must be
 // blocks and the text between blocks, and accepts CRLF line ends. It returns an error if
 // there is no certificate, or one that cannot be parsed.
 func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
-	certs, odd, err := parseBundle(b)
-	if len(odd) > 0 {
-		return nil, odd[0]
+	certs, parseErrs, err := parseBundle(b)
+	if len(parseErrs) > 0 {
+		return nil, parseErrs[0]
 	}
 	return certs, err
 }
@@ -78,27 +78,28 @@ func pemBlocks(b []byte) iter.Seq[*pem.Block] {
 	}
 }
 
-// parseBundle is like ParseCertificates, but odd has the errors of the certificates that cannot be parsed.
-func parseBundle(b []byte) (certs []*x509.Certificate, odd []error, err error) {
+// parseBundle is like ParseCertificates, but continues after a certificate that cannot be parsed, and returns its error in
+// parseErrs. err is about the bundle as a whole: it has no certificate block, or too many.
+func parseBundle(b []byte) (certs []*x509.Certificate, parseErrs []error, err error) {
 	hasKey := false
 	for block := range pemBlocks(b) {
 		if block.Type != "CERTIFICATE" {
 			hasKey = hasKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
 			continue
 		}
-		number := len(certs) + len(odd) + 1
+		number := len(certs) + len(parseErrs) + 1
 		if number > maxBundleCerts {
 			return nil, nil, fmt.Errorf("more than %d certificates in one bundle", maxBundleCerts)
 		}
 		if c, err := x509.ParseCertificate(block.Bytes); err != nil {
-			odd = append(odd, fmt.Errorf("certificate %d of the bundle: %w", number, err))
+			parseErrs = append(parseErrs, fmt.Errorf("certificate %d of the bundle: %w", number, err))
 		} else {
 			certs = append(certs, c)
 		}
 	}
 	switch {
-	case len(certs)+len(odd) > 0:
-		return certs, odd, nil
+	case len(certs)+len(parseErrs) > 0:
+		return certs, parseErrs, nil
 	case bytes.Contains(b, []byte("-----BEGIN CERTIFICATE-----")):
 		return nil, nil, errors.New("the file has no CERTIFICATE block that is whole: it is cut off or damaged")
 	case hasKey:
@@ -107,7 +108,8 @@ func parseBundle(b []byte) (certs []*x509.Certificate, odd []error, err error) {
 	return nil, nil, errNoCertificate
 }
 
-var errEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; write the key without one: openssl pkey -in OLD_FILE -out NEW_FILE")
+var errEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; " +
+	"write the key without one: openssl pkey -in OLD_FILE -out NEW_FILE")
 
 // ParseKey returns the first private key in a PEM bundle, in the format PKCS #8, SEC 1 or
 // PKCS #1. Its errors do not contain parts of the key.
@@ -145,11 +147,11 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 // publicKey is implemented by all public keys of the standard library.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
-// pair returns the certificate that belongs to the key, with its chain. certPEM may contain
-// the certificate and its chain in any order, and also the key. The chain lacks the certificates
-// that cannot be parsed, because peers would refuse it with them.
+// pair returns the certificate that belongs to the key, with its chain. certPEM may contain the certificate and its
+// chain in any order, and also the key. Certificates that cannot be parsed are left out of the chain, because peers
+// would refuse a chain that contains them.
 func pair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Certificate, err error) {
-	certs, odd, err := parseBundle(certPEM)
+	certs, parseErrs, err := parseBundle(certPEM)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -162,8 +164,9 @@ func pair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Cer
 		return nil, nil, errors.New("key: this type of key is not supported")
 	}
 	index := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return pub.Equal(c.PublicKey) })
-	if index < 0 && len(odd) > 0 {
-		return nil, nil, odd[0]
+	// If no certificate matches the key, the matching one may be among those that could not be parsed.
+	if index < 0 && len(parseErrs) > 0 {
+		return nil, nil, parseErrs[0]
 	}
 	if index < 0 {
 		return nil, nil, fmt.Errorf("the key does not belong to the certificate (subject %q)", certs[0].Subject.CommonName)

@@ -9,15 +9,17 @@ import (
 	"path/filepath"
 )
 
-// This file reads the CAs to trust. The bundles of distributions and companies have certificates that Go cannot
-// use. Leaving one out trusts nobody more, so the others still count.
+// This file reads the CAs to trust. The CA bundles of distributions and companies contain certificates that Go cannot
+// use. Skipping such a certificate never widens trust, so the rest of the bundle is still loaded.
 
-// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. leftOut says what it has not taken,
-// and why. It returns an error if a file cannot be read or is cut off, or if no CA is left.
+// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. leftOut has the reason for each
+// certificate or file that was skipped. ReadCAs returns an error if a file cannot be read or is truncated, or if no
+// usable CA remains.
 func ReadCAs(file, dir string) (cas []*x509.Certificate, leftOut []error, err error) {
 	files := []string{file}
 	if file == "" {
-		if files, err = caFiles(dir); err != nil {
+		files, err = caFiles(dir)
+		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", dir, err)
 		}
 	}
@@ -26,15 +28,16 @@ func ReadCAs(file, dir string) (cas []*x509.Certificate, leftOut []error, err er
 		if err != nil {
 			return nil, nil, err
 		}
-		usable, odd, err := usableCAs(b)
-		if errors.Is(err, errNoCertificate) || errors.Is(err, ErrOnlyKey) { // a key, a list of revocations, a README
-			odd, err = []error{err}, nil
+		usable, skipped, err := usableCAs(b)
+		if errors.Is(err, errNoCertificate) || errors.Is(err, ErrOnlyKey) {
+			// A file without any certificate, such as a key, a CRL or a README, is skipped.
+			skipped, err = []error{err}, nil
 		}
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", name, err)
 		}
 		cas = append(cas, usable...)
-		for _, why := range odd {
+		for _, why := range skipped {
 			leftOut = append(leftOut, fmt.Errorf("%s: %w", name, why))
 		}
 	}
@@ -46,27 +49,29 @@ func ReadCAs(file, dir string) (cas []*x509.Certificate, leftOut []error, err er
 
 // parseCAs is like ReadCAs for one bundle in PEM.
 func parseCAs(b []byte) (cas []*x509.Certificate, leftOut []error, err error) {
-	if cas, leftOut, err = usableCAs(b); err == nil && len(cas) == 0 {
+	cas, leftOut, err = usableCAs(b)
+	if err == nil && len(cas) == 0 {
 		return nil, nil, leftOut[0]
 	}
 	return cas, leftOut, err
 }
 
-// usableCAs is like parseBundle, and also leaves out the CAs whose signatures Go does not verify.
-func usableCAs(b []byte) (cas []*x509.Certificate, odd []error, err error) {
-	certs, odd, err := parseBundle(b)
+// usableCAs is like parseBundle, and also skips the CAs whose signatures Go does not verify.
+func usableCAs(b []byte) (cas []*x509.Certificate, skipped []error, err error) {
+	certs, skipped, err := parseBundle(b)
 	for _, ca := range certs {
 		if rsaBits(ca.PublicKey) < minRSABits {
-			odd = append(odd, fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey)))
+			weak := fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey))
+			skipped = append(skipped, weak)
 			continue
 		}
-		if err := checkApprovedKey(ca); err != nil {
-			odd = append(odd, err)
+		if err := checkFIPSKey(ca); err != nil {
+			skipped = append(skipped, err)
 			continue
 		}
 		cas = append(cas, ca)
 	}
-	return cas, odd, err
+	return cas, skipped, err
 }
 
 // Pool returns a pool with the given CAs.
@@ -82,6 +87,7 @@ func Pool(cas ...*x509.Certificate) *x509.CertPool {
 // folder only if that is dir itself.
 func caFiles(dir string) ([]string, error) {
 	if isFolder(dir) {
+		// WalkDir follows a symlink at its root only if the path ends in a separator.
 		dir += string(filepath.Separator)
 	}
 	var files []string

@@ -15,6 +15,8 @@ func CheckConfig(c *Configurator, serverName string, skipVerify bool) *tls.Confi
 		return tc
 	}
 	m := c.state.Load().rpc
-	tc.RootCAs, tc.GetClientCertificate = m.pool, presenting(m.cert)
+	tc.RootCAs, tc.GetClientCertificate = m.pool, m.clientCertificate
+	// tls_min_version can lower the minimum, so that old services can be checked. It never raises the minimum above TLS 1.2.
+	tc.MinVersion = min(tc.MinVersion, m.settings.MinVersion)
 	return tc
 }

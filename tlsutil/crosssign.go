@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// This file is for a cluster that changes its CA while it runs. The old CA signs the new one.
-// Agents that know only the old CA can then verify certificates from the new one.
+// This file lets a running cluster change its CA. The old CA cross-signs the new CA. Agents that know only the old CA
+// can then verify certificates from the new CA.
 
-// CrossSign returns a certificate for the CA next that is signed by the CA old, in PEM. An
-// agent that presents a certificate from next must present this one, too.
+// CrossSign returns a certificate for the CA next that is signed by the CA old, in PEM. An agent that presents a
+// certificate from next must also present this cross-signed certificate.
 func CrossSign(old *Pair, next []byte) ([]byte, error) {
-	oldCert, oldKey, err := signer(old)
+	oldCert, oldKey, err := parseSigner(old)
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +30,8 @@ func CrossSign(old *Pair, next []byte) ([]byte, error) {
 	case validAt(oldCert, now) != nil:
 		return nil, fmt.Errorf("CA %.64q: %w", oldCert.Subject.CommonName, validAt(oldCert, now))
 	case oldCert.MaxPathLenZero:
-		return nil, fmt.Errorf("the CA %.64q is not allowed to sign another CA (the path length in its certificate is 0)", oldCert.Subject.CommonName)
+		return nil, fmt.Errorf("the CA %.64q is not allowed to sign another CA (the path length in its certificate is 0)",
+			oldCert.Subject.CommonName)
 	}
 	t := &x509.Certificate{
 		RawSubject: ca.RawSubject, ExtraExtensions: subjectExtensions(ca),
@@ -39,7 +40,7 @@ func CrossSign(old *Pair, next []byte) ([]byte, error) {
 	if t.NotBefore.Before(oldCert.NotBefore) {
 		t.NotBefore = oldCert.NotBefore
 	}
-	cross, err := create(t, ca.PublicKey, oldCert, oldKey)
+	cross, err := createCertificate(t, ca.PublicKey, oldCert, oldKey)
 	if err != nil {
 		return nil, err
 	}
@@ -49,8 +50,8 @@ func CrossSign(old *Pair, next []byte) ([]byte, error) {
 	return encode("CERTIFICATE", cross.Raw), nil
 }
 
-// Trusts reports whether this agent accepts certificates from a CA for internal RPC. ca is the
-// certificate of the CA in PEM, followed by those from CrossSign.
+// Trusts reports whether this agent accepts certificates from a CA for internal RPC: the CA is one of ours, or one of ours has
+// cross-signed it. ca is the certificate of the CA in PEM, followed by the certificates from CrossSign.
 func (c *Configurator) Trusts(ca []byte) bool {
 	certs, err := ParseCertificates(ca)
 	if err != nil {

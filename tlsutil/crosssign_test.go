@@ -119,3 +119,26 @@ func compare(t *testing.T, before, after []byte) {
 		}
 	}
 }
+
+// CrossSign returns no certificate that agents would refuse.
+func TestCrossSignRefusesAnExpiredCA(t *testing.T) {
+	now := time.Now()
+	next := issueRaw(t, mustCA(t), &x509.Certificate{
+		Subject: pkix.Name{CommonName: "Expired CA"}, NotBefore: now.Add(-2 * time.Hour), NotAfter: now.Add(-time.Hour),
+		BasicConstraintsValid: true, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
+	})
+	if _, err := CrossSign(mustCA(t), next.Cert); err == nil {
+		t.Error("an expired CA was signed")
+	}
+}
+
+func TestMergeCAs(t *testing.T) {
+	a, b := mustCA(t).Cert, mustCA(t).Cert
+	both := slices.Concat(a, b)
+	if got, err := MergeCAs(a, nil, both, b); err != nil || !bytes.Equal(got, both) {
+		t.Errorf("want each CA once: %v\n%s", err, got)
+	}
+	if _, err := MergeCAs(nil, []byte{}); err == nil {
+		t.Error("no error for a result without a CA")
+	}
+}

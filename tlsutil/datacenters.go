@@ -7,15 +7,17 @@ import (
 	"strings"
 )
 
-// Each datacenter can have a CA of its own. This file makes the servers of one datacenter trust the
-// servers of another one, and nobody else with a certificate from there: neither its clients, nor a
-// server that claims to be in a third datacenter.
+// Each datacenter can have its own CA. This file lets the servers of one datacenter trust the servers of another. The
+// other datacenter's CA is trusted for nothing else: neither for its clients, nor for a server that claims to be in a
+// third datacenter.
 
-// IsDatacenterName reports whether a datacenter can have this name. It is part of the names in
+// IsDatacenterName reports whether name is valid for a datacenter. The name becomes part of the DNS names in
 // certificates.
 func IsDatacenterName(name string) bool {
 	return name != "" && len(name) <= 63 && !strings.ContainsFunc(name, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' && r != '_'
+		isLetter := 'a' <= r && r <= 'z'
+		isDigit := '0' <= r && r <= '9'
+		return !isLetter && !isDigit && r != '-' && r != '_'
 	})
 }
 
@@ -33,14 +35,15 @@ func (c *Configurator) TrustDatacenters(cas map[string]string) error {
 		}
 		parsed[strings.ToLower(dc)] = certs
 	}
-	c.issuers.mu.Lock()
-	defer c.issuers.mu.Unlock()
-	c.issuers.datacenters = parsed
+	c.extraCAs.mu.Lock()
+	defer c.extraCAs.mu.Unlock()
+	c.extraCAs.datacenters = parsed
 	c.storeLocked(c.state.Load())
 	return nil
 }
 
-// DatacenterCAs returns the fingerprints of the CAs of TrustDatacenters, as in Trust.
+// DatacenterCAs returns the fingerprints, as in Trust, of the CAs that verify the servers of the datacenters in TrustDatacenters.
+// If there is such a datacenter, the list includes our own CAs.
 func (c *Configurator) DatacenterCAs() (list []string) {
 	for _, m := range c.state.Load().datacenters {
 		for _, ca := range m.cas {
@@ -51,8 +54,9 @@ func (c *Configurator) DatacenterCAs() (list []string) {
 	return slices.Compact(list)
 }
 
-// trusting returns a copy of m that also trusts cas.
-func (m *material) trusting(cas []*x509.Certificate) *material {
+// withCAs returns a copy of m that also trusts cas. If cas is empty, it returns m itself, so callers can compare the pointers to
+// find out whether there are extra CAs.
+func (m *material) withCAs(cas []*x509.Certificate) *material {
 	if len(cas) == 0 {
 		return m
 	}
@@ -62,35 +66,37 @@ func (m *material) trusting(cas []*x509.Certificate) *material {
 	return &more
 }
 
-// servers returns the settings for connections to servers of a datacenter.
-func (st *state) servers(dc string) *material {
+// forServersOf returns the settings for connections to servers of a datacenter. For our own datacenter, and for one that
+// TrustDatacenters has not named, these are the plain settings for RPC.
+func (st *state) forServersOf(dc string) *material {
 	if m := st.datacenters[strings.ToLower(dc)]; m != nil && !strings.EqualFold(dc, st.cfg.Datacenter) {
 		return m
 	}
 	return st.rpc
 }
 
-// IsServerOf reports whether a chain is that of a server of the datacenter dc, and from one of cas,
-// which are in PEM.
+// IsServerOf reports whether chain belongs to a server of the datacenter dc, and is signed by one of cas, in PEM. A
+// wildcard name does not count, because client agents may have the same wildcard.
 func (c *Configurator) IsServerOf(chain []*x509.Certificate, dc string, cas []byte) bool {
 	st := c.state.Load()
 	roots := x509.NewCertPool()
 	if len(chain) == 0 || !roots.AppendCertsFromPEM(cas) || c.CheckRevoked(chain) != nil {
 		return false
 	}
-	role, from := roleOf(chain[0].DNSNames, st.cfg.Datacenter, st.cfg.Domain)
-	return role == RoleRemoteServer && strings.EqualFold(from, dc) &&
+	return identityOf(chain[0], st.cfg.Datacenter, st.cfg.Domain).withoutExtraRoles().IsServerOf(dc) &&
 		verifyCerts(chain[0], chain[1:], roots, st.rpc.now(), x509.ExtKeyUsageClientAuth) == nil
 }
 
-// mayHave reports whether the CA that verifies a caller's certificate may give it this identity. Our
-// own CAs may give any. See AcceptClients and TrustDatacenters for the others.
-func (st *state) mayHave(id Identity, cs *tls.ConnectionState) bool {
+// issuerMayGrant reports whether the CA that verifies the peer's certificate is trusted for the identity id. Our own
+// CAs are trusted for every identity. See AcceptClients and TrustDatacenters for the other CAs. The caller must have
+// verified the certificate with st.callers.
+func (st *state) issuerMayGrant(id Identity, cs *tls.ConnectionState) bool {
 	verifies := func(m *material) bool {
 		return m.pool != nil && m.verifyPeer(cs, x509.ExtKeyUsageClientAuth, "") == nil
 	}
+	onlyOurCAs := st.callers == st.rpc
 	switch {
-	case st.callers == st.rpc || verifies(st.rpc):
+	case onlyOurCAs || verifies(st.rpc):
 		return true
 	case id.Role == RoleClient:
 		return verifies(st.clients)

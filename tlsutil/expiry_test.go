@@ -28,7 +28,7 @@ func TestExpiryStage(t *testing.T) {
 		30 * day: 30 * day, 7*day + time.Second: 30 * day,
 		7 * day: 7 * day, day + time.Second: 7 * day,
 		day: day, time.Second: day, 0: day,
-		-time.Second: expired, -400 * day: expired,
+		-time.Second: justExpired, -400 * day: justExpired,
 	} {
 		if got, reached := DefaultThresholds().stage(left); got != want || reached != (want != none) {
 			t.Errorf("with %s left: stage %s, want %s", left, got, want)

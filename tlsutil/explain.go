@@ -12,6 +12,9 @@ import (
 	"time"
 )
 
+// This file turns the errors of TLS connections into a reason and a fix that an operator can act on. It uses the error
+// types of crypto/tls and crypto/x509 where they exist, and the error texts otherwise.
+
 // Kind says why a connection failed.
 type Kind string
 
@@ -53,24 +56,45 @@ func (d Diagnosis) String() string {
 
 // alerts explains the TLS alerts that a peer sends. text is a part of the error of
 // crypto/tls, which offers no other way to distinguish alerts; the first match counts. If
-// ours is set, the alert is about our certificate, and the diagnosis describes it.
+// aboutOurCert is set, describeOurs adds a description of our certificate to the diagnosis.
 var alerts = []struct {
-	text string
-	ours bool
+	text         string
+	aboutOurCert bool
 	Diagnosis
 }{
-	{"certificate required", false, Diagnosis{KindNoCert, "the peer requires a certificate (verify_incoming), but we presented none", "set cert_file and key_file here"}},
+	{"certificate required", false, Diagnosis{KindNoCert,
+		"the peer requires a certificate (verify_incoming), but we presented none",
+		"set cert_file and key_file here"}},
 	{"bad certificate", true, Diagnosis{KindRefused, "the peer refused our certificate", "its log says why"}},
-	{"unknown certificate authority", true, Diagnosis{KindCA, "the peer does not know the CA of our certificate", "add that CA to ca_file on the peer, or sign our certificate with a CA that the peer has"}},
-	{"expired certificate", true, Diagnosis{KindDates, "the peer says that our certificate has expired: compare the clocks, and its dates (tls cert inspect)", "renew it (tls cert renew) and reload the agent, or correct the clock that is wrong"}},
+	{"unknown certificate authority", true, Diagnosis{KindCA, "the peer does not know the CA of our certificate",
+		"add that CA to ca_file on the peer, or sign our certificate with a CA that the peer has"}},
+	{"expired certificate", true, Diagnosis{KindDates,
+		"the peer says that our certificate has expired: compare the clocks, and its dates (tls cert inspect)",
+		"renew it (tls cert renew) and reload the agent, or correct the clock that is wrong"}},
 	{"revoked certificate", true, Diagnosis{KindRefused, "the peer says that our certificate was revoked", "issue a new one"}},
-	{"unsupported certificate", true, Diagnosis{KindUsage, "the peer does not accept a certificate of this type or with this key usage", "issue a new one for server and client authentication (tls cert create does)"}},
+	{"unsupported certificate", true, Diagnosis{KindUsage,
+		"the peer does not accept a certificate of this type or with this key usage",
+		"issue a new one for server and client authentication (tls cert create does)"}},
 	{"unknown certificate", true, Diagnosis{KindRefused, "the peer refused our certificate", "its log says why"}},
 	{"access denied", true, Diagnosis{KindRole, "the peer denied access to our certificate", "its log says why"}},
-	{"protocol version not supported", false, Diagnosis{KindVersion, "the peer does not support a TLS version that we allow (tls_min_version)", "compare tls_min_version on both sides, and update the older program"}},
-	{"handshake failure", false, Diagnosis{KindVersion, "the peer found no TLS version, cipher suite or key exchange in common", "compare tls_min_version, tls_cipher_suites, tls_ecdh_curves and require_post_quantum on both sides, and update the older program"}},
-	{"no application protocol", false, Diagnosis{KindNoTLS, "the peer does not support the protocol that we asked for", "check the address and the port"}},
+	{"protocol version not supported", false, Diagnosis{KindVersion,
+		"the peer does not support a TLS version that we allow (tls_min_version)",
+		"compare tls_min_version on both sides, and update the older program"}},
+	{"handshake failure", false, Diagnosis{KindVersion, "the peer found no TLS version, cipher suite or key exchange in common",
+		"compare tls_min_version, tls_cipher_suites, tls_ecdh_curves and require_post_quantum on both sides, " +
+			"and update the older program"}},
+	{"no application protocol", false, Diagnosis{KindNoTLS, "the peer does not support the protocol that we asked for",
+		"check the address and the port"}},
 }
+
+// stalledHandshake explains a handshake that timed out. The fix mentions the MTU, because the handshake has the first
+// large packets of a connection.
+var stalledHandshake = Diagnosis{KindTimeout, "the peer did not finish the TLS handshake in time",
+	"if the peer is not frozen or overloaded, the path may drop large packets: lower the MTU of the interface to that of the path, " +
+		"or clamp the MSS of TCP on the tunnel"}
+
+// ErrStalled means that a TLS handshake timed out on one side. The error text includes the fix.
+var ErrStalled = errors.New(stalledHandshake.String())
 
 // maxReason is the longest part of another error that a reason contains. The peer may have
 // chosen a part of that text.
@@ -107,7 +131,7 @@ type diagnoser struct {
 	now      time.Time
 	incoming bool
 	ours     *state    // our settings; nil for an agent without TLS
-	m        *material // the part of ours that applies to the connection
+	m        *material // the settings of the connection's protocol; nil if ours is nil
 	https    bool      // the connection was to the HTTPS API
 }
 
@@ -116,20 +140,26 @@ func (d diagnoser) diagnose(err error) Diagnosis {
 		known   diagnosed
 		verify  *tls.CertificateVerificationError
 		header  tls.RecordHeaderError
+		dial    *net.OpError
 		timeout net.Error
 	)
 	switch {
 	case errors.As(err, &known):
 		return known.Diagnosis
+	case errors.Is(err, ErrStalled):
+		return stalledHandshake
 	case errors.As(err, &verify):
-		return d.verify(verify.Err, verify.UnverifiedCertificates)
+		return d.refusedPeerCert(verify.Err, verify.UnverifiedCertificates)
 	case errors.As(err, &header):
-		return Diagnosis{KindNoTLS, "the peer does not support TLS on this port", "check the address and the port, and which program listens there"}
+		return Diagnosis{KindNoTLS, "the peer does not support TLS on this port",
+			"check the address and the port, and which program listens there"}
 	case errors.Is(err, ErrNoCertificate):
 		return Diagnosis{KindNoTLS, "the peer uses TLS, but this agent has no certificate (cert_file, key_file)",
 			"set cert_file, key_file and ca_file here, or set verify_outgoing = false on the peer until that is done"}
+	case errors.As(err, &dial) && dial.Op == "dial" && dial.Timeout():
+		return Diagnosis{KindTimeout, "the peer did not accept the connection in time", ""}
 	case errors.As(err, &timeout) && timeout.Timeout():
-		return Diagnosis{KindTimeout, "the peer did not finish the TLS handshake in time", ""}
+		return stalledHandshake
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		return d.closed()
 	}
@@ -137,15 +167,17 @@ func (d diagnoser) diagnose(err error) Diagnosis {
 	if _, alert, ok := strings.Cut(text, "remote error: tls: "); ok {
 		return d.alert(alert)
 	}
-	return d.local(text)
+	return d.localError(text)
 }
 
-// closed explains a connection that has ended. A crash causes that too, so it does not advise to turn anything off.
+// closed explains a connection that the peer has closed. A crash of the peer looks the same, so the fix never advises
+// turning a protection off.
 func (d diagnoser) closed() Diagnosis {
 	if d.incoming {
 		return Diagnosis{KindClosed, "the peer closed the connection during the TLS handshake: its log says why", ""}
 	}
-	return Diagnosis{KindClosed, "the peer closed the connection during the TLS handshake: its log says why (it may not accept TLS on this port)",
+	return Diagnosis{KindClosed,
+		"the peer closed the connection during the TLS handshake: its log says why (it may not accept TLS on this port)",
 		"if it has not just stopped and has no certificate yet, set cert_file and key_file there"}
 }
 
@@ -155,42 +187,46 @@ func (d diagnoser) alert(alert string) Diagnosis {
 		if !strings.Contains(alert, a.text) {
 			continue
 		}
-		g := a.Diagnosis
-		if a.text == "handshake failure" && !d.incoming && d.ours != nil && d.m.cert == nil {
+		diagnosis := a.Diagnosis
+		isHandshakeFailure := a.text == "handshake failure"
+		if isHandshakeFailure && !d.incoming && d.ours != nil && d.m.cert == nil {
 			// TLS 1.2 uses this alert for a missing certificate too.
-			g.Reason += ", or it requires a certificate, and this agent has none"
-			g.Fix += "; set cert_file and key_file here"
+			diagnosis.Reason += ", or it requires a certificate, and this agent has none"
+			diagnosis.Fix += "; set cert_file and key_file here"
 		}
-		if a.text == "handshake failure" && d.ours != nil && d.m.settings.RequirePostQuantum {
-			g = noPostQuantum
+		if isHandshakeFailure && d.ours != nil && d.m.settings.RequirePostQuantum {
+			diagnosis = noPostQuantum
 		}
-		g.Reason = fmt.Sprintf("%s (alert %.64q)", g.Reason, alert)
-		if a.ours {
-			d.describeOurs(&g)
+		diagnosis.Reason = fmt.Sprintf("%s (alert %.64q)", diagnosis.Reason, alert)
+		if a.aboutOurCert {
+			d.describeOurs(&diagnosis)
 		}
-		return g
+		return diagnosis
 	}
 	return Diagnosis{KindHandshake, fmt.Sprintf("the peer ended the connection (alert %.64q)", alert), "its log says why"}
 }
 
-// describeOurs adds our certificate, which the peer refused, to a diagnosis, and what is
-// probably wrong with it.
-func (d diagnoser) describeOurs(g *Diagnosis) {
+// describeOurs extends a diagnosis for a peer that refused our certificate. It adds a description of the certificate,
+// and the most likely fix.
+func (d diagnoser) describeOurs(diagnosis *Diagnosis) {
 	if d.ours == nil || d.m.cert == nil {
 		return
 	}
 	cfg, leaf := d.ours.cfg, d.m.cert.Leaf
-	g.Reason += fmt.Sprintf(": ours has %s; our clock says %s", describeCert(leaf), d.now.UTC().Format(time.RFC3339))
+	diagnosis.Reason += fmt.Sprintf(": ours has %s; our clock says %s", describeCert(leaf), d.now.UTC().Format(time.RFC3339))
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
+	isDistrusted := diagnosis.Kind == KindRefused || diagnosis.Kind == KindCA
 	switch {
 	case validAt(leaf, d.now) != nil:
-		g.Fix = "renew our certificate (tls cert renew) and reload the agent, or correct the clock that is wrong"
-	case d.https && (g.Kind == KindRefused || g.Kind == KindCA):
-		g.Fix = "give the client our CA (-ca-file), and let it use a name or address that is in our certificate"
-	case g.Kind == KindRefused && d.incoming && role != RoleServer:
-		g.Fix = fmt.Sprintf("it is not the certificate of a server, and peers with verify_server_hostname require the name %s: make one with tls cert create -server", ServerName(cfg.Datacenter, cfg.Domain))
-	case g.Kind == KindRefused && d.incoming:
-		g.Fix = "the peer's log says why: our CA may be missing in its ca_file, its datacenter or domain may differ, or its clock may be wrong"
+		diagnosis.Fix = "renew our certificate (tls cert renew) and reload the agent, or correct the clock that is wrong"
+	case d.https && isDistrusted:
+		diagnosis.Fix = "give the client our CA (-ca-file), and let it use a name or address that is in our certificate"
+	case diagnosis.Kind == KindRefused && d.incoming && role != RoleServer:
+		diagnosis.Fix = fmt.Sprintf("it is not the certificate of a server, and peers with verify_server_hostname require the name %s: "+
+			"make one with tls cert create -server", ServerName(cfg.Datacenter, cfg.Domain))
+	case diagnosis.Kind == KindRefused && d.incoming:
+		diagnosis.Fix = "the peer's log says why: our CA may be missing in its ca_file, " +
+			"its datacenter or domain may differ, or its clock may be wrong"
 	}
 }
 
@@ -207,12 +243,13 @@ func (d diagnoser) noKeyExchange() Diagnosis {
 		return Diagnosis{KindVersion, "the peer has none of the key exchanges in tls_ecdh_curves here, which is " + d.m.settings.Curves,
 			"compare tls_ecdh_curves and require_post_quantum on both sides, and update the older program"}
 	}
-	return Diagnosis{KindVersion, "the peer accepts only key exchanges that this agent does not have, probably post-quantum ones (require_post_quantum)",
+	return Diagnosis{KindVersion,
+		"the peer accepts only key exchanges that this agent does not have, probably post-quantum ones (require_post_quantum)",
 		"update this program, or change require_post_quantum and tls_ecdh_curves on the peer"}
 }
 
-// local explains an error that crypto/tls found on our side.
-func (d diagnoser) local(text string) Diagnosis {
+// localError explains an error that crypto/tls found on our side.
+func (d diagnoser) localError(text string) Diagnosis {
 	quoted := fmt.Sprintf("%.*q", maxReason, text)
 	switch {
 	case strings.Contains(text, "client didn't provide a certificate") && d.https:
@@ -221,8 +258,10 @@ func (d diagnoser) local(text string) Diagnosis {
 	case strings.Contains(text, "client didn't provide a certificate"):
 		return Diagnosis{KindNoCert, "the peer presented no certificate, but verify_incoming is on",
 			"set cert_file and key_file on the peer, or set verify_incoming = false here until all peers have certificates"}
-	case strings.Contains(text, "unsupported protocol version"), strings.Contains(text, "only unsupported versions"), strings.Contains(text, "no supported versions"):
-		if d.ours != nil && d.m.settings.OnlyPostQuantum { // these need TLS 1.3, whatever tls_min_version says
+	case strings.Contains(text, "unsupported protocol version"),
+		strings.Contains(text, "only unsupported versions"),
+		strings.Contains(text, "no supported versions"):
+		if d.ours != nil && d.m.settings.OnlyPostQuantum { // post-quantum needs TLS 1.3, whatever tls_min_version says
 			return d.noKeyExchange()
 		}
 		least := ""
@@ -233,10 +272,13 @@ func (d diagnoser) local(text string) Diagnosis {
 			"update the program on the peer, or lower tls_min_version here"}
 	case strings.Contains(text, "no key exchanges supported by both"):
 		return d.noKeyExchange()
-	case strings.Contains(text, "cipher suite") && d.ours != nil && d.m.settings.Curves != "": // each suite of TLS 1.2 needs a curve
-		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite or no key exchange in common: " + quoted, "compare tls_cipher_suites and tls_ecdh_curves on both sides"}
+	case strings.Contains(text, "cipher suite") && d.ours != nil && d.m.settings.Curves != "":
+		// Each suite of TLS 1.2 needs a curve, so a missing common curve also causes an error about cipher suites.
+		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite or no key exchange in common: " + quoted,
+			"compare tls_cipher_suites and tls_ecdh_curves on both sides"}
 	case strings.Contains(text, "cipher suite"):
-		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite in common: " + quoted, "compare tls_cipher_suites on both sides"}
+		return Diagnosis{KindVersion, "the two sides have no TLS cipher suite in common: " + quoted,
+			"compare tls_cipher_suites on both sides"}
 	case strings.Contains(text, "tls: "):
 		return Diagnosis{KindHandshake, quoted, ""}
 	}
@@ -246,12 +288,13 @@ func (d diagnoser) local(text string) Diagnosis {
 // describeCert describes a certificate for a message. It quotes and shortens names, because
 // a peer may have chosen them.
 func describeCert(c *x509.Certificate) string {
-	return fmt.Sprintf("names %s, serial %s, issuer %.64q, valid %s to %s", quoteNames(c.DNSNames), c.SerialNumber.Text(16), c.Issuer.CommonName,
+	return fmt.Sprintf("names %s, serial %s, issuer %.64q, valid %s to %s",
+		quoteNames(c.DNSNames), c.SerialNumber.Text(16), c.Issuer.CommonName,
 		c.NotBefore.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))
 }
 
-// verify explains why the peer's certificate is not valid for us.
-func (d diagnoser) verify(err error, certs []*x509.Certificate) Diagnosis {
+// refusedPeerCert explains why this agent refused the peer's certificate.
+func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnosis {
 	var (
 		text     = "no certificate"
 		unknown  x509.UnknownAuthorityError
@@ -263,18 +306,22 @@ func (d diagnoser) verify(err error, certs []*x509.Certificate) Diagnosis {
 	}
 	switch {
 	case errors.As(err, &hostname):
-		return Diagnosis{KindName, fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
+		return Diagnosis{KindName,
+			fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
 			"give the server a certificate with that name (tls cert create -server), or compare datacenter and domain on both sides"}
 	case errors.As(err, &unknown):
-		return Diagnosis{KindCA, "the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text,
+		return Diagnosis{KindCA,
+			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text,
 			"add the CA that signed it to ca_file here, or sign the peer's certificate with a CA that is in ca_file here"}
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		fix := "renew it there (tls cert renew) and reload that agent, or correct the clock that is wrong"
 		if invalid.Cert != nil && d.now.Before(invalid.Cert.NotBefore) {
 			fix = "it is not valid yet: correct the clock that is wrong"
 		}
-		reason := fmt.Sprintf("the peer's certificate has expired or is not valid yet: our clock says %s, presented %s", d.now.UTC().Format(time.RFC3339), text)
-		if invalid.Cert != nil && len(certs) > 0 && !invalid.Cert.Equal(certs[0]) {
+		reason := fmt.Sprintf("the peer's certificate has expired or is not valid yet: our clock says %s, presented %s",
+			d.now.UTC().Format(time.RFC3339), text)
+		isAboutCA := invalid.Cert != nil && len(certs) > 0 && !invalid.Cert.Equal(certs[0])
+		if isAboutCA {
 			reason += fmt.Sprintf("; the CA %.64q is the one that is not valid now: it is valid %s to %s", invalid.Cert.Subject.CommonName,
 				invalid.Cert.NotBefore.UTC().Format(time.RFC3339), invalid.Cert.NotAfter.UTC().Format(time.RFC3339))
 		}
@@ -283,7 +330,8 @@ func (d diagnoser) verify(err error, certs []*x509.Certificate) Diagnosis {
 		return Diagnosis{KindUsage, "the peer's certificate does not allow this use (extended key usage): presented " + text,
 			"issue a new one for server and client authentication (tls cert create does)"}
 	}
-	return Diagnosis{KindHandshake, fmt.Sprintf("the peer's certificate could not be verified: %.*q, presented %s", maxReason, err, text), ""}
+	return Diagnosis{KindHandshake,
+		fmt.Sprintf("the peer's certificate could not be verified: %.*q, presented %s", maxReason, err, text), ""}
 }
 
 // diagnosed is an error that contains its own diagnosis.

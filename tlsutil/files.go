@@ -31,8 +31,7 @@ func SaveNew(path string, b []byte, mode fs.FileMode) error {
 	return nil
 }
 
-// SavePair writes a new certificate and its key with SaveNew. If one of them fails, it
-// leaves neither.
+// SavePair writes a new certificate and its key with SaveNew. If either write fails, it leaves neither file behind.
 func SavePair(certPath, keyPath string, p *Pair) error {
 	if err := SaveNew(certPath, p.Cert, CertMode); err != nil {
 		return err

@@ -7,21 +7,23 @@ import (
 	"strings"
 )
 
-// permitsHTTP2 reports whether the connection to a client may use HTTP/2. With TLS 1.2, that
-// depends on the cipher suite (RFC 9113, 9.2.2 and appendix A). HTTP/2 clients and servers close
-// a connection with another one, so it must not be offered.
+// permitsHTTP2 reports whether the connection to a client may use HTTP/2. With TLS 1.2, HTTP/2 forbids some cipher
+// suites (RFC 9113, 9.2.2 and appendix A), and clients and servers close a connection that uses one. So HTTP/2 is
+// offered only if the handshake will choose a permitted suite.
 func (m *material) permitsHTTP2(client *tls.ClientHelloInfo) bool {
 	if slices.Contains(client.SupportedVersions, tls.VersionTLS13) {
 		return true
 	}
-	key := "_ECDSA_" // also for Ed25519
-	if _, ok := m.cert.Leaf.PublicKey.(*rsa.PublicKey); ok {
-		key = "_RSA_"
+	// The name of a suite says which type of key it needs. Ed25519 keys use the suites for ECDSA.
+	keyInName := "_ECDSA_"
+	if _, ok := m.presentedAt(m.now()).Leaf.PublicKey.(*rsa.PublicKey); ok {
+		keyInName = "_RSA_"
 	}
-	for name, id := range suites {
-		// crypto/tls prefers such a suite to those with CBC.
-		if !strings.Contains(name, "_CBC_") && strings.Contains(name, key) &&
-			slices.Contains(client.CipherSuites, id) && (len(m.suites) == 0 || slices.Contains(m.suites, id)) {
+	for name, id := range cipherSuiteIDs {
+		// One common AEAD suite is enough, because crypto/tls prefers AEAD to CBC.
+		isAEAD := !strings.Contains(name, "_CBC_")
+		isEnabled := len(m.suites) == 0 || slices.Contains(m.suites, id)
+		if isAEAD && isEnabled && strings.Contains(name, keyInName) && slices.Contains(client.CipherSuites, id) {
 			return slices.Contains(client.SupportedVersions, tls.VersionTLS12)
 		}
 	}

@@ -18,7 +18,7 @@ type Report struct {
 	IPs                 []net.IP
 	URIs                []string
 	Role                string // "server of dc1", "client of dc1", "CA", "none"
-	Serial, Fingerprint string // SHA-256 of the certificate
+	Serial, Fingerprint string // hexadecimal; Fingerprint is the SHA-256 of the certificate
 	KeyType             string
 	NotBefore, NotAfter time.Time
 	Intermediates       int
@@ -29,8 +29,8 @@ type Report struct {
 	// Chain is "yes" if the given CA signed the certificate, "no: <why>" if it did not, and ""
 	// if no CA was given.
 	Chain string
-	// Verdicts says for each verify setting of another agent whether it would accept the
-	// certificate. Each element is the name of the setting and the result.
+	// Verdicts says, for each verify setting, whether another agent with that setting would accept the certificate.
+	// Each element is the name of the setting and the result.
 	Verdicts [][2]string
 }
 
@@ -107,7 +107,7 @@ func verdict(err error) string {
 	return "yes"
 }
 
-// verdicts returns Report.Verdicts. Without roots, it checks everything but the signature.
+// verdicts returns Report.Verdicts. If roots is nil, it checks only the dates and the name of leaf.
 func verdicts(leaf *x509.Certificate, chain []*x509.Certificate, roots *x509.CertPool, dc, domain string, now time.Time) [][2]string {
 	check := func(usage x509.ExtKeyUsage, name string) string {
 		if roots == nil {

@@ -18,7 +18,7 @@ type Description struct {
 	SignerID            string // KeyID of the CA that has signed it; "" if unknown
 	Key, Signature      string // algorithms
 	NotBefore, NotAfter time.Time
-	Issued              bool // by the servers of the cluster; the agent renews it
+	Issued              bool // issued by the cluster's servers; the agent renews it
 }
 
 // Describe describes a certificate. It looks for its signer among cas.
@@ -38,16 +38,16 @@ func Describe(cert *x509.Certificate, cas ...*x509.Certificate) Description {
 	return d
 }
 
-// Inventory lists what one protocol uses and permits.
+// Inventory lists the certificates, CAs and algorithms that one protocol uses and permits.
 type Inventory struct {
-	Chain        []Description // our certificate, and the intermediate ones that follow it
-	CAs          []Description // that are trusted, those of other datacenters included
+	Chain        []Description // our certificate, followed by its intermediates
+	CAs          []Description // all trusted CAs, including those of other datacenters
 	MinVersion   string
 	CipherSuites []string // nil means Go's default
 	KeyExchanges []string // nil means Go's default
 }
 
-// Inventory returns the present inventory of HTTPS or of internal RPC.
+// Inventory returns the current inventory of HTTPS or of internal RPC.
 func (c *Configurator) Inventory(https bool) Inventory {
 	st := c.state.Load()
 	m, cas := st.https, st.https.cas

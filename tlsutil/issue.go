@@ -1,7 +1,6 @@
 package tlsutil
 
 import (
-	"bytes"
 	"cmp"
 	"crypto"
 	"crypto/ecdsa"
@@ -20,6 +19,9 @@ import (
 	"time"
 )
 
+// This file creates CAs, and issues and renews the certificates of agents and operators. See service.go for the certificates of
+// services.
+
 // Default validity of a CA and of a certificate, the same as in Consul.
 const (
 	DefaultCADays   = 1825
@@ -30,8 +32,8 @@ const (
 // clocks may be slow, can then use it at once.
 const Backdate = 5 * time.Minute
 
-// DescribeClock says how far another clock is from the one here: "48h0m0s ahead of" or "48h0m0s behind".
-// It returns "" if they differ by no more than Backdate.
+// DescribeClock says how far another machine's clock is from the local clock: "48h0m0s ahead of" or "48h0m0s behind".
+// It returns "" if the clocks differ by no more than Backdate.
 func DescribeClock(other, here time.Time) string {
 	off, way := other.Sub(here), "ahead of"
 	if off < 0 {
@@ -54,6 +56,11 @@ type CARequest struct {
 	NameConstraint  bool     // the CA may sign only for localhost, Domain and AdditionalNames
 	AdditionalNames []string // needs NameConstraint
 	ClusterID       string   // adds the URI spiffe://<id>.<domain>
+	// Key is the CA's private key in PEM. If Key is empty, a new key is generated. KeyType is then "ec" (the default)
+	// or "rsa", and KeyBits is the size (by default 256 or 2048).
+	Key     []byte
+	KeyType string
+	KeyBits int
 }
 
 // CertRequest describes the certificate to issue.
@@ -67,8 +74,8 @@ type CertRequest struct {
 	DNSNames   []string      // additional names; they come before the default names
 	IPs        []net.IP
 	URI        *url.URL // may be nil
-	// Open marks a certificate that everybody gets who asks for it (auto_encrypt). It is good
-	// for internal RPC only.
+	// Open marks a certificate that is issued to any caller, without authentication (auto_encrypt). Such a certificate
+	// is valid for internal RPC only.
 	Open bool
 	// Since is when the agent became a member; see MemberSince. The zero time means now.
 	Since time.Time
@@ -79,13 +86,13 @@ type Pair struct {
 	Cert, Key []byte
 }
 
-// The lengths are not in the regular expressions, because {0,61} makes them slow to compile, and
-// every start of the program compiles them.
-var label = regexp.MustCompile(`^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$`)
+// dnsLabel matches one part of a DNS name. The length limit is not in the expression, because {0,61} is slow to
+// compile, and the expression is compiled at every start of the program.
+var dnsLabel = regexp.MustCompile(`^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$`)
 
 // isLabel reports whether s can be one part of a DNS name (RFC 1123). It allows underscores,
 // because names of datacenters may have them.
-func isLabel(s string) bool { return len(s) <= 63 && label.MatchString(s) }
+func isLabel(s string) bool { return len(s) <= 63 && dnsLabel.MatchString(s) }
 
 // checkName returns an error if name cannot be part of a DNS name in a certificate.
 func checkName(what, name string) error {
@@ -94,14 +101,15 @@ func checkName(what, name string) error {
 	}
 	for part := range strings.SplitSeq(name, ".") {
 		if !isLabel(part) {
-			return fmt.Errorf("%s %.64q cannot be part of a DNS name: use lower-case letters, digits, - and _, and at most 63 characters between dots", what, name)
+			return fmt.Errorf("%s %.64q cannot be part of a DNS name: "+
+				"use lower-case letters, digits, - and _, and at most 63 characters between dots", what, name)
 		}
 	}
 	return nil
 }
 
-// IsDNSName reports whether an agent's certificate can have a DNS name with this node name.
-// Letters that are not ASCII never can, even if they have an ASCII letter as lower case.
+// IsDNSName reports whether a node name can be part of a DNS name in an agent's certificate. Letters outside ASCII are
+// refused, even those whose lower case is an ASCII letter.
 func IsDNSName(node string) bool {
 	return strings.IndexFunc(node, func(r rune) bool { return r >= 0x80 }) < 0 && checkName("node", strings.ToLower(node)) == nil
 }
@@ -127,7 +135,7 @@ func encode(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// CreateCA creates a self-signed CA with an ECDSA P-256 key.
+// CreateCA creates a self-signed CA, by default with an ECDSA P-256 key.
 func CreateCA(r CARequest) (*Pair, error) {
 	if err := checkName("domain", r.Domain); err != nil {
 		return nil, err
@@ -139,7 +147,7 @@ func CreateCA(r CARequest) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, keyPEM, err := newKey()
+	key, keyPEM, err := r.key()
 	if err != nil {
 		return nil, err
 	}
@@ -180,12 +188,12 @@ func CreateCA(r CARequest) (*Pair, error) {
 
 // ParseCA returns the certificate of a CA. b must also contain the CA's private key.
 func ParseCA(b []byte) (*x509.Certificate, error) {
-	cert, _, err := signer(&Pair{Cert: b, Key: b})
+	cert, _, err := parseSigner(&Pair{Cert: b, Key: b})
 	return cert, err
 }
 
-// signer returns the certificate and the private key of a CA.
-func signer(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
+// parseSigner returns the certificate and the private key of a CA.
+func parseSigner(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
 	cert, _, err := pair(ca.Cert, ca.Key)
 	if err != nil {
 		return nil, nil, fmt.Errorf("CA: %w", err)
@@ -213,8 +221,7 @@ func IssueCertificate(ca *Pair, r CertRequest) (*Pair, error) {
 
 func (r CertRequest) lifetime() time.Duration { return cmp.Or(r.Lifetime, inDays(r.Days)) }
 
-// inDays converts days into a duration. It returns at most a century, because a duration
-// has no room for three.
+// inDays converts days into a duration. It returns at most a century, because a time.Duration overflows at 292 years.
 func inDays(days int) time.Duration { return time.Duration(min(days, 36500)) * day }
 
 // template returns a certificate with the names and the key usage for the request.
@@ -240,7 +247,7 @@ func (r CertRequest) template() (*x509.Certificate, error) {
 	case RoleClient:
 		name = "client." + r.Datacenter + "." + r.Domain
 		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
-	case RoleCLI:
+	case RoleCLI: // the certificate has no extended key usage, which permits every usage
 		name = "cli." + r.Datacenter + "." + r.Domain
 	default:
 		return nil, fmt.Errorf("cannot issue a certificate for the role %q", r.Kind)
@@ -260,18 +267,20 @@ func (r CertRequest) template() (*x509.Certificate, error) {
 		t.IPAddresses = append(t.IPAddresses, net.IPv4(127, 0, 0, 1))
 	}
 	t.Subject.CommonName = name
+	// The organizational unit records how the holder got the certificate: see checkMemberCert and MemberSince.
 	switch {
 	case r.Open:
-		t.Subject.OrganizationalUnit = []string{openUnit}
+		t.Subject.OrganizationalUnit = []string{autoEncryptUnit}
 	case !r.Since.IsZero():
-		t.Subject.OrganizationalUnit = []string{memberSince + r.Since.UTC().Format(time.RFC3339Nano)}
+		t.Subject.OrganizationalUnit = []string{memberSincePrefix + r.Since.UTC().Format(time.RFC3339Nano)}
 	}
 	return t, nil
 }
 
-// sign fills in the fields that all certificates have, and signs t with the CA.
+// sign fills in the fields that all certificates have, signs t with the CA, and returns the certificate in PEM. It returns an
+// error if the CA is not valid now, or would not verify the result.
 func sign(ca *Pair, t *x509.Certificate, pub crypto.PublicKey, lifetime time.Duration) ([]byte, error) {
-	caCert, caKey, err := signer(ca)
+	caCert, caKey, err := parseSigner(ca)
 	if err != nil {
 		return nil, err
 	}
@@ -286,7 +295,7 @@ func sign(ca *Pair, t *x509.Certificate, pub crypto.PublicKey, lifetime time.Dur
 	t.SubjectKeyId, t.NotBefore, t.NotAfter = id[:], now.Add(-Backdate), now.Add(lifetime)
 	t.BasicConstraintsValid, t.IsCA = true, false
 	t.KeyUsage |= x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment
-	leaf, err := create(t, pub, caCert, caKey)
+	leaf, err := createCertificate(t, pub, caCert, caKey)
 	if err != nil {
 		return nil, err
 	}
@@ -296,9 +305,13 @@ func sign(ca *Pair, t *x509.Certificate, pub crypto.PublicKey, lifetime time.Dur
 	return encode("CERTIFICATE", leaf.Raw), nil
 }
 
-// create makes the certificate t for the key pub, with a new serial number. It expires no later than the CA.
-func create(t *x509.Certificate, pub crypto.PublicKey, ca *x509.Certificate, caKey crypto.Signer) (_ *x509.Certificate, err error) {
-	if t.SerialNumber, err = newSerial(); err != nil {
+// createCertificate signs the template t for the key pub, with a new serial number. The certificate expires no later
+// than the CA.
+func createCertificate(
+	t *x509.Certificate, pub crypto.PublicKey, ca *x509.Certificate, caKey crypto.Signer,
+) (_ *x509.Certificate, err error) {
+	t.SerialNumber, err = newSerial()
+	if err != nil {
 		return nil, err
 	}
 	if t.NotAfter.After(ca.NotAfter) {
@@ -322,7 +335,8 @@ func Renew(ca *Pair, old []byte, days int) ([]byte, error) {
 	}
 	leaf := certs[0]
 	if leaf.IsCA {
-		return nil, errors.New("this is the certificate of a CA, which cannot be renewed; make a new CA with tls ca create, and see the certificates guide for how to replace the old one")
+		return nil, errors.New("this is the certificate of a CA, which cannot be renewed; " +
+			"make a new CA with tls ca create, and see the certificates guide for how to replace the old one")
 	}
 	t := &x509.Certificate{RawSubject: leaf.RawSubject, ExtraExtensions: subjectExtensions(leaf)}
 	renewed, err := sign(ca, t, leaf.PublicKey, inDays(days))
@@ -335,7 +349,7 @@ func Renew(ca *Pair, old []byte, days int) ([]byte, error) {
 	}
 	if len(caCerts) > 1 { // the CA is an intermediate
 		for _, c := range caCerts {
-			if !bytes.Equal(c.RawIssuer, c.RawSubject) {
+			if !isSelfSigned(c) {
 				renewed = append(renewed, encode("CERTIFICATE", c.Raw)...)
 			}
 		}

@@ -59,7 +59,7 @@ func RequestedKey(request []byte) (crypto.PublicKey, error) {
 	default:
 		return nil, errors.New("this type of key is not supported")
 	}
-	if err := checkApprovedRequest(r); err != nil {
+	if err := checkFIPSRequest(r); err != nil {
 		return nil, err
 	}
 	if err := r.CheckSignature(); err != nil {
@@ -115,7 +115,10 @@ func IssueForKey(ca *Pair, pub crypto.PublicKey, r CertRequest) ([]byte, error) 
 type JoinTarget struct {
 	CAHash             [sha256.Size]byte // PublicKeyHash of the cluster's CA
 	Datacenter, Domain string
-	KeyExchanges       []tls.CurveID // that the agent permits for RPC: see Stanza.KeyExchanges
+	KeyExchanges       []tls.CurveID // the key exchanges that the agent permits for RPC: see Stanza.KeyExchanges
+	// AnyCA accepts a server of any CA, and ignores CAHash. The connection then protects against eavesdroppers, but not against
+	// an attacker who can change traffic. AnyCA is for an agent that knows no CA, and would trust its servers over plaintext too.
+	AnyCA bool
 }
 
 // Config returns the settings for a connection to a server of the cluster. The connection
@@ -134,16 +137,37 @@ func (t JoinTarget) Config(member []byte) (*tls.Config, error) {
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS12,
 		CurvePreferences:     t.KeyExchanges,
-		InsecureSkipVerify:   true, // VerifyConnection does it
+		InsecureSkipVerify:   true, // t.verify verifies the server instead
 		VerifyConnection:     t.verify,
 		GetClientCertificate: presenting(cert),
 	}, nil
 }
 
 // ErrOtherCluster means that a server belongs to another cluster than the one to join.
-var ErrOtherCluster = errors.New("this server belongs to another cluster: its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
+var ErrOtherCluster = errors.New("this server belongs to another cluster: " +
+	"its certificate is not from the CA that the join token names. If the CA has changed since, make a new token")
 
+// verify verifies the server's certificate. With AnyCA, it tries each certificate that the server has sent after its own as the
+// CA. t is a copy, so setting t.CAHash does not affect the caller.
 func (t JoinTarget) verify(cs tls.ConnectionState) error {
+	if !t.AnyCA {
+		return t.verifyPinned(cs)
+	}
+	err := ErrOtherCluster
+	for _, ca := range cs.PeerCertificates[1:] {
+		if t.CAHash, err = PublicKeyHash(ca.PublicKey); err != nil {
+			return err
+		}
+		if err = t.verifyPinned(cs); err == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+// verifyPinned finds the CA with t.CAHash among the certificates that the server has sent. It then verifies that this CA has
+// signed the server's certificate, and that the certificate is that of a server of t.Datacenter.
+func (t JoinTarget) verifyPinned(cs tls.ConnectionState) error {
 	leaf, chain := cs.PeerCertificates[0], cs.PeerCertificates[1:]
 	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool {
 		hash, err := PublicKeyHash(c.PublicKey)
@@ -160,7 +184,8 @@ func (t JoinTarget) verify(cs tls.ConnectionState) error {
 		return fmt.Errorf("%w (%w)", ErrOtherCluster, err)
 	}
 	if role, _ := roleOf(leaf.DNSNames, t.Datacenter, t.Domain); role != RoleServer {
-		return fmt.Errorf("the other end is not a server of datacenter %s: its certificate has the names %s", t.Datacenter, quoteNames(leaf.DNSNames))
+		return fmt.Errorf("the other end is not a server of datacenter %s: its certificate has the names %s",
+			t.Datacenter, quoteNames(leaf.DNSNames))
 	}
 	return nil
 }
@@ -174,14 +199,14 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 	if m.cert == nil {
 		return nil, ErrNoCertificate
 	}
-	cert := *m.cert
+	cert := *m.presentedAt(m.now())
 	cert.Certificate = slices.Clone(cert.Certificate)
 	for _, ca := range m.cas {
 		if !slices.ContainsFunc(cert.Certificate, func(raw []byte) bool { return bytes.Equal(raw, ca.Raw) }) {
 			cert.Certificate = append(cert.Certificate, ca.Raw)
 		}
 	}
-	tc := &tls.Config{
+	withoutCertRequest := &tls.Config{
 		Certificates:           []tls.Certificate{cert},
 		MinVersion:             max(m.settings.MinVersion, tls.VersionTLS12),
 		CurvePreferences:       m.keyExchanges,
@@ -189,17 +214,18 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 		SessionTicketsDisabled: true,
 		Time:                   m.now,
 	}
-	asks := tc.Clone()
-	asks.ClientAuth = tls.RequestClientCert
-	// A client of Consul 1.7 that has no certificate yet crashes if it is asked for one. Only agents of this program have
-	// anything to show here. All of them send an extension that the TLS library of old releases of Consul does not have.
-	asks.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	withCertRequest := withoutCertRequest.Clone()
+	withCertRequest.ClientAuth = tls.RequestClientCert
+	// A client agent of Consul 1.7 that has no certificate yet crashes if the server asks for one. Only Lictor's agents present a
+	// certificate here, and all of them send the extension extendedMasterSecret. The TLS library of old releases of Consul does
+	// not have that extension, so a peer that does not send it is not asked.
+	withCertRequest.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.Extensions, extendedMasterSecret) {
-			return tc, nil
+			return withoutCertRequest, nil
 		}
-		return nil, nil
+		return nil, nil // nil keeps withCertRequest
 	}
-	return asks, nil
+	return withCertRequest, nil
 }
 
 // extendedMasterSecret is the number of an extension of TLS (RFC 7627).
@@ -219,24 +245,28 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, grace time.Dura
 	if st.clients.pool == nil {
 		return Identity{}, errors.New("this server has no CA to verify the certificate against")
 	}
-	leaf, now := chain[0], st.rpc.now()
+	// An expired certificate is verified for the last moment at which it was valid. The grace period is checked afterwards.
+	leaf, verifyAt := chain[0], st.rpc.now()
 	end := leaf.NotAfter
-	if now.After(end) {
-		now = end
+	if verifyAt.After(end) {
+		verifyAt = end
 	}
-	if err := verifyCerts(leaf, chain[1:], st.clients.pool, now, x509.ExtKeyUsageClientAuth); err != nil {
+	if err := verifyCerts(leaf, chain[1:], st.clients.pool, verifyAt, x509.ExtKeyUsageClientAuth); err != nil {
 		return Identity{}, fmt.Errorf("the certificate is not from this cluster: %w", err)
 	}
 	if st.rpc.now().After(end.Add(grace)) {
 		return Identity{}, fmt.Errorf("%w, at %s: join again with a new token", ErrTooLate, end.UTC().Format(time.RFC3339))
 	}
-	if err := cmp.Or(forMembers(leaf), c.CheckRevoked(chain)); err != nil {
+	if err := cmp.Or(checkMemberCert(leaf), c.CheckRevoked(chain)); err != nil {
 		return Identity{}, err
 	}
 	id := identityOf(leaf, st.cfg.Datacenter, st.cfg.Domain)
-	if id.Role != RoleClient && st.clients != st.rpc {
-		if st.rpc.pool == nil || verifyCerts(leaf, chain[1:], st.rpc.pool, now, x509.ExtKeyUsageClientAuth) != nil {
-			id.Role, id.Datacenter = RoleNone, "" // see AcceptClients
+	// The CAs of AcceptClients may give only RoleClient. Any other role needs a certificate from one of our own CAs.
+	hasExtraClientCAs := st.clients != st.rpc
+	if id.Role != RoleClient && hasExtraClientCAs {
+		if st.rpc.pool == nil || verifyCerts(leaf, chain[1:], st.rpc.pool, verifyAt, x509.ExtKeyUsageClientAuth) != nil {
+			id.Role, id.Datacenter = RoleNone, ""
+			return id.withoutExtraRoles(), nil
 		}
 	}
 	return id, nil
@@ -249,4 +279,11 @@ func (c *Configurator) Roots() []byte {
 		out = append(out, encode("CERTIFICATE", ca.Raw)...)
 	}
 	return out
+}
+
+// presenting returns a GetClientCertificate that presents cert, or no certificate if that is nil.
+func presenting(cert *tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	return func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return cmp.Or(cert, &tls.Certificate{}), nil
+	}
 }

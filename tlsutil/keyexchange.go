@@ -8,7 +8,9 @@ import (
 	"strings"
 )
 
-// postQuantum are the key exchanges that combine a classical one with ML-KEM. Somebody who records the
+// This file turns the settings tls_ecdh_curves and require_post_quantum into the list of key exchanges that TLS may use.
+
+// postQuantum are the hybrid key exchanges, which combine a classical one with ML-KEM. An attacker who records the
 // traffic now cannot decrypt it later with a quantum computer.
 var postQuantum = []tls.CurveID{tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024}
 
@@ -30,9 +32,8 @@ func curveNames(ids ...tls.CurveID) string {
 	return strings.Join(names, ",")
 }
 
-// ParseCurves parses a value of tls_ecdh_curves: names with commas between them. It returns nil for "",
-// which means the defaults of crypto/tls. The order of the names has no meaning, because crypto/tls has
-// its own.
+// ParseCurves parses a value of tls_ecdh_curves: names separated by commas. It returns nil for "", which means the
+// defaults of crypto/tls. The order of the names does not matter, because crypto/tls has its own order of preference.
 func ParseCurves(text string) ([]tls.CurveID, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
@@ -49,14 +50,16 @@ func ParseCurves(text string) ([]tls.CurveID, error) {
 	if len(ids) == 0 {
 		return nil, fmt.Errorf("names no curve: use some of %s, or \"\" for the default", curveNames(curves...))
 	}
+	// Return the named curves in the order of the list curves, each of them once.
 	return slices.DeleteFunc(slices.Clone(curves), func(id tls.CurveID) bool { return !slices.Contains(ids, id) }), nil
 }
 
 // CheckCurves returns an error if Curves contradicts another setting of s.
 func (s Stanza) CheckCurves() error {
-	switch least, known := versions[s.MinVersion]; {
+	minVersion, known := tlsVersions[s.MinVersion]
+	switch {
 	case len(s.Curves) == 0:
-	case known && least < tls.VersionTLS12:
+	case known && minVersion < tls.VersionTLS12:
 		return fmt.Errorf("cannot be combined with tls_min_version = %s: raise that to TLSv1_2, or remove the curves", s.MinVersion)
 	case s.RequirePostQuantum && !slices.ContainsFunc(s.Curves, isPostQuantum):
 		return errors.New("has no post-quantum key exchange, but require_post_quantum is true: add X25519MLKEM768, or turn that off")
@@ -64,19 +67,20 @@ func (s Stanza) CheckCurves() error {
 	return nil
 }
 
-// KeyExchanges returns the key exchanges that s permits, or nil for those that crypto/tls has by default.
-// The defaults begin with post-quantum ones.
+// KeyExchanges returns the key exchanges that s permits, or nil for the defaults of crypto/tls, which begin with post-quantum
+// ones. With RequirePostQuantum, it returns the post-quantum ones among Curves or, if Curves has none, all post-quantum ones.
 func (s Stanza) KeyExchanges() []tls.CurveID {
 	if !s.RequirePostQuantum {
 		return slices.Clone(s.Curves)
 	}
-	if both := slices.DeleteFunc(slices.Clone(s.Curves), isClassical); len(both) > 0 {
-		return both
+	if configured := slices.DeleteFunc(slices.Clone(s.Curves), isClassical); len(configured) > 0 {
+		return configured
 	}
 	return slices.Clone(postQuantum)
 }
 
-// permitKeyExchanges sets the key exchanges of m to those of s.
+// permitKeyExchanges sets the key exchanges of m to those of s. If all of them are post-quantum, it also raises the minimum
+// version to TLS 1.3.
 func (m *material) permitKeyExchanges(s Stanza) {
 	m.keyExchanges = s.KeyExchanges()
 	m.settings.Curves = curveNames(s.Curves...)
@@ -98,5 +102,6 @@ func (m *material) checkKeyExchange(cs *tls.ConnectionState) error {
 	if m.settings.RequirePostQuantum && !IsPostQuantum(cs) {
 		setting = "require_post_quantum is now on"
 	}
-	return Diagnosis{KindVersion, fmt.Sprintf("the connection has the key exchange %s, but %s", curveNames(cs.CurveID), setting), ""}.Err()
+	reason := fmt.Sprintf("the connection has the key exchange %s, but %s", curveNames(cs.CurveID), setting)
+	return Diagnosis{KindVersion, reason, ""}.Err()
 }

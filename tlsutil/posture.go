@@ -2,9 +2,9 @@ package tlsutil
 
 import "slices"
 
-// Posture says how far an agent encrypts one kind of traffic, RPC or gossip. A higher
-// posture is stricter, so postures can be compared. A cluster goes up one posture at a
-// time: agents with neighbouring postures can always talk to each other.
+// Posture is an agent's level of encryption for one kind of traffic, RPC or gossip. A higher posture is stricter, so
+// postures can be compared. A cluster goes up one posture at a time: agents with neighbouring postures can always talk
+// to each other.
 type Posture uint8
 
 // The postures, lowest first.

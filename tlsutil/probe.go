@@ -11,8 +11,8 @@ import (
 // ProbeOptions are the options of ProbeConfig.
 type ProbeOptions struct {
 	HTTPS bool // use the certificate and CA for HTTPS, not those for internal RPC
-	// OurVersions offers only the TLS versions, cipher suites and key exchanges that our settings allow. If
-	// it is false, the connection offers all that Go has, to find out what the server uses.
+	// OurVersions offers only the TLS versions, cipher suites and key exchanges that our settings allow. If it is
+	// false, the connection offers every version and cipher suite that Go supports, to find out what the server uses.
 	OurVersions bool
 	PresentCert bool // present our certificate if the server asks for one
 	// OnServerCert is called with the server's certificates, before the server gets ours.
@@ -22,9 +22,9 @@ type ProbeOptions struct {
 	OnCertRequest func()
 }
 
-// ProbeConfig returns the tls.Config for a connection that only tests a server, as
-// rpc.Probe does. It does not verify the server. The caller can do that with Judge, and
-// must not send anything secret.
+// ProbeConfig returns the tls.Config for a connection that only tests a server, as rpc.Probe does. The connection does
+// not verify the server, so the caller must not send anything secret. The caller can verify the server's chain with
+// Judge.
 func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 	m := c.material(o.HTTPS)
 	tc := &tls.Config{
@@ -36,7 +36,7 @@ func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {
 			if !o.PresentCert || m.cert == nil {
 				return &tls.Certificate{}, nil
 			}
-			return m.cert, nil
+			return m.presentedAt(m.now()), nil
 		},
 	}
 	if o.OurVersions {
@@ -68,9 +68,10 @@ type Judgement struct{ Incoming, Outgoing, Hostname error }
 // verify_server_hostname requires.
 func (c *Configurator) Judge(certs []*x509.Certificate, https bool, name string) Judgement {
 	m, cs := c.material(https), &tls.ConnectionState{PeerCertificates: certs}
+	// If name is that of a server in another datacenter, the CAs of that datacenter count too.
 	if st := c.state.Load(); !https {
 		if _, dc := roleOf([]string{name}, st.cfg.Datacenter, st.cfg.Domain); dc != "" {
-			m = st.servers(dc)
+			m = st.forServersOf(dc)
 		}
 	}
 	return Judgement{
@@ -89,7 +90,8 @@ func (c *Configurator) JudgeOurs() Judgement {
 		return Judgement{ErrNoCertificate, ErrNoCertificate, ErrNoCertificate}
 	}
 	certs := append([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates...)
-	return c.Judge(certs, false, ServerName(st.cfg.Datacenter, st.cfg.Domain))
+	const https = false
+	return c.Judge(certs, https, ServerName(st.cfg.Datacenter, st.cfg.Domain))
 }
 
 // ServerName returns the name that the certificate of a server in datacenter dc must have.

@@ -8,39 +8,41 @@ import (
 	"time"
 )
 
-// This file is about certificates that were revoked. The servers know them from Raft. A
-// revocation counts for all certificates of agents that became members before it. That time
-// stays the same when a certificate is renewed. Otherwise a thief could renew a certificate at
-// a server that does not know the revocation yet, or whose clock is ahead.
+// This file refuses revoked certificates. The servers read the revocations from Raft. A revocation applies to all
+// certificates of an agent that became a member before the revocation. The time of joining is in the certificate, and a
+// renewal keeps it. Otherwise a thief could escape a revocation by renewing the certificate at a server that does not
+// know the revocation yet, or whose clock is ahead.
 
-// memberSince begins the organizational unit that has the time at which an agent became a
-// member.
-const memberSince = "member since "
+// memberSincePrefix begins the organizational unit (OU) that records when an agent became a member.
+const memberSincePrefix = "member since "
 
-// MemberSince returns when the owner of a certificate became a member. For a certificate that
-// was made by hand, this is when it was made. A certificate from auto_encrypt is that of no
-// member. MemberSince then returns the zero time, which is before any revocation.
+// MemberSince returns when the owner of a certificate became a member. For a certificate that was made by hand, this is
+// the time of issue. A certificate from auto_encrypt does not prove membership, so MemberSince returns the zero time,
+// which is before any revocation.
 func MemberSince(cert *x509.Certificate) time.Time {
-	if slices.Contains(cert.Subject.OrganizationalUnit, openUnit) {
+	if slices.Contains(cert.Subject.OrganizationalUnit, autoEncryptUnit) {
 		return time.Time{}
 	}
-	if since, ok := joined(cert); ok {
+	if since, ok := parseMemberSince(cert); ok {
 		return since
 	}
 	return cert.NotBefore.Add(Backdate)
 }
 
-// IssuedOnJoining reports whether a certificate is the first one that its owner got from a cluster, when it became a member.
-// Others may have copied the text about that from the request, but not with the right time.
+// IssuedOnJoining reports whether a certificate is the first one that a cluster issued to its owner, when the owner joined. In
+// such a certificate, the "member since" time is within seconds of the time of issue. The text alone proves nothing, because
+// another CA may have copied it from a certificate request.
 func IssuedOnJoining(cert *x509.Certificate) bool {
-	since, ok := joined(cert)
-	took := cert.NotBefore.Add(Backdate).Sub(since)
-	return ok && took > -time.Second && took < 10*time.Second
+	since, ok := parseMemberSince(cert)
+	issuedAt := cert.NotBefore.Add(Backdate)
+	delay := issuedAt.Sub(since) // can be slightly negative, because NotBefore has only whole seconds
+	return ok && delay > -time.Second && delay < 10*time.Second
 }
 
-func joined(cert *x509.Certificate) (since time.Time, ok bool) {
+// parseMemberSince returns the time in the "member since" unit of a certificate, if it has one.
+func parseMemberSince(cert *x509.Certificate) (since time.Time, ok bool) {
 	for _, unit := range cert.Subject.OrganizationalUnit {
-		if text, found := strings.CutPrefix(unit, memberSince); found {
+		if text, found := strings.CutPrefix(unit, memberSincePrefix); found {
 			if since, err := time.Parse(time.RFC3339Nano, text); err == nil {
 				return since, true
 			}

@@ -17,21 +17,19 @@ import (
 	"time"
 )
 
-// This file is for the certificates that existing configurations and programs ask for. They
-// send a certificate request that names its owner in a SPIFFE ID: a client agent with
-// auto_encrypt, a service, or a server of Consul.
+// This file issues the certificates that existing configurations and programs ask for. The requester is a client agent
+// with auto_encrypt, a service, or a server of Consul. Its certificate request names it in a SPIFFE ID.
 
 // spiffeName matches the names of nodes and services in a SPIFFE ID.
 var spiffeName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]*$`)
 
-// FitsInURI reports whether a certificate can have the name of a node or a service in its
-// SPIFFE ID.
+// FitsInURI reports whether the name of a node or a service is valid in a SPIFFE ID.
 func FitsInURI(name string) bool { return len(name) <= 128 && spiffeName.MatchString(name) }
 
 // Subject is the owner that a SPIFFE ID names: a client agent, a service, or a server of Consul.
 type Subject struct {
 	Datacenter    string
-	Node, Service string // of a client agent or a service; the other one is ""
+	Node, Service string // Node is set for a client agent, Service for a service
 	// Server means a server of Consul. All servers of a datacenter have the same SPIFFE ID. The certificates of
 	// our own servers also have the node name in it.
 	Server bool
@@ -62,6 +60,8 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 	if dc, ok := strings.CutPrefix(u.Path, serverPath); ok && FitsInURI(dc) {
 		return Subject{Datacenter: dc, Server: true}, nil
 	}
+	// The path of a client agent is /agent/client/dc/<datacenter>/id/<node>, and that of a service is
+	// /ns/default/dc/<datacenter>/svc/<service>. form is the path without the two names.
 	parts := strings.Split(u.Path, "/")
 	if len(parts) != 7 || parts[0] != "" {
 		return s, bad
@@ -77,13 +77,14 @@ func parseSubject(u *url.URL) (s Subject, err error) {
 		return s, bad
 	}
 	if !FitsInURI(s.Datacenter) || !FitsInURI(parts[6]) {
-		return s, fmt.Errorf("the URI %.200q in the certificate request has a name that is empty, too long, or has other characters than letters, digits, dots, - and _", u)
+		return s, fmt.Errorf("the URI %.200q in the certificate request has a name that is empty, too long, "+
+			"or has other characters than letters, digits, dots, - and _", u)
 	}
 	return s, nil
 }
 
-// NamedRequest is a certificate request that names its owner. All names are still what the
-// sender wishes: whoever issues the certificate must check whether they belong to it.
+// NamedRequest is a certificate request that names its owner. The names are not verified: the issuer must check that
+// they belong to the sender.
 type NamedRequest struct {
 	Subject
 	Key      crypto.PublicKey
@@ -91,12 +92,12 @@ type NamedRequest struct {
 	IPs      []net.IP
 }
 
-// oldCommonName matches the common name that old releases of Consul make up for an agent or a service. It does not get into the
-// certificate.
+// oldCommonName matches the common name that old releases of Consul generate for an agent or a service. That name is
+// not copied into the certificate.
 var oldCommonName = regexp.MustCompile(`^[^.]+\.(agnt|svc)\..+\.consul$`)
 
 // maxRequested is the largest number of names, and of addresses, in a certificate request.
-const maxRequested = 16
+const maxRequested = 100
 
 // ParseNamedRequest reads a certificate request in PEM. The request must have exactly one
 // URI. It returns an error if the request is not signed with its own key, or asks for
@@ -120,6 +121,7 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 	if len(r.DNSNames) > maxRequested || len(r.IPAddresses) > maxRequested || len(r.EmailAddresses) > 0 {
 		return nil, errors.New("the certificate request has too many names")
 	}
+	// A common name must repeat one of the DNS names, unless an old release of Consul has generated it.
 	if cn := r.Subject.CommonName; cn != "" && !slices.Contains(r.DNSNames, cn) && !oldCommonName.MatchString(cn) {
 		return nil, fmt.Errorf("the certificate request has the common name %.80q, which is not one of its DNS names", cn)
 	}
@@ -129,7 +131,7 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 			Rest int  `asn1:"optional"`
 		}
 		if !e.Id.Equal(basicConstraints) {
-			continue // only names count; see sign
+			continue // other extensions are not copied into the certificate
 		}
 		if _, err := asn1.Unmarshal(e.Value, &constraints); err != nil || constraints.IsCA {
 			return nil, errors.New("the certificate request asks for a CA")
@@ -158,8 +160,8 @@ func NewNamedRequest(trustDomain string, r NamedRequest) (keyPEM, request []byte
 	return keyPEM, encode("CERTIFICATE REQUEST", der), err
 }
 
-// IssueForSubject issues the certificate of a service or of a server of Consul, in PEM. Agents do not accept
-// it from each other, nor for the API.
+// IssueForSubject issues the certificate of a service or of a server of Consul, in PEM. Agents accept such a
+// certificate neither for internal RPC nor for the HTTPS API.
 //
 // Programs can verify a service by its SPIFFE ID, or by its DNS name <service>.service.<datacenter>.<domain>.
 func IssueForSubject(ca *Pair, pub crypto.PublicKey, s Subject, trustDomain, domain string, lifetime time.Duration) ([]byte, error) {
@@ -175,7 +177,8 @@ func IssueForSubject(ca *Pair, pub crypto.PublicKey, s Subject, trustDomain, dom
 	case name == "":
 		return nil, errors.New("the certificate is not for a service or a server")
 	case isLabel(name):
-		// The short form server.service.<domain> would be the name of a server.
+		// The name includes the datacenter. Without it, a service called "server" would get server.service.<domain>, which has
+		// the form of a server's name. A service whose name is not a DNS label gets no DNS name.
 		t.DNSNames = []string{name + ".service." + strings.ToLower(s.Datacenter) + "." + strings.ToLower(domain)}
 	}
 	return sign(ca, t, pub, lifetime)
@@ -185,18 +188,20 @@ func IssueForSubject(ca *Pair, pub crypto.PublicKey, s Subject, trustDomain, dom
 var errService = Diagnosis{KindRole, "the peer presented the certificate of a service, which is not valid for agents and operators",
 	"give it a certificate of its own (tls cert create)"}.Err()
 
-// errConsulServer means that a peer has a certificate that a server of Consul has got for itself.
-var errConsulServer = Diagnosis{KindRole, "the peer presented a certificate that Consul's servers get from the cluster's CA, which is not valid between agents",
+// errConsulServer means that a peer has a certificate that a server of Consul has requested for itself.
+var errConsulServer = Diagnosis{KindRole,
+	"the peer presented a certificate that Consul's servers get from the cluster's CA, which is not valid between agents",
 	"set cert_file and key_file on the peer"}.Err()
 
-// forAgents returns an error if leaf is the certificate of a service or of a server of Consul. The CA of the
-// cluster signs the certificates of agents, too. But everybody on a machine with an agent can get the certificate of
-// a service. And Consul's servers forward requests, so that others may get the certificate of a server. Consul's
-// servers show each other only those that their operator has made.
-func forAgents(leaf *x509.Certificate) error {
+// checkAgentCert returns an error if leaf is not acceptable between agents, because it is the certificate of a service or of a
+// server of Consul. The cluster's CA signs both kinds, but neither proves that the peer is an agent. Any user of a machine with
+// an agent can get the certificate of a service. And Consul's servers forward certificate requests, so another caller may get the
+// certificate of a server. Between themselves, Consul's servers use only the certificates that their operator has made.
+func checkAgentCert(leaf *x509.Certificate) error {
 	for _, u := range leaf.URIs {
-		switch s, err := parseSubject(u); {
-		case err != nil:
+		s, err := parseSubject(u)
+		switch {
+		case err != nil: // the URI names neither a service nor a server
 		case s.Service != "":
 			return errService
 		case s.Server:
@@ -206,33 +211,35 @@ func forAgents(leaf *x509.Certificate) error {
 	return nil
 }
 
-// openUnit marks certificates that everybody who reaches a server gets (auto_encrypt). It is
-// the organizational unit of their subject.
-const openUnit = "auto_encrypt"
+// autoEncryptUnit is the organizational unit (OU) of certificates from auto_encrypt. Anyone who can reach a server can
+// get one.
+const autoEncryptUnit = "auto_encrypt"
 
-// errOpen means that a peer has a certificate that everybody can get.
-var errOpen = Diagnosis{KindRole, "the peer presented a certificate from auto_encrypt, which everybody who reaches a server can get",
+// errAutoEncrypt means that a peer has a certificate from auto_encrypt, which anyone can get.
+var errAutoEncrypt = Diagnosis{KindRole,
+	"the peer presented a certificate from auto_encrypt, which everybody who reaches a server can get",
 	"give it a certificate of its own (tls cert create), or let the agent join with a join token"}.Err()
 
-// ClientOfConsul reports whether a server of Consul has issued leaf to a client agent (auto_encrypt, auto_config), and to which.
-// Such a certificate has no DNS name with a role: only its SPIFFE ID says whose it is.
-func ClientOfConsul(leaf *x509.Certificate) (s Subject, is bool) {
+// ClientOfConsul reports whether a server of Consul has issued leaf to a client agent (auto_encrypt, auto_config), and
+// returns that agent. Such a certificate has no DNS name with a role: only its SPIFFE ID names the owner.
+func ClientOfConsul(leaf *x509.Certificate) (s Subject, ok bool) {
 	if len(leaf.URIs) != 1 {
 		return Subject{}, false
 	}
 	s, err := parseSubject(leaf.URIs[0])
 	prefix := "client." + strings.ToLower(s.Datacenter) + "."
-	if err != nil || s.Node == "" || slices.ContainsFunc(leaf.DNSNames, func(name string) bool { return strings.HasPrefix(strings.ToLower(name), prefix) }) {
+	isClientName := func(name string) bool { return strings.HasPrefix(strings.ToLower(name), prefix) }
+	if err != nil || s.Node == "" || slices.ContainsFunc(leaf.DNSNames, isClientName) {
 		return Subject{}, false
 	}
 	return s, true
 }
 
-// forMembers returns an error if leaf is a certificate that everybody can get, or that of a
-// service.
-func forMembers(leaf *x509.Certificate) error {
-	if _, ofConsul := ClientOfConsul(leaf); ofConsul || slices.Contains(leaf.Subject.OrganizationalUnit, openUnit) {
-		return errOpen
+// checkMemberCert returns an error if leaf does not prove that its owner is a member of the cluster. It is stricter than
+// checkAgentCert: it also refuses certificates from auto_encrypt, and those that Consul has issued to client agents.
+func checkMemberCert(leaf *x509.Certificate) error {
+	if _, ofConsul := ClientOfConsul(leaf); ofConsul || slices.Contains(leaf.Subject.OrganizationalUnit, autoEncryptUnit) {
+		return errAutoEncrypt
 	}
-	return forAgents(leaf)
+	return checkAgentCert(leaf)
 }

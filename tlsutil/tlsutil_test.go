@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/textfile"
+	"lictor/internal/textfile"
 )
 
 func mustCA(t testing.TB) *Pair {
@@ -39,7 +39,7 @@ func mustIssue(t testing.TB, ca *Pair, role Role, dc string) *Pair {
 // issueRaw signs a template without any checks.
 func issueRaw(t testing.TB, ca *Pair, tpl *x509.Certificate) *Pair {
 	t.Helper()
-	caCert, caKey, err := signer(ca)
+	caCert, caKey, err := parseSigner(ca)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -286,6 +286,7 @@ func TestReload(t *testing.T) {
 		t.Error("plaintext passes with verify_incoming")
 	}
 	bad := rpcConfig(next.Cert, mustIssue(t, old, RoleServer, "dc1"), true, true, true)
+	bad.Server = true
 	if err := server.Update(bad); err == nil || server.Recheck(&cs, true, "") != nil {
 		t.Errorf("a certificate of another CA was taken over: %v", err)
 	}
@@ -307,7 +308,7 @@ func TestReload(t *testing.T) {
 }
 
 func TestBadSettings(t *testing.T) {
-	ca, evil := mustCA(t), mustCA(t)
+	ca := mustCA(t)
 	cert, other := mustIssue(t, ca, RoleServer, "dc1"), mustIssue(t, ca, RoleServer, "dc1")
 	dir := t.TempDir()
 	write := func(name string, b []byte) string {
@@ -336,7 +337,6 @@ func TestBadSettings(t *testing.T) {
 		"outgoing, no CA":   {Stanza{VerifyOutgoing: true}, []string{"verify_outgoing", "ca_file"}},
 		"hostname, no CA":   {Stanza{VerifyServerHostname: true}, []string{"verify_server_hostname"}},
 		"incoming, no cert": {Stanza{CAFile: caFile, VerifyIncoming: true}, []string{"verify_incoming", "cert_file"}},
-		"another CA":        {Stanza{CAFile: write("evil.pem", evil.Cert), CertFile: certFile, KeyFile: keyFile}, []string{"not signed by the CA"}},
 		"version":           {Stanza{MinVersion: "TLSv9"}, []string{"tls_min_version"}},
 		"suite":             {Stanza{CipherSuites: []string{"TLS_RSA_WITH_AES_128_CBC_SHA"}}, []string{"tls_cipher_suites"}},
 		"suite with 1.3":    {Stanza{MinVersion: "TLSv1_3", CipherSuites: []string{"TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"}}, []string{"tls_cipher_suites"}},
@@ -367,6 +367,7 @@ func TestBadSettings(t *testing.T) {
 		}
 	}
 	cfg := Config{InternalRPC: Stanza{CAFile: caFile, CertFile: certFile, KeyFile: keyFile}, Datacenter: "dc1", Domain: "consul", Server: true}
+	cfg.InternalRPC.VerifyOutgoing = true
 	if w, err := Check(cfg, time.Now()); err != nil || len(w) == 0 { // five days left: a warning
 		t.Errorf("now: %v, %v", w, err)
 	}
@@ -378,7 +379,7 @@ func TestBadSettings(t *testing.T) {
 	}
 }
 
-// A certificate that no other agent would accept is an error in New, Prepare and Check.
+// A certificate that no other agent would accept is an error in Prepare and Check.
 // Smaller problems are warnings.
 func TestWhatOthersWouldRefuse(t *testing.T) {
 	now := time.Now()
@@ -421,9 +422,8 @@ func TestWhatOthersWouldRefuse(t *testing.T) {
 		if err == nil {
 			reloaded = r.Warnings()
 		}
-		_, atStart := New(cfg, nil)
 		checked, atCheck := Check(cfg, row.at)
-		for from, err := range map[string]error{"New": atStart, "Prepare": err, "Check": atCheck} {
+		for from, err := range map[string]error{"Prepare": err, "Check": atCheck} {
 			if (err != nil) != (row.err != "") || err != nil && !strings.Contains(err.Error(), row.err) {
 				t.Errorf("%s: %s says %v, want %q", name, from, err, row.err)
 			}

@@ -7,30 +7,71 @@ import (
 	"encoding/hex"
 	"slices"
 	"strings"
-	"time"
 )
 
 // Trust lists the CAs for internal RPC, and says which of them signed the agent's own
 // certificate. Each CA is identified by the first 16 hexadecimal digits of the SHA-256 of
 // its public key. A CA that is renewed with the same key therefore keeps its identifier.
 type Trust struct {
-	Signer string // "" without a certificate or a CA, or if no CA verifies the certificate
-	// Older are other CAs that verify the certificate, because they have signed Signer: see
-	// CrossSign.
+	// Signer is the CA that has signed our certificate. It is "" without a certificate or a CA, and if no CA verifies
+	// the certificate, not even a root in cert_file.
+	Signer string
+	// Older are other CAs that verify our certificate, because they have cross-signed Signer: see CrossSign.
 	Older []string
-	CAs   []string
-	// Issuer is the CA that has signed a certificate of auto_encrypt. Only the servers need to trust it.
+	// CAs are all CAs that this agent trusts.
+	CAs []string
+	// Issuer is the CA that has signed our certificate from auto_encrypt. Only the servers need to trust that CA.
 	Issuer string
 }
 
 // Trust returns the current CAs for internal RPC.
 func (c *Configurator) Trust() Trust {
 	m := c.state.Load().rpc
+	cached, inputs := c.trust.Load(), m.clockInputs()
+	if cached == nil || cached.material != m || !slices.Equal(cached.clockInputs, inputs) {
+		cached = &cachedTrust{m.trust(), m, inputs}
+		c.trust.Store(cached)
+	}
+	t := cached.Trust
+	t.Older, t.CAs = slices.Clone(t.Older), slices.Clone(t.CAs)
+	return t
+}
+
+// cachedTrust caches the result of Trust, which is called every few seconds and has to verify signatures. The cache is
+// valid until the settings change, or a certificate becomes valid or expires.
+type cachedTrust struct {
+	Trust
+	material    *material
+	clockInputs []bool // see clockInputs
+}
+
+// clockInputs returns the inputs of material.trust that depend on the clock. The first element says whether m.cert is presented,
+// and not the previous certificate. The others say whether each certificate and CA is valid. They are part of the cache key.
+func (m *material) clockInputs() []bool {
+	if m.cert == nil {
+		return nil
+	}
+	now := m.now()
+	valid := []bool{m.presentedAt(now) == m.cert}
+	for _, cert := range slices.Concat([]*x509.Certificate{m.cert.Leaf}, m.intermediates, m.cas) {
+		valid = append(valid, validAt(cert, now) == nil)
+	}
+	return valid
+}
+
+// trust computes the result of Configurator.Trust, without the cache.
+func (m *material) trust() Trust {
 	var t Trust
 	for _, ca := range m.cas {
 		t.CAs = append(t.CAs, caFingerprint(ca))
 	}
-	for i, ca := range m.signers() {
+	signers := m.signers()
+	if signers == nil && m.hasForeignCert() {
+		// None of our CAs has signed the certificate. cert_file may contain the root that has.
+		roots := slices.DeleteFunc(slices.Clone(m.intermediates), func(c *x509.Certificate) bool { return !isSelfSigned(c) })
+		signers = m.signersIn(Pool(roots...))
+	}
+	for i, ca := range signers {
 		if i == 0 {
 			t.Signer = caFingerprint(ca)
 		} else {
@@ -43,8 +84,8 @@ func (c *Configurator) Trust() Trust {
 	return t
 }
 
-// Fingerprint returns a short hash of t. Two agents have the same one if they trust the same CAs
-// and have their certificates from the same CA.
+// Fingerprint returns a short hash of t. Two agents have the same fingerprint if they trust the same CAs and have their
+// certificates from the same CA.
 func (t Trust) Fingerprint() string {
 	cas := slices.Sorted(slices.Values(t.CAs))
 	sum := sha256.Sum256([]byte(t.Signer + " " + strings.Join(slices.Compact(cas), " ")))
@@ -54,7 +95,8 @@ func (t Trust) Fingerprint() string {
 // TrustIn returns the Trust of an agent whose certificate is from the CA signer, and that
 // trusts cas. Both are in PEM.
 func TrustIn(signer, cas []byte) (t Trust, err error) {
-	if t.Signer, err = CAFingerprint(signer); err != nil {
+	t.Signer, err = CAFingerprint(signer)
+	if err != nil {
 		return t, err
 	}
 	certs, err := ParseCertificates(cas)
@@ -96,16 +138,24 @@ func (c *Configurator) SignerHash() ([sha256.Size]byte, error) {
 
 // signers returns the CAs that verify our certificate, first the one that signed it. It returns
 // nil without a certificate or a CA.
-func (m *material) signers() (cas []*x509.Certificate) {
-	if m.cert == nil || m.pool == nil {
+func (m *material) signers() []*x509.Certificate { return m.signersIn(m.pool) }
+
+// signersIn is like signers, for the CAs in roots. It returns nil if our certificate is not valid now. There is one
+// exception: while the previous certificate is still presented, the new one is verified for the time at which it
+// becomes valid.
+func (m *material) signersIn(roots *x509.CertPool) (cas []*x509.Certificate) {
+	if m.cert == nil || roots == nil {
 		return nil
 	}
-	chains, err := m.cert.Leaf.Verify(x509.VerifyOptions{
-		Roots: m.pool, Intermediates: Pool(m.intermediates...), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
-	})
+	now := m.now()
+	if m.presentedAt(now) != m.cert {
+		now = m.validFrom()
+	}
+	chains, err := verifyChains(m.cert.Leaf, m.intermediates, roots, now, x509.ExtKeyUsageAny)
 	if err != nil {
 		return nil
 	}
+	// The shortest chain ends at the CA that has signed the certificate. Longer chains lead through cross-signed certificates.
 	slices.SortStableFunc(chains, func(a, b []*x509.Certificate) int { return cmp.Compare(len(a), len(b)) })
 	for _, chain := range chains {
 		cas = append(cas, chain[len(chain)-1])
@@ -114,7 +164,7 @@ func (m *material) signers() (cas []*x509.Certificate) {
 }
 
 // HasName reports whether the agent's certificate for internal RPC or that for HTTPS
-// holds for a DNS name.
+// is valid for a DNS name.
 func (c *Configurator) HasName(name string) bool {
 	st := c.state.Load()
 	for _, m := range []*material{st.rpc, st.https} {
@@ -125,6 +175,7 @@ func (c *Configurator) HasName(name string) bool {
 	return false
 }
 
+// caFingerprint returns the identifier that Trust has for a CA.
 func caFingerprint(ca *x509.Certificate) string {
 	sum := sha256.Sum256(ca.RawSubjectPublicKeyInfo)
 	return hex.EncodeToString(sum[:8])

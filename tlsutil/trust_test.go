@@ -4,9 +4,47 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"math/big"
+	"reflect"
 	"slices"
 	"testing"
+	"time"
 )
+
+// Trust verifies no signature while nothing changes, and follows both the clock and the settings.
+func TestTrustIsRemembered(t *testing.T) {
+	now := time.Now()
+	configFor := func(ca *Pair) Config {
+		cfg := rpcConfig(ca.Cert, mustIssue(t, ca, RoleClient, "dc1"), false, false, false)
+		cfg.Clock = func() time.Time { return now }
+		return cfg
+	}
+	c, err := New(configFor(mustCA(t)), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, known := c.Trust(), c.trust.Load()
+	c.Trust().CAs[0] = "changed by a caller"
+	now = now.Add(time.Minute)
+	if got := c.Trust(); !reflect.DeepEqual(got, first) || c.trust.Load() != known {
+		t.Errorf("a minute later: %+v, was %+v; computed again: %t", got, first, c.trust.Load() != known)
+	}
+
+	start, m := now, c.state.Load().rpc
+	for _, cert := range []*x509.Certificate{m.cert.Leaf, m.cas[0]} {
+		for _, now = range []time.Time{cert.NotAfter, cert.NotAfter.Add(time.Second), cert.NotBefore, cert.NotBefore.Add(-time.Second), start} {
+			if got, want := c.Trust(), m.trust(); !reflect.DeepEqual(got, want) {
+				t.Errorf("at %s: %+v, want %+v", now, got, want)
+			}
+		}
+	}
+
+	if err := c.Update(configFor(mustCA(t))); err != nil {
+		t.Fatal(err)
+	}
+	if got := c.Trust(); got.Signer == "" || got.Signer == first.Signer {
+		t.Errorf("with another CA: %+v, was %+v", got, first)
+	}
+}
 
 func TestTrust(t *testing.T) {
 	ca, other := mustCA(t), mustCA(t)
@@ -34,7 +72,7 @@ func TestTrust(t *testing.T) {
 	}
 
 	// A CA that is renewed with the same key keeps its identifier.
-	old, key, err := signer(ca)
+	old, key, err := parseSigner(ca)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ const (
 // Cryptography says which cryptographic module a program has, and in which mode it runs.
 type Cryptography struct {
 	Module string // name and version, for people
-	Frozen bool   // the module is a fixed version, as submitted for validation, and not simply that of the toolchain
+	Frozen bool   // the module is a fixed version, as submitted for validation, and not the toolchain's current one
 	FIPS   string // FIPSOff, FIPSOn or FIPSOnly
 }
 
@@ -34,10 +34,10 @@ func Crypto() Cryptography {
 	return c
 }
 
-// enforced is read once, because the answer differs inside of fips140.WithoutEnforcement.
+// enforced is read once, because fips140.Enforced returns another value inside fips140.WithoutEnforcement.
 var enforced = fips140.Enforced()
 
-// cryptoModule names the module. Only the toolchain's record has the whole version of a frozen one.
+// cryptoModule names the cryptographic module. Only the build settings have the full version of a frozen module.
 func cryptoModule(settings []debug.BuildSetting) Cryptography {
 	const name = "Go Cryptographic Module "
 	for _, s := range settings {

@@ -1,6 +1,5 @@
-// Package version says which Lictor this is. A release sets the variables with
-// the linker. Other builds, such as those of go install, take version, revision
-// and date from what the Go toolchain recorded of the repository.
+// Package version reports the version of this program. A release build sets the variables with the linker. Other builds,
+// such as those of go install, take the version, the revision and the date from the build information of the Go toolchain.
 package version
 
 import (
@@ -21,15 +20,14 @@ var (
 	BuildDate  = "" // RFC 3339
 )
 
-// inDevelopment is the Prerelease of a build that is no release.
+// inDevelopment is the Prerelease of a build that is not a release.
 const inDevelopment = "dev"
 
-// Level is the release of Consul whose API and protocols this program speaks. Programs
-// that ask an agent for its version get it, and so do other agents: they use an agent,
-// or a feature, only from a certain release on.
+// Level is the release of Consul whose API and protocols this program speaks. An agent reports Level as its version to
+// programs and to other agents, because they require a minimum release before they use an agent or a feature.
 //
-// It stays below 2.1.0. A leader of Consul turns a feature gate on when all servers have the release
-// that the gate needs, the first of which is 2.1.0, and this program has none of those features.
+// Level must stay below 2.1.0. A Consul leader turns a feature gate on when all servers have the release that the gate
+// needs. The first gate needs 2.1.0, and this program has none of the gated features.
 const Level = "2.0.0"
 
 // The versions of the gossip protocol that agents speak.
@@ -39,7 +37,7 @@ const (
 	ProtocolMax     = 3
 )
 
-// unknownDate is printed where nobody recorded when this was built.
+// unknownDate is the build date of a build that has recorded none.
 const unknownDate = "1970-01-01T00:00:01Z"
 
 // Info is everything known of this build.
@@ -67,17 +65,20 @@ var recorded = sync.OnceValue(func() *debug.BuildInfo {
 	return &debug.BuildInfo{}
 })
 
-// release returns the version of this build. tag is that of the module. It counts
-// if the linker set no release, and if the tag is exactly for what was built.
+// release returns the version of this build. tag is the version of the main module. The tag is used only if the linker has
+// set no release, and if the build is of exactly the tagged commit, without local changes.
 func release(tag string) (version, prerelease string) {
-	if Prerelease != inDevelopment || !semver.IsValid(tag) || semver.Build(tag) != "" || module.IsPseudoVersion(tag) {
+	setByLinker := Prerelease != inDevelopment
+	// The toolchain appends +dirty for local changes, and records a pseudo-version for a commit without a tag.
+	isExactTag := semver.IsValid(tag) && semver.Build(tag) == "" && !module.IsPseudoVersion(tag)
+	if setByLinker || !isExactTag {
 		return Version, Prerelease
 	}
 	version, prerelease, _ = strings.Cut(strings.TrimPrefix(tag, "v"), "-")
 	return version, prerelease
 }
 
-// fill completes i from the toolchain's record. What the linker set wins.
+// fill completes i from the toolchain's build settings. Values that the linker has set take precedence.
 func fill(i Info, settings []debug.BuildSetting) Info {
 	var revision, date string
 	dirty := false
@@ -115,17 +116,16 @@ func String() string {
 	return version + "-" + prerelease
 }
 
-// tagMark is what stands before the version of Lictor in a build tag. It is a variable because tests build a
-// program with -ldflags "-X lictor/version.tagMark=", whose servers look like Consul's.
+// tagMark precedes the version of Lictor in the gossip tag "build". It is a variable because tests build a program with
+// -ldflags "-X lictor/version.tagMark=", whose servers look like Consul's.
 var tagMark = "lictor-"
 
-// Tag is the build as gossip tags carry it: "2.0.0:lictor-0.1.0". Consul's agents
-// read what is before the colon.
+// Tag returns the value of the gossip tag "build", such as "2.0.0:lictor-0.1.0". Consul's agents read the part before the colon.
 func Tag() string { return Level + ":" + tagMark + String() }
 
-// OfMember returns the version of Lictor that a member runs, given its build tag. It is
-// "" for every other program. Lictor up to 0.1.0 announced "<version>:<revision>"; no
-// Consul of a version that low can be in a cluster with it.
+// OfMember returns the version of Lictor that a member runs, given its gossip tag "build". It returns "" for every other
+// program. Lictor up to 0.1.0 announces "<version>:<revision>". That is unambiguous, because no Consul with such a low
+// version can be in a cluster with Lictor.
 func OfMember(tag string) string {
 	level, build, _ := strings.Cut(tag, ":")
 	if v, ok := strings.CutPrefix(build, tagMark); ok {
@@ -137,8 +137,7 @@ func OfMember(tag string) string {
 	return ""
 }
 
-// MemberBuild is a member's build tag as people read it: "lictor-0.1.0", or for another
-// program its version alone.
+// MemberBuild returns a member's gossip tag "build" for display: "lictor-0.1.0", or the bare version of another program.
 func MemberBuild(tag string) string {
 	if v := OfMember(tag); v != "" {
 		return tagMark + v

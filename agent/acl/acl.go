@@ -1,11 +1,10 @@
-// Package acl knows what the rules of a policy mean, and decides with them whether a Caller may do something. It does not
-// know which rules a token has: package access finds that in the state of a server, and package tokens asks a server.
+// Package acl parses the rules of policies, and decides with them whether a Caller may do something. It does not know which rules
+// a token has: package access finds them in the state of a server, and package tokens asks a server.
 //
-// A policy is a text with rules (see Parse). The rules of all policies of a token are merged
-// once (see Merge), and the result answers questions in nanoseconds. The package does no I/O.
+// A policy is a text with rules (see Parse). The rules of all policies of a token are merged once (see Merge), and a lookup in the
+// result takes nanoseconds. The package does no I/O.
 //
-// Everything here fails closed: a nil Caller may do nothing, and neither may an unknown
-// resource or level.
+// Every check fails closed: a nil Caller may do nothing, and an unknown resource or level is denied.
 package acl
 
 import (
@@ -23,7 +22,7 @@ const (
 	ACL
 	Agent
 	Event
-	Intention // rules for services have it, as "intentions"
+	Intention // set by the key "intentions" in a rule for services
 	Key
 	Keyring
 	Mesh
@@ -40,10 +39,9 @@ const (
 type resource struct {
 	name  string
 	named bool
-	// folded means that the names of the objects are case-insensitive, so that a rule for
-	// "web" also counts for "WEB".
+	// folded means that the names of the objects are case-insensitive, so that a rule for "web" also applies to "WEB".
 	folded bool
-	// parent is the resource whose level counts if there is no rule.
+	// parent is the resource whose rule applies if this resource has no rule.
 	parent Resource
 }
 
@@ -116,7 +114,7 @@ func (l Level) String() string {
 	return levels[l]
 }
 
-// includes reports whether the level permits what want permits.
+// includes reports whether l permits everything that want permits.
 func (l Level) includes(want Level) bool { return want > Deny && want <= Write && l >= want }
 
 // Permission is something that a token may or may not do.

@@ -8,26 +8,28 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Caller is the holder of a token: who it is, and what it may do. It does not change, and any
-// goroutine may use it.
+// Caller is the holder of a token: its identity and its rights. A Caller is immutable, so any goroutine may use it.
 type Caller struct {
 	// Accessor is the public id of the token.
 	Accessor string
-	// Description and Created are those of the token, for the audit log.
+	// Description and Created are copied from the token, for the audit log.
 	Description string
 	Created     time.Time
-	// Unknown is true if no server has said whose the token is.
+	// Unknown is true if no server has identified the token.
 	Unknown bool
 	// Anonymous is true if the request had no token.
 	Anonymous bool
-	// From is the address of the program that sent the request, if it is known. Only reports have it.
+	// From is the address of the program that sent the request, if it is known. Only report mode uses it.
 	From string
-	// DecidedBy is the name of the agent that decides, for denials.
+	// DecidedBy is the name of the agent that decides. It appears in denials.
 	DecidedBy string
-	// Policies and Roles are those to which the token refers. They are set only if the token came from another agent.
+	// Until is when the rights must be looked up again. It is set if the rights can change without a notification: if the
+	// token expires, or if the rights are a cached answer of other servers. Otherwise it is zero.
+	Until time.Time
+	// Policies and Roles are the links of the token. They are set only if another agent has resolved the token.
 	Policies, Roles []wire.ACLLink
-	// Observe is set in report mode. It is called for each decision, and nothing is refused
-	// except what concerns tokens and policies themselves: otherwise everybody could make a
+	// Observe is set in report mode (acl.mode = "report"), and is called for each decision. Report mode records what the rules
+	// would refuse, and permits it all the same. The exception is access to the resource ACL: otherwise anybody could create a
 	// token that is still valid when report mode ends.
 	Observe func(c *Caller, p Permission, allowed bool)
 
@@ -45,8 +47,8 @@ func Unrestricted() *Caller { return unrestricted }
 
 var unrestricted = &Caller{rules: Merge(Write, everything(Write))}
 
-// AsUnknown returns the anonymous caller as the holder of a token that no server knows. Report mode
-// accepts such tokens: before access control, an agent accepted any text as a token.
+// AsUnknown returns a copy of the anonymous caller c that stands for a token that no server knows. Report mode accepts such
+// tokens, because an agent without access control accepts any text as a token.
 func (c *Caller) AsUnknown() *Caller {
 	unknown := *c
 	unknown.Accessor, unknown.Anonymous, unknown.Unknown = "an unknown token", false, true
@@ -74,22 +76,24 @@ func (c *Caller) May(res Resource, name string, want Level) bool {
 	return c != nil && c.decided(Permission{res, name, want}, c.rules.Allow(res, name, want))
 }
 
+// decided returns the final decision about p. allowed is what the rules say, which report mode records and may override.
 func (c *Caller) decided(p Permission, allowed bool) bool {
 	if c.Observe == nil {
 		return allowed
 	}
 	c.Observe(c, p, allowed)
-	return allowed || p.Resource.valid() && p.Resource != ACL
+	waivedInReportMode := p.Resource.valid() && p.Resource != ACL
+	return allowed || waivedInReportMode
 }
 
-// MayAll reports whether the caller has a permission for all objects whose names begin with
-// prefix, also for those that do not exist.
+// MayAll reports whether the caller has a permission for all objects whose names begin with prefix, including objects that do not
+// exist.
 func (c *Caller) MayAll(res Resource, prefix string, want Level) bool {
 	return c != nil && c.decided(Permission{res, prefix, want}, c.rules.AllowTree(res, prefix, want))
 }
 
-// SeesAll reports whether the caller may read all objects of these resources. A list then
-// needs no filter. It returns false in report mode, which has to see each object.
+// SeesAll reports whether the caller may read all objects of these resources, so that a list needs no filter. It returns false in
+// report mode, which must record each object.
 func (c *Caller) SeesAll(all ...Resource) bool {
 	if c == unrestricted {
 		return true
@@ -105,15 +109,19 @@ func (c *Caller) SeesAll(all ...Resource) bool {
 	return true
 }
 
-// MaySome reports whether the caller may have a permission for some object whose name begins with prefix.
-// If not, he is answered as if there were none, and no rule about a single object is asked. Report mode
-// refuses nothing, and sees the decisions about single objects.
+// MaySome reports whether the caller has a permission for at least one name that begins with prefix. If not, a handler can answer
+// as if there were no such objects, without checking each object. In report mode, MaySome is true except for the resource ACL, so
+// that the decisions about single objects are recorded.
 func (c *Caller) MaySome(res Resource, prefix string, want Level) bool {
-	return c != nil && (c.Observe != nil && res != ACL || c.rules.AllowSome(res, prefix, want))
+	if c == nil {
+		return false
+	}
+	waivedInReportMode := c.Observe != nil && res != ACL
+	return waivedInReportMode || c.rules.AllowSome(res, prefix, want)
 }
 
-// MayOther checks a request for something that does not exist. Like MaySome, it permits a caller who has the right for any
-// name. Report mode notes the name that the caller has given.
+// MayOther checks a request for an object that does not exist. Like MaySome, it permits a caller that has the permission for at
+// least one name. Report mode records the name that the caller has given.
 func (c *Caller) MayOther(res Resource, name string, want Level) bool {
 	return c != nil && c.decided(Permission{res, name, want}, c.rules.AllowSome(res, "", want))
 }
@@ -136,6 +144,19 @@ func (c *Caller) Require(res Resource, name string, want Level) error {
 	return c.Deny(res, name, want)
 }
 
+// RequireOwn is like Require, for a caller that is admitted only because of its token. The servers must know the token, the token
+// must not be the anonymous token, and report mode makes no exception.
+func (c *Caller) RequireOwn(p Permission) error {
+	hasToken := c != nil && c.Accessor != "" && !c.Anonymous && !c.Unknown
+	if !hasToken {
+		return fmt.Errorf("%w: this needs a token that the servers know, with %s", wire.ErrPermissionDenied, p)
+	}
+	if !c.rules.Allow(p.Resource, p.Name, p.Level) {
+		return c.deny(&Denied{Permission: p})
+	}
+	return nil
+}
+
 // RequireAll is like Require, for all objects whose names begin with prefix.
 func (c *Caller) RequireAll(res Resource, prefix string, want Level) error {
 	if c.MayAll(res, prefix, want) {
@@ -144,11 +165,11 @@ func (c *Caller) RequireAll(res Resource, prefix string, want Level) error {
 	return c.deny(&Denied{Permission: Permission{res, prefix, want}, Below: c.Rules().Allow(res, prefix, want)})
 }
 
-// What a caller names by its ID can have any name, and may belong to others. A refusal has only what the caller
-// has said, and is the same whether the object exists or not.
+// The following methods are for objects that a request names by ID. Such an object can have any name, and may belong to somebody
+// else. So a denial contains only what the request has said, and is the same whether the object exists or not.
 
-// RequireService returns an error if the caller does not have a permission for a service that he knows by its ID. names
-// has the names of the services that the ID means. If there are none, he needs the permission for some service.
+// RequireService returns an error if the caller lacks a permission for the service with an ID. names has the names of the services
+// with that ID. If there are none, the caller needs the permission for at least one service.
 func (c *Caller) RequireService(id string, names []string, want Level) error {
 	may := len(names) > 0 || c.MayOther(Service, id, want)
 	for _, name := range names {
@@ -160,14 +181,14 @@ func (c *Caller) RequireService(id string, names []string, want Level) error {
 	return c.DenyWith(fmt.Sprintf("'%s:%s' on the service with the ID %q", Service, want, id))
 }
 
-// DenyCheck returns the error for a check that the caller may not change. The right for it is that for its service or
-// its node.
+// DenyCheck returns the error for a check that the caller may not change. Changing a check needs write permission for its service
+// or its node.
 func (c *Caller) DenyCheck(id string) error {
 	return c.DenyWith(fmt.Sprintf("'%s:%s' or '%s:%s' on what the check %q is for", Service, Write, Node, Write, id))
 }
 
-// DenyWith is like Deny, for an object that the caller has not named, but knows by an ID, say. The error has
-// the text lacks in place of the permission, whose name would tell the caller more than he knows.
+// DenyWith is like Deny, for an object that the request has not named, for example because it has only an ID. The error has the
+// text in lacks instead of the permission, because the permission would reveal the name of the object.
 func (c *Caller) DenyWith(lacks string) error { return c.deny(&Denied{Lacks: lacks}) }
 
 // Deny returns the error for a permission that the caller does not have.
@@ -188,7 +209,7 @@ func (c *Caller) deny(d *Denied) error {
 type Denied struct {
 	Permission Permission
 	Lacks      string // if it is set, the error has this text in place of Permission
-	Below      bool   // the token has the permission for this name, but not for all that begin with it
+	Below      bool   // the token has the permission for this name, but not for all names that begin with it
 	Accessor   string
 	Anonymous  bool
 	DecidedBy  string
@@ -203,13 +224,14 @@ func (d *Denied) Error() string {
 		by = DecidedBy(d.DecidedBy)
 	}
 	if d.Anonymous {
-		return fmt.Sprintf("%s: anonymous token lacks permission %s. The anonymous token is used implicitly when a request does not specify a token.%s",
+		return fmt.Sprintf("%s: anonymous token lacks permission %s. "+
+			"The anonymous token is used implicitly when a request does not specify a token.%s",
 			wire.ErrPermissionDenied, lacks, by)
 	}
 	return fmt.Sprintf("%s: token with AccessorID '%s' lacks permission %s%s", wire.ErrPermissionDenied, d.Accessor, lacks, by)
 }
 
-// DecidedBy returns the end of the text of each *Denied error of an agent.
+// DecidedBy returns the suffix of every *Denied error that the agent of a node creates.
 func DecidedBy(node string) string { return fmt.Sprintf(" (decided by agent %s)", node) }
 
 // Is reports whether target is wire.ErrPermissionDenied.

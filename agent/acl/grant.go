@@ -7,27 +7,26 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Grant is a token with the objects that it refers to. Together they say what its holder may
-// do.
+// Grant is a token with its roles and policies. Together they say what the holder of the token may do.
 type Grant struct {
 	Token    *wire.ACLToken
-	Roles    []*wire.ACLRole   // roles of the token; those that do not exist are left out
-	Policies []*wire.ACLPolicy // policies of the token and of its roles; each may appear twice
-	// Shared has what was compiled for other tokens. It may be nil.
+	Roles    []*wire.ACLRole   // roles of the token; roles that do not exist are left out
+	Policies []*wire.ACLPolicy // policies of the token and of its roles; may have duplicates
+	// Shared has the rules that were compiled for other tokens. It may be nil.
 	Shared *Shared
 }
 
-// Merge returns the rights of the token in datacenter dc. It leaves out policies and identities
-// that are limited to other datacenters. See Merge for fallback.
+// Merge returns the rights of the token in datacenter dc. It leaves out policies and identities that are limited to other
+// datacenters. See the function Merge for fallback.
 //
-// It returns an error if a policy cannot be read: without it, the token might have more rights
-// than it should.
+// It returns an error if a policy cannot be parsed: without that policy, the token might have more rights than it should.
 func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 	shared := cmp.Or(g.Shared, &Shared{})
 	var all []*compiled
 	seen := map[string]bool{}
 	for _, p := range g.Policies {
-		if !validIn(p.Datacenters, dc) || p.ID != "" && seen[p.ID] {
+		isDuplicate := p.ID != "" && seen[p.ID]
+		if !validIn(p.Datacenters, dc) || isDuplicate {
 			continue
 		}
 		seen[p.ID] = true
@@ -60,7 +59,7 @@ func (g *Grant) Merge(dc string, fallback Level) (*Rules, error) {
 	return shared.merge(fallback, all), nil
 }
 
-// validIn reports whether something that is limited to datacenters counts in dc.
+// validIn reports whether a policy or identity with this list of datacenters applies in dc. An empty list means all.
 func validIn(datacenters []string, dc string) bool {
 	return len(datacenters) == 0 || slices.Contains(datacenters, dc)
 }

@@ -9,39 +9,38 @@ import (
 )
 
 const (
-	maxGuesses    = 200             // unknown tokens that the servers are asked about at once
-	guessesPerSec = 20              // after that
-	repeatedGuess = 2 * time.Second // how long a token is known to be unknown if there are too many guesses
+	maxGuesses    = 200             // the burst: how many unknown tokens may be looked up at once
+	guessesPerSec = 20              // the rate after the burst
+	repeatedGuess = 2 * time.Second // how long an unknown token is refused without a lookup, if there are many guesses
 )
 
-// Guesses limits how many unknown tokens an agent asks other servers about, so that nobody can flood
-// them through this agent. The zero value is ready to use. It is safe for concurrent use.
+// Guesses is a leaky bucket that limits how many unknown tokens ("guesses") an agent looks up at other servers, so that nobody can
+// flood the servers through this agent. The zero value is ready to use. It is safe for concurrent use.
 //
-// Unknown tokens are not cached: the token may be created at any time, and must then work at
-// once. Only while there are too many guesses, the ones that were just made are refused without
-// asking. A program that repeats a dead token then does not use up the limit for others.
+// Unknown tokens are normally not cached, because a token may be created at any time and must then work at once. Only while the
+// bucket is at least half full, a token that was just looked up is refused without another lookup. So a program that repeats a
+// deleted token does not use up the limit of other callers.
 type Guesses struct {
-	mu     sync.Mutex // guards the fields below
-	made   float64    // guesses that count now
-	at     time.Time  // when made was last reduced
-	recent map[string]time.Time
+	mu     sync.Mutex           // guards the fields below
+	level  float64              // each guess adds 1, and guessesPerSec leak out each second
+	at     time.Time            // when level was last reduced
+	recent map[string]time.Time // when each unknown token was last looked up, by secret
 }
 
-// Begin returns an error if the servers must not be asked about a token. The error is
-// wire.ErrACLNotFound if they did not know it a moment ago, and wire.ErrRateLimited if there were too
-// many guesses.
+// Begin counts a guess, or returns an error if the token must not be looked up. The error is wire.ErrACLNotFound if the token was
+// unknown a moment ago, and wire.ErrRateLimited if there were too many guesses.
 func (g *Guesses) Begin(secret string, now time.Time) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.made = max(0, g.made-now.Sub(g.at).Seconds()*guessesPerSec)
+	g.level = max(0, g.level-now.Sub(g.at).Seconds()*guessesPerSec)
 	g.at = now
-	if g.made >= maxGuesses/2 && now.Sub(g.recent[secret]) < repeatedGuess {
+	if g.level >= maxGuesses/2 && now.Sub(g.recent[secret]) < repeatedGuess {
 		return wire.ErrACLNotFound
 	}
-	if g.made+1 > maxGuesses {
+	if g.level+1 > maxGuesses {
 		return wire.ErrRateLimited
 	}
-	g.made++
+	g.level++
 	if len(g.recent) >= maxGuesses {
 		maps.DeleteFunc(g.recent, func(_ string, at time.Time) bool { return now.Sub(at) >= repeatedGuess })
 	}
@@ -54,11 +53,10 @@ func (g *Guesses) Begin(secret string, now time.Time) error {
 	return nil
 }
 
-// TakeBack is for a token that exists, or about which no server has answered. It does not count as a
-// guess.
+// TakeBack undoes Begin, for a token that exists or about which no server has answered.
 func (g *Guesses) TakeBack(secret string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.made = max(0, g.made-1)
+	g.level = max(0, g.level-1)
 	delete(g.recent, secret)
 }

@@ -8,8 +8,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// HashToken returns the Hash field of a token. Servers of other datacenters copy an object
-// again if its hash is new. The secret is not part of it.
+// Tokens, policies and roles have a field Hash, which replication between datacenters compares to find the objects that have
+// changed.
+
+// HashToken returns the Hash field of a token. Secondary datacenters replicate an object again if its hash changes. The secret is
+// not part of the hash.
 func HashToken(t *wire.ACLToken) []byte {
 	locality := "global"
 	if t.Local {
@@ -37,7 +40,7 @@ func HashRole(r *wire.ACLRole) []byte {
 	return hashOf(r.Name, r.Description, linkIDs(r.Policies), identityText(&r.ACLIdentities))
 }
 
-// hashOf returns the hash of texts without anything between them, as Consul does.
+// hashOf returns the hash of the texts, joined without a separator as Consul does.
 func hashOf(texts ...string) []byte {
 	sum := blake2b.Sum256([]byte(strings.Join(texts, "")))
 	return sum[:]
@@ -51,7 +54,7 @@ func linkIDs(links []wire.ACLLink) string {
 	return b.String()
 }
 
-// identityText passes over nil, which the store drops.
+// identityText returns the identities as input for a hash. It skips nil entries, which the store drops.
 func identityText(ids *wire.ACLIdentities) string {
 	var texts []string
 	for _, s := range ids.ServiceIdentities {

@@ -50,8 +50,7 @@ func checkName(name string, most int, valid *regexp.Regexp, permitted string) er
 	return nil
 }
 
-// CheckID returns an error if somebody must not choose the ID or the secret of a new token. The
-// error does not contain it.
+// CheckID returns an error if id is not allowed as the accessor ID or the secret of a new token. The error does not contain id.
 func CheckID(id string) error {
 	switch {
 	case !uuid.MatchString(id):

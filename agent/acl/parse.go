@@ -9,10 +9,10 @@ import (
 	hclparser "github.com/hashicorp/hcl/hcl/parser"
 	"github.com/hashicorp/hcl/hcl/token"
 
-	"lictor/agent/config/spelling"
+	"lictor/internal/spelling"
 )
 
-// Parse reads the rules of a policy, in HCL or JSON, that somebody writes now:
+// Parse reads the rules of a new or changed policy, in HCL or JSON:
 //
 //	operator = "read"
 //	key_prefix "app/" { policy = "write" }
@@ -22,11 +22,11 @@ import (
 // Consul Enterprise (namespaces, partitions, sentinel code) have no effect.
 func Parse(text string) ([]Rule, error) { return parse(text, readNew, true) }
 
-// ParseStored reads the rules of a policy that is stored already. The agent that accepted it
-// may have accepted unknown names, too. They have no effect. Everything else is as for Parse.
+// ParseStored is like Parse, for a policy that is already stored. The agent that accepted the policy may have accepted unknown
+// names, so ParseStored ignores them.
 func ParseStored(text string) ([]Rule, error) { return parse(text, readStored, false) }
 
-// ParseLegacy reads the rules of a legacy token. There, the name in a rule is a prefix, and resources such as key_prefix have no
+// ParseLegacy reads the rules of a legacy token. In such a token, every name is a prefix, and resources such as key_prefix have no
 // effect.
 func ParseLegacy(text string) ([]Rule, error) {
 	rules, err := ParseStored(text)
@@ -48,12 +48,13 @@ func parse(text string, read func(string) ([]entry, error), strict bool) ([]Rule
 			return nil, err
 		}
 	}
-	for res, s := range p.plain {
+	for res, s := range p.unnamed {
 		if s.text == "" { // Consul accepts operator = "", which is no rule
 			continue
 		}
 		r := Rule{Resource: Resource(res)}
-		if r.Level, err = s.level(r.Resource, r.Resource.String()); err != nil {
+		r.Level, err = s.level(r.Resource, r.Resource.String())
+		if err != nil {
 			return nil, err
 		}
 		p.rules = append(p.rules, r)
@@ -79,9 +80,9 @@ func errorAt(at token.Pos, format string, args ...any) error {
 var ineffective = []string{"identity", "namespace", "partition"}
 
 type policyParser struct {
-	strict bool // unknown names are errors
-	rules  []Rule
-	plain  [endOfResources]setting
+	strict  bool // unknown names are errors
+	rules   []Rule
+	unnamed [endOfResources]setting // for the resources without names, such as operator = "read"
 }
 
 // resource reads the rules of one entry of a policy, such as operator = "read" or
@@ -93,14 +94,15 @@ func (p *policyParser) resource(e entry) error {
 		return nil
 	}
 	res := ParseResource(base)
-	if res == 0 || res == Intention || prefix && !res.Named() {
+	hasInvalidPrefix := prefix && !res.Named()
+	if res == 0 || res == Intention || hasInvalidPrefix {
 		if p.strict {
 			return errorAt(e.at, "unknown resource %s%s", shorten(e.key), didYouMean(name, resourceKeys()))
 		}
 		return nil
 	}
 	if !res.Named() {
-		return p.plain[res].put(e, p.strict)
+		return p.unnamed[res].put(e, p.strict)
 	}
 	if e.kind != blockKind {
 		return errorAt(e.at, "%s needs a name and a block, as in %s", name, example(name))
@@ -120,7 +122,8 @@ func (p *policyParser) resource(e entry) error {
 	return nil
 }
 
-// block reads the block of a rule for a name. resource is written as in the policy.
+// block reads the block of a rule for a name. resource is written as in the policy. A rule for a service also adds a rule for
+// the intentions of that service.
 func (p *policyParser) block(r Rule, resource string, b entry) error {
 	var policy, intentions setting
 	for _, e := range b.block {
@@ -143,7 +146,8 @@ func (p *policyParser) block(r Rule, resource string, b entry) error {
 		return fmt.Errorf("Invalid %s policy: %s at %s has no level: add policy = \"read\"", resource, shorten(b.key), b.at)
 	}
 	var err error
-	if r.Level, err = policy.level(r.Resource, resource); err != nil {
+	r.Level, err = policy.level(r.Resource, resource)
+	if err != nil {
 		return err
 	}
 	p.rules = append(p.rules, r)
@@ -152,7 +156,8 @@ func (p *policyParser) block(r Rule, resource string, b entry) error {
 	}
 	r = r.intention()
 	if intentions.text != "" {
-		if r.Level, err = intentions.level(Intention, resource+" intentions"); err != nil {
+		r.Level, err = intentions.level(Intention, resource+" intentions")
+		if err != nil {
 			return err
 		}
 	}
@@ -160,18 +165,16 @@ func (p *policyParser) block(r Rule, resource string, b entry) error {
 	return nil
 }
 
-// intention returns the rule for intentions that a rule for services implies. It never
-// permits to change them.
+// intention returns the rule for intentions that a rule for services implies. The implied rule permits at most reading.
 func (r Rule) intention() Rule {
 	r.Resource, r.Level = Intention, min(r.Level, Read)
 	return r
 }
 
-// setting is a key that may be there once, such as policy = "read".
+// setting is a key that may appear only once, such as policy = "read".
 type setting struct{ entry }
 
-// put keeps the entry. If there was one before, this is an error, or in a stored policy, the
-// last one counts.
+// put stores the entry. A second entry is an error if strict is true. Otherwise the last entry wins.
 func (s *setting) put(e entry, strict bool) error {
 	if e.kind != stringKind {
 		return errorAt(e.at, "%s needs a level, as in %s = \"read\"", e.key, e.key)
@@ -187,7 +190,8 @@ func (s *setting) put(e entry, strict bool) error {
 // example with: Invalid service intentions policy.
 func (s *setting) level(res Resource, what string) (Level, error) {
 	l := ParseLevel(s.text)
-	if l == Unset || l == List && res != Key {
+	isMisplacedList := l == List && res != Key // only keys have the level list
+	if l == Unset || isMisplacedList {
 		levels := "read, write and deny"
 		if res == Key {
 			levels = "read, list, write and deny"

@@ -119,7 +119,7 @@ func TestParseErrors(t *testing.T) {
 
 		{strings.Repeat("a{", 100) + strings.Repeat("}", 100), failed + "blocks are nested more than 32 levels deep", true},
 		{"a=" + strings.Repeat("[", 100) + strings.Repeat("]", 100), failed + "blocks are nested more than 32 levels deep", true},
-		{"{" + strings.Repeat(`"a":[{`, 100_000), failed + "At 1:30001: objects and lists are nested too deeply", true},
+		{"{" + strings.Repeat(`"a":[{`, 100_000), failed + "objects and lists are nested more than 32 levels deep", true},
 		{strings.Repeat(" ", 1<<20+1), failed + "the text has 1048577 bytes, and at most 1048576 are permitted", false},
 	} {
 		rules, err := acl.Parse(test.text)

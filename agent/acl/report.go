@@ -12,15 +12,19 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Report collects what callers do in report mode, and what they would be refused. Its memory has a
-// limit: if a caller uses many objects, the report has prefixes of their names. It is safe for
-// concurrent use, and the zero value is ready.
+// A "use" is one decision about access: a caller has asked for a level of access to an object, and its rules allow that or
+// not. A report counts equal uses.
+
+// Report records the decisions of report mode: what callers do, and what enforcement would refuse. Its memory is limited: if a
+// caller uses many objects, the report keeps only prefixes of their names. It is safe for concurrent use, and the zero value is
+// ready.
 type Report struct {
 	on atomic.Bool
 
 	mu      sync.Mutex // guards the fields below
-	groups  map[useGroup]*uses
+	groups  map[useGroup]*useCounts
 	dropped int
+	toggled chan struct{} // see Toggled; nil if nobody has asked for it
 }
 
 // useGroup has everything about a use except the name of the object.
@@ -29,8 +33,8 @@ type useGroup struct {
 	allowed                          bool
 }
 
-// uses are the uses of a group by name, and by prefix of the name.
-type uses struct{ exact, prefix map[string]tally }
+// useCounts counts the uses of one group, by the name of the object and by prefix of the name.
+type useCounts struct{ exact, prefix map[string]tally }
 
 type tally struct {
 	count int
@@ -41,13 +45,14 @@ type tally struct {
 const (
 	maxUseGroups = 4096
 	maxUseNames  = 64 // in a group; more are counted by prefix
-	usePrefixes  = 16 // that replace them, at most
+	usePrefixes  = 16 // the most prefixes that replace these names
 )
 
-// Start begins report mode with an empty report, and Stop ends it. A report can be read after Stop.
+// Start begins report mode with an empty report. It does nothing if report mode is on.
 func (r *Report) Start() {
 	if !r.on.Swap(true) {
 		r.empty()
+		r.announce()
 	}
 }
 
@@ -57,8 +62,31 @@ func (r *Report) empty() {
 	r.groups, r.dropped = nil, 0
 }
 
-// Stop ends report mode.
-func (r *Report) Stop() { r.on.Store(false) }
+// Stop ends report mode. The report can still be read.
+func (r *Report) Stop() {
+	if r.on.Swap(false) {
+		r.announce()
+	}
+}
+
+// Toggled returns a channel that is closed when report mode next begins or ends.
+func (r *Report) Toggled() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.toggled == nil {
+		r.toggled = make(chan struct{})
+	}
+	return r.toggled
+}
+
+func (r *Report) announce() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.toggled != nil {
+		close(r.toggled)
+		r.toggled = nil
+	}
+}
 
 // Observer returns the function for Caller.Observe, or nil if report mode is off or r is nil.
 func (r *Report) Observer() func(c *Caller, p Permission, allowed bool) {
@@ -68,7 +96,7 @@ func (r *Report) Observer() func(c *Caller, p Permission, allowed bool) {
 	return r.observe
 }
 
-// Watch returns the caller, whose decisions this report gets while report mode is on.
+// Watch returns c. In report mode, it returns a copy of c whose decisions are recorded in the report.
 func (r *Report) Watch(c *Caller) *Caller {
 	observe := r.Observer()
 	if observe == nil {
@@ -80,7 +108,10 @@ func (r *Report) Watch(c *Caller) *Caller {
 }
 
 func (r *Report) observe(c *Caller, p Permission, allowed bool) {
-	u := wire.ACLUse{Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Allowed: allowed, Count: 1, Last: time.Now()}
+	u := wire.ACLUse{
+		Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Allowed: allowed,
+		Count: 1, Last: time.Now(),
+	}
 	if c.Anonymous {
 		u.From = c.From
 	}
@@ -92,7 +123,7 @@ func (r *Report) Add(all ...wire.ACLUse) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.groups == nil {
-		r.groups = map[useGroup]*uses{}
+		r.groups = map[useGroup]*useCounts{}
 	}
 	for _, u := range all {
 		key := useGroup{u.Accessor, u.From, u.Resource, u.Access, u.Allowed}
@@ -102,14 +133,16 @@ func (r *Report) Add(all ...wire.ACLUse) {
 				r.dropped += u.Count
 				continue
 			}
-			g = &uses{map[string]tally{}, map[string]tally{}}
+			g = &useCounts{map[string]tally{}, map[string]tally{}}
 			r.groups[key] = g
 		}
 		g.add(u)
 	}
 }
 
-func (g *uses) add(u wire.ACLUse) {
+// add counts a use under its name, or under a known prefix if the name is new. When the group has more than maxUseNames names,
+// add replaces them all with a few prefixes.
+func (g *useCounts) add(u wire.ACLUse) {
 	if u.Prefix {
 		count(g.prefix, u.Name, u.Count, u.Last)
 		return
@@ -146,19 +179,20 @@ func count(in map[string]tally, name string, n int, last time.Time) {
 // separators are the characters after which the prefix of a name may end.
 const separators = "/-.:_ "
 
-// cover returns prefixes that all names have, at most limit, with the names that begin with each. The
-// prefixes end after a separator, and are as long as possible.
+// cover groups names under at most limit prefixes, and returns the names by prefix. The prefixes end after a separator, and are as
+// long as possible.
 func cover(names []string, limit int) map[string][]string {
-	shorten := func(p string) string { return p[:strings.LastIndexAny(strings.TrimRight(p, separators), separators)+1] }
+	// parentPrefix cuts the last part off a name: "app/db/host" and "app/db/host/" both become "app/db/".
+	parentPrefix := func(p string) string { return p[:strings.LastIndexAny(strings.TrimRight(p, separators), separators)+1] }
 	found := map[string][]string{}
 	for _, name := range names {
-		p := shorten(name)
+		p := parentPrefix(name)
 		found[p] = append(found[p], name)
 	}
 	for len(found) > limit {
 		shorter := map[string][]string{}
 		for p, names := range found {
-			p = shorten(p)
+			p = parentPrefix(p)
 			shorter[p] = append(shorter[p], names...)
 		}
 		found = shorter
@@ -166,11 +200,15 @@ func cover(names []string, limit int) map[string][]string {
 	return found
 }
 
-// Uses returns the report, the uses that would be refused first. dropped is the number of uses for
-// which there was no room.
+// Uses returns the recorded uses, beginning with those that would be refused. dropped is the number of uses for which there was no
+// room.
 func (r *Report) Uses() (all []wire.ACLUse, dropped int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	return r.usesLocked(), r.dropped
+}
+
+func (r *Report) usesLocked() (all []wire.ACLUse) {
 	for k, g := range r.groups {
 		for prefix, names := range map[bool]map[string]tally{false: g.exact, true: g.prefix} {
 			for name, t := range names {
@@ -182,13 +220,15 @@ func (r *Report) Uses() (all []wire.ACLUse, dropped int) {
 		}
 	}
 	sortUses(all)
-	return all, r.dropped
+	return all
 }
 
 // Take returns the report like Uses, and empties it.
 func (r *Report) Take() []wire.ACLUse {
-	all, _ := r.Uses()
-	r.empty()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := r.usesLocked()
+	r.groups, r.dropped = nil, 0
 	return all
 }
 

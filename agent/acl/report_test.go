@@ -38,6 +38,34 @@ func TestReportModeRefusesOnlyWhatConcernsTokens(t *testing.T) {
 	}
 }
 
+// A client agent takes its report, and sends it to the servers, while programs go on.
+func TestTakeLosesNoUse(t *testing.T) {
+	const uses = 20_000
+	var r Report
+	r.Start()
+	c, done := observed(&r, "t", ``, t), make(chan struct{})
+	go func() {
+		defer close(done)
+		for range uses {
+			c.May(Key, "a", Read)
+		}
+	}()
+	taken := 0
+	for running := true; running; {
+		select {
+		case <-done:
+			running = false
+		default:
+		}
+		for _, use := range r.Take() {
+			taken += int(use.Count)
+		}
+	}
+	if taken != uses {
+		t.Errorf("%d of %d uses were taken", taken, uses)
+	}
+}
+
 func TestReportStaysSmall(t *testing.T) {
 	var r Report
 	r.Start()

@@ -11,6 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file merges the rules of policies, and finds the rule for an object. Each policy is compiled into one ruleSet for each
+// resource. The Rules of a token point to these sets, or to a merged set if several of its policies have rules for a resource.
+
 // Rule is one rule of a policy.
 type Rule struct {
 	Name     string // "" for a resource without names
@@ -41,32 +44,35 @@ func quote(name string) string {
 	return strings.ReplaceAll(strconv.Quote(name), "${", `\x24{`)
 }
 
-// Rules are the merged rules of a token. They do not change, and any goroutine may use them.
+// Rules are the merged rules of a token. They are immutable, so any goroutine may use them.
 type Rules struct {
 	of [endOfResources]*ruleSet // nil for a resource without rules
-	// fallback counts if there is no rule: Write if the default policy is "allow", else Deny.
+	// fallback applies if no rule matches: Write if the default policy is "allow", else Deny.
 	fallback Level
+	digest   uint64 // see Caller.Stamp
 }
 
-// ruleSet has the rules for one resource. Their names are folded, and each list is sorted by them.
-// Tokens share it, and nobody changes it.
+// ruleSet has the rules for one resource. Their names are folded, and each list is sorted by name. A ruleSet is immutable, and
+// tokens share it.
 type ruleSet struct {
 	exact  []*Rule
 	prefix []*Rule
-	// shorter has for each rule in prefix the index of the rule with the longest prefix that
-	// this prefix itself begins with, or -1.
+	// shorter links the prefix rules into a tree. shorter[i] is the index of the rule with the longest name that is a proper
+	// prefix of prefix[i].Name, or -1.
 	shorter []int32
 
-	id     uint64     // different for each set, and not 0
-	policy *compiled  // that the rules are from; nil if they are from several
-	parts  []*ruleSet // those of the policies that this one was merged from
-	bytes  int        // memory that it takes, without the parts
+	id     uint64     // unique in this process, and not 0
+	digest uint64     // equal in all processes for the same rules from the same number of policies
+	policy *compiled  // the policy that the rules are from; nil if they are from several policies
+	parts  []*ruleSet // the sets that were merged into this set
+	bytes  int        // memory of this set, without its parts
 }
 
 // lastSet is the last id of a ruleSet.
 var lastSet atomic.Uint64
 
-// compiled has the rules of one policy. It exists as long as one of its sets.
+// compiled has the rules of one policy, by resource. Shared keeps only a weak pointer to it. So each of its sets points back
+// to it, which keeps it in memory while a token uses the set.
 type compiled struct{ of [endOfResources]*ruleSet }
 
 // The size of a Rule, and of a ruleSet without its lists.
@@ -94,25 +100,25 @@ func compile(rules []Rule) *compiled {
 
 func newRuleSet(rules []Rule) *ruleSet {
 	slices.SortStableFunc(rules, func(a, b Rule) int { return cmp.Compare(a.Name, b.Name) })
-	s := &ruleSet{}
+	s := &ruleSet{digest: digestOfRules(rules)}
 	for i := range rules {
 		list := &s.exact
 		if rules[i].Prefix {
 			list = &s.prefix
 		}
 		if last := len(*list) - 1; last >= 0 && (*list)[last].Name == rules[i].Name {
-			(*list)[last] = stricter((*list)[last], &rules[i])
+			(*list)[last] = prevailing((*list)[last], &rules[i])
 		} else {
 			*list = append(*list, &rules[i])
 		}
 		s.bytes += ruleBytes + len(rules[i].Name)
 	}
-	s.exact, s.prefix = slices.Clone(s.exact), slices.Clone(s.prefix) // without room for more
+	s.exact, s.prefix = slices.Clone(s.exact), slices.Clone(s.prefix) // drop the spare capacity
 	s.complete()
 	return s
 }
 
-// complete sets what follows from the lists.
+// complete computes the fields that are derived from the lists.
 func (s *ruleSet) complete() {
 	s.id = lastSet.Add(1)
 	s.shorter = make([]int32, len(s.prefix))
@@ -122,8 +128,8 @@ func (s *ruleSet) complete() {
 	s.bytes += setBytes + 8*(cap(s.exact)+cap(s.prefix)+len(s.parts)) + 4*len(s.shorter)
 }
 
-// Merge merges the rules of several policies. If the policies have a rule for the same name,
-// the stricter one counts: deny, then write, list and read.
+// Merge merges the rules of several policies. If two policies have a rule for the same name, the precedence is deny, write, list,
+// read. fallback is the default policy: Write permits, and every other level denies.
 func Merge(fallback Level, policies ...[]Rule) *Rules {
 	all := make([]*compiled, len(policies))
 	for i, rules := range policies {
@@ -154,6 +160,7 @@ func merge(fallback Level, policies []*compiled, mergeSets func([]*ruleSet) *rul
 			m.of[res] = mergeSets(sets)
 		}
 	}
+	m.digest = m.digestOfSets()
 	return m
 }
 
@@ -163,6 +170,9 @@ func mergeSets(parts []*ruleSet) *ruleSet {
 		exact[i], prefix[i] = p.exact, p.prefix
 	}
 	s := &ruleSet{exact: mergeLists(exact), prefix: mergeLists(prefix), parts: parts}
+	for _, p := range parts {
+		s.digest += p.digest // a sum, because the order of the parts differs between processes
+	}
 	s.complete()
 	return s
 }
@@ -177,13 +187,13 @@ func mergeLists(lists [][]*Rule) []*Rule {
 	if len(lists) == 0 {
 		return nil
 	}
-	// Many policies are for names that no other one has. Neighbours then need only be joined.
+	// The names of different policies often do not overlap. In this order, such lists only need to be concatenated.
 	slices.SortFunc(lists, func(a, b []*Rule) int { return strings.Compare(a[0].Name, b[0].Name) })
 	return mergeInto(make([]*Rule, n), make([]*Rule, n), lists)
 }
 
-// mergeInto merges sorted lists into room, which has enough of it, as has spare. If there is only one
-// list, it returns that one.
+// mergeInto merges sorted lists into the buffer room, and uses spare as scratch space. Both buffers must be large enough for all
+// rules. If there is only one list, mergeInto returns that list.
 func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
 	if len(lists) == 1 {
 		return lists[0]
@@ -192,6 +202,8 @@ func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
 	for _, l := range lists[:half] {
 		n += len(l)
 	}
+	// As in a merge sort, each half is merged into spare, with room as its scratch space. The halves are then merged into
+	// room.
 	a, b := mergeInto(spare[:n], room[:n], lists[:half]), mergeInto(spare[n:], room[n:], lists[half:])
 	merged := room[:0]
 	if a[len(a)-1].Name < b[0].Name {
@@ -204,21 +216,26 @@ func mergeInto(room, spare []*Rule, lists [][]*Rule) []*Rule {
 		case order > 0:
 			merged, b = append(merged, b[0]), b[1:]
 		default:
-			merged, a, b = append(merged, stricter(a[0], b[0])), a[1:], b[1:]
+			merged, a, b = append(merged, prevailing(a[0], b[0])), a[1:], b[1:]
 		}
 	}
 	return append(append(merged, a...), b...)
 }
 
-// stricter returns the rule that counts if two policies have one for the same name.
-func stricter(a, b *Rule) *Rule {
-	if a.Level == Deny || b.Level != Deny && a.Level >= b.Level {
+// prevailing returns the rule that wins if two policies have a rule for the same name: deny, or else the higher level.
+func prevailing(a, b *Rule) *Rule {
+	switch {
+	case a.Level == Deny:
+		return a
+	case b.Level == Deny:
+		return b
+	case a.Level >= b.Level:
 		return a
 	}
 	return b
 }
 
-// longestPrefix follows shorter from the index i to the first rule whose prefix name begins with. It returns -1 if there is none.
+// longestPrefix follows s.shorter from the index i to the first rule that is a prefix of name. It returns -1 if there is none.
 func (s *ruleSet) longestPrefix(name string, i int32) int32 {
 	for i >= 0 && !strings.HasPrefix(name, s.prefix[i].Name) {
 		i = s.shorter[i]
@@ -237,7 +254,7 @@ func (r Resource) fold(name string) string {
 	return name
 }
 
-// search returns the index of the first rule whose name is not before the given one.
+// search returns the index of the first rule whose name does not sort before name.
 func search(rules []*Rule, name string) int {
 	low, high := 0, len(rules)
 	for low < high {
@@ -250,8 +267,8 @@ func search(rules []*Rule, name string) int {
 	return low
 }
 
-// find returns the rule that counts for a name: the one for exactly this name, or else the
-// one with the longest prefix. It returns nil if there is none.
+// find returns the rule that applies to a name: the exact rule, or else the rule with the longest prefix. It returns nil if there
+// is none.
 func (s *ruleSet) find(name string) *Rule {
 	if s == nil {
 		return nil
@@ -262,22 +279,22 @@ func (s *ruleSet) find(name string) *Rule {
 	return s.findPrefix(name)
 }
 
-// findPrefix returns the rule with the longest prefix that name begins with, or nil. In the
-// order of the list, all rules between that rule and the name begin with the same prefix. So
-// the rule is the last one before the name, or one that shorter leads to from there.
+// findPrefix returns the rule with the longest prefix of name, or nil. In the sorted list, all rules between that rule and name
+// begin with that prefix. So the result is the last rule before name, or one of its ancestors in s.shorter.
 func (s *ruleSet) findPrefix(name string) *Rule {
 	i := int32(search(s.prefix, name))
 	if int(i) == len(s.prefix) || s.prefix[i].Name != name {
 		i--
 	}
-	if i = s.longestPrefix(name, i); i < 0 {
+	i = s.longestPrefix(name, i)
+	if i < 0 {
 		return nil
 	}
 	return s.prefix[i]
 }
 
-// RulesID identifies rules within this process. Rules with the same ID are equal. Equal rules may have different IDs.
-// Unlike the rules, it keeps nothing in memory.
+// RulesID identifies rules within this process. Rules with the same ID are equal. Equal rules may have different IDs. A RulesID
+// does not keep the rules in memory.
 type RulesID struct {
 	sets     [endOfResources]uint64
 	fallback Level
@@ -297,35 +314,13 @@ func (m *Rules) ID() (id RulesID) {
 	return id
 }
 
-// Equal reports whether two tokens have the same rules, from the same policies.
-func (m *Rules) Equal(other *Rules) bool {
-	if m == other || m == nil || other == nil {
-		return m == other
-	}
-	for res := range m.of {
-		if !m.of[res].equal(other.of[res]) {
-			return false
-		}
-	}
-	return m.fallback == other.fallback
-}
-
-func (s *ruleSet) equal(other *ruleSet) bool {
-	if s == other || s == nil || other == nil {
-		return s == other
-	}
-	same := func(a, b *Rule) bool { return *a == *b }
-	return slices.EqualFunc(s.exact, other.exact, same) && slices.EqualFunc(s.prefix, other.prefix, same)
-}
-
-// Find returns the rule that decides about an object. If no rule does, the rule has no
-// policy, and the level is that of the default policy. The default policy never permits
-// anything about tokens and policies themselves.
+// Find returns the rule that decides about an object. If no rule matches, the result has no Policy, and has the level of the
+// default policy. The default policy never permits access to the resource ACL.
 func (m *Rules) Find(res Resource, name string) Rule {
 	if r := m.find(res, name); r != nil {
 		return *r
 	}
-	return Rule{Resource: res, Name: name, Level: m.otherwise(res)}
+	return Rule{Resource: res, Name: name, Level: m.defaultLevel(res)}
 }
 
 func (m *Rules) find(res Resource, name string) *Rule {
@@ -339,8 +334,8 @@ func (m *Rules) find(res Resource, name string) *Rule {
 	return r
 }
 
-// otherwise returns the level that counts if there is no rule.
-func (m *Rules) otherwise(res Resource) Level {
+// defaultLevel returns the level that applies if no rule matches.
+func (m *Rules) defaultLevel(res Resource) Level {
 	if m == nil || !res.valid() || res == ACL {
 		return Deny
 	}
@@ -355,7 +350,7 @@ func (m *Rules) Allow(res Resource, name string, want Level) bool {
 // permits reports whether a rule permits want, or the default policy if the rule is nil.
 func (m *Rules) permits(r *Rule, res Resource, want Level) bool {
 	if r == nil {
-		return m.otherwise(res).includes(want)
+		return m.defaultLevel(res).includes(want)
 	}
 	return r.Level.includes(want)
 }
@@ -378,7 +373,9 @@ func (m *Rules) anyName(res Resource, prefix string, want Level, allowed bool) b
 		return m.Allow(res, "", want) == allowed // all names are alike
 	}
 	set, prefix := m.of[res], res.fold(prefix)
-	if m.permits(set.findPrefix(prefix), res, want) == allowed { // narrower rules are never for all names
+	// First try the rule for the prefix itself. It always decides about some names, because narrower rules cannot cover all
+	// names with that prefix. Then try each narrower rule.
+	if m.permits(set.findPrefix(prefix), res, want) == allowed {
 		return true
 	}
 	for _, rules := range [...][]*Rule{set.exact, set.prefix} {

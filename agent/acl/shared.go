@@ -12,11 +12,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Shared compiles the rules of tokens. What several tokens have in common exists only once, for as long
-// as one of them is in use. The zero value is ready to use, and is safe for concurrent use.
+// Shared compiles the rules of tokens, and deduplicates them. Rules that several tokens have in common exist only once, for as
+// long as one of the tokens is in use. The zero value is ready to use, and is safe for concurrent use.
 type Shared struct {
 	policies interned[policyKey, compiled]
-	sets     interned[string, ruleSet] // those merged of several policies, by the policies
+	sets     interned[string, ruleSet] // merged sets, by the IDs of their parts
 	rules    interned[RulesID, Rules]
 }
 
@@ -81,7 +81,7 @@ func (s *Shared) merge(fallback Level, policies []*compiled) *Rules {
 	return rules
 }
 
-// interned keeps values by key, for as long as somebody else uses them.
+// interned is a map with weak values: an entry lasts only while its value is referenced elsewhere.
 type interned[K comparable, V any] struct {
 	mu     sync.Mutex // guards values
 	values map[K]weak.Pointer[V]
@@ -113,7 +113,7 @@ func (in *interned[K, V]) get(key K, fn func() (*V, error)) (*V, error) {
 	return v, nil
 }
 
-// forget removes the value for a key, if nobody uses it any more.
+// forget removes the entry for a key if its value has been garbage collected.
 func (in *interned[K, V]) forget(key K) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -122,7 +122,7 @@ func (in *interned[K, V]) forget(key K) {
 	}
 }
 
-// Footprint is how much memory the rules of several tokens take. What they share counts once.
+// Footprint measures the memory that the rules of several tokens take. Shared rules count once.
 type Footprint struct {
 	Bytes int
 	users map[*ruleSet]int
@@ -143,16 +143,19 @@ func (f *Footprint) countRules(rules *Rules, by int) {
 	}
 }
 
-// countSets gives each set one user more or less. A set and its parts count from its first user to its last.
+// countSets adds by, which is 1 or -1, to the reference count of each set. The memory of a set and of its parts counts while the
+// reference count is above 0.
 func (f *Footprint) countSets(sets []*ruleSet, by int) {
 	for _, s := range sets {
 		if s == nil {
 			continue
 		}
 		before := f.users[s]
-		if f.users[s] += by; f.users[s] == 0 {
+		f.users[s] += by
+		if f.users[s] == 0 {
 			delete(f.users, s)
 		}
+		// The set has got its first user, or lost its last one.
 		if before == 0 || before+by == 0 {
 			f.Bytes += by * s.bytes
 			f.countSets(s.parts, by)

@@ -10,23 +10,19 @@ import (
 
 	"github.com/hashicorp/hcl/hcl/ast"
 	hclparser "github.com/hashicorp/hcl/hcl/parser"
-	hclscanner "github.com/hashicorp/hcl/hcl/scanner"
 	hclstrconv "github.com/hashicorp/hcl/hcl/strconv"
 	"github.com/hashicorp/hcl/hcl/token"
 	jsonparser "github.com/hashicorp/hcl/json/parser"
-	jsonscanner "github.com/hashicorp/hcl/json/scanner"
-	jsontoken "github.com/hashicorp/hcl/json/token"
 
-	"lictor/textfile"
+	"lictor/internal/textfile"
+	"lictor/rpc/wire/parselimit"
 )
 
-const (
-	// maxSize limits the text of a new policy. A policy of Consul may have 700 KB.
-	maxSize = 1 << 20
-	// maxDepth limits how deeply blocks are nested, because the parsers are recursive. Rules
-	// need 6 levels, if each is wrapped in a list.
-	maxDepth = 32
-)
+// This file reads the text of a policy, in HCL or JSON, into entries that know their positions for error messages. parse.go
+// turns the entries into rules.
+
+// maxSize limits the text of a new policy. A policy of Consul may have 700 KB.
+const maxSize = 1 << 20
 
 // entry is a key with its value in the text of a policy. HCL and JSON give the same entries:
 // key "a" {} is the same as key { a {} }, and a list of blocks is the same as one block.
@@ -66,13 +62,14 @@ func readNew(text string) ([]entry, error) {
 	return readHCL(text, hclparser.Parse)
 }
 
-// mistake returns m in the form of the other errors.
+// mistake converts m to the error type of the HCL parser.
 func mistake(m *textfile.Mistake) error {
 	return &hclparser.PosError{Pos: token.Pos{Line: m.Line, Column: m.Column}, Err: errors.New(m.What)}
 }
 
-// readStored reads the text of a policy that Lictor or Consul has accepted.
-// Consul's parser for JSON also accepts a comma after the last value, and text without an end.
+// readStored reads the text of a policy that Lictor or Consul has accepted. If JSON is not strictly valid, it falls back to
+// the JSON parser of the HCL library. Consul uses that parser, which also accepts a comma after the last value, and missing
+// closing brackets.
 func readStored(text string) ([]entry, error) {
 	if !textfile.IsJSON([]byte(text)) {
 		return readHCL(text, hclparser.Parse)
@@ -87,9 +84,6 @@ func readHCL(text string, parse func([]byte) (*ast.File, error)) ([]entry, error
 	if strings.Contains(text, "\x00") { // the scanners take it for the end of the text
 		return nil, errors.New("the text has a character with the code 0")
 	}
-	if tooDeep(text) {
-		return nil, fmt.Errorf("blocks are nested more than %d levels deep", maxDepth)
-	}
 	file, err := parse([]byte(text))
 	if err != nil {
 		return nil, err
@@ -101,43 +95,21 @@ func readHCL(text string, parse func([]byte) (*ast.File, error)) ([]entry, error
 	return convertList(list)
 }
 
-// readSafely calls a read function. The HCL library panics for some invalid texts.
+// readSafely calls a read function, unless the text is nested too deeply. The HCL library panics for some invalid texts.
 func readSafely(read func(string) ([]entry, error), text string) (entries []entry, err error) {
 	defer func() {
 		if recover() != nil {
 			entries, err = nil, errors.New("the text is neither HCL nor JSON")
 		}
 	}()
-	return read(text)
-}
-
-// tooDeep reports whether blocks or lists are nested more than maxDepth levels deep. It does
-// not use the stack.
-func tooDeep(text string) bool {
-	if strings.Count(text, "{")+strings.Count(text, "[") <= maxDepth {
-		return false
-	}
-	var next func() string // returns the type of the next token
+	checkDepth := parselimit.HCL
 	if textfile.IsJSON([]byte(text)) {
-		s := jsonscanner.New([]byte(text))
-		s.Error = func(jsontoken.Pos, string) {} // the parser reports it
-		next = func() string { return s.Scan().Type.String() }
-	} else {
-		s := hclscanner.New([]byte(text))
-		s.Error = func(token.Pos, string) {}
-		next = func() string { return s.Scan().Type.String() }
+		checkDepth = parselimit.JSON[string]
 	}
-	for depth := 0; depth <= maxDepth; {
-		switch next() {
-		case "LBRACE", "LBRACK":
-			depth++
-		case "RBRACE", "RBRACK":
-			depth = max(0, depth-1)
-		case "EOF":
-			return false
-		}
+	if err := checkDepth(text); err != nil {
+		return nil, err
 	}
-	return true
+	return read(text)
 }
 
 func convertList(list *ast.ObjectList) ([]entry, error) {
@@ -153,6 +125,7 @@ func convertList(list *ast.ObjectList) ([]entry, error) {
 		if err != nil {
 			return nil, err
 		}
+		// An item with labels, such as key "a" {}, becomes nested blocks. Wrap the value from the last label outwards.
 		for i := len(item.Keys) - 1; i >= 0; i-- {
 			tok := item.Keys[i].Token
 			key, err := tokenText(tok)
@@ -197,7 +170,7 @@ func convertValue(node ast.Node) (value, error) {
 	return value{}, nil // the JSON parser has no value for a key at the end of the text
 }
 
-// join adds a value of a list. A list that has more than blocks is no block itself.
+// join adds an item of a list to v. If any item is not a block, the list is not a block either.
 func (v *value) join(item value) {
 	if item.kind != blockKind {
 		v.kind = otherKind
@@ -234,7 +207,7 @@ func readJSON(text string) ([]entry, error) {
 	}
 	r := &jsonReader{text: text, dec: json.NewDecoder(strings.NewReader(text))}
 	r.dec.UseNumber()
-	v, err := r.value(0)
+	v, err := r.value()
 	return v.block, err
 }
 
@@ -247,11 +220,8 @@ func (r *jsonReader) next() token.Pos {
 	return r.lines.position(r.text, i)
 }
 
-func (r *jsonReader) value(depth int) (value, error) {
+func (r *jsonReader) value() (value, error) {
 	v := value{at: r.next()}
-	if depth > maxDepth {
-		return v, &hclparser.PosError{Pos: v.at, Err: fmt.Errorf("blocks are nested more than %d levels deep", maxDepth)}
-	}
 	tok, err := r.dec.Token()
 	if err != nil {
 		return v, err
@@ -264,7 +234,7 @@ func (r *jsonReader) value(depth int) (value, error) {
 	case json.Delim:
 		v.kind = blockKind
 		for r.dec.More() {
-			if err := r.item(&v, tok == '{', depth); err != nil {
+			if err := r.item(&v, tok == '{'); err != nil {
 				return v, err
 			}
 		}
@@ -274,7 +244,7 @@ func (r *jsonReader) value(depth int) (value, error) {
 }
 
 // item reads one value of a list, or a key with its value, and adds it to v.
-func (r *jsonReader) item(v *value, keyed bool, depth int) error {
+func (r *jsonReader) item(v *value, keyed bool) error {
 	e := entry{at: r.next()}
 	if keyed {
 		tok, err := r.dec.Token()
@@ -283,7 +253,7 @@ func (r *jsonReader) item(v *value, keyed bool, depth int) error {
 		}
 		e.key, _ = tok.(string) // the decoder makes sure that it is one
 	}
-	item, err := r.value(depth + 1)
+	item, err := r.value()
 	if err != nil {
 		return err
 	}
@@ -296,8 +266,7 @@ func (r *jsonReader) item(v *value, keyed bool, depth int) error {
 	return nil
 }
 
-// lineCounter finds lines and columns. Offsets must not become smaller from call to call, so
-// that it reads the text only once.
+// lineCounter converts offsets to lines and columns. It reads the text only once, so offsets must not decrease between calls.
 type lineCounter struct{ offset, line, column int } // line and column begin with 0
 
 func (c *lineCounter) position(text string, offset int) token.Pos {
@@ -313,7 +282,7 @@ func (c *lineCounter) position(text string, offset int) token.Pos {
 	return token.Pos{Offset: offset, Line: c.line + 1, Column: c.column + 1}
 }
 
-// shorten returns a text for an error, in quotes. The text is from a stranger and may be long.
+// shorten quotes and truncates a text for an error. The text is untrusted and may be long.
 func shorten(text string) string {
 	const most = 64
 	if len(text) > most {

@@ -24,7 +24,7 @@ const maxSuggested = 8
 // caller did, and little more.
 func Suggest(all []wire.ACLUse) []Suggestion {
 	type caller struct{ accessor, from string }
-	levels := map[caller]map[Rule]Level{} // by a rule without a level
+	levels := map[caller]map[Rule]Level{} // the highest level that each caller has used; the Rule in the key has no Level
 	refused := map[caller]int{}
 	for _, u := range all {
 		res, level := ParseResource(u.Resource), ParseLevel(u.Access)
@@ -61,7 +61,8 @@ func Suggest(all []wire.ACLUse) []Suggestion {
 	return out
 }
 
-// fewRules returns rules for one resource that permit the given levels.
+// fewRules returns rules for one resource that permit the given levels. It starts with the highest level, and leaves out rules
+// that an earlier rule covers. More than maxSuggested rules of one level are replaced with rules for prefixes.
 func fewRules(res Resource, levels map[Rule]Level) []Rule {
 	byLevel := map[Level][]Rule{}
 	for r, level := range levels {
@@ -89,8 +90,8 @@ func fewRules(res Resource, levels map[Rule]Level) []Rule {
 			}
 		}
 	}
-	// A rule for a name, or for a longer prefix, hides the ones before it. So a lower level must not
-	// take away what a rule with a higher one permits.
+	// An exact rule or a longer prefix overrides a shorter prefix. So raise its level, or it would take away what the shorter
+	// prefix permits.
 	for i := range out {
 		for _, other := range out {
 			if other.Prefix && other.Level > out[i].Level && strings.HasPrefix(out[i].Name, other.Name) {
@@ -102,9 +103,12 @@ func fewRules(res Resource, levels map[Rule]Level) []Rule {
 	return out
 }
 
-// permitted reports whether rules with a higher level permit all that r does.
+// permitted reports whether one of the rules permits everything that r permits.
 func permitted(rules []Rule, r Rule) bool {
 	return slices.ContainsFunc(rules, func(o Rule) bool {
-		return o.Level >= r.Level && (o.Prefix && strings.HasPrefix(r.Name, o.Name) || !r.Prefix && !o.Prefix && o.Name == r.Name)
+		coversByPrefix := o.Prefix && strings.HasPrefix(r.Name, o.Name)
+		coversExactly := !r.Prefix && !o.Prefix && o.Name == r.Name
+		covers := coversByPrefix || coversExactly
+		return o.Level >= r.Level && covers
 	})
 }

@@ -21,7 +21,7 @@ type Template struct {
 	// HasVariable is true if the template needs the variable "name".
 	HasVariable bool
 
-	rules []Rule // variable stands for the name
+	rules []Rule // their names may contain the constant variable
 }
 
 // variable stands for the name in the text of a template.
@@ -131,8 +131,8 @@ func (t *Template) named(name string) []Rule {
 	return rules
 }
 
-// Policy returns a policy with the rules for a name. It is not stored. Its name depends on what
-// it permits.
+// Policy returns a synthetic policy with the rules for a name. The policy is not stored. Its ID and name are derived from its
+// rules and datacenters.
 func (t *Template) Policy(name string, datacenters []string) *wire.ACLPolicy {
 	p := &wire.ACLPolicy{
 		Description: "Rules of the template " + t.Name,
@@ -165,7 +165,7 @@ type templateUse struct {
 	datacenters []string // empty means all
 }
 
-// String returns what the rules are from, for explanations.
+// String names the origin of the rules, for explanations.
 func (u templateUse) String() string {
 	if !u.template.HasVariable {
 		return u.template.Name
@@ -173,8 +173,8 @@ func (u templateUse) String() string {
 	return fmt.Sprintf("%s for %q", u.template.Name, u.name)
 }
 
-// templateUses returns the templates that stand for identities. It leaves out what is not
-// complete and what this version does not know: all of them only permit something.
+// templateUses returns the templates that the identities stand for. It skips incomplete identities and unknown templates. That is
+// safe, because templates only permit and never deny.
 func templateUses(ids *wire.ACLIdentities) []templateUse {
 	var uses []templateUse
 	for _, s := range ids.ServiceIdentities {
@@ -195,7 +195,10 @@ func templateUses(ids *wire.ACLIdentities) []templateUse {
 		if p.TemplateVariables != nil {
 			u.name = p.TemplateVariables.Name
 		}
-		if u.template != nil && (u.name != "" || !u.template.HasVariable) {
+		if u.template == nil {
+			continue
+		}
+		if u.name != "" || !u.template.HasVariable {
 			uses = append(uses, u)
 		}
 	}

@@ -18,22 +18,25 @@ import (
 	"lictor/agent/config/decode"
 )
 
-// builder builds a Config from the merged sources. The type of each value has already been
-// checked; builder checks ranges, and settings that depend on each other.
+// builder builds a Config from the merged sources. The type of each value has already been checked; builder checks ranges, and
+// settings that depend on each other.
+//
+// A mistake is reported in one of three ways. errorf prevents the start. fault lets the agent start, and replaces the value in
+// the tree with its default, so a key may be read again after a fault (see faults.go). warnf only adds a warning.
 type builder struct {
 	*problems
 	tree     *treeNode
-	defaults *treeNode // what tree has without the user's settings
+	defaults *treeNode // the tree without the user's settings
 	env      env
 	dev      bool
 
 	running  bool              // the Config is for an agent that is already running
-	joining  Member            // what load knows: File, Step and Token
+	joining  Member            // the fields that finish knows before the build: File, Step, API and Token
 	sources  sources           // for Config.Follow
 	resolved map[string]string // addresses after templates and defaults, by key
 
 	missing        []string // for Config.Missing
-	templateMisses bool     // a template finds no single address on this machine
+	templateMisses bool     // an address template did not find exactly one address on this machine
 }
 
 func (b *builder) isSet(key string) bool { return b.tree.get(key) != nil }
@@ -55,8 +58,7 @@ func (b *builder) keyAt(key string) string {
 	return "key \"" + key + "\""
 }
 
-// read decodes the value of key, which may be a whole stanza, into the variable that to points at. It
-// leaves that as it is if the key is not set.
+// read decodes the value of key, which may be a whole stanza, into *to. It leaves *to unchanged if the key is not set.
 func (b *builder) read(key string, to any) {
 	n := b.tree.get(key)
 	if n == nil {
@@ -91,7 +93,8 @@ func (b *builder) fill(v reflect.Value) {
 	}
 }
 
-// checkRange adds a fault if the value of a key is outside of the range in schemaTable.
+// checkRange adds a fault if the value of a key is outside of the range in schemaTable. For a security setting that only
+// Lictor has, a value that must be positive and is not is an error.
 func (b *builder) checkRange(f *field) {
 	if f.limits == "" || !b.isSet(f.path) {
 		return
@@ -103,9 +106,11 @@ func (b *builder) checkRange(f *field) {
 	least, most := 0.0, math.Inf(1)
 	_, _ = fmt.Sscan(strings.Replace(f.limits, "..", " ", 1), &least, &most) // either may be missing
 	switch {
+	case f.limits == ">0" && n <= 0 && f.own && f.protects:
+		b.errorf("%s must be more than zero", b.keyAt(f.path))
 	case f.limits == ">0" && n <= 0:
 		b.fault(f.path, "must be more than zero")
-	case n >= least && n <= most:
+	case n >= least && n <= most: // the value is in its range
 	case least == most:
 		b.fault(f.path, "must be %.0f", least)
 	case math.IsInf(most, 1):
@@ -140,8 +145,8 @@ func (b *builder) dict(key string) map[string]string {
 	return pairs
 }
 
-// prefixes returns the networks at key, which are the only ones that may do something. An empty
-// list would allow it to all, so it is an error if no item is valid.
+// prefixes returns the allowlist of networks at key. An empty list allows all addresses, so it is an error if the list
+// has items but none is valid.
 func (b *builder) prefixes(key string) []netip.Prefix {
 	var out []netip.Prefix
 	given := len(b.list(key))
@@ -159,6 +164,9 @@ func (b *builder) prefixes(key string) []netip.Prefix {
 	return out
 }
 
+// build returns the configuration, and adds its mistakes to b.problems. fill first sets the fields that have the tag "key".
+// The methods after it check these fields and compute the others. Their order matters: later ones read the results of earlier
+// ones.
 func (b *builder) build() *Config {
 	b.resolved = map[string]string{}
 	c := &Config{ACL: ACL{TokenPersistence: true}}
@@ -171,12 +179,12 @@ func (b *builder) build() *Config {
 	b.network(&c.Network)
 	c.TLS = b.tls()
 	b.http(&c.HTTP)
-	c.Listeners = b.listeners(c)
-	b.dns(&c.DNS, c.Listeners.DNS)
 	b.join(&c.Join, c.Node)
 	c.Member = b.member(c)
+	c.Listeners = b.listeners(c)
+	b.dns(&c.DNS, c.Listeners.DNS)
 	b.gossip(&c.Gossip)
-	b.limits(&c.Limits)
+	b.limits(&c.Limits, c.Node)
 	b.log(&c.Log)
 	c.Audit = b.audit()
 	b.telemetry(&c.Telemetry)
@@ -211,8 +219,9 @@ func (b *builder) node(n *Node) {
 			b.errorf("key \"node_name\" is not set and the host name cannot be read: %w", err)
 		}
 		n.Name = strings.TrimSpace(host)
-		if other := b.sources.devPorts / devPortStep; other > 0 { // names must differ if the agents join
-			n.Name = fmt.Sprintf("%s-%d", n.Name, other+1)
+		// The second -dev agent on a machine is called HOST-2, and so on, because names must differ if the agents join.
+		if earlierAgents := b.sources.devPorts / devPortStep; earlierAgents > 0 {
+			n.Name = fmt.Sprintf("%s-%d", n.Name, earlierAgents+1)
 		}
 	}
 	b.resolved["node_name"] = n.Name
@@ -234,7 +243,7 @@ func (b *builder) join(j *Join, n Node) {
 	}
 	if j.ServerRejoinAgeMax < 6*time.Hour {
 		b.fault("server_rejoin_age_max", "must be 6h or more")
-		j.ServerRejoinAgeMax = b.duration("server_rejoin_age_max")
+		j.ServerRejoinAgeMax = b.duration("server_rejoin_age_max") // fault has put the default there
 	}
 }
 
@@ -244,20 +253,23 @@ func (b *builder) gossip(g *Gossip) {
 		b.errorf("%s must be 1h or more, or 0 to turn it off", b.keyAt(rotateInterval))
 	}
 	if g.RotateInterval != 0 && g.DisableKeyringFile {
-		b.warnf("%s has no effect, because \"disable_keyring_file\" is true: without the file, no server knows how old the key is", b.keyAt(rotateInterval))
+		b.warnf("%s has no effect, because \"disable_keyring_file\" is true: without the file, no server knows how old the key is",
+			b.keyAt(rotateInterval))
 	}
 	if g.AllowPlaintext && !g.Encrypt.Empty() {
 		b.warnf("%s has no effect, because \"encrypt\" is set", b.keyAt("encrypt_allow_plaintext"))
 	}
 	if !g.Encrypt.Empty() && g.VerifyIncoming && !g.VerifyOutgoing {
-		b.warnf("%s is false, but \"encrypt_verify_incoming\" is true: this agent sends plaintext and refuses plaintext, so it cannot gossip with agents that still send plaintext; "+
-			"set \"encrypt_verify_incoming\" to false until all agents have \"encrypt_verify_outgoing\" set to true", b.keyAt("encrypt_verify_outgoing"))
+		b.warnf("%s is false, but \"encrypt_verify_incoming\" is true: "+
+			"this agent sends plaintext and refuses plaintext, so it cannot gossip with agents that still send plaintext; "+
+			"set \"encrypt_verify_incoming\" to false until all agents have \"encrypt_verify_outgoing\" set to true",
+			b.keyAt("encrypt_verify_outgoing"))
 	}
 }
 
 const (
 	rotateInterval = "encrypt_rotate_interval"
-	// minRotateInterval leaves agents that were off for a while time to get the new key.
+	// minRotateInterval gives agents that were down for a while time to get the new key.
 	minRotateInterval = time.Hour
 )
 
@@ -280,7 +292,8 @@ func (b *builder) gossipKey() Secret {
 	return Secret{}
 }
 
-func (b *builder) limits(l *Limits) {
+// limits completes the limits. It lowers the limits on connections to what the process's limit on open files allows.
+func (b *builder) limits(l *Limits, node Node) {
 	l.HTTPMaxConnsPerClient = noLimit(b.num("limits.http_max_conns_per_client"))
 	l.RPCMaxConnsPerClient = noLimit(b.num("limits.rpc_max_conns_per_client"))
 	l.RPCRate, l.RPCMaxBurst = max(l.RPCRate, 0), b.positiveNum("limits.rpc_max_burst")
@@ -295,27 +308,58 @@ func (b *builder) limits(l *Limits) {
 	const reserved = 20 // files and connections besides those of the HTTP API
 	most, limited := b.env.maxFiles()
 	if free := max(int(min(most, math.MaxInt32))-reserved, 1); limited && l.HTTPMaxConnsPerClient > free {
-		b.warnf("%s is %d, but this process may open %d files and needs %d of them for itself; lower the setting, or raise the limit with ulimit -n, or LimitNOFILE in the systemd unit",
+		b.warnf("%s is %d, but this process may open %d files and needs %d of them for itself; "+
+			"lower the setting, or raise the limit with ulimit -n, or LimitNOFILE in the systemd unit",
 			b.keyAt("limits.http_max_conns_per_client"), l.HTTPMaxConnsPerClient, most, reserved)
 		l.HTTPMaxConnsPerClient = free
 	}
-	if limited { // the other half is for gossip, RPC and the disk
-		l.HTTPMaxConns = max(int(min(most/2, math.MaxInt32)), l.HTTPMaxConnsPerClient)
+	if limited {
+		l.divideFiles(int(min(most, math.MaxInt32)), node.Server)
 	}
 }
 
+// How an agent divides its limit of open files.
+const (
+	// A server reserves half of its files for the HTTP API, up to fewHTTPFiles, but at least a quarter. A client agent
+	// reserves half.
+	fewHTTPFiles = 4096
+	// maxHTTPFiles is the most files that a server reserves for the HTTP API.
+	maxHTTPFiles = 16384
+	// A server keeps an eighth, and at most maxOtherFiles, for the disk, gossip, DNS and the connections that it opens itself.
+	maxOtherFiles = 8192
+)
+
+// divideFiles sets the numbers of connections that a process with this limit of open files accepts.
+func (l *Limits) divideFiles(files int, server bool) {
+	http := files / 2
+	if server {
+		http = min(max(min(http, fewHTTPFiles), files/4), maxHTTPFiles)
+		l.RPCMaxConns = max(files-http-min(files/8, maxOtherFiles), 1)
+	}
+	l.HTTPMaxConns = max(http, l.HTTPMaxConnsPerClient)
+}
+
+const requestLimitsMode = "limits.request_limits.mode"
+
 func (b *builder) requestLimits(l *RequestLimits) {
-	const key = "limits.request_limits"
-	b.oneOf(key+".mode", RequestsDisabled, RequestsPermissive, RequestsEnforcing)
+	b.oneOf(requestLimitsMode, RequestsDisabled, RequestsPermissive, RequestsEnforcing)
 	l.Mode = cmp.Or(l.Mode, RequestsDisabled)
 	l.ReadRate, l.WriteRate = max(l.ReadRate, 0), max(l.WriteRate, 0)
 	if l.Mode != RequestsDisabled && l.ReadRate+l.WriteRate == 0 {
-		b.warnf("%s has no effect, because neither \"read_rate\" nor \"write_rate\" is more than zero", b.keyAt(key+".mode"))
+		b.warnf("%s has no effect, because neither \"read_rate\" nor \"write_rate\" is more than zero", b.keyAt(requestLimitsMode))
+	}
+	modeIsSet := b.configured(requestLimitsMode) && b.str(requestLimitsMode) != ""
+	if !modeIsSet && l.ReadRate+l.WriteRate > 0 {
+		rate := "limits.request_limits.read_rate"
+		if l.ReadRate == 0 {
+			rate = "limits.request_limits.write_rate"
+		}
+		b.warnf("%s has no effect, because %q is not set; set that to %q", b.keyAt(rate), requestLimitsMode, RequestsEnforcing)
 	}
 }
 
-// noLimit returns a limit for connections. Zero and less mean that there is none, as in Consul; the
-// parts of the agent take zero for their default.
+// noLimit converts a configured connection limit. As in Consul, zero or less means no limit. That becomes -1, because
+// the parts of the agent read zero as their default.
 func noLimit(n int) int {
 	if n <= 0 {
 		return -1
@@ -333,8 +377,27 @@ func (b *builder) http(h *HTTP) {
 	h.CacheFetchRate, h.CacheFetchBurst = max(h.CacheFetchRate, 0), b.positiveNum("cache.entry_fetch_max_burst")
 	h.Streaming = b.boolean("use_streaming_backend", true)
 	h.UIPath = b.uiPath()
-	if b.isSet("rpc_auth_key") && h.RPCAuthKey.Empty() {
-		b.errorf("%s is empty", b.keyAt("rpc_auth_key"))
+	b.checkBlockedPaths(h.BlockEndpoints)
+}
+
+// notPlainPath matches text that cannot occur in a decoded request path: a wildcard, a query string, a percent escape,
+// trailing white space, or a second path.
+var notPlainPath = regexp.MustCompile(`[*?]|%[0-9A-Fa-f]{2}|\s$|[,\s]/`)
+
+// checkBlockedPaths adds an error for each entry of block_endpoints that can never match a request.
+// httpapi.CheckBlocked compares the other entries with the routes.
+func (b *builder) checkBlockedPaths(paths []string) {
+	const key = "http_config.block_endpoints"
+	for i, path := range paths {
+		switch at := b.tree.get(key).itemAt(key, i); {
+		case path == "": // blocks everything, as in Consul
+		case path[0] != '/':
+			b.errorf("%s would block nothing, because it does not begin with a slash; write it like \"/v1/kv\"", at)
+		case notPlainPath.MatchString(path):
+			b.errorf("%s would block nothing; write the beginning of one path, like \"/v1/kv\", without *, ?, "+
+				"%%-escapes and spaces around it",
+				at)
+		}
 	}
 }
 
@@ -342,6 +405,7 @@ var uiPathPattern = regexp.MustCompile(`^/?(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-]*$`)
 
 // uiPath returns the path of the web pages with a slash at each end, or "" if they are off.
 func (b *builder) uiPath() string {
+	// ui_content_path and ui are the older names of the two keys in ui_config.
 	key := "ui_config.content_path"
 	if !b.isSet(key) {
 		key = "ui_content_path"
@@ -379,23 +443,22 @@ func (b *builder) allowedHosts() []string {
 	return out
 }
 
-// lineBreaks replaces line breaks by spaces. A long Content-Security-Policy often has some. In a header,
-// the next line could be read as another header.
+// lineBreaks replaces line breaks with spaces. A long Content-Security-Policy often has line breaks, and the text after
+// one could be read as another header.
 var lineBreaks = strings.NewReplacer("\r", " ", "\n", " ")
 
-// responseHeaders returns the headers to add to each answer of the API. It leaves out those that HTTP
-// does not permit.
+// responseHeaders returns the headers to add to each response of the API. An invalid header is an error and not a
+// warning, because headers such as X-Frame-Options protect browsers.
 func (b *builder) responseHeaders() map[string]string {
 	const key = "http_config.response_headers"
 	headers := map[string]string{}
-	b.pairs(key, func(name, value string) error {
+	for name, value := range b.dict(key) {
 		value = strings.TrimSpace(lineBreaks.Replace(value))
 		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
-			return fmt.Errorf("header %.64q contains a character that is not allowed in headers", name)
+			b.errorf("%s: header %.64q contains a character that is not allowed in headers", b.keyAt(key), name)
 		}
 		headers[name] = value
-		return nil
-	})
+	}
 	return headers
 }
 
@@ -425,7 +488,8 @@ func (b *builder) telemetry(t *Telemetry) {
 		case strings.HasPrefix(rule, "-"):
 			t.BlockedPrefixes = append(t.BlockedPrefixes, rule[1:])
 		default:
-			b.warnf("%s is ignored, because it does not begin with + or -", b.tree.get("telemetry.prefix_filter").itemAt("telemetry.prefix_filter", i))
+			b.warnf("%s is ignored, because it does not begin with + or -",
+				b.tree.get("telemetry.prefix_filter").itemAt("telemetry.prefix_filter", i))
 		}
 	}
 }

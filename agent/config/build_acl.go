@@ -1,6 +1,9 @@
 package config
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // ACL has the settings of access control.
 type ACL struct {
@@ -8,21 +11,21 @@ type ACL struct {
 	// DefaultPolicy decides if a token has no rule for an object: "allow" or "deny". It is ""
 	// on client agents that take the policy of their servers.
 	DefaultPolicy string
-	// DownPolicy decides about tokens whose rights a client agent must ask for while no server
-	// answers: "allow", "deny", "extend-cache" or "async-cache".
+	// DownPolicy applies if a client agent must resolve a token while no server answers: "allow", "deny",
+	// "extend-cache" or "async-cache".
 	DownPolicy string
-	// Mode is "enforce", or "report": everything is decided, but nothing is refused.
+	// Mode is "enforce" or "report". In report mode every request is evaluated, but none is refused.
 	Mode string
-	// TokenTTL, PolicyTTL and RoleTTL are how long a client agent uses what it has read.
+	// TokenTTL, PolicyTTL and RoleTTL are how long a client agent caches tokens, policies and roles.
 	TokenTTL, PolicyTTL, RoleTTL time.Duration
 	KeyListPolicy                bool `json:"enable_key_list_policy"`   // listing keys needs key:list
 	TokenReplication             bool `json:"enable_token_replication"` // copy the tokens of the primary datacenter
 	TokenPersistence             bool `json:"enable_token_persistence"` // keep tokens that were set with the API
-	DisableBootstrap             bool `json:"msp_disable_bootstrap"`    // nobody gets the first management token through the API
+	DisableBootstrap             bool `json:"msp_disable_bootstrap"`    // disables the ACL bootstrap through the API
 	Tokens                       ACLTokens
 }
 
-// ACLTokens are the tokens that the agent uses itself. Package tokens says for what.
+// ACLTokens are the tokens that the agent uses itself. Package tokens describes their purposes.
 type ACLTokens struct {
 	InitialManagement Secret // servers of the primary datacenter create this token
 	Default           Secret
@@ -44,10 +47,13 @@ const (
 	aclDefaultPolicy = "acl.default_policy"
 )
 
+// acl checks the settings of access control, and fills in their defaults. A server without acl.default_policy gets "deny",
+// unlike in Consul. On a client agent the policy stays "", which means the policy of its servers.
 func (b *builder) acl(a *ACL, n Node) {
 	b.oneOf(aclDefaultPolicy, "allow", "deny")
 	b.oneOf("acl.down_policy", "allow", "deny", "extend-cache", "async-cache")
 	b.oneOf("acl.mode", ACLEnforce, ACLReport)
+	a.Mode, a.DownPolicy = cmp.Or(a.Mode, ACLEnforce), cmp.Or(a.DownPolicy, b.defaults.stringAt("acl.down_policy"))
 	switch {
 	case !a.Enabled:
 		if a.DefaultPolicy == "deny" {
@@ -55,12 +61,19 @@ func (b *builder) acl(a *ACL, n Node) {
 		}
 		return
 	case a.DefaultPolicy == "allow":
-		b.warnf("%s is \"allow\": everyone who can reach this agent may do everything that no rule denies; when all programs have tokens, set it to \"deny\"", b.keyAt(aclDefaultPolicy))
+		b.warnf("%s is \"allow\": everyone who can reach this agent may do everything that no rule denies; "+
+			"when all programs have tokens, set it to \"deny\"",
+			b.keyAt(aclDefaultPolicy))
 	case a.DefaultPolicy == "" && n.Server:
 		a.DefaultPolicy = "deny"
-		b.warnf("%s turns access control on, but there is no \"acl.default_policy\": this server denies what no rule permits, but Consul would permit it; set \"acl.default_policy\" to \"deny\" or \"allow\"", b.keyAt(aclEnabled))
+		b.warnf("%s turns access control on, but there is no \"acl.default_policy\": "+
+			"this server denies what no rule permits, but Consul would permit it; set \"acl.default_policy\" to \"deny\" or \"allow\"",
+			b.keyAt(aclEnabled))
 	}
 	if a.Mode == ACLReport {
 		b.warnf("%s is \"report\": nothing is refused; to see what would be, run: lictor acl report", b.keyAt("acl.mode"))
 	}
 }
+
+// IsWritten reports whether a file or a flag sets a key. A default does not count.
+func (c *Config) IsWritten(key string) bool { return c.builder.configured(key) }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,8 +17,14 @@ import (
 
 // audit returns the sinks of the audit log, by name, or nil if it is off.
 func (b *builder) audit() []audit.Sink {
+	if b.isSet("audit.sink") && !b.isSet("audit.enabled") {
+		b.warnf(`%s has no effect, because "audit.enabled" is not set`, b.keyAt("audit.sink"))
+	}
 	if !b.boolean("audit.enabled", false) {
 		return nil
+	}
+	if b.boolean("audit.rpc_enabled", false) {
+		b.warnf("%s has no effect: the audit log has no calls between agents", b.keyAt("audit.rpc_enabled"))
 	}
 	all := b.tree.get("audit.sink")
 	if all == nil || len(all.keys) == 0 {
@@ -36,7 +43,8 @@ func (b *builder) audit() []audit.Sink {
 	return sinks
 }
 
-// auditSink reads one sink. Its name may have dots, so its keys have no path in the tree.
+// auditSink reads the sink n. It cannot use b.str and the like: they split a key at its dots, and the name of a sink may have
+// dots.
 func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	value := func(key string) *treeNode { return cmp.Or(n.obj[key], &treeNode{place: n.place}) }
 	wrong := func(key, text string) {
@@ -45,7 +53,7 @@ func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	s := audit.Sink{Name: name, File: logs.FileOptions{
 		Path: value("path").str, Bytes: int(value("rotate_bytes").integer), MaxFiles: int(value("rotate_max_files").integer),
 	}}
-	s.File.Duration, _ = time.ParseDuration(value("rotate_duration").str) // problems.check has found a wrong one
+	s.File.Duration, _ = time.ParseDuration(value("rotate_duration").str) // problems.check reports an invalid value
 	if s.File.Duration <= 0 && s.File.Bytes <= 0 {
 		s.File.Duration = 24 * time.Hour
 	}
@@ -55,7 +63,7 @@ func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	if cmp.Or(value("format").str, "json") != "json" {
 		wrong("format", `must be "json"`)
 	}
-	if s.File.Path == "" {
+	if _, file := filepath.Split(s.File.Path); file == "" {
 		wrong("path", "must name a file, or /dev/stdout")
 	} else if log := b.str("log_file"); log != "" && filepath.Clean(log) == filepath.Clean(s.File.Path) {
 		wrong("path", `is the same as "log_file"; give each its own file`)
@@ -76,15 +84,21 @@ func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	return s
 }
 
-// checkAuditSinks returns an error for each sink that an agent could not open.
+// checkAuditSinks returns an error for each sink that an agent could not open. A missing folder is an error only if the agent
+// could not create it.
 func checkAuditSinks(c *Config) (errs []error) {
 	for _, s := range c.Audit {
+		key := "audit.sink." + s.Name + ".path"
 		err := logs.CheckRecords(s.File.Path)
-		if errors.Is(err, fs.ErrNotExist) && filepath.Dir(s.File.Path) == filepath.Clean(c.Node.DataDir) {
-			continue // the agent creates this folder
+		_, folderErr := os.Stat(filepath.Dir(s.File.Path))
+		switch {
+		case errors.Is(folderErr, fs.ErrNotExist):
+			err = c.checkFolder(key, s.File.Path)
+		case err != nil:
+			err = fmt.Errorf("key %q: %w", key, err)
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("key %q: %w", "audit.sink."+s.Name+".path", err))
+			errs = append(errs, err)
 		}
 	}
 	return errs

@@ -40,9 +40,24 @@ func TestAuditSinks(t *testing.T) {
 	}
 }
 
+func TestAllAuditKeysOfConsul(t *testing.T) {
+	for _, rpc := range []bool{false, true} {
+		c, err := loadText(t, "a.hcl", fmt.Sprintf(`audit { enabled = true rpc_enabled = %t sink "a" { name = "b" type = "file" format = "json"
+			path = "a.json" delivery_guarantee = "best-effort" mode = "640" rotate_duration = "1h" rotate_bytes = 1 rotate_max_files = 1 } }`, rpc))
+		if err != nil {
+			t.Fatal(err)
+		}
+		warned := strings.Contains(strings.Join(c.Warnings, "\n"), "audit.")
+		if len(c.Audit) != 1 || len(c.Faults) > 0 || warned != rpc {
+			t.Errorf("rpc_enabled = %t: %+v, faults %q, warnings %q", rpc, c.Audit, c.Faults, c.Warnings)
+		}
+	}
+}
+
 func TestWrongAuditSinks(t *testing.T) {
 	for sink, want := range map[string]string{
-		`sink "a" { }`: `"audit.sink.a.path" must name a file`,
+		`sink "a" { }`:                                           `"audit.sink.a.path" must name a file`,
+		`sink "a" { path = "logs/" }`:                            `"audit.sink.a.path" must name a file`,
 		`sink "a" { path = "a" type = "syslog" }`:                `"audit.sink.a.type" must be "file"`,
 		`sink "a" { path = "a" format = "text" }`:                `"audit.sink.a.format" must be "json"`,
 		`sink "a" { path = "a" delivery_guarantee = "always" }`:  `must be "best-effort" or "enforced"`,
@@ -51,8 +66,8 @@ func TestWrongAuditSinks(t *testing.T) {
 		`sink "a" { path = "a" rotate_duration = "1d" }`:         `audit.sink.a.rotate_duration`,
 		`sink "a" { path = "a" } sink "b" { path = "./a" }`:      `have the same path`,
 		`sink "a" { path = "a" } sink "a" { path = "b" }`:        `audit.sink`,
-		`filter "a" { }`:      `unknown key "audit.filter"`,
-		`sink { path = "a" }`: `audit.sink`,
+		`filter "a" { }`:                                         `unknown key "audit.filter"`,
+		`sink { path = "a" }`:                                    `audit.sink`,
 	} {
 		if _, err := loadText(t, "a.hcl", "audit { enabled = true "+sink+" }"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", sink, err, want)
@@ -71,7 +86,7 @@ func withSink(t *testing.T, path string) *Config {
 
 func TestAuditSinksAreTried(t *testing.T) {
 	dir := t.TempDir()
-	for path, opens := range map[string]bool{filepath.Join(dir, "a.json"): true, "/dev/stdout": true, dir: false, filepath.Join(dir, "no", "a.json"): false} {
+	for path, opens := range map[string]bool{filepath.Join(dir, "a.json"): true, "/dev/stdout": true, dir: false, filepath.Join(dir, "new", "a.json"): true} {
 		if errs := checkAuditSinks(withSink(t, path)); (len(errs) == 0) != opens {
 			t.Errorf("%s: %v", path, errs)
 		}

@@ -2,31 +2,25 @@ package config
 
 import "time"
 
-// minCertificateTTL is the shortest life of a certificate. Agents renew theirs at half of it,
-// and new certificates begin some minutes in the past.
+// minCertificateTTL is the shortest lifetime of a certificate. Agents renew at half of the lifetime, and new
+// certificates are backdated by some minutes.
 const minCertificateTTL = time.Hour
 
 // authority reads the settings of the cluster's CA from the stanzas "authority" and
 // "connect". The other keys of "connect" are for a service mesh, which Lictor does not have.
 func (b *builder) authority(a *Authority) {
-	const clusterID, ttl = "connect.ca_config.cluster_id", "authority.certificate_ttl"
-	a.Off = !b.boolean("connect.enabled", true) && !b.boolean("auto_encrypt.allow_tls", false) && !b.boolean("auto_config.authorization.enabled", false)
+	const ttl = "authority.certificate_ttl"
+	// connect.enabled = false turns the CA off, unless auto_encrypt or auto_config needs the CA for the certificates of client
+	// agents.
+	a.Off = !b.boolean("connect.enabled", true) && !b.boolean("auto_encrypt.allow_tls", false) &&
+		!b.boolean("auto_config.authorization.enabled", false)
 	if a.CertificateTTL < minCertificateTTL {
 		b.errorf("%s must be 1h or more", b.keyAt(ttl))
 	}
 	if b.boolean("connect.enabled", false) {
 		b.warnf("%s: Lictor has no service mesh yet; this setting only gives the cluster a CA", b.keyAt("connect.enabled"))
 	}
-	if a.ClusterID != "" && !isDNSLabel(a.ClusterID) {
-		b.errorf("%s must be a UUID, or another name that can be part of a DNS name", b.keyAt(clusterID))
-	}
-	if ca := b.tree.get("connect.ca_config"); ca != nil {
-		for _, key := range ca.keys {
-			if key != "cluster_id" {
-				b.warnf("%s has no effect yet", b.keyAt("connect.ca_config."+key))
-			}
-		}
-	}
+	b.caConfig(a)
 }
 
 // member reads how this agent becomes a member of a cluster that issues certificates.
@@ -47,18 +41,23 @@ func (b *builder) member(c *Config) Member {
 		b.errorf("%s needs \"server\" (flag -server), because a server founds the cluster", b.keyAt(enabled))
 	}
 	if m.Found && c.Server.Authority.Off {
-		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them", b.keyAt(enabled))
+		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them",
+			b.keyAt(enabled))
 	}
 	switch {
 	case b.dev && m.HasToken():
 		b.errorf("%s cannot be used with -dev; use the flag -join-token-file", b.keyAt("join_token_file"))
 	case b.sources.devMember && c.Node.Server:
-		b.errorf("%s cannot be used with -dev and a join token, which make a client agent; for another server, use -data-dir in place of -dev", b.keyAt("server"))
+		b.errorf("%s cannot be used with -dev and a join token, which make a client agent; "+
+			"for another server, use -data-dir in place of -dev",
+			b.keyAt("server"))
 	case b.dev && m.Found:
 		b.warnf("%s has no effect with -dev, which encrypts without it", b.keyAt(enabled))
 		m.Found = false
 	case m.File == "" && m.HasToken() && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
-		b.machineErrorf("there is a join token, but \"retry_join\" is not set; set it, or the flag -retry-join, to the address of a server of the cluster")
+		b.machineErrorf(
+			"there is a join token, but \"retry_join\" is not set; set it, or the flag -retry-join, " +
+				"to the address of a server of the cluster")
 	}
 	return m
 }

@@ -10,6 +10,7 @@ import (
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/issuer"
 	"lictor/agent/config/discover"
+	"lictor/tlsutil"
 )
 
 // AutoConfig has the settings of auto_config: a client agent sends a token to the servers, and
@@ -21,20 +22,27 @@ type AutoConfig struct {
 	Servers      []string // addresses of servers, perhaps with a port for RPC
 	CloudServers []*discover.Query
 	// DNSNames and IPs are additional names for the certificate.
-	DNSNames []string `key:"auto_config.dns_sans"`
+	DNSNames []string
 	IPs      []net.IP
 	// Authorization says which tokens this server accepts. It is nil if it accepts none.
 	Authorization *introtoken.Config
 }
 
 // HasToken reports whether this agent can ask for its configuration.
-func (a AutoConfig) HasToken() bool { return a.Enabled && (!a.Token.Empty() || a.TokenFile != "") }
+func (a AutoConfig) HasToken() bool {
+	given := !a.Token.Empty() || a.TokenFile != ""
+	return a.Enabled && given
+}
 
+// autoConfig completes c.AutoConfig, and checks that the other settings fit it. If auto_config is enabled, it also changes the
+// TLS settings of internal RPC: the agent always verifies the servers, and an agent that is already a member verifies them
+// with the cluster's CA.
 func (b *builder) autoConfig(c *Config) {
 	const enabled = "auto_config.enabled"
 	a := &c.AutoConfig
-	a.IPs, a.Authorization = b.ipList("auto_config.ip_sans"), b.authorization(c)
-	if !b.sources.introToken.Empty() {
+	a.DNSNames, a.IPs = b.nameList("auto_config.dns_sans"), b.ipList("auto_config.ip_sans")
+	a.Authorization = b.authorization(c)
+	if !b.sources.introToken.Empty() { // the token from the environment takes precedence
 		a.Token = b.sources.introToken
 	}
 	if !a.Enabled {
@@ -42,26 +50,32 @@ func (b *builder) autoConfig(c *Config) {
 	}
 	a.Servers, a.CloudServers = b.joinAddrs("auto_config.server_addresses")
 	rpc := &c.TLS.InternalRPC
-	rpc.VerifyOutgoing = true // as in Consul
+	rpc.VerifyOutgoing = true // as in Consul, auto_config implies verify_outgoing
+	isMember := c.Member.File != ""
 	switch {
 	case c.Node.Server:
 		b.errorf("%s is for client agents only", b.keyAt(enabled))
 	case c.Member.HasToken():
 		b.errorf("%s cannot be used together with a join token: remove one of them", b.keyAt(enabled))
 	case cmp.Or(rpc.CAFile, rpc.CAPath) == "":
-		b.errorf("%s needs \"ca_file\", the CA of the servers: without it, this agent would send its token to everybody who answers", b.keyAt(enabled))
-	case c.Member.File != "":
-		// The CA of the servers is only for the first contact. The file of the membership has it
-		// too, and changes when the cluster changes its CA.
+		b.errorf("%s needs \"ca_file\", the CA of the servers: without it, this agent would send its token to everybody who answers",
+			b.keyAt(enabled))
+	case isMember:
+		// This case is no mistake. A member needs neither the token nor the addresses that the next two cases ask for.
+		// The configured CA is only for the first contact: a member uses the CA in its membership directory, which
+		// follows the cluster's CA rotations.
 		rpc.CAFile, rpc.CAPath = filepath.Join(filepath.Dir(c.Member.File), "roots.pem"), ""
 	case !a.HasToken():
-		b.machineErrorf("%s needs a token: set \"auto_config.intro_token_file\", \"auto_config.intro_token\" or the environment variable CONSUL_INTRO_TOKEN", b.keyAt(enabled))
+		b.machineErrorf("%s needs a token: set \"auto_config.intro_token_file\", "+
+			"\"auto_config.intro_token\" or the environment variable CONSUL_INTRO_TOKEN",
+			b.keyAt(enabled))
 	case len(a.Servers)+len(a.CloudServers)+len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
 		b.machineErrorf("%s needs \"auto_config.server_addresses\", the addresses of the servers", b.keyAt(enabled))
 	}
 }
 
-// authorization reads which tokens this server accepts.
+// authorization returns the settings with which this server verifies the tokens of auto_config, or nil if it accepts no such
+// tokens. It warns about settings that would let more agents join than the operator may expect.
 func (b *builder) authorization(c *Config) *introtoken.Config {
 	const enabled, static = "auto_config.authorization.enabled", "auto_config.authorization.static"
 	if !b.boolean(enabled, false) {
@@ -74,9 +88,11 @@ func (b *builder) authorization(c *Config) *introtoken.Config {
 			PublicKeys: list("jwt_validation_pub_keys"), JWKSURL: text("jwks_url"), JWKSCACert: text("jwks_ca_cert"),
 			DiscoveryURL: text("oidc_discovery_url"), DiscoveryCACert: text("oidc_discovery_ca_cert"),
 			Issuer: text("bound_issuer"), Audiences: list("bound_audiences"), Algorithms: list("jwt_supported_algs"),
-			ExpirationLeeway: b.leeway(static + ".expiration_leeway"), NotBeforeLeeway: b.leeway(static + ".not_before_leeway"), ClockSkewLeeway: b.leeway(static + ".clock_skew_leeway"),
+			ExpirationLeeway: b.leeway(static + ".expiration_leeway"), NotBeforeLeeway: b.leeway(static + ".not_before_leeway"),
+			ClockSkewLeeway: b.leeway(static + ".clock_skew_leeway"),
 		},
-		Claims: b.dict(static + ".claim_mappings"), ListClaims: b.dict(static + ".list_claim_mappings"), Assertions: list("claim_assertions"),
+		Claims: b.dict(static + ".claim_mappings"), ListClaims: b.dict(static + ".list_claim_mappings"),
+		Assertions: list("claim_assertions"),
 	}
 	if !c.Node.Server {
 		b.errorf("%s is for servers only", b.keyAt(enabled))
@@ -88,17 +104,22 @@ func (b *builder) authorization(c *Config) *introtoken.Config {
 		}
 	}
 	if !b.boolean(static+".allow_reuse", true) {
-		b.errorf("%s is false, but agents can use a token until it expires; remove the key, and let the issuer make tokens that are valid for minutes", b.keyAt(static+".allow_reuse"))
+		b.errorf("%s is false, but agents can use a token until it expires; "+
+			"remove the key, and let the issuer make tokens that are valid for minutes",
+			b.keyAt(static+".allow_reuse"))
 	}
-	remote := cmp.Or(a.JWKSURL, a.DiscoveryURL)
-	if strings.HasPrefix(remote, "http://") {
-		b.warnf("%s: the keys come from %.200s, without TLS: who controls the network on the way can let any agent join", b.keyAt(static), remote)
+	keysURL := cmp.Or(a.JWKSURL, a.DiscoveryURL)
+	if strings.HasPrefix(keysURL, "http://") {
+		b.warnf("%s: the keys come from %.200s, without TLS: who controls the network on the way can let any agent join",
+			b.keyAt(static), keysURL)
 	}
 	switch {
-	case remote != "" && len(a.Audiences)+len(a.Assertions) == 0:
-		b.warnf("%s: every token of this issuer lets an agent join, also those for other programs; set \"bound_audiences\"", b.keyAt(static))
+	case keysURL != "" && len(a.Audiences)+len(a.Assertions) == 0:
+		b.warnf("%s: every token of this issuer lets an agent join, also those for other programs; set \"bound_audiences\"",
+			b.keyAt(static))
 	case !a.BindsNode():
-		b.warnf("%s: a token is good for any node name, because no entry of \"claim_assertions\" compares a claim with ${node}", b.keyAt(static))
+		b.warnf("%s: a token is good for any node name, because no entry of \"claim_assertions\" compares a claim with ${node}",
+			b.keyAt(static))
 	}
 	if !b.dev && c.TLS.InternalRPC.CertFile == "" && !c.Member.Wanted() {
 		b.warnf("%s has no effect, because this server has no certificate: set \"cert_file\" and \"key_file\"", b.keyAt(enabled))
@@ -121,7 +142,7 @@ func (b *builder) leeway(key string) time.Duration {
 	return d
 }
 
-// ipList returns the IP addresses at key, and warns about entries that are none.
+// ipList returns the IP addresses at key, and warns about entries that are not IP addresses.
 func (b *builder) ipList(key string) (ips []net.IP) {
 	for i, text := range b.list(key) {
 		if ip := net.ParseIP(text); ip != nil {
@@ -131,4 +152,17 @@ func (b *builder) ipList(key string) (ips []net.IP) {
 		}
 	}
 	return ips
+}
+
+// nameList returns the DNS names at key, without a final dot. It warns about entries that no certificate can have.
+func (b *builder) nameList(key string) (names []string) {
+	for i, text := range b.list(key) {
+		name := strings.TrimSuffix(text, ".")
+		if tlsutil.IsDNSName(strings.TrimPrefix(name, "*.")) {
+			names = append(names, name)
+		} else {
+			b.warnf("%s is not a DNS name, and is left out", b.tree.get(key).itemAt(key, i))
+		}
+	}
+	return names
 }

@@ -2,9 +2,11 @@ package config
 
 import (
 	"crypto/fips140"
+	"io"
 	"net/netip"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,12 +17,15 @@ import (
 type Backup struct {
 	Interval  time.Duration
 	Keep      int
-	EncryptTo string
+	EncryptTo string // public keys of age, one on each line
 
 	Path string
 
 	Bucket, Endpoint, Region string
 	Prefix                   string // "", or it ends with a slash
+	AddressingStyle          string // "", "path" or "virtual"
+
+	ServerSideEncryption, KMSKeyID, ACL string
 }
 
 func (b *builder) backup() (c Backup) {
@@ -32,8 +37,13 @@ func (b *builder) backup() (c Backup) {
 		return c
 	}
 	c = Backup{
-		Interval: time.Hour, Keep: 30, EncryptTo: strings.TrimSpace(b.str("backup.encrypt_to")), Path: b.str("backup.path"),
+		Interval: time.Hour, Keep: 30, EncryptTo: b.recipients(), Path: b.str("backup.path"),
 		Bucket: b.str("backup.s3.bucket"), Endpoint: b.str("backup.s3.endpoint"), Region: b.str("backup.s3.region"),
+		AddressingStyle: b.str("backup.s3.addressing_style"), ACL: b.str("backup.s3.acl"),
+		ServerSideEncryption: b.str("backup.s3.server_side_encryption"), KMSKeyID: b.str("backup.s3.kms_key_id"),
+	}
+	if c.KMSKeyID != "" && c.ServerSideEncryption == "" {
+		c.ServerSideEncryption = "aws:kms"
 	}
 	if prefix := strings.Trim(b.str("backup.s3.prefix"), "/"); prefix != "" {
 		c.Prefix = prefix + "/"
@@ -44,7 +54,8 @@ func (b *builder) backup() (c Backup) {
 	return c
 }
 
-// checkBackup quotes no value, because people write secrets into the wrong key.
+// checkBackup validates the backup settings. Its errors quote no value, because a secret may have been written into the
+// wrong key.
 func (b *builder) checkBackup(c Backup) {
 	refuse := func(key, why string) { b.errorf("%s: %s", b.keyAt(key), why) }
 	if c.Interval < time.Second {
@@ -63,20 +74,66 @@ func (b *builder) checkBackup(c Backup) {
 	case strings.ContainsAny(c.Bucket, "/ "):
 		refuse("backup.s3.bucket", "must be only the name of the bucket: the address goes to endpoint, and a folder to prefix")
 	}
+	if !slices.Contains([]string{"", "path", "virtual"}, c.AddressingStyle) {
+		refuse("backup.s3.addressing_style", `must be "path" or "virtual"`)
+	}
+	if !slices.Contains([]string{"", "AES256", "aws:kms", "aws:kms:dsse"}, c.ServerSideEncryption) {
+		refuse("backup.s3.server_side_encryption", `must be "AES256", "aws:kms" or "aws:kms:dsse"`)
+	}
+	if c.KMSKeyID != "" && c.ServerSideEncryption == "AES256" {
+		refuse("backup.s3.kms_key_id", `needs server_side_encryption = "aws:kms"`)
+	}
+	// The other S3 ACLs would let outsiders read the backups, which have the secrets of all tokens.
+	if !slices.Contains([]string{"", "private", "bucket-owner-read", "bucket-owner-full-control"}, c.ACL) {
+		refuse("backup.s3.acl", `must be "private", "bucket-owner-read" or "bucket-owner-full-control"`)
+	}
 	if c.Endpoint != "" {
 		u, err := url.Parse(c.Endpoint)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
+		if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" ||
+			u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 			refuse("backup.s3.endpoint", `must be a URL such as "https://s3.example.com", without credentials`)
-		} else if ip, _ := netip.ParseAddr(u.Hostname()); u.Scheme == "http" && c.EncryptTo == "" && !ip.IsLoopback() && u.Hostname() != "localhost" {
-			b.warnf("%s: the backups, with all keys and tokens, cross the network in plaintext: use https, or set backup.encrypt_to", b.keyAt("backup.s3.endpoint"))
+		} else if u.Scheme == "http" && c.EncryptTo == "" && !isLoopbackHost(u.Hostname()) {
+			b.warnf("%s: the backups, with all keys and tokens, cross the network in plaintext: use https, or set backup.encrypt_to",
+				b.keyAt("backup.s3.endpoint"))
 		}
 	}
-	if !b.isSet("backup.encrypt_to") {
-		return
+}
+
+func isLoopbackHost(host string) bool {
+	ip, _ := netip.ParseAddr(host)
+	return ip.IsLoopback() || host == "localhost"
+}
+
+// recipients returns the public keys in backup.encrypt_to, one on each line. It quotes no value, which may be a private key.
+func (b *builder) recipients() string {
+	const key = "backup.encrypt_to"
+	n := b.tree.get(key)
+	if n == nil {
+		return ""
 	}
 	if fips140.Enabled() {
-		refuse("backup.encrypt_to", "age uses algorithms that FIPS 140-3 mode excludes: let the bucket or the disk encrypt the backups")
-	} else if keys, err := age.ParseRecipients(strings.NewReader(c.EncryptTo)); err != nil || len(keys) != 1 {
-		refuse("backup.encrypt_to", `must be one public key of age, which begins with "age1". To get it: age-keygen -y KEY-FILE`)
+		b.errorf("%s: age uses algorithms that FIPS 140-3 mode excludes: let the bucket or the disk encrypt the backups", b.keyAt(key))
+		return ""
 	}
+	var lines []string
+	var all []age.Recipient
+	for i, item := range n.items() {
+		text := strings.TrimSpace(item.str)
+		recipients, err := age.ParseRecipients(strings.NewReader(text))
+		if err != nil {
+			at := b.keyAt(key)
+			if n.kind == listNode {
+				at = n.itemAt(key, i)
+			}
+			b.errorf(`%s: must be a public key of age, which begins with "age1", or a list of such keys. To get one: age-keygen -y KEY-FILE`,
+				at)
+			return ""
+		}
+		lines, all = append(lines, text), append(all, recipients...)
+	}
+	// age refuses a mixture of key types, because a classical key would defeat the post-quantum protection.
+	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(all) > 0 {
+		b.errorf(`%s: age cannot encrypt to these keys; either all of them must be post-quantum keys ("age1pq1..."), or none`, b.keyAt(key))
+	}
+	return strings.Join(lines, "\n")
 }

@@ -33,7 +33,9 @@ func (b *builder) dns(d *dns.Settings, listeners []string) {
 func (b *builder) warnOpenResolver(listeners []string) {
 	for _, l := range listeners {
 		if at, err := netip.ParseAddrPort(l); err == nil && !at.Addr().IsLoopback() {
-			b.warnf("%s: everyone who can reach DNS on %s can look up any name there; restrict access with a firewall, or set \"addresses.dns\" to a loopback address", b.keyAt("recursors"), l)
+			b.warnf("%s: everyone who can reach DNS on %s can look up any name there; "+
+				"restrict access with a firewall, or set \"addresses.dns\" to a loopback address",
+				b.keyAt("recursors"), l)
 			return
 		}
 	}
@@ -71,14 +73,7 @@ func (b *builder) recursors() []netip.AddrPort {
 			return err
 		}
 		for _, word := range words {
-			at, err := netip.ParseAddrPort(word)
-			if err != nil {
-				var a netip.Addr
-				a, err = parseAddr(word)
-				at = netip.AddrPortFrom(a, portDNS)
-			}
-			at = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
-			switch {
+			switch at, err := parseRecursor(word); {
 			case err != nil:
 				return errors.New("must be an IP address, with or without a port")
 			case at.Addr().IsUnspecified() || at.Port() == 0:
@@ -90,4 +85,15 @@ func (b *builder) recursors() []netip.AddrPort {
 		return nil
 	})
 	return out
+}
+
+// parseRecursor parses an IP address with or without a port.
+func parseRecursor(word string) (netip.AddrPort, error) {
+	at, err := netip.ParseAddrPort(word)
+	if err != nil {
+		var a netip.Addr
+		a, err = parseAddr(word)
+		at = netip.AddrPortFrom(a, portDNS)
+	}
+	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), err
 }

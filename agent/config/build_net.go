@@ -36,7 +36,8 @@ func parseAddr(text string) (netip.Addr, error) {
 	return a.Unmap(), nil
 }
 
-// words evaluates the value of key. It adds an error if the value is a wrong template.
+// words returns the addresses in the value of key, which may be an address template. It adds an error if the template cannot
+// be evaluated.
 func (b *builder) words(key string) []string {
 	words, err := expandAddr(b.str(key))
 	if err != nil {
@@ -118,6 +119,13 @@ func (b *builder) joinAddrs(key string) (addrs []string, clouds []*discover.Quer
 		if err != nil {
 			return fmt.Errorf("cloud auto-join: %w", err)
 		}
+		warnings, err := q.Check()
+		if err != nil {
+			return fmt.Errorf("cloud auto-join: %w", err)
+		}
+		for _, w := range warnings {
+			b.warnf("%s: key \"%s[%d]\": cloud auto-join: %s", item.place, key, item.index, w)
+		}
 		clouds = append(clouds, q)
 		return nil
 	})
@@ -130,6 +138,7 @@ const httpsPort = 8501
 // onlyHTTPS is the value of Member.API if agents serve plain HTTP only to their own machine.
 const onlyHTTPS = "only-https"
 
+// ports returns the ports, with -1 for each port that is turned off.
 func (b *builder) ports() Ports {
 	port := func(name string) int {
 		n := b.num("ports." + name)
@@ -145,6 +154,7 @@ func (b *builder) ports() Ports {
 		DNS: port("dns"), HTTP: port("http"), HTTPS: port("https"), RPC: port("rpc"),
 		SerfLAN: port("serf_lan"), SerfWAN: port("serf_wan"), Server: port("server"),
 	}
+	// If the cluster has decided on HTTPS for the API (lictor secure), the user's files cannot turn that port off.
 	if b.joining.API != "" && p.HTTPS < 0 {
 		if b.configured("ports.https") {
 			b.outdated = append(b.outdated, b.keyAt("ports.https")+" turns HTTPS off: set a port, or remove it")
@@ -170,6 +180,7 @@ func (b *builder) network(n *Network) {
 			b.errorf("%s must be an octal mode such as 0600", b.keyAt("unix_sockets.mode"))
 		}
 	}
+	// A template for another machine may find no address here. Any address will do to check the remaining settings.
 	if !n.Bind.IsValid() && b.env.elsewhere {
 		n.Bind = netip.IPv4Unspecified()
 	}
@@ -196,16 +207,20 @@ func (b *builder) network(n *Network) {
 	b.tagAddrs(n, "wan", "advertise_addr_wan", n.AdvertiseWAN)
 }
 
-// tagAddrs fills in the tagged address lan or wan, and those with _ipv4 and _ipv6. addr is the value of key.
+// tagAddrs sets the tagged address name ("lan" or "wan") to addr, which is the advertised address at key. It also sets
+// name_ipv4 and name_ipv6: to the value of key_ipv4 or key_ipv6, or else to addr if addr has that IP version.
 func (b *builder) tagAddrs(n *Network, name, key string, addr netip.Addr) {
 	if addr.IsValid() {
 		n.TaggedAddrs[name] = addr.String()
 	}
 	for version, fits := range map[string]func(netip.Addr) bool{"IPv4": netip.Addr.Is4, "IPv6": netip.Addr.Is6} {
-		suffix, before := "_"+strings.ToLower(version), len(b.errs)
+		suffix, errsBefore := "_"+strings.ToLower(version), len(b.errs)
 		a := b.advertised(key+suffix, func() netip.Addr { return netip.Addr{} })
-		if len(b.errs) > before || a.IsValid() && (!fits(a) || a.IsUnspecified()) {
-			b.errs, a = b.errs[:before], netip.Addr{}
+		usable := fits(a) && !a.IsUnspecified()
+		wrongAddress := a.IsValid() && !usable
+		if len(b.errs) > errsBefore || wrongAddress {
+			// The agent can run without this address, so one fault replaces the errors that advertised has added.
+			b.errs, a = b.errs[:errsBefore], netip.Addr{}
 			b.fault(key+suffix, "must be an %s address that other agents can connect to", version)
 		}
 		if a = cmp.Or(a, addr); fits(a) {
@@ -230,7 +245,10 @@ func (b *builder) detect(bind netip.Addr) netip.Addr {
 		return netip.Addr{}
 	}
 	kind, loopback := "private IPv4", localhost
-	fits := func(a netip.Addr) bool { return a.Is4() && (a.IsPrivate() || sharedRange.Contains(a)) }
+	fits := func(a netip.Addr) bool {
+		private := a.IsPrivate() || sharedRange.Contains(a)
+		return a.Is4() && private
+	}
 	if bind.Is6() {
 		kind, loopback = "public IPv6", netip.IPv6Loopback()
 		fits = func(a netip.Addr) bool { return a.Is6() && a.IsGlobalUnicast() && !a.IsPrivate() }
@@ -241,7 +259,9 @@ func (b *builder) detect(bind netip.Addr) netip.Addr {
 		if fits(a) && !slices.Contains(found, a) {
 			found = append(found, a)
 		}
-		noNetwork = noNetwork && (a.Is4() != bind.Is4() || a.IsLoopback() || a.IsLinkLocalUnicast())
+		if a.Is4() == bind.Is4() && !a.IsLoopback() && !a.IsLinkLocalUnicast() {
+			noNetwork = false
+		}
 	}
 	switch {
 	case len(found) == 1:
@@ -249,14 +269,18 @@ func (b *builder) detect(bind netip.Addr) netip.Addr {
 	case noNetwork:
 		return loopback
 	case len(found) == 0:
-		b.machineErrorf("%s is %s, and this machine has no %s address to advertise; set \"advertise_addr\" or \"bind_addr\" to the address that other agents connect to", b.keyAt("bind_addr"), bind, kind)
+		b.machineErrorf("%s is %s, and this machine has no %s address to advertise; "+
+			"set \"advertise_addr\" or \"bind_addr\" to the address that other agents connect to",
+			b.keyAt("bind_addr"), bind, kind)
 	default:
-		b.machineErrorf("%s is %s, and this machine has several %s addresses (%s); set \"advertise_addr\" or \"bind_addr\" to the one that other agents connect to", b.keyAt("bind_addr"), bind, kind, joinAddr(found))
+		b.machineErrorf("%s is %s, and this machine has several %s addresses (%s); "+
+			"set \"advertise_addr\" or \"bind_addr\" to the one that other agents connect to",
+			b.keyAt("bind_addr"), bind, kind, addrListText(found))
 	}
 	return netip.Addr{}
 }
 
-func joinAddr(list []netip.Addr) string {
+func addrListText(list []netip.Addr) string {
 	words := make([]string, len(list))
 	for i, a := range list {
 		words[i] = a.String()
@@ -264,8 +288,8 @@ func joinAddr(list []netip.Addr) string {
 	return strings.Join(words, ", ")
 }
 
-// addrs parses the words of key. It leaves out those that are no addresses, but if no word is one,
-// it adds an error.
+// addrs parses the words of key as IP addresses. An invalid word is a fault and is skipped. If no word is valid, each
+// is an error.
 func (b *builder) addrs(key string, words []string) []netip.Addr {
 	var out []netip.Addr
 	var wrong []error
@@ -281,7 +305,7 @@ func (b *builder) addrs(key string, words []string) []netip.Addr {
 		if len(out) == 0 {
 			b.errorf("%w", err)
 		} else {
-			b.faultf("%w; the agent runs without it", err)
+			b.faultf(runsWithout, "%w", err)
 		}
 	}
 	return out
@@ -292,10 +316,12 @@ func (b *builder) clientAddrs() []netip.Addr {
 	if len(out) == 0 {
 		b.warnf("%s has no address: the API, DNS and the local RPC are off, except where \"addresses\" sets one", b.keyAt("client_addr"))
 	}
-	b.resolved["client_addr"] = joinAddr(out)
+	b.resolved["client_addr"] = addrListText(out)
 	return out
 }
 
+// listeners returns the addresses of the HTTP and HTTPS API, DNS and the local RPC. HTTPS is off if it has no certificate. The
+// local RPC may listen beyond loopback only with rpc_auth_key.
 func (b *builder) listeners(c *Config) Listeners {
 	var l Listeners
 	l.HTTP = b.listen("http", c.Ports.HTTP, c.Network.Client)
@@ -303,7 +329,7 @@ func (b *builder) listeners(c *Config) Listeners {
 		l.HTTP = b.onlyLocal(l.HTTP, c.Ports.HTTP)
 	}
 	l.HTTPS = b.listen("https", c.Ports.HTTPS, c.Network.Client)
-	if len(l.HTTPS) > 0 && !b.dev && c.TLS.HTTPS.CertFile == "" && c.TLS.HTTPS.KeyFile == "" {
+	if len(l.HTTPS) > 0 && !b.hasHTTPSCertificate(c) {
 		b.warnf("%s: HTTPS is off, because it has no certificate; set \"cert_file\" and \"key_file\"", b.keyAt("ports.https"))
 		l.HTTPS = nil
 	}
@@ -319,15 +345,23 @@ func (b *builder) listeners(c *Config) Listeners {
 	if c.HTTP.RPCAuthKey.Empty() {
 		for _, addr := range l.RPC {
 			if ap, err := netip.ParseAddrPort(addr); err == nil && !ap.Addr().IsLoopback() {
-				b.errorf("%s: %s is not a loopback address; to let the local RPC listen there, set \"rpc_auth_key\"", b.keyAt("addresses.rpc"), ap.Addr())
+				b.errorf("%s: %s is not a loopback address; to let the local RPC listen there, set \"rpc_auth_key\"",
+					b.keyAt("addresses.rpc"), ap.Addr())
 			}
 		}
 	}
 	return l
 }
 
-// onlyLocal returns the addresses of plain HTTP that only this machine can reach. If there are none, it
-// returns one, because the command line and programs on this machine need it.
+// hasHTTPSCertificate reports whether the agent has a certificate for HTTPS by the time that it opens the port.
+func (b *builder) hasHTTPSCertificate(c *Config) bool {
+	inFiles := c.TLS.HTTPS.CertFile != "" || c.TLS.HTTPS.KeyFile != ""
+	fromAutoEncrypt := c.AutoEncrypt.TLS && c.TLS.InternalRPC.CertFile == ""
+	return b.dev || inFiles || fromAutoEncrypt || c.Member.Wanted()
+}
+
+// onlyLocal returns the plain HTTP addresses that only this machine can reach. If addrs has no such address, it
+// substitutes localhost, because the command line and local programs need plain HTTP.
 func (b *builder) onlyLocal(addrs []string, port int) []string {
 	local := slices.DeleteFunc(slices.Clone(addrs), func(text string) bool {
 		addr, err := netip.ParseAddrPort(text)
@@ -339,8 +373,8 @@ func (b *builder) onlyLocal(addrs []string, port int) []string {
 	return local
 }
 
-// listen returns the addresses of one interface: those in addresses.<name>, or unset if
-// that key is not set.
+// listen returns the addresses of one interface: those in addresses.<name>, or the addresses in unset if that key is not set.
+// If the port is turned off, it returns nil, even if there are unix sockets.
 func (b *builder) listen(name string, port int, unset []netip.Addr) (out []string) {
 	key, addrs := "addresses."+name, unset
 	if strings.TrimSpace(b.str(key)) != "" {
@@ -374,7 +408,7 @@ func (b *builder) listen(name string, port int, unset []netip.Addr) (out []strin
 
 // socket is one address on which the agent listens.
 type socket struct {
-	key  string         // of its port
+	key  string         // the configuration key of its port
 	addr netip.AddrPort // not valid for a unix socket
 	unix string
 }
@@ -412,8 +446,8 @@ func (s socket) clashes(o socket) bool {
 	return s.key != o.key && s.unix == o.unix && s.addr.Port() == o.addr.Port() && overlap(s.addr.Addr(), o.addr.Addr())
 }
 
-// checkListeners adds an error if two interfaces use the same port or unix socket. If the
-// local RPC is on only by default, it gives way.
+// checkListeners adds an error if two interfaces use the same port or unix socket. If the local RPC is enabled only by
+// default, its conflicting addresses are dropped instead.
 func (b *builder) checkListeners(c *Config) {
 	if all := c.sockets(); c.Listeners.RPCByDefault && !b.running {
 		c.Listeners.RPC = slices.DeleteFunc(c.Listeners.RPC, func(s string) bool {
@@ -439,5 +473,8 @@ func (b *builder) checkListeners(c *Config) {
 // The IPv6 address :: covers IPv4 too.
 func overlap(a, b netip.Addr) bool {
 	any6 := func(x netip.Addr) bool { return x.Is6() && x.IsUnspecified() }
-	return a == b || any6(a) || any6(b) || a.Is4() == b.Is4() && (a.IsUnspecified() || b.IsUnspecified())
+	if a.Is4() != b.Is4() {
+		return any6(a) || any6(b)
+	}
+	return a == b || a.IsUnspecified() || b.IsUnspecified()
 }

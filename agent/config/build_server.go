@@ -21,11 +21,13 @@ func (b *builder) raft(r *Raft, n Node) {
 	r.SnapshotThreshold = b.positiveNum("raft_snapshot_threshold")
 	r.TrailingLogs = b.positiveNum("raft_trailing_logs")
 	r.MinFreeDiskMB = max(b.num("raft_min_free_disk_mb"), 0)
-	r.Multiplier = b.positiveNum("performance.raft_multiplier")
+	r.Multiplier = b.num("performance.raft_multiplier")
 	if n.Server {
 		b.oneOf("raft_logstore.backend", "default", "boltdb", "wal")
-		if b.str("raft_logstore.backend") == "boltdb" {
-			b.warnf("%s: only a server that finds a raft.db of Consul uses it; a new one uses wal", b.keyAt("raft_logstore.backend"))
+		r.KeepBoltDB = b.str("raft_logstore.backend") == "boltdb"
+		if r.KeepBoltDB {
+			b.warnf("%s: a server that finds a raft.db of Consul keeps it, also after the takeover; a new one uses wal. "+
+				"Remove the key to let the log move to wal", b.keyAt("raft_logstore.backend"))
 		}
 	}
 }

@@ -23,14 +23,16 @@ func inDefinition(kind, name string, err error) error {
 	return fmt.Errorf("%s %.64q: %w", kind, name, err)
 }
 
-// What Consul runs with gives at most a warning, so that validate and a reload accept it. What Consul refuses is a
-// fault. In both cases a service stays if only one of its checks is wrong.
+// A definition that Consul accepts causes at most a warning, so that validate and a reload accept it. A definition that
+// Consul refuses is a fault. In both cases a service stays registered if only one of its checks is invalid.
 
-// services returns the services. f is their schema, or nil to keep the keys that have no effect in this agent.
+// services returns the services. If f is their schema, keys that have no effect in this agent (such as proxy) are left out. If
+// f is nil, these keys are kept, for a command that sends the services to the API.
 func (b *builder) services(h Health, f *field) []*registry.Service {
 	var out []*registry.Service
 	b.each("services", func(n *treeNode) error {
 		raw := n.raw(f).(map[string]any)
+		// The checks are parsed one by one below, so that an invalid check does not remove its service.
 		delete(raw, "checks")
 		delete(raw, "check")
 		s, err := registry.ParseService(raw)
@@ -38,7 +40,8 @@ func (b *builder) services(h Health, f *field) []*registry.Service {
 			return err
 		}
 		if ip, err := netip.ParseAddr(s.Address); err == nil && ip.IsUnspecified() {
-			b.warnf("%s: service %.64q has the address %s, to which nobody can connect; the agent registers the address of this node", n.place, s.Service, ip)
+			b.warnf("%s: service %.64q has the address %s, to which nobody can connect; the agent registers the address of this node",
+				n.place, s.Service, ip)
 			s.Address = ""
 		}
 		s.ID = b.usableID(n, s.ID, s.Service, checks.UsableServiceID)
@@ -75,7 +78,7 @@ func (b *builder) checks(h Health) []*checks.Definition {
 		d := b.healthCheck(n, h, fmt.Sprintf("check %.64q", name))
 		if name == "" {
 			d.Name = fmt.Sprintf("Service '%s' check", d.ServiceID)
-			b.faultf("%s: Missing check name; the agent calls it %.80q", n.place, d.Name)
+			b.faultf(fmt.Sprintf("calls it %.80q", d.Name), "%s: Missing check name", n.place)
 		}
 		d.ID = b.usableID(n, d.ID, d.Name, checks.UsableID)
 		d.ServiceID = checks.UsableServiceID(d.ServiceID)
@@ -85,11 +88,14 @@ func (b *builder) checks(h Health) []*checks.Definition {
 	return out
 }
 
-// healthCheck returns the check n, with a Fault if it is wrong. owner names it in messages.
+// healthCheck returns the definition of the check n. An invalid check is returned too, with the reason in its field Fault: the
+// agent keeps it critical, because its service would count as healthy without it. owner names the check or its service in
+// messages.
 func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Definition {
 	d, err := checks.Parse(n.raw(nil).(map[string]any))
-	if err != nil {
-		d = &checks.Definition{ID: n.stringAt("id"), Name: n.stringAt("name"), ServiceID: n.stringAt("service_id"), Token: n.stringAt("token")}
+	if err != nil { // keep what is needed to register the check as critical
+		d = &checks.Definition{ID: n.stringAt("id"), Name: n.stringAt("name"), ServiceID: n.stringAt("service_id"),
+			Token: n.stringAt("token")}
 	}
 	d.Source, d.Fault = checks.SourceLocal, n.fault
 	if !checks.ValidStatus(d.Status) { // Consul accepts any text in files
@@ -98,20 +104,21 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 	if err = cmp.Or(err, d.Validate()); err == nil && d.RunsPrograms() && !h.EnableLocalScripts {
 		err = errScriptsOff
 	}
-	switch flaw, kinds := d.ValidateTarget(), d.Kinds(); {
+	switch targetErr, kinds := d.ValidateTarget(), d.Kinds(); {
 	case d.Fault != "": // it was reported when the file was read
 	case err != nil:
 		d.Fault = err.Error()
-		b.faultf("%s: %s: %w%s", n.place, owner, err, staysCritical)
-	case flaw != nil:
-		b.warnf("%s: %s: %s%s", n.place, owner, flaw, staysCritical)
+		b.faultf(keepsCritical, "%s: %s: %w", n.place, owner, err)
+	case targetErr != nil:
+		b.warnf("%s: %s: %s; the agent %s", n.place, owner, targetErr, keepsCritical)
 	case len(kinds) > 1:
-		b.warnf("%s: %s: a check has the kinds %s, and only the first one runs; write a check for each", n.place, owner, strings.Join(kinds, " and "))
+		b.warnf("%s: %s: a check has the kinds %s, and only the first one runs; write a check for each",
+			n.place, owner, strings.Join(kinds, " and "))
 	}
 	return d
 }
 
-// usableID returns id, or another one if the catalog cannot have it. name is the default of id.
+// usableID returns id, or a substitute if the catalog does not allow it. name is the default of id.
 func (b *builder) usableID(n *treeNode, id, name string, replace func(string) string) string {
 	given := cmp.Or(id, name)
 	usable := replace(given)
@@ -123,13 +130,13 @@ func (b *builder) usableID(n *treeNode, id, name string, replace func(string) st
 }
 
 // warnOfSharedIDs warns about checks that replace another one.
-func (b *builder) warnOfSharedIDs(services []*registry.Service, alone []*checks.Definition) {
+func (b *builder) warnOfSharedIDs(services []*registry.Service, standalone []*checks.Definition) {
 	var ids []string
 	for _, s := range services {
 		_, ofService := s.IDs()
 		ids = append(ids, ofService...)
 	}
-	for _, d := range alone {
+	for _, d := range standalone {
 		ids = append(ids, cmp.Or(d.ID, d.Name))
 	}
 	seen := map[string]bool{}

@@ -57,9 +57,11 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	}
 	suites := from("tls_cipher_suites")
 	if text := b.str(suites); text != "" {
-		inherited := strings.HasPrefix(suites, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
+		// TLS 1.3 has no choice of cipher suites. That is worth no warning if only this protocol asks for TLS 1.3, because the
+		// suites in tls.defaults may be meant for the other protocol.
+		onlyInherited := strings.HasPrefix(suites, "tls.defaults.") && b.isSet(prefix+"tls_min_version")
 		switch {
-		case known == "TLSv1_3" && inherited:
+		case known == "TLSv1_3" && onlyInherited:
 		case known == "TLSv1_3":
 			b.warnOnce(suites, "%s has no effect with TLSv1_3", b.keyAt(suites))
 		default:
@@ -71,7 +73,7 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 	if s.Curves, err = tlsutil.ParseCurves(b.str(curves)); err == nil {
 		err = s.CheckCurves()
 	}
-	if err != nil { // a shorter list than the one that was meant could lack the post-quantum key exchange
+	if err != nil { // an error, because skipping an entry could drop the post-quantum key exchange
 		b.errorOnce(curves, "%s %w", b.keyAt(curves), err)
 	}
 	if (s.CertFile == "") != (s.KeyFile == "") {
@@ -79,7 +81,8 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 		if s.CertFile == "" {
 			set, missing = missing, set
 		}
-		if n := b.tree.get(set); n != nil && n.oldKey != "" { // name the old key too, as in the file
+		// If the user has written the old top-level key, name the missing key in its old form too.
+		if n := b.tree.get(set); n != nil && n.oldKey != "" {
 			missing = strings.TrimPrefix(missing, "tls.defaults.")
 		}
 		b.errorOnce(set, "%s is set, but \"%s\" is not", b.keyAt(set), missing)
@@ -96,8 +99,8 @@ func (b *builder) suites(key, text string) []string {
 			continue
 		}
 		if _, err := tlsutil.ParseCipherSuites([]string{name}); err != nil {
-			if b.first(key + name) {
-				b.faultf("%s: %.64q is not a supported cipher suite; the agent runs without it", b.keyAt(key), name)
+			if b.isFirstReport(key + name) {
+				b.faultf(runsWithout, "%s: %.64q is not a supported cipher suite", b.keyAt(key), name)
 			}
 			continue
 		}
@@ -114,8 +117,9 @@ func (b *builder) suites(key, text string) []string {
 // for.
 func (b *builder) checkTLS(c *Config) {
 	rpc, https := c.TLS.InternalRPC, c.TLS.HTTPS
-	need := func(on bool, protocol, setting string, ok bool, needed string) {
-		if !on || ok {
+	// need adds an error if a setting of a protocol is on, and the files that it needs are not set.
+	need := func(on bool, protocol, setting string, filesAreSet bool, needed string) {
+		if !on || filesAreSet {
 			return
 		}
 		key := "tls." + protocol + "." + setting
@@ -126,20 +130,48 @@ func (b *builder) checkTLS(c *Config) {
 	}
 	hasCA := rpc.CAFile != "" || rpc.CAPath != ""
 	const ca, cert = `"ca_file" or "ca_path"`, `"cert_file" and "key_file"`
-	if rpc.VerifyServerHostname {
-		need(true, "internal_rpc", "verify_server_hostname", hasCA, ca)
+	if rpc.VerifyServerHostname { // it implies verify_outgoing, so one error is enough
+		need(rpc.VerifyServerHostname, "internal_rpc", "verify_server_hostname", hasCA, ca)
 	} else {
 		need(rpc.VerifyOutgoing, "internal_rpc", "verify_outgoing", hasCA, ca)
 	}
 	need(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", hasCA, ca)
 	need(rpc.VerifyIncoming, "internal_rpc", "verify_incoming", rpc.CertFile != "", cert)
-	// Plaintext has no key exchange at all, so the setting would promise too much without these.
-	if key := "tls.internal_rpc.require_post_quantum"; rpc.RequirePostQuantum && !(rpc.VerifyOutgoing && (rpc.VerifyIncoming || !c.Node.Server)) {
-		b.errorOnce(key, "%s is true, so verify_outgoing must be true, and on servers verify_incoming, too: otherwise the agent would still accept plaintext", b.keyAt(key))
+	// A plaintext connection has no key exchange, so require_post_quantum needs the settings that rule plaintext out.
+	acceptsPlaintext := c.Node.Server && !rpc.VerifyIncoming
+	usesPlaintext := acceptsPlaintext || !rpc.VerifyOutgoing
+	if rpc.RequirePostQuantum && usesPlaintext {
+		const key = "tls.internal_rpc.require_post_quantum"
+		b.errorOnce(key, "%s is true, so verify_outgoing must be true, and on servers verify_incoming, too: "+
+			"otherwise the agent would still accept plaintext",
+			b.keyAt(key))
 	}
 	if len(c.Listeners.HTTPS) > 0 {
 		need(https.VerifyIncoming, "https", "verify_incoming", https.CAFile != "" || https.CAPath != "", ca)
 	}
+}
+
+// checkTLSForChecks warns if enable_agent_tls_for_checks is on, but the RPC settings that checks use have no files, or
+// lack a CA or certificate that HTTPS has.
+func (b *builder) checkTLSForChecks(c *Config) {
+	const key = "enable_agent_tls_for_checks"
+	if !c.Health.AgentTLS {
+		return
+	}
+	rpc, https := c.TLS.InternalRPC, c.TLS.HTTPS
+	hasCA := func(s tlsutil.Stanza) bool { return s.CAFile != "" || s.CAPath != "" }
+	var missing string
+	switch {
+	case !usesFiles(rpc):
+		missing = "no CA and no certificate"
+	case hasCA(https) && !hasCA(rpc):
+		missing = "no CA"
+	case https.CertFile != "" && rpc.CertFile == "":
+		missing = "no certificate"
+	default:
+		return
+	}
+	b.warnOnce(key, "%s finds %s: checks use those of tls.internal_rpc or tls.defaults, and not those of tls.https", b.keyAt(key), missing)
 }
 
 // TLSUtil returns the settings for package tlsutil. With -dev and with auto_encrypt.tls, the
@@ -154,7 +186,9 @@ func (c *Config) TLSUtil() tlsutil.Config {
 		Server:      c.Node.Server,
 		ServesHTTPS: len(c.Listeners.HTTPS) > 0,
 	}
-	if c.AutoEncrypt.TLS { // the certificate comes from the servers, and verify_incoming needs it
+	// verify_incoming needs a certificate, and with auto_encrypt.tls the agent gets its certificate only later, from the
+	// servers. So the setting stays on only for HTTPS with a certificate in a file.
+	if c.AutoEncrypt.TLS {
 		tc.InternalRPC.VerifyIncoming = false
 		tc.HTTPS.VerifyIncoming = tc.HTTPS.VerifyIncoming && tc.HTTPS.CertFile != ""
 	}

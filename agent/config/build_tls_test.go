@@ -53,3 +53,24 @@ func TestThresholds(t *testing.T) {
 		}
 	}
 }
+
+func TestChecksThatFindNoCertificate(t *testing.T) {
+	const ca, cert = `ca_file = "ca.pem" `, `cert_file = "cert.pem" key_file = "key.pem" `
+	for stanzas, want := range map[string]string{
+		"":                           "finds no CA and no certificate:",
+		"https { " + ca + cert + "}": "finds no CA and no certificate:",
+		"defaults { " + ca + "} https { " + cert + "}": "finds no certificate:",
+		"defaults { " + cert + "} https { " + ca + "}": "finds no CA:",
+		"defaults { " + ca + "}":                       "",
+		"defaults { " + ca + cert + "}":                "",
+	} {
+		c, err := loadText(t, "a.hcl", "enable_agent_tls_for_checks = true\ntls { "+stanzas+" }")
+		if err != nil {
+			t.Fatalf("%s: %v", stanzas, err)
+		}
+		got := strings.Join(c.Warnings, "\n")
+		if strings.Contains(got, "enable_agent_tls_for_checks") != (want != "") || !strings.Contains(got, want) {
+			t.Errorf("%s: the warnings are %q, want %q", stanzas, got, want)
+		}
+	}
+}

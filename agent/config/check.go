@@ -9,30 +9,49 @@ import (
 	"time"
 )
 
-// check reports whether n is a valid value for the key f, and adds an error if it is not. It
-// also checks everything below n, and removes what is null or invalid. silent turns off
-// warnings about keys that have no effect.
+// This file checks the keys and value types of one source against the schema, before the sources are merged. The
+// builder checks ranges and combinations of settings later.
+
+// check reports whether the caller should keep n as the value of the key f. It returns false for an invalid value, for which
+// it adds an error or a fault, and for null, which counts as not set. It converts n if the value only has another form, such
+// as "8500" for 8500. It also checks everything below n, and removes what is null or invalid. silent turns off warnings about
+// keys that have no effect.
 func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	if f.kind == kindObjectMap {
 		n.joinBlocks()
 	}
-	if f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" {
+	wantsObject := f.kind == kindObject || f.kind == kindMap || f.kind == kindObjectMap || f.name() == "header" || f.isCAConfig()
+	if wantsObject {
 		n.unwrap()
 	}
-	if n.kind == nullNode || n.kind == stringNode && n.str == "" && f.kind == kindDuration && f.inService() {
+	// An empty security setting is an error only if the key is Lictor's own, because files of Consul must still load.
+	if f.own && f.protects && !f.isBlock() && n.isEmpty() {
+		p.errorf("%s: key %q is empty; give it a value, or remove it", n.place, path)
+		return false
+	}
+	emptyServiceDuration := n.kind == stringNode && n.str == "" && f.kind == kindDuration && f.inService()
+	if n.kind == nullNode || emptyServiceDuration {
 		return false
 	}
 	if f.later {
-		if !silent && n.requests() {
+		if !silent && n.turnsSomethingOn() {
 			p.warnOnce(f.path, "%s: key %q has no effect yet", n.place, f.path)
 		}
-		return true // what is wrong in it has no effect either
+		p.noteUnknownKeys(f, n, path)
+		return true // other mistakes below this key have no effect either
 	}
 	silent = silent || f.quiet
 	want := kinds[f.kind]
-	if was := n.kind; n.convert(f.kind) {
-		p.faultf("%s: key %q wants %s, not %s; the agent reads it as one", n.place, path, want.wants, was)
+	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An octal mode is at
+	// most 511 in decimal, so a number of 600 or more was not converted this way.
+	if f.isFileMode() && n.kind == intNode && n.number < 600 {
+		p.errorf("%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
+		return false
 	}
+	if was := n.kind; n.convert(f.kind) {
+		p.faultf("reads it as one", "%s: key %q wants %s, not %s", n.place, path, want.wants, was)
+	}
+	// First check the type of n itself.
 	switch {
 	case f.kind == kindAny:
 		return true
@@ -45,24 +64,26 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	case f.kind == kindMap && n.blocks:
 		p.errorf("%s: key %q is written more than once in one file", n.place, path)
 		return false
-	case f.kind == kindInt && (n.kind == intNode || n.kind == floatNode && n.json):
+	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.json:
 		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
-			p.wrongf(f, "%s: key %q is out of range", n.place, path)
+			p.beyondRange(f, "%s: key %q is out of range", n.place, path)
 			return false
 		}
 		*n = *newInt(int64(n.number), n.place) // like Consul, which reads 8500.5 as 8500
-	case n.kind == want.node, n.kind == intNode && f.kind == kindFloat:
+	case n.kind == want.node, n.kind == intNode && f.kind == kindFloat: // the type is right
+	case f.kind == kindOneOrList && n.kind == stringNode: // the type is right
 	case f.isDefinition():
-		p.faultf("%s: key %q wants %s, not %s; the agent runs without it", n.place, path, want.wants, n.kind)
+		p.faultf(runsWithout, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	default:
 		p.wrongf(f, "%s: key %q wants %s, not %s", n.place, path, want.wants, n.kind)
 		return false
 	}
+	// Then check the content.
 	switch f.kind {
 	case kindDuration:
 		return p.checkDuration(f, n, path)
-	case kindList:
+	case kindList, kindOneOrList:
 		p.checkStrings(f, n, path)
 	case kindMap:
 		p.checkMap(f, n, path)
@@ -82,24 +103,25 @@ func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 	case err != nil:
 		p.wrongf(f, "%s: key %q wants %s", n.place, path, kinds[kindDuration].wants)
 	case d < 0 && !f.inService():
-		p.wrongf(f, "%s: key %q must not be negative", n.place, path)
+		p.beyondRange(f, "%s: key %q must not be negative", n.place, path)
 	default:
 		return true
 	}
 	return false
 }
 
-// checkItems checks a list of objects, and removes the definitions that are wrong. path names an item.
+// checkItems checks a list of objects. Errors in a service, a check or a watch become faults: an invalid check is kept as
+// critical, and other invalid definitions are removed. path returns the name of an item for messages.
 func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
 	var valid []*treeNode
 	for i, item := range n.list {
 		item.index = i
-		before := len(p.errs)
+		errsBefore := len(p.errs)
 		p.checkObject(f, item, path(i), silent)
 		if f.isCheck() && item.kind == objectNode {
-			p.disable(item, before)
+			p.keepCritical(item, errsBefore)
 		}
-		if !f.isDefinition() || !p.leaveOut(before) {
+		if !f.isDefinition() || !p.leaveOut(errsBefore) {
 			valid = append(valid, item)
 		}
 	}
@@ -112,8 +134,8 @@ var definitions = []string{"service", "services", "check", "checks", "watches"}
 // isDefinition reports whether f is a service, a check or a watch, or a list of them.
 func (f *field) isDefinition() bool { return slices.Contains(definitions, f.path) }
 
-// unwrap replaces a list of one object by that object, and an empty list by null. Tools write that for a block when
-// they convert HCL to JSON, and Consul reads it.
+// unwrap replaces a list of one object with that object, and an empty list with null. Tools that convert HCL to JSON
+// write blocks as such lists, and Consul accepts them.
 func (n *treeNode) unwrap() {
 	switch {
 	case n.kind != listNode:
@@ -124,8 +146,8 @@ func (n *treeNode) unwrap() {
 	}
 }
 
-// joinBlocks turns a list of objects into one object, if no key stands twice. Blocks with labels, such as
-// sink "a" {} sink "b" {}, are such a list.
+// joinBlocks turns a list of objects into one object, if no key appears twice. Blocks with labels, such as sink "a" {}
+// sink "b" {}, are parsed as such a list.
 func (n *treeNode) joinBlocks() {
 	if n.kind != listNode || len(n.list) < 2 {
 		return
@@ -142,8 +164,8 @@ func (n *treeNode) joinBlocks() {
 	*n = *joined
 }
 
-// convert changes the kind of n if n has the value that a key of the kind k wants, but in another
-// form: "8500" for 8500, or "a" for ["a"]. It reports whether it did. It does not convert secrets.
+// convert converts n to the kind k if n has a suitable value in another form: "8500" for 8500, or "a" for ["a"]. It
+// reports whether it converted n. It does not convert secrets.
 func (n *treeNode) convert(k valueKind) bool {
 	switch {
 	case n.kind == stringNode && k == kindBool:
@@ -152,9 +174,11 @@ func (n *treeNode) convert(k valueKind) bool {
 			return false
 		}
 		n.kind = boolNode
-	case n.kind == stringNode && (k == kindInt || k == kindFloat):
+	case n.kind == stringNode && k == kindInt, n.kind == stringNode && k == kindFloat:
 		number, err := strconv.ParseFloat(n.str, 64)
-		if err != nil || math.IsNaN(number) || k == kindInt && (number != math.Trunc(number) || math.Abs(number) > math.MaxInt32) {
+		fitsInt := number == math.Trunc(number) && math.Abs(number) <= math.MaxInt32
+		wrongInt := k == kindInt && !fitsInt
+		if err != nil || math.IsNaN(number) || wrongInt {
 			return false
 		}
 		n.kind, n.number, n.integer = floatNode, number, int64(number)
@@ -163,7 +187,7 @@ func (n *treeNode) convert(k valueKind) bool {
 		}
 	case n.kind == stringNode && k == kindList:
 		*n = *newList(n.place, newString(n.str, n.place))
-	case n.kind == intNode && (k == kindString || k == kindDuration && n.integer == 0):
+	case n.kind == intNode && k == kindString, n.kind == intNode && k == kindDuration && n.integer == 0:
 		n.kind, n.str = stringNode, strconv.FormatInt(n.integer, 10)
 	case n.kind == boolNode && k == kindString:
 		n.kind, n.str = stringNode, strconv.FormatBool(n.boolean)
@@ -173,11 +197,12 @@ func (n *treeNode) convert(k valueKind) bool {
 	return true
 }
 
-// checkStrings checks a list of strings, and removes from it what is no string.
+// checkStrings checks a list of strings, and removes the items that are not strings.
 func (p *problems) checkStrings(f *field, n *treeNode, path string) {
 	for i, item := range n.list {
 		item.index = i
-		if item.kind != stringNode && item.kind != nullNode {
+		skipped := item.kind == nullNode && !f.protects // in a protecting list, a skipped item could lift a restriction
+		if item.kind != stringNode && !skipped {
 			p.wrongItem(f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
 		}
 	}
@@ -198,7 +223,8 @@ func (p *problems) checkMap(f *field, n *treeNode, path string) {
 	}
 }
 
-// checkObject checks an object with known keys, and writes its keys in lower case.
+// checkObject checks an object with known keys. It rebuilds n with only the keys that the schema has and whose values are
+// valid, in lower case. It returns false if n is not an object.
 func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
 	if n.kind == listNode && n.blocks {
 		p.errorf("%s: key %q is written more than once in one file", n.place, path)
@@ -218,12 +244,14 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 		value, name := values[key], strings.ToLower(key)
 		child := f.children[name]
 		if child == nil && n.label {
-			p.errorf("%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"", value.place, prefix+key, path)
+			p.errorf("%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"",
+				value.place, prefix+key, path)
 			continue
 		}
 		if child == nil {
+			// unknownKey may recognize another spelling of a known key. That value is used, unless the key is set already.
 			name = p.unknownKey(f, value, prefix, key)
-			if child = f.children[name]; child == nil || n.obj[name] != nil { // the right spelling wins
+			if child = f.children[name]; child == nil || n.obj[name] != nil {
 				continue
 			}
 		}
@@ -231,8 +259,9 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 		if p.check(child, value, prefix+name, silent) {
 			n.set(name, value)
 		}
+		// Set these errors aside, because a later source may turn the audit log off: see judgeAudit.
 		if child.path == "audit.sink" {
-			p.audit, p.errs = append(p.audit, p.errs[first:]...), p.errs[:first]
+			p.auditErrs, p.errs = append(p.auditErrs, p.errs[first:]...), p.errs[:first]
 		}
 	}
 	return true

@@ -58,18 +58,20 @@ type Config struct {
 	Checks   []*checks.Definition
 	Watches  []*watches.Definition
 
-	// Faults are settings and definitions that are wrong, and that the agent runs without. Each
-	// names the file and the key, and says what the agent does instead.
+	// Faults are invalid settings and definitions that the agent runs without. Each names the file and the key, and
+	// says what the agent does instead.
 	Faults []string
 	// Warnings are other problems that did not make Load fail. Each names the file and the key.
 	// None contains the value of a secret.
 	Warnings []string
-	// Missing says what else an agent would need to start on this machine. Only LoadPaths sets it; for Load, these are errors.
+	// Missing lists what an agent would also need to start on this machine. Only LoadPaths sets it; Load returns these
+	// problems as errors.
 	Missing []string
-	// Outdated are lines in the user's files that say less than the cluster has decided (lictor
-	// secure), with what to write. They have no effect.
+	// Outdated lists the lines in the user's files that are weaker than the cluster's decision (lictor secure), each
+	// with the suggested change. These lines have no effect.
 	Outdated []string
 
+	faults   []fault          // the faults whose texts are in Faults
 	settings map[string]value // by key, for Diff and DebugMap
 	builder  *builder         // built this Config; Reloaded uses it again
 }
@@ -164,10 +166,10 @@ type Join struct {
 // Member says how this agent becomes a member of a cluster that issues the certificates of
 // its agents. An agent that is a member already needs none of it.
 type Member struct {
-	File      string // has the settings that the agent got from its cluster; "" if it is no member
-	Step      string // that the cluster has decided with lictor secure; "" if it has decided none
-	API       string // what it has decided about the HTTP API: https, only-https, or "" for nothing
-	Found     bool   // authority.enabled: found a new cluster
+	File      string // the file with the settings from the cluster; "" if the agent is not a member
+	Step      string // the step that the cluster decided with lictor secure; "" for none
+	API       string // the cluster's decision for the HTTP API: https, only-https, or "" for none
+	Found     bool   // authority.enabled: create a new cluster
 	Introduce bool   // auto_config.enabled: join with the token in Config.AutoConfig
 	Token     Secret // the join token, if it was given as a flag or in the environment
 	TokenFile string // has the join token; "-" means standard input
@@ -176,7 +178,12 @@ type Member struct {
 }
 
 // Wanted reports whether the agent has to become a member before it starts.
-func (m Member) Wanted() bool { return m.File == "" && (m.Found || m.HasToken() || m.Introduce) }
+func (m Member) Wanted() bool {
+	if m.File != "" {
+		return false
+	}
+	return m.Found || m.HasToken() || m.Introduce
+}
 
 // HasToken reports whether a join token was given.
 func (m Member) HasToken() bool { return !m.Token.Empty() || m.TokenFile != "" }
@@ -217,6 +224,7 @@ type TLS struct {
 // Limits has the limits on connections, rates, sizes and times.
 type Limits struct {
 	HTTPMaxConnsPerClient int
+	RPCMaxConns           int           // of a server, derived from the limit on open files; 0 = no limit
 	HTTPMaxConns          int           // for all clients together, derived from the limit on open files; 0 = no limit
 	HTTPSHandshakeTimeout time.Duration `key:"limits.https_handshake_timeout"`
 	RPCHandshakeTimeout   time.Duration `key:"limits.rpc_handshake_timeout"`
@@ -264,14 +272,24 @@ type ServerOptions struct {
 // and "connect".
 type Authority struct {
 	Off             bool          // connect.enabled = false: the cluster gets no CA
-	ClusterID       string        `key:"connect.ca_config.cluster_id"` // for a new CA; "" means a random one
-	CertificateTTL  time.Duration `key:"authority.certificate_ttl"`    // for which a new certificate is valid
-	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"`  // after its end, for which a certificate can still be renewed
+	CertificateTTL  time.Duration `key:"authority.certificate_ttl"`   // lifetime of a new certificate
+	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"` // how long after its expiry a certificate can be renewed
+
+	// The other fields are from connect.ca_config, for a new CA: see authority.Options.
+	ClusterID  string
+	Own        *OwnCA // nil without root_cert and private_key
+	KeyType    string
+	KeyBits    int
+	CALifetime time.Duration
 }
+
+// OwnCA is a CA that the operator provides, in PEM. Cert is a secret too, because some operators put the private key
+// into both fields.
+type OwnCA struct{ Cert, Key Secret }
 
 // Raft has the settings raft_* and performance.raft_multiplier.
 type Raft struct {
-	Multiplier        int           // 1 to 10; multiplies the election, heartbeat and lease timeouts
+	Multiplier        int           // 1 to 10, or 0 if it is not set; multiplies the election, heartbeat and lease timeouts
 	SnapshotThreshold int           // log entries
 	SnapshotInterval  time.Duration `key:"raft_snapshot_interval"`
 	TrailingLogs      int
@@ -279,10 +297,15 @@ type Raft struct {
 	PrevoteDisabled   bool `key:"raft_prevote_disabled"`
 	DisableLogCache   bool `key:"raft_logstore.disable_log_cache"`
 	SegmentSizeMB     int  `key:"raft_logstore.wal.segment_size_mb"` // size of one file of the log
+	NoFreelistSync    bool `key:"raft_logstore.boltdb.no_freelist_sync"`
+	KeepBoltDB        bool // raft_logstore.backend is "boltdb": a raft.db stays after the takeover
+
+	Verify         bool          `key:"raft_logstore.verification.enabled"` // servers compare their data
+	VerifyInterval time.Duration `key:"raft_logstore.verification.interval"`
 }
 
-// Autopilot has the settings of the autopilot stanza. They are used when a new cluster starts.
-// Later, the configuration in Raft counts.
+// Autopilot has the settings of the autopilot stanza. They are used when a new cluster starts. After that, the
+// configuration in Raft applies.
 type Autopilot struct {
 	CleanupDeadServers      bool
 	LastContactThreshold    time.Duration
@@ -311,9 +334,9 @@ type HTTP struct {
 	ReadHeaderTimeout  time.Duration `key:"http_config.read_header_timeout"` // 0 = the API's default
 	IdleTimeout        time.Duration `key:"http_config.idle_timeout"`        // between two requests; 0 = the API's default
 	DisablePathFilter  bool          `key:"disable_http_unprintable_char_filter"`
-	CheckKeys          bool          // disable_kv_key_validation is false, and not only unset
+	CheckKeys          bool          // validate the names of KV keys; only with an explicit disable_kv_key_validation = false
 	UseCache           bool          // requests may use ?cached
-	CacheFetchRate     float64       `key:"cache.entry_fetch_rate"` // how often per second the cache may ask the servers for one answer; 0 = no limit
+	CacheFetchRate     float64       `key:"cache.entry_fetch_rate"` // fetches per second for one cache entry; 0 = no limit
 	CacheFetchBurst    int
 	Streaming          bool          // use_streaming_backend: a client agent gets changes of services as a stream
 	DisableCoordinates bool          `key:"disable_coordinates"`
@@ -358,7 +381,7 @@ type Telemetry struct {
 // RunTime has the settings for reloads.
 type RunTime struct {
 	AutoReload bool `key:"auto_reload_config"` // reload when a configuration or certificate file changes
-	// AllowLowerSecurity lets a reload turn off encryption and verification.
+	// AllowLowerSecurity lets a reload turn off encryption, verification and other protections.
 	AllowLowerSecurity bool `key:"reload_allow_lower_security"`
 	// Files are the configuration files that were read, in order. Dirs are the folders
 	// that were given in place of files.

@@ -200,7 +200,7 @@ func TestAccepted(t *testing.T) {
 		{"a.json", `{"ports":{"https":8501}}`, `a.json:1: key "ports.https": HTTPS is off, because it has no certificate; set "cert_file" and "key_file"`},
 		{"a.json", `{"connect":{"ca_config":{"cluster_id":"11111111-2222-3333-4444-555555555555"}}}`, ""},
 		{"a.json", `{"connect":{"enabled":true}}`, "Lictor has no service mesh yet"},
-		{"a.json", `{"connect":{"ca_config":{"private_key":"x"}}}`, `key "connect.ca_config.private_key" has no effect yet`},
+		{"a.json", `{"connect":{"ca_config":{"rotation_period":"1h"}}}`, `key "connect.ca_config.rotation_period" has no effect yet`},
 		{"a.json", `{"version":"1.21.4","segments":null,"disable_update_check":true,"peering":null}`, ""},
 		{"a.json", `{"encrypt":"pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=","encrypt_verify_outgoing":false}`,
 			`set "encrypt_verify_incoming" to false until all agents have "encrypt_verify_outgoing"`},
@@ -275,6 +275,9 @@ func TestRefused(t *testing.T) {
 		{"a.json", `{"verify_incoming":true,"ca_file":"x"}`, "cert_file"},
 		{"a.json", `{"connect":{"ca_config":{"cluster_id":"a b"}}}`, "must be a UUID"},
 		{"a.json", `{"unix_sockets":{"mode":"999"}}`, "octal"},
+		{"a.json", `{"http_config":{"response_headers":{"a":"b\u0000"}}}`, "not allowed in headers"},
+		{"a.hcl", "verify_incoming =", "a key has no value"},
+		{"a.json", `{"authority":{"renew_expired_for":"0s"}}`, "must be more than zero"},
 		{"a.txt", `{}`, ".json or .hcl"},
 	} {
 		_, err := loadText(t, tc.file, tc.text)
@@ -303,11 +306,14 @@ func TestFaults(t *testing.T) {
 		{"a.json", `{"log_level":"loud"}`, "log_level"},
 		{"a.json", `{"advertise_addr_ipv4":"::1"}`, "must be an IPv4 address"},
 		{"a.json", `{"alt_domain":"service.x"}`, "alt_domain"},
-		{"a.json", `{"performance":{"raft_multiplier":11}}`, "must be 0 to 10; the agent uses 5"},
+		{"a.json", `{"performance":{"raft_multiplier":11}}`, "must be 0 to 10; the agent runs without it"},
 		{"a.json", `{"raft_logstore":{"wal":{"segment_size_mb":0}}}`, "1 to 1024"},
 		{"a.json", `{"server":true,"raft_logstore":{"backend":"x"}}`, "must be one of"},
 		{"a.json", `{"raft_snapshot_interval":"0s"}`, "more than zero"},
 		{"a.json", `{"max_query_time":"0s"}`, "more than zero"},
+		{"a.hcl", `ca_file = "a" check { name = "a" ttl = "1s" ca_file = "b" }`, `unknown key "check.ca_file"`},
+		{"a.json", `{"limits":{"kv_max_value_size":4294967296}}`, "out of range"},
+		{"a.json", `{"http_config":{"read_header_timeout":"-1s"}}`, "must not be negative"},
 		{"a.json", `{"autopilot":{"max_trailing_logs":-1}}`, "0 or more"},
 		{"a.json", `{"server":true,"advertise_reconnect_timeout":"1h"}`, "client agents only"},
 		{"a.json", `{"server_rejoin_age_max":"1h"}`, "6h"},
@@ -315,7 +321,6 @@ func TestFaults(t *testing.T) {
 		{"a.json", `{"node_meta":{"a b":"y"}}`, "node_meta"},
 		{"a.json", `{"check_output_max_size":0}`, "1 or more"},
 		{"a.json", `{"gossip_lan":{"probe_interval":"0s"}}`, "more than zero"},
-		{"a.json", `{"http_config":{"response_headers":{"a":"b\u0000"}}}`, "not allowed in headers"},
 		{"a.json", `{"http_config":{"allowed_hosts":["ui.example.com","https://ui.example.com"]}}`, "not a name such as"},
 		{"a.json", `{"http_config":{"allowed_hosts":["*"]}}`, "not a name such as"},
 		{"a.json", `{"ui_config":{"content_path":"/a/../b"}}`, "ui_config.content_path"},
@@ -363,7 +368,7 @@ func TestOddValues(t *testing.T) {
 	if l.HTTPMaxConnsPerClient != -1 || l.RPCMaxConnsPerClient != -1 || l.RPCMaxBurst != 1000 || l.KVMaxValueSize != 512<<10 || l.TxnMaxReqLen != 512<<10 {
 		t.Errorf("%+v", l)
 	}
-	if r.TrailingLogs != 10240 || r.SnapshotThreshold != 16384 || r.MinFreeDiskMB != 0 || r.Multiplier != 5 || c.HTTP.MaxHeaderBytes != 0 {
+	if r.TrailingLogs != 10240 || r.SnapshotThreshold != 16384 || r.MinFreeDiskMB != 0 || r.Multiplier != 0 || c.HTTP.MaxHeaderBytes != 0 {
 		t.Errorf("%+v", r)
 	}
 	if c.Network.AdvertiseLAN.String() != "10.1.2.3" || c.Join.RetryMaxLAN != 0 || c.Log.RotateBytes != 0 || c.Log.RotateMaxFiles != -1 || c.Node.Meta["version"] != "2" {
@@ -572,7 +577,7 @@ func TestDiff(t *testing.T) {
 }
 
 func TestCheckMachine(t *testing.T) {
-	c, err := loadText(t, "a.json", `{"bind_addr":"10.9.9.9","pid_file":"/nonexistent/x.pid"}`)
+	c, err := loadText(t, "a.json", fmt.Sprintf(`{"bind_addr":"10.9.9.9","pid_file":%q}`, filepath.Join(write(t, "file", ""), "x.pid")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -640,7 +645,7 @@ func fuzz(t *testing.T, format, head string, data []byte) {
 				t.Errorf("leaks: %v", err)
 			}
 		}
-		if said := strings.Join(append(p.warnings, p.faults...), "\n"); strings.Contains(said, "CANARY") {
+		if said := strings.Join(append(p.warnings, faultTexts(p.faults)...), "\n"); strings.Contains(said, "CANARY") {
 			t.Errorf("leaks: %s", said)
 		}
 	}
@@ -675,5 +680,20 @@ func TestDefaultsAreInRange(t *testing.T) {
 	})
 	if err := b.refusals(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestDivisionOfFiles(t *testing.T) {
+	for _, row := range []struct {
+		files     int
+		server    bool
+		http, rpc int
+	}{
+		{1024, false, 512, 0}, {1024, true, 512, 384}, {8192, true, 4096, 3072}, {32768, true, 8192, 20480}, {262144, true, 16384, 237568},
+	} {
+		var l Limits
+		if l.divideFiles(row.files, row.server); l.HTTPMaxConns != row.http || l.RPCMaxConns != row.rpc {
+			t.Errorf("%+v: %d for HTTP and %d for RPC", row, l.HTTPMaxConns, l.RPCMaxConns)
+		}
 	}
 }

@@ -27,15 +27,14 @@ gossip_lan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = 
 gossip_wan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
 `
 
-// devMemberHCL has the defaults that change again if the agent joins another -dev agent. The port is that of the
-// server.
+// devMemberHCL overrides devHCL if the agent joins another -dev agent. The port is the RPC port of that agent.
 const devMemberHCL = `
 server = false
 disable_keyring_file = false
 ports { server = 8300 }
 `
 
-// firstDevAgent is what an agent joins with -dev and a join token, unless the user says something else.
+// firstDevAgent is the default join address of an agent with -dev and a join token.
 const firstDevAgent = "127.0.0.1:8301"
 
 const builtInName = "built-in defaults"

@@ -12,7 +12,7 @@ import (
 // A second -dev agent on a machine adds devPortStep to all default ports, the third one twice that, and so on.
 const (
 	devPortStep = 10
-	maxDevPorts = 9 * devPortStep // with more, the ports for RPC reach those of the local RPC
+	maxDevPorts = 9 * devPortStep // with a larger offset, the server RPC port would reach the local RPC's ports
 )
 
 // movePorts adds by to the default ports in root.
@@ -26,9 +26,9 @@ func movePorts(root *treeNode, by int) {
 	}
 }
 
-// UseFreePorts returns the configuration of a -dev agent with default ports that no program uses, and the number
-// that it has added to them. Load needs that number to return the same configuration again. Ports that the user
-// has set stay as they are. If it finds no free ports, and for all other agents, it returns c and 0.
+// UseFreePorts moves the default ports of a -dev agent until they are all free. It returns the new configuration and
+// the offset that it added, which Load needs to return the same configuration again. Ports that the user has set are
+// not moved. If no offset has free ports, or the agent does not run with -dev, it returns c and 0.
 func (c *Config) UseFreePorts() (*Config, int, error) {
 	src := c.builder.sources
 	if !src.dev {
@@ -43,7 +43,7 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 		if next, err = (&problems{faults: src.faults}).finish(src); err != nil {
 			return nil, 0, err
 		}
-		next.Warnings = c.Warnings // also those from reading the files
+		next.Warnings = c.Warnings // includes the warnings from reading the files
 	}
 	return next, src.devPorts, nil
 }
@@ -56,7 +56,10 @@ func (c *Config) defaultPortInUse() bool {
 			return false
 		}
 		udp := s.key == "ports.dns" || strings.HasPrefix(s.key, "ports.serf_")
-		return b.env.inUse("tcp", s.addr.String()) || udp && b.env.inUse("udp", s.addr.String())
+		if b.env.inUse("tcp", s.addr.String()) {
+			return true
+		}
+		return udp && b.env.inUse("udp", s.addr.String())
 	})
 }
 

@@ -12,13 +12,13 @@ import (
 	"lictor/agent/config/discover"
 )
 
-// value is the value of one key.
+// value is the value of one key, in a form that can be shown to people and compared. Secrets are only in the digest.
 type value struct {
 	shown  any               // for people: string, bool, int64, float64, []string or map[string]string
 	digest [sha256.Size]byte // of the whole value, if shown has only a part of it
 }
 
-// isOff reports whether a value is missing or empty, which means the same.
+// isOff reports whether a value is missing or empty. The two are equivalent.
 func (v value) isOff() bool {
 	switch shown := v.shown.(type) {
 	case []string:
@@ -54,6 +54,9 @@ func (b *builder) flatten() map[string]value {
 
 // valueOf returns the value n of the key f. It shows nothing that may be secret.
 func (b *builder) valueOf(f *field, n *treeNode) value {
+	if f.isCAConfig() {
+		return value{slices.Sorted(slices.Values(n.keys)), digest(nil, n)}
+	}
 	switch f.kind {
 	case kindObjects:
 		return value{names(n), digest(f, n)}
@@ -70,6 +73,10 @@ func (b *builder) valueOf(f *field, n *treeNode) value {
 			return value{hideQueries(b.list(f.path)), digest(nil, n)}
 		}
 		return value{shown: b.list(f.path)}
+	case kindOneOrList:
+		if n.kind == listNode {
+			return value{shown: b.list(f.path)}
+		}
 	case kindMap:
 		return value{shown: b.dict(f.path)}
 	}

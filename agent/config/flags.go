@@ -41,12 +41,15 @@ type setting struct {
 // flagKeys are the flags that set a key of the configuration. If the key is a list, its
 // flag may be given several times, and Register says so in the usage text.
 var flagKeys = []struct{ name, key, usage string }{
-	{"advertise", "advertise_addr", "Advertise this `address` to other agents, which connect to it. The default is -bind or, if that is 0.0.0.0, the machine's private address."},
+	{"advertise", "advertise_addr",
+		"Advertise this `address` to other agents, which connect to it. The default is -bind or, if that is 0.0.0.0, the machine's private address."},
 	{"advertise-wan", "advertise_addr_wan", "Advertise this `address` to other datacenters. The default is -advertise."},
 	{"allow-write-http-from", "http_config.allow_write_http_from", "Allow writes through the HTTP API only from this `CIDR`."},
 	{"alt-domain", "alt_domain", "Answer DNS queries for this `domain` too."},
 	{"auto-reload-config", "auto_reload_config", "Reload when a configuration or certificate file changes."},
-	{"authority", "authority.enabled", "Make this server the first of a new cluster that issues the certificates of its agents. More agents join it with -join-token. Needs -server."},
+	{"authority", "authority.enabled",
+		"Make this server the first of a new cluster that issues the certificates of its agents. More agents join it with -join-token. " +
+			"Needs -server."},
 	{"bind", "bind_addr", "Listen on this `address` for traffic between agents."},
 	{"bootstrap", "bootstrap", "Start a new cluster with this server as its only member. Same as -bootstrap-expect=1."},
 	{"bootstrap-expect", "bootstrap_expect", "Start a new cluster when this `number` of servers have joined."},
@@ -60,8 +63,10 @@ var flagKeys = []struct{ name, key, usage string }{
 	{"dns-port", "ports.dns", "`port` of the DNS interface. -1 turns it off."},
 	{"domain", "domain", "`domain` of DNS names and of the names in certificates."},
 	{"enable-local-script-checks", "enable_local_script_checks", "Allow health checks in configuration files to run programs."},
-	{"enable-script-checks", "enable_script_checks", "Allow all health checks to run programs. Everyone who can reach the API can then run programs on this machine."},
-	{"encrypt", "encrypt", "Gossip `key` in base64. Other users of this machine may see it in the process list: prefer a configuration file."},
+	{"enable-script-checks", "enable_script_checks",
+		"Allow all health checks to run programs. Everyone who can reach the API can then run programs on this machine."},
+	{"encrypt", "encrypt",
+		"Gossip `key` in base64. Other users of this machine may see it in the process list: prefer a configuration file."},
 	{"encrypt-allow-plaintext", "encrypt_allow_plaintext", "Start without a gossip key even if this node had one before."},
 	{"grpc-port", "ports.grpc", "any `port`; accepted, without effect"},
 	{"grpc-tls-port", "ports.grpc_tls", "any `port`; accepted, without effect"},
@@ -69,7 +74,8 @@ var flagKeys = []struct{ name, key, usage string }{
 	{"https-port", "ports.https", "`port` of the HTTPS API. -1 turns it off."},
 	{"join", "start_join", "Old name of -retry-join: an `address`."},
 	{"join-wan", "start_join_wan", "Old name of -retry-join-wan: an `address`."},
-	{"join-token-file", "join_token_file", "Join a cluster with the token in this `file`; - means standard input. Needs -retry-join. Make a token on a server with: lictor join-token create."},
+	{"join-token-file", "join_token_file",
+		"Join a cluster with the token in this `file`; - means standard input. Needs -retry-join. Make a token on a server with: lictor join-token create."},
 	{"log-file", "log_file", "Also write the log to this `file`."},
 	{"log-json", "log_json", "Write the log as JSON."},
 	{"log-level", "log_level", "Log messages of this `level` and above: trace, debug, info, warn or error."},
@@ -124,20 +130,25 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 	fs.Func("config-file", "Read this configuration `file`."+repeat, path)
 	fs.Func("config-dir", "Read all configuration files in this `folder`."+repeat, path)
 	fs.StringVar(&f.Format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
-	fs.BoolVar(&f.Dev, "dev", false, "Run a server for development. It uses encryption, and writes nothing to disk. If its ports are taken, it uses others. With a join token, run a client agent that joins another -dev agent.")
+	fs.BoolVar(&f.Dev, "dev", false,
+		"Run a server for development. It uses encryption, and writes nothing to disk. If its ports are taken, it uses others. "+
+			"With a join token, run a client agent that joins another -dev agent.")
 	fs.Func("hcl", "Use this `fragment` of HCL configuration. It takes precedence over files and flags."+repeat, func(v string) error {
 		f.HCL = append(f.HCL, v)
 		return nil
 	})
-	fs.Func("join-token", "Join a cluster with this `token`. Other users of this machine may see it in the process list: prefer -join-token-file or LICTOR_JOIN_TOKEN.", func(v string) error {
-		if f.JoinToken = NewSecret([]byte(v)); f.JoinToken.Empty() {
-			return errors.New("needs a token")
-		}
-		return nil
-	})
+	fs.Func("join-token",
+		"Join a cluster with this `token`. Other users of this machine may see it in the process list: prefer -join-token-file or LICTOR_JOIN_TOKEN.",
+		func(v string) error {
+			if f.JoinToken = NewSecret([]byte(v)); f.JoinToken.Empty() {
+				return errors.New("needs a token")
+			}
+			return nil
+		})
 	for _, fk := range flagKeys {
 		known, usage := schema().lookup(fk.key), fk.usage
-		if (known.kind == kindList || known.kind == kindMap) && strings.HasSuffix(usage, ".") {
+		repeatable := known.kind == kindList || known.kind == kindMap
+		if repeatable && strings.HasSuffix(usage, ".") {
 			usage += repeat
 		}
 		define := fs.Func
@@ -169,6 +180,10 @@ func parseFlag(k valueKind, text string, at place) (*treeNode, error) {
 			return nil, errors.New("must be a whole number")
 		}
 		return newInt(i, at), nil
+	case kindDuration:
+		if d, err := ParseFlagDuration(text); err == nil { // Load reports a wrong one, as it does for a file
+			text = d.String()
+		}
 	case kindList:
 		return newList(at, newString(text, at)), nil
 	case kindMap:

@@ -32,7 +32,7 @@ func TestNoOutputHasAMisplacedSecret(t *testing.T) {
 			p.foldText(user, "a.json", "json", []byte(text))
 			p.foldText(user, "b.json", "json", []byte(`{"data_dir":"/x"}`))
 			_, _ = p.finish(sources{user: user, env: testEnv()})
-			if said := fmt.Sprint(p.errs, p.faults, p.warnings); strings.Contains(said, canary) {
+			if said := fmt.Sprint(p.errs, faultTexts(p.faults), p.warnings); strings.Contains(said, canary) {
 				t.Errorf("%s: %s", text, said)
 			}
 		}

@@ -49,23 +49,26 @@ func interfaceAddrs() ([]netip.Addr, error) {
 // several problems, the error has one line for each, with the file, the line and the key.
 func Load(f Flags) (*Config, error) { return load(f, realEnv()) }
 
-// LoadPaths is like Load, for files and folders without flags. The files may be for another
-// machine: addresses that this machine does not have give only warnings. What an agent could run
-// without is an error, too. format is "json", "hcl", or "" to tell it from the file names.
+// LoadPaths is like Load, for files and folders without flags. The files may be for another machine, so addresses that
+// this machine does not have cause only warnings. Faults, which an agent could run without, are errors. format is
+// "json", "hcl", or "" to infer it from the file names.
 func LoadPaths(paths []string, format string) (*Config, error) {
 	e := realEnv()
 	e.elsewhere = true
 	return load(Flags{Paths: paths, Format: format}, e)
 }
 
+// load merges the user's settings in this order: flags that set lists, files, the other flags, and -hcl. It then does what
+// needs all sources: it judges unknown keys, and moves old keys to their new names.
 func load(f Flags, e env) (*Config, error) {
 	format := strings.ToLower(f.Format)
 	if format != "" && format != "json" && format != "hcl" {
 		return nil, fmt.Errorf("flag -config-format must be \"hcl\" or \"json\", not %.64q", f.Format)
 	}
-	p := &problems{strict: e.elsewhere}
+	p := &problems{faultsAreErrors: e.elsewhere}
 	user := newObject(place{file: "flags"}) // what the files and the flags say
-	p.fold(user, f.tree(true))
+	const listFlags, otherFlags = true, false
+	p.fold(user, f.tree(listFlags))
 	var files, dirs []string
 	for _, path := range f.Paths {
 		if info, err := os.Stat(path); err == nil && info.IsDir() {
@@ -76,33 +79,37 @@ func load(f Flags, e env) (*Config, error) {
 			p.foldText(user, src.path, src.format, src.data)
 		}
 	}
-	p.fold(user, f.tree(false))
+	p.fold(user, f.tree(otherFlags))
 	for i, text := range f.HCL {
 		p.foldText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
 	}
+	// An empty file is an error only if there are no settings at all.
 	if len(user.keys) == 0 && !f.Dev {
 		for _, name := range p.empty {
 			p.cannotRead("%s: the file is empty", name)
 		}
 	}
-	p.judgeLimits(user)
+	p.judgeUnknown(user)
 	p.judgeAudit(user)
 	p.fillLegacyTLS(user)
 	p.fillOldKeys(user)
-	if n := user.get("encrypt"); n != nil && n.str == "" { // it must not replace the key that the agent got from its cluster
+	// An empty "encrypt" must not replace the gossip key that the agent got from its cluster.
+	if n := user.get("encrypt"); n != nil && n.str == "" {
 		p.warnf("%s: key \"encrypt\" is empty, which is the same as no key", n.place)
 		user.drop("encrypt")
 	}
 	if f.DevDir != "" {
-		if n := user.get("data_dir"); n != nil && n.str != "" { // it may belong to another agent of this machine
+		// The configured data_dir may belong to another agent of this machine, so the -dev agent does not use it.
+		if n := user.get("data_dir"); n != nil && n.str != "" {
 			p.warnf("%s: key \"data_dir\" has no effect with -dev: the agent writes to a temporary folder", n.place)
 		}
 		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
-	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devPorts: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
+	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "",
+		devPorts: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: slices.Clip(p.faults)})
 }
 
-// sources is what the user says, and where that was read.
+// sources has the user's settings, and where they were read from.
 type sources struct {
 	user                  *treeNode // the files and the flags; finish does not change it
 	files, dirs           []string
@@ -111,11 +118,10 @@ type sources struct {
 	devPorts              int  // with dev: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
-	faults                []string // that reading the sources has found
+	faults                []fault // faults found while reading the sources
 }
 
-// finish adds to the user's settings the defaults and what the cluster has decided, and builds the
-// configuration.
+// finish merges the user's settings with the defaults and the cluster's decisions, and builds the configuration.
 func (p *problems) finish(src sources) (*Config, error) {
 	user := clone(src.user)
 	root := clone(defaults())
@@ -128,7 +134,9 @@ func (p *problems) finish(src sources) (*Config, error) {
 	if src.devMember {
 		p.fold(root, builtIn(devMemberHCL))
 	}
-	if alone := src.dev && !src.devMember; !alone && !src.env.elsewhere {
+	// A -dev agent that joins no other agent has no data directory, and the membership file of another machine is not here.
+	standaloneDev := src.dev && !src.devMember
+	if !standaloneDev && !src.env.elsewhere {
 		m = p.foldMembership(root, user)
 		joining.File, joining.Step, joining.API = m.file, m.step, m.api
 	}
@@ -136,31 +144,33 @@ func (p *problems) finish(src sources) (*Config, error) {
 		root.put("retry_join", newList(place{file: builtInName}, newString(firstDevAgent, place{})))
 	}
 	if p.unread {
-		return nil, p.err() // "data_dir must be set" may be wrong: it may be in that file
+		return nil, p.err() // stop here: a key that seems to be missing may be in the unread file
 	}
-	below := clone(root)
+	withoutUser := clone(root)
 	merge(schema(), root, user)
 	p.enforce(root, user, m)
 
-	b := &builder{problems: p, tree: root, defaults: below, env: src.env, dev: src.dev && !src.devMember, joining: joining, sources: src}
+	b := &builder{problems: p, tree: root, defaults: withoutUser, env: src.env, dev: standaloneDev, joining: joining, sources: src}
+	// build ranges over maps, so sort the messages that it adds. The earlier messages keep the order of the files.
 	errs, faults, warnings := len(p.errs), len(p.faults), len(p.warnings)
 	c := b.build()
 	slices.SortStableFunc(p.errs[errs:], func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
-	slices.Sort(p.faults[faults:])
+	slices.SortFunc(p.faults[faults:], func(x, y fault) int { return strings.Compare(x.String(), y.String()) })
 	slices.Sort(p.warnings[warnings:])
 	if err := p.err(); err != nil {
 		return nil, err
 	}
 	c.RunTime.Files, c.RunTime.Dirs = src.files, src.dirs
-	c.Faults, c.Warnings, c.Outdated, c.Missing = p.faults, p.warnings, p.outdated, b.missing
+	c.faults, c.Faults = p.faults, faultTexts(p.faults)
+	c.Warnings, c.Outdated, c.Missing = p.warnings, p.outdated, b.missing
 	c.settings, c.builder = b.flatten(), b
 	return c, nil
 }
 
-// Follow returns the configuration again, with what the cluster has decided since. It reads the
-// agent's membership, but not the user's files: what an operator is writing there may be unfinished.
+// Follow builds the configuration again, with the cluster's latest decisions. It reads the agent's membership file, but
+// not the user's files, because an operator may be in the middle of editing them.
 func (c *Config) Follow() (*Config, error) {
-	p := &problems{faults: c.builder.sources.faults, strict: c.builder.env.elsewhere}
+	p := &problems{faults: c.builder.sources.faults, faultsAreErrors: c.builder.env.elsewhere}
 	return p.finish(c.builder.sources)
 }
 
@@ -199,7 +209,8 @@ func (p *problems) expand(path, format string) []source {
 	if !info.IsDir() {
 		kind := cmp.Or(format, formatOf(path))
 		if kind == "" {
-			p.cannotRead("%s: the file name must end in .json or .hcl%s", path, p.flagAdvice("; for other names, set the flag -config-format to json or hcl"))
+			p.cannotRead("%s: the file name must end in .json or .hcl%s",
+				path, p.flagAdvice("; for other names, set the flag -config-format to json or hcl"))
 			return nil
 		}
 		return p.read(nil, path, kind)
@@ -239,7 +250,8 @@ func (p *problems) read(out []source, path, format string) []source {
 		p.cannotRead("read failed on %s: %w", path, reason(err))
 		return out
 	case len(data) > maxFileBytes:
-		p.cannotRead("%s: larger than %d MiB; divide it into several files in one folder, and name that with -config-dir", path, maxFileBytes>>20)
+		p.cannotRead("%s: larger than %d MiB; divide it into several files in one folder, and name that with -config-dir",
+			path, maxFileBytes>>20)
 		return out
 	}
 	return append(out, source{path, format, data})

@@ -17,7 +17,7 @@ import (
 // the machine does not have. Addresses give warnings, because c may be for another machine.
 // If there are several problems, the error has one line for each.
 //
-// To test the data directory, CheckMachine creates a file in it and removes the file again.
+// To test a folder, CheckMachine creates something in it and removes that again.
 func CheckMachine(c *Config) (warnings []string, err error) {
 	return checkMachine(c, realEnv(), time.Now())
 }
@@ -35,15 +35,15 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 		errs = append(errs, writable("data_dir", dir))
 	}
 	if f := c.Node.PidFile; f != "" {
-		errs = append(errs, parentExists("pid_file", f))
+		errs = append(errs, c.checkFolder("pid_file", f))
 	}
 	if f := c.Log.File; f != "" {
-		errs = append(errs, parentExists("log_file", f))
+		errs = append(errs, c.checkFolder("log_file", f))
 	}
 	errs = append(errs, checkAuditSinks(c)...)
 	for _, s := range c.sockets() {
 		if s.unix != "" {
-			errs = append(errs, parentExists("addresses", s.unix))
+			errs = append(errs, c.checkFolder("addresses", s.unix))
 		}
 	}
 	return warnings, errors.Join(errs...)
@@ -94,25 +94,11 @@ func missingAddrs(c *Config, e env) (warnings []string, err error) {
 	return warnings, nil
 }
 
-// writable returns an error if the agent cannot write to dir. If dir does not exist, it
-// only checks that the nearest existing parent is a directory, because the agent creates
-// dir when it starts.
+// writable returns an error if the agent cannot write to dir. If dir does not exist, it only checks that the nearest existing
+// parent is a directory, because the agent creates dir when it starts.
 func writable(key, dir string) error {
-	existing := dir
-	info, err := os.Stat(existing)
-	for errors.Is(err, os.ErrNotExist) && existing != filepath.Dir(existing) {
-		existing = filepath.Dir(existing)
-		info, err = os.Stat(existing)
-	}
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("key %q: %s does not exist", key, dir)
-	case err != nil:
-		return fmt.Errorf("key %q: %w", key, err)
-	case !info.IsDir():
-		return fmt.Errorf("key %q: %s is not a directory", key, existing)
-	case existing != dir:
-		return nil
+	if existing, err := nearestFolder(key, dir); err != nil || existing != dir {
+		return err
 	}
 	f, err := os.CreateTemp(dir, ".check-*")
 	if err != nil {
@@ -121,15 +107,38 @@ func writable(key, dir string) error {
 	return errors.Join(f.Close(), os.Remove(f.Name()))
 }
 
-// parentExists returns an error if the directory of file does not exist.
-func parentExists(key, file string) error {
+// checkFolder returns an error if the folder of a file is missing, and the agent could not create it.
+func (c *Config) checkFolder(key, file string) error {
 	dir := filepath.Dir(file)
-	info, err := os.Stat(dir)
+	existing, err := nearestFolder(key, dir)
+	if err != nil || existing == dir {
+		return err
+	}
+	if below, err := filepath.Rel(c.Node.DataDir, dir); c.Node.DataDir != "" && err == nil && filepath.IsLocal(below) {
+		return nil // the check of data_dir covers it
+	}
+	trial, err := os.MkdirTemp(existing, ".check-*")
 	if err != nil {
-		return fmt.Errorf("key %q: the directory of %s: %w", key, file, reason(err))
+		return fmt.Errorf("key %q: the folder %s does not exist, and this user cannot create it: %w", key, dir, reason(err))
 	}
-	if !info.IsDir() {
-		return fmt.Errorf("key %q: %s is not a directory", key, dir)
+	return os.Remove(trial)
+}
+
+// nearestFolder returns dir, or the nearest of its parents that exists. It returns an error if that is no directory.
+func nearestFolder(key, dir string) (string, error) {
+	existing := dir
+	info, err := os.Stat(existing)
+	for errors.Is(err, os.ErrNotExist) && existing != filepath.Dir(existing) {
+		existing = filepath.Dir(existing)
+		info, err = os.Stat(existing)
 	}
-	return nil
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return "", fmt.Errorf("key %q: %s does not exist", key, dir)
+	case err != nil:
+		return "", fmt.Errorf("key %q: %w", key, err)
+	case !info.IsDir():
+		return "", fmt.Errorf("key %q: %s is not a directory", key, existing)
+	}
+	return existing, nil
 }

@@ -11,22 +11,34 @@ import (
 	"strings"
 )
 
-// An agent that has joined a cluster with a token keeps what the cluster told it in a
-// configuration file of its own, in its data directory. The settings in that file take
-// precedence over the defaults. Everything that the user sets takes precedence over them.
+// An agent that has joined a cluster with a token stores the settings that it got from the cluster in a membership file
+// in its data directory. These settings override the defaults. The user's settings override the membership file, with
+// two exceptions.
 //
-// There is one exception. If the cluster has decided on a step with "lictor secure", the file has
-// cluster_step. The agent then encrypts at least as much as the step asks for, even if the user's own
-// files say less. Otherwise a restart with old files would cut it off. The file has cluster_certificate if
-// the user's certificate does not say which role the agent has: the one from the cluster then replaces it.
+// First, if the cluster has decided on a step with "lictor secure", the file has cluster_step. The agent then encrypts
+// at least as much as the step requires, even if the user's files require less. Otherwise a restart with old files
+// would cut the agent off.
+//
+// Second, if the user's certificate does not name the agent's role, the file has cluster_certificate. The certificate
+// from the cluster then replaces the user's certificate for internal RPC.
 
 // MembershipFile returns the file in dataDir with the settings that an agent got from its
 // cluster. If it exists, the agent is a member.
 func MembershipFile(dataDir string) string { return filepath.Join(dataDir, "authority", "member.json") }
 
-// membershipKeys are the keys that a membership file may have. With others, a person who can
-// write to data_dir could turn on checks that run programs.
-var membershipKeys = []string{"node_name", "datacenter", "domain", "encrypt", "encrypt_verify_incoming", "encrypt_verify_outgoing", "tls", "retry_join", "bootstrap_expect", stepKey, "encrypt_allow_plaintext", apiKey, certificateKey}
+// membershipKeys are the only keys that a membership file may have. Otherwise, a user who can write to data_dir could
+// enable script checks.
+var membershipKeys = []string{
+	"node_name", "datacenter", "domain", "encrypt", "encrypt_verify_incoming", "encrypt_verify_outgoing",
+	"tls", "retry_join", "bootstrap_expect",
+	"encrypt_allow_plaintext", stepKey, apiKey, certificateKey,
+}
+
+// accessFile is next to the membership file, and has the ACL settings that a client agent got from its servers. It may
+// have only accessKeys.
+const accessFile = "acl.json"
+
+var accessKeys = []string{"acl", "primary_datacenter"}
 
 // stepKey is the key of the step that the cluster has decided. Only a membership file may have it.
 const stepKey = "cluster_step"
@@ -38,70 +50,94 @@ const apiKey = "cluster_api"
 // file may have it.
 const certificateKey = "cluster_certificate"
 
-// membership is what load knows of a membership file.
+// membership has the parts of a membership file that are not simply merged into the settings.
 type membership struct {
-	file  string // "" if the agent is no member
-	step  string // that the cluster has decided; "" if it has decided none
-	api   string
+	file  string    // "" if the agent is not a member
+	step  string    // the step that the cluster has decided; "" for none
+	api   string    // the cluster's decision for the HTTP API; "" for none
 	floor *treeNode // settings that the user's files must not lower; nil if there are none
-	cert  *treeNode // the certificate for internal RPC that replaces that of the user; nil if there is none
+	cert  *treeNode // replaces the user's certificate for internal RPC; nil if there is none
 }
 
-// foldMembership folds the settings that this agent got from its cluster into root. It leaves
-// out those that user replaces.
+// readOwnFile reads a file that the agent writes itself, and that may have only the keys allowed. It returns nil if
+// the file is missing or cannot be read.
+func (p *problems) readOwnFile(path string, allowed []string) *treeNode {
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		p.cannotRead("open failed on %s: %w", path, reason(err))
+		return nil
+	}
+	src, err := parseJSON(path, data)
+	if err != nil {
+		p.cannotRead("%w", err)
+		return nil
+	}
+	for _, key := range src.keys {
+		if !slices.Contains(allowed, key) {
+			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.obj[key].place, key)
+		}
+	}
+	return src
+}
+
+// foldMembership merges the settings that this agent got from its cluster into root. It skips the settings that the user
+// overrides, and adds an error if the user has set another datacenter or domain than the cluster has. It returns the cluster's
+// decisions, for enforce. Without a membership file, it returns the zero value.
 func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 	dir := user.stringAt("data_dir")
 	if dir == "" {
 		return m
 	}
 	path := MembershipFile(dir)
-	data, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
+	src := p.readOwnFile(path, membershipKeys)
+	if src == nil {
 		return m
 	}
-	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, reason(err))
-		return m
-	}
-	src, err := parseJSON(path, data)
-	if err != nil {
-		p.cannotRead("%w", err)
-		return m
-	}
-	for _, key := range src.keys {
-		if !slices.Contains(membershipKeys, key) {
-			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.obj[key].place, key)
+	if access := p.readOwnFile(filepath.Join(filepath.Dir(path), accessFile), accessKeys); access != nil {
+		for _, key := range access.keys {
+			src.set(key, access.obj[key])
 		}
 	}
+	// The cluster's decisions are not in the schema, so take them out before the other keys are checked.
 	m.step, m.api = src.stringAt(stepKey), src.stringAt(apiKey)
-	replaces := src.isTrue(certificateKey)
+	replacesUserCert := src.isTrue(certificateKey)
 	for _, key := range []string{stepKey, apiKey, certificateKey} {
 		src.remove(key)
 	}
 	p.checkObject(schema(), src, "", false)
+	p.judgeUnknown(src)
 	for _, key := range []string{"datacenter", "domain"} {
 		set, cluster := user.get(key), src.get(key)
 		if set != nil && cluster != nil && !strings.EqualFold(strings.TrimSuffix(set.str, "."), strings.TrimSuffix(cluster.str, ".")) {
-			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); remove the key, or give the agent another data_dir",
+			p.errorf("%s: key %q is %.64q, but this agent is a member of a cluster whose %s is %.64q (%s); "+
+				"remove the key, or give the agent another data_dir",
 				set.place, key, set.str, key, cluster.str, path)
 		}
 	}
 	if m.step != "" {
 		m.floor = src.floor()
-		if user.get("encrypt") != nil { // the defaults for that key are stricter than an early step of the cluster
+		// A user who has set a gossip key relies on the defaults of these two settings, which are true. The values of an early
+		// step of the cluster must not lower them.
+		if user.get("encrypt") != nil {
 			src.drop("encrypt_verify_incoming")
 			src.drop("encrypt_verify_outgoing")
 		}
 	}
-	if m.step == "" || src.get("tls.defaults.cert_file") != nil { // otherwise the cluster went back to plaintext
+	// If the file has a step but no certificate, the cluster went back to plaintext, and the agent is no member.
+	backToPlaintext := m.step != "" && src.get("tls.defaults.cert_file") == nil
+	if !backToPlaintext {
 		m.file = path
 	}
-	for _, key := range []string{"ca_file", "cert_file", "key_file"} { // beside the file, wherever data_dir is now
+	// The paths are relative to the membership file, so that data_dir can be moved.
+	for _, key := range []string{"ca_file", "cert_file", "key_file"} {
 		if n := src.get("tls.defaults." + key); n != nil && !filepath.IsAbs(n.str) {
 			n.str = filepath.Join(filepath.Dir(path), n.str)
 		}
 	}
-	if cert := src.get("tls.defaults.cert_file"); cert != nil && replaces {
+	if cert := src.get("tls.defaults.cert_file"); cert != nil && replacesUserCert {
 		m.cert = clone(cert)
 	}
 	src.yieldTo(user)
@@ -110,7 +146,8 @@ func (p *problems) foldMembership(root, user *treeNode) (m membership) {
 }
 
 // floorKeys are the settings that an agent must not lower below the step of its cluster.
-var floorKeys = []string{"encrypt_verify_incoming", "encrypt_verify_outgoing", "tls.internal_rpc.verify_incoming", "tls.internal_rpc.verify_outgoing", "tls.internal_rpc.verify_server_hostname"}
+var floorKeys = []string{"encrypt_verify_incoming", "encrypt_verify_outgoing",
+	"tls.internal_rpc.verify_incoming", "tls.internal_rpc.verify_outgoing", "tls.internal_rpc.verify_server_hostname"}
 
 // floor returns the settings of floorKeys that are on.
 func (n *treeNode) floor() *treeNode {
@@ -123,8 +160,8 @@ func (n *treeNode) floor() *treeNode {
 	return on
 }
 
-// enforce raises the settings in root to the step of the cluster. It adds a warning for each setting
-// of the user that has no effect.
+// enforce applies the cluster's decisions over the user's settings in root. It puts the cluster's certificate in place, and
+// turns on each setting of m.floor that the user has set to false, with a warning.
 func (p *problems) enforce(root, user *treeNode, m membership) {
 	p.replaceCertificate(root, user, m)
 	if m.floor == nil {
@@ -137,42 +174,54 @@ func (p *problems) enforce(root, user *treeNode, m membership) {
 		}
 		name := key[strings.LastIndexByte(key, '.')+1:]
 		p.outdated = append(p.outdated, fmt.Sprintf("%s: set %s to true, or remove it", set.place, name))
-		p.warnf("%s: key %q is false, but the cluster has decided on the step %q (lictor secure), so the agent treats it as true; set it to true, or remove it", set.place, name, m.step)
+		p.warnf("%s: key %q is false, but the cluster has decided on the step %q (lictor secure), so the agent treats it as true; "+
+			"set it to true, or remove it",
+			set.place, name, m.step)
 		root.put(key, clone(m.floor.get(key)))
 	}
 }
 
-// replaceCertificate puts the certificate from the cluster in place of the user's one, which says nothing
-// about the role of the agent. Other protocols keep the user's: programs may know only the CA of that.
+// replaceCertificate makes internal RPC use the certificate from the cluster, because the user's certificate does not
+// name the agent's role. Other protocols keep the user's certificate, because programs may trust only its CA.
 func (p *problems) replaceCertificate(root, user *treeNode, m membership) {
 	if m.cert == nil {
 		return
 	}
 	if set := cmp.Or(user.get("tls.internal_rpc.cert_file"), user.get("tls.defaults.cert_file")); set != nil {
-		p.outdated = append(p.outdated, fmt.Sprintf("%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role; remove cert_file and key_file, or set them only in tls.https", set.place))
+		p.outdated = append(p.outdated, fmt.Sprintf(
+			"%s: internal RPC uses the certificate from the cluster, because the one in cert_file names no role; "+
+				"remove cert_file and key_file, or set them only in tls.https",
+			set.place))
 	}
-	for _, key := range []string{"cert_file", "key_file"} { // one file has both
+	for _, key := range []string{"cert_file", "key_file"} { // the cluster's file has both the certificate and its private key
 		root.put("tls.internal_rpc."+key, clone(m.cert))
 	}
 }
 
-// yieldTo removes the settings from n that user replaces. merge would do that for most of
-// them, but it would join the lists, and take settings that belong together from both.
+// yieldTo removes from n the settings that the user overrides. merge would handle most of them, but it would
+// concatenate lists, and mix settings that belong together, such as cert_file and key_file.
 func (n *treeNode) yieldTo(user *treeNode) {
 	if user.get("retry_join") != nil {
 		n.drop("retry_join")
 	}
-	if !user.isTrue("server") { // the agent says later what is wrong
+	if !user.isTrue("server") { // bootstrap_expect would be an error on a client agent
 		n.drop("bootstrap_expect")
 	}
-	for _, pair := range [][2]string{{"tls.defaults.ca_file", "tls.defaults.ca_path"}, {"tls.defaults.cert_file", "tls.defaults.key_file"}} {
+	// A user who has set acl.enabled relies on the defaults of these keys, so the servers' values must not replace them.
+	if user.get(aclEnabled) != nil {
+		for _, key := range []string{"acl.down_policy", "acl.token_ttl", "acl.policy_ttl", "acl.role_ttl"} {
+			n.drop(key)
+		}
+	}
+	for _, pair := range [][2]string{{"tls.defaults.ca_file", "tls.defaults.ca_path"},
+		{"tls.defaults.cert_file", "tls.defaults.key_file"}} {
 		if user.get(pair[0]) != nil || user.get(pair[1]) != nil {
 			n.drop(pair[0])
 			n.drop(pair[1])
 		}
 	}
 	for _, key := range []string{"verify_incoming", "verify_outgoing", "verify_server_hostname"} {
-		if user.get("tls.defaults."+key) != nil { // it is for internal_rpc too
+		if user.get("tls.defaults."+key) != nil { // the user's value in tls.defaults also applies to internal_rpc
 			n.drop("tls.internal_rpc." + key)
 		}
 	}

@@ -171,6 +171,31 @@ func TestMembershipFileIsReadWithCare(t *testing.T) {
 	}
 }
 
+// The access control from the servers counts like the rest of the membership: the user's settings win, and the file can set nothing else.
+func TestMemberHasAccessControlOfItsServers(t *testing.T) {
+	load := func(text string, args ...string) (*Config, error) {
+		dir := memberDir(t, memberJSON)
+		if err := os.WriteFile(filepath.Join(dir, "authority", accessFile), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return loadArgs(t, testEnv(), append(args, "-data-dir", dir)...)
+	}
+	const given = `{"primary_datacenter": "dc1", "acl": {"enabled": true, "down_policy": "deny", "tokens": {"agent": "CANARY"}}}`
+	c, err := load(given)
+	if err != nil || !c.ACL.Enabled || c.ACL.DownPolicy != "deny" || c.ACL.Tokens.Agent.Empty() || c.Node.PrimaryDatacenter != "dc1" {
+		t.Errorf("%+v, %v", c, err)
+	}
+	c, err = load(given, "-hcl", `primary_datacenter = "dc7"`, "-hcl", "acl { enabled = false }")
+	if err != nil || c.ACL.Enabled || c.Node.PrimaryDatacenter != "dc7" {
+		t.Errorf("with settings of the user: %+v, %v", c, err)
+	}
+	for _, text := range []string{`{"enable_script_checks": true}`, given[:len(given)-5]} {
+		if _, err := load(text); err == nil || !strings.Contains(err.Error(), accessFile) || strings.Contains(err.Error(), "CANA") {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
+
 func TestJoinSettings(t *testing.T) {
 	const secret = "lictor-join-CANARY"
 	c, err := loadText(t, "a.json", `{"verify_incoming":true,"datacenter":"DC1"}`, "-join-token", secret, "-retry-join=a")

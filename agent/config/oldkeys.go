@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// This file moves the values of keys that Consul has renamed to their present keys, so that the builder reads only the present
+// keys. The tables of the old keys are in schema_table.go.
+
 // fillOldKeys moves the values of old keys to the new ones, unless these are set too.
 // acl_datacenter also turns access control on, and acl_replication_token the replication of tokens.
 func (p *problems) fillOldKeys(n *treeNode) {
@@ -13,13 +16,14 @@ func (p *problems) fillOldKeys(n *treeNode) {
 		if v == nil {
 			continue
 		}
-		n.drop(l.old)
+		// The key has no replacement. It stays in the tree, because Differences reads it.
 		if l.now == "" {
 			p.warnf("%s: key %q is deprecated, and has no effect", v.place, l.old)
 			continue
 		}
+		n.drop(l.old)
 		v = clone(v)
-		v.convert(schema().lookup(l.now).kind) // recursor was one string
+		v.convert(schema().lookup(l.now).kind) // the old key recursor is a string, and recursors is a list
 		v.oldKey = l.old
 		if now := n.get(l.now); now != nil {
 			p.warnf("%s: key %q is deprecated; use %q. The agent ignores it, because that is set at %s", v.place, l.old, l.now, now.place)
@@ -37,7 +41,8 @@ func (p *problems) fillOldKeys(n *treeNode) {
 // renameKeys moves the values of service, check and start_join to the lists services,
 // checks and retry_join.
 func (p *problems) renameKeys(n *treeNode) {
-	for _, l := range []renamedKey{{"service", "services"}, {"check", "checks"}, {"start_join", "retry_join"}, {"start_join_wan", "retry_join_wan"}} {
+	for _, l := range []renamedKey{{"service", "services"}, {"check", "checks"},
+		{"start_join", "retry_join"}, {"start_join_wan", "retry_join_wan"}} {
 		v := n.obj[l.old]
 		if v == nil {
 			continue
@@ -56,16 +61,17 @@ func (p *problems) renameKeys(n *treeNode) {
 // set too. If verify_incoming is true, it counts for both RPC and HTTPS:
 // verify_incoming_rpc = false does not turn it off again.
 func (p *problems) fillLegacyTLS(n *treeNode) {
-	all := n.isTrue("verify_incoming")
+	verifiesAll := n.isTrue("verify_incoming")
 	for _, l := range legacyTLS {
 		v := n.obj[l.old]
 		if v == nil {
 			continue
 		}
 		n.remove(l.old)
-		narrow := l.old == "verify_incoming_rpc" || l.old == "verify_incoming_https"
-		if narrow && !v.boolean && all {
-			p.warnf("%s: key %q is ignored, because \"verify_incoming\" is true; to turn verification off, set %q to false", v.place, l.old, l.now)
+		isForOneProtocol := l.old == "verify_incoming_rpc" || l.old == "verify_incoming_https"
+		if isForOneProtocol && !v.boolean && verifiesAll {
+			p.warnf("%s: key %q is ignored, because \"verify_incoming\" is true; to turn verification off, set %q to false",
+				v.place, l.old, l.now)
 			continue
 		}
 		if now := n.get(l.now); now != nil {
@@ -81,5 +87,5 @@ func (p *problems) fillLegacyTLS(n *treeNode) {
 		v.oldKey = l.old
 		n.put(l.now, v)
 	}
-	n.remove("tls_prefer_server_cipher_suites")
+	n.remove("tls_prefer_server_cipher_suites") // it has no effect, and no new key
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"unicode/utf8"
 
-	"lictor/textfile"
+	"lictor/internal/textfile"
 )
 
 // parse parses one source. format is "json" or "hcl". HCL includes JSON: many files that are
@@ -20,21 +20,25 @@ func (p *problems) parse(name, format string, data []byte) (top *treeNode, err e
 		return nil, nil
 	case top == nil:
 		return nil, err
-	case err != nil: // it has the right form, but is not in UTF-8
-		p.faultf("%w; the agent reads such characters as %c", err, utf8.RuneError)
+	case err != nil: // the text could be parsed, but it is not valid UTF-8
+		p.faultf("reads such characters as "+string(utf8.RuneError), "%w", err)
 	}
 	p.settleRepeated(schema(), top, "", format == "hcl")
 	return top, nil
 }
 
+// parseText parses a text as HCL or as JSON. For HCL, it prefers the message of textfile.HCLMistake to that of the parser,
+// which says only "syntax error". If a file should be JSON and is valid HCL, the error says so.
 func (p *problems) parseText(name, format string, text []byte) (*treeNode, error) {
 	isJSON := textfile.IsJSON(text)
 	if format == "hcl" && !isJSON {
 		top, err := parseHCL(name, text)
 		switch m := textfile.HCLMistake(text); {
 		case m == nil:
-		case err == nil && m.LacksValue(): // Consul starts with such a file
-			p.faultf("%w; the agent runs without it", m.In(name, "HCL"))
+		// A key has no value, and the parser has accepted that. Consul starts with such a file, so this is only a fault,
+		// unless the key is a security setting.
+		case err == nil && m.LacksValue() && !isProtectingName(m.Key):
+			p.faultf(runsWithout, "%w", m.In(name, "HCL"))
 		default:
 			return nil, m.In(name, "HCL")
 		}
@@ -43,7 +47,8 @@ func (p *problems) parseText(name, format string, text []byte) (*treeNode, error
 	top, err := parseJSON(name, text)
 	if err != nil && !isJSON {
 		if _, asHCL := parseHCL(name, text); asHCL == nil {
-			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl%s", name, p.flagAdvice(", or set the flag -config-format=hcl"))
+			return nil, fmt.Errorf("%s: contains HCL, not JSON: let the name of the file end in .hcl%s",
+				name, p.flagAdvice(", or set the flag -config-format=hcl"))
 		}
 	}
 	return top, err

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -10,17 +9,15 @@ import (
 	"github.com/hashicorp/hcl/hcl/ast"
 	"github.com/hashicorp/hcl/hcl/parser"
 	"github.com/hashicorp/hcl/hcl/token"
-)
 
-// maxBrackets limits how deeply a document can be nested. The parser is recursive and could
-// run out of stack.
-const maxBrackets = 100_000
+	"lictor/rpc/wire/parselimit"
+)
 
 // parseHCL parses an HCL document (version 1). Errors contain no text of the
 // library, because that may quote a secret from the file.
 func parseHCL(file string, data []byte) (n *treeNode, err error) {
-	if bytes.Count(data, []byte("["))+bytes.Count(data, []byte("{")) > maxBrackets {
-		return nil, fmt.Errorf("%s: too many brackets", file)
+	if err := parselimit.HCL(string(data)); err != nil { // the parser is recursive, and could run out of stack
+		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 	defer func() { // the library panics for some invalid literals
 		if recover() != nil {
@@ -47,6 +44,10 @@ func (c *hclConverter) object(list *ast.ObjectList, line int) *treeNode {
 	n := newObject(place{c.file, line})
 	for _, item := range list.Items {
 		line := item.Keys[0].Pos().Line
+		if len(item.Keys) > parselimit.MaxDepth { // each label is a level
+			c.err = cmp.Or(c.err, fmt.Errorf("%s: a block has more than %d labels", place{c.file, line}, parselimit.MaxDepth-1))
+			break
+		}
 		value := c.value(item.Val, line)
 		// HCL reads service "web" {} as service { web {} }.
 		for _, label := range slices.Backward(item.Keys[1:]) {

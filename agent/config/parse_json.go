@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"lictor/textfile"
+	"lictor/internal/textfile"
 )
 
 // parseJSON parses a JSON document, which must be an object. Errors contain the line and

@@ -8,36 +8,42 @@ import (
 	"strings"
 )
 
-// Reloaded returns the configuration for a running agent that reloads. It has the values of
-// next, except for keys that need a restart, which keep the values of old. changed are the
-// keys that the reload applies, and restart are the keys whose new values need a restart.
-// It returns an error if the mixture is not valid, or if next has new faults. It does not modify old or next.
+// Reloaded returns the configuration for a running agent that reloads. It has the values of next, except for keys that
+// need a restart, which keep the values of old. changed are the keys that the reload applies, and restart are the keys
+// whose new values need a restart. It returns an error if this combination is not valid, or if next has new faults. It
+// does not modify old or next.
 func Reloaded(old, next *Config) (c *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err
 	}
 	changed, restart = Diff(old, next)
-	// The agent itself has written the addresses. One that lictor secure has made a member had none.
-	if (old.joinsAsMember() || old.builder.tree.get("retry_join") == nil) && next.joinsAsMember() {
+	// A retry_join that the agent wrote into its membership file needs no restart. The old configuration may have no
+	// retry_join at all, if lictor secure made the agent a member.
+	hadNoOwnRetryJoin := old.joinsAsMember() || old.builder.tree.get("retry_join") == nil
+	if hadNoOwnRetryJoin && next.joinsAsMember() {
 		restart = slices.DeleteFunc(restart, func(key string) bool { return key == "retry_join" })
 	}
-	b := next.builder.with(old, restart...)
+	b := next.builder.withValuesFrom(old, restart...)
 	c = b.build()
 	if len(b.errs) > 0 {
-		return nil, nil, nil, fmt.Errorf("the new settings cannot be combined with the current values of those that need a restart (%s); restart the agent: %w", strings.Join(restart, ", "), errors.Join(b.errs...))
+		return nil, nil, nil, fmt.Errorf(
+			"the new settings cannot be combined with the current values of those that need a restart (%s); restart the agent: %w",
+			strings.Join(restart, ", "), errors.Join(b.errs...))
 	}
-	// A value may only be written in another way, as the membership does it with the domain.
-	writtenAnew := func(from *Config) func(string) bool {
+	// Do not report keys whose value is only spelled differently, such as the domain in the membership file. To find them,
+	// build the configuration again with the key's value from the other side, and compare the results.
+	sameWithValueFrom := func(from *Config) func(string) bool {
 		return func(key string) bool {
-			other := b.with(from, key)
+			other := b.withValuesFrom(from, key)
 			return other.build().sameAs(c) && len(other.errs) == 0
 		}
 	}
-	changed, restart = slices.DeleteFunc(changed, writtenAnew(old)), slices.DeleteFunc(restart, writtenAnew(next))
+	changed, restart = slices.DeleteFunc(changed, sameWithValueFrom(old)), slices.DeleteFunc(restart, sameWithValueFrom(next))
 	c.settings, c.builder = b.flatten(), b
-	c.RunTime.Files, c.RunTime.Dirs, c.Faults, c.Warnings, c.Outdated = next.RunTime.Files, next.RunTime.Dirs, next.Faults, next.Warnings, next.Outdated
+	c.RunTime.Files, c.RunTime.Dirs = next.RunTime.Files, next.RunTime.Dirs
+	c.faults, c.Faults, c.Warnings, c.Outdated = next.faults, next.Faults, next.Warnings, next.Outdated
 
-	// Other agents know the addresses that this machine had at the start.
+	// Keep the addresses from startup, because other agents know this agent by them.
 	client := c.Network.Client
 	c.Network = old.Network
 	c.Network.Client = client
@@ -52,18 +58,18 @@ func Reloaded(old, next *Config) (c *Config, changed, restart []string, err erro
 	return c, changed, restart, nil
 }
 
-// sameAs reports whether a running agent does the same with c and with o.
+// sameAs reports whether a running agent behaves the same with c as with o.
 func (c *Config) sameAs(o *Config) bool {
 	x, y := *c, *o
-	if x.Member.File != "" && x.Member.File == y.Member.File { // a member does not use the rest any more
+	// The other fields of Member say how to join, so they do not matter once the agent is a member.
+	if x.Member.File != "" && x.Member.File == y.Member.File {
 		x.Member, y.Member = Member{}, Member{}
 	}
 	return reflect.DeepEqual(&x, &y)
 }
 
-// with returns a builder for a running agent. It has the values of b, except for keys, which have those
-// of c.
-func (b *builder) with(c *Config, keys ...string) *builder {
+// withValuesFrom returns a builder for a running agent. It takes the values of keys from c, and all other values from b.
+func (b *builder) withValuesFrom(c *Config, keys ...string) *builder {
 	tree := clone(b.tree)
 	for _, key := range keys {
 		switch n, text := c.builder.tree.get(key), c.builder.resolved[key]; {
@@ -75,5 +81,6 @@ func (b *builder) with(c *Config, keys ...string) *builder {
 			tree.drop(key)
 		}
 	}
-	return &builder{problems: &problems{}, tree: tree, defaults: b.defaults, env: b.env, dev: b.dev, joining: b.joining, sources: b.sources, running: true}
+	return &builder{problems: &problems{}, tree: tree, defaults: b.defaults, env: b.env, dev: b.dev,
+		joining: b.joining, sources: b.sources, running: true}
 }

@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// settleRepeated decides about the keys that stand twice in one object, in n and below it. As in Consul, the lists and
-// blocks of an HCL file are joined, and otherwise the last value counts. No value is dropped without a message.
+// settleRepeated resolves keys that appear twice in one object, in n and below it. As in Consul, the lists and blocks
+// of an HCL file are joined, and otherwise the last value wins. No value is dropped without a message.
 //
-// f is the schema of n, or nil if n may have any keys. Only the keys of the schema are the same in any case.
+// f is the schema of n, or nil if n may have any keys. Keys of the schema are case-insensitive; free-form keys are not.
 func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) {
 	for _, item := range n.list {
 		p.settleRepeated(f, item, path, hcl)
@@ -24,7 +24,7 @@ func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) 
 		if child != nil && f.kind != kindObjectMap {
 			key = strings.ToLower(key)
 		}
-		if f != nil && f.path == "http_config.response_headers" { // the names of headers are the same in any case, too
+		if f != nil && f.path == "http_config.response_headers" { // header names are case-insensitive too
 			if i := slices.IndexFunc(n.keys, func(k string) bool { return strings.EqualFold(k, key) }); i >= 0 {
 				key = n.keys[i]
 			}
@@ -33,7 +33,7 @@ func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) 
 		p.settleRepeated(child, value, path, hcl)
 		switch before := n.obj[key]; {
 		case before == nil:
-		case hcl && before.holdsMore() && value.holdsMore():
+		case hcl && before.isListOrObject() && value.isListOrObject(): // join them in one list
 			blocks := before.blocks || before.kind == objectNode || value.kind == objectNode
 			value = &treeNode{kind: listNode, place: before.place, blocks: blocks, list: append(before.items(), value.items()...)}
 		default:
@@ -43,7 +43,8 @@ func (p *problems) settleRepeated(f *field, n *treeNode, path string, hcl bool) 
 	}
 }
 
-// child returns the schema of a key of f, or nil if it has none. f may be nil.
+// child returns the schema of a key of f, or nil if it has none. f may be nil. In a map of objects, every key is valid, and
+// its value has the keys that the schema lists below f.
 func (f *field) child(key string) *field {
 	switch {
 	case f == nil:
@@ -54,8 +55,8 @@ func (f *field) child(key string) *field {
 	return f.children[strings.ToLower(key)]
 }
 
-// holdsMore reports whether n is a list or an object.
-func (n *treeNode) holdsMore() bool { return n.kind == listNode || n.kind == objectNode }
+// isListOrObject reports whether n is a list or an object.
+func (n *treeNode) isListOrObject() bool { return n.kind == listNode || n.kind == objectNode }
 
 // items returns the items of a list. An object is a list with one item.
 func (n *treeNode) items() []*treeNode {
@@ -65,21 +66,27 @@ func (n *treeNode) items() []*treeNode {
 	return []*treeNode{n}
 }
 
-// replaced reports that the value of a key is dropped, because the key stands again. f is nil for a key of a map.
+// replaced reports that the value dropped is lost, because its key appears again with the value last. Losing a single value is
+// a warning. Losing a list or an object is a fault, or an error if it has a security setting. f is nil for a key of a map.
 func (p *problems) replaced(f *field, dropped, last *treeNode, path string) {
 	const twice = "%s: key %.128q is written twice"
+	wantsList := f != nil && f.kind == kindList
 	switch {
-	case dropped.kind == nullNode, dropped.holdsMore() && len(dropped.list)+len(dropped.keys) == 0, reflect.DeepEqual(dropped.raw(nil), last.raw(nil)):
-	case !dropped.holdsMore() && (f == nil || f.kind != kindList): // a later file may replace it, too
+	case dropped.kind == nullNode, dropped.isListOrObject() && len(dropped.list)+len(dropped.keys) == 0,
+		reflect.DeepEqual(dropped.raw(nil), last.raw(nil)):
+		// Nothing is lost: the dropped value is empty, or equal to the last one.
+	case !dropped.isListOrObject() && !wantsList: // a later file would replace a single value in the same way
 		p.warnf(twice+"; the agent ignores the one at %s", last.place, path, dropped.place)
 	case dropped.protects(path):
 		p.errorf(twice+", and the one at %s would not count: join them", last.place, path, dropped.place)
 	default:
-		p.faultf(twice+": join them; the agent ignores the one at %s", last.place, path, dropped.place)
+		p.faultf("ignores the one at "+dropped.place.String(), twice+": join them", last.place, path)
 	}
 }
 
 // protects reports whether n, the value at path, is or contains a setting that protects something.
 func (n *treeNode) protects(path string) bool {
-	return isBelow(path, protecting) || slices.ContainsFunc(n.keys, func(key string) bool { return n.obj[key].protects(path + "." + key) })
+	inKey := func(key string) bool { return n.obj[key].protects(path + "." + key) }
+	inItem := func(item *treeNode) bool { return item.protects(path) }
+	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys, inKey) || slices.ContainsFunc(n.list, inItem)
 }

@@ -6,6 +6,9 @@ import (
 	"sync"
 )
 
+// The schema is the tree of all configuration keys, with the type, the default and the flags of each. This file builds it from
+// the tables in schema_table.go, which also explains the flags.
+
 type valueKind string
 
 const (
@@ -16,6 +19,7 @@ const (
 	kindFloat     valueKind = "f"
 	kindDuration  valueKind = "d"
 	kindList      valueKind = "l"
+	kindOneOrList valueKind = "sl" // a later source replaces the list, as it replaces a string
 	kindMap       valueKind = "m"
 	kindObject    valueKind = "o"
 	kindObjects   valueKind = "os"
@@ -35,6 +39,7 @@ var kinds = map[valueKind]struct {
 	kindFloat:     {"a number", floatNode},
 	kindDuration:  {`a duration with a unit, such as "10s"`, stringNode},
 	kindList:      {"a list of strings", listNode},
+	kindOneOrList: {"a string or a list of strings", listNode},
 	kindMap:       {"a map of strings", objectNode},
 	kindObject:    {"an object", objectNode},
 	kindObjects:   {"a list of objects", listNode},
@@ -50,6 +55,11 @@ type field struct {
 	reload   bool      // a reload applies a change
 	later    bool      // has no effect yet; setting it gives a warning
 	quiet    bool      // has no effect, and gives no warning from problems.check
+	vital    bool      // a wrong value prevents the start: the key has the flag V, or an object around it has V or P
+	protects bool      // the key is a security setting (flag P)
+	keep     bool      // a reload without the key may lower security
+	own      bool      // only Lictor has this key
+	parent   *field    // the object around the key; nil for the root
 	children map[string]*field
 }
 
@@ -68,7 +78,8 @@ var schema = sync.OnceValue(func() *field {
 	load(watchTable, "watches")
 	for _, key := range slices.Concat(oldKeys, legacyTLS) {
 		if root.lookup(key.old) == nil {
-			root.add(&field{path: key.old, kind: root.lookup(key.now).kind})
+			now := root.lookup(key.now)
+			root.add(&field{path: key.old, kind: now.kind, vital: now.vital, protects: now.protects})
 		}
 	}
 	return root
@@ -87,6 +98,14 @@ func (f *field) load(prefix, table string) {
 				key.later = true
 			case word == "quiet":
 				key.quiet = true
+			case word == "V":
+				key.vital = true
+			case word == "P":
+				key.protects = true
+			case word == "keep":
+				key.keep = true
+			case word == "own":
+				key.own = true
 			case word[0] == '=':
 				key.preset = newString(word[1:], place{file: builtInName})
 				key.preset.convert(key.kind)
@@ -98,7 +117,7 @@ func (f *field) load(prefix, table string) {
 	}
 }
 
-// add adds a key to the root f, which has the object around it already.
+// add adds a key to the root f. The key's parent object must already be there.
 func (f *field) add(key *field) {
 	if i := strings.LastIndexByte(key.path, '.'); i >= 0 {
 		f = f.lookup(key.path[:i])
@@ -107,6 +126,9 @@ func (f *field) add(key *field) {
 		f.children = map[string]*field{}
 	}
 	f.children[key.name()] = key
+	key.parent = f
+	key.own = key.own || f.own
+	key.vital = key.vital || f.vital || f.protects
 }
 
 // lookup returns the field at a path such as "ports.http", or nil if there is no such key.
@@ -131,6 +153,47 @@ func (f *field) walk(fn func(*field)) {
 // name returns the last part of the field's path.
 func (f *field) name() string { return f.path[strings.LastIndexByte(f.path, '.')+1:] }
 
+// isBlock reports whether the schema has keys below f.
+func (f *field) isBlock() bool { return len(f.children) > 0 }
+
+// hasNoEffect reports whether f or an object around it has the flag later.
+func (f *field) hasNoEffect() bool {
+	if f == nil {
+		return false
+	}
+	return f.later || f.parent.hasNoEffect()
+}
+
+// isEssential reports whether the agent must not start if the value of f is wrong.
+func (f *field) isEssential() bool { return f.vital || f.protects }
+
+// isProtected reports whether f or one of its parents has the flag P.
+func (f *field) isProtected() bool {
+	if f == nil {
+		return false
+	}
+	return f.protects || f.parent.isProtected()
+}
+
+// hasProtectedPath reports whether the key at path, or an object around it, has the flag P. f is the root. The path may end in
+// keys that the schema does not have.
+func (f *field) hasProtectedPath(path string) bool {
+	for part := range strings.SplitSeq(strings.ToLower(path), ".") {
+		if f = f.children[part]; f == nil {
+			return false
+		}
+		if f.protects {
+			return true
+		}
+	}
+	return false
+}
+
+// isFileMode reports whether the value of f is the permissions of a file, in octal.
+func (f *field) isFileMode() bool {
+	return f.path == "unix_sockets.mode" || f.path == "audit.sink.mode"
+}
+
 // inDefinition reports whether f belongs to a service, a check or a watch.
 func (f *field) inDefinition() bool {
 	top, _, _ := strings.Cut(f.path, ".")
@@ -141,4 +204,9 @@ func (f *field) inDefinition() bool {
 func (f *field) inService() bool { return f.inDefinition() && !isBelow(f.path, []string{"watches"}) }
 
 // isCheck reports whether f is a health check or a list of them, of the node or of a service.
-func (f *field) isCheck() bool { return f.inService() && (f.name() == "check" || f.name() == "checks") }
+func (f *field) isCheck() bool {
+	if !f.inService() {
+		return false
+	}
+	return f.name() == "check" || f.name() == "checks"
+}

@@ -6,8 +6,8 @@ package config
 //	path kind [=default] [range] [flags]
 //
 // Kinds: s string, x secret string, b boolean, i whole number, f number,
-// d duration, l list of strings, m map of strings, o object, os list of
-// objects, mo map of objects, any free form.
+// d duration, l list of strings, sl one string or a list of them, m map of
+// strings, o object, os list of objects, mo map of objects, any free form.
 //
 // Ranges: >0, or from one whole number to another (2..3), or from one upwards (1..). A value outside
 // of its range is a fault, and the agent uses the default.
@@ -17,31 +17,40 @@ package config
 //   - later: the key and everything below it has no effect yet. Setting it gives a warning.
 //   - quiet: the key has no effect, or only some values have. The schema gives no warning;
 //     unsupported.go adds one if it is needed.
+//   - V: the key and everything below it is vital: data or the agent's identity depend on it. A wrong
+//     value is an error, not a fault.
+//   - P: the key protects something. A wrong type is an error, and so is the key in a wrong place or
+//     under a similar name. If it is an object, all keys in it are vital, and unknown ones are errors.
+//   - keep: the default of this protecting key may protect less, so a reload without the key lowers
+//     security (see Weakened). The other keys with P and R have a safe default, or the part of the
+//     agent that uses them judges their change.
+//   - own: only Lictor has the key and everything below it, so no file of Consul has to load with it.
+//     An unknown key in it is an error, and so is a protecting key that is null or empty.
 const schemaTable = `
-node_name s
-node_id s
+node_name s V
+node_id s V
 disable_host_node_id b =true
 node_meta m R
-datacenter s =dc1
-primary_datacenter s
-domain s =consul.
+datacenter s =dc1 V
+primary_datacenter s V
+domain s =consul. V
 alt_domain s
-data_dir s
-server b
-bootstrap b
-bootstrap_expect i
-bind_addr s =0.0.0.0
-advertise_addr s
+data_dir s V
+server b V
+bootstrap b V
+bootstrap_expect i V
+bind_addr s =0.0.0.0 P
+advertise_addr s V
 advertise_addr_ipv4 s
 advertise_addr_ipv6 s
-advertise_addr_wan s
+advertise_addr_wan s V
 advertise_addr_wan_ipv4 s
 advertise_addr_wan_ipv6 s
-client_addr s =127.0.0.1 R
-serf_lan s
-serf_wan s
-serf_lan_allowed_cidrs l
-serf_wan_allowed_cidrs l
+client_addr s =127.0.0.1 R P
+serf_lan s P
+serf_wan s P
+serf_lan_allowed_cidrs l P
+serf_wan_allowed_cidrs l P
 translate_wan_addrs b
 tagged_addresses m
 server_name s quiet
@@ -51,13 +60,13 @@ pid_file s
 locality o later
 locality.region s
 locality.zone s
-ports o
-ports.dns i =8600
-ports.http i =8500 R
+ports o V
+ports.dns i =8600 P
+ports.http i =8500 R P keep
 ports.https i =-1 R
-ports.rpc i =8400
+ports.rpc i =8400 P
 ports.serf_lan i =8301
-ports.serf_wan i =8302
+ports.serf_wan i =8302 P
 ports.server i =8300
 ports.grpc i later
 ports.grpc_tls i later
@@ -67,17 +76,17 @@ ports.expose_min_port i quiet
 ports.expose_max_port i quiet
 ports.proxy_min_port i quiet
 ports.proxy_max_port i quiet
-addresses o
-addresses.dns s
-addresses.http s R
-addresses.https s R
-addresses.rpc s
+addresses o V
+addresses.dns s P
+addresses.http s R P keep
+addresses.https s R P keep
+addresses.rpc s P
 addresses.grpc s quiet
 addresses.grpc_tls s quiet
-unix_sockets o
-unix_sockets.user s
-unix_sockets.group s
-unix_sockets.mode s
+unix_sockets o P
+unix_sockets.user s P
+unix_sockets.group s P
+unix_sockets.mode s P
 retry_join l
 retry_join_wan l
 retry_interval d =30s >0
@@ -93,12 +102,12 @@ reconnect_timeout d =72h
 reconnect_timeout_wan d =72h
 advertise_reconnect_timeout d
 server_rejoin_age_max d =168h
-encrypt x R
-encrypt_verify_incoming b =true R
-encrypt_verify_outgoing b =true R
-encrypt_allow_plaintext b R
-encrypt_rotate_interval d R
-disable_keyring_file b
+encrypt x R P
+encrypt_verify_incoming b =true R P
+encrypt_verify_outgoing b =true R P
+encrypt_allow_plaintext b R V
+encrypt_rotate_interval d R P keep own
+disable_keyring_file b P
 gossip_lan o
 gossip_lan.gossip_nodes i =3 1..
 gossip_lan.gossip_interval d =200ms >0
@@ -113,26 +122,26 @@ gossip_wan.probe_interval d =5s >0
 gossip_wan.probe_timeout d =3s >0
 gossip_wan.suspicion_mult i =6 1..
 gossip_wan.retransmit_mult i =4 1..
-tls o
-tls.defaults o
-tls.internal_rpc o
-tls.internal_rpc.require_post_quantum b R
-tls.https o
+tls o P
+tls.defaults o P
+tls.internal_rpc o P
+tls.internal_rpc.require_post_quantum b R P own
+tls.https o P
 tls.grpc o later
 tls_prefer_server_cipher_suites b quiet
-enable_agent_tls_for_checks b
-authority o
-authority.enabled b
-authority.certificate_ttl d =72h
-authority.renew_expired_for d =720h >0
-join_token_file s
-auto_encrypt o quiet
-auto_encrypt.tls b
-auto_encrypt.allow_tls b
+enable_agent_tls_for_checks b P
+authority o P own
+authority.enabled b P
+authority.certificate_ttl d =72h P
+authority.renew_expired_for d =720h >0 P
+join_token_file s P own
+auto_encrypt o P
+auto_encrypt.tls b P
+auto_encrypt.allow_tls b P
 auto_encrypt.dns_san l
 auto_encrypt.ip_san l
 performance o
-performance.raft_multiplier i =5 0..10
+performance.raft_multiplier i 0..10
 performance.leave_drain_time d =5s
 performance.rpc_hold_timeout d =7s >0
 performance.grpc_keepalive_interval d later
@@ -140,52 +149,56 @@ performance.grpc_keepalive_timeout d later
 performance.enable_xds_load_balancing b later
 enable_xds_load_balancing b later
 limits o
-limits.http_max_conns_per_client i =200 R
-limits.https_handshake_timeout d =5s >0
-limits.rpc_handshake_timeout d =5s >0
+limits.http_max_conns_per_client i =200 R P keep
+limits.https_handshake_timeout d =5s >0 P
+limits.rpc_handshake_timeout d =5s >0 P
 limits.rpc_client_timeout d =60s >0 R
-limits.rpc_max_conns_per_client i =100 R
+limits.rpc_max_conns_per_client i =100 R P keep
 limits.grpc_max_conns_per_client i later
-limits.rpc_rate f =-1 R
-limits.rpc_max_burst i =1000 R
-limits.request_limits o
-limits.request_limits.mode s =disabled R
-limits.request_limits.read_rate f =-1 R
-limits.request_limits.write_rate f =-1 R
-limits.http_max_request_body_size i =524288
-limits.kv_max_value_size i =524288
-limits.txn_max_req_len i =524288
+limits.rpc_rate f =-1 R P keep
+limits.rpc_max_burst i =1000 R P keep
+limits.request_limits o P
+limits.request_limits.mode s =disabled R P keep
+limits.request_limits.read_rate f =-1 R P keep
+limits.request_limits.write_rate f =-1 R P keep
+limits.http_max_request_body_size i =524288 P
+limits.kv_max_value_size i =524288 P
+limits.txn_max_req_len i =524288 P
 raft_snapshot_threshold i =16384 R
 raft_snapshot_interval d =30s >0 R
 raft_trailing_logs i =10240 R
 raft_min_free_disk_mb i =1024 R
 raft_prevote_disabled b
-raft_boltdb o later
+raft_boltdb o
 raft_boltdb.nofreelistsync b
 raft_logstore o
 raft_logstore.backend s
 raft_logstore.disable_log_cache b
-raft_logstore.verification o later
-raft_logstore.verification.enabled b
-raft_logstore.verification.interval d
-raft_logstore.boltdb o later
+raft_logstore.verification o
+raft_logstore.verification.enabled b =true
+raft_logstore.verification.interval d =1m >0
+raft_logstore.boltdb o
 raft_logstore.boltdb.no_freelist_sync b
 raft_logstore.wal o
 raft_logstore.wal.segment_size_mb i =64 1..1024
 rpc o
 rpc.enable_streaming b
-rpc_auth_key x
+rpc_auth_key x P own
 use_streaming_backend b
-backup o
+backup o P keep own
 backup.interval d R
 backup.keep i R
 backup.path s R
-backup.encrypt_to s R
-backup.s3 o
+backup.encrypt_to sl R P keep
+backup.s3 o P
 backup.s3.bucket s R
-backup.s3.endpoint s R
+backup.s3.endpoint s R P keep
 backup.s3.region s R
 backup.s3.prefix s R
+backup.s3.addressing_style s R
+backup.s3.server_side_encryption s R
+backup.s3.kms_key_id s R
+backup.s3.acl s R
 autopilot o
 autopilot.cleanup_dead_servers b =true
 autopilot.last_contact_threshold d =200ms >0
@@ -209,32 +222,33 @@ segment_limit i later
 segment_name_limit i later
 consul any later
 cache o
-cache.entry_fetch_max_burst i =2 R
-cache.entry_fetch_rate f =-1 R
+cache.entry_fetch_max_burst i =2 R P keep
+cache.entry_fetch_rate f =-1 R P keep
 http_config o
-http_config.block_endpoints l
-http_config.response_headers m
-http_config.allow_write_http_from l
+http_config.block_endpoints l P
+http_config.response_headers m P
+http_config.allow_write_http_from l P
 http_config.allowed_hosts l
 http_config.use_cache b
-http_config.max_header_bytes i
+http_config.max_header_bytes i P
 http_config.read_timeout d later
-http_config.read_header_timeout d =10s
+http_config.read_header_timeout d =10s P
 http_config.write_timeout d later
 http_config.idle_timeout d =120s
 disable_http_unprintable_char_filter b
-disable_kv_key_validation b
+disable_kv_key_validation b P
 enable_debug b R
 ui_config o
-ui_config.enabled b
+ui_config.enabled b P
 ui_config.dir s later
+ui_config.hcp_enabled b later
 ui_config.content_path s
 ui_config.metrics_provider s later
 ui_config.metrics_provider_files l later
 ui_config.metrics_provider_options_json s later
 ui_config.metrics_proxy any later
 ui_config.dashboard_url_templates m later
-ui b
+ui b V
 ui_dir s later
 ui_content_path s
 recursors l R
@@ -263,17 +277,17 @@ dns_config.prefer_namespace b quiet
 check_update_interval d =5m
 check_output_max_size i =4096 1..
 discard_check_output b R
-enable_script_checks b
-enable_local_script_checks b
+enable_script_checks b P
+enable_local_script_checks b P
 disable_remote_exec b quiet
 disable_update_check b quiet
 disable_anonymous_signature b quiet
 enable_central_service_config b later
-service os R
-services os R
-check os R
-checks os R
-watches os R
+service os R V
+services os R V
+check os R V
+checks os R V
+watches os R V
 default_intention_policy s later
 version s quiet
 version_prerelease s quiet
@@ -321,33 +335,34 @@ telemetry.circonus_check_display_name s later
 telemetry.circonus_check_tags s later
 telemetry.circonus_broker_id s later
 telemetry.circonus_broker_select_tag s later
-acl o
-acl.enabled b
-acl.default_policy s
-acl.down_policy s =extend-cache
-acl.policy_ttl d =30s
-acl.role_ttl d =30s
-acl.token_ttl d =30s
+acl o P
+acl.enabled b P
+acl.default_policy s P
+acl.down_policy s =extend-cache P
+acl.policy_ttl d =30s P
+acl.role_ttl d =30s P
+acl.token_ttl d =30s P
 acl.enable_token_replication b
-acl.enable_token_persistence b
-acl.enable_key_list_policy b
+acl.enable_token_persistence b P
+acl.enable_key_list_policy b P
 acl.disabled_ttl d later
-acl.msp_disable_bootstrap b
+acl.msp_disable_bootstrap b P
 acl.mode s =enforce R
-acl.tokens o
+acl.tokens o P
 acl.tokens.initial_management x
 acl.tokens.agent x R
 acl.tokens.agent_recovery x R
 acl.tokens.default x R
 acl.tokens.replication x R
 acl.tokens.config_file_service_registration x R
-acl.tokens.dns x R
+acl.tokens.dns x R P keep
 acl.tokens.managed_service_provider any later
-acl_disabled_ttl s
-acl_enforce_version_8 b
+acl_datacenter s P
+acl_disabled_ttl s quiet
+acl_enforce_version_8 b quiet
 connect o
-connect.enabled b
-connect.ca_provider s later
+connect.enabled b P
+connect.ca_provider s quiet
 connect.ca_config any
 connect.enable_mesh_gateway_wan_federation b later
 connect.default_deregister_critical_service_after d later
@@ -367,49 +382,51 @@ cloud.client_secret x
 cloud.hostname s
 cloud.auth_url s
 cloud.scada_address s
-auto_config o
-auto_config.enabled b
+auto_config o P
+auto_config.enabled b P
 auto_config.intro_token x
 auto_config.intro_token_file s
 auto_config.server_addresses l
 auto_config.dns_sans l
 auto_config.ip_sans l
-auto_config.authorization o
-auto_config.authorization.enabled b
-auto_config.authorization.static o
-auto_config.authorization.static.jwt_validation_pub_keys l
-auto_config.authorization.static.jwks_url s
-auto_config.authorization.static.jwks_ca_cert s
-auto_config.authorization.static.oidc_discovery_url s
-auto_config.authorization.static.oidc_discovery_ca_cert s
-auto_config.authorization.static.bound_issuer s
-auto_config.authorization.static.bound_audiences l
-auto_config.authorization.static.jwt_supported_algs l
-auto_config.authorization.static.allow_reuse b
+auto_config.authorization o P
+auto_config.authorization.enabled b P
+auto_config.authorization.static o P
+auto_config.authorization.static.jwt_validation_pub_keys l P
+auto_config.authorization.static.jwks_url s P
+auto_config.authorization.static.jwks_ca_cert s P
+auto_config.authorization.static.oidc_discovery_url s P
+auto_config.authorization.static.oidc_discovery_ca_cert s P
+auto_config.authorization.static.bound_issuer s P
+auto_config.authorization.static.bound_audiences l P
+auto_config.authorization.static.jwt_supported_algs l P
+auto_config.authorization.static.allow_reuse b P
 auto_config.authorization.static.claim_mappings m
 auto_config.authorization.static.list_claim_mappings m
-auto_config.authorization.static.claim_assertions l
-auto_config.authorization.static.expiration_leeway s
-auto_config.authorization.static.not_before_leeway s
-auto_config.authorization.static.clock_skew_leeway s
+auto_config.authorization.static.claim_assertions l P
+auto_config.authorization.static.expiration_leeway s P
+auto_config.authorization.static.not_before_leeway s P
+auto_config.authorization.static.clock_skew_leeway s P
 read_replica b later
 non_voting_server b later
-segment s quiet
-segments os quiet
+segment s quiet P
+segments os quiet P
 segments.name s
 segments.bind s
 segments.port i
 segments.advertise s
 segments.rpc_listener b
-partition s quiet
-audit o
-audit.enabled b
-audit.sink mo
+partition s quiet P
+audit o P
+audit.enabled b P
+audit.rpc_enabled b quiet
+audit.sink mo P
+audit.sink.name s quiet
 audit.sink.type s
 audit.sink.format s
 audit.sink.path s
-audit.sink.delivery_guarantee s
-audit.sink.mode s
+audit.sink.delivery_guarantee s P
+audit.sink.mode s P
 audit.sink.rotate_duration d
 audit.sink.rotate_bytes i
 audit.sink.rotate_max_files i
@@ -423,16 +440,16 @@ feature_gates.bootstrap any
 
 // tlsTable has the keys of each stanza in tls.
 const tlsTable = `
-ca_file s R
-ca_path s R
-cert_file s R
-key_file s R
-tls_min_version s R
-tls_cipher_suites s R
-tls_ecdh_curves s R
-verify_incoming b R
-verify_outgoing b R
-verify_server_hostname b R
+ca_file s R P keep
+ca_path s R P keep
+cert_file s R P
+key_file s R P
+tls_min_version s R P
+tls_cipher_suites s R P keep
+tls_ecdh_curves s R P
+verify_incoming b R P
+verify_outgoing b R P
+verify_server_hostname b R P
 use_auto_cert b
 `
 
@@ -529,8 +546,8 @@ http_handler_config.timeout d
 http_handler_config.tls_skip_verify b
 `
 
-// removedKeys maps keys that Consul has had to the keys that replace them, or to "". oldKeys has
-// those whose values the agent still uses.
+// removedKeys maps keys that Consul has removed to their replacements, or to "". The old keys whose values the agent
+// still uses are in oldKeys.
 var removedKeys = map[string]string{
 	"advertise_addrs":                   "advertise_addr",
 	"atlas_acl_token":                   "",
@@ -548,7 +565,7 @@ var removedKeys = map[string]string{
 	"telemetry.enable_deprecated_names": "",
 }
 
-// renamedKey is an old key. It has the kind of the key that replaces it, unless it is in schemaTable.
+// renamedKey is an old key. It has the kind and the flags V and P of the key that replaces it, unless it is in schemaTable.
 type renamedKey struct{ old, now string }
 
 // oldKeys maps old keys to the keys that replace them, or to "" if the key has no effect.
@@ -568,6 +585,7 @@ var oldKeys = []renamedKey{
 	{"acl_replication_token", "acl.tokens.replication"},
 	{"acl_enforce_version_8", ""},
 	{"acl_disabled_ttl", ""},
+	{"raft_boltdb.nofreelistsync", "raft_logstore.boltdb.no_freelist_sync"},
 	{"recursor", "recursors"},
 	{"http_api_response_headers", "http_config.response_headers"},
 	{"statsd_addr", "telemetry.statsd_address"},

@@ -16,12 +16,13 @@ import (
 // warnings do not contain values that may be secret.
 func ServiceFiles(paths []string) (services []*registry.Service, warnings []string, err error) {
 	b := readServices(paths, func(*treeNode) {})
-	services = b.services(Health{EnableLocalScripts: true}, nil) // the agent decides about programs
+	services = b.services(Health{EnableLocalScripts: true}, nil) // the agent decides whether script checks are allowed
 	b.warnOfSharedIDs(services, nil)
 	return services, b.warnings, b.refusals()
 }
 
-// ServiceIDs is like ServiceFiles, but reads only the IDs. So a service can be removed whatever else is wrong with it.
+// ServiceIDs is like ServiceFiles, but reads only the IDs, so that a service can be deregistered even if its definition
+// is invalid.
 func ServiceIDs(paths []string) (ids []string, err error) {
 	b := readServices(paths, func(service *treeNode) { service.keepOnly("id", "name") })
 	b.each("services", func(n *treeNode) error {
@@ -35,9 +36,10 @@ func ServiceIDs(paths []string) (ids []string, err error) {
 	return ids, b.refusals()
 }
 
-// readServices returns a builder that has the services of the files. It calls trim with each one before it checks the keys.
+// readServices returns a builder that has the services of the files. It calls trim on each service before it checks the
+// keys.
 func readServices(paths []string, trim func(service *treeNode)) *builder {
-	b := &builder{problems: &problems{exact: true}, tree: newObject(place{})}
+	b := &builder{problems: &problems{forRegistration: true}, tree: newObject(place{})}
 	for _, path := range paths {
 		for _, src := range b.expand(path, "") {
 			top, err := b.parse(src.path, src.format, src.data)
@@ -51,7 +53,9 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 			top.keepOnly("service", "services")
 			found := false
 			for _, n := range top.obj {
-				found = found || len(n.list) > 0 || n.kind != listNode && n.kind != nullNode
+				isSingle := n.kind != listNode && n.kind != nullNode
+				found = found || len(n.list) > 0 || isSingle
+				// n is one service, or a list of services.
 				for _, service := range append([]*treeNode{n}, n.list...) {
 					trim(service)
 				}
@@ -59,7 +63,7 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 			if !found {
 				b.errorf("%s: the file defines no service", src.path)
 			}
-			b.checkObject(schema(), top, "", true) // silent: the API takes the keys of the service mesh
+			b.checkObject(schema(), top, "", true) // no warnings about keys of the service mesh, because the API accepts them
 			b.renameKeys(top)
 			merge(schema(), b.tree, top)
 		}
@@ -69,7 +73,7 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 
 // flagAdvice returns advice that names a flag of the agent, or "" for a command that reads service files.
 func (p *problems) flagAdvice(advice string) string {
-	if p.exact {
+	if p.forRegistration {
 		return ""
 	}
 	return advice
@@ -87,8 +91,8 @@ func (n *treeNode) keepOnly(keys ...string) {
 // refusals returns the errors and the faults.
 func (p *problems) refusals() error {
 	all := slices.Clip(p.errs)
-	for _, fault := range p.faults {
-		all = append(all, refusal(fault))
+	for _, f := range p.faults {
+		all = append(all, f.mistake)
 	}
 	return errors.Join(all...)
 }

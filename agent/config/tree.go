@@ -40,7 +40,7 @@ type treeNode struct {
 
 	keys []string // the keys of an object, in the order of the source
 	obj  map[string]*treeNode
-	// written has all keys of an object as a parser has read them, also those that stand twice. See settleRepeated.
+	// written has all keys of an object as the parser read them, including repeated keys. See settleRepeated.
 	written []writtenKey
 
 	fault  string // of a health check: why it cannot be used
@@ -103,7 +103,7 @@ func (n *treeNode) set(key string, v *treeNode) {
 	n.obj[key] = v
 }
 
-// add is set for parsers.
+// add is like set, and also records the key in n.written. Parsers use it.
 func (n *treeNode) add(key string, v *treeNode) {
 	n.written = append(n.written, writtenKey{key, v})
 	n.set(key, v)
@@ -154,6 +154,17 @@ func (n *treeNode) drop(path string) {
 
 // stringAt returns the string at a path, or "".
 func (n *treeNode) stringAt(path string) string { return cmp.Or(n.get(path), &treeNode{}).str }
+
+// isEmpty reports whether n is null, a string of only white space, or a list without items.
+func (n *treeNode) isEmpty() bool {
+	switch n.kind {
+	case stringNode:
+		return strings.TrimSpace(n.str) == ""
+	case listNode:
+		return len(n.list) == 0
+	}
+	return n.kind == nullNode
+}
 
 // isTrue reports whether the value at a path is true.
 func (n *treeNode) isTrue(path string) bool { return cmp.Or(n.get(path), &treeNode{}).boolean }
@@ -214,7 +225,11 @@ func merge(f *field, dst, src *treeNode) {
 			dst.set(key, clone(value))
 			continue
 		}
-		switch child.kind {
+		kind := child.kind
+		if child.isCAConfig() && old.kind == objectNode { // the private key is often in a file of its own
+			kind = kindMap
+		}
+		switch kind {
 		case kindList, kindObjects:
 			old.list = append(old.list, value.list...)
 			old.place = value.place

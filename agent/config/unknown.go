@@ -7,17 +7,22 @@ import (
 	"strings"
 	"sync"
 
-	"lictor/agent/config/spelling"
+	"lictor/internal/spelling"
 )
 
-// A key that the schema does not have is a typing error, or a key of a later release of Consul. The
-// agent refuses the first, because a setting would be missing that somebody relies on. The second must
-// not stop an agent after its package was exchanged. So it gives only a warning, unless it may
-// protect something.
+// A key that is not in the schema is either a typo, or a key of a later release of Consul. The agent refuses a typo,
+// because a setting that the user relies on would be missing. A key of a later release must not stop an agent whose
+// Consul package was replaced by Lictor. So it causes only a warning, unless it may be a security setting.
 
-// unknownKey judges a key that the schema does not have in this object. A key that Consul has removed
-// is no error, because it has no effect in Consul either. In a service or a check, it returns the key that
-// is meant, if that is certain: otherwise one letter would take the service out of the catalog.
+// unknownKey handles a key that the schema does not have in the object parent. prefix is the path of that object, with a final
+// dot.
+//
+// It returns the known key to read in its place, or "" to drop the value. A known key is returned only in a service or a
+// check: for the spelling of the HTTP API, and for a certain typo. Otherwise one wrong letter would remove the service from
+// the catalog.
+//
+// A key that Consul has removed is not an error, because it has no effect in Consul either. The exception is "script" in a
+// check. Keys that depend on the settings of other sources are recorded in p.unknown, for judgeUnknown.
 func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string) (readAs string) {
 	if name := parent.keyOfAPI(key); name != "" {
 		return name
@@ -32,7 +37,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.warnf("%s: key %q was removed from Consul, and has no effect", at, path)
 		return ""
 	case removed:
-		p.faultf("%s: key %q was removed; use %q; the agent runs without it", at, path, now)
+		p.faultf(runsWithout, "%s: key %q was removed; use %q", at, path, now)
 		return ""
 	}
 	meant, ok := p.guesses[parent.path+" "+key]
@@ -43,36 +48,92 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		meant = nearest(parent, key)
 		p.guesses[parent.path+" "+key] = meant
 	}
-	text, hint := fmt.Sprintf("%s: unknown key %.128q", at, path), ""
+	u := unknown{parent: parent, key: strings.ToLower(key), path: path, value: value, meant: meant}
 	if meant.sibling {
 		meant.path = prefix + meant.path
 	}
-	if block, inner, dotted := strings.Cut(key, "."); dotted && parent.children[block] != nil && len(parent.children[block].children) > 0 {
-		hint = fmt.Sprintf(" (a dot does not open a block: write %.128q inside of %q)", inner, block)
+	if block, inner, dotted := strings.Cut(key, "."); dotted && parent.children[block] != nil && parent.children[block].isBlock() {
+		u.hint = fmt.Sprintf(" (a dot does not open a block: write %.128q inside of %q)", inner, block)
 	} else if meant.path != "" {
-		hint = fmt.Sprintf(" (did you mean %q?)", meant.path)
+		u.hint = fmt.Sprintf(" (did you mean %q?)", meant.path)
 	}
+	isDefault := value.str == "" || value.str == "default"
+	// The cases that do not return leave the key for judgeUnknown too, which checks whether it is a misplaced security setting.
 	switch {
-	case p.exact && slices.Contains([]string{"namespace", "partition"}, strings.ToLower(key)) && (value.str == "" || value.str == "default"):
-	case p.exact:
-		p.errorf("%s%s", text, hint)
+	case p.forRegistration && slices.Contains([]string{"namespace", "partition"}, u.key) && isDefault:
+		return ""
+	case p.forRegistration:
+		p.errorf("%s%s", u, u.hint)
+		return ""
 	case meant.mistyped && parent.inService() && meant.sibling:
-		p.faultf("%s%s; the agent reads it as that key", text, hint)
+		p.faultf("reads it as that key", "%s%s", u, u.hint)
 		return strings.TrimPrefix(meant.path, prefix)
 	case meant.mistyped && parent.inService():
-		p.faultf("%s%s; the agent runs without it", text, hint)
-	case meant.mistyped:
-		p.errorf("%s%s", text, hint)
-	case parent.path == "audit" && !meant.sibling:
-		p.audit = append(p.audit, fmt.Errorf("%s%s", text, hint))
-	case isBelow(parent.path, []string{"limits"}):
-		p.limits = append(p.limits, [2]string{text, hint})
-	case !parent.inDefinition() && (mayProtect(path, value) || meant.sibling && isBelow(meant.path, protecting)):
-		p.errorf("%s%s: it may protect something, and this version cannot do that; to run without it, remove the key", text, hint)
-	default:
-		p.warnOnce(parent.path+" "+key, "%s has no effect%s", text, hint)
+		p.faultf(runsWithout, "%s%s", u, u.hint)
+	case meant.mistyped && parent.inDefinition(): // in a watch
+		p.errorf("%s%s", u, u.hint)
+	case parent.own && !meant.sibling: // only Lictor has this object, so the key is not from a later Consul
+		p.errorf("%s%s: %q has only the keys %s", u, u.hint, parent.path, strings.Join(slices.Sorted(maps.Keys(parent.children)), ", "))
+		return ""
+	case meant.mistyped, parent.own:
+		p.errorf("%s%s", u, u.hint)
+		return ""
 	}
+	p.unknown = append(p.unknown, u)
 	return ""
+}
+
+// unknown is a key that the schema does not have.
+type unknown struct {
+	parent *field
+	key    string // in lower case
+	path   string // as it is written
+	value  *treeNode
+	meant  guess
+	hint   string // for the end of a message
+}
+
+func (u unknown) String() string { return fmt.Sprintf("%s: unknown key %.128q", u.value.place, u.path) }
+
+// noteUnknownKeys records the unknown keys of n for judgeUnknown. f is an object that has no effect, but a misplaced
+// brace can put other settings into it.
+func (p *problems) noteUnknownKeys(f *field, n *treeNode, path string) {
+	if !f.isBlock() {
+		return
+	}
+	for _, block := range n.items() {
+		for _, key := range block.keys {
+			name, value := strings.ToLower(key), block.obj[key]
+			if child := f.children[name]; child != nil {
+				p.noteUnknownKeys(child, value, path+"."+key)
+			} else {
+				p.unknown = append(p.unknown, unknown{parent: f, key: name, path: path + "." + key, value: value})
+			}
+		}
+	}
+}
+
+// judgeUnknown judges the unknown keys that unknownKey has not refused. user has the settings of all sources.
+func (p *problems) judgeUnknown(user *treeNode) {
+	for _, u := range p.unknown {
+		const remove = "to run without it, remove the key"
+		inLimits := u.parent.path == "limits"
+		switch home := u.misplaced(user); {
+		case home != nil && u.key == home.name():
+			p.errorf("%s (did you mean %q?): it may protect something, but not in this place; %s", u, home.path, remove)
+		case home != nil:
+			p.errorf("%s%s: it may protect something, because it contains %q; %s", u, u.hint, home.name(), remove)
+		case u.parent.hasNoEffect(), u.meant.mistyped: // check or unknownKey has reported it
+		case inLimits && user.stringAt(requestLimitsMode) == RequestsEnforcing:
+			p.errorf("%s%s: it may be a limit, which this version would not enforce; %s, or set %q to %q",
+				u, u.hint, remove, requestLimitsMode, RequestsPermissive)
+		case u.mayProtect() && !isTurnedOff(u.parent, user):
+			p.errorf("%s%s: it may protect something, and this version cannot do that; %s", u, u.hint, remove)
+		default:
+			p.warnOnce(u.parent.path+" "+u.key, "%s has no effect%s", u, u.hint)
+		}
+	}
+	p.unknown = nil
 }
 
 // keyOfAPI returns the name in files for a key of a service or a check that is spelled as in the HTTP API, such
@@ -95,48 +156,13 @@ func (f *field) keyOfAPI(key string) string {
 	return ""
 }
 
-// mayProtect reports whether an unknown key stands among keys that protect something, or has a name like
-// theirs, or contains such a name.
-func mayProtect(path string, value *treeNode) bool {
-	path = strings.ToLower(path)
-	return isBelow(path, protecting) || hasProtectingName(path[strings.LastIndexByte(path, '.')+1:], value)
-}
-
-func hasProtectingName(key string, value *treeNode) bool {
-	key = strings.ToLower(key)
-	if slices.ContainsFunc(protecting, func(path string) bool { return strings.HasSuffix("."+path, "."+key) }) ||
-		slices.Contains([]string{stepKey, apiKey, certificateKey}, key) || // the cluster decides these
-		slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, func(start string) bool { return strings.HasPrefix(key, start) }) {
-		return true
-	}
-	for key, item := range value.obj {
-		if hasProtectingName(key, item) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(value.list, func(item *treeNode) bool { return hasProtectingName("", item) })
-}
-
-// judgeLimits judges the unknown keys in "limits". They are errors if the agent refuses requests that
-// exceed a limit. That setting may come from another source than the keys.
-func (p *problems) judgeLimits(user *treeNode) {
-	for _, unknown := range p.limits {
-		text, hint := unknown[0], unknown[1]
-		if user.stringAt("limits.request_limits.mode") == RequestsEnforcing {
-			p.errorf("%s%s: it may be a limit, which this version would not enforce; to run without it, remove the key, or set \"limits.request_limits.mode\" to %q", text, hint, RequestsPermissive)
-		} else {
-			p.warnf("%s has no effect%s", text, hint)
-		}
-	}
-}
-
-// judgeAudit judges the mistakes in "audit". They are errors if the log is on, which another source may say.
+// judgeAudit judges the mistakes in the sinks of "audit". They are errors unless a source turns the log off.
 func (p *problems) judgeAudit(user *treeNode) {
-	if user.isTrue("audit.enabled") {
-		p.errs = append(p.errs, p.audit...)
+	if !isTurnedOff(schema().lookup("audit"), user) {
+		p.errs = append(p.errs, p.auditErrs...)
 		return
 	}
-	for _, err := range p.audit {
+	for _, err := range p.auditErrs {
 		p.warnf("%s (the audit log is off)", err)
 	}
 }
@@ -152,26 +178,29 @@ var knownWords = sync.OnceValue(func() map[string]bool {
 	return words
 })
 
-// guess is the known key that somebody may have meant with an unknown one.
+// guess is the known key that the user may have meant by an unknown key.
 type guess struct {
 	path     string // or the name, if sibling is true; "" if no key is similar
 	sibling  bool   // the key belongs to the same object
-	mistyped bool   // a typing error for certain. Otherwise the unknown key may belong to a later release
+	namesake bool   // the key has the same name in an unrelated object, which may be by chance
+	mistyped bool   // certainly a typo; otherwise the unknown key may belong to a later release
 }
 
-// nearest returns the known key that is most similar to an unknown key of parent. It looks first at keys
-// of the same object, then for the same name in other objects, and then for a similar path.
+// nearest returns the known key that is most similar to an unknown key of parent. It tries, in this order: a typo of a key in
+// the same object, the same name in a parent or child object, a similar key in the same object, the same name anywhere, and a
+// similar path.
 func nearest(parent *field, key string) guess {
 	key = strings.ToLower(key)
 	siblings := slices.Collect(maps.Keys(parent.children))
 	isWord := func(word string) bool { return knownWords()[word] }
 	if name := spelling.Mistyped(key, siblings, isWord); name != "" {
-		return guess{name, true, true}
+		return guess{path: name, sibling: true, mistyped: true}
 	}
-	// Without bind_addr, an agent whose file says bind would listen on all addresses.
+	// A name that lacks one word of an essential key counts as a typo. For example, an agent whose file says bind in place
+	// of bind_addr would listen on all addresses.
 	for _, name := range slices.Sorted(slices.Values(siblings)) {
-		if f := parent.children[name]; spelling.LacksWord(key, name) && isVital(f.path) && !f.inDefinition() {
-			return guess{name, true, true}
+		if f := parent.children[name]; spelling.LacksWord(key, name) && f.isEssential() && !f.inDefinition() {
+			return guess{path: name, sibling: true, mistyped: true}
 		}
 	}
 	var paths, namesakes []string
@@ -182,20 +211,22 @@ func nearest(parent *field, key string) guess {
 		}
 	})
 	slices.Sort(namesakes)
-	// A key above or below its place is a brace too many or too few. Objects side by side may get keys of the
-	// same name, such as idle_timeout, and names of one word, such as enabled, belong to many objects.
+	// The same name in a parent or child object means a missing or extra brace. That does not hold for sibling objects,
+	// which may get keys of the same name, such as idle_timeout. Nor does it hold for one-word names, such as enabled,
+	// which many objects have.
 	for _, path := range namesakes {
 		home := strings.TrimSuffix(path, key)
 		here := strings.TrimPrefix(parent.path+".", ".")
-		if len(spelling.Words(key)) > 1 && (strings.HasPrefix(home, here) || strings.HasPrefix(here, home)) {
-			return guess{path, false, true}
+		nested := strings.HasPrefix(home, here) || strings.HasPrefix(here, home)
+		if len(spelling.Words(key)) > 1 && nested {
+			return guess{path: path, mistyped: true}
 		}
 	}
 	if name := spelling.Nearest(key, siblings); name != "" {
-		return guess{name, true, false}
+		return guess{path: name, sibling: true}
 	}
 	if len(namesakes) > 0 {
-		return guess{path: namesakes[0]}
+		return guess{path: namesakes[0], namesake: true}
 	}
 	return guess{path: spelling.Mistyped(strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_"), paths, isWord)}
 }

@@ -21,7 +21,8 @@ func TestKeysOfLaterReleases(t *testing.T) {
 		t.Fatalf("only %q", objects)
 	}
 	for _, object := range objects {
-		refused := slices.Contains([]string{"acl", "authority", "auto_config", "auto_encrypt", "segments", "tls", "unix_sockets"}, strings.Split(object, ".")[0])
+		refused := isBelow(strings.TrimSuffix(object, "."), strings.Fields(
+			"acl audit authority auto_config auto_encrypt backup limits.request_limits segments tls unix_sockets"))
 		for _, value := range []string{`1`, `"x"`, `{"a":[{"b":true}]}`} {
 			text := value
 			parts := strings.Split(object+key, ".")
@@ -34,7 +35,7 @@ func TestKeysOfLaterReleases(t *testing.T) {
 			for _, file := range []string{"a.json", "a.hcl"} { // HCL may contain JSON
 				p, user := &problems{}, newObject(place{})
 				p.foldText(user, file, strings.TrimPrefix(file, "a."), []byte(text))
-				p.judgeLimits(user)
+				p.judgeUnknown(user)
 				p.judgeAudit(user)
 				said := fmt.Sprint(p.errs)
 				if !refused {
@@ -82,10 +83,19 @@ func TestUnknownKeys(t *testing.T) {
 		{"a.hcl", `telemetry { metrics { otlp = true } }`, "", `unknown key "telemetry.metrics" has no effect`},
 		{"a.hcl", `dns_config { idle_timeout = "1s" }`, "", `unknown key "dns_config.idle_timeout" has no effect`},
 		{"a.hcl", `telemetry { certificate { error_threshold_days = 1 } }`, "", `unknown key "telemetry.certificate.error_threshold_days" has no effect`},
-		{"a.hcl", `ports.http = 8501`, "", `unknown key "ports.http" has no effect (a dot does not open a block: write "http" inside of "ports")`},
+		{"a.hcl", `ports.server = 8300`, "", `"ports.server" has no effect (a dot does not open a block: write "server" inside of "ports")`},
+		{"a.hcl", `audit { enabled = false filter = "x" }`, "", `unknown key "audit.filter" has no effect`},
+		{"a.hcl", `acl { enabled = true } telemetry { enabled = true }`, "", `unknown key "telemetry.enabled" has no effect`},
+		{"a.hcl", `service { name = "a" partition = "default" }`, "", `unknown key "service.partition" has no effect`},
 		{"a.json", `{"telemetry.disable_hostname":true}`, "", `write "disable_hostname" inside of "telemetry"`},
 
 		{"a.hcl", `acl.enabled = true`, `write "enabled" inside of "acl"`, ""},
+		{"a.hcl", `ports.http = -1`, `write "http" inside of "ports"`, ""},
+		{"a.hcl", `http_port = -1`, `did you mean "ports.http"?`, ""},
+		{"a.hcl", `enable_audit = true`, "it may protect something", ""},
+		{"a.hcl", `ssl { ca_file = "a" }`, `because it contains "ca_file"`, ""},
+		{"a.hcl", `backup { path = "/b" recipient = "a" }`, `"backup" has only the keys encrypt_to, interval, keep, path, s3`, ""},
+		{"a.hcl", `audit { on = true sink "a" { path = "a" } }`, `unknown key "audit.on"`, ""},
 		{"a.hcl", `bind = "127.0.0.1"`, `unknown key "bind" (did you mean "bind_addr"?)`, ""},
 		{"a.hcl", `join_retry = ["a"]`, `did you mean "retry_join"?`, ""},
 		{"a.hcl", `telemetry { disable_host_name = true }`, `did you mean "telemetry.disable_hostname"?`, ""},

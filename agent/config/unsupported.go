@@ -7,9 +7,9 @@ import "strings"
 // protection that does not exist. Other settings give one warning, and only if they turn
 // something on.
 
-// requests reports whether a setting turns something on. False, zero, an empty value and an
+// turnsSomethingOn reports whether a setting turns something on. False, zero, an empty value and an
 // object with "enabled": false do not.
-func (n *treeNode) requests() bool {
+func (n *treeNode) turnsSomethingOn() bool {
 	switch n.kind {
 	case stringNode:
 		return n.str != ""
@@ -29,7 +29,8 @@ func (n *treeNode) requests() bool {
 		}
 		for _, item := range n.obj {
 			// Some objects turn a feature on without any key: sidecar_service {}.
-			if item.requests() || item.kind == objectNode && len(item.keys) == 0 {
+			emptyObject := item.kind == objectNode && len(item.keys) == 0
+			if item.turnsSomethingOn() || emptyObject {
 				return true
 			}
 		}
@@ -37,13 +38,15 @@ func (n *treeNode) requests() bool {
 	return false
 }
 
-// checkUnsupported adds an error for each setting that should protect something but has no
-// effect.
+// checkUnsupported adds an error for each setting that should protect something but has no effect. It warns if the files ask
+// for remote execution.
 func (b *builder) checkUnsupported() {
 	for _, key := range []string{"segment", "segments", "partition"} {
 		n := b.tree.get(key)
-		if n != nil && n.requests() && !strings.EqualFold(n.str, "default") {
-			b.errorf("%s: this version has no network segments or partitions, which would separate agents; to run all agents in one cluster, remove the key", b.keyAt(key))
+		if n != nil && n.turnsSomethingOn() && !strings.EqualFold(n.str, "default") {
+			b.errorf("%s: this version has no network segments or partitions, which would separate agents; "+
+				"to run all agents in one cluster, remove the key",
+				b.keyAt(key))
 		}
 	}
 	if !b.boolean("disable_remote_exec", true) {

@@ -12,8 +12,16 @@ import (
 	"lictor/tlsutil"
 )
 
+// isNodeName reports whether name is a valid node name. An empty name stands for the host name.
+func isNodeName(name string) bool {
+	forbidden := func(r rune) bool { return !unicode.IsPrint(r) || r == ' ' || r == '/' }
+	return len(name) <= 128 && !strings.ContainsFunc(name, forbidden)
+}
+
+// checkNode checks the names and the data directory of the node. It also sets n.PrimaryDatacenter if that is empty, and
+// n.Meta.
 func (b *builder) checkNode(n *Node) {
-	if n.Name == "" || len(n.Name) > 128 || strings.ContainsFunc(n.Name, func(r rune) bool { return !unicode.IsPrint(r) || r == ' ' || r == '/' }) {
+	if n.Name == "" || !isNodeName(n.Name) {
 		b.errorf("%s must have 1 to 128 printable characters, without spaces and slashes", b.keyAt("node_name"))
 	} else if slices.ContainsFunc(strings.Split(n.Name, "."), func(label string) bool { return !isDNSLabel(label) }) {
 		b.warnf("%s: %q cannot be looked up by DNS; use letters, digits, - and _", b.keyAt("node_name"), n.Name)
@@ -38,6 +46,8 @@ func (b *builder) checkNode(n *Node) {
 	if strings.ContainsAny(n.Domain, " /\\\r\n\x00") {
 		b.errorf("%s must be a DNS name", b.keyAt("domain"))
 	}
+	// These words have a meaning in DNS names, such as web.service.dc1.consul, so a domain that begins with one would be
+	// ambiguous.
 	first, _, _ := strings.Cut(strings.ToLower(n.AltDomain), ".")
 	if slices.Contains([]string{"service", "connect", "node", "query", "addr", n.Datacenter}, first) && n.AltDomain != "" {
 		b.fault("alt_domain", "must not begin with %q", first)
@@ -88,11 +98,13 @@ func (b *builder) checkDataDir(n *Node) {
 	}
 	if n.Server {
 		if _, err := os.Stat(filepath.Join(n.DataDir, "mdb")); err == nil {
-			b.errorf("%s: the folder contains data of an old version of Consul, which cannot be read (%s)", b.keyAt("data_dir"), filepath.Join(n.DataDir, "mdb"))
+			b.errorf("%s: the folder contains data of an old version of Consul, which cannot be read (%s)",
+				b.keyAt("data_dir"), filepath.Join(n.DataDir, "mdb"))
 		}
 	}
 }
 
+// checkBootstrap checks bootstrap and bootstrap_expect. It converts bootstrap_expect = 1 to bootstrap, which means the same.
 func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 	if s.Bootstrap && !n.Server {
 		b.errorf("%s needs \"server\"", b.keyAt("bootstrap"))
@@ -117,26 +129,30 @@ func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 	}
 }
 
-// checkCombinations checks settings that depend on those of other sections.
+// checkCombinations checks settings that depend on those of other sections. It also builds auto_encrypt and auto_config, which
+// depend on the TLS and join settings.
 func (b *builder) checkCombinations(c *Config) {
 	b.checkListeners(c)
-	// An agent that is about to become a member gets its certificate later.
-	if !b.dev && !c.Member.Wanted() && !b.boolean("auto_encrypt.tls", false) {
+	getsCertificateLater := b.dev || c.Member.Wanted() || b.boolean("auto_encrypt.tls", false)
+	if !getsCertificateLater {
 		b.checkTLS(c)
+		b.checkTLSForChecks(c)
 	}
 	b.autoEncrypt(c)
 	b.autoConfig(c)
 	b.checkUnsupported()
 	if c.Health.EnableScripts && len(c.HTTP.AllowWriteHTTPFrom) == 0 {
-		b.warnf("%s: everyone who can reach the HTTP API can run programs on this machine; use \"enable_local_script_checks\" instead, or set \"http_config.allow_write_http_from\"", b.keyAt("enable_script_checks"))
+		b.warnf("%s: everyone who can reach the HTTP API can run programs on this machine; "+
+			"use \"enable_local_script_checks\" instead, or set \"http_config.allow_write_http_from\"",
+			b.keyAt("enable_script_checks"))
 	}
 }
 
-// oneOf adds a fault if key is set to a text that is not one of known, or an error if the key is vital.
+// oneOf adds a fault if key is set to a text that is not one of known, or an error if the key is essential.
 func (b *builder) oneOf(key string, known ...string) {
 	switch text := b.str(key); {
 	case text == "" || slices.Contains(known, text):
-	case isVital(key):
+	case schema().lookup(key).isEssential():
 		b.errorf("%s must be one of %s", b.keyAt(key), strings.Join(known, ", "))
 	default:
 		b.fault(key, "must be one of %s", strings.Join(known, ", "))

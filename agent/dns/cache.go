@@ -7,21 +7,26 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// Limits of the cache. A query adds a slot only for something that exists, because anybody
-// can ask for any number of names that do not. A client that asks for every existing name
-// and tag can fill the cache, but then each new slot replaces another one.
+// This file caches the results of lookups, one slot for each. On a server, a slot is valid until the state store
+// signals a change. On a client agent with use_cache, a blocking query keeps the slot up to date. Without use_cache, a
+// server confirms the slot for each query: see Server.update.
+
+// Limits of the cache. A query adds a slot only for a name that exists, because anyone can ask for any number of names
+// that do not. A client that asks for every existing name and tag can fill the cache, but then each new slot evicts
+// another.
 const (
 	maxSlots     = 2048
 	maxInstances = 1 << 15 // in all slots together; a service with more instances is still cached, by itself
 	maxRefreshed = 256     // slots that are kept up to date by blocking queries
 	slotIdle     = 10 * time.Minute
 
-	refreshWait     = time.Minute // duration of one blocking query
-	refreshSlack    = 15 * time.Second
-	refreshPause    = time.Second
+	refreshWait     = time.Minute      // duration of one blocking query
+	refreshSlack    = 15 * time.Second // added to its timeout; also how long an unused slot is safe from dropIdleLocked
+	refreshPause    = time.Second      // after an answer without changes, and after the first error
 	refreshMaxPause = 30 * time.Second
 )
 
@@ -29,7 +34,7 @@ const (
 type key struct {
 	form form // formNode or formService
 	dc   string
-	text string
+	text string // the name of the node or the service
 	tag  string
 }
 
@@ -38,21 +43,21 @@ type key struct {
 type data struct {
 	gen         *generation
 	node        *wire.Node              // nil if there is none
-	below       bool                    // if there is none: other nodes have names below this one
+	below       bool                    // set if node is nil, but other nodes have names below this name
 	instances   []wire.CheckServiceNode // only healthy ones
 	registered  int                     // number of instances, healthy or not
 	sorted      bool                    // answers keep the order of the instances
-	watch       []<-chan struct{}       // one of them is closed when the data may have changed
-	rights      any                     // State.Rights, if watch is set
+	watch       []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
+	rights      uint64                  // the rights that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
 	lastContact time.Duration           // age of the server's state when it answered
 	index       uint64
-	epoch       uint64 // see wire.IndexedCheckServiceNodes
+	epoch       uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise
 
-	confirmedAt      atomic.Int64 // when servers last confirmed the data, in Unix nanoseconds
-	unreachableSince atomic.Int64 // when servers stopped answering, in Unix nanoseconds; 0 while they answer
-	sets             [2][kindCount]lazy[*recordSet]
-	tagEnds          lazy[map[string]bool]  // see hasTagBelow
-	ports            lazy[map[string]*data] // see withPort
+	confirmedAt      atomic.Int64                   // when servers last confirmed the data, in Unix nanoseconds
+	unreachableSince atomic.Int64                   // when servers stopped answering, in Unix nanoseconds; 0 while they answer
+	sets             [2][kindCount]lazy[*recordSet] // by zone.index and recordKind
+	tagEnds          lazy[map[string]bool]          // see hasTagBelow
+	ports            lazy[map[string]*data]         // see withPort
 }
 
 func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }
@@ -60,10 +65,10 @@ func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }
 // exists reports whether the catalog has the node or the service, even if no instance is healthy.
 func (d *data) exists() bool { return d.node != nil || d.registered > 0 }
 
-// confirmable reports whether it is worth asking a server if d is still right, instead of asking for new data.
+// confirmable reports whether a server can confirm that d is still current, so that it need not send the data again.
 func (d *data) confirmable() bool { return d.epoch != 0 && d.exists() }
 
-// lazy is a value that is computed when a query first needs it. Other queries wait for that one.
+// lazy is a value that is computed when a query first needs it. Concurrent queries wait for that computation.
 type lazy[T any] struct {
 	once  sync.Once
 	value T
@@ -90,16 +95,16 @@ func (d *data) changed() bool {
 type slot struct {
 	key
 	data     atomic.Pointer[data]
-	lastUsed atomic.Int64 // Unix seconds
-	refresh  context.CancelFunc
+	lastUsed atomic.Int64       // Unix seconds
+	refresh  context.CancelFunc // stops the task that keeps the slot up to date; nil if there is no such task
 }
 
 // cache keeps the results of lookups.
 type cache struct {
 	mu        sync.RWMutex // guards the fields below
 	slots     map[key]*slot
-	instances int
-	refreshed int
+	instances int             // the number of instances in all slots
+	refreshed int             // the number of slots that a task keeps up to date
 	ctx       context.Context // nil unless run is active
 
 	tasks sync.WaitGroup
@@ -138,13 +143,14 @@ func (c *cache) get(k key, now time.Time) *data {
 	return sl.data.Load()
 }
 
-// put stores d. If refresh is not nil, it runs in the background until the slot is
-// dropped, and keeps the slot up to date.
+// put stores d. If refresh is not nil, it runs in the background until the slot is dropped, and keeps the slot up to date. If no such
+// task can be started, because the cache does not run or has too many tasks, put stores nothing.
 func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context, *slot)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sl := c.slots[k]
-	if sl != nil && (sl.refresh == nil || sl.data.Load().gen != d.gen) {
+	reusable := sl != nil && sl.refresh != nil && sl.data.Load().gen == d.gen
+	if sl != nil && !reusable {
 		c.dropLocked(sl) // no task keeps it up to date, or the settings have changed
 		sl = nil
 	}
@@ -152,8 +158,13 @@ func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context,
 		c.replaceLocked(sl, nil, d)
 		return
 	}
-	if refresh != nil && (c.ctx == nil || c.refreshed >= maxRefreshed && !c.dropIdleLocked(now)) {
-		return
+	if refresh != nil {
+		if c.ctx == nil {
+			return
+		}
+		if c.refreshed >= maxRefreshed && !c.dropIdleLocked(now) {
+			return
+		}
 	}
 	sl = &slot{key: k}
 	sl.data.Store(d)
@@ -191,8 +202,7 @@ func (c *cache) replaceLocked(sl *slot, old, d *data) {
 	c.shrinkLocked(sl)
 }
 
-// shrinkLocked drops slots until the cache is within its limits. It drops any slots
-// except keep.
+// shrinkLocked drops arbitrary slots, but never keep, until the cache is within its limits.
 func (c *cache) shrinkLocked(keep *slot) {
 	for _, sl := range c.slots {
 		if len(c.slots) <= maxSlots && c.instances <= maxInstances {
@@ -249,7 +259,7 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 	for {
 		old := sl.data.Load()
 		call, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack)
-		d, err := s.fetch(call, old.gen, sl.key, read{after: old.index, wait: refreshWait})
+		d, err := s.fetch(call, old.gen, sl.key, read{after: old.index, rights: old.rights, wait: refreshWait})
 		cancel()
 		if ctx.Err() != nil {
 			return
@@ -257,26 +267,22 @@ func (s *Server) keepFresh(ctx context.Context, sl *slot) {
 		wait := time.Duration(0)
 		switch {
 		case wire.RefusedByACLs(err):
-			// What was found with the token before must not be told any more.
+			// The token was refused, so the data that was read with it must not be served any more.
 			s.cache.dropIf(func(other *slot) bool { return other == sl })
 			return
 		case err != nil:
 			old.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
 			wait = pause/2 + rand.N(pause/2)
 			pause = min(2*pause, refreshMaxPause)
-		case d.index == old.index:
-			old.unreachableSince.Store(0)
-			old.confirmedAt.Store(s.now().UnixNano())
-			wait = refreshPause // no change: pause, in case the server does not block
-			pause = refreshPause
 		default:
-			s.cache.replace(sl, old, d)
+			s.cache.replace(sl, old, d) // even if the index is the same: the token's permissions may have changed
 			pause = refreshPause
+			if d.index == old.index {
+				wait = refreshPause // in case the server does not block
+			}
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

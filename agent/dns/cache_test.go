@@ -52,7 +52,7 @@ func TestLostRights(t *testing.T) {
 	c := filled(true)
 	r := start(t, c, nil)
 	for range 2 {
-		for rights, want := range map[any]int{"all": dns.RcodeSuccess, "nothing": dns.RcodeNameError} {
+		for rights, want := range map[string]int{"all": dns.RcodeSuccess, "nothing": dns.RcodeNameError} {
 			c.locked(func() { c.rights = rights })
 			if got := rcode(r); got != want {
 				t.Errorf("with the rights %q, the answer is %s", rights, dns.RcodeToString[got])

@@ -17,11 +17,11 @@ import (
 // 4, but uses another hash. It consists of the version, three zero bytes, the time, and
 // eight bytes of an HMAC with a random key of this process.
 const (
-	clientCookie = 8
-	serverCookie = 16
+	clientCookie = 8                // size of the client's part, in bytes
+	serverCookie = 16               // size of this server's part, in bytes
 	cookieAge    = time.Hour        // maximum age
 	cookieRenew  = 30 * time.Minute // age from which the client gets a new one
-	cookieAhead  = 5 * time.Minute
+	cookieAhead  = 5 * time.Minute  // how far the time in a cookie may be in the future
 )
 
 type cookies struct{ key [32]byte }
@@ -35,7 +35,7 @@ func newCookies() *cookies {
 // serverPart returns the server's part of a cookie, for the client's part and address.
 func (c *cookies) serverPart(client []byte, addr netip.Addr, at uint32) []byte {
 	b := make([]byte, serverCookie)
-	b[0] = 1
+	b[0] = 1 // the version
 	binary.BigEndian.PutUint32(b[4:], at)
 	mac := hmac.New(sha256.New, c.key[:])
 	mac.Write(client[:clientCookie])
@@ -46,8 +46,8 @@ func (c *cookies) serverPart(client []byte, addr netip.Addr, at uint32) []byte {
 	return b
 }
 
-// readCookie checks the cookie of the question and sets the cookie of the answer. It
-// returns false if the question's cookie is malformed.
+// readCookie checks the cookie of the question, and sets q.hasCookie if it is valid. It also sets the cookie of the answer: the same
+// cookie if that is valid and young, and otherwise a new one. It returns false if the question's cookie is malformed.
 func (s *Server) readCookie(q *query) bool {
 	for _, o := range q.opt.Option {
 		c, ok := o.(*dns.EDNS0_COOKIE)
@@ -55,7 +55,9 @@ func (s *Server) readCookie(q *query) bool {
 			continue
 		}
 		b, err := hex.DecodeString(c.Cookie)
-		if err != nil || len(b) != clientCookie && (len(b) < 2*clientCookie || len(b) > clientCookie+32) {
+		hasServerCookie := len(b) >= 2*clientCookie && len(b) <= clientCookie+32 // a server's part has 8 to 32 bytes
+		validLength := len(b) == clientCookie || hasServerCookie
+		if err != nil || !validLength {
 			return false // RFC 7873, section 5.2.2
 		}
 		client, server := b[:clientCookie], b[clientCookie:]
@@ -70,7 +72,8 @@ func (s *Server) readCookie(q *query) bool {
 				return true
 			}
 		}
-		q.cookie = hex.EncodeToString(append(append([]byte(nil), client...), s.cookies.serverPart(client, q.from.Addr(), uint32(now.Unix()))...))
+		q.cookie = hex.EncodeToString(append(append([]byte(nil), client...),
+			s.cookies.serverPart(client, q.from.Addr(), uint32(now.Unix()))...))
 		return true
 	}
 	return true

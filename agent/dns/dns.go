@@ -16,11 +16,10 @@
 // On a client agent, each query asks a server whether the cached service has changed, unless
 // use_cache is set. So the answer is as fresh as one without a cache.
 //
-// A query that can be answered without waiting is answered by the goroutine that read it.
-// Queries that have to wait for servers or recursors get goroutines of their own. Their
-// number is limited, and queries beyond the limit are answered with SERVFAIL. Lower
-// limits hold for queries to recursors, for those about other datacenters, and for each
-// network of clients, so that none of them can take all places.
+// A query that can be answered without waiting is answered by the goroutine that read it. Queries that have to wait for
+// servers or recursors get goroutines of their own. Their number is limited, and queries beyond the limit are answered
+// with SERVFAIL. Lower limits apply to queries to recursors, to queries about other datacenters, and to each client
+// network, so that no single group can take all slots.
 //
 // # Protection against abuse
 //
@@ -28,13 +27,11 @@
 // queries. The numbers of connections, the lengths of names and messages, and all waiting
 // times are limited, too; see limit.go.
 //
-// The sender address of a UDP packet can be forged, to send large answers to a victim. An
-// address is verified if it is a loopback address, if the client uses TCP, or if the
-// client has returned a DNS cookie (RFC 7873). All other addresses get UDP answers of at
-// most 1232 bytes. A network may receive three times the bytes that it sent; beyond that
-// it has a budget of bytes per second, and all networks together have one, too. Once a
-// budget is spent, answers are empty and have the TC flag, which makes an honest client
-// repeat its question over TCP.
+// The source address of a UDP packet can be forged, to send large answers to a victim. An address is verified if it is
+// a loopback address, if the client uses TCP, or if the client has returned a DNS cookie (RFC 7873). All other
+// addresses get UDP answers of at most 1232 bytes. A network may receive three times the bytes that it sent. Bytes
+// beyond that count against a per-second budget of the network, and against a budget that all networks share. Once a
+// budget is spent, answers are empty and have the TC flag, which makes an honest client repeat its question over TCP.
 //
 // Answers are not signed with DNSSEC.
 //
@@ -45,7 +42,7 @@
 // These oddities are kept for compatibility: the address record of an .addr name is in
 // the additional section if another type was asked for; a negative answer for the reverse
 // zones has the SOA record of the domain; a question about a node for a type that nodes
-// never have is answered without looking up the node; and an answer with only some of the
+// never have gets NODATA even if there is no such node; and an answer with only some of the
 // instances has no TC flag without enable_truncate.
 package dns
 
@@ -116,9 +113,9 @@ type Server struct {
 	limits          *limits
 	cookies         *cookies
 	waiting         sharedLimit // limits queries that wait for servers or recursors
-	serverLookups   sharedLimit // limits those that wait for servers
-	remoteLookups   sharedLimit // limits those that wait for another datacenter
-	preparedQueries sharedLimit // limits those that wait for a prepared query
+	serverLookups   sharedLimit // limits queries that wait for servers
+	remoteLookups   sharedLimit // limits queries that wait for another datacenter
+	preparedQueries sharedLimit // limits queries that wait for a prepared query
 	catalogScans    catalogScans
 	counters        counters
 	cache           *cache
@@ -133,13 +130,13 @@ type Server struct {
 type generation struct {
 	Settings
 	nodeTTL   uint32
-	recursors []*resolver // without those that are this server itself
+	recursors []*resolver // excludes recursors that point to this server itself
 }
 
 // zone is a domain that this server answers for.
 type zone struct {
 	name  string // lower case, with the final dot
-	index int    // index in data.sets
+	index int    // 0 for Config.Domain, 1 for AltDomain; selects the records in data.sets
 }
 
 // New returns a Server, or an error if cfg is invalid. It starts no goroutines.
@@ -198,17 +195,18 @@ func (s *Server) use(g *generation) {
 	s.cache.clear() // it has records made with the other settings
 }
 
-// Forget drops everything that was looked up. It is called when the source may give other answers
-// than before, because the agent has another token.
+// Forget drops all cached lookups. The agent calls it when its token changes, because the source may then give
+// different answers.
 func (s *Server) Forget() {
-	next := *s.gen.Load()
+	next := *s.gen.Load() // a new generation, so that the results of lookups that are still running are not reused
 	s.use(&next)
 }
 
 // ttlSeconds converts a duration to a TTL. It rounds down.
 func ttlSeconds(d time.Duration) uint32 { return uint32(max(d, 0) / time.Second) }
 
-// nameInZone parses a domain name in lower case. ok is false if it is in none of our zones.
+// nameInZone parses a domain name in lower case. ok is false if it is in none of our zones. For an invalid name in one of our zones, ok
+// is true and n.form is formNone.
 func (s *Server) nameInZone(domainName string) (z zone, n name, ok bool) {
 	for _, z := range s.zones {
 		if rest, ok := trimZone(domainName, z.name); ok {

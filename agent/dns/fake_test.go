@@ -2,7 +2,6 @@ package dns
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"strings"
 	"sync"
@@ -28,7 +27,7 @@ type catalog struct {
 	lastContact   time.Duration
 	leading       bool
 	fail          error
-	rights        any // if it is "nothing", the state shows nothing; nil if the servers must be asked
+	rights        string // if it is "nothing", the state shows nothing; "" if the servers must be asked
 	calls         []string
 	consulServers bool          // the servers have only the methods that Consul has
 	sent          int           // instances in all replies to calls that do not block
@@ -135,10 +134,10 @@ func (c *catalog) State() State {
 }
 
 // Rights implements State.
-func (c *catalog) Rights() any {
+func (c *catalog) Rights() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.rights
+	return uint64(len(c.rights))
 }
 
 func (c *catalog) LastContact() time.Duration {
@@ -280,7 +279,7 @@ func (c *catalog) RPC(ctx context.Context, method string, args, reply any) error
 			tag = req.ServiceTags[0]
 		}
 		if r.QueryMeta = meta; !c.consulServers {
-			r.Epoch = uint64(len(fmt.Sprint(c.rights))) // differs with the rights
+			r.Epoch = uint64(len(c.rights)) // differs with the rights
 		}
 		if c.consulServers || !req.IndexOnly {
 			r.Nodes = c.serviceLocked(req.ServiceName, tag)

@@ -10,6 +10,9 @@ import (
 	"github.com/miekg/dns"
 )
 
+// This file chooses the records of an answer about a service, and makes answers fit into the size that the client accepts. A service
+// may have far more instances than one message can hold.
+
 // Maximum numbers of answer records in one message, whatever its size.
 const (
 	maxSmallUDPAnswers = 8 // over UDP without EDNS, even if udp_answer_limit is higher
@@ -21,7 +24,7 @@ const (
 // SRV records.
 const maxHostLookups = 5
 
-// maxRecords returns how many records of this size in bytes the answer to q has at most.
+// maxRecords returns the maximum number of records in the answer to q, if each record has size bytes.
 func (q *query) maxRecords(size int) int {
 	most := maxAnswers
 	switch {
@@ -37,6 +40,7 @@ func (q *query) maxRecords(size int) int {
 // message allow. If no host names have to be looked up, it returns no message, and the
 // answer is in q.packed.
 func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint32) (*dns.Msg, error) {
+	// complete is the number of records in an answer that leaves nothing out. Records beyond a_record_limit do not count as left out.
 	complete := len(from.choices)
 	if limit := q.gen.ARecordLimit; limit > 0 && q.Qtype != dns.TypeSRV {
 		complete = min(complete, limit)
@@ -54,6 +58,7 @@ func (s *Server) choose(ctx context.Context, q *query, from *recordSet, ttl uint
 func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32) (*dns.Msg, error) {
 	m := q.authoritative()
 	m.Answer = withOwners(p.set.choices, p.order, q.Name)
+	// Add the addresses of the targets to the additional section: first the known ones, then those that have to be looked up.
 	seen := map[string]bool{}
 	var hosts []string
 	for _, at := range p.order {
@@ -79,6 +84,7 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 		return nil, err
 	}
 	m.Extra = append(m.Extra, chains...)
+	// Add the metadata of the nodes, but only if all of it fits.
 	texts := map[*extra]bool{}
 	withoutTexts := len(m.Extra)
 	for _, at := range p.order {
@@ -91,7 +97,9 @@ func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl
 		m.Extra = m.Extra[:withoutTexts]
 	}
 	dropped := s.fit(q, m)
-	m.Truncated = len(m.Answer) == 0 || q.gen.EnableTruncate && (dropped || len(p.order) < p.complete)
+	incomplete := dropped || len(p.order) < p.complete
+	reportsIncomplete := incomplete && q.gen.EnableTruncate
+	m.Truncated = len(m.Answer) == 0 || reportsIncomplete
 	return m, nil
 }
 

@@ -9,7 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
+	"lictor/rpc/wire"
 )
 
 // Limits that are not settings.
@@ -38,11 +39,10 @@ const (
 	queryRate  = 20000 // queries a second from one address of another machine
 	queryBurst = 40000
 
-	// Somebody who forges the address of a victim can make this server send answers to the
-	// victim that are larger than the questions (an amplification attack). A network may
-	// receive freeFactor times the bytes that it sent. The bytes beyond that are the excess:
-	// a network may receive excessRate bytes of it a second, and all networks together
-	// allExcessRate.
+	// An attacker who forges the address of a victim can make this server send the victim answers that are larger than
+	// the questions (an amplification attack). A network may receive freeFactor times the bytes that it sent. The bytes
+	// beyond that are the excess. One network may receive excessRate bytes of excess a second, and all networks
+	// together allExcessRate.
 	freeFactor     = 3
 	excessRate     = 64 << 10
 	excessBurst    = 256 << 10
@@ -56,29 +56,32 @@ const (
 	logEvery    = 10 * time.Second
 )
 
-// buckets is a table of token buckets for addresses. Its size is fixed, so two addresses
-// may share a bucket. A client with very many addresses can slow down others, but cannot
-// fill memory. The seed is random, so nobody can choose whom to share a bucket with.
+// buckets is a table of token buckets for addresses. Its size is fixed, so two addresses may share a bucket. A client
+// with very many addresses can slow down other clients, but cannot fill memory. The hash seed is random, so an attacker
+// cannot pick an address that shares a victim's bucket.
 type buckets struct {
 	rate, burst float64
 	seed        maphash.Seed
 	start       time.Time
-	table       [bucketCount]struct {
-		mu      sync.Mutex    // guards the fields below
-		updated time.Duration // since start
-		used    float64       // tokens that are missing in the bucket, so that a new table is all zeros and costs no memory
-	}
+	table       func() *[bucketCount]bucket // allocates on first use, because most agents get only local queries
+}
+
+type bucket struct {
+	mu      sync.Mutex    // guards the fields below
+	updated time.Duration // since start
+	used    float64       // tokens taken from the bucket, so that the zero value is a full bucket
 }
 
 func newBuckets(rate, burst float64) *buckets {
-	return &buckets{rate: rate, burst: burst, seed: maphash.MakeSeed(), start: time.Now()}
+	table := sync.OnceValue(func() *[bucketCount]bucket { return new([bucketCount]bucket) })
+	return &buckets{rate: rate, burst: burst, seed: maphash.MakeSeed(), start: time.Now(), table: table}
 }
 
 // takeTokens removes n tokens from the bucket of addr. If there are fewer, it removes
 // none and returns false.
 func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 	now := time.Since(b.start)
-	bucket := &b.table[maphash.Comparable(b.seed, addr)%bucketCount]
+	bucket := &b.table()[maphash.Comparable(b.seed, addr)%bucketCount]
 	bucket.mu.Lock()
 	defer bucket.mu.Unlock()
 	if d := now - bucket.updated; d > 0 {
@@ -91,16 +94,16 @@ func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 	return true
 }
 
-// limits decides what each address may use.
+// limits enforces the limits on query rates, answer bytes and TCP connections.
 type limits struct {
-	queries   *buckets
-	verified  *buckets // queries of senders whose address is verified
-	excess    *buckets
-	allExcess *rate.Limiter
+	queries   *buckets      // queries of senders whose address may be forged
+	verified  *buckets      // queries of senders whose address is verified
+	excess    *buckets      // excess bytes of answers, by network: see freeFactor
+	allExcess *rate.Limiter // excess bytes of all networks together
 
 	mu sync.Mutex // guards the fields below
-	// TCP connections from this machine and from others. In each network, the one that was
-	// idle for longest comes first.
+	// TCP connections from this machine and from other machines. Within each network, the connection that has been idle
+	// longest comes first.
 	local, others connlimit.Set[*conn]
 }
 
@@ -126,12 +129,14 @@ func (l *limits) mayAsk(addr netip.Addr, verified bool) bool {
 // may be sent. Both sizes are in bytes.
 func (l *limits) mayReceive(addr netip.Addr, answer, question int) bool {
 	excess := answer - freeFactor*question
-	return excess <= 0 || l.excess.takeTokens(victimNetwork(addr), float64(excess)) && l.allExcess.AllowN(time.Now(), excess)
+	if excess <= 0 {
+		return true
+	}
+	return l.excess.takeTokens(victimNetwork(addr), float64(excess)) && l.allExcess.AllowN(time.Now(), excess)
 }
 
-// victimNetwork returns the network whose addresses share a budget for answers: the /24 of
-// an IPv4 address, or the /56 of an IPv6 address. An attack on all addresses of a network
-// hits the same line.
+// victimNetwork returns the network whose addresses share a budget for answers: the /24 of an IPv4 address, or the /56
+// of an IPv6 address. The budget is shared because traffic to all addresses of a network loads the same link.
 func victimNetwork(addr netip.Addr) netip.Addr {
 	bits := 56
 	if addr.Is4() {
@@ -148,8 +153,8 @@ func (l *limits) connsLocked(c *conn) *connlimit.Set[*conn] {
 	return &l.others
 }
 
-// admit adds a connection. If there are too many, it closes one of the network that has
-// the most, the one that was idle for longest, and returns true.
+// admit adds a connection. If there are too many, it closes the longest idle connection of the network that has the
+// most connections, and returns true.
 func (l *limits) admit(c *conn) (closed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -175,9 +180,8 @@ func (l *limits) remove(c *conn) {
 	l.connsLocked(c).Remove(c)
 }
 
-// limitedLog limits the warnings that clients can cause. It logs each message at most
-// once in logEvery, and says how often it has left the message out since. Messages are
-// constants.
+// limitedLog rate-limits the warnings that clients can cause. It logs each message at most once in logEvery, with the
+// number of suppressed repeats. Messages must be constants.
 type limitedLog struct {
 	hclog.Logger
 
@@ -205,6 +209,14 @@ func (l *limitedLog) warnLimited(msg string, args ...any) {
 	}
 	l.last[msg] = logged{at: time.Now()}
 	l.mu.Unlock()
+	for i, arg := range args { // a name may have the ID of a prepared query, which is a secret
+		switch arg := arg.(type) {
+		case string:
+			args[i] = wire.Redact(arg)
+		case error:
+			args[i] = wire.Redact(arg.Error())
+		}
+	}
 	if last.omitted > 0 {
 		args = append(args, "more_like_this", last.omitted)
 	}

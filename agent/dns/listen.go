@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
 // Listener has the UDP and the TCP socket of one address.
@@ -67,19 +67,19 @@ func Listen(ctx context.Context, addr string) (*Listener, error) {
 // Addr returns the address of both sockets.
 func (l *Listener) Addr() netip.AddrPort { return connlimit.AddrPort(l.udp.LocalAddr()) }
 
-// drainTime is how long questions are still read after Finish was called: those that have
-// arrived and those that are on their way.
+// drainTime is how long the listener keeps reading after Finish, to get the questions that are queued or in flight.
 const drainTime = 20 * time.Millisecond
 
-// lastRead calls read until it finds nothing for drainTime. It is for a read that has failed because Finish
-// has set a deadline. Such a read fails even if a question has arrived in time, but this process was too
-// busy to look.
+// lastRead repeats a read that failed at the deadline that Finish set. Such a read can fail although a question arrived
+// in time, if this process was too busy to run. lastRead gives read a new deadline of drainTime, and tries again
+// whenever the timeout is noticed late.
 func lastRead(setDeadline func(time.Time) error, read func() error) error {
 	for {
 		begun := time.Now()
 		setDeadline(begun.Add(drainTime))
 		err := read()
-		if late := time.Since(begun) > 2*drainTime; !late || !errors.Is(err, os.ErrDeadlineExceeded) {
+		timeoutNoticedLate := time.Since(begun) > 2*drainTime && errors.Is(err, os.ErrDeadlineExceeded)
+		if !timeoutNoticedLate {
 			return err
 		}
 	}
@@ -92,7 +92,7 @@ func (l *Listener) Finish(ctx context.Context) {
 	end := time.Now().Add(drainTime)
 	l.udp.SetReadDeadline(end)
 	if tcp, ok := l.tcp.(*net.TCPListener); ok {
-		tcp.SetDeadline(end) // closing the socket would reset connections that wait to be accepted
+		tcp.SetDeadline(end) // only a deadline, because closing the socket would reset connections that wait to be accepted
 	}
 	select {
 	case <-l.done:
@@ -115,17 +115,20 @@ func normalized(at netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(at.Addr().Unmap().WithZone(""), at.Port())
 }
 
-// listensOn reports whether a server that has the addresses listening is reached at addr.
+// listensOn reports whether addr reaches a server that listens on the addresses in listening.
 func listensOn(listening []netip.AddrPort, addr netip.AddrPort) bool {
 	return slices.ContainsFunc(listening, func(l netip.AddrPort) bool {
-		wildcard := l.Addr().IsUnspecified() && (l.Addr().Is6() || addr.Addr().Is4())
-		return l == addr || wildcard && l.Port() == addr.Port() && isLocal(addr.Addr())
+		if l == addr {
+			return true
+		}
+		coversFamily := l.Addr().Is6() || addr.Addr().Is4() // a socket on [::] also gets IPv4
+		return l.Addr().IsUnspecified() && coversFamily && l.Port() == addr.Port() && isLocal(addr.Addr())
 	})
 }
 
 // isLocal reports whether addr is an address of this machine.
 func isLocal(addr netip.Addr) bool {
-	here, _ := net.InterfaceAddrs() // a loop that is not found here ends by itself, see upstreamQuestions
+	here, _ := net.InterfaceAddrs() // on an error a forwarding loop may be missed, but upstreamQuestions ends it
 	return addr.IsLoopback() || slices.ContainsFunc(here, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(addr.AsSlice())

@@ -24,12 +24,13 @@ type lookup struct {
 // result is the result of a lookup.
 type result struct {
 	data        *data
-	lastContact time.Duration // age of the state of the server that has sent or confirmed it
+	lastContact time.Duration // age of the state of the server that sent or confirmed the data
 }
 
-// find looks up a node or a service: in the cache, in this server's own state, or
-// by a call to the servers. For one that does not exist it returns empty
-// data and no error.
+// find looks up a node or a service: in the cache, in this server's own state, or by a call to the servers. If the node
+// or service does not exist, it returns empty data and no error.
+//
+// If the servers must be asked and q may not wait, find returns errWouldBlock.
 func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	if k.dc == s.cfg.Datacenter {
 		k.dc = ""
@@ -39,10 +40,13 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	if cached != nil && cached.gen != g {
 		cached = nil
 	}
+	// First try the ways that need no wait. A server reads its own state, unless the cached data is still current. For a client agent,
+	// and for another datacenter, use_cache may permit the cached data.
 	local := s.cfg.Source.State()
 	if local != nil && k.dc == "" {
 		if s.canUseState(g, local) {
-			if cached != nil && cached.watch != nil && cached.rights == local.Rights() && !cached.changed() {
+			fromOwnState := cached != nil && cached.watch != nil
+			if fromOwnState && cached.rights == local.Rights() && !cached.changed() {
 				return cached, nil
 			}
 			return s.findInState(g, local, k, q.start)
@@ -50,25 +54,33 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	} else if cached != nil && s.canUseCached(g, cached) {
 		return cached, nil
 	}
-	var also *sharedLimit
+	// Ask the servers.
+	var extraLimit *sharedLimit
 	if k.dc != "" {
-		also = &s.remoteLookups
+		extraLimit = &s.remoteLookups
 	}
-	ctx, done, err := s.beginLookup(ctx, q, also)
+	ctx, done, err := s.beginLookup(ctx, q, extraLimit)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	found, err := s.lookups.Do(ctx, lookup{k, g}, !g.AllowStale, func() (result, error) {
-		if g.UseCache && (local == nil || k.dc != "") {
+	needsNewCall := !g.AllowStale // a call that began before this query arrived may return stale data
+	found, err := s.lookups.Do(ctx, lookup{k, g}, needsNewCall, func() (result, error) {
+		needsRPC := local == nil || k.dc != ""
+		if g.UseCache && needsRPC { // cache the result, and keep it up to date in the background
 			found, err := s.update(ctx, g, k, nil)
 			if err == nil && found.data.exists() {
 				s.cache.put(k, found.data, q.start, s.keepFresh)
 			}
 			return found, err
 		}
+		// Nothing keeps this result up to date. It is worth caching if a server can confirm it for the next query, and it must replace
+		// outdated data in the cache.
 		found, err := s.update(ctx, g, k, cached)
-		if err == nil && found.data != cached && (cached != nil || found.data.confirmable()) {
+		if err != nil || found.data == cached {
+			return found, err
+		}
+		if cached != nil || found.data.confirmable() {
 			s.cache.put(k, found.data, q.start, nil)
 		}
 		return found, err
@@ -77,24 +89,24 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	return found.data, err
 }
 
-// beginLookup takes a place for q among the questions that wait for servers, and one in also, which may be
-// nil. It returns the context for the calls, and the function that gives the places back.
-func (s *Server) beginLookup(ctx context.Context, q *query, also *sharedLimit) (_ context.Context, done func(), err error) {
+// beginLookup acquires a slot for q in s.serverLookups, and another in extraLimit unless that is nil. It returns the context for the
+// calls, and a function that releases the slots. It returns errWouldBlock if q may not wait, and errBusy if no slot is free.
+func (s *Server) beginLookup(ctx context.Context, q *query, extraLimit *sharedLimit) (_ context.Context, done func(), err error) {
 	from := q.from.Addr()
 	switch {
 	case !q.mayWait:
 		return nil, nil, errWouldBlock
 	case !s.serverLookups.acquire(from):
 		return nil, nil, errBusy
-	case also != nil && !also.acquire(from):
+	case extraLimit != nil && !extraLimit.acquire(from):
 		s.serverLookups.release(from)
 		return nil, nil, errBusy
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	return ctx, func() {
 		cancel()
-		if also != nil {
-			also.release(from)
+		if extraLimit != nil {
+			extraLimit.release(from)
 		}
 		s.serverLookups.release(from)
 	}, nil
@@ -118,34 +130,36 @@ func (s *Server) findService(ctx context.Context, q *query, n name) (*data, erro
 	return d.withPort(n.port), nil
 }
 
-// A service with largeService instances or more is worth a stream of its changes. If that has not brought a change
-// after streamWait, the servers are asked for all instances.
+// A service with at least largeService instances is updated from a stream of its changes. If the stream does not
+// deliver a known change within streamWait, the servers are asked for all instances.
 const (
 	largeService = 256
 	streamWait   = 250 * time.Millisecond
 )
 
-// update returns what the servers have for k now. cached is the result of an earlier lookup, or nil. If a server confirms
-// that it has not changed, the lookup costs the same for any number of instances.
+// update returns the servers' current data for k. cached is the result of an earlier lookup, or nil. If cached is
+// confirmable, update first asks only for the index. So the lookup of an unchanged service costs the same for any
+// number of instances.
 func (s *Server) update(ctx context.Context, g *generation, k key, cached *data) (result, error) {
 	r := read{indexOnly: cached != nil && cached.confirmable()}
-	now, err := s.fetch(ctx, g, k, r)
+	latest, err := s.fetch(ctx, g, k, r)
 	switch {
 	case err != nil:
 		return result{}, err
-	case !r.indexOnly || now.epoch == 0: // the server has sent all instances
-		return result{now, now.lastContact}, nil
-	case now.epoch == cached.epoch && now.index == cached.index:
-		return result{cached, now.lastContact}, nil
-	case now.epoch == cached.epoch && now.index > cached.index && cached.registered >= largeService:
-		// The source answers a blocking query from a stream if it can. Whatever has reached this index is fresh enough.
-		d, err := s.call(ctx, g, k, read{after: now.index - 1, wait: streamWait}, true)
-		if err == nil && d.index >= now.index {
-			d.epoch, d.index = now.epoch, now.index
-			return result{d, now.lastContact}, nil
+	case !r.indexOnly || latest.epoch == 0: // the server has sent all instances
+		return result{latest, latest.lastContact}, nil
+	case latest.epoch == cached.epoch && latest.index == cached.index: // nothing has changed
+		return result{cached, latest.lastContact}, nil
+	case latest.epoch == cached.epoch && latest.index > cached.index && cached.registered >= largeService:
+		// The source answers a blocking query from a stream if it can. Any data that has reached latest.index is fresh
+		// enough.
+		d, err := s.call(ctx, g, k, read{after: latest.index - 1, wait: streamWait}, true)
+		if err == nil && d.index >= latest.index {
+			d.epoch, d.index = latest.epoch, latest.index
+			return result{d, latest.lastContact}, nil
 		}
 	}
-	return s.update(ctx, g, k, nil)
+	return s.update(ctx, g, k, nil) // the cached data is outdated, so ask for all instances
 }
 
 // hasDatacenter reports whether the servers know the datacenter dc. "" is this agent's own.
@@ -166,7 +180,7 @@ func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string) (bool, 
 // canUseState reports whether this server's own state may be used for an answer. If that
 // state is old, the answer is counted as stale.
 func (s *Server) canUseState(g *generation, local State) bool {
-	if local.Rights() == nil {
+	if local.Rights() == 0 { // other servers must be asked: see State.Rights
 		return false
 	}
 	if !g.AllowStale {
@@ -183,10 +197,12 @@ func (s *Server) canUseState(g *generation, local State) bool {
 // canUseCached reports whether cached data from the servers may be used for an answer. If
 // it is old, the answer is counted as stale.
 func (s *Server) canUseCached(g *generation, d *data) bool {
-	if !g.UseCache || d.watch != nil {
+	fromOwnState := d.watch != nil
+	if !g.UseCache || fromOwnState {
 		return false
 	}
 	now := s.now()
+	// The age of the data is the lag of the server when it answered, plus the time since that answer.
 	if g.CacheMaxAge > 0 && d.lastContact > g.CacheMaxAge-now.Sub(time.Unix(0, d.confirmedAt.Load())) {
 		return false // too old, even if no change was reported: the server may hang
 	}
@@ -224,11 +240,12 @@ func (s *Server) findInState(g *generation, local State, k key, now time.Time) (
 // read has the options of a call to the servers.
 type read struct {
 	after     uint64 // makes it a blocking query, which returns when there is a higher index or after wait
+	rights    uint64 // see wire.QueryOptions.KnownRights
 	wait      time.Duration
 	indexOnly bool // see wire.ServiceSpecificRequest
 }
 
-// fetch asks the servers. It asks the leader if the settings do not permit a stale answer, or none as old as the first.
+// fetch asks the servers. It asks the leader if allow_stale is off, or if the first answer is older than max_stale.
 func (s *Server) fetch(ctx context.Context, g *generation, k key, r read) (*data, error) {
 	d, err := s.call(ctx, g, k, r, g.AllowStale)
 	if err == nil && s.tooStale(g, d.lastContact) {
@@ -237,8 +254,9 @@ func (s *Server) fetch(ctx context.Context, g *generation, k key, r read) (*data
 	return d, noDatacenter(err)
 }
 
+// call makes one RPC call for the node or the service k. stale lets any server answer; otherwise the leader does.
 func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale bool) (*data, error) {
-	o := wire.QueryOptions{AllowStale: stale, MinQueryIndex: r.after, MaxQueryTime: r.wait}
+	o := wire.QueryOptions{AllowStale: stale, MinQueryIndex: r.after, KnownRights: r.rights, MaxQueryTime: r.wait}
 	d := &data{gen: g}
 	meta := &wire.QueryMeta{}
 	switch k.form {
@@ -265,7 +283,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r read, stale b
 		d.instances, d.registered, d.epoch = healthy(reply.Nodes, g.OnlyPassing), len(reply.Nodes), reply.Epoch
 		meta = &reply.QueryMeta
 	}
-	d.lastContact, d.index = meta.LastContact, max(meta.Index, 1)
+	d.lastContact, d.index, d.rights = meta.LastContact, max(meta.Index, 1), meta.Rights
 	d.confirmedAt.Store(s.now().UnixNano())
 	return d, nil
 }
@@ -279,8 +297,8 @@ func noDatacenter(err error) error {
 	return err
 }
 
-// withPort returns the instances that have a port of this name, with that as their only port. It returns
-// all of them for the name "".
+// withPort returns the instances that have a port with this name, each with that port as its main port. For the name ""
+// it returns d.
 func (d *data) withPort(name string) *data {
 	if name == "" {
 		return d
@@ -295,11 +313,11 @@ func (d *data) byPort() map[string]*data {
 		for i, port := range in.Service.Ports {
 			name := lower(port.Name)
 			if slices.ContainsFunc(in.Service.Ports[:i], func(p wire.ServicePort) bool { return lower(p.Name) == name }) {
-				continue
+				continue // an earlier port of this instance has the same name
 			}
 			s := *in.Service
 			s.Port, s.TaggedAddresses = port.Port, make(map[string]wire.ServiceAddress, len(s.TaggedAddresses))
-			for tag, a := range in.Service.TaggedAddresses { // their ports stand for the main one
+			for tag, a := range in.Service.TaggedAddresses { // drop their ports, which replace only the main port
 				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
 			}
 			if all[name] == nil {
@@ -332,7 +350,9 @@ func healthy(all []wire.CheckServiceNode, onlyPassing bool) []wire.CheckServiceN
 	out := make([]wire.CheckServiceNode, 0, len(all))
 	for _, in := range all {
 		status := worstStatus(in.Checks)
-		if in.Node != nil && in.Service != nil && (status == wire.HealthPassing || status == wire.HealthWarning && !onlyPassing) {
+		toleratedWarning := status == wire.HealthWarning && !onlyPassing
+		usable := status == wire.HealthPassing || toleratedWarning
+		if in.Node != nil && in.Service != nil && usable {
 			out = append(out, in)
 		}
 	}

@@ -26,8 +26,8 @@ type query struct {
 	hasCookie bool     // the sender returned a valid cookie, so its address is not forged
 
 	gen *generation
-	// mayWait means that the answer may wait for servers or recursors. Otherwise, what would have to
-	// wait returns errWouldBlock.
+	// mayWait means that the answer may wait for servers or recursors. Otherwise, a step that would have to wait
+	// returns errWouldBlock.
 	mayWait bool
 	// perClient means that clients in other networks may get another answer.
 	perClient bool
@@ -38,7 +38,7 @@ type query struct {
 	relayed *dns.OPT
 }
 
-// errWouldBlock is returned if the answer needs a wait that the caller does not want.
+// errWouldBlock is returned if answering would have to wait, but query.mayWait is false.
 var errWouldBlock = errors.New("dns: answering needs to wait")
 
 // Bits in the third byte of the header (RFC 1035, section 4.1.1).
@@ -57,24 +57,29 @@ const (
 // buf if buf is large enough.
 func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Time, buf []byte) (*query, []byte) {
 	if len(raw) < headerSize || raw[2]&bitResponse != 0 || from.Port() == 0 {
-		return nil, nil // no complete header, or a response: two servers that answer responses would never stop
+		// There is no complete header, no port to reply to, or the message is a response. Two servers that answer responses would
+		// never stop.
+		return nil, nil
 	}
 	uint16At := func(offset int) int { return int(raw[offset])<<8 | int(raw[offset+1]) }
+	opcode := int(raw[2] >> 3 & 0xf)
 	refuse := func(rcode int) (*query, []byte) {
 		m := new(dns.Msg)
 		m.Id, m.Response, m.Rcode = uint16(uint16At(0)), true, rcode
-		m.Opcode, m.RecursionDesired = int(raw[2]>>3&0xf), raw[2]&1 != 0
+		m.Opcode, m.RecursionDesired = opcode, raw[2]&bitRecursionDesired != 0
 		out, _ := m.PackBuffer(buf) // a header alone can always be packed
 		return nil, out
 	}
+	// The header says how many records each section has. Check that before the costly unpacking.
+	questions, answers, authorities, extras := uint16At(4), uint16At(6), uint16At(8), uint16At(10)
 	switch {
-	case raw[2]>>3&0xf != dns.OpcodeQuery:
+	case opcode != dns.OpcodeQuery:
 		return refuse(dns.RcodeNotImplemented)
-	case len(raw) > maxQuery, uint16At(4) != 1, uint16At(6) > 0, uint16At(8) > 0, uint16At(10) > 2:
+	case len(raw) > maxQuery, questions != 1, answers > 0, authorities > 0, extras > 2:
 		return refuse(dns.RcodeFormatError)
 	}
 	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, gen: s.gen.Load(), timer: &s.counters.domain}
-	if err := q.msg.Unpack(raw); err != nil || len(q.msg.Question) != 1 || len(q.msg.Extra) != uint16At(10) || !wholeQuestion(raw) {
+	if err := q.msg.Unpack(raw); err != nil || len(q.msg.Question) != 1 || len(q.msg.Extra) != extras || !wholeQuestion(raw) {
 		return refuse(dns.RcodeFormatError)
 	}
 	q.Question = q.msg.Question[0]
@@ -99,6 +104,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 // wholeQuestion reports whether type and class follow the first name in raw. The dns
 // library also accepts a question that ends after its name.
 func wholeQuestion(raw []byte) bool {
+	// Skip the labels of the name. It ends with a zero byte, or with a compression pointer, whose first byte is at least 0xc0.
 	at := headerSize
 	for at < len(raw) && raw[at] != 0 && raw[at] < 0xc0 {
 		at += 1 + int(raw[at])
@@ -106,7 +112,7 @@ func wholeQuestion(raw []byte) bool {
 	if at < len(raw) && raw[at] != 0 {
 		at++ // a compression pointer has two bytes
 	}
-	return at+1+4 <= len(raw)
+	return at+1+4 <= len(raw) // the last byte of the name, and two bytes each for type and class
 }
 
 // fromLoopback reports whether the sender has a loopback address. Only programs on this
@@ -138,9 +144,14 @@ func (q *query) maxSize() int {
 	return size
 }
 
-// smallUDP reports whether the client accepts only UDP answers of 512 bytes. Those have a
-// limited number of records.
-func (q *query) smallUDP() bool { return !q.tcp && (q.opt == nil || q.opt.UDPSize() <= minUDP) }
+// smallUDP reports whether the client accepts only UDP answers of up to 512 bytes. Such answers have a limited number
+// of records.
+func (q *query) smallUDP() bool {
+	if q.tcp {
+		return false
+	}
+	return q.opt == nil || q.opt.UDPSize() <= minUDP
+}
 
 // reply returns an answer without records.
 func (q *query) reply() *dns.Msg {
@@ -216,7 +227,7 @@ func (s *Server) withinBudget(q *query, out, buf []byte) []byte {
 	s.log.warnLimited("a network receives too many bytes over UDP, telling its clients to use TCP", "peer", q.from.Addr())
 	short := q.reply()
 	short.Truncated = true
-	q.relayed = nil             // the client gets it with the complete answer
+	q.relayed = nil             // the client gets the recursor's options with the complete answer over TCP
 	out, _ = q.pack(short, buf) // the question was unpacked, so it can be packed
 	return out
 }
@@ -248,7 +259,8 @@ func (q *query) answerOPT() *dns.OPT {
 	} else if i := slices.IndexFunc(q.opt.Option, func(o dns.EDNS0) bool { return o.Option() == dns.EDNS0SUBNET }); i >= 0 {
 		if subnet, ok := q.opt.Option[i].(*dns.EDNS0_SUBNET); ok {
 			echo := *subnet
-			if echo.SourceScope = 0; q.perClient {
+			echo.SourceScope = 0 // the answer is valid for all networks
+			if q.perClient {
 				echo.SourceScope = subnet.SourceNetmask
 			}
 			opt.Option = append(opt.Option, &echo)

@@ -12,7 +12,7 @@ import (
 // to the metrics library would be too slow.
 const (
 	flushEvery = time.Second
-	otherType  = "other" // label of all record types without a name, because a client can ask for any number
+	otherType  = "other" // one label for all unnamed record types, so that clients cannot create labels
 )
 
 // staleAfter is the age from which an answer counts as stale in the metrics.
@@ -32,13 +32,12 @@ const maxTypes = 260
 
 // timer measures how long queries take.
 type timer struct {
-	key  []string // name of the metric
-	n    atomic.Uint64
-	skip atomic.Uint64
+	key  []string      // name of the metric
+	n    atomic.Uint64 // queries since the last flush
+	skip atomic.Uint64 // queries beyond maxMeasured, of which every measureEach-th is measured
 }
 
-// Of the queries of one second, the first maxMeasured are reported one by one, and after
-// them one in measureEach.
+// In each second, the first maxMeasured queries are all measured. After that, only one query in measureEach is.
 const (
 	maxMeasured = 200
 	measureEach = 16

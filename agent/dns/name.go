@@ -55,6 +55,7 @@ func parseName(labels []string) name {
 			break
 		}
 	}
+	// Without a keyword, the name is either a service in the form of RFC 2782, such as _web._tcp, or only the suffix of other names.
 	if keywordAt < 0 {
 		if len(labels) >= 2 && underscored(labels[:2]) {
 			n := rfc2782(labels[:2], labels[2:])
@@ -70,7 +71,7 @@ func parseName(labels []string) name {
 	if len(prefix) == 0 {
 		return parentName(suffix)
 	}
-	parent := len(prefix) == 1 && underscored(prefix)
+	parent := len(prefix) == 1 && underscored(prefix) // such as _tcp.service, above _web._tcp.service
 	switch f {
 	case formService:
 		if len(prefix) == 2 && underscored(prefix) {
@@ -97,8 +98,8 @@ func parseName(labels []string) name {
 	}
 }
 
-// parentName returns the name that consists of the end of others: a datacenter, or pairs as in
-// withSuffix, the first of which may lack its value.
+// parentName parses a name that is only the suffix of other names. The suffix is a datacenter, or pairs as in withSuffix. The first
+// pair may lack its value: dc.consul is the parent of dc2.dc.consul. parentName then fills in a valid value.
 func parentName(suffix []string) name {
 	if len(suffix)%2 != 0 {
 		switch suffix[0] {
@@ -150,7 +151,7 @@ func withSuffix(n name, suffix []string) name {
 			n.dc = value
 		case kind == "port" && n.form == formService:
 			n.port = value
-		case (kind == "ns" || kind == "ap") && value == "default": // the only namespace and the only partition
+		case kind == "ns" && value == "default", kind == "ap" && value == "default": // the only namespace and the only partition
 		default: // peers, sameness groups and unknown kinds
 			return name{}
 		}
@@ -158,8 +159,13 @@ func withSuffix(n name, suffix []string) name {
 	return n
 }
 
+// hexAddr parses the labels before "addr", which must be one label with an IP address in hexadecimal digits.
 func hexAddr(labels []string) (netip.Addr, bool) {
-	if len(labels) != 1 || len(labels[0]) != 8 && len(labels[0]) != 32 {
+	const ipv4Digits, ipv6Digits = 8, 32
+	if len(labels) != 1 {
+		return netip.Addr{}, false
+	}
+	if n := len(labels[0]); n != ipv4Digits && n != ipv6Digits {
 		return netip.Addr{}, false
 	}
 	b, err := hex.DecodeString(labels[0])

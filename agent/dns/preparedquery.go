@@ -26,12 +26,15 @@ func (s *Server) respondQuery(ctx context.Context, q *query, z zone, n name) (*d
 // TTL. They may be in another datacenter; the returned name has that datacenter. The
 // instances stay in the order that the servers gave them.
 //
-// It asks for few instances first. If these do not fill the answer to a question of type qtype, it asks for many.
+// It first asks for a few instances. If they do not fill the answer to a question of type qtype, it asks again with a
+// higher limit.
 func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype uint16) (*data, name, uint32, error) {
-	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one more shows that some were left out
+	wanted := max(q.maxRecords(sizeA), maxChainNoEDNS) + 1 // one extra record shows that the answer is incomplete
+	// The first attempt has a quarter in reserve, because some instances may give no record.
 	few, many := wanted+wanted/4, max(manyInstances, 1+q.maxSize()/sizeA)
 	if few < many {
 		d, found, ttl, err := s.queryInstances(ctx, q, n, few)
+		// The first result is enough if the query has no more instances, or if they give enough records.
 		if err != nil || len(d.instances) < few || len(s.recordSet(d, z, found, kindOf(qtype), ttl).choices) >= wanted {
 			return d, found, ttl, err
 		}
@@ -76,15 +79,16 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 	defer done()
 	agent := wire.QuerySource{Datacenter: s.cfg.Datacenter, Node: s.cfg.Node}
 	req := &wire.PreparedQueryExecuteRequest{
-		Datacenter: n.dc, QueryIDOrName: n.text, Agent: agent, Source: wire.QuerySource{Datacenter: s.cfg.Datacenter, Ip: q.clientAddr().String()},
-		Limit: limit, QueryOptions: wire.QueryOptions{AllowStale: q.gen.AllowStale},
+		Datacenter: n.dc, QueryIDOrName: n.text, Agent: agent,
+		Source: wire.QuerySource{Datacenter: s.cfg.Datacenter, Ip: q.clientAddr().String()},
+		Limit:  limit, QueryOptions: wire.QueryOptions{AllowStale: q.gen.AllowStale},
 	}
 	for {
 		reply := &wire.PreparedQueryExecuteResponse{}
 		err := s.cfg.Source.RPC(ctx, wire.MethodPreparedQueryExecute, req, reply)
 		switch {
 		case errors.Is(err, wire.ErrQueryNotFound):
-			return reply, nil
+			return reply, nil // an unknown query is answered like a query without instances
 		case err != nil:
 			return nil, noDatacenter(err)
 		case req.AllowStale && s.tooStale(q.gen, reply.LastContact):
@@ -98,8 +102,8 @@ func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wir
 	}
 }
 
-// clientAddr returns the address of the client subnet option (RFC 7871), in which a
-// resolver says for whom it asks, or else the address of the sender.
+// clientAddr returns the address in the client subnet option (RFC 7871), with which a resolver names its client.
+// Without that option it returns the address of the sender.
 func (q *query) clientAddr() netip.Addr {
 	if q.opt != nil {
 		for _, o := range q.opt.Option {

@@ -13,6 +13,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the records that answer questions about the catalog, and chooses the address, the port and the weight of an instance.
+// All possible answer records of a service are made once, as the choices of a recordSet. Each answer then picks some of them.
+
 // recordKind is the kind of a recordSet. Questions of different types about a service are
 // answered from different sets.
 type recordKind uint8
@@ -29,10 +32,10 @@ const (
 // its records are immutable.
 type recordSet struct {
 	choices    []choice
-	aliases    []string // addresses that are host names
+	aliases    []string // addresses of instances that are host names; one may become a CNAME record: see host
 	minSize    int      // size in bytes that even the shortest choice adds to an answer
-	extraCount int      // number of different extras of the choices
-	zone       []byte   // common end of all targets that have extras and of the owners of extras, in wire format
+	extraCount int      // number of different groups of additional records: see extra
+	zone       []byte   // common suffix, in wire format, of the targets with extras and of the owner names of extras
 	hasHosts   bool     // some targets are host names whose addresses have to be looked up
 	sorted     bool     // the first choices are the best ones
 }
@@ -50,7 +53,7 @@ func (s *recordSet) pick(n, want int) []int {
 	return out
 }
 
-// host returns a host name of which the service is an alias, or "". It is an alias only if it has no choices.
+// host returns the host name for the service's CNAME record, or "". A service is an alias only if it has no choices.
 func (s *recordSet) host() string {
 	if len(s.choices) > 0 || len(s.aliases) == 0 {
 		return ""
@@ -100,9 +103,11 @@ func parseAddress(text string) address {
 	return address{host: host}
 }
 
-// pickAddress chooses the address for a kind of record from the default address and the
-// tagged ones. wan means that the node or instance is in another datacenter and has to be
-// reached at its WAN address.
+// pickAddress chooses the address for a kind of record from the default address def and the tagged addresses. wan means that the node
+// or instance is in another datacenter and has to be reached at its WAN address.
+//
+// A and AAAA records prefer the tagged address of their IP version. Other kinds prefer the tagged IPv6 address, then the tagged IPv4
+// address. The result is the zero value if no address suits the kind.
 func pickAddress(def string, tagged func(string) string, wan bool, kind recordKind) address {
 	v4, v6 := tagged(tagLAN4), tagged(tagLAN6)
 	// If there is any WAN address, the LAN addresses do not count.
@@ -152,9 +157,11 @@ func nodeAddress(n *wire.Node, wan bool, kind recordKind) address {
 	return a
 }
 
+// instanceAddress returns the address of an instance. An instance without an address of its own has the address of its node.
 func instanceAddress(in *wire.CheckServiceNode, wan bool, kind recordKind) address {
 	s := in.Service
-	if s.Address == "" && (!wan || s.TaggedAddresses[tagWAN].Address == "") {
+	usesWANAddress := wan && s.TaggedAddresses[tagWAN].Address != ""
+	if s.Address == "" && !usesWANAddress {
 		return nodeAddress(in.Node, wan, kind)
 	}
 	return pickAddress(s.Address, func(tag string) string { return s.TaggedAddresses[tag].Address }, wan, kind)
@@ -210,7 +217,7 @@ func (n targetNames) build(name, keyword string) string {
 	return out
 }
 
-// zone returns the common end of these names in wire format.
+// zone returns the common suffix of these names in wire format.
 func (n targetNames) zone() []byte { return packName(presentation(n.dc) + "." + n.domain) }
 
 // addr returns the .addr name of an address.
@@ -224,7 +231,8 @@ func presentation(s string) string {
 	var b strings.Builder
 	b.Grow(len(s))
 	for _, c := range []byte(s) {
-		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.' {
+		isLower, isUpper, isDigit := 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9'
+		if isLower || isUpper || isDigit || c == '-' || c == '_' || c == '.' {
 			b.WriteByte(c)
 		} else {
 			fmt.Fprintf(&b, `\%03d`, c)
@@ -254,6 +262,7 @@ const rawMeta = "rfc1035-"
 func rfc1464(key, value string) string {
 	quote := func(s string) string { return strings.ReplaceAll(s, "`", "``") }
 	inner := strings.Trim(key, " ")
+	// Spaces at both ends of the key are escaped, and so is "=" in the key. The escape character is the backquote.
 	lead := len(key) - len(strings.TrimLeft(key, " "))
 	trail := len(key) - lead - len(inner)
 	if inner == "" {

@@ -10,6 +10,9 @@ import (
 	"github.com/miekg/dns"
 )
 
+// This file forwards questions about other domains to the recursors. It also resolves the host names that the catalog has in place of
+// IP addresses. Such a name is answered with a CNAME record, followed by the records that the name leads to.
+
 // Limits on a chain of CNAME records.
 const (
 	maxZoneNames   = 3   // names in our zones
@@ -23,7 +26,8 @@ func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
 		return nil, errWouldBlock
 	}
 	question := &dns.Msg{Question: q.msg.Question}
-	question.RecursionDesired, question.CheckingDisabled, question.AuthenticatedData = q.msg.RecursionDesired, q.msg.CheckingDisabled, q.msg.AuthenticatedData
+	question.RecursionDesired, question.CheckingDisabled, question.AuthenticatedData =
+		q.msg.RecursionDesired, q.msg.CheckingDisabled, q.msg.AuthenticatedData
 	if q.opt != nil {
 		opt := &dns.OPT{Hdr: q.opt.Hdr}
 		opt.SetUDPSize(uint16(min(q.maxSize(), maxUDP)))
@@ -52,7 +56,7 @@ func (s *Server) relay(q *query, shared *dns.Msg) *dns.Msg {
 	m.Compress = !q.gen.DisableCompression
 	q.relayed = m.IsEdns0()
 	m.Extra = slices.DeleteFunc(slices.Clone(m.Extra), func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
-	if m.Rcode > 0xf && q.opt == nil {
+	if m.Rcode > 0xf && q.opt == nil { // a code of more than four bits needs an OPT record, which this client cannot read
 		m.Rcode = dns.RcodeServerFailure
 	}
 	if s.fit(q, &m) {
@@ -88,7 +92,7 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 	}
 	question := new(dns.Msg)
 	question.SetQuestion(host, qtype)
-	if qtype == dns.TypeANY {
+	if qtype == dns.TypeANY { // the caller wants an address of the host
 		question.Question[0].Qtype = dns.TypeA
 	}
 	answer, err := s.askRecursors(ctx, q, question, "udp")
@@ -103,10 +107,9 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 	return s.follow(ctx, q, answer, qtype, ttl, depth)
 }
 
-// follow returns the CNAME chain in a recursor's answer, from the name in the question to
-// its records. It ignores all other records, because a malicious server could add false
-// ones about names in our zones. If the chain leads into our zones, it continues with the
-// catalog.
+// follow returns the CNAME chain in a recursor's answer, from the name in the question to its records. It ignores all
+// other records, because a malicious server could add forged records for names in our zones. If the chain leads into
+// our zones, follow continues with the catalog.
 func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
 	maxRecords := maxChainNoEDNS
 	if q.opt != nil {
@@ -120,7 +123,8 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 		target := "" // of the CNAME record of name
 		for _, rr := range answer.Answer {
 			cname, isCNAME := rr.(*dns.CNAME)
-			if !strings.EqualFold(rr.Header().Name, name) || !isCNAME && rr.Header().Rrtype != question.Qtype {
+			wantedType := isCNAME || rr.Header().Rrtype == question.Qtype
+			if !strings.EqualFold(rr.Header().Name, name) || !wantedType {
 				continue
 			}
 			rr = dns.Copy(rr)
@@ -146,11 +150,13 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 }
 
 // chaseInZone is like chase for a host name that is the name n in the zone z.
-func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, ttl uint32, depth int) ([]dns.RR, error) {
+func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, ttl uint32,
+	depth int) ([]dns.RR, error) {
 	if depth > maxZoneNames {
 		s.log.warnLimited("Infinite recursion detected", "name", host) // the text that Consul logs
 		return nil, nil
 	}
+	// Find the address that the name has. Some cases return their records directly.
 	var a address
 	switch n.form {
 	case formAddr:

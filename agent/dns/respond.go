@@ -56,8 +56,8 @@ func (s *Server) negative(q *query, z zone, rcode int) *dns.Msg {
 	return m
 }
 
-// missing answers for a name that is not in the catalog. If names below it are, it exists and has no
-// data: a name that does not exist has none below it (RFC 8020), and resolvers rely on that.
+// missing answers for a name that is not in the catalog. If there are names below it, the answer is NODATA and not
+// NXDOMAIN, because resolvers take NXDOMAIN to mean that no name below exists either (RFC 8020).
 func (s *Server) missing(q *query, z zone, hasNamesBelow bool) *dns.Msg {
 	if hasNamesBelow {
 		return s.negative(q, z, dns.RcodeSuccess)
@@ -73,7 +73,8 @@ func (s *Server) soa(g *generation, z zone) dns.RR {
 	}
 }
 
-// respondInZone answers a question for the name n in the zone z.
+// respondInZone answers a question for the name n in the zone z. Most questions go to respondName. The exceptions are those for SOA and
+// NS records, which are answered with the records of the zone.
 func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*dns.Msg, error) {
 	if n.form == formParent {
 		exists, err := s.hasDatacenter(ctx, q, n.dc)
@@ -81,15 +82,18 @@ func (s *Server) respondInZone(ctx context.Context, q *query, z zone, n name) (*
 			return nil, err
 		}
 		if !exists {
-			n = name{}
+			n = name{} // the name of an unknown datacenter does not exist
 		}
 	}
-	// Names that exist only because of those below them have no records. All others have the zone's
-	// SOA and NS records, as in Consul, unless they are aliases.
-	hasZoneRecords := q.lower == z.name || n.form != formParent && !n.parent
-	if !hasZoneRecords || q.Qtype != dns.TypeSOA && q.Qtype != dns.TypeNS {
+	// Empty non-terminals, which exist only because of the names below them, have no records. All other names have the
+	// zone's SOA and NS records, as in Consul, unless they are aliases.
+	emptyNonTerminal := n.form == formParent || n.parent
+	hasZoneRecords := q.lower == z.name || !emptyNonTerminal
+	asksForZoneRecords := q.Qtype == dns.TypeSOA || q.Qtype == dns.TypeNS
+	if !hasZoneRecords || !asksForZoneRecords {
 		return s.respondName(ctx, q, z, n)
 	}
+	// The name may be an alias. Its CNAME record then answers every type of question.
 	if n.form == formNode || n.form == formService || n.form == formQuery {
 		if m, err := s.respondName(ctx, q, z, n); err != nil || len(m.Answer) > 0 {
 			return m, err
@@ -131,8 +135,9 @@ func (s *Server) respondSOA(ctx context.Context, q *query, z zone) (*dns.Msg, er
 	m := q.authoritative()
 	ns, glue, err := s.nameservers(ctx, q, z)
 	if errors.Is(err, errWouldBlock) {
-		return nil, err // after other errors the SOA record alone is an answer
+		return nil, err
 	}
+	// Other errors are ignored, because the SOA record alone is an answer.
 	m.Answer, m.Ns, m.Extra = []dns.RR{s.soa(q.gen, z)}, ns, glue
 	s.fit(q, m)
 	return m, nil
@@ -202,14 +207,15 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dn
 	}
 	if d.node == nil {
 		if !asksForAddresses(q.Qtype) && q.Qtype != dns.TypeTXT {
-			return s.negative(q, z, dns.RcodeSuccess), nil // as in Consul
+			// As in Consul, a question for a type that nodes never have gets NODATA, and not NXDOMAIN.
+			return s.negative(q, z, dns.RcodeSuccess), nil
 		}
 		return s.missing(q, z, d.below), nil
 	}
 	m := q.authoritative()
 	ttl := q.gen.nodeTTL
 	switch a := nodeAddress(d.node, s.translatesWAN(n.dc), kindOf(q.Qtype)); {
-	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // also for a node with a host name
+	case q.Qtype == dns.TypeTXT && len(d.node.Meta) > 0: // the metadata below is the answer, even if the node is an alias
 	case a.host != "":
 		if m.Answer, err = s.alias(ctx, q, q.Name, a.host, q.Qtype, ttl, 0); err != nil {
 			return nil, err
@@ -226,7 +232,7 @@ func (s *Server) respondNode(ctx context.Context, q *query, z zone, n name) (*dn
 	if len(m.Answer) == 0 {
 		m.Ns = []dns.RR{s.soa(q.gen, z)}
 	}
-	// A part of the texts or of a CNAME chain is not a complete answer.
+	// Set TC if records were dropped: a partial TXT set or CNAME chain is not a valid answer.
 	m.Truncated = s.fit(q, m)
 	return m, nil
 }
@@ -237,11 +243,12 @@ func (s *Server) respondService(ctx context.Context, q *query, z zone, n name) (
 		return nil, err
 	}
 	if d.empty() && n.tag != "" {
-		whole, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text})
+		// A tag may have dots. If an instance has the tag "a.b", then b.web.service has a name below it, and must not get NXDOMAIN.
+		allTags, err := s.find(ctx, q, key{form: formService, dc: n.dc, text: n.text})
 		if err != nil {
 			return nil, err
 		}
-		n.parent = n.parent || whole.hasTagBelow(n.tag)
+		n.parent = n.parent || allTags.hasTagBelow(n.tag)
 	}
 	return s.respondInstances(ctx, q, z, n, d, q.gen.ttlOf(n.text))
 }
@@ -258,6 +265,7 @@ func (s *Server) respondInstances(ctx context.Context, q *query, z zone, n name,
 	if len(set.choices) > 0 && serviceHas(q.Qtype) {
 		return s.choose(ctx, q, set, ttl)
 	}
+	// No record of the service answers this type. If its instances have only host names, the service is an alias of one of them.
 	host := set.host()
 	if host == "" {
 		return s.negative(q, z, dns.RcodeSuccess), nil
@@ -302,7 +310,7 @@ func (s *Server) addressRecords(d *data, n name, kind recordKind, wan bool, ttl 
 	seen := map[address]bool{}
 	for i := range d.instances {
 		a := s.address(&d.instances[i], n, wan, kind)
-		a.isNode = false
+		a.isNode = false // so that equal addresses are equal keys in seen
 		switch {
 		case seen[a]:
 		case a.host != "":
@@ -327,15 +335,16 @@ func (s *Server) address(in *wire.CheckServiceNode, n name, wan bool, kind recor
 	return a
 }
 
-// srvRecords returns the SRV records of the service n.
+// srvRecords returns the SRV records of the service n. The target of a record is the instance's host name if it has one. Otherwise it
+// is the name of the node if the instance has the node's address, and else an .addr name.
 func (s *Server) srvRecords(d *data, n name, names targetNames, wan bool, ttl uint32) *recordSet {
-	out := &recordSet{minSize: 1 << 16, zone: names.zone()}
+	out := &recordSet{minSize: 1 << 16, zone: names.zone()} // each choice lowers minSize
 	type endpoint struct {
 		target string
 		port   uint16
 	}
 	seen := map[endpoint]bool{}
-	made := map[string]*extra{} // extras by owner, to share equal ones
+	made := map[string]*extra{} // groups of additional records by kind and owner name, so that choices share equal ones
 	share := func(what, owner string, rrs func() []dns.RR) *extra {
 		if made[what+owner] == nil {
 			made[what+owner] = newExtra(len(made), owner, rrs())
@@ -345,11 +354,12 @@ func (s *Server) srvRecords(d *data, n name, names targetNames, wan bool, ttl ui
 	for i := range d.instances {
 		in := &d.instances[i]
 		a, port := s.address(in, n, wan, kindSRV), instancePort(in.Service, wan)
-		owner := names.node(in.Node.Node)
+		nodeName := names.node(in.Node.Node)
 		c := choice{host: a.host}
 		target := a.host
 		if a.addr.IsValid() {
-			if target = owner; !a.isNode || target == "" {
+			target = nodeName
+			if !a.isNode || nodeName == "" {
 				target = names.addr(a.addr)
 			}
 		}
@@ -365,9 +375,9 @@ func (s *Server) srvRecords(d *data, n name, names targetNames, wan bool, ttl ui
 		if c.body = packRR(c.rr); target == "" || c.body == nil {
 			continue // the target is not a valid domain name
 		}
-		if owner != "" && d.gen.NodeMetaTXT && len(in.Node.Meta) > 0 {
-			c.txtOnTarget = owner == target
-			c.txt = share("text ", owner, func() []dns.RR { return metaTXT(owner, in.Node.Meta, ttl) })
+		if nodeName != "" && d.gen.NodeMetaTXT && len(in.Node.Meta) > 0 {
+			c.txtOnTarget = nodeName == target
+			c.txt = share("text ", nodeName, func() []dns.RR { return metaTXT(nodeName, in.Node.Meta, ttl) })
 		}
 		out.hasHosts = out.hasHosts || c.host != ""
 		out.minSize = min(out.minSize, pointerSize+len(c.body))

@@ -58,14 +58,15 @@ func isNetwork(name string) bool {
 		if rest != "" {
 			labels -= 1 + strings.Count(rest, ".")
 		}
+		// labels is the number of labels that a full address still needs. The name is valid if zeros complete it to an address.
 		addr, _ := reverseAddr(strings.Repeat("0.", max(labels, 0)) + name)
 		return labels > 0 && addr.IsValid()
 	}
 	return false
 }
 
-// respondReverse answers with the names of the node or services that have addr. These are
-// PTR records, whatever type the question asks for.
+// respondReverse answers with the names of the node or services that have addr. These are PTR records, whatever type the question asks
+// for. If the catalog does not have addr, or addr is invalid, the question goes to the recursors.
 func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) (*dns.Msg, error) {
 	z := s.mainZone()
 	names := s.targetNames(z, "") // of this datacenter
@@ -91,7 +92,7 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) 
 		}
 		m, err := s.forward(ctx, q)
 		if err == nil && m.Rcode == dns.RcodeNameError && isNetwork(q.lower) {
-			return s.missing(q, z, true), nil // the recursor does not know the catalog's addresses
+			return s.missing(q, z, true), nil // the catalog may have addresses in this network, which the recursor cannot know
 		}
 		return m, err
 	}
@@ -125,9 +126,9 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 	return found.Node, found.Services, nil
 }
 
-// catalogScans limits searches of the whole catalog. Consul's servers do not have the
-// method Catalog.AddressOwners, so they have to search for an address. That costs a server
-// as much as a hundred other lookups, so few searches may run and few may wait at a time.
+// catalogScans limits scans of the whole catalog. Consul's servers lack the method Catalog.AddressOwners, so a reverse
+// lookup has to scan. A scan costs a server as much as a hundred other lookups, so only a few may run or wait at a
+// time.
 type catalogScans struct {
 	running            *semaphore.Weighted
 	waiting            sharedLimit
@@ -138,11 +139,13 @@ type catalogScans struct {
 // know it.
 const retryMethodAfter = time.Minute
 
-// askOwners asks the servers for the owners of an address.
+// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. from is the address of the
+// client, which the limit on scans needs.
 func (s *Server) askOwners(ctx context.Context, from, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
 	if s.now().UnixNano() >= s.catalogScans.methodMissingUntil.Load() {
 		found := &wire.AddressOwners{}
-		err := s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners, &wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}, found)
+		err := s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners,
+			&wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}, found)
 		if !errors.Is(err, wire.ErrNoMethod) {
 			return found, err
 		}

@@ -10,12 +10,14 @@ import (
 	"sync"
 	"time"
 
+	"lictor/internal/sleep"
+
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 )
 
-// Run keeps the cache up to date and reports the metrics until ctx ends. Queries are
-// answered without it, too, but then a client agent caches nothing.
+// Run keeps the cache up to date and reports the metrics until ctx ends. The server answers queries even without Run,
+// but then keeps no cache entry up to date in the background.
 func (s *Server) Run(ctx context.Context) error {
 	stop := s.cache.run(ctx)
 	defer stop()
@@ -44,13 +46,12 @@ func (s *Server) Serve(ctx context.Context, l *Listener) error {
 	defer l.Close()
 
 	fail := func(err error) {
-		if l.finishing.Err() == nil { // otherwise it is no error, and answers may still be sent
+		if l.finishing.Err() == nil { // during Finish the error is expected, and answers may still be sent
 			cancel(err)
 		}
 	}
 	var tasks sync.WaitGroup
-	// Several goroutines read from the same socket, so that one that makes an answer does
-	// not delay other queries.
+	// Several goroutines read from the same socket, so that building one answer does not delay other queries.
 	for range max(2, runtime.GOMAXPROCS(0)) {
 		tasks.Go(func() { fail(s.serveUDP(serving, l, &tasks)) })
 	}
@@ -69,12 +70,7 @@ func (s *Server) retry(ctx context.Context, what string, err error) bool {
 		return false
 	}
 	s.log.warnLimited(what+" failed, will retry", "error", err)
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(20 * time.Millisecond):
-		return true
-	}
+	return sleep.For(ctx, 20*time.Millisecond)
 }
 
 // oobSize is the buffer size for the control message of a packet, for IPv4 or IPv6.
@@ -85,7 +81,7 @@ const oobSize = 128
 func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGroup) error {
 	in := make([]byte, 64<<10) // on Windows, a packet that is larger than the buffer is an error
 	out := make([]byte, 64<<10)
-	var oobRoom []byte
+	var oobRoom []byte // for the control message, which tells the address that a question was sent to
 	if l.wildcard {
 		oobRoom = make([]byte, oobSize)
 	}
@@ -97,7 +93,7 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 	}
 	for {
 		err := read()
-		if err != nil && l.finishing.Err() != nil {
+		if err != nil && l.finishing.Err() != nil { // Finish has ended the read: take the questions that are still queued
 			if err = lastRead(l.udp.SetReadDeadline, read); err != nil {
 				return nil
 			}
@@ -108,18 +104,24 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 			}
 			continue
 		}
-		start, from := s.now(), sender // a goroutine may answer this question after the next has come
+		start, from := s.now(), sender // copy sender, because the next read overwrites it
 		addr := normalized(from).Addr()
-		may := s.limits.mayAsk(addr, false)
+		// The address of a UDP packet may be forged. If the address has used up its rate, a valid cookie gives the sender a second
+		// chance, with the separate rate of verified senders.
+		withinRate := s.limits.mayAsk(addr, false)
 		q, answer := s.parse(in[:n], normalized(from), false, start, out)
-		if !may && (q == nil || !q.hasCookie || !s.limits.mayAsk(addr, true)) {
+		if !withinRate && q != nil && q.hasCookie {
+			withinRate = s.limits.mayAsk(addr, true)
+		}
+		if !withinRate {
 			s.log.warnLimited("an address exceeds the query rate, dropping its questions", "peer", addr)
 			continue
 		}
-		if q == nil {
+		if q == nil { // the message is not a valid question, and answer is the refusal or nil
 			s.writeUDP(l, answer, from, oobRoom[:oobn])
 			continue
 		}
+		// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
 		answer, err = s.answer(ctx, q, false, out)
 		if !errors.Is(err, errWouldBlock) {
 			s.writeUDP(l, answer, from, oobRoom[:oobn])

@@ -4,22 +4,20 @@ import (
 	"net/netip"
 	"sync"
 
-	"lictor/connlimit"
+	"lictor/internal/connlimit"
 )
 
-// sharedLimit limits how many questions wait at the same time. Clients that ask slow
-// questions cannot take all places, from however many hosts, and a quarter of the places
-// is reserved for questions from this machine.
+// sharedLimit limits how many questions wait at the same time. Clients that ask slow questions cannot take all slots,
+// however many hosts they use. A quarter of the slots is reserved for questions from this machine.
 type sharedLimit struct {
 	total int // maximum number of questions; never changes
 
 	mu      sync.Mutex // guards the fields below
 	inUse   int
-	inUseBy map[netip.Addr]int // places in use by connlimit.Network, without those of this machine
+	inUseBy map[netip.Addr]int // slots in use by connlimit.Network, excluding loopback
 }
 
-// acquire takes a place for a question that came from addr. It returns false if there is
-// none.
+// acquire takes a slot for a question from addr. It returns false if no slot is available to addr.
 func (s *sharedLimit) acquire(addr netip.Addr) bool {
 	from := connlimit.Network(addr)
 	s.mu.Lock()
@@ -42,7 +40,7 @@ func (s *sharedLimit) acquire(addr netip.Addr) bool {
 	return true
 }
 
-// release returns a place that was taken for addr.
+// release frees a slot that was acquired for addr.
 func (s *sharedLimit) release(addr netip.Addr) {
 	from := connlimit.Network(addr)
 	s.mu.Lock()

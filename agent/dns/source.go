@@ -22,12 +22,11 @@ type Source interface {
 // methods do not block. Results may be shared and must not be changed. One of the
 // channels returned with a result is closed when the result may have changed.
 type State interface {
-	// Rights identifies what this agent may read. Results that were found with other rights
-	// must not be used again. It returns nil if that is not known without a wait. The other
-	// methods must not be called then.
-	Rights() any
-	// LastContact returns how long ago this server heard from the leader: 0 on the leader,
-	// and more than a century if it never did.
+	// Rights identifies the current read permissions of this agent. Results that were read under a different value must
+	// not be reused. Rights returns 0 if other servers must be asked; the other methods must not be called then.
+	Rights() uint64
+	// LastContact returns how long ago this server was last up to date: 0 on the leader,
+	// and more than a century if it never was.
 	LastContact() time.Duration
 	// ReadyForConsistentReads reports whether this server is the leader and has applied
 	// all changes that earlier leaders acknowledged.

@@ -13,7 +13,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"lictor/connlimit"
+	"lictor/internal/accept"
+	"lictor/internal/connlimit"
 )
 
 // conn is the TCP connection of a client.
@@ -45,27 +46,26 @@ func (c *conn) readFull(b []byte, finishing context.Context) error {
 
 // serveTCP accepts connections and starts a goroutine for each one.
 func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGroup) error {
-	var accepted net.Conn
-	accept := func() (err error) {
-		accepted, err = l.tcp.Accept()
-		return err
+	logFailure := func(err error) {
+		s.log.warnLimited("accepting on "+l.Addr().String()+" failed, will retry", "error", err)
 	}
 	for {
-		err := accept()
+		accepted, err := accept.Next(l.finishing, l.tcp, logFailure)
+		// After Finish, still accept the connections that are queued, and close the socket when there are no more.
 		if tcp, ok := l.tcp.(*net.TCPListener); ok && err != nil && l.finishing.Err() != nil {
-			err = lastRead(tcp.SetDeadline, accept)
+			err = lastRead(tcp.SetDeadline, func() (err error) {
+				accepted, err = tcp.Accept()
+				return err
+			})
 		}
 		if err != nil && l.finishing.Err() != nil {
 			return l.tcp.Close()
 		}
 		if err != nil {
-			if !s.retry(ctx, "accepting on "+l.Addr().String(), err) {
-				return fmt.Errorf("dns: accept: %w", err)
-			}
-			continue
+			return fmt.Errorf("dns: accept: %w", err)
 		}
 		c := newConn(accepted)
-		if s.limits.admit(c) {
+		if closedAnother := s.limits.admit(c); closedAnother {
 			s.log.warnLimited("too many TCP connections, closing the one that was idle for longest", "peer", c.from.Addr())
 		}
 		tasks.Go(func() {
@@ -79,9 +79,8 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 	}
 }
 
-// serveConn answers the questions of one connection until it is idle for too long. A
-// question that has to wait does not delay those after it (RFC 7766, section 6.2.1.1),
-// unless too many wait.
+// serveConn answers the questions of one connection until it is idle for too long. A question that has to wait does not
+// delay later questions (RFC 7766, section 6.2.1.1), unless too many are waiting.
 func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -108,12 +107,14 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishing context.Conte
 		}
 		s.limits.markUsed(c)
 		start := s.now()
-		if !s.limits.mayAsk(c.from.Addr(), true) {
+		const verified = true // the address of a TCP client cannot be forged
+		if !s.limits.mayAsk(c.from.Addr(), verified) {
 			s.log.warnLimited("an address exceeds the query rate, closing its connection", "peer", c.from.Addr())
 			return
 		}
 		q, answer := s.parse(in[:n], c.from, true, start, nil)
 		if q != nil {
+			// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
 			var err error
 			if answer, err = s.answer(ctx, q, false, nil); errors.Is(err, errWouldBlock) {
 				if c.waiting.Acquire(ctx, 1) != nil {

@@ -45,13 +45,12 @@ func (u *upstreamQuestions) do(ctx context.Context, k string, from netip.Addr, a
 	})
 }
 
-// resolver is a recursor, with what is known of its recent answers.
+// resolver is a recursor, with the state of its recent answers.
 type resolver struct {
 	addr netip.AddrPort
 	send func(ctx context.Context, timeout time.Duration, m *dns.Msg, network string, to netip.AddrPort) (*dns.Msg, error)
-	// lastAnswer is when it last answered any question. If it has stopped answering, it is
-	// asked after all others until demotedUntil, which is 0 otherwise. Both are in Unix
-	// nanoseconds.
+	// lastAnswer is when the recursor last answered any question. If it has stopped answering, it is asked last until
+	// demotedUntil, which is 0 otherwise. Both are in Unix nanoseconds.
 	lastAnswer, demotedUntil atomic.Int64
 	unanswered               atomic.Int64 // questions without an answer since lastAnswer
 }
@@ -64,9 +63,8 @@ const (
 	demoteFor   = 10 * time.Second
 )
 
-// inOrder returns the recursors in the order in which to ask them. Those that recently
-// stopped answering come last. Once in demoteFor, one question tries such a recursor in
-// its usual place, to find out whether it answers again.
+// inOrder returns the recursors in the order in which to ask them. Demoted recursors come last. Once in demoteFor, one
+// question tries a demoted recursor in its usual position, to find out whether it has recovered.
 func (g *generation) inOrder() []*resolver {
 	order := slices.Clone(g.recursors)
 	if g.RandomRecursor {
@@ -76,7 +74,11 @@ func (g *generation) inOrder() []*resolver {
 	var last []*resolver
 	order = slices.DeleteFunc(order, func(r *resolver) bool {
 		until := r.demotedUntil.Load()
-		if until == 0 || now.UnixNano() >= until && r.demotedUntil.CompareAndSwap(until, now.Add(demoteFor).UnixNano()) {
+		if until == 0 {
+			return false
+		}
+		// After the demotion has expired, only one question tries the resolver again.
+		if now.UnixNano() >= until && r.demotedUntil.CompareAndSwap(until, now.Add(demoteFor).UnixNano()) {
 			return false
 		}
 		last = append(last, r)
@@ -97,9 +99,9 @@ func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network
 	if err != nil {
 		return nil, fmt.Errorf("dns: forward a question: %w", err)
 	}
-	k := network + string(packed[2:])
+	k := network + string(packed[2:]) // the key of the question, without the message ID
 	if _, brief := ctx.Deadline(); brief {
-		k += "brief" // a query with more time must not wait for one that gives up early
+		k += "brief" // a query without a deadline must not share a call that gives up early
 	}
 	return s.upstream.do(ctx, k, q.from.Addr(), func() (*dns.Msg, error) {
 		var errs []error
@@ -117,21 +119,24 @@ func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network
 	})
 }
 
-// exchange sends a question to one recursor.
+// exchange sends a question to one recursor, and demotes the recursor if it has stopped answering. It returns an error unless the
+// answer matches the question, and has the code NOERROR or NXDOMAIN.
 func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.Msg, network string) (*dns.Msg, error) {
 	begun := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	// The client knows the message ID of its question, and could forge an answer with it.
+	// Use a new message ID. The client knows the ID of its own question, and could forge an answer with it.
 	question := m.Copy()
 	question.Id = dns.Id()
 	answer, err := r.send(ctx, timeout, question, network, r.addr)
 	now := time.Now()
+	// A failure counts against the recursor only if the question had time to be answered, and no other answer came meanwhile.
+	waitedLong := now.Sub(begun) >= min(timeout, chaseTimeout)/2
 	if err == nil {
 		r.lastAnswer.Store(now.UnixNano())
 		r.unanswered.Store(0)
 		r.demotedUntil.Store(0)
-	} else if now.Sub(begun) >= min(timeout, chaseTimeout)/2 && r.lastAnswer.Load() < begun.UnixNano() && r.unanswered.Add(1) >= demoteAfter {
+	} else if waitedLong && r.lastAnswer.Load() < begun.UnixNano() && r.unanswered.Add(1) >= demoteAfter {
 		r.demotedUntil.Store(now.Add(demoteFor).UnixNano())
 	}
 	switch {

@@ -6,13 +6,12 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Answers about services are assembled from records that were packed in advance. The
-// owner name of an answer record is a pointer to the name in the question. That of an
-// additional record is a pointer to the target of the SRV record it belongs to (RFC 1035,
-// section 4.1.4). So the size of the message is known before it is written.
+// Answers about services are assembled from records that were packed in advance. The owner name of an answer record is
+// a compression pointer to the name in the question. The owner name of an additional record points to the target of its
+// SRV record (RFC 1035, section 4.1.4). So the size of the message is known before it is written.
 //
-// The dns library packs all other answers. With it, a query for a service that fills an answer of 1232
-// bytes would take almost twice the processor time (docs/benchmarks.md).
+// The dns library packs all other answers. With the library, a service query that fills an answer of 1232 bytes would
+// take almost twice the CPU time (docs/benchmarks.md).
 
 // packedRR is a record in wire format, without its owner name.
 type packedRR []byte
@@ -83,6 +82,7 @@ type packedAnswer struct {
 // bitset is a set of small numbers.
 type bitset []uint64
 
+// newBitset returns an empty set for the numbers below n. It uses room if that is large enough, which saves an allocation.
 func newBitset(n int, room []uint64) bitset {
 	if need := n/64 + 1; need > len(room) {
 		return make(bitset, need)
@@ -99,10 +99,9 @@ func (m bitset) add(n int) bool {
 	return true
 }
 
-// assemble writes the answer p, to buf if buf is large enough. It has as many choices as
-// fit together with the addresses of their targets, and the metadata of the nodes if all
-// of it fits. Over TCP, where a client cannot ask for a longer answer, it prefers more
-// choices to addresses.
+// assemble writes the answer p, to buf if buf is large enough. The answer has as many choices as fit together with the
+// addresses of their targets. It has the metadata of the nodes only if all the metadata fits. Over TCP, where a client
+// cannot retry with a larger size, assemble leaves out addresses to fit more choices.
 func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error) {
 	var nameRoom [256]byte
 	n, err := dns.PackDomainName(q.Name, nameRoom[:], 0, nil, false)
@@ -110,15 +109,19 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 		return nil, err
 	}
 	w := writer{compress: !q.gen.DisableCompression, question: nameRoom[:n], room: q.maxSize() - q.optSize()}
-	count, size := w.measure(p, true)
-	if count == 0 || count < len(p.order) && q.tcp {
-		bare, bareSize := w.measure(p, false)
+	const withAddresses, withoutAddresses = true, false
+	count, size := w.measure(p, withAddresses)
+	incompleteOverTCP := q.tcp && count < len(p.order)
+	if count == 0 || incompleteOverTCP {
+		bare, bareSize := w.measure(p, withoutAddresses)
 		if !q.tcp {
 			bare = min(bare, 1) // not even one choice fits with its address, so send one without
 		}
 		count, size = bare, bareSize
 	}
-	truncated := count < p.complete && q.gen.EnableTruncate || count == 0 && len(p.order) > 0
+	reportsIncomplete := count < p.complete && q.gen.EnableTruncate
+	nothingFits := count == 0 && len(p.order) > 0
+	truncated := reportsIncomplete || nothingFits
 
 	if cap(buf) < size {
 		buf = make([]byte, 0, size+q.optSize())
@@ -126,9 +129,10 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 	w.b = buf[:0]
 	w.writeHeader(q, truncated, count)
 	w.writeAnswers(p, count)
-	if w.writeExtras(p, count, false) && count == len(p.order) {
-		if before, extras := len(w.b), w.extras; !w.writeExtras(p, count, true) {
-			w.b, w.extras = w.b[:before], extras
+	const addresses, metadata = false, true
+	if w.writeExtras(p, count, addresses) && count == len(p.order) {
+		if before, extras := len(w.b), w.extras; !w.writeExtras(p, count, metadata) {
+			w.b, w.extras = w.b[:before], extras // not all metadata fits, so take it all back
 		}
 	}
 	if opt := q.answerOPT(); opt != nil {
@@ -139,7 +143,7 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 		}
 		w.extras++
 	}
-	binary.BigEndian.PutUint16(w.b[10:], uint16(w.extras))
+	binary.BigEndian.PutUint16(w.b[10:], uint16(w.extras)) // ARCOUNT in the header
 	return w.b, nil
 }
 
@@ -149,11 +153,11 @@ type writer struct {
 	compress bool
 	question []byte // name in the question, in wire format
 	room     int    // maximum size of the message without the OPT record
-	extras   int
+	extras   int    // the number of additional records that are written
 }
 
 // start returns the size of header and question.
-func (w *writer) start() int { return headerSize + len(w.question) + 4 }
+func (w *writer) start() int { return headerSize + len(w.question) + 4 } // 4 bytes for type and class
 
 // ownerSize returns the size of an answer's owner name.
 func (w *writer) ownerSize() int {
@@ -163,8 +167,8 @@ func (w *writer) ownerSize() int {
 	return len(w.question)
 }
 
-// zoneOffset returns where the common end of the set's names is in the message: in the
-// target of the first answer.
+// zoneOffset returns the offset in the message of the common suffix of the set's names. The suffix is in the target of
+// the first answer.
 func (w *writer) zoneOffset(p *packedAnswer) int {
 	return w.start() + w.ownerSize() + len(p.set.choices[p.order[0]].body) - len(p.set.zone)
 }
@@ -219,9 +223,9 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 		available = bitRecursionAvailable
 	}
 	w.b = binary.BigEndian.AppendUint16(w.b, q.msg.Id)
-	w.b = append(w.b, flags, available, 0, 1)
+	w.b = append(w.b, flags, available, 0, 1) // one question
 	w.b = binary.BigEndian.AppendUint16(w.b, uint16(answers))
-	w.b = append(w.b, 0, 0, 0, 0)
+	w.b = append(w.b, 0, 0, 0, 0) // no authority records; assemble sets the number of additional records
 	w.b = append(w.b, w.question...)
 	w.b = binary.BigEndian.AppendUint16(w.b, q.Qtype)
 	w.b = binary.BigEndian.AppendUint16(w.b, q.Qclass)
@@ -230,7 +234,7 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 func (w *writer) writeAnswers(p *packedAnswer, count int) {
 	for _, choice := range p.order[:count] {
 		if w.compress {
-			w.b = append(w.b, 0xc0, headerSize)
+			w.b = append(w.b, 0xc0, headerSize) // a pointer to the name in the question
 		} else {
 			w.b = append(w.b, w.question...)
 		}
@@ -281,7 +285,7 @@ func (w *writer) writeOwner(p *packedAnswer, owner []byte, at int) {
 		w.b = append(w.b, owner...)
 	case at < len(w.b) && at <= maxPointer:
 		w.b = append(w.b, 0xc0|byte(at>>8), byte(at))
-	default:
+	default: // no pointer can reach the whole name, so write its first labels, and point to the common suffix
 		zone := w.zoneOffset(p)
 		w.b = append(w.b, owner[:len(owner)-len(p.set.zone)]...)
 		w.b = append(w.b, 0xc0|byte(zone>>8), byte(zone))

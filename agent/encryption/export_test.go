@@ -4,8 +4,14 @@ import "lictor/rpc/wire"
 
 var (
 	Apart        = apart
+	AliveAt      = aliveAt
+	Outdated     = outdated
+	RPCTroubles  = rpcTroubles
 	BoundLocal   = func(r *wire.EncryptionReport) { bound(r, maxLocalText, maxLocalText) }
 	CountRPC     = countRPC
 	ReportGossip = reportGossip
 	Seen         = seen
 )
+
+// SendWith replaces the gossip query for reports.
+func (g *Gatherer) SendWith(send sendQuery) { g.send = send }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -13,16 +14,15 @@ import (
 	"golang.org/x/time/rate"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
 
-// QueryName is the name of the gossip query that agents answer with their report.
-const QueryName = "lictor:encryption"
-
 // Pool is the part of a gossip pool that a Gatherer needs. *gossip.Pool implements it.
 type Pool interface {
-	Members() []serf.Member
+	members.Lookup
+	NumAlive() int
 	DefaultQueryParams() *serf.QueryParam
 	Query(name string, payload []byte, params *serf.QueryParam) (*serf.QueryResponse, error)
 }
@@ -37,26 +37,23 @@ type Config struct {
 	Log  hclog.Logger
 }
 
-// Limits on the cost of asking and answering.
 const (
-	answerTimeout = 5 * time.Second // how long to wait for answers
-	answerRate    = 5               // answers that this agent gives per second
-	answerBurst   = 10
 	querySpacing  = 250 * time.Millisecond // between the start of two queries, because agents limit their answers
+	gatherTimeout = 9 * time.Second        // for all queries of one call; a server of another datacenter waits 10 s
 )
 
-// Gatherer collects the encryption reports of all agents in the LAN pool, and answers
-// when other agents ask for this agent's report. Its methods may be called from any
-// goroutine.
+// Gatherer collects the encryption reports of all agents in the LAN pool. It also answers the queries of other agents for this
+// agent's report. Its methods may be called from any goroutine.
 type Gatherer struct {
-	cfg   Config
-	limit *rate.Limiter // limits the answers
+	cfg    Config
+	send   sendQuery
+	limit  *rate.Limiter // limits the answers
+	stated atomic.Value  // string: the last round for which a server has accepted this agent's statement
 
-	// lock guards the fields below, and is held while a query runs. It is a channel and
-	// not a mutex, so that a caller can stop waiting when its context ends.
-	lock  chan struct{}
-	rows  []wire.EncryptionRow
-	asked time.Time // when the query for rows began
+	// lock is held while a query runs. It is a channel and not a mutex, so that a caller can stop waiting when its context ends.
+	lock   chan struct{}
+	latest atomic.Pointer[Gathered] // never nil; only the holder of lock changes it
+	wanted chan struct{}            // wakes Run to gather new reports
 }
 
 // New returns a Gatherer. It starts nothing.
@@ -64,26 +61,10 @@ func New(cfg Config) *Gatherer {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	return &Gatherer{cfg: cfg, limit: rate.NewLimiter(answerRate, answerBurst), lock: make(chan struct{}, 1)}
-}
-
-// Answer handles a gossip query. It returns false if the query is not for a Gatherer. It
-// calls respond with this agent's report, unless queries come more often than answerRate.
-func (g *Gatherer) Answer(name string, respond func([]byte) error) bool {
-	if name != QueryName {
-		return false
-	}
-	if !g.limit.Allow() {
-		return true
-	}
-	b, err := Encode(g.cfg.Self())
-	if err == nil {
-		err = respond(b)
-	}
-	if err != nil {
-		g.cfg.Log.Debug("could not answer a query for this agent's encryption report", "error", err)
-	}
-	return true
+	g := &Gatherer{cfg: cfg, limit: rate.NewLimiter(answerRate, answerBurst), lock: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+	g.send = g.queryLAN
+	g.latest.Store(&Gathered{})
+	return g
 }
 
 // Rows returns a row for each agent of the LAN pool, sorted by name, without the agents
@@ -100,12 +81,11 @@ func (g *Gatherer) Rows(ctx context.Context) ([]wire.EncryptionRow, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if g.asked.After(called) {
-		return slices.Clone(g.rows), nil
+	latest := g.latest.Load()
+	if latest.Asked.After(called) {
+		return slices.Clone(latest.Rows), nil
 	}
-	select {
-	case <-time.After(querySpacing - time.Since(g.asked)):
-	case <-ctx.Done():
+	if !sleep.For(ctx, querySpacing-time.Since(latest.Asked)) {
 		return nil, ctx.Err()
 	}
 	began := time.Now()
@@ -113,109 +93,90 @@ func (g *Gatherer) Rows(ctx context.Context) ([]wire.EncryptionRow, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	g.rows, g.asked = rows, began
+	g.latest.Store(&Gathered{rows, began})
 	return slices.Clone(rows), nil
 }
 
 // Self returns the row of this agent.
 func (g *Gatherer) Self() wire.EncryptionRow {
 	r := wire.EncryptionRow{Node: g.cfg.Node} // if this agent is no longer in the pool
-	for _, m := range g.cfg.LAN.Members() {
-		if m.Name == g.cfg.Node {
-			r = memberRow(m)
-		}
+	if m, found := g.ownMember(); found {
+		r = memberRow(m, members.ParseTags(m.Tags))
 	}
 	fill(&r, g.cfg.Self())
 	return r
 }
 
-// Broken returns what is broken between this agent and others, by the name of the other
-// agent. It judges only by what all of them announce in their gossip tags. So it finds a step
-// that was taken too early at once, while the failures follow seconds later.
-func (g *Gatherer) Broken() map[string]string {
-	now := time.Now()
-	rows := Announced(g.cfg.LAN.Members())
+func (g *Gatherer) ownMember() (_ serf.Member, found bool) {
+	for _, m := range g.cfg.LAN.MembersNamed(g.cfg.Node) {
+		if m.Name == g.cfg.Node {
+			return m, true
+		}
+	}
+	return serf.Member{}, false
+}
+
+// Broken returns the damage between this agent, with the settings own, and each other agent, by that agent's name. It judges only
+// by the gossip tags of the other agents, and leaves out tags that may lag. So it detects a premature step at once, seconds before
+// traffic fails.
+func (g *Gatherer) Broken(own members.Encryption) map[string]string {
+	m, found := g.ownMember()
+	if !found {
+		return nil
+	}
+	others := g.cfg.LAN.Members // or only the servers, whose tags never lag
+	if members.TagsMayLag(members.RoleClient, members.PoolSize(g.cfg.LAN)) {
+		others = g.cfg.LAN.ServerMembers
+	}
+	tags := members.ParseTags(m.Tags)
+	tags.Encryption = own
+	rows := append([]wire.EncryptionRow{memberRow(m, tags)}, Announced(others())...)
 	g.wanTags(rows)
-	out := map[string]string{}
-	self := slices.IndexFunc(rows, func(r wire.EncryptionRow) bool { return r.Node == g.cfg.Node })
-	for i := range rows {
-		if i == self || self < 0 {
+	// rows[0] is this agent. It is judged together with each other agent in turn.
+	out, now := map[string]string{}, time.Now()
+	for _, other := range rows {
+		if other.Node == g.cfg.Node {
 			continue
 		}
-		if damage := Judge([]wire.EncryptionRow{rows[self], rows[i]}, now).Damage; len(damage) > 0 {
-			out[rows[i].Node] = damage[0].Node + ": " + damage[0].Why
+		if damage := Judge([]wire.EncryptionRow{rows[0], other}, now).Damage; len(damage) > 0 {
+			out[other.Node] = damage[0].Node + ": " + damage[0].Why
 		}
 	}
 	return out
 }
 
+// ask returns the rows of the pool, with the reports of the agents that answer.
+//
+// The cluster may take steps while the agents answer, and a mix of reports from different steps would show damage that does not
+// exist. So if the reports were collected over some time and show damage, ask queries the agents that have answered once more.
 func (g *Gatherer) ask(ctx context.Context) []wire.EncryptionRow {
+	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
+	defer cancel()
 	rows := Announced(g.cfg.LAN.Members())
-	waiting := map[string]*wire.EncryptionRow{}
-	for i := range rows {
-		r := &rows[i]
-		switch {
-		case r.Node == g.cfg.Node:
-			fill(r, g.cfg.Self())
-		case r.Status == "failed":
-		case r.Source == wire.EncryptionFromTag:
-			waiting[r.Node] = r // an agent without the tag does not know the query
-		}
-	}
-	if len(waiting) > 0 {
-		g.query(ctx, waiting)
+	// An agent without the tag does not know the query.
+	mayAnswer := func(r wire.EncryptionRow) bool { return r.Source == wire.EncryptionFromTag && r.Status != "failed" }
+	hasAnswered := func(r wire.EncryptionRow) bool { return r.Report != nil }
+	tookTime := g.fillRows(ctx, rows, mayAnswer)
+	if tookTime && len(Judge(filter(rows, hasAnswered), time.Now()).Damage) > 0 {
+		g.fillRows(ctx, rows, hasAnswered)
 	}
 	g.wanTags(rows)
 	return rows
 }
 
-// query sends the gossip query and fills the row of each node in waiting with its first valid
-// report. It returns when all have answered, or after answerTimeout. The query and each
-// answer are single packets, so it asks a second time when half of the time is over.
-func (g *Gatherer) query(ctx context.Context, waiting map[string]*wire.EncryptionRow) {
-	params := g.cfg.LAN.DefaultQueryParams()
-	params.Timeout = min(params.Timeout, answerTimeout)
-	first, err := g.cfg.LAN.Query(QueryName, nil, params)
-	if err != nil {
-		g.cfg.Log.Warn("could not ask the agents for their encryption", "error", err)
-		return
+// fillRows puts new reports into the row of this agent and into the rows that match. tookTime is true if the reports may be from
+// different moments.
+func (g *Gatherer) fillRows(ctx context.Context, rows []wire.EncryptionRow, match func(wire.EncryptionRow) bool) (tookTime bool) {
+	asked := map[string]*wire.EncryptionRow{}
+	for i := range rows {
+		switch r := &rows[i]; {
+		case r.Node == g.cfg.Node:
+			fill(r, g.cfg.Self())
+		case match(*r):
+			asked[r.Node] = r
+		}
 	}
-	defer first.Close()
-	answers := []<-chan serf.NodeResponse{first.ResponseCh(), nil} // nil if there is none, or if it is closed
-	again, end := time.After(params.Timeout/2), time.After(params.Timeout)
-	for len(waiting) > 0 {
-		var r serf.NodeResponse
-		var ok bool
-		select {
-		case <-ctx.Done():
-			return
-		case <-end:
-			return
-		case <-again:
-			if second, err := g.cfg.LAN.Query(QueryName, nil, params); err == nil {
-				defer second.Close()
-				answers[1] = second.ResponseCh()
-			}
-			continue
-		case r, ok = <-answers[0]:
-			if !ok {
-				answers[0] = nil
-			}
-		case r, ok = <-answers[1]:
-			if !ok {
-				answers[1] = nil
-			}
-		}
-		if !ok || waiting[r.From] == nil {
-			continue
-		}
-		report, err := Decode(r.Payload)
-		if err != nil {
-			continue // its row keeps the note that the agent did not answer
-		}
-		fill(waiting[r.From], report)
-		delete(waiting, r.From)
-	}
+	return g.collect(ctx, asked)
 }
 
 // wanTags fills in the WAN fields of servers without a report, from the tags that they
@@ -237,21 +198,36 @@ func (g *Gatherer) wanTags(rows []wire.EncryptionRow) {
 }
 
 // Announced returns what the gossip tags of a pool's members say, sorted by name,
-// without the members that have left. It asks nobody.
+// without the members that have left. It asks nobody. The length of pool decides whose tags may lag.
 func Announced(pool []serf.Member) []wire.EncryptionRow {
 	rows := make([]wire.EncryptionRow, 0, len(pool))
 	for _, m := range pool {
 		if m.Status == serf.StatusLeft || m.Status == serf.StatusNone {
 			continue
 		}
-		rows = append(rows, memberRow(m))
+		tags := members.ParseTags(m.Tags)
+		r := memberRow(m, tags)
+		if tags.Encryption.Known() && members.TagsMayLag(tags.Role, len(pool)) {
+			markLagging(&r)
+		}
+		rows = append(rows, r)
 	}
 	slices.SortFunc(rows, func(a, b wire.EncryptionRow) int { return strings.Compare(a.Node, b.Node) })
 	return rows
 }
 
-func memberRow(m serf.Member) wire.EncryptionRow {
-	tags := members.ParseTags(m.Tags)
+// markLagging marks a row from a tag that may lag.
+func markLagging(r *wire.EncryptionRow) {
+	what := "it did not answer in time"
+	if r.Status == "failed" {
+		what = "it is down"
+	}
+	r.TagMayLag, r.PlaintextGossip, r.PlaintextRPC = true, nil, nil
+	r.Note = what + "; it last announced gossip " + r.Gossip + ", RPC " + r.RPC + ", which may be out of date in a pool of this size"
+}
+
+// memberRow returns the row of a member from its gossip tags alone. Its Note explains the lack of a report, until fill replaces it.
+func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	r := wire.EncryptionRow{
 		Node: m.Name, ID: tags.ID, Datacenter: tags.Datacenter, Server: tags.Role == members.RoleServer, Build: version.MemberBuild(tags.Build),
 		Address: net.JoinHostPort(m.Addr.String(), strconv.Itoa(int(m.Port))), Status: m.Status.String(),
@@ -273,14 +249,19 @@ func memberRow(m serf.Member) wire.EncryptionRow {
 	}
 	r.Gossip, r.Key, r.RPC, r.VerifyServerHostname, r.Certificate = t.Gossip.String(), t.Key, t.RPC.String(), t.Hostname, t.Role
 	r.RefusesGossip, r.RefusesRPC, r.PlainAPI = t.RefusesGossip, t.RefusesRPC, t.PlainAPI
+	if t.PortsKnown {
+		r.PlainPorts = &wire.EncryptionPlainPorts{DNS: t.PlainDNS, Local: t.PlainLocal}
+	}
 	if t.NotAfter > 0 {
-		// The tag has only the day. The certificate may end at any time of that day.
-		// One that the agent renews is short, so assume the last second of the day.
+		// The tag has only the day on which the certificate expires. A certificate that the agent renews is short-lived, so assume
+		// the last second of that day.
 		r.CertNotAfter = time.Unix(int64(t.NotAfter)*24*3600, 0).UTC()
-		if r.CertIssued = t.Issued; t.Issued {
+		r.CertIssued = t.Issued
+		if t.Issued {
 			r.CertNotAfter = r.CertNotAfter.Add(24*time.Hour - time.Second)
 		}
 	}
+	// A tag says only that plaintext was seen recently. AgoSeconds -1 means that the time is unknown.
 	if t.PlaintextGossip {
 		r.PlaintextGossip = &wire.EncryptionSeen{AgoSeconds: -1}
 	}
@@ -292,15 +273,17 @@ func memberRow(m serf.Member) wire.EncryptionRow {
 
 // fill copies an agent's report into its row.
 func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
-	r.Source, r.Note, r.Report = wire.EncryptionFromReport, "", report
+	r.Source, r.Note, r.Report, r.TagMayLag = wire.EncryptionFromReport, "", report, false
 	r.Gossip, r.Key, r.OtherKeys = report.LAN.Posture, report.LAN.Key, report.LAN.OtherKeys
 	r.PlaintextGossip, r.PlaintextRPC = report.LAN.LastPlaintext, report.RPC.LastPlaintext
 	r.RefusesGossip, r.RefusesRPC = report.LAN.VerifyIncoming, report.RPC.VerifyIncoming
 	if w := report.WAN; w != nil {
 		r.GossipWAN, r.KeyWAN, r.OtherWAN, r.RefusesGossipWAN = w.Posture, w.Key, w.OtherKeys, w.VerifyIncoming
 	}
-	// A report that was cut may lack a listener, so keep what the tag said.
-	r.PlainAPI = len(plainAPI(report)) > 0 || report.Cut && r.PlainAPI
+	if !mayLackPlainAPI(report) { // otherwise the value from the tag stays
+		r.PlainAPI = len(plainAPI(report)) > 0
+	}
+	r.PlainPorts = report.PlainPorts
 	r.RPC, r.VerifyServerHostname = report.RPC.Posture, report.RPC.VerifyServerHostname
 	r.CA, r.OlderCAs, r.Trusts = report.CA, report.OlderCAs, report.Trusts
 	r.Certificate, r.CertNotAfter, r.CertIssued = "", time.Time{}, false
@@ -309,20 +292,31 @@ func fill(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	}
 }
 
+// mayLackPlainAPI reports whether the agent may serve plain HTTP to other machines, although its shortened report lists no such
+// listener. In a large pool, every report is shortened, so Cut alone says little. But a report lists such listeners first: if its
+// first listener is of another kind, the agent has none. Reports of older versions, which have no PlainPorts, do not keep that order.
+func mayLackPlainAPI(r *wire.EncryptionReport) bool {
+	hasFirstListener := len(r.API) > 0 && r.PlainPorts != nil
+	return r.Cut && !hasFirstListener && len(plainAPI(r)) == 0
+}
+
 // Unreachable returns the rows of a datacenter that could not be asked; dc is "" for all
 // other datacenters. The first row has the reason. The others are the datacenter's
 // servers, with what they announce in the WAN pool.
 func Unreachable(dc string, wan []serf.Member, why error) []wire.EncryptionRow {
 	note := "it could not be asked: " + clip(why.Error(), maxText)
 	rows := []wire.EncryptionRow{{Datacenter: dc, Source: wire.EncryptionUnreachable, Note: note}}
-	for i, m := range wan {
-		if slices.ContainsFunc(wan[:i], func(o serf.Member) bool { return o.Name == m.Name }) {
+	seen := map[string]bool{}
+	for _, m := range wan {
+		if seen[m.Name] {
 			continue // a server can be in several pools
 		}
-		if members.ParseTags(m.Tags).Datacenter != dc || m.Status == serf.StatusLeft || m.Status == serf.StatusNone {
+		seen[m.Name] = true
+		tags := members.ParseTags(m.Tags)
+		if tags.Datacenter != dc || m.Status == serf.StatusLeft || m.Status == serf.StatusNone {
 			continue
 		}
-		r := memberRow(m)
+		r := memberRow(m, tags)
 		r.Node = strings.TrimSuffix(r.Node, "."+dc)
 		// In the WAN pool, the gossip fields of a tag describe WAN gossip.
 		r.GossipWAN, r.KeyWAN, r.RefusesGossipWAN = r.Gossip, r.Key, r.RefusesGossip

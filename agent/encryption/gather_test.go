@@ -67,7 +67,7 @@ func TestGather(t *testing.T) {
 	good0.LAN.PlaintextPackets = 77
 	theirs := encryption.New(encryption.Config{Node: name, LAN: good, Self: func() *wire.EncryptionReport { return good0 }})
 	answering(t, good, func(q *serf.Query) {
-		if !theirs.Answer(q.Name, q.Respond) || theirs.Answer("other", nil) {
+		if !theirs.Answer(q.Name, q.Payload, q.Respond) || theirs.Answer("other", nil, nil) {
 			t.Error("it does not answer the query, or it answers another one")
 		}
 	})
@@ -129,15 +129,58 @@ func TestGather(t *testing.T) {
 	}
 }
 
+// An agent misses the first query. Serf takes the second one to it by its name.
+func TestMissingAgentIsAskedAgain(t *testing.T) {
+	t.Parallel()
+	open := func(name string) *gossip.Pool {
+		return openPool(t, name, map[string]string{members.EncryptionTag: "1:p::p:::"})
+	}
+	me := open("me")
+	for _, name := range []string{"early", "late"} {
+		p := open(name)
+		theirs := encryption.New(encryption.Config{Node: name, LAN: p, Self: whole})
+		missed := false
+		answering(t, p, func(q *serf.Query) {
+			if name == "late" && !missed {
+				missed = true
+				return
+			}
+			missed = false
+			theirs.Answer(q.Name, q.Payload, q.Respond)
+		})
+		m := me.LocalMember()
+		if n, failed := p.Join(t.Context(), []string{fmt.Sprintf("%s:%d", m.Addr, m.Port)}); n != 1 {
+			t.Fatal(failed)
+		}
+	}
+	g := encryption.New(encryption.Config{Node: "me", LAN: me, Self: whole})
+	for range 20 { // a packet may be late on a busy machine
+		rows, err := g.Rows(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(rows) == 3 && !slices.ContainsFunc(rows, func(r wire.EncryptionRow) bool { return r.Report == nil }) {
+			return
+		}
+	}
+	t.Error("the agent never answers")
+}
+
 // fakePool counts the queries and answers none.
 type fakePool struct {
-	members []serf.Member
+	members.List
+	alive   int
+	timeout time.Duration
 	asked   atomic.Int32
 }
 
-func (p *fakePool) Members() []serf.Member { return p.members }
+func newFakePool(list ...serf.Member) *fakePool {
+	return &fakePool{List: func() []serf.Member { return list }, alive: len(list), timeout: time.Second}
+}
+
+func (p *fakePool) NumAlive() int { return p.alive }
 func (p *fakePool) DefaultQueryParams() *serf.QueryParam {
-	return &serf.QueryParam{Timeout: time.Second}
+	return &serf.QueryParam{Timeout: p.timeout}
 }
 func (p *fakePool) Query(string, []byte, *serf.QueryParam) (*serf.QueryResponse, error) {
 	p.asked.Add(1)
@@ -153,11 +196,11 @@ func member0(name, tag string, status serf.MemberStatus) serf.Member {
 }
 
 func TestGatherBounds(t *testing.T) {
-	p := &fakePool{members: []serf.Member{
+	p := newFakePool(
 		member0("a", "1:p::p:::", serf.StatusAlive), member0("b", "1:r:"+keyA+":p:::", serf.StatusAlive), member0("gone", "1:p::p:::", serf.StatusLeft),
-		member0("down", "1:r:"+keyA+":p:::", serf.StatusFailed), member0("lost", "", serf.StatusFailed), {Name: "bare", Status: serf.StatusAlive},
-	}}
-	wan := &fakePool{members: []serf.Member{member0("down.dc1", "1:s:"+keyB+":p:::", serf.StatusFailed), member0("a.dc1", "1:s:"+keyB+":p:::", serf.StatusAlive)}}
+		member0("down", "1:r:"+keyA+":p:::", serf.StatusFailed), member0("lost", "", serf.StatusFailed), serf.Member{Name: "bare", Status: serf.StatusAlive},
+	)
+	wan := newFakePool(member0("down.dc1", "1:s:"+keyB+":p:::", serf.StatusFailed), member0("a.dc1", "1:s:"+keyB+":p:::", serf.StatusAlive))
 	g := encryption.New(encryption.Config{Node: "a", LAN: p, WAN: wan, Self: whole})
 	var wg sync.WaitGroup
 	for range 20 { // callers at the same time share one query
@@ -197,7 +240,7 @@ func TestGatherBounds(t *testing.T) {
 
 	answered := 0
 	for range 1000 {
-		if !g.Answer(encryption.QueryName, func(b []byte) error { answered++; return nil }) {
+		if !g.Answer(encryption.QueryName, nil, func(b []byte) error { answered++; return nil }) {
 			t.Fatal("it does not answer the query")
 		}
 	}

@@ -8,10 +8,13 @@ import (
 	"strings"
 	"time"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// This file turns the rows of all agents into a verdict: which step each ladder has reached, whether the next step is safe, and
+// which traffic fails now. The rules for gossip are in judge_gossip.go, and those for RPC in judge_rpc.go.
 
 // recent is how long plaintext that was accepted still counts as current. An agent that
 // gossips in plaintext is heard by some other agent about every second, so a minute
@@ -38,15 +41,22 @@ var (
 // agent is a row with the facts that the rules need.
 type agent struct {
 	*wire.EncryptionRow
+	index int // position in the result of newAgents
 	alive bool
-	rpc   tlsutil.Posture
+	// current is true if the row has the agent's current settings, and not those of an old tag.
+	current bool
+	rpc     tlsutil.Posture
 	// refuses is true if the agent requires a certificate for RPC, whatever its posture.
 	refuses bool
+	// broken is true if Judge has found damage that is about the agent.
+	broken bool
 }
 
 // Judge returns the state of each ladder, whether its next step is safe, and which agents
 // prevent that step. The result depends only on the arguments. now is compared with the
 // dates of certificates.
+//
+// The time grows with the number of agents times the number of servers, and never with the pairs of all agents.
 func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	agents := newAgents(rows)
 	var v wire.EncryptionVerdict
@@ -54,16 +64,20 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 		v.Ladders = append(v.Ladders, p.judge())
 		v.Damage = append(v.Damage, p.damage()...)
 	}
-	r := &rpcTraffic{agents: agents, now: now}
+	r := newRPCTraffic(agents, now)
 	v.Ladders = append(v.Ladders, r.judge())
 	v.Damage = append(v.Damage, r.damage()...)
-	apart, rest := troubles(agents, v.Damage)
-	v.Damage = append(v.Damage, apart...)
-	v.Warnings = append(warnings(agents, v.Damage, now, usualTime(rows, now)), rest...)
+	markBroken(agents, v.Damage)
+	// The damage so far follows from the settings. Failures that agents have recorded are damage too if they partition an agent,
+	// and otherwise only warnings.
+	partitions, otherFailures := troubles(agents)
+	markBroken(agents, partitions)
+	v.Damage = append(v.Damage, partitions...)
+	v.Warnings = append(warnings(agents, now, usualTime(rows, now)), otherFailures...)
 
 	v.Strict = len(agents) > 0 && len(v.Damage) == 0 && !slices.ContainsFunc(agents, func(a *agent) bool { return !a.strict() })
 	if !v.Strict {
-		v.Weakest = weakest(agents, v.Damage)
+		v.Weakest = weakest(agents)
 	}
 	for _, a := range filter(agents, (*agent).silent) {
 		v.Silent = append(v.Silent, a.finding("%s", a.silentReason()))
@@ -74,9 +88,10 @@ func Judge(rows []wire.EncryptionRow, now time.Time) wire.EncryptionVerdict {
 	return v
 }
 
-// JudgeSecured is Judge for clusters that "lictor secure" may have encrypted. An agent that was away or left
-// out then has neither a key nor a certificate. Judge would say which settings to change on the others, but the
-// cluster has decided on those. secure says how far it is.
+// JudgeSecured is like Judge, for clusters that "lictor secure" may have encrypted. secure has the progress of each datacenter. An
+// agent that was down or excepted has neither a key nor a certificate. Judge would advise weaker settings on the other agents, but
+// the cluster has decided on their settings. So JudgeSecured replaces the damage of such an agent with one finding that advises a
+// join token.
 func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now time.Time) wire.EncryptionVerdict {
 	v := Judge(rows, now)
 	for i := range rows {
@@ -84,7 +99,8 @@ func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now ti
 		encrypts := slices.ContainsFunc(secure, func(s wire.SecureSummary) bool {
 			return s.Datacenter == r.Datacenter && wire.ParseSecureStep(s.Step) >= wire.SecureSending
 		})
-		if !encrypts || r.Node == "" || r.Certificate != "" || tlsutil.ParsePosture(r.RPC) != tlsutil.Plain {
+		isLeftBehind := encrypts && r.Node != "" && r.Certificate == "" && tlsutil.ParsePosture(r.RPC) == tlsutil.Plain
+		if !isLeftBehind {
 			continue
 		}
 		about := func(f wire.EncryptionFinding) bool { return f.Node == r.Node && f.Datacenter == r.Datacenter }
@@ -96,21 +112,21 @@ func JudgeSecured(rows []wire.EncryptionRow, secure []wire.SecureSummary, now ti
 		if r.Server {
 			create += " -server"
 		}
-		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
+		v.Damage[first].Why = fmt.Sprintf("the others encrypt their traffic (lictor secure), and it cannot take part: start it with a "+
+			"join token (on a server: %s), or remove it (lictor force-leave -prune %s)", create, wire.ShellArgument(r.Node))
 		v.Damage = append(v.Damage[:first+1], slices.DeleteFunc(v.Damage[first+1:], about)...)
 	}
 	return v
 }
 
-// Behind returns the agents that have not reached a step, for gossip and for RPC, each with
-// the reason. An agent that is down counts with what it last reported, because it keeps its
-// settings. An agent that is alive and does not answer is behind, and so is one with which
+// Behind returns the agents that have not reached a step, for gossip and for RPC, each with the reason. An agent that is down
+// counts with its last report, because it keeps its settings. A live agent that does not answer is behind. So is an agent whose
 // traffic fails now: a step that cuts off an agent has not been reached.
 func Behind(rows []wire.EncryptionRow, step tlsutil.Posture, now time.Time) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range newAgents(rows) {
 		switch {
-		case a.Node == "" || a.silent() || a.lowest() == tlsutil.Unknown:
+		case a.Node == "" || a.silent() || a.lowest() == tlsutil.Unknown, a.lowest() < step && a.TagMayLag:
 			out = append(out, a.finding("%s", a.silentReason()))
 		case a.lowest() < step && !a.alive:
 			out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: start it, or force-leave it", a.Gossip, a.RPC))
@@ -121,7 +137,7 @@ func Behind(rows []wire.EncryptionRow, step tlsutil.Posture, now time.Time) []wi
 	return bounded(append(out, Judge(rows, now).Damage...))
 }
 
-// weakerGossip returns the agent's posture in the WAN pool if that is the lower one.
+// weakerGossip returns the agent's posture in the WAN pool if that is lower than in the LAN pool. Otherwise it returns "".
 func (a *agent) weakerGossip() string {
 	if wan := tlsutil.ParsePosture(a.GossipWAN); wan != tlsutil.Unknown && wan < tlsutil.ParsePosture(a.Gossip) {
 		return a.GossipWAN + " (WAN)"
@@ -129,27 +145,36 @@ func (a *agent) weakerGossip() string {
 	return ""
 }
 
-// judgeLadder returns where the members stand with one kind of traffic, and whether the next step is safe. blocks returns
-// the members that make the step to next unsafe. If toTake is false, the live members have taken that step already.
-func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks func(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding) (l wire.EncryptionLadder) {
+// blockFinder returns the members that make the step to next unsafe. toTake is true if that step is still to be taken. If it is
+// false, the live members have taken the step already, and the result has the remaining members that have not.
+type blockFinder func(next tlsutil.Posture, toTake bool) []wire.EncryptionFinding
+
+// judgeLadder returns the step that the members have reached for one kind of traffic, and whether the next step is safe.
+func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks blockFinder) (l wire.EncryptionLadder) {
 	step := tlsutil.Unknown // the lowest known posture of the members that are alive
 	for _, m := range members {
 		if m.Node != "" {
 			l.Agents++
 		}
-		if m.alive && m.posture != tlsutil.Unknown && (step == tlsutil.Unknown || m.posture < step) {
+		if m.Node != "" && !m.current {
+			l.Unknown++
+		}
+		lower := step == tlsutil.Unknown || m.posture < step
+		if m.affectsOthers() && m.posture != tlsutil.Unknown && lower {
 			step = m.posture
 		}
 	}
 	l.Step = step.String()
 	if step == tlsutil.Unknown || step == tlsutil.Strict {
+		// There is no next step. Blocks lists the members that have not reached the current one, such as those that are down.
 		l.Blocks = bounded(blocks(step, false))
 		return l
 	}
 	next := step + 1
 	l.Next, l.Settings, l.Blocks = next.String(), settings[next], bounded(blocks(next, true))
 	l.AtNext = len(filter(members, func(m *member) bool { return m.posture >= next }))
-	if l.Safe = len(l.Blocks) == 0; l.Safe {
+	l.Safe = len(l.Blocks) == 0
+	if l.Safe {
 		l.SafeTo = l.Next
 	}
 	return l
@@ -167,8 +192,9 @@ func filter[T any](list []T, match func(T) bool) (out []T) {
 
 func newAgent(r *wire.EncryptionRow) *agent {
 	a := &agent{EncryptionRow: r, alive: r.Node != "" && r.Status != "failed", rpc: tlsutil.ParsePosture(r.RPC)}
+	a.current = r.Source == wire.EncryptionFromReport
 	a.refuses = r.RefusesRPC || a.rpc == tlsutil.Strict
-	// No agent dials a client, so verify_incoming has no effect there.
+	// A client that sends TLS counts as strict. No agent dials a client, so verify_incoming has no effect there.
 	if !r.Server && a.rpc == tlsutil.Sending {
 		a.rpc = tlsutil.Strict
 	}
@@ -183,11 +209,20 @@ func newAgents(rows []wire.EncryptionRow) (agents []*agent) {
 	slices.SortStableFunc(agents, func(a, b *agent) int {
 		return cmp.Or(strings.Compare(a.Datacenter, b.Datacenter), strings.Compare(a.Node, b.Node))
 	})
+	for i, a := range agents {
+		a.index = i
+	}
 	return agents
 }
 
+// affectsOthers reports whether the agent's settings count in findings about other agents: it is alive, and its row is up to date.
+func (a *agent) affectsOthers() bool { return a.alive && !a.TagMayLag }
+
+// mayBeFurther returns whether the agent may have taken steps that its row does not show, because the row is from a tag that lags.
+func (a *agent) mayBeFurther() bool { return a.TagMayLag && a.lowest() < tlsutil.Strict }
+
 // silent returns whether the agent is alive and did not answer.
-func (a *agent) silent() bool { return a.Status == "alive" && a.Source == wire.EncryptionFromTag }
+func (a *agent) silent() bool { return a.alive && a.Source == wire.EncryptionFromTag }
 
 // strict returns whether the agent encrypts everything it sends and refuses everything
 // else. An agent that is down counts as strict if it was strict, because it keeps its
@@ -205,41 +240,47 @@ func (a *agent) lowest() tlsutil.Posture {
 	return lowest
 }
 
-// broken returns whether damage has findings about the agent.
-func (a *agent) broken(damage []wire.EncryptionFinding) bool {
-	return slices.ContainsFunc(damage, func(f wire.EncryptionFinding) bool { return f.Node == a.Node && f.Datacenter == a.Datacenter })
+// markBroken marks the agents about which damage has findings.
+func markBroken(agents []*agent, damage []wire.EncryptionFinding) {
+	type id struct{ node, dc string }
+	about := map[id]bool{}
+	for _, f := range damage {
+		about[id{f.Node, f.Datacenter}] = true
+	}
+	for _, a := range agents {
+		a.broken = a.broken || about[id{a.Node, a.Datacenter}]
+	}
 }
 
-// standing returns a sort key: the weakest agent has the lowest. The elements are, in
-// order of importance: 1 if the agent has no damage, its lowest posture, the sum of its
-// postures, and the number of its other safeguards.
-func (a *agent) standing(damage []wire.EncryptionFinding) []int {
-	whole, lowest, rest := 0, int(a.lowest()), 0
-	if !a.broken(damage) {
-		whole = 1
+// strength returns a sort key: the weakest agent has the lowest. The elements are, in order of importance: 1 if the agent has no
+// damage, its lowest posture, the sum of its postures, and the number of its other safeguards.
+func (a *agent) strength() []int {
+	undamaged, lowest, safeguards := 0, int(a.lowest()), 0
+	if !a.broken {
+		undamaged = 1
 	}
 	if a.Node == "" {
 		lowest = -1 // a datacenter that could not be asked
 	}
 	if a.VerifyServerHostname {
-		rest++
+		safeguards++
 	}
 	if !a.PlainAPI {
-		rest++
+		safeguards++
 	}
-	return []int{whole, lowest, int(tlsutil.ParsePosture(a.Gossip) + a.rpc), rest}
+	return []int{undamaged, lowest, int(tlsutil.ParsePosture(a.Gossip) + a.rpc), safeguards}
 }
 
 // weakest describes the agent with the weakest encryption.
-func weakest(agents []*agent, damage []wire.EncryptionFinding) string {
+func weakest(agents []*agent) string {
 	if len(agents) == 0 {
 		return "no agent is known"
 	}
-	a := slices.MinFunc(agents, func(a, b *agent) int { return slices.Compare(a.standing(damage), b.standing(damage)) })
+	a := slices.MinFunc(agents, func(a, b *agent) int { return slices.Compare(a.strength(), b.strength()) })
 	switch {
 	case a.Node == "":
 		return a.name() + ", which could not be asked" // another finding has the reason
-	case a.Gossip == "" && a.RPC == "":
+	case a.Gossip == "" && a.RPC == "", a.mayBeFurther():
 		return a.name() + ": " + a.silentReason()
 	}
 	what := []string{"gossip " + cmp.Or(a.Gossip, "unknown")}
@@ -247,13 +288,13 @@ func weakest(agents []*agent, damage []wire.EncryptionFinding) string {
 		what = append(what, "WAN gossip "+a.GossipWAN)
 	}
 	what = append(what, "RPC "+cmp.Or(a.RPC, "unknown"))
-	if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
+	if a.skipsHostname() {
 		what = append(what, "servers' host names not verified")
 	}
 	if a.PlainAPI {
 		what = append(what, "plain HTTP open to the network")
 	}
-	if a.broken(damage) {
+	if a.broken {
 		what = append(what, "broken now")
 	}
 	return a.name() + ": " + strings.Join(what, ", ")
@@ -276,7 +317,7 @@ func (a *agent) finding(format string, args ...any) wire.EncryptionFinding {
 // silentReason explains why nothing is known about an agent.
 func (a *agent) silentReason() string { return cmp.Or(a.Note, "it does not report its encryption") }
 
-// IsRecent returns whether something happened within recent. s may be nil.
+// IsRecent reports whether s happened within the last minute. s may be nil.
 func IsRecent(s *wire.EncryptionSeen) bool {
 	return s != nil && s.AgoSeconds <= int64(recent/time.Second)
 }
@@ -289,41 +330,16 @@ func ago(s *wire.EncryptionSeen) string {
 	return fmt.Sprintf("%d s ago", s.AgoSeconds)
 }
 
-// plaintextFinding says that the agent has accepted plaintext: from whom, when, and for how long that counts. traffic is
-// gossip or RPC.
-func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, known []*agent) wire.EncryptionFinding {
+// plaintextFinding returns the finding that the agent has accepted plaintext. It names the sender and the time, and says when the
+// finding expires. traffic is "gossip" or "RPC".
+func (a *agent) plaintextFinding(s *wire.EncryptionSeen, traffic string, known hosts) wire.EncryptionFinding {
 	from := cmp.Or(s.From, "an agent")
-	at := filter(known, func(o *agent) bool { return o.Node != "" && o.host() == s.From })
-	if s.From != "" && len(at) == 1 { // behind NAT, several agents may have one address
+	if at := known[s.From]; s.From != "" && len(at) == 1 {
 		from = at[0].Node + " (" + s.From + ")"
 	}
 	f := a.finding("it got plaintext %s %s from %s", traffic, ago(s), from)
 	f.EndsInSeconds = int64(recent/time.Second) + 1 - max(s.AgoSeconds, 0)
 	return f
-}
-
-// named is an agent or a member.
-type named interface{ name() string }
-
-// subject returns the names of agents, followed by the form of a verb that agrees with them.
-func subject[A named](list []A, one, many string) string {
-	return agentNames(list) + " " + plural.Pick(len(list), one, many)
-}
-
-// agentNames returns the names of the agents as a phrase. It shortens long lists.
-func agentNames[A named](list []A) string {
-	var out []string
-	for i, a := range list {
-		if i == 3 && len(list) > 4 {
-			out = append(out, fmt.Sprintf("%d more", len(list)-i))
-			break
-		}
-		out = append(out, a.name())
-	}
-	if len(out) < 2 {
-		return strings.Join(out, "")
-	}
-	return strings.Join(out[:len(out)-1], ", ") + " and " + out[len(out)-1]
 }
 
 // bounded shortens a list for a verdict. The result is never nil, because JSON would show
@@ -339,10 +355,13 @@ func bounded(list []wire.EncryptionFinding) []wire.EncryptionFinding {
 	return append(slices.Clip(list[:maxFindings]), wire.EncryptionFinding{Why: fmt.Sprintf("and %d more", more)})
 }
 
-// troubles returns the failures of the last minute that agents report. The list apart has
-// those that separate an agent from a peer that it should see alive, unless known damage
-// at the peer explains them. The list rest has the others.
-func troubles(agents []*agent, damage []wire.EncryptionFinding) (apart, rest []wire.EncryptionFinding) {
+// troubles returns the failures of the last minute that agents report. The list apart has the failures that partition an agent from
+// a peer that it should see alive, unless known damage at the peer explains them. The list rest has all other failures.
+func troubles(agents []*agent) (apart, rest []wire.EncryptionFinding) {
+	brokenAt := map[string]bool{}
+	for _, a := range filter(agents, func(a *agent) bool { return a.broken }) {
+		brokenAt[a.host()] = true
+	}
 	for _, a := range agents {
 		if a.Report == nil {
 			continue
@@ -355,12 +374,12 @@ func troubles(agents []*agent, damage []wire.EncryptionFinding) (apart, rest []w
 			if t.Last.From != "" {
 				when += " from " + t.Last.From
 			}
-			known := slices.ContainsFunc(agents, func(o *agent) bool { return o.host() == t.Peer && o.broken(damage) })
 			with := strings.TrimSpace(t.Node + " " + t.Peer)
 			if t.Apart && t.Traffic == "rpc" {
 				apart = append(apart, a.finding("its RPC fails with every server. With %s, it last failed %s: %s", with, when, t.Reason))
-			} else if t.Apart && !known {
-				apart = append(apart, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s", with, when, t.Reason))
+			} else if t.Apart && !brokenAt[t.Peer] {
+				apart = append(apart, a.finding("its gossip with %s failed, and it does not see that agent as alive (last %s): %s",
+					with, when, t.Reason))
 			} else {
 				rest = append(rest, a.finding("%s with %s failed (%s, last %s): %s", t.Traffic, with, plural.Count(t.Count, "time"), when, t.Reason))
 			}

@@ -7,14 +7,72 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file judges the ladder of each gossip pool: which members make the next step unsafe (blocks), and which members cannot
+// exchange gossip now (damage).
+
 // pool is a gossip pool and its members.
 type pool struct {
 	kind, dc string
 	members  []*member
-	agents   []*agent // of the members
+	hosts    hosts
+
+	// The fields below index the live members for the rules. Lists are in the order of members.
+
+	plainSenders []*member // members that send plaintext
+	refusers     []*member // members that refuse plaintext
+	encrypters   []*member // members that encrypt what they send
+
+	keys    []string             // the primary keys, each once
+	withKey map[string][]*member // by primary key
+
+	encryptWith     map[string]int // number of encrypters, by primary key
+	firstEncrypters []*member      // the first maxListed encrypters of each primary key
+
+	knownRings []*member                 // members whose whole keyring is known
+	holders    map[string]int            // for each key, the number of members in knownRings that hold it
+	lacking    map[string]group[*member] // cache of lackKey
 }
 
-func (p *pool) add(m *member) { p.members, p.agents = append(p.members, m), append(p.agents, m.agent) }
+func newPool(kind, dc string) *pool {
+	return &pool{
+		kind: kind, dc: dc, hosts: hosts{},
+		withKey: map[string][]*member{}, encryptWith: map[string]int{}, holders: map[string]int{}, lacking: map[string]group[*member]{},
+	}
+}
+
+// add adds a member. Members must be added in the order of agent.index.
+func (p *pool) add(m *member) {
+	p.members = append(p.members, m)
+	p.hosts.add(m.agent)
+	if !m.affectsOthers() {
+		return
+	}
+	if m.sendsPlaintext() {
+		p.plainSenders = append(p.plainSenders, m)
+	}
+	if m.refuses {
+		p.refusers = append(p.refusers, m)
+	}
+	if m.key != "" {
+		if len(p.withKey[m.key]) == 0 {
+			p.keys = append(p.keys, m.key)
+		}
+		p.withKey[m.key] = append(p.withKey[m.key], m)
+	}
+	if m.posture >= tlsutil.Sending {
+		p.encrypters = append(p.encrypters, m)
+		p.encryptWith[m.key]++
+		if p.encryptWith[m.key] <= maxListed {
+			p.firstEncrypters = append(p.firstEncrypters, m)
+		}
+	}
+	if m.posture != tlsutil.Unknown && m.ringIsKnown() {
+		p.knownRings = append(p.knownRings, m)
+		for _, key := range m.ring() {
+			p.holders[key]++
+		}
+	}
+}
 
 // member is an agent, with its settings for one kind of traffic: the gossip of a pool, or RPC.
 type member struct {
@@ -24,7 +82,7 @@ type member struct {
 	refuses       bool
 	key           string
 	otherKeys     []string
-	lastPlaintext *wire.EncryptionSeen // when the agent last accepted it
+	lastPlaintext *wire.EncryptionSeen // when the agent last accepted plaintext
 }
 
 func newMember(a *agent, posture string, refuses bool, key string, otherKeys []string, lastPlaintext *wire.EncryptionSeen) *member {
@@ -33,28 +91,26 @@ func newMember(a *agent, posture string, refuses bool, key string, otherKeys []s
 }
 
 // poolsOf returns the LAN pool of each datacenter and, if any agent is in it, the WAN
-// pool.
-func poolsOf(agents []*agent) []pool {
-	var out []pool
-	wan := pool{kind: "WAN"}
+// pool. agents are sorted by datacenter.
+func poolsOf(agents []*agent) []*pool {
+	var out []*pool
+	wan := newPool("WAN", "")
 	federated := false
 	for _, a := range agents {
 		if a.Datacenter == "" { // the row for all other datacenters, which could not be asked
 			wan.add(&member{agent: a, posture: tlsutil.Unknown})
 			continue
 		}
-		n := slices.IndexFunc(out, func(p pool) bool { return p.dc == a.Datacenter })
-		if n < 0 {
-			n = len(out)
-			out = append(out, pool{kind: "LAN", dc: a.Datacenter})
+		if len(out) == 0 || out[len(out)-1].dc != a.Datacenter {
+			out = append(out, newPool("LAN", a.Datacenter))
 		}
-		out[n].add(newMember(a, a.Gossip, a.RefusesGossip, a.Key, a.OtherKeys, a.PlaintextGossip))
+		out[len(out)-1].add(newMember(a, a.Gossip, a.RefusesGossip, a.Key, a.OtherKeys, a.PlaintextGossip))
 		if a.Node == "" || a.Server {
 			m := newMember(a, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN, a.OtherWAN, nil)
 			if a.Report != nil && a.Report.WAN != nil {
 				m.lastPlaintext = a.Report.WAN.LastPlaintext
 			}
-			// A server whose report has no WAN pool is not in one.
+			// A server whose report has no WAN pool is not in one. A server without a report may be.
 			if a.GossipWAN != "" || a.Report == nil {
 				wan.add(m)
 			}
@@ -78,15 +134,33 @@ func (m *member) holds(key string) (holds, certain bool) {
 	if m.key == key || slices.Contains(m.otherKeys, key) {
 		return true, true
 	}
-	// A tag has only the primary key, and a report that was cut may lack some keys.
-	return false, m.posture == tlsutil.Plain || m.Report != nil && !m.Report.Cut
+	return false, m.ringIsKnown()
 }
 
-// catchesUp reports whether the member is down, and gets the present key from the servers when it comes back.
+func (m *member) lacks(key string) bool {
+	holds, certain := m.holds(key)
+	return !holds && certain
+}
+
+// ringIsKnown reports whether the row has the member's whole keyring. A tag has only the primary key, and a shortened report may
+// lack some keys.
+func (m *member) ringIsKnown() bool {
+	wholeReport := m.Report != nil && !m.Report.Cut
+	return m.posture == tlsutil.Plain || wholeReport
+}
+
+// ring returns the known keys of the member, each once.
+func (m *member) ring() []string {
+	keys := append([]string{m.key}, m.otherKeys...)
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// catchesUp reports whether the member is down, and will get the current gossip key from the servers when it comes back.
 func (m *member) catchesUp() bool { return !m.alive && m.CertIssued }
 
-// judge applies the rules of blocks to the pool's next step. It is never safe to go further than that, because the step
-// after it needs all members at this one.
+// judge applies the rules of blocks to the pool's next step. Gossip can never skip a step, because each step needs all members at
+// the previous one.
 func (p *pool) judge() wire.EncryptionLadder {
 	l := judgeLadder(p.members, gossipSettings, p.blocks)
 	l.Traffic, l.Pool, l.Datacenter = "gossip", p.kind, p.dc
@@ -112,43 +186,66 @@ func (p *pool) blocks(next tlsutil.Posture, toTake bool) []wire.EncryptionFindin
 	var out []wire.EncryptionFinding
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
-			if next != tlsutil.Ready {
+			if next != tlsutil.Ready { // the step to ready is safe whatever this member does
 				out = append(out, m.finding("%s", m.unknownReason("can decrypt")))
 			}
 			continue
 		}
-		if next >= tlsutil.Sending && m.posture < next-1 {
+		if m.TagMayLag {
+			if !p.tagPermits(m, next, toTake) {
+				out = append(out, m.finding("%s", m.silentReason()))
+			}
+			continue
+		}
+		lacksPreviousStep := m.posture < next-1
+		if next >= tlsutil.Sending && lacksPreviousStep {
 			out = append(out, m.finding("%s", behindReason(m)))
 			continue
 		}
-		if m.posture == tlsutil.Plain {
+		if m.posture == tlsutil.Plain { // it has no key that could be wrong
 			continue
 		}
 		if key, from := p.missing(m); key != "" && !m.catchesUp() {
 			if _, certain := m.holds(key); certain {
 				out = append(out, m.finding("it has key %s but not %s, which %s", m.key, key, subject(from, "has", "have")))
 			} else {
-				out = append(out, m.finding("its key is %s, and %s %s: it is unknown whether it also has that one", m.key, subject(from, "has", "have"), key))
+				out = append(out, m.finding("its key is %s, and %s %s: it is unknown whether it also has that one",
+					m.key, subject(from, "has", "have"), key))
 			}
 		}
 		if next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses {
-			if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
+			if behind := without(p.plainSenders, m); behind.size > 0 {
 				out = append(out, m.finding("it already refuses plaintext, which %s: set encrypt_verify_incoming = false on it first",
-					subject(behind, "still sends", "still send")))
+					behind.subject("still sends", "still send")))
 			}
 		}
-		// After the last step, the plaintext may have been accepted before it.
+		// If the members are strict already, the plaintext may be from before that step, and does not count.
 		if next == tlsutil.Strict && toTake && IsRecent(m.lastPlaintext) {
-			out = append(out, m.plaintextFinding(m.lastPlaintext, "gossip", p.agents))
+			out = append(out, m.plaintextFinding(m.lastPlaintext, "gossip", p.hosts))
 		}
 	}
 	return out
 }
 
+// tagPermits applies the rules of blocks to a member whose tag may lag. It reports whether the tag shows that the member is ready
+// for the step. The member may have changed its key since it announced the tag. So a different key blocks a step that is still to
+// be taken, but does not count against a step already taken.
+func (p *pool) tagPermits(m *member, next tlsutil.Posture, toTake bool) bool {
+	otherKey, _ := p.missing(m)
+	mayLackKey := m.posture != tlsutil.Plain && otherKey != "" && !m.catchesUp()
+	switch {
+	case next >= tlsutil.Sending && m.posture < next-1:
+		return false
+	case next == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses:
+		return false
+	}
+	return !toTake || !mayLackKey
+}
+
 // comesBack says why an agent that is down blocks a step.
 const comesBack = "it will come back with its old configuration (force-leave it if it does not come back)"
 
-// unknownReason explains why an agent with an unknown posture blocks a step. needed is what the step needs of it.
+// unknownReason explains why an agent with an unknown posture blocks a step. needed is what the step requires of the agent.
 func (a *agent) unknownReason(needed string) string {
 	switch {
 	case a.Node == "":
@@ -171,19 +268,39 @@ func behindReason(m *member) string {
 	return what + " (" + m.posture.String() + ")"
 }
 
-// missing returns a key that m does not hold but other members encrypt with, or will, and
-// the members that have it. It returns "" if m lacks no key.
+// missing returns the primary key of other members that m is not known to hold, and those members. It returns "" if there is no
+// such key.
 func (p *pool) missing(m *member) (key string, from []*member) {
-	for _, o := range p.members {
-		if o.key == "" || !o.alive {
-			continue
-		}
-		if holds, _ := m.holds(o.key); !holds && (key == "" || key == o.key) {
-			key = o.key
-			from = append(from, o)
+	for _, key := range p.keys {
+		if holds, _ := m.holds(key); !holds {
+			return key, p.withKey[key]
 		}
 	}
-	return key, from
+	return "", nil
+}
+
+// unreadable returns the members that encrypt with a key that m certainly lacks.
+func (p *pool) unreadable(m *member) (g group[*member]) {
+	if !m.ringIsKnown() {
+		return g
+	}
+	g.size = len(p.encrypters)
+	for _, key := range m.ring() {
+		g.size -= p.encryptWith[key]
+	}
+	g.first = firstMatches(p.firstEncrypters, func(o *member) bool { return m.lacks(o.key) })
+	return g
+}
+
+// lackKey returns the members that certainly lack a key.
+func (p *pool) lackKey(key string) group[*member] {
+	g, known := p.lacking[key]
+	if !known {
+		g.first = firstMatches(p.knownRings, func(o *member) bool { return o.lacks(key) })
+		g.size = len(p.knownRings) - p.holders[key]
+		p.lacking[key] = g
+	}
+	return g
 }
 
 // damage returns what fails now because some agents took a step too early. Each finding
@@ -195,34 +312,31 @@ func (p *pool) damage() []wire.EncryptionFinding {
 		where = "WAN gossip"
 	}
 	for _, m := range p.members {
-		if m.posture == tlsutil.Unknown {
+		if m.posture == tlsutil.Unknown || m.TagMayLag {
 			continue
 		}
-		seen := ""
+		prefix := ""
 		if !m.alive {
 			out = append(out, p.downReasons(m, where)...)
-			seen = "it last reported " + m.posture.String() + ": "
+			prefix = "it last reported " + m.posture.String() + ": "
 		}
 		if m.sendsPlaintext() {
-			if ahead := p.othersThat(m, func(o *member) bool { return o.refuses }); len(ahead) > 0 {
+			if ahead := without(p.refusers, m); ahead.size > 0 {
 				out = append(out, m.finding("%sit sends plaintext, and %s its %s; set encrypt_verify_incoming = false on %s, or bring %s to sending",
-					seen, subject(ahead, "refuses", "refuse"), where, agentNames(ahead), m.name()))
+					prefix, ahead.subject("refuses", "refuse"), where, ahead.names(), m.name()))
 			}
 		}
 		if m.posture == tlsutil.Plain {
-			if ahead := p.othersThat(m, func(o *member) bool { return o.posture >= tlsutil.Sending }); len(ahead) > 0 {
+			if ahead := without(p.encrypters, m); ahead.size > 0 {
 				out = append(out, m.finding("%sit has no key, and cannot read the encrypted %s of %s; put %s back to ready, or give %s the key",
-					seen, where, agentNames(ahead), agentNames(ahead), m.name()))
+					prefix, where, ahead.names(), ahead.names(), m.name()))
 			}
 			continue
 		}
-		lacks := p.othersThat(m, func(o *member) bool {
-			holds, certain := m.holds(o.key)
-			return o.posture >= tlsutil.Sending && !holds && certain
-		})
-		if len(lacks) > 0 {
-			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, with the keyring command or in its configuration",
-				seen, subject(lacks, "encrypts with", "encrypt with"), lacks[0].key, where, m.name()))
+		if senders := p.unreadable(m); senders.size > 0 {
+			out = append(out, m.finding("%sit does not have the key that %s (%s), and cannot read that %s; give %s the key, "+
+				"with the keyring command or in its configuration",
+				prefix, senders.subject("encrypts with", "encrypt with"), senders.first[0].key, where, m.name()))
 		}
 	}
 	return out
@@ -232,26 +346,19 @@ func (p *pool) damage() []wire.EncryptionFinding {
 // they cannot read what it sends.
 func (p *pool) downReasons(m *member, where string) []wire.EncryptionFinding {
 	if m.refuses {
-		if behind := p.othersThat(m, (*member).sendsPlaintext); len(behind) > 0 {
-			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; if it runs, set encrypt_verify_incoming = false on %s",
-				subject(behind, "sends", "send"), m.name())}
+		if behind := without(p.plainSenders, m); behind.size > 0 {
+			return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because it refuses plaintext, which %s; "+
+				"if it runs, set encrypt_verify_incoming = false on %s",
+				behind.subject("sends", "send"), m.name())}
 		}
 	}
 	if m.posture < tlsutil.Sending || m.catchesUp() {
 		return nil
 	}
-	cannot := p.othersThat(m, func(o *member) bool {
-		holds, certain := o.holds(m.key)
-		return o.posture != tlsutil.Unknown && !holds && certain
-	})
-	if len(cannot) == 0 {
+	cannot := p.lackKey(m.key)
+	if cannot.size == 0 {
 		return nil
 	}
 	return []wire.EncryptionFinding{m.finding("other agents see it as down, perhaps because %s not have key %s and cannot read its %s",
-		subject(cannot, "does", "do"), m.key, where)}
-}
-
-// othersThat returns the live agents of the pool, except m, that match.
-func (p *pool) othersThat(m *member, match func(*member) bool) []*member {
-	return filter(p.members, func(o *member) bool { return o != m && o.alive && match(o) })
+		cannot.subject("does", "do"), m.key, where)}
 }

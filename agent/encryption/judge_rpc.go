@@ -5,16 +5,44 @@ import (
 	"slices"
 	"time"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// This file judges the ladder of RPC: which agents make the next step unsafe (blocks), and which calls fail now (damage).
 
 // rpcTraffic is the RPC traffic between the agents: between clients and servers of one
 // datacenter, and between the servers of all datacenters.
 type rpcTraffic struct {
 	agents []*agent
 	now    time.Time
+	hosts  hosts
+	// The live agents that talk with a client or with a server of each datacenter.
+	peersOfClients, peersOfServers map[string][]*agent
+	// certified has the host addresses of the agents that have a certificate.
+	certified map[string]bool
+}
+
+func newRPCTraffic(agents []*agent, now time.Time) *rpcTraffic {
+	r := &rpcTraffic{
+		agents: agents, now: now, hosts: hosts{},
+		peersOfClients: map[string][]*agent{}, peersOfServers: map[string][]*agent{}, certified: map[string]bool{},
+	}
+	for _, a := range agents {
+		r.hosts.add(a)
+		if !a.CertNotAfter.IsZero() {
+			r.certified[a.host()] = true
+		}
+		if a.Server && a.affectsOthers() {
+			r.peersOfClients[a.Datacenter] = append(r.peersOfClients[a.Datacenter], a)
+		}
+		if _, listed := r.peersOfServers[a.Datacenter]; a.Server && !listed {
+			talks := func(o *agent) bool { return o.Server || o.Datacenter == a.Datacenter }
+			r.peersOfServers[a.Datacenter] = filter(agents, func(o *agent) bool { return o.affectsOthers() && talks(o) })
+		}
+	}
+	return r
 }
 
 // judge applies the rules of blocks to the next step.
@@ -25,6 +53,7 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 	}
 	l := judgeLadder(members, rpcSettings, func(next tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(next) })
 	l.Traffic = "rpc"
+	// Unlike gossip, RPC may go from ready to strict at once: see blocks.
 	if l.SafeTo == tlsutil.Sending.String() && len(r.blocks(tlsutil.Strict)) == 0 {
 		l.SafeTo = tlsutil.Strict.String()
 	}
@@ -48,12 +77,17 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range r.agents {
-		if next == tlsutil.Ready || next == tlsutil.Sending && !a.Server && a.Node != "" {
+		isClient := !a.Server && a.Node != ""
+		neverDialled := next == tlsutil.Sending && isClient
+		if next == tlsutil.Ready || neverDialled {
 			continue
 		}
 		switch {
 		case a.rpc == tlsutil.Unknown:
 			out = append(out, a.finding("%s", a.unknownReason("has a certificate")))
+			continue
+		case a.TagMayLag && a.CertNotAfter.Before(r.now): // also if it has announced no certificate
+			out = append(out, a.finding("it is unknown whether it has a valid certificate: %s", a.silentReason()))
 			continue
 		case a.CertNotAfter.IsZero() && !a.alive:
 			out = append(out, a.finding("it is down, and last reported no certificate: %s", comesBack))
@@ -66,13 +100,21 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 			out = append(out, a.finding("its certificate expired on %s", day(a.CertNotAfter)))
 		}
 		if a.Server && a.Certificate != "server" {
-			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
+			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): "+
+				"it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
-		if strangers := r.strangers(a, func(o *agent) bool { return next == tlsutil.Sending || o.Server }); len(strangers) > 0 {
-			out = append(out, a.finding("%s not trust the CA of its certificate (%s)", subject(strangers, "does", "do"), a.CA))
+		willVerify := func(o *agent) bool { return next == tlsutil.Sending || o.Server }
+		if distrusting := r.distrustingPeers(a, willVerify); len(distrusting) > 0 {
+			out = append(out, a.finding("%s not trust the CA of its certificate (%s)", subject(distrusting, "does", "do"), a.CA))
 		}
-		if s := a.PlaintextRPC; next == tlsutil.Strict && !a.refuses && IsRecent(s) && s.From != "" && !r.certifiedAt(s.From) {
-			f := a.plaintextFinding(s, "RPC", r.agents)
+		if a.signerIsUnknown() && a.CertNotAfter.After(r.now) {
+			out = append(out, a.finding("its own ca_file does not verify its certificate, so it is not known who accepts it: "+
+				"if another CA has signed it, append that CA's certificate to its cert_file"))
+		}
+		s := a.PlaintextRPC
+		hasCallerWithoutCertificate := IsRecent(s) && s.From != "" && !r.certified[s.From]
+		if next == tlsutil.Strict && !a.refuses && hasCallerWithoutCertificate {
+			f := a.plaintextFinding(s, "RPC", r.hosts)
 			f.Why += ", and no agent at that address has a certificate"
 			out = append(out, f)
 		}
@@ -83,7 +125,7 @@ func (r *rpcTraffic) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 // Refuses says why a server would refuse an agent if it required certificates. It returns "" if it
 // would not. The rules are those of blocks.
 func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
-	r := &rpcTraffic{agents: newAgents([]wire.EncryptionRow{server, caller}), now: now}
+	r := newRPCTraffic(newAgents([]wire.EncryptionRow{server, caller}), now)
 	for _, f := range r.blocks(tlsutil.Strict) {
 		if f.Node == caller.Node {
 			return f.Why
@@ -92,13 +134,18 @@ func Refuses(server, caller wire.EncryptionRow, now time.Time) string {
 	return ""
 }
 
-// strangers returns the agents that talk with a, match, and do not trust the CA of a's
-// certificate. It leaves out agents that do not report which CAs they trust.
-func (r *rpcTraffic) strangers(a *agent, match func(*agent) bool) []*agent {
+// distrustingPeers returns the RPC peers of a that match and do not trust the CA of a's certificate. It leaves out agents that do not
+// report which CAs they trust.
+func (r *rpcTraffic) distrustingPeers(a *agent, match func(*agent) bool) []*agent {
 	if a.CA == "" {
 		return nil
 	}
-	return r.othersThat(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) })
+	return r.matchingPeers(a, func(o *agent) bool { return len(o.Trusts) > 0 && match(o) && !o.accepts(a) })
+}
+
+// signerIsUnknown reports whether the agent lists the CAs that it trusts, but cannot tell which CA has signed its own certificate.
+func (a *agent) signerIsUnknown() bool {
+	return a.Report != nil && len(a.Trusts) > 0 && a.CA == "" && !a.CertIssued
 }
 
 // accepts returns whether the agent trusts a CA that verifies the certificate of o.
@@ -106,32 +153,19 @@ func (a *agent) accepts(o *agent) bool {
 	return slices.ContainsFunc(a.Trusts, func(ca string) bool { return ca == o.CA || slices.Contains(o.OlderCAs, ca) })
 }
 
-// talk returns whether two agents call each other. Within a datacenter, at least one of
-// the two is a server. Between datacenters, both are.
-func (r *rpcTraffic) talk(a, b *agent) bool {
-	if a.Datacenter == b.Datacenter {
-		return a.Server || b.Server
-	}
-	return a.Server && b.Server
-}
-
-// certifiedAt returns whether an agent with a certificate is at addr.
-func (r *rpcTraffic) certifiedAt(addr string) bool {
-	return slices.ContainsFunc(r.agents, func(a *agent) bool { return a.host() == addr && !a.CertNotAfter.IsZero() })
-}
-
 // damage returns what fails now because some agents took a step too early, or because of
 // a bad certificate.
 func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, a := range r.agents {
-		if a.rpc == tlsutil.Unknown {
+		if a.rpc == tlsutil.Unknown || a.TagMayLag {
 			continue
 		}
-		refusers := r.othersThat(a, func(o *agent) bool { return o.Server && o.refuses })
-		diallers := r.othersThat(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
+		// refusers are the servers that require a certificate of a. diallers are the agents that call a only over TLS.
+		refusers := r.matchingPeers(a, func(o *agent) bool { return o.Server && o.refuses })
+		diallers := r.matchingPeers(a, func(o *agent) bool { return a.Server && o.rpc >= tlsutil.Sending })
 		switch {
-		case a.CertNotAfter.IsZero():
+		case a.CertNotAfter.IsZero(): // it has no certificate
 			if len(refusers) > 0 {
 				out = append(out, a.finding("it has no certificate, and %s its RPC; set verify_incoming = false on %s, or give %s a certificate",
 					subject(refusers, "refuses", "refuse"), agentNames(refusers), a.name()))
@@ -149,28 +183,39 @@ func (r *rpcTraffic) damage() []wire.EncryptionFinding {
 			continue
 		}
 		if a.Server && a.Certificate != "server" {
-			if verifiers := r.othersThat(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname }); len(verifiers) > 0 {
+			verifiers := r.matchingPeers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && o.VerifyServerHostname })
+			if len(verifiers) > 0 {
 				out = append(out, a.finding("its certificate is not a server's (role %s), and %s host names: calls to it fail",
 					a.Certificate, subject(verifiers, "verifies", "verify")))
 			}
 		}
-		strangers := r.strangers(a, func(o *agent) bool { return o.rpc >= tlsutil.Sending && a.Server || o.refuses && o.Server })
-		if len(strangers) > 0 {
-			out = append(out, a.finding("%s not trust the CA of its certificate (%s), and %s RPC with it", subject(strangers, "does", "do"), a.CA, plural.Pick(len(strangers), "refuses", "refuse")))
+		distrusting := r.distrustingPeers(a, func(o *agent) bool {
+			verifiesAsCaller := o.rpc >= tlsutil.Sending && a.Server
+			verifiesAsServer := o.refuses && o.Server
+			return verifiesAsCaller || verifiesAsServer
+		})
+		if len(distrusting) > 0 {
+			out = append(out, a.finding("%s not trust the CA of its certificate (%s), and %s RPC with it",
+				subject(distrusting, "does", "do"), a.CA, plural.Pick(len(distrusting), "refuses", "refuse")))
 		}
 	}
 	return out
 }
 
-// othersThat returns the live agents that talk with a and match.
-func (r *rpcTraffic) othersThat(a *agent, match func(*agent) bool) []*agent {
-	return filter(r.agents, func(o *agent) bool { return o != a && o.alive && r.talk(a, o) && match(o) })
+// matchingPeers returns the live RPC peers of a that match. Within a datacenter, two agents are peers if at least one is a server.
+// Between datacenters, both must be servers.
+func (r *rpcTraffic) matchingPeers(a *agent, match func(*agent) bool) []*agent {
+	peers := r.peersOfClients[a.Datacenter]
+	if a.Server {
+		peers = r.peersOfServers[a.Datacenter]
+	}
+	return filter(peers, func(o *agent) bool { return o != a && match(o) })
 }
 
-// withoutPostQuantum returns the agents that are connected to servers without a post-quantum key
-// exchange, as the servers report it, and those that permit none.
+// withoutPostQuantum returns the agents whose connections to servers have no post-quantum key exchange, according to the servers.
+// It also returns the agents whose settings permit none.
 func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
-	servers := map[string][]*agent{} // by the address of the peer
+	servers := map[string][]*agent{} // for each address, the servers that have such a connection with it
 	for _, a := range r.agents {
 		if a.Report == nil {
 			continue
@@ -189,8 +234,10 @@ func (r *rpcTraffic) withoutPostQuantum() []wire.EncryptionFinding {
 			delete(servers, a.host())
 		}
 	}
+	// The remaining addresses belong to no known agent.
 	for _, addr := range slices.Sorted(maps.Keys(servers)) {
-		out = append(out, wire.EncryptionFinding{Node: addr, Why: "its RPC with " + agentNames(servers[addr]) + " has no post-quantum key exchange"})
+		why := "its RPC with " + agentNames(servers[addr]) + " has no post-quantum key exchange"
+		out = append(out, wire.EncryptionFinding{Node: addr, Why: why})
 	}
 	return out
 }

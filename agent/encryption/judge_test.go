@@ -555,11 +555,12 @@ func TestRefuses(t *testing.T) {
 		want   string
 	}{
 		"it has a certificate, and calls in plaintext": {row("c2", "plain", "ready"), ""},
-		"without a report":            {row("c2", "plain", "ready", fromTag), ""},
-		"no certificate":              {row("c2", "plain", "plain"), "it has no certificate"},
-		"a certificate of another CA": {row("c2", "plain", "ready", signed(otherCA, ca)), "s1 does not trust the CA"},
-		"an expired certificate":      {row("c2", "plain", "ready", func(r *wire.EncryptionRow) { r.CertNotAfter = now.Add(-time.Hour) }), "expired"},
-		"another program":             {row("c2", "plain", "ready", silent), "it is unknown whether it has a certificate"},
+		"without a report":             {row("c2", "plain", "ready", fromTag), ""},
+		"no certificate":               {row("c2", "plain", "plain"), "it has no certificate"},
+		"a certificate of another CA":  {row("c2", "plain", "ready", signed(otherCA, ca)), "s1 does not trust the CA"},
+		"of a CA that it lacks itself": {row("c2", "plain", "ready", signed("", ca)), "it is not known who accepts it"},
+		"an expired certificate":       {row("c2", "plain", "ready", func(r *wire.EncryptionRow) { r.CertNotAfter = now.Add(-time.Hour) }), "expired"},
+		"another program":              {row("c2", "plain", "ready", silent), "it is unknown whether it has a certificate"},
 	} {
 		if got := encryption.Refuses(server, c.caller, now); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
@@ -569,4 +570,15 @@ func TestRefuses(t *testing.T) {
 			t.Errorf("%s: the status says that it is safe to go to %q", name, ladder.SafeTo)
 		}
 	}
+}
+
+// An agent whose RPC fails with every server is damage, and the finding names RPC as the cause.
+func TestAgentThatReachesNoServer(t *testing.T) {
+	cutOff := func(r *wire.EncryptionRow) {
+		r.Report.Troubles = []wire.EncryptionTrouble{
+			{Traffic: "rpc", Peer: "10.0.0.1", Reason: "timeout", Apart: true, Last: &wire.EncryptionSeen{AgoSeconds: 3}},
+		}
+	}
+	v := encryption.Judge([]wire.EncryptionRow{row("s1", "strict", "strict"), row("c2", "strict", "strict", cutOff)}, now)
+	want(t, "damage", v.Damage, "c2…its RPC fails with every server…10.0.0.1…timeout")
 }

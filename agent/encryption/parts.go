@@ -17,25 +17,68 @@ import (
 	"lictor/version"
 )
 
-// Parts has the parts of this agent that encrypt.
+// Parts has the components of this agent that encrypt. It builds the agent's report from them.
 type Parts struct {
 	TLS      *tlsutil.Configurator
 	LAN, WAN *gossip.Pool // WAN is nil if this agent is not in that pool
 	Dialled  *rpc.Pool
 	Accepted *rpc.Server // nil on clients
 	API      []wire.EncryptionListener
+	Ports    wire.EncryptionPlainPorts
 	Areas    []wire.EncryptionArea
 	CAKey    string // see wire.EncryptionReport
-	// IsShutOut reports whether an operator has shut out the machine with this name in a gossip pool.
-	// That its traffic fails is no trouble. nil: nobody is shut out.
+	// IsShutOut reports whether an operator has evicted the member with this name. Reports leave out failures with such a member.
+	// IsShutOut may be nil.
 	IsShutOut func(name string) bool
 }
 
-// Report describes how this agent encrypts now.
+// Brief describes how this agent encrypts now, without the gossip of each peer. It is enough for gossip tags and metrics.
+func (p *Parts) Brief() *wire.EncryptionReport {
+	return p.describe((*gossip.Pool).TotalTraffic, time.Now())
+}
+
+// Report describes how this agent encrypts now, and its traffic with its peers.
 func (p *Parts) Report() *wire.EncryptionReport {
-	settings, trust, now := p.TLS.RPC(), p.TLS.Trust(), time.Now()
+	now := time.Now()
+	r := p.describe((*gossip.Pool).Traffic, now)
+	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
+	peers := p.LAN.Members
+	if p.WAN != nil {
+		peers = func() []serf.Member { return slices.Concat(p.LAN.Members(), p.WAN.Members()) }
+		r.Troubles = append(r.Troubles, p.gossipTroubles(p.WAN, gossip.WAN, now)...)
+	}
+	dialled := p.Dialled.Troubles()
+	outgoing := rpcTroubles(dialled, peers, now)
+	// Apart marks a trouble that partitions this agent from its cluster. One failing server does not do that.
+	if cutOff(dialled, p.LAN.ServerMembers(), p.LAN.LocalMember().Name, now) {
+		for i := range outgoing {
+			outgoing[i].Apart = true
+		}
+	}
+	r.Troubles = append(r.Troubles, outgoing...)
+	if p.Accepted != nil {
+		for _, ip := range p.Accepted.WithoutPostQuantum() {
+			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())
+		}
+		incoming := rpcTroubles(p.Accepted.Troubles(), peers, now)
+		for i := range incoming {
+			incoming[i].Accepted = true
+		}
+		r.Troubles = append(r.Troubles, incoming...)
+	}
+	r.Troubles = slices.DeleteFunc(r.Troubles, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
+	slices.SortStableFunc(r.Troubles, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
+	bound(r, maxLocalText, maxLocalText)
+	return r
+}
+
+// describe returns the settings of this agent, and the counters of its traffic. traffic reads those of a pool.
+func (p *Parts) describe(traffic func(*gossip.Pool) gossip.Traffic, now time.Time) *wire.EncryptionReport {
+	settings, trust := p.TLS.RPC(), p.TLS.Trust()
 	r := &wire.EncryptionReport{
-		Clock: now.UTC(), LAN: reportPool(p.LAN, now), API: p.API, Areas: p.Areas, CAKey: p.CAKey, CA: trust.Signer, IssuedBy: trust.Issuer, OlderCAs: trust.Older, Trusts: slices.Concat(trust.CAs, p.TLS.DatacenterCAs()), Certificates: p.certificates(now),
+		Clock: now.UTC(), LAN: reportPool(p.LAN, traffic(p.LAN), now), API: p.API, Areas: p.Areas, PlainPorts: new(p.Ports),
+		CAKey: p.CAKey, CA: trust.Signer, IssuedBy: trust.Issuer, OlderCAs: trust.Older,
+		Trusts: slices.Concat(trust.CAs, p.TLS.DatacenterCAs()), Certificates: p.certificates(now),
 		RPC: wire.EncryptionRPC{
 			Posture: settings.Posture().String(), Listens: p.Accepted != nil, VerifyIncoming: settings.VerifyIncoming,
 			VerifyOutgoing: settings.VerifyOutgoing, VerifyServerHostname: settings.VerifyServerHostname, OnlyClassical: settings.OnlyClassical,
@@ -47,42 +90,20 @@ func (p *Parts) Report() *wire.EncryptionReport {
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		r.FIPS = crypto.String()
 	}
-	r.Troubles = p.gossipTroubles(p.LAN, gossip.LAN, now)
 	if p.WAN != nil {
-		wan := reportPool(p.WAN, now)
-		r.WAN = &wan
-		r.Troubles = append(r.Troubles, p.gossipTroubles(p.WAN, gossip.WAN, now)...)
+		r.WAN = new(reportPool(p.WAN, traffic(p.WAN), now))
 	}
 	var accepted rpc.Traffic
-	dialled := p.Dialled.Troubles()
-	calls := rpcTroubles(dialled, now)
-	if cutOff(dialled, p.LAN.Members(), p.LAN.LocalMember().Name, now) {
-		for i := range calls {
-			calls[i].Apart = true
-		}
-	}
-	r.Troubles = append(r.Troubles, calls...)
 	if p.Accepted != nil {
 		accepted = p.Accepted.Traffic()
-		for _, ip := range p.Accepted.WithoutPostQuantum() {
-			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())
-		}
-		called := rpcTroubles(p.Accepted.Troubles(), now)
-		for i := range called {
-			called[i].Accepted = true
-		}
-		r.Troubles = append(r.Troubles, called...)
 	}
 	countRPC(&r.RPC, accepted, p.Dialled.Traffic(), now)
-	r.Troubles = slices.DeleteFunc(r.Troubles, func(t wire.EncryptionTrouble) bool { return t.Last == nil })
-	slices.SortStableFunc(r.Troubles, func(x, y wire.EncryptionTrouble) int { return cmp.Compare(x.Last.AgoSeconds, y.Last.AgoSeconds) })
-	bound(r, maxLocalText, maxLocalText)
 	return r
 }
 
-func reportPool(p *gossip.Pool, now time.Time) wire.EncryptionGossip {
+func reportPool(p *gossip.Pool, t gossip.Traffic, now time.Time) wire.EncryptionGossip {
 	key, others := p.Fingerprints()
-	g := reportGossip(p.Posture(), key, others, p.Traffic(), now)
+	g := reportGossip(p.Posture(), key, others, t, now)
 	g.VerifyIncoming, g.VerifyOutgoing = p.Verifies()
 	return g
 }
@@ -98,7 +119,8 @@ func (p *Parts) certificates(now time.Time) []wire.EncryptionCertificate {
 			continue
 		}
 		c := wire.EncryptionCertificate{
-			Kind: e.Kind, Role: role, Issuer: clip(e.Issuer, maxText), NotAfter: e.NotAfter.UTC(), DaysLeft: DaysLeft(e.NotAfter, now), Issued: e.Issued,
+			Kind: e.Kind, Role: role, Issuer: clip(e.Issuer, maxText), NotAfter: e.NotAfter.UTC(), DaysLeft: DaysLeft(e.NotAfter, now),
+			Issued: e.Issued,
 		}
 		if e.Kind == "rpc" {
 			out = slices.Insert(out, 0, c)
@@ -115,44 +137,76 @@ func (p *Parts) gossipTroubles(pool *gossip.Pool, kind gossip.Kind, now time.Tim
 	if kind == gossip.WAN {
 		traffic = "WAN gossip"
 	}
+	list := pool.Troubles()
+	if len(list) == 0 {
+		return nil
+	}
 	var out []wire.EncryptionTrouble
 	all, self := pool.Members(), pool.LocalMember().Name
-	for _, t := range pool.Troubles() {
-		if p.IsShutOut != nil && p.IsShutOut(t.Name) {
+	alive := aliveAt(all)
+	for _, t := range list {
+		shutOut := p.IsShutOut != nil && p.IsShutOut(t.Name)
+		if shutOut || outdated(t, alive, now) {
 			continue
 		}
 		out = append(out, wire.EncryptionTrouble{
-			Traffic: traffic, Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: t.Reason, Count: t.Count, Last: seen(t.Time, netip.Addr{}, now),
+			Traffic: traffic, Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: t.Reason, Count: t.Count,
+			Last:  seen(t.Time, netip.Addr{}, now),
 			Apart: apart(t, kind, all, self),
 		})
 	}
 	return out
 }
 
-// cutOff reports whether the last calls to all live servers of the datacenter, but the agent called self,
-// have failed because of encryption. A few failures that have just happened do not count: when a server
-// begins to require TLS, the calls to it fail once, and are then repeated over TLS.
+// outdated reports whether the report leaves out a trouble because it is resolved. A resolved trouble stays for a minute if a live
+// member has the peer's address, because it may affect only some messages, or another agent at that address.
+func outdated(t gossip.Trouble, alive map[netip.Addr]bool, now time.Time) bool {
+	stays := alive[t.Peer] && now.Sub(t.Time) <= recent
+	return t.Over && !stays
+}
+
+// aliveAt has an entry for the address of each member. It is true if a member at that address is alive.
+func aliveAt(pool []serf.Member) map[netip.Addr]bool {
+	alive := make(map[netip.Addr]bool, len(pool))
+	for _, m := range pool {
+		addr, _ := netip.AddrFromSlice(m.Addr)
+		alive[addr.Unmap()] = alive[addr.Unmap()] || m.Status == serf.StatusAlive
+	}
+	return alive
+}
+
+// cutOff reports whether this agent's last calls to all other live servers of the datacenter have failed because of encryption.
+// self is this agent's name. A few very recent failures do not count: when a server begins to require TLS, the calls to it fail
+// once, and are then retried over TLS.
 func cutOff(dialled []rpc.Trouble, lan []serf.Member, self string, now time.Time) bool {
 	failing := map[string]bool{}
 	for _, t := range dialled {
-		failing[t.Name] = !t.Over && (t.Count > fewFailures || now.Sub(t.Time) > retryTime)
+		persists := t.Count > fewFailures || now.Sub(t.Time) > retryTime
+		failing[t.Name] = !t.Over && persists
 	}
 	servers := members.Servers(lan)
 	servers = slices.DeleteFunc(servers, func(s members.Member) bool { return s.Name == self || s.Status != serf.StatusAlive })
 	return len(servers) > 0 && !slices.ContainsFunc(servers, func(s members.Member) bool { return !failing[s.Name] })
 }
 
-// Calls are repeated within retryTime. In that time, few of them fail.
+// A failed call is retried within retryTime. Up to fewFailures calls may fail in that time without being a sign of damage.
 const (
 	fewFailures = 3
 	retryTime   = 2 * time.Second
 )
 
-// rpcTroubles returns the failures with RPC peers that are not over.
-func rpcTroubles(list []rpc.Trouble, now time.Time) []wire.EncryptionTrouble {
+// rpcTroubles returns the unresolved failures with RPC peers. Normally the next successful connection resolves a failure. A member
+// that has stopped never connects again, so a failure with such a member counts as resolved after a minute.
+func rpcTroubles(list []rpc.Trouble, pools func() []serf.Member, now time.Time) []wire.EncryptionTrouble {
+	if len(list) == 0 {
+		return nil
+	}
+	alive := aliveAt(pools())
 	var out []wire.EncryptionTrouble
 	for _, t := range list {
-		if t.Over {
+		isAlive, isMember := alive[t.Peer]
+		stopped := isMember && !isAlive && now.Sub(t.Time) > recent
+		if t.Over || stopped {
 			continue
 		}
 		reason := t.Reason
@@ -160,7 +214,8 @@ func rpcTroubles(list []rpc.Trouble, now time.Time) []wire.EncryptionTrouble {
 			reason += ": " + t.Fix
 		}
 		out = append(out, wire.EncryptionTrouble{
-			Traffic: "rpc", Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: reason, Count: uint64(max(t.Count, 0)), Last: seen(t.Time, netip.Addr{}, now),
+			Traffic: "rpc", Peer: t.Peer.String(), Node: clip(t.Name, maxText), Reason: reason, Count: uint64(max(t.Count, 0)),
+			Last: seen(t.Time, netip.Addr{}, now),
 		})
 	}
 	return out
@@ -177,20 +232,19 @@ func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip
 	}
 	var from netip.Addr
 	for addr, c := range t.Peers {
-		g.Peers = append(g.Peers, wire.EncryptionPeer{
-			Addr: addr.String(), Plaintext: c.PlaintextPackets + c.PlaintextStreams,
+		g.Peers = addPeer(g.Peers, addr, wire.EncryptionPeer{
+			Plaintext: c.PlaintextPackets + c.PlaintextStreams,
 			Encrypted: c.EncryptedPackets + c.EncryptedStreams, Refused: c.RefusedPlaintext + c.RefusedKey + c.RefusedLabel,
 		})
 		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(t.Total.LastPlaintext) {
 			from = addr
 		}
 	}
-	sortPeers(g.Peers)
 	g.LastPlaintext = seen(t.Total.LastPlaintext, from, now)
 	return g
 }
 
-// apart returns whether the gossip failure t separates this agent, called self, from a
+// apart returns whether the gossip failure t separates this agent, whose name is self, from a
 // member that it should see alive. It returns false if the pool sees the peer alive, or
 // if the peer does not belong in the pool. Otherwise it returns true in three cases:
 //
@@ -200,7 +254,7 @@ func reportGossip(posture tlsutil.Posture, key string, others []string, t gossip
 //   - This agent sees no other live member of the LAN pool. In the WAN pool, a server
 //     may well be the only member.
 func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, self string) bool {
-	if t.Unfit {
+	if t.Unfit { // the peer does not belong in the pool
 		return false
 	}
 	alone, down := kind == gossip.LAN, false
@@ -209,10 +263,10 @@ func apart(t gossip.Trouble, kind gossip.Kind, pool []serf.Member, self string) 
 			continue
 		}
 		addr, _ := netip.AddrFromSlice(m.Addr)
-		switch here := addr.Unmap() == t.Peer; {
+		switch isPeer := addr.Unmap() == t.Peer; {
 		case m.Status == serf.StatusFailed:
-			down = down || here
-		case here:
+			down = down || isPeer
+		case isPeer:
 			return false
 		default:
 			alone = false
@@ -227,26 +281,35 @@ func countRPC(r *wire.EncryptionRPC, accepted, dialled rpc.Traffic, now time.Tim
 	r.Accepted, r.Dialled = rpcCount(accepted.Total), rpcCount(dialled.Total)
 	var from netip.Addr
 	for addr, c := range accepted.Peers {
-		r.Peers = append(r.Peers, wire.EncryptionPeer{
-			Addr: addr.String(), Plaintext: c.Plaintext, Encrypted: c.Verified + c.Unverified, Refused: c.Refused,
-		})
+		r.Peers = addPeer(r.Peers, addr, wire.EncryptionPeer{Plaintext: c.Plaintext, Encrypted: c.Verified + c.Unverified, Refused: c.Refused})
 		if !c.LastPlaintext.IsZero() && c.LastPlaintext.Equal(accepted.Total.LastPlaintext) {
 			from = addr
 		}
 	}
-	sortPeers(r.Peers)
 	r.LastPlaintext = seen(accepted.Total.LastPlaintext, from, now)
 }
 
 func rpcCount(c rpc.Counts) wire.EncryptionRPCCount {
-	return wire.EncryptionRPCCount{Plaintext: c.Plaintext, Unverified: c.Unverified, Verified: c.Verified, Refused: c.Refused, Probes: c.Probes}
+	return wire.EncryptionRPCCount{
+		Plaintext: c.Plaintext, Unverified: c.Unverified, Verified: c.Verified, Refused: c.Refused, Probes: c.Probes,
+	}
 }
 
-// sortPeers sorts the peers that need an operator's attention first.
-func sortPeers(list []wire.EncryptionPeer) {
-	slices.SortFunc(list, func(a, b wire.EncryptionPeer) int {
-		return cmp.Or(cmp.Compare(b.Plaintext+b.Refused, a.Plaintext+a.Refused), cmp.Compare(b.Encrypted, a.Encrypted), strings.Compare(a.Addr, b.Addr))
+// addPeer inserts the peer at addr into a sorted list, in which peers with plaintext or refused traffic come first. The list keeps
+// one entry more than a report has room for, so that bound marks the report as cut.
+func addPeer(list []wire.EncryptionPeer, addr netip.Addr, p wire.EncryptionPeer) []wire.EncryptionPeer {
+	byCounts := func(a, b wire.EncryptionPeer) int {
+		return cmp.Or(cmp.Compare(b.Plaintext+b.Refused, a.Plaintext+a.Refused), cmp.Compare(b.Encrypted, a.Encrypted))
+	}
+	if len(list) > maxPeers && byCounts(p, list[maxPeers]) >= 0 {
+		return list
+	}
+	p.Addr = addr.String()
+	at, _ := slices.BinarySearchFunc(list, p, func(a, b wire.EncryptionPeer) int {
+		return cmp.Or(byCounts(a, b), strings.Compare(a.Addr, b.Addr))
 	})
+	list = slices.Insert(list, at, p)
+	return list[:min(len(list), maxPeers+1)]
 }
 
 // seen returns when something last happened, or nil if t is zero.

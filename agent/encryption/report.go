@@ -13,6 +13,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file shortens, encodes and validates the report of one agent, which must fit into the answer to a gossip query. It also derives
+// the agent's gossip tag (Summary) and its weaknesses from the report.
+
 // Limits on a report. An agent shortens its report when it makes it, because peers
 // influence its length. Encode shortens it again until it fits into an answer.
 const (
@@ -51,7 +54,7 @@ func clipReason(s string, limit int) string {
 // bytes. It replaces the lists with copies.
 func bound(r *wire.EncryptionReport, limit, reason int) {
 	r.FIPS = clip(r.FIPS, limit)
-	r.API = truncate(r.API, maxListeners, &r.Cut)
+	r.API = truncate(openFirst(r.API), maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
 	r.Troubles = truncate(r.Troubles, maxTroubles, &r.Cut)
 	if len(r.Trusts) > maxRoots {
@@ -81,24 +84,31 @@ func bound(r *wire.EncryptionReport, limit, reason int) {
 	}
 }
 
-func truncate[T any](list []T, n int, was *bool) []T {
+// openFirst moves the listeners that serve plain HTTP to other machines to the front, so that a shortened list keeps them.
+func openFirst(list []wire.EncryptionListener) []wire.EncryptionListener {
+	return append(filter(list, isPlainAPI), filter(list, func(l wire.EncryptionListener) bool { return !isPlainAPI(l) })...)
+}
+
+func isPlainAPI(l wire.EncryptionListener) bool { return l.Kind == "http" && !l.Local }
+
+// truncate returns a copy of the first n elements. It sets *cut if it leaves any out.
+func truncate[T any](list []T, n int, cut *bool) []T {
 	if len(list) <= n {
 		return slices.Clone(list)
 	}
-	*was = true
+	*cut = true
 	return slices.Clone(list[:n])
 }
 
-// reportHandle returns the msgpack settings of an answer, the same that Serf uses for
-// gossip.
-func reportHandle() *codec.MsgpackHandle {
+// reportHandle has the msgpack settings of an answer, the same that Serf uses for gossip.
+var reportHandle = func() *codec.MsgpackHandle {
 	h := &codec.MsgpackHandle{}
 	h.RawToString = true
 	h.TimeNotBuiltin = true
 	h.MaxDepth = 8
 	h.MaxInitLen = 64
 	return h
-}
+}()
 
 // Encode encodes a report as the answer to a query, in at most MaxAnswer bytes. It leaves
 // out what does not fit, the least important parts first, and sets Cut if it did. It does
@@ -113,30 +123,39 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 	// These functions shorten the report, the least important part first. Each returns
 	// false if it has nothing left to remove.
 	shorten := []func() bool{
-		func() bool { return halve(&short.RPC.Peers) }, func() bool { return halve(&short.LAN.Peers) },
+		func() bool { return halve(&short.RPC.Peers) },
+		func() bool { return halve(&short.LAN.Peers) },
 		func() bool { return short.WAN != nil && halve(&short.WAN.Peers) },
 		func() bool { return len(short.RPC.WithoutPostQuantum) > 4 && halve(&short.RPC.WithoutPostQuantum) },
-		func() bool { return len(short.Troubles) > 1 && halve(&short.Troubles) }, func() bool { return dropIssuers(short.Certificates) },
-		func() bool { return halve(&short.API) }, func() bool { return len(short.Certificates) > 1 && halve(&short.Certificates) },
-		func() bool { return halve(&short.Troubles) }, func() bool { return halve(&short.RPC.WithoutPostQuantum) }, func() bool { return halve(&short.Certificates) },
-		func() bool { return short.WAN != nil && halve(&short.WAN.OtherKeys) }, func() bool { return halve(&short.LAN.OtherKeys) },
+		func() bool { return len(short.Troubles) > 1 && halve(&short.Troubles) },
+		func() bool { return dropIssuers(short.Certificates) },
+		func() bool { return halve(&short.API) },
+		func() bool { return len(short.Certificates) > 1 && halve(&short.Certificates) },
+		func() bool { return halve(&short.Troubles) },
+		// An empty list would say that all connections have a post-quantum key exchange.
+		func() bool { return len(short.RPC.WithoutPostQuantum) > 1 && halve(&short.RPC.WithoutPostQuantum) },
+		func() bool { return halve(&short.Certificates) },
+		func() bool { return short.WAN != nil && halve(&short.WAN.OtherKeys) },
+		func() bool { return halve(&short.LAN.OtherKeys) },
 		func() bool { did := short.Trusts != nil; short.Trusts = nil; return did },
 	}
 	for {
 		var b []byte
-		if err := codec.NewEncoderBytes(&b, reportHandle()).Encode(&short); err != nil {
+		if err := codec.NewEncoderBytes(&b, reportHandle).Encode(&short); err != nil {
 			return nil, fmt.Errorf("encryption: encode a report: %w", err)
 		}
 		if len(b) <= MaxAnswer {
 			return b, nil
 		}
 		short.Cut = true
+		// ContainsFunc runs the functions in order, and stops at the first one that has removed something.
 		if !slices.ContainsFunc(shorten, func(f func() bool) bool { return f() }) {
 			return nil, fmt.Errorf("encryption: a report of %d bytes cannot be shortened to %d", len(b), MaxAnswer)
 		}
 	}
 }
 
+// halve drops the second half of a list. It returns false if the list is already empty.
 func halve[T any](list *[]T) bool {
 	if len(*list) == 0 {
 		return false
@@ -168,29 +187,36 @@ func Decode(b []byte) (_ *wire.EncryptionReport, err error) {
 		}
 	}()
 	// Only a msgpack map can be a report. A bare value would decode without an error.
-	if len(b) == 0 || len(b) > MaxAnswer || b[0]&0xf0 != 0x80 && b[0] != 0xde && b[0] != 0xdf {
+	if len(b) == 0 || len(b) > MaxAnswer || !beginsMap(b[0]) {
 		return nil, errReport
 	}
 	var r wire.EncryptionReport
-	if codec.NewDecoderBytes(b, reportHandle()).Decode(&r) != nil || !valid(&r) {
+	if codec.NewDecoderBytes(b, reportHandle).Decode(&r) != nil || !valid(&r) {
 		return nil, errReport
 	}
 	bound(&r, maxText, maxReason)
 	return &r, nil
 }
 
+// beginsMap reports whether a msgpack value with this first byte is a map: fixmap, map 16 or map 32.
+func beginsMap(first byte) bool { return first&0xf0 == 0x80 || first == 0xde || first == 0xdf }
+
 // valid returns whether all postures and fingerprints in the report are well-formed.
 func valid(r *wire.EncryptionReport) bool {
+	isMalformed := func(fingerprint string) bool { return !members.IsFingerprint(fingerprint) }
 	for _, g := range []*wire.EncryptionGossip{&r.LAN, r.WAN} {
 		if g == nil {
 			continue
 		}
-		if tlsutil.ParsePosture(g.Posture) == tlsutil.Unknown || (g.Posture == tlsutil.Plain.String()) != (g.Key == "") ||
-			slices.ContainsFunc(append(slices.Clone(g.OtherKeys), g.Key), func(k string) bool { return !members.IsFingerprint(k) }) {
+		keyMatchesPosture := (g.Posture == tlsutil.Plain.String()) == (g.Key == "")
+		if tlsutil.ParsePosture(g.Posture) == tlsutil.Unknown || !keyMatchesPosture {
+			return false
+		}
+		if slices.ContainsFunc(append(slices.Clone(g.OtherKeys), g.Key), isMalformed) {
 			return false
 		}
 	}
-	if slices.ContainsFunc(slices.Concat(r.Trusts, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey}), func(k string) bool { return !members.IsFingerprint(k) }) {
+	if slices.ContainsFunc(slices.Concat(r.Trusts, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey}), isMalformed) {
 		return false
 	}
 	return tlsutil.ParsePosture(r.RPC.Posture) != tlsutil.Unknown
@@ -207,6 +233,9 @@ func Summary(r *wire.EncryptionReport, wan bool) members.Encryption {
 		PlaintextGossip: IsRecent(g.LastPlaintext), PlaintextRPC: IsRecent(r.RPC.LastPlaintext),
 		RefusesGossip: g.VerifyIncoming, RefusesRPC: r.RPC.VerifyIncoming, PlainAPI: len(plainAPI(r)) > 0,
 	}
+	if p := r.PlainPorts; p != nil {
+		t.PortsKnown, t.PlainDNS, t.PlainLocal = true, p.DNS, p.Local
+	}
 	if c := rpcCertificate(r); c != nil {
 		t.Role, t.NotAfter, t.Issued = c.Role, members.Day(c.NotAfter), c.Issued
 	}
@@ -217,7 +246,7 @@ func Summary(r *wire.EncryptionReport, wan bool) members.Encryption {
 func plainAPI(r *wire.EncryptionReport) []string {
 	var out []string
 	for _, l := range r.API {
-		if l.Kind == "http" && !l.Local {
+		if isPlainAPI(l) {
 			out = append(out, l.Addr)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
+	mathrand "math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -15,13 +16,13 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// An answer to a gossip query can come from anybody who has the gossip key. This file
-// gets reports over RPC instead, where the sender shows a certificate. Servers can simply
-// be asked. Client agents listen on no port, so each is told by a gossip query to call a
-// server and to state its report there.
+// Any holder of the gossip key can forge an answer to a gossip query. This file collects reports over RPC instead, where the sender
+// presents a certificate. Servers can be called directly. Client agents have no RPC port, so a gossip query tells each of them to
+// call a server and to send its report. Such a report is a statement, and one collection of statements is a round.
 
 // StatementQuery is the gossip query that has client agents state their reports over
 // RPC. Its payload is the name of the round and the node ID of the server that asks.
@@ -35,20 +36,37 @@ const roundDigits = 32
 // Limits on a round.
 const (
 	statementTries   = 2 // gossip may miss a member
-	maxStatements    = 4 // statements accepted for one name
+	maxStatements    = 4 // statements accepted for one name, besides the first one that is not strict
 	maxServerID      = 64
 	statementPayload = roundDigits + maxServerID
 )
 
 // Statement makes this agent's answer to a StatementQuery. It returns false if the query
-// is another one, is malformed, or comes too often.
+// is another one, is malformed, comes too often, or repeats one that Deliver has answered.
 func (g *Gatherer) Statement(query string, payload []byte) (wire.EncryptionStatement, bool) {
-	if query != StatementQuery || len(payload) <= roundDigits || len(payload) > statementPayload || !g.limit.Allow() {
+	if query != StatementQuery || len(payload) <= roundDigits || len(payload) > statementPayload {
 		return wire.EncryptionStatement{}, false
 	}
-	return wire.EncryptionStatement{
-		Round: string(payload[:roundDigits]), Server: string(payload[roundDigits:]), Node: g.cfg.Node, Report: *g.cfg.Self(),
-	}, true
+	round := string(payload[:roundDigits])
+	if g.stated.Load() == round || !g.limit.Allow() {
+		return wire.EncryptionStatement{}, false
+	}
+	return wire.EncryptionStatement{Round: round, Server: string(payload[roundDigits:]), Node: g.cfg.Node, Report: *g.cfg.Self()}, true
+}
+
+// Deliver calls send, which sends the statement for a round to a server. In a large pool it first waits for a random time, so that the
+// agents do not all call at the same moment.
+func (g *Gatherer) Deliver(ctx context.Context, round string, send func() error) error {
+	if spread := spreadFor(g.cfg.LAN.NumAlive()); spread > 0 {
+		if !sleep.For(ctx, mathrand.N(spread)) {
+			return ctx.Err()
+		}
+	}
+	if err := send(); err != nil {
+		return err
+	}
+	g.stated.Store(round)
+	return nil
 }
 
 // Collector collects the statements of the client agents for a server. Its methods may be
@@ -57,7 +75,7 @@ type Collector struct {
 	lan    Pool
 	server string // node ID
 	log    hclog.Logger
-	turn   chan struct{} // held by the caller whose round runs
+	turn   chan struct{} // semaphore: one round runs at a time
 
 	mu    sync.Mutex // guards round
 	round *round     // nil between rounds
@@ -66,7 +84,8 @@ type Collector struct {
 type round struct {
 	name    string
 	counts  map[string]int  // statements by client agent
-	missing map[string]bool // client agents without one
+	missing map[string]bool // client agents without a statement
+	weak    map[string]bool // client agents with a statement that is not strict
 	got     []wire.EncryptionStatement
 	done    chan struct{} // closed when none is missing
 }
@@ -76,9 +95,8 @@ func NewCollector(lan Pool, server string, log hclog.Logger) *Collector {
 	return &Collector{lan: lan, server: server, log: log, turn: make(chan struct{}, 1)}
 }
 
-// Collect returns the statements of the client agents that are alive. It blocks until each
-// has made one, for some seconds at most. A name may have several: nothing but the
-// certificate, which names only a role, ties a statement to the agent of that name.
+// Collect returns the statements of the live client agents. It blocks until each has sent one, for some seconds at most. There may
+// be several statements for one name, because a certificate proves only the sender's role, and not its name.
 func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, error) {
 	select {
 	case c.turn <- struct{}{}:
@@ -86,7 +104,7 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	r := &round{counts: map[string]int{}, missing: map[string]bool{}, done: make(chan struct{})}
+	r := &round{counts: map[string]int{}, missing: map[string]bool{}, weak: map[string]bool{}, done: make(chan struct{})}
 	for _, m := range c.lan.Members() {
 		// An agent without the tag does not know the query.
 		if t := members.ParseTags(m.Tags); t.Encryption.Known() && t.Role == members.RoleClient && m.Status == serf.StatusAlive {
@@ -99,22 +117,29 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	var name [roundDigits / 2]byte
 	rand.Read(name[:])
 	r.name = hex.EncodeToString(name[:])
-	c.begin(r)
-	defer c.begin(nil)
+	spread := spreadFor(len(r.missing))
+	c.setRound(r)
+	defer c.setRound(nil)
 	for range statementTries {
 		params := c.lan.DefaultQueryParams()
 		params.Timeout = min(params.Timeout, answerTimeout)
-		// There is no filter by tags, although servers do not answer: Serf reads an agent's tags for it
-		// while another goroutine may replace them.
+		// The query is only for client agents, but it has no filter by tags. Serf would apply such a filter in a data race: it reads
+		// an agent's tags while another goroutine may replace them.
 		resp, err := c.lan.Query(StatementQuery, []byte(r.name+c.server), params)
 		if err != nil {
 			return nil, fmt.Errorf("could not ask the client agents: %w", err)
 		}
-		resp.Close()
+		resp.Close() // the statements arrive over RPC, not as answers to the query
+		asked := time.Now()
 		select {
 		case <-r.done:
-		case <-time.After(params.Timeout):
-			continue
+			// Each name has a statement. But some may be forged, so wait until the real agents have had time to send theirs.
+			select {
+			case <-time.After(time.Until(asked.Add(2 * spread))):
+			case <-ctx.Done():
+			}
+		case <-time.After(spread + params.Timeout):
+			continue // some statements are missing, so ask again
 		case <-ctx.Done():
 		}
 		break
@@ -130,14 +155,14 @@ func (c *Collector) Collect(ctx context.Context) ([]wire.EncryptionStatement, er
 	return slices.Clone(r.got), nil
 }
 
-func (c *Collector) begin(r *round) {
+func (c *Collector) setRound(r *round) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.round = r
 }
 
 // Take adds a statement to the current round. It returns false if the round does not
-// expect it.
+// expect it, or has enough statements for that name.
 func (c *Collector) Take(s wire.EncryptionStatement) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,13 +171,20 @@ func (c *Collector) Take(s wire.EncryptionStatement) bool {
 		return false
 	}
 	n, expected := r.counts[s.Node]
-	if !expected || n >= maxStatements {
+	isWeak := len(Weaknesses(&s.Report)) > 0
+	isFirstWeak := isWeak && !r.weak[s.Node] // forged statements that say strict must not keep out the true one
+	hasRoom := n < maxStatements || isFirstWeak
+	if !expected || !hasRoom {
 		return false
 	}
+	r.weak[s.Node] = r.weak[s.Node] || isWeak
 	r.counts[s.Node]++
+	// A proof needs the settings and the inventory. Without the rest, the statements of 20,000 agents fit into one reply.
+	s.Report.LAN.Peers, s.Report.Troubles = nil, nil
 	r.got = append(r.got, s)
 	delete(r.missing, s.Node)
-	if n == 0 && len(r.missing) == 0 {
+	wasLastMissing := n == 0 && len(r.missing) == 0
+	if wasLastMissing {
 		close(r.done)
 	}
 	return true

@@ -2,8 +2,10 @@ package encryption_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -68,4 +70,53 @@ func TestCollect(t *testing.T) {
 			t.Errorf("a query with %d bytes is accepted", len(payload))
 		}
 	}
+}
+
+// askedPool is a pool that calls a function for each query.
+type askedPool struct {
+	members.List
+	asked func(payload []byte)
+}
+
+func (p *askedPool) NumAlive() int { return len(p.List()) }
+func (p *askedPool) DefaultQueryParams() *serf.QueryParam {
+	return &serf.QueryParam{Timeout: time.Minute}
+}
+
+func (p *askedPool) Query(_ string, payload []byte, _ *serf.QueryParam) (*serf.QueryResponse, error) {
+	p.asked(payload)
+	return &serf.QueryResponse{}, nil
+}
+
+// In a large pool, agents wait for their turn. Somebody who says at once and often that all are strict does not keep out their statements.
+func TestForgedStatementsComeFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var list []serf.Member
+		for i := range 500 {
+			list = append(list, announcing(fmt.Sprint("c", i), members.RoleClient, strictTag("client"), serf.StatusAlive))
+		}
+		pool := &askedPool{List: func() []serf.Member { return list }}
+		collector := encryption.NewCollector(pool, "the server", hclog.NewNullLogger())
+		strict := wire.EncryptionReport{
+			LAN: wire.EncryptionGossip{Posture: "strict", VerifyIncoming: true, VerifyOutgoing: true},
+			RPC: wire.EncryptionRPC{Posture: "strict", VerifyOutgoing: true, VerifyServerHostname: true},
+		}
+		weak := strict
+		weak.LAN.VerifyIncoming = false
+		pool.asked = func(payload []byte) {
+			for _, m := range list {
+				g := encryption.New(encryption.Config{Node: m.Name, LAN: pool, Self: func() *wire.EncryptionReport { return &weak }})
+				honest, _ := g.Statement(encryption.StatementQuery, payload)
+				for range 10 {
+					collector.Take(wire.EncryptionStatement{Round: honest.Round, Node: m.Name, Report: strict})
+				}
+				go g.Deliver(t.Context(), honest.Round, func() error { collector.Take(honest); return nil })
+			}
+		}
+		got, err := collector.Collect(t.Context())
+		got = slices.DeleteFunc(got, func(s wire.EncryptionStatement) bool { return s.Report.LAN.VerifyIncoming })
+		if err != nil || len(got) != len(list) {
+			t.Errorf("%d of %d true statements count: %v", len(got), len(list), err)
+		}
+	})
 }

@@ -13,19 +13,22 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file decides when a cluster may take the next step of lictor secure. The leader collects the facts, and asks.
+// This file decides when a cluster may take the next step of lictor secure. The leader collects the facts, and calls these
+// functions.
 
 // StepFacts is what the leader knows of a member of its datacenter.
 type StepFacts struct {
 	Member members.Member
-	// Confirmed is what the member has said last about the steps; nil if nothing.
+	// Confirmed is the member's last confirmation of a step, or nil.
 	Confirmed *wire.SecureConfirmation
-	// Gossip is the ProbedPosture of an agent that cannot be told what to do.
+	// Gossip is the ProbedPosture of an agent that does not follow the plan.
 	Gossip tlsutil.Posture
+	// FollowsLater is true if a member that is down has a certificate from the cluster or will get one, whatever its tag says.
+	FollowsLater bool
 }
 
-// JudgeStep reports whether a member has taken the step of the plan, or need not. It also says why the
-// cluster cannot go on to the next step without the member, or "" if it can.
+// JudgeStep reports whether a member has taken the step of the plan, or need not take it. why is the reason if the member keeps the
+// cluster from taking the next step, and "" otherwise.
 func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	m, next := &f.Member, plan.Step.Towards(plan.Target)
 	if !m.Encryption.Known() {
@@ -33,22 +36,25 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	}
 	name := wire.ShellArgument(m.Name)
 	leaveOut := "or leave it out (-except=" + wire.ShellWord(m.Name) + ")"
+	followsLater := f.FollowsLater || m.Encryption.Issued
 	switch c := f.Confirmed; {
-	case m.Status != serf.StatusAlive && m.Encryption.Issued && !plan.Lowering:
+	case m.Status != serf.StatusAlive && followsLater && !plan.Lowering:
 		return true, "" // it asks for the step with its certificate when it comes back
 	case m.Status == serf.StatusFailed:
 		return false, "it is down: start it, remove it (lictor force-leave -prune " + name + "), " + leaveOut
 	case m.Status == serf.StatusLeft:
-		return false, "it has left while the cluster changes its encryption, and could not come back later: start it, remove it (lictor force-leave -prune " + name + "), " + leaveOut
+		return false, "it has left while the cluster changes its encryption, and could not come back later: start it, " +
+			"remove it (lictor force-leave -prune " + name + "), " + leaveOut
 	case plan.Step == wire.SecurePlain && !plan.Lowering:
 		return true, "" // there is nothing to do yet
 	case c == nil, c.Index < plan.ModifyIndex && c.Step == plan.Step && c.Error == "":
+		// There is no confirmation, or only one for an older version of the plan.
 		return false, "it has not answered yet. If that does not change: its port 8300 to the servers may be blocked; see its log, " + leaveOut
 	case c.Error != "":
 		return false, c.Error
 	case c.Step != plan.Step:
 		return false, "it has not taken the step yet"
-	case next != plan.Step && len(c.Ahead) > 0:
+	case next != plan.Step && len(c.Ahead) > 0: // Ahead has the problems that the member foresees for the next step
 		return true, "the next step would fail: " + strings.Join(c.Ahead, "; ")
 	}
 	return true, ""
@@ -57,27 +63,33 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 // judgeUnmanaged is JudgeStep for an agent that does not follow the plan.
 func judgeUnmanaged(plan *wire.SecurePlan, next wire.SecureStep, f StepFacts) (took bool, why string) {
 	m := &f.Member
-	const who = "it is an agent of another program or of an older version, which does not follow the cluster. "
+	const unmanaged = "it is an agent of another program or of an older version, which does not follow the cluster. "
 	const keyAndTLS = "ca_file, cert_file and key_file, with verify_outgoing = true"
 	leaveOut := "leave it out by name (-except=" + wire.ShellWord(m.Name) + ")"
 	switch needed := max(plan.Step, next); {
 	case needed < wire.SecureSending:
-		return true, "" // it understands all others, and they understand it
+		return true, "" // up to the step ready, all agents send and accept plaintext
 	case m.Status != serf.StatusAlive:
-		return false, who + "It is down: start it, or " + leaveOut
+		return false, unmanaged + "It is down: start it, or " + leaveOut
 	case m.Role == members.RoleServer:
-		return false, who + "Other servers would not talk to it: replace it, or " + leaveOut
+		return false, unmanaged + "Other servers would not talk to it: replace it, or " + leaveOut
 	case f.Gossip < tlsutil.Ready:
-		return false, who + "It does not have the gossip key. Set encrypt in its configuration to the key that lictor keyring -list -show-keys shows, with encrypt_verify_incoming = false and encrypt_verify_outgoing = false, and restart it"
+		return false, unmanaged + "It does not have the gossip key. " +
+			"Set encrypt in its configuration to the key that lictor keyring -list -show-keys shows, " +
+			"with encrypt_verify_incoming = false and encrypt_verify_outgoing = false, and restart it"
 	case needed == wire.SecureSending:
 		return true, ""
 	case f.Gossip < tlsutil.Sending:
-		return false, who + "It still sends plaintext gossip. Set encrypt_verify_outgoing = true in its configuration, and " + keyAndTLS + "; restart it, and then " + leaveOut
+		return false, unmanaged + "It still sends plaintext gossip. Set encrypt_verify_outgoing = true in its configuration, " +
+			"and " + keyAndTLS + "; restart it, and then " + leaveOut
 	}
-	return false, who + "Its gossip is encrypted, but nobody can see from outside whether its calls are. Make sure that it has " + keyAndTLS + ", and then " + leaveOut
+	return false, unmanaged + "Its gossip is encrypted, but nobody can see from outside whether its calls are. " +
+		"Make sure that it has " + keyAndTLS + ", and then " + leaveOut
 }
 
-// ProbedPosture returns how far an agent encrypts its gossip. It judges by the answers to pings.
+// ProbedPosture returns how far an agent encrypts its gossip. It judges by the answers to pings. An agent that answers an encrypted
+// ping in plaintext is ready, and one that does not answer that ping counts as plain. An agent that answers it encrypted is sending if
+// it also answers plaintext pings, and otherwise strict.
 func ProbedPosture(r gossip.ProbeResult) tlsutil.Posture {
 	pings := []gossip.Pings{r.UDP, r.TCP}
 	answered := func(how ...gossip.Outcome) bool {
@@ -94,20 +106,23 @@ func ProbedPosture(r gossip.ProbeResult) tlsutil.Posture {
 	return tlsutil.Strict
 }
 
-// rungs has the highest posture of the agents of a datacenter at each step. Two agents can talk to
+// rungs maps each step to the highest posture that agents of a datacenter have at that step, as a number. Two agents can talk to
 // each other if their postures differ by one at most.
-var rungs = map[wire.SecureStep]int{wire.SecurePlain: 0, wire.SecureServers: 1, wire.SecureReady: 1, wire.SecureSending: 2, wire.SecureStrict: 3}
+var rungs = map[wire.SecureStep]int{
+	wire.SecurePlain: 0, wire.SecureServers: 1, wire.SecureReady: 1, wire.SecureSending: 2, wire.SecureStrict: 3,
+}
 
-// JudgeDatacenter says why the datacenter of the plan cannot take the next step yet because of another one, dc: that would be
-// cut off, or is needed first. It returns "" if there is no reason. sharesGossip means that both have the same gossip keys.
+// JudgeDatacenter says why the local datacenter has to wait for the datacenter dc before its next step: the step would cut dc off,
+// or dc has to provide its CA or the gossip key first. It returns "" if there is no reason to wait. sharesGossip means that both
+// datacenters use the same gossip keys.
 func JudgeDatacenter(plan *wire.SecurePlan, dc *wire.SecureDatacenter, sharesGossip bool) string {
 	next := plan.Step.Towards(plan.Target)
 	switch {
 	case next == plan.Step:
 		return ""
-	case rungs[next]-rungs[dc.Lowest] > 1:
+	case rungs[next]-rungs[dc.Lowest] > 1: // this datacenter would get too far ahead
 		return fmt.Sprintf("it is still %s", dc.Lowest)
-	case rungs[dc.Highest]-rungs[next] > 1:
+	case rungs[dc.Highest]-rungs[next] > 1: // this datacenter would go too far down
 		return fmt.Sprintf("it is still %s: run the same command there", dc.Highest)
 	case next >= wire.SecureSending && dc.CAs == "":
 		return "its CA is not known yet"

@@ -13,16 +13,18 @@ import (
 	"lictor/tlsutil"
 )
 
-// Survey says how far the agents of a cluster are before lictor secure changes their encryption, and what would stop
-// the change on its way.
+// Survey describes a cluster before lictor secure changes its encryption: the steps that its agents have reached, and the obstacles
+// that would stop the change.
 type Survey struct {
-	All             []wire.EncryptionRow // also of those for which the others will not wait
-	Agents          []wire.EncryptionRow
-	Lowest, Highest wire.SecureStep // that agents have reached
-	Obstacles       []Obstacle      // never nil
+	All             []wire.EncryptionRow // all rows
+	Agents          []wire.EncryptionRow // the rows of agents, without those named in -except
+	Lowest, Highest wire.SecureStep      // the range of steps that Agents have reached
+	Obstacles       []Obstacle           // never nil
+
+	stuck []*agent // live agents that are named in -except, and cannot take the steps
 }
 
-// Obstacle is something that would stop a change of the encryption on its way.
+// Obstacle is something that would stop a change of the encryption, with the advice how to remove it.
 type Obstacle struct{ Node, Datacenter, Why, Fix string }
 
 func (o Obstacle) String() string {
@@ -33,10 +35,10 @@ func (o Obstacle) String() string {
 	return FindingText(wire.EncryptionFinding{Node: o.Node, Datacenter: o.Datacenter, Why: text})
 }
 
-// NewSurvey returns what rows say about the cluster. except are the agents for which the others will not wait.
+// NewSurvey returns what rows say about the cluster. except names the agents that the change will not wait for.
 func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Survey {
 	f := &Survey{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
-	known := surroundings{servers: map[string]bool{}, cas: map[string]string{}, now: now, clock: "the one here"}
+	known := clusterFacts{servers: map[string]bool{}, cas: map[string]string{}, now: now, clock: "the one here"}
 	if usual := usualTime(rows, now); !usual.Equal(now) {
 		known.now, known.clock = usual, "those of most agents"
 	}
@@ -49,7 +51,14 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 		}
 	}
 	for _, r := range rows {
-		if r.Node == "" && r.Datacenter == "" || slices.Contains(except, r.Node) && r.Node != "" {
+		if r.Node == "" && r.Datacenter == "" { // the row only says that it is unknown whether there are other datacenters
+			continue
+		}
+		if isLeftOut(&r, except) {
+			a := newAgent(&r)
+			if why, _ := obstacle(&r, known); why != "" && a.alive {
+				f.stuck = append(f.stuck, a)
+			}
 			continue
 		}
 		if r.Node != "" {
@@ -63,12 +72,54 @@ func NewSurvey(rows []wire.EncryptionRow, except []string, now time.Time) *Surve
 	return f
 }
 
+// AddAway corrects the obstacles for agents that are down or have left. It adds an obstacle for each lost server that has no row,
+// if the change to target would wait for it. It removes the obstacles of agents that will catch up when they are back.
+func (f *Survey) AddAway(away []wire.AwayAgent, except []string, target wire.SecureStep) {
+	type agentID struct{ node, datacenter string }
+	hasRow, followsLater := map[agentID]bool{}, map[agentID]bool{}
+	for i := range f.All {
+		hasRow[agentID{f.All[i].Node, f.All[i].Datacenter}] = true
+	}
+	reached := f.Lowest == target && f.Highest == target
+	for _, a := range away {
+		at, getsBack := agentID{a.Node, a.Datacenter}, a.CatchesUp || a.Adopts
+		followsLater[at] = getsBack && f.Highest <= target
+		if reached || hasRow[at] || followsLater[at] || slices.Contains(except, a.Node) {
+			continue
+		}
+		why, fix := downObstacle(a.Node)
+		f.Obstacles = append(f.Obstacles, Obstacle{a.Node, a.Datacenter, why, fix})
+	}
+	f.Obstacles = slices.DeleteFunc(f.Obstacles, func(o Obstacle) bool { return followsLater[agentID{o.Node, o.Datacenter}] })
+}
+
+// downObstacle returns the result of obstacle for an agent that is down.
+func downObstacle(node string) (why, fix string) {
+	remove := "lictor force-leave -prune " + wire.ShellArgument(node)
+	return "it is down", "Start it, remove it (" + remove + "), or leave it out: -except=" + wire.ShellWord(node)
+}
+
+// isLeftOut returns whether except names the agent, or its datacenter if that does not answer.
+func isLeftOut(r *wire.EncryptionRow, except []string) bool {
+	if r.Source == wire.EncryptionUnreachable && slices.Contains(except, r.Datacenter) {
+		return true
+	}
+	return r.Node != "" && slices.Contains(except, r.Node)
+}
+
+// NotKnownAt returns the names of the agents that have not just reported this step, including those named in -except. It returns ""
+// if there are none.
+func (f *Survey) NotKnownAt(step wire.SecureStep) string {
+	others := filter(newAgents(f.All), func(a *agent) bool { return !a.current || completedStep(a.EncryptionRow) != step })
+	return agentNames(others)
+}
+
 // stepOf returns the step that an agent has taken, by its postures.
 func stepOf(r *wire.EncryptionRow) wire.SecureStep {
 	return cmp.Or(wire.ParseSecureStep(newAgent(r).lowest().String()), wire.SecurePlain)
 }
 
-// completedStep is stepOf, except for an agent that still has to get a certificate that says what it is.
+// completedStep is like stepOf, but an agent whose certificate names no role counts as plain: it still needs a new certificate.
 func completedStep(r *wire.EncryptionRow) wire.SecureStep {
 	if namesNoRole(r) {
 		return wire.SecurePlain
@@ -76,8 +127,8 @@ func completedStep(r *wire.EncryptionRow) wire.SecureStep {
 	return stepOf(r)
 }
 
-// CommonStep returns the highest step that all members have completed, as they announce it in gossip. Agents of
-// another program do not count: nobody lowers the others because of them.
+// CommonStep returns the highest step that all members have completed, according to their gossip tags. Agents of another program do
+// not count, so that they never lower the cluster's step.
 func CommonStep(list []serf.Member) wire.SecureStep {
 	step := wire.SecureStrict
 	for _, r := range Announced(list) {
@@ -88,49 +139,77 @@ func CommonStep(list []serf.Member) wire.SecureStep {
 	return step
 }
 
+// ReportedStep is like CommonStep, for the rows of the live agents. A client agent that has not answered counts with its tag, which
+// may show too low a step. If such a tag has lowered the result, silent names that agent. Otherwise it is "".
+func ReportedStep(rows []wire.EncryptionRow) (step wire.SecureStep, silent string) {
+	step, certain := wire.SecureStrict, wire.SecureStrict // certain leaves out the tags of client agents
+	for i := range rows {
+		r := &rows[i]
+		if r.IsAway() || r.Source == wire.EncryptionFromNothing {
+			continue
+		}
+		completed := completedStep(r)
+		if r.Server || r.Report != nil {
+			certain = min(certain, completed)
+		}
+		if completed < step {
+			step, silent = completed, r.Node
+		}
+	}
+	if step == certain {
+		return step, ""
+	}
+	return step, silent
+}
+
 // namesNoRole reports whether the certificate of an agent says neither that it is a server nor that it is a
 // client, like those of a company's CA.
 func namesNoRole(r *wire.EncryptionRow) bool { return r.Certificate == tlsutil.RoleNone.String() }
 
-// surroundings is what obstacle has to know of the other agents.
-type surroundings struct {
+// clusterFacts has the facts about the cluster that obstacle needs.
+type clusterFacts struct {
 	servers map[string]bool   // addresses of all servers
 	cas     map[string]string // fingerprint of the CA that signs new certificates, by datacenter
 	now     time.Time
-	clock   string // whose clock says now
+	clock   string // names the source of now in messages
 }
 
 // trusted reports whether an agent accepts the certificates that the servers issue.
-func (s surroundings) trusted(r *wire.EncryptionRow) bool {
+func (s clusterFacts) trusted(r *wire.EncryptionRow) bool {
 	trusts := r.TrustsCA(s.cas[r.Datacenter])
 	return trusts != nil && *trusts
 }
 
 // obstacle says why the cluster would have to wait for an agent, or for a datacenter that could not be
-// asked, and what to do. It returns "" if it would not.
-func obstacle(r *wire.EncryptionRow, known surroundings) (why, fix string) {
-	name := wire.ShellArgument(r.Node)
+// asked, and what to do. It returns "" if the cluster would not have to wait.
+func obstacle(r *wire.EncryptionRow, known clusterFacts) (why, fix string) {
 	leaveOut := "or leave it out: -except=" + wire.ShellWord(r.Node)
+	hasManualCertificate := r.Certificate != "" && !r.CertIssued
+	needsClusterCA := stepOf(r) < wire.SecureStrict || namesNoRole(r)
 	switch {
 	case r.Source == wire.EncryptionUnreachable && r.Node == "":
 		return r.Note, "Connect it again, or the others wait before the first step that would cut it off"
 	case r.Source == wire.EncryptionUnreachable:
 		return "", "" // the row of the datacenter says it
 	case r.Status == "failed":
-		return "it is down", "Start it, remove it (lictor force-leave -prune " + name + "), " + leaveOut
+		return downObstacle(r.Node)
 	case r.Source == wire.EncryptionFromNothing:
 		return "it is an agent of another program or of an older version, which cannot be told what to do",
 			"Replace it by Lictor, " + leaveOut
 	case r.Report == nil:
 		return "it has not answered", "See its log, " + leaveOut
 	case !r.Report.Clock.IsZero() && tlsutil.DescribeClock(r.Report.Clock, known.now) != "":
-		return fmt.Sprintf("its clock is %s %s, so certificates would not stay valid there", tlsutil.DescribeClock(r.Report.Clock, known.now), known.clock),
+		offset := tlsutil.DescribeClock(r.Report.Clock, known.now)
+		return fmt.Sprintf("its clock is %s %s, so certificates would not stay valid there", offset, known.clock),
 			"Set the clock that is wrong, " + leaveOut
-	case r.Certificate != "" && !r.CertIssued && (stepOf(r) < wire.SecureStrict || namesNoRole(r)) && !known.trusted(r):
-		return "it has a certificate that was made by hand, and does not trust the CA of the cluster", "Let the servers use the same CA: lictor authority import CA.pem CA-key.pem. If you do not have its key, let the agents also trust the cluster's CA: lictor authority create"
+	case hasManualCertificate && needsClusterCA && !known.trusted(r):
+		return "it has a certificate that was made by hand, and does not trust the CA of the cluster",
+			"Let the servers use the same CA: lictor authority import CA.pem CA-key.pem. " +
+				"If you do not have its key, let the agents also trust the cluster's CA: lictor authority create"
 	}
 	for _, t := range r.Report.Troubles {
-		if t.Traffic == "rpc" && !t.Accepted && known.servers[t.Peer] && t.Last != nil && t.Last.AgoSeconds < 60 {
+		isCallToServer := t.Traffic == "rpc" && !t.Accepted && known.servers[t.Peer]
+		if isCallToServer && t.Last != nil && t.Last.AgoSeconds < 60 {
 			return fmt.Sprintf("it cannot call the server at %s: %s", t.Peer, t.Reason), "Let it reach port 8300 of all servers"
 		}
 	}

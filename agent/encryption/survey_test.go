@@ -63,3 +63,16 @@ func TestSurveyWithWrongClockHere(t *testing.T) {
 		t.Errorf("%+v", found.Obstacles)
 	}
 }
+
+// A datacenter that cannot be asked is one obstacle, however many servers it has.
+func TestSurveyWithUnreachableDatacenter(t *testing.T) {
+	rows := []wire.EncryptionRow{
+		surveyed("s1", true, "plain", "plain"),
+		{Datacenter: "dc2", Source: wire.EncryptionUnreachable, Note: "no path"},
+		{Datacenter: "dc2", Source: wire.EncryptionUnreachable, Note: "no path", Node: "s2", Server: true},
+	}
+	found := NewSurvey(rows, nil, time.Unix(1000, 0)).Obstacles
+	if len(found) != 1 || found[0].Datacenter != "dc2" || found[0].Node != "" || found[0].Why != "no path" {
+		t.Errorf("%+v", found)
+	}
+}

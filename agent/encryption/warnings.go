@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -16,20 +16,25 @@ import (
 const clockOff = 2 * time.Minute
 
 // warnings returns problems that are not damage. clock is the usualTime.
-func warnings(agents []*agent, damage []wire.EncryptionFinding, now, clock time.Time) (out []wire.EncryptionFinding) {
+func warnings(agents []*agent, now, clock time.Time) (out []wire.EncryptionFinding) {
 	for _, a := range agents {
-		out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
-		if a.rpc > tlsutil.Ready && !a.VerifyServerHostname {
-			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), so somebody with a client's certificate can pretend to be a server"))
+		if !a.TagMayLag {
+			out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
+		}
+		if a.skipsHostname() {
+			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), "+
+				"so somebody with a client's certificate can pretend to be a server"))
 		}
 		if !a.alive && a.Node != "" && !a.strict() {
 			switch {
-			case a.Gossip == "":
+			case a.Gossip == "", a.mayBeFurther():
 				out = append(out, a.finding("it is down, and its encryption is unknown: force-leave it if it does not come back"))
-			case a.broken(damage):
-				out = append(out, a.finding("other agents see it as down, but it may be running: repair what is broken, and force-leave it only if it does not come back then"))
+			case a.broken:
+				out = append(out, a.finding("other agents see it as down, but it may be running: repair what is broken, "+
+					"and force-leave it only if it does not come back then"))
 			default:
-				out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: force-leave it if it does not come back", a.Gossip, cmp.Or(a.RPC, "unknown")))
+				out = append(out, a.finding("it is down, and last reported gossip %s, RPC %s: force-leave it if it does not come back",
+					a.Gossip, cmp.Or(a.RPC, "unknown")))
 			}
 		}
 		if a.PlainAPI {
@@ -37,13 +42,15 @@ func warnings(agents []*agent, damage []wire.EncryptionFinding, now, clock time.
 			if a.Report != nil && len(plainAPI(a.Report)) > 0 {
 				at = "on " + strings.Join(plainAPI(a.Report), ", ")
 			}
-			out = append(out, a.finding("it serves the API in plaintext %s: set addresses.http (or client_addr) to 127.0.0.1, or ports.http = -1 with ports.https", at))
+			out = append(out, a.finding("it serves the API in plaintext %s: set addresses.http (or client_addr) to 127.0.0.1, "+
+				"or ports.http = -1 with ports.https, or run lictor secure %s", at, CloseHTTP))
 		}
 		if a.Report == nil {
 			continue
 		}
 		if off := a.Report.Clock.Sub(clock); !a.Report.Clock.IsZero() && off.Abs() > clockOff {
-			out = append(out, a.finding("its clock is %s off, so it may accept expired certificates, or refuse valid ones", off.Abs().Round(time.Second)))
+			out = append(out, a.finding("its clock is %s off, so it may accept expired certificates, or refuse valid ones",
+				off.Abs().Round(time.Second)))
 		}
 		for _, c := range a.Report.Certificates {
 			if what := otherCertificates[c.Kind]; what != "" {
@@ -55,9 +62,12 @@ func warnings(agents []*agent, damage []wire.EncryptionFinding, now, clock time.
 }
 
 // otherCertificates describes the kinds of certificates in a report, besides the agent's certificate for RPC.
-var otherCertificates = map[string]string{"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown"}
+var otherCertificates = map[string]string{
+	"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown",
+}
 
-// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. end is zero if there is none.
+// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. end is its expiry, or zero if
+// there is no certificate. issued means that the agent renews the certificate itself.
 func (a *agent) expiry(what string, end time.Time, issued bool, now time.Time) []wire.EncryptionFinding {
 	switch {
 	case end.IsZero():
@@ -69,8 +79,8 @@ func (a *agent) expiry(what string, end time.Time, issued bool, now time.Time) [
 	return nil
 }
 
-// usualTime returns the time by the clocks of most agents. It returns now unless most of them agree on another
-// time: then the clock of this machine is wrong.
+// usualTime returns the time according to most agents. That is now, unless a majority of at least three reporting agents agrees on
+// another time: then the clock of this machine is wrong.
 func usualTime(rows []wire.EncryptionRow, now time.Time) time.Time {
 	var offs []time.Duration
 	for i := range rows {

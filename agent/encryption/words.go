@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -31,7 +31,7 @@ type Span struct {
 	Mood Mood
 }
 
-// Line is a line of text. A line without spans is empty. Each Indent belongs to the line above with a lower one.
+// Line is a line of text. A line without spans is empty. An indented line belongs to the nearest line above it with a lower Indent.
 type Line struct {
 	Indent int
 	Spans  []Span
@@ -44,8 +44,10 @@ func Words(s *wire.EncryptionStatus, program string) []Line {
 	w.areas(s.Rows)
 	w.lines = append(w.lines, Progress(s.Secure, program)...)
 	w.verdict(&s.Verdict, s.Rows)
+	w.conclusion(s)
 	if up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive }); len(up) == 1 {
-		w.say(0, "This covers only "+up[0].Node+", which sees no other live agent. If there should be others, "+program+" members shows why they are missing.")
+		w.say(0, "This covers only "+up[0].Node+", which sees no other live agent. If there should be others, "+
+			program+" members shows why they are missing.")
 	}
 	return w.lines
 }
@@ -73,10 +75,16 @@ func (w *words) add(indent int, spans ...Span) { w.lines = append(w.lines, Line{
 // areas says for each network area which servers encrypt its gossip.
 func (w *words) areas(rows []wire.EncryptionRow) {
 	type side struct{ local, peer string }
+	// plain has an entry for each side of an area, with the servers that send plaintext there. withoutTLS marks the sides on which
+	// such a server has no certificate, so that the area cannot be switched to TLS yet.
 	plain, withoutTLS := map[side][]string{}, map[side]bool{}
+	unknown := map[string][]label{} // servers without a report, by datacenter
 	for i := range rows {
 		r := &rows[i]
 		if r.Report == nil {
+			if r.Server {
+				unknown[r.Datacenter] = append(unknown[r.Datacenter], label(r.Node))
+			}
 			continue
 		}
 		for _, a := range r.Report.Areas {
@@ -85,20 +93,26 @@ func (w *words) areas(rows []wire.EncryptionRow) {
 				plain[at] = append(plain[at], r.Node)
 				withoutTLS[at] = withoutTLS[at] || r.RPC == tlsutil.Plain.String()
 			} else if _, known := plain[at]; !known {
-				plain[at] = nil
+				plain[at] = nil // the side is listed, even if no server sends plaintext
 			}
 		}
 	}
-	for _, s := range slices.SortedFunc(maps.Keys(plain), func(a, b side) int { return cmp.Or(strings.Compare(a.local, b.local), strings.Compare(a.peer, b.peer)) }) {
+	byNames := func(a, b side) int { return cmp.Or(strings.Compare(a.local, b.local), strings.Compare(a.peer, b.peer)) }
+	for _, s := range slices.SortedFunc(maps.Keys(plain), byNames) {
 		head := Span{Text: fmt.Sprintf("Network area from %s to %s: ", s.local, s.peer)}
 		names := plain[s]
+		if len(names) == 0 && len(unknown[s.local]) > 0 {
+			w.add(0, head, Span{"unknown for " + agentNames(unknown[s.local]) + ", TLS from the other servers", Fair})
+			continue
+		}
 		if len(names) == 0 {
 			w.add(0, head, Span{"TLS", Good})
 			continue
 		}
 		rest := " from " + strings.Join(names, ", ") + "."
 		if !withoutTLS[s] {
-			rest += fmt.Sprintf(" To encrypt it: %s operator area update -peer-datacenter=%s -use-tls=true -datacenter=%s", w.program, wire.ShellWord(s.peer), wire.ShellWord(s.local))
+			rest += fmt.Sprintf(" To encrypt it: %s operator area update -peer-datacenter=%s -use-tls=true -datacenter=%s",
+				w.program, wire.ShellWord(s.peer), wire.ShellWord(s.local))
 		}
 		w.add(0, head, Span{"plaintext gossip", Fair}, Span{Text: rest})
 	}
@@ -121,13 +135,20 @@ func (w *words) progress(s *wire.SecureSummary) {
 	if len(s.Waiting) > 0 {
 		w.add(1, Span{"It waits for:", Fair})
 	}
+	var waiting []wire.EncryptionFinding
 	for _, wait := range s.Waiting {
-		w.say(2, FindingText(wire.EncryptionFinding{Node: wait.Node, Datacenter: wait.Datacenter, Why: wait.Why}))
+		waiting = append(waiting, wire.EncryptionFinding{Node: wait.Node, Datacenter: wait.Datacenter, Why: wait.Why})
 	}
-	for _, o := range s.Outdated {
+	for _, f := range bounded(waiting) {
+		w.say(2, FindingText(f))
+	}
+	for _, o := range s.Outdated[:min(len(s.Outdated), maxFindings)] {
 		for _, line := range o.Lines {
 			w.say(1, o.Node+" has an old setting, which has no effect. "+line)
 		}
+	}
+	if more := len(s.Outdated) - maxFindings; more > 0 {
+		w.say(1, "There are old settings on "+plural.Count(more, "more agent")+". The flag -json lists all.")
 	}
 }
 
@@ -137,10 +158,13 @@ func serversReported(rows []wire.EncryptionRow) bool {
 	some := false
 	for i := range rows {
 		r := &rows[i]
-		if r.Source == wire.EncryptionUnreachable || r.Server && r.Status != "failed" && r.Report == nil {
+		isSilentServer := r.Server && r.Status != "failed" && r.Report == nil
+		if r.Source == wire.EncryptionUnreachable || isSilentServer {
 			return false
 		}
-		some = some || r.Server && r.Report != nil
+		if r.Server && r.Report != nil {
+			some = true
+		}
 	}
 	return some
 }
@@ -170,19 +194,48 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	}
 	list("Broken now, because a step was taken too early, or because of a wrong key or certificate:", Bad, v.Damage)
 	list("Warnings:", Fair, v.Warnings)
+}
+
+// conclusion says whether the cluster is strict, and what that does not cover.
+func (w *words) conclusion(s *wire.EncryptionStatus) {
+	c, agents := Conclude(s), newAgents(s.Rows)
 	w.add(0)
-	if v.Strict {
-		w.add(0, Span{"Everything is strict.", Good})
+	if !s.Verdict.Strict {
+		for _, limit := range portLimits(agents) {
+			w.add(0, Span{limit, Fair})
+		}
+		w.notStrict(&s.Verdict, agents)
 		return
 	}
+	w.say(0, c.Headline)
+	switch {
+	case slices.ContainsFunc(agents, (*agent).downWithKnownSettings):
+		w.add(0, Span{"Everything is strict between agents that are alive.", Good})
+	case len(c.Limits) > 0:
+		w.add(0, Span{"Everything is strict between agents.", Good})
+	default:
+		w.add(0, Span{"Everything is strict.", Good})
+	}
+	for _, limit := range c.Limits {
+		w.add(0, Span{limit, Fair})
+	}
+}
+
+// notStrict names the agents because of which the cluster is not strict, or not known to be.
+func (w *words) notStrict(v *wire.EncryptionVerdict, agents []*agent) {
 	if len(v.Silent) > 0 {
 		w.add(0, Span{"No answer from " + FindingNames(v.Silent) + ".", Bad}, Span{Text: " It is unknown whether everything is strict."})
 	}
 	if v.Weakest == "" {
 		return
 	}
-	w.say(0, "Not everything is strict. The lowest step is "+v.Weakest+".")
-	if len(w.secure) == 0 && slices.ContainsFunc(v.Ladders, func(l wire.EncryptionLadder) bool { return l.Step == tlsutil.Plain.String() }) {
+	lead := "It is unknown whether everything is strict."
+	if len(v.Damage) > 0 || slices.ContainsFunc(agents, (*agent).knownNotStrict) {
+		lead = "Not everything is strict."
+	}
+	w.say(0, lead+" The lowest step is "+v.Weakest+".")
+	isPlain := func(l wire.EncryptionLadder) bool { return l.Step == tlsutil.Plain.String() }
+	if len(w.secure) == 0 && slices.ContainsFunc(v.Ladders, isPlain) {
 		w.say(0, "To take all steps with one command: "+w.program+" secure")
 	}
 }
@@ -208,10 +261,11 @@ func (w *words) fips(rows []wire.EncryptionRow) {
 // FindingNames lists the agents that findings are about, each once. It shortens long lists.
 func FindingNames(list []wire.EncryptionFinding) string {
 	var names []string
+	listed := map[string]bool{}
 	for _, f := range list {
 		// The last finding may only say how many more there are.
-		if name := cmp.Or(f.Node, f.Datacenter, f.Why); !slices.Contains(names, name) {
-			names = append(names, name)
+		if name := cmp.Or(f.Node, f.Datacenter, f.Why); !listed[name] {
+			names, listed[name] = append(names, name), true
 		}
 	}
 	if more := len(names) - maxNames; more > 0 {
@@ -231,12 +285,14 @@ func waitsForLAN(v *wire.EncryptionVerdict, l *wire.EncryptionLadder) bool {
 	}
 	next := tlsutil.ParsePosture(l.Next)
 	return slices.ContainsFunc(v.Ladders, func(o wire.EncryptionLadder) bool {
-		return o.Pool == "LAN" && tlsutil.ParsePosture(o.Step) < next && (o.Next != l.Next || !o.Safe)
+		canTakeSameStep := o.Next == l.Next && o.Safe
+		return o.Pool == "LAN" && tlsutil.ParsePosture(o.Step) < next && !canTakeSameStep
 	})
 }
 
-// ladder says where one ladder stands. See waitsForLAN for waits.
-func (w *words) ladder(l *wire.EncryptionLadder, waits bool) {
+// ladder says where one ladder stands, what its next step is, and whether that step is safe. mustWaitForLAN is the result of
+// waitsForLAN.
+func (w *words) ladder(l *wire.EncryptionLadder, mustWaitForLAN bool) {
 	name := "RPC"
 	if l.Traffic == "gossip" {
 		name = strings.TrimSpace("Gossip " + l.Pool + " " + l.Datacenter)
@@ -244,6 +300,8 @@ func (w *words) ladder(l *wire.EncryptionLadder, waits bool) {
 	switch {
 	case l.Step == "":
 		w.add(0, Span{name + ": unknown.", Bad})
+	case l.Next == "" && len(l.Blocks) == 0 && l.Unknown > 0:
+		w.add(0, Span{fmt.Sprintf("%s: strict, except for %s that did not report.", name, plural.Count(l.Unknown, "agent")), Fair})
 	case l.Next == "" && len(l.Blocks) == 0:
 		w.add(0, Span{name + ": strict.", Good})
 	case l.Next == "":
@@ -252,24 +310,28 @@ func (w *words) ladder(l *wire.EncryptionLadder, waits bool) {
 		how := "every known live agent is at least "
 		if l.Step == tlsutil.Plain.String() {
 			how = "some agents are still "
-			if l.AtNext == 0 {
+			if l.AtNext == 0 && l.Unknown == 0 {
 				how = "all agents are "
 			}
 		}
 		safe := Span{"It is NOT safe yet:", Bad}
 		switch wait := plaintextEnds(l.Blocks); {
-		case w.isSecuring(): // it looks for itself whether that is safe
+		case w.isSecuring(): // lictor secure checks by itself whether the step is safe
 			safe = Span{}
 		case wait > 0:
 			safe = Span{fmt.Sprintf("It is safe in %d s, if no more plaintext comes until then:", wait), Fair}
-		case waits:
+		case mustWaitForLAN:
 			safe = Span{"Wait for the LAN pool first: the same settings apply to it.", Fair}
 		case l.Safe && l.SafeTo != l.Next:
 			safe = Span{"It is safe, and so is going directly to " + l.SafeTo + ".", Good}
 		case l.Safe:
 			safe = Span{"It is safe.", Good}
 		}
-		w.say(0, name+": "+how+l.Step+".")
+		state := name + ": " + how + l.Step + "."
+		if l.Unknown > 0 {
+			state += " " + plural.Count(l.Unknown, "agent") + " did not report."
+		}
+		w.say(0, state)
 		next := Span{Text: fmt.Sprintf("The next step is %q: %s. %s done that.", l.Next, w.howToTake(l), agentsHave(l.AtNext, l.Agents))}
 		if safe.Text == "" {
 			w.add(1, next)
@@ -307,7 +369,7 @@ func (w *words) howToTake(l *wire.EncryptionLadder) string {
 	return "run " + w.program + " secure"
 }
 
-// isSecuring reports whether "lictor secure" is on its way in a datacenter.
+// isSecuring reports whether "lictor secure" is in progress in any datacenter.
 func (w *words) isSecuring() bool {
 	return slices.ContainsFunc(w.secure, func(s wire.SecureSummary) bool { return !s.Done })
 }
@@ -323,9 +385,37 @@ func FindingText(f wire.EncryptionFinding) string {
 	return f.Why // about other datacenters, or how many findings were left out
 }
 
-// Lowest returns the lowest step that an agent has reached, for gossip and RPC.
-func Lowest(r *wire.EncryptionRow) tlsutil.Posture {
-	return min(tlsutil.ParsePosture(r.Gossip), newAgent(r).rpc)
+// Lowest returns the lowest step that an agent has reported or last announced, for RPC and the gossip of each pool.
+func Lowest(r *wire.EncryptionRow) tlsutil.Posture { return newAgent(r).lowest() }
+
+// Certain returns the row without the fields that may be wrong because its tag lags. A strict posture stays, because an agent
+// encrypts at least as well as its tag says.
+func Certain(r wire.EncryptionRow) wire.EncryptionRow {
+	if !r.TagMayLag {
+		return r
+	}
+	if tlsutil.ParsePosture(r.Gossip) < tlsutil.Strict {
+		r.Gossip = ""
+	}
+	if newAgent(&r).rpc < tlsutil.Strict {
+		r.RPC = ""
+	}
+	r.Key, r.CertNotAfter = "", time.Time{}
+	return r
+}
+
+// KnownNotStrict returns whether an agent has reported or last announced a setting that is not strict.
+func KnownNotStrict(r *wire.EncryptionRow) bool { return newAgent(r).knownNotStrict() }
+
+// AgentMood returns how well an agent encrypts. It is Good only for an agent that has just reported strict settings.
+func AgentMood(r *wire.EncryptionRow) Mood {
+	switch a := newAgent(r); {
+	case a.current && a.strict():
+		return Good
+	case a.lowest() <= tlsutil.Plain, a.mayBeFurther():
+		return Bad
+	}
+	return Fair
 }
 
 // PlaintextSeen returns when an agent last accepted plaintext, and from which address, or "".

@@ -23,13 +23,13 @@ func (a *API) aclTable() []route {
 	policies, roles, methods, rules := policyObjects(a), roleObjects(a), authMethodObjects(a), bindingRuleObjects(a)
 	rows := []route{
 		{agentTokenPath, put, anyone, agentRights, named("the kind of token", a.agentToken)},
-		{"/v1/acl/bootstrap", put, anyone, free, a.aclBootstrap},
-		{"/v1/acl/login", post, anyone, free, a.aclLogin},
+		{"/v1/acl/bootstrap", put, anyone, noRightNeeded, a.aclBootstrap},
+		{"/v1/acl/login", post, anyone, noRightNeeded, a.aclLogin},
 		{"/v1/acl/login/renew", post, anyone, byServers, a.aclRenewLogin},
-		{"/v1/acl/oidc/auth-url", post, anyone, free, a.aclAuthURL},
-		{"/v1/acl/oidc/callback", post, anyone, free, a.aclCallback},
+		{"/v1/acl/oidc/auth-url", post, anyone, noRightNeeded, a.aclAuthURL},
+		{"/v1/acl/oidc/callback", post, anyone, noRightNeeded, a.aclCallback},
 		{"/v1/acl/logout", post, anyone, byServers, a.aclLogout},
-		{"/v1/acl/replication", get, anyone, free, a.aclReplication},
+		{"/v1/acl/replication", get, anyone, noRightNeeded, a.aclReplication},
 		{"/v1/acl/report", get, anyone, byServers, a.aclReport},
 		{"/v1/acl/permitted", get, anyone, byServers, a.aclPermitted},
 		{"/v1/internal/acl/authorize", post, anyone, byServers, a.aclAuthorize},
@@ -61,8 +61,8 @@ func (a *API) aclTable() []route {
 	return rows
 }
 
-// withAccessControl returns a handler that calls h if access control is on. Otherwise it says
-// that it is off, to clients that check.
+// withAccessControl returns a handler that calls h if access control is on. Otherwise it answers with wire.ErrACLDisabled, which
+// clients check for.
 func (a *API) withAccessControl(h handler) handler {
 	return func(w http.ResponseWriter, r *request) error {
 		if !a.cfg.Backend.AccessControl().Enabled {
@@ -77,14 +77,15 @@ func (a *API) withAccessControl(h handler) handler {
 type objects[T any] struct {
 	api   *API
 	rpc   objectMethods
-	name  string // of the kind, for texts, such as "auth method"
-	thing string // the same in texts about the body, such as "AuthMethod"
+	name  string // the name of the kind in error texts, such as "auth method"
+	thing string // the name of the kind in errors about the body, such as "AuthMethod"
 
-	id func(*T) *string // for an auth method, this is the name
-	// errCreateID is the error for a new object whose ID the client has chosen. "" means that
-	// clients choose the ID, and that such a request may replace an object.
+	// id returns a pointer to the ID of an object. The ID of an auth method is its name.
+	id func(*T) *string
+	// errCreateID is the error for a new object whose ID the client has chosen. "" means that clients choose the ID, and that a
+	// create request may replace an object.
 	errCreateID string
-	// shown and listed return what an answer has about an object, alone and in a list.
+	// shown and listed convert an object for an answer: shown for a single object, listed for an entry of a list.
 	shown, listed func(*T) any
 }
 
@@ -108,10 +109,11 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 	if *o.id(object) != "" && o.errCreateID != "" {
 		return failure(http.StatusBadRequest, "%s", o.errCreateID)
 	}
-	return o.set(w, r, object, o.errCreateID != "")
+	mustBeNew := o.errCreateID != ""
+	return o.set(w, r, object, mustBeNew)
 }
 
-// set sends an object to the servers, and answers with it as they have stored it.
+// set sends an object to the servers, and answers with the stored object. create is true if the object must be a new one.
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bool) error {
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: create, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)
@@ -124,7 +126,7 @@ func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, create bo
 	return o.api.writeJSON(w, r, o.shown(stored))
 }
 
-// one handles the object whose ID is in the path.
+// one reads, deletes or updates the object whose ID is in the path.
 func (o *objects[T]) one(w http.ResponseWriter, r *request) error {
 	id := r.name()
 	switch r.Method {

@@ -8,14 +8,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Servers of an older Consul skip the fields of a request that they do not know, and say nothing. This agent cannot tell
-// beforehand, because a server of another datacenter may answer. So it looks at the answer.
+// Servers of an older Consul silently drop the fields of a request that they do not know. This agent cannot tell beforehand,
+// because a server of another datacenter may answer. So it compares the stored object with the request.
 
-// checkStored returns an error if the servers have stored an object without fields of the request. It deletes such an object if
-// it is new.
+// checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,
+// checkStored also deletes it.
 func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored *T) error {
-	has := wire.NewerFeatures(stored)
-	dropped := slices.DeleteFunc(wire.NewerFeatures(&req.Object), func(f wire.NewerFeature) bool { return slices.Contains(has, f) })
+	kept := wire.NewerFeatures(stored)
+	dropped := slices.DeleteFunc(wire.NewerFeatures(&req.Object), func(f wire.NewerFeature) bool { return slices.Contains(kept, f) })
 	if len(dropped) == 0 {
 		return nil
 	}
@@ -25,16 +25,20 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 	if req.Create && o.api.callServers(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing is stored"
 	}
-	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not know these fields: %s; %s. Leave them out, or upgrade the servers",
+	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not know these fields: %s; %s. "+
+		"Leave them out, or upgrade the servers",
 		strings.Join(convert(dropped, func(f wire.NewerFeature) string { return f.Name }), ", "), result)
 }
 
-// forService reports whether a token is one for a service. Older servers do not select tokens by that.
+// forService reports whether a token belongs to a service. Older servers ignore ?servicename in a list of tokens, so this agent applies
+// that filter too.
 func forService(t *wire.ACLToken, name string) bool {
-	return slices.ContainsFunc(t.ServiceIdentities, func(s *wire.ACLServiceIdentity) bool { return s != nil && wire.SameName(s.ServiceName, name) }) ||
-		slices.ContainsFunc(t.TemplatedPolicies, func(p *wire.ACLTemplatedPolicy) bool {
-			return p != nil && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, name)
-		})
+	isIdentity := func(s *wire.ACLServiceIdentity) bool { return s != nil && wire.SameName(s.ServiceName, name) }
+	isTemplate := func(p *wire.ACLTemplatedPolicy) bool {
+		return p != nil && p.TemplateVariables != nil && wire.SameName(p.TemplateVariables.Name, name)
+	}
+	return slices.ContainsFunc(t.ServiceIdentities, isIdentity) || slices.ContainsFunc(t.TemplatedPolicies, isTemplate)
 }
 
-var errNotExpanded = failure(http.StatusBadRequest, "The servers run a release of Consul that cannot expand tokens. Leave out ?expanded, or upgrade the servers")
+var errNotExpanded = failure(http.StatusBadRequest,
+	"The servers run a release of Consul that cannot expand tokens. Leave out ?expanded, or upgrade the servers")

@@ -6,7 +6,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// aclLogin gives the holder of somebody else's credential a token.
+// aclLogin exchanges a credential of a third party for a token.
 func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 	var body struct {
 		AuthMethod, BearerToken string
@@ -28,7 +28,7 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 	return a.confirm(w, r, wire.MethodACLLogout, req, nil)
 }
 
-// aclRenewLogin gives the token of the request more time, if a login has made it.
+// aclRenewLogin extends the token of the request, if a login has created it.
 func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 	var body struct{ BearerToken string }
 	if err := readRequest(w, r, &body); err != nil {
@@ -50,7 +50,9 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 	if err := readRequest(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.ACLOIDCAuthURLRequest{AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc()}
+	req := &wire.ACLOIDCAuthURLRequest{
+		AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc(),
+	}
 	var login struct{ AuthURL string }
 	if err := a.callServers(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
 		return err
@@ -66,10 +68,12 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 	if err := readRequest(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.ACLOIDCCallbackRequest{AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc()}
+	req := &wire.ACLOIDCCallbackRequest{
+		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc(),
+	}
 	return a.relay(w, r, wire.MethodACLOIDCCallback, req, &wire.ACLToken{})
 }
 
-// errNoTokenSent is the answer if a request must have a token of its own. The agent's token for
-// requests without one belongs to everybody who uses this agent.
+// errNoTokenSent is the answer if the client must send a token itself. The agent's default token does not count, because it
+// belongs to everybody who uses this agent.
 var errNoTokenSent = failure(http.StatusUnauthorized, "Supplied token does not exist")

@@ -19,7 +19,8 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 		shown:       same[wire.ACLPolicy],
 		listed: func(p *wire.ACLPolicy) any {
 			return api.ACLPolicyListEntry{
-				ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash, CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
+				ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash,
+				CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
 			}
 		},
 	}
@@ -38,7 +39,9 @@ func roleObjects(a *API) *objects[wire.ACLRole] {
 func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
 	return &objects[wire.ACLBindingRule]{
 		api: a, name: "binding rule", thing: "BindingRule",
-		rpc:         objectMethods{wire.MethodACLBindingRuleList, wire.MethodACLBindingRuleRead, wire.MethodACLBindingRuleSet, wire.MethodACLBindingRuleDelete},
+		rpc: objectMethods{
+			wire.MethodACLBindingRuleList, wire.MethodACLBindingRuleRead, wire.MethodACLBindingRuleSet, wire.MethodACLBindingRuleDelete,
+		},
 		id:          func(r *wire.ACLBindingRule) *string { return &r.ID },
 		errCreateID: otherID("BindingRule"),
 		shown:       same[wire.ACLBindingRule], listed: same[wire.ACLBindingRule],
@@ -57,7 +60,10 @@ type authMethodSummary struct {
 }
 
 func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
-	s := authMethodSummary{Name: m.Name, Type: m.Type, DisplayName: m.DisplayName, Description: m.Description, TokenLocality: m.TokenLocality, TokenNameFormat: m.TokenNameFormat}
+	s := authMethodSummary{
+		Name: m.Name, Type: m.Type, DisplayName: m.DisplayName, Description: m.Description,
+		TokenLocality: m.TokenLocality, TokenNameFormat: m.TokenNameFormat,
+	}
 	if m.MaxTokenTTL != 0 {
 		s.MaxTokenTTL = m.MaxTokenTTL.String()
 	}
@@ -67,8 +73,10 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 func authMethodObjects(a *API) *objects[wire.ACLAuthMethod] {
 	return &objects[wire.ACLAuthMethod]{
 		api: a, name: "auth method", thing: "AuthMethod",
-		rpc: objectMethods{wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete},
-		id:  func(m *wire.ACLAuthMethod) *string { return &m.Name },
+		rpc: objectMethods{
+			wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete,
+		},
+		id: func(m *wire.ACLAuthMethod) *string { return &m.Name },
 		shown: func(m *wire.ACLAuthMethod) any {
 			return struct {
 				authMethodSummary

@@ -51,8 +51,8 @@ func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
 }
 
-// aclAuthorize answers which of the listed things the token of the request permits, and by
-// which rule.
+// aclAuthorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
+// rule.
 func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLAuthorizeRequest{Datacenter: r.dc()}
 	if err := readRequest(w, r, &req.Requests); err != nil {
@@ -60,7 +60,7 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 	}
 	for i := range req.Requests {
 		q := &req.Requests[i]
-		q.Allow, q.Rule, q.Policy = false, "", ""
+		q.Allow, q.Rule, q.Policy = false, "", "" // these fields are the answer, which the client must not choose
 		resource, level := acl.ParseResource(q.Resource), acl.ParseLevel(q.Access)
 		switch {
 		case resource == 0:
@@ -79,19 +79,23 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 
 // aclPermitted answers which tokens may use an object, and by which rule.
 func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
-	req := wire.ACLPermittedRequest{Resource: r.q.get("resource"), Segment: r.q.get("segment"), Without: r.q.get("without"), Datacenter: r.dc()}
+	req := wire.ACLPermittedRequest{
+		Resource: r.q.get("resource"), Segment: r.q.get("segment"), Without: r.q.get("without"), Datacenter: r.dc(),
+	}
 	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
 		return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
-	there := req
+	toPrimary := req // a copy from before ask sets the options
 	reply, err := ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
 	permitted := reply.ACLPermitted
-	if reply.TokensIn != "" {
-		there.Datacenter, there.For, there.DefaultPolicy = reply.TokensIn, cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
-		if reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &there); err != nil {
+	if reply.TokensIn != "" { // the datacenter does not replicate tokens, so ask the primary
+		toPrimary.Datacenter, toPrimary.DefaultPolicy = reply.TokensIn, reply.DefaultPolicy
+		toPrimary.For = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)
+		reply, err = ask[wire.ACLPermittedReply](a, w, r, plain, wire.MethodACLPermitted, &toPrimary)
+		if err != nil {
 			return err
 		}
 	}
@@ -99,7 +103,7 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, permitted)
 }
 
-// aclReport answers what callers have done in report mode, and what they would be refused.
+// aclReport answers with the decisions that report mode has recorded.
 func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only")}
 	reply, err := ask[wire.ACLReportReply](a, w, r, plain, wire.MethodACLReport, req)
@@ -113,7 +117,7 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 	}{orEmpty(reply.Uses), reply.Dropped, orEmpty(reply.Missing)})
 }
 
-// aclReplication answers how a secondary datacenter copies tokens and policies.
+// aclReplication answers with the status of ACL replication.
 func (a *API) aclReplication(w http.ResponseWriter, r *request) error {
 	var status wire.ACLReplicationStatus
 	if err := a.callServers(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {

@@ -20,14 +20,15 @@ import (
 // tokenBody is a token from a client.
 type tokenBody struct {
 	wire.ACLToken
-	// These are in a token that the client has read before. They change nothing.
+	// A client may send back a token that it has read. The following fields of such a token are accepted, and change nothing.
 	wire.ACLTokenUse
 	ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
 func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLListRequest{
-		Datacenter: r.dc(), Policy: r.q.get("policy"), Role: r.q.get("role"), AuthMethod: r.q.get("authmethod"), ServiceName: r.q.get("servicename"),
+		Datacenter: r.dc(), Policy: r.q.get("policy"), Role: r.q.get("role"), AuthMethod: r.q.get("authmethod"),
+		ServiceName: r.q.get("servicename"),
 	}
 	filters := slices.DeleteFunc([]string{req.Policy, req.Role, req.AuthMethod, req.ServiceName}, func(f string) bool { return f == "" })
 	if len(filters) > 1 {
@@ -50,7 +51,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
 type usedToken struct {
 	*wire.ACLToken
 	wire.ACLTokenUse
-	Rules  string `json:",omitempty"` // of a legacy token
+	Rules  string `json:",omitempty"` // only a legacy token has rules of its own
 	Legacy bool   `json:",omitempty"`
 }
 
@@ -66,7 +67,8 @@ func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
 	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, true)
 }
 
-// tokenObjects writes tokens with the method set, and deletes them. Reading them differs from other objects.
+// tokenObjects returns the handlers that write tokens with the RPC method set, and that delete them. Tokens are read with handlers
+// of their own.
 func (a *API) tokenObjects(set string) *objects[wire.ACLToken] {
 	return &objects[wire.ACLToken]{
 		api: a, name: "token", rpc: objectMethods{set: set, delete: wire.MethodACLTokenDelete},
@@ -77,7 +79,7 @@ func (a *API) tokenObjects(set string) *objects[wire.ACLToken] {
 // tokenSelf is in the path instead of an accessor ID. It stands for the token of the request.
 const tokenSelf = "self"
 
-// aclToken handles the token in the path.
+// aclToken reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
 func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 	id := r.name()
 	switch r.Method {
@@ -91,7 +93,7 @@ func (a *API) aclToken(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	t := &body.ACLToken
-	if original, ok := strings.CutSuffix(id, "/clone"); ok { // only the description counts
+	if original, ok := strings.CutSuffix(id, "/clone"); ok { // a clone takes only its description from the body
 		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, &wire.ACLToken{AccessorID: original, Description: t.Description}, true)
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
@@ -113,6 +115,7 @@ type expandedToken struct {
 	usedToken
 }
 
+// aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is tokenSelf.
 func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.q.flag("expanded"), Datacenter: r.dc()}
 	if id == tokenSelf {
@@ -125,15 +128,15 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 		return err
 	case reply.Token == nil:
 		return statusError{http.StatusForbidden, "token does not exist: " + string(wire.ErrACLNotFound)}
-	case id == tokenSelf && r.slot != "":
-		// Everybody who reaches this agent may use its token, but only through this agent. The secret
-		// would also work elsewhere, and after the agent has another token.
+	case id == tokenSelf && r.slot != "": // the client has sent no token, so the request uses this agent's default token
+		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
+		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
 		public.SecretID = wire.HiddenToken
 		return a.writeJSON(w, r, withUse(&public, reply.Use))
 	case !req.Expanded:
 		return a.writeJSON(w, r, withUse(reply.Token, reply.Use))
-	case reply.ResolvedByAgent == "":
+	case reply.ResolvedByAgent == "": // the server does not know ?expanded, and has ignored it
 		return errNotExpanded
 	}
 	return a.writeJSON(w, r, expandedToken{
@@ -142,11 +145,11 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 	})
 }
 
-// aclBootstrap makes the first management token. The field ID is for clients that know tokens
-// only by their secret.
+// aclBootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
+// their secret.
 func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
-	// The agent itself sends the requests of health checks, which everybody may register.
-	byOperator := len(r.Header[checks.Mark]) == 0 && !a.otherSite(r.Request) && r.fromOperator()
+	// A health check does not count as an operator: the agent sends its requests, and anybody may register one.
+	byOperator := len(r.Header[checks.Mark]) == 0 && !a.isCrossSite(r.Request) && r.fromOperator()
 	var body struct {
 		BootstrapSecret string
 		Reset           bool
@@ -156,10 +159,11 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	}
 	req := &wire.ACLBootstrapRequest{Datacenter: r.dc(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
 	if req.Secret == "" {
-		// This agent chooses the secret, so that it can repeat the call if the answer is lost.
-		// Otherwise nobody would ever have the token.
+		// This agent chooses the secret, so that it can repeat the call if the answer is lost. Otherwise a lost answer would lose
+		// the token.
 		var err error
-		if req.Secret, err = uuid.GenerateUUID(); err != nil {
+		req.Secret, err = uuid.GenerateUUID()
+		if err != nil {
 			return err
 		}
 	}
@@ -184,8 +188,8 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 	if slot == "" {
 		return failure(http.StatusNotFound, "Token %.100q is unknown", name)
 	}
-	// Report mode refuses nothing. But the token may still be there when report mode ends, and as
-	// agent_recovery it would have rights then.
+	// The table of routes already requires agent:write, but report mode does not enforce that. So check it again here. A token that is
+	// set now may still be there when report mode ends, and in the slot agent_recovery it would have rights then.
 	c, err := a.caller(r)
 	if err != nil {
 		return err

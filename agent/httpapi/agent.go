@@ -69,7 +69,11 @@ func (a *API) agentLeave(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
-	return empty(w, a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), r.q.flag("wan")))
+	err := a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), r.q.flag("wan"))
+	if wire.RefusedByACLs(err) {
+		return rpcError(err)
+	}
+	return empty(w, err)
 }
 
 func (a *API) agentReload(w http.ResponseWriter, r *request) error {
@@ -92,7 +96,7 @@ func (a *API) agentMonitor(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// copyLog sends the lines of a stream until it or ctx ends. Lines that are there already go together.
+// copyLog sends the lines of a stream until the stream or ctx ends. It flushes only when no more lines are queued.
 func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	rc := http.NewResponseController(w)
 	for len(stream.C) > 0 || rc.Flush() == nil {
@@ -119,7 +123,9 @@ func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
 		if a.cfg.Prometheus == nil {
 			return failure(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
-		promhttp.HandlerFor(a.cfg.Prometheus, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: a.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})}).ServeHTTP(w, r.Request)
+		errorLog := a.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
+		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
+		promhttp.HandlerFor(a.cfg.Prometheus, options).ServeHTTP(w, r.Request)
 		return nil
 	}
 	summary, err := a.cfg.Metrics.DisplayMetrics(w, r.Request)

@@ -25,6 +25,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/logs"
@@ -398,7 +399,7 @@ func TestEventListBlocks(t *testing.T) {
 func TestConnectionCap(t *testing.T) {
 	_, addr := serve(t, Config{MaxConnsPerClient: 3}, false)
 	var open []net.Conn
-	for range 3 + operatorConns { // this process is an operator
+	for range 3 + listener.OperatorConns { // this process is an operator
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)

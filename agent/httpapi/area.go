@@ -67,17 +67,17 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	return a.writeAreas(w, r, list[i:i+1])
 }
 
-// areaApply creates an area, or updates now. An update keeps the fields that the body does not have.
-func (a *API) areaApply(w http.ResponseWriter, r *request, op string, now wire.Area) error {
-	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: now, WriteRequest: r.withToken()}
-	body := api.Area{RetryJoin: now.RetryJoin, UseTLS: now.UseTLS}
+// areaApply creates an area, or updates the area current. An update keeps the fields that the body does not have.
+func (a *API) areaApply(w http.ResponseWriter, r *request, op string, current wire.Area) error {
+	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: current, WriteRequest: r.withToken()}
+	body := api.Area{RetryJoin: current.RetryJoin, UseTLS: current.UseTLS}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	if body.ID != "" && body.ID != now.ID {
+	if body.ID != "" && body.ID != current.ID {
 		return failure(http.StatusBadRequest, "the ID in the body must be empty, or that of the network area")
 	}
-	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, now.PeerDatacenter)
+	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, current.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
 	if err := a.callServers(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {

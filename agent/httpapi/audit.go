@@ -4,124 +4,153 @@ import (
 	"cmp"
 	"net/http"
 	"slices"
-	"strings"
 
-	"lictor/agent/localrpc/peercred"
+	"lictor/agent/httpapi/listener"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
 )
 
-// This file tells the audit log about requests. logged.go decides what it may see of a URL.
+// This file writes requests to the audit log. redact.go decides which parts of a URL the log may contain.
 
-// statusHungUp is the status in the audit log if the client has left before the answer. nginx has the same.
-const statusHungUp = 499
-
-// beginAudit writes the first line of a request, unless that was done before the request was parked. If it
-// returns an error, the request must not run. In both cases, the caller must call w.endAudit.
+// beginAudit writes the first line of a request to the audit log. If the request was parked (listener/parked.go), that line exists
+// already, and beginAudit takes over its entry. If beginAudit returns an error, the request must not run. With or without an error, the
+// caller must call w.endAudit.
 func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
-	conn, plain := r.Context().Value(connKey{}).(*countedConn)
-	if plain && conn.audit.Load() != nil {
-		w.audit = conn.audit.Swap(nil)
-		return nil
+	conn, plain := listener.PlainConn(r)
+	if plain {
+		w.audit = conn.TakeAudit()
+		if w.audit != nil {
+			return nil
+		}
 	}
 	path := r.URL.Path
-	line := audit.Request{
-		Type: audit.HTTP, Operation: r.Method, Endpoint: a.publicPath(path),
-		RemoteAddr: r.RemoteAddr, UserAgent: r.UserAgent(), Host: r.Host,
-	}
+	line := audit.Request{Type: audit.HTTP, Operation: r.Method, RemoteAddr: r.RemoteAddr, UserAgent: r.UserAgent(), Host: r.Host}
+	line.Header = r.Header
+	line.Endpoint, line.Name = a.splitPath(path)
 	var c credential
-	if a.isPage(path) { // the requests of the page to this API have the details
+	if a.isPage(path) { // the page's own requests to this API are logged with the details
 		c = a.pageCredential(r)
 	} else {
-		sent := a.parse(w, r) // if that fails, the request is refused later
-		c, line.Params = sent.credential, auditedParams(path, sent.q)
+		sent := a.parse(w, r) // if the query or the token is invalid, run refuses the request later
+		c, line.Params = sent.credential, publicParams(sent.q)
+		line.NamesObject = namesObject(r.Method, line.Endpoint, sent.q)
 	}
 	line.Secret, line.AgentToken = c.secret, string(c.slot)
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		line.Certificate = r.TLS.VerifiedChains[0][0].Subject.CommonName
 	}
 	if plain && r.Method != http.MethodGet {
-		line.User = conn.user()
+		line.User = conn.User()
 	}
-	if w.audit, err = a.cfg.Audit.Begin(r.Context(), &line); err != nil {
+	w.audit, err = a.cfg.Audit.Begin(r.Context(), &line)
+	if err != nil {
 		return failure(http.StatusServiceUnavailable, "%s", err)
 	}
 	return nil
 }
 
-// endAudit writes the last line of a request that is not parked.
+// endAudit writes the last line of a request to the audit log. It does nothing if the request has just been parked, because the
+// connection has the entry then.
 func (w *timedWriter) endAudit(r *http.Request) {
 	status := cmp.Or(w.status, http.StatusOK)
-	if (w.status == 0 || w.status == http.StatusInternalServerError) && r.Context().Err() != nil && w.finishing.Err() == nil {
-		status = statusHungUp
+	unansweredOrFailed := w.status == 0 || w.status == http.StatusInternalServerError
+	clientHungUp := r.Context().Err() != nil && w.stopping.Err() == nil
+	if unansweredOrFailed && clientHungUp {
+		status = listener.StatusHungUp
 	}
 	w.audit.End(status)
 }
 
-// user returns who has opened the connection on this machine, or "" if that is not known.
-func (c *countedConn) user() string {
-	c.identify.Do(func() {
-		if u := peercred.Identify(c.Conn); u.Unknown == nil {
-			c.userName = u.Name
-		}
-	})
-	return c.userName
+// namesObject reports whether the status 200 proves that the name in a path is the name of an object. Most reads answer 200 for
+// any name.
+func namesObject(method, route string, q params) bool {
+	switch method {
+	case http.MethodPut, http.MethodPost, http.MethodDelete:
+		return true
+	}
+	return method == http.MethodGet && route == kvPath && !q.has("keys")
 }
 
-// auditedParams returns the parameters without what may be a secret. Of two with one name, it keeps the first.
-func auditedParams(path string, q params) (list []audit.Param) {
-	for _, p := range q {
-		p.value = hideStrayToken(p.value)
-		if !isPublicParam(path, p.name) {
-			p.value = wire.HiddenToken
-			if len(p.name) > 24 || strings.Trim(p.name, "abcdefghijklmnopqrstuvwxyz-_") != "" { // somebody has left out "token="
-				p.name = wire.HiddenToken
-			}
-		}
-		if !slices.ContainsFunc(list, func(have audit.Param) bool { return have.Name == p.name }) {
-			list = append(list, audit.Param{Name: p.name, Value: p.value})
+// auditCall adds to the audit entry those objects of an RPC call that the request's path does not name. succeeded says whether the call
+// has succeeded. Only then is it certain that the ID of a token is an accessor ID, and not a secret that was sent by mistake.
+func auditCall(r *request, args, reply any, succeeded bool) {
+	e := r.audit
+	datacenter := func(name string) { // the body may name another datacenter than the URL
+		if name != r.dc() {
+			e.Object("datacenter", name, "")
 		}
 	}
-	return list
-}
-
-// auditCall names the objects of a call to the servers that the path of its request does not name. done says
-// whether the call has succeeded. Only then is the ID of a token known to be no secret.
-func auditCall(e *audit.Entry, args, reply any, done bool) {
+	var created string // the ID of a session, a query or a network area
+	if id, ok := reply.(*string); ok && succeeded {
+		created = *id
+	}
 	switch req := args.(type) {
-	case *wire.TxnRequest:
-		for _, op := range req.Ops {
-			auditTxnOp(e, op)
-		}
 	case *wire.RegisterRequest:
+		datacenter(req.Datacenter)
 		e.Object("node", req.Node, "")
+		e.Object("node", req.ID, "") // the request renames the node with this ID
 		if req.Service != nil {
-			e.Object("service", cmp.Or(req.Service.ID, req.Service.Service), "")
+			e.Object("service", req.Service.IDOrName(), "")
 		}
 		for _, c := range append(slices.Clip(req.Checks), req.Check) {
 			if c != nil {
-				e.Object("check", cmp.Or(c.CheckID, c.Name), "")
+				e.Object("check", c.IDOrName(), "")
 			}
 		}
 	case *wire.DeregisterRequest:
+		datacenter(req.Datacenter)
 		e.Object("node", req.Node, "")
 		e.Object("service", req.ServiceID, "")
 		e.Object("check", req.CheckID, "")
+	case *wire.CoordinateUpdateRequest:
+		datacenter(req.Datacenter)
+		e.Object("node", req.Node, "")
+	case *wire.KVSRequest:
+		e.Object("session", req.DirEnt.Session, string(req.Op))
 	case *wire.PreparedQueryRequest:
 		e.Object("query", req.Query.Name, "")
-		if done && req.Op == wire.QueryDelete { // the ID permits nothing any more
-			e.Object("query", req.Query.ID, "")
+		id := cmp.Or(req.Query.ID, created)
+		if req.Op != wire.QueryDelete { // the ID of a query works like a secret until the query is deleted
+			id = wire.Redact(id)
 		}
+		e.Object("query", id, "")
+	case *wire.AreaRequest:
+		e.Object("area", req.Area.PeerDatacenter, "")
+		e.Object("area", created, "")
+	case *wire.AreaSpecificRequest:
+		for _, addr := range req.Addresses {
+			e.Object("address", addr, "")
+		}
+	case *wire.RaftRemovePeerRequest:
+		// The call also succeeds for an unknown address, so the text may be anything, even a secret.
+		e.Object("server", cmp.Or(req.ID, wire.Redact(clip(req.Address, maxLoggedValue))), "")
+	case *wire.TransferLeaderRequest:
+		e.Object("server", req.ID, "")
+	case *wire.SecureSetRequest:
+		if req.Target != wire.SecureUnknown {
+			e.Object("encryption", req.Target.String(), "")
+		}
+	case *wire.ACLSetRequest[wire.ACLToken]:
+		// The reply's token is added below. The request names another token if it made a clone, or if it was refused.
+		if stored, ok := reply.(*wire.ACLToken); ok && stored.AccessorID != req.Object.AccessorID {
+			e.Object("token", req.Object.AccessorID, "")
+		}
+	case *wire.ACLSetRequest[wire.ACLPolicy]:
+		e.Object("policy", req.Object.Name, "")
+	case *wire.ACLSetRequest[wire.ACLRole]:
+		e.Object("role", req.Object.Name, "")
+	case *wire.ACLSetRequest[wire.ACLAuthMethod]:
+		e.Object("auth-method", req.Object.Name, "")
+	case *wire.ACLSetRequest[wire.ACLBindingRule]:
+		e.Object("auth-method", req.Object.AuthMethod, "")
 	case *wire.RevokeJoinTokenRequest:
-		if done {
+		if succeeded {
 			e.Object("join-token", req.ID, "")
 		}
 	case *wire.SessionRequest:
-		if id, ok := reply.(*string); ok && done {
-			e.Object("session", *id, "")
-		}
+		e.Object("session", created, "")
 	case *wire.ACLDeleteRequest[wire.ACLToken]:
-		if done && req.ID != req.Token {
+		if succeeded && req.ID != req.Token {
 			e.Object("token", req.ID, "")
 		}
 	}
@@ -131,28 +160,30 @@ func auditCall(e *audit.Entry, args, reply any, done bool) {
 	case *wire.ACLToken:
 		e.Object("token", stored.AccessorID, "")
 	case *wire.ACLPolicy:
-		e.Object("policy", stored.Name, "")
-		e.Object("policy", stored.ID, "") // the path of its deletion has nothing else
+		e.Object("policy", stored.ID, "") // a later deletion names only this ID
 	case *wire.ACLRole:
-		e.Object("role", stored.Name, "")
 		e.Object("role", stored.ID, "")
-	case *wire.ACLAuthMethod:
-		e.Object("auth-method", stored.Name, "")
 	case *wire.ACLBindingRule:
 		e.Object("binding-rule", stored.ID, "")
 	}
 }
 
+// auditTxnOp adds the object of an operation to the audit entry, under each name by which the servers may look it up.
 func auditTxnOp(e *audit.Entry, op *wire.TxnOp) {
 	switch {
 	case op.KV != nil:
-		e.Object("key", cmp.Or(op.KV.DirEnt.Key, "/"), string(op.KV.Verb)) // a tree without a name has all keys
+		key := cmp.Or(op.KV.DirEnt.Key, "/") // the empty prefix stands for all keys
+		if slices.Contains([]wire.KVOp{wire.KVGetTree, wire.KVGetOrEmpty, wire.KVCheckNotExists}, op.KV.Verb) {
+			key = wire.Redact(clip(key, audit.MaxName)) // these verbs succeed for any name, even for a secret
+		}
+		e.Object("key", key, string(op.KV.Verb))
 	case op.Node != nil:
 		e.Object("node", op.Node.Node.Node, op.Node.Verb)
+		e.Object("node", op.Node.Node.ID, op.Node.Verb) // if the name is that of another node, the ID counts
 	case op.Service != nil:
-		e.Object("service", cmp.Or(op.Service.Service.ID, op.Service.Service.Service), op.Service.Verb)
+		e.ObjectOn(op.Service.Node, "service", op.Service.Service.IDOrName(), op.Service.Verb)
 	case op.Check != nil:
-		e.Object("check", op.Check.Check.CheckID, op.Check.Verb)
+		e.ObjectOn(op.Check.Check.Node, "check", op.Check.Check.IDOrName(), op.Check.Verb)
 	case op.Session != nil:
 		e.Object("session", op.Session.Session.ID, op.Session.Verb)
 	}

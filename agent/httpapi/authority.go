@@ -10,6 +10,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file has the routes that show and change the cluster's own certificate authority (CA). After a change of the CA, agents trust
+// the old CA too, until the operator finishes the change.
+
 // caRoot is a CA certificate in the format of the API.
 type caRoot struct {
 	ID                  string
@@ -43,7 +46,7 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
 		return err
 	}
 	if r.q.flag("pem") {
-		if len(reply.Roots) == 0 { // an empty file would be taken for the CA
+		if len(reply.Roots) == 0 { // a script would save an empty answer as its CA file
 			return failure(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
 		}
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
@@ -70,7 +73,7 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
 // AuthorityStatus is the answer of GET /v1/authority.
 type AuthorityStatus struct {
 	CAs    []AuthorityCA
-	Agents []AuthorityAgent // of the datacenter
+	Agents []AuthorityAgent // the agents of the datacenter
 	// OpenTokens is the number of join tokens with which agents can join. Only servers of the
 	// datacenter know it; it is nil on other agents.
 	OpenTokens *int
@@ -111,8 +114,9 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	status, active := AuthorityStatus{CAs: []AuthorityCA{}, Agents: []AuthorityAgent{}}, ""
-	var old []string
+	status := AuthorityStatus{CAs: []AuthorityCA{}, Agents: []AuthorityAgent{}}
+	var active string // the fingerprint of the CA that signs new certificates
+	var old []string  // the fingerprints of all other CAs
 	for _, root := range roots.Roots {
 		fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
 		if err != nil {
@@ -126,14 +130,27 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		}
 		status.CAs = append(status.CAs, ca)
 	}
-	encryption, err := a.cfg.Backend.Encryption(r.Context(), wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.withToken()}, false)
+	encryption, err := a.cfg.Backend.Encryption(r.Context(),
+		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.withToken()}, false)
 	if err != nil {
 		return rpcError(err)
 	}
-	for i := range encryption.Rows {
-		if row := &encryption.Rows[i]; row.Node != "" {
+	rows := encryption.Rows
+	if len(old) > 0 { // agents that are down may still need an old CA, so list them too
+		away, err := a.awayAgents(r)
+		if err != nil {
+			return err
+		}
+		rows = wire.WithAway(rows, away)
+	}
+	for i := range rows {
+		if row := &rows[i]; row.Node != "" {
 			agent := AuthorityAgent{
-				Node: row.Node, Server: row.Server, Certificate: certificateOf(row), NotAfter: row.CertNotAfter, TrustsCA: row.TrustsCA(active),
+				Node: row.Node, Server: row.Server, Certificate: certificateOf(row), NotAfter: row.CertNotAfter,
+				TrustsCA: row.TrustsCA(active),
+			}
+			if row.TagMayLag {
+				agent.NotAfter = time.Time{} // the agent may have renewed its certificate
 			}
 			if len(old) > 0 {
 				agent.NeedsOldCA = row.NeedsOldCA(active, old)
@@ -141,7 +158,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 			status.Agents = append(status.Agents, agent)
 		}
 	}
-	if a.isServer() && a.isLocal(dc) {
+	if a.isServer() && a.isLocal(dc) { // only the servers of a datacenter may list its join tokens
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.putToken(list)
@@ -157,6 +174,21 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		status.OpenTokens = &open
 	}
 	return a.writeJSON(w, r, status)
+}
+
+// awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
+// if the leader runs Consul, or if the takeover from Consul is not finished.
+func (a *API) awayAgents(r *request) (away []wire.AwayAgent, err error) {
+	var status wire.SecureStatus
+	req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: true, WriteRequest: r.withToken()}
+	err = a.cfg.Backend.RPC(r.Context(), wire.MethodSecureStatus, req, &status)
+	if errors.Is(err, wire.ErrMayGoBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
+		return nil, nil
+	}
+	for _, dc := range status.Datacenters {
+		away = append(away, dc.Away...)
+	}
+	return away, rpcError(err)
 }
 
 // certificateOf returns which kind of certificate an agent has, or "" if that is unknown.
@@ -176,7 +208,7 @@ func certificateOf(row *wire.EncryptionRow) string {
 			return CertificateByHand
 		}
 	}
-	if row.Report.Cut {
+	if row.Report.Cut { // the report was shortened, and may have lost the certificate
 		return ""
 	}
 	return CertificateNone
@@ -200,18 +232,20 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	return empty(w, rpcError(err))
 }
 
-// What only servers do, for onServers.
+// These are the actions that only servers may perform. onServers puts them into its error text.
 const (
 	changeCA           = "change its CA"
 	revokeCertificates = "revoke its certificates"
-	manageJoinTokens   = "manage its join tokens" // a token for a server would give a client agent the rights of one
+	manageJoinTokens   = "manage its join tokens" // with a join token for a server, a client agent could become a server
 	shutOut            = "shut out a machine"
 )
 
-// onServers returns a handler that calls h on a server. A client agent does not even ask the servers: they would log the
-// refusal, and warn about the agent. It says that only servers do what, as it does if those of another datacenter refuse.
-func (a *API) onServers(what string, h handler) handler {
-	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter %s. Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied, what)
+// onServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
+// because they would log the refusal, and warn about the agent. The error says that only servers may perform the action. A refusal by
+// the servers of another datacenter gets the same text.
+func (a *API) onServers(action string, h handler) handler {
+	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter %s. "+
+		"Ask one of them, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
 	return func(w http.ResponseWriter, r *request) error {
 		if !a.isServer() {
 			return refusal
@@ -241,11 +275,17 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	finish := func(w http.ResponseWriter, r *request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
-	return a.onServers(changeCA, finish)(w, r) // a client agent, too, first says what is wrong with the body
+	// onServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
+	return a.onServers(changeCA, finish)(w, r)
 }
 
+// changeCA calls a method that changes the CAs. The answer has a body only if agents are away.
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
-	err := a.callServers(r, method, req, nil)
+	var reply wire.CAChangeReply
+	err := a.callServers(r, method, req, &reply)
+	if err == nil && len(reply.Away) > 0 {
+		return a.writeJSON(w, r, reply)
+	}
 	if errors.Is(err, wire.ErrOldCANeeded) {
 		return failure(http.StatusConflict, "%s", err)
 	}

@@ -86,6 +86,8 @@ func TestAuthorityStatus(t *testing.T) {
 		{Datacenter: "dc2", Source: wire.EncryptionUnreachable},
 	}
 	f.replies["Authority.ListTokens"] = wire.IndexedJoinTokens{Tokens: []*wire.JoinToken{{Uses: 1, Expires: now.Add(time.Hour)}, {Uses: 1, Expires: now.Add(-time.Hour)}}}
+	lost := wire.AwayAgent{Node: "lost", Datacenter: "dc1"} // gossip has no row for it
+	f.replies[wire.MethodSecureStatus] = wire.SecureStatus{Datacenters: []wire.SecureProgress{{Away: []wire.AwayAgent{lost}}}}
 	ask := func() (status AuthorityStatus) {
 		t.Helper()
 		resp := do(t, "GET", "http://"+addr+"/v1/authority?dc=dc1", "")
@@ -105,6 +107,7 @@ func TestAuthorityStatus(t *testing.T) {
 		t.Errorf("asked for %+v, want %+v", f.encryption, want)
 	}
 	want := map[string]string{"issued": "issued yes", "by hand": "by hand no", "bare": "none no", "cut": " ?", "silent": " ?", "silent and bare": "none ?", "stranger": " ?"}
+	want["lost"] = " ?"
 	if len(status.Agents) != len(want) {
 		t.Errorf("%d agents, want %d", len(status.Agents), len(want))
 	}
@@ -115,6 +118,9 @@ func TestAuthorityStatus(t *testing.T) {
 		}
 		if got := agent.Certificate + " " + trusts; got != want[agent.Node] || agent.Server != (agent.Node == "issued") {
 			t.Errorf("%s: %q, want %q", agent.Node, got, want[agent.Node])
+		}
+		if strings.Contains(agent.NeedsOldCA, "it is away") != (agent.Node == "lost") {
+			t.Errorf("%s needs the old CA because %q", agent.Node, agent.NeedsOldCA)
 		}
 	}
 

@@ -21,9 +21,10 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 	}
 	return a.writeJSON(w, r, api.AutopilotConfiguration{
 		CleanupDeadServers: c.CleanupDeadServers, LastContactThreshold: api.NewReadableDuration(c.LastContactThreshold),
-		MaxTrailingLogs: c.MaxTrailingLogs, MinQuorum: c.MinQuorum, ServerStabilizationTime: api.NewReadableDuration(c.ServerStabilizationTime),
-		RedundancyZoneTag: c.RedundancyZoneTag, DisableUpgradeMigration: c.DisableUpgradeMigration, UpgradeVersionTag: c.UpgradeVersionTag,
-		CreateIndex: c.CreateIndex, ModifyIndex: c.ModifyIndex,
+		MaxTrailingLogs: c.MaxTrailingLogs, MinQuorum: c.MinQuorum,
+		ServerStabilizationTime: api.NewReadableDuration(c.ServerStabilizationTime),
+		RedundancyZoneTag:       c.RedundancyZoneTag, DisableUpgradeMigration: c.DisableUpgradeMigration,
+		UpgradeVersionTag: c.UpgradeVersionTag, CreateIndex: c.CreateIndex, ModifyIndex: c.ModifyIndex,
 	})
 }
 
@@ -31,7 +32,8 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 // their defaults and do not keep their old values.
 func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 	req := &wire.AutopilotSetConfigRequest{Datacenter: r.dc(), WriteRequest: r.withToken(), Config: wire.AutopilotConfig{
-		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250, ServerStabilizationTime: 10 * time.Second,
+		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250,
+		ServerStabilizationTime: 10 * time.Second,
 	}}
 	c := &req.Config
 	if err := decodeBody(w, r, c); err != nil {

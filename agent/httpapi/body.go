@@ -16,26 +16,27 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/script"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/parselimit"
 )
 
 // This file reads request bodies, within their limits.
 
 // tooLarge returns the error for a body of n bytes. n is negative if the size is not
 // known.
-func tooLarge(n int64, row *compiled) error {
+func tooLarge(n int64, row *compiledRoute) error {
 	text := "Request body"
 	if n > 0 {
 		text += "(" + strconv.FormatInt(n, 10) + " bytes)"
 	}
-	text += " too large, max size: " + strconv.FormatInt(cmp.Or(row.whole, row.limit), 10) + " bytes."
+	text += " too large, max size: " + strconv.FormatInt(cmp.Or(row.limitAfterCut, row.limit), 10) + " bytes."
 	if row.setting != "" {
 		text += " See " + row.setting + " in the configuration of this agent."
 	}
 	return statusError{http.StatusRequestEntityTooLarge, text}
 }
 
-// openBodyBytes is how much of a body is read for everyone. The rest is read only for callers who may write something,
-// because the agent keeps the body in memory before it knows what the body asks for.
+// openBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,
+// because the agent must hold the body in memory before it knows which permission the request needs.
 const openBodyBytes = 512 << 10
 
 // limitBody limits the body of a request to the size that its route allows. See also openBodyBytes.
@@ -58,8 +59,9 @@ func (a *API) limitBody(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// closeGently closes the connection a moment after the answer. Otherwise a client that still sends its body would get
-// a reset, and never read the refusal. net/http does this only if a MaxBytesReader has met its limit.
+// closeGently closes the connection a moment after the answer. Otherwise a client that is still sending its body would get a TCP
+// reset, and never read the refusal. net/http delays the close only if a MaxBytesReader has reached its limit, so closeGently
+// makes one do that.
 func closeGently(w http.ResponseWriter) {
 	w.Header().Set("Connection", "close")
 	if t, ok := w.(*timedWriter); ok {
@@ -67,16 +69,18 @@ func closeGently(w http.ResponseWriter) {
 	}
 }
 
-// requireSomeWrite returns an error if the token of a request permits to write nothing at all. A token may be known only
-// in the datacenter that the request is for. That is enough.
+// requireSomeWrite returns an error if the token of a request has no write permission at all. If the token is known only in the
+// remote datacenter that the request is for, it is enough that the token exists.
 func (a *API) requireSomeWrite(r *request) error {
 	c, err := a.caller(r)
 	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
 		req := &wire.ACLTokenReadRequest{TokenID: r.token(), TokenIDType: "secret", Datacenter: dc}
 		r.putToken(req)
-		if known, err := call[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req); err != nil {
+		known, err := call[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req)
+		if err != nil {
 			return rpcError(err)
-		} else if known.Token != nil {
+		}
+		if known.Token != nil {
 			return nil
 		}
 	}
@@ -86,30 +90,35 @@ func (a *API) requireSomeWrite(r *request) error {
 	return rpcError(c.RequireSomeWrite())
 }
 
-// limitedBody is a body of which no more is read than its route and openBodyBytes allow.
+// limitedBody is a body that enforces the limit of its route, and openBodyBytes.
 type limitedBody struct {
 	io.ReadCloser
-	api       *API
-	r         *request
-	size      int64 // what was read
-	permitted bool  // the caller may send more than openBodyBytes, or has announced less
+	api  *API
+	r    *request
+	size int64 // bytes read so far
+	// permitted means that the token needs no further check: it may send more than openBodyBytes, or limitBody has already
+	// judged the Content-Length.
+	permitted bool
 }
 
 func (b *limitedBody) Read(p []byte) (int, error) {
-	if !b.permitted { // the first byte too many decides
+	if !b.permitted { // read at most one byte beyond openBodyBytes
 		p = p[:min(int64(len(p)), openBodyBytes+1-b.size)]
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.size += int64(n)
 	var large *http.MaxBytesError
-	exceeds := errors.As(err, &large) // that byte is not in n
-	if !b.permitted && (b.size > openBodyBytes || exceeds && b.size == openBodyBytes) {
+	exceedsRoute := errors.As(err, &large)
+	// n does not include the byte beyond the limit of the route. If both limits are equal, that byte is beyond openBodyBytes too.
+	bothLimitsExceeded := exceedsRoute && b.size == openBodyBytes
+	isBeyondOpen := b.size > openBodyBytes || bothLimitsExceeded
+	if !b.permitted && isBeyondOpen {
 		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
 			return n, statusError{statusOf(refusal), refusal.Error()}
 		}
 		b.permitted = true
 	}
-	if exceeds {
+	if exceedsRoute {
 		err = tooLarge(-1, b.r.row)
 	}
 	return n, err
@@ -119,7 +128,8 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 // arrived.
 const firstRead = 4 << 10
 
-// readBody reads the whole body, within its size limit and its deadline (see bound).
+// readBody reads the whole body, within its size limit and its deadline (see withDeadlines). It reserves memory while the body arrives,
+// and then waits for the memory to process it. If a body with the outputs of checks is too large, readBody shortens the outputs.
 func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	if r.Body == http.NoBody {
 		return nil, nil
@@ -132,36 +142,52 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 		switch {
 		case err == io.EOF:
 			http.NewResponseController(w).SetReadDeadline(time.Time{})
-			if whole := r.row.whole; whole > 0 && int64(len(b)) > whole {
+			if limit := r.row.limitAfterCut; limit > 0 && int64(len(b)) > limit {
 				n := len(b)
-				if b = cutOutputs(b); int64(len(b)) > whole {
+				b = cutOutputs(b)
+				if int64(len(b)) > limit {
 					return nil, tooLarge(int64(n), r.row)
 				}
 			}
-			return b, r.holdBody(b)
+			return b, r.reserveForBody(b)
 		case errors.As(err, &status):
 			return nil, status
 		case err != nil:
 			return nil, failure(http.StatusBadRequest, "Request body could not be read")
 		}
 		if len(b) == cap(b) {
-			if err := r.held.body.Cover(int64(arrivingMemory * len(b))); err != nil {
+			if err := r.memory.body.Cover(int64(arrivingMemory * len(b))); err != nil {
 				return nil, rpcError(err)
 			}
-			b = append(b, 0)[:len(b)]
+			b = append(b, 0)[:len(b)] // let append grow the buffer
 		}
 	}
 }
 
-// keptOutput is how much cutOutputs keeps of an output. With the line that says so, it has the size
-// that agents keep by default.
-const keptOutput = checks.DefaultMaxOutput - 64
+// cutNote is the room, in bytes, for the note "Captured N of M bytes" with which a shortened output begins.
+const cutNote = 64
 
-// cutOutputs shortens the outputs of checks in a JSON body. Otherwise a check whose output is too long
-// would lose its status.
+// limitOutputs shortens the outputs of checks that a caller writes to the catalog, as the agent does for its own checks.
+// An output that was shortened before stays as it is, because callers send back what they have read.
+func (a *API) limitOutputs(all ...*wire.HealthCheck) {
+	for _, c := range all {
+		if c != nil && len(c.Output)-min(script.CutAt(c.Output), cutNote) > a.cfg.Data.MaxCheckOutput {
+			c.Output = script.Clip(c.Output, a.cfg.Data.MaxCheckOutput)
+		}
+	}
+}
+
+// keptOutput is how much cutOutputs keeps of an output. Together with the note about the cut, it is the size that agents keep by
+// default.
+const keptOutput = checks.DefaultMaxOutput - cutNote
+
+// cutOutputs shortens the outputs of checks in a JSON body. Otherwise a body with a very long output would be refused, and the
+// check's status would be lost.
 func cutOutputs(b []byte) []byte {
 	var out []byte
-	copied, isOutput := 0, false
+	copied := 0       // out has the content of b up to this offset
+	isOutput := false // the last string was the field name "output"
+	// Each round finds the next JSON string, b[begin:end]. A string before a colon is the name of a field.
 	for i := 0; i < len(b); i++ {
 		if b[i] != '"' {
 			continue
@@ -191,6 +217,9 @@ func cutOutputs(b []byte) []byte {
 // parseJSON parses one JSON value. It keeps numbers as they were written. b may begin with a byte order
 // mark, as in files from Windows.
 func parseJSON(b []byte) (any, error) {
+	if err := parselimit.JSON(b); err != nil {
+		return nil, err
+	}
 	dec := json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(b, []byte("\ufeff"))))
 	dec.UseNumber()
 	var v any
@@ -215,7 +244,8 @@ func unmarshal(b []byte, to any) error {
 	return forClients(decode.Into(v, to))
 }
 
-// decodeValue reads a body with one JSON value, and stores it like unmarshal. The error for an invalid one begins with failed.
+// decodeValue reads a body with one JSON value, and stores it like unmarshal. failed is the prefix of the error for an invalid
+// body.
 func decodeValue(w http.ResponseWriter, r *request, failed string, to any) error {
 	b, err := readBody(w, r)
 	if err != nil {
@@ -227,7 +257,7 @@ func decodeValue(w http.ResponseWriter, r *request, failed string, to any) error
 	return nil
 }
 
-// forClients returns err in the words that clients of Consul look for.
+// forClients rewords err to the text that clients of Consul look for.
 func forClients(err error) error {
 	if unknown, ok := errors.AsType[*decode.UnknownKey](err); ok {
 		return fmt.Errorf("json: unknown field %q", unknown.Path)

@@ -1,20 +1,17 @@
 package httpapi
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"golang.org/x/time/rate"
-
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 )
 
@@ -25,7 +22,7 @@ func cachedAPI(t *testing.T, data Data) (*API, *fake) {
 	data.Datacenter, data.Node = "dc1", "node-0"
 	a, err := New(Config{Backend: f, Data: data})
 	must(t, err)
-	t.Cleanup(a.cache.use())
+	t.Cleanup(a.cache.Use())
 	return a, f
 }
 
@@ -40,16 +37,10 @@ func serveOne(t *testing.T, a *API, path string, header ...string) *http.Respons
 	return w.Result()
 }
 
-func (c *cache) size() (entries, bytes int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return len(c.entries), c.bytes
-}
-
 // The cache keeps its size limit for any requests (CVE-2020-13250).
 func TestCacheIsBounded(t *testing.T) {
 	a, f := cachedAPI(t, Data{})
-	for i := range 3 * cacheEntries {
+	for i := range 3 * reads.CacheEntries {
 		for _, path := range []string{
 			"/v1/health/service/s" + strconv.Itoa(i) + "?cached",
 			"/v1/health/service/web?cached&tag=" + strings.Repeat("x", 1000) + strconv.Itoa(i),
@@ -61,42 +52,15 @@ func TestCacheIsBounded(t *testing.T) {
 			}
 		}
 	}
-	if n, b := a.cache.size(); n > cacheEntries || b > cacheBytes || n < cacheEntries/2 {
+	if n, b := a.cache.Size(); n > reads.CacheEntries || b > reads.CacheBytes || n < reads.CacheEntries/2 {
 		t.Errorf("%d entries, %d bytes", n, b)
 	}
 	// The cache no longer refreshes dropped entries.
-	for end := time.Now().Add(patience); f.waits() > cacheEntries; {
+	for end := time.Now().Add(patience); f.waits() > reads.CacheEntries; {
 		if time.Now().After(end) {
 			t.Fatalf("%d questions in the background", f.waits())
 		}
 		time.Sleep(time.Millisecond)
-	}
-}
-
-func TestCacheIsBoundedInBytes(t *testing.T) {
-	var c cache
-	done := c.use()
-	for i := range 20 {
-		e, _ := c.lookup(strconv.Itoa(i), nil, nil)
-		if e == nil {
-			t.Fatal("the cache does not work")
-		}
-		c.put(e, &answer{body: make([]byte, cacheAnswer-100)})
-		if n, b := c.size(); b > cacheBytes || n > 5 {
-			t.Fatalf("%d entries, %d bytes", n, b)
-		}
-	}
-	e, _ := c.lookup("large", nil, nil)
-	c.put(e, &answer{body: make([]byte, cacheAnswer+1)})
-	c.mu.Lock()
-	if c.entries["large"] != nil || e.answer == nil {
-		t.Error("a large answer was kept, or not given out")
-	}
-	c.mu.Unlock()
-	done()
-	defer c.use()()
-	if n, b := c.size(); n != 0 || b != 0 {
-		t.Errorf("after it was emptied: %d entries, %d bytes", n, b)
 	}
 }
 
@@ -110,7 +74,7 @@ func TestCacheOff(t *testing.T) {
 			}
 		}
 	}
-	if n, _ := a.cache.size(); n != 0 || f.count("Health.ServiceNodesJSON") != 3 || f.count("Catalog.ListDatacenters") != 3 {
+	if n, _ := a.cache.Size(); n != 0 || f.count("Health.ServiceNodesJSON") != 3 || f.count("Catalog.ListDatacenters") != 3 {
 		t.Errorf("%d entries, %d calls", n, f.count("Health.ServiceNodesJSON"))
 	}
 }
@@ -130,7 +94,7 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 		if resp := serveOne(t, a, path); resp.StatusCode != 500 || resp.Header.Get("X-Consul-Index") != "1" {
 			t.Errorf("without an answer yet: %s", resp.Status)
 		}
-		if n, _ := a.cache.size(); n != 0 {
+		if n, _ := a.cache.Size(); n != 0 {
 			t.Errorf("%d entries without an answer", n)
 		}
 		f.fail(nil)
@@ -153,12 +117,12 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 			t.Errorf("%d tries in ten minutes", n)
 		}
 		f.fail(nil)
-		time.Sleep(2 * refreshMaxPause)
+		time.Sleep(2 * reads.RefreshMaxPause)
 		synctest.Wait()
 		want("HIT", "0")
-		time.Sleep(cacheTTL + time.Hour)
+		time.Sleep(reads.CacheTTL + time.Hour)
 		synctest.Wait()
-		if n, _ := a.cache.size(); n != 0 {
+		if n, _ := a.cache.Size(); n != 0 {
 			t.Errorf("%d entries that nobody asks for", n)
 		}
 	})
@@ -227,11 +191,9 @@ func TestCachedQueryBlocks(t *testing.T) {
 		start = time.Now()
 		waiting = wait("999")
 		time.Sleep(50 * time.Second)
-		a.cache.mu.Lock()
-		for _, e := range a.cache.entries {
-			a.cache.drop(e, errDropped)
+		for i := range reads.CacheEntries { // these entries evict the one of the read
+			serveOne(t, a, "/v1/catalog/datacenters?cached&token="+strconv.Itoa(i))
 		}
-		a.cache.mu.Unlock()
 		resp = <-waiting
 		if took := time.Since(start); resp.StatusCode != 200 || took > 64*time.Second {
 			t.Errorf("after a drop: %s after %s", resp.Status, took)
@@ -253,9 +215,57 @@ func TestCacheAfterRestore(t *testing.T) {
 		time.Sleep(time.Second)
 		restore()
 		f.locked(func() { f.servers.err = nil })
-		time.Sleep(2 * refreshMaxPause)
+		time.Sleep(2 * reads.RefreshMaxPause)
 		if got := serveOne(t, a, path).Header.Get("X-Consul-Index"); got != want {
 			t.Errorf("index %s, want %s", got, want)
+		}
+	})
+}
+
+// A caller hears of a change, and a restore takes it back before the caller asks again. The caller does not wait.
+func TestCallerComesAfterARestore(t *testing.T) {
+	for name, row := range map[string]struct{ first, second string }{
+		"servers":                   {"?stale", "?stale"},
+		"cache":                     {"?cached", "?cached"},
+		"a cache entry that is new": {"?stale", "?cached"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a, f := cachedAPI(t, Data{})
+				const path = "/v1/catalog/services"
+				want, restore := fmt.Sprint(f.change()), f.save()
+				f.change()
+				known := serveOne(t, a, path+row.first).Header.Get("X-Consul-Index")
+				restore()
+				synctest.Wait()
+				begun := time.Now()
+				got := serveOne(t, a, path+row.second+"&index="+known).Header.Get("X-Consul-Index")
+				if got != want || time.Since(begun) > 0 {
+					t.Errorf("index %s after %s, want %s at once", got, time.Since(begun), want)
+				}
+			})
+		})
+	}
+}
+
+// A request that waits at the cache gets its answer when the agent stops.
+func TestCachedQueryWhenTheAgentStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := cachedAPI(t, Data{})
+		time.AfterFunc(time.Second, a.endWaits)
+		if resp := serveOne(t, a, "/v1/catalog/services?cached&index=999"); resp.StatusCode != http.StatusOK {
+			t.Error(resp.Status)
+		}
+	})
+}
+
+// A query whose answer is older than max_stale asks the leader only for the rest of its wait.
+func TestTooStaleAtTheEndOfTheWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, f := cachedAPI(t, Data{})
+		f.locked(func() { f.meta = func(m *wire.QueryMeta) { m.LastContact = time.Minute } })
+		if resp := serveOne(t, a, "/v1/catalog/services?max_stale=1s&index=999"); resp.StatusCode != http.StatusOK {
+			t.Error(resp.Status)
 		}
 	})
 }
@@ -266,7 +276,7 @@ func TestLargeCachedAnswerBlocks(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		const instances = 32
 		for i := range instances {
-			f.register(&wire.RegisterRequest{Node: fmt.Sprint("n", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Tags: []string{strings.Repeat("x", cacheAnswer/instances)}}})
+			f.register(&wire.RegisterRequest{Node: fmt.Sprint("n", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Tags: []string{strings.Repeat("x", reads.CacheAnswer/instances)}}})
 		}
 		const path = "/v1/catalog/service/web?cached"
 		index := serveOne(t, a, path).Header.Get("X-Consul-Index")
@@ -311,46 +321,6 @@ func TestSimpleCache(t *testing.T) {
 	})
 }
 
-// After many requests for the same read have ended, nothing is left running.
-func TestCacheEndsWithItsUsers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var c cache
-		done, done2 := c.use(), c.use()
-		c.pace.Store(&pace{rate.Inf, 1})
-		newRead := func(name string) read {
-			return read{name: name, req: &wire.DCSpecificRequest{}, fetch: func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
-				if req.Options().MinQueryIndex == 0 {
-					return &answer{body: []byte("x"), meta: wire.QueryMeta{Index: 5}}, nil
-				}
-				<-ctx.Done()
-				return nil, ctx.Err()
-			}}
-		}
-		var wg sync.WaitGroup
-		for i := range 50 {
-			wg.Go(func() {
-				e, _ := c.lookup(fmt.Sprint(i%5), nil, func(ctx context.Context, e *cacheEntry) { c.refresh(ctx, e, newRead(fmt.Sprint(i)), time.Minute) })
-				if e == nil {
-					t.Error("the cache does not work")
-					return
-				}
-				if answer, _, _, err := c.wait(context.Background(), e, 0, nil); err != nil || string(answer.body) != "x" {
-					t.Errorf("%v, %v", answer, err)
-				}
-			})
-		}
-		wg.Wait()
-		done()
-		if e, _ := c.lookup("0", nil, nil); e == nil {
-			t.Error("the first of two users ended it")
-		}
-		done2() // returns once all refreshers have
-		if e, _ := c.lookup("0", nil, nil); e != nil {
-			t.Error("it works without a user")
-		}
-	})
-}
-
 // Names, tags and tokens are bytes. Reads that differ only in invalid UTF-8 have different answers.
 func TestInvalidUTF8HasItsOwnAnswer(t *testing.T) {
 	a, _ := cachedAPI(t, Data{})
@@ -362,31 +332,6 @@ func TestInvalidUTF8HasItsOwnAnswer(t *testing.T) {
 					t.Errorf("%s: X-Cache %q, want %s", path, got, want)
 				}
 			}
-		}
-	}
-}
-
-// A key with invalid UTF-8 depends on what a request says, and not on where that is in memory.
-func TestKeyFollowsPointers(t *testing.T) {
-	t.Parallel()
-	key := func(req wire.ReadRequest) string {
-		key, err := read{req: req}.key(anyAge)
-		must(t, err)
-		return key
-	}
-	first := &wire.IntentionQuery{Exact: &wire.IntentionEnds{SourceName: "\xff"}}
-	before := key(first)
-	if key(&wire.IntentionQuery{Exact: new(*first.Exact)}) != before {
-		t.Error("equal requests have different keys")
-	}
-	if first.Exact.SourceName = "\xfe"; key(first) == before {
-		t.Error("different requests have the same key")
-	}
-	withMap := &wire.DCSpecificRequest{NodeMetaFilters: map[string]string{"\xff": "", "\xfe": "", "a": "", "b": ""}}
-	before = key(withMap)
-	for range 20 {
-		if key(withMap) != before {
-			t.Fatal("the key depends on the order of a map")
 		}
 	}
 }

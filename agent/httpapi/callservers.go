@@ -9,21 +9,20 @@ import (
 	"strings"
 	"time"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/filter"
 )
 
 // This file calls the servers. For reads, it turns the parameters of a request into
 // the options of an RPC call, and the metadata of the reply into headers.
 
-// readKind says which parameters and headers a read has. Each kind has those of the kinds
-// before it.
+// readKind says which parameters and headers a read has. Each kind includes the features of the kinds before it.
 type readKind uint8
 
 const (
-	plain     readKind = iota
-	discovery          // has a header with the consistency level; discovery_max_stale applies
-	cacheable          // may be answered from this agent's cache, with ?cached
+	plain     readKind = iota // has only the parameters and headers that all reads share
+	discovery                 // has a header with the consistency level; discovery_max_stale applies
+	cacheable                 // may be answered from this agent's cache, with ?cached
 )
 
 // parseCacheControl reads the Cache-Control header of a request into o.
@@ -54,14 +53,18 @@ const conflict = "Cannot specify ?%s with ?consistent, conflicting semantics."
 // options reads the parameters that all reads share into o.
 func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	o.Token, o.From = r.token(), r.from
+	// A program must find in the catalog what it has just registered with this agent. So wait until the servers have the registrations,
+	// unless the read is a blocking query or accepts stale data.
 	if kind >= discovery && !r.q.has("index") && !r.q.flag("stale") {
 		a.cfg.Backend.Registry().Settle(r.Context())
 	}
 	if err := parseCacheControl(r.Header.Get("Cache-Control"), o); err != nil {
 		return err
 	}
-	if o.Filter = r.q.get("filter"); len(o.Filter) > filter.MaxLength {
-		return errFilterLength
+	var err error
+	o.Filter, err = r.filterText()
+	if err != nil {
+		return err
 	}
 	index, wait, err := a.blocking(r)
 	if err != nil {
@@ -92,23 +95,17 @@ func (a *API) options(r *request, kind readKind, o *wire.QueryOptions) error {
 	return nil
 }
 
-// waitUntil shortens the wait of a blocking query to what is left of it.
-func waitUntil(o *wire.QueryOptions, end time.Time) {
-	if o.MinQueryIndex > 0 {
-		o.MaxQueryTime = max(time.Until(end), time.Millisecond)
-	}
-}
-
 // withMeta is a pointer to a reply that has metadata.
 type withMeta[R any] interface {
 	*R
 	Meta() *wire.QueryMeta
 }
 
-// call sends a read to the servers. If the answer is older than the read allows, it asks
-// the leader.
+// call sends a read to the servers. If the answer is older than the read allows, call asks the leader. If the agent begins to stop
+// during a blocking query, call repeats the read without waiting, so that the client still gets an answer.
 func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
 	o := req.Options()
+	end := time.Now().Add(o.MaxQueryTime)
 	if o.MinQueryIndex > 0 { // for other calls, the connection pool has a timeout
 		// The servers add up to a sixteenth to the wait, and may need the hold timeout to find a leader.
 		var cancel context.CancelFunc
@@ -118,18 +115,20 @@ func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req 
 	for {
 		reply := P(new(R))
 		if err := a.cfg.Backend.RPC(ctx, method, req, reply); err != nil {
-			if o.MinQueryIndex > 0 && a.finishing.Err() != nil {
+			if o.MinQueryIndex > 0 && a.stopping.Err() != nil {
 				// The agent stops: answer now, as if the wait were over.
 				o.MinQueryIndex = 0
-				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.DrainTimeout/2)
+				brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.DrainTimeout/2)
 				defer cancel()
-				ctx = last
+				ctx = brief
 				continue
 			}
 			return nil, rpcError(err)
 		}
-		if o.AllowStale && o.MaxStaleDuration > 0 && reply.Meta().LastContact > o.MaxStaleDuration {
+		tooStale := o.AllowStale && o.MaxStaleDuration > 0 && reply.Meta().LastContact > o.MaxStaleDuration
+		if tooStale {
 			o.AllowStale, o.MaxStaleDuration = false, 0
+			reads.WaitUntil(o, end)
 			continue
 		}
 		reply.Meta().ConsistencyLevel = consistency(o)
@@ -137,7 +136,8 @@ func call[R any, P withMeta[R]](ctx context.Context, a *API, method string, req 
 	}
 }
 
-// consistency returns the name of the consistency that a read has asked for. The agent that is asked adds it to the answer.
+// consistency returns the name of the consistency that a read has asked for. This agent, and not the server, adds it to the
+// answer.
 func consistency(o *wire.QueryOptions) string {
 	switch {
 	case o.RequireConsistent:
@@ -168,7 +168,7 @@ func ask[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind r
 func (a *API) callServers(r *request, method string, args, reply any) error {
 	err := a.cfg.Backend.RPC(r.Context(), method, args, reply)
 	if r.audit != nil {
-		auditCall(r.audit, args, reply, err == nil)
+		auditCall(r, args, reply, err == nil)
 	}
 	return rpcError(err)
 }
@@ -198,6 +198,9 @@ func (a *API) confirm(w http.ResponseWriter, r *request, method string, args, re
 	return a.writeBool(w, r, true)
 }
 
+// streamingBackend is the value of wire.QueryMeta.Backend for an answer that comes from a stream, and not from a blocking query.
+const streamingBackend = 1
+
 // setMeta sets the headers of an answer from the metadata of the servers' reply.
 func setMeta(h http.Header, kind readKind, m *wire.QueryMeta) {
 	h["X-Consul-Index"] = []string{strconv.FormatUint(max(m.Index, 1), 10)}
@@ -210,14 +213,14 @@ func setMeta(h http.Header, kind readKind, m *wire.QueryMeta) {
 		h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(ms, 10)}
 	}
 	h["X-Consul-Query-Backend"] = backendBlocking
-	if m.Backend == 1 {
+	if m.Backend == streamingBackend {
 		h["X-Consul-Query-Backend"] = backendStream
 	}
 	if kind >= discovery && m.ConsistencyLevel != "" {
 		h["X-Consul-Effective-Consistency"] = []string{m.ConsistencyLevel}
 	}
 	if m.ResultsFilteredByACLs {
-		h["X-Consul-Results-Filtered-By-Acls"] = valueTrue
+		h[filteredHeader] = valueTrue
 	}
 	if m.SeesNothing {
 		h[seesNothing] = valueTrue
@@ -251,7 +254,9 @@ func rpcError(err error) error {
 		{wire.ErrNoCAConfiguration, http.StatusNotFound},
 		{wire.ErrNoArea, http.StatusNotFound},
 		{wire.ErrBadArea, http.StatusBadRequest},
+		{wire.ErrNoPeering, http.StatusBadRequest},
 		{wire.ErrNoRoom, http.StatusInsufficientStorage},
+		{wire.ErrOverLimit, http.StatusBadRequest},
 		{wire.ErrTooLarge, http.StatusRequestEntityTooLarge},
 	} {
 		if errors.Is(err, row.kind) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -19,7 +20,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
 		TaggedAddresses               map[string]string
-		NodeMeta                      map[string]string `also:"Meta"` // as in a node that the client has read
+		NodeMeta                      map[string]string `also:"Meta"` // a node that the client has read calls this field Meta
 		Locality                      *wire.Locality
 		Service                       *serviceBody
 		Check                         *wire.HealthCheck
@@ -32,12 +33,15 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.RegisterRequest{
-		Datacenter: body.Datacenter, ID: body.ID, Node: body.Node, Address: body.Address, TaggedAddresses: body.TaggedAddresses, NodeMeta: body.NodeMeta,
+		Datacenter: body.Datacenter, ID: body.ID, Node: body.Node, Address: body.Address,
+		TaggedAddresses: body.TaggedAddresses, NodeMeta: body.NodeMeta,
 		Locality: body.Locality, Check: body.Check, Checks: body.Checks, SkipNodeUpdate: body.SkipNodeUpdate, PeerName: body.PeerName,
 	}
 	if body.Service != nil {
 		req.Service = body.Service.service()
 	}
+	a.limitOutputs(req.Check)
+	a.limitOutputs(req.Checks...)
 	r.putToken(req)
 	return a.confirm(w, r, wire.MethodCatalogRegister, req, &wire.Empty{})
 }
@@ -50,7 +54,9 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.DeregisterRequest{Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName}
+	req := &wire.DeregisterRequest{
+		Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName,
+	}
 	r.putToken(req)
 	return a.confirm(w, r, wire.MethodCatalogDeregister, req, &wire.Empty{})
 }
@@ -62,27 +68,28 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 	if err := a.options(r, cacheable, &req.QueryOptions); err != nil {
 		return err
 	}
-	read := read{name: wire.MethodCatalogListDatacenters, req: req, volatile: true}
-	read.fetch = func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+	read := reads.Read{Name: wire.MethodCatalogListDatacenters, Req: req, Volatile: true, SameForAll: true}
+	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		var dcs []string
 		if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
 			return nil, rpcError(err)
 		}
-		return &answer{body: answers.AppendStrings(nil, dcs)}, nil
+		return &reads.Answer{Body: answers.AppendStrings(nil, dcs)}, nil
 	}
 	if !req.UseCache {
-		got, err := read.fetch(r.Context(), req)
+		got, err := read.Fetch(r.Context(), req)
 		if err != nil {
 			return err
 		}
 		return a.writeAnswer(w, r, got)
 	}
-	got, age, hit, err := a.cached(r.Context(), nil, read) // everybody may read it
+	const anyRights = 0 // the list is the same for all tokens
+	got, age, hit, err := a.cache.Get(r.Context(), anyRights, read)
 	if err != nil {
 		return err
 	}
 	setCacheHeaders(w.Header(), hit, age)
-	return a.writeEncoded(w, r, http.StatusOK, got.body)
+	return a.writeEncoded(w, r, http.StatusOK, got.Body)
 }
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
@@ -93,34 +100,38 @@ func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedServices) []byte {
+	encode := func(b []byte, reply *wire.IndexedServices) []byte {
 		return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
-	})
+	}
+	return answerRead(a, w, r, cacheable, wire.MethodCatalogListServices, a.ofDatacenter(r), encode)
 }
 
 func (a *API) catalogService(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answerRead(a, w, r, cacheable, wire.MethodCatalogServiceNodes, a.ofService(r), func(b []byte, reply *wire.IndexedServiceNodes) []byte {
+	encode := func(b []byte, reply *wire.IndexedServiceNodes) []byte {
 		return answers.AppendList(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode)
-	})
+	}
+	return answerRead(a, w, r, cacheable, wire.MethodCatalogServiceNodes, a.ofService(r), encode)
 }
 
 func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServices, r.ofNode(), func(b []byte, reply *wire.IndexedNodeServices) []byte {
+	encode := func(b []byte, reply *wire.IndexedNodeServices) []byte {
 		return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
-	})
+	}
+	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServices, r.ofNode(), encode)
 }
 
 func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
 	req := r.ofNode()
 	req.MergeCentralConfig = r.q.flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
-	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
+	encode := func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
 		list := reply.NodeServices
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(true, list.Services, wanService)
 		}
 		return answers.AppendNodeServiceList(b, &list)
-	})
+	}
+	return answerRead(a, w, r, discovery, wire.MethodCatalogNodeServiceList, req, encode)
 }

@@ -22,10 +22,10 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	out, missing := map[string]*wire.HealthCheck{}, false
+	out, someHidden := map[string]*wire.HealthCheck{}, false
 	for id, c := range a.cfg.Backend.Registry().Checks() {
 		if !caller.MayReadCheck(c) {
-			missing = true
+			someHidden = true
 			continue
 		}
 		ok, err := matches(c)
@@ -36,8 +36,9 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 			out[id] = c
 		}
 	}
-	filtered(w, missing, caller, acl.Node, acl.Service)
-	return a.writeHeld(w, r, a.newAnswer(len(out), func(b []byte) []byte { return answers.AppendMap(b, out, `{}`, answers.AppendCheck) }))
+	markFiltered(w, someHidden, caller, acl.Node, acl.Service)
+	encode := func(b []byte) []byte { return answers.AppendMap(b, out, `{}`, answers.AppendCheck) }
+	return a.writeReserved(w, r, a.newAnswer(len(out), encode))
 }
 
 func (a *API) checkRegister(w http.ResponseWriter, r *request) error {

@@ -35,7 +35,8 @@ func wantsGzip(header string) bool {
 		coding, q, _ := strings.Cut(part, ";")
 		if strings.EqualFold(strings.TrimSpace(coding), "gzip") {
 			q = strings.ReplaceAll(q, " ", "")
-			return strings.Trim(strings.TrimPrefix(q, "q="), "0.") != "" || q == ""
+			hasPositiveWeight := strings.Trim(strings.TrimPrefix(q, "q="), "0.") != "" // "gzip;q=0" refuses gzip
+			return hasPositiveWeight || q == ""
 		}
 	}
 	return false
@@ -50,18 +51,18 @@ func compressTo(w io.Writer, b []byte) {
 	z.Close()
 }
 
-// A compressor forgets all answers after keepCompressed, and before they have more than compressedBytes.
+// A compressor forgets all answers after keepCompressed, or when their size would exceed compressedBytes.
 const (
 	keepCompressed  = time.Second
-	compressedBytes = 32 << 20 // counts them as they are before the compression
+	compressedBytes = 32 << 20 // the size before compression
 )
 
-// compressor compresses equal answers once. After a change, all who have waited for it get the same bytes, and
-// compressing them is most of the work. An answer is found by its content alone, so nobody gets what only another token
-// may read. The zero value is ready to use, and is safe for concurrent use.
+// compressor compresses equal answers only once. After a change, all blocking queries for it get the same bytes, and compression
+// is most of the work. An answer is looked up by its content alone, so no caller can get data that only another token may read.
+// The zero value is ready to use, and is safe for concurrent use.
 type compressor struct {
 	mu     sync.Mutex             // guards the fields below
-	recent map[uint64]*compressed // by the hash of plain; nil unless a timer runs that drops it
+	recent map[uint64]*compressed // by the hash of the plain answer; while it is not nil, a timer runs that calls forget
 	bytes  int
 }
 

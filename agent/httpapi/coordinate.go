@@ -13,9 +13,9 @@ import (
 // it names none.
 func coordinatesOf(r *request, list []*wire.Coordinate) []api.CoordinateEntry {
 	out := make([]api.CoordinateEntry, 0, len(list))
-	segment, one := r.q.get("segment"), r.q.has("segment")
+	segment, namesSegment := r.q.get("segment"), r.q.has("segment")
 	for _, c := range list {
-		if !one || c.Segment == segment {
+		if !namesSegment || c.Segment == segment {
 			out = append(out, api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord})
 		}
 	}
@@ -38,7 +38,9 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	return a.writeJSON(w, r, convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
-		return api.CoordinateDatacenterMap{Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(&request{}, m.Coordinates)}
+		return api.CoordinateDatacenterMap{ // the empty request selects all segments
+			Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(&request{}, m.Coordinates),
+		}
 	}))
 }
 

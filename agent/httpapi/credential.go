@@ -11,12 +11,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// credential is the token with which a request is decided. The secret is never logged.
+// credential is the token with which a request is authorized. The secret is never logged.
 type credential struct {
 	secret string      // "" means the anonymous token
-	slot   tokens.Slot // where this agent has it from; "" if the client has sent it
-	// from is the address of the client. It is set only in report mode, to tell clients without
-	// a token apart.
+	slot   tokens.Slot // which of the agent's own tokens (acl.tokens) this is; "" if the client has sent the token
+	// from is the address of the client. It is set only in report mode, in which ACLs record what they would refuse. The records need
+	// the address to tell apart clients without a token.
 	from string
 }
 
@@ -25,7 +25,7 @@ const (
 	tokenParam  = "token"
 )
 
-// parsed has the parameters and the token of a request. Invalid parameters have no token.
+// parsed has the parameters and the token of a request. If the query string is invalid, no token is taken from it.
 type parsed struct {
 	q                  params
 	credential         credential
@@ -44,15 +44,16 @@ func (a *API) parse(w *timedWriter, r *http.Request) *parsed {
 	return p
 }
 
-// credentialOf returns the token of a request: from ?token, X-Consul-Token or Authorization,
-// in this order, or else this agent's own token for requests without one.
+// credentialOf returns the token of a request: from ?token, X-Consul-Token or Authorization, in this order, or else this agent's
+// default token.
 //
-// The first source decides, even if the token there is wrong. Two tokens in one source are an
-// error. Somewhere on the way, a proxy may have looked at the other one.
+// The first source that has a token decides, even if that token is wrong. Two different tokens in one source are an error, because
+// a proxy on the way may have checked the other token.
 func (a *API) credentialOf(r *http.Request, q params) (credential, error) {
 	secret, err := onlyToken("?token", q.all(tokenParam))
 	if secret != "" && a.logLimit.Allow("token in a URL", r.RemoteAddr) {
-		a.log.Warn("a request has its token in the URL, where proxies and browsers may store it: send it in the header X-Consul-Token", "from", r.RemoteAddr, "path", a.loggedPath(r.URL))
+		a.log.Warn("a request has its token in the URL, where proxies and browsers may store it: send it in the header X-Consul-Token",
+			"from", r.RemoteAddr, "path", a.loggedPath(r.URL))
 	}
 	if secret == "" && err == nil {
 		secret, err = onlyToken(tokenHeader, r.Header[tokenHeader])
@@ -116,8 +117,8 @@ func (r *request) putToken(to wire.WithToken) {
 	*to.Caller() = r.from
 }
 
-// sentToken returns the token that the client has sent, or "" if there is none. What this agent
-// keeps for later has this token: its own may be another one by then.
+// sentToken returns the token that the client has sent, or "" if there is none. Registrations store this token, and never the
+// agent's default token, which may change.
 func (r *request) sentToken() string {
 	if r.slot != "" {
 		return ""
@@ -128,20 +129,24 @@ func (r *request) sentToken() string {
 // errLacks is in the text of a refusal that depends on the rights of the token.
 const errLacks wire.Error = "lacks permission"
 
-// refusesAgent returns whether the servers have refused a call because of this agent's certificate,
-// and not because of the caller's token.
+// refusesAgent reports whether the servers have refused a call because of this agent's certificate, and not because of the
+// caller's token.
 func refusesAgent(err error) bool {
 	return errors.Is(err, wire.ErrPermissionDenied) && !errors.Is(err, errLacks)
 }
 
-// explainRefusal adds to a refusal which of this agent's tokens was used. Otherwise a client that has
-// sent no token does not know whose rights are missing.
+// explainRefusal adds to a refusal which of this agent's tokens was used. Otherwise a client that has sent no token does not know
+// whose rights are missing.
 //
-// It removes the name of the agent that has decided if that is this agent. The client knows whom it has
-// asked, and some clients compare the whole text.
+// It also removes the suffix "decided by agent" if it names this agent. The client knows which agent it has asked, and some
+// clients compare the whole text.
 func (a *API) explainRefusal(r *request, err error) error {
 	var status statusError
-	if !errors.As(err, &status) || !errors.Is(err, errLacks) && !errors.Is(err, wire.ErrACLNotFound) {
+	if !errors.As(err, &status) {
+		return err
+	}
+	isAboutToken := errors.Is(err, errLacks) || errors.Is(err, wire.ErrACLNotFound)
+	if !isAboutToken {
 		return err
 	}
 	status.text = strings.TrimSuffix(status.text, acl.DecidedBy(a.cfg.Data.Node))

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -218,7 +219,7 @@ func TestStreamsEndWithTheRights(t *testing.T) {
 		f.tokensMu.Unlock()
 		begin := time.Now()
 		<-ended
-		if d := time.Since(begin); d > streamCheck {
+		if d := time.Since(begin); d > acl.RecheckEvery {
 			t.Errorf("the stream ended after %s", d)
 		}
 	})
@@ -305,7 +306,7 @@ func TestCachedAnswersBelongToTheirToken(t *testing.T) {
 		f.refuse = map[string]error{"Catalog.ListServices": rpc.RemoteError("Permission denied")}
 		f.servers.mu.Unlock()
 		f.change()
-		time.Sleep(2 * refreshPause)
+		time.Sleep(2 * reads.RefreshPause)
 		if code, _ := ask("b"); code != http.StatusForbidden {
 			t.Errorf("a token that may not read the services any more: %d", code)
 		}

@@ -31,6 +31,8 @@ func (a *API) eventFire(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, ev)
 }
 
+// eventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
+// grow (see eventIndex), so any other value counts as a change.
 func (a *API) eventList(w http.ResponseWriter, r *request) error {
 	index, wait, err := a.blocking(r)
 	if err != nil {
@@ -43,9 +45,9 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 		if err != nil {
 			return err
 		}
-		list, all := filterEvents(a.cfg.Backend.Events(), r.q.get("name"), c)
-		now := eventIndex(list)
-		if index > 0 && now == index {
+		list, complete := filterEvents(a.cfg.Backend.Events(), r.q.get("name"), c)
+		current := eventIndex(list)
+		if index > 0 && current == index {
 			select {
 			case <-changed:
 				continue
@@ -53,26 +55,27 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 			case <-r.Context().Done(): // the agent stops, or the client has disconnected
 			}
 		}
-		filtered(w, !all && !r.q.has("name"), c, acl.Event) // with a name, the caller would learn that there is such an event
-		w.Header().Set("X-Consul-Index", strconv.FormatUint(now, 10))
+		// With ?name, the header would tell the caller that an event of that name exists.
+		markFiltered(w, !complete && !r.q.has("name"), c, acl.Event)
+		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
 		return a.writeJSON(w, r, list)
 	}
 }
 
 // filterEvents returns the events with a name, or all if the name is "". It leaves out those
-// that the caller may not read; all is then false.
-func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, all bool) {
-	list, all = []wire.UserEvent{}, true
+// that the caller may not read; complete is then false.
+func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, complete bool) {
+	list, complete = []wire.UserEvent{}, true
 	for _, e := range events {
 		switch {
 		case name != "" && e.Name != name:
 		case !c.May(acl.Event, e.Name, acl.Read):
-			all = false
+			complete = false
 		default:
 			list = append(list, e)
 		}
 	}
-	return list, all
+	return list, complete
 }
 
 // eventIndex returns the index of a list of events. Clients know it as the XOR of the two

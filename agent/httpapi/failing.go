@@ -11,18 +11,24 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// healthFailing answers with everything that is not healthy.
+// This file answers /v1/health/failing from two sources. The catalog has the checks that fail. The servers report their own problems
+// (wire.Problems), such as a missing leader. The route is needed most when the servers have problems, so it answers with as much as it
+// can still read.
+
+// healthFailing answers with everything that is not healthy. If the problems of the servers have prevented the read of the catalog, it
+// returns an error like any other read. With ?explain, it answers with the problems instead.
 func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	req := wire.DCSpecificRequest{Datacenter: r.dc()}
 	if err := a.options(r, discovery, &req.QueryOptions); err != nil {
 		return err
 	}
-	reply, err := callLictor[wire.IndexedFailing](r.Context(), a, wire.MethodHealthFailing, new(req))
-	if errors.Is(err, wire.ErrNoMethod) {
-		reply, err = a.gatherFailing(r.Context(), wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
+	reply, err := a.failingWithProblems(r, req)
+	if err == nil && reply.Unanswered && !r.q.flag("explain") {
+		err = a.unansweredError(r.dc(), reply.Problems[0])
 	}
 	if err != nil {
 		unknownMeta(w.Header())
@@ -32,16 +38,119 @@ func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, reply.Failing)
 }
 
-// Limits of gatherFailing, because a failed switch can take a thousand nodes with it.
+// failingWithProblems reads the catalog, and adds the problems of the servers.
+//
+// Problems have no index. An answer with problems has the index 1, so that the next blocking query returns at once if the problems
+// have ended. While the problems last, a blocking query waits only for problemsInterval.
+func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+	servers, err := a.askProblems(r.Context(), r)
+	if err == nil && len(servers.Problems) > 0 && req.MinQueryIndex > 0 { // pause in place of the blocking query
+		req.MinQueryIndex = 0
+		sleep.For(r.Context(), min(problemsInterval, req.MaxQueryTime))
+		servers, err = a.askProblems(r.Context(), r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var reply *wire.IndexedFailing
+	if !servers.Problems.StopWrites() {
+		reply, servers, err = a.readUntilProblems(r, req, servers)
+	}
+	if err == nil && reply == nil { // writes fail, or a new problem has ended the read
+		reply, err = a.readDespite(r.Context(), req, servers.Problems)
+	}
+	if err != nil {
+		return nil, err
+	}
+	reply.SetProblems(servers.Problems)
+	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || servers.ResultsFilteredByACLs
+	if len(servers.Problems) > 0 {
+		reply.Index = 1
+	}
+	return reply, nil
+}
+
+// readUntilProblems reads the failing checks from the catalog. The read can take long, because it is a blocking query or because
+// the leader hangs. Meanwhile readUntilProblems polls for problems. If there is a new problem, it returns the problems and no
+// reply.
+func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, known *wire.ServerProblems) (
+	*wire.IndexedFailing, *wire.ServerProblems, error) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	var found *wire.ServerProblems
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for sleep.For(ctx, problemsInterval) {
+			now, err := a.askProblems(ctx, r)
+			if err != nil {
+				continue // the read reports errors
+			}
+			if now.Problems.StopWrites() || len(now.Problems) > len(known.Problems) {
+				found = now
+				cancel()
+			}
+		}
+	})
+	reply, err := a.readFailing(ctx, req)
+	cancel()
+	watcher.Wait()
+	switch {
+	case found != nil:
+		return nil, found, nil
+	case unanswered(err) && r.Context().Err() == nil: // the servers have stopped answering during the read
+		return nil, a.noAnswer(r.Context(), r, err), nil
+	}
+	return reply, known, err
+}
+
+// readDespite reads the failing checks from the catalog while the servers have problems. If writes fail, the leader may be gone, so any
+// server may answer. The reply is then marked as Unanswered if the caller has asked for the leader and there is none. If no server
+// answers, the reply is empty and marked as not read, because the problems alone are worth an answer.
+func (a *API) readDespite(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
+	req.MinQueryIndex = 0
+	if !problems.StopWrites() {
+		return a.readFailing(ctx, req)
+	}
+	notRead := &wire.IndexedFailing{Failing: wire.Failing{
+		Nodes: []*wire.FailingNode{}, Services: []*wire.FailingService{}, CatalogNotRead: true, Unanswered: true,
+	}}
+	if kind := problems[0].Kind; kind == wire.ProblemNoServer || kind == wire.ProblemUnreachable {
+		return notRead, nil
+	}
+	brief, cancel := context.WithTimeout(ctx, lastResortTimeout)
+	defer cancel()
+	needsLeader := !req.AllowStale
+	req.AllowStale, req.HeadStart = !req.RequireConsistent, lastResortHeadStart
+	reply, err := a.readFailing(brief, req)
+	gaveUp := brief.Err() != nil || unanswered(err)
+	if err != nil && gaveUp && ctx.Err() == nil {
+		return notRead, nil
+	}
+	if err == nil && needsLeader {
+		reply.Unanswered = problems.LackLeader() || !reply.KnownLeader
+	}
+	return reply, err
+}
+
+// readFailing reads what fails in the catalog.
+func (a *API) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+	reply, err := callLictor[wire.IndexedFailing](ctx, a, wire.MethodHealthFailing, new(req))
+	if errors.Is(err, wire.ErrNoMethod) {
+		return a.gatherFailing(ctx, wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
+	}
+	return reply, err
+}
+
+// Limits of gatherFailing. They are needed because a failed network switch can take down a thousand nodes.
 const (
-	maxFailingDetails = 50 // nodes and services about which the servers are asked again
-	failingAtOnce     = 8  // questions to the servers
-	failingDetails    = 5 * time.Second
-	maxFailingReads   = 5
+	maxFailingDetails = 50              // nodes and services about which the servers are asked again
+	failingAtOnce     = 8               // concurrent calls to the servers
+	failingDetails    = 5 * time.Second // for all calls about these nodes and services together
+	maxFailingReads   = 5               // attempts of failingChecks to get two reads that agree
 )
 
-// gatherFailing finds what fails if the servers are those of Consul, or older ones of Lictor. They have no method for
-// that. So it reads all instances of the services that fail, only to count them.
+// gatherFailing is the fallback of readFailing for servers of Consul and older servers of Lictor, which lack the method. It reads
+// the failing checks, and then all instances of the failing services in order to count them.
 func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
 	if req.MinQueryIndex > 0 {
 		a.waitForFailing(ctx, req)
@@ -52,18 +161,19 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 		return nil, err
 	}
 	o := req.QueryOptions
-	o.Filter = "" // it was for the checks
-	// The details are worth less than the rest of the answer. So it does without those that the servers do not give.
+	o.Filter = "" // the filter selects checks, and does not apply to the following reads
+	// The details are optional: the answer leaves out those that the servers do not send in time.
 	details, cancel := context.WithTimeout(ctx, failingDetails)
 	defer cancel()
-	var read atomic.Int64
-	f := wire.NewFailing(checks.HealthChecks, func(nodes []*wire.FailingNode) {
+	var nodesRead atomic.Int64
+	findServices := func(nodes []*wire.FailingNode) {
 		inParallel(nodes, func(n *wire.FailingNode) {
-			reply, err := call[wire.IndexedNodeServices](details, a, wire.MethodCatalogNodeServices, &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o})
+			ofNode := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
+			reply, err := call[wire.IndexedNodeServices](details, a, wire.MethodCatalogNodeServices, ofNode)
 			if err != nil {
 				return
 			}
-			read.Add(1)
+			nodesRead.Add(1)
 			if reply.NodeServices == nil {
 				return
 			}
@@ -73,9 +183,11 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 			}
 			n.SetServices(names)
 		})
-	}, func(services []*wire.FailingService) {
+	}
+	countInstances := func(services []*wire.FailingService) {
 		inParallel(services, func(s *wire.FailingService) {
-			reply, err := call[wire.IndexedCheckServiceNodes](details, a, wire.MethodHealthServiceNodes, &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o})
+			ofService := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
+			reply, err := call[wire.IndexedCheckServiceNodes](details, a, wire.MethodHealthServiceNodes, ofService)
 			if err != nil {
 				return
 			}
@@ -89,16 +201,17 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 				}
 			}
 		})
-	})
+	}
+	f := wire.NewFailing(checks.HealthChecks, findServices, countInstances)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	f.NodesNotRead = len(f.Nodes) - int(read.Load())
+	f.NodesNotRead = len(f.Nodes) - int(nodesRead.Load())
 	return &wire.IndexedFailing{Failing: *f, QueryMeta: checks.QueryMeta}, nil
 }
 
-// waitForFailing returns when a check fails or no longer fails, or when the time of the request is over. An
-// error shows in the read that follows.
+// waitForFailing returns when the set of failing checks changes, or when the wait time is over. It ignores errors, because the
+// read that follows reports them.
 func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -113,9 +226,11 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 	waits.Wait()
 }
 
-// failingChecks returns the checks that do not pass. The servers give only one state at a time, and a check that changes
-// from one to the other between two reads is in neither. So the warnings are read before and after the critical checks,
-// until they are the same.
+// failingChecks returns the checks that do not pass. The servers return only one state per call, and a check that changes between
+// warning and critical between two calls could be missed. So the warnings are read before and after the critical checks, until
+// both reads agree.
+//
+// After maxFailingReads attempts, failingChecks returns its last result, even if the reads disagree.
 func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
 		each := req
@@ -141,7 +256,7 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 				before = warning
 				continue
 			}
-			index = min(critical.Index, warning.Index) // the next request that waits sees at once what is missing here
+			index = min(critical.Index, warning.Index) // so that the next blocking query returns at once with any missed change
 		}
 		warning.HealthChecks = append(critical.HealthChecks, warning.HealthChecks...)
 		warning.Index, warning.ResultsFilteredByACLs = index, critical.ResultsFilteredByACLs || warning.ResultsFilteredByACLs
@@ -149,7 +264,7 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 	}
 }
 
-// inParallel calls ask for the first maxFailingDetails of a list.
+// inParallel calls ask for the first maxFailingDetails elements of a list, and returns when all calls have ended.
 func inParallel[T any](list []T, ask func(T)) {
 	var calls errgroup.Group
 	calls.SetLimit(failingAtOnce)

@@ -61,7 +61,7 @@ func TestFinish(t *testing.T) {
 		}
 	})
 	<-busy
-	for deadline := time.Now().Add(time.Minute); l.inHand.Load() < 2; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); l.Running() < 2; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("nobody waits")
 		}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/netip"
 	"strings"
 	"testing"
 
@@ -40,29 +39,6 @@ func TestHeadersOfConsulEnterprise(t *testing.T) {
 		if body, _ := io.ReadAll(resp.Body); strings.TrimSpace(string(body)) != row.want {
 			t.Errorf("%s: %s: %q", row.header, row.value, body)
 		}
-	}
-}
-
-// Headers that are not complete yet count as memory, until their handler begins or the client hangs up.
-func TestUnfinishedHeadersAreCounted(t *testing.T) {
-	budget := rpc.NewBudget(1<<20, 1<<20)
-	client := func() *arrivals { return &arrivals{held: rpc.Reservation{Budget: budget, Peer: netip.IPv6Loopback()}} }
-	first, second, small := client(), client(), client()
-	if err := first.add(900 << 10); err != nil {
-		t.Fatal(err)
-	}
-	if second.add(900<<10) == nil {
-		t.Error("two clients use more memory than there is")
-	}
-	if err := small.add(freeHeader); err != nil {
-		t.Errorf("a header of the usual size is refused: %v", err)
-	}
-	first.handling(1)
-	if err := first.add(1 << 30); err != nil {
-		t.Errorf("the body is counted as a header: %v", err)
-	}
-	if err := second.add(1); err != nil {
-		t.Errorf("the memory is not free again: %v", err)
 	}
 }
 

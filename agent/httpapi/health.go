@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -21,7 +22,9 @@ func (a *API) healthNode(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, discovery, wire.MethodHealthServiceChecks, a.ofService(r), appendIndexedChecks)
+	req := a.ofService(r)
+	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
+	return answerRead(a, w, r, discovery, wire.MethodHealthServiceChecks, req, appendIndexedChecks)
 }
 
 func (a *API) healthState(w http.ResponseWriter, r *request) error {
@@ -29,6 +32,9 @@ func (a *API) healthState(w http.ResponseWriter, r *request) error {
 	return answerRead(a, w, r, discovery, wire.MethodHealthChecksInState, req, appendIndexedChecks)
 }
 
+// healthService answers with the instances of a service. If possible, a blocking query or a cached read is answered from this agent's
+// view of the service (read_view.go). Such a request may be parked, and then comes here a second time. All other requests go to the
+// servers, or to the cache.
 func (a *API) healthService(w http.ResponseWriter, r *request) error {
 	req := a.ofService(r)
 	passing, err := r.q.boolean("passing")
@@ -38,42 +44,50 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 	if err := a.options(r, cacheable, req.Options()); err != nil {
 		return err
 	}
-	read := read{name: wire.MethodHealthServiceNodes + " " + strconv.FormatBool(passing), req: req, fetch: a.instances(req.Datacenter, passing)}
+	if r.resumed.AnswerNow {
+		req.MinQueryIndex, req.MaxQueryTime = 0, 0
+	}
+	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(passing)
+	read := reads.Read{Name: name, Req: req, Fetch: a.instances(req.Datacenter, passing)}
 	if a.viewable(r, req) && a.seesInstances(r, req) {
 		if answered, err := a.answerViewed(w, r, read, req, passing); answered || err != nil {
 			return err
 		}
+	} else if wasParked := !r.resumed.End.IsZero(); wasParked {
+		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
+		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
 	return a.serveRead(w, r, cacheable, read)
 }
 
-// plainFor is how long the API avoids an RPC method after a server did not know it.
-const plainFor = time.Minute
+// missingMethodTTL is how long the API avoids an RPC method after a server did not know it.
+const missingMethodTTL = time.Minute
 
 // callLictor is like call, for a method that only Lictor's servers have. It returns wire.ErrNoMethod if the servers do not
 // know the method, and for a while after that without asking them.
 func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string, req wire.ReadRequest) (P, error) {
 	key := [2]string{cmp.Or(req.RequestDatacenter(), a.cfg.Data.Datacenter), method}
-	if at, ok := a.unknown.Load(key); ok && time.Since(at.(time.Time)) < plainFor {
+	if at, ok := a.missingMethods.Load(key); ok && time.Since(at.(time.Time)) < missingMethodTTL {
 		return nil, wire.ErrNoMethod
 	}
 	reply, err := call[R, P](ctx, a, method, req)
 	if errors.Is(err, wire.ErrNoMethod) {
-		a.unknown.Store(key, time.Now())
+		a.missingMethods.Store(key, time.Now())
 	}
 	return reply, err
 }
 
-// instances returns the fetchFunc for the instances of a service in a datacenter. The servers of this datacenter encode them,
-// which saves them and this agent the conversion. Otherwise, and if the servers cannot, this agent does.
-func (a *API) instances(dc string, passing bool) fetchFunc {
+// instances returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
+// encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
+// encodes it.
+func (a *API) instances(dc string, passing bool) reads.FetchFunc {
 	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, reply *wire.IndexedCheckServiceNodes) []byte {
 		return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), passing)
 	})
 	if !a.isLocal(dc) {
 		return encodeHere
 	}
-	return func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		asJSON := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req.(*wire.ServiceSpecificRequest), Passing: passing}
 		encoded, err := callLictor[wire.EncodedAnswer](ctx, a, wire.MethodHealthServiceNodesJSON, asJSON)
 		switch {
@@ -82,6 +96,6 @@ func (a *API) instances(dc string, passing bool) fetchFunc {
 		case err != nil:
 			return nil, err
 		}
-		return &answer{meta: encoded.QueryMeta, body: encoded.Body}, nil
+		return &reads.Answer{Meta: encoded.QueryMeta, Body: encoded.Body}, nil
 	}
 }

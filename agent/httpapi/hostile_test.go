@@ -21,6 +21,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/agent/httpapi/listener"
 	"lictor/rpc/wire"
 )
 
@@ -148,31 +149,6 @@ func TestOddPaths(t *testing.T) {
 	}
 }
 
-// The total number of connections is limited even if the number for each client is not.
-func TestConnectionTotal(t *testing.T) {
-	l := newConnLimit(0, 3)
-	addr := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}) }
-	var done []func()
-	for i := range 3 {
-		d, ok := l.admit(addr(i), false, 0)
-		if !ok {
-			t.Fatalf("connection %d was refused", i+1)
-		}
-		done = append(done, d)
-	}
-	if _, ok := l.admit(addr(9), false, 0); ok {
-		t.Error("one too many was admitted")
-	}
-	done[0]()
-	done[0]() // closing twice frees only one place
-	if _, ok := l.admit(addr(9), false, 0); !ok {
-		t.Error("a place that became free was not given away")
-	}
-	if _, ok := l.admit(netip.Addr{}, true, 0); ok {
-		t.Error("one too many was admitted, over a unix socket")
-	}
-}
-
 // This part writes HTTP/2 by hand (RFC 9113), to send what a client library would never
 // send.
 const (
@@ -262,7 +238,7 @@ func TestHTTP2RequestsOfOneClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := h2Start(t, over, 1<<20)
-	const most = 2*streamsPerConn + operatorConns // this process is an operator
+	const most = 2*listener.StreamsPerConn + listener.OperatorConns // this process is an operator
 	for i := range most + 1 {
 		if _, err := c.Write(h2Request(uint32(2*i+1), "GET", "/v1/event/list?index=1&wait=1m", true)); err != nil {
 			t.Fatal(err)
@@ -325,9 +301,7 @@ func TestHTTP2Stalls(t *testing.T) {
 			send(t, c, h2Request(2*i+1, "GET", "/v1/agent/members", true))
 		}
 		time.Sleep(patience / 2)
-		a.conns.mu.Lock()
-		defer a.conns.mu.Unlock()
-		if a.conns.all != 0 {
+		if a.listeners.OpenConns() != 0 {
 			t.Error("the connection is still open")
 		}
 	})

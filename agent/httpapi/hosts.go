@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// This file protects against DNS rebinding. A browser loads a web page from evil.example,
-// and then the address of evil.example changes to that of this agent. The browser takes
-// both for one site, so the page may send any request to this agent and read the answers.
-// Only the name in the Host header shows the attack. Other programs may use names that
-// the agent does not know. So only browsers are checked, and no page can make a browser
-// look like another program (see fromBrowser).
+// This file protects against requests that a foreign web page makes a browser send: DNS rebinding and cross-site requests.
+//
+// In DNS rebinding, a browser loads a web page from evil.example, and then the address of evil.example changes to the address of
+// this agent. The browser treats both as one site, so the page may send any request to this agent and read the answers. Only the
+// name in the Host header reveals the attack. Other programs may use names that the agent does not know. So only browsers are
+// checked, and no page can make a browser look like another program (see fromBrowser).
 
 // Hosts has the names that browsers may use for this agent. They may always use
 // addresses, names without a dot, names under reserved domains, and the names in the
@@ -31,11 +31,12 @@ var reserved = []string{"*.localhost", "*.local", "*.internal", "*.home.arpa", "
 
 // checkHost returns an error if a browser uses an unknown name for this agent.
 func (a *API) checkHost(r *http.Request) error {
-	if !fromBrowser(r.Header) || a.knownHost(r.Host) || a.namedSite(r) {
+	if !fromBrowser(r.Header) || a.knownHost(r.Host) || a.isCORSOrigin(r) {
 		return nil
 	}
 	return failure(http.StatusForbidden,
-		"A browser asked for %.100q, which is not known as a name of this agent. If it is one, add it to http_config.allowed_hosts in the agent's configuration; the agent's address works without", r.Host)
+		"A browser asked for %.100q, which is not known as a name of this agent. "+
+			"If it is one, add it to http_config.allowed_hosts in the agent's configuration; the agent's address works without", r.Host)
 }
 
 // fromBrowser returns whether a browser may have sent these headers. Over plain HTTP,
@@ -45,7 +46,8 @@ func (a *API) checkHost(r *http.Request) error {
 // which no page can send.
 func fromBrowser(h http.Header) bool {
 	_, language := h["Accept-Language"]
-	return language && (len(h["Sec-Fetch-Mode"]) == 0 || len(h["Sec-Fetch-Site"]) > 0)
+	looksLikeNodeJS := len(h["Sec-Fetch-Mode"]) > 0 && len(h["Sec-Fetch-Site"]) == 0
+	return language && !looksLikeNodeJS
 }
 
 func (a *API) knownHost(hostport string) bool {
@@ -56,8 +58,10 @@ func (a *API) knownHost(hostport string) bool {
 	if _, err := netip.ParseAddr(name); err == nil || !strings.Contains(name, ".") {
 		return true
 	}
-	return matchHost(reserved, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.cfg.Hosts.Allowed, name) ||
-		a.cfg.TLS != nil && a.cfg.TLS.HasName(name)
+	if matchHost(reserved, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.cfg.Hosts.Allowed, name) {
+		return true
+	}
+	return a.cfg.TLS != nil && a.cfg.TLS.HasName(name)
 }
 
 // hostName returns the name in a Host header, in lower case and without a final dot.
@@ -71,18 +75,20 @@ func hostName(hostport string) (name string, ok bool) {
 
 func matchHost(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool {
-		parent, below := strings.CutPrefix(p, "*")
-		return p == name || below && strings.HasSuffix(name, parent)
+		parent, isWildcard := strings.CutPrefix(p, "*")
+		matchesWildcard := isWildcard && strings.HasSuffix(name, parent)
+		return p == name || matchesWildcard
 	})
 }
 
 var errOtherSite = failure(http.StatusForbidden, "Request was made by another web site")
 
-// otherSite returns whether a browser sent the request for a web page of another site.
+// isCrossSite returns whether a browser may have sent the request for a web page of another site.
 // Without this check, any page that an operator opens could make the agent on the same
 // machine leave the cluster.
-func (a *API) otherSite(r *http.Request) bool {
-	if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
+func (a *API) isCrossSite(r *http.Request) bool {
+	site := r.Header.Get("Sec-Fetch-Site")
+	if site == "cross-site" || site == "same-site" {
 		return true
 	}
 	origin := r.Header.Get("Origin")
@@ -98,7 +104,28 @@ func (a *API) otherSite(r *http.Request) bool {
 	}
 	// A proxy may have replaced the original name in Host by the agent's address.
 	name, ok := hostName(u.Host)
-	return !ok || !matchHost(a.cfg.Hosts.Allowed, name)
+	switch {
+	case !ok || !matchHost(a.cfg.Hosts.Allowed, name):
+		return true
+	case site == "same-origin":
+		return false
+	case r.Method == http.MethodPost && a.isPage(r.URL.Path): // the pages check the token of the form
+		return false
+	}
+	return !a.isProxy(r, name)
+}
+
+// isProxy reports whether origin, the name in the Origin header, is the name of a proxy in front of this agent. Over plain HTTP,
+// browsers send no Sec-Fetch-Site header that would tell. A match with "*.example.com" is no proof, because other sites have such
+// names too.
+func (a *API) isProxy(r *http.Request, origin string) bool {
+	if !slices.Contains(a.cfg.Hosts.Allowed, origin) || a.isCORSOrigin(r) {
+		return false
+	}
+	asked, _ := hostName(r.Host)
+	onlyPortRemoved := r.Host == origin
+	// If Host is another name in allowed_hosts, the browser has used that name, and origin is the name of another site.
+	return onlyPortRemoved || !slices.Contains(a.cfg.Hosts.Allowed, asked)
 }
 
 // responseHeader returns a value of http_config.response_headers, or "".
@@ -111,24 +138,23 @@ func (a *API) responseHeader(name string) string {
 	return ""
 }
 
-// namedSite returns whether a request to the API is from a page of the site that response_headers allows by its
-// name (CORS). No page can choose its Origin, but each can have "null".
-func (a *API) namedSite(r *http.Request) bool {
+// isCORSOrigin reports whether a request to the API comes from the site that Access-Control-Allow-Origin in response_headers
+// names. A page cannot choose its Origin, but any page can have the Origin "null".
+func (a *API) isCORSOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	return strings.Contains(origin, "://") && strings.EqualFold(origin, a.responseHeader("Access-Control-Allow-Origin")) && forAPI(r)
 }
 
-// siteMayWrite returns whether response_headers tells a page of another site that it may send this write to the API.
-// Browsers send POST without asking, so it needs no mention for a named site. "*" alone is no permission to write.
+// siteMayWrite reports whether the CORS headers in response_headers allow a page of another site to send this write to the API.
+// Browsers send POST without a preflight request, so only this check stops a POST from a site that may only read.
 func (a *API) siteMayWrite(r *http.Request) bool {
 	listed := slices.ContainsFunc(strings.Split(a.responseHeader("Access-Control-Allow-Methods"), ","), func(method string) bool {
 		method = strings.TrimSpace(method)
 		return method == r.Method || method == "*"
 	})
-	if a.namedSite(r) {
-		return listed || r.Method == http.MethodPost
-	}
-	return listed && a.responseHeader("Access-Control-Allow-Origin") == "*" && forAPI(r)
+	everySite := a.responseHeader("Access-Control-Allow-Origin") == "*" && forAPI(r)
+	siteAllowed := everySite || a.isCORSOrigin(r)
+	return listed && siteAllowed
 }
 
 // forAPI returns whether a request is for the API, and not for the web pages, which act for whoever is logged in.

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"errors"
 	"net/http"
 	"time"
 
@@ -50,7 +51,9 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 	if body.Uses < 0 {
 		return failure(http.StatusBadRequest, "Uses must not be negative")
 	}
-	req := &wire.CreateJoinTokenRequest{Datacenter: r.dc(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.withToken()}
+	req := &wire.CreateJoinTokenRequest{
+		Datacenter: r.dc(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.withToken(),
+	}
 	return a.relay(w, r, wire.MethodAuthorityCreateToken, req, &wire.CreateJoinTokenReply{})
 }
 
@@ -69,11 +72,12 @@ func (a *API) joinTokens(w http.ResponseWriter, r *request) error {
 	}))
 }
 
-// joinTokenRevoke makes the join token in the path useless.
+// joinTokenRevoke revokes the join token in the path.
 func (a *API) joinTokenRevoke(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	err := a.callServers(r, wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}, nil)
-	if err != nil && wire.Error(err.Error()).Is(wire.ErrNoJoinToken) {
+	req := &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}
+	err := a.callServers(r, wire.MethodAuthorityRevokeToken, req, nil)
+	if errors.Is(err, wire.ErrNoJoinToken) {
 		return failure(http.StatusNotFound, "There is no join token %.64q", id)
 	}
 	return empty(w, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -18,6 +19,7 @@ const maxRelayFactor = 5
 
 var errLocalOnly = failure(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
 
+// operatorKeyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
 func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
@@ -35,7 +37,8 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 		req.RelayFactor = uint8(n)
 	}
 	var err error
-	if req.LocalOnly, err = r.localOnly(); err != nil {
+	req.LocalOnly, err = r.localOnly()
+	if err != nil {
 		return err
 	}
 	if req.LocalOnly && r.Method != http.MethodGet {
@@ -53,9 +56,11 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 		if body.LocalOnly {
 			return errLocalOnly
 		}
-		if req.Key = body.Key; req.Key == "" {
+		req.Key = body.Key
+		if req.Key == "" {
 			return failure(http.StatusBadRequest, "Missing key")
 		}
+		r.audit.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
 	}
 	reply, err := a.cfg.Backend.Keyring(r.Context(), req)
 	if err != nil {
@@ -67,11 +72,18 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 	if r.Method != http.MethodGet {
 		return empty(w, nil)
 	}
-	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) api.KeyringResponse {
-		return api.KeyringResponse{
-			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages, Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
-		}
+	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
+		return keyringPool{Away: p.Away, KeyringResponse: api.KeyringResponse{
+			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages,
+			Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
+		}}
 	}))
+}
+
+// keyringPool has the keys of one pool.
+type keyringPool struct {
+	api.KeyringResponse
+	Away []wire.AwayAgent `json:",omitempty"` // agents that were not asked
 }
 
 // KeyringErrors combines the errors of pools and nodes into one, in the format that
@@ -103,16 +115,19 @@ func KeyringErrors(responses []*wire.KeyringResponse, escape func(string) string
 // KeyRotation says how a change of the gossip key went.
 type KeyRotation struct {
 	Key    string // fingerprint of the new key
-	Agents int    // that take part
+	Agents int    // the number of agents that take part
 	Done   bool   // all of them use only the new key
 	// Waiting are the agents for which the change waits. It goes on when they answer.
 	Waiting []wire.SecureWaiting
 	// Left are agents that did not answer, and have only the old key.
 	Left []wire.SecureWaiting `json:",omitempty"`
+	Away []wire.AwayAgent     `json:",omitempty"`
 }
 
 func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
-	return &KeyRotation{Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: orEmpty(r.Waiting), Left: orEmpty(r.Left)}
+	return &KeyRotation{
+		Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: orEmpty(r.Waiting), Left: orEmpty(r.Left), Away: r.Away,
+	}
 }
 
 // keyringRotate gives all datacenters a new gossip key, and removes the old ones.

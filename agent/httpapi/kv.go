@@ -41,10 +41,10 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 		return errNoKey
 	}
 	req := &wire.KeyRequest{Datacenter: r.dc(), Key: key}
-	if !r.q.flag("raw") || recurse {
+	if !r.q.flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
 		return answerRead(a, w, r, plain, method, req, func(b []byte, reply *wire.IndexedDirEntries) []byte {
 			if len(reply.Entries) == 0 {
-				return nil
+				return nil // the answer is 404
 			}
 			return answers.AppendList(b, reply.Entries, answers.AppendDirEntry)
 		})
@@ -56,15 +56,15 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 	if len(reply.Entries) == 0 {
 		return errNothing
 	}
-	if err := r.holdAnswer(len(reply.Entries[0].Value)); err != nil {
+	if err := r.reserveForAnswer(len(reply.Entries[0].Value)); err != nil {
 		return err
 	}
 	writeRaw(w, reply.Entries[0].Value)
 	return nil
 }
 
-// writeRaw answers with the bytes of a value. Anybody who may write keys has chosen them,
-// so a browser must not treat them as a page of this agent (CVE-2020-25864).
+// writeRaw answers with the bytes of a value. Anybody who may write keys can choose these bytes, so a browser must not treat them
+// as a page of this agent (CVE-2020-25864).
 func writeRaw(w http.ResponseWriter, value []byte) {
 	h := w.Header()
 	h.Set("Content-Type", "text/plain")
@@ -80,7 +80,7 @@ func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
 	return answerRead(a, w, r, plain, wire.MethodKVSListKeys, req, func(b []byte, reply *wire.IndexedKeyList) []byte {
 		if len(reply.Keys) == 0 && prefix != "" {
-			return nil
+			return nil // the answer is 404
 		}
 		return answers.AppendStrings(b, reply.Keys)
 	})
@@ -111,11 +111,11 @@ func (p params) number(name string) (n uint64, given bool, err error) {
 	return n, true, err
 }
 
-// checkKey returns an error for a key that this agent does not store, neither with a path nor in a transaction:
+// checkKey returns an error for a key that this agent refuses to write, whether with a path or in a transaction:
 //
-//   - one with control characters, because no path can name it (see admit), unless the agent permits them there;
-//   - if the agent checks that, one that leads elsewhere in programs that take keys for paths of files or URLs,
-//     and one with spaces at its ends.
+//   - a key with control characters, because no path can name it (see admit), unless the path filter is disabled;
+//   - if key validation is on, a key with a ".." segment, which is dangerous for programs that use keys as file paths
+//     or URLs, and a key with spaces at its ends.
 //
 // Transactions can still read and delete such keys.
 func (a *API) checkKey(key string) error {
@@ -123,7 +123,8 @@ func (a *API) checkKey(key string) error {
 	case key == "":
 		return errNoKey
 	case !a.cfg.DisablePathFilter && !wire.PlainName(key):
-		return failure(http.StatusBadRequest, "Invalid key name %.200q: it must have no control characters (disable_http_unprintable_char_filter)", key)
+		return failure(http.StatusBadRequest,
+			"Invalid key name %.200q: it must have no control characters (disable_http_unprintable_char_filter)", key)
 	case !a.cfg.Data.CheckKeys:
 		return nil
 	}
@@ -131,15 +132,17 @@ func (a *API) checkKey(key string) error {
 	if err != nil { // the key has a percent sign of its own
 		path = key
 	}
-	leaves := func(path string) bool { return slices.Contains(strings.Split(path, "/"), "..") }
-	if strings.TrimSpace(key) != key || leaves(key) || leaves(path) {
-		return failure(http.StatusBadRequest, "Invalid key name %.200q: it must have no \"..\" between slashes, and no spaces at its ends (disable_kv_key_validation)", key)
+	hasDotDot := func(path string) bool { return slices.Contains(strings.Split(path, "/"), "..") }
+	if strings.TrimSpace(key) != key || hasDotDot(key) || hasDotDot(path) {
+		return failure(http.StatusBadRequest,
+			"Invalid key name %.200q: it must have no \"..\" between slashes, and no spaces at its ends (disable_kv_key_validation)", key)
 	}
 	return nil
 }
 
 func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
-	if err := a.checkKey(key); err != nil && (key == "" || !r.q.has("release")) { // releasing a lock creates no key
+	onlyReleases := key != "" && r.q.has("release") // releasing a lock creates no key
+	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
 	}
 	if err := exclusive(r.q, "acquire", "cas", "release"); err != nil {
@@ -147,7 +150,8 @@ func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
 	}
 	req := &wire.KVSRequest{Datacenter: r.dc(), Op: wire.KVSet, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.withToken()}
 	var err error
-	if req.DirEnt.Flags, _, err = r.q.number("flags"); err != nil {
+	req.DirEnt.Flags, _, err = r.q.number("flags")
+	if err != nil {
 		return err
 	}
 	if index, ok, err := r.q.number("cas"); err != nil {
@@ -161,7 +165,8 @@ func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
 	if r.q.has("release") {
 		req.Op, req.DirEnt.Session = wire.KVUnlock, r.q.get("release")
 	}
-	if req.DirEnt.Value, err = readBody(w, r); err != nil {
+	req.DirEnt.Value, err = readBody(w, r)
+	if err != nil {
 		return err
 	}
 	return a.kvApply(w, r, req)
@@ -186,12 +191,13 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 	return a.kvApply(w, r, req)
 }
 
-// kvApply sends a write to the servers. A write with a condition is answered with whether
-// it was applied, any other with true.
+// kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
+// answer is true.
 func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) error {
 	var done bool
 	if err := a.callServers(r, wire.MethodKVSApply, req, &done); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, done || req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree)
+	unconditional := req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree
+	return a.writeBool(w, r, done || unconditional)
 }

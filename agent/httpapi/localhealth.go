@@ -12,6 +12,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file answers /v1/agent/health/service from this agent's own registry, without the servers. The HTTP status tells the health of
+// the service, so that a load balancer can use the route as its check.
+
 // localHealth is a service of this agent with the checks of the service and of the node.
 type localHealth struct {
 	AggregatedStatus string
@@ -41,8 +44,8 @@ var healthCode = map[string]int{
 	wire.HealthCritical: http.StatusServiceUnavailable, wire.HealthMaint: http.StatusServiceUnavailable,
 }
 
-// state returns the state that a check counts as.
-func state(c *wire.HealthCheck) string {
+// effectiveState returns the state that a check counts as. An unknown status counts as critical.
+func effectiveState(c *wire.HealthCheck) string {
 	switch {
 	case wire.IsMaintenance(c.CheckID):
 		return wire.HealthMaint
@@ -64,15 +67,17 @@ func (a *API) healthOf(s *wire.NodeService) localHealth {
 	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.shownService(s), Checks: []localCheck{}}
 	for _, c := range a.cfg.Backend.Registry().ChecksOf(s.ID) {
 		h.Checks = append(h.Checks, newLocalCheck(c))
-		h.AggregatedStatus = worst(h.AggregatedStatus, state(c))
+		h.AggregatedStatus = worst(h.AggregatedStatus, effectiveState(c))
 	}
 	return h
 }
 
-// writeHealth answers with a state in a word, and unless the client wants only that, with v.
+// writeHealth answers with v as JSON, or only with the state word if the client asks for text.
 func (a *API) writeHealth(w http.ResponseWriter, r *request, code int, word string, v any) error {
 	w.Header().Set("X-Consul-Reason", word)
-	if format := r.q.get("format"); format == "text" || format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {
+	format := r.q.get("format")
+	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
+	if format == "text" || acceptsText {
 		writeText(w, code, word)
 		return nil
 	}

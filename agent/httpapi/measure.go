@@ -8,9 +8,8 @@ import (
 	"github.com/hashicorp/go-metrics"
 )
 
-// counted has the routes whose requests are also counted by themselves, with the ends of the names
-// that Consul documents.
-var counted = map[string]string{
+// counterNames maps the routes that have counters of their own to the last part of the metric names that Consul documents.
+var counterNames = map[string]string{
 	"/v1/catalog/register":    "catalog_register",
 	"/v1/catalog/deregister":  "catalog_deregister",
 	"/v1/catalog/datacenters": "catalog_datacenters",
@@ -31,11 +30,10 @@ func (r route) labels() map[string][]metrics.Label {
 	return all
 }
 
-// measure reports a request that began at a time and has been answered. err is the error that it was
-// answered with, or nil.
-func (a *API) measure(row *compiled, method string, begun time.Time, err error) {
+// measure records the metrics of a request that has been answered. err is the error of the answer, or nil.
+func (a *API) measure(row *compiledRoute, method string, begun time.Time, err error) {
 	metrics.MeasureSinceWithLabels([]string{"api", "http"}, begun, row.measured[method])
-	name := counted[row.path]
+	name := counterNames[row.path]
 	if name == "" {
 		return
 	}

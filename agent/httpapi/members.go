@@ -44,9 +44,9 @@ func sameMember(a, b serf.Member) bool {
 		a.ProtocolCur == b.ProtocolCur && a.DelegateCur == b.DelegateCur && maps.Equal(a.Tags, b.Tags)
 }
 
-// visible returns the members that the caller may read. The names of members of the WAN pool
-// end with their datacenter.
-func visible(w http.ResponseWriter, c *acl.Caller, members []serf.Member, wan bool) []serf.Member {
+// visibleMembers returns the members that the caller may read, and sets the header that says whether some are left out. The names of
+// members of the WAN pool end with their datacenter.
+func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member, wan bool) []serf.Member {
 	if c.SeesAll(acl.Node) {
 		return members
 	}
@@ -60,7 +60,7 @@ func visible(w http.ResponseWriter, c *acl.Caller, members []serf.Member, wan bo
 			shown = append(shown, m)
 		}
 	}
-	filtered(w, len(shown) < len(members), c, acl.Node)
+	markFiltered(w, len(shown) < len(members), c, acl.Node)
 	return shown
 }
 
@@ -69,7 +69,7 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) {
+	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) { // the whole LAN pool, whose JSON is cached
 		b, err := a.members.encode(a.cfg.Backend.Members(false))
 		if err != nil {
 			return err
@@ -87,7 +87,7 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 	if wan && members == nil {
 		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
 	}
-	list := convert(visible(w, c, members, wan), memberOf)
+	list := convert(visibleMembers(w, c, members, wan), memberOf)
 	matches, err := filterOf[api.AgentMember](r)
 	if err != nil {
 		return err

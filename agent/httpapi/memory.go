@@ -6,22 +6,24 @@ import (
 	"context"
 	"net/http"
 	"net/netip"
-	"runtime"
-	"slices"
 	"time"
 
-	"lictor/agent/localrpc/peercred"
+	"lictor/agent/httpapi/listener"
+	"lictor/agent/httpapi/reads"
+	"lictor/internal/peercred"
 	"lictor/rpc"
 )
 
-// maxMemory is Config.MaxMemory if that is 0. One client address may use half of it; all programs
-// on this machine share one address.
+// This file keeps clients from exhausting the memory of the agent. A request reserves memory in a budget for its body, for its header
+// if it waits, and for a large answer. If the budget has no room, the request waits or is refused.
+
+// maxMemory is the default of Config.MaxMemory. One client address may use half of it. All programs on this machine share one
+// address.
 const maxMemory = 512 << 20
 
-// How much memory the body of a request needs, in multiples of its size. A body that arrives is
-// copied into a larger buffer when one is full. A value is copied into the message for a server.
-// JSON is first decoded into maps and lists. jsonMemory is enough for what honest clients send; see
-// also decodedSize.
+// These factors say how much memory the body of a request needs, in multiples of its size. An arriving body is copied whenever its
+// buffer grows. A KV value is copied into the message for a server. JSON is first decoded into maps and lists; jsonMemory is enough for
+// what honest clients send (see also decodedSize).
 const (
 	arrivingMemory = 2
 	valueMemory    = 3
@@ -36,9 +38,8 @@ const headerMemory = 4
 type memory struct {
 	// work counts requests that are running, and their answers.
 	work *rpc.Budget
-	// bodies counts the parts of bodies that have arrived. It is separate from work and
-	// counts no byte before it arrives. So clients that announce a body and do not send
-	// it delay nobody.
+	// bodies counts the parts of bodies that have arrived. It is separate from work, and counts no byte before it arrives. So a
+	// client that announces a body and does not send it delays nobody.
 	bodies *rpc.Budget
 }
 
@@ -55,43 +56,34 @@ func newMemory(cfg *Config) memory {
 	}
 }
 
-// held is the memory that one request uses.
-type held struct {
-	work, body rpc.Reservation
-	patience   time.Duration // how long to wait for other requests to release memory
+// requestMemory is the memory that one request has reserved.
+type requestMemory struct {
+	work, body  rpc.Reservation // in the budgets memory.work and memory.bodies
+	waitTimeout time.Duration   // how long to wait for other requests to release memory
 
-	lacks   int   // memory that the answer needs and did not get, in bytes
-	refused error // why the answer did not get its memory; nil if it did
-	waited  bool  // the answer has waited for memory, and may use as much as it needs
+	answerSize      int   // the bytes that the handler last tried to reserve for its answer
+	noRoomForAnswer error // why that reservation failed; nil if it succeeded, or if none was needed
+	waited          bool  // the request has waited for memory, so its second answer needs no further reservation
 }
 
-// account returns the address for which the memory of a client is counted.
-func account(client netip.Addr) netip.Addr {
-	if client.IsLoopback() {
-		return netip.IPv6Loopback() // a local user can use millions of loopback addresses
-	}
-	return client
-}
-
-func (a *API) held(r *http.Request) held {
-	peer := account(remoteAddr(r))
-	return held{
+func (a *API) newRequestMemory(r *http.Request) requestMemory {
+	peer := listener.BudgetAddr(remoteAddr(r))
+	return requestMemory{
 		work: rpc.Reservation{Budget: a.memory.work, Peer: peer}, body: rpc.Reservation{Budget: a.memory.bodies, Peer: peer},
-		patience: a.cfg.StallTimeout,
+		waitTimeout: a.cfg.StallTimeout,
 	}
 }
 
-func (h *held) release() {
-	h.work.Release()
-	h.body.Release()
+func (m *requestMemory) release() {
+	m.work.Release()
+	m.body.Release()
 }
 
-// hold reserves n bytes for the request. It returns an error that names the limit if
-// there is no room.
-func (r *request) hold(n int) error { return r.cover(&r.held.work, n) }
+// reserve reserves n bytes for the request. It returns an error that names the limit if there is no room.
+func (r *request) reserve(n int) error { return r.growReservation(&r.memory.work, n) }
 
-// cover makes a reservation of the request n bytes large.
-func (r *request) cover(work *rpc.Reservation, n int) error {
+// growReservation grows the reservation work to n bytes. It returns an error if there is no room.
+func (r *request) growReservation(work *rpc.Reservation, n int) error {
 	err := work.Cover(int64(n))
 	if err != nil && r.fromOperator() {
 		// Other users of this machine must not lock out its operators, so only the total
@@ -103,89 +95,71 @@ func (r *request) cover(work *rpc.Reservation, n int) error {
 	return rpcError(err)
 }
 
-// holdAnswer is hold for an answer of n bytes. If it returns an error, the handler returns
-// it without writing anything, and run answers the request.
-func (r *request) holdAnswer(n int) error {
-	if !r.mustHold(n) {
+// reserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must return that error without writing
+// anything. API.run then lets a read wait for memory, and refuses any other request.
+func (r *request) reserveForAnswer(n int) error {
+	if !r.needsReservation(n) {
 		return nil
 	}
-	r.held.lacks, r.held.refused = n, r.hold(n)
-	return r.held.refused
+	r.memory.answerSize, r.memory.noRoomForAnswer = n, r.reserve(n)
+	return r.memory.noRoomForAnswer
 }
 
-// mustHold reports whether an answer of n bytes needs a reservation. The limit on connections is enough for small ones.
-func (r *request) mustHold(n int) bool { return n >= largeAnswer && !r.held.waited }
+// needsReservation reports whether an answer of n bytes must reserve memory. For small answers, the limit on connections is enough.
+func (r *request) needsReservation(n int) bool { return n >= reads.LargeAnswer && !r.memory.waited }
 
-// serveLater waits for memory and then calls the handler of a read again. Many callers may
-// wait for the same change, and all of them are answered at the same time. The first answer
-// is not kept during the wait.
-func (a *API) serveLater(w http.ResponseWriter, r *request) error {
-	r.held.work.Release()
-	if err := r.wait(r.held.lacks); err != nil {
+// serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again. Memory gets short when many callers wait for the
+// same change, and are all answered at the same time. The handler's first answer is dropped, so that it takes no memory during the
+// wait.
+func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *request) error {
+	r.memory.work.Release()
+	if err := r.awaitMemory(r.memory.answerSize); err != nil {
 		return err
 	}
-	r.held.waited = true
+	r.memory.waited = true
 	// The change that the caller waited for has happened: answer at once.
-	r.q = slices.DeleteFunc(r.q, func(p param) bool { return p.name == "index" || p.name == "hash" })
+	r.q = r.q.without("index", "hash")
 	return a.authorized(w, r)
 }
 
 // fromOperator returns whether an operator of this machine sent the request.
 func (r *request) fromOperator() bool {
-	c := connOf(r.Request)
+	c := listener.ConnOf(r.Request)
 	return c != nil && peercred.Identify(c.Conn).Operator
 }
 
-// holdHeader reserves memory for the header of a request that waits for a change.
-func (r *request) holdHeader() error {
+// reserveForHeader reserves memory for the header of a request that waits for a change.
+func (r *request) reserveForHeader() error {
 	n := len(r.RequestURI)
 	for name, values := range r.Header {
 		for _, v := range values {
 			n += len(name) + len(v)
 		}
 	}
-	return r.hold(headerMemory * n)
+	return r.reserve(headerMemory * n)
 }
 
-// holdBody waits until there is memory to process a body that has arrived.
-func (r *request) holdBody(b []byte) error {
+// reserveForBody waits until there is memory to process a body that has arrived.
+func (r *request) reserveForBody(b []byte) error {
 	if r.row.path == kvPath {
-		return r.wait(valueMemory * len(b))
+		return r.awaitMemory(valueMemory * len(b))
 	}
-	return r.wait(decodedSize(b))
+	return r.awaitMemory(decodedSize(b))
 }
 
-// decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists.
-// A text that has little else can need 60 times its size.
+// decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists. A text that consists mostly of
+// brackets and commas can need 60 times its size.
 func decodedSize(b []byte) int {
 	const text, object, list, element = 3, 400, 64, 128
 	return text*len(b) + object*bytes.Count(b, []byte("{")) + list*bytes.Count(b, []byte("[")) + element*bytes.Count(b, []byte(","))
 }
 
-// wait is hold for a request that can wait until others release memory.
-func (r *request) wait(n int) error {
-	if r.hold(n) == nil {
+// awaitMemory is like reserve. If there is no room, it waits until other requests release memory, for at most waitTimeout.
+func (r *request) awaitMemory(n int) error {
+	if r.reserve(n) == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), r.held.patience)
+	ctx, cancel := context.WithTimeout(r.Context(), r.memory.waitTimeout)
 	defer cancel()
-	return rpcError(r.held.work.Wait(ctx, int64(n)))
-}
-
-// smallWeight is the largest weight of an answer that is encoded at once. See weight.
-const smallWeight = 64
-
-// encoders limits how many large answers are encoded at the same time. Small ones do not wait for them.
-type encoders chan struct{}
-
-func newEncoders() encoders { return make(encoders, 2*runtime.GOMAXPROCS(0)) }
-
-func (e encoders) run(weight int, fill func()) {
-	if weight <= smallWeight {
-		fill()
-		return
-	}
-	e <- struct{}{}
-	defer func() { <-e }()
-	fill()
+	return rpcError(r.memory.work.Wait(ctx, int64(n)))
 }

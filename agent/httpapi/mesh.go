@@ -60,8 +60,11 @@ func (a *API) intention(w http.ResponseWriter, r *request) (err error) {
 	req := &wire.IntentionQuery{Datacenter: r.dc()}
 	if r.name() != "exact" {
 		req.IntentionID = r.name()
-	} else if req.Exact, err = intentionEnds(r); err != nil {
-		return err
+	} else {
+		req.Exact, err = intentionEnds(r)
+		if err != nil {
+			return err
+		}
 	}
 	reply, err := ask[wire.IndexedIntentions](a, w, r, plain, wire.MethodIntentionGet, req)
 	if err != nil || len(reply.Intentions) == 0 {
@@ -91,13 +94,15 @@ func intentionEnds(r *request) (*wire.IntentionEnds, error) {
 // intentionMatch answers with the intentions from or to each of some services.
 func (a *API) intentionMatch(w http.ResponseWriter, r *request) error {
 	match, names := &wire.IntentionMatch{Type: r.q.get("by")}, r.q.all("name")
-	if match.Type != wire.BySource && match.Type != wire.ByDestination || len(names) == 0 {
+	isValidType := match.Type == wire.BySource || match.Type == wire.ByDestination
+	if !isValidType || len(names) == 0 {
 		return failure(http.StatusBadRequest, "The parameters 'name' and 'by' are required, and 'by' must be 'source' or 'destination'")
 	}
 	for _, name := range names {
 		match.Entries = append(match.Entries, wire.IntentionService{Namespace: wire.DefaultNamespace, Name: intentionService(name)})
 	}
-	reply, err := ask[wire.IntentionMatches](a, w, r, plain, wire.MethodIntentionMatch, &wire.IntentionQuery{Datacenter: r.dc(), Match: match})
+	req := &wire.IntentionQuery{Datacenter: r.dc(), Match: match}
+	reply, err := ask[wire.IntentionMatches](a, w, r, plain, wire.MethodIntentionMatch, req)
 	if err != nil {
 		return err
 	}
@@ -128,13 +133,14 @@ func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, c)
 }
 
-// askOlderServer asks again if err is from a server that does not know Consul's calls: see wire.MeshDataRequest. It returns any
-// other error.
+// askOlderServer repeats a read with wire.MeshDataRequest if err comes from a server that lacks Consul's mesh methods. It returns any
+// other error unchanged. what is a kind of config entry or one of the wire.MeshData constants, and name selects one config entry.
 func (a *API) askOlderServer(w http.ResponseWriter, r *request, err error, what, name string) error {
 	if !errors.Is(err, wire.ErrMeshDataUnused) && !errors.Is(err, wire.ErrNoMethod) {
 		return err
 	}
-	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverMeshData, &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name})
+	req := &wire.MeshDataRequest{Datacenter: r.dc(), What: what, Name: name}
+	reply, err := ask[wire.EncodedAnswer](a, w, r, plain, wire.MethodTakeoverMeshData, req)
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,8 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
 	err := a.relay(w, r, wire.MethodOperatorTransferLeader, req, &wire.TransferLeaderResponse{})
 	if errors.Is(err, wire.ErrNoMethod) {
-		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: send it to the HTTP API of the leader")
+		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: " +
+			"send it to the HTTP API of the leader")
 	}
 	return err
 }
@@ -99,7 +100,8 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, []struct{}{})
 }
 
-// takeoverFinish lets the cluster use everything that only this program has.
+// takeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
 func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
-	return empty(w, a.callServers(r, wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}, nil))
+	req := &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
+	return empty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
 }

@@ -4,24 +4,32 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 
 	"lictor/agent/services/checks"
 )
 
-// servePage serves a web page. A page that follows the cluster ends when the agent stops.
+// servePage checks a request for a web page, reads its body, and passes it to Config.Pages. A page that waits for changes in the
+// cluster ends when the agent stops.
 func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
-	// The requests that a page sends to this API do not have these headers.
+	// A site that response_headers allows to read the API must not read the pages, which contain the CSRF tokens of their forms.
+	maps.DeleteFunc(w.Header(), func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
+	// The page's own requests to this API do not carry the visitor's headers, so these checks must be made here.
 	if len(r.Header[checks.Mark]) > 0 {
 		return errCheck
 	}
-	if a.otherSite(r) && r.Header.Get("Sec-Fetch-Mode") != "navigate" { // another site may have links to the pages
+	if a.isCrossSite(r) && r.Header.Get("Sec-Fetch-Mode") != "navigate" { // another site may have links to the pages
 		return errOtherSite
 	}
-	row := &compiled{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
-	req := &request{Request: r, credential: a.pageCredential(r), row: row, held: a.held(r)}
-	defer req.held.release()
+	if strings.Count(r.URL.RawQuery, "&") >= maxParams {
+		return failure(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
+	}
+	// The largest form has the value of a key. So the body of a page is limited, and its memory is counted, as for a write to a key.
+	row := &compiledRoute{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
+	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory(r)}
+	defer req.memory.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err
 	}
@@ -31,7 +39,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	defer context.AfterFunc(a.finishing, cancel)()
+	defer context.AfterFunc(a.stopping, cancel)()
 	r = r.WithContext(ctx)
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	a.cfg.Pages.ServeHTTP(w, r)
@@ -40,8 +48,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 
 // isPage reports whether a path belongs to the web pages.
 func (a *API) isPage(path string) bool {
-	return a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) && !strings.HasPrefix(path, "/v1/") &&
-		!(a.debug.Load() && strings.HasPrefix(path, debugPath))
+	return a.cfg.Pages != nil && strings.HasPrefix(path, a.cfg.PagesPath) && !strings.HasPrefix(path, "/v1/") && !a.isProfile(path)
 }
 
 // pageCredential returns the token of a visitor of the web pages.
@@ -63,5 +70,6 @@ func largestForm(value int64) int64 { return formGrowth*value + firstRead }
 // isLogin reports whether a request only begins or ends a login on the web pages.
 func (a *API) isLogin(path string) bool {
 	below, ok := strings.CutPrefix(path, a.cfg.PagesPath)
-	return a.cfg.Pages != nil && ok && (below == "access" || below == "access/logout")
+	isLoginPage := below == "access" || below == "access/logout"
+	return a.cfg.Pages != nil && ok && isLoginPage
 }

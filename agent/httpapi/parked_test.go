@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/views"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
@@ -80,7 +81,7 @@ func viewing(t *testing.T, cfg Config) *viewed {
 type viewed struct {
 	oneService
 	t        *testing.T
-	listener *Listener
+	listener testListener
 	addr     string
 	done     <-chan error
 	queued   chan struct{}
@@ -190,7 +191,7 @@ func TestParkedRequestTimesOut(t *testing.T) {
 // connection.
 func TestParkedClientHangsUp(t *testing.T) {
 	t.Parallel()
-	const most = 4 + operatorConns
+	const most = 4 + listener.OperatorConns
 	v := viewing(t, Config{MaxConnsPerClient: 4})
 	var callers []*caller
 	for len(callers) < most-1 { // the server may still count the connection that viewing closed

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-uuid"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -52,17 +53,19 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		_, err := a.queryApply(w, r, wire.QueryDelete, name)
 		return empty(w, err)
 	}
-	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, wire.MethodPreparedQueryGet, &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name})
+	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name}
+	reply, err := ask[wire.IndexedPreparedQueries](a, w, r, discovery, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
 	if err != nil || len(reply.Queries) == 0 {
 		if _, err := uuid.ParseUUID(name); err != nil {
-			return failure(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute", wire.ErrQueryNotFound, name)
+			return failure(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
+				wire.ErrQueryNotFound, name)
 		}
 		return errQueryNotFound
 	}
-	return a.writeHeld(w, r, &answer{body: appendQueries(nil, reply)})
+	return a.writeReserved(w, r, &reads.Answer{Body: appendQueries(nil, reply)})
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (string, error) {
@@ -86,7 +89,8 @@ func appendQueries(b []byte, reply *wire.IndexedPreparedQueries) []byte {
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
-func (a *API) queryRun(w http.ResponseWriter, r *request, name string, run func(http.ResponseWriter, *request, *wire.PreparedQueryExecuteRequest) error) error {
+func (a *API) queryRun(w http.ResponseWriter, r *request, name string,
+	run func(http.ResponseWriter, *request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
 		return notAllowed(r.Method)
@@ -144,8 +148,8 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 		return err
 	}
 	execute := fetcher(a, wire.MethodPreparedQueryExecute, a.appendExecuted)
-	read := read{name: wire.MethodPreparedQueryExecute, req: req, volatile: true}
-	read.fetch = func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
+	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
 		return execute(ctx, req)
 	}

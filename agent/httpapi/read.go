@@ -1,191 +1,153 @@
 package httpapi
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"net/http"
-	"reflect"
-	"sync"
+	"strconv"
+	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
-
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// This file answers the reads that programs send all the time. The type read describes one: its fetch asks the servers and
-// returns an encoded answer. serveRead decides who calls fetch:
+// This file answers the reads that programs send all the time. A reads.Read describes one: its Fetch asks the servers and
+// returns an encoded answer. serveRead decides who calls Fetch:
 //
-//   - With ?cached, the cache calls it and stores the answer (cache.go).
-//   - For a large answer or many callers, identical requests at the same time share one call (shared.go).
+//   - With ?cached, the cache calls it and stores the answer (reads.Cache).
+//   - For a large answer or many callers, identical requests at the same time share one call (reads.Sharer).
 //   - Otherwise each request makes a call.
 //
-// Callers who wait for the instances of a service get their answer from a view instead, if there is one (viewed.go).
+// Callers who wait for the instances of a service get their answer from a view instead, if there is one (read_view.go).
 
-// read is a question to the servers. The options of req are set.
-type read struct {
-	name string // of the method, and of the format of the answer if there are several
-	req  wire.ReadRequest
-	// volatile means that the answer has no index that tells whether it has changed. So it is neither shared nor kept fresh.
-	volatile bool
-	fetch    fetchFunc
-}
-
-type fetchFunc func(context.Context, wire.ReadRequest) (*answer, error)
-
-// exactForm writes strings byte for byte, follows pointers, and sorts the keys of maps.
-var exactForm = func() *codec.MsgpackHandle {
-	h := &codec.MsgpackHandle{}
-	h.Canonical = true
-	return h
-}()
-
-// key returns a string with everything that the answer depends on, except for the options that ignore clears. This includes
-// the token, because different tokens may see different data.
-func (rd read) key(ignore func(*wire.QueryOptions)) (string, error) {
-	o := rd.req.Options()
-	saved := *o
-	defer func() { *o = saved }()
-	ignore(o)
-	b, err := json.Marshal(rd.req)
-	if bytes.Contains(b, []byte(`\ufffd`)) { // JSON has this for every byte that is not UTF-8
-		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.req)
-	}
-	return rd.name + " " + o.From + " " + string(b), err
-}
-
-// answer is an encoded answer. Many requests may share it, so nobody changes meta, body and err.
-type answer struct {
-	meta wire.QueryMeta
-	body []byte
-	err  error // to answer with in place of a body
-
-	compress sync.Once // sets gzip
-	gzip     []byte
-
-	mu      sync.Mutex // guards the fields below
-	readers int        // requests that send body now
-	held    rpc.Reservation
-}
-
-// fetcher returns a fetchFunc that calls a method. encode appends the answer for its reply, or returns nil if the reply has
-// nothing of what was asked for.
-func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P) []byte) fetchFunc {
-	return func(ctx context.Context, req wire.ReadRequest) (*answer, error) {
+// fetcher returns a reads.FetchFunc that calls a method. encode appends the JSON for the reply, or returns nil if the requested object
+// does not exist.
+func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P) []byte) reads.FetchFunc {
+	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		reply, err := call[R, P](ctx, a, method, req)
 		if err != nil {
 			return nil, err
 		}
-		got := a.newAnswer(weight(reply), func(b []byte) []byte { return encode(b, reply) })
-		if got.meta = *reply.Meta(); got.body == nil {
-			got.err = errNothing
+		got := a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return encode(b, reply) })
+		got.Meta = *reply.Meta()
+		if got.Body == nil {
+			got.Err = errNothing
 		}
 		return got, nil
 	}
 }
 
-// newAnswer returns an answer with the JSON that encode appends, for objects of this weight.
-func (a *API) newAnswer(weight int, encode func([]byte) []byte) *answer {
+// newAnswer returns an answer with the JSON that encode appends. weight is roughly the number of objects to encode: see reads.Weight.
+func (a *API) newAnswer(weight int, encode func([]byte) []byte) *reads.Answer {
 	const usualObject = 512 // bytes
-	got := &answer{}
-	a.encode.run(weight, func() { got.body = encode(make([]byte, 0, usualObject*min(max(weight, 1), smallWeight))) })
+	got := &reads.Answer{}
+	a.encode.Run(weight, func() { got.Body = encode(make([]byte, 0, usualObject*min(max(weight, 1), reads.SmallWeight))) })
 	return got
 }
 
-// weight returns how many objects a reply has, or how many KiB if that is more. It tells large answers from small ones
-// before they are encoded.
-func weight(reply any) (n int) {
-	if kv, ok := reply.(*wire.IndexedDirEntries); ok {
-		for _, e := range kv.Entries {
-			n += 1 + len(e.Value)>>10
-		}
-		return n
-	}
-	v := reflect.ValueOf(reply).Elem()
-	for i := range v.NumField() {
-		f := v.Field(i)
-		if f.Kind() == reflect.Pointer && f.Type().Elem().Kind() == reflect.Struct && !f.IsNil() {
-			n += weight(f.Interface())
-		}
-		if f.Kind() == reflect.Slice || f.Kind() == reflect.Map {
-			n += f.Len()
-		}
-	}
-	return n
-}
-
 // answerRead answers a read with one call of a method. For encode, see fetcher.
-func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest, encode func([]byte, P) []byte) error {
+func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest,
+	encode func([]byte, P) []byte) error {
 	if err := a.options(r, kind, req.Options()); err != nil {
 		return err
 	}
-	return a.serveRead(w, r, kind, read{name: method, req: req, fetch: fetcher(a, method, encode)})
+	return a.serveRead(w, r, kind, reads.Read{Name: method, Req: req, Fetch: fetcher(a, method, encode)})
 }
 
-func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read read) (err error) {
-	a.pace(r, read.req.Options())
-	var got *answer
+func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read reads.Read) (err error) {
+	a.pace(r, read.Req.Options())
+	worthSharing := func() bool { return r.pacing.IsPaced() || a.shared.IsLarge(r.URL.Path) }
+	var got *reads.Answer
 	switch {
-	case read.req.Options().UseCache:
+	case read.Req.Options().UseCache:
 		return a.serveCached(w, r, read)
-	case !read.volatile && (r.place.crowded() || a.large.has(r.URL.Path)):
-		got, err = a.fetchShared(r.Context(), read)
+	case !read.Volatile && worthSharing():
+		got, err = a.shared.Fetch(r.Context(), read)
 	default:
-		got, err = read.fetch(r.Context(), read.req)
+		got, err = read.Fetch(r.Context(), read.Req)
 	}
 	if err != nil {
 		unknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), kind, &got.meta)
-	if got.err != nil {
-		return got.err
+	setMeta(w.Header(), kind, &got.Meta)
+	if got.Err != nil {
+		return got.Err
 	}
-	a.large.note(r.URL.Path, len(got.body))
-	return a.writeHeld(w, r, got)
+	a.shared.NoteSize(r.URL.Path, len(got.Body))
+	return a.writeReserved(w, r, got)
 }
 
-// writeHeld is writeAnswer with memory reserved for the body, once for all requests that send it. If there is no room, the
-// request has to be served later: see holdAnswer.
-func (a *API) writeHeld(w http.ResponseWriter, r *request, got *answer) error {
-	if r.mustHold(len(got.body)) {
-		if err := got.hold(r); err != nil {
+// writeReserved is like writeAnswer, but first reserves memory for a large body. All requests that send the same answer share one
+// reservation. If there is no room, the request has to be served later: see reserveForAnswer.
+func (a *API) writeReserved(w http.ResponseWriter, r *request, got *reads.Answer) error {
+	if r.needsReservation(len(got.Body)) {
+		reserve := func(shared *rpc.Reservation) error {
+			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
+			r.memory.answerSize, r.memory.noRoomForAnswer = len(got.Body), r.growReservation(shared, len(got.Body))
+			return r.memory.noRoomForAnswer
+		}
+		if err := got.Hold(reserve); err != nil {
 			return err
 		}
-		defer got.release()
+		defer got.Release()
 	}
 	return a.writeAnswer(w, r, got)
 }
 
-func (got *answer) hold(r *request) error {
-	got.mu.Lock()
-	defer got.mu.Unlock()
-	if got.readers == 0 {
-		got.held = rpc.Reservation{Budget: r.held.work.Budget, Peer: r.held.work.Peer}
-		if r.held.lacks, r.held.refused = len(got.body), r.cover(&got.held, len(got.body)); r.held.refused != nil {
-			return r.held.refused
-		}
+// writeAnswer is like writeEncoded. It stores the compressed body in the answer, so that other requests need not look it up in the
+// compressor.
+func (a *API) writeAnswer(w http.ResponseWriter, r *request, got *reads.Answer) error {
+	if a.pretty(r) || !r.takesGzip(got.Body) {
+		return a.writeEncoded(w, r, http.StatusOK, got.Body)
 	}
-	got.readers++
-	return nil
-}
-
-func (got *answer) release() {
-	got.mu.Lock()
-	defer got.mu.Unlock()
-	if got.readers--; got.readers == 0 {
-		got.held.Release()
+	if err := a.checkRightsUnchanged(r); err != nil {
+		return err
 	}
-}
-
-// writeAnswer is like writeEncoded. The answer keeps what is compressed, so other requests need not look for it.
-func (a *API) writeAnswer(w http.ResponseWriter, r *request, got *answer) error {
-	if a.pretty(r) || !r.takesGzip(got.body) {
-		return a.writeEncoded(w, r, http.StatusOK, got.body)
-	}
-	got.compress.Do(func() { got.gzip = a.compressor.compress(got.body) })
 	w.Header()["Content-Encoding"] = encodingGzip
-	writeWhole(w, http.StatusOK, got.gzip)
+	writeWhole(w, http.StatusOK, got.Compressed(a.compressor.compress))
 	return nil
+}
+
+// serveCached answers a read from the cache. The first read creates the entry.
+func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) error {
+	// The servers never see a request that the cache answers, so this agent must refuse a deleted token itself.
+	c, err := a.caller(r)
+	if err != nil {
+		return err
+	}
+	got, age, hit, err := a.cache.Get(r.Context(), c.Stamp(), read)
+	if err != nil {
+		unknownMeta(w.Header())
+		return err
+	}
+	setMeta(w.Header(), cacheable, &got.Meta)
+	setCacheHeaders(w.Header(), hit, age)
+	return a.writeEncoded(w, r, http.StatusOK, got.Body) // a compressed copy in the answer would not count for reads.CacheBytes
+}
+
+func setCacheHeaders(h http.Header, hit bool, age time.Duration) {
+	h.Set("X-Cache", "MISS")
+	if hit {
+		h.Set("X-Cache", "HIT")
+		h.Set("Age", strconv.FormatInt(int64(age/time.Second), 10))
+	}
+}
+
+// joinPacing adds a blocking query to the group of all blocking queries for its path. A large group is paused now and then, so that it
+// cannot take all processors (reads/pacing.go). A query joins no group if a pause could outlast its wait time.
+func (a *API) joinPacing(r *request, o *wire.QueryOptions) {
+	if r.pacing == nil && o.MinQueryIndex > 0 && o.MaxQueryTime > reads.MaxPause {
+		r.pacing = a.pacer.Enter(r.URL.Path)
+	}
+}
+
+// pace delays a read until the pause of its group ends. The pause counts as part of the wait time.
+func (a *API) pace(r *request, o *wire.QueryOptions) {
+	a.joinPacing(r, o)
+	if r.pacing.IsPaced() && o.MinQueryIndex > 0 {
+		end := time.Now().Add(o.MaxQueryTime)
+		r.pacing.AwaitTurn(r.Context())
+		reads.WaitUntil(o, end)
+	}
 }

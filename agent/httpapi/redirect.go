@@ -7,17 +7,15 @@ import (
 	"strings"
 )
 
-// This file leads clients to the route that they mean. They put addresses together from parts, and so write
-// /v1/kv?keys, //v1/status/leader or /v1/kv//app. Consul redirects these. A key that really has two slashes in
-// a row is written with %2F.
+// This file redirects clients to the route that they mean. Clients build URLs from parts, and so write /v1/kv?keys,
+// //v1/status/leader or /v1/kv//app. Consul redirects such paths. A key that really has two slashes in a row is written with %2F.
 
-// meantPath returns the path that a client means with u, if that is another one and this agent serves it. Otherwise it
-// returns nil.
+// meantPath returns the cleaned path of u, if that differs from u and this agent serves it. Otherwise it returns nil.
 //
-// Unlike Consul, it does not resolve "..": a name from a stranger must not lead a program to another key or route.
+// Unlike Consul, it does not resolve "..": an untrusted name must not lead a program to another key or route.
 func (a *API) meantPath(u *url.URL) *url.URL {
 	if !strings.Contains(u.Path, "//") && !strings.Contains(u.Path, "/.") && a.router.find(u.Path) != nil {
-		return nil
+		return nil // the usual case: the path is clean, and has a route
 	}
 	written := u.EscapedPath()
 	parts := strings.Split(written, "/")
@@ -32,18 +30,19 @@ func (a *API) meantPath(u *url.URL) *url.URL {
 	if err != nil {
 		return nil
 	}
-	if a.router.find(to.Path) == nil && (a.router.prefix[to.Path+"/"] != nil || to.Path+"/" == debugPath) {
+	lacksFinalSlash := a.router.prefix[to.Path+"/"] != nil || to.Path+"/" == debugPath
+	if a.router.find(to.Path) == nil && lacksFinalSlash {
 		to = &url.URL{Path: to.Path + "/"}
 	}
-	served := a.router.find(to.Path) != nil || a.debug.Load() && strings.HasPrefix(to.Path, debugPath)
+	served := a.router.find(to.Path) != nil || a.isProfile(to.Path)
 	if !served || to.Path == u.Path {
 		return nil
 	}
 	return to
 }
 
-// namesRegistered returns whether a path ends in the ID of a service or a check of this agent. IDs such as /app/web and
-// http://web have the slashes that a path loses.
+// namesRegistered reports whether a path ends in the ID of a service or a check of this agent. Such a path must not be cleaned,
+// because IDs such as /app/web and http://web would lose slashes.
 func (a *API) namesRegistered(path string) bool {
 	row := a.router.find(path)
 	if row == nil || !strings.HasPrefix(path, "/v1/agent/") {
@@ -61,8 +60,10 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, to *url.URL) erro
 		return err
 	}
 	// In /v1/kv/$FOLDER/?recurse, an empty variable must not delete everything.
-	if r.Method == http.MethodDelete && slices.ContainsFunc([]string{"//", "/.", "/./"}, func(end string) bool { return strings.HasSuffix(r.URL.EscapedPath(), end) }) {
-		return failure(http.StatusBadRequest, `The last part of the path is empty or ".". To delete a key with such a name, write its slashes as %%2F`)
+	endsWith := func(end string) bool { return strings.HasSuffix(r.URL.EscapedPath(), end) }
+	if r.Method == http.MethodDelete && slices.ContainsFunc([]string{"//", "/.", "/./"}, endsWith) {
+		return failure(http.StatusBadRequest,
+			`The last part of the path is empty or ".". To delete a key with such a name, write its slashes as %%2F`)
 	}
 	code := http.StatusMovedPermanently
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {

@@ -10,17 +10,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file decides who may register services and checks with this agent, and who sees them.
+// This file decides who may register services and checks with this agent, and who may see them.
 //
-// IDs are chosen by clients. So a registration could replace the service or the check of
-// somebody else with the same ID. It therefore needs the rights for what it replaces, too.
-// API.registering keeps others from registering something between the decision and the
-// registration.
+// Clients choose the IDs, so a registration could replace somebody else's service or check with the same ID. It therefore also
+// needs the rights for the object that it replaces. The lock API.registering prevents other registrations between the decision and
+// the change.
 
 // registrant is the caller of a request that registers or changes something with this agent.
 type registrant struct {
 	*acl.Caller
-	node string // this agent's
+	node string // the name of this agent's node
 	reg  *registry.Registry
 }
 
@@ -43,8 +42,8 @@ func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant
 	return empty(w, registryError(change(c.reg)))
 }
 
-// service returns the service with an ID, or nil if there is none. It returns an error if the caller does not have a
-// permission for it.
+// service returns the service with an ID, or nil if there is none. It returns an error if the caller lacks the level want for the
+// service.
 func (c registrant) service(id string, want acl.Level) (*wire.NodeService, error) {
 	s, ok := c.reg.Service(id)
 	if !ok {
@@ -53,6 +52,8 @@ func (c registrant) service(id string, want acl.Level) (*wire.NodeService, error
 	return s, rpcError(c.RequireService(id, []string{s.Service}, want))
 }
 
+// writeService returns an error unless the caller may change the service with this ID. Like the following methods, it only checks
+// rights, and changes nothing.
 func (c registrant) writeService(id string) error {
 	_, err := c.service(id, acl.Write)
 	return err
@@ -63,7 +64,7 @@ func (c registrant) writeCheck(id string) error {
 	old, ok := c.reg.Check(id)
 	var may bool
 	switch {
-	case !ok:
+	case !ok: // there is no such check, so a right to write any service, or this node, is enough
 		may = c.MaySome(acl.Service, "", acl.Write) || c.MaySome(acl.Node, c.node, acl.Write)
 	case old.ServiceID == "":
 		may = c.May(acl.Node, c.node, acl.Write)
@@ -81,6 +82,7 @@ func (c registrant) writeNode() error {
 	return rpcError(c.Require(acl.Node, c.node, acl.Write))
 }
 
+// registerService returns an error unless the caller may write svc, and also the service and the checks that svc would replace.
 func (c registrant) registerService(svc *registry.Service) error {
 	if err := c.Require(acl.Service, svc.Service, acl.Write); err != nil {
 		return rpcError(err)
@@ -97,6 +99,7 @@ func (c registrant) registerService(svc *registry.Service) error {
 	return nil
 }
 
+// registerCheck returns an error unless the caller may write the service or the node of def, and also the check that def would replace.
 func (c registrant) registerCheck(def *checks.Definition) error {
 	may := c.writeNode
 	if def.ServiceID != "" {

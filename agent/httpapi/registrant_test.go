@@ -121,7 +121,7 @@ func TestMaintenanceInAnotherCase(t *testing.T) {
 		wire.NodeMaint: wire.HealthMaint, "_NODE_MAINTENANCE": wire.HealthMaint, wire.ServiceMaintPrefix + "x": wire.HealthMaint,
 		"_Service_Maintenance:X": wire.HealthMaint, " " + wire.NodeMaint: wire.HealthCritical, "": wire.HealthCritical,
 	} {
-		if got := state(&wire.HealthCheck{CheckID: id, Status: wire.HealthCritical}); got != want {
+		if got := effectiveState(&wire.HealthCheck{CheckID: id, Status: wire.HealthCritical}); got != want {
 			t.Errorf("%q counts as %s, want %s", id, got, want)
 		}
 	}

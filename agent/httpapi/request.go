@@ -4,13 +4,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"lictor/agent/httpapi/listener"
+	"lictor/agent/httpapi/reads"
 	"lictor/agent/telemetry/audit"
 )
 
@@ -18,12 +20,19 @@ import (
 type request struct {
 	*http.Request
 	credential
-	row   *compiled
-	q     params
-	head  bool // the client has sent HEAD, and Method is GET
-	held  held
-	place *place       // among the callers that wait for the same path; nil if it has none
-	audit *audit.Entry // nil without an audit log
+	row    *compiledRoute // the route of the request
+	q      params
+	head   bool              // the client has sent HEAD, and Method was changed to GET
+	waits  bool              // serveWaiting runs the handler, and watches the rights of the request
+	memory requestMemory     // the memory that the request has reserved
+	pacing *reads.PacingSlot // nil unless the request is in a group of blocking queries
+	audit  *audit.Entry      // nil without an audit log
+
+	// rightsStamp identifies the rights with which this agent first authorized the request: see acl.Caller.Stamp. It is 0 if this
+	// agent has not looked at the token.
+	rightsStamp uint64
+	// resumed is the state from the first pass of a request that the listener has parked. It is zero for other requests.
+	resumed listener.Resumed
 }
 
 // params are the query parameters of a request, in their order. Names are case-sensitive.
@@ -34,6 +43,8 @@ type param struct{ name, value string }
 
 // maxParams is the maximum number of parameters in a request.
 const maxParams = 256
+
+var errManyParams = fmt.Errorf("more than %d parameters; send several requests", maxParams)
 
 // parseParams parses a query string. Unlike net/url, it returns an error if any parameter
 // is invalid, and does not skip it.
@@ -52,14 +63,15 @@ func parseParams(raw string) (params, error) {
 			return nil, errors.New("a semicolon separates nothing, write it as %3B")
 		}
 		if len(p) == maxParams {
-			return nil, fmt.Errorf("more than %d parameters; send several requests", maxParams)
+			return nil, errManyParams
 		}
 		name, value, _ := strings.Cut(pair, "=")
 		name, err := url.QueryUnescape(name)
 		if err != nil {
 			return nil, err
 		}
-		if value, err = url.QueryUnescape(value); err != nil {
+		value, err = url.QueryUnescape(value)
+		if err != nil {
 			return nil, err
 		}
 		p = append(p, param{name, value})
@@ -96,6 +108,11 @@ func (p params) all(name string) []string {
 		}
 	}
 	return values
+}
+
+// without returns the parameters that have other names. It changes p.
+func (p params) without(names ...string) params {
+	return slices.DeleteFunc(p, func(one param) bool { return slices.Contains(names, one.name) })
 }
 
 // flag returns whether a parameter is on. "?wan" and "?wan=1" are on, "?wan=false" is
@@ -144,7 +161,7 @@ func (a *API) isLocal(dc string) bool { return dc == "" || dc == a.cfg.Data.Data
 // name returns the part of the path after that of the route, decoded once. It may have slashes and percent signs.
 func (r *request) name() string { return strings.TrimPrefix(r.URL.Path, r.row.path) }
 
-// localOnly returns ?local-only, which counts only with a value.
+// localOnly returns the value of ?local-only. Unlike other flags, the parameter is off if it has no value.
 func (r *request) localOnly() (bool, error) {
 	local, err := strconv.ParseBool(cmp.Or(r.q.get("local-only"), "false"))
 	if err != nil {
@@ -153,7 +170,7 @@ func (r *request) localOnly() (bool, error) {
 	return local, nil
 }
 
-// What clients of Consul look for in the refusal of a namespace or a partition.
+// These are the texts that clients of Consul look for in the refusal of a namespace or a partition.
 const (
 	noNamespaces = "Namespaces are a Consul Enterprise feature"
 	noPartitions = "Partitions are a Consul Enterprise feature"
@@ -200,12 +217,10 @@ func (a *API) waitTime(r *request) (time.Duration, error) {
 
 // blocking returns ?index, or 0 if it was not given, and the waitTime.
 func (a *API) blocking(r *request) (index uint64, wait time.Duration, err error) {
-	if index, err = strconv.ParseUint(cmp.Or(r.q.get("index"), "0"), 10, 64); err != nil {
+	index, err = strconv.ParseUint(cmp.Or(r.q.get("index"), "0"), 10, 64)
+	if err != nil {
 		return 0, 0, failure(http.StatusBadRequest, "Invalid index")
 	}
 	wait, err = a.waitTime(r)
 	return index, wait, err
 }
-
-// withJitter adds up to a sixteenth to a wait, as the servers do, so that callers do not all come back at once.
-func withJitter(wait time.Duration) time.Duration { return wait + rand.N(wait/16+1) }

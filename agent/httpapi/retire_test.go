@@ -14,11 +14,18 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/httpapi/listener"
 	"lictor/tlsutil"
 )
 
+// testListener is a listener with the API that it serves.
+type testListener struct {
+	*listener.Listener
+	api *API
+}
+
 // retirable serves an API on one listener. done receives the result of Serve.
-func retirable(t *testing.T, cfg Config, secure bool) (l *Listener, addr string, cancel func(), done <-chan error) {
+func retirable(t *testing.T, cfg Config, secure bool) (l testListener, addr string, cancel func(), done <-chan error) {
 	t.Helper()
 	if cfg.Backend == nil {
 		cfg.Backend = newFake(t, 3)
@@ -32,7 +39,7 @@ func retirable(t *testing.T, cfg Config, secure bool) (l *Listener, addr string,
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	l, ended := a.Listener(ln, secure), make(chan error, 1)
+	l, ended := testListener{a.Listener(ln, secure), a}, make(chan error, 1)
 	go func() { ended <- l.Serve(ctx) }()
 	t.Cleanup(cancel)
 	return l, ln.Addr().String(), cancel, ended
@@ -75,7 +82,7 @@ func TestRetireLetsAnswersEnd(t *testing.T) {
 	}()
 	<-begun
 	deadline := time.Now().Add(time.Minute)
-	for l.api.conns.count() == 0 {
+	for l.api.listeners.OpenConns() == 0 {
 		if time.Now().After(deadline) {
 			t.Fatal("nobody came")
 		}
@@ -165,7 +172,7 @@ func TestRetireLetsHandshakesEnd(t *testing.T) {
 	}
 	defer raw.Close()
 	deadline := time.Now().Add(time.Minute)
-	for l.api.conns.count() == 0 {
+	for l.api.listeners.OpenConns() == 0 {
 		if time.Now().After(deadline) {
 			t.Fatal("nobody came")
 		}
@@ -181,13 +188,6 @@ func TestRetireLetsHandshakesEnd(t *testing.T) {
 		t.Errorf("%.60q, %v", answer, err)
 	}
 	ended(t, done)
-}
-
-// count returns how many connections are open.
-func (l *connLimit) count() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.all
 }
 
 // pipes is a listener whose connections are pipes. What is written to them waits until it is
@@ -248,7 +248,7 @@ func TestManyClientsThatDoNotRead(t *testing.T) {
 					cancel()
 				}
 				must(t, <-done)
-				if took := time.Since(begun); took > shutdownGrace+time.Second {
+				if took := time.Since(begun); took > listener.ShutdownGrace+time.Second {
 					t.Errorf("it took %s", took)
 				}
 			})

@@ -1,21 +1,21 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
-	"time"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/rpc/wire"
 )
 
-// AccessControl has the settings in acl that the API shows or needs.
+// AccessControl has the settings of the configuration block acl that the API shows or needs.
 type AccessControl struct {
 	Enabled       bool
-	DefaultPolicy string // allow or deny: what counts for a token without a rule
-	Report        bool   // acl.mode is report: nothing is refused
+	DefaultPolicy string // allow or deny: applies if no rule matches
+	Report        bool   // acl.mode is report: ACLs record what they would refuse
 }
 
 // Tokens is the part of the agent that knows tokens. Its methods are called for each request,
@@ -33,8 +33,8 @@ type Tokens interface {
 	SetToken(slot tokens.Slot, secret string) error
 }
 
-// right says who decides whether the token of a request permits it. It is a column of the
-// table of routes. The column access is a second condition: both must permit the request.
+// right says who decides whether the token of a request permits a route. It is a column of the table of routes. The column access
+// is a second condition: both must permit the request.
 type right struct {
 	by decider
 	// resource is for agentDecides. A GET request needs the level read, all others need write.
@@ -45,10 +45,10 @@ type right struct {
 type decider uint8
 
 const (
-	_ decider = iota // zero: a row that does not set it is a bug, and nobody may use it
+	_ decider = iota // a route with this zero value is a bug, and nobody may use that route
 	// everybodyMay means that no right is needed.
 	everybodyMay
-	// serversDecide means that the request to the servers has the token.
+	// serversDecide means that the agent passes the token on to the servers, which check it.
 	serversDecide
 	// agentDecides means that this agent decides before the handler runs.
 	agentDecides
@@ -58,7 +58,7 @@ const (
 )
 
 var (
-	free           = right{by: everybodyMay}
+	noRightNeeded  = right{by: everybodyMay}
 	byServers      = right{by: serversDecide}
 	byHandler      = right{by: handlerDecides}
 	agentRights    = right{agentDecides, acl.Agent}
@@ -86,37 +86,16 @@ func (a *API) authorize(r *request) error {
 	return statusError{http.StatusForbidden, string(wire.ErrPermissionDenied)}
 }
 
-// streamCheck is how often the right to an answer without an end is checked.
-const streamCheck = 10 * time.Second
-
-// endWithRights calls end when the token of a request does not permit the route any more. It
-// returns then, or when the context of the request ends.
-func (a *API) endWithRights(end func(), r *request) {
-	tick := time.NewTicker(streamCheck)
-	defer tick.Stop()
-	for {
-		select {
-		case <-r.Context().Done():
-			return
-		case <-tick.C:
-		}
-		if wire.RefusedByACLs(a.authorize(r)) {
-			end()
-			return
-		}
-	}
-}
-
-// caller returns what the token of a request permits now. A handler that has waited for a
-// change must ask again: the token may have lost rights.
+// caller returns what the token of a request permits now. The first call also sets r.rightsStamp.
 func (a *API) caller(r *request) (*acl.Caller, error) {
 	c, err := a.cfg.Backend.Authorize(r.Context(), r.token())
 	if err != nil {
 		return nil, rpcError(err)
 	}
-	if c.Observe != nil { // in report mode, each call of Authorize returns a new Caller
+	if c.Observe != nil { // this is report mode, in which c is not shared with other requests and may be changed
 		c.From = r.from
 	}
+	r.rightsStamp = cmp.Or(r.rightsStamp, c.Stamp())
 	return c, nil
 }
 
@@ -137,16 +116,19 @@ func (a *API) defaultPolicy() []string {
 	return policyAllow
 }
 
-// seesNothing is the header that says that the token permits to read nothing of what the client asks for. It does not
-// depend on whether that exists.
+// seesNothing is the header that says that the token may read none of the requested objects. It does not reveal whether such
+// objects exist.
 const seesNothing = "X-Lictor-Sees-Nothing"
 
-// filtered tells the client whether objects are missing in the answer, because its token does not permit to read them.
-// A client that may read no object of these resources must not learn whether there are any.
-func filtered(w http.ResponseWriter, missing bool, c *acl.Caller, all ...acl.Resource) {
-	if !slices.ContainsFunc(all, func(res acl.Resource) bool { return c.MaySome(res, "", acl.Read) }) {
+// filteredHeader says that objects are missing in the answer, because the token may not read them.
+const filteredHeader = "X-Consul-Results-Filtered-By-Acls"
+
+// markFiltered sets filteredHeader if someHidden is true, which means that the answer lacks objects that the token may not read. A
+// client that may read no object of the resources gets seesNothing instead, because it must not learn whether any exist.
+func markFiltered(w http.ResponseWriter, someHidden bool, c *acl.Caller, resources ...acl.Resource) {
+	if !slices.ContainsFunc(resources, func(res acl.Resource) bool { return c.MaySome(res, "", acl.Read) }) {
 		w.Header()[seesNothing] = valueTrue
-	} else if missing {
-		w.Header()["X-Consul-Results-Filtered-By-Acls"] = valueTrue
+	} else if someHidden {
+		w.Header()[filteredHeader] = valueTrue
 	}
 }

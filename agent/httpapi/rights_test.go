@@ -84,7 +84,7 @@ func controlled(t testing.TB, n int) *fake {
 func TestWhatATokenMustPermit(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
 	want := map[right]string{
-		free: `/v1/agent/version /v1/catalog/datacenters /v1/connect/ca/roots /v1/agent/connect/ca/roots /v1/coordinate/datacenters
+		noRightNeeded: `/v1/agent/version /v1/catalog/datacenters /v1/connect/ca/roots /v1/agent/connect/ca/roots /v1/coordinate/datacenters
 			/v1/status/leader /v1/status/peers /v1/acl/bootstrap /v1/acl/login /v1/acl/oidc/auth-url /v1/acl/oidc/callback
 			/v1/acl/replication`,
 		agentRights: `/v1/agent/self /v1/agent/join/ /v1/agent/encryption /v1/agent/leave /v1/agent/reload /v1/agent/monitor
@@ -127,7 +127,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 		t.Errorf("there are no routes for %v", known)
 	}
 	for _, r := range []right{{}, {by: 99}, {resource: acl.Agent}} {
-		if err := a.authorize(&request{Request: httptest.NewRequest(http.MethodGet, "/", nil), row: &compiled{route: route{right: r}}}); err == nil {
+		if err := a.authorize(&request{Request: httptest.NewRequest(http.MethodGet, "/", nil), row: &compiledRoute{route: route{right: r}}}); err == nil {
 			t.Errorf("a route with the right %+v is open", r)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 // This file has the routes that show, test and change how the cluster encrypts.
 
-// agentEncryption answers with this agent's encryption and its last failures with others.
+// agentEncryption answers with this agent's encryption, and its latest failures with peers.
 func (a *API) agentEncryption(w http.ResponseWriter, r *request) error {
 	return a.writeEncryption(w, r, wire.EncryptionRequest{}, true)
 }
@@ -26,13 +26,15 @@ func (a *API) operatorEncryption(w http.ResponseWriter, r *request) error {
 	return a.writeEncryption(w, r, wire.EncryptionRequest{Datacenter: r.dc(), LocalOnly: local, WriteRequest: r.withToken()}, false)
 }
 
+// writeEncryption answers with the encryption of this agent alone if self is true. Otherwise it answers for the agents that req
+// selects, and adds the latest result of "encryption verify".
 func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.EncryptionRequest, self bool) error {
 	status, err := a.cfg.Backend.Encryption(r.Context(), req, self)
 	if err != nil {
 		return rpcError(err)
 	}
 	var verified *proof.Outcome
-	if !self { // it is about other agents, too
+	if !self {
 		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
 	}
 	return a.writeJSON(w, r, struct {
@@ -44,7 +46,8 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.Encryp
 // verifyByServer lets a server of a datacenter test the members of its pools.
 func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error {
 	var reply wire.VerifyEncryptionReply
-	err := a.callServers(r, wire.MethodOperatorVerifyEncryption, &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}, &reply)
+	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}
+	err := a.callServers(r, wire.MethodOperatorVerifyEncryption, req, &reply)
 	if err != nil {
 		return err
 	}
@@ -59,13 +62,18 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error
 // encryptionVerify makes this agent probe what the ports of every member accept. It is a
 // PUT request because it causes traffic, so callers that may not write may not use it.
 // The status is 200 even if the cluster is not strict: the answer has the result.
+//
+// With ?dc, a server of that datacenter probes, which may be this agent.
 func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 	body := struct{ LANOnly bool }{r.q.flag("lan")}
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	if dc := r.dc(); dc != "" && (dc != a.cfg.Data.Datacenter || !a.isServer()) {
-		return a.verifyByServer(w, r, dc)
+	if dc := r.dc(); dc != "" {
+		isServerThere := dc == a.cfg.Data.Datacenter && a.isServer()
+		if !isServerThere {
+			return a.verifyByServer(w, r, dc)
+		}
 	}
 	report, err := a.cfg.Backend.VerifyEncryption(r.Context(), body.LANOnly)
 	if errors.Is(err, proof.ErrBusy) {
@@ -77,14 +85,16 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, report)
 }
 
-// operatorSecure answers how far the datacenters are with their encryption, or sets another target for it.
+// operatorSecure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
 func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
-		if err := a.callServers(r, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}, &status); err != nil {
+		req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}
+		if err := a.callServers(r, wire.MethodSecureStatus, req, &status); err != nil {
 			return err
 		}
-		return a.writeJSON(w, r, SecureStatus{convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })})
+		summaries := convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
+		return a.writeJSON(w, r, SecureStatus{summaries})
 	}
 	return a.setSecure(w, r, false)
 }
@@ -92,6 +102,7 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 // secureLower sets a target that may be lower than what the cluster has reached.
 func (a *API) secureLower(w http.ResponseWriter, r *request) error { return a.setSecure(w, r, true) }
 
+// setSecure sends the target in the body to the servers. lower permits a target below the step that the cluster has reached.
 func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
 	var body struct {
 		Target, API string
@@ -110,7 +121,8 @@ func (a *API) setSecure(w http.ResponseWriter, r *request, lower bool) error {
 		}
 		req.API = &decided
 	}
-	if req.Target = wire.ParseSecureStep(body.Target); req.Target == wire.SecureUnknown && !req.Hold {
+	req.Target = wire.ParseSecureStep(body.Target)
+	if req.Target == wire.SecureUnknown && !req.Hold {
 		return failure(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply

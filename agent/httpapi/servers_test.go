@@ -169,7 +169,7 @@ func (s *servers) save() (restore func()) {
 }
 
 // Snapshot implements Backend. A saved archive is the one from the last restore.
-func (s *servers) Snapshot(_ context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.QueryMeta, io.ReadCloser, error) {
+func (s *servers) Snapshot(_ context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.args["Snapshot"] = req
@@ -177,9 +177,9 @@ func (s *servers) Snapshot(_ context.Context, req *wire.SnapshotRequest, in io.R
 	case s.err != nil:
 		return nil, nil, s.err
 	case req.Op == wire.SnapshotList || req.Op == wire.SnapshotFetch:
-		return &wire.QueryMeta{}, io.NopCloser(strings.NewReader("{}")), nil
+		return &wire.SnapshotResponse{}, io.NopCloser(strings.NewReader("{}")), nil
 	case req.Op == wire.SnapshotSave:
-		return &wire.QueryMeta{Index: 10}, io.NopCloser(bytes.NewReader(s.archive)), nil
+		return &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: 10}}, io.NopCloser(bytes.NewReader(s.archive)), nil
 	}
 	b, err := io.ReadAll(in)
 	if err != nil {
@@ -190,7 +190,7 @@ func (s *servers) Snapshot(_ context.Context, req *wire.SnapshotRequest, in io.R
 	}
 	s.archive = b
 	s.unclosed++
-	return &wire.QueryMeta{}, restored{s}, nil
+	return &wire.SnapshotResponse{}, restored{s}, nil
 }
 
 // restored is the empty result of a restore. The caller must close it.

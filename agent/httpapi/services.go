@@ -12,6 +12,7 @@ import (
 	"github.com/mitchellh/hashstructure"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
@@ -22,7 +23,8 @@ import (
 func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
-		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta, Port: s.Port, Address: s.Address, SocketPath: s.SocketPath,
+		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta,
+		Port: s.Port, Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
 		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.cfg.Data.Datacenter, Locality: (*api.Locality)(s.Locality),
 	}
@@ -41,10 +43,10 @@ func (a *API) shownService(s *wire.NodeService) *api.AgentService {
 	return out
 }
 
-// hash sets ContentHash to the same value as a Consul agent would. So a client that waits
+// setContentHash sets ContentHash to the same value as a Consul agent would. So a client that waits
 // for a change can move between the two kinds of agents and does not see a change that
 // never happened. Tags in the client module define which fields are part of the hash.
-func hash(s *api.AgentService) error {
+func setContentHash(s *api.AgentService) error {
 	known := *s
 	known.CreateIndex, known.ModifyIndex, known.ContentHash = 0, 0, ""
 	sum, err := hashstructure.Hash(known, nil)
@@ -61,10 +63,10 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	out, missing := map[string]*api.AgentService{}, false
+	out, someHidden := map[string]*api.AgentService{}, false
 	for id, s := range a.cfg.Backend.Registry().Services() {
 		if !c.May(acl.Service, s.Service, acl.Read) {
-			missing = true
+			someHidden = true
 			continue
 		}
 		shown := a.shownService(s)
@@ -76,7 +78,7 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 			out[id] = shown
 		}
 	}
-	filtered(w, missing, c, acl.Service)
+	markFiltered(w, someHidden, c, acl.Service)
 	return a.writeJSON(w, r, out)
 }
 
@@ -89,7 +91,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	known := r.q.get("hash")
-	ctx, cancel := context.WithTimeout(r.Context(), withJitter(wait))
+	ctx, cancel := context.WithTimeout(r.Context(), reads.WithJitter(wait))
 	defer cancel()
 	for {
 		c, err := a.registrant(r) // the token may have lost rights during the wait
@@ -105,7 +107,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 			return failure(http.StatusNotFound, "unknown service ID: %.200s", id)
 		}
 		shown := a.shownService(s)
-		if err := hash(shown); err != nil {
+		if err := setContentHash(shown); err != nil {
 			return err
 		}
 		if known != "" && known == shown.ContentHash {
@@ -142,8 +144,8 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	}
 	r.audit.Object("service", cmp.Or(svc.ID, svc.Service), "")
 	svc.Source = checks.SourceRemote
-	// The agent needs the token later, to register the service with the servers. Agents of
-	// Consul ignore a token in the body.
+	// The agent needs the request's token later, to register the service with the servers. As in Consul, tokens in the body are
+	// ignored, also those of the checks.
 	svc.Token = r.sentToken()
 	for _, d := range svc.Checks {
 		d.Token = ""

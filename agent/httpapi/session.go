@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -16,7 +17,8 @@ const (
 	lockDelaySeconds = 1000
 )
 
-var errLockDelay = failure(http.StatusBadRequest, `Request decode failed: key "LockDelay" has an invalid duration: write it with a unit, such as "15s"`)
+var errLockDelay = failure(http.StatusBadRequest,
+	`Request decode failed: key "LockDelay" has an invalid duration: write it with a unit, such as "15s"`)
 
 // parseLockDelay reads a duration that is a string with a unit, or a number.
 func parseLockDelay(v any) (time.Duration, error) {
@@ -43,7 +45,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 	body := struct {
 		Name, Node, Behavior, TTL string
 		LockDelay                 any
-		NodeChecks, Checks        []string // Checks is the old name; they count in addition
+		NodeChecks, Checks        []string // Checks is the old name; both lists apply
 		ServiceChecks             []wire.ServiceCheckID
 	}{Node: a.cfg.Data.Node, Behavior: wire.SessionRelease}
 	if r.Body != http.NoBody && r.ContentLength != 0 {
@@ -59,7 +61,9 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	if withoutChecks := body.Checks != nil && len(body.Checks) == 0; body.NodeChecks == nil && !withoutChecks {
+	// By default a session ends when its node fails. A client turns that off with an empty list in NodeChecks or in Checks.
+	hasEmptyChecks := body.Checks != nil && len(body.Checks) == 0
+	if body.NodeChecks == nil && !hasEmptyChecks {
 		body.NodeChecks = []string{wire.SerfHealth}
 	}
 	req.Session = wire.Session{
@@ -74,7 +78,9 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
-	req := &wire.SessionRequest{Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken()}
+	req := &wire.SessionRequest{
+		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken(),
+	}
 	return a.confirm(w, r, wire.MethodSessionApply, req, new(string))
 }
 
@@ -93,7 +99,7 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	if len(reply.Sessions) == 0 {
 		return failure(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return a.writeHeld(w, r, &answer{body: appendSessions(nil, reply)})
+	return a.writeReserved(w, r, &reads.Answer{Body: appendSessions(nil, reply)})
 }
 
 func appendSessions(b []byte, reply *wire.IndexedSessions) []byte {

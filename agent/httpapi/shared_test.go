@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/agent/httpapi/reads"
 )
 
 // Many callers wait for the same large list. They share one question to the servers and one answer, and each
@@ -16,10 +18,10 @@ import (
 func TestCallersShareLargeAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{MaxQueryTime: time.Hour})
-		index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*largeAnswer))))
+		index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*reads.LargeAnswer))))
 		const path = "/v1/kv/k?recurse"
 		serveOne(t, a, path) // the agent notices that the answer is large
-		if !a.large.has("/v1/kv/k") {
+		if !a.shared.IsLarge("/v1/kv/k") {
 			t.Fatal("the answer does not count as large")
 		}
 		before := f.count("KVS.List")
@@ -69,7 +71,7 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 // The client whose request asks the servers hangs up. The others still get their answer.
 func TestSharedAnswerWithoutItsFirstCaller(t *testing.T) {
 	f := newFake(t, 1)
-	index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*largeAnswer))))
+	index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*reads.LargeAnswer))))
 	_, addr := serve(t, Config{Backend: f, Data: Data{MaxQueryTime: time.Hour}}, false)
 	do(t, "GET", "http://"+addr+"/v1/kv/k?recurse", "")
 	waiting := func(want int) {

@@ -2,9 +2,9 @@ package httpapi
 
 import (
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
-	"strings"
 	"time"
 
 	"lictor/rpc/wire"
@@ -15,17 +15,22 @@ const (
 	backupPath   = "/v1/snapshot/backup/"
 )
 
+// snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
 func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
 		req.Op, req.RestoreACL = wire.SnapshotRestore, r.q.flag("acl")
 		body := &pacedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
-		_, nothing, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
+		resp, emptyStream, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
 		if err != nil {
 			refuseUpload(w, r, a.explainRefusal(r, rpcError(err)))
-			return nil
+			return nil // refuseUpload has written the error
 		}
-		nothing.Close() // it holds the connection to the server
+		emptyStream.Close() // a restore returns no archive, but the stream holds the connection to the server
+		if resp.Restored != nil {
+			report, _ := json.Marshal(resp.Restored) // cannot fail: the report has only texts and numbers
+			w.Header().Set(wire.RestoreHeader, string(report))
+		}
 		return empty(w, nil)
 	}
 	var o wire.QueryOptions
@@ -33,13 +38,13 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req.AllowStale = o.AllowStale
-	meta, archive, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
+	resp, archive, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
 	if err != nil {
 		unknownMeta(w.Header())
 		return rpcError(err)
 	}
 	defer archive.Close()
-	setMeta(w.Header(), plain, meta)
+	setMeta(w.Header(), plain, &resp.QueryMeta)
 	a.sendSnapshot(w, r, "application/x-gzip", archive)
 	return nil
 }
@@ -74,7 +79,7 @@ func (a *API) askAboutBackups(r *request, op int, name string) (io.ReadCloser, e
 	switch {
 	case err == nil:
 		return stream, nil
-	case strings.Contains(err.Error(), wire.NoSuchBackup), strings.Contains(err.Error(), wire.NoBackups):
+	case errors.Is(err, wire.ErrNoSuchBackup), errors.Is(err, wire.ErrNoBackups):
 		return nil, failure(http.StatusNotFound, "%s", err)
 	}
 	return nil, rpcError(err)
@@ -98,7 +103,7 @@ const uploadLinger = 2 * time.Second
 // answer.
 func refuseUpload(w http.ResponseWriter, r *request, cause error) {
 	rc := http.NewResponseController(w)
-	rc.EnableFullDuplex() // HTTP/2 always has it
+	rc.EnableFullDuplex() // to read the body after the answer; HTTP/2 always allows that
 	w.Header().Set("Connection", "close")
 	writeError(w, cause)
 	rc.Flush()

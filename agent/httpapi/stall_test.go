@@ -15,6 +15,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/agent/httpapi/listener"
 )
 
 // serveInMemory serves HTTPS without a network until the test ends, for a test with a fake clock. connect
@@ -156,7 +158,7 @@ func TestSilentClient(t *testing.T) {
 		_, connect := serveInMemory(t, Config{TLS: conf, Backend: newFake(t, 1)})
 		c, begun := connect(), time.Now()
 		_, err := io.ReadAll(c)
-		if took := time.Since(begun); err != nil || took != handshakeTimeout {
+		if took := time.Since(begun); err != nil || took != listener.DefaultHandshakeTimeout {
 			t.Errorf("after %s: %v", took, err)
 		}
 	})

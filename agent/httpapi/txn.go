@@ -16,17 +16,20 @@ const txnPath = "/v1/txn"
 // maxTxnOps is the maximum number of operations in a transaction.
 const maxTxnOps = 128
 
-// txnWrites are the verbs that change something. An unknown verb is not one of them: the servers refuse it without an entry
-// in their log.
+// txnWrites are the verbs that change something. Operations on nodes, services, checks and sessions use the same words as those on
+// keys. An unknown verb counts as a read, so that the servers refuse it without a Raft log entry.
 var txnWrites = []wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree}
 
-// txnBody is an operation as clients send it. It has one of the fields.
+// txnBody is one operation of a transaction, as clients send it. Exactly one of its fields must be set.
 type txnBody struct {
 	KV *struct {
-		Verb, Key, Session     string
-		Value                  []byte
-		Flags                  uint64
-		Index, ModifyIndex     *uint64 // a key that the client has read has ModifyIndex
+		Verb, Key, Session string
+		Value              []byte
+		Flags              uint64
+		Index              *uint64 // the index for check-and-set
+		// A client may send back a key as it has read it. Such a key has the following fields, and its ModifyIndex counts if
+		// Index is missing.
+		ModifyIndex            *uint64
 		LockIndex, CreateIndex ignored
 	}
 	Node *struct {
@@ -47,73 +50,105 @@ type txnBody struct {
 	}
 }
 
-// op returns the operation and its verb.
-func (b *txnBody) op() (op *wire.TxnOp, verb string, err error) {
-	op = &wire.TxnOp{}
+// op converts b to the operation that the servers take. It returns an error unless exactly one field of b is set.
+func (b *txnBody) op() (*wire.TxnOp, error) {
+	op := &wire.TxnOp{}
 	n := 0
 	if kv := b.KV; kv != nil {
-		op.KV, verb = &wire.TxnKVOp{Verb: wire.KVOp(kv.Verb), DirEnt: wire.DirEntry{
-			Key: kv.Key, Value: kv.Value, Flags: kv.Flags, Session: kv.Session, RaftIndex: wire.RaftIndex{ModifyIndex: *cmp.Or(kv.Index, kv.ModifyIndex, new(uint64))},
-		}}, kv.Verb
+		op.KV = &wire.TxnKVOp{Verb: wire.KVOp(kv.Verb), DirEnt: wire.DirEntry{
+			Key: kv.Key, Value: kv.Value, Flags: kv.Flags, Session: kv.Session,
+			RaftIndex: wire.RaftIndex{ModifyIndex: *cmp.Or(kv.Index, kv.ModifyIndex, new(uint64))},
+		}}
 		n++
 	}
 	if node := b.Node; node != nil {
-		op.Node, verb = &wire.TxnNodeOp{Verb: node.Verb, Node: node.Node}, node.Verb
+		op.Node = &wire.TxnNodeOp{Verb: node.Verb, Node: node.Node}
 		n++
 	}
 	if svc := b.Service; svc != nil {
-		op.Service, verb = &wire.TxnServiceOp{Verb: svc.Verb, Node: svc.Node, Service: *svc.Service.service()}, svc.Verb
+		op.Service = &wire.TxnServiceOp{Verb: svc.Verb, Node: svc.Node, Service: *svc.Service.service()}
 		n++
 	}
 	if check := b.Check; check != nil {
-		op.Check, verb = &wire.TxnCheckOp{Verb: check.Verb, Check: check.Check}, check.Verb
+		op.Check = &wire.TxnCheckOp{Verb: check.Verb, Check: check.Check}
 		n++
 	}
 	if session := b.Session; session != nil {
-		op.Session, verb = &wire.TxnSessionOp{Verb: session.Verb, Session: wire.Session{ID: session.Session.ID}}, session.Verb
+		op.Session = &wire.TxnSessionOp{Verb: session.Verb, Session: wire.Session{ID: session.Session.ID}}
 		n++
 	}
 	if n != 1 {
-		return nil, "", fmt.Errorf("it must have one of KV, Node, Service, Check and Session, it has %d", n)
+		return nil, fmt.Errorf("it must have one of KV, Node, Service, Check and Session, it has %d", n)
 	}
-	return op, verb, nil
+	return op, nil
 }
 
-// parseTxn decodes the operations of a transaction. reads is true if none of them changes
-// anything.
-func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, reads bool, err error) {
-	v, err := parseJSON(b)
-	if err != nil {
-		return nil, false, failure(http.StatusBadRequest, "Failed to parse body: %.200s", err)
-	}
-	list, ok := v.([]any)
-	if !ok {
-		return nil, false, failure(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
-	}
-	if len(list) > maxTxnOps {
-		return nil, false, failure(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps)
-	}
-	reads = true
-	for i, v := range list {
-		var body txnBody
-		op, verb := (*wire.TxnOp)(nil), ""
-		err := forClients(decode.Into(v, &body))
-		if err == nil {
-			op, verb, err = body.op()
-		}
+// parseTxn decodes the operations of a transaction, and refuses a value of more than maxValue bytes. readOnly is true if no operation
+// changes anything.
+func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, readOnly bool, err error) {
+	ops = scanKeyOps(b)
+	if ops == nil { // the fast scanner cannot read this body
+		ops, err = decodeOps(b)
 		if err != nil {
-			return nil, false, failure(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
+			return nil, false, err
 		}
+	}
+	for _, op := range ops {
 		if op.KV != nil && int64(len(op.KV.DirEnt.Value)) > maxValue {
 			return nil, false, failure(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
 				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue)
 		}
-		reads = reads && !slices.Contains(txnWrites, wire.KVOp(verb))
-		ops = append(ops, op)
 	}
-	return ops, reads, nil
+	return ops, !slices.ContainsFunc(ops, txnOpWrites), nil
 }
 
+// txnOpWrites reports whether an operation has one of the verbs of txnWrites.
+func txnOpWrites(op *wire.TxnOp) bool {
+	var verb string
+	switch {
+	case op.KV != nil:
+		verb = string(op.KV.Verb)
+	case op.Node != nil:
+		verb = op.Node.Verb
+	case op.Service != nil:
+		verb = op.Service.Verb
+	case op.Check != nil:
+		verb = op.Check.Verb
+	default:
+		verb = op.Session.Verb
+	}
+	return slices.Contains(txnWrites, wire.KVOp(verb))
+}
+
+// decodeOps decodes any body of a transaction.
+func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
+	v, err := parseJSON(b)
+	if err != nil {
+		return nil, failure(http.StatusBadRequest, "Failed to parse body: %.200s", err)
+	}
+	list, ok := v.([]any)
+	if !ok {
+		return nil, failure(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
+	}
+	if len(list) > maxTxnOps {
+		return nil, failure(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps)
+	}
+	for i, v := range list {
+		var body txnBody
+		var op *wire.TxnOp
+		err := forClients(decode.Into(v, &body))
+		if err == nil {
+			op, err = body.op()
+		}
+		if err != nil {
+			return nil, failure(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
+		}
+		ops = append(ops, op)
+	}
+	return ops, nil
+}
+
+// txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
 func (a *API) txn(w http.ResponseWriter, r *request) error {
 	b, err := readBody(w, r)
 	if err != nil {
@@ -122,26 +157,31 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 	if len(b) == 0 {
 		return failure(http.StatusBadRequest, "Failed to parse body: it is empty")
 	}
-	ops, reads, err := parseTxn(b, a.cfg.Data.KVMaxValueSize)
+	ops, readOnly, err := parseTxn(b, a.cfg.Data.KVMaxValueSize)
 	if err != nil {
 		return err
 	}
 	for _, op := range ops {
-		if op.Node != nil { // servers of Consul store what they get
+		auditTxnOp(r.audit, op)
+		if op.Node != nil { // servers of Consul store the node's datacenter as it is sent
 			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.dc(), a.cfg.Data.Datacenter)
 		}
-		if op.KV != nil && op.KV.DirEnt.Key != "" && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb) {
+		if op.Check != nil {
+			a.limitOutputs(&op.Check.Check)
+		}
+		mayCreateKey := op.KV != nil && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb)
+		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers judge an empty key
 			if err := a.checkKey(op.KV.DirEnt.Key); err != nil {
 				return err
 			}
 		}
 	}
-	if reads {
+	if readOnly {
 		reply, err := ask[wire.TxnReadResponse](a, w, r, plain, wire.MethodTxnRead, &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops})
 		if err != nil {
 			return err
 		}
-		reply.ConsistencyLevel = "" // as Consul answers
+		reply.ConsistencyLevel = "" // Consul leaves this field empty in the answer to a transaction
 		return a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
 	}
 	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
@@ -152,11 +192,14 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 	return a.writeTxn(w, r, &reply, nil)
 }
 
-// writeTxn answers with the results, or with status 409 and the reasons why the
-// transaction failed.
+// txnResultSize is about the size of the result of a write to a key, in bytes.
+const txnResultSize = 128
+
+// writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
+// transaction, and nil for a transaction that writes.
 func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	code := http.StatusOK
-	b := append([]byte(nil), `{"Results":`...)
+	b := append(make([]byte, 0, (1+len(reply.Results))*txnResultSize), `{"Results":`...)
 	if len(reply.Errors) > 0 {
 		code = http.StatusConflict
 		b = answers.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
@@ -164,9 +207,10 @@ func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnRespons
 		b = answers.AppendList(b, reply.Results, appendTxnResult)
 		b = append(b, `,"Errors":null`...)
 	}
-	if meta != nil { // a read; the result of a write is always sent
+	if meta != nil {
 		b = appendMeta(b, meta)
-		if err := r.holdAnswer(len(b)); err != nil {
+		// Only a read may be refused for lack of memory. A write has already happened, and the client needs its result.
+		if err := r.reserveForAnswer(len(b)); err != nil {
 			return err
 		}
 	}

@@ -5,9 +5,12 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
+
+// This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
 	return answerRead(a, w, r, plain, wire.MethodInternalNodeDump, a.ofDatacenter(r), func(b []byte, reply *wire.IndexedNodeDump) []byte {
@@ -24,7 +27,7 @@ func (a *API) uiNode(w http.ResponseWriter, r *request) error {
 		return errNothing
 	}
 	node := reply.Dump[0]
-	return a.writeHeld(w, r, a.newAnswer(weight(node), func(b []byte) []byte { return answers.AppendNodeInfo(b, node) }))
+	return a.writeReserved(w, r, a.newAnswer(reads.Weight(node), func(b []byte) []byte { return answers.AppendNodeInfo(b, node) }))
 }
 
 // serviceSummary is a service in the UI's list of services.
@@ -43,10 +46,10 @@ type serviceSummary struct {
 	InstancesPassing     int
 	InstancesWarning     int
 	InstancesCritical    int
-	InstancesMaintenance int    `json:",omitempty"` // of the critical ones
+	InstancesMaintenance int    `json:",omitempty"` // InstancesCritical includes these
 	Since                string `json:",omitempty"` // see wire.HealthCheck
 
-	worst wire.Trouble // of the instances that are not in maintenance mode
+	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
 func (a *API) uiServices(w http.ResponseWriter, r *request) error {
@@ -63,7 +66,8 @@ func (a *API) uiServices(w http.ResponseWriter, r *request) error {
 func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 	byName := map[string]*serviceSummary{}
 	seen := map[[3]string]bool{}
-	first := func(service, what, name string) bool {
+	// isNew reports whether a tag, a node or a check is seen for the first time for a service.
+	isNew := func(service, what, name string) bool {
 		id := [3]string{service, what, name}
 		was := seen[id]
 		seen[id] = true
@@ -82,16 +86,16 @@ func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 		}
 		s.InstanceCount++
 		for _, t := range i.Service.Tags {
-			if first(s.Name, "tag", t) {
+			if isNew(s.Name, "tag", t) {
 				s.Tags = append(s.Tags, t)
 			}
 		}
-		if first(s.Name, "node", i.Node.Node) {
+		if isNew(s.Name, "node", i.Node.Node) {
 			s.Nodes = append(s.Nodes, i.Node.Node)
 		}
 		s.addInstance(i.Checks)
 		for _, c := range i.Checks {
-			if c.ServiceID == "" && !first(s.Name, "check of "+c.Node, c.CheckID) {
+			if c.ServiceID == "" && !isNew(s.Name, "check of "+c.Node, c.CheckID) {
 				continue
 			}
 			switch c.Status {
@@ -114,7 +118,9 @@ func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 
 // inMaintenance reports whether an instance with these checks, its own and those of its node, is in maintenance mode.
 func inMaintenance(checks []*wire.HealthCheck) bool {
-	return slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool { return c.Status != wire.HealthPassing && wire.IsMaintenance(c.CheckID) })
+	return slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
+		return c.Status != wire.HealthPassing && wire.IsMaintenance(c.CheckID)
+	})
 }
 
 // addInstance counts an instance with these checks.
@@ -147,5 +153,7 @@ func (a *API) uiCatalogOverview(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{orEmpty(reply.Nodes), orEmpty(reply.Services), orEmpty(reply.Checks)})
+	return a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{
+		orEmpty(reply.Nodes), orEmpty(reply.Services), orEmpty(reply.Checks),
+	})
 }

@@ -8,7 +8,7 @@ import (
 	"strconv"
 )
 
-// This file writes answers. A function that returns an error has written nothing then.
+// This file writes answers. If one of its functions returns an error, it has written nothing.
 
 // Header values that never change. All answers share them, because net/http only reads
 // them.
@@ -42,13 +42,17 @@ func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty"
 // writeEncoded answers with compact JSON. It indents it if necessary, and compresses a large answer if the client
 // accepts that.
 func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) (err error) {
+	if err := a.checkRightsUnchanged(r); err != nil {
+		return err
+	}
 	if a.pretty(r) {
 		var out bytes.Buffer
-		a.encode.run(len(b)>>10, func() { err = json.Indent(&out, b, "", "    ") })
+		weight := len(b) >> 10 // in KiB: see reads.Weight
+		a.encode.Run(weight, func() { err = json.Indent(&out, b, "", "    ") })
 		if err != nil {
 			return err
 		}
-		if err := r.holdAnswer(len(b) + out.Len()); err != nil {
+		if err := r.reserveForAnswer(len(b) + out.Len()); err != nil {
 			return err
 		}
 		b = append(out.Bytes(), '\n')
@@ -59,7 +63,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 	case len(b) <= compressedBytes:
 		h["Content-Encoding"] = encodingGzip
 		writeWhole(w, code, a.compressor.compress(b))
-	default:
+	default: // too large for the compressor to keep, so compress it while it is sent
 		h["Content-Encoding"], h["Content-Type"] = encodingGzip, typeJSON
 		w.WriteHeader(code)
 		compressTo(w, b)
@@ -115,7 +119,7 @@ func orEmpty[T any](list []T) []T {
 	return list
 }
 
-// convert returns what to makes of each element. The result is never nil.
+// convert returns the result of calling to on each element. The result is never nil.
 func convert[T, U any](list []T, to func(T) U) []U {
 	out := make([]U, len(list))
 	for i, v := range list {

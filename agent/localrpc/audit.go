@@ -2,17 +2,23 @@ package localrpc
 
 import (
 	"context"
+	"maps"
 	"net/http"
+	"slices"
+	"strconv"
 	"strings"
 
 	"lictor/agent/telemetry/audit"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
-// beginAudit writes the first line of a command to the audit log, in the terms of HTTP. It returns nil for
-// commands that only set up a connection. See audit.Log.Begin for the error.
+// beginAudit writes the first audit line of a command. The audit log has one format, so the line describes the command as an
+// HTTP request: a GET if it reads, and a PUT if it changes something. beginAudit returns nil if the audit log is off, and for
+// commands that only set up a connection or stop a stream. See audit.Log.Begin for the error.
 func (c *session) beginAudit(ctx context.Context, head *requestHeader, need access, body any) (*audit.Entry, error) {
-	if c.s.audit == nil || need == open || need == anyone || head.Command == cmdStop {
+	onlyManagesConnection := need == open || need == anyone || head.Command == cmdStop
+	if c.s.audit == nil || onlyManagesConnection {
 		return nil, nil
 	}
 	line := audit.Request{
@@ -22,10 +28,12 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	if line.Secret == "" && c.s.defaultToken != nil {
 		line.Secret, line.AgentToken = c.s.defaultToken()
 	}
-	if c.caller.Unknown == nil {
+	if userIsKnown := c.caller.Unknown == nil; userIsKnown {
 		line.User = c.caller.Name
 	}
-	if need == change && head.Command != cmdMonitor && head.Command != cmdStream && head.Command != cmdListKeys {
+	// These three commands change nothing. They have the access level change because their answers are confidential.
+	readsSecrets := head.Command == cmdMonitor || head.Command == cmdStream || head.Command == cmdListKeys
+	if need == change && !readsSecrets {
 		line.Operation = http.MethodPut
 	}
 	param := func(name, value string) {
@@ -35,10 +43,7 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	}
 	switch req := body.(type) {
 	case *joinRequest:
-		addrs := strings.Join(req.Existing, ",")
-		if !strings.Contains(addrs, "=") && !strings.Contains(addrs, wire.JoinTokenPrefix) { // a query for a cloud may have credentials
-			param("address", addrs)
-		}
+		param("address", strings.Join(publicAddresses(req.Existing), ","))
 	case *forceLeaveRequest:
 		param("node", req.Node)
 	case *eventRequest:
@@ -47,6 +52,8 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 		param("name", req.Name)
 	case *eventFireRequest:
 		param("name", req.Event.Name)
+		param("dc", req.Datacenter)
+	case *verifyRequest:
 		param("dc", req.Datacenter)
 	case *wire.ReloadRequest:
 		if req.AllowLowerSecurity {
@@ -59,7 +66,54 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 			line.Operation = http.MethodGet
 		}
 	}
-	return c.s.audit.Begin(ctx, &line)
+	entry, err := c.s.audit.Begin(ctx, &line)
+	auditObjects(entry, body)
+	return entry, err
+}
+
+// publicAddresses returns the addresses of a join request, with cloud auto-join queries and join tokens hidden, because
+// they may be secret.
+func publicAddresses(addrs []string) (public []string) {
+	for _, addr := range addrs {
+		if strings.Contains(addr, "=") || strings.Contains(addr, wire.JoinTokenPrefix) {
+			addr = wire.HiddenToken
+		}
+		public = append(public, addr)
+	}
+	return public
+}
+
+// maxObjects limits the addresses and tags of one line.
+const maxObjects = 128
+
+// auditObjects names the objects that a command changes.
+func auditObjects(e *audit.Entry, body any) {
+	each := func(kind string, names []string, verb string) {
+		for _, name := range names[:min(len(names), maxObjects)] {
+			e.Object(kind, name, verb)
+		}
+	}
+	switch req := body.(type) {
+	case *joinRequest:
+		each("address", publicAddresses(req.Existing), "")
+	case *forceLeaveRequest:
+		e.Object("node", req.Node, "")
+	case *tagsRequest:
+		each("tag", slices.Sorted(maps.Keys(req.Tags)), "set")
+		each("tag", req.DeleteTags, "delete")
+	case *eventRequest:
+		e.Object("event", req.Name, "")
+	case *eventFireRequest:
+		e.Object("event", req.Event.Name, "")
+	case *queryRequest:
+		e.Object("serf-query", req.Name, "")
+	case *respondRequest:
+		e.Object("serf-query", strconv.FormatUint(req.ID, 10), "")
+	case *keyRequest:
+		e.Object("gossip-key", gossip.EncodedFingerprint(req.Key), "")
+	case *wire.KeyringRequest:
+		e.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
+	}
 }
 
 // auditStatus returns the HTTP status that stands for the result of a command.

@@ -17,18 +17,18 @@ import (
 )
 
 const (
-	answerBytes  = 16 << 20 // largest answer that a Client accepts: the members of a big cluster
+	answerBytes  = 256 << 20 // largest answer that a Client accepts; encryption probes need 3 KB for each member
 	dialTimeout  = 10 * time.Second
 	shortTimeout = 30 * time.Second // commands that the agent answers from memory
 	longTimeout  = 3 * time.Minute  // commands that wait for other agents
-	// verifyTimeout allows for a few seconds for every 16 members.
+	// verifyTimeout allows for a large cluster whose ports drop packets.
 	verifyTimeout = time.Hour
 )
 
 // Options configures a Client.
 type Options struct {
 	AuthKey string // a secret; "" if the agent has no auth key
-	Token   string // a secret that says what the caller may do; "" for none
+	Token   string // the caller's ACL token, a secret; "" for none
 }
 
 // RemoteError is the text of an error that the agent returned.
@@ -46,9 +46,9 @@ var ErrProtocol = errors.New("what answers there does not speak the local RPC")
 // ErrStreamEnded is returned if the agent ends a log stream by itself, usually because it stops.
 var ErrStreamEnded = errors.New("localrpc: the agent ended the log stream")
 
-// Client is a connection to an agent. It makes one call at a time; only Close may be called meanwhile. Each call
-// blocks until the agent has answered, ctx is done, or a timeout passes that no working agent needs. An error other
-// than a RemoteError closes the connection.
+// Client is a connection to an agent. It makes one call at a time; only Close may be called concurrently. Each call
+// blocks until the agent answers, ctx is done, or a generous timeout expires. An error other than a RemoteError closes
+// the connection.
 type Client struct {
 	// BeforeChange is called before each request that changes the agent or its cluster. It may be nil.
 	BeforeChange func()
@@ -75,7 +75,7 @@ func Dial(ctx context.Context, addr string, opts Options) (*Client, error) {
 	if err := c.call(ctx, dialTimeout, cmdHandshake, &handshakeRequest{Version: protocolVersion}, nil); err != nil {
 		c.Close()
 		if errors.Is(err, errFields) || errors.Is(err, rpc.ErrBadObject) {
-			err = ErrProtocol // details about another protocol's bytes help nobody
+			err = ErrProtocol // the details of decoding another protocol are not useful
 		}
 		return nil, fmt.Errorf("handshake with agent at %s: %w", addr, err)
 	}
@@ -125,7 +125,7 @@ func (c *Client) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.Relo
 	return res, c.change(ctx, cmdReloadRun, &req, res)
 }
 
-// Agent returns which agent this is. Agents of earlier releases return an error and close the
+// Agent returns the identity of the connected agent. Agents of earlier releases return an error and close the
 // connection.
 func (c *Client) Agent(ctx context.Context) (*Agent, error) {
 	return ask[Agent](ctx, c, shortTimeout, cmdAgent, nil)
@@ -151,11 +151,12 @@ func (c *Client) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire
 // Encryption returns how the agents that req selects encrypt their traffic. With self, it
 // returns this for the connected agent alone.
 func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
-	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption, &encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self})
+	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption,
+		&encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: self})
 }
 
-// VerifyEncryption makes the agent probe what the ports of every live member accept. Unless dc is "", a server
-// of that datacenter does it, and lanOnly has no effect.
+// VerifyEncryption makes the agent probe what the ports of every live member accept. If dc is not "", a server of that
+// datacenter runs the probes, and lanOnly has no effect.
 func (c *Client) VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error) {
 	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly, Datacenter: dc})
 }
@@ -174,7 +175,7 @@ func (c *Client) Monitor(ctx context.Context, level string, json bool, line func
 	if err := c.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: level, LogJSON: json}, nil); err != nil {
 		return err
 	}
-	c.failed = true // the next call would take a line for its answer
+	c.failed = true // the next call would mistake a log line for its answer
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	for {
 		var rec logRecord
@@ -229,6 +230,8 @@ func (c *Client) call(ctx context.Context, timeout time.Duration, cmd string, re
 	return nil
 }
 
+// exchange sends one request and reads its answer. An error of the command is in head.Error; err is only for failures of the
+// connection or the protocol.
 func (c *Client) exchange(cmd string, req, res any) (head responseHeader, err error) {
 	c.seq++
 	h := &requestHeader{Command: cmd, Seq: c.seq}
@@ -253,7 +256,8 @@ func (c *Client) exchange(cmd string, req, res any) (head responseHeader, err er
 	return head, nil
 }
 
-// readAnswer reads a header and, unless body is nil or the agent asks for its auth key, a body.
+// readAnswer reads the header of an answer, and then its body into body. It reads no body if body is nil. It also reads none
+// after the error errAuthRequired, which the agent sends without a body for every command.
 func readAnswer(br *bufio.Reader, body any) (head responseHeader, err error) {
 	if _, err = readInto(br, &head, answerBytes); err == nil && body != nil && head.Error != errAuthRequired {
 		_, err = readInto(br, body, answerBytes)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"lictor/agent/encryption/proof"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -94,7 +95,7 @@ func (f *fakeAgent) keepLogging(t *testing.T) {
 	writer.Go(func() {
 		for t.Context().Err() == nil {
 			f.log.Error("a line")
-			pause(t.Context(), 10*time.Millisecond)
+			sleep.For(t.Context(), 10*time.Millisecond)
 		}
 	})
 }

@@ -10,13 +10,22 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/agent/members/userevents"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/parselimit"
 )
 
+// This file has the functions that run the commands with a single answer. table.go maps the name of each command to its
+// function, and streams.go has the commands that keep sending. Each function returns the body of its answer, or nil.
+
+// handshake checks the protocol version. Serf and Consul have different error texts for a wrong version; a Token in the header
+// shows that the client speaks Consul's dialect.
 func handshake(_ context.Context, c *session, h *requestHeader, req *handshakeRequest) (any, error) {
 	switch {
 	case req.Version != protocolVersion && h.Token != nil:
@@ -30,19 +39,20 @@ func handshake(_ context.Context, c *session, h *requestHeader, req *handshakeRe
 	return nil, nil
 }
 
-// auth compares digests in constant time, so that the time it takes says nothing about
-// the key.
+// auth checks the auth key, and trusts the caller if the key is right. It compares digests in constant time, so that the time
+// it takes says nothing about the key. The answer to a wrong key is delayed, and maxAuthFailures wrong keys end the
+// connection.
 func auth(ctx context.Context, c *session, h *requestHeader, req *authRequest) (any, error) {
 	sum := sha256.Sum256([]byte(req.AuthKey))
 	if c.s.keySum != nil && subtle.ConstantTimeCompare(sum[:], c.s.keySum) == 1 {
 		c.trusted = true
-		c.uncount()
+		c.leaveUntrusted()
 		return nil, nil
 	}
-	c.fails++
+	c.authFailures++
 	c.s.warn("wrong auth key", "from", c.caller.Name, "addr", c.nc.RemoteAddr(), "key_is_set", c.s.keySum != nil)
-	pause(ctx, c.s.limits.AuthDelay)
-	if c.fails >= maxAuthFailures {
+	sleep.For(ctx, c.s.limits.AuthDelay)
+	if c.authFailures >= maxAuthFailures {
 		return nil, c.hangUpWith(h, errAuthToken)
 	}
 	return nil, errors.New(errAuthToken)
@@ -57,10 +67,20 @@ func listMembers(_ context.Context, c *session, h *requestHeader, _ *none) (any,
 	return &membersResponse{Members: toMembers(c.s.backend.Members(h.Command == cmdMembersWAN))}, nil
 }
 
+// membersFiltered lists the LAN members whose status, name and tags match the regular expressions of the request. An
+// expression must match the whole value. An empty expression for the status or the name matches every member.
 func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membersFilteredRequest) (any, error) {
+	whole := func(expr string) string { return "^(?:" + expr + ")$" }
+	exprs := []string{whole(req.Status), whole(req.Name)}
+	for _, expr := range req.Tags {
+		exprs = append(exprs, whole(expr))
+	}
+	if err := parselimit.Regexps(exprs...); err != nil {
+		return nil, fmt.Errorf("Failed to compile regex: %w", err)
+	}
 	var invalid error // the first expression that is wrong
 	compile := func(expr string) *regexp.Regexp {
-		re, err := regexp.Compile("^(?:" + expr + ")$")
+		re, err := regexp.Compile(whole(expr))
 		invalid = cmp.Or(invalid, err)
 		return re
 	}
@@ -72,7 +92,9 @@ func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membe
 		return nil, fmt.Errorf("Failed to compile regex: %w", invalid) // Serf's text
 	}
 	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(false)), func(m serf.Member) bool {
-		if req.Status != "" && !status.MatchString(m.Status.String()) || req.Name != "" && !name.MatchString(m.Name) {
+		otherStatus := req.Status != "" && !status.MatchString(m.Status.String())
+		otherName := req.Name != "" && !name.MatchString(m.Name)
+		if otherStatus || otherName {
 			return true
 		}
 		for tag, re := range tags {
@@ -97,6 +119,7 @@ func stats(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error
 	return c.s.backend.Stats(), nil
 }
 
+// describeAgent says which agent this is. Only trusted callers get its node name and ID.
 func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *none) (any, error) {
 	a := c.s.backend.Describe()
 	if !c.trusted {
@@ -130,6 +153,8 @@ func reloadWith(ctx context.Context, c *session, _ *requestHeader, req *wire.Rel
 	return result(c.s.backend.Reload(ctx, *req))
 }
 
+// setTags sets and deletes the agent's gossip tags. It refuses to change the tags that the agent derives from its
+// configuration.
 func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) (any, error) {
 	for _, name := range slices.Concat(slices.Sorted(maps.Keys(req.Tags)), req.DeleteTags) {
 		if members.IsReserved(name) {
@@ -146,6 +171,9 @@ func setTags(_ context.Context, c *session, _ *requestHeader, req *tagsRequest) 
 }
 
 func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRequest) (any, error) {
+	if err := userevents.CheckEncoded(strings.TrimPrefix(req.Name, wire.EventPrefix), req.Payload); err != nil {
+		return nil, err
+	}
 	return nil, c.s.backend.LAN().UserEvent(req.Name, req.Payload, req.Coalesce)
 }
 
@@ -165,17 +193,21 @@ func keyring(ctx context.Context, c *session, h *requestHeader, req *wire.Keyrin
 }
 
 func encryption(ctx context.Context, c *session, h *requestHeader, req *encryptionRequest) (any, error) {
-	return result(c.s.backend.Encryption(ctx, wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}}, req.Self))
+	return result(c.s.backend.Encryption(ctx,
+		wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}},
+		req.Self))
 }
 
 func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {
 	if req.Datacenter != "" {
-		return c.s.backend.VerifyDatacenter(ctx, wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}})
+		return result(c.s.backend.VerifyDatacenter(ctx,
+			wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}}))
 	}
 	return result(c.s.backend.VerifyEncryption(ctx, req.LANOnly))
 }
 
-// result returns the answer of a command. With an error it is nil, and not a nil pointer: see row.empty.
+// result returns the answer of a command. On an error it returns a nil interface, not a nil pointer, so that row.empty
+// is sent.
 func result[T any](res *T, err error) (any, error) {
 	if err != nil {
 		return nil, err
@@ -191,13 +223,14 @@ var keyOperations = map[string]string{
 	cmdListKeys:   wire.KeyringList,
 }
 
-// key runs a key command. In Consul's dialect it works on all pools, in Serf's on the
-// LAN pool only.
+// key runs install-key, use-key, remove-key or list-keys. In Consul's dialect the command works on all pools, and in Serf's
+// dialect on the LAN pool only. The two dialects also have different answers.
 func key(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (any, error) {
 	op := keyOperations[h.Command]
-	if h.Token != nil || req.RelayFactor != nil {
+	if isConsulDialect := h.Token != nil || req.RelayFactor != nil; isConsulDialect {
 		relay := *cmp.Or(req.RelayFactor, new(uint8))
-		all, err := c.s.backend.Keyring(ctx, &wire.KeyringRequest{Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: h.token()}})
+		all, err := c.s.backend.Keyring(ctx,
+			&wire.KeyringRequest{Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: h.token()}})
 		if err != nil {
 			return consulKeys(nil), err
 		}
@@ -211,6 +244,7 @@ func key(ctx context.Context, c *session, h *requestHeader, req *keyRequest) (an
 	return res, err
 }
 
+// consulKeys converts the answers of the pools to the answer of a key command in Consul's dialect.
 func consulKeys(responses []*wire.KeyringResponse) *consulKeyResponse {
 	res := &consulKeyResponse{Keys: []consulKey{}, Messages: []consulMessage{}, Info: []consulInfo{}}
 	for _, r := range responses {

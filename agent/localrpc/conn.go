@@ -12,8 +12,12 @@ import (
 	"sync"
 	"time"
 
-	"lictor/agent/localrpc/peercred"
+	"lictor/internal/peercred"
+	"lictor/rpc/wire"
 )
+
+// This file serves one connection. It reads one request after the other, checks that the caller may run the command, runs it,
+// and sends the answer. It also sets the deadlines that close slow and idle connections.
 
 // maxAuthFailures is how many wrong auth keys end a connection.
 const maxAuthFailures = 3
@@ -24,18 +28,18 @@ const maxErrorText = 4 << 10
 // errHangUp is returned if the connection must end after the last answer.
 var errHangUp = errors.New("hang up")
 
-// session is one connection. The fields above write belong to the goroutine of handle.
+// session is one connection. The fields from s to streams need no lock, because only the goroutine of handle changes them.
 type session struct {
-	s       *Server
-	nc      net.Conn
-	caller  peercred.User
-	opened  time.Time
-	greeted bool   // the handshake is done
-	trusted bool   // the caller is trusted and may do everything; with an auth key, it has presented it
-	fails   int    // number of wrong auth keys
-	uncount func() // takes the connection out of Server.untrusted; may be called again
-	after   func() // called after the answer is sent; set by a command
-	streams *streams
+	s              *Server
+	nc             net.Conn
+	caller         peercred.User
+	opened         time.Time
+	greeted        bool   // the handshake is done
+	trusted        bool   // the caller may use every command: it has the auth key or, if none is set, is an operator
+	authFailures   int    // number of wrong auth keys
+	leaveUntrusted func() // removes the connection from Server.untrusted; may be called more than once
+	after          func() // called after the answer is sent; set by a command
+	streams        *streams
 
 	write sync.Mutex // held while one message is written
 
@@ -50,35 +54,40 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 	defer nc.Close()
 	defer s.conns.Add(-1)
 	c := &session{s: s, nc: nc, opened: time.Now(), caller: peercred.Identify(nc)}
-	if c.trusted = s.keySum == nil && c.caller.Operator; !c.trusted {
-		others := s.untrusted.Add(1)
-		c.uncount = sync.OnceFunc(func() { s.untrusted.Add(-1) })
-		defer c.uncount()
-		if limit := s.limits.MaxConns / 2; others > limit && !c.caller.Operator {
+	// Without an auth key, an operator (root or the agent's own user) is trusted at once. With a key, every caller is
+	// untrusted until it presents the key.
+	c.trusted = s.keySum == nil && c.caller.Operator
+	if !c.trusted {
+		// Untrusted callers get at most half of the connections, so that they cannot lock an operator out.
+		untrustedConns := s.untrusted.Add(1)
+		c.leaveUntrusted = sync.OnceFunc(func() { s.untrusted.Add(-1) })
+		defer c.leaveUntrusted()
+		if limit := s.limits.MaxConns / 2; untrustedConns > limit && !c.caller.Operator {
 			s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", limit)
 			return
 		}
 	}
 
-	life, end := context.WithCancel(ctx)
-	c.streams = &streams{c: c, ctx: life, open: map[uint64]*openStream{}, queries: map[uint64]pendingQuery{}}
+	streamsCtx, endStreams := context.WithCancel(ctx)
+	c.streams = &streams{c: c, ctx: streamsCtx, open: map[uint64]*openStream{}, queries: map[uint64]pendingQuery{}}
 	defer context.AfterFunc(hard, func() { nc.Close() })()
 	defer func() {
-		end()
-		// A stream may be blocked because the client does not read.
-		last := time.AfterFunc(writeTimeout, func() { nc.Close() })
+		endStreams()
+		// A stream may be blocked because the client does not read. Closing the connection ends that write.
+		forceClose := time.AfterFunc(writeTimeout, func() { nc.Close() })
 		c.streams.done.Wait()
-		last.Stop()
+		forceClose.Stop()
 	}()
 	defer context.AfterFunc(ctx, c.hangUp)()
 
 	err := c.serve(hard)
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, errHangUp), errors.Is(err, io.EOF), isReset(err):
+		// These are the normal ways for a connection to end, so nothing is logged.
 	case errors.Is(err, os.ErrDeadlineExceeded) && c.ready():
 		s.log.Debug("connection closed: idle", "from", c.caller.Name, "addr", nc.RemoteAddr())
 	default:
-		s.warn("connection closed", "from", c.caller.Name, "addr", nc.RemoteAddr(), "err", err)
+		s.warn("connection closed", "from", c.caller.Name, "addr", nc.RemoteAddr(), "err", wire.Redact(err.Error()))
 	}
 	// The client may still be sending. If the connection is closed with unread bytes, it
 	// is reset, and the client may lose the last answer.
@@ -89,7 +98,10 @@ func (s *Server) handle(ctx, hard context.Context, nc net.Conn) {
 
 // ready returns whether the caller has completed the handshake and, if there is an auth
 // key, presented it.
-func (c *session) ready() bool { return c.greeted && (c.trusted || c.s.keySum == nil) }
+func (c *session) ready() bool {
+	lacksAuthKey := c.s.keySum != nil && !c.trusted
+	return c.greeted && !lacksAuthKey
+}
 
 // hangUp stops reading requests. The running request is still answered.
 func (c *session) hangUp() {
@@ -99,8 +111,9 @@ func (c *session) hangUp() {
 	c.nc.SetReadDeadline(time.Unix(1, 0))
 }
 
-// awaitRequest sets the deadline for the start of the next request. It returns false if
-// the session reads no more requests.
+// awaitRequest sets the deadline for the start of the next request. A caller has HandshakeTimeout to become ready, and then
+// idleTimeout between requests. There is no deadline while a stream is open. awaitRequest returns false if the session reads
+// no more requests.
 func (c *session) awaitRequest() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -172,7 +185,8 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 	row, known := table[head.Command]
 	switch {
 	case !known:
-		c.s.warn("unknown command", "command", fmt.Sprintf("%.64q", head.Command), "from", c.caller.Name)
+		c.s.warn("unknown command",
+			"command", fmt.Sprintf("%.64q", wire.Redact(head.Command[:min(len(head.Command), 256)])), "from", c.caller.Name)
 		return c.hangUpWith(head, errUnsupportedCommand)
 	case !c.greeted && head.Command != cmdHandshake:
 		return c.hangUpWith(head, errHandshakeRequired)
@@ -184,17 +198,17 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 			return c.readError(fmt.Errorf("body of %s: %w", head.Command, err))
 		}
 	}
-	entry, unlogged := c.beginAudit(ctx, head, row.access, body)
+	entry, auditErr := c.beginAudit(ctx, head, row.access, body)
 	if row.access != open && !c.ready() {
 		entry.End(http.StatusUnauthorized)
 		c.s.warn("command before authentication", "command", head.Command, "from", c.caller.Name)
 		return c.answer(head, errors.New(errAuthRequired), nil) // this answer has no body
 	}
-	if unlogged != nil {
+	if auditErr != nil { // the audit log is enforced and cannot be written, so the command must not run
 		entry.End(http.StatusServiceUnavailable)
-		return c.answer(head, unlogged, row.empty)
+		return c.answer(head, auditErr, row.empty)
 	}
-	if err := c.allowed(ctx, head, row.access); err != nil {
+	if err := c.mayRun(ctx, head, row.access, body); err != nil {
 		entry.End(http.StatusForbidden)
 		c.s.warn("command refused", "command", head.Command, "from", c.caller.Name, "addr", c.nc.RemoteAddr(), "err", err)
 		return c.answer(head, err, row.empty)
@@ -213,23 +227,30 @@ func (c *session) request(ctx context.Context, br *bufio.Reader, head *requestHe
 	err = c.answer(head, err, res)
 	if after := c.after; after != nil {
 		c.after = nil
-		after() // also after a failure, because it closes what the command opened
+		// Call after even if the answer could not be sent: the stream that it starts releases what the command has opened.
+		after()
 	}
 	return err
 }
 
-// allowed returns an error if this caller may not use the command.
+// allowed returns an error unless the caller's user or auth key permits the command. An untrusted caller over TCP may also
+// stop its own streams, and read what its token permits. An untrusted caller on a unix socket may do neither here, but mayRun
+// can still permit a command because of the caller's token.
 func (c *session) allowed(ctx context.Context, head *requestHeader, need access) error {
 	command := head.Command
+	onlyReads := need == read || need == readAgent
 	switch {
 	case need == open, need == anyone, c.trusted, command == cmdStop && !c.caller.Socket:
 		return nil
-	case (need == read || need == readAgent) && !c.caller.Socket:
+	case onlyReads && !c.caller.Socket:
 		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
 	case c.caller.Unknown != nil:
-		return fmt.Errorf("Permission denied: %s is for the agent's own user and root, and the user of this caller is unknown: %w: use a unix:// socket or rpc_auth_key", command, c.caller.Unknown) // for the caller to read
+		return fmt.Errorf("Permission denied: %s is for the agent's own user and root, and the user of this caller is unknown: %w: "+
+			"use a unix:// socket or rpc_auth_key",
+			command, c.caller.Unknown)
 	}
-	return fmt.Errorf("Permission denied: %s is for the agent's own user and root, not for %s", command, c.caller.Name) // for the caller to read
+	return fmt.Errorf("Permission denied: %s is for the agent's own user and root, not for %s",
+		command, c.caller.Name)
 }
 
 // answer sends the answer to a request. If body is nil, the answer is only a header.
@@ -244,6 +265,7 @@ func (c *session) answer(head *requestHeader, err error, body any) error {
 	return c.send(context.Background(), writeTimeout, &res, body)
 }
 
+// hangUpWith answers a request with an error text. It returns errHangUp, or the error of the write; both end the connection.
 func (c *session) hangUpWith(head *requestHeader, text string) error {
 	if err := c.answer(head, errors.New(text), nil); err != nil {
 		return err

@@ -26,7 +26,7 @@ var handle = func() *codec.MsgpackHandle {
 	h.WriteExt = true
 	h.RawToString = true
 	h.TimeNotBuiltin = true
-	h.MaxDepth = maxDepth + 1 // the first depth that it refuses
+	h.MaxDepth = maxDepth + 1 // the codec refuses this depth and greater ones
 	h.MaxInitLen = 1 << 10
 	h.MapType = reflect.TypeFor[map[string]any]()
 	return h

@@ -117,6 +117,9 @@ func (f *fakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, se
 }
 
 func (f *fakeAgent) VerifyDatacenter(_ context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {
+	if req.Datacenter == "unreachable" {
+		return nil, wire.ErrNoServers
+	}
 	return &proof.Report{Datacenter: req.Datacenter}, nil
 }
 

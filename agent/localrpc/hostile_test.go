@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/agent/localrpc/peercred"
+	"lictor/internal/peercred"
 )
 
 func frame(t testing.TB, head, body any) []byte {

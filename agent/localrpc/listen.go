@@ -31,9 +31,9 @@ var ErrNotLocal = errors.New("not a loopback address, and no auth key is set: " 
 // listener. auth says that callers must authenticate; without it, only a loopback address
 // or a unix socket is allowed.
 //
-// A unix socket has its owner and mode before it appears at its path. Listen replaces a
-// socket on which nobody listens. It returns an error for anything else at the path,
-// including a symbolic link. Closing the listener removes the socket.
+// A unix socket has its owner and mode before it appears at its path. Listen replaces a stale socket, on which no
+// process listens. It returns an error for anything else at the path, including a symbolic link. Closing the listener
+// removes the socket.
 func Listen(ctx context.Context, addr string, auth bool, opts SocketOptions) (net.Listener, error) {
 	network, where := splitAddr(addr)
 	if network == "unix" {
@@ -53,15 +53,17 @@ func Listen(ctx context.Context, addr string, auth bool, opts SocketOptions) (ne
 	return new(net.ListenConfig).Listen(ctx, "tcp", tcp.String())
 }
 
-// listenUnix creates the socket in a new directory that only this user can enter, sets
-// its owner and mode, and moves it to its path. So nobody can connect before they are
-// set, whatever the umask.
+// listenUnix creates the socket in a new directory that only this user can enter, sets its owner and mode, and moves it
+// to its path. So no process can connect before the owner and mode are set, whatever the umask.
 func listenUnix(ctx context.Context, path string, opts SocketOptions) (_ net.Listener, err error) {
 	mode, uid, gid, err := opts.resolve()
 	if err != nil {
 		return nil, err
 	}
 	if err := clearSocket(ctx, path); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // the socket's own mode says who may connect
 		return nil, err
 	}
 	dir, err := os.MkdirTemp(filepath.Dir(path), ".l") // 0700
@@ -143,8 +145,8 @@ func lookupID(kind, name string) (int, error) {
 	return n, nil
 }
 
-// clearSocket removes a socket at path on which nobody listens. It returns an error if
-// anything else is there.
+// clearSocket removes a stale socket at path, on which no process listens. It returns an error if anything else is
+// there.
 func clearSocket(ctx context.Context, path string) error {
 	st, err := os.Lstat(path)
 	switch {

@@ -6,13 +6,16 @@
 // caller is trusted if the kernel says that it runs as root or as the agent's own user.
 // The kernel can tell this for a unix socket and, on Linux, for a loopback connection.
 // Other callers may then read membership and statistics over TCP, and nothing over a unix
-// socket. The table in table.go says who may call each command. A command without a row
+// socket. With access control, they may also use the commands that their token permits: see
+// rightFor. The table in table.go says who may call each command. A command without a row
 // cannot be called.
 //
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
 // for some commands, a body. The same port also serves the commands of Consul before
-// version 0.8. Some key commands have the same name in the dialects of Serf and of
+// version 0.8. These two variants of the protocol are called dialects.
+//
+// Some key commands have the same name in the dialects of Serf and of
 // Consul, but different answers. Consul's clients always send a Token in the header, and
 // Serf's never do. So list-keys has a body only if the header has a Token. A key command
 // with a Token, or with a RelayFactor in its body, works on all pools and answers with lists.
@@ -35,6 +38,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 	"golang.org/x/time/rate"
 
+	"lictor/agent/acl"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
@@ -42,18 +46,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Backend is the part of the agent that this package needs. Its methods are called from
-// many goroutines. Callers may operate this agent without a token. What concerns the whole cluster
-// needs one; "" means that of the agent's default slot.
+// Backend is the part of the agent that this package needs. Its methods are called from many goroutines. Trusted
+// callers may operate this agent without a token. Actions that affect the whole cluster need a token; "" means the
+// agent's default token.
 type Backend interface {
-	// MayRead returns an error if the holder of a token may not see the members, or what this agent
-	// says about itself. It is for callers that are not trusted.
+	// MayRead returns an error if the token may not read the member list or, if agent is true, the information about
+	// this agent. It is called for untrusted callers.
 	MayRead(ctx context.Context, token string, agent bool) error
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.
 	Members(wan bool) []serf.Member
-	// Join returns how many of addrs answered. The error lists those that did not, even
-	// if others did.
+	// Join returns how many of addrs answered. The error lists the addresses that failed, even if some succeeded.
 	Join(ctx context.Context, addrs []string, wan bool) (int, error)
 	// Leave leaves gracefully. The agent stops afterwards.
 	Leave(ctx context.Context) error
@@ -68,7 +71,7 @@ type Backend interface {
 	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption probes what the ports of every live member accept.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
-	// VerifyDatacenter has a server of a datacenter do that.
+	// VerifyDatacenter asks a server of the datacenter in req to run VerifyEncryption.
 	VerifyDatacenter(ctx context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error)
 	// FireEvent sends ev to a datacenter and sets its ID. dc is "" for the agent's own
 	// datacenter.
@@ -89,6 +92,9 @@ type Config struct {
 	Audit   *audit.Log // nil: off
 	// DefaultToken returns the token for callers that send none, and the name of its slot, for the audit log. It may be nil.
 	DefaultToken func() (secret, slot string)
+	// Permits returns an error unless the token has the permission. For acl.Agent, it fills in this agent's name. It is
+	// nil if access control is off.
+	Permits func(ctx context.Context, token string, right acl.Permission) error
 }
 
 // Limits has the limits that tests shorten. A zero field means its default.
@@ -121,8 +127,9 @@ type Server struct {
 
 	audit        *audit.Log
 	defaultToken func() (secret, slot string)
+	permits      func(ctx context.Context, token string, right acl.Permission) error
 
-	conns, untrusted atomic.Int32 // all connections, and those whose callers are not trusted
+	conns, untrusted atomic.Int32 // number of all connections, and of connections with untrusted callers
 }
 
 // New returns a server that does not listen yet.
@@ -136,6 +143,7 @@ func New(cfg Config) (*Server, error) {
 		logLimit:     rate.NewLimiter(1, 10),
 		audit:        cfg.Audit,
 		defaultToken: cfg.DefaultToken,
+		permits:      cfg.Permits,
 		limits: Limits{
 			HandshakeTimeout: cmp.Or(cfg.Limits.HandshakeTimeout, 5*time.Second),
 			RequestTimeout:   cmp.Or(cfg.Limits.RequestTimeout, 10*time.Second),

@@ -10,6 +10,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the names of the commands, and the headers and bodies of their messages. The names of the struct fields are
+// the keys of msgpack maps, so they are part of the protocol.
+
 const protocolVersion = 1
 
 // The commands. The first group is Serf's, the second is from Consul before 0.8, and the
@@ -70,7 +73,7 @@ type requestHeader struct {
 	Token   *string `codec:",omitempty"`
 }
 
-// token returns the caller's token, or "" for that of the agent's default slot.
+// token returns the caller's token. "" means the agent's default token.
 func (h *requestHeader) token() string {
 	if h.Token == nil {
 		return ""
@@ -259,9 +262,9 @@ type eventFireRequest struct {
 
 type eventFireResponse struct{ ID string }
 
-// Agent says which agent serves a local RPC. Programs use it to tell apart the agents of one machine.
+// Agent identifies the agent that serves a local RPC. Programs use it to tell the agents of one machine apart.
 type Agent struct {
-	Name, ID    string   // those of the node; "" for callers that are not trusted
+	Name, ID    string   // node name and ID; "" for untrusted callers
 	HTTP, HTTPS []string // where it serves its API: host:port or unix:///path
 	PID         int      // of its process
 }
@@ -274,5 +277,5 @@ type encryptionRequest struct {
 
 type verifyRequest struct {
 	LANOnly    bool
-	Datacenter string `codec:",omitempty"` // a server of this datacenter tests, and not the agent
+	Datacenter string `codec:",omitempty"` // if set, a server of this datacenter runs the probes
 }

@@ -2,22 +2,20 @@ package localrpc
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"sync"
 	"time"
-)
 
-// acceptPause is the pause after accept fails for a temporary reason, such as too many
-// open files.
-const acceptPause = 100 * time.Millisecond
+	"lictor/internal/accept"
+)
 
 // Serve serves connections from ln until ctx is done. It returns an error only if ln
 // fails. It closes ln, and returns when all its connections have ended. Streams end at
 // once, and running requests have Limits.StopTimeout to end.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
+	// The end of ctx stops new requests. hard ends StopTimeout later, and closes the connections that are still open.
 	hard, hardCancel := context.WithCancel(context.WithoutCancel(ctx))
 	var conns sync.WaitGroup
 	defer func() {
@@ -30,18 +28,15 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	defer ln.Close()
 	defer context.AfterFunc(ctx, func() { ln.Close() })()
 	for {
-		nc, err := ln.Accept()
+		nc, err := accept.Next(ctx, ln, func(err error) { s.warn("cannot accept a connection", "err", err) })
 		switch {
 		case ctx.Err() != nil:
 			if err == nil {
 				nc.Close()
 			}
 			return nil
-		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("accept: %w", err)
 		case err != nil:
-			s.warn("cannot accept a connection", "err", err)
-			pause(ctx, acceptPause)
+			return fmt.Errorf("accept: %w", err)
 		case s.conns.Add(1) > s.limits.MaxConns: // handle subtracts it when the connection ends
 			s.conns.Add(-1)
 			s.warn("connection refused: too many", "limit", s.limits.MaxConns)
@@ -56,12 +51,5 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 func (s *Server) warn(msg string, args ...any) {
 	if s.logLimit.Allow() {
 		s.log.Warn(msg, args...)
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }

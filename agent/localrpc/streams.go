@@ -14,6 +14,10 @@ import (
 	"lictor/agent/telemetry/logs"
 )
 
+// A stream is a command that keeps sending records after its answer: monitor sends log lines, stream sends gossip events, and
+// query sends the responses to a Serf query. Each record carries the sequence number of the request that opened the stream.
+// The client can send other requests meanwhile.
+
 // eventBuffer is how many events may wait for a slow reader.
 const eventBuffer = 512
 
@@ -29,10 +33,10 @@ type streams struct {
 	ctx  context.Context // ends with the connection
 	done sync.WaitGroup
 
-	mu      sync.Mutex // guards the fields below
-	open    map[uint64]*openStream
-	nextID  uint64
-	queries map[uint64]pendingQuery
+	mu      sync.Mutex              // guards the fields below
+	open    map[uint64]*openStream  // by the sequence number of the request
+	nextID  uint64                  // the next key of queries
+	queries map[uint64]pendingQuery // the Serf queries that were sent to the client as events
 }
 
 // pendingQuery is a query that waits for the respond command. It has its own copy of the
@@ -143,6 +147,7 @@ func sendLines(ctx context.Context, lines *logs.Stream, send func(any) error) {
 // eventFilter is one of the comma-separated parts of a stream's Type.
 type eventFilter struct{ event, name string }
 
+// parseFilters parses the Type of a stream request, such as "member-join,user:deploy". "" selects all events.
 func parseFilters(spec string) ([]eventFilter, error) {
 	if spec == "" {
 		spec = "*"
@@ -150,7 +155,9 @@ func parseFilters(spec string) ([]eventFilter, error) {
 	var filters []eventFilter
 	for part := range strings.SplitSeq(spec, ",") {
 		f := eventFilter{event: part}
-		if kind, name, ok := strings.Cut(part, ":"); ok && (kind == "user" || kind == "query") {
+		kind, name, hasName := strings.Cut(part, ":")
+		takesName := kind == "user" || kind == "query"
+		if hasName && takesName {
 			f = eventFilter{kind, name}
 		}
 		switch f.event {
@@ -176,6 +183,8 @@ func (f eventFilter) matches(e serf.Event) bool {
 	return true
 }
 
+// stream sends the events of the LAN pool that match the request's filters. If events were lost because the client reads too
+// slowly, it sends a record that says how many.
 func stream(_ context.Context, c *session, h *requestHeader, req *streamRequest) (any, error) {
 	filters, err := parseFilters(req.Type)
 	if err != nil {
@@ -249,6 +258,7 @@ func (s *streams) register(q *serf.Query) uint64 {
 	return id
 }
 
+// respond sends the client's answer to a query that the client has received as an event.
 func respond(_ context.Context, c *session, _ *requestHeader, req *respondRequest) (any, error) {
 	c.streams.mu.Lock()
 	q, ok := c.streams.queries[req.ID]
@@ -259,6 +269,7 @@ func respond(_ context.Context, c *session, _ *requestHeader, req *respondReques
 	return nil, q.query.Respond(req.Payload)
 }
 
+// query sends a Serf query to the LAN pool, and streams the acknowledgements and responses to the client.
 func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (any, error) {
 	if req.Timeout < 0 || req.Timeout > maxQueryTime {
 		return nil, fmt.Errorf("query timeout %s is not between 0 and %s", req.Timeout, maxQueryTime)

@@ -9,12 +9,19 @@ import (
 type access uint8
 
 const (
-	_         access = iota // zero: a row that does not set it is a bug
-	open                    // anybody, even before authentication
-	anyone                  // every caller, but only with the auth key if there is one
-	read                    // also other users of this machine, over TCP, if their token permits it; if there is an auth key, only callers that have it
-	readAgent               // like read, for what is about this agent and not about the members
-	change                  // trusted callers only: the agent's own user, root, or a caller with the auth key
+	// The zero value is not valid: every row must set an access level.
+	_ access = iota
+	// open commands may be used before authentication.
+	open
+	// anyone permits every caller. If the agent has an auth key, the caller must have presented it, as for all levels below.
+	anyone
+	// read permits trusted callers, and other local users whose token may read the members. A caller is trusted if it has
+	// presented the auth key or, if there is no key, if it is root or the agent's own user.
+	read
+	// readAgent is like read, but the token must be allowed to read the information about this agent.
+	readAgent
+	// change permits trusted callers and, with access control, callers whose token has the permission that rightFor names.
+	change
 )
 
 // row is a command. Use newRow to make one.
@@ -24,8 +31,8 @@ type row struct {
 	// no body.
 	body func(*requestHeader) any
 	run  func(ctx context.Context, c *session, head *requestHeader, body any) (any, error)
-	// empty is the answer's body if the command returns none. It is nil if the answer is
-	// only a header. Clients of the other commands expect a body even with an error.
+	// empty is the answer's body if the command returns none. It is nil for commands whose answer is only a header. For
+	// all other commands, clients expect a body even with an error.
 	empty any
 }
 
@@ -35,8 +42,8 @@ type none struct{}
 // nothing encodes as an empty map, for an answer without content.
 type nothing struct{}
 
-// newRow makes a row for a command. If run returns nil, the answer is only a header; see
-// answering.
+// newRow makes a row for a command whose request body has the type Req. Req is none if the request has no body. If run returns
+// nil, the answer is only a header, unless the row is changed with answering.
 func newRow[Req any](a access, run func(context.Context, *session, *requestHeader, *Req) (any, error)) row {
 	r := row{access: a, run: func(ctx context.Context, c *session, h *requestHeader, body any) (any, error) {
 		req, _ := body.(*Req)
@@ -81,7 +88,7 @@ var table = map[string]row{
 	cmdMembersWAN:      newRow(read, listMembers).answering(),
 	cmdGetCoordinate:   newRow(read, getCoordinate).answering(),
 	cmdStats:           newRow(readAgent, stats).answering(),
-	// This only returns what members announce to each other anyway, and counters.
+	// Untrusted callers may read the encryption status: it has only counters, and what members announce to each other anyway.
 	cmdEncryption: newRow(readAgent, encryption).answering(),
 
 	cmdAgent: newRow(anyone, describeAgent).answering(),
@@ -97,10 +104,13 @@ var table = map[string]row{
 	cmdEventFire: newRow(change, fireEvent).answering(),
 	cmdQuery:     newRow(change, query),
 	cmdRespond:   newRow(change, respond),
-	cmdStream:    newRow(change, stream), // event payloads may be confidential
+	// stream changes nothing, but the payloads of events may be confidential.
+	cmdStream: newRow(change, stream),
 
-	cmdMonitor: newRow(change, monitor),                      // the log file has mode 0640 as well
-	cmdVerify:  newRow(change, verifyEncryption).answering(), // it makes the agent probe all members
+	// monitor changes nothing, but other users may not read the log file either (mode 0640).
+	cmdMonitor: newRow(change, monitor),
+	// This command changes nothing, but it makes the agent probe all members.
+	cmdVerify: newRow(change, verifyEncryption).answering(),
 
 	cmdInstallKey: newRow(change, key).answering(),
 	cmdUseKey:     newRow(change, key).answering(),

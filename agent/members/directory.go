@@ -1,8 +1,10 @@
 package members
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,46 +12,60 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/rpc"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
-
-// Pool lists the members of a gossip pool. *gossip.Pool implements it.
-type Pool interface{ Members() []serf.Member }
 
 // DirectoryConfig configures a Directory.
 type DirectoryConfig struct {
 	Datacenter, NodeID string // of this agent
-	LAN                Pool
+	LAN                Lookup
+	// NeedsACLs is set on a client agent with access control. If any server has access control, the agent calls only such servers.
+	NeedsACLs bool
 	// LeftAt returns when this agent heard that a member of LAN has left, or the zero time.
 	LeftAt func(name string) time.Time
 	// Remote returns the members of the pools that also have servers of other datacenters. It may be nil.
 	Remote func() []serf.Member
-	Router *rpc.Router
-	Conns  *rpc.Pool
+	// Home is set on a client agent, and Cluster on a server. They restrict the calls to servers of the agent's own cluster. If
+	// both are nil, all servers are called.
+	Home    *Home
+	Cluster func() wire.ClusterIdentity
+	Router  *rpc.Router
+	Conns   *rpc.Pool
 }
 
-// Directory tells the router which servers there are in gossip, and finds members by
-// address. Its methods may be called from any goroutine.
+// Directory gives the router the servers that gossip knows, and finds members by address. It stores nothing about client agents,
+// but looks them up in the LAN pool. Its methods may be called from any goroutine.
 type Directory struct {
-	cfg        DirectoryConfig
-	refreshing sync.Mutex // so that an old list never replaces a newer one
-	byAddr     atomic.Pointer[map[netip.Addr]entry]
-	unreadable atomic.Bool // see StreamsReadable
+	cfg               DirectoryConfig
+	refreshing        sync.Mutex       // held during Refresh, so that an old list never replaces a newer one
+	remoteHomes       map[string]*Home // by datacenter; guarded by refreshing
+	changed           chan struct{}    // see Changed
+	otherServerNames  atomic.Value     // a string: see OtherServers
+	servers           atomic.Pointer[serverAddrs]
+	streamsUnreadable atomic.Bool // see StreamsReadable
+	haveACLs          atomic.Bool // see ServersHaveACLs
+}
+
+// serverAddrs has the addresses of the servers at the last Refresh.
+type serverAddrs struct {
+	local  map[netip.Addr]bool  // the servers of this datacenter that answer
+	remote map[netip.Addr]entry // the servers of other datacenters
 }
 
 // entry is the member at an address.
 type entry struct {
 	name string
 	role tlsutil.Role // RoleNone if the member cannot be called
-	// until is when the role ends, of a client agent that has left. It is zero otherwise.
+	// until is when the role of a client agent that has left expires. It is zero for other members.
 	until time.Time
 }
 
-// farewell is how long a client agent may go on calling after it has left: until then, it answers the
-// requests that programs have sent to it.
-const farewell = 10 * time.Second
+// leaveGrace is how long a client agent may still call the servers after it has left. It needs that time to finish the requests
+// that it has accepted.
+const leaveGrace = 10 * time.Second
 
-// roleOf returns the role of an agent of this datacenter that announces the tag role.
+// roleOf converts the tag "role" of an agent of this datacenter into the role that the RPC server uses.
 func roleOf(tag string) tlsutil.Role {
 	switch tag {
 	case RoleServer:
@@ -60,91 +76,165 @@ func roleOf(tag string) tlsutil.Role {
 	return tlsutil.RoleNone
 }
 
-// NewDirectory returns an empty directory. Refresh fills it.
+// NewDirectory returns a directory without servers. Refresh adds them.
 func NewDirectory(cfg DirectoryConfig) *Directory {
-	d := &Directory{cfg: cfg}
-	d.byAddr.Store(&map[netip.Addr]entry{})
+	d := &Directory{cfg: cfg, changed: make(chan struct{}, 1)}
+	d.servers.Store(&serverAddrs{})
 	return d
 }
 
-// Role returns the role of the member at addr, or RoleNone if there is none that is
-// alive. If verify_incoming is off, callers need no certificate, and the RPC server knows
-// them only by their address.
+// Role returns the role of the member at addr, or RoleNone if no member there is alive or leaving. A client agent that has left
+// keeps its role for leaveGrace. The RPC server needs Role if verify_incoming is off: callers then need no certificate, and are
+// known only by their address.
 func (d *Directory) Role(addr netip.Addr) tlsutil.Role {
-	at := (*d.byAddr.Load())[addr.Unmap()]
-	if !at.until.IsZero() && time.Now().After(at.until) {
+	if d.servers.Load().local[addr.Unmap()] {
+		return tlsutil.RoleServer
+	}
+	found := d.entryAt(addr)
+	if !found.until.IsZero() && time.Now().After(found.until) {
 		return tlsutil.RoleNone
 	}
-	return at.role
+	return found.role
 }
 
 // Name returns the name of the member at addr, even if it has failed or left, or "" if
 // there is none.
-func (d *Directory) Name(addr netip.Addr) string { return (*d.byAddr.Load())[addr.Unmap()].name }
+func (d *Directory) Name(addr netip.Addr) string { return d.entryAt(addr).name }
+
+// entryAt returns the member at addr. Several members may use one address, so entryAt looks in three places, and a later match
+// overrides an earlier one. It does not give RoleServer to the advertised address of a local server: Role checks that first.
+func (d *Directory) entryAt(addr netip.Addr) entry {
+	if !addr.IsValid() {
+		return entry{}
+	}
+	// First, the servers of other datacenters.
+	found := d.servers.Load().remote[addr.Unmap()]
+	// Second, the members of this datacenter that have addr among their CallerAddrs. Among those, a server takes precedence.
+	for _, m := range d.cfg.LAN.MembersCallingFrom(addr) {
+		if answers(m.Status) && found.role != tlsutil.RoleServer {
+			found = entry{name: m.Name, role: roleOf(m.Tags["role"])}
+		}
+	}
+	// Third, the members that advertise addr. Each of them sets the name, but only a client agent sets the role.
+	for _, m := range d.cfg.LAN.MembersAt(addr) {
+		found.name = m.Name
+		if m.Tags["role"] != RoleClient {
+			continue
+		}
+		switch {
+		case answers(m.Status):
+			found.role, found.until = tlsutil.RoleClient, time.Time{}
+		case m.Status == serf.StatusLeft && found.role == tlsutil.RoleNone && d.cfg.LeftAt != nil:
+			found.role, found.until = tlsutil.RoleClient, d.cfg.LeftAt(m.Name).Add(leaveGrace)
+		}
+	}
+	return found
+}
+
+// addrsOf indexes the servers of this datacenter (local) and of other datacenters (remote) by address. The advertised address of
+// a remote server that does not answer gets a name, but no role.
+func addrsOf(local, remote []Member) *serverAddrs {
+	addrs := &serverAddrs{local: map[netip.Addr]bool{}, remote: map[netip.Addr]entry{}}
+	for _, s := range keep(local, Member.Answers) {
+		addrs.local[s.RPCAddr.Addr()] = true
+	}
+	for _, s := range keep(remote, Member.Answers) {
+		for _, from := range CallerAddrs(s.Member.Tags) {
+			addrs.remote[from] = entry{name: s.Name, role: tlsutil.RoleRemoteServer}
+		}
+	}
+	for _, s := range remote { // advertised addresses take precedence, so they come last
+		found := addrs.remote[s.RPCAddr.Addr()]
+		found.name = s.Name
+		if s.Answers() {
+			found.role = tlsutil.RoleRemoteServer
+		}
+		addrs.remote[s.RPCAddr.Addr()] = found
+	}
+	return addrs
+}
 
 // StreamsReadable reports whether Member.StreamsAll is true of all live servers of this datacenter.
-func (d *Directory) StreamsReadable() bool { return !d.unreadable.Load() }
+func (d *Directory) StreamsReadable() bool { return !d.streamsUnreadable.Load() }
 
-// Refresh reads the members of all pools. It must be called after each change.
+// ServersHaveACLs reports whether a server of this datacenter announces access control. One that has failed counts, too.
+func (d *Directory) ServersHaveACLs() bool { return d.haveACLs.Load() }
+
+// Changed returns a channel that receives a value after each Refresh. It supports only one receiver.
+func (d *Directory) Changed() <-chan struct{} { return d.changed }
+
+// OtherServers lists the live servers of this datacenter that a client agent does not call because they are of another cluster.
+func (d *Directory) OtherServers() string {
+	names, _ := d.otherServerNames.Load().(string)
+	return names
+}
+
+// ownServers returns the servers of this datacenter that answer and are of this agent's cluster. On a client agent, Home chooses
+// that cluster, and ownServers also updates the result of OtherServers.
+func (d *Directory) ownServers(local []Member) []Member {
+	if d.cfg.Home == nil {
+		isForeign := func(s Member) bool { return d.cfg.Cluster != nil && d.cfg.Cluster().Excludes(s.Cluster) }
+		return keep(local, func(s Member) bool { return s.Answers() && !isForeign(s) })
+	}
+	own := d.cfg.Home.Choose(local)
+	cluster := wire.ClusterIdentity{ID: d.cfg.Home.Memory().Cluster}
+	d.otherServerNames.Store(strings.Join(otherServers(local, cluster), ", "))
+	return own
+}
+
+// remoteServers returns the servers of other datacenters that answer. If a datacenter has servers of several clusters, a Home for
+// that datacenter chooses one cluster. remoteServers drops the Homes of datacenters that have no server in remote.
+func (d *Directory) remoteServers(remote []Member) (list []Member) {
+	byDatacenter := map[string][]Member{}
+	for _, s := range remote {
+		byDatacenter[s.Datacenter] = append(byDatacenter[s.Datacenter], s)
+	}
+	homes := map[string]*Home{}
+	for dc, servers := range byDatacenter {
+		homes[dc] = cmp.Or(d.remoteHomes[dc], &Home{remote: true})
+		list = append(list, homes[dc].Choose(servers)...)
+	}
+	d.remoteHomes = homes
+	return list
+}
+
+// Refresh reads the servers of all pools, and updates the directory, the router and the connection pool. It must be called after
+// each change of a server.
 func (d *Directory) Refresh() {
 	d.refreshing.Lock()
 	defer d.refreshing.Unlock()
-	lan := d.cfg.LAN.Members()
-	local := Servers(lan)
-	d.unreadable.Store(slices.ContainsFunc(local, func(s Member) bool { return s.Alive() && !s.StreamsAll() }))
+	local := Servers(d.cfg.LAN.ServerMembers())
+	own := d.ownServers(local)
+	d.streamsUnreadable.Store(slices.ContainsFunc(local, func(s Member) bool { return s.Alive() && !s.StreamsAll() }))
+	d.haveACLs.Store(slices.ContainsFunc(local, func(s Member) bool { return s.ACLs && s.Status != serf.StatusLeft }))
+	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
 	var remote []Member
 	if d.cfg.Remote != nil {
 		// A server is in one datacenter only. A member that claims to be in another one is
 		// lying, and requests for that datacenter would come back to this one.
 		remote = slices.DeleteFunc(Servers(d.cfg.Remote()), func(s Member) bool {
-			return s.Datacenter == d.cfg.Datacenter || slices.ContainsFunc(local, func(l Member) bool { return l.RPCAddr == s.RPCAddr && l.Answers() })
+			hasSameAddr := func(l Member) bool { return l.RPCAddr == s.RPCAddr && l.Answers() }
+			return s.Datacenter == d.cfg.Datacenter || slices.ContainsFunc(local, hasSameAddr)
 		})
 	}
+
+	// Collect the servers that this agent may call, by datacenter. A server does not call itself.
 	targets := map[string][]rpc.Target{d.cfg.Datacenter: nil}
-	byAddr := map[netip.Addr]entry{}
 	for _, s := range remote {
-		list, at := targets[s.Datacenter], byAddr[s.RPCAddr.Addr()]
-		if at.name = s.Name; s.Answers() {
-			at.role = tlsutil.RoleRemoteServer
-			list = append(list, s.Target())
-		}
-		byAddr[s.RPCAddr.Addr()] = at
-		targets[s.Datacenter] = list // a datacenter stays known if none of its servers answers
+		targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
 	}
-	for _, m := range lan { // the addresses that agents advertise count more, so they come last
-		from, err := netip.ParseAddr(m.Tags[callsFromTag])
-		if err != nil || !answers(m.Status) || byAddr[from.Unmap()].role == tlsutil.RoleServer {
-			continue
-		}
-		byAddr[from.Unmap()] = entry{name: m.Name, role: roleOf(m.Tags["role"])}
+	for _, s := range d.remoteServers(remote) {
+		targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
 	}
-	for _, m := range lan {
-		addr, ok := netip.AddrFromSlice(m.Addr)
-		if !ok {
-			continue
-		}
-		at := byAddr[addr.Unmap()]
-		if at.name = m.Name; m.Tags["role"] == RoleClient {
-			switch {
-			case answers(m.Status):
-				at.role, at.until = tlsutil.RoleClient, time.Time{}
-			case m.Status == serf.StatusLeft && at.role == tlsutil.RoleNone && d.cfg.LeftAt != nil:
-				at.role, at.until = tlsutil.RoleClient, d.cfg.LeftAt(m.Name).Add(farewell)
-			}
-		}
-		byAddr[addr.Unmap()] = at
-	}
-	for _, s := range local {
-		if !s.Answers() {
-			continue
-		}
-		byAddr[s.RPCAddr.Addr()] = entry{name: byAddr[s.RPCAddr.Addr()].name, role: tlsutil.RoleServer}
-		if s.ID != d.cfg.NodeID {
+	for _, s := range own {
+		lacksACLs := onlyWithACLs && !s.ACLs
+		if s.ID != d.cfg.NodeID && !lacksACLs {
 			targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())
 		}
 	}
-	d.byAddr.Store(&byAddr)
+	d.servers.Store(addrsOf(local, remote))
 
+	// Tell the connection pool which servers refuse plaintext, before the router offers them as targets.
 	tlsOnly := map[string]bool{}
 	for _, s := range slices.Concat(remote, local) {
 		if s.Encryption.RefusesRPC || s.Encryption.RPC == tlsutil.Strict {
@@ -152,6 +242,7 @@ func (d *Directory) Refresh() {
 		}
 	}
 	d.cfg.Conns.SetTLSOnly(tlsOnly)
+
 	for _, dc := range d.cfg.Router.Datacenters() {
 		if _, known := targets[dc]; !known {
 			d.cfg.Router.Forget(dc)
@@ -159,5 +250,9 @@ func (d *Directory) Refresh() {
 	}
 	for dc, list := range targets {
 		d.cfg.Router.SetServers(dc, list)
+	}
+	select {
+	case d.changed <- struct{}{}:
+	default:
 	}
 }

@@ -18,6 +18,7 @@ import (
 type pool []serf.Member
 
 func (p *pool) Members() []serf.Member { return *p }
+func (p *pool) lookup() members.Lookup { return members.List(p.Members) }
 
 func member(name, ip string, status serf.MemberStatus, t members.Tags) serf.Member {
 	t.ID, t.Build, t.Protocol = "id-"+name, "1.21.4", "2"
@@ -43,17 +44,20 @@ func TestDirectory(t *testing.T) {
 	wan := pool{
 		member("me.dc1", "10.0.0.1", serf.StatusAlive, server("dc1")), member("liar.dc2", "10.0.0.2", serf.StatusAlive, server("dc2")),
 		member("s1.dc3", "10.3.0.1", serf.StatusAlive, server("dc3")), member("s2.dc3", "10.3.0.2", serf.StatusFailed, server("dc3")),
-		member("s1.dc4", "10.4.0.1", serf.StatusFailed, server("dc4")),
+		member("s1.dc4", "10.4.0.1", serf.StatusFailed, from(server("dc4"), "10.4.1.1")),
 	}
+	behindNAT := server("dc3") // it cannot take the address of a member of this datacenter
+	behindNAT.SetCallerAddrs([]netip.Addr{netip.MustParseAddr("10.3.1.1"), netip.MustParseAddr("10.0.0.4"), netip.MustParseAddr("2001:db8::1")})
+	wan[2].Tags = member("s1.dc3", "", 0, behindNAT).Tags
 	conns := rpc.NewPool(rpc.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
 	router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
 	router.SetServers("dc9", []rpc.Target{{Addr: "10.9.0.1:8300", Datacenter: "dc9", Name: "s1.dc9"}})
-	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: &lan, Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
+	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: lan.lookup(), Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
 		return map[string]time.Time{"c11": time.Now(), "c12": time.Now().Add(-time.Hour)}[name]
 	}})
-	if d.Name(netip.MustParseAddr("10.0.0.1")) != "" {
-		t.Error("it knows a member before the first refresh")
+	if d.Role(netip.MustParseAddr("10.0.0.1")) != tlsutil.RoleNone {
+		t.Error("it knows a server before the first refresh")
 	}
 	d.Refresh()
 	if got := router.Datacenters(); !slices.Equal(got, []string{"dc1", "dc3"}) {
@@ -78,6 +82,7 @@ func TestDirectory(t *testing.T) {
 		"10.0.0.11": {"c11", tlsutil.RoleClient}, "10.0.0.12": {"c12", tlsutil.RoleNone}, // they have left, one of them long ago
 
 		"10.1.0.1": {"s9", tlsutil.RoleServer}, "10.1.0.2": {"c7", tlsutil.RoleClient}, "10.1.0.3": {"", tlsutil.RoleNone},
+		"10.3.1.1": {"s1.dc3", tlsutil.RoleRemoteServer}, "2001:db8::1": {"s1.dc3", tlsutil.RoleRemoteServer}, "10.4.1.1": {"", tlsutil.RoleNone},
 	} {
 		addr := netip.MustParseAddr(ip)
 		if name, role := d.Name(addr), d.Role(addr); name != want.name || role != want.role {
@@ -98,7 +103,7 @@ func TestStreamsReadable(t *testing.T) {
 			delete(lan[0].Tags, tag)
 		}
 	}
-	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: &lan, Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns})
+	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: lan.lookup(), Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns})
 	for _, row := range []struct {
 		build  string
 		status serf.MemberStatus

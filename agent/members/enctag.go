@@ -10,6 +10,10 @@ import (
 	"lictor/tlsutil"
 )
 
+// Each agent announces how it encrypts in one gossip tag, so that any agent can tell how well the cluster is protected. All tags
+// of a member share 512 bytes, so the tag uses single letters. This file writes and parses it: see Encryption.String for the
+// format.
+
 // EncryptionTag is the name of the tag that says how an agent encrypts. In the LAN pool it
 // describes LAN gossip, in the WAN pool WAN gossip.
 const EncryptionTag = "enc"
@@ -17,14 +21,14 @@ const EncryptionTag = "enc"
 // MaxEncryption is the maximum length of that tag, in bytes.
 const MaxEncryption = 64
 
-// Encryption is the summary of its encryption that an agent announces.
+// Encryption is what an agent announces about its own encryption.
 type Encryption struct {
 	Gossip   tlsutil.Posture
 	Key      string // fingerprint of the primary key, 16 hexadecimal digits; "" without one
 	RPC      tlsutil.Posture
 	Hostname bool   // verify_server_hostname
-	Role     string // of its certificate: server, client, cli, none; "" without one
-	NotAfter int    // day its certificate ends, since 1 January 1970 UTC; 0 without one
+	Role     string // the role in the agent's certificate: server, client, cli, none; "" without one
+	NotAfter int    // the day its certificate expires, in days since 1 January 1970 UTC; 0 without one
 	// Whether the agent accepted plaintext within the last minute.
 	PlaintextGossip, PlaintextRPC bool
 	// Whether the agent refuses plaintext: encrypt_verify_incoming and verify_incoming.
@@ -37,6 +41,9 @@ type Encryption struct {
 	// server. Members renew their certificate when it changes. It is "" if the agent is no
 	// server, or has no CA.
 	MemberTrust string
+	// Whether other machines can reach DNS and the local RPC, which never encrypt. Older builds do not announce that:
+	// PortsKnown is false for them.
+	PortsKnown, PlainDNS, PlainLocal bool
 }
 
 // Known returns whether the agent announces how it encrypts.
@@ -79,11 +86,15 @@ func Day(t time.Time) int {
 
 // String returns the text of the tag:
 //
-//	1:<gossip>:<key>:<rpc>[h]:<role>:<day>:[g][r][:[g][r][a][n][:<trust>]]
+//	1:<gossip>:<key>:<rpc>[h]:<role>:<day>:[g][r][:[g][r][a][n][:<trust>[:p[d][l]]]]
 //
-// Each posture and role is one letter. The first [g][r] says which plaintext was
-// accepted, the second which plaintext is refused. The a means that the API is open in
-// plaintext, and the n that the servers issued the certificate.
+// Each posture and role is one letter. A letter in brackets is present if its flag is true:
+//   - h is Hostname.
+//   - The first g and r are PlaintextGossip and PlaintextRPC.
+//   - The second g and r are RefusesGossip and RefusesRPC; a is PlainAPI, and n is Issued.
+//   - p, d and l are PortsKnown, PlainDNS and PlainLocal.
+//
+// The last three fields are optional, and are left out if they are empty and at the end.
 func (e Encryption) String() string {
 	day := ""
 	if e.NotAfter != 0 {
@@ -93,15 +104,17 @@ func (e Encryption) String() string {
 		encryptionVersion, string(postureLetters[e.Gossip]), e.Key, string(postureLetters[e.RPC]) + letters("h", e.Hostname),
 		roleLetter(e.Role), day, letters("gr", e.PlaintextGossip, e.PlaintextRPC),
 	}
-	if more := letters("gran", e.RefusesGossip, e.RefusesRPC, e.PlainAPI, e.Issued); e.MemberTrust != "" {
-		fields = append(fields, more, e.MemberTrust)
-	} else if more != "" {
-		fields = append(fields, more)
+	fields = append(fields,
+		letters("gran", e.RefusesGossip, e.RefusesRPC, e.PlainAPI, e.Issued), e.MemberTrust,
+		letters("pdl", e.PortsKnown, e.PlainDNS, e.PlainLocal))
+	for len(fields) > encryptionFields && fields[len(fields)-1] == "" {
+		fields = fields[:len(fields)-1]
 	}
 	return strings.Join(fields, ":")
 }
 
-// letters returns those of the letters whose flag is set.
+// letters encodes flags as letters. all has one letter for each flag, in the same order, and the result has the letters of the
+// flags that are true. For example, letters("gr", false, true) is "r".
 func letters(all string, flags ...bool) (text string) {
 	for i, set := range flags {
 		if set {
@@ -125,6 +138,13 @@ var errEncryption = errors.New("not a valid enc tag")
 // encryptionFields is the minimum number of fields in version 1. Later builds may append more.
 const encryptionFields = 7
 
+// The positions of the optional fields, which follow the required ones.
+const (
+	settingsField = encryptionFields + iota // the letters "gran"
+	trustField
+	portsField // the letters "pdl"
+)
+
 // fingerprintDigits is the length of a fingerprint.
 const fingerprintDigits = 16
 
@@ -132,12 +152,13 @@ const fingerprintDigits = 16
 const maxDay = 2932896
 
 // ParseEncryption parses a tag that another agent announced. It returns an error if the
-// text is too long or has an invalid field.
+// text is too long, is of another version, or has an invalid field.
 func ParseEncryption(text string) (Encryption, error) {
 	var e Encryption
 	if len(text) > MaxEncryption {
 		return e, fmt.Errorf("%w: %d bytes, at most %d", errEncryption, len(text), MaxEncryption)
 	}
+	// The required fields are: 0 version, 1 gossip posture, 2 key, 3 RPC posture, 4 role, 5 day, 6 accepted plaintext.
 	f := strings.Split(text, ":")
 	if f[0] != encryptionVersion {
 		return e, fmt.Errorf("%w of version %s", errEncryption, encryptionVersion)
@@ -146,29 +167,41 @@ func ParseEncryption(text string) (Encryption, error) {
 		return e, errEncryption
 	}
 	rpc, hostname := strings.CutSuffix(f[3], "h")
-	role, ok := roles[f[4]]
+	role, knownRole := roles[f[4]]
 	e = Encryption{Gossip: parseLetter(f[1]), Key: f[2], RPC: parseLetter(rpc), Hostname: hostname, Role: role}
-	if e.Gossip == tlsutil.Unknown || e.RPC == tlsutil.Unknown || !ok || !IsFingerprint(e.Key) || (e.Key == "") != (e.Gossip == tlsutil.Plain) {
+	knownPostures := e.Gossip != tlsutil.Unknown && e.RPC != tlsutil.Unknown
+	keyMatchesPosture := (e.Key == "") == (e.Gossip == tlsutil.Plain)
+	if !knownPostures || !knownRole || !IsFingerprint(e.Key) || !keyMatchesPosture {
 		return Encryption{}, errEncryption
 	}
 	if f[5] != "" {
 		day, err := strconv.ParseUint(f[5], 10, 32)
-		if err != nil || day == 0 || day > maxDay || strconv.FormatUint(day, 10) != f[5] {
+		isCanonical := strconv.FormatUint(day, 10) == f[5] // no leading zeros
+		if err != nil || day == 0 || day > maxDay || !isCanonical {
 			return Encryption{}, errEncryption
 		}
 		e.NotAfter = int(day)
 	}
-	if !parseLetters(f[6], "gr", &e.PlaintextGossip, &e.PlaintextRPC) ||
-		len(f) > encryptionFields && !parseLetters(f[encryptionFields], "gran", &e.RefusesGossip, &e.RefusesRPC, &e.PlainAPI, &e.Issued) {
+	if !parseLetters(f[6], "gr", &e.PlaintextGossip, &e.PlaintextRPC) {
 		return Encryption{}, errEncryption
 	}
-	if len(f) > encryptionFields+1 && IsFingerprint(f[encryptionFields+1]) {
-		e.MemberTrust = f[encryptionFields+1]
+	if len(f) > settingsField && !parseLetters(f[settingsField], "gran", &e.RefusesGossip, &e.RefusesRPC, &e.PlainAPI, &e.Issued) {
+		return Encryption{}, errEncryption
+	}
+	// Unlike the fields above, the last two fields are ignored if they are invalid.
+	if len(f) > trustField && IsFingerprint(f[trustField]) {
+		e.MemberTrust = f[trustField]
+	}
+	if len(f) > portsField && strings.HasPrefix(f[portsField], "p") {
+		parseLetters(f[portsField], "pdl", &e.PortsKnown, &e.PlainDNS, &e.PlainLocal) // later builds may append letters
 	}
 	return e, nil
 }
 
 // IsFingerprint returns whether s is the fingerprint of a key or a CA, or empty.
 func IsFingerprint(s string) bool {
-	return s == "" || len(s) == fingerprintDigits && strings.Trim(s, "0123456789abcdef") == ""
+	if s == "" {
+		return true
+	}
+	return len(s) == fingerprintDigits && strings.Trim(s, "0123456789abcdef") == ""
 }

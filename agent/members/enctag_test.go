@@ -22,8 +22,13 @@ var encryptions = map[string]members.Encryption{
 	"1:s:00112233aabbccdd:s:n:1:":          {Gossip: tlsutil.Strict, Key: keyA, RPC: tlsutil.Strict, Role: "none", NotAfter: 1},
 	"1:r:00112233aabbccdd:p:::g:g":         {Gossip: tlsutil.Ready, Key: keyA, RPC: tlsutil.Plain, PlaintextGossip: true, RefusesGossip: true},
 	"1:s:00112233aabbccdd:r:::r:gr":        {Gossip: tlsutil.Strict, Key: keyA, RPC: tlsutil.Ready, PlaintextRPC: true, RefusesGossip: true, RefusesRPC: true},
-	"1:p::p::::a":                          {Gossip: tlsutil.Plain, RPC: tlsutil.Plain, PlainAPI: true},
-	"1:p::p:::::8899aabbccddeeff":          {Gossip: tlsutil.Plain, RPC: tlsutil.Plain, MemberTrust: "8899aabbccddeeff"},
+	"1:p::p::::::p":                        {Gossip: tlsutil.Plain, RPC: tlsutil.Plain, PortsKnown: true},
+	"1:s:00112233aabbccdd:sh:s:2932896:gr:gran:8899aabbccddeeff:pdl": {
+		Gossip: tlsutil.Strict, Key: keyA, RPC: tlsutil.Strict, Hostname: true, Role: "server", NotAfter: 2932896,
+		PlaintextGossip: true, PlaintextRPC: true, RefusesGossip: true, RefusesRPC: true, PlainAPI: true, Issued: true,
+		MemberTrust: "8899aabbccddeeff", PortsKnown: true, PlainDNS: true, PlainLocal: true},
+	"1:p::p::::a":                 {Gossip: tlsutil.Plain, RPC: tlsutil.Plain, PlainAPI: true},
+	"1:p::p:::::8899aabbccddeeff": {Gossip: tlsutil.Plain, RPC: tlsutil.Plain, MemberTrust: "8899aabbccddeeff"},
 	"1:s:00112233aabbccdd:sh:s:2932896:gr:gran:8899aabbccddeeff": {
 		Gossip: tlsutil.Strict, Key: keyA, RPC: tlsutil.Strict, Hostname: true, Role: "server", NotAfter: 2932896, PlaintextGossip: true, PlaintextRPC: true,
 		RefusesGossip: true, RefusesRPC: true, PlainAPI: true, Issued: true, MemberTrust: "8899aabbccddeeff"},
@@ -74,11 +79,18 @@ func TestEncryptionWithoutPosture(t *testing.T) {
 	}
 }
 
+// strictFields returns the first eight fields of a tag, which have one spelling. The others may have what a later build has added.
+func strictFields(tag string) (fields [8]string) {
+	copy(fields[:], strings.Split(tag, ":"))
+	return fields
+}
+
 func FuzzParseEncryption(f *testing.F) {
 	for text := range encryptions {
 		f.Add(text)
 	}
 	f.Add("1:s:00112233aabbccdd:sh:s:20500:gr:more")
+	f.Add("1:s:00112233aabbccdd:s:::::f:p")
 	f.Fuzz(func(t *testing.T, text string) {
 		tag, err := members.ParseEncryption(text)
 		if err != nil {
@@ -88,7 +100,10 @@ func FuzzParseEncryption(f *testing.F) {
 			return
 		}
 		again := tag.String()
-		if len(text) > members.MaxEncryption || len(again) > members.MaxEncryption || !strings.HasPrefix(text, again) {
+		if len(text) > members.MaxEncryption || len(again) > members.MaxEncryption {
+			t.Errorf("%q is read as %q, and one of them is too long", text, again)
+		}
+		if strictFields(text) != strictFields(again) {
 			t.Errorf("%q is read as %q", text, again)
 		}
 		if back, err := members.ParseEncryption(again); err != nil || back != tag {

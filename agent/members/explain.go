@@ -9,11 +9,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ExplainUnknown returns the error of a client agent's call. If it has reached a server of Consul, which does not know the
-// feature, the error says what the feature waits for. list returns the members of the datacenter.
+// ExplainUnknown adds an explanation to the error of a client agent's call, if the server did not know the method, the method is
+// a feature of Lictor, and a server of the datacenter runs Consul. Otherwise it returns err. list returns the servers of the
+// datacenter.
 func ExplainUnknown(method string, err error, list func() []serf.Member) error {
 	unknown := errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrNoMethod)
-	if unknown && wire.Methods[method].Program >= wire.LictorFeature && HaveConsul(list()) {
+	onlyInLictor := wire.Methods[method].Program >= wire.LictorFeature
+	if unknown && onlyInLictor && HaveConsul(list()) {
 		return fmt.Errorf("%w: %w", wire.ErrMayGoBack, err)
 	}
 	return err

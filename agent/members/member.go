@@ -17,7 +17,7 @@ import (
 // Member is a member of a gossip pool. In the WAN pool its name ends in ".DATACENTER".
 type Member struct {
 	serf.Member
-	Tags // hides the map of serf.Member
+	Tags // the parsed tags; the raw map is Member.Tags of the embedded serf.Member
 	// RPCAddr is the address of a server's RPC port. It is zero for other members, and if a
 	// tag that every server has is missing or invalid.
 	RPCAddr netip.AddrPort
@@ -28,8 +28,9 @@ func Parse(m serf.Member) Member {
 	t := ParseTags(m.Tags)
 	out := Member{Member: m, Tags: t}
 	addr, ok := netip.AddrFromSlice(m.Addr)
-	_, err := strconv.Atoi(t.Protocol)
-	if ok && err == nil && t.Role == RoleServer && t.Datacenter != "" && t.Build != "" && t.RPCPort != 0 {
+	_, protocolErr := strconv.Atoi(t.Protocol)
+	hasServerTags := protocolErr == nil && t.Role == RoleServer && t.Datacenter != "" && t.Build != "" && t.RPCPort != 0
+	if ok && hasServerTags {
 		out.RPCAddr = netip.AddrPortFrom(addr.Unmap(), t.RPCPort)
 	}
 	return out
@@ -49,7 +50,7 @@ func Servers(members []serf.Member) []Member {
 	return out
 }
 
-// Live returns the members that are alive. It changes the list.
+// Live returns the members that are alive. It modifies list in place.
 func Live(list []serf.Member) []serf.Member {
 	return slices.DeleteFunc(list, func(m serf.Member) bool { return m.Status != serf.StatusAlive })
 }
@@ -74,24 +75,24 @@ func HasAddr(m *serf.Member, ip netip.Addr) bool {
 	return ok && addr.Unmap() == ip.Unmap()
 }
 
-// CallsFrom returns whether calls from ip can be those of the member.
+// CallsFrom reports whether ip is the member's advertised address, or one of its CallerAddrs.
 func CallsFrom(m *serf.Member, ip netip.Addr) bool {
-	other := m.Tags[callsFromTag]
-	return HasAddr(m, ip) || other != "" && other == ip.Unmap().String()
+	return HasAddr(m, ip) || slices.Contains(CallerAddrs(m.Tags), ip.Unmap())
 }
 
 // IsLictor returns whether the member runs Lictor, and not Consul.
 func (m Member) IsLictor() bool { return version.OfMember(m.Build) != "" }
 
-// PreVote returns whether the server can be asked whether it would vote. Consul's servers can from release 1.20 on.
-func (m Member) PreVote() bool { return m.IsLictor() || m.since("1.20") }
+// PreVote reports whether the server supports Raft's pre-vote. Consul's servers do from release 1.20 on.
+func (m Member) PreVote() bool { return m.IsLictor() || m.hasReleaseAtLeast("1.20") }
 
-// StreamsAll returns whether this program understands all that a server sends in a stream. Consul has services with several
-// ports from release 1.22 on, and their form in a stream is not documented.
-func (m Member) StreamsAll() bool { return m.IsLictor() || !m.since("1.22") }
+// StreamsAll reports whether Lictor can decode everything that this server sends in a stream. Consul has services with several
+// ports from release 1.22 on, and their encoding in a stream is not documented.
+func (m Member) StreamsAll() bool { return m.IsLictor() || !m.hasReleaseAtLeast("1.22") }
 
-// since returns whether the member announces a release or a later one. One that cannot be read counts as the latest.
-func (m Member) since(release string) bool {
+// hasReleaseAtLeast reports whether the member announces this release or a later one. An announced release that cannot be parsed
+// counts as the latest.
+func (m Member) hasReleaseAtLeast(release string) bool {
 	announced := semver.MajorMinor("v" + releaseNumber.FindString(m.Release()))
 	return announced == "" || semver.Compare(announced, "v"+release) >= 0
 }

@@ -1,5 +1,5 @@
-// Package members reads what other agents are from their gossip tags, and keeps the directory of the servers among them.
-// It changes no membership: package gossip says who is in a pool, and package membership has this agent's credentials.
+// Package members parses the gossip tags of other agents, and keeps the directory of the servers among them. It changes no
+// membership: package gossip tracks the members of a pool, and package identity has this agent's credentials.
 //
 // Each agent announces in its tags what it is: its role, datacenter, node ID and version,
 // how it encrypts and, if it is a server, the port of its RPC. Consul's agents read and
@@ -10,6 +10,9 @@
 package members
 
 import (
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -45,32 +48,66 @@ type Tags struct {
 	// CallsFrom is the address from which the agent calls the servers, if that is not the one
 	// that it advertises. Otherwise it is the zero address.
 	CallsFrom netip.Addr
-	// ReconnectTimeout is how long others try to reach the agent after it has failed. Only
-	// clients announce it; zero means the default.
+	// AlsoFrom has further source addresses, separated by commas. They have their own tag, because older releases read only one
+	// address from the tag of CallsFrom. CallerAddrs returns the addresses of both tags.
+	AlsoFrom string
+	// ReconnectTimeout is how long other agents try to reconnect to this agent after it has failed. Only clients announce it; zero
+	// means the default.
 	ReconnectTimeout time.Duration
+	// Cluster identifies the cluster that a server belongs to, or that a client agent uses.
+	Cluster wire.ClusterIdentity
+	// FailingSink is the name of an enforced audit sink that fails, so that the agent refuses all requests. A long name is cut.
+	FailingSink string
+	// AdoptionKey is the fingerprint of the key for which a client agent will request its first certificate: see AdoptionKeyOf.
+	// Only a client agent that started without a certificate from the cluster announces it.
+	AdoptionKey string
 
-	// Servers only.
+	// Only servers announce the fields below.
+
 	RPCPort      uint16 // 0 if there is none
-	WANPort      uint16 // of the WAN pool; 0 if the server is not in it
+	WANPort      uint16 // the port of the WAN pool; 0 if the server is not in it
 	RaftProtocol string
 	Bootstrap    bool // bootstrap is set
 	ACLs         bool // access control is on
-	Expect       int  // bootstrap_expect
-	TLS          bool // the server has a certificate and a CA for RPC
+	// Protections is 0 if the server does not announce them: see Has and Lacks.
+	Protections Protections
+	Expect      int  // bootstrap_expect
+	TLS         bool // the server has a certificate and a CA for RPC
 	// LogFormat is the newest format of log entries that the server reads; it is 0 if the server announces
 	// none, like Consul's and those that read only format 1.
 	LogFormat int
-	// Compared says whether this server has the same state as the others. Only a cluster that is being taken over
-	// from Consul has it: see takeover.Manager.CompareState.
+	// ElectionTimeout is how long the server tolerates a silent leader. It is 0 if the server has only Raft's timers, like
+	// Consul's.
+	ElectionTimeout time.Duration
+	// Compared says whether this server has the same state as the other servers. A server announces it only while its cluster is
+	// being taken over from Consul: see takeover.Manager.CompareState.
 	Compared string
 }
 
 // The names of the tags that only Lictor has, besides EncryptionTag.
 const (
-	callsFromTag = "lictor_from"
-	logFormatTag = "lictor_log"
-	comparedTag  = "lictor_state"
+	clusterTag     = "lictor_in"
+	callsFromTag   = "lictor_from"
+	alsoFromTag    = "lictor_also"
+	logFormatTag   = "lictor_log"
+	electionTag    = "lictor_elect"
+	comparedTag    = "lictor_state"
+	protectionsTag = "lictor_acl"
+	failingSinkTag = "lictor_audit"
+	adoptionKeyTag = "lictor_key"
 )
+
+// adoptionKeyBytes is how much of a key's hash is announced. Finding another key with the same 128 bits is infeasible.
+const adoptionKeyBytes = 16
+
+// AdoptionKeyOf returns the fingerprint of a key with this tlsutil.PublicKeyHash.
+func AdoptionKeyOf(hash [sha256.Size]byte) string {
+	return base64.RawURLEncoding.EncodeToString(hash[:adoptionKeyBytes])
+}
+
+// aclsOn has the values of the tag acls that mean access control. Old servers of Consul announce 2 or 3 until they have
+// compared their versions.
+var aclsOn = []string{"1", "2", "3"}
 
 // ParseTags reads the tags of a member. A missing or malformed tag leaves its field zero.
 func ParseTags(m map[string]string) Tags {
@@ -78,14 +115,23 @@ func ParseTags(m map[string]string) Tags {
 		Role: m["role"], Datacenter: wire.Fold(m["dc"]), ID: m["id"], Build: m["build"], Protocol: m["vsn"],
 		Segment: m["segment"], Partition: m["ap"],
 		RPCPort: parsePort(m["port"]), WANPort: parsePort(m["wan_join_port"]),
-		RaftProtocol: m["raft_vsn"], Bootstrap: m["bootstrap"] == "1", TLS: m["use_tls"] == "1", ACLs: m["acls"] == "1",
+		RaftProtocol: m["raft_vsn"], Bootstrap: m["bootstrap"] == "1", TLS: m["use_tls"] == "1",
+		ACLs: slices.Contains(aclsOn, m["acls"]), Protections: ParseProtections(m[protectionsTag]),
 	}
 	t.Encryption, _ = ParseEncryption(m[EncryptionTag])
 	t.CallsFrom, _ = netip.ParseAddr(m[callsFromTag])
+	t.AlsoFrom = m[alsoFromTag]
 	t.ReconnectTimeout, _ = time.ParseDuration(m["rc_tm"])
+	if timeout, err := time.ParseDuration(m[electionTag]); err == nil {
+		t.ElectionTimeout = max(timeout, 0)
+	}
 	t.Expect, _ = strconv.Atoi(m["expect"])
-	t.Compared = m[comparedTag]
+	t.Cluster = wire.ParseClusterIdentity(m[clusterTag])
+	t.Compared, t.FailingSink = m[comparedTag], m[failingSinkTag]
 	t.LogFormat, _ = strconv.Atoi(m[logFormatTag])
+	if key := m[adoptionKeyTag]; len(key) == base64.RawURLEncoding.EncodedLen(adoptionKeyBytes) {
+		t.AdoptionKey = key
+	}
 	return t
 }
 
@@ -103,14 +149,18 @@ func (t Tags) Map() map[string]string {
 		"role": t.Role, "dc": t.Datacenter, "id": t.ID, "build": t.Build, "segment": t.Segment,
 		"vsn": t.Protocol, "vsn_min": strconv.Itoa(version.ProtocolMin), "vsn_max": strconv.Itoa(version.ProtocolMax),
 	}
-	add := func(name, value string, is bool) {
-		if is {
+	add := func(name, value string, announce bool) {
+		if announce {
 			m[name] = value
 		}
 	}
 	add("ap", t.Partition, t.Partition != "")
 	add(EncryptionTag, t.Encryption.String(), t.Encryption.Known())
 	add(callsFromTag, t.CallsFrom.String(), t.CallsFrom.IsValid())
+	add(alsoFromTag, t.AlsoFrom, t.AlsoFrom != "")
+	add(clusterTag, t.Cluster.String(), t.Cluster.ID != "")
+	add(failingSinkTag, fmt.Sprintf("%.32s", t.FailingSink), t.FailingSink != "")
+	add(adoptionKeyTag, t.AdoptionKey, t.AdoptionKey != "")
 	add("rc_tm", t.ReconnectTimeout.String(), t.ReconnectTimeout > 0)
 	if t.Role != RoleServer {
 		return m
@@ -118,14 +168,42 @@ func (t Tags) Map() map[string]string {
 	m["port"], m["raft_vsn"] = strconv.Itoa(int(t.RPCPort)), t.RaftProtocol
 	add("acls", "0", !t.ACLs)
 	add("acls", "1", t.ACLs)
+	add(protectionsTag, t.Protections.String(), t.Protections != 0)
 	m["ft_fs"], m["ft_si"] = "1", "1" // features that Consul's agents look for
 	add("wan_join_port", strconv.Itoa(int(t.WANPort)), t.WANPort > 0)
 	add("bootstrap", "1", t.Bootstrap)
 	add("expect", strconv.Itoa(t.Expect), t.Expect > 0)
 	add("use_tls", "1", t.TLS)
+	add(electionTag, t.ElectionTimeout.String(), t.ElectionTimeout > 0)
 	add(comparedTag, t.Compared, t.Compared != "")
 	add(logFormatTag, strconv.Itoa(t.LogFormat), t.LogFormat > 0)
 	return m
+}
+
+// SetCallerAddrs sets CallsFrom and AlsoFrom.
+func (t *Tags) SetCallerAddrs(addrs []netip.Addr) {
+	t.CallsFrom, t.AlsoFrom = netip.Addr{}, ""
+	if len(addrs) == 0 {
+		return
+	}
+	var others []string
+	for _, addr := range addrs[1:] {
+		others = append(others, addr.String())
+	}
+	t.CallsFrom, t.AlsoFrom = addrs[0], strings.Join(others, ",")
+}
+
+// CallerAddrs returns the addresses from which a member with these tags says that it calls, besides the one that it advertises.
+func CallerAddrs(tags map[string]string) (addrs []netip.Addr) {
+	if tags[callsFromTag] == "" {
+		return nil
+	}
+	for text := range strings.SplitSeq(tags[callsFromTag]+","+tags[alsoFromTag], ",") {
+		if addr, err := netip.ParseAddr(text); err == nil {
+			addrs = append(addrs, addr.Unmap())
+		}
+	}
+	return addrs
 }
 
 // Release returns the release of Consul whose protocols the agent speaks.
@@ -146,9 +224,9 @@ func IsReserved(name string) bool {
 	return slices.Contains(reserved, name) || strings.HasPrefix(name, "ft_") || strings.HasPrefix(name, "lictor")
 }
 
-// Replace returns the tags for an agent that has the tags old until now. The result has the
-// tags in t, and those in old that an operator has set. It leaves out Encryption if there is no room for it,
-// because an agent works without it. full is true in that case.
+// Replace returns the next tags of an agent whose current tags are old. The result has the tags of t, and those tags in old that
+// an operator has set. If the result exceeds the size limit, full is true, and Replace drops optional tags until the rest fits,
+// in this order: FailingSink, AdoptionKey, AlsoFrom, Encryption, ElectionTimeout and Cluster.
 func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 	m = t.Map()
 	for name, value := range old {
@@ -156,11 +234,13 @@ func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 			m[name] = value
 		}
 	}
-	if !fits(m) {
-		delete(m, EncryptionTag)
-		return m, true
+	for _, optional := range []string{failingSinkTag, adoptionKeyTag, alsoFromTag, EncryptionTag, electionTag, clusterTag} {
+		if !fits(m) {
+			delete(m, optional)
+			full = true
+		}
 	}
-	return m, false
+	return m, full
 }
 
 // The limit on the size of a member's tags, and the overhead of Serf's encoding: one
@@ -168,9 +248,9 @@ func (t Tags) Replace(old map[string]string) (m map[string]string, full bool) {
 const (
 	maxTags      = 512 // memberlist.MetaMaxSize
 	tagsMagic    = 1
-	mapHeader    = 3
-	shortString  = 32
-	stringHeader = 3
+	mapHeader    = 3  // 1 for a map with fewer than 16 entries
+	shortString  = 32 // a string below this length has a header of one byte
+	stringHeader = 3  // the header of a longer string
 )
 
 // fits returns whether a member can announce these tags. It may overestimate their size
@@ -179,7 +259,8 @@ func fits(tags map[string]string) bool {
 	n := tagsMagic + mapHeader
 	for k, v := range tags {
 		for _, s := range []string{k, v} {
-			if n += len(s) + 1; len(s) >= shortString {
+			n += len(s) + 1
+			if len(s) >= shortString {
 				n += stringHeader - 1
 			}
 		}

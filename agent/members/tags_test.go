@@ -2,13 +2,18 @@ package members_test
 
 import (
 	"bytes"
+	"fmt"
+	"io"
+	"log"
 	"maps"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
 	"lictor/tlsutil"
@@ -79,6 +84,14 @@ func TestFitsTags(t *testing.T) {
 	if n := serfSize(t, long); n > memberlist.MetaMaxSize || !members.Fits(long) {
 		t.Errorf("the longest tags have %d bytes", n)
 	}
+	conf := serf.DefaultConfig()
+	conf.NodeName, conf.Logger = "a", log.New(io.Discard, "", 0)
+	conf.MemberlistConfig.Transport, conf.MemberlistConfig.Logger = new(memberlist.MockNetwork).NewTransport("a"), conf.Logger
+	member, err := serf.Create(conf)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer member.Shutdown()
 	// Try sizes around the limit, and around the lengths at which a string's header
 	// grows.
 	for _, n := range []int{0, 1, 31, 32, 33, 200, 255, 256, 257, 300, 400, 490, 495, 500, 501, 502, 503, 504, 505, 506, 507, 508, 509, 510, 600} {
@@ -87,5 +100,27 @@ func TestFitsTags(t *testing.T) {
 		if fits && size > memberlist.MetaMaxSize || !fits && size <= memberlist.MetaMaxSize-2 {
 			t.Errorf("%d bytes: fits %v", size, fits)
 		}
+		if err := member.SetTags(tags); (err == nil) != (size <= memberlist.MetaMaxSize) {
+			t.Errorf("%d bytes: Serf returns %v", size, err)
+		}
+	}
+}
+
+// Servers that differ are named, except while access control is on trial.
+func TestUnprotected(t *testing.T) {
+	const report, enforce = members.AccessControl | members.DenyByDefault, members.AccessControl | members.DenyByDefault | members.Enforcing
+	server := func(name string, acls bool, p members.Protections) serf.Member {
+		tags := members.Tags{Role: members.RoleServer, Datacenter: "dc1", Build: "1", Protocol: "2", RPCPort: 8300, ACLs: acls, Protections: p}
+		return serf.Member{Name: name, Addr: net.IPv4(10, 0, 0, 1), Status: serf.StatusAlive, Tags: tags.Map()}
+	}
+	failed := server("failed", false, 0)
+	failed.Status = serf.StatusFailed
+	others := []serf.Member{server("open", false, 0), server("reports", true, report), server("consul", true, 0), failed}
+	if got := members.Unprotected(others); len(got) > 0 {
+		t.Errorf("no server enforces: %v", got)
+	}
+	got := fmt.Sprint(members.Unprotected(append(others, server("closed", true, enforce))))
+	if want := `[{open [acl.enabled = true acl.default_policy = "deny"]} {reports [acl.mode = "enforce"]}]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -15,17 +15,17 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has what the agent asks its server in its own process, besides RPC methods.
+// This file has the methods that the agent calls directly on its own server, without RPC.
 
 // Authorize returns what the holder of a token may do.
 func (s *Server) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
 	return s.Access.Authorize(ctx, secret)
 }
 
-// Known is like Authorize, but never waits. It returns nil if other servers must be asked.
+// Known is like Authorize, but never blocks. It returns nil if the token can be resolved only by asking other servers.
 func (s *Server) Known(secret string) *acl.Caller { return s.Access.Known(secret) }
 
-// ImportCA makes a CA of the operator the one that signs new certificates.
+// ImportCA makes the operator's CA the signer of new certificates.
 func (s *Server) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
 	return s.Security.ImportCA(ctx, ca, caller)
 }
@@ -35,8 +35,11 @@ func (s *Server) Snapshot(ctx context.Context, req *wire.SnapshotRequest, in io.
 	return s.snapshots.Do(ctx, req, in)
 }
 
-// SnapshotOver is Server.Snapshot for a client agent. It asks the server at the other end of conn, and closes conn in the end.
-func SnapshotOver(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+// SnapshotOver is Server.Snapshot for a client agent. It sends the request to the server at the other end of conn, and
+// takes ownership of conn.
+func SnapshotOver(
+	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader,
+) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	return snapshots.Call(ctx, conn, req, in)
 }
 
@@ -44,7 +47,7 @@ func SnapshotOver(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest,
 func (s *Server) AddStats(stats map[string]map[string]string) {
 	datacenters := map[string]bool{s.cfg.Datacenter: true}
 	if s.cfg.WAN != nil {
-		for _, m := range members.Servers(s.cfg.WAN.Members()) {
+		for _, m := range members.Servers(s.cfg.WAN.ServerMembers()) {
 			datacenters[m.Datacenter] = true
 		}
 	}
@@ -59,20 +62,20 @@ func (s *Server) AddStats(stats map[string]map[string]string) {
 	stats["raft"] = s.Raft.Stats()
 }
 
-// AddTags adds what this server announces in the LAN pool about its state. t has the agent's encryption already.
+// AddTags adds the gossip tags in which this server announces its state to the LAN pool. t.Encryption must be set already.
 func (s *Server) AddTags(t *members.Tags) {
-	t.Compared, _ = s.compared.Load().(string)
+	t.Compared, _ = s.stateComparison.Load().(string)
 	if t.Encryption.Known() {
 		t.Encryption.MemberTrust = s.MemberTrust()
 	}
 }
 
-// AddEncryption adds the parts of this server that encrypt.
+// AddEncryption fills in the fields of p that only a server has: its RPC port, and the CA whose key it holds.
 func (s *Server) AddEncryption(p *encryption.Parts) {
 	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.HeldCA()
 }
 
-// AddInventory adds the CA of the cluster, and the way of backups, to an agent's inventory.
+// AddInventory adds the cluster's CA and the backup bucket to an agent's encryption inventory.
 func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
 	inv.Bucket = s.snapshots.Backups.Inventory()
 	root, err := s.Security.Certificates.Signer()

@@ -5,52 +5,46 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/tokens"
-	"lictor/agent/config"
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/server/access"
-	"lictor/agent/server/call"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/data"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/security"
-	"lictor/agent/server/security/authority"
-	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/snapshots"
-	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// AgentParts has the parts of an agent that its server uses. All are required, except those that may be nil.
+// AgentParts holds the parts of an agent that its server uses. All fields are required, unless their comment allows nil.
 type AgentParts struct {
-	Settings func() *config.Config // returns those in force
-	NodeID   string
-	Log      hclog.Logger
-	TLS      *tlsutil.Configurator
-	Router   *rpc.Router
-	Conns    *rpc.Pool
-	// Members returns the members of the LAN pool. The caller may change the slice.
-	Members func() []serf.Member
+	NodeID string
+	Log    hclog.Logger
+	TLS    *tlsutil.Configurator
+	Router *rpc.Router
+	Conns  *rpc.Pool
+	// Lookup finds the members of the LAN pool.
+	members.Lookup
+	// TriedJoin reports whether the agent has tried each address of retry_join.
+	TriedJoin func() bool
 
 	// OpenLog does not need the fields below.
 
@@ -64,8 +58,9 @@ type AgentParts struct {
 
 	// DevCA is the CA of an agent with -dev, and nil otherwise.
 	DevCA *authority.Authority
-	// These are described in security.Settings.
+	// The next five functions are described in security.Settings.
 	ManualCAs        func() []byte
+	RotateKeysEvery  func() time.Duration
 	Encryption       func(context.Context) ([]wire.EncryptionRow, error)
 	LocalEncryption  func() wire.EncryptionRow
 	VerifyEncryption func(context.Context) ([]byte, error)
@@ -78,107 +73,88 @@ type AgentParts struct {
 	Info func() wire.NodeStatus
 	// Announce makes the agent update its gossip tags soon.
 	Announce func()
-	// CloseRefused closes the connections to this agent that the TLS settings would refuse by now.
+	// CloseRefused closes the connections to this agent that the current TLS settings would refuse.
 	CloseRefused func()
 }
 
 // Configure returns the configuration for the server of an agent.
-func Configure(a AgentParts, log *RaftLog) (Config, error) {
-	cfg := a.Settings()
-	secure, err := a.securitySettings(cfg)
+func Configure(a AgentParts, s Settings, log *RaftLog) (Config, error) {
+	secure, err := a.securitySettings(s)
 	if err != nil {
 		return Config{}, err
 	}
 	return Config{
-		AgentParts: a, Datacenter: cfg.Node.Datacenter, RaftLog: log,
-		Leader: a.leaderConfig(cfg, secure.Authority),
-		Snapshots: snapshots.Config{
-			Node: cfg.Node.Name, DataDir: cfg.Node.StateDir(), HoldTimeout: cfg.Limits.RPCHoldTimeout,
-			Dial: func(ctx context.Context, dc, addr string) (net.Conn, error) {
-				return a.Router.Dial(ctx, dc, addr, rpc.ByteSnapshot)
-			},
-		},
-		Backup: backup.Settings(cfg.Server.Backup),
+		AgentParts: a, Datacenter: s.Datacenter, RaftLog: log,
+		Leader:    a.leaderConfig(s, secure.Authority),
+		Snapshots: snapshots.Config{Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter)},
+		Backup:    s.Reloadable.Backup,
 		Port: rpc.ServerConfig{
-			Limits: rpcLimits(cfg.Limits), Log: a.Log.Named("rpc"),
+			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRole: a.Directory.Role, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
-			Open: func() bool { verifies, _ := a.LAN.Verifies(); return !verifies },
+			Open: a.gossipAcceptsPlaintext,
 		},
-		ACL:              a.accessSettings(cfg, log.FSM.State),
+		ACL:              a.accessSettings(s, log.FSM.State),
 		Security:         secure,
-		DefaultQueryTime: cfg.Limits.DefaultQueryTime, MaxQueryTime: cfg.Limits.MaxQueryTime, SessionTTLMin: cfg.Server.SessionTTLMin,
-		RequestLimits: requestLimits(cfg.Limits.Requests),
-		NoStreaming:   !cfg.Server.Streaming,
+		Verification:     s.Verification,
+		DefaultQueryTime: s.DefaultQueryTime,
+		MaxQueryTime:     s.MaxQueryTime,
+		SessionTTLMin:    s.SessionTTLMin,
+		LeaveDrainTime:   s.LeaveDrainTime,
+		RequestLimits:    s.Reloadable.Requests,
+		NoStreaming:      !s.Streaming,
 	}, nil
 }
 
-func (a AgentParts) raftConfig(cfg *config.Config) consensus.Config {
-	dc := cfg.Node.Datacenter
+func (a AgentParts) gossipAcceptsPlaintext() bool {
+	verifiesIncoming, _ := a.LAN.Verifies()
+	return !verifiesIncoming
+}
+
+// raftConfig completes s.Raft with the functions through which Raft reaches the other servers, and looks them up in gossip.
+func (a AgentParts) raftConfig(s Settings) consensus.Config {
+	dc := s.Datacenter
 	addrs := &raftAddrs{
-		members: a.Members, asked: map[question]movedTo{},
+		members: a.ServerMembers, asked: map[addrCheck]addrCheckResult{},
 		ask: func(ctx context.Context, addr string) (string, error) {
-			var s wire.NodeStatus
-			err := a.Router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &s)
-			return s.ID, err
+			var status wire.NodeStatus
+			err := a.Router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &status)
+			return status.ID, err
 		},
 	}
-	return consensus.Config{
-		NodeID:  a.NodeID,
-		Address: netip.AddrPortFrom(cfg.Network.AdvertiseLAN, uint16(cfg.Ports.Server)).String(),
-		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
-			return a.Router.Dial(ctx, dc, addr, rpc.ByteRaft)
-		},
-		Resolve: addrs.find,
-		NoPreVote: func(id string) bool {
-			return slices.ContainsFunc(members.Servers(a.Members()), func(m members.Member) bool { return m.ID == id && !m.PreVote() })
-		},
-		LastIndex: func(ctx context.Context, addr string) (uint64, error) {
-			var stats wire.RaftStats
-			err := a.Router.CallServer(ctx, dc, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
-			return stats.LastIndex, err
-		},
-		Bootstrap: consensus.Bootstrap{
-			Alone: cfg.Server.Bootstrap || cfg.Node.Dev, Expect: cfg.Server.BootstrapExpect,
-			Servers: a.candidates,
-			Peers: func(ctx context.Context, addr string) (peers []string, err error) {
-				err = a.Router.CallServer(ctx, dc, addr, wire.MethodStatusPeers, &wire.DCSpecificRequest{}, &peers)
-				return peers, err
-			},
-		},
-		Settings:        raftSettings(cfg.Server.Raft),
-		Dev:             cfg.Node.Dev,
-		DataDir:         cfg.Node.StateDir(),
-		PreVoteDisabled: cfg.Server.Raft.PrevoteDisabled,
-		SegmentSize:     cfg.Server.Raft.SegmentSizeMB << 20,
-		NoLogCache:      cfg.Server.Raft.DisableLogCache,
-		RejoinAgeMax:    cfg.Join.ServerRejoinAgeMax,
+	rc := s.Raft
+	rc.NodeID, rc.DataDir, rc.Settings, rc.Bootstrap = a.NodeID, s.DataDir, s.Reloadable.Raft, a.bootstrap(s)
+	rc.Resolve = addrs.find
+	rc.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		return a.Router.Dial(ctx, dc, addr, rpc.ByteRaft)
 	}
-}
-
-// candidates returns the live servers in gossip, which may form a new cluster together.
-func (a AgentParts) candidates() (list []consensus.Candidate) {
-	for _, s := range members.Servers(a.Members()) {
-		if s.Alive() {
-			list = append(list, consensus.Candidate{ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Expect: s.Expect, Alone: s.Bootstrap})
+	rc.NoPreVote = func(id string) bool {
+		return slices.ContainsFunc(members.Servers(a.ServerMembers()), func(m members.Member) bool {
+			return m.ID == id && !m.PreVote()
+		})
+	}
+	rc.ElectionTimeoutOf = func(id string) (timeout time.Duration) {
+		for _, m := range members.Servers(a.ServerMembers()) {
+			// A renamed server has two gossip members with the same ID. The timeout of the live member takes precedence.
+			takesPrecedence := m.Alive() || timeout == 0
+			if m.ID == id && takesPrecedence {
+				timeout = m.ElectionTimeout
+			}
 		}
+		return timeout
 	}
-	return list
-}
-
-func raftSettings(c config.Raft) consensus.Settings {
-	return consensus.Settings{
-		Multiplier: c.Multiplier, SnapshotThreshold: uint64(c.SnapshotThreshold),
-		SnapshotInterval: c.SnapshotInterval, TrailingLogs: uint64(c.TrailingLogs),
-		MinFreeDisk: uint64(c.MinFreeDiskMB) << 20,
+	rc.LastIndex = func(ctx context.Context, addr string) (uint64, error) {
+		var stats wire.RaftStats
+		err := a.Router.CallServer(ctx, dc, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
+		return stats.LastIndex, err
 	}
+	return rc
 }
 
 // leaderConfig returns the settings of the leader's duties. ca is nil if the cluster has no CA.
-func (a AgentParts) leaderConfig(cfg *config.Config, ca *authority.Authority) leader.Config {
-	pilot := cfg.Server.Autopilot
+func (a AgentParts) leaderConfig(s Settings, ca *authority.Authority) leader.Config {
 	lc := leader.Config{
-		Node: cfg.Node.Name, NodeID: a.NodeID, Datacenter: cfg.Node.Datacenter, Bootstrap: cfg.Server.Bootstrap,
-		LAN: a.LAN, Events: leader.PoolEvents(a.LAN),
+		Node: s.Node, NodeID: a.NodeID, Datacenter: s.Datacenter, Bootstrap: s.Bootstrap,
+		LAN: a.LAN, Contacts: a.LAN, Events: leader.PoolEvents(a.LAN),
 		Remote: func() (pools []leader.Gossip) {
 			for _, p := range a.remotePools() {
 				pools = append(pools, p.Pool)
@@ -186,20 +162,32 @@ func (a AgentParts) leaderConfig(cfg *config.Config, ca *authority.Authority) le
 			return pools
 		},
 		Call: func(ctx context.Context, addr, method string, args, reply any) error {
-			return a.Router.CallServer(ctx, cfg.Node.Datacenter, addr, method, args, reply)
+			return a.Router.CallServer(ctx, s.Datacenter, addr, method, args, reply)
 		},
-		Autopilot: wire.AutopilotConfig{
-			CleanupDeadServers: pilot.CleanupDeadServers, LastContactThreshold: pilot.LastContactThreshold,
-			MaxTrailingLogs: uint64(pilot.MaxTrailingLogs), MinQuorum: uint(pilot.MinQuorum), ServerStabilizationTime: pilot.ServerStabilizationTime,
-		},
-		Ended: telemetry.NotLeading,
-		Times: leader.Times{Reconnect: cfg.Join.ReconnectTimeoutLAN},
-		Log:   a.Log,
+		Autopilot: s.Autopilot,
+		Ended:     telemetry.NotLeading,
+		Times:     leader.Times{Reconnect: s.ReconnectTimeoutLAN},
+		Log:       a.Log,
 	}
 	if ca != nil {
 		lc.CARoot = ca.Root
 	}
 	return lc
+}
+
+// snapshotDialer returns a function that opens a snapshot connection to a server. A server that does not know the
+// caller's address closes such a connection without an answer. So for another datacenter, an ordinary RPC comes first. If
+// that RPC is refused, this server announces its address (see rpc.Introducer).
+func (a AgentParts) snapshotDialer(ownDC string) func(ctx context.Context, dc, addr string) (net.Conn, error) {
+	return func(ctx context.Context, dc, addr string) (net.Conn, error) {
+		if dc != ownDC {
+			err := a.Router.CallServer(ctx, dc, addr, wire.MethodCatalogListDatacenters, &wire.Empty{}, new([]string))
+			if rpc.NotSent(err) {
+				return nil, err
+			}
+		}
+		return a.Router.Dial(ctx, dc, addr, rpc.ByteSnapshot)
+	}
 }
 
 // remotePools returns the gossip pools that have servers of other datacenters: the WAN pool and those of network areas.
@@ -213,91 +201,56 @@ func (a AgentParts) remotePools() (pools []data.Pool) {
 	return pools
 }
 
-func (a AgentParts) securitySettings(cfg *config.Config) (s security.Settings, err error) {
-	ca, dir := cfg.Server.Authority, cfg.Node.StateDir()
-	s = security.Settings{
-		Settings: certificates.Settings{
-			Domain: cfg.Node.Domain, TLS: a.TLS, ManualCAs: a.ManualCAs,
-			CertificateTTL: ca.CertificateTTL, RenewExpiredFor: ca.RenewExpiredFor, AutoEncrypt: cfg.AutoEncrypt.AllowTLS,
-		},
-		Datacenters:     secureplan.Memory{ForgetAfter: cfg.Join.ReconnectTimeoutWAN},
-		RotateKeysEvery: func() time.Duration { return a.Settings().Gossip.RotateInterval },
+func (a AgentParts) securitySettings(s Settings) (secure security.Settings, err error) {
+	secure = security.Settings{
+		Settings:        s.Certificates,
+		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
+		RotateKeysEvery: a.RotateKeysEvery,
 		Encryption:      a.Encryption, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}
-	if dir != "" {
-		s.Datacenters.File = filepath.Join(dir, "serf", "datacenters.json")
+	secure.TLS, secure.ManualCAs = a.TLS, a.ManualCAs
+	if s.DataDir != "" {
+		secure.Datacenters.File = filepath.Join(s.DataDir, "serf", "datacenters.json")
 	}
-	if !ca.Off {
-		s.Authority = cmp.Or(a.DevCA, authority.New(dir, ca.ClusterID))
+	if s.CA != nil {
+		secure.Authority = cmp.Or(a.DevCA, authority.NewWith(s.DataDir, *s.CA))
 	}
-	if auth := cfg.AutoConfig.Authorization; auth != nil {
-		if s.AutoConfig, err = introtoken.New(*auth); err != nil {
-			return s, fmt.Errorf("auto_config.authorization.static: %w", err)
+	if s.IntroTokens != nil {
+		if secure.AutoConfig, err = introtoken.New(*s.IntroTokens); err != nil {
+			return secure, fmt.Errorf("auto_config.authorization.static: %w", err)
 		}
 	}
-	return s, nil
+	return secure, nil
 }
 
-func (a AgentParts) accessSettings(cfg *config.Config, store func() *state.Store) access.Settings {
-	c := cfg.ACL
-	s := access.Settings{
-		Enabled: c.Enabled, Default: defaultLevel(c.DefaultPolicy), Down: c.DownPolicy, ListKeys: c.KeyListPolicy, Node: cfg.Node.Name,
-		InitialManagement: string(c.Tokens.InitialManagement.Bytes()), NoBootstrap: c.DisableBootstrap, Report: a.Report,
-		PrimaryDatacenter: cfg.Node.PrimaryDatacenter, Primary: a.Resolver.Resolve, PrimaryKnown: a.Resolver.Known,
-		ReplicateTokens: c.TokenReplication,
-		ReplicationToken: func() string {
-			secret, _ := a.Tokens.For(tokens.Replication)
-			return secret
-		},
-		AgentCaller: func(secret string) *acl.Caller {
-			if !a.Resolver.IsRecovery(secret) {
-				return nil
-			}
-			if _, known := store().ACLTokenBySecret(nil, secret); known != nil {
-				return nil // a token of the cluster in that slot keeps its own rights
-			}
-			return tokens.RecoveryCaller(cfg.Node.Name, defaultLevel(a.Resolver.DefaultPolicy()))
-		},
+func (a AgentParts) accessSettings(s Settings, store func() *state.Store) access.Settings {
+	ac := s.ACL
+	ac.Node, ac.Report = s.Node, a.Report
+	ac.Primary, ac.PrimaryKnown = a.Resolver.Resolve, a.Resolver.Known
+	ac.ReplicationToken = func() string {
+		secret, _ := a.Tokens.For(tokens.Replication)
+		return secret
 	}
-	if dir := cfg.Node.StateDir(); dir != "" {
-		s.ResetFile = filepath.Join(dir, access.BootstrapResetFile)
+	// The agent's recovery token is in the configuration and not in the state, so the server must be told what it permits.
+	ac.AgentCaller = func(secret string) *acl.Caller {
+		if !a.Resolver.IsRecovery(secret) {
+			return nil
+		}
+		if _, known := store().ACLTokenBySecret(nil, secret); known != nil {
+			return nil // the recovery token is also a token of the cluster, and keeps that token's rights
+		}
+		return tokens.RecoveryCaller(s.Node, DefaultLevel(a.Resolver.DefaultPolicy()))
 	}
-	return s
+	if s.DataDir != "" {
+		ac.ResetFile = filepath.Join(s.DataDir, access.BootstrapResetFile)
+	}
+	return ac
 }
 
-// defaultLevel returns what a value of acl.default_policy permits.
-func defaultLevel(policy string) acl.Level {
+// DefaultLevel returns what a value of acl.default_policy permits.
+func DefaultLevel(policy string) acl.Level {
 	if policy == "allow" {
 		return acl.Write
 	}
 	return acl.Deny
-}
-
-func requestLimits(c config.RequestLimits) call.RequestLimits {
-	if c.Mode == config.RequestsDisabled {
-		return call.RequestLimits{}
-	}
-	return call.RequestLimits{ReadRate: c.ReadRate, WriteRate: c.WriteRate, Enforce: c.Mode == config.RequestsEnforcing}
-}
-
-// Sizes for the limit of a request's body. The limit is at least minBody. If larger
-// values or transactions are allowed, it is their size plus bodyRoom for the rest of the
-// request.
-const (
-	minBody  = 1 << 20
-	bodyRoom = 256 << 10
-)
-
-// requestMemory is how much memory one address may use at least, in multiples of the largest request: the request
-// needs it as bytes and decoded.
-const requestMemory = 4
-
-func rpcLimits(l config.Limits) rpc.Limits {
-	body := max(minBody, max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize)+bodyRoom)
-	total := memory.ForRequests()
-	peer := max(total/4, requestMemory*int64(body))
-	return rpc.Limits{
-		HandshakeTimeout: l.RPCHandshakeTimeout, MaxConnsPerClient: l.RPCMaxConnsPerClient,
-		BodyBytes: body, PeerMemory: peer, TotalMemory: max(total, 2*peer),
-	}
 }

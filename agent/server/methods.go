@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -9,8 +10,10 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/cluster"
+	"lictor/agent/server/cluster/verification"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/data"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/security"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
@@ -20,12 +23,12 @@ import (
 	"lictor/tlsutil"
 )
 
-// Duties is the part of the leader's duties that the methods need. *leader.Leader implements it.
-// They call it only while this server is the leader.
+// Duties is the part of the leader's duties that the RPC methods need. *leader.Leader implements it. The methods call
+// it only while this server is the leader.
 type Duties interface {
 	data.Duties
-	// Room returns how much room the disks of the servers have. NoRoom returns the error
-	// for a write for which there is no room.
+	// Room returns how much disk space the servers have left. NoRoom returns the error for a write that is refused for
+	// lack of space.
 	Room() consensus.Room
 	NoRoom() error
 }
@@ -36,11 +39,16 @@ type RaftParts struct {
 	State    func() *state.Store // returns the current store; a restore replaces it
 	Duties   Duties
 	Operator cluster.Operator
+
+	// FSM and AppliedIndex are required only if Config.Verification is enabled. Without FSM, the server writes none of Lictor's
+	// notes to the log (see fsm.FSM.TakesNotes).
+	FSM          *fsm.FSM
+	AppliedIndex func() uint64
 }
 
-// Methods joins the RPC methods of one server. Each subject has a package below this one, with the few functions that it
-// needs of others. wire.Methods says which peers may call a method, and the right in the method's own row what their token
-// must permit. A handler can therefore assume that its caller is allowed to call it.
+// Methods combines the RPC methods of one server. Each subject has a subpackage, which gets only the few functions that
+// it needs from the others. wire.Methods says which peers may call a method, and the method's own row says what the
+// caller's token must permit. A handler can therefore assume that its caller is authorized.
 type Methods struct {
 	cfg   Config
 	raft  RaftParts
@@ -50,17 +58,23 @@ type Methods struct {
 	Data     *data.API
 	Security *security.Enforcer
 	Takeover *takeover.Manager
+	Verifier *verification.Verifier
+
+	// leadersPlan is the leader's last reply, from which Revocations takes its list while this server is behind. It is nil while
+	// this server is up to date.
+	leadersPlan atomic.Pointer[wire.SecurePlanReply]
 }
 
-// newMethods makes the RPC methods of a server. It starts no goroutines. backupTrouble is that of data.Config.
+// newMethods builds the RPC methods of a server. It starts no goroutines. backupTrouble becomes data.Config.BackupTrouble.
 func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTrouble) *Methods {
 	e, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	server := call.Server{
-		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft, State: raft.State, Members: cfg.Members, Log: log,
+		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
+		State: raft.State, Lookup: cfg.Lookup, Log: log,
 	}
 	e.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
 	common := call.Config{
-		Server: server, Everyone: e.everyMember, HasCertificate: e.hasServerCertificate,
+		Server: server, AllServers: e.allServers, HasCertificate: e.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: e.Access.CallRemote, Refuse: e.refuse,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
@@ -70,9 +84,13 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	e.calls = call.New(common)
 	e.calls.SetLimits(cfg.RequestLimits)
 	e.Access.AddTo(e.calls)
+	e.Verifier = verification.New(verification.Config{
+		Server: server, Settings: cfg.Verification, Raft: raft.Operator, FSM: raft.FSM, AppliedIndex: raft.AppliedIndex,
+	}, e.calls)
 	e.Data = data.New(data.Config{
 		Server: server, Duties: raft.Duties, Access: e.Access, Remote: cfg.remotePools,
-		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe, FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
+		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe,
+		FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
 		BackupTrouble: backupTrouble,
 	}, e.calls)
 	cluster.New(cluster.Config{
@@ -82,6 +100,7 @@ func newMethods(cfg Config, raft RaftParts, backupTrouble func() *wire.BackupTro
 	}, e.calls)
 	e.Security = security.New(security.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: e.remoteGossip, Raft: raft.Operator, Access: e.Access, Settings: cfg.Security,
+		TakesNotes: func() bool { return raft.FSM != nil && raft.FSM.TakesNotes() },
 	}, e.calls)
 	e.Takeover = takeover.New(takeover.Config{
 		Server: server, Raft: raft.Operator,
@@ -95,10 +114,16 @@ func (e *Methods) Call(ctx context.Context, method string, args, reply any) erro
 	return e.calls.CallForUser(ctx, method, args, reply)
 }
 
+// Monitor redirects reads and streams when the leader changes, or when this server falls behind. It returns when ctx ends.
+func (e *Methods) Monitor(ctx context.Context) error { return e.calls.Monitor(ctx) }
+
+// Observe is one round of Monitor.
+func (e *Methods) Observe(ctx context.Context) { e.calls.Observe(ctx) }
+
 // State returns the current store. A restore replaces it.
 func (e *Methods) State() *state.Store { return e.raft.State() }
 
-// Measure reports the counts. It must be called regularly.
+// Measure reports the metrics of the RPC methods and of ACLs. It must be called regularly.
 func (e *Methods) Measure() {
 	e.calls.Measure()
 	e.Access.Measure()
@@ -110,22 +135,22 @@ func (e *Methods) Table() rpc.Table { return e.calls.Table() }
 // SetRequestLimits replaces the limits for requests.
 func (e *Methods) SetRequestLimits(l call.RequestLimits) { e.calls.SetLimits(l) }
 
-// everyMember returns the members of all pools: agents of this datacenter, and servers of the others.
-func (e *Methods) everyMember() []serf.Member {
-	all := e.cfg.Members()
+// allServers returns the servers in all pools.
+func (e *Methods) allServers() []serf.Member {
+	all := e.cfg.ServerMembers()
 	for _, p := range e.cfg.remotePools() {
-		all = append(all, p.Members()...)
+		all = append(all, p.ServerMembers()...)
 	}
 	return all
 }
 
-// hasServerCertificate reports whether other servers can see from the certificate of this one that
-// it is a server.
+// hasServerCertificate reports whether this server's certificate identifies it as a server to its peers.
 func (e *Methods) hasServerCertificate() bool {
 	return e.cfg.TLS.RPC().CertRole == tlsutil.RoleServer
 }
 
-// refuse returns an error if the disks of the servers have no room for the write msg.
+// refuse returns an error if the disks of the servers have no room for the write msg. While the room is low, only writes that make
+// the state larger are refused. With no room, all writes are refused.
 func (e *Methods) refuse(msg any) error {
 	switch e.raft.Duties.Room() {
 	case consensus.RoomEnough:

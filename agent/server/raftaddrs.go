@@ -11,27 +11,27 @@ import (
 	"lictor/rpc"
 )
 
-// raftAddrs finds the addresses at which Raft reaches the servers of this datacenter.
-// Gossip knows first when a server has moved, but anybody with the gossip key can claim
-// that. So raftAddrs asks the server at the new address for its ID. Until the server
-// confirms it, the address in the Raft configuration stays in use.
+// raftAddrs finds the addresses at which Raft reaches the servers of this datacenter. Gossip is the first to show that
+// a server has moved, but anyone with the gossip key can claim a move. So raftAddrs asks the server at the new address
+// for its node ID. Until the ID is confirmed, the address in the Raft configuration stays in use.
 type raftAddrs struct {
-	members func() []gossip.Member
+	members func() []gossip.Member // returns the servers in the LAN pool
 	// ask returns the node ID of the server at addr.
 	ask func(ctx context.Context, addr string) (id string, err error)
 
 	mu    sync.Mutex // guards asked
-	asked map[question]movedTo
+	asked map[addrCheck]addrCheckResult
 }
 
-// question asks whether a server is at its address in gossip, or at the configured one.
-type question struct {
-	id         string
-	configured bool
+// addrCheck identifies one of the two checks for a server: is the server at its address in gossip, or is it at its
+// address in the Raft configuration?
+type addrCheck struct {
+	id           string // the node ID that is expected
+	atConfigured bool   // the address is that of the Raft configuration
 }
 
-// movedTo is the last new address at which a server was asked for its ID.
-type movedTo struct {
+// addrCheckResult is the cached result of the last attempt of an addrCheck.
+type addrCheckResult struct {
 	addr    string
 	askedAt time.Time
 	ok      bool
@@ -40,54 +40,77 @@ type movedTo struct {
 // Raft's heartbeats wait for the answer. So the timeout is short, and a failed attempt is
 // not repeated at once.
 const (
-	movedTimeout = time.Second
-	movedRetry   = 5 * time.Second
+	addrCheckTimeout = time.Second
+	addrCheckRetry   = 5 * time.Second
 )
 
-// find returns the address of a server, or false if it is not known. configured is its
-// address in the Raft configuration, or "" if it has none there.
+// find returns the address of a server, or false if gossip does not show the server. configured is its address in the Raft
+// configuration, or "" if it has none there. If the two addresses differ, the one in gossip is used once it is confirmed. It is
+// also used without a confirmation if another server seems to have taken the configured address.
 func (r *raftAddrs) find(id, configured string) (string, bool) {
-	now, taken := "", false
-	for _, s := range members.Servers(r.members()) {
-		if !s.Answers() {
-			continue
-		}
-		if addr := s.RPCAddr.String(); s.ID == id {
-			now = addr
-		} else if addr == configured {
-			taken = true // another server is there now, which must not get this server's Raft messages
-		}
-	}
-	if now == "" || now == configured || configured == "" || r.confirmed(question{id, false}, now) {
-		return now, now != ""
-	}
-	if taken && !r.confirmed(question{id, true}, configured) {
-		return now, true
+	gossiped, claimedByOther := r.lookUpInGossip(id, configured)
+	switch {
+	case gossiped == "":
+		return "", false
+	case gossiped == configured || configured == "":
+		return gossiped, true
+	case r.confirmed(addrCheck{id: id}, gossiped):
+		return gossiped, true
+	case claimedByOther && !r.confirmed(addrCheck{id: id, atConfigured: true}, configured):
+		return gossiped, true // the other server must not get this server's Raft messages
 	}
 	return configured, true
 }
 
-// confirmed returns whether the server at addr has the ID of the question. It believes a
-// server that does not know the question, such as a Consul server, at the address in gossip.
-func (r *raftAddrs) confirmed(q question, addr string) bool {
-	r.mu.Lock()
-	last := r.asked[q]
-	known := last.addr == addr && last.ok
-	// Another server may come to the configured address at any time.
-	if known && !q.configured || time.Since(last.askedAt) < movedRetry {
-		r.mu.Unlock()
-		return known
+// lookUpInGossip returns the address that the server id has in gossip, or "". It also reports whether gossip shows another
+// server at the address configured.
+func (r *raftAddrs) lookUpInGossip(id, configured string) (gossiped string, claimedByOther bool) {
+	for _, s := range members.Servers(r.members()) {
+		if !s.Answers() {
+			continue
+		}
+		switch addr := s.RPCAddr.String(); {
+		case s.ID == id:
+			gossiped = addr
+		case addr == configured:
+			claimedByOther = true
+		}
 	}
-	r.asked[q] = movedTo{addr: addr, askedAt: time.Now(), ok: known}
+	return gossiped, claimedByOther
+}
+
+// confirmed reports whether the server at addr has the node ID check.id. It asks that server, unless the cached result is
+// still valid.
+func (r *raftAddrs) confirmed(check addrCheck, addr string) bool {
+	r.mu.Lock()
+	last := r.asked[check]
+	wasConfirmed := last.addr == addr && last.ok
+	// A confirmation of the configured address expires, because another server may take that address at any time.
+	staysConfirmed := wasConfirmed && !check.atConfigured
+	if staysConfirmed || time.Since(last.askedAt) < addrCheckRetry {
+		r.mu.Unlock()
+		return wasConfirmed
+	}
+	// Callers that come while the server is being asked get the previous result, and do not ask too.
+	r.asked[check] = addrCheckResult{addr: addr, askedAt: time.Now(), ok: wasConfirmed}
 	r.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(context.Background(), movedTimeout)
-	defer cancel()
-	is, err := r.ask(ctx, addr)
-	other := rpc.RemoteError("")
-	ok := err == nil && is == q.id || !q.configured && errors.As(err, &other)
+	ok := r.hasID(check, addr)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.asked[q] = movedTo{addr: addr, askedAt: time.Now(), ok: ok}
+	r.asked[check] = addrCheckResult{addr: addr, askedAt: time.Now(), ok: ok}
 	return ok
+}
+
+// hasID asks the server at addr whether it has the node ID check.id. At the address in gossip, an error reply also counts
+// as a confirmation, because Consul servers do not know the method.
+func (r *raftAddrs) hasID(check addrCheck, addr string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), addrCheckTimeout)
+	defer cancel()
+	id, err := r.ask(ctx, addr)
+	if err == nil {
+		return id == check.id
+	}
+	_, isReply := errors.AsType[rpc.RemoteError](err)
+	return isReply && !check.atConfigured
 }

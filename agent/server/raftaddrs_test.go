@@ -38,7 +38,7 @@ func TestRaftAddrs(t *testing.T) {
 		"not configured yet":      {[]gossip.Member{at("a", "10.0.0.2", serf.StatusAlive)}, "", "", errors.New("not to be asked"), now, false},
 	} {
 		r := &raftAddrs{
-			members: func() []gossip.Member { return row.members }, asked: map[question]movedTo{},
+			members: func() []gossip.Member { return row.members }, asked: map[addrCheck]addrCheckResult{},
 			ask: func(_ context.Context, addr string) (string, error) {
 				if addr == was && row.stillThere {
 					return "a", nil

@@ -28,10 +28,14 @@ func consulData(t *testing.T, archive, folder string) string {
 // openData opens the data of a server as an agent does.
 func openData(t *testing.T, dir string, run bool) error {
 	t.Helper()
+	return openDataWith(dir, run, LogSettings{})
+}
+
+func openDataWith(dir string, run bool, settings LogSettings) error {
 	l, err := NewLog(consensus.Config{
 		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir,
 		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
-	}, false, hclog.NewNullLogger())
+	}, settings, hclog.NewNullLogger())
 	if err != nil {
 		return err
 	}
@@ -107,4 +111,27 @@ func TestDataOfOldConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	usedByLictor(true)
+}
+
+// A setting that programs would notice stops a server only when it follows Consul.
+func TestDifferencesStopTheFirstStartOnDataOfConsul(t *testing.T) {
+	t.Parallel()
+	var release string
+	blockedBy := func(blockers ...string) LogSettings {
+		return LogSettings{TakeoverBlockers: func(r string) []string { release = r; return blockers }}
+	}
+	noticed, harmless := blockedBy("It differs. Add a line"), blockedBy()
+	if err := openDataWith(t.TempDir(), false, noticed); err != nil {
+		t.Errorf("without data: %v", err)
+	}
+	for _, dir := range []string{consulData(t, "three", "t1"), consulData(t, "single-bolt", "data")} {
+		for range 2 {
+			if err := openDataWith(dir, false, noticed); err == nil || !strings.Contains(err.Error(), "Add a line") || release != "1.21.4" {
+				t.Errorf("the first start after release %q: %v", release, err)
+			}
+		}
+		if err := errors.Join(openDataWith(dir, true, harmless), openDataWith(dir, true, noticed)); err != nil {
+			t.Errorf("later starts: %v", err)
+		}
+	}
 }

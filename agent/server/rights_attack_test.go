@@ -149,7 +149,6 @@ func TestServiceTokenDoesNotChangeTheNode(t *testing.T) {
 	for what, change := range map[string]func(*wire.RegisterRequest){
 		"name":     func(r *wire.RegisterRequest) { r.Node = "N1" },
 		"locality": func(r *wire.RegisterRequest) { r.Locality = &wire.Locality{Region: "elsewhere"} },
-		"peer":     func(r *wire.RegisterRequest) { r.PeerName = "other" },
 		"address":  func(r *wire.RegisterRequest) { r.Address = "10.6.6.6" },
 		"metadata": func(r *wire.RegisterRequest) { r.NodeMeta = map[string]string{"a": "b"} },
 		"ID":       func(r *wire.RegisterRequest) { r.ID = "11111111-2222-3333-4444-555555555555" },

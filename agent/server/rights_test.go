@@ -16,10 +16,11 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
 	"lictor/agent/server/security"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -56,7 +57,7 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
 	return servertest.Build(server.Config{
-		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, Members: func() []serf.Member { return nil }, Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
+		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
 		Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
 	}).Methods, r
@@ -236,11 +237,12 @@ func needs() map[string]need {
 
 // free has the methods for which no token is needed.
 var free = []string{
+	"Verification.Begin", "Verification.Digests",
 	"Status.Ping", "Status.CallerAddress", "Status.Leader", "Status.Peers", "Status.RaftStats", "Internal.AgentInfo", "Internal.StateEncryption",
 	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",
 	"Secure.Plan", "Secure.Confirm", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
-	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.ReplicationStatus", "ACL.TokensUsed",
+	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
 	// Only a leader that runs Consul answers these, and it decides.
 	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.ResolveServiceConfig", "Intention.Apply",
@@ -251,6 +253,7 @@ var free = []string{
 var elsewhere = []string{
 	"Agent.Monitor",     // a stream
 	"PreparedQuery.Get", // TestQueriesWithTokens
+	"Health.Servers",    // TestProblemsNeedRights
 	"ConnectCA.Sign",    // TestCertificateOfAServiceNeedsARight
 	// These tell what the caller's own token permits. Their tests are with the other methods about
 	// tokens.

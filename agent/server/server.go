@@ -1,8 +1,7 @@
-// Package server is what only servers run, as one part of the agent. New builds the parts below this package and joins
-// them, and Server is all that the agent sees of them. Configure gives each part its few settings.
+// Package server is the part of the agent that only servers run. New builds the parts in the subpackages and connects
+// them, and the agent sees them only through Server. Configure divides the Settings among the parts.
 //
-// The package gets its gossip pools and its router from the agent, and does not know the
-// agent itself.
+// The package gets its gossip pools and its router from the agent, and does not know the agent itself.
 package server
 
 import (
@@ -13,10 +12,11 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/config"
 	"lictor/agent/members"
 	"lictor/agent/server/access"
+	"lictor/agent/server/access/admission"
 	"lictor/agent/server/call"
+	"lictor/agent/server/cluster/verification"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/data"
 	"lictor/agent/server/leader"
@@ -26,7 +26,7 @@ import (
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry"
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -37,8 +37,8 @@ type Config struct {
 	AgentParts
 	Datacenter string
 
-	// RaftLog has the log with which Raft starts. A server without one needs StandIn, and has only Methods and RPC:
-	// it has no leader's duties, snapshots or streams, and is neither run nor stopped.
+	// RaftLog is the log with which Raft starts. Tests leave it nil, and put a simulated Raft into StandIn. Such a server has only
+	// Methods and RPC: it has no leader's duties, snapshots or streams, and is neither run nor stopped.
 	RaftLog *RaftLog
 	StandIn RaftParts
 
@@ -49,9 +49,12 @@ type Config struct {
 	ACL       access.Settings
 	Security  security.Settings
 
+	Verification verification.Settings
+
 	DefaultQueryTime time.Duration      // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration      // max_query_time; the default is 600s
 	SessionTTLMin    time.Duration      // session_ttl_min; the default is 10s
+	LeaveDrainTime   time.Duration      // performance.leave_drain_time; see Drain
 	RequestLimits    call.RequestLimits // limits.request_limits; the default is no limit
 	// FailoverNext and FailoverTotal are those of data.Config.
 	FailoverNext, FailoverTotal time.Duration
@@ -66,17 +69,22 @@ type Server struct {
 	Leader *leader.Leader
 	RPC    *rpc.Server
 
+	log       *RaftLog
+	gate      *admission.Gate
 	snapshots *snapshots.Snapshots
 	streams   *data.Subscriptions
 
-	joined   chan struct{} // has a value if a server has joined a pool a moment ago
-	compared atomic.Value  // a string: see takeover.Manager.CompareState
-	warned   loglimit.Limiter
+	serverJoins       chan struct{}    // signals that a server has joined a pool
+	serverChanges     chan struct{}    // signals that a server's gossip member has changed
+	yieldsCluster     atomic.Bool      // this server gives up its empty cluster: see ErrStartAgain
+	stateComparison   atomic.Value     // the last result of takeover.Manager.CompareState, a string
+	warnings          loglimit.Limiter // limits the log lines of warnOfUnprotected
+	warnedOfConnLimit atomic.Bool      // warnOfFewConns has warned, and the limit is still too low
 }
 
 // New starts Raft and builds all other parts, which Run starts. If it returns an error, nothing runs.
 func New(cfg Config) (s *Server, err error) {
-	s = &Server{joined: make(chan struct{}, 1)}
+	s = &Server{log: cfg.RaftLog, serverJoins: make(chan struct{}, 1), serverChanges: make(chan struct{}, 1)}
 	if cfg.RaftLog == nil {
 		s.Methods = newMethods(cfg, cfg.StandIn, nil)
 	} else if err := s.startRaft(&cfg); err != nil {
@@ -92,51 +100,77 @@ func New(cfg Config) (s *Server, err error) {
 	return s, nil
 }
 
-// startRaft starts Raft, builds the parts that need it, and gives them their protocols of cfg.Port.
+// startRaft starts Raft, and builds the parts that need it. It also sets the handlers in cfg.Port for the connections of Raft, of
+// snapshots and of gRPC streams.
 func (s *Server) startRaft(cfg *Config) error {
 	machine := cfg.RaftLog.FSM
 	s.Raft = cfg.RaftLog.node
 	if err := s.Raft.Start(); err != nil {
 		return err
 	}
+	s.openGate(cfg)
+	// In a cluster that Consul has created, the private key of the CA is in the state. Let the authority find it there.
 	if ca := cfg.Security.Authority; ca != nil {
 		ca.Share(func(id string) string { return certificates.SharedCA(machine.State(), id) })
 	}
 
-	// The leader, the snapshots and the methods call each other, but only once they run.
+	// The leader, the snapshots and the methods call each other. The closures below refer to parts that are built further down,
+	// which is safe because nothing calls the closures before Run.
 	lc := cfg.Leader
-	lc.Raft, lc.FSM = s.Raft, machine
+	lc.Raft, lc.FSM, lc.Announced = s.Raft, machine, cfg.RaftLog.Cluster
 	lc.Duties = []func(context.Context){
 		func(ctx context.Context) { s.Access.Lead(ctx) },
 		func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) },
+		func(ctx context.Context) { s.Verifier.Lead(ctx) },
 	}
-	if cfg.LAN != nil { // simulated gossip has no keys
+	if cfg.LAN != nil { // it is nil in tests with simulated gossip, which has no keys to manage
 		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
 	}
+	lc.Problems = func() wire.Problems { return s.Verifier.Problems() }
 	s.Leader = leader.New(lc)
 
 	raft := RaftParts{Raft: s.Raft, State: machine.State, Duties: s.Leader, Operator: leader.NewOperator(s.Leader)}
+	raft.FSM, raft.AppliedIndex = machine, s.Raft.AppliedIndex
 	s.Methods = newMethods(*cfg, raft, func() *wire.BackupTrouble { return s.snapshots.Backups.Trouble() })
 
 	sc := cfg.Snapshots
 	sc.Datacenter, sc.NodeID, sc.Log = cfg.Datacenter, cfg.NodeID, cfg.Log
 	sc.Raft, sc.FSM, sc.Restored = s.Raft, machine, s.Leader.Restored
-	sc.Authorize, sc.RemoteToken = s.Access.Authorize, s.Access.RemoteToken
+	sc.Authorize, sc.RemoteToken, sc.Relay = s.Access.Authorize, s.Access.RemoteToken, s.calls.Relay
 	sc.Servers = func(dc string) []string { return members.Revoked(s.WasRevoked).ServerAddrs(s.cfg.Router, dc) }
+	sc.CAKey = s.caKeyForBackup
 	s.snapshots = snapshots.New(sc)
 	s.snapshots.Backups.Use(cfg.Backup)
 
 	s.streams = data.NewSubscriptions(s.Data)
-	cfg.Port.Raft = func(c net.Conn, _ rpc.Peer) { s.Raft.Accept(c) }
+	cfg.Port.Raft = s.acceptRaft
 	cfg.Port.Snapshot, cfg.Port.GRPC = s.snapshots.Serve, s.streams.Accept
 	return nil
 }
 
+// caKeyForBackup returns the CA that signs the cluster's certificates, with its key, or the zero value if the cluster has no CA.
+// If this server lacks the key, that is an error only if its TLS settings trust the CA. Otherwise the servers do not use the CA's
+// certificates yet, and without certificates they cannot pass the key to each other.
+func (s *Server) caKeyForBackup() (backup.CAKey, error) {
+	ca, root := s.cfg.Security.Authority, certificates.ActiveRoot(s.log.FSM.State(), nil)
+	if ca == nil || root == nil {
+		return backup.CAKey{}, nil
+	}
+	pem, err := ca.Export(root.ID)
+	switch {
+	case err == nil:
+		return backup.CAKey{ID: root.ID, PEM: pem}, nil
+	case s.cfg.TLS.Trusts(root.Bundle()):
+		return backup.CAKey{}, err
+	}
+	return backup.CAKey{}, nil
+}
+
 // Tasks runs functions until the agent stops.
 type Tasks interface {
-	// Go calls run in a goroutine. If run returns an error, the agent stops, and the log has the name.
+	// Go calls run in a goroutine. If run returns an error, the agent stops and logs name.
 	Go(name string, run func(context.Context) error)
-	// Every calls fn at once, then at an interval, and whenever now has a value. now may be nil.
+	// Every calls fn at once, then at each interval, and whenever it receives from now. now may be nil.
 	Every(interval time.Duration, now <-chan struct{}, fn func())
 }
 
@@ -145,27 +179,35 @@ const noteDatacentersEvery = time.Minute
 
 // Run starts all parts as tasks, and serves the RPC port on ln. It does not wait for them.
 func (s *Server) Run(tasks Tasks, ln net.Listener) {
-	// The state says whose certificates are valid, so the first caller must not come before it was read.
+	// The state says which certificates are valid, so it must be read before the first connection is accepted.
 	s.follow(tasks, "revocations", s.refuseRevoked())
 	s.follow(tasks, "CAs of other datacenters", s.trustDatacenters())
-	if cfg := s.cfg.Settings(); cfg.AutoEncrypt.AllowTLS || cfg.AutoConfig.Authorization != nil {
+	if s.cfg.Security.AutoEncrypt || s.cfg.Security.AutoConfig != nil {
 		s.follow(tasks, "certificates of client agents", s.acceptIssued())
 	}
+	tasks.Go("access control", s.gate.Run)
 	tasks.Go("RPC server", func(ctx context.Context) error { return s.RPC.Serve(ctx, ln) })
+	tasks.Go("identity of the cluster", s.followIdentity)
+	tasks.Go("other clusters", s.meetOtherClusters)
 	tasks.Go("leader", s.Leader.Run)
+	tasks.Go("monitor of the leader", s.Monitor)
 	tasks.Every(telemetry.GaugeInterval, nil, s.measure)
+	tasks.Go("gauges of problems", func(ctx context.Context) error {
+		s.Leader.MeasureProblems(ctx, telemetry.GaugeInterval)
+		return nil
+	})
 	tasks.Go("network areas", s.cfg.Areas.Run)
 	s.follow(tasks, "list of network areas", s.useAreas)
 	tasks.Go("CA key", s.Security.Certificates.FetchCAKey)
 	tasks.Go("uses of tokens", s.Access.FollowTokenUses)
 	tasks.Go("comparison of the state", func(ctx context.Context) error {
 		return s.Takeover.CompareState(ctx, func(result string) {
-			if s.compared.Swap(result) != result {
+			if s.stateComparison.Swap(result) != result {
 				s.cfg.Announce()
 			}
 		})
 	})
-	tasks.Every(noteDatacentersEvery, s.joined, s.Security.Plan.NoteDatacenters)
+	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.NoteDatacenters)
 	tasks.Go("old CAs", s.Security.ExpireCAs)
 	tasks.Go("state machine", func(ctx context.Context) error {
 		select {
@@ -177,11 +219,13 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	})
 }
 
-// follower reads from the state, and adds what it has read to the set.
-type follower func(*state.Store, state.WatchSet) error
+// stateUser is a function that applies data from the store to a part of the server. It adds watches for the data that it has read
+// to the set.
+type stateUser func(*state.Store, state.WatchSet) error
 
-// follow calls use with the state before it returns, and again after each change of what use has read from it.
-func (s *Server) follow(tasks Tasks, name string, use follower) {
+// follow calls use once before it returns, and again whenever the data that use has read changes. If use returns an error, even
+// from the first call, the task ends with that error, and the agent stops.
+func (s *Server) follow(tasks Tasks, name string, use stateUser) {
 	err := use(s.State(), state.NewWatchSet())
 	tasks.Go(name, func(ctx context.Context) error {
 		if err == nil {
@@ -194,7 +238,7 @@ func (s *Server) follow(tasks Tasks, name string, use follower) {
 	})
 }
 
-// useAreas makes this server have the network areas that the state has.
+// useAreas makes the running network areas match those in the store.
 func (s *Server) useAreas(store *state.Store, ws state.WatchSet) error {
 	_, list := store.Areas(ws)
 	s.cfg.Areas.Use(list)
@@ -207,46 +251,58 @@ func (s *Server) measure() {
 	s.Measure()
 	s.streams.Measure()
 	s.snapshots.Backups.Measure()
+	s.warnOfFewConns()
 }
 
-// Notice takes an event of the LAN or the WAN pool.
+// connsPerAgent is how many connections an agent may have to one server: one for calls, and one for streams.
+const connsPerAgent = 2
+
+// warnOfFewConns warns if this server's connection limit is too low for all agents. They all connect to this server
+// when the other servers restart.
+func (s *Server) warnOfFewConns() {
+	if s.cfg.LAN == nil {
+		return
+	}
+	agents, room := s.cfg.LAN.NumAlive(), s.RPC.MaxConns()
+	limitTooLow := room < connsPerAgent*agents
+	hasWarned := s.warnedOfConnLimit.Swap(limitTooLow)
+	if limitTooLow && !hasWarned {
+		s.cfg.Log.Warn("this server has room for too few connections, and may refuse agents when another server fails",
+			"agents", agents, "room", room, "needed", connsPerAgent*agents, "fix", rpc.MoreConnsAdvice)
+	}
+}
+
+// Notice handles an event of the LAN or the WAN pool.
 func (s *Server) Notice(ev serf.Event) {
 	e, ok := ev.(serf.MemberEvent)
 	if !ok {
 		return
 	}
 	servers := members.Servers(e.Members)
-	s.warnOfOpenServers(servers)
-	if e.Type == serf.EventMemberJoin && len(servers) > 0 {
+	if len(servers) == 0 {
+		return
+	}
+	s.gate.ServersChanged()
+	s.serversChanged()
+	s.warnOfUnprotected()
+	if e.Type == serf.EventMemberJoin {
 		select {
-		case s.joined <- struct{}{}:
+		case s.serverJoins <- struct{}{}:
 		default:
 		}
 	}
 }
 
-// warnOfOpenServers makes a server that enforces access control name the servers of its datacenter that have none. They
-// have the same data, and give it to anybody. Old servers of Consul announce access control only a while after their start.
-func (s *Server) warnOfOpenServers(servers []members.Member) {
-	if c := s.cfg.Settings().ACL; !c.Enabled || c.Mode == config.ACLReport {
-		return
-	}
-	for _, m := range servers {
-		if m.Alive() && m.IsLictor() && !m.ACLs && m.Datacenter == s.cfg.Datacenter && s.warned.Allow("open", m.ID) {
-			s.cfg.Log.Warn("a server has no access control, and answers requests without a token", "server", m.Name,
-				"fix", "give it the acl block of the other servers, and restart it")
-		}
-	}
-}
-
-// Reload applies the settings that can change while the server runs. If Raft refuses its settings, it may have taken some of them.
-func (s *Server) Reload(cfg *config.Config) error {
-	if err := s.Raft.Reload(raftSettings(cfg.Server.Raft)); err != nil {
+// Reload applies the settings that can change while the server runs. If Raft returns an error, some of Raft's settings
+// may have been applied.
+func (s *Server) Reload(r Reloadable) error {
+	if err := s.Raft.Reload(r.Raft); err != nil {
 		return err
 	}
-	s.snapshots.Backups.Use(backup.Settings(cfg.Server.Backup))
-	s.RPC.SetLimits(rpcLimits(cfg.Limits))
-	s.SetRequestLimits(requestLimits(cfg.Limits.Requests))
+	s.gate.Use(r.Protections)
+	s.snapshots.Backups.Use(r.Backup)
+	s.RPC.SetLimits(rpcLimits(r.Port))
+	s.SetRequestLimits(r.Requests)
 	return nil
 }
 
@@ -256,8 +312,8 @@ const (
 	removalWait     = 5 * time.Second
 )
 
-// HandOver transfers the leadership to another server, if this one is the leader. Before that, it
-// tells the leader what only this server knows.
+// HandOver transfers the leadership to another server, if this server is the leader. Before that, it reports its
+// pending token uses to the leader.
 func (s *Server) HandOver(ctx context.Context) {
 	s.Access.LastTokenUses(ctx)
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
@@ -267,8 +323,8 @@ func (s *Server) HandOver(ctx context.Context) {
 	}
 }
 
-// Leave comes before the agent leaves gossip. A leader that cannot hand over removes itself from the cluster. If that
-// fails too, the others elect a new leader.
+// Leave must be called before the agent leaves gossip. A leader that cannot transfer the leadership removes itself from
+// the Raft configuration. If that fails too, the other servers elect a new leader.
 func (s *Server) Leave(ctx context.Context) {
 	s.HandOver(ctx)
 	if err := s.Raft.Leave(ctx); err != nil {
@@ -276,10 +332,10 @@ func (s *Server) Leave(ctx context.Context) {
 	}
 }
 
-// Drain comes after the agent has left gossip. It waits for calls that are still on their way to this server, and for the
-// others to remove it from the cluster. Both waits are limited.
+// Drain must be called after the agent has left gossip. It waits for calls that are still on their way to this server,
+// and for the other servers to remove this server from the cluster. Both waits have a timeout.
 func (s *Server) Drain(ctx context.Context) error {
-	drained := time.After(s.cfg.Settings().Join.LeaveDrainTime)
+	drained := time.After(s.cfg.LeaveDrainTime)
 	removal, cancel := context.WithTimeout(ctx, removalWait)
 	defer cancel()
 	if err := s.Raft.AwaitRemoval(removal); err != nil && ctx.Err() == nil {
@@ -302,4 +358,5 @@ func (s *Server) Stop() {
 	s.streams.Close()
 	s.snapshots.Close()
 	s.Raft.Shutdown()
+	s.discardLog()
 }

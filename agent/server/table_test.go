@@ -41,6 +41,8 @@ var want = map[string]wire.Access{
 	"Status.Leader":        everybody,
 	"Status.Peers":         everybody,
 	"Status.RaftStats":     wire.AllowServer,
+	"Verification.Begin":   wire.AllowServer,
+	"Verification.Digests": wire.AllowServer,
 	"Internal.AgentInfo":   everybody,
 
 	"Internal.KeyringOperation": withCLI,
@@ -72,6 +74,7 @@ var want = map[string]wire.Access{
 	"Health.ServiceChecks":    data,
 	"Health.ServiceNodes":     data,
 	"Health.ServiceNodesJSON": data,
+	"Health.Servers":          data,
 	"Health.Failing":          data,
 
 	"KVS.Apply":    data,
@@ -92,6 +95,7 @@ var want = map[string]wire.Access{
 	"PreparedQuery.Execute":       data,
 	"PreparedQuery.ExecuteRemote": wire.AllowServer | wire.AllowRemoteServer,
 
+	"ACL.AgentToken":        wire.AllowServer,
 	"ACL.TokensUsed":        wire.AllowServer | wire.AllowRemoteServer,
 	"ACL.BootstrapTokens":   data,
 	"ACL.TokenSet":          data,
@@ -198,7 +202,7 @@ func TestFewMethodsTakeLargeRequests(t *testing.T) {
 	large := []string{
 		"Catalog.Register", "KVS.Apply", "Txn.Apply", "Txn.Read",
 		"ACL.TokenSet", "ACL.TokenClone", "ACL.PolicySet", "ACL.RoleSet", "ACL.AuthMethodSet", "ACL.BindingRuleSet",
-		"ACL.TokenBatchRead", "ACL.PolicyBatchRead",
+		"ACL.TokenBatchRead", "ACL.PolicyBatchRead", "ACL.RoleBatchRead", "PreparedQuery.Apply", "PreparedQuery.ExecuteRemote",
 	}
 	for name, row := range servertest.Build(server.Config{}).Table() {
 		if row.Body != 0 != slices.Contains(large, name) {

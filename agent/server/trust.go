@@ -4,24 +4,28 @@ import (
 	"maps"
 	"net/netip"
 	"strings"
+	"time"
 
-	"lictor/agent/server/security/authority"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/state"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file keeps the connections of a server in line with whom it trusts: the state says that, and so does a reload.
+// This file applies changes of trust to the TLS settings and the open connections of a server. Such changes come from
+// the state (revocations and CAs) and from reloads.
 
-// refuseRevoked makes this server refuse certificates that have been revoked. It closes open connections, too.
-func (s *Server) refuseRevoked() follower {
-	known := ""
+// refuseRevoked returns a function that makes this server refuse certificates that have been revoked. The function closes open
+// connections, too.
+func (s *Server) refuseRevoked() stateUser {
+	appliedID := ""
 	return func(store *state.Store, ws state.WatchSet) error {
-		_, list := store.Revocations(ws)
-		now := authority.RevocationsID(list)
-		if now == known { // a restore has replaced the state
+		list := s.Revocations(store, ws)
+		listID := authority.RevocationsID(list)
+		if listID == appliedID { // a watch can fire although the list is unchanged, as after a restore
 			return nil
 		}
-		known = now
+		appliedID = listID
 		s.cfg.TLS.RefuseRevoked(authority.Revoked(list, s.cfg.Datacenter, s.cfg.Security.Domain))
 		if len(list) > 0 {
 			s.cfg.Conns.Recheck()
@@ -32,10 +36,45 @@ func (s *Server) refuseRevoked() follower {
 	}
 }
 
-// trustDatacenters makes this server trust the servers of the other datacenters, whose CAs are in
-// the plan for the cluster's encryption.
-func (s *Server) trustDatacenters() follower {
-	known := map[string]string{}
+// askRevocationsEvery is how often a server that is behind asks the leader for the revocations.
+const askRevocationsEvery = time.Second
+
+// Revocations returns the revocations in store. While this server is behind, it returns the last list that the leader
+// has sent instead, because a stolen certificate must not keep working here. It adds watches to ws that fire when the
+// result may have changed.
+func (e *Methods) Revocations(store *state.Store, ws state.WatchSet) []*wire.Revocation {
+	_, list := store.Revocations(ws)
+	// relay is the server that answers in place of this one while this one is behind or cut off, usually the leader. Otherwise it
+	// is "". The context relayValid ends when the relay changes.
+	relay, relayValid := e.calls.Relay()
+	ws.Add(relayValid.Done())
+	if relay != "" {
+		// The reply with the encryption plan also carries the revocations. If the call fails, the previous reply stays in use.
+		var reply wire.SecurePlanReply
+		req := &wire.SecurePlanRequest{Datacenter: e.cfg.Datacenter}
+		if e.calls.CallServer(relayValid, relay, wire.MethodSecurePlan, req, &reply) == nil {
+			e.leadersPlan.Store(&reply)
+		}
+	} else if !e.raft.Raft.Behind() {
+		e.leadersPlan.Store(nil)
+	}
+	lastReply := e.leadersPlan.Load()
+	if lastReply != nil {
+		list = lastReply.Revoked
+	}
+	if lastReply != nil || relay != "" {
+		// The state of another server cannot be watched, so a timer makes the caller ask again.
+		due := make(chan struct{})
+		time.AfterFunc(askRevocationsEvery, func() { close(due) })
+		ws.Add(due)
+	}
+	return list
+}
+
+// trustDatacenters returns a function that makes this server trust the servers of the other datacenters, whose CAs are in the plan
+// for the cluster's encryption.
+func (s *Server) trustDatacenters() stateUser {
+	appliedCAs := map[string]string{}
 	return func(store *state.Store, ws state.WatchSet) error {
 		cas := map[string]string{}
 		if _, plan := store.SecurePlan(ws); plan != nil {
@@ -43,10 +82,10 @@ func (s *Server) trustDatacenters() follower {
 				cas[dc.Name] = dc.CAs
 			}
 		}
-		if maps.Equal(cas, known) {
+		if maps.Equal(cas, appliedCAs) {
 			return nil
 		}
-		known = cas
+		appliedCAs = cas
 		if err := s.cfg.TLS.TrustDatacenters(cas); err != nil {
 			s.cfg.Log.Error("could not use the CAs of the other datacenters", "error", err)
 			return nil
@@ -56,22 +95,22 @@ func (s *Server) trustDatacenters() follower {
 	}
 }
 
-// acceptIssued makes this server accept client agents whose certificate is from the cluster's
-// own CA. Servers with auto_encrypt.allow_tls or auto_config.authorization give such certificates
-// to client agents, but their ca_file has another CA.
-func (s *Server) acceptIssued() follower {
-	known := ""
+// acceptIssued returns a function that makes this server accept client agents whose certificate is from the cluster's own CA.
+// Servers with auto_encrypt.allow_tls or auto_config.authorization give such certificates to client agents, but have another CA in
+// their ca_file, and would refuse those certificates.
+func (s *Server) acceptIssued() stateUser {
+	appliedCAs := ""
 	return func(store *state.Store, ws state.WatchSet) error {
 		_, roots := store.CARoots(ws)
 		var cas strings.Builder
 		for _, r := range roots {
 			cas.WriteString(r.RootCert)
 		}
-		if cas.String() == known {
+		if cas.String() == appliedCAs {
 			return nil
 		}
-		known = cas.String()
-		if err := s.cfg.TLS.AcceptClients([]byte(known)); err != nil {
+		appliedCAs = cas.String()
+		if err := s.cfg.TLS.AcceptClients([]byte(appliedCAs)); err != nil {
 			return err
 		}
 		s.Recheck()
@@ -79,10 +118,10 @@ func (s *Server) acceptIssued() follower {
 	}
 }
 
-// Recheck closes the connections to the RPC port that the TLS settings would refuse by now, after their current calls.
+// Recheck closes the connections to the RPC port that the current TLS settings would refuse, after their running calls.
 func (s *Server) Recheck() { s.RPC.Recheck() }
 
-// RenewConns closes the connections of Raft, which opens those again that are permitted.
+// RenewConns closes Raft's connections. Raft reconnects to the peers that are still permitted.
 func (s *Server) RenewConns() { s.Raft.CloseConns() }
 
 // WouldRefuse returns the callers that other TLS settings would refuse: see rpc.Server.WouldRefuse.

@@ -14,18 +14,24 @@ import (
 // View gives the DNS server direct access to the state, as far as a token permits it. It implements dns.State.
 type View struct {
 	s      *Server
-	caller *acl.Caller // nil if other servers must be asked about the token
+	caller *acl.Caller // nil, which means no rights, if this server is behind or only other servers can resolve the token
 }
 
-// ViewFor returns the view of the holder of a token.
-func (s *Server) ViewFor(secret string) View { return View{s, s.Known(secret)} }
+// ViewFor returns the view for the holder of a token. While this server is behind the leader, the view has no rights,
+// so that the DNS server asks the leader instead.
+func (s *Server) ViewFor(secret string) View {
+	if leader, _ := s.calls.Relay(); leader != "" {
+		return View{s: s}
+	}
+	return View{s, s.Known(secret)}
+}
 
 // Rights implements dns.State.
-func (v View) Rights() any {
+func (v View) Rights() uint64 {
 	if v.caller == nil {
-		return nil
+		return 0
 	}
-	return v.caller.Rules()
+	return v.caller.Stamp()
 }
 
 func (v View) maySeeNode(name string) bool { return v.caller.May(acl.Node, name, acl.Read) }
@@ -43,17 +49,19 @@ func read[T any](s *state.Store, query func(state.WatchSet) (uint64, T)) (T, []<
 	return found, ws.Channels()
 }
 
-// LastContact implements dns.State. It returns the maximum until the state has caught up
-// after a start, because its age is unknown.
+// LastContact implements dns.State. It returns the maximum duration until the state has caught up after a start,
+// because the age of the state is unknown until then.
 func (v View) LastContact() time.Duration {
 	if !v.s.Raft.CaughtUp() {
 		return math.MaxInt64
 	}
-	return v.s.Raft.LastContact()
+	return v.s.Raft.Age()
 }
 
 // ReadyForConsistentReads implements dns.State.
-func (v View) ReadyForConsistentReads() bool { return v.s.Raft.ReadyForConsistentReads() }
+func (v View) ReadyForConsistentReads() bool {
+	return v.s.Raft.ReadyForConsistentReads() && v.s.Raft.HoldsLease()
+}
 
 // Service implements dns.State.
 func (v View) Service(name, tag string) ([]wire.CheckServiceNode, []<-chan struct{}, error) {

@@ -9,24 +9,26 @@ import (
 	"github.com/hashicorp/go-metrics"
 )
 
-// cleaner is a metrics.MetricSink that passes metrics on to the others. Names of events, nodes and
-// services come from strangers. They must neither break a destination, nor make new metrics without
-// end.
+// cleaner is a metrics.MetricSink that sanitizes metrics and passes them on to the other sinks. Names of events, nodes
+// and services are untrusted input. They must not break a sink, or create an unbounded number of metrics.
 type cleaner struct {
 	sinks metrics.FanoutSink
 	prom  metrics.MetricSink // nil while Prometheus is off
 	host  string             // the name of this machine, if it is part of the names of gauges
 }
 
-// namedByStrangers reports whether key is the counter that Serf keeps for each name of an event or
-// a query. The counter for all of them stays.
-func namedByStrangers(key []string) bool {
+// hasUntrustedName reports whether key is one of Serf's per-name counters for events or queries, whose names are
+// untrusted input. It returns false for the total counters.
+func hasUntrustedName(key []string) bool {
 	i := slices.Index(key, "serf")
-	return i >= 0 && len(key) > i+2 && (key[i+1] == "events" || key[i+1] == "queries")
+	if i < 0 || len(key) <= i+2 {
+		return false
+	}
+	return key[i+1] == "events" || key[i+1] == "queries"
 }
 
-// valid returns the labels with values that all destinations accept.
-func valid(labels []metrics.Label) []metrics.Label {
+// validLabels returns the labels with invalid UTF-8 replaced in their values, so that all sinks accept them.
+func validLabels(labels []metrics.Label) []metrics.Label {
 	broken := func(l metrics.Label) bool { return !utf8.ValidString(l.Value) }
 	if !slices.ContainsFunc(labels, broken) {
 		return labels
@@ -41,11 +43,11 @@ func valid(labels []metrics.Label) []metrics.Label {
 // SetGauge implements metrics.MetricSink.
 func (c *cleaner) SetGauge(key []string, v float32) { c.SetGaugeWithLabels(key, v, nil) }
 
-// SetGaugeWithLabels implements metrics.MetricSink. Only Prometheus can have a gauge without a
-// value, which is NaN. It gets each gauge without the name of this machine too: those that are
-// defined from the start have no such name.
+// SetGaugeWithLabels implements metrics.MetricSink. NaN means that a gauge has no value, and is sent only to
+// Prometheus. Prometheus also gets each gauge under its name without the host name, because the predefined gauges are
+// named that way.
 func (c *cleaner) SetGaugeWithLabels(key []string, v float32, labels []metrics.Label) {
-	labels = valid(labels)
+	labels = validLabels(labels)
 	if !math.IsNaN(float64(v)) {
 		c.sinks.SetGaugeWithLabels(key, v, labels)
 	}
@@ -66,10 +68,10 @@ func (c *cleaner) IncrCounter(key []string, v float32) { c.IncrCounterWithLabels
 
 // IncrCounterWithLabels implements metrics.MetricSink.
 func (c *cleaner) IncrCounterWithLabels(key []string, v float32, labels []metrics.Label) {
-	if namedByStrangers(key) {
+	if hasUntrustedName(key) {
 		return
 	}
-	labels = valid(labels)
+	labels = validLabels(labels)
 	c.sinks.IncrCounterWithLabels(key, v, labels)
 	if c.prom != nil {
 		c.prom.IncrCounterWithLabels(key, v, labels)
@@ -81,7 +83,7 @@ func (c *cleaner) AddSample(key []string, v float32) { c.AddSampleWithLabels(key
 
 // AddSampleWithLabels implements metrics.MetricSink.
 func (c *cleaner) AddSampleWithLabels(key []string, v float32, labels []metrics.Label) {
-	labels = valid(labels)
+	labels = validLabels(labels)
 	c.sinks.AddSampleWithLabels(key, v, labels)
 	if c.prom != nil {
 		c.prom.AddSampleWithLabels(key, v, labels)

@@ -17,31 +17,29 @@ const (
 	sample // a summary in Prometheus
 )
 
-// who says which agents have a metric.
-type who uint8
+// reporters says which agents have a metric.
+type reporters uint8
 
 const (
-	every   who = iota
-	servers     // 0 from the start
-	leaders     // a gauge that only the leader sets; elsewhere it has no value
+	every   reporters = iota
+	servers           // all servers; Prometheus shows 0 until the first value
+	leaders           // a gauge that only the leader sets; elsewhere it has no value
 )
 
 // metric is one metric that Consul documents.
 type metric struct {
-	kind  kind
-	who   who
-	name  string // without the prefix
-	label string // a label that always has the same value: "node" or "datacenter"
-	help  string
+	kind      kind
+	reporters reporters
+	name      string // without the prefix
+	label     string // a label that always has the same value: "node" or "datacenter"
+	help      string
 }
 
-// documented has the metrics that Consul documents and that mean something here. Prometheus has
-// them from the first scrape on, so that dashboards and alerts can tell "never" from "missing". What
-// the libraries for gossip and Raft measure besides is not in the list. The service mesh, peering and
-// Consul Enterprise have metrics that do not exist here.
+// documented lists the metrics that Consul documents and that apply to Lictor. Prometheus has them from the first
+// scrape on, so that dashboards and alerts can tell "never happened" from "missing". Other metrics of the gossip and
+// Raft libraries are not in the list. The metrics of the service mesh, peering and Consul Enterprise do not exist here.
 //
-// No label has values that strangers choose. So catalog.service.query does not name the service, as
-// it does in Consul.
+// No label has values from untrusted input. So, unlike in Consul, catalog.service.query does not name the service.
 var documented = []metric{
 	{sample, every, "api.http", "", "Time to answer a request of the HTTP API, by method and path, in ms."},
 	{gauge, every, "agent.tls.cert.expiry", "", "Seconds until the agent's TLS certificate expires."},
@@ -94,6 +92,9 @@ var documented = []metric{
 	{counter, every, "grpc.client.request.count", "", "Streams that the agent asked servers for."},
 
 	{gauge, servers, "server.isLeader", "", "1 if this server is the leader, else 0."},
+	{gauge, servers, "server.writes_fail", "", "1 if a write through this server would fail, else 0."},
+	{gauge, servers, "server.problem", "",
+		"1 while lictor health on this server reports a problem of the kind and the server in the labels."},
 	{gauge, leaders, "autopilot.healthy", "", "1 if all servers are healthy, else 0. Only the leader knows."},
 	{gauge, leaders, "autopilot.failure_tolerance", "", "How many servers may fail before there is no leader. Only the leader knows."},
 	{gauge, servers, "members.servers", "datacenter", "Live servers in the LAN pool."},
@@ -157,17 +158,22 @@ var documented = []metric{
 	{sample, servers, "leader.reconcile", "", "Time to compare all members with the catalog, in ms."},
 	{sample, servers, "leader.reconcileMember", "", "Time to compare one member with the catalog, in ms."},
 	{sample, servers, "leader.reapTombstones", "", "Time to delete the traces of deleted keys, in ms."},
-	{gauge, leaders, "leader.replication.acl-policies.status", "", "1 if the last copy of the policies from the primary datacenter worked, else 0."},
+	{gauge, leaders, "leader.replication.acl-policies.status", "",
+		"1 if the last copy of the policies from the primary datacenter worked, else 0."},
 	{gauge, leaders, "leader.replication.acl-policies.index", "", "Index up to which policies were copied."},
-	{gauge, leaders, "leader.replication.acl-roles.status", "", "1 if the last copy of the roles from the primary datacenter worked, else 0."},
+	{gauge, leaders, "leader.replication.acl-roles.status", "",
+		"1 if the last copy of the roles from the primary datacenter worked, else 0."},
 	{gauge, leaders, "leader.replication.acl-roles.index", "", "Index up to which roles were copied."},
-	{gauge, leaders, "leader.replication.acl-tokens.status", "", "1 if the last copy of the tokens from the primary datacenter worked, else 0."},
+	{gauge, leaders, "leader.replication.acl-tokens.status", "",
+		"1 if the last copy of the tokens from the primary datacenter worked, else 0."},
 	{gauge, leaders, "leader.replication.acl-tokens.index", "", "Index up to which tokens were copied."},
 	{counter, servers, "raft.apply", "", "Entries that the leader added to the Raft log."},
 	{sample, servers, "raft.commitTime", "", "Time to commit an entry of the Raft log, in ms."},
 	{sample, servers, "raft.leader.lastContact", "", "Time since the leader heard from a majority, in ms."},
 	{gauge, servers, "raft.leader.oldestLogAge", "", "Age of the oldest entry in the Raft log, in ms."},
 	{counter, servers, "raft.state.leader", "", "How often this server became the leader."},
+	{counter, servers, "raft.leader.resigned", "", "How often this server gave up the leadership because it could not write."},
+	{counter, servers, "raft.damage_found", "", "How often this server found its log, snapshot, term or vote damaged while it ran."},
 	{counter, servers, "raft.state.candidate", "", "How often this server began an election."},
 	{gauge, servers, "raft.applied_index", "", "Index of the last entry that was applied to the state."},
 	{gauge, servers, "raft.last_index", "", "Index of the last entry in the Raft log."},
@@ -195,7 +201,7 @@ var documented = []metric{
 // define adds the documented metrics of an agent to the options.
 func define(o *metricsprom.PrometheusOpts, prefix string, agent Agent) {
 	for _, m := range documented {
-		if m.who != every && !agent.Server {
+		if m.reporters != every && !agent.Server {
 			continue
 		}
 		var labels []metrics.Label
@@ -205,29 +211,31 @@ func define(o *metricsprom.PrometheusOpts, prefix string, agent Agent) {
 		case "datacenter":
 			labels = []metrics.Label{{Name: m.label, Value: agent.Datacenter}}
 		}
-		labels = valid(labels)
+		labels = validLabels(labels)
 		name := m.key()
 		if prefix != "" {
 			name = append([]string{prefix}, name...)
 		}
 		switch m.kind {
 		case counter:
-			o.CounterDefinitions = append(o.CounterDefinitions, metricsprom.CounterDefinition{Name: name, ConstLabels: labels, Help: m.help})
+			o.CounterDefinitions = append(o.CounterDefinitions,
+				metricsprom.CounterDefinition{Name: name, ConstLabels: labels, Help: m.help})
 		case gauge:
 			o.GaugeDefinitions = append(o.GaugeDefinitions, metricsprom.GaugeDefinition{Name: name, ConstLabels: labels, Help: m.help})
 		case sample:
-			o.SummaryDefinitions = append(o.SummaryDefinitions, metricsprom.SummaryDefinition{Name: name, ConstLabels: labels, Help: m.help})
+			o.SummaryDefinitions = append(o.SummaryDefinitions,
+				metricsprom.SummaryDefinition{Name: name, ConstLabels: labels, Help: m.help})
 		}
 	}
 }
 
 func (m metric) key() []string { return strings.Split(m.name, ".") }
 
-// NotLeading takes the values from the gauges that only the leader sets. Otherwise the last values
-// of an earlier leader would stay, and 0 would mean on all other servers that the cluster is ill.
+// NotLeading clears the gauges that only the leader sets. Otherwise a former leader would keep reporting its last
+// values, and the 0 on all other servers would look like an unhealthy cluster.
 func NotLeading() {
 	for _, m := range documented {
-		if m.who == leaders {
+		if m.reporters == leaders {
 			metrics.SetGauge(m.key(), float32(math.NaN()))
 		}
 	}

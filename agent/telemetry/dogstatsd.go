@@ -22,17 +22,18 @@ const (
 // Dogstatsd sends metrics to a DogStatsD server while Run runs. It is used in place of the sink of
 // go-metrics, which never reports that the server cannot be reached, and looks its name up only once.
 type Dogstatsd struct {
-	addr   string
-	tags   []string
-	once   bool // give up if the first connection fails
-	log    metrics.SinkLogger
-	client atomic.Pointer[statsd.Client]
+	addr    string
+	tags    []string
+	noRetry bool // retry_failed_connection is false: give up if the first connection fails
+	log     metrics.SinkLogger
+	client  atomic.Pointer[statsd.Client]
 }
 
-// Run sends metrics until ctx ends.
+// Run sends metrics until ctx ends. If the first connection fails and d.noRetry is set, Run returns nil at once, and no
+// metrics are sent. Otherwise a failed connection is retried.
 func (d *Dogstatsd) Run(ctx context.Context) error {
 	conn := &dogstatsdConn{addr: d.addr, log: d.log, ctx: ctx}
-	if conn.connect() != nil && d.once {
+	if conn.connect() != nil && d.noRetry {
 		return nil
 	}
 	client, err := statsd.NewWithWriter(conn, statsd.WithoutTelemetry())
@@ -51,14 +52,14 @@ func (d *Dogstatsd) Run(ctx context.Context) error {
 type dogstatsdConn struct {
 	addr string
 	log  metrics.SinkLogger
-	ctx  context.Context // ends the search for the address
+	ctx  context.Context // cancels the DNS lookup of the address
 
 	mu    sync.Mutex // guards the fields below
 	conn  net.Conn   // nil after a failure
 	retry time.Time  // when to connect again
 }
 
-// connect expects the lock, or that the client does not run yet.
+// connect dials the server. The caller must hold c.mu, unless the client is not running yet.
 func (c *dogstatsdConn) connect() (err error) {
 	network, addr := "udp", c.addr
 	if path, ok := strings.CutPrefix(addr, "unix://"); ok {
@@ -77,13 +78,17 @@ func (c *dogstatsdConn) failed(err error) {
 	}
 }
 
+// Write sends one datagram. After a failure, it drops the data for dogstatsdRetry, and then connects again.
 func (c *dogstatsdConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.conn == nil && (time.Now().Before(c.retry) || c.connect() != nil) {
-		return 0, net.ErrClosed
+	if c.conn == nil {
+		if time.Now().Before(c.retry) || c.connect() != nil {
+			return 0, net.ErrClosed
+		}
 	}
-	_ = c.conn.SetWriteDeadline(time.Now().Add(dogstatsdTimeout)) // Write has the same error
+	// Setting the deadline fails only if the connection is closed, and the Write below reports that.
+	_ = c.conn.SetWriteDeadline(time.Now().Add(dogstatsdTimeout))
 	n, err := c.conn.Write(p)
 	if err != nil {
 		c.conn.Close()
@@ -92,6 +97,8 @@ func (c *dogstatsdConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// SetWriteTimeout exists only because the statsd client requires it of its writer. It ignores the client's timeout: Write
+// always uses dogstatsdTimeout.
 func (c *dogstatsdConn) SetWriteTimeout(time.Duration) error { return nil }
 
 func (c *dogstatsdConn) Close() error {
@@ -106,7 +113,8 @@ func (c *dogstatsdConn) Close() error {
 // dogstatsdWord replaces the characters that separate the parts of a line.
 var dogstatsdWord = strings.NewReplacer(":", "_", " ", "_", "|", "_", ",", "_", "\n", "_").Replace
 
-// send calls a method of the client. Its errors mean that a buffer is full, and the metric is lost.
+// send calls a method of the client, such as Gauge, with the labels as tags. It drops the metric while Run is not running. It
+// ignores the method's errors, which mean that a buffer is full.
 func send[V any](d *Dogstatsd, method func(*statsd.Client, string, V, []string, float64) error, key []string, v V, labels []metrics.Label) {
 	client := d.client.Load()
 	if client == nil {
@@ -114,7 +122,8 @@ func send[V any](d *Dogstatsd, method func(*statsd.Client, string, V, []string, 
 	}
 	tags := make([]string, len(labels))
 	for i, l := range labels {
-		if tags[i] = dogstatsdWord(l.Name); l.Value != "" {
+		tags[i] = dogstatsdWord(l.Name)
+		if l.Value != "" {
 			tags[i] += ":" + dogstatsdWord(l.Value)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 
 // This file adapts sinks to what their receivers expect.
 
-// absoluteGauges is a sink for statsd or statsite. They take a gauge with a minus sign for a change
-// of the last value, so such a gauge is set to 0 first.
+// absoluteGauges is a sink for statsd or statsite. These servers read a negative gauge as a decrement of the last
+// value, so the gauge is set to 0 first.
 type absoluteGauges struct{ metrics.MetricSink }
 
 func (s absoluteGauges) SetGaugeWithLabels(key []string, v float32, labels []metrics.Label) {
@@ -22,8 +22,8 @@ func (s absoluteGauges) SetGaugeWithLabels(key []string, v float32, labels []met
 	s.MetricSink.SetGaugeWithLabels(key, v, labels)
 }
 
-// hostless is a sink for Datadog, which knows the machine itself. With the machine in its name,
-// a gauge would be another metric on each one.
+// hostless is a sink for Datadog, which adds the host itself. It removes the host name from gauge names, because
+// otherwise each host would have a separate metric.
 type hostless struct {
 	metrics.MetricSink
 	host string

@@ -1,5 +1,5 @@
-// Package telemetry sends the metrics of an agent to where its configuration wants them: to memory,
-// for the HTTP API, to Prometheus, and to statsd, statsite and DogStatsD servers.
+// Package telemetry sends the metrics of an agent to the configured sinks: to memory for the HTTP API, to Prometheus,
+// and to statsd, statsite and DogStatsD servers.
 //
 // The parts of the agent, and the libraries for gossip and Raft, report their metrics to package
 // go-metrics. The names are those that Consul documents, so that dashboards for it work. See
@@ -27,8 +27,8 @@ const (
 	retention = time.Minute
 )
 
-// GaugeInterval is how often gauges are set again: every interval of the in-memory metrics needs a
-// value. For the runtime.* metrics, all threads have to stop each time.
+// GaugeInterval is how often gauges are set again, so that every interval of the in-memory metrics has a value. Reading
+// the runtime.* metrics stops the world each time.
 const GaugeInterval = interval / 2
 
 // Sinks holds the destinations of this agent's metrics.
@@ -40,14 +40,14 @@ type Sinks struct {
 	prom *prometheus.Registry // nil while prometheus_retention_time is 0
 }
 
-// Agent says whose metrics they are.
+// Agent identifies the agent that the metrics belong to.
 type Agent struct {
 	Node, Datacenter string
 	Server           bool
 }
 
-// Open opens the metric sinks and makes them global for the process, because the libraries report
-// to the global ones. log hears about receivers that cannot be reached.
+// Open opens the metric sinks and makes them global for the process, because the libraries report to the global sinks.
+// Unreachable receivers are reported to log.
 func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	t := &Sinks{Memory: metrics.NewInmemSink(interval, retention)}
 	out := &cleaner{sinks: metrics.FanoutSink{t.Memory}}
@@ -70,7 +70,8 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 		out.sinks = append(out.sinks, absoluteGauges{s})
 	}
 	if cfg.DogstatsdAddr != "" {
-		t.Dogstatsd = &Dogstatsd{addr: cfg.DogstatsdAddr, tags: cfg.DogstatsdTags, once: !cfg.RetryFailedConfiguration, log: newFailureLog(log, "dogstatsd_addr")}
+		t.Dogstatsd = &Dogstatsd{addr: cfg.DogstatsdAddr, tags: cfg.DogstatsdTags, noRetry: !cfg.RetryFailedConfiguration,
+			log: newFailureLog(log, "dogstatsd_addr")}
 		out.sinks = append(out.sinks, hostless{t.Dogstatsd, out.host})
 	}
 	if cfg.PrometheusRetention > 0 {
@@ -92,6 +93,9 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	if t.all, err = metrics.NewGlobal(mc, out); err != nil {
 		return nil, fmt.Errorf("telemetry: %w", err)
 	}
+	if err := forwardArmon(); err != nil {
+		return nil, fmt.Errorf("telemetry: %w", err)
+	}
 	if agent.Server {
 		NotLeading()
 	}
@@ -104,14 +108,17 @@ var build = []metrics.Label{{Name: "version", Value: version.Level}, {Name: "pre
 // Measure sets the gauges about the process. The caller calls it every GaugeInterval, and never twice
 // at the same time. The library could do it, but begins only after the first interval.
 func (t *Sinks) Measure() {
+	if t.all != metrics.Default() {
+		return // a test runs several agents in this process, and only the last one gets its metrics
+	}
 	t.all.SetGaugeWithLabels([]string{"version"}, 1, build)
 	t.all.EmitRuntimeStats()
 }
 
-// Gatherer returns nil if Prometheus is off. An interface with a nil registry would not be nil.
+// Gatherer returns the source of the metrics for Prometheus, or nil if Prometheus is off.
 func (t *Sinks) Gatherer() prometheus.Gatherer {
 	if t.prom == nil {
-		return nil
+		return nil // returning t.prom would give an interface that is not nil
 	}
 	return t.prom
 }

@@ -2,6 +2,7 @@ package ui
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -10,40 +11,43 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the login, the lists of tokens, policies and roles, and the question who may use a key. The pages of Access
-// do not follow the cluster: lists of tokens are long, and no news may touch a form or a secret.
+// This file has the login, the lists of tokens, policies and roles, and the question who may use a key. These pages have no
+// live updates: lists of tokens are long, and an update must not replace a form or a secret.
 
-// accessPage is any page of Access. The fields that are set say which.
+// accessPage is any page of Access. The fields that are set select the page.
 type accessPage struct {
-	Off       bool       // access control is off
-	Self      *aclObject // the token with which the visitor asks; nil if it is unknown
-	Hidden    string     // why the visitor may not see what he has asked for
-	Front     bool       // the page of the menu, which has the login
-	MayChange bool
-	Primary   string // the primary datacenter; "" if the page shows that one
-	uncopied  bool   // the datacenter has no tokens of its own
+	Off                 bool       // access control is off
+	Self                *aclObject // the token with which the visitor asks; nil if it is unknown
+	Hidden              string     // why the visitor may not see the requested page
+	Front               bool       // this is the page that the menu links to, which also has the login form
+	MayChange           bool       // the visitor may change tokens, policies and roles
+	Primary             string     // the primary datacenter; "" if the page shows the primary datacenter
+	tokensNotReplicated bool       // the datacenter has no copies of the primary datacenter's tokens
 
 	Kind  aclKind
-	Roles map[string]*aclObject // by ID, to show what they hold
+	Roles map[string]*aclObject // all roles by ID, to show which rights a role gives
 
-	// A list, or the tokens that use Object.
+	// Rows has one page of a list of objects, or of the tokens that use Object. Found counts the rows of all pages, and All counts
+	// the objects before the search. On the page about a key, Found is the number of tokens that may only read the key.
 	Rows       []*aclObject
 	Found, All int
-	turns
+	pagination
 
-	Permitted *wire.ACLPermitted // of a list, only the settings; nil if the servers cannot tell
-	Key       string             // that somebody has asked about
-	Writers   int
+	// Permitted says which tokens may use Key. For a list, it has only the ACL settings. It is nil if the servers cannot tell.
+	Permitted *wire.ACLPermitted
+	Key       string // the key that the visitor has asked about
+	Writers   int    // the number of tokens that may write Key
 
-	Object   *aclObject
-	Rules    []*wire.ACLPolicy // that Object has
-	InRoles  []*aclObject      // the roles that have Object
-	Own      bool              // Object is the visitor's token, or that has it
-	Last     bool              // without Object, nobody may manage access control for good
-	Form     *aclForm
-	Current  *aclObject // what somebody else has saved since Form was made
-	Question bool       // whether to delete Object
-	Secret   string     // of a token that was just made
+	// The following fields are for the page of one token, policy or role.
+	Object        *aclObject
+	Rules         []*wire.ACLPolicy // the policies of Object
+	InRoles       []*aclObject      // the roles that have Object
+	Own           bool              // Object is the visitor's token, or the visitor's token links to Object
+	Last          bool              // without Object, no token without an expiry may manage access control
+	Form          *aclForm
+	Current       *aclObject // what somebody else has saved since Form was made
+	ConfirmDelete bool       // the page asks whether to delete Object
+	Secret        string     // the secret of a token that was just made
 }
 
 // aclKind is a kind of objects, by its name in the addresses of lists.
@@ -95,7 +99,7 @@ func (u *UI) access(v *visit, rest string) (any, error) {
 		err = p.list(v)
 	}
 	switch {
-	case err != nil && strings.Contains(err.Error(), string(wire.ErrACLDisabled)):
+	case errors.Is(err, wire.ErrACLDisabled):
 		return &accessPage{Off: true}, nil
 	case denied(err):
 		return &accessPage{Self: p.Self, Hidden: err.Error()}, nil
@@ -103,49 +107,56 @@ func (u *UI) access(v *visit, rest string) (any, error) {
 	return p, err
 }
 
-// newAccessPage returns what all pages need. If the API does not tell something, the next request says why.
+// newAccessPage returns what all pages of Access need: the visitor's token, the primary datacenter, and whether the visitor may change
+// anything. It ignores errors of the API, because the request for the content of the page reports them.
 func newAccessPage(v *visit, kind aclKind) *accessPage {
 	p := &accessPage{Kind: kind}
 	var err error
-	if p.Self, err = v.self(); denied(err) { // the token was deleted or has expired
+	p.Self, err = v.self()
+	if denied(err) { // the token was deleted or has expired
 		v.logOut()
 	}
-	var copies wire.ACLReplicationStatus
-	if v.get("/v1/acl/replication", nil, &copies) == nil && copies.Enabled {
-		p.Primary, p.uncopied = copies.SourceDatacenter, copies.ReplicationType != "tokens"
+	var replication wire.ACLReplicationStatus
+	if v.get("/v1/acl/replication", nil, &replication) == nil && replication.Enabled {
+		p.Primary, p.tokensNotReplicated = replication.SourceDatacenter, replication.ReplicationType != "tokens"
 	}
 	var answers []wire.ACLAuthorization
 	err = v.call(http.MethodPost, "/v1/internal/acl/authorize", nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
-	refused := denied(err) || len(answers) == 1 && !answers[0].Allow // old servers of Consul cannot tell
+	answeredNo := len(answers) == 1 && !answers[0].Allow // old servers of Consul do not answer this question
+	refused := denied(err) || answeredNo
 	p.MayChange = v.mayWrite() == nil && !refused
 	return p
 }
 
-// in returns the same visit in another datacenter; with "", in the same one.
+// in returns a copy of the visit whose calls go to the datacenter dc. If dc is "", the datacenter stays the same.
 func (v *visit) in(dc string) *visit {
 	there := *v
 	there.dc = cmp.Or(dc, v.dc)
 	return &there
 }
 
-// self returns the visitor's token. It may be a local one of this agent's datacenter, or of the one that the page shows.
+// self returns the visitor's token. It asks the datacenter that the page shows, and then this agent's datacenter, because a local token
+// is known in only one of them.
 func (v *visit) self() (token *aclObject, err error) {
-	if err = v.get("/v1/acl/token/self", nil, &token); err != nil && !v.atHome() {
+	err = v.get("/v1/acl/token/self", nil, &token)
+	if err != nil && !v.inOwnDatacenter() {
 		err = v.in(v.u.cfg.Datacenter).get("/v1/acl/token/self", nil, &token)
 	}
 	return token, err
 }
 
-// objects returns the objects of a kind that count in the datacenter, in order.
+// objects returns the sorted objects of a kind that are valid in the datacenter of the visit. If that datacenter does not replicate
+// tokens, the tokens are the global ones of the primary datacenter.
 func (p *accessPage) objects(v *visit, kind aclKind, filter url.Values) (list []*aclObject, err error) {
-	if kind == tokens && p.uncopied {
+	if kind == tokens && p.tokensNotReplicated {
 		err = v.in(p.Primary).get("/v1/acl/tokens", filter, &list)
 		list = slices.DeleteFunc(list, func(t *aclObject) bool { return t.Local })
 	} else {
 		err = v.get("/v1/acl/"+string(kind), filter, &list)
 	}
 	slices.SortFunc(list, func(a, b *aclObject) int {
-		return cmp.Or(rank(a.AccessorID)-rank(b.AccessorID), strings.Compare(a.Title(), b.Title()), strings.Compare(a.AccessorID, b.AccessorID))
+		return cmp.Or(rank(a.AccessorID)-rank(b.AccessorID), strings.Compare(a.Title(), b.Title()),
+			strings.Compare(a.AccessorID, b.AccessorID))
 	})
 	return list, err
 }
@@ -183,13 +194,13 @@ func (p *accessPage) list(v *visit) error {
 	}
 	list = search(v, list)
 	p.Found = len(list)
-	p.Rows, p.turns = turn(v.r.URL, list)
-	_ = v.get(permittedPath, nil, &p.Permitted) // servers of Consul cannot tell
+	p.Rows, p.pagination = paginate(v.r.URL, list)
+	_ = v.get(permittedPath, nil, &p.Permitted) // servers of Consul lack this route, and the list works without it
 	return nil
 }
 
-// Mood and texts make objects the rows of a search. It also looks at what the roles of a token hold.
-func (o *aclObject) Mood() string { return "" }
+// Class and texts implement row, so that objects can be searched. The texts of a token include those of its roles.
+func (o *aclObject) Class() string { return "" }
 func (o *aclObject) texts() []string {
 	texts := slices.Concat([]string{o.Key(), o.Name, o.Description, o.AuthMethod}, o.Identities(), linkNames(o.Policies))
 	for _, link := range o.Roles {
@@ -201,31 +212,33 @@ func (o *aclObject) texts() []string {
 const permittedPath = "/v1/acl/permitted"
 
 // ToWho returns the address of the page that says who may use a key.
-func (s shown) ToWho(key string) string {
-	return s.Link("access", "who", "q") + url.QueryEscape(key) // q is the last parameter
+func (s pageData) ToWho(key string) string {
+	return s.Link("access", "who", "q") + url.QueryEscape(key) // the link ends in "q=", because parameters are sorted by name
 }
 
 // askWho asks the servers which tokens may write or read a key.
 func (p *accessPage) askWho(v *visit, key string) error {
 	query := url.Values{}
-	if p.Key = key; key != "" {
+	p.Key = key
+	if key != "" {
 		query = url.Values{"resource": {"key"}, "segment": {key}}
 	}
 	if err := v.get(permittedPath, query, &p.Permitted); err != nil {
-		if strings.Contains(err.Error(), string(wire.ErrNoMethod)) {
+		if errors.Is(err, wire.ErrNoMethod) {
 			return failure{statusOf(err), "The servers cannot tell who may use a key: they run Consul, or an older release of Lictor."}
 		}
 		return err
 	}
 	list := p.Permitted.Tokens
 	slices.SortStableFunc(list, func(a, b wire.ACLPermit) int { // "write" sorts before "read"
-		return cmp.Or(strings.Compare(b.Access, a.Access), rank(a.AccessorID)-rank(b.AccessorID), strings.Compare(a.Description, b.Description))
+		return cmp.Or(strings.Compare(b.Access, a.Access), rank(a.AccessorID)-rank(b.AccessorID),
+			strings.Compare(a.Description, b.Description))
 	})
 	for p.Writers < len(list) && list[p.Writers].Access == "write" {
 		p.Writers++
 	}
 	p.Found = len(list) - p.Writers
-	p.Permitted.Tokens, p.turns = turn(v.r.URL, list)
+	p.Permitted.Tokens, p.pagination = paginate(v.r.URL, list)
 	return nil
 }
 
@@ -248,7 +261,7 @@ func (u *UI) changeAccess(v *visit, rest string) (string, error) {
 func (u *UI) changeLogin(v *visit, rest string) (string, error) {
 	v.logOut()
 	if rest == "logout" {
-		v.remember("")
+		v.setSessionCookie("")
 		return u.address("access", "", v.dc), nil
 	}
 	v.token = strings.TrimSpace(v.r.PostForm.Get("token"))
@@ -258,15 +271,16 @@ func (u *UI) changeLogin(v *visit, rest string) (string, error) {
 	if _, err := v.self(); err != nil {
 		return "", v.notLoggedIn(err)
 	}
-	v.remember(u.sessions.begin(v.token, v.from()))
+	v.setSessionCookie(u.sessions.begin(v.token, v.from()))
 	return u.address("access", "", v.dc), nil
 }
 
 // notLoggedIn returns why a login has failed, together with the form for another try.
 func (v *visit) notLoggedIn(err error) error {
 	v.token = ""
-	if denied(err) && strings.Contains(err.Error(), string(wire.ErrACLNotFound)) {
-		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). Look for a typing mistake, and give its SecretID, not its AccessorID."}
+	if denied(err) && errors.Is(err, wire.ErrACLNotFound) {
+		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). " +
+			"Look for a typing mistake, and give its SecretID, not its AccessorID."}
 	}
 	return notSaved{err, &accessPage{}}
 }

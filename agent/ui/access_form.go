@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -19,21 +20,22 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the one form that makes and changes tokens, policies and roles. The servers check all values.
+// This file has the form that creates and edits tokens, policies and roles. The servers validate all values.
 
-// aclField is a field of the form. It is a text, or a list if it has item.
+// aclField is a field of the form. It is a list if item is set, and a text otherwise.
 type aclField struct {
 	Name        string // in the form and in the API
 	Label, Hint string
-	Rows        int // of a text with lines
-	kinds       []aclKind
-	values      func(*aclObject) []string
-	item        func(text string) any // returns the item of a list that one of its values stands for
+	Rows        int                       // the height of a multi-line text
+	kinds       []aclKind                 // the kinds of objects that have this field
+	values      func(*aclObject) []string // returns the values that an object has in this field; one value for a text
+	item        func(text string) any     // converts one value of a list field to the item that the API takes
 }
 
 var aclFields = []aclField{
 	{Name: "Name", Label: "Name", kinds: []aclKind{policies, roles}, values: func(o *aclObject) []string { return []string{o.Name} }},
-	{Name: "Description", Label: "Description", Rows: 2, kinds: []aclKind{tokens, policies, roles}, values: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
+	{Name: "Description", Label: "Description", Rows: 2, kinds: []aclKind{tokens, policies, roles},
+		values: func(o *aclObject) []string { return []string{lineFeeds(o.Description)} }},
 	{Name: "Rules", Label: "Rules, in HCL or JSON", Hint: `key_prefix "app/" { policy = "read" }`, Rows: 14, kinds: []aclKind{policies},
 		values: func(o *aclObject) []string { return []string{lineFeeds(o.Rules)} }},
 	{Name: "Datacenters", Label: "Only in these datacenters; none means all", Hint: "names of datacenters", kinds: []aclKind{policies},
@@ -60,7 +62,8 @@ var aclFields = []aclField{
 			name, dc, _ := strings.Cut(text, ":")
 			return wire.ACLNodeIdentity{NodeName: name, Datacenter: dc}
 		}},
-	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "TEMPLATE:NAME or TEMPLATE:NAME:DC1,DC2", kinds: []aclKind{tokens, roles},
+	{Name: "TemplatedPolicies", Label: "Templated policies", Hint: "TEMPLATE:NAME or TEMPLATE:NAME:DC1,DC2",
+		kinds: []aclKind{tokens, roles},
 		values: func(o *aclObject) []string {
 			return convert(o.TemplatedPolicies, func(t *wire.ACLTemplatedPolicy) string {
 				return joinItem(t.TemplateName, variableOf(t), strings.Join(t.Datacenters, ","))
@@ -69,7 +72,8 @@ var aclFields = []aclField{
 		item: func(text string) any {
 			template, rest, _ := strings.Cut(text, ":")
 			name, datacenters := cutDatacenters(rest)
-			return &wire.ACLTemplatedPolicy{TemplateName: template, TemplateVariables: &wire.ACLTemplateVariables{Name: name}, Datacenters: datacenters}
+			return &wire.ACLTemplatedPolicy{TemplateName: template,
+				TemplateVariables: &wire.ACLTemplateVariables{Name: name}, Datacenters: datacenters}
 		}},
 }
 
@@ -83,10 +87,10 @@ func cutDatacenters(text string) (name string, datacenters []string) {
 	return name, strings.FieldsFunc(rest, func(r rune) bool { return r == ',' })
 }
 
-// lineFeeds returns a text with one kind of line end. Browsers change them.
+// lineFeeds converts all line endings to LF, because browsers change line endings.
 var lineFeeds = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace
 
-// Version changes with everything that a form can change. Unlike an index, it is the same in all datacenters.
+// Version returns a hash of all fields that the form can change. Unlike a Raft index, the hash is the same in all datacenters.
 func (o *aclObject) Version() string {
 	sum := sha256.New()
 	for _, f := range aclFields {
@@ -97,18 +101,19 @@ func (o *aclObject) Version() string {
 
 // aclForm is the form with its values.
 type aclForm struct {
-	ID      string // of the object; "" for a new one
-	Version string // of the object from which the form was made
+	ID      string // the ID of the object; "" for a new one
+	Version string // the Version of the object from which the form was made
 	Inputs  []aclInput
-	// These are for a new token. With its ID in the form, a browser that sends the form again makes no second token.
+	// These fields are for a new token. The form carries the token's ID, so that submitting the form twice does not create
+	// a second token.
 	AccessorID, TTL string
 	Local           bool
 }
 
-// aclInput is a field with its values. A list has a box for each, and takes more as words.
+// aclInput is a field with its values. A list shows a checkbox for each value, and a text box in which the visitor can type more.
 type aclInput struct {
 	aclField
-	Values, Choices []string // Choices are not among Values
+	Values, Choices []string // Choices are offered in addition to Values
 }
 
 // IsList tells the template which kind of field it shows.
@@ -120,7 +125,7 @@ const maxChoices = 60
 // form returns the form for an object, which may be empty.
 func (p *accessPage) form(v *visit, o *aclObject) *aclForm {
 	f := &aclForm{ID: o.Key(), Version: o.Version(), Inputs: p.inputs(v, func(f aclField) []string { return f.values(o) })}
-	f.AccessorID, _ = uuid.GenerateUUID() // without one, the servers choose it
+	f.AccessorID, _ = uuid.GenerateUUID() // if this fails, the servers choose the ID
 	return f
 }
 
@@ -131,12 +136,15 @@ func (p *accessPage) typed(v *visit, id string) *aclForm {
 		if !f.IsList() {
 			return []string{lineFeeds(sent.Get(f.Name))}
 		}
+		// A list has the ticked checkboxes, and the words in its text box. A comma after a word is dropped. A comma within a word
+		// stays, because it separates datacenters.
 		return slices.Concat(sent[f.Name], strings.Fields(strings.ReplaceAll(sent.Get("more"+f.Name)+" ", ", ", " ")))
 	})
 	return &aclForm{ID: id, Version: sent.Get("version"), Inputs: inputs,
 		AccessorID: sent.Get("AccessorID"), TTL: strings.TrimSpace(sent.Get("ExpirationTTL")), Local: sent.Has("Local")}
 }
 
+// inputs returns the fields of the form for p.Kind. values gives the values that a field starts with.
 func (p *accessPage) inputs(v *visit, values func(aclField) []string) (inputs []aclInput) {
 	for _, f := range aclFields {
 		if slices.Contains(f.kinds, p.Kind) {
@@ -148,7 +156,7 @@ func (p *accessPage) inputs(v *visit, values func(aclField) []string) (inputs []
 	return inputs
 }
 
-// choices returns what a list offers. The form also works without them.
+// choices returns the values that a list field offers. Errors are ignored, because the form also works without choices.
 func (p *accessPage) choices(v *visit, f aclField) (names []string) {
 	switch f.Name {
 	case "Policies", "Roles":
@@ -165,8 +173,8 @@ func (p *accessPage) choices(v *visit, f aclField) (names []string) {
 	return names
 }
 
-// body returns the request that writes the form over an object. The API replaces all fields. So the request has what the
-// API has sent, except for the texts and items that the visitor has changed.
+// body returns the request body that applies the form to the object old. The API replaces all fields of an object. So the
+// body repeats the stored object, except for the texts and items that the visitor has changed.
 func (f *aclForm) body(old *aclObject) (string, error) {
 	fields := map[string]any{}
 	if old.json != nil {
@@ -177,13 +185,13 @@ func (f *aclForm) body(old *aclObject) (string, error) {
 	for _, name := range []string{"SecretID", "CreateIndex", "ModifyIndex", "Legacy"} {
 		delete(fields, name)
 	}
-	if old.Legacy { // its rules go when it gets other rights
+	if old.Legacy { // a legacy token loses its rules when it gets other rights
 		delete(fields, "Rules")
 	}
 	for _, in := range f.Inputs {
-		before := in.values(old)
+		oldValues := in.values(old)
 		if !in.IsList() {
-			if in.Values[0] != before[0] {
+			if in.Values[0] != oldValues[0] {
 				fields[in.Name] = in.Values[0]
 			}
 			continue
@@ -191,16 +199,18 @@ func (f *aclForm) body(old *aclObject) (string, error) {
 		stored, _ := fields[in.Name].([]any)
 		var items []any
 		for _, text := range in.Values {
-			if i := slices.Index(before, text); i >= 0 {
+			if i := slices.Index(oldValues, text); i >= 0 { // an unchanged item is sent back as it is stored
 				items = append(items, stored[i])
 			} else {
 				items = append(items, in.item(text))
 			}
 		}
-		if delete(fields, in.Name); items != nil {
+		delete(fields, in.Name)
+		if items != nil {
 			fields[in.Name] = items
 		}
 	}
+	// Only a new token takes these fields from the form, and only if they are set.
 	for name, value := range map[string]any{"AccessorID": f.AccessorID, "ExpirationTTL": f.TTL, "Local": f.Local} {
 		if f.ID == "" && value != "" && value != false {
 			fields[name] = value
@@ -210,7 +220,8 @@ func (f *aclForm) body(old *aclObject) (string, error) {
 	return string(b), err
 }
 
-// save makes or changes an object. If that fails, the error has the form with what was typed.
+// save creates or updates an object, and returns the address of its page. For a new token, it also sets v.showOnce, which shows the secret.
+// If saving fails, the error carries the form with the visitor's input.
 func (p *accessPage) save(v *visit, id string) (string, error) {
 	p.Form = p.typed(v, id)
 	var saved struct{ ID, AccessorID, SecretID string }
@@ -227,7 +238,8 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 		return "", notSaved{failure{statusOf(err), text}, p}
 	}
 	if p.Kind == tokens && id == "" {
-		v.once = &accessPage{Kind: tokens, Secret: saved.SecretID, Object: &aclObject{AccessorID: saved.AccessorID, Description: v.r.PostForm.Get("Description")}}
+		v.showOnce = &accessPage{Kind: tokens, Secret: saved.SecretID,
+			Object: &aclObject{AccessorID: saved.AccessorID, Description: v.r.PostForm.Get("Description")}}
 	}
 	return v.u.address("access", string(p.Kind)+"/"+cmp.Or(saved.ID, saved.AccessorID), v.dc), nil
 }
@@ -239,7 +251,8 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	}
 	f, old := p.Form, &aclObject{Local: p.Form.Local}
 	if _, err := time.ParseDuration(f.TTL); f.TTL != "" && err != nil {
-		return failure{http.StatusBadRequest, fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
+		return failure{http.StatusBadRequest,
+			fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
 	}
 	if f.ID != "" {
 		if old, err = p.read(v, p.Kind, f.ID, false); err != nil {
@@ -255,8 +268,8 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	if err != nil {
 		return err
 	}
-	err = p.whereChanged(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
-	if err != nil && strings.Contains(err.Error(), "AccessorID is already in use") {
+	err = p.writeTarget(v, old.Local).call(http.MethodPut, p.Kind.path(old.Key()), nil, body, saved)
+	if errors.Is(err, errAccessorInUse) { // the visitor has submitted the form for a new token twice
 		made := f.AccessorID
 		f.AccessorID, _ = uuid.GenerateUUID()
 		return failure{http.StatusConflict, "This form has made the token " + made + " already, and its secret is shown only once. " +

@@ -3,6 +3,7 @@ package ui
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -14,7 +15,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the page of one token, policy or role, and the question whether to delete it.
+// This file has the page of one token, policy or role, and the confirmation before such an object is deleted.
 
 // aclObject is a token, a policy or a role. It has no field for a secret, so no page can show one by mistake.
 type aclObject struct {
@@ -26,18 +27,18 @@ type aclObject struct {
 	ExpirationTime       *time.Time
 	CreateTime, LastUsed time.Time
 
-	roles map[string]*aclObject // all, by ID; only in a search
-	json  []byte                // as the API has sent it; only of an object that was read alone
+	roles map[string]*aclObject // all roles, by ID; set only in a search
+	json  []byte                // the raw answer of the API; not set for the entries of a list
 }
 
-// Key returns the ID in the object's addresses, and Title what people call the object.
+// Key returns the ID that is used in the object's URLs. Title returns the object's name for people.
 func (o *aclObject) Key() string   { return cmp.Or(o.ID, o.AccessorID) }
 func (o *aclObject) Title() string { return cmp.Or(o.Name, o.Description, o.AccessorID) }
 
-// Anonymous reports whether the object is the token for requests without one.
+// Anonymous reports whether the object is the anonymous token, which requests without a token use.
 func (o *aclObject) Anonymous() bool { return o.AccessorID == wire.ACLAnonymousAccessor }
 
-// Builtin reports whether the servers have made the object, and keep it.
+// Builtin reports whether the object is built in: the servers create it, and it cannot be deleted.
 func (o *aclObject) Builtin() bool { return strings.HasPrefix(o.Key(), wire.ACLReservedPrefix) }
 
 // Identities returns the rights that need no policy, in words.
@@ -78,20 +79,22 @@ func convert[T, U any](list []T, to func(T) U) (out []U) {
 	return out
 }
 
-// ToObject returns the address of an object, or with the ID "" that of the list.
-func (s shown) ToObject(kind, id string) string {
+// ToObject returns the URL of an object's page or, if id is "", the URL of the list.
+func (s pageData) ToObject(kind, id string) string {
 	return s.Link("access", strings.TrimSuffix(kind+"/"+id, "/"))
 }
 
-// path returns the API's path for an object, or with the ID "" that for a new one.
+// path returns the API path of an object or, if id is "", the path that creates an object.
 func (k aclKind) path(id string) string { return strings.TrimSuffix("/v1/acl/"+k.One()+"/"+id, "/") }
 
 // object returns an object as the datacenter of the visit has it.
 func (v *visit) object(kind aclKind, id string) (*aclObject, error) {
 	o := &aclObject{}
 	err := v.get(kind.path(id), nil, &o.json)
-	if statusOf(err) == http.StatusNotFound || denied(err) && strings.Contains(err.Error(), "token does not exist") {
-		return nil, failure{http.StatusNotFound, fmt.Sprintf("There is no such %s in %s. It may have been deleted.", kind.One(), v.datacenter())}
+	tokenIsMissing := denied(err) && errors.Is(err, errNoSuchToken)
+	if statusOf(err) == http.StatusNotFound || tokenIsMissing {
+		return nil,
+			failure{http.StatusNotFound, fmt.Sprintf("There is no such %s in %s. It may have been deleted.", kind.One(), v.datacenter())}
 	}
 	if err != nil {
 		return nil, err
@@ -99,30 +102,34 @@ func (v *visit) object(kind aclKind, id string) (*aclObject, error) {
 	return o, json.Unmarshal(o.json, o)
 }
 
-// read returns an object from the datacenter that changes it, because a copy may be behind. With orCopy, it returns the
-// copy if that datacenter does not answer the visitor.
-func (p *accessPage) read(v *visit, kind aclKind, id string, orCopy bool) (*aclObject, error) {
+// read returns an object from the datacenter that accepts writes to it, because a replica may be stale. That is the primary datacenter,
+// except for local tokens. If replicaOnError is set and the request to the primary fails, read returns the replica.
+func (p *accessPage) read(v *visit, kind aclKind, id string, replicaOnError bool) (*aclObject, error) {
 	here, errHere := v.object(kind, id)
-	if p.Primary == "" || errHere == nil && here.Local {
+	isLocalToken := errHere == nil && here.Local
+	if p.Primary == "" || isLocalToken {
 		return here, errHere
 	}
 	o, err := v.in(p.Primary).object(kind, id)
-	if err == nil && o.Local || err != nil && orCopy && statusOf(err) != http.StatusNotFound {
+	isLocalToPrimary := err == nil && o.Local // such a token is not valid in the datacenter of the visit
+	useReplica := replicaOnError && err != nil && statusOf(err) != http.StatusNotFound
+	if isLocalToPrimary || useReplica {
 		return here, errHere
 	}
 	return o, err
 }
 
-// whereChanged returns the visit in the datacenter that changes an object.
-func (p *accessPage) whereChanged(v *visit, local bool) *visit {
+// writeTarget returns the visit for the datacenter that accepts writes to an object. local is true for a local token.
+func (p *accessPage) writeTarget(v *visit, local bool) *visit {
 	if local {
 		return v
 	}
 	return v.in(p.Primary)
 }
 
-// show reads an object, with its rules and who uses it.
-func (p *accessPage) show(v *visit, id string, edit, ask bool) (err error) {
+// show loads an object with the roles and tokens that use it. It adds the confirmation of a deletion if confirmDelete is set, the form
+// if edit is set, and otherwise the object's rules. A visitor who may not make the change gets the rules too.
+func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err error) {
 	if p.Object, err = p.read(v, p.Kind, id, true); err != nil {
 		return err
 	}
@@ -133,9 +140,11 @@ func (p *accessPage) show(v *visit, id string, edit, ask bool) (err error) {
 	if err := p.readUsers(v, all); err != nil {
 		return err
 	}
-	if p.Question = ask && p.MayChange && !p.Object.Builtin(); p.Question || edit && p.MayChange {
+	p.ConfirmDelete = confirmDelete && p.MayChange && !p.Object.Builtin()
+	showsForm := edit && p.MayChange
+	if p.ConfirmDelete || showsForm {
 		p.Last = p.isLast(v)
-		if !p.Question {
+		if !p.ConfirmDelete {
 			p.Form = p.form(v, p.Object)
 		}
 		return nil
@@ -143,7 +152,7 @@ func (p *accessPage) show(v *visit, id string, edit, ask bool) (err error) {
 	return p.readRules(v)
 }
 
-// readRules finds the rules of the object, of its policies and identities, and of those of its roles.
+// readRules collects the rules of all policies and identities that the object has, directly or through its roles.
 func (p *accessPage) readRules(v *visit) error {
 	holders := []*aclObject{p.Object}
 	for _, link := range p.Object.Roles {
@@ -157,13 +166,14 @@ func (p *accessPage) readRules(v *visit) error {
 			}
 			seen[link.ID] = true
 			policy, err := v.object(policies, link.ID)
-			if statusOf(err) == http.StatusNotFound { // deleted, or not copied yet: it permits nothing
+			if statusOf(err) == http.StatusNotFound { // deleted, or not replicated yet: the policy permits nothing
 				continue
 			}
 			if err != nil {
 				return err
 			}
-			p.Rules = append(p.Rules, &wire.ACLPolicy{ID: policy.ID, Name: policy.Name, Rules: policy.Rules, Datacenters: policy.Datacenters})
+			p.Rules = append(p.Rules,
+				&wire.ACLPolicy{ID: policy.ID, Name: policy.Name, Rules: policy.Rules, Datacenters: policy.Datacenters})
 		}
 		for _, policy := range acl.IdentityPolicies(&o.ACLIdentities) {
 			policy.ID = "" // it has no page
@@ -173,33 +183,35 @@ func (p *accessPage) readRules(v *visit) error {
 	return nil
 }
 
-// readUsers finds the roles and tokens that have the object.
+// readUsers finds the roles and tokens that link to the object.
 func (p *accessPage) readUsers(v *visit, allRoles []*aclObject) error {
 	id := p.Object.Key()
-	ids := map[string]bool{id: true} // the object, and the roles that have it
-	uses := func(o *aclObject) bool {
+	ids := map[string]bool{id: true} // the object, and the roles that link to it
+	linksToObject := func(o *aclObject) bool {
 		return slices.ContainsFunc(slices.Concat(o.Policies, o.Roles), func(l wire.ACLLink) bool { return ids[l.ID] })
 	}
 	if p.Kind == tokens {
 		p.Own = p.Self != nil && p.Self.AccessorID == id
 		return nil
 	}
+	// The servers can list the tokens that link to the object directly. If a role links to the object, all tokens must be searched.
 	filter := url.Values{p.Kind.One(): {id}}
 	for _, role := range allRoles {
-		if uses(role) {
+		if linksToObject(role) {
 			p.InRoles, ids[role.ID], filter = append(p.InRoles, role), true, nil
 		}
 	}
 	list, err := p.objects(v, tokens, filter)
-	list = slices.DeleteFunc(list, func(t *aclObject) bool { return !uses(t) })
-	p.Found, p.Own = len(list), p.Self != nil && uses(p.Self)
-	p.Rows, p.turns = turn(v.r.URL, list)
+	list = slices.DeleteFunc(list, func(t *aclObject) bool { return !linksToObject(t) })
+	p.Found, p.Own = len(list), p.Self != nil && linksToObject(p.Self)
+	p.Rows, p.pagination = paginate(v.r.URL, list)
 	return err
 }
 
-// isLast reports whether access control could not be managed without the object, at once or when tokens expire. It
-// returns false if the servers cannot tell.
+// isLast reports whether removing the object would leave no token with acl:write, either at once or when the remaining tokens expire.
+// It returns false if the servers cannot tell.
 func (p *accessPage) isLast(v *visit) bool {
+	// managers counts the tokens that would have acl:write without the object with this ID. lasting counts those that never expire.
 	managers := func(without string) (all, lasting int, err error) {
 		query := url.Values{"resource": {"acl"}}
 		if p.Kind != tokens {
@@ -208,7 +220,8 @@ func (p *accessPage) isLast(v *visit) bool {
 		var answer wire.ACLPermitted
 		err = v.in(p.Primary).get(permittedPath, query, &answer)
 		for _, t := range answer.Tokens {
-			if t.Access == "write" && (p.Kind != tokens || t.AccessorID != without) {
+			isRemoved := p.Kind == tokens && t.AccessorID == without
+			if t.Access == "write" && !isRemoved {
 				all++
 				if t.ExpirationTime == nil {
 					lasting++
@@ -221,11 +234,12 @@ func (p *accessPage) isLast(v *visit) bool {
 	if err != nil || lasting > 0 {
 		return false
 	}
-	_, lasting, _ = managers("")
-	return left == 0 || lasting > 0
+	// No lasting token would be left. That is worth a warning if no token at all would be left, or if a lasting one exists today.
+	_, lastingToday, _ := managers("")
+	return left == 0 || lastingToday > 0
 }
 
-// delete deletes an object, if it is still the one that the question was about.
+// delete deletes an object, unless the object has changed since the visitor was asked to confirm.
 func (p *accessPage) delete(v *visit, id string) (string, error) {
 	if err := v.mayWrite(); err != nil {
 		return "", err
@@ -238,7 +252,10 @@ func (p *accessPage) delete(v *visit, id string) (string, error) {
 		if err := p.show(v, id, false, true); err != nil {
 			return "", err
 		}
-		return "", notSaved{failure{http.StatusConflict, "Somebody has changed this " + p.Kind.One() + " in the meantime. It was not deleted: look at it again."}, p}
+		return "", notSaved{
+			failure{http.StatusConflict,
+				"Somebody has changed this " + p.Kind.One() + " in the meantime. It was not deleted: look at it again."}, p}
 	}
-	return v.u.address("access", string(p.Kind), v.dc), p.whereChanged(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
+	return v.u.address("access", string(p.Kind), v.dc),
+		p.writeTarget(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// test/pages tries Access with real servers. These tests have what those cannot show.
+// test/api/pages tries Access with real servers. These tests have what those cannot show.
 
 // The default token of an agent may permit everything. A browser on another machine still needs a login.
 func TestAccessIsNotChangedFromAfar(t *testing.T) {

@@ -12,23 +12,25 @@ import (
 	"lictor/rpc/wire"
 )
 
-// serverRow is a server with its place in Raft.
+// This file has the page Cluster: the servers with their Raft state, the nodes that are not healthy, and the agents that have left.
+
+// serverRow is a server with its Raft state.
 type serverRow struct {
 	Name, Address, SerfStatus string
 	Leader, Voter, Healthy    bool
 	LastIndex                 uint64
-	Behind                    uint64  // entries of the log
-	Failed                    []check // of the node
+	Behind                    uint64  // how many entries of the Raft log it lacks, compared with the newest server
+	Failed                    []check // the failing checks of the server's node
 }
 
 type clusterPage struct {
-	Lost        *losses
+	Lost        *losses // nil if no server is lost
 	Servers     []*serverRow
 	Clients     int
 	Others      int // nodes that are not agents
 	Failing     []nodeRow
-	MoreFailing int    // that are not shown
-	Maintenance int    // nodes
+	MoreFailing int    // failing nodes that are not shown
+	Maintenance int    // the number of nodes in maintenance mode
 	Left        []left // agents that have left the cluster on purpose
 	Map         *distances
 }
@@ -40,9 +42,9 @@ type left struct {
 
 const healthPath = "/v1/operator/autopilot/health"
 
-// Count returns how many nodes are not healthy, and Mood the class of the worst state.
-func (p *clusterPage) Count() int   { return len(p.Failing) + p.MoreFailing }
-func (p *clusterPage) Mood() string { return moods[p.Failing[0].Status] }
+// Count returns how many nodes are not healthy, and Class the class of the worst state.
+func (p *clusterPage) Count() int    { return len(p.Failing) + p.MoreFailing }
+func (p *clusterPage) Class() string { return stateClasses[p.Failing[0].Status] }
 
 func (u *UI) cluster(v *visit) (any, error) {
 	p := &clusterPage{}
@@ -51,16 +53,17 @@ func (u *UI) cluster(v *visit) (any, error) {
 		return nil, err
 	}
 	p.Lost = v.losses()
+	// A visitor who may not read the health of the servers still gets the rest of the page.
 	var health struct{ Servers []*serverRow }
 	if err := v.get(healthPath, nil, &health); err != nil && statusOf(err) != http.StatusForbidden {
 		return nil, err
 	}
-	var last uint64
+	var newestIndex uint64
 	for _, s := range health.Servers {
-		last = max(last, s.LastIndex)
+		newestIndex = max(newestIndex, s.LastIndex)
 	}
 	for _, s := range health.Servers {
-		s.Behind = last - s.LastIndex
+		s.Behind = newestIndex - s.LastIndex
 	}
 	p.Servers = health.Servers
 	slices.SortFunc(p.Servers, func(a, b *serverRow) int { return strings.Compare(a.Name, b.Name) })
@@ -84,7 +87,7 @@ func (u *UI) cluster(v *visit) (any, error) {
 		}
 	}
 	slices.SortStableFunc(p.Failing, func(a, b nodeRow) int {
-		return cmp.Or(byState(a.Status, b.Status), strings.Compare(b.Failed[0].Begun(), a.Failed[0].Begun()))
+		return cmp.Or(byState(a.Status, b.Status), strings.Compare(b.Failed[0].FailingSince(), a.Failed[0].FailingSince()))
 	})
 	p.Failing, p.MoreFailing = head(p.Failing, perPage)
 	members, err := v.members()

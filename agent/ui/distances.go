@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 )
 
-// This file draws the map of round-trip times.
+// This file draws the map of round-trip times. It projects the nodes' network coordinates onto their two principal
+// components, and places the labels so that they do not overlap.
 
 // distances is the map.
 type distances struct {
@@ -22,7 +23,7 @@ type point struct {
 	Name   string
 	X, Y   int
 	Server bool
-	Label  *image.Point // where its name begins, on the base line; nil if there is no room
+	Label  *image.Point // the start of the name's baseline; nil if there is no room for the name
 }
 
 // Radius returns the size of the point.
@@ -33,20 +34,21 @@ func (p point) Radius() int {
 	return 6
 }
 
-// Sizes on the map. They agree with cluster.html and page.css, whose font for labels has letters of one width.
+// Sizes on the map. They must agree with cluster.html and page.css, which sets a monospace font for labels.
 const (
 	mapWidth, mapHeight     = 560, 360
 	mapEdge                 = 40 // between a point and the edge
 	letterWidth, lineHeight = 10, 20
-	descent                 = 5 // of a line, below its base line
+	descent                 = 5 // how far letters reach below the baseline
 )
 
 const (
 	maxPoints = 1000
-	maxLabels = 25 // on a map with more points, only servers have one
+	maxLabels = 25 // on a map with more points, only servers have a label
 )
 
-// drawDistances returns the map, or nil if there is too little to draw. Coordinates may be turned off.
+// drawDistances returns the map. It returns nil if there are fewer than three coordinates, or if coordinates are turned off. servers
+// has the names of the nodes that are servers.
 func (v *visit) drawDistances(servers map[string]bool) *distances {
 	var coords []struct {
 		Node  string
@@ -56,15 +58,17 @@ func (v *visit) drawDistances(servers map[string]bool) *distances {
 		return nil
 	}
 	d := &distances{}
-	var places []*coordinate.Coordinate
+	var drawn []*coordinate.Coordinate
 	for _, ofServers := range []bool{false, true} { // servers are drawn last, on top
 		for _, c := range coords {
-			if servers[c.Node] == ofServers && c.Coord != nil && len(c.Coord.Vec) > 1 && (ofServers || len(places) < maxPoints) {
-				d.Points, places = append(d.Points, point{Name: c.Node, Server: ofServers}), append(places, c.Coord)
+			drawable := c.Coord != nil && len(c.Coord.Vec) > 1
+			hasRoom := ofServers || len(drawn) < maxPoints
+			if servers[c.Node] == ofServers && drawable && hasRoom {
+				d.Points, drawn = append(d.Points, point{Name: c.Node, Server: ofServers}), append(drawn, c.Coord)
 			}
 		}
 	}
-	flat, width := flatten(places)
+	flat, width := flatten(drawn)
 	for i, xy := range flat {
 		d.Points[i].X, d.Points[i].Y = xy[0], xy[1]
 	}
@@ -73,8 +77,8 @@ func (v *visit) drawDistances(servers map[string]bool) *distances {
 	return d
 }
 
-// label gives points a place for their names, the last point first. A name lies inside the map, and neither on another
-// name nor on a point that may have one. A name for which there is no such place is left out.
+// label finds a position for the name of each point, the last point first. A name must lie inside the map, and must cover
+// neither another name nor a point that may get a name. A name without such a position is left out.
 func label(points []point) {
 	var wanted []*point
 	var taken []image.Rectangle
@@ -99,8 +103,8 @@ func label(points []point) {
 	}
 }
 
-// flatten draws coordinates on the map, so that the distances change as little as possible: it turns the cloud of points
-// until its two longest directions lie on the map. width is the round-trip time from one side to the other, in seconds.
+// flatten projects coordinates onto the map, so that the distances change as little as possible: the two directions in
+// which the points spread most become the axes. width is the round-trip time across the map, in seconds.
 func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 	if len(list) == 0 {
 		return nil, 0
@@ -115,8 +119,8 @@ func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 		addScaled(centred[i], 1, c.Vec)
 		addScaled(centred[i], -1, mean)
 	}
-	first := longest(centred, nil)
-	second := longest(centred, first)
+	first := principalAxis(centred, nil)
+	second := principalAxis(centred, first)
 	xy := make([][2]float64, len(list))
 	low, high := [2]float64{math.Inf(1), math.Inf(1)}, [2]float64{math.Inf(-1), math.Inf(-1)}
 	for i, c := range centred {
@@ -135,8 +139,9 @@ func flatten(list []*coordinate.Coordinate) (out [][2]int, width float64) {
 	return out, mapWidth / scale
 }
 
-// longest returns the direction in which the points are spread most, at a right angle to another one.
-func longest(points [][]float64, not []float64) []float64 {
+// principalAxis returns the direction in which the points spread most, found by power iteration. If orthogonalTo is not nil, the
+// result is orthogonal to that direction.
+func principalAxis(points [][]float64, orthogonalTo []float64) []float64 {
 	dims := len(points[0])
 	v := make([]float64, dims)
 	for d := range v {
@@ -147,8 +152,8 @@ func longest(points [][]float64, not []float64) []float64 {
 		for _, p := range points {
 			addScaled(next, dot(p, v), p)
 		}
-		if not != nil {
-			addScaled(next, -dot(next, not), not)
+		if orthogonalTo != nil {
+			addScaled(next, -dot(next, orthogonalTo), orthogonalTo)
 		}
 		length := math.Sqrt(dot(next, next))
 		if length == 0 || math.IsNaN(length) {
@@ -160,7 +165,7 @@ func longest(points [][]float64, not []float64) []float64 {
 	return v
 }
 
-// addScaled adds factor times v to sum. If v has fewer dimensions, they are repeated.
+// addScaled adds factor times v to sum. If v has fewer dimensions than sum, the elements of v are repeated.
 func addScaled(sum []float64, factor float64, v []float64) {
 	for d := range sum {
 		sum[d] += factor * v[d%len(v)]

@@ -16,26 +16,30 @@ import (
 	"lictor/tlsutil"
 )
 
-// rung is a step of the ladder with the agents that stand on it.
-type rung struct {
+// This file has the page Encryption: how far each agent has come on the way from plaintext to strict encryption, when certificates
+// expire, and why traffic is refused. Its forms test the ports of all agents, and download a report.
+
+// stepGroup is one encryption step (plain, ready, sending or strict), with the agents that are at that step.
+type stepGroup struct {
 	Step, Meaning string
-	Agents        []standing
+	Agents        []stepAgent
 	More          int // agents that are not shown
 }
 
-type standing struct{ Name, Datacenter, Title, Mood string }
+// stepAgent is an agent in the list of its encryption step.
+type stepAgent struct{ Name, Datacenter, Title, Class string }
 
-// maxOnRung is how many agents of a rung the page names. Those that are down come first.
-const maxOnRung = 18
+// maxAgentsPerStep is how many agents the page names for each step. Agents that are down come first.
+const maxAgentsPerStep = 18
 
 // certificate is a certificate on the time line.
 type certificate struct {
 	Node, Datacenter string
-	Left             time.Duration
-	Mood             string
+	Left             time.Duration // until it expires
+	Class            string        // the CSS class
 }
 
-// At returns the position in the picture.
+// At returns the horizontal position of the certificate on the time line, which is 1000 wide and has a margin of 10 at each end.
 func (c certificate) At() int {
 	perMille := int(1000 * min(max(c.Left, 0), horizon) / horizon)
 	return 10 + perMille*98/100
@@ -48,21 +52,20 @@ type refusal struct {
 	Agents []pair
 }
 
-// pair is an agent with the other side of a connection: an agent, or an address if nobody knows the agent.
+// pair is an agent and its peer. With is the peer's node name; if the name is unknown, Address is the peer's address.
 type pair struct{ Datacenter, Node, With, Address string }
 
 type encryptionPage struct {
-	Mood         string // of Headline
-	Headline     string
-	Next         string // a command to copy; "" if nothing is left to do
+	encryption.Conclusion
+	Command      string // to copy; "" if nothing is left to do
 	Words        []encryption.Line
-	Rungs        []rung
-	Certificates []certificate // the next ones to end
+	StepGroups   []stepGroup
+	Certificates []certificate // the next ones to expire
 	Issued       int           // certificates that agents renew by themselves
 	Refusals     []*refusal
-	Proof        *proof.Outcome
-	MayProve     bool
-	Everywhere   bool // the page has agents of other datacenters, too
+	Proof        *proof.Outcome // the result of the last test of the ports; nil if there is none
+	MayProve     bool           // the visitor may start such a test
+	Everywhere   bool           // the page has agents of other datacenters, too
 }
 
 func (u *UI) encryption(v *visit) (any, error) {
@@ -74,59 +77,79 @@ func (u *UI) encryption(v *visit) (any, error) {
 		return nil, err
 	}
 	p := &encryptionPage{
-		Words: encryption.Words(&s.EncryptionStatus, u.cfg.Program), Rungs: rungs(s.Rows), Refusals: refusals(s.Rows),
-		Proof: s.Verified, MayProve: v.mayWrite() == nil,
+		Conclusion: encryption.Conclude(&s.EncryptionStatus), Words: encryption.Words(&s.EncryptionStatus, u.cfg.Program),
+		Refusals: refusals(s.Rows), Proof: s.Verified, MayProve: v.mayWrite() == nil,
 	}
+	p.StepGroups = groupByStep(s.Rows)
 	p.Everywhere = slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != v.datacenter() })
 	p.Certificates, p.Issued = certificates(s.Rows)
-	p.Headline, p.Mood = headline(&s.Verdict)
-	if !s.Verdict.Strict && len(s.Verdict.Damage) == 0 && s.Verdict.Weakest != "" {
-		p.Next = u.cfg.Program + " secure"
+	if p.Next != "" {
+		p.Command = u.cfg.Program + " " + p.Next
 	}
 	return p, nil
 }
 
-// headline says in one sentence how the cluster encrypts.
-func headline(v *wire.EncryptionVerdict) (text, mood string) {
-	switch {
-	case v.Strict:
-		return "All traffic is encrypted, and nobody accepts anything else.", "good"
-	case len(v.Damage) > 0:
-		return "Something is broken: some agents cannot talk to each other.", "bad"
-	case v.Weakest == "":
-		return "Not every agent has answered.", "fair"
+// ageOf says how old reports are. It returns "" if there are none.
+func ageOf(reports *encryption.Gathered) string {
+	if reports.Asked.IsZero() {
+		return ""
 	}
-	return "Not all traffic is encrypted yet.", "fair"
+	return time.Since(reports.Asked).Round(time.Second).String()
 }
 
-// rungs puts each agent on the step that it has reached.
-func rungs(rows []wire.EncryptionRow) []rung {
-	list := []rung{
-		{Step: tlsutil.Plain.String(), Meaning: "sends and accepts plaintext"}, {Step: tlsutil.Ready.String(), Meaning: "has keys and a certificate"},
-		{Step: tlsutil.Sending.String(), Meaning: "sends only encrypted"}, {Step: tlsutil.Strict.String(), Meaning: "refuses plaintext"},
+// describeAgent handles client agents in a large pool, whose gossip tags may be out of date. It replaces the data from the
+// tags with the agent's last report. Without a report, it keeps only the part of the tags that is certain.
+func (p *nodePage) describeAgent(reports *encryption.Gathered) {
+	if reports == nil || p.Agent.Server || p.Agent.Source != wire.EncryptionFromTag {
+		return
+	}
+	p.Agent.TagMayLag = true // assume a large pool, because the visitor may see too few members to tell its size
+	p.Agent = new(encryption.Certain(*p.Agent))
+	i := slices.IndexFunc(reports.Rows, func(r wire.EncryptionRow) bool { return r.Node == p.Agent.Node && r.ID == p.Agent.ID })
+	if i >= 0 && reports.Rows[i].Report != nil && p.Agent.Status != "failed" {
+		p.Agent, p.ReportAge = &reports.Rows[i], ageOf(reports)
+	}
+}
+
+// groupByStep groups the agents by the step that they have reported. Agents without a report are in an extra entry at the end.
+func groupByStep(rows []wire.EncryptionRow) []stepGroup {
+	list := []stepGroup{
+		tlsutil.Unknown: {Step: "unknown", Meaning: "is down, has not answered, or is another program"},
+		tlsutil.Plain:   {Step: tlsutil.Plain.String(), Meaning: "sends and accepts plaintext"},
+		tlsutil.Ready:   {Step: tlsutil.Ready.String(), Meaning: "has keys, but sends plaintext"},
+		tlsutil.Sending: {Step: tlsutil.Sending.String(), Meaning: "encrypts, but accepts plaintext"},
+		tlsutil.Strict:  {Step: tlsutil.Strict.String(), Meaning: "refuses plaintext from agents"},
 	}
 	for i := range rows {
 		r := &rows[i]
 		if r.Node == "" {
 			continue
 		}
-		at := min(max(int(encryption.Lowest(r))-int(tlsutil.Plain), 0), len(list)-1)
-		s := standing{Name: r.Node, Datacenter: r.Datacenter, Title: "gossip " + cmp.Or(r.Gossip, "unknown") + ", RPC " + cmp.Or(r.RPC, "unknown")}
+		s := stepAgent{Name: r.Node, Datacenter: r.Datacenter,
+			Title: "gossip " + cmp.Or(r.Gossip, "unknown") + ", RPC " + cmp.Or(r.RPC, "unknown")}
 		if seen := encryption.PlaintextSeen(r); seen != "" {
 			s.Title += "; accepted plaintext: " + seen
 		}
+		at := encryption.Lowest(r)
+		if r.Source != wire.EncryptionFromReport && at != tlsutil.Unknown { // the step is only from gossip tags
+			at, s.Title = tlsutil.Unknown, "last announced: "+s.Title
+		}
 		if r.Status != "alive" {
-			s.Mood = "bad"
+			s.Class = "bad"
 			s.Title += "; " + r.Status
 		}
 		list[at].Agents = append(list[at].Agents, s)
 	}
 	for i := range list {
 		r := &list[i]
-		slices.SortStableFunc(r.Agents, func(a, b standing) int { return trueFirst(a.Mood != "", b.Mood != "") })
-		r.Agents, r.More = head(r.Agents, maxOnRung)
+		slices.SortStableFunc(r.Agents, func(a, b stepAgent) int { return trueFirst(a.Class != "", b.Class != "") })
+		r.Agents, r.More = head(r.Agents, maxAgentsPerStep)
 	}
-	return list
+	steps, unknown := list[tlsutil.Plain:], list[tlsutil.Unknown]
+	if len(unknown.Agents) > 0 {
+		steps = append(steps, unknown)
+	}
+	return steps
 }
 
 // maxCertificates is how many certificates the page shows.
@@ -135,21 +158,21 @@ const maxCertificates = 12
 // horizon is the end of the time line.
 const horizon = 90 * 24 * time.Hour
 
-// certificates returns the certificates that an operator has to renew, the next one to end first, and how many agents
-// renew theirs by themselves.
+// certificates returns the certificates that an operator has to renew, the first to expire first. issued is the number of
+// agents that renew their certificates automatically.
 func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 	now := time.Now()
 	for i := range rows {
 		r := &rows[i]
 		switch {
-		case r.CertNotAfter.IsZero():
+		case r.CertNotAfter.IsZero(), r.TagMayLag:
 			continue
 		case r.CertIssued:
 			issued++
 			continue
 		}
 		left := r.CertNotAfter.Sub(now)
-		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, Mood: moodOfCertificate(r, left)})
+		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: left, Class: certificateClass(r, left)})
 	}
 	slices.SortFunc(list, func(a, b certificate) int {
 		return cmp.Or(cmp.Compare(a.Left, b.Left), strings.Compare(a.Node, b.Node))
@@ -157,8 +180,8 @@ func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
 	return list[:min(len(list), maxCertificates)], issued
 }
 
-// moodOfCertificate returns the CSS class for the remaining time of an agent's certificate.
-func moodOfCertificate(agent *wire.EncryptionRow, left time.Duration) string {
+// certificateClass returns the CSS class for the remaining time of an agent's certificate.
+func certificateClass(agent *wire.EncryptionRow, left time.Duration) string {
 	switch t := encryption.Thresholds(agent); {
 	case left < time.Duration(t.CriticalDays)*24*time.Hour:
 		return "bad"
@@ -171,6 +194,8 @@ func moodOfCertificate(agent *wire.EncryptionRow, left time.Duration) string {
 // maxRefusals is how many reasons the page shows.
 const maxRefusals = 20
 
+// refusals groups the failures in the reports of the agents by their reason, the most frequent reason first. Each reason names at most
+// ten pairs of agents.
 func refusals(rows []wire.EncryptionRow) []*refusal {
 	byReason := map[string]*refusal{}
 	var list []*refusal
@@ -210,29 +235,31 @@ func (u *UI) testEncryption(v *visit, rest string) (string, error) {
 }
 
 // reportFormats has the formats of the report, by the extension of the file.
-var reportFormats = map[string]func(*report.Report) ([]byte, error){"html": (*report.Report).HTML, "md": (*report.Report).Markdown, "json": (*report.Report).JSON}
+var reportFormats = map[string]func(*report.Report) ([]byte, error){"html": (*report.Report).HTML,
+	"md": (*report.Report).Markdown, "json": (*report.Report).JSON}
 
-// downloadReport makes the document of "lictor encryption report". If the visitor may not run the tests, it says so.
+// downloadReport creates the document of "lictor encryption report". If the visitor may not run the tests, the document says so.
 func (u *UI) downloadReport(v *visit) error {
 	extension := v.r.PostForm.Get("format")
 	write := reportFormats[extension]
 	if write == nil {
 		return failure{http.StatusBadRequest, "The format of the report must be html, md or json."}
 	}
-	v.dc = "" // it covers all datacenters
+	v.dc = "" // the report covers all datacenters
 	var status wire.EncryptionStatus
 	if err := v.get("/v1/operator/encryption", nil, &status); err != nil {
 		return err
 	}
-	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status, Verify: func(dc string) (p *proof.Report, err error) {
-		if err := v.mayWrite(); err != nil {
-			return nil, errors.New("the visitor of the web page had not logged in, and was not on the agent's machine")
-		}
-		p = &proof.Report{}
-		return p, v.call(http.MethodPut, "/v1/operator/encryption/verify", url.Values{"dc": {dc}}, "", p)
-	}}, time.Now())
+	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status,
+		Verify: func(dc string) (p *proof.Report, err error) {
+			if err := v.mayWrite(); err != nil {
+				return nil, errors.New("the visitor of the web page had not logged in, and was not on the agent's machine")
+			}
+			p = &proof.Report{}
+			return p, v.call(http.MethodPut, "/v1/operator/encryption/verify", url.Values{"dc": {dc}}, "", p)
+		}}, time.Now())
 	text, err := write(r)
-	v.once = download{name: "encryption-report-" + r.Time.Format(time.DateOnly) + "." + extension, data: text}
+	v.showOnce = download{name: "encryption-report-" + r.Time.Format(time.DateOnly) + "." + extension, data: text}
 	return err
 }
 

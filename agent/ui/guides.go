@@ -18,11 +18,11 @@ import (
 	"lictor/docs"
 )
 
-// This file shows the manual that is built into the program. A browser does not follow a link from a web page to a file,
-// and often runs on another machine than the package.
+// This file shows the manual that is built into the program. Linking to the installed files would not work: a browser does
+// not follow a link from a web page to a local file, and often runs on another machine.
 
 type guidesPage struct {
-	Guides, Reference []guideLink // if no text is shown
+	Guides, Reference []guideLink // the table of contents; empty if the page shows a document
 	Title             string
 	Text              template.HTML
 }
@@ -33,13 +33,15 @@ type guideLink struct{ File, Title string }
 func (p *guidesPage) Subject() string { return p.Title }
 
 // Guide returns the address of the guide for this page, or "" if there is none.
-func (s shown) Guide() string {
+func (s pageData) Guide() string {
 	if s.Page.guide == "" {
 		return ""
 	}
 	return s.Link("docs", "guides/"+s.Page.guide)
 }
 
+// guides returns the table of contents if file is "", and otherwise the document as HTML. Files that are not Markdown, such as images,
+// are sent as they are.
 func (u *UI) guides(v *visit, file string) (any, error) {
 	if file == "" {
 		return &guidesPage{Guides: guidesIn("guides"), Reference: guidesIn("reference")}, nil
@@ -51,7 +53,7 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 	if ext := path.Ext(file); ext != ".md" {
 		return download{contentType: types[ext], data: source}, nil
 	}
-	// goldmark leaves out HTML that is in the source.
+	// goldmark leaves out HTML that is in the source, so its output is safe as template.HTML.
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
 	tree := markdown.Parser().Parse(text.NewReader(source))
 	v.resolveLinks(tree, path.Dir(file))
@@ -60,8 +62,8 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 	return &guidesPage{Title: titleOf(source), Text: template.HTML(b.String())}, err
 }
 
-// resolveLinks gives each link between texts the address of its page. Of a link to a file that the program does not
-// have, only the words stay.
+// resolveLinks rewrites each link between documents to the URL of the target's page. A link to a file that is not built
+// into the program becomes emphasized text.
 func (v *visit) resolveLinks(parent ast.Node, folder string) {
 	for n := parent.FirstChild(); n != nil; n = n.NextSibling() {
 		v.resolveLinks(n, folder)

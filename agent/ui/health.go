@@ -12,7 +12,7 @@ import (
 
 // This file has what the pages say about health checks.
 
-// check is a health check, as the API shows it. It may pass. For Maintenance, see markMaintenance.
+// check is a health check in any state, as the API returns it. markMaintenance sets its field Maintenance.
 type check struct {
 	wire.FailingCheck
 	ServiceName string
@@ -22,7 +22,7 @@ func checksOf(t wire.Trouble) []check {
 	return convert(t.Checks, func(c wire.FailingCheck) check { return check{FailingCheck: c} })
 }
 
-// markMaintenance notes in each check of a list whether the list puts its node or its instance into maintenance mode.
+// markMaintenance sets Maintenance in each check whose node or instance is in maintenance mode, according to the checks in the list.
 func markMaintenance(checks []check) {
 	var m wire.Maintenance
 	for _, c := range checks {
@@ -33,7 +33,7 @@ func markMaintenance(checks []check) {
 	}
 }
 
-// IsReason reports whether this is the check of maintenance mode itself, which has the reason.
+// IsReason reports whether c is the check that represents maintenance mode. That check has the reason for the maintenance.
 func (c check) IsReason() bool {
 	return c.Status != wire.HealthPassing && wire.IsMaintenance(c.CheckID)
 }
@@ -46,8 +46,8 @@ func (c check) Word() string {
 	return c.Status
 }
 
-// counts returns the state that the check counts as. What fails during maintenance is no outage.
-func (c check) counts() string {
+// effectiveState returns the state that the check counts as. A failure during maintenance is not an outage.
+func (c check) effectiveState() string {
 	if c.Maintenance && c.Status != wire.HealthPassing {
 		return wire.HealthMaint
 	}
@@ -59,15 +59,28 @@ func (c check) Text() string {
 	switch {
 	case !c.IsReason():
 		return c.Output
-	case c.Notes == "" || strings.Contains(c.Notes, "but no reason was provided"): // the text of an agent that got none
+	case c.Notes == "" || strings.Contains(c.Notes, "but no reason was provided"): // the default text of an agent
 		return "no reason was given"
 	}
 	return c.Notes
 }
 
-// Why returns the first line of Text that says something.
-func (c check) Why() string {
-	for line := range strings.Lines(c.Text()) {
+// Note returns the notes that the check's author has written, such as the URL of a runbook. Notes that agents generate are
+// shown by Text and FailingSince instead.
+func (c check) Note() string {
+	if c.IsReason() || c.CheckID == wire.SerfHealth {
+		return ""
+	}
+	return strings.TrimSpace(c.Notes)
+}
+
+// Why and ShortNote return the first lines of Text and of Note, for lists.
+func (c check) Why() string       { return firstLine(c.Text()) }
+func (c check) ShortNote() string { return firstLine(c.Note()) }
+
+// firstLine returns the first line of a text that is not blank, cut to maxLine.
+func firstLine(text string) string {
+	for line := range strings.Lines(text) {
 		if line = strings.TrimSpace(line); line != "" {
 			return clip(line)
 		}
@@ -85,33 +98,36 @@ func clip(line string) string {
 	return strings.ToValidUTF8(line[:maxLine], "") + "…"
 }
 
-// Begun returns since when the check fails, or "" if that is unknown.
-func (c check) Begun() string {
-	if c.CheckID == wire.SerfHealth { // servers that do not note the time write it here
+// FailingSince returns since when the check fails, or "" if that is unknown.
+func (c check) FailingSince() string {
+	if c.CheckID == wire.SerfHealth { // servers that do not set Since write the time into Notes
 		noted, _, _ := strings.Cut(strings.TrimPrefix(c.Notes, "since "), ",")
 		return cmp.Or(c.Since, noted)
 	}
 	return c.Since
 }
 
-func (c check) Mood() string { return moods[c.counts()] }
+func (c check) Class() string { return stateClasses[c.effectiveState()] }
 
-// moods are the classes that the style sheet has for the states.
-var moods = map[string]string{wire.HealthPassing: "good", wire.HealthWarning: "fair", wire.HealthCritical: "bad", wire.HealthMaint: "planned"}
+// stateClasses maps each health state to its CSS class.
+var stateClasses = map[string]string{wire.HealthPassing: "good", wire.HealthWarning: "fair",
+	wire.HealthCritical: "bad", wire.HealthMaint: "planned"}
 
-// byState orders states, the worst first. "" is that of something without checks, and comes last.
+// byState orders states, the worst first. The state "" means that there are no checks, and comes last.
 func byState(a, b string) int {
 	order := []string{wire.HealthCritical, wire.HealthWarning, wire.HealthMaint, wire.HealthPassing, ""}
 	return cmp.Compare(slices.Index(order, a), slices.Index(order, b))
 }
 
-// isOutage reports whether a state is one that nobody has wanted.
+// isOutage reports whether a state is an unplanned failure: critical or warning.
 func isOutage(state string) bool { return byState(state, wire.HealthMaint) < 0 }
 
-// worstFirst sorts checks by their state. Within a state, the reason for maintenance comes first, and then what began last.
+// worstFirst sorts checks by their state. Within a state, the check with the reason for maintenance comes first, and then
+// the newest failures.
 func worstFirst(checks []check) []check {
 	slices.SortStableFunc(checks, func(a, b check) int {
-		return cmp.Or(byState(a.counts(), b.counts()), trueFirst(a.IsReason(), b.IsReason()), strings.Compare(b.Begun(), a.Begun()))
+		return cmp.Or(byState(a.effectiveState(), b.effectiveState()), trueFirst(a.IsReason(), b.IsReason()),
+			strings.Compare(b.FailingSince(), a.FailingSince()))
 	})
 	return checks
 }
@@ -131,7 +147,7 @@ func failing(checks []check) []check {
 	return worstFirst(slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.Status == wire.HealthPassing }))
 }
 
-// worst returns the state of a node or an instance that has these checks. Maintenance mode comes before all others.
+// worst returns the state of a node or an instance that has these checks. Maintenance mode takes precedence over other states.
 func worst(checks []check) string {
 	list := failing(checks)
 	switch {
@@ -148,7 +164,7 @@ type since struct {
 	at, now time.Time
 }
 
-// sinceOf reads a time of the API. It returns nil if there is none.
+// sinceOf parses a time from the API. It returns nil if text is not a time.
 func sinceOf(text string) *since {
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
@@ -157,10 +173,10 @@ func sinceOf(text string) *since {
 	return &since{at.UTC(), time.Now().UTC()}
 }
 
-// Exact returns the time for programs and for those who need every digit.
+// Exact returns the full time, in RFC 3339.
 func (s since) Exact() string { return s.at.Format("2006-01-02T15:04:05Z") }
 
-// Clock returns the time as people say it.
+// Clock returns a short form of the time, with the date only if that is not today.
 func (s since) Clock() string {
 	switch {
 	case s.at.Format(time.DateOnly) == s.now.Format(time.DateOnly):

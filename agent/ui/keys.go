@@ -16,19 +16,23 @@ import (
 	"unicode/utf8"
 )
 
+// This file has the page Keys, which shows and changes the KV store. A folder is a prefix that ends in a slash. A form never overwrites
+// a change that the visitor has not seen.
+
 type keysPage struct {
 	Folder  string // ends in a slash, or is ""
 	Parents []keyLink
 	Entries []keyLink
 	Count   int
-	turns
-	Value    *keyValue // nil if the page shows a folder
-	Delete   *question // nil if nobody wants to delete the folder
-	Typed    *keyValue // a new key with a name that cannot be used; nil if there is none
+	pagination
+	Value    *keyValue           // nil if the page shows a folder
+	Other    *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
+	Delete   *deleteConfirmation // nil unless the visitor has asked to delete the folder
+	Typed    *keyValue           // a new key with a name that cannot be used; nil if there is none
 	MayWrite bool
 }
 
-// Subject returns what the tab is about if that is more than the name in the address.
+// Subject returns the title for the browser's tab, or "" if the name in the URL is enough.
 func (p *keysPage) Subject() string {
 	if p.Delete != nil {
 		return "Delete " + p.Folder + "?"
@@ -39,28 +43,29 @@ func (p *keysPage) Subject() string {
 type keyLink struct {
 	Name, Key string
 	Folder    bool
-	Own       bool // the value of a key with the name of the folder
+	Own       bool // the link leads to the value of the folder itself, which is a key with the name of the folder
 }
 
-// question asks whether to delete a folder, and names what goes.
-type question struct {
+// deleteConfirmation is the confirmation before a folder is deleted. It lists the keys that would be deleted.
+type deleteConfirmation struct {
 	Keys  []string
 	Count int
 	More  int    // keys that are not named
-	Index string // of the keys, so that none goes that was not asked about
+	Index string // the Raft index of the list, so that only the confirmed keys are deleted
 }
 
 type keyValue struct {
 	Key     string
 	Text    string // "" if the value is binary
-	Hex     string // of the first bytes, if it is
+	Hex     string // the first bytes of a binary value, as a hex dump
 	Size    int
 	Cut     bool // the value is longer than what is shown
 	Index   uint64
 	Flags   uint64
 	Session string
-	Holder  *holder // of the lock; nil if there is none that the visitor may see
-	CRLF    bool    // the lines of Text end in CR LF, which forms change to LF
+	Holder  *lockSession // the session that holds the lock; nil if there is none that the visitor may see
+	CRLF    bool         // the lines of Text end in CR LF; otherwise changeKey converts the form's line ends to LF
+	Unsaved bool         // Text is from a form, and the size and the lock of the stored value are unknown
 }
 
 // Limits of what the page shows of a value, in bytes.
@@ -71,7 +76,7 @@ const (
 
 const keyPath = "/v1/kv/"
 
-func keysNews(v *visit, key string) (string, url.Values) {
+func watchKeys(v *visit, key string) (string, url.Values) {
 	switch query := v.r.URL.Query(); {
 	case isValue(v, key):
 		return keyPath + key, url.Values{}
@@ -83,9 +88,12 @@ func keysNews(v *visit, key string) (string, url.Values) {
 
 // isValue reports whether the page shows a value and not a folder. A folder can have a value, too.
 func isValue(v *visit, key string) bool {
-	return key != "" && !strings.HasSuffix(key, "/") || v.r.URL.Query().Has("value")
+	isFolder := key == "" || strings.HasSuffix(key, "/")
+	return !isFolder || v.r.URL.Query().Has("value")
 }
 
+// keys returns the page for a key or a folder: the value as a download (?raw), the form of a value, the confirmation before a folder is
+// deleted (?delete), or the entries of a folder.
 func (u *UI) keys(v *visit, key string) (any, error) {
 	query := v.r.URL.Query()
 	switch {
@@ -107,7 +115,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		return nil, err
 	}
 	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys), MayWrite: v.mayWrite() == nil}
-	keys, p.turns = turn(v.r.URL, keys)
+	keys, p.pagination = paginate(v.r.URL, keys)
 	for _, k := range keys {
 		l := keyLink{Name: strings.TrimPrefix(k, key), Key: k, Folder: strings.HasSuffix(k, "/")}
 		if k == key {
@@ -127,7 +135,7 @@ func (v *visit) keys(prefix string, query url.Values) (keys []string, err error)
 	return keys, err
 }
 
-// maxNamed is how many keys the question names before a folder is deleted.
+// maxNamed is how many keys the confirmation lists before a folder is deleted.
 const maxNamed = 1000
 
 func askToDelete(v *visit, folder string) (*keysPage, error) {
@@ -137,14 +145,17 @@ func askToDelete(v *visit, folder string) (*keysPage, error) {
 	}
 	named, more := head(keys, maxNamed)
 	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.mayWrite() == nil,
-		Delete: &question{Keys: named, Count: len(keys), More: more, Index: v.index}}, nil
+		Delete: &deleteConfirmation{Keys: named, Count: len(keys), More: more, Index: v.index}}, nil
 }
 
 // maxOps is how many operations the API takes in one transaction.
 const maxOps = 128
 
-// deleteFolder deletes the keys of a folder one by one, and not whatever is below it. So a key that somebody adds now,
-// or that the visitor may not see, stays.
+// deleteFolder deletes the listed keys of a folder by name, and not by prefix. So it keeps a key that is added meanwhile,
+// or that the visitor may not see.
+//
+// index is the Raft index of the list that the visitor has confirmed. If the folder has changed since, nothing is deleted. The result
+// is the address of the parent folder.
 func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 	keys, err := v.keys(folder, url.Values{})
 	if err != nil {
@@ -155,7 +166,9 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		return "", notSaved{failure{http.StatusConflict, "Somebody has changed something in this folder in the meantime. Nothing was deleted: look at the list again."}, p}
+		return "", notSaved{
+			failure{http.StatusConflict,
+				"Somebody has changed something in this folder in the meantime. Nothing was deleted: look at the list again."}, p}
 	}
 	type kv struct{ Verb, Key string }
 	for part := range slices.Chunk(keys, maxOps) {
@@ -168,14 +181,14 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 			err = v.call(http.MethodPut, "/v1/txn", nil, string(body), nil)
 		}
 		if err != nil {
-			return "", failure{statusOf(err), "Not everything was deleted. Open the folder to see what is left. " + refused(err)}
+			return "", failure{statusOf(err), "Not everything was deleted. Open the folder to see what is left. " + txnFailure(err)}
 		}
 	}
 	return u.address("keys", folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1], v.dc), nil
 }
 
-// refused returns why a transaction failed.
-func refused(err error) string {
+// txnFailure returns why a transaction failed.
+func txnFailure(err error) string {
 	var answer struct{ Errors []struct{ What string } }
 	if json.Unmarshal([]byte(err.Error()), &answer) == nil && len(answer.Errors) > 0 {
 		return answer.Errors[0].What
@@ -199,6 +212,7 @@ func parents(key string) (list []keyLink) {
 	return list
 }
 
+// value reads a key for display. For a key that does not exist, it returns an empty value with the index 0.
 func (u *UI) value(v *visit, key string) (*keyValue, error) {
 	var list []struct {
 		Value              []byte
@@ -217,7 +231,7 @@ func (u *UI) value(v *visit, key string) (*keyValue, error) {
 	e := list[0]
 	out := &keyValue{Key: key, Size: len(e.Value), Index: e.ModifyIndex, Flags: e.Flags, Session: e.Session}
 	if e.Session != "" {
-		out.Holder = v.holder(e.Session)
+		out.Holder = v.lockSession(e.Session)
 	}
 	if isText(e.Value) {
 		out.CRLF = bytes.Contains(e.Value, []byte("\r\n"))
@@ -228,27 +242,36 @@ func (u *UI) value(v *visit, key string) (*keyValue, error) {
 	return out, nil
 }
 
-// isText reports whether a value can be edited in a form. A form can keep only one kind of line end.
+// isText reports whether a value can be edited in a form. A form cannot preserve mixed line endings.
 func isText(b []byte) bool {
 	pairs, cr, lf := bytes.Count(b, []byte("\r\n")), bytes.Count(b, []byte("\r")), bytes.Count(b, []byte("\n"))
-	return utf8.Valid(b) && pairs == cr && (pairs == 0 || pairs == lf) && !bytes.ContainsFunc(b, func(r rune) bool { return !unicode.IsPrint(r) && !unicode.IsSpace(r) })
+	onlyLF := cr == 0
+	onlyCRLF := pairs == cr && pairs == lf
+	uniformEndings := onlyLF || onlyCRLF
+	isControl := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.IsSpace(r) }
+	return utf8.Valid(b) && uniformEndings && !bytes.ContainsFunc(b, isControl)
 }
 
-// changeKey writes or deletes a key. If somebody else has changed it since the page was made, nothing happens.
+// changeKey writes or deletes a key. It uses check-and-set, so it changes nothing if the key has changed since the page was rendered.
+//
+// The form of a folder creates a key in that folder, or deletes the whole folder. If a write fails, the error carries the form with the
+// visitor's text. That is why a visitor who may not write is refused only after the form has been read.
 func (u *UI) changeKey(v *visit, key string) (string, error) {
 	form := v.r.PostForm
-	may := v.mayWrite()
-	if may != nil && (form.Has("folder") || form.Has("delete")) { // there is no text to keep
-		return "", may
+	errDenied := v.mayWrite()
+	deletes := form.Has("folder") || form.Has("delete")
+	if errDenied != nil && deletes { // a deletion has no text to show again, so refuse it at once
+		return "", errDenied
 	}
 	if form.Has("folder") && strings.HasSuffix(key, "/") {
 		return u.deleteFolder(v, key, form.Get("index"))
 	}
-	name := form.Get("name") // only the form of a folder has it
-	value := &keyValue{Key: key + name, Text: form.Get("value"), CRLF: form.Has("crlf")}
+	name := form.Get("name") // the name of a new key; only the form of a folder has this field
+	value := &keyValue{Key: key + name, Text: form.Get("value"), CRLF: form.Has("crlf"), Unsaved: true}
 	if value.Key == "" || strings.HasSuffix(name, "/") {
 		value.Key = name
-		return "", notSaved{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."}, &keysPage{Folder: key, Parents: parents(key), Typed: value}}
+		return "", notSaved{failure{http.StatusBadRequest, "The key has no name: what ends in a slash is a folder."},
+			&keysPage{Folder: key, Parents: parents(key), Typed: value}}
 	}
 	var err1, err2 error
 	value.Index, err1 = strconv.ParseUint(form.Get("index"), 10, 64)
@@ -257,12 +280,14 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 		return "", failure{http.StatusBadRequest, "The form is not complete."}
 	}
 	if !value.CRLF {
-		value.Text = strings.ReplaceAll(value.Text, "\r\n", "\n") // browsers send these line ends
+		value.Text = strings.ReplaceAll(value.Text, "\r\n", "\n") // browsers always send CR LF
 	}
-	if may != nil {
+	if errDenied != nil {
 		p := keyPage(v, value)
-		p.MayWrite = true // after a login in another tab
-		return "", notSaved{failure{statusOf(may), may.Error() + " Nothing was written. Your text is below: log in from another tab, and then save it again."}, p}
+		p.MayWrite = true // the visitor can log in from another tab, and save again
+		return "", notSaved{
+			failure{statusOf(errDenied),
+				errDenied.Error() + " Nothing was written. Your text is below: log in from another tab, and then save it again."}, p}
 	}
 	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}}
 	var done bool
@@ -271,7 +296,7 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 			return "", err
 		}
 		if !done {
-			return "", failure{http.StatusConflict, fmt.Sprintf("Somebody else has changed %q in the meantime. It was not deleted: load the page again.", value.Key)}
+			return "", u.deleteConflict(v, value.Key)
 		}
 		return u.address("keys", value.Key[:strings.LastIndexByte(value.Key, '/')+1], v.dc), nil
 	}
@@ -280,14 +305,43 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 		return "", notSaved{err, keyPage(v, value)}
 	}
 	if !done {
-		if now, err := u.value(v, value.Key); err == nil {
-			value.Index = now.Index
-		}
-		err := failure{http.StatusConflict, fmt.Sprintf("Somebody else has changed %q in the meantime. Nothing was written. Your text is below: save it again to replace the other value.", value.Key)}
-		return "", notSaved{err, keyPage(v, value)}
+		return "", u.saveConflict(v, value)
 	}
 	if strings.HasSuffix(value.Key, "/") {
 		return u.address("keys", value.Key, v.dc, "value"), nil
 	}
 	return u.address("keys", value.Key, v.dc), nil
+}
+
+// deleteConflict returns the error for a key that has changed since the visitor saw it, with its current value.
+func (u *UI) deleteConflict(v *visit, key string) error {
+	conflict := failure{http.StatusConflict, fmt.Sprintf("Somebody else has changed %q in the meantime. It was not deleted.", key)}
+	current, err := u.value(v, key)
+	if err != nil {
+		return conflict
+	}
+	return notSaved{conflict, keyPage(v, current)}
+}
+
+// saveConflict returns the error for a key that has changed since its form was rendered. The error's page shows both
+// values. Saving that page overwrites only the version that the page shows.
+func (u *UI) saveConflict(v *visit, typed *keyValue) error {
+	p := keyPage(v, typed)
+	current, err := u.value(v, typed.Key)
+	var text string
+	switch {
+	case err != nil:
+		text = "Somebody else has changed %q in the meantime, and the other value cannot be read. Nothing was written. Your text is below."
+	case current.Index == 0:
+		text = "Somebody else has deleted %q in the meantime. Nothing was written. Your text is below: save it again to create the key."
+		typed.Index = 0
+	default:
+		text = "Somebody else has changed %q in the meantime. Nothing was written. " +
+			"Both values are below: save yours again to replace the other one."
+		if typed.Index == 0 { // the visitor wanted to create the key
+			text = "The key %q exists already. Nothing was written. Both values are below: save yours again to replace the other one."
+		}
+		p.Other, typed.Index, typed.Flags = current, current.Index, current.Flags
+	}
+	return notSaved{failure{http.StatusConflict, fmt.Sprintf(text, typed.Key)}, p}
 }

@@ -7,33 +7,36 @@ import (
 	"strings"
 )
 
-// This file has what the lists of all pages share: the search, and their division into pages.
+// This file has what the lists of all pages share: the search and the pagination.
 
 // perPage is how many rows a list has.
 const perPage = 200
 
 // row is a line of a list with a search form.
 type row interface {
-	Mood() string
-	texts() []string // in which the search looks
+	Class() string   // the CSS class of the row's state, by which the list can be filtered
+	texts() []string // the texts that the search matches against
 }
 
 // search removes the rows that lack the state or one of the words of the search form.
 func search[R row](v *visit, rows []R) []R {
 	q := v.r.URL.Query()
-	mood, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
+	class, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
 	return slices.DeleteFunc(rows, func(r R) bool {
-		return mood != "" && r.Mood() != mood || slices.ContainsFunc(words, func(word string) bool {
+		if class != "" && r.Class() != class {
+			return true
+		}
+		return slices.ContainsFunc(words, func(word string) bool {
 			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
 		})
 	})
 }
 
-// turns has the addresses of the pages of a list before and after the one that is shown. They are "" if there is none.
-type turns struct{ Before, After string }
+// pagination has the URLs of the previous and the next page of a list. A URL is "" if there is no such page.
+type pagination struct{ Before, After string }
 
-// turn returns the page of a list that an address asks for.
-func turn[T any](at *url.URL, list []T) (rows []T, around turns) {
+// paginate returns the page of a list that the URL at asks for, and the links to its neighbours.
+func paginate[T any](at *url.URL, list []T) (rows []T, around pagination) {
 	page, _ := strconv.Atoi(at.Query().Get("page"))
 	last := max(len(list)-1, 0) / perPage
 	page = min(max(page, 0), last)
@@ -56,19 +59,19 @@ func turn[T any](at *url.URL, list []T) (rows []T, around turns) {
 type listPage[R row] struct {
 	Rows       []R
 	Found, All int
-	turns
-	Lost *losses // only of nodes
+	pagination
+	Lost *losses // the lost servers; only the list of nodes has them
 }
 
 // IsList tells the template that it does not show one service or one node.
 func (*listPage[R]) IsList() bool { return true }
 
-// newList returns the page that the visitor has asked for, of the rows that match his search.
+// newList returns the requested page of the rows that match the visitor's search.
 func newList[R row](v *visit, all []R, order func(a, b R) int) *listPage[R] {
 	found := search(v, all)
 	slices.SortFunc(found, order)
 	p := &listPage[R]{All: len(all), Found: len(found)}
-	p.Rows, p.turns = turn(v.r.URL, found)
+	p.Rows, p.pagination = paginate(v.r.URL, found)
 	return p
 }
 

@@ -9,23 +9,24 @@ import (
 	"time"
 )
 
-// Limits on how often an open page is made again.
+// Limits on how often an open page is rendered again.
 const (
-	// shareOfTime is how much longer the pause after a look is than the look, or than the one before if that was faster: a
-	// single slow look costs little. So a page of a large cluster costs no more than that of a small one.
+	// The pause after a render is shareOfTime times as long as the render. So a page of a large cluster takes no larger
+	// share of the time than a page of a small cluster. The faster of the last two renders counts, so that a single slow
+	// one causes no long pause.
 	shareOfTime = 20
 	minPause    = 300 * time.Millisecond // changes may come in bursts
 )
 
-// live sends the changing part of a page whenever it has changed, as server-sent events, until the visitor leaves. Each
-// event is the HTML as a JSON string, because events have lines.
+// live sends the dynamic part of a page whenever it has changed, as server-sent events, until the visitor leaves. Each
+// event has the HTML as a JSON string, because a line break would end the event's data.
 func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // nginx would keep events until its buffer is full
 	rc := http.NewResponseController(w)
-	var last []byte
+	var lastHTML []byte
 	index := ""
-	var before time.Duration // how long the last look took
+	var lastTook time.Duration // how long the previous render took
 	for ctx := r.Context(); ; {
 		index = u.visit(r).wait(p, rest, index)
 		if ctx.Err() != nil {
@@ -34,23 +35,23 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 		start := time.Now()
 		s, _ := u.load(u.visit(r), p, rest) // a new visit, because the visitor may have logged out
 		var b bytes.Buffer
-		if err := p.template.ExecuteTemplate(&b, "live", s); err != nil {
+		if err := p.template().ExecuteTemplate(&b, "live", s); err != nil {
 			u.cfg.Log.Error("a page could not be made", "page", p.Title, "error", err)
 			return
 		}
-		line := []byte("event: alive\ndata:\n\n")
+		line := []byte("event: alive\ndata:\n\n") // sent if the page has not changed
 		took := time.Since(start)
-		pause := max(minPause, shareOfTime*min(took, before))
-		before = took
-		if index == "" {
-			pause = max(pause, p.every)
+		pause := max(minPause, shareOfTime*min(took, lastTook))
+		lastTook = took
+		if index == "" { // no blocking query tells of changes, so poll
+			pause = max(pause, p.refresh)
 		}
-		if !bytes.Equal(b.Bytes(), last) {
+		if !bytes.Equal(b.Bytes(), lastHTML) {
 			text, err := json.Marshal(b.String())
 			if err != nil {
 				return
 			}
-			line, last = fmt.Appendf(nil, "data: %s\n\n", text), b.Bytes()
+			line, lastHTML = fmt.Appendf(nil, "data: %s\n\n", text), b.Bytes()
 		}
 		if _, err := w.Write(line); err != nil || rc.Flush() != nil {
 			return
@@ -62,16 +63,16 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, rest string) 
 	}
 }
 
-// wait returns when the page may have changed since index, and after p.every at the latest. It returns the index for the
-// next call, or "" if the API cannot tell when the page changes. With the index "", it does not wait.
+// wait runs a blocking query that returns when the page may have changed since index, or after p.refresh. It returns the
+// index for the next call, or "" if the API cannot tell when the page changes. If index is "", wait does not block.
 func (v *visit) wait(p *page, rest, index string) string {
-	if p.news == nil {
+	if p.watch == nil {
 		return ""
 	}
-	path, query := p.news(v, rest)
+	path, query := p.watch(v, rest)
 	if index != "" {
 		query.Set("index", index)
-		query.Set("wait", p.every.String())
+		query.Set("wait", p.refresh.String())
 	}
 	if err := v.get(path, query, nil); err != nil && statusOf(err) != http.StatusNotFound {
 		return ""
@@ -79,5 +80,6 @@ func (v *visit) wait(p *page, rest, index string) string {
 	return v.index
 }
 
-// without returns the query for a list without the entries that have a name. Only the index of the answer counts.
-func without(name string) url.Values { return url.Values{"filter": {name + ` == ""`}} }
+// noEntries returns a filter that matches no entry: it asks for entries in which field is empty, and every entry has that field. The
+// filter keeps the answer short, for requests that need only the index or other parts of the answer.
+func noEntries(field string) url.Values { return url.Values{"filter": {field + ` == ""`}} }

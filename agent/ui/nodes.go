@@ -16,6 +16,8 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the page Nodes: the list of all nodes, and the page of one node.
+
 // node is a node of a datacenter, as the catalog has it.
 type node struct {
 	Node, Address string
@@ -34,7 +36,8 @@ func (n *node) nodeChecks() []check {
 	return slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" })
 }
 
-// version returns what the catalog has: the release of Consul that the agent is, or works like. Old ones have none there.
+// version returns the Consul release that the agent runs or is compatible with, according to the catalog. It returns "" for
+// old agents, which do not register their version.
 func (n *node) version() string {
 	if level := n.Meta["consul-version"]; level != "" {
 		return "API " + level
@@ -52,7 +55,7 @@ func (n *node) role() string {
 	return "not an agent"
 }
 
-// userMeta returns the metadata without what agents set for other programs.
+// userMeta returns the metadata without the keys that begin with "consul-", which agents set themselves.
 func (n *node) userMeta() map[string]string {
 	meta := maps.Clone(n.Meta)
 	maps.DeleteFunc(meta, func(name, _ string) bool { return strings.HasPrefix(name, "consul-") })
@@ -70,7 +73,7 @@ func (v *visit) catalog() (nodes []*node, err error) {
 	return nodes, err
 }
 
-// announcements returns what the agents that have not left say of themselves, by name.
+// announcements returns, by node name, what each agent that has not left announces in its gossip tags.
 func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
 	members, err := v.members()
 	if err != nil {
@@ -83,14 +86,14 @@ func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
 	return byName, nil
 }
 
-// IsList tells the template which of the two pages it shows.
+// IsList tells the template that it shows one node, and not the list.
 func (*nodePage) IsList() bool { return false }
 
 type nodeRow struct {
 	*node
 	Role, Version string
-	Status        string  // of its own checks; "" if it has none
-	Failed        []check // of its own
+	Status        string  // the worst state of the node's own checks; "" if it has none
+	Failed        []check // the node's own checks that fail
 }
 
 func (n *node) row() nodeRow {
@@ -101,7 +104,7 @@ func (n *node) row() nodeRow {
 	return r
 }
 
-func (r nodeRow) Mood() string { return moods[r.Status] }
+func (r nodeRow) Class() string { return stateClasses[r.Status] }
 
 func (r nodeRow) texts() []string {
 	texts := []string{r.Node, r.Address, r.Role, r.Version}
@@ -141,46 +144,49 @@ func (u *UI) nodes(v *visit, name string) (any, error) {
 
 // nodePage is a node with everything that runs on it.
 type nodePage struct {
-	Lost                   *losses // if this node is one of them
+	Lost                   *losses // set only if this node is a lost server
 	Name, Address, Version string  // "" for a lost server that the catalog no longer has
 	Status                 string  // the worst of all checks; "" if there are none
 	Role                   string
-	Round                  string              // round-trip time from this agent; "" if it is unknown
+	RoundTrip              string              // round-trip time from this agent; "" if it is unknown
 	Agent                  *wire.EncryptionRow // what the agent announces; nil if this agent does not know it
-	Failed                 []check             // of the node and its services
-	Checks                 []check             // of the node itself
-	Services               []onNode
+	ReportAge              string              // set only if Agent comes from the agent's own report
+	Failed                 []check             // the failing checks of the node and its services
+	Checks                 []check             // all checks of the node itself
+	Services               []nodeInstance
 	Meta                   map[string]string
-	Sessions               []holder
-	NoSessions             string // why they are not known
-	turns                         // of Sessions
+	Sessions               []lockSession
+	SessionsError          string // why Sessions could not be read
+	pagination                    // for the list Sessions
 }
 
-func (p *nodePage) Mood() string { return moods[p.Status] }
+func (p *nodePage) Class() string { return stateClasses[p.Status] }
 
-// CertificateMood returns the class for the time that is left for a certificate that nobody renews by itself.
-func (p *nodePage) CertificateMood() string {
+// CertificateClass returns the CSS class for the remaining life of the agent's certificate. A certificate that renews
+// automatically is good until it expires.
+func (p *nodePage) CertificateClass() string {
 	left := time.Until(p.Agent.CertNotAfter)
 	if p.Agent.CertIssued && left > 0 {
 		return "good"
 	}
-	return moodOfCertificate(p.Agent, left)
+	return certificateClass(p.Agent, left)
 }
 
-// onNode is an instance of a service on the node.
-type onNode struct{ ID, Service, Address, Status string }
+// nodeInstance is an instance of a service on the node.
+type nodeInstance struct{ ID, Service, Address, Status string }
 
-func (s onNode) Mood() string { return moods[s.Status] }
+func (s nodeInstance) Class() string { return stateClasses[s.Status] }
 
 const nodePath = "/v1/internal/ui/node/"
 
-func nodesNews(_ *visit, name string) (string, url.Values) {
+func watchNodes(_ *visit, name string) (string, url.Values) {
 	if name != "" {
-		return nodePath + name, without("Node")
+		return nodePath + name, noEntries("Node")
 	}
-	return nodesPath, without("Node")
+	return nodesPath, noEntries("Node")
 }
 
+// node returns the page of one node. A lost server has a page even if the catalog no longer has it.
 func (u *UI) node(v *visit, name string) (any, error) {
 	lost := v.losses()
 	if !lost.has(name) {
@@ -198,29 +204,32 @@ func (u *UI) node(v *visit, name string) (any, error) {
 		return nil, err
 	}
 	markMaintenance(n.Checks)
-	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Meta: n.userMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.nodeChecks())}
+	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(),
+		Meta: n.userMeta(), Failed: failing(n.Checks), Checks: worstFirst(n.nodeChecks())}
 	if len(n.Checks) > 0 {
-		p.Status = worstFirst(n.Checks)[0].counts()
+		p.Status = worstFirst(n.Checks)[0].effectiveState()
 	}
 	for _, s := range n.Services {
 		checks := slices.DeleteFunc(slices.Clone(n.Checks), func(c check) bool { return c.ServiceID != "" && c.ServiceID != s.ID })
-		p.Services = append(p.Services, onNode{s.ID, s.Service, hostPort(cmp.Or(s.Address, n.Address), s.Port), worst(checks)})
+		p.Services = append(p.Services, nodeInstance{s.ID, s.Service, hostPort(cmp.Or(s.Address, n.Address), s.Port), worst(checks)})
 	}
-	slices.SortFunc(p.Services, func(a, b onNode) int { return cmp.Or(byState(a.Status, b.Status), strings.Compare(a.ID, b.ID)) })
-	sessions, err := v.holdersOn(n.Node)
+	slices.SortFunc(p.Services, func(a, b nodeInstance) int { return cmp.Or(byState(a.Status, b.Status), strings.Compare(a.ID, b.ID)) })
+	sessions, err := v.lockSessionsOn(n.Node)
 	if err != nil {
-		p.NoSessions = err.Error()
+		p.SessionsError = err.Error()
 	}
-	p.Sessions, p.turns = turn(v.r.URL, sessions)
+	p.Sessions, p.pagination = paginate(v.r.URL, sessions)
 	agents, err := v.announcements()
 	if err != nil {
 		return nil, err
 	}
-	if p.Agent = agents[n.Node]; p.Agent != nil {
+	p.Agent = agents[n.Node]
+	if p.Agent != nil {
 		p.Version = cmp.Or(p.Agent.Build, p.Version)
+		p.describeAgent(u.cfg.Reports())
 	}
-	if v.atHome() {
-		p.Round = v.distance(n.Node)
+	if v.inOwnDatacenter() {
+		p.RoundTrip = v.distance(n.Node)
 	}
 	return p, nil
 }
@@ -230,7 +239,7 @@ func (v *visit) distance(to string) string {
 	var ends [2]*coordinate.Coordinate
 	for i, name := range []string{v.u.cfg.Node, to} {
 		var list []struct{ Coord *coordinate.Coordinate }
-		if err := v.get("/v1/coordinate/node/"+name, nil, &list); err != nil || len(list) == 0 { // they may be turned off
+		if err := v.get("/v1/coordinate/node/"+name, nil, &list); err != nil || len(list) == 0 { // coordinates may be turned off
 			return ""
 		}
 		ends[i] = list[0].Coord

@@ -17,21 +17,27 @@ import (
 
 // overview is the front page: what is not healthy, where, and since when.
 type overview struct {
-	Servers int // 0 if the visitor may not see them
-	Clients int
-	Others  int  // nodes of another datacenter that are no servers
-	Unknown bool // nobody knows the agents now
-	Leader  string
-	Silent  string // why the servers did not answer; "" if they did
+	Servers      int // 0 if the visitor may not see them
+	Clients      int
+	Others       int  // replaces Clients if the page shows another datacenter: its nodes that are not servers
+	Unknown      bool // the agents cannot be counted now
+	Leader       string
+	ServersError string // why the servers did not answer; "" if they did
 
-	Encryption string // how the cluster encrypts, in words; "" if this agent does not know it
-	Mood       string // of Encryption
+	Encryption *encryption.Conclusion // nil unless the visitor may see all members of the datacenter
+	ReportsAge string                 // the age of the reports that Encryption sums up; "" if it is based on gossip tags
 
+	Problems                wire.Problems
+	CatalogNotRead          bool
 	Lost                    *losses             // nil if no server is lost
 	Backup                  *wire.BackupTrouble // nil unless a backup is overdue
+	Unprotected             []wire.UnprotectedServer
+	AuditSinks              []wire.FailingSink
 	Services, Nodes         []trouble
-	MoreServices, MoreNodes int // that are not shown
-	NodesNotRead            int // of Nodes: services that fail only because they run there are missing
+	MoreServices, MoreNodes int // how many more fail than the page shows
+	// NodesNotRead is the number of failing nodes whose services were not read. Services lacks the services that fail only because
+	// they run on these nodes.
+	NodesNotRead int
 
 	Maintenance     []trouble // nodes, then services. None of them is in Nodes or Services
 	MoreMaintenance int
@@ -58,25 +64,29 @@ type trouble struct {
 	Node, Service string
 	wire.Trouble
 	Instances, Failing int
-	Maintenance        int // instances; withoutMaintenance takes them out of Failing
+	Maintenance        int // the number of instances in maintenance mode; withoutMaintenance subtracts it from Failing
 }
 
-func (t trouble) Mood() string { return moods[t.Status] }
+func (t trouble) Class() string { return stateClasses[t.Status] }
 
-// withoutMaintenance returns the troubles that nobody has wanted, the worst first, each with the state and the checks
-// that are not about maintenance. It adds the others to p.Maintenance.
+// withoutMaintenance returns the unplanned failures, the worst first. It appends the entries that fail only because of maintenance mode
+// to p.Maintenance. An entry with both kinds of checks keeps only the unplanned ones.
 func (p *overview) withoutMaintenance(all []trouble) (outages []trouble) {
 	for _, t := range all {
-		// Older servers mark no check, and may have left out a failure in favour of maintenance.
-		unsure := t.Service != "" && t.MoreChecks > 0 && !slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
+		// Older servers do not set Maintenance in checks. If they have cut the list of checks, a real failure may be among
+		// the omitted ones.
+		mayHideOutage := t.Service != "" && t.MoreChecks > 0 &&
+			!slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
 		checks := checksOf(t.Trouble)
 		markMaintenance(checks)
 		t.Checks = convert(failing(checks), func(c check) wire.FailingCheck { return c.FailingCheck })
 		t.Failing -= t.Maintenance
-		switch outage := t.Outage(); {
-		case unsure || len(outage.Checks) == len(t.Checks):
+		outage := t.Outage()
+		onlyMaintenanceFails := t.Maintenance > 0 && t.Failing == 0
+		switch {
+		case mayHideOutage || len(outage.Checks) == len(t.Checks):
 			outages = append(outages, t)
-		case outage.Status == "" || t.Maintenance > 0 && t.Failing == 0:
+		case outage.Status == "" || onlyMaintenanceFails:
 			t.Status, t.Checks = wire.HealthMaint, slices.DeleteFunc(t.Checks, func(c wire.FailingCheck) bool { return !c.Maintenance })
 			t.Maintenance, t.Since = t.Maintenance+t.Failing, t.Checks[0].Since
 			p.Maintenance = append(p.Maintenance, t)
@@ -101,23 +111,41 @@ const maxTroubles = 50
 
 const failingPath = "/v1/health/failing"
 
-func failingNews(*visit, string) (string, url.Values) { return failingPath, without("CheckID") }
+func watchFailing(*visit, string) (string, url.Values) {
+	return failingPath, withExplain(noEntries("CheckID"))
+}
 
+// withExplain adds the parameter "explain" to a query for failingPath. The API then reports the problems of the servers
+// where it would otherwise return an error.
+func withExplain(query url.Values) url.Values {
+	query.Set("explain", "")
+	return query
+}
+
+// overview returns the front page. If the servers of this agent's datacenter do not answer, the page still shows what gossip knows.
 func (u *UI) overview(v *visit) (any, error) {
 	p := &overview{}
 	var f struct {
 		Services, Nodes []trouble
 		NodesNotRead    int
+		Problems        wire.Problems
+		CatalogNotRead  bool
 		Lost            *losses
 		Backup          *wire.BackupTrouble
+		Unprotected     []wire.UnprotectedServer
+		AuditSinks      []wire.FailingSink
 	}
-	if err := v.get(failingPath, nil, &f); err != nil {
-		if statusOf(err) < http.StatusInternalServerError || !v.atHome() {
+	if err := v.get(failingPath, withExplain(url.Values{}), &f); err != nil {
+		if statusOf(err) < http.StatusInternalServerError || !v.inOwnDatacenter() {
 			return nil, err
 		}
-		p.Silent = err.Error() // gossip still knows something
+		p.ServersError = err.Error() // gossip still knows something
 	}
-	p.Lost, p.Backup = f.Lost, f.Backup
+	p.Lost, p.Backup, p.Unprotected, p.AuditSinks = f.Lost, f.Backup, f.Unprotected, f.AuditSinks
+	p.Problems, p.CatalogNotRead = f.Problems, f.CatalogNotRead
+	// The API repeats the problems and the lost servers as entries of Services and Nodes. The page shows both separately, so drop those
+	// entries.
+	f.Services = slices.DeleteFunc(f.Services, func(t trouble) bool { return len(f.Problems) > 0 && t.OnlyProblems() })
 	f.Nodes = slices.DeleteFunc(f.Nodes, func(t trouble) bool {
 		return f.Lost != nil && len(t.Checks) == 1 && t.Checks[0].CheckID == wire.LostHealth
 	})
@@ -126,41 +154,60 @@ func (u *UI) overview(v *visit) (any, error) {
 	p.Maintenance, p.MoreMaintenance = head(p.Maintenance, maxTroubles)
 	p.NodesNotRead = f.NodesNotRead
 	var leader string
-	if p.Silent == "" { // the page is worth reading without this answer, too
-		v.get("/v1/status/leader", nil, &leader)
+	// If writes fail, further requests would block on the servers.
+	serversWork := p.ServersError == "" && !p.Problems.StopWrites()
+	if serversWork {
+		v.get("/v1/status/leader", nil, &leader) // the page is worth reading without this answer, too
 	}
-	if !v.atHome() {
-		p.countElsewhere(v, leader)
+	if !v.inOwnDatacenter() {
+		p.Unknown = !serversWork
+		if serversWork {
+			p.countElsewhere(v, leader)
+		}
 		return p, nil
 	}
 	members, err := v.members()
-	if err != nil {
+	if err != nil && len(p.Problems) == 0 {
 		return nil, err
 	}
+	p.Unknown = err != nil // without servers, this agent may be unable to check the visitor's token
+	// Count the servers and the clients. If the catalog could not be read, list the members that gossip knows as failed.
+	onlyGossip := p.ServersError != "" || p.CatalogNotRead
 	for _, m := range members {
 		switch port, err := strconv.Atoi(m.Tags["port"]); {
 		case m.Status == serf.StatusLeft:
 		case err != nil || m.Tags["role"] != wire.ConsulService:
 			p.Clients++
 		default:
-			if p.Servers++; hostPort(m.Addr.String(), port) == leader {
+			p.Servers++
+			if hostPort(m.Addr.String(), port) == leader {
 				p.Leader = m.Name
 			}
 		}
-		if m.Status == serf.StatusFailed && p.Silent != "" && len(p.Nodes) < maxTroubles {
+		if m.Status == serf.StatusFailed && onlyGossip && len(p.Nodes) < maxTroubles {
 			down := trouble{Node: m.Name}
 			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "it does not answer"}, 1)
 			p.Nodes = append(p.Nodes, down)
 		}
 	}
-	if len(members) > 0 {
-		p.Encryption, p.Mood = announced(members)
+	if len(members) > 0 && !v.lastFiltered { // a conclusion needs all members
+		p.concludeEncryption(u.cfg.Reports(), members)
 	}
 	return p, nil
 }
 
-// countElsewhere counts the nodes of another datacenter. This agent knows only the members of its own, and the whole
-// catalog of another one is too much to ask for at each look.
+// concludeEncryption sums up the encryption from the last reports, or from gossip tags if reports is nil. It does not ask
+// the agents, because that takes seconds while one of them is down.
+func (p *overview) concludeEncryption(reports *encryption.Gathered, members []serf.Member) {
+	if reports == nil {
+		p.Encryption = new(encryption.ConcludeFromTags(members, time.Now()))
+		return
+	}
+	p.Encryption, p.ReportsAge = new(reports.Conclude()), ageOf(reports)
+}
+
+// countElsewhere counts the nodes of another datacenter. This agent knows only the members of its own datacenter, and
+// reading the whole catalog of another one for each render would be too costly.
 func (p *overview) countElsewhere(v *visit, leader string) {
 	var servers []struct {
 		Node, Address   string
@@ -187,18 +234,11 @@ func (p *overview) countElsewhere(v *visit, leader string) {
 
 // members returns the members of the gossip pool that the visitor may see. This agent knows only those of its datacenter.
 func (v *visit) members() (list []serf.Member, err error) {
-	if !v.atHome() {
+	if !v.inOwnDatacenter() {
 		return nil, nil
 	}
 	if err = v.get("/v1/agent/members", nil, &list); denied(err) {
 		return nil, nil
 	}
 	return list, err
-}
-
-// announced says in words how agents encrypt, by what they announce. To ask them all takes seconds while one is down.
-func announced(members []serf.Member) (text, mood string) {
-	v := encryption.Judge(encryption.Announced(members), time.Now())
-	v.Strict = v.Weakest == "" && len(v.Damage) == 0
-	return headline(&v)
 }

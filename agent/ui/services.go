@@ -14,13 +14,16 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file has the page Services: the list of all services, and the page of one service with its instances.
+
 // serviceRow is a service in the list.
 type serviceRow struct {
 	Name                                                                 string
 	Tags, Nodes                                                          []string
 	InstanceCount, InstancesPassing, InstancesWarning, InstancesCritical int
-	InstancesMaintenance                                                 int    // of the critical ones
-	Since                                                                string // when the service got its state; "" if it passes, or if that is unknown
+	InstancesMaintenance                                                 int // InstancesCritical includes these
+	// Since is when the service got its state. It is "" if the service passes, or if the time is unknown.
+	Since string
 }
 
 // Broken returns how many instances are critical without being in maintenance mode.
@@ -39,16 +42,16 @@ func (s serviceRow) Status() string {
 	return wire.HealthPassing
 }
 
-func (s serviceRow) Mood() string { return moods[s.Status()] }
+func (s serviceRow) Class() string { return stateClasses[s.Status()] }
 
-// IsList tells the template which of the two pages it shows.
+// IsList tells the template that it shows one service, and not the list.
 func (*servicePage) IsList() bool { return false }
 
-func servicesNews(_ *visit, name string) (string, url.Values) {
+func watchServices(_ *visit, name string) (string, url.Values) {
 	if name != "" {
-		return servicePath + name, without("Node.Node")
+		return servicePath + name, noEntries("Node.Node")
 	}
-	return "/v1/internal/ui/services", without("Node.Node")
+	return "/v1/internal/ui/services", noEntries("Node.Node")
 }
 
 const servicePath = "/v1/health/service/"
@@ -93,16 +96,16 @@ func hostPort(host string, port int) string {
 }
 
 func (i instance) Status() string { return worst(i.Checks) }
-func (i instance) Mood() string   { return moods[i.Status()] }
+func (i instance) Class() string  { return stateClasses[i.Status()] }
 
 type servicePage struct {
 	Name        string
-	Mood        string // of the worst instance
+	Class       string // the CSS class of the worst instance
 	Count       int
 	Failing     int // instances, without those in maintenance mode
 	Maintenance int
 	Instances   []instance
-	turns
+	pagination
 	DNS, Dig string
 	Curl     string
 }
@@ -120,9 +123,16 @@ func (u *UI) service(v *visit, name string) (any, error) {
 		worstFirst(i.Checks)
 	}
 	slices.SortFunc(list, func(a, b instance) int {
-		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Node.Node, b.Node.Node), strings.Compare(a.Service.ID, b.Service.ID))
+		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Node.Node, b.Node.Node),
+			strings.Compare(a.Service.ID, b.Service.ID))
 	})
-	p := &servicePage{Name: name, Mood: list[0].Mood(), Count: len(list)}
+	p := &servicePage{Name: name, Class: list[0].Class(), Count: len(list)}
+	query := v.r.URL.Query()
+	// If the URL names an instance with ?node and ?instance, that instance comes first.
+	isNamed := func(i instance) bool {
+		return wire.SameName(i.Node.Node, query.Get("node")) && wire.SameName(i.Service.ID, query.Get("instance"))
+	}
+	slices.SortStableFunc(list, func(a, b instance) int { return trueFirst(isNamed(a), isNamed(b)) })
 	for _, i := range list {
 		if status := i.Status(); isOutage(status) {
 			p.Failing++
@@ -130,21 +140,23 @@ func (u *UI) service(v *visit, name string) (any, error) {
 			p.Maintenance++
 		}
 	}
-	p.Instances, p.turns = turn(v.r.URL, list)
-	p.reach(v)
+	p.Instances, p.pagination = paginate(v.r.URL, list)
+	p.setLookups(v)
 	return p, nil
 }
 
-// plain matches names and addresses that mean nothing to a shell. Anybody may have chosen the name of a service.
-var plain = regexp.MustCompile(`^[A-Za-z0-9._:\[\]-]+$`)
+// shellSafe matches names and addresses without shell metacharacters. The name of a service is untrusted input.
+var shellSafe = regexp.MustCompile(`^[A-Za-z0-9._:\[\]-]+$`)
 
-// reach sets how to find the service, in words that somebody may copy into a shell.
-func (p *servicePage) reach(v *visit) {
-	if !plain.MatchString(p.Name) || !plain.MatchString(v.r.Host) || v.dc != "" && !plain.MatchString(v.dc) {
+// setLookups sets the DNS name of the service, and the dig and curl commands that look it up. It sets nothing if a name would
+// not be safe in a shell.
+func (p *servicePage) setLookups(v *visit) {
+	safeDatacenter := v.dc == "" || shellSafe.MatchString(v.dc)
+	if !shellSafe.MatchString(p.Name) || !shellSafe.MatchString(v.r.Host) || !safeDatacenter {
 		return
 	}
 	cfg, dc, query := v.u.cfg, "", ""
-	if !v.atHome() {
+	if !v.inOwnDatacenter() {
 		dc, query = v.dc+".", "&dc="+v.dc
 	}
 	p.DNS = p.Name + ".service." + dc + cfg.Domain

@@ -16,7 +16,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
 	"github.com/hashicorp/serf/coordinate"
+	"lictor/agent/encryption"
 )
 
 // api answers like the HTTP API of an agent: texts by method and path. It records the requests.
@@ -45,7 +47,7 @@ func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	text, ok := a.answers[r.Method+" "+r.URL.Path]
 	switch {
-	case r.URL.Path == a.broken:
+	case r.URL.Path == a.broken, strings.Contains(text, `"Unanswered":true`) && !r.URL.Query().Has("explain"):
 		w.WriteHeader(http.StatusInternalServerError)
 		text = "No cluster leader"
 	case !ok && strings.HasPrefix(r.URL.Path, "/v1/acl/"):
@@ -62,15 +64,20 @@ var leftAt = map[string]time.Time{"gone": time.Date(2026, 12, 21, 10, 0, 0, 0, t
 func pagesOf(t testing.TB, answers map[string]string) (*UI, *api) {
 	t.Helper()
 	a := &api{answers: answers}
-	u, err := New(Config{API: a, Path: "/ui/", Log: hclog.NewNullLogger(), Node: "n1", Datacenter: "dc1", Domain: "consul", DNSPort: 8600, Version: "1", Program: "lictor",
-		LeftAt: func(node string) time.Time { return leftAt[node] }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	u := New(Config{API: a, Path: "/ui/", Log: hclog.NewNullLogger(), Node: "n1", Datacenter: "dc1", Domain: "consul", DNSPort: 8600, Version: "1", Program: "lictor",
+		LeftAt: func(node string) time.Time { return leftAt[node] }, Reports: func() *encryption.Gathered { return nil }})
 	return u, a
 }
 
-// ask sends a request from an address, with the cookies of an answer before.
+// An agent parses a template only when somebody opens its page.
+func TestAllTemplatesParse(t *testing.T) {
+	u, _ := pagesOf(t, nil)
+	for _, p := range u.pages {
+		p.template()
+	}
+}
+
+// ask sends a request from an address, with the cookies of an answer before, and the form token for them.
 func ask(u *UI, from, method, path string, form url.Values, before *httptest.ResponseRecorder) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, "/ui/"+path, strings.NewReader(form.Encode()))
 	r.RemoteAddr, r.Host = from, "127.0.0.1:8500"
@@ -81,6 +88,7 @@ func ask(u *UI, from, method, path string, form url.Values, before *httptest.Res
 		for _, c := range before.Result().Cookies() {
 			r.AddCookie(c)
 		}
+		r.Body = io.NopCloser(strings.NewReader(form.Encode() + "&" + formTokenField + "=" + u.visit(r).FormToken()))
 	}
 	w := httptest.NewRecorder()
 	u.ServeHTTP(w, r)
@@ -126,7 +134,7 @@ func TestSessionsEnd(t *testing.T) {
 	if s.token(other, addrOf(near), true) == "" {
 		t.Error("many sessions of one address ended that of another")
 	}
-	if len(s.list) > maxOfOne+1 || s.token(first, from, true) != "" {
+	if len(s.list) > maxSessionsPerAddr+1 || s.token(first, from, true) != "" {
 		t.Errorf("%d sessions are kept, and the oldest has the token %q", len(s.list), s.token(first, from, true))
 	}
 	last := s.begin("last", from)
@@ -238,6 +246,9 @@ func TestOverview(t *testing.T) {
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Backup":{"LastGood":%q,"Interval":"1h0m0s","Error":"the disk is full"}}`, begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "There is no good backup <time", "the disk is full")
 
+		a.answers["GET /v1/health/failing"] = `{"Unanswered":true,"Problems":[{"Text":"s2 cannot write.","Advice":"Check it.","Detail":"read-only"}]}`
+		wants(t, ask(u, near, "GET", "", nil, nil), "Not all servers do their work", "<strong>s2 cannot write.</strong> Check it. <code>read-only</code>")
+
 		// Without the servers, gossip still says who is down.
 		a.answers["GET /v1/agent/members"] = `[{"Name":"s1","Addr":"192.0.2.1","Status":4,"Tags":{"role":"consul","port":"8300"}}]`
 		a.broken = "/v1/health/failing"
@@ -334,8 +345,8 @@ func TestFoldersAreDeletedAsNamed(t *testing.T) {
 	u, a := pagesOf(t, map[string]string{"GET /v1/kv/f/": `["f/a","f/b"]`, "PUT /v1/txn": "{}"})
 	index := "7"
 	a.index = func(*http.Request) string { return index }
-	question := ask(u, near, "GET", "keys/f/?delete", nil, nil)
-	wants(t, question, "Delete f/ in dc1?", "its 2 keys:", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
+	deleteConfirmation := ask(u, near, "GET", "keys/f/?delete", nil, nil)
+	wants(t, deleteConfirmation, "Delete f/ in dc1?", "its 2 keys:", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
 	form := url.Values{"folder": {"1"}, "index": {"7"}}
 	index = "8"
 	a.answers["GET /v1/kv/f/"] = `["f/a","f/b","f/new"]`

@@ -10,12 +10,35 @@ groups:
           summary: "No server of {{ $labels.datacenter }} says that it leads"
           description: "Without a leader, writes fail. Start the servers that are off: more than half of them must run."
 
+      - alert: LictorWritesFail
+        expr: consul_server_writes_fail{job="lictor"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Writes through the server {{ $labels.instance }} of {{ $labels.datacenter }} fail"
+          description: "lictor health on that server says why, and what to do."
+
+      - alert: LictorServerProblem
+        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor"}) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} has the problem {{ $labels.kind }}"
+          description: "lictor health says what it means, and what to do."
+
       - alert: LictorServerLost
         expr: max by (datacenter, server) (consul_members_server_lost_seconds{job="lictor"}) > 120
         labels: { severity: critical }
         annotations:
           summary: "The server {{ $labels.server }} of {{ $labels.datacenter }} is gone for {{ $value | humanizeDuration }}"
           description: "Start it, or start a new server. If it is gone for good: lictor force-leave {{ $labels.server }}"
+
+      - alert: LictorServersDiffer
+        expr: max by (datacenter, server) (consul_server_problem{job="lictor", kind="data-differs"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Servers of {{ $labels.datacenter }} have different data: {{ $labels.server }}"
+          description: "If lictor health names one server: stop it, move the folder raft out of its data_dir, and start it."
 
       - alert: LictorNoServerMayFail
         expr: max by (datacenter) (consul_autopilot_failure_tolerance{job="lictor"}) == 0
@@ -47,6 +70,13 @@ groups:
         annotations:
           summary: "A write on {{ $labels.instance }} takes {{ $value | humanize }} ms"
           description: "Look at the disks of the servers, and at the network between them."
+
+      - alert: LictorDataDamaged
+        expr: increase(consul_raft_damage_found{job="lictor"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The server {{ $labels.instance }} has found damaged data on its disk"
+          description: "It replaces that data, and its log names the file. Check the disk and the memory of the machine."
 
       - alert: LictorDiskFillsUp
         expr: consul_raft_disk_free{job="lictor"} < 2e9
@@ -114,11 +144,11 @@ groups:
           description: "If it is the cluster's own CA: lictor authority rotate"
 
       - alert: LictorAcceptsPlaintext
-        expr: count by (datacenter) (consul_encryption_gossip_lan_posture{job="lictor"} < 3 or consul_encryption_rpc_posture{job="lictor"} < 3)
+        expr: count by (datacenter) (consul_encryption_gossip_lan_posture{job="lictor"} < 3 or consul_encryption_gossip_wan_posture{job="lictor"} < 3 or consul_encryption_rpc_posture{job="lictor"} < 2 or (consul_encryption_rpc_posture{job="lictor"} < 3 and on (instance) consul_server_isLeader{job="lictor"}))
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "Agents of {{ $labels.datacenter }} accept plaintext: {{ $value }}"
+          summary: "Agents of {{ $labels.datacenter }} send or accept plaintext: {{ $value }}"
           description: "lictor encryption status names them, and the next step."
 
       - alert: LictorGossipRefused

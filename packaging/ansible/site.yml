@@ -3,7 +3,7 @@
 #
 #   ansible-playbook -i hosts.ini -e lictor_version=0.1.0 site.yml
 #
-# The first time, add "-e lictor_found=true": the first server then founds a new cluster.
+# The first time, add "-e lictor_found=true": the first server then creates a new cluster.
 # Without it, that server must be in the cluster already.
 
 - name: Servers, one after the other

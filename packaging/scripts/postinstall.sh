@@ -28,6 +28,9 @@ if [ -d /run/systemd/system ]; then
 	invoke=$(command -v deb-systemd-invoke || echo systemctl)
 	"$invoke" try-restart lictor.service ||
 		echo "lictor: the new version did not start. See: journalctl -u lictor" >&2
+	# preinstall.sh has chosen the signal for this one restart.
+	rm -f /run/systemd/system/lictor.service.d/upgrade.conf
+	systemctl daemon-reload
 fi
 case "$1 $2" in
 "configure " | "1 ")

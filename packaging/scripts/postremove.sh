@@ -2,6 +2,9 @@
 # With "apt purge", also deletes the keys and certificates in the configuration folder, which
 # do not belong to the package. The state stays: on a server, it is the data of the cluster.
 set -e
+if [ "$1" = abort-upgrade ]; then
+	rm -f /run/systemd/system/lictor.service.d/upgrade.conf # of preinstall.sh
+fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 fi

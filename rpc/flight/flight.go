@@ -18,12 +18,14 @@ type Group[K comparable, V any] struct {
 }
 
 type call[V any] struct {
-	begun bool
+	begun bool          // false while the call waits for the previous call with its key to end
 	done  chan struct{} // closed when the fields below are set
 
-	value     V
-	err       error
-	abandoned bool // the context of the caller ended, or its fn panicked, so the others need another call
+	value V
+	err   error
+	// abandoned means that the context of the caller that runs fn has ended, or that fn has panicked. The callers that wait for the
+	// result then need another call.
+	abandoned bool
 }
 
 // Do returns the result of fn. If another caller is already running its fn for the same
@@ -36,7 +38,8 @@ func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, e
 	for {
 		g.mu.Lock()
 		previous := g.newest[key]
-		if previous == nil || fresh && previous.begun {
+		isTooOld := fresh && previous != nil && previous.begun
+		if previous == nil || isTooOld {
 			c := &call[V]{begun: previous == nil, done: make(chan struct{})}
 			if g.newest == nil {
 				g.newest = map[K]*call[V]{}

@@ -1,4 +1,4 @@
-// Package memory says how much memory this process may use, and how much of it is for requests.
+// Package memory says how much memory this process may use, and how much of it is for requests, connections and streams.
 package memory
 
 import (
@@ -28,24 +28,46 @@ func Read() (Size, error) {
 	return limit(os.DirFS("/"), Size{Total: machine.Total, Free: machine.Available}), nil
 }
 
-// A budget for requests is a share of the memory: one part in shareOfMemory, and at most maxShare. The HTTP API has a budget
-// for bodies that arrive and one for requests that it answers, and the RPC server of a server has one. The garbage
-// collector lets the heap grow to twice of what is in use, so all three together may take up to three quarters.
+// One budget for requests is the memory divided by shareOfMemory, and at most maxShare. There are three such budgets: two in the HTTP
+// API (for bodies that arrive, and for requests that are being answered), and one in the RPC server. The garbage collector lets the
+// heap grow to twice the memory in use, so the three together may take up to three quarters of the memory.
 const (
 	shareOfMemory = 8
 	maxShare      = 512 << 20
 )
 
 // ForRequests returns how many bytes one budget for requests may have.
-func ForRequests() int64 {
-	size, err := Read()
-	if err != nil {
-		return maxShare
-	}
-	return share(size.Total)
-}
+func ForRequests() int64 { return share(total()) }
 
 func share(total uint64) int64 { return int64(min(total/shareOfMemory, maxShare)) }
+
+// A connection with one waiting query takes up to connBytes, and each further stream up to streamBytes. Connections may take half of
+// the memory, and so may the streams of each protocol. A small machine is still permitted minConns and minStreams.
+const (
+	connBytes   = 128 << 10
+	streamBytes = 32 << 10
+	minConns    = 4096
+	minStreams  = 65536
+	// assumedTotal is the memory of a machine whose operating system does not tell.
+	assumedTotal = 8 << 30
+)
+
+// Conns returns how many connections of agents a server has memory for.
+func Conns() int { return fitting(total(), connBytes, minConns) }
+
+// Streams returns how many streams of one protocol a server has memory for.
+func Streams() int { return fitting(total(), streamBytes, minStreams) }
+
+// fitting returns how many objects of the size each fit into half of total, but no fewer than least.
+func fitting(total, each uint64, least int) int { return max(int(total/2/each), least) }
+
+func total() uint64 {
+	size, err := Read()
+	if err != nil {
+		return assumedTotal
+	}
+	return size.Total
+}
 
 // limit returns the smaller of the machine's memory and what the control groups of this process permit. root is the root
 // folder of the system.
@@ -53,18 +75,19 @@ func limit(root fs.FS, machine Size) Size {
 	size := machine
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // other systems have none
 	for line := range strings.Lines(string(groups)) {
-		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // number, controllers in version 1, path
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // hierarchy ID, controllers, path of the group
 		if len(fields) != 3 {
 			continue
 		}
-		top, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon"
-		if fields[1] != "" {
+		top, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon" // the names in cgroup v2
+		if isCgroupV1 := fields[1] != ""; isCgroupV1 {
 			top, limitFile, usedLine = "sys/fs/cgroup/memory", "memory.limit_in_bytes", "total_rss"
 			if !slices.Contains(strings.Split(fields[1], ","), "memory") {
 				continue
 			}
 		}
-		// The groups above have limits, too. A container may see only the last folder, and the path of its host.
+		// Walk up to the root, because the limits of the parent groups apply too. Some folders may be missing: a container may get
+		// the path that its group has on the host, but see that group as the root.
 		for group := path.Join("/", fields[2]); ; group = path.Dir(group) {
 			folder := path.Join(top, group)
 			if most, ok := number(root, path.Join(folder, limitFile), ""); ok {

@@ -54,3 +54,11 @@ func TestShareForRequests(t *testing.T) {
 		}
 	}
 }
+
+func TestConnectionsThatFit(t *testing.T) {
+	for total, want := range map[uint64]int{256 << 20: 4096, 1 << 30: 4096, 5 << 30: 20480, 64 << 30: 262144} {
+		if got := fitting(total, connBytes, minConns); got != want {
+			t.Errorf("%d connections in %d MiB, want %d", got, total>>20, want)
+		}
+	}
+}

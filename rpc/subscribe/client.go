@@ -18,9 +18,8 @@ import (
 	"lictor/rpc"
 )
 
-// A client pings a server that has been silent for pingAfter, and closes the connection
-// if no answer comes within pingTimeout. The servers of Consul allow one ping
-// every 15 s.
+// A client pings a server that has been silent for pingAfter, and closes the connection if no answer comes within pingTimeout.
+// Consul's servers allow one ping every 15 s.
 const (
 	pingAfter   = 20 * time.Second
 	pingTimeout = 10 * time.Second
@@ -77,7 +76,11 @@ func (c *Client) newGeneration() *generation {
 			}
 			metrics.IncrCounter([]string{"grpc", "client", "connection", "count"}, 1)
 			c.countConn(1)
-			return &generationConn{conn, sync.OnceFunc(func() { c.countConn(-1) }), context.AfterFunc(g.ctx, func() { conn.Close() })}, nil
+			return &generationConn{
+				Conn:        conn,
+				countClosed: sync.OnceFunc(func() { c.countConn(-1) }),
+				unregister:  context.AfterFunc(g.ctx, func() { conn.Close() }),
+			}, nil
 		},
 	}
 	return g
@@ -91,13 +94,14 @@ func (c *Client) countConn(n int64) {
 // earlier removes the generation's reference to it.
 type generationConn struct {
 	net.Conn
-	closed     func()
-	unregister func() bool
+	// countClosed lowers the number of open connections. It does so only once.
+	countClosed func()
+	unregister  func() bool
 }
 
 func (c *generationConn) Close() error {
 	c.unregister()
-	c.closed()
+	c.countClosed()
 	return c.Conn.Close()
 }
 
@@ -113,6 +117,8 @@ func (c *Client) Reset() {
 
 // Stream is one subscription. Only one goroutine may read it.
 type Stream struct {
+	Server string // name of the server that sends it
+
 	resp   *http.Response
 	cancel context.CancelFunc
 }
@@ -138,8 +144,9 @@ func (c *Client) Subscribe(ctx context.Context, t rpc.Target, r *Request) (*Stre
 		cancel()
 		return nil, fmt.Errorf("subscribe at %s (%s): %w", t.Name, t.Addr, err)
 	}
-	s := &Stream{resp, cancel}
-	if err = ReadStatus(resp.Header); err == nil && resp.StatusCode != http.StatusOK {
+	s := &Stream{t.Name, resp, cancel}
+	err = ReadStatus(resp.Header)
+	if err == nil && resp.StatusCode != http.StatusOK {
 		err = fmt.Errorf("subscribe at %s (%s): HTTP status %s", t.Name, t.Addr, resp.Status)
 	}
 	if err != nil {

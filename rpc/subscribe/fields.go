@@ -11,26 +11,27 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// fields encodes or decodes the fields of one message.
+// fields encodes or decodes the fields of one protobuf message.
 //
-// Each message type has one function in messages.go that calls a method for each of its
-// fields, with the field's number. It serves both directions. To encode, it runs once and
-// appends the fields that are set. To decode, it runs once for each field that arrives, and
-// sets only that one. Encoding does not change the message, which may be shared.
+// Each message type has one function in messages.go, which makes one call for each field, with the field's number. The same
+// function serves both directions. To encode, it runs once and appends the fields that are set. To decode, it runs once for
+// each field that arrives, and sets only that field. Encoding does not change the message, which may be shared.
 type fields struct {
-	out []byte // encoding
+	out []byte // while encoding: the bytes so far
 
-	number protowire.Number // decoding: the field that has arrived; 0 while encoding
+	// While decoding, these fields describe the field that has arrived. Its value is in varint or in bytes, depending on kind. While
+	// encoding, number is 0.
+	number protowire.Number
 	kind   protowire.Type
 	varint uint64
 	bytes  []byte
-	room   *int // bytes of memory that the rest of the whole message may take
+	budget *int // how many more bytes of memory the decoded message may take; shared with embedded messages
 	err    error
 }
 
 var (
-	errMalformed = errors.New("malformed message")
-	errCrowded   = errors.New("message with too many empty elements")
+	errMalformed  = errors.New("malformed message")
+	errOverBudget = errors.New("message with too many empty elements")
 )
 
 // A decoded message may take memoryAtLeast bytes, and memoryPerByte for each byte of its
@@ -42,12 +43,12 @@ const (
 
 // decode decodes b into v. visit is the function for v's type in messages.go.
 func decode[T any](b []byte, v *T, visit func(*fields, *T)) error {
-	room := memoryPerByte*len(b) + memoryAtLeast
-	return decodeInto(b, v, visit, &room)
+	budget := memoryPerByte*len(b) + memoryAtLeast
+	return decodeInto(b, v, visit, &budget)
 }
 
-func decodeInto[T any](b []byte, v *T, visit func(*fields, *T), room *int) error {
-	f := fields{room: room}
+func decodeInto[T any](b []byte, v *T, visit func(*fields, *T), budget *int) error {
+	f := fields{budget: budget}
 	for len(b) > 0 {
 		var n int
 		f.number, f.kind, n = protowire.ConsumeTag(b)
@@ -67,7 +68,8 @@ func decodeInto[T any](b []byte, v *T, visit func(*fields, *T), room *int) error
 			return errMalformed
 		}
 		b = b[n:]
-		if visit(&f, v); f.err != nil {
+		visit(&f, v)
+		if f.err != nil {
 			return f.err
 		}
 	}
@@ -85,22 +87,23 @@ func (f *fields) read(n protowire.Number, kind protowire.Type) bool {
 	return f.err == nil
 }
 
-// element is read for a field that may be repeated. It also counts the memory for another
-// T.
+// element is like fields.read, for a field that may be repeated. It also charges the memory for another T.
 func element[T any](f *fields, n protowire.Number) bool {
-	return f.read(n, protowire.BytesType) && f.takes(int(reflect.TypeFor[T]().Size()))
+	return f.read(n, protowire.BytesType) && f.charge(int(reflect.TypeFor[T]().Size()))
 }
 
-// takes counts n bytes of memory. It returns false if the message would take too much.
-func (f *fields) takes(n int) bool {
-	if *f.room -= n; *f.room < 0 {
-		f.err = errCrowded
+// charge subtracts n bytes from the memory budget. It sets f.err and returns false if the budget is exceeded.
+func (f *fields) charge(n int) bool {
+	*f.budget -= n
+	if *f.budget < 0 {
+		f.err = errOverBudget
 	}
 	return f.err == nil
 }
 
 func (f *fields) encoding() bool { return f.number == 0 }
 
+// text encodes or decodes a string.
 func (f *fields) text(n protowire.Number, v *string) {
 	switch {
 	case f.encoding():
@@ -112,8 +115,8 @@ func (f *fields) text(n protowire.Number, v *string) {
 	}
 }
 
-// appendText appends a string. It replaces invalid UTF-8 as encoding/json does, because
-// other programs refuse a whole message for one invalid byte in the output of a check.
+// appendText appends a string. It replaces invalid UTF-8 as encoding/json does, because other protobuf decoders refuse a whole
+// message for one invalid byte, for example in the output of a check.
 func (f *fields) appendText(n protowire.Number, s string) {
 	if !utf8.ValidString(s) {
 		s = string([]rune(s))
@@ -121,6 +124,7 @@ func (f *fields) appendText(n protowire.Number, s string) {
 	f.out = protowire.AppendString(protowire.AppendTag(f.out, n, protowire.BytesType), s)
 }
 
+// texts encodes or decodes a list of strings.
 func (f *fields) texts(n protowire.Number, v *[]string) {
 	switch {
 	case f.encoding():
@@ -132,6 +136,7 @@ func (f *fields) texts(n protowire.Number, v *[]string) {
 	}
 }
 
+// flag encodes or decodes a bool.
 func (f *fields) flag(n protowire.Number, v *bool) {
 	switch {
 	case f.encoding():
@@ -143,7 +148,7 @@ func (f *fields) flag(n protowire.Number, v *bool) {
 	}
 }
 
-// integer is a varint of any width. A negative number takes ten bytes.
+// integer encodes or decodes a varint of any width. A negative number takes ten bytes.
 func integer[T int | int64 | uint64](f *fields, n protowire.Number, v *T) {
 	switch {
 	case f.encoding():
@@ -155,7 +160,7 @@ func integer[T int | int64 | uint64](f *fields, n protowire.Number, v *T) {
 	}
 }
 
-// duration is a google.protobuf.Duration.
+// duration encodes or decodes a google.protobuf.Duration.
 func (f *fields) duration(n protowire.Number, v *time.Duration) {
 	type parts struct{ seconds, nanos int64 }
 	p := parts{int64(*v / time.Second), int64(*v % time.Second)}
@@ -171,7 +176,7 @@ func (f *fields) duration(n protowire.Number, v *time.Duration) {
 	}
 }
 
-// message is an embedded message that is always sent.
+// message encodes or decodes an embedded message that is always sent.
 func message[T any](f *fields, n protowire.Number, v *T, visit func(*fields, *T)) {
 	switch {
 	case f.encoding():
@@ -181,11 +186,11 @@ func message[T any](f *fields, n protowire.Number, v *T, visit func(*fields, *T)
 		var length [10]byte
 		f.out = slices.Insert(f.out, start, protowire.AppendVarint(length[:0], uint64(len(f.out)-start))...)
 	case f.read(n, protowire.BytesType):
-		f.err = decodeInto(f.bytes, v, visit, f.room)
+		f.err = decodeInto(f.bytes, v, visit, f.budget)
 	}
 }
 
-// optional is an embedded message that may be absent.
+// optional encodes or decodes an embedded message that may be absent.
 func optional[T any](f *fields, n protowire.Number, v **T, visit func(*fields, *T)) {
 	switch {
 	case f.encoding():
@@ -196,11 +201,11 @@ func optional[T any](f *fields, n protowire.Number, v **T, visit func(*fields, *
 		if *v == nil {
 			*v = new(T)
 		}
-		f.err = decodeInto(f.bytes, *v, visit, f.room)
+		f.err = decodeInto(f.bytes, *v, visit, f.budget)
 	}
 }
 
-// messages is a list of embedded messages.
+// messages encodes or decodes a list of embedded messages.
 func messages[T any](f *fields, n protowire.Number, v *[]T, visit func(*fields, *T)) {
 	switch {
 	case f.encoding():
@@ -209,12 +214,12 @@ func messages[T any](f *fields, n protowire.Number, v *[]T, visit func(*fields, 
 		}
 	case element[T](f, n):
 		var next T
-		f.err = decodeInto(f.bytes, &next, visit, f.room)
+		f.err = decodeInto(f.bytes, &next, visit, f.budget)
 		*v = append(*v, next)
 	}
 }
 
-// pointers is a list of pointers to embedded messages. None of them is nil.
+// pointers encodes or decodes a list of pointers to embedded messages. None of them is nil.
 func pointers[T any](f *fields, n protowire.Number, v *[]*T, visit func(*fields, *T)) {
 	switch {
 	case f.encoding():
@@ -223,12 +228,12 @@ func pointers[T any](f *fields, n protowire.Number, v *[]*T, visit func(*fields,
 		}
 	case element[T](f, n):
 		next := new(T)
-		f.err = decodeInto(f.bytes, next, visit, f.room)
+		f.err = decodeInto(f.bytes, next, visit, f.budget)
 		*v = append(*v, next)
 	}
 }
 
-// dictionary is a map with string keys. It is encoded in the order of its keys.
+// dictionary encodes or decodes a map with string keys. It is encoded in the order of its keys.
 func dictionary[T any](f *fields, n protowire.Number, v *map[string]T, value func(*fields, protowire.Number, *T)) {
 	type entry struct {
 		key   string
@@ -248,7 +253,7 @@ func dictionary[T any](f *fields, n protowire.Number, v *map[string]T, value fun
 		}
 	case element[[2]entry](f, n): // a map takes about twice the size of its entries
 		var e entry
-		f.err = decodeInto(f.bytes, &e, visit, f.room)
+		f.err = decodeInto(f.bytes, &e, visit, f.budget)
 		if *v == nil {
 			*v = map[string]T{}
 		}

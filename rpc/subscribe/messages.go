@@ -15,7 +15,7 @@ import (
 
 func requestFields(f *fields, r *Request) {
 	integer(f, 1, &r.Topic)
-	if !f.encoding() { // older clients send these two here
+	if !f.encoding() { // older clients send Key and Peer at the top level, not in field 10
 		f.text(2, &r.Key)
 		f.text(8, &r.Peer)
 	}
@@ -36,6 +36,8 @@ func eventFields(f *fields, e *Event) {
 		message(f, 4, e, func(f *fields, e *Event) { messages(f, 1, &e.Batch, batchedFields) })
 	}
 	optional(f, 10, &e.Health, changeFields)
+	integer(f, rightsNumber, &e.Rights)
+	integer(f, restoredNumber, &e.RestoredAt)
 }
 
 // batchedFields are the fields of an event in a batch. They do not include another batch,
@@ -74,7 +76,8 @@ func serviceFields(f *fields, s *wire.NodeService) {
 	f.texts(4, &s.Tags)
 	f.text(5, &s.Address)
 	dictionary(f, 6, &s.Meta, (*fields).text)
-	if f.encoding() { // agents of Consul do not read Ports from meshField
+	if f.encoding() {
+		// Agents of Consul do not read meshField, which has the list Ports. So the default port of that list is sent as Port.
 		integer(f, 7, new(s.MainPort()))
 	} else {
 		integer(f, 7, &s.Port)
@@ -106,16 +109,20 @@ func serviceFields(f *fields, s *wire.NodeService) {
 	meshField(f, &s.MeshSettings)
 }
 
-// Fields that only Lictor's agents send each other. Other programs skip them.
+// Numbers of the fields that only Lictor's agents send each other. Other programs skip them.
 const (
-	meshNumber  = 1000 // all mesh settings of a service, as JSON
-	sinceNumber = 1001 // wire.HealthCheck.Since
+	meshNumber     = 1000 // all mesh settings of a service, as JSON
+	sinceNumber    = 1001 // wire.HealthCheck.Since
+	rightsNumber   = 1002 // Event.Rights
+	restoredNumber = 1003 // Event.RestoredAt
 )
 
+// meshField encodes or decodes the field with all mesh settings of a service, as JSON.
 func meshField(f *fields, m *wire.MeshSettings) {
 	var text string
 	if !f.encoding() {
-		if f.text(meshNumber, &text); text != "" && f.takes(jsonMemory(text)) {
+		f.text(meshNumber, &text)
+		if text != "" && f.charge(jsonMemory(text)) {
 			*m = wire.MeshSettings{}
 			f.err = json.Unmarshal([]byte(text), m)
 		}

@@ -1,22 +1,18 @@
-// Package subscribe is the protocol with which client agents follow the instances of a
-// service. It is gRPC on the server port, on connections whose first byte is 8. The client
-// sends one request, and the server answers with a stream of events. The agents of
-// Consul speak the same protocol.
+// Package subscribe is the protocol with which client agents follow the instances of a service. It is gRPC on the server port,
+// on connections whose first byte is 8. The client sends one request, and the server answers with a stream of events. Consul's
+// agents speak the same protocol.
 //
-// A request names a topic and a service. The server first sends a snapshot: one event for
-// each instance, and then EndOfSnapshot. After that it sends each change, in the order of
-// the Raft indexes. A client may ask to continue from an index. If the server cannot do
-// that, it sends NewSnapshotToFollow and a new snapshot. If the server's state is
-// replaced, the stream ends with the status Aborted. The client then discards what it
-// knows and subscribes again.
+// A request names a topic and a service. The server first sends a snapshot: one event for each instance, and then
+// EndOfSnapshot. After that it sends each change, in the order of the Raft indexes. A client may ask to continue from an
+// index. If the server cannot do that, it sends NewSnapshotToFollow and a new snapshot. If the server's state is replaced, the
+// stream ends with the status Aborted. The client then discards its state and subscribes again.
 //
-// gRPC is HTTP/2 with a header of five bytes before each message and a status in the
-// trailers. This protocol has one method only, so net/http is all that it needs.
+// gRPC is HTTP/2 with a header of five bytes before each message and a status in the trailers. This protocol has only one
+// method, so the package needs only net/http.
 //
-// The messages are not generated from a .proto file. messages.go has one line for each field,
-// for both directions. With generated types, each instance has to be converted both ways, and
-// to encode one takes more than twice the CPU. They also decode a message of 8 MiB with empty
-// elements into 4 GiB of memory (see fields.go).
+// The messages are not generated from a .proto file. messages.go has one line for each field, for both directions. With
+// generated types, each instance would have to be converted in both directions, and encoding it would take more than twice the
+// CPU time. Generated code also decodes a message of 8 MiB with empty elements into 4 GiB of memory (see fields.go).
 package subscribe
 
 import (
@@ -39,9 +35,8 @@ const Method = "/subscribe.StateChangeSubscription/Subscribe"
 // ContentType is the content type of requests and responses.
 const ContentType = "application/grpc"
 
-// ContactHeader is a request header. With it, the server ends the stream when it loses
-// contact with the leader. Without it, the stream goes on and may be stale. Any value
-// will do.
+// ContactHeader is a request header, with any value. If it is present, the server ends the stream when it loses contact with
+// the leader. Otherwise the stream goes on and may be stale.
 const ContactHeader = "Lictor-Leader-Contact"
 
 // Topics that Lictor's servers serve.
@@ -50,9 +45,8 @@ const (
 	ServiceHealthConnect = 2 // only instances that take part in the service mesh
 )
 
-// MaxRequest and MaxMessage limit the messages of clients and servers, in bytes. The
-// clients of Consul accept messages of MaxMessage too. MaxRequest is small because a
-// server keeps the request while the stream is open.
+// MaxRequest limits the messages of clients, and MaxMessage those of servers, in bytes. Consul's clients also accept messages
+// of up to MaxMessage. MaxRequest is small because a server keeps the request while the stream is open.
 const (
 	MaxRequest = 4 << 10
 	MaxMessage = 8 << 20
@@ -65,17 +59,19 @@ type Request struct {
 	Peer       string // cluster peer that exports the service
 	Token      string
 	Index      uint64 // the client knows the state at this index; 0 if it knows nothing
-	Datacenter string // "" means that of the server
+	Datacenter string // "" means the server's datacenter
 }
 
-// Event is a message that a server sends. One of the fields after Index is set. If none
-// is, the event is of a kind that this version does not know.
+// Event is a message that a server sends. One of EndOfSnapshot, NewSnapshotToFollow, Batch and Health is set. If none is, the
+// event is of a kind that this version does not know.
 type Event struct {
 	Index               uint64
 	EndOfSnapshot       bool
 	NewSnapshotToFollow bool
 	Batch               []Event // one change of several instances
 	Health              *InstanceChange
+	// Rights and RestoredAt come with EndOfSnapshot: see wire.QueryMeta. Only servers of Lictor send them.
+	Rights, RestoredAt uint64
 }
 
 // InstanceChange is the new state of an instance, or says that the instance is gone. In the

@@ -9,17 +9,18 @@ type Access uint8
 
 // Classes of callers.
 const (
-	AllowNobody       Access = 1 << iota // no verified certificate, or one that names no role
-	AllowClient                          // client agents of this datacenter
-	AllowCLI                             // holders of an operator's certificate
-	AllowServer                          // servers of this datacenter
-	AllowRemoteServer                    // servers of other datacenters
-	// AllowJoining means everybody who connects with the first byte for agents that join.
-	// Such a connection belongs to no other class, whatever certificate the caller has.
+	// AllowNobody permits unidentified callers: they have no verified certificate, or one that names no role.
+	AllowNobody       Access = 1 << iota
+	AllowClient              // client agents of this datacenter
+	AllowCLI                 // holders of an operator's certificate
+	AllowServer              // servers of this datacenter
+	AllowRemoteServer        // servers of other datacenters
+	// AllowJoining means every caller that connects with the first byte for joining agents. Such a connection belongs to no
+	// other class, whatever certificate the caller has.
 	AllowJoining
-	// AllowUnasked means callers that the settings do not ask who they are: see rpc.Peer. They belong
-	// to the classes above, too, if gossip knows their address. It does not for an agent behind NAT
-	// or with a second address.
+	// AllowUnasked means callers that the current settings do not ask to prove their role: see rpc.Peer.Unasked. If gossip knows the
+	// address of such a caller, it also belongs to one of the classes above. The class is needed because gossip does not know the
+	// address of an agent that calls through NAT or from a second address.
 	AllowUnasked
 )
 

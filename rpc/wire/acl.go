@@ -83,7 +83,8 @@ const ACLLegacyManagement = "management"
 
 // Legacy reports whether the token has its rights from Type or Rules, and not from links.
 func (t *ACLToken) Legacy() bool {
-	return t.Rules != "" || t.Type == ACLLegacyManagement && len(t.Policies) == 0
+	isManagementByType := t.Type == ACLLegacyManagement && len(t.Policies) == 0
+	return t.Rules != "" || isManagementByType
 }
 
 // Expired reports whether the token's time is over.
@@ -94,15 +95,14 @@ func (t *ACLToken) Expired(now time.Time) bool {
 // ACLTokenUse says when a token was last used. It is not a part of ACLToken, because Consul and
 // Lictor store the same fields of a token.
 type ACLTokenUse struct {
-	LastUsed time.Time `json:",omitzero"` // right to about an hour; zero if no use is known
-	// UsesKnownSince is zero if the token may have been used after LastUsed: uses are not recorded, or
-	// the token is a copy from the primary datacenter, and only that knows its uses everywhere.
-	// Otherwise, the token may have been used before this time although LastUsed does not say so.
+	LastUsed time.Time `json:",omitzero"` // accurate to about an hour; zero if no use is known
+	// UsesKnownSince is the time from which uses are recorded. LastUsed does not reflect earlier uses. It is zero if the token may
+	// have been used after LastUsed. That is so if uses are not recorded, or if the token is a copy from the primary datacenter,
+	// which alone knows the uses in all datacenters.
 	UsesKnownSince time.Time `json:",omitzero"`
 }
 
-// UnusedSince returns the time after which a token was certainly not used, or false if nobody can
-// tell.
+// UnusedSince returns the time after which a token was certainly not used, or false if that is unknown.
 func (u ACLTokenUse) UnusedSince() (time.Time, bool) {
 	if u.LastUsed.After(u.UsesKnownSince) {
 		return u.LastUsed, !u.UsesKnownSince.IsZero()
@@ -132,8 +132,7 @@ type ACLRole struct {
 	RaftIndex
 }
 
-// ACLAuthMethod says how people and programs prove to others who they are, and log in with
-// that.
+// ACLAuthMethod says how people and programs log in with a credential from an external identity provider.
 type ACLAuthMethod struct {
 	Name          string
 	Type          string // jwt, oidc or kubernetes
@@ -187,8 +186,9 @@ type ACLTokenReadRequest struct {
 
 // ACLTokenReadReply is the reply of ACL.TokenRead. Token is nil if there is none.
 //
-// The three fields after Redacted are set only if Expanded was, except for
-// AgentACLDefaultPolicy: client agents without a policy of their own take that of the servers.
+// ExpandedPolicies, ExpandedRoles, AgentACLDownPolicy and ResolvedByAgent are set only if the request has Expanded set.
+// AgentACLDefaultPolicy is set even without Expanded, because client agents without a default policy of their own use the servers'
+// policy.
 type ACLTokenReadReply struct {
 	Token                 *ACLToken
 	Use                   ACLTokenUse
@@ -198,9 +198,19 @@ type ACLTokenReadReply struct {
 	AgentACLDownPolicy    string
 	AgentACLDefaultPolicy string
 	ResolvedByAgent       string
-	SourceDatacenter      string
+	SourceDatacenter      string // the datacenter that has the token
+	// DefaultPolicyOf is the datacenter that AgentACLDefaultPolicy comes from. "" means SourceDatacenter.
+	DefaultPolicyOf string
 	QueryMeta
 }
+
+// ACLAgentTokenRequest is the request of ACL.AgentToken, with which a server asks the leader for the token of a node.
+type ACLAgentTokenRequest struct {
+	Node, Datacenter string
+}
+
+// RequestDatacenter returns the datacenter that has to answer.
+func (r *ACLAgentTokenRequest) RequestDatacenter() string { return r.Datacenter }
 
 // ACLPolicyResolveRequest is the request of ACL.PolicyResolve. The token in its options must
 // refer to every policy, itself or through a role.
@@ -245,8 +255,9 @@ type ACLBootstrapRequest struct {
 // ACLSetRequest creates an object, or replaces the one with the same ID. T is ACLToken,
 // ACLPolicy, ACLRole, ACLAuthMethod or ACLBindingRule. The reply is the object as it is stored.
 type ACLSetRequest[T any] struct {
-	Object     T
-	Create     bool // make a new token; a new policy, role or binding rule is one without an ID
+	Object T
+	// Create asks for a new token. A policy, role or binding rule is new if it has no ID.
+	Create     bool
 	Datacenter string
 	WriteRequest
 }
@@ -257,10 +268,11 @@ type ACLDeleteRequest[T any] struct {
 	ID         string
 	Datacenter string
 	WriteRequest
-	older
+	older // set by the decoder if the request has the old wire form; see acl_form.go
 }
 
-// ACLDeleteReply has the ID of a deleted token, the name of a deleted policy or role, and otherwise true. nil means true.
+// ACLDeleteReply is the reply to an ACLDeleteRequest. Deleted is the ID of a deleted token, or the name of a deleted policy or role.
+// For other objects it is true. nil is sent as true.
 type ACLDeleteReply struct{ Deleted any }
 
 // ACLReadRequest asks for the object with an ID or a name. T is as in ACLSetRequest.
@@ -268,7 +280,7 @@ type ACLReadRequest[T any] struct {
 	ID, Name   string
 	Datacenter string
 	QueryOptions
-	older
+	older // set by the decoder if the request has the old wire form; see acl_form.go
 }
 
 // ACLReadReply has the object, or nil if there is none.
@@ -277,28 +289,29 @@ type ACLReadReply[T any] struct {
 	QueryMeta
 }
 
-// ACLListRequest asks for all objects of a kind. The fields before Datacenter select some of
-// them; they are IDs, and for an auth method its name.
+// ACLListRequest asks for all objects of a kind. The fields before Datacenter are filters. Policy and Role are IDs, and AuthMethod
+// and ServiceName are names.
 type ACLListRequest struct {
 	Policy, Role, AuthMethod, ServiceName string
 	GlobalOnly                            bool // without tokens that are for one datacenter
+	LocalOnly                             bool // without tokens that are for all datacenters
 	Datacenter                            string
 	QueryOptions
-	older
+	older // set by the decoder if the request has the old wire form; see acl_form.go
 }
 
-// ACLListReply has the objects, and no nil.
+// ACLListReply is the reply to an ACLListRequest or an ACLBatchReadRequest. No element of Objects is nil.
 type ACLListReply[T any] struct {
 	Objects []*T
 	Uses    map[string]ACLTokenUse // by AccessorID; only in the reply of ACL.TokenList
-	// Redacted means that the secrets of tokens are HiddenToken. Without it, a secondary datacenter of Consul takes that
-	// text for the secret.
+	// Redacted means that the secrets of tokens are replaced by HiddenToken. Without this flag, a secondary datacenter that
+	// runs Consul would store HiddenToken as the secret.
 	Redacted bool
 	QueryMeta
 }
 
-// ACLTokensUsedRequest is the request of ACL.TokensUsed. A server tells the leader with it which tokens
-// are in use. The leader of another datacenter tells the primary datacenter which global tokens are.
+// ACLTokensUsedRequest is the request of ACL.TokensUsed. A server sends it to tell the leader which tokens are in use. The
+// leader of another datacenter sends it to tell the primary datacenter which global tokens are in use.
 type ACLTokensUsedRequest struct {
 	TokenIDs   []string // accessor IDs
 	Datacenter string
@@ -310,7 +323,7 @@ type ACLBatchReadRequest[T any] struct {
 	IDs        []string
 	Datacenter string
 	QueryOptions
-	older
+	older // set by the decoder if the request has the old wire form; see acl_form.go
 }
 
 // ACLLoginRequest is the request of ACL.Login. BearerToken is a secret.
@@ -346,7 +359,8 @@ type ACLPermittedRequest struct {
 	Resource string // "" asks only for the settings in the reply
 	Segment  string // name of the object
 	Without  string // ID of a policy or a role, which counts as deleted
-	// For is a datacenter without copies of the tokens, for which the primary one answers. DefaultPolicy is that of For.
+	// For names a datacenter that has no copies of the tokens, so that the primary datacenter answers in its place.
+	// DefaultPolicy is the default policy of that datacenter.
 	For, DefaultPolicy string
 	Datacenter         string
 	QueryOptions
@@ -355,7 +369,7 @@ type ACLPermittedRequest struct {
 // ACLPermitted is the answer of /v1/acl/permitted.
 type ACLPermitted struct {
 	DefaultPolicy string
-	ReportMode    bool // nothing is refused, except what needs a right for acl
+	ReportMode    bool // only requests that need a right for the resource acl are refused
 	Tokens        []ACLPermit
 }
 
@@ -372,7 +386,7 @@ type ACLPermit struct {
 // ACLPermittedReply is the reply of ACL.Permitted.
 type ACLPermittedReply struct {
 	ACLPermitted
-	TokensIn string // the primary datacenter, if only that has the tokens
+	TokensIn string // the primary datacenter, if no other datacenter has the tokens
 	QueryMeta
 }
 
@@ -391,10 +405,10 @@ type ACLReplicationStatus struct {
 	LastErrorMessage     string
 }
 
-// ACLUse is something that a caller has done while access control was in report mode, or that it
-// would be refused.
+// ACLUse is an access that a caller has made while access control was in report mode. Allowed is false if enforcement would
+// refuse the access.
 type ACLUse struct {
-	Accessor string // public name of the token; that of the anonymous token if there was none
+	Accessor string // accessor ID of the token, or of the anonymous token if the caller had none
 	From     string // address of a caller without a token; "" if it is unknown
 	Resource string
 	Name     string // of the object
@@ -408,7 +422,7 @@ type ACLUse struct {
 // ACLReportRequest is the request of ACL.Report.
 type ACLReportRequest struct {
 	Datacenter string
-	LocalOnly  bool // only what the server that answers has seen itself
+	LocalOnly  bool // only the uses that the called server has seen itself
 	QueryOptions
 }
 
@@ -420,6 +434,5 @@ type ACLReportReply struct {
 	QueryMeta
 }
 
-// ACLObservedRequest is the request of ACL.Observed. A client agent sends with it what it has
-// decided itself.
+// ACLObservedRequest is the request of ACL.Observed. A client agent sends it to report the decisions that it has made itself.
 type ACLObservedRequest struct{ Uses []ACLUse }

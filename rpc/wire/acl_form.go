@@ -6,15 +6,15 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// This file has the form of the requests and replies about tokens, policies, roles, auth methods and binding rules. It is
-// Consul's: a request or a reply has a different field for each kind of object. The methods CodecEncodeSelf and
-// CodecDecodeSelf translate between it and the generic types in acl.go.
+// This file has the wire form of the requests and replies about tokens, policies, roles, auth methods and binding rules. The
+// form is Consul's: a request or a reply has a different field for each kind of object. The methods CodecEncodeSelf and
+// CodecDecodeSelf translate between that form and the generic types in acl.go.
 //
-// Releases of Lictor up to commit 83c8b90 have an old form, with fields that are the same for all kinds (Object,
-// Objects, ID, Name, IDs). A request has the fields of both forms, because the caller does not know which server answers it
-// in the end. Its sender gets the reply in the form that it knows: see ReplyTo.
+// Releases of Lictor up to commit 83c8b90 use an old form, whose fields are the same for all kinds (Object, Objects, ID, Name,
+// IDs). A request has the fields of both forms, because the caller does not know which server will answer it. The reply has
+// the form that the caller knows: see ReplyTo.
 
-// older is a part of requests. It is true if the sender knows only Lictor's old form.
+// older is embedded in requests. Their decoder sets it to true if the sender knows only Lictor's old form.
 type older bool
 
 // FromOlder reports whether the sender of the request knows only Lictor's old form.
@@ -30,7 +30,7 @@ func ReplyTo(req, reply any) any {
 	return reply
 }
 
-// ofKind returns the one of its arguments that is for objects of type T.
+// ofKind selects one of its arguments by the type T: token for ACLToken, policy for ACLPolicy, and so on.
 func ofKind[T, F any](token, policy, role, authMethod, bindingRule F) F {
 	switch any((*T)(nil)).(type) {
 	case *ACLPolicy:
@@ -56,8 +56,8 @@ func (f *objectForm[T]) field() **T {
 	return ofKind[T](&f.ACLToken, &f.Policy, &f.Role, &f.AuthMethod, &f.BindingRule)
 }
 
-// olderBody is the size of the largest request that servers with the old form accept.
-const olderBody = 80 << 10
+// maxOldFormBody is the size of the largest request that servers with the old form accept.
+const maxOldFormBody = 80 << 10
 
 type setForm[T any] struct {
 	objectForm[T]
@@ -69,8 +69,8 @@ type setForm[T any] struct {
 func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 	f := setForm[T]{Create: r.Create, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
 	*f.field(), f.Object = &r.Object, &r.Object
-	if p, ok := any(f.Object).(*ACLPolicy); ok && len(p.Rules) > olderBody {
-		f.Object = nil // with the rules twice, the request might be too large for all servers
+	if p, ok := any(f.Object).(*ACLPolicy); ok && len(p.Rules) > maxOldFormBody {
+		f.Object = nil // with two copies of the rules, the request might be too large for any server
 	}
 	e.MustEncode(&f)
 }
@@ -158,6 +158,8 @@ func (f *idForm[T]) fields() (id, name *string) {
 	return id, ofKind[T](id, &f.PolicyName, &f.RoleName, id, id)
 }
 
+// set stores an ID and a name in the fields of both forms. An empty name is skipped, because for some kinds it would overwrite the
+// ID.
 func (f *idForm[T]) set(id, name string) {
 	toID, toName := f.fields()
 	*toID = id
@@ -167,13 +169,16 @@ func (f *idForm[T]) set(id, name string) {
 	f.ID, f.Name = &id, &name
 }
 
+// get returns the ID and the name from the fields of Consul's form. If these are empty and the old form is present, it returns the
+// fields of the old form, and old is true.
 func (f *idForm[T]) get() (id, name string, old older) {
 	fromID, fromName := f.fields()
 	id = *fromID
-	if fromName != fromID {
+	if hasNameField := fromName != fromID; hasNameField {
 		name = *fromName
 	}
-	if id != "" || name != "" || f.ID == nil {
+	hasConsulForm, hasOldForm := id != "" || name != "", f.ID != nil
+	if hasConsulForm || !hasOldForm {
 		return id, name, false
 	}
 	if f.Name != nil {
@@ -208,7 +213,7 @@ func (r *ACLDeleteReply) CodecEncodeSelf(e *codec.Encoder) {
 func (r *ACLDeleteReply) CodecDecodeSelf(d *codec.Decoder) {
 	r.Deleted = nil
 	d.MustDecode(&r.Deleted)
-	if _, ok := r.Deleted.(map[string]any); ok { // Lictor's old form
+	if _, ok := r.Deleted.(map[string]any); ok { // in Lictor's old form, the reply is an empty map
 		r.Deleted = nil
 	}
 }
@@ -270,7 +275,7 @@ type listForm struct {
 }
 
 func (r *ACLListRequest) CodecEncodeSelf(e *codec.Encoder) {
-	local, global := !r.GlobalOnly, true
+	local, global := !r.GlobalOnly, !r.LocalOnly
 	e.MustEncode(&listForm{
 		Policy: r.Policy, Role: r.Role, AuthMethod: r.AuthMethod, ServiceName: r.ServiceName,
 		IncludeLocal: &local, IncludeGlobal: &global, GlobalOnly: &r.GlobalOnly, Datacenter: r.Datacenter, QueryOptions: r.QueryOptions,
@@ -280,11 +285,15 @@ func (r *ACLListRequest) CodecEncodeSelf(e *codec.Encoder) {
 func (r *ACLListRequest) CodecDecodeSelf(d *codec.Decoder) {
 	var f listForm
 	d.MustDecode(&f)
-	*r = ACLListRequest{Policy: f.Policy, Role: f.Role, AuthMethod: f.AuthMethod, ServiceName: f.ServiceName, Datacenter: f.Datacenter, QueryOptions: f.QueryOptions}
+	*r = ACLListRequest{
+		Policy: f.Policy, Role: f.Role, AuthMethod: f.AuthMethod, ServiceName: f.ServiceName,
+		Datacenter: f.Datacenter, QueryOptions: f.QueryOptions,
+	}
 	switch {
-	case f.IncludeLocal != nil:
-		r.GlobalOnly = !*f.IncludeLocal
-	case f.GlobalOnly != nil:
+	case f.IncludeLocal != nil || f.IncludeGlobal != nil: // as in Consul, a request that includes neither gets both
+		local, global := *cmp.Or(f.IncludeLocal, new(false)), *cmp.Or(f.IncludeGlobal, new(false))
+		r.GlobalOnly, r.LocalOnly = global && !local, local && !global
+	case f.GlobalOnly != nil: // the request has only the old form
 		r.GlobalOnly, r.older = *f.GlobalOnly, true
 	}
 }

@@ -2,11 +2,14 @@ package wire
 
 import "slices"
 
+// Old releases of Consul silently drop the fields of access control that they do not know. That matters while such a server runs, or
+// while the cluster may go back to one. This file says which release each of the newer fields needs.
+
 // NewerFeature is something in a request that Consul 1.7 does not have.
 type NewerFeature struct {
 	Name string
-	// Since is the first release of Consul that has it. It is "" for a text that only people read, so that a release without
-	// it gives a token the same rights.
+	// Since is the first release of Consul that has the feature. It is "" for a purely descriptive field, because a release
+	// without that field gives a token the same rights.
 	Since string
 }
 

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file has the types of the cluster's own CA: its root certificates, the join tokens with which new agents get a certificate,
+// revocations, and the replacement of the CA.
+
 // CARoot is a CA certificate that the cluster trusts. It has no field for the private key,
 // which is never sent.
 type CARoot struct {
@@ -17,11 +20,11 @@ type CARoot struct {
 	ExternalTrustDomain string // the cluster's ID
 	NotBefore, NotAfter time.Time
 	RootCert            string // PEM
-	// IntermediateCerts are certificates of this CA that older CAs of the cluster have signed,
-	// in PEM. Each certificate from this CA is followed by them.
+	// IntermediateCerts are certificates for this CA that were signed by older CAs of the cluster or by a parent CA, in PEM.
+	// They are appended to each certificate that this CA issues.
 	IntermediateCerts []string
 	Active            bool      // new certificates are signed with it; true for exactly one root
-	Replaced          time.Time // when another CA took its place; zero for the active one
+	Replaced          time.Time // when another CA replaced this one; zero for the active CA
 	PrivateKeyType    string
 	PrivateKeyBits    int
 	RaftIndex
@@ -93,14 +96,16 @@ type RevokeJoinTokenRequest struct {
 	WriteRequest
 }
 
-// Revocation revokes all certificates of a node that were issued up to a time. Certificates
-// that it gets later are valid.
+// Revocation revokes all certificates of a node that were issued up to a given time. Certificates that the node gets later are valid.
 type Revocation struct {
 	Node  string
 	Time  time.Time
-	Until time.Time // from then on, no such certificate would be accepted anyway
-	// Server is true if the node was a server once. Then somebody may have the key of the CA.
+	Until time.Time // after this time, the revoked certificates would be refused anyway
+	// Server is true if the node was ever a server. An attacker who controls the node may then have the key of the CA.
 	Server bool
+	// Known is true if the cluster had a node with this name. The cluster forgets the node after the revocation. Without this
+	// field, a repeated eviction would look like a mistyped name.
+	Known bool `codec:",omitempty" json:",omitempty"`
 	RaftIndex
 }
 
@@ -113,7 +118,7 @@ type RevokeRequest struct {
 
 // RevokeReply is the reply of Authority.Revoke.
 type RevokeReply struct {
-	Known bool // the catalog has a node with this name
+	Known bool // the cluster has a node with this name, or had one at an earlier revocation
 }
 
 // IndexedJoinTokens is the reply of Authority.ListTokens. The tokens have no hash.
@@ -129,8 +134,8 @@ type JoinRequest struct {
 	Node    string // the agent's name
 	Server  bool   // the agent will be a server
 	Request []byte // certificate request in DER; only its public key counts
-	// From is where the agent called from. A server sets it when it forwards the request;
-	// what the agent writes there is ignored.
+	// From is the address that the agent called from. A server sets it when it forwards the request. A value from the agent is
+	// ignored.
 	From string
 }
 
@@ -138,6 +143,8 @@ type JoinRequest struct {
 // the TLS handshake. That certificate may have expired.
 type RenewRequest struct {
 	Request []byte // certificate request in DER; only its public key counts
+	// WantsToken asks for Membership.AgentToken. Only an agent that has joined with auto_config gets one.
+	WantsToken bool `codec:",omitempty"`
 }
 
 // Membership is what an agent needs to be a member of the cluster. It is the answer to
@@ -150,8 +157,19 @@ type Membership struct {
 	GossipKeysSince    time.Time // when the server's keys last changed
 	Revoked            []*Revocation
 	Settings           MemberSettings
-	Step               SecureStep // of the cluster's plan; SecureUnknown if it has none
+	Step               SecureStep // the step of "lictor secure" that the cluster is at; SecureUnknown if it has no plan
 	Time               time.Time  // the server's clock
+	// ACL is for client agents. It is nil unless the servers enforce access control.
+	ACL *MemberACL `codec:",omitempty"`
+	// AgentToken is the secret of a token for the node of an agent with auto_config, or "".
+	AgentToken string `codec:",omitempty"`
+}
+
+// MemberACL has the settings of access control that a client agent takes from its servers. It learns their default policy
+// with each token: see ACLTokenReadReply.
+type MemberACL struct {
+	PrimaryDatacenter, DownPolicy string
+	TokenTTL, PolicyTTL, RoleTTL  time.Duration
 }
 
 // MemberSettings are the encryption settings that the cluster has reached.
@@ -165,8 +183,9 @@ type MemberSettings struct {
 // and only over verified TLS.
 type AuthorityKeyReply struct {
 	CA []byte // certificate and key, PEM
-	// Keep is true while a server is shut out whose CA is replaced by this one. The receiver must not use
-	// the key, and must give it to nobody, as long as it accepts certificates from an older CA.
+	// Keep tells the receiver to store the key without using it yet. It is true while this CA is replacing an older CA because a
+	// server is being evicted. The receiver must neither use the key nor pass it on, as long as it accepts certificates from an older
+	// CA.
 	Keep bool
 }
 
@@ -181,6 +200,11 @@ type UseCARequest struct {
 type RotateCARequest struct {
 	Datacenter string
 	WriteRequest
+}
+
+// CAChangeReply is the reply of Authority.RotateCA and Authority.DropOldCAs.
+type CAChangeReply struct {
+	Away []AwayAgent `codec:",omitempty"`
 }
 
 // DropOldCAsRequest ends a change of the CA: the agents no longer trust any CA but the active

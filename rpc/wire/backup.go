@@ -14,6 +14,12 @@ const (
 	NoSuchBackup = "this datacenter has no backup with that name"
 )
 
+// The errors with these texts. errors.Is also finds them in an error that a server has sent.
+const (
+	ErrNoBackups    Error = NoBackups
+	ErrNoSuchBackup Error = NoSuchBackup
+)
+
 // Backup is a snapshot that a leader has saved by itself, and has read back.
 type Backup struct {
 	Name      string
@@ -22,8 +28,8 @@ type Backup struct {
 	Index     uint64
 	Size      int64
 	Encrypted bool
-	Restored  bool     // the cluster had got its data from another one
-	Servers   []string `json:",omitempty"` // those that have it in their folder; none if it is in a bucket
+	Restored  bool     // the cluster's data was restored from another cluster
+	Servers   []string `json:",omitempty"` // the servers that have the backup in their folder; none if it is in a bucket
 }
 
 // BackupList has the backups of a datacenter. It is the answer of /v1/snapshot/backups.
@@ -41,5 +47,5 @@ type BackupList struct {
 type BackupTrouble struct {
 	LastGood string `json:",omitempty"` // RFC 3339; "" if there is none
 	Interval string
-	Error    string `json:",omitempty"` // of the last attempt. It needs the right operator:read
+	Error    string `json:",omitempty"` // the error of the last attempt; only callers with operator:read get it
 }

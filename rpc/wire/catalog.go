@@ -19,10 +19,10 @@ const (
 	// SerfHealth is the node check in which the leader records whether the member is
 	// alive.
 	SerfHealth = "serfHealth"
-	// VoterHealth is the check that the leader gives to the service "consul" of a voter while it does not answer.
+	// VoterHealth is a check of the service "consul" on a voting server. The leader adds it while that server does not answer.
 	VoterHealth = "_voter"
-	// NodeMaint is the check of a node in maintenance mode. That of a service has the ID
-	// ServiceMaintPrefix followed by the service's ID.
+	// NodeMaint is the ID of the check of a node in maintenance mode. For a service, the ID is ServiceMaintPrefix followed by
+	// the service's ID.
 	NodeMaint          = "_node_maintenance"
 	ServiceMaintPrefix = "_service_maintenance:"
 )
@@ -231,7 +231,7 @@ type ServiceSpecificRequest struct {
 	ServiceTags        []string
 	ServiceAddress     string
 	TagFilter          bool // apply ServiceTag or ServiceTags
-	HealthFilterType   int
+	HealthFilterType   int  // HealthFilterNone, HealthFilterNotCritical or HealthFilterPassing
 	Source             QuerySource
 	Connect            bool
 	Ingress            bool
@@ -240,6 +240,14 @@ type ServiceSpecificRequest struct {
 	IndexOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions
 }
+
+// Values of ServiceSpecificRequest.HealthFilterType. Client agents of Consul 1.19 and later do not filter
+// by health themselves: they give out each instance that the server returns.
+const (
+	HealthFilterNone        = 0 // all instances
+	HealthFilterNotCritical = 1 // instances without a critical check
+	HealthFilterPassing     = 2 // instances whose checks all pass
+)
 
 // ChecksInStateRequest is the request of Health.ChecksInState.
 type ChecksInStateRequest struct {
@@ -290,11 +298,12 @@ type IndexedServiceNodes struct {
 	QueryMeta
 }
 
-// IndexedNodeServices is the reply of Catalog.NodeServices. NodeServices is nil if the
-// node is unknown. Consul's servers do not send Below.
+// IndexedNodeServices is the reply of Catalog.NodeServices. NodeServices is nil if the node is unknown.
 type IndexedNodeServices struct {
 	NodeServices *NodeServices
-	Below        []string `json:",omitempty"` // if the node is unknown: some nodes whose names end in a dot and its name
+	// Below is set only if the node is unknown. It has some of the nodes whose names end in a dot and the requested name, such as
+	// "a.rack1" for "rack1". Consul's servers do not send it.
+	Below []string `json:",omitempty"`
 	QueryMeta
 }
 
@@ -315,9 +324,9 @@ type IndexedHealthChecks struct {
 type IndexedCheckServiceNodes struct {
 	Nodes         []CheckServiceNode
 	ImportedNodes []CheckServiceNode `json:",omitempty"`
-	// Epoch stands for what the instances depend on besides the index: the state store of the server, and the rights of
-	// the caller. Replies to equal requests have the same instances if they have the same Epoch and index. It is 0 if the
-	// server makes no such promise, as those of Consul.
+	// Epoch identifies the inputs of the reply other than the index: the state store of the server, and the rights of the
+	// caller. Replies to equal requests have the same instances if they have the same Epoch and index. Epoch is 0 if the
+	// server makes no such promise, like Consul's servers.
 	Epoch uint64 `json:"-" codec:",omitempty"`
 	QueryMeta
 }

@@ -25,7 +25,7 @@ type AutoEncryptReply struct {
 	IssuedCert     IssuedCert
 	ConnectCARoots IndexedCARoots
 	ManualCARoots  []string // PEM; the CAs that the servers trust for internal RPC
-	// GossipKey is always "". Everybody who reaches a server gets this reply.
+	// GossipKey is always "", because any host that reaches a server can get this reply.
 	GossipKey            string
 	VerifyServerHostname bool
 }
@@ -39,9 +39,9 @@ type AutoConfigRequest struct {
 	CSR                                  string // certificate request in PEM, with the SPIFFE ID of the node
 }
 
-// AutoConfigReply is the reply of AutoConfig.InitialConfiguration. The names of the fields are
-// those of Consul. What Config contains is Lictor's, because Consul's form is not documented. So
-// agents of Consul do not understand this reply, and our agents not that of Consul.
+// AutoConfigReply is the reply of AutoConfig.InitialConfiguration. The field names are Consul's. The content of Config is
+// Lictor's own, because Consul's form is not documented. So neither program's agents understand the reply of the other
+// program's servers.
 type AutoConfigReply struct {
 	Config              Membership // without Certificate and Roots
 	CARoots             IndexedCARoots

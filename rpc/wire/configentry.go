@@ -12,12 +12,15 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// Config entries configure Consul's service mesh. Lictor keeps them, and shows them. It knows nothing of their
-// content, so an entry is a map. Each reply is one msgpack string that holds several msgpack values.
+// Config entries configure Consul's service mesh. Lictor stores and returns them. It does not interpret their content, so an entry is
+// a map.
+//
+// The replies have Consul's wire form, which is unusual: a reply is one msgpack string, which holds
+// several msgpack values in a row. The methods MarshalBinary and UnmarshalBinary write and read that string.
 
 // Kinds of config entries that need special handling.
 const (
-	ProxyDefaults     = "proxy-defaults" // its fields are encoded twice
+	ProxyDefaults     = "proxy-defaults" // on the wire, its fields are packed into a string of their own
 	ServiceIntentions = "service-intentions"
 )
 
@@ -35,7 +38,7 @@ type ConfigEntry struct {
 	Fields     Fields
 }
 
-// ConfigEntries has what all replies about config entries have in common.
+// ConfigEntries has the fields that all replies about config entries share.
 type ConfigEntries struct {
 	Entries []ConfigEntry
 	QueryMeta
@@ -63,7 +66,7 @@ func (r ConfigEntryReply) MarshalBinary() ([]byte, error) {
 
 // UnmarshalBinary reads what MarshalBinary writes.
 func (r *ConfigEntryReply) UnmarshalBinary(b []byte) error {
-	d := codec.NewDecoderBytes(b, inner)
+	d := codec.NewDecoderBytes(b, innerHandle)
 	if err := r.readEntry(d); err != nil {
 		return err
 	}
@@ -87,7 +90,7 @@ func (r ConfigEntryList) MarshalBinary() ([]byte, error) {
 
 // UnmarshalBinary reads what MarshalBinary writes.
 func (r *ConfigEntryList) UnmarshalBinary(b []byte) error {
-	d := codec.NewDecoderBytes(b, inner)
+	d := codec.NewDecoderBytes(b, innerHandle)
 	var f entryListForm
 	if err := errors.Join(d.Decode(new(int)), d.Decode(&r.Kind), d.Decode(&f)); err != nil {
 		return err
@@ -112,7 +115,7 @@ func (r AllConfigEntries) MarshalBinary() ([]byte, error) {
 
 // UnmarshalBinary reads what MarshalBinary writes.
 func (r *AllConfigEntries) UnmarshalBinary(b []byte) error {
-	d := codec.NewDecoderBytes(b, inner)
+	d := codec.NewDecoderBytes(b, innerHandle)
 	var n int
 	err := d.Decode(&n)
 	for ; err == nil && n > 0; n-- {
@@ -137,11 +140,11 @@ func (r *ConfigEntries) readEntry(d *codec.Decoder) error {
 	return r.add(kind, v)
 }
 
-// add appends an entry as onWire returns it.
+// add appends an entry. v is its decoded wire form: a map of the fields, or a string that holds the encoded map (see onWire).
 func (r *ConfigEntries) add(kind string, v any) error {
 	fields, ok := v.(map[string]any)
-	if text, twice := v.(string); twice {
-		ok = codec.NewDecoderBytes([]byte(text), inner).Decode(&fields) == nil
+	if text, isPacked := v.(string); isPacked {
+		ok = codec.NewDecoderBytes([]byte(text), innerHandle).Decode(&fields) == nil
 	}
 	if !ok {
 		return fmt.Errorf("a config entry of the kind %.64q cannot be read", kind)
@@ -151,6 +154,7 @@ func (r *ConfigEntries) add(kind string, v any) error {
 	return nil
 }
 
+// onWire returns the value to encode for the entry. As in Consul, the fields of the kind proxy-defaults are packed into a string.
 func (e ConfigEntry) onWire() any {
 	if e.Kind == ProxyDefaults {
 		return packed{e.Fields}
@@ -163,22 +167,23 @@ type packed struct{ fields Fields }
 
 func (p packed) CodecEncodeSelf(e *codec.Encoder) {
 	var b []byte
-	codec.NewEncoderBytes(&b, inner).MustEncode(p.fields)
+	codec.NewEncoderBytes(&b, innerHandle).MustEncode(p.fields)
 	e.MustEncode(b)
 }
 
 func (packed) CodecDecodeSelf(*codec.Decoder) { panic("wire: packed is only for encoding") }
 
-// inner is the encoding of the values within a string. It is that of the wire.
-var inner = func() *codec.MsgpackHandle {
+// innerHandle has the msgpack settings for the values inside the string of a reply. They give the same format as the rest of the wire.
+var innerHandle = func() *codec.MsgpackHandle {
 	h := &codec.MsgpackHandle{}
 	h.RawToString, h.TimeNotBuiltin, h.MapType = true, true, reflect.TypeOf(map[string]any(nil))
 	h.MaxDepth, h.MaxInitLen = 64, 4<<10
 	return h
 }()
 
+// pack encodes values one after another.
 func pack(values ...any) (b []byte, err error) {
-	e := codec.NewEncoderBytes(&b, inner)
+	e := codec.NewEncoderBytes(&b, innerHandle)
 	for _, v := range values {
 		err = errors.Join(err, e.Encode(v))
 	}
@@ -187,7 +192,8 @@ func pack(values ...any) (b []byte, err error) {
 
 // MarshalJSON writes the entry as the HTTP API shows it.
 func (e ConfigEntry) MarshalJSON() ([]byte, error) {
-	out := shown(e.Fields, e.Kind == "service-resolver" || e.Kind == "service-router").(map[string]any)
+	timeoutsAsText := e.Kind == "service-resolver" || e.Kind == "service-router"
+	out := apiForm(e.Fields, timeoutsAsText).(map[string]any)
 	out["Kind"] = e.Kind
 	return json.Marshal(out)
 }
@@ -196,7 +202,10 @@ func (e ConfigEntry) MarshalJSON() ([]byte, error) {
 type Fields map[string]any
 
 // MarshalJSON writes the object as the HTTP API shows it.
-func (f Fields) MarshalJSON() ([]byte, error) { return json.Marshal(shown(f, false)) }
+func (f Fields) MarshalJSON() ([]byte, error) {
+	const timeoutsAsText = false
+	return json.Marshal(apiForm(f, timeoutsAsText))
+}
 
 // Into stores the fields in the struct that to points at.
 func (f Fields) Into(to any) error {
@@ -204,38 +213,39 @@ func (f Fields) Into(to any) error {
 	if err != nil {
 		return err
 	}
-	return codec.NewDecoderBytes(b, inner).Decode(to)
+	return codec.NewDecoderBytes(b, innerHandle).Decode(to)
 }
 
-// freeForm are the fields whose content users choose freely. An empty value there is a value, too.
+// freeForm lists the fields whose content users choose freely. Empty values inside these fields are kept.
 var freeForm = []string{"Meta", "LegacyMeta", "Config", "Arguments"}
 
-// shown returns a value without the fields that are empty, and with times as such. If timeouts is true, these are texts
-// such as "5s", and not numbers.
-func shown(v any, timeouts bool) any {
+// apiForm returns v in the form of the HTTP API: without empty fields, and with binary times decoded. With timeoutsAsText, timeouts
+// are strings such as "5s" instead of numbers.
+func apiForm(v any, timeoutsAsText bool) any {
 	switch v := v.(type) {
 	case Fields:
-		return shown(map[string]any(v), timeouts)
+		return apiForm(map[string]any(v), timeoutsAsText)
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			out[i] = shown(v[i], timeouts)
+			out[i] = apiForm(v[i], timeoutsAsText)
 		}
 		return out
 	case map[string]any:
 		out := map[string]any{}
 		for name, field := range v {
 			value := reflect.ValueOf(field)
+			isEmptyList := value.Kind() == reflect.Slice && value.Len() == 0
 			switch {
-			case field == nil || value.IsZero() || value.Kind() == reflect.Slice && value.Len() == 0:
+			case field == nil || value.IsZero() || isEmptyList: // the field is left out
 			case slices.Contains(freeForm, name):
 				out[name] = field
-			case timeouts && strings.HasSuffix(name, "Timeout") && value.CanConvert(reflect.TypeFor[time.Duration]()):
+			case timeoutsAsText && strings.HasSuffix(name, "Timeout") && value.CanConvert(reflect.TypeFor[time.Duration]()):
 				out[name] = fmt.Sprint(value.Convert(reflect.TypeFor[time.Duration]()))
 			case strings.HasSuffix(name, "Time"):
 				out[name] = asTime(field)
 			default:
-				out[name] = shown(field, timeouts)
+				out[name] = apiForm(field, timeoutsAsText)
 			}
 		}
 		return out

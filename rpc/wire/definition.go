@@ -7,6 +7,7 @@ import (
 
 // HealthCheckDefinition says what a check does. It is stored with the check for clients to
 // read. The agent that runs the check has its own copy.
+// The tag "also" names another key that clients may use for a field (see package decode).
 type HealthCheckDefinition struct {
 	HTTP                           string
 	TLSServerName                  string
@@ -88,12 +89,13 @@ func (d HealthCheckDefinition) MarshalJSON() ([]byte, error) {
 	}{
 		d.HTTP, d.TLSServerName, d.TLSSkipVerify, d.Header, d.Method, d.Body, d.DisableRedirects,
 		d.TCP, d.TCPUseTLS, d.UDP, d.H2PING, d.H2PingUseTLS, d.OSService, d.GRPC, d.GRPCUseTLS,
-		text(d.Interval), text(d.Timeout), text(d.DeregisterCriticalServiceAfter), d.OutputMaxSize, d.ScriptArgs,
-		d.DockerContainerID, d.Shell, d.AliasNode, d.AliasService, d.SessionName, text(d.TTL),
+		durationText(d.Interval), durationText(d.Timeout), durationText(d.DeregisterCriticalServiceAfter), d.OutputMaxSize, d.ScriptArgs,
+		d.DockerContainerID, d.Shell, d.AliasNode, d.AliasService, d.SessionName, durationText(d.TTL),
 	})
 }
 
-func text(d time.Duration) string {
+// durationText returns d as text, or "" for 0, so that JSON omits the field.
+func durationText(d time.Duration) string {
 	if d == 0 {
 		return ""
 	}

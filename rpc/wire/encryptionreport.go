@@ -10,6 +10,9 @@ import (
 // fingerprints, certificates as names and dates. A peer can report what it likes, so
 // nothing here is proof. The codec names are short because a report must fit into the
 // answer of a gossip query.
+//
+// A posture is an agent's level of encryption for gossip or for RPC: plain, ready, sending or
+// strict (see tlsutil.Posture).
 
 // EncryptionRequest is the request of Operator.EncryptionStatus, a method that only Lictor
 // has. LocalOnly asks about the LAN pool of one datacenter. Self asks about the server that
@@ -77,13 +80,16 @@ type EncryptionRow struct {
 	Status     string // alive, leaving, failed
 	Source     string
 	Note       string // why Source is not a report
+	// TagMayLag is true if the row is made from the gossip tags of a client agent in a large pool, where tags can be out of date. The
+	// agent encrypts at least as well as the row says, but its key and the date of its certificate may have changed.
+	TagMayLag bool `codec:",omitempty" json:",omitempty"`
 
-	Gossip    string // posture in the LAN pool: plain, ready, sending, strict; "" if unknown
-	Key       string // fingerprint of the key that it encrypts with
-	OtherKeys []string
-	GossipWAN string // posture in the WAN pool; "" if unknown, or if it is not a member
-	KeyWAN    string
-	OtherWAN  []string
+	Gossip    string   // posture in the LAN pool: plain, ready, sending, strict; "" if unknown
+	Key       string   // fingerprint of the key that it encrypts with
+	OtherKeys []string // fingerprints of its other keys
+	GossipWAN string   // posture in the WAN pool; "" if unknown, or if it is not a member
+	KeyWAN    string   // like Key, for the WAN pool
+	OtherWAN  []string // like OtherKeys, for the WAN pool
 
 	RPC                  string // posture; "" if unknown
 	VerifyServerHostname bool
@@ -91,7 +97,7 @@ type EncryptionRow struct {
 	CertNotAfter         time.Time // zero if it has no certificate
 	CertIssued           bool      // the servers of the cluster issued it, and the agent renews it
 	CA                   string    // fingerprint of the CA that signed its certificate
-	OlderCAs             []string  // CAs that have signed CA: agents that trust one of them accept the certificate, too
+	OlderCAs             []string  // the CAs that have signed the CA above; agents that trust one of them accept the certificate, too
 	Trusts               []string  // fingerprints of the CAs that it trusts; empty if unknown
 
 	PlaintextGossip *EncryptionSeen // the last time it accepted plaintext
@@ -104,28 +110,35 @@ type EncryptionRow struct {
 	RefusesRPC       bool
 	PlainAPI         bool // other machines can reach its HTTP API without TLS
 
+	PlainPorts *EncryptionPlainPorts // nil if unknown
+
 	Report *EncryptionReport // nil unless Source is EncryptionFromReport
 }
 
 // TrustsCA returns whether the agent trusts the CA with a fingerprint, or nil if that is unknown.
 func (r *EncryptionRow) TrustsCA(ca string) *bool {
-	if len(r.Trusts) == 0 && (r.Report == nil || r.Report.Cut || r.Certificate != "") {
+	// An empty list means "no CA" only in the complete report of an agent without a certificate.
+	listMayBeMissing := r.Report == nil || r.Report.Cut || r.Certificate != ""
+	if len(r.Trusts) == 0 && listMayBeMissing {
 		return nil
 	}
 	yes := slices.Contains(r.Trusts, ca)
 	return &yes
 }
 
-const needsSigner = "its certificate is from another CA"
+// signedByOtherCA is one of the reasons that NeedsOtherCA and NeedsOldCA return.
+const signedByOtherCA = "its certificate is from another CA"
 
-// NeedsOtherCA says why the older CAs must stay beside the CA with this fingerprint: without them,
-// the agent would be shut out, or the private key could be lost with another server. It returns "" if
-// the agent does not need them.
+// NeedsOtherCA is used before the cluster drops all CAs but the one with the fingerprint ca. It returns the reason why this agent
+// still needs another CA, or "" if it does not. Without that CA, the agent would be shut out. A server also counts if it lacks the
+// private key of ca, because that key could be lost with another server.
 func (r *EncryptionRow) NeedsOtherCA(ca string) string {
 	trusts := r.TrustsCA(ca)
 	switch {
+	case r.IsAway():
+		return "it is away, and may have no certificate from the new CA"
 	case r.CA != "" && r.CA != ca:
-		return needsSigner
+		return signedByOtherCA
 	case trusts == nil:
 		return "it does not say which CA it needs"
 	case !*trusts && len(r.Trusts) > 0:
@@ -143,7 +156,7 @@ func (r *EncryptionRow) NeedsOldCA(ca string, old []string) string {
 	}
 	switch {
 	case slices.Contains(old, signer):
-		return needsSigner
+		return signedByOtherCA
 	case signer == "" || slices.ContainsFunc(r.Trusts, func(t string) bool { return slices.Contains(old, t) }):
 		return r.NeedsOtherCA(ca)
 	}
@@ -153,7 +166,8 @@ func (r *EncryptionRow) NeedsOldCA(ca string, old []string) string {
 // LacksCAKey returns a reason if the agent is a server without the private key of the CA with this
 // fingerprint, and "" otherwise.
 func (r *EncryptionRow) LacksCAKey(ca string) string {
-	if r.Server && (r.Report == nil || r.Report.CAKey != ca) {
+	hasKey := r.Report != nil && r.Report.CAKey == ca
+	if r.Server && !hasKey {
 		return "it does not have the private key of the new CA"
 	}
 	return ""
@@ -166,7 +180,7 @@ type EncryptionSeen struct {
 	From       string `codec:"f,omitempty"`
 }
 
-// EncryptionReport is what one agent reports about itself.
+// EncryptionReport is what one agent reports about itself. CA, OlderCAs and Trusts are as in EncryptionRow.
 type EncryptionReport struct {
 	Clock        time.Time               `codec:"t"`
 	LAN          EncryptionGossip        `codec:"l"`
@@ -176,11 +190,14 @@ type EncryptionReport struct {
 	API          []EncryptionListener    `codec:"h,omitempty"`
 	Certificates []EncryptionCertificate `codec:"c,omitempty"`
 	CA           string                  `codec:"a,omitempty"`
-	IssuedBy     string                  `codec:"i,omitempty"` // fingerprint of the CA of an auto_encrypt certificate; the agent may not trust it
-	OlderCAs     []string                `codec:"s,omitempty"`
-	Trusts       []string                `codec:"o,omitempty"`
-	CAKey        string                  `codec:"k,omitempty"` // fingerprint of the cluster's CA if this server has its private key
-	Troubles     []EncryptionTrouble     `codec:"x,omitempty"`
+	// IssuedBy is the fingerprint of the CA that has signed an auto_encrypt certificate. The agent may not trust that CA.
+	IssuedBy string              `codec:"i,omitempty"`
+	OlderCAs []string            `codec:"s,omitempty"`
+	Trusts   []string            `codec:"o,omitempty"`
+	CAKey    string              `codec:"k,omitempty"` // fingerprint of the cluster's CA if this server has its private key
+	Troubles []EncryptionTrouble `codec:"x,omitempty"`
+	// PlainPorts is nil in the report of an older version.
+	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.
 	Thresholds *EncryptionThresholds `codec:"e,omitempty" json:",omitempty"`
 	// FIPS names the cryptographic module and its mode. It is "" if FIPS 140-3 mode is off.
@@ -191,7 +208,13 @@ type EncryptionReport struct {
 	Cut bool `codec:"z,omitempty"`
 }
 
-// EncryptionThresholds say from how many days before their end an agent warns about its certificates.
+// EncryptionPlainPorts says which of the ports that have no encrypted form can be reached from other machines.
+type EncryptionPlainPorts struct {
+	DNS   bool `codec:"d,omitempty"`
+	Local bool `codec:"l,omitempty"` // the local RPC, for the command line
+}
+
+// EncryptionThresholds say from how many days before their expiry an agent warns about its certificates.
 type EncryptionThresholds struct {
 	WarningDays  int `codec:"w"`
 	CriticalDays int `codec:"c"`
@@ -199,7 +222,7 @@ type EncryptionThresholds struct {
 
 // EncryptionArea says how a server sends the gossip of a network area.
 type EncryptionArea struct {
-	Datacenter string `codec:"d"` // the other one
+	Datacenter string `codec:"d"` // the datacenter at the other end of the area
 	TLS        bool   `codec:"t,omitempty"`
 }
 
@@ -300,10 +323,10 @@ type EncryptionTrouble struct {
 
 // EncryptionVerdict is the conclusion from all rows.
 type EncryptionVerdict struct {
-	// Strict is true if every agent encrypts all that it sends, refuses plaintext, and
-	// serves the HTTP API without TLS only to its own machine. All live agents have said so.
+	// Strict is true if every agent encrypts all that it sends to other agents, refuses plaintext from them, and
+	// serves the HTTP API without TLS only to its own machine. All live agents have said so. DNS and the local RPC do not count.
 	Strict  bool
-	Weakest string // the weakest agent and the reason; "" if no agent is known not to be strict
+	Weakest string // the weakest agent and the reason; "" if all agents have reported or announced strict settings
 	// Silent are the live agents that did not answer. What they announced before may be out of date.
 	Silent  []EncryptionFinding
 	Ladders []EncryptionLadder
@@ -322,6 +345,7 @@ type EncryptionLadder struct {
 	Pool       string // LAN, WAN; "" for RPC
 	Datacenter string // set for a LAN pool
 	Agents     int
+	Unknown    int    // number of Agents that have not reported: they are down, silent, or of another program
 	Step       string // the step that every known and alive agent has reached; "" if unknown
 	Next       string // the step to take now; "" at the top
 	AtNext     int    // number of agents that have taken Next already

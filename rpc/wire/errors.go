@@ -40,13 +40,17 @@ const (
 	// ErrStopping means that the server is stopping. It contains the text of ErrNoLeader,
 	// after which existing clients try the call again.
 	ErrStopping = ErrNoLeader + ": this server is stopping"
+	// ErrCutOff ends a blocking query with QueryOptions.LeaveAfter, so that the caller can look for a server that has a leader.
+	ErrCutOff = ErrNoLeader + ": this server has lost contact with the leader"
+	// ErrCutOffStale is ErrCutOff for a query that the server can still answer from its own state.
+	ErrCutOffStale = ErrCutOff + ", and has only stale data"
 	// ErrLeaderUnknown means that the server does not know the address of the leader.
 	ErrLeaderUnknown Error = "Raft leader not found in server lookup mapping"
 	// ErrNotReady means that a new leader may not have applied all writes that earlier
 	// leaders acknowledged. Routers try the call again.
 	ErrNotReady Error = "Not ready to serve consistent reads"
-	// ErrNotLeader, ErrHandsOver and ErrNotForwarded are what a server of Consul says where Lictor says ErrNoLeader: it
-	// has lost the leadership, gives it away, or cannot connect to the leader.
+	// ErrNotLeader, ErrHandsOver and ErrNotForwarded are the errors of a Consul server in cases where Lictor returns
+	// ErrNoLeader: the server has lost the leadership, is transferring it, or cannot connect to the leader.
 	ErrNotLeader    Error = "node is not the leader"
 	ErrHandsOver    Error = "leadership transfer in progress"
 	ErrNotForwarded Error = "rpc error getting client: "
@@ -57,8 +61,7 @@ const (
 	ErrNoService Error = "rpc: can't find service"
 	// ErrPermissionDenied means that the caller may not call the method.
 	ErrPermissionDenied Error = "Permission denied"
-	// ErrUnknownCaller is part of ErrPermissionDenied if nothing says who the caller is: neither a
-	// certificate nor its address in gossip.
+	// ErrUnknownCaller is added to ErrPermissionDenied if neither a certificate nor an address in gossip identifies the caller.
 	ErrUnknownCaller Error = "and this connection is nobody"
 	// ErrACLNotFound means that the servers do not know the caller's token.
 	ErrACLNotFound Error = "ACL not found"
@@ -72,37 +75,44 @@ const (
 	ErrACLDisabled Error = "ACL support disabled"
 )
 
+// ErrOutcomeUnknown is a part of the error of a write that was interrupted, and may or may not have been done.
+const ErrOutcomeUnknown Error = "the outcome is unknown: look at the state before you repeat the request"
+
 // Errors of single methods.
 const (
 	// ErrMissingService means that a check names an unknown service.
 	ErrMissingService Error = "Missing service registration"
 	// ErrUnknownService is ErrMissingService in the words of newer servers of Consul.
 	ErrUnknownService Error = "Unknown service ID"
-	// ErrBadArea means that a network area cannot be as a request wants it.
+	// ErrBadArea means that a request describes an invalid network area.
 	ErrBadArea Error = "Invalid network area"
 	// ErrNoArea means that there is no network area with an ID.
 	ErrNoArea Error = "no such network area"
 	// ErrTooLarge means that the servers do not store something because of its size.
 	ErrTooLarge Error = "too large for the servers"
+	// ErrOverLimit means that a part of a request exceeds a limit that no setting raises, such as that for metadata.
+	ErrOverLimit Error = "a limit is exceeded"
 	// ErrQueryNotFound means that no prepared query has the name or ID.
 	ErrQueryNotFound Error = "Query not found"
 	// ErrNoIntention means that no intention has the ID, or is between the two services.
 	ErrNoIntention Error = "Intention not found"
 	// ErrNoCAConfiguration means that the CA of the cluster is not one that Consul has made.
 	ErrNoCAConfiguration Error = "the CA of this cluster has no settings of Consul: see lictor authority status"
-	// ErrNoMesh refuses a change of what only Consul's service mesh uses.
-	ErrNoMesh Error = "Lictor has no service mesh, so config entries and intentions can only be read, unless both this agent and the leader run Consul"
-	// ErrMeshDataUnused is a part of what servers up to commit 83c8b90 answer to Consul's calls for config entries and intentions.
+	// ErrNoMesh refuses a change of data that only Consul's service mesh uses.
+	ErrNoMesh Error = "Lictor has no service mesh, so config entries and intentions can only be read, " +
+		"unless both this agent and the leader run Consul"
+	// ErrMeshDataUnused comes from old servers of Lictor, up to commit 83c8b90. It is part of the error with which they refuse
+	// Consul's methods for config entries and intentions. The caller then uses MeshDataRequest instead.
 	ErrMeshDataUnused Error = "which keeps this data and does not use it"
 	// ErrNoSuchToken means that there is no token with an accessor ID. ErrNoTokenToDelete is such an
 	// error, too.
 	ErrNoSuchToken Error = "Cannot find token"
-	// ErrNoTokenToDelete and ErrNoAuthMethodToDelete are ErrNoACLObject between agents of which one has the old form of
+	// ErrNoTokenToDelete and ErrNoAuthMethodToDelete replace ErrNoACLObject if one of the two agents uses the old form of
 	// requests (see acl_form.go).
 	ErrNoTokenToDelete      Error = "Cannot find token to delete"
 	ErrNoAuthMethodToDelete Error = "Cannot find auth method to delete"
-	// ErrMayGoBack means that something cannot be used yet, because the cluster was taken over from Consul,
-	// and may still go back to it.
+	// ErrMayGoBack means that a feature cannot be used yet, because the takeover from Consul is not finished and may still be
+	// rolled back.
 	ErrMayGoBack Error = "this cluster can still go back to Consul, which does not know this feature: run lictor takeover to its end first"
 	// ErrNoRoom means that the servers refuse a write because their disks are nearly
 	// full.
@@ -111,7 +121,7 @@ const (
 	ErrNoJoinToken Error = "there is no join token"
 	// ErrTokenUnknown means that no join token has this ID and secret.
 	ErrTokenUnknown Error = "this join token is not valid for this cluster"
-	// ErrTokenExpired means that the time of a join token is over.
+	// ErrTokenExpired means that a join token has expired.
 	ErrTokenExpired Error = "this join token has expired"
 	// ErrTokenRevoked means that an operator has revoked a join token.
 	ErrTokenRevoked Error = "this join token has been revoked"
@@ -122,9 +132,10 @@ const (
 	ErrTokenRole Error = "this join token is for another kind of agent"
 	// ErrTokenNode means that a join token is for a node with another name.
 	ErrTokenNode Error = "this join token is for another node"
-	// ErrNodeTaken means that an agent wants to join with the name of another live member. If
-	// the agent has had that name before, the others will soon notice that it is gone.
-	ErrNodeTaken Error = "another live member has this node name: choose another name, or wait until the cluster has noticed that the member is gone"
+	// ErrNodeTaken means that an agent wants to join with the name of another live member. If that member is an earlier run of
+	// the same agent, the cluster will soon notice that it is gone.
+	ErrNodeTaken Error = "another live member has this node name: choose another name, " +
+		"or wait until the cluster has noticed that the member is gone"
 	// ErrCANotTrusted means that agents do not trust a CA that an operator wants to import.
 	ErrCANotTrusted Error = "not all agents trust this CA, and the present CA could not sign it: " +
 		"add its certificate to the file in tls.internal_rpc.ca_file of every agent, and reload the agents"
@@ -132,13 +143,14 @@ const (
 	ErrOldCANeeded Error = "agents still need the old CA"
 	// ErrTooLate means that a certificate can no longer be renewed, as tlsutil.ErrTooLate.
 	ErrTooLate Error = "the certificate expired too long ago"
-	// ErrRevoked is a part of what servers answer to an agent whose certificate was revoked.
+	// ErrRevoked is part of the error that servers return to an agent whose certificate was revoked.
 	ErrRevoked Error = "certificate has been revoked"
 	// ErrIntroToken means that a server does not accept the token of an agent with auto_config.
 	// The text after it says why.
 	ErrIntroToken Error = "the intro token (auto_config) is not accepted"
 	// ErrNoCAKey means that a server cannot issue certificates yet. Another server may.
-	ErrNoCAKey Error = "this server does not have the private key of the cluster's CA yet: try again in a few seconds, or ask another server"
+	ErrNoCAKey Error = "this server does not have the private key of the cluster's CA yet: " +
+		"try again in a few seconds, or ask another server"
 )
 
 // WithoutACLs reports whether err means that the servers have no access control, or are too old to know its methods.

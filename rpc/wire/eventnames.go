@@ -6,6 +6,6 @@ const (
 	EventPrefix = "consul:event:"
 	// ElectedEvent tells all members who the leader is. Its payload is the name of the leader.
 	ElectedEvent = "consul:new-leader"
-	// EvictedEvent tells all members which node is being shut out. Its payload is the name of the node.
+	// EvictedEvent tells all members which node is being evicted. Its payload is the name of the node.
 	EvictedEvent = "lictor:evicted"
 )

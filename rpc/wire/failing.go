@@ -7,18 +7,39 @@ import (
 	"strings"
 )
 
-// Failing is what is not healthy in a datacenter: the answer of /v1/health/failing. Critical things come before
-// warnings, and those that began last come first.
+// Failing lists everything that is unhealthy in a datacenter. It is the answer of /v1/health/failing. Critical entries come
+// before warnings, and within each group the most recent failure comes first.
 type Failing struct {
 	Nodes    []*FailingNode
 	Services []*FailingService
-	// NodesNotRead is how many of the nodes lack their Services. What fails only because it runs there is missing.
+	// NodesNotRead is the number of nodes whose Services were not read. Services that fail only because they run on those
+	// nodes are missing.
 	NodesNotRead int `json:",omitempty"`
 	// Lost is nil if no server is lost.
 	Lost *Losses `json:",omitempty"`
 	// Backup is nil if backups are off, or if the last good one is recent.
 	Backup *BackupTrouble `json:",omitempty"`
+	// Unprotected has the servers with weaker access control than the other servers.
+	Unprotected []UnprotectedServer `json:",omitempty"`
+	// AuditSinks has the agents that refuse all requests, because they cannot write their audit log.
+	AuditSinks []FailingSink `json:",omitempty"`
+	// Problems say why writes fail, and which servers do not do their work.
+	Problems Problems `json:",omitempty"`
+	// CatalogNotRead means that no server could read the catalog, because of the Problems. All data from the catalog is missing.
+	CatalogNotRead bool `json:",omitempty"`
+	// Unanswered means that the catalog was not read, or was not read by the leader although the request asks for the leader.
+	// Only a request with ?explain gets such an answer. Other requests get an error.
+	Unanswered bool `json:",omitempty"`
 }
+
+// UnprotectedServer is a server that permits what other servers of its datacenter refuse.
+type UnprotectedServer struct {
+	Node  string
+	Lacks []string // settings, such as: acl.enabled = true
+}
+
+// FailingSink is an enforced sink of an agent's audit log that cannot be written.
+type FailingSink struct{ Node, Sink string }
 
 // IndexedFailing is the reply of Health.Failing.
 type IndexedFailing struct {
@@ -26,32 +47,32 @@ type IndexedFailing struct {
 	QueryMeta
 }
 
-// Trouble is what nodes and services have in common in Failing. Status is the worst of the checks, and Since the
-// time from which one of them has it.
+// Trouble has the fields that nodes and services share in Failing. Status is the worst status of the checks, and Since the
+// earliest time at which a check got that status.
 type Trouble struct {
 	Status     string
 	Since      string         `json:",omitempty"` // see HealthCheck
-	Checks     []FailingCheck // the first ones; if there are many, critical ones
-	MoreChecks int            `json:",omitempty"` // how many others fail
+	Checks     []FailingCheck // a limited number; critical checks are preferred
+	MoreChecks int            `json:",omitempty"` // how many failing checks are left out
 }
 
 // FailingNode is a node with a check of its own that fails.
 type FailingNode struct {
 	Node string
 	Trouble
-	Services []string // those that run there
+	Services []string // the services that run on the node
 }
 
 // FailingService is a service with an instance that fails: a check of the instance, or of its node.
 type FailingService struct {
 	Service string
 	Trouble
-	Instances   int `json:",omitempty"` // how many there are; 0 if they were not counted
-	Failing     int `json:",omitempty"` // how many of them fail
-	Maintenance int `json:",omitempty"` // how many of those that fail are in maintenance mode
-	OnNodes     int `json:",omitempty"` // how many nodes the checks are on, with those that are left out
+	Instances   int `json:",omitempty"` // the number of all instances; 0 if they were not counted
+	Failing     int `json:",omitempty"` // the number of failing instances
+	Maintenance int `json:",omitempty"` // the number of failing instances in maintenance mode
+	OnNodes     int `json:",omitempty"` // the number of nodes with failing checks, including checks that are left out
 
-	nodes map[string]bool // these nodes
+	nodes map[string]bool // the nodes that OnNodes counts
 }
 
 // FailingCheck is a check that does not pass.
@@ -63,7 +84,8 @@ type FailingCheck struct {
 	Maintenance                 bool   `json:",omitempty"` // its node or its instance is in maintenance mode
 }
 
-// weight returns how much a check tells a reader. During maintenance, the check with the reason tells most.
+// weight ranks a check by how useful it is to a reader. From the highest to the lowest: critical checks, warnings, the check that
+// turns on maintenance mode (it has the reason), and the other checks of a node or an instance in maintenance mode.
 func (c FailingCheck) weight() int {
 	switch {
 	case IsMaintenance(c.CheckID):
@@ -76,10 +98,10 @@ func (c FailingCheck) weight() int {
 	return 3
 }
 
-// Add adds a check that does not pass. The entry has at most so many. If there is no room, it replaces one with less weight.
-func (t *Trouble) Add(c FailingCheck, most int) {
+// Add adds a check that does not pass. If t already has maxChecks checks, c replaces a check with a lower weight, if there is one.
+func (t *Trouble) Add(c FailingCheck, maxChecks int) {
 	t.Note(c.Status, c.Since)
-	if len(t.Checks) < most {
+	if len(t.Checks) < maxChecks {
 		t.Checks = append(t.Checks, c)
 		return
 	}
@@ -96,20 +118,20 @@ func (t *Trouble) Add(c FailingCheck, most int) {
 }
 
 // Add is like Trouble.Add, and also counts the node of the check.
-func (s *FailingService) Add(c FailingCheck, most int) {
+func (s *FailingService) Add(c FailingCheck, maxChecks int) {
 	if s.nodes == nil {
 		s.nodes = map[string]bool{}
 	}
 	s.nodes[c.Node] = true
 	s.OnNodes = len(s.nodes)
-	s.Trouble.Add(c, most)
+	s.Trouble.Add(c, maxChecks)
 }
 
-// Note counts a status that is not passing, with the time from which a check has it.
+// Note updates Status and Since with a check that has had a failing status from the time since.
 func (t *Trouble) Note(status, since string) {
 	switch {
 	case t.Status == status:
-		t.Since = min(t.Since, since) // "" is unknown
+		t.Since = min(t.Since, since) // "" means an unknown time, and counts as the earliest
 	case t.Status != HealthCritical:
 		t.Status, t.Since = status, since
 	}
@@ -126,15 +148,16 @@ func (t Trouble) Outage() Trouble {
 	if len(outage.Checks) == len(t.Checks) {
 		return t
 	}
-	return outage // checks that t has left out weigh less than those about maintenance
+	// MoreChecks is dropped. t has kept a check in maintenance mode, so all the checks that it has left out are in that mode too.
+	return outage
 }
 
-// maxFailingChecks is how many checks an entry of Failing has, because a failed switch can take a thousand nodes with it.
+// maxFailingChecks limits the checks in an entry of Failing, because one failed network switch can make a thousand nodes fail.
 const maxFailingChecks = 20
 
-// NewFailing sorts checks that do not pass by the nodes and services that they are about. It first calls setServices, which
-// sets what runs on the nodes: these services fail, too. At last it calls count, which sets the numbers of instances. Both
-// get the worst first.
+// NewFailing groups checks that do not pass by their nodes and services. It first calls setServices, which sets the services
+// that run on each failing node: those services fail too. Finally it calls count, which sets the numbers of instances. Both
+// functions get their entries sorted, the worst first.
 func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count func([]*FailingService)) *Failing {
 	nodes, services := map[string]*FailingNode{}, map[string]*FailingService{}
 	maintenance := MaintenanceOf(checks)
@@ -156,6 +179,7 @@ func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count f
 	}
 	f := &Failing{Nodes: worstFirst(nodes, func(n *FailingNode) *Trouble { return &n.Trouble })}
 	setServices(f.Nodes)
+	// A failing check of a node also counts for each service on that node.
 	for _, c := range checks {
 		if c.ServiceID == "" {
 			for _, name := range nodes[c.Node].Services {
@@ -169,11 +193,13 @@ func NewFailing(checks []*HealthCheck, setServices func([]*FailingNode), count f
 }
 
 func (c *HealthCheck) failing(m *Maintenance) FailingCheck {
-	return FailingCheck{Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Since: c.Since, Output: c.Output, Notes: c.Notes, ServiceID: c.ServiceID,
-		Maintenance: m.Covers(c.Node, c.ServiceID)}
+	return FailingCheck{
+		Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Since: c.Since, Output: c.Output, Notes: c.Notes,
+		ServiceID: c.ServiceID, Maintenance: m.Covers(c.Node, c.ServiceID),
+	}
 }
 
-// SetServices sets what runs on the node. A name may be there several times.
+// SetServices sets the services that run on the node. names may contain duplicates.
 func (n *FailingNode) SetServices(names []string) {
 	slices.Sort(names)
 	n.Services = slices.Compact(names)

@@ -2,8 +2,8 @@ package wire
 
 import "time"
 
-// Intention says whether one service of Consul's service mesh may call another one. Lictor keeps intentions and
-// shows them, and does not enforce them.
+// Intention says whether one service of Consul's service mesh may call another one. Lictor stores and returns intentions, but
+// does not enforce them.
 type Intention struct {
 	ID, Description                       string `json:",omitempty"`
 	SourceNS, SourceName                  string
@@ -43,6 +43,7 @@ type IntentionEnds struct {
 	SourceNS, SourceName           string
 	DestinationNS, DestinationName string
 	SourcePeer                     string
+	SourceSamenessGroup            string `codec:",omitempty"`
 	SourceType                     string
 }
 
@@ -68,8 +69,8 @@ type IndexedIntentions struct {
 	QueryMeta
 }
 
-// IntentionMatches is the reply of Intention.Match. It has one list for each service of the request, and in each the
-// intention that counts first.
+// IntentionMatches is the reply of Intention.Match. It has one list for each service of the request. Each list is sorted by
+// precedence, the highest first.
 type IntentionMatches struct {
 	Matches [][]*Intention
 	QueryMeta

@@ -5,13 +5,14 @@ import "time"
 // EncryptionInventory lists the keys, certificates and listeners of an agent, without secrets. It is too large for gossip, so
 // agents send it only over RPC, when their encryption is verified.
 type EncryptionInventory struct {
-	Module        string         // the cryptographic module and its mode
-	KeyBits       map[string]int // length of each gossip key, by fingerprint
-	KeysSince     time.Time      `json:",omitzero"` // when the keyring of the LAN pool last changed; zero if it has no file
-	RPC           TLSInventory
-	HTTPS         TLSInventory            // zero if the agent does not serve HTTPS
-	Listeners     []EncryptionListener    // of the kinds http, https, dns and local; VerifyIncoming of the last means rpc_auth_key
-	ClusterID     string                  `json:",omitempty"` // only servers know it and the next
+	Module    string         // the cryptographic module and its mode
+	KeyBits   map[string]int // length of each gossip key, by fingerprint
+	KeysSince time.Time      `json:",omitzero"` // when the keyring of the LAN pool last changed; zero if it has no file
+	RPC       TLSInventory
+	HTTPS     TLSInventory // zero if the agent does not serve HTTPS
+	// Listeners have the kinds http, https, dns and local. For the local RPC, VerifyIncoming means that rpc_auth_key is set.
+	Listeners     []EncryptionListener
+	ClusterID     string                  `json:",omitempty"` // only servers know ClusterID and ClusterSigner
 	ClusterSigner *CertificateDescription `json:",omitempty"` // the CA with which the servers sign
 	Bucket        *BucketInventory        `json:",omitempty"` // nil unless the agent is a server that sends backups to S3
 	Cut           bool                    `json:",omitempty"` // the agent trusts more CAs than are listed
@@ -19,9 +20,9 @@ type EncryptionInventory struct {
 
 // BucketInventory says how a server sends its backups to a bucket.
 type BucketInventory struct {
-	Endpoint         bool // the settings name one; otherwise it is Amazon's, or one from the environment
-	PlainHTTP, Local bool // of that endpoint
-	Age              bool // backups are encrypted before they are sent
+	Endpoint         bool // the settings name an endpoint; otherwise Amazon's is used, or one from the environment
+	PlainHTTP, Local bool // that endpoint uses HTTP without TLS; it is on this machine
+	Age              bool // backups are encrypted with age before they are sent
 }
 
 // TLSInventory is a tlsutil.Inventory on the wire.

@@ -7,13 +7,13 @@ import (
 
 // Losses has the servers of a datacenter that are gone without having left.
 type Losses struct {
-	Servers []LostServer // those that went first come first
+	Servers []LostServer // in the order in which they were lost
 	// MayFail is how many of the remaining servers may fail before there is no quorum.
 	MayFail int
 }
 
 // LostServer is a server that is gone without having left. It counts as lost until it is back and votes, another server has
-// taken its place, or an operator forces it to leave.
+// replaced it, or an operator forces it to leave.
 type LostServer struct {
 	Node, ID, Address string
 	Since             string // RFC 3339
@@ -31,11 +31,16 @@ func (l *Losses) Margin() string {
 	return fmt.Sprintf("%d more servers may fail", l.MayFail)
 }
 
+// includes reports whether the server with this node name is lost. l may be nil.
+func (l *Losses) includes(node string) bool {
+	return l != nil && slices.ContainsFunc(l.Servers, func(s LostServer) bool { return SameName(s.Node, node) })
+}
+
 // LostHealth is the check of a lost server in Failing.Nodes. The catalog does not have it.
 const LostHealth = "_lost"
 
-// SetLost sets the lost servers. Those that are not among the nodes get an entry there, so that a program that only reads
-// the two lists does not take the cluster for healthy.
+// SetLost sets the lost servers. A lost server that is not in Nodes gets an entry there, so that a program that reads only
+// Nodes and Services does not consider the cluster healthy.
 func (f *Failing) SetLost(l Losses) {
 	if len(l.Servers) == 0 {
 		return
@@ -45,7 +50,10 @@ func (f *Failing) SetLost(l Losses) {
 		if slices.ContainsFunc(f.Nodes, func(n *FailingNode) bool { return SameName(n.Node, s.Node) }) {
 			continue
 		}
-		c := FailingCheck{Node: s.Node, CheckID: LostHealth, Name: "Lost server", Status: HealthCritical, Since: s.Since, Output: "it is gone; " + l.Margin()}
+		c := FailingCheck{
+			Node: s.Node, CheckID: LostHealth, Name: "Lost server", Status: HealthCritical, Since: s.Since,
+			Output: "it is gone; " + l.Margin(),
+		}
 		if s.Back {
 			c.Status, c.Output = HealthWarning, "it is back, and has no vote yet; "+l.Margin()
 		}
@@ -56,7 +64,7 @@ func (f *Failing) SetLost(l Losses) {
 	slices.SortStableFunc(f.Nodes, func(a, b *FailingNode) int { return a.compare(&b.Trouble) })
 }
 
-// OnlyLost reports whether SetLost has made the entry. It says nothing that Failing.Lost does not say.
+// OnlyLost reports whether SetLost has added this entry. Such an entry only repeats Failing.Lost.
 func (n *FailingNode) OnlyLost() bool { return len(n.Checks) == 1 && n.Checks[0].CheckID == LostHealth }
 
 // ForceLeaveRequest is the request of Operator.ForceLeave, a method that only Lictor has. The reply says whether the

@@ -2,13 +2,14 @@ package wire
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"reflect"
 )
 
 // MeshSettings are the settings of a service that only Consul's service mesh uses. Lictor
 // stores them and returns them to clients, and acts only on Ports. Most services
-// have none. The tag "keys" lets clients send others too (see package decode).
+// have none. The tag keys:"any" lets clients send unknown keys in a field (see package decode).
 type MeshSettings struct {
 	Proxy   *ProxySettings   `json:",omitempty" codec:",omitempty" keys:"any"`
 	Connect *ConnectSettings `json:",omitempty" codec:",omitempty" keys:"any"`
@@ -32,26 +33,33 @@ func (m MeshSettings) IsEmpty() bool {
 // Native reports whether the service takes part in the mesh without a proxy.
 func (m MeshSettings) Native() bool { return m.Connect != nil && m.Connect.Native }
 
-// maxFreeForm is how deep free-form settings may be nested. The decoders of messages, log
-// entries and snapshots limit the depth, and could not read deeper settings back.
-const maxFreeForm = 16
+// maxFreeFormDepth is how deep free-form settings, such as Proxy.Config, may be nested. Earlier releases could not read much deeper
+// settings back.
+const maxFreeFormDepth = 16
 
-var errFreeForm = errors.New("Invalid Service.Proxy: its settings are nested too deep, or hold a value that has no form in JSON")
+// MaxStoredDepth limits the nesting of replies, log entries and snapshots. It is high enough for anything that Consul's
+// servers store: Consul's agents accept JSON with 10,000 levels. With a lower limit, one such service would make whole lists
+// unreadable.
+const MaxStoredDepth = 10_000 + 64
+
+var errFreeForm = fmt.Errorf("Invalid Service.Proxy: its settings are nested too deep (at most %d levels), "+
+	"or hold a value that has no form in JSON", maxFreeFormDepth)
 
 // Check returns an error if the settings could be stored, but not read back.
 func (m MeshSettings) Check() error {
-	if m.AI != nil && m.AI.InferenceModel != nil && m.AI.InferenceModel.Defaults != nil && !hasForm(m.AI.InferenceModel.Defaults.Temperature, 0) {
+	hasTemperature := m.AI != nil && m.AI.InferenceModel != nil && m.AI.InferenceModel.Defaults != nil
+	if hasTemperature && !fitsJSON(m.AI.InferenceModel.Defaults.Temperature, 0) {
 		return errors.New("Invalid Service.AI: its Temperature has no form in JSON")
 	}
 	if m.Proxy == nil {
 		return nil
 	}
-	ok := hasForm(m.Proxy.Config, maxFreeForm)
+	ok := fitsJSON(m.Proxy.Config, maxFreeFormDepth)
 	for _, u := range m.Proxy.Upstreams {
-		ok = ok && hasForm(u.Config, maxFreeForm)
+		ok = ok && fitsJSON(u.Config, maxFreeFormDepth)
 	}
 	for _, e := range m.Proxy.EnvoyExtensions {
-		ok = ok && hasForm(e.Arguments, maxFreeForm)
+		ok = ok && fitsJSON(e.Arguments, maxFreeFormDepth)
 	}
 	if !ok {
 		return errFreeForm
@@ -59,25 +67,25 @@ func (m MeshSettings) Check() error {
 	return nil
 }
 
-// hasForm reports whether value can be written as JSON and is nested at most levels deep.
-func hasForm(value any, levels int) bool {
+// fitsJSON reports whether value can be written as JSON and is nested at most levels deep.
+func fitsJSON(value any, levels int) bool {
 	switch v := value.(type) {
 	case nil, bool, string, []byte, int, int64, uint64:
 		return true
 	case float32:
-		return hasForm(float64(v), levels)
+		return fitsJSON(float64(v), levels)
 	case float64:
 		return !math.IsNaN(v) && !math.IsInf(v, 0)
 	case []any:
 		for _, item := range v {
-			if levels == 0 || !hasForm(item, levels-1) {
+			if levels == 0 || !fitsJSON(item, levels-1) {
 				return false
 			}
 		}
 		return true
 	case map[string]any:
 		for _, item := range v {
-			if levels == 0 || !hasForm(item, levels-1) {
+			if levels == 0 || !fitsJSON(item, levels-1) {
 				return false
 			}
 		}
@@ -86,7 +94,7 @@ func hasForm(value any, levels int) bool {
 	return false
 }
 
-// AISettings is the "ai" block of a service: which part it has in a mesh of language models and their tools.
+// AISettings is the "ai" block of a service. It describes the service's role in a mesh of language models and their tools.
 type AISettings struct {
 	Role           string `json:",omitempty"`
 	InferenceModel *struct {

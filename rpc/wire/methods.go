@@ -1,6 +1,6 @@
 package wire
 
-// Facts is what the callers of an RPC method and the servers both know about it.
+// Facts has the properties of an RPC method that both its callers and the servers need.
 type Facts struct {
 	// Leader means that only the leader answers. If the request permits a stale read (see
 	// QueryOptions.AllowStale), any server may.
@@ -14,8 +14,8 @@ type Facts struct {
 	Access Access
 	// Program says whether Consul's servers may get the calls.
 	Program Program
-	// Metric is the name, as Consul documents it, of the metric for how long the method takes on
-	// the server that runs it. Most methods have none.
+	// Metric is the name of the metric for the duration of the method on the server that runs it, as Consul documents the
+	// name. Most methods have none.
 	Metric []string
 }
 
@@ -41,22 +41,22 @@ type Counted uint8
 const (
 	Reads  Counted = iota // read_rate
 	Writes                // write_rate
-	// Uncounted methods have to work on a server with too many requests: agents join, leave, renew their
-	// certificates and keys, and ask for the rights of a token. If they could not ask, acl.down_policy
-	// would decide, and a caller could bring that about.
+	// Uncounted methods must work on a server that is over its limits: agents join, leave, renew their certificates and keys,
+	// and resolve tokens. If an agent could not resolve a token, acl.down_policy would decide, and an attacker could force
+	// that with a flood of requests.
 	Uncounted
 )
 
-// Program says how a method is treated while some servers are Consul's. Each value after LictorMethod also
-// has the restrictions of those before it.
+// Program says how a method is treated while some servers run Consul. Each value after LictorMethod also has the restrictions
+// of the values before it.
 type Program uint8
 
 // Values of Program.
 const (
-	AnyProgram    Program = iota // is sent to Consul's servers like to ours
-	LictorMethod                 // is not forwarded to a leader that runs Consul
-	LictorFeature                // belongs to a feature that waits for the end of the takeover
-	LictorChange                 // changes such a feature, and is refused until then
+	AnyProgram    Program = iota // the method is sent to Consul's servers as to Lictor's
+	LictorMethod                 // only Lictor has the method, so it is not forwarded to a leader that runs Consul
+	LictorFeature                // the method belongs to a feature that waits for the end of the takeover from Consul
+	LictorChange                 // the method changes such a feature, and is refused until the takeover has ended
 )
 
 // The names of the RPC methods, each with its facts. A search for the uses of a name finds
@@ -72,6 +72,9 @@ var (
 	MethodStatusLeader        = row("Status.Leader", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusPeers         = row("Status.Peers", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusRaftStats     = row("Status.RaftStats", anyServer, repeatable, Uncounted, AllowServer, AnyProgram)
+
+	MethodVerificationBegin   = row("Verification.Begin", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
+	MethodVerificationDigests = row("Verification.Digests", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
 
 	MethodAgentMonitor             = row("Agent.Monitor", anyServer, once, Uncounted, AllowServer|AllowCLI, AnyProgram)
 	MethodInternalAgentInfo        = row("Internal.AgentInfo", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
@@ -103,6 +106,9 @@ var (
 	MethodHealthServiceNodes     = row("Health.ServiceNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodHealthServiceNodesJSON = row("Health.ServiceNodesJSON", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodHealthFailing          = row("Health.Failing", leader, repeatable, Reads, dataAccess, LictorMethod)
+	// Health.Servers is marked "leader" only so that callers ask the leader first. Any server answers it, because there may be no
+	// leader.
+	MethodHealthServers = row("Health.Servers", leader, repeatable, Reads, dataAccess, LictorMethod)
 
 	MethodKVSApply    = row("KVS.Apply", leader, once, Writes, dataAccess, AnyProgram, "kvs", "apply")
 	MethodKVSGet      = row("KVS.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -120,20 +126,24 @@ var (
 	MethodPreparedQueryApply   = row("PreparedQuery.Apply", leader, once, Writes, dataAccess, AnyProgram, "prepared-query", "apply")
 	MethodPreparedQueryGet     = row("PreparedQuery.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodPreparedQueryList    = row("PreparedQuery.List", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodPreparedQueryExplain = row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram, "prepared-query", "explain")
-	MethodPreparedQueryExecute = row("PreparedQuery.Execute", leader, repeatable, Reads, dataAccess, AnyProgram, "prepared-query", "execute")
+	MethodPreparedQueryExplain = row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram,
+		"prepared-query", "explain")
+	MethodPreparedQueryExecute = row("PreparedQuery.Execute", leader, repeatable, Reads, dataAccess, AnyProgram,
+		"prepared-query", "execute")
 	// A server asks another datacenter to run a query.
-	MethodPreparedQueryExecuteRemote = row("PreparedQuery.ExecuteRemote", leader, repeatable, Reads, AllowServers, AnyProgram, "prepared-query", "execute_remote")
+	MethodPreparedQueryExecuteRemote = row("PreparedQuery.ExecuteRemote", leader, repeatable, Reads, AllowServers, AnyProgram,
+		"prepared-query", "execute_remote")
 
 	MethodCoordinateUpdate          = row("Coordinate.Update", leader, repeatable, Writes, dataAccess, AnyProgram)
 	MethodCoordinateListDatacenters = row("Coordinate.ListDatacenters", anyServer, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCoordinateListNodes       = row("Coordinate.ListNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCoordinateNode            = row("Coordinate.Node", leader, repeatable, Reads, dataAccess, AnyProgram)
 
-	// The rows in agent/server/access say what the caller's token must permit. If the first
-	// management token exists, a call with the same secret returns it.
+	// For the ACL methods, agent/server/access says what the caller's token must permit. ACL.BootstrapTokens is repeatable: if the
+	// first management token exists, a call with the same secret returns that token.
 	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, repeatable, Writes, dataAccess, AnyProgram)
 	MethodACLTokensUsed        = row("ACL.TokensUsed", leader, repeatable, Uncounted, AllowServers, LictorMethod)
+	MethodACLAgentToken        = row("ACL.AgentToken", leader, repeatable, Uncounted, AllowServer, LictorMethod)
 	MethodACLTokenSet          = row("ACL.TokenSet", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
 	MethodACLTokenClone        = row("ACL.TokenClone", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "clone")
 	MethodACLTokenDelete       = row("ACL.TokenDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "token", "delete")
@@ -172,7 +182,7 @@ var (
 	// A login needs no token. The credential in the request says who the caller is.
 	MethodACLLogin        = row("ACL.Login", leader, once, Writes, dataAccess, AnyProgram, "acl", "login")
 	MethodACLLogout       = row("ACL.Logout", leader, once, Writes, dataAccess, AnyProgram, "acl", "logout")
-	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, repeatable, Uncounted, dataAccess, LictorMethod)
+	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, repeatable, Writes, dataAccess, LictorMethod)
 	MethodACLOIDCAuthURL  = row("ACL.OIDCAuthURL", leader, repeatable, Reads, dataAccess, LictorMethod)
 	MethodACLOIDCCallback = row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login")
 
@@ -200,16 +210,15 @@ var (
 	// client agent comes from AutoEncrypt.Sign.
 	MethodConnectCASign   = row("ConnectCA.Sign", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
 	MethodAutoEncryptSign = row("AutoEncrypt.Sign", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
-	// A new client agent proves with a token who it is.
-	MethodAutoConfigInitialConfiguration = row("AutoConfig.InitialConfiguration", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
+	// A new client agent authenticates with a token.
+	MethodAutoConfigInitialConfiguration = row("AutoConfig.InitialConfiguration",
+		anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
 
-	// A new agent has no certificate yet, and an agent that was off has one that has
-	// expired. Both prove who they are in the request. A server forwards Authority.Join to
-	// the leader.
+	// A new agent has no certificate yet, and an agent that was off may have an expired one. Both authenticate inside the
+	// request. A server forwards Authority.Join to the leader.
 	MethodAuthorityJoin  = row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature)
 	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
-	// Client agents may not make join tokens: a token for a server would give them the
-	// rights of one.
+	// Client agents may not create join tokens: with a token for a server, they could get the rights of a server.
 	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevoke      = row("Authority.Revoke", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
@@ -219,16 +228,16 @@ var (
 	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorChange)
 
-	// Every agent follows the plan of its datacenter. An agent without a certificate gets one with
-	// Secure.Adopt, while the plan changes, and so does one whose certificate names no role. A server of another datacenter gets the gossip key with
-	// Secure.WANKeys. Secure.Set checks who may lower the encryption.
+	// Every agent follows the plan of its datacenter (see SecurePlan). While the plan changes, an agent uses Secure.Adopt to get a
+	// certificate, if it has none or one that names no role. A server of another datacenter gets the gossip key with Secure.WANKeys.
+	// Secure.Set checks who may lower the encryption.
 	MethodSecurePlan    = row("Secure.Plan", leader, repeatable, Uncounted, AllowAgents|AllowUnasked, LictorFeature)
 	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)
 	MethodSecureWANKeys = row("Secure.WANKeys", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	MethodSecureSet     = row("Secure.Set", leader, repeatable, Uncounted, operatorAccess, LictorChange)
 	MethodSecureStatus  = row("Secure.Status", leader, repeatable, Uncounted, operatorAccess, LictorFeature)
-	// The gossip key is given only to callers with a certificate that have a gossip key already.
+	// The new gossip key is given only to callers that have a certificate, and that already have a gossip key.
 	MethodSecureGossipKey  = row("Secure.GossipKey", anyServer, repeatable, Uncounted, AllowAgents|AllowRemoteServer, LictorFeature)
 	MethodSecureKeyPhase   = row("Secure.KeyPhase", leader, repeatable, Uncounted, AllowServers, LictorFeature)
 	MethodSecureRotateKeys = row("Secure.RotateKeys", leader, once, Uncounted, AllowAgents|AllowCLI, LictorFeature)
@@ -249,7 +258,7 @@ var (
 	MethodOperatorAreaMembers               = row("Operator.AreaMembers", anyServer, repeatable, Reads, dataAccess, LictorFeature)
 	MethodOperatorAreaJoin                  = row("Operator.AreaJoin", anyServer, repeatable, Writes, dataAccess, LictorFeature)
 	MethodOperatorAreaTryTLS                = row("Operator.AreaTryTLS", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
-	// This one changes nothing, and is useful if the API of no agent can be reached.
+	// This method changes nothing, and is useful if no agent's API can be reached.
 	MethodOperatorEncryptionStatus     = row("Operator.EncryptionStatus", anyServer, repeatable, Reads, operatorAccess, LictorFeature)
 	MethodOperatorEncryptionStatements = row("Operator.EncryptionStatements", anyServer, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodOperatorVerifyEncryption     = row("Operator.VerifyEncryption", anyServer, repeatable, Reads, operatorAccess, LictorFeature)

@@ -9,8 +9,8 @@ import (
 // services, checks, sessions, prepared queries, datacenters, policies and roles, and for the IDs of tokens. Keys and
 // events are compared byte by byte.
 //
-// The state store finds objects by this text, and the rights of callers are for it. A second rule anywhere
-// would let a caller change what its token does not permit.
+// The state store finds objects by the folded name, and access control checks rights for the folded name too. If any code compared
+// names in another way, a caller could change an object that its token does not permit.
 
 // Fold returns the form in which a name is compared: upper and lower case do not count. Different forms of
 // Unicode for the same letter, and spaces, make different names.

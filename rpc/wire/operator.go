@@ -51,7 +51,7 @@ type RaftServer struct {
 	LastIndex       uint64
 }
 
-// UnknownServer is the name of a server in the Raft cluster whose ID nobody has in gossip.
+// UnknownServer is the name of a Raft server whose ID no member has in gossip.
 const UnknownServer = "(unknown)"
 
 // RaftConfiguration is the reply of Operator.RaftGetConfiguration.
@@ -87,7 +87,21 @@ type RaftStats struct {
 	LastTerm    uint64
 	LastIndex   uint64
 	Room        int
+	// Problems are the problems that the server has detected on itself.
+	Problems Problems `codec:",omitempty"`
+	// Reach says which members the server's gossip reaches, if it does not reach the leader. Otherwise it is 0.
+	Reach GossipReach `codec:",omitempty"`
 }
+
+// GossipReach says which members answer the gossip pings of a server. A higher value is better.
+type GossipReach uint8
+
+// The values of GossipReach.
+const (
+	ReachesNobody GossipReach = iota + 1
+	ReachesSome               // members, but too few voters
+	ReachesQuorum             // a majority of the voters, with the server itself
+)
 
 // AutopilotConfig is the configuration of autopilot, as the state store keeps it.
 type AutopilotConfig struct {
@@ -199,15 +213,18 @@ type SnapshotRequest struct {
 	Token      string
 	AllowStale bool
 	Op         int
-	// RestoreACL also restores tokens, policies, roles and auth methods. Tokens that were deleted
-	// since the snapshot then work again, and later ones are lost, perhaps that of the caller.
-	// Without it, a cluster keeps its own.
+	// RestoreACL also restores tokens, policies, roles and auth methods. Tokens that were deleted after the snapshot then work
+	// again, and newer tokens are lost, perhaps including the caller's. Without RestoreACL, a cluster keeps its current access
+	// control, unless the snapshot is from another cluster.
 	RestoreACL bool `codec:",omitempty"`
 	// Name is the backup that SnapshotFetch asks for.
 	Name string `codec:",omitempty"`
 	// Local asks a server only about the backups that it has itself. Only servers of the same datacenter may set it.
 	Local bool `codec:",omitempty"`
-	// From is as in WriteRequest.
+	// Summary, together with SnapshotList and Local, asks only whether the server makes backups, and from which clusters it
+	// has backups. The leader sends this request on its own behalf, so it is the only request that needs no token.
+	Summary bool `codec:",omitempty"`
+	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `codec:",omitempty"`
 }
 
@@ -216,6 +233,8 @@ type SnapshotRequest struct {
 type SnapshotResponse struct {
 	Error string
 	QueryMeta
+	// Restored is nil unless a server of Lictor has restored a snapshot.
+	Restored *RestoreReport `codec:",omitempty"`
 }
 
 // Area is one side of a network area, which links the servers of this datacenter with those of another
@@ -244,7 +263,7 @@ type AreaRequest struct {
 	WriteRequest
 }
 
-// AreaSpecificRequest is the request of Operator.AreaMembers and Operator.AreaJoin, which has addresses.
+// AreaSpecificRequest is the request of Operator.AreaMembers and Operator.AreaJoin. Only AreaJoin uses Addresses.
 type AreaSpecificRequest struct {
 	Datacenter string
 	ID         string

@@ -17,9 +17,9 @@ type PreparedQuery struct {
 	Name    string
 	Session string // the query is deleted with this session; "" for none
 	Token   string // a secret on the wire; see HiddenToken
-	// TokenAccessor is the public name of the token with whose rights the query runs. The servers set it
-	// from Token, whose secret they then do not store. Without it, the query runs with Token, or with the
-	// rights of the caller if that is "" or HiddenToken.
+	// TokenAccessor is the accessor ID of the token whose rights the query runs with. The servers derive it from Token, and
+	// then do not store the secret. Without TokenAccessor, the query runs with Token, or with the rights of the caller if
+	// Token is "" or HiddenToken.
 	TokenAccessor string `json:"-" codec:"TokenAccessor,omitempty"`
 	Template      QueryTemplate
 	Service       ServiceQuery
@@ -87,7 +87,7 @@ type PreparedQueryRequest struct {
 	WriteRequest
 }
 
-// StoredSecret returns the secret with which the query runs, if it is in the query itself.
+// StoredSecret returns the secret of the token with which the query runs. It returns "" if the query does not contain that secret.
 func (q *PreparedQuery) StoredSecret() string {
 	if q.TokenAccessor != "" || q.Token == HiddenToken {
 		return ""

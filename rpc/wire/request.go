@@ -15,7 +15,7 @@ func (r *WriteRequest) RequestToken() string { return r.Token }
 // SetToken sets the caller's token.
 func (r *WriteRequest) SetToken(secret string) { r.Token = secret }
 
-// Caller returns a pointer to the address that the request comes from.
+// Caller returns a pointer to From, to be read or set.
 func (r *WriteRequest) Caller() *string { return &r.From }
 
 // RequestToken returns the caller's token, or "" if there is none.
@@ -24,11 +24,10 @@ func (q *QueryOptions) RequestToken() string { return q.Token }
 // SetToken sets the caller's token.
 func (q *QueryOptions) SetToken(secret string) { q.Token = secret }
 
-// Caller returns a pointer to the address that the request comes from.
+// Caller returns a pointer to From, to be read or set.
 func (q *QueryOptions) Caller() *string { return &q.From }
 
-// WithToken is a request that has the caller's token. Every request implements it whose method
-// asks what the caller may do.
+// WithToken is a request that has the caller's token. Every request whose method checks the caller's rights implements it.
 type WithToken interface {
 	RequestToken() string
 	SetToken(secret string)
@@ -48,7 +47,7 @@ type ReadRequest interface {
 	Options() *QueryOptions
 }
 
-// HasConditions reports whether a request is only for objects with some tags or metadata, for each type that can be.
+// HasConditions reports whether a request selects objects by tags or metadata. Every request type that can do so has this method.
 
 func (r *DCSpecificRequest) HasConditions() bool    { return len(r.NodeMetaFilters) > 0 }
 func (r *ChecksInStateRequest) HasConditions() bool { return len(r.NodeMetaFilters) > 0 }

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// This file finds secrets in objects that Lictor does not interpret, such as the settings of an auth method or of Consul's CA. It
+// decides by the names of the fields.
+
 var (
 	// secretNames are parts of the names of fields that have secrets. A field with such a name can be an object or a
 	// list: everything in it is a secret, too.
@@ -13,68 +16,78 @@ var (
 		"token", "secret", "password", "passwd", "passphrase", "credential", "rpcauth",
 		"privatekey", "pemkey", "signingkey", "encryptkey", "authkey", "apikey", "accesskey",
 	}
-	// secretTexts are the ends of other such names. If their fields are objects, these say where a service finds a JWT or
-	// a cookie, and what it must have.
-	secretTexts = []string{"jwt", "jwks", "cookie", "authorization"}
-	// publicEnds are the ends of names that describe a secret, and do not have it.
-	publicEnds = []string{"file", "path", "ttl", "type", "bits", "role"}
-	// matches are the fields that say which value a header or a parameter of a request must have.
-	matches = []string{"exact", "prefix", "suffix", "contains", "regex", "value"}
+	// secretTextSuffixes end the names of fields whose text is a secret. An object with such a name is not secret: it says where a
+	// service finds a JWT or a cookie, and what that must contain.
+	secretTextSuffixes = []string{"jwt", "jwks", "cookie", "authorization"}
+	// publicSuffixes end the names of fields that describe a secret, but do not contain it.
+	publicSuffixes = []string{"file", "path", "ttl", "type", "bits", "role"}
+	// matcherFields are the fields that say which value a header or a parameter of a request must have.
+	matcherFields = []string{"exact", "prefix", "suffix", "contains", "regex", "value"}
 )
 
-// publicMaps are fields whose keys are names of others, and not of fields: those of claims in a login.
+// publicMaps are fields whose keys are the names of claims in a login, and not the names of fields.
 var publicMaps = []string{"claimmappings", "listclaimmappings"}
 
-// loginParams is the field with which Consul's CA logs in at Vault. Its content depends on the way of the login.
+// loginParams is the field with which Consul's CA logs in at Vault. The names in it depend on the auth method, so all of it is
+// secret.
 const loginParams = "params"
 
-// plainField returns the name of a field in the spelling of the lists above.
-func plainField(name string) string {
+// normalizeName returns the name of a field in the spelling of the lists above: in lower case, without "_" and "-".
+func normalizeName(name string) string {
 	return strings.NewReplacer("_", "", "-", "").Replace(strings.ToLower(name))
 }
 
-func hasEnd(name string, ends []string) bool {
-	return slices.ContainsFunc(ends, func(end string) bool { return strings.HasSuffix(name, end) })
+func hasAnySuffix(name string, suffixes []string) bool {
+	return slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(name, suffix) })
 }
 
 // IsSecretName reports whether the text in a field, a header or a parameter with this name is a secret. The name can
 // have any spelling: PrivateKey, private_key, private-key.
 func IsSecretName(name string) bool {
-	name = plainField(name)
-	return !hasEnd(name, publicEnds) && (isSecretObject(name) || hasEnd(name, secretTexts))
+	name = normalizeName(name)
+	if hasAnySuffix(name, publicSuffixes) {
+		return false
+	}
+	return containsSecretName(name) || hasAnySuffix(name, secretTextSuffixes)
 }
 
-func isSecretObject(plain string) bool {
-	return slices.ContainsFunc(secretNames, func(part string) bool { return strings.Contains(plain, part) })
+func containsSecretName(normalized string) bool {
+	return slices.ContainsFunc(secretNames, func(part string) bool { return strings.Contains(normalized, part) })
 }
 
 // HideSecrets returns a copy of a decoded object in which HiddenToken replaces every secret.
 func HideSecrets(object map[string]any) map[string]any {
-	return hideFields(object, false)
+	const insideSecret = false
+	return hideFields(object, insideSecret)
 }
 
-// hideFields is HideSecrets. If all is set, every field is a secret, except those whose names say that they are not.
-func hideFields(object map[string]any, all bool) map[string]any {
+// hideFields implements HideSecrets. insideSecret means that the object is the value of a secret field. Each of its fields is then a
+// secret, unless its name has one of publicSuffixes or is in publicMaps.
+func hideFields(object map[string]any, insideSecret bool) map[string]any {
 	if object == nil {
 		return nil
 	}
-	subject, _ := object["Name"].(string) // of a header or a parameter, perhaps
+	subject, _ := object["Name"].(string) // the name of a header or a parameter, if the object describes one
 	out := make(map[string]any, len(object))
 	for name, v := range object {
-		plain := plainField(name)
-		if slices.Contains(publicMaps, plain) {
+		normalized := normalizeName(name)
+		if slices.Contains(publicMaps, normalized) {
 			out[name] = v
 			continue
 		}
-		secret := all || plain == loginParams || isSecretObject(plain) || slices.Contains(matches, plain) && IsSecretName(subject)
+		// In {"Name": "Authorization", "Exact": "..."}, for example, the value of Exact is a secret.
+		matchesSecret := slices.Contains(matcherFields, normalized) && IsSecretName(subject)
+		secret := insideSecret || normalized == loginParams || containsSecretName(normalized) || matchesSecret
 		if _, isObject := v.(map[string]any); !isObject {
-			secret = secret || hasEnd(plain, secretTexts)
+			secret = secret || hasAnySuffix(normalized, secretTextSuffixes)
 		}
-		out[name] = hideValue(v, secret && !hasEnd(plain, publicEnds))
+		out[name] = hideValue(v, secret && !hasAnySuffix(normalized, publicSuffixes))
 	}
 	return out
 }
 
+// hideValue returns the public form of the value of a field. If the field is secret, HiddenToken replaces its numbers and its texts,
+// but nil, booleans and empty texts stay. In a field that is not secret, only a URL with a user is changed.
 func hideValue(v any, secret bool) any {
 	switch v := v.(type) {
 	case map[string]any:
@@ -101,7 +114,7 @@ func hideValue(v any, secret bool) any {
 	return v
 }
 
-// withoutUser hides the user in text if it is a URL.
+// withoutUser returns text, or its PublicURL if text is a URL with a user.
 func withoutUser(text string) string {
 	if strings.Contains(text, "://") && strings.Contains(text, "@") {
 		if u, err := url.Parse(text); err == nil && u.User != nil {

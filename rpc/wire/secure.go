@@ -7,20 +7,20 @@ import (
 	"time"
 )
 
-// The types in this file are for "lictor secure", which takes a running cluster from plaintext
-// to strict. Each datacenter has a plan, which is in Raft. All agents follow it.
+// The types in this file are for "lictor secure", which takes a running cluster from plaintext to strict encryption. Each datacenter
+// has a plan, which is stored in Raft: the step that its agents are at, and the step that they are going to. All agents follow that
+// plan. The plan also carries changes of the gossip key (see KeyChange).
 
-// SecureStep is a step of a plan. A cluster takes one step at a time, and the next one only
-// when all agents have taken it. So agents can always talk to each other: their postures differ
-// by one at most.
+// SecureStep is a step of a plan. A cluster takes one step at a time, and the next one only when all agents have taken it. So agents
+// can always talk to each other: their postures (see tlsutil.Posture) differ by one at most.
 type SecureStep uint8
 
 // The steps, lowest first.
 const (
 	SecureUnknown SecureStep = iota
 	SecurePlain              // nothing is encrypted
-	SecureServers            // the servers have certificates and the gossip key, and accept both
-	SecureReady              // all agents have them, and accept both
+	SecureServers            // the servers have certificates and the gossip key, and accept plaintext and encrypted traffic
+	SecureReady              // all agents have certificates and the gossip key, and accept plaintext and encrypted traffic
 	SecureSending            // agents encrypt what they send, and verify the servers
 	SecureStrict             // agents refuse plaintext
 )
@@ -102,17 +102,17 @@ type SecurePlan struct {
 	// Lowering means that the operator has chosen a lower Target than before. Only then do
 	// agents reduce their encryption.
 	Lowering bool
-	// Issuer is the ID of the server that gives certificates and the gossip key to the others,
+	// Issuer is the ID of the server that gives certificates and the gossip key to the other servers,
 	// while Step is SecureServers.
 	Issuer string
 	// Servers are the names of the servers that may get the certificate of a server. They are
 	// those that the operator has seen before the change began.
 	Servers []string
-	Except  []string // names of agents for which the others do not wait
-	// Origin is the datacenter where the change began. The others get the gossip key from there.
+	Except  []string // the names of the agents that a step does not wait for
+	// Origin is the datacenter where the change began. The other datacenters get the gossip key from there.
 	Origin      string
-	Datacenters []SecureDatacenter // the others
-	Keys        KeyChange
+	Datacenters []SecureDatacenter // the other datacenters
+	Keys        KeyChange          // the change of the gossip key that is in progress, if any
 	RaftIndex
 }
 
@@ -125,8 +125,8 @@ func (p *SecurePlan) Settings() MemberSettings {
 	return s
 }
 
-// Passed reports whether an agent at a step is already beyond the plan's, on the way to its target.
-// That happens if the agent has heard of the next step from another server, and this plan is older.
+// Passed reports whether an agent that is at step has already gone beyond p.Step, towards p.Target. That happens if the agent has
+// heard of the next step from another server, and this copy of the plan is older.
 func (p *SecurePlan) Passed(step SecureStep) bool {
 	if p.Lowering {
 		return p.Target <= step && step < p.Step
@@ -134,7 +134,7 @@ func (p *SecurePlan) Passed(step SecureStep) bool {
 	return p.Step < step && step <= p.Target
 }
 
-// Excepts reports whether the others do not wait for a node.
+// Excepts reports whether a node is in Except, so that the steps do not wait for it.
 func (p *SecurePlan) Excepts(node string) bool {
 	return slices.ContainsFunc(p.Except, func(name string) bool { return SameName(name, node) })
 }
@@ -142,12 +142,17 @@ func (p *SecurePlan) Excepts(node string) bool {
 // Changes reports whether the datacenter is changing its encryption now.
 func (p *SecurePlan) Changes() bool { return p.Decides() && !p.Settled }
 
-// Has reports whether the datacenter has reached already what a request asks for. p may be nil.
+// Has reports whether the datacenter has already reached what a request asks for. p may be nil.
 func (p *SecurePlan) Has(r *SecureSetRequest) bool {
-	return p.Decides() && p.Settled && (r.Hold || p.Target == r.Target && (r.API == nil || p.API == *r.API))
+	if !p.Decides() || !p.Settled {
+		return false
+	}
+	hasAPI := r.API == nil || p.API == *r.API
+	hasTargetAndAPI := p.Target == r.Target && hasAPI
+	return r.Hold || hasTargetAndAPI
 }
 
-// Decides reports whether the datacenter has decided on a step. p may be nil.
+// Decides reports whether the datacenter has a plan with a step, which is so once "lictor secure" has run there. p may be nil.
 func (p *SecurePlan) Decides() bool { return p != nil && p.Step != SecureUnknown }
 
 // KeyPhase is a phase of a change of the gossip key. The next one begins when all agents have done it.
@@ -166,11 +171,11 @@ const (
 type KeyChange struct {
 	Phase KeyPhase
 	Key   string // fingerprint of the new key
-	// Origin is the datacenter that leads the change for all. It has made the key.
+	// Origin is the datacenter that has made the key, and that leads the change in all datacenters.
 	Origin string
 	// Without are the names of the agents of Origin that do not get the new key.
 	Without []string
-	// Force means that the others do not wait for agents that do not answer.
+	// Force means that the change does not wait for agents that do not answer.
 	Force bool
 }
 
@@ -179,20 +184,22 @@ func (k *KeyChange) Lacks(dc, node string) bool {
 	return dc == k.Origin && slices.ContainsFunc(k.Without, func(name string) bool { return SameName(name, node) })
 }
 
-// Covers reports whether a change also does what other is for.
+// Covers reports whether k withholds the new key from all the agents that other withholds it from.
 func (k *KeyChange) Covers(other *KeyChange) bool {
 	return !slices.ContainsFunc(other.Without, func(node string) bool { return !k.Lacks(other.Origin, node) })
 }
 
-// Yields reports whether a change gives way to other, which another datacenter has begun at the same
-// time. All datacenters must come to the same result. A change with force has taken the place of one that
-// does not end, which must not come back.
+// Yields reports whether a change gives way to other, which another datacenter has begun at the same time. All datacenters must come
+// to the same result. The first of these rules that applies chooses the winner:
+//   - The change with Force wins. It has replaced a change that was stuck, and the stuck change must not come back.
+//   - The change that evicts agents wins.
+//   - The change whose Origin sorts first wins.
 func (k *KeyChange) Yields(other *KeyChange) bool {
 	if k.Force != other.Force {
 		return other.Force
 	}
-	if evicts, others := len(k.Without) > 0, len(other.Without) > 0; evicts != others {
-		return others
+	if evicts, otherEvicts := len(k.Without) > 0, len(other.Without) > 0; evicts != otherEvicts {
+		return otherEvicts
 	}
 	return other.Origin < k.Origin
 }
@@ -214,15 +221,19 @@ type GossipKeyReply struct{ Key []byte }
 type KeyPhaseRequest struct {
 	Datacenter string
 	Change     KeyChange
-	CAs        string // of the datacenter that leads the change, in PEM; an evicted server knows the key of an older one
-	OnlyCA     string // that of CAs which stays, if the datacenter is about to drop all others
-	Proof      []byte // proves that the caller has a key of the WAN pool; see KeyPhaseRequest.Claim
+	// CAs are the CAs of the datacenter that leads the change, in PEM. They are sent because an evicted server knows the key of an
+	// older CA.
+	CAs string
+	// OnlyCA is set if that datacenter is about to drop all its CAs but one. It is the CA that stays.
+	OnlyCA string
+	Proof  []byte // proves that the caller has a key of the WAN pool; see KeyPhaseRequest.Claim
 }
 
 // Claim returns the text for which Proof is made.
 func (r *KeyPhaseRequest) Claim() string {
 	c := &r.Change
-	return fmt.Sprintf("phase %d of the gossip key %s from %q for %q without %q, %t", c.Phase, c.Key, c.Origin, r.Datacenter, c.Without, c.Force)
+	return fmt.Sprintf("phase %d of the gossip key %s from %q for %q without %q, %t",
+		c.Phase, c.Key, c.Origin, r.Datacenter, c.Without, c.Force)
 }
 
 // KeyPhaseReply says who has done the phase.
@@ -230,6 +241,7 @@ type KeyPhaseReply struct {
 	Agents, Done int
 	Waiting      []SecureWaiting
 	Left         []SecureWaiting // the change goes on without them, because of KeyChange.Force
+	Away         []AwayAgent
 }
 
 // RotateKeysRequest starts a change of the gossip key in all datacenters.
@@ -244,11 +256,12 @@ func (*RotateKeysRequest) Claim() string { return "change the gossip key" }
 // RotateKeysReply is the reply of Secure.RotateKeys.
 type RotateKeysReply struct {
 	Key    string // fingerprint of the new key
-	Agents int    // that have it
+	Agents int    // the number of agents that have the new key
 	// Waiting are the agents that have not done the phase Phase. The change goes on when they have.
 	Phase   KeyPhase
 	Waiting []SecureWaiting
 	Left    []SecureWaiting // agents that did not answer, and have only the old key
+	Away    []AwayAgent
 }
 
 // EvictRequest shuts out a machine that was stolen or broken into.
@@ -261,16 +274,18 @@ type EvictRequest struct {
 
 // EvictReply says what was done.
 type EvictReply struct {
-	Known   bool     // the cluster has a member or a node with this name
-	Server  bool     // it was a server, so the cluster has a new CA, too
-	ByHand  bool     // the cluster accepts certificates that were made by hand; such a one may have no node name, and is still valid
+	Known  bool // the cluster has a member or a node with this name, or had one when it revoked its certificates
+	Server bool // it was a server, so the cluster has a new CA, too
+	// ByHand means that the cluster accepts certificates that were made by hand. If the machine has such a certificate without a node
+	// name, that certificate is still valid.
+	ByHand  bool
 	OldCAs  []string // live agents that still accept the old CA, each with the reason
-	Rejoin  []string // agents that were off while the CA changed, and need a join token
+	Rejoin  []string // agents that were away while the CA changed, and need a join token
 	Keys    *RotateKeysReply
-	Removed bool // from the member list and the catalog
+	Removed bool // the node was removed from the member list and the catalog
 	// Tokens is the number of access control tokens that were for this node, and are deleted. TokensLeft
 	// is the number of those that only the primary datacenter can delete. KnowsAll is true if the machine
-	// knows the secrets of all others, too, because it was a server.
+	// knows the secrets of all other tokens, too, because it was a server.
 	Tokens, TokensLeft int
 	KnowsAll           bool
 }
@@ -279,13 +294,15 @@ type EvictReply struct {
 type SecureDatacenter struct {
 	Name string
 	CAs  string // PEM; they are trusted for the servers of that datacenter, and for nothing else
-	// Lowest and Highest limit the steps that its agents had at last.
+	// Lowest and Highest are the range of steps that its agents were at when it last answered.
 	Lowest, Highest SecureStep
 }
 
 // SecurePlanRequest asks for the plan. With MinQueryIndex, the server answers when it changes.
 type SecurePlanRequest struct {
 	Datacenter string
+	// KnownRevoked is the fingerprint of the revocations that the caller has. The answer does not repeat them.
+	KnownRevoked string `codec:",omitempty"`
 	QueryOptions
 }
 
@@ -295,6 +312,8 @@ type SecurePlanReply struct {
 	CA      [sha256.Size]byte // hash of the public key of the CA that signs new certificates
 	Roots   []string          // IDs of all CAs of the cluster
 	Revoked []*Revocation
+	// SameRevoked means that Revoked is left out, because the caller has that list.
+	SameRevoked bool `codec:",omitempty"`
 	QueryMeta
 }
 
@@ -304,22 +323,23 @@ type SecureConfirmation struct {
 	Step  SecureStep
 	Index uint64 // ModifyIndex of the plan that the agent has followed
 	Error string // why the agent has not taken the step; "" if it has
-	// Ahead has what would fail at the next step, as far as the agent could try it.
+	// Ahead lists the problems that the next step would cause, as far as the agent could test that step.
 	Ahead []string
 	// Clock is the time on the agent's machine. It is zero if the next step needs no valid certificates.
 	Clock time.Time
-	// Outdated has the lines in the agent's own configuration that say less than the cluster has
-	// decided.
+	// Outdated has the lines in the agent's own configuration that ask for less encryption than the cluster has decided on.
 	Outdated []string
 	// Keys is set if this is about a change of the gossip key, and not about a step. It is the phase
 	// that the agent has done, or could not do.
 	Keys KeyPhase
 	Key  string // fingerprint of the new key
+	// Member means that the agent has a certificate from the cluster. Its gossip tags may not say that yet.
+	Member bool `codec:",omitempty"`
 }
 
 // SecureConfirmReply is the leader's answer.
 type SecureConfirmReply struct {
-	Again bool // the agent has to confirm again soon, because the leader has found something in the way
+	Again bool // the agent must confirm again soon, because the leader has found a problem that blocks the next step
 }
 
 // SecureSetRequest changes the target of a datacenter, or of all.
@@ -337,10 +357,10 @@ type SecureSetRequest struct {
 	WriteRequest
 }
 
-// ByServer returns a pointer to the field that says that a server sends the request for itself.
+// ByServer returns a pointer to Forwarded, which says that a server sends the request on its own behalf and not for a user.
 func (r *SecureSetRequest) ByServer() *bool { return &r.Forwarded }
 
-// ByServer returns a pointer to the field that says that a server sends the request for itself.
+// ByServer returns a pointer to Forwarded, which says that a server sends the request on its own behalf and not for a user.
 func (r *SecureStatusRequest) ByServer() *bool { return &r.Forwarded }
 
 // SecureSetReply is the reply of Secure.Set.
@@ -351,7 +371,7 @@ type SecureSetReply struct {
 // SecureStatusRequest asks how far a datacenter is.
 type SecureStatusRequest struct {
 	Datacenter string
-	LocalOnly  bool // not the other datacenters
+	LocalOnly  bool // do not ask the other datacenters
 	Forwarded  bool // a server asks for itself, and not for a user
 	WriteRequest
 }
@@ -364,9 +384,10 @@ type SecureProgress struct {
 	Datacenter string
 	Plan       *SecurePlan // nil if it has none, or could not be asked
 	CAs        string      // PEM; the CAs of its servers
-	Agents     int         // that have to take the step
-	Taken      int         // that have taken it
+	Agents     int         // the number of agents that have to take the step
+	Taken      int         // the number of agents that have taken it
 	Waiting    []SecureWaiting
+	Away       []AwayAgent // all agents that are away, whether or not the step waits for them
 	Outdated   []SecureOutdated
 	Refused    string // why nobody can change its encryption now; "" if that is possible
 	Error      string // why it could not be asked
@@ -379,10 +400,11 @@ type SecureSummary struct {
 	Step, Target string // "" if nobody has run lictor secure there
 	Done         bool   // all agents have taken Step, and it is Target
 	API          string // own, https or only-https: what the cluster has decided about the HTTP API
-	Agents       int    // that have to take Step
-	Taken        int    // that have taken it
+	Agents       int    // the number of agents that have to take Step
+	Taken        int    // the number of agents that have taken it
 	Except       []string
 	Waiting      []SecureWaiting
+	Away         []AwayAgent `json:",omitempty"` // all agents that are away, whether or not the step waits for them
 	Outdated     []SecureOutdated
 	Refused      string `json:",omitempty"` // why nobody can change its encryption now
 	Error        string // why the datacenter could not be asked
@@ -393,7 +415,7 @@ type SecureSummary struct {
 func (p *SecureProgress) Summary() SecureSummary {
 	s := SecureSummary{
 		Datacenter: p.Datacenter, Agents: p.Agents, Taken: p.Taken, Except: []string{}, Waiting: append([]SecureWaiting{}, p.Waiting...),
-		Outdated: append([]SecureOutdated{}, p.Outdated...), Refused: p.Refused, Error: p.Error,
+		Outdated: append([]SecureOutdated{}, p.Outdated...), Away: p.Away, Refused: p.Refused, Error: p.Error,
 	}
 	if p.Plan != nil {
 		s.Step, s.Target, s.Done, s.API = p.Plan.Step.String(), p.Plan.Target.String(), p.Plan.Settled, p.Plan.API.String()
@@ -409,7 +431,7 @@ func (p *SecureProgress) Range() (lowest, highest SecureStep) {
 	}
 	lowest, highest = p.Plan.Step, p.Plan.Step
 	switch {
-	case p.Taken >= p.Agents || p.Plan.Settled:
+	case p.Taken >= p.Agents || p.Plan.Settled: // all agents are at Step
 	case p.Plan.Lowering:
 		highest = min(highest+1, SecureStrict)
 	default:
@@ -418,15 +440,44 @@ func (p *SecureProgress) Range() (lowest, highest SecureStep) {
 	return lowest, highest
 }
 
-// SecureWaiting names an agent, or a datacenter, for which the others wait.
+// SecureWaiting names an agent, or a datacenter, that a step or a phase waits for.
 type SecureWaiting struct {
 	Node       string // "" for a datacenter
 	Datacenter string
-	Why        string // with what to do
+	Why        string // the reason, and what to do about it
+	// Others is set in the last entry of a list that is cut. It is the number of agents that the list leaves out.
+	Others int `codec:",omitempty" json:",omitempty"`
 }
 
-// SecureOutdated has the lines in an agent's configuration that say less than the cluster has
-// decided. They have no effect.
+// Limits of FewWaiting.
+const (
+	maxWaiting       = 100
+	maxWaitingAlike  = 20 // with the same kind of reason
+	reasonKindLength = 20 // reasons that begin with the same bytes are of one kind
+)
+
+// FewWaiting shortens a long list in place. It keeps some agents for each kind of reason, so that thousands of agents that have not
+// answered yet do not hide one that has failed. The last entry counts the omitted agents in Others.
+func FewWaiting(list []SecureWaiting) []SecureWaiting {
+	kept, keptByKind, omitted := list[:0], map[string]int{}, 0
+	for _, w := range list {
+		omitted, w.Others = omitted+w.Others, 0
+		kind := w.Why[:min(len(w.Why), reasonKindLength)]
+		if len(kept) == maxWaiting || keptByKind[kind] == maxWaitingAlike {
+			omitted++
+			continue
+		}
+		keptByKind[kind]++
+		kept = append(kept, w)
+	}
+	if len(kept) > 0 {
+		kept[len(kept)-1].Others = omitted
+	}
+	return kept
+}
+
+// SecureOutdated has the lines in an agent's configuration that ask for less encryption than the cluster has decided on. They have no
+// effect.
 type SecureOutdated struct {
 	Node  string
 	Lines []string
@@ -446,7 +497,7 @@ type AdoptReply struct {
 	CA         []byte // for servers: the CA with its private key, in PEM
 }
 
-// WANKeysReply has the gossip keys for the servers of another datacenter, the first one in use.
+// WANKeysReply has the gossip keys for the servers of another datacenter. The first key is the one that encrypts.
 type WANKeysReply struct {
 	Keys  [][]byte
 	Since time.Time

@@ -2,20 +2,22 @@ package wire
 
 import "strings"
 
-// ShellWord returns text as one word of a command line that somebody may copy into a POSIX shell. Agents choose
-// their names themselves: one can be $(id). A name of ordinary characters stays as it is.
+// ShellWord quotes text as one word of a command line that an operator may copy into a POSIX shell. Agents choose their own
+// names, so a name can be $(id). A name of ordinary characters stays as it is.
 func ShellWord(text string) string {
-	means := func(r rune) bool { // more than itself, to some shell
-		ordinary := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.:/@%+,", r)
+	needsQuotes := func(r rune) bool { // r may have a special meaning in some shell
+		isLower, isUpper, isDigit := r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9'
+		ordinary := isLower || isUpper || isDigit || strings.ContainsRune("-_.:/@%+,", r)
 		return !ordinary
 	}
-	if text != "" && !strings.ContainsFunc(text, means) {
+	if text != "" && !strings.ContainsFunc(text, needsQuotes) {
 		return text
 	}
 	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }
 
-// ShellArgument is like ShellWord, for an argument that is no flag, after all flags. A name can begin with a dash.
+// ShellArgument is like ShellWord, for a positional argument after all flags. A name can begin with a dash, and then needs
+// "--" before it.
 func ShellArgument(text string) string {
 	if strings.HasPrefix(text, "-") {
 		return "-- " + ShellWord(text)

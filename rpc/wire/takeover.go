@@ -1,10 +1,11 @@
 package wire
 
-// MeshDataRequest is the request of Takeover.Kept: for config entries (What is their kind), "intentions" or "ca".
-// Agents up to commit 83c8b90 know only this call for them, and not Consul's.
+// MeshDataRequest is the request of Takeover.Kept, which returns the service mesh data that Lictor has kept from Consul. Old agents
+// of Lictor, up to commit 83c8b90, read this data only with this call, and not with Consul's methods.
 type MeshDataRequest struct {
 	Datacenter string
-	What, Name string // Name is that of one config entry; "" for all
+	// What is a kind of config entry, MeshDataIntentions or MeshDataCA. Name selects one config entry, and "" selects all.
+	What, Name string
 	QueryOptions
 }
 
@@ -20,7 +21,8 @@ type FinishTakeoverRequest struct {
 	WriteRequest
 }
 
-// What a server that was taken over says of its state, compared with that of the others. The last one is followed by how many objects differ.
+// These values say how the state of a server that was taken over compares with the state of the other servers. StateDiffers is
+// followed by the number of objects that differ.
 const (
 	StateUnknown     = "comparing"
 	StateNotCompared = "not compared" // no token may read everything, or the state is too large

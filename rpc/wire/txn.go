@@ -64,7 +64,7 @@ type TxnReadRequest struct {
 	QueryOptions
 }
 
-// TxnResult is the result of one operation. The result of a write has no value.
+// TxnResult is the result of one operation. After a write of a key, the entry in KV has no Value.
 type TxnResult struct {
 	KV      *DirEntry    `json:",omitempty"`
 	Node    *Node        `json:",omitempty"`

@@ -1,10 +1,9 @@
-// Package wire holds what both ends of the server RPC port know: the methods (see Methods), and
-// the types of their requests and responses. On the wire, each of these is a msgpack map with
-// the Go field names as keys. The fields of embedded structs are part of the same map, and a
-// duration is an integer number of nanoseconds.
+// Package wire holds the definitions that both ends of the server RPC port share: the methods (see Methods), and the types of
+// their requests and responses. On the wire, each of these types is a msgpack map with the Go field names as keys. The fields
+// of embedded structs are part of the same map, and a duration is an integer number of nanoseconds.
 //
-// A released field keeps its name and its type: peers of other versions decode these maps
-// by name, and skip the fields that they do not know.
+// A released field keeps its name and its type: peers of other versions decode these maps by name, and skip the fields that
+// they do not know.
 package wire
 
 import (
@@ -27,11 +26,20 @@ type QueryOptions struct {
 	StaleIfError             time.Duration
 	Filter                   string
 	AllowNotModifiedResponse bool
-	// From is as in WriteRequest.
+	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `json:"-" codec:"From,omitempty"`
+	// KnownRights is QueryMeta.Rights of the answer that has MinQueryIndex, or 0. A blocking query does not wait if the caller
+	// has other rights by now. Only agents of Lictor know this field.
+	KnownRights uint64 `json:"-" codec:",omitempty"`
 	// HeadStart is how long one server may take to answer before other servers are asked
 	// too. If it is 0, only one is asked. It is not sent.
 	HeadStart time.Duration `codec:"-"`
+	// WaitEnd is when the wait of a blocking query ends, or zero before it has begun. It is not sent: each attempt sends the time
+	// until then as MaxQueryTime.
+	WaitEnd time.Time `json:"-" codec:"-"`
+	// LeaveAfter is how long a blocking query stays at a server that is cut off from the leader. The server then returns ErrCutOff.
+	// With 0 the query stays. Only agents of Lictor know this field.
+	LeaveAfter time.Duration `json:"-" codec:",omitempty"`
 }
 
 // QueryMeta is embedded by every read response.
@@ -43,10 +51,24 @@ type QueryMeta struct {
 	NotModified           bool
 	Backend               int
 	ResultsFilteredByACLs bool
-	// SeesNothing is true if the caller's token permits reading nothing of what the request asks for, whether or not it exists.
-	// Only agents of Lictor know this field.
+	// SeesNothing is true if the caller's token may read none of the requested data, whether or not that data exists. Only
+	// agents of Lictor know this field.
 	SeesNothing bool `json:"-" codec:",omitempty"`
+	// Rights is a hash of the caller's rights with which the answer was made (see acl.Caller.Stamp). An answer with another hash may
+	// differ, even if it has the same index. It is 0 if it is not known: only agents of Lictor know this field.
+	Rights uint64 `json:"-" codec:",omitempty"`
+	// RightsChanged is true if a blocking query has ended because the caller has other rights. Only agents of Lictor know this field.
+	RightsChanged bool `json:"-" codec:",omitempty"`
+	// ServerBehind is true if the server that was called is behind the leader, so that the next call should go to another one.
+	// Only agents of Lictor know this field.
+	ServerBehind bool `json:"-" codec:",omitempty"`
+	// RestoredAt is the highest index from before the last time that a snapshot replaced the state of the running server, or 0.
+	// Only agents of Lictor know this field.
+	RestoredAt uint64 `json:"-" codec:",omitempty"`
 }
+
+// OtherRights reports whether two values of QueryMeta.Rights are both known, and differ.
+func OtherRights(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 
 // QuerySource says where a request comes from. Answers are sorted by distance from there.
 type QuerySource struct {
@@ -56,6 +78,14 @@ type QuerySource struct {
 	NodePartition string
 	DisableNode   bool
 	Ip            string
+}
+
+// NearNode returns the node from which distances are measured, or "" if the answer is not sorted.
+func (s QuerySource) NearNode() string {
+	if s.DisableNode {
+		return ""
+	}
+	return s.Node
 }
 
 // Empty is a request or response without fields. On the wire it is an empty map.
@@ -127,6 +157,8 @@ type KeyringResponse struct {
 	PrimaryKeys map[string]int
 	NumNodes    int
 	Error       string
+	// Away has the agents that the operation has not reached. Only Lictor sends it.
+	Away []AwayAgent `codec:",omitempty" json:",omitempty"`
 }
 
 // KeyringResponses is the reply of Internal.KeyringOperation. The WAN pool comes first,
@@ -200,7 +232,7 @@ type LogFrame struct {
 	Log string
 }
 
-// Values of NodeStatus.Place.
+// Values of NodeStatus.Place, which says whether the server stays in the cluster or is leaving it.
 const (
 	PlaceStays  = "stays"
 	PlaceLeaves = "leaves"
@@ -220,4 +252,22 @@ type NodeStatus struct {
 	RPC          string // posture
 	Certificate  string // role in the agent's own certificate, or ""
 	CertNotAfter time.Time
+	// Access is nil if the agent is no server, or does not tell.
+	Access *ServerAccess `codec:",omitempty" json:",omitempty"`
+	// Gossip is nil if the agent is no server, or does not tell.
+	Gossip *ServerGossip `codec:",omitempty" json:",omitempty"`
+}
+
+// ServerGossip has what another server needs to join the LAN pool through this one.
+type ServerGossip struct {
+	Port      uint16
+	Cluster   string // see ClusterIdentity
+	Withdrawn bool   // the server has left the pool on purpose
+}
+
+// ServerAccess has the settings of access control that guard a server's data. Each setting is one letter, as in the server's gossip
+// tags.
+type ServerAccess struct {
+	Has     string // the settings that are on
+	Lowered string // the settings that the operator has turned off; other servers may still have them on
 }

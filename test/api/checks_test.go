@@ -59,7 +59,7 @@ func TestCheckKinds(t *testing.T) {
 
 	c := harness.New(t, t.TempDir())
 	s, a := c.AddServer("s1"), c.AddClient("c1")
-	fast(s, a)
+	steady(s, a)
 	check := func(id string, fields map[string]any) map[string]any {
 		// A check of the node itself would count for the alias of any service.
 		out := map[string]any{"id": id, "name": id, "service_id": "other", "interval": "1s", "timeout": "5s"}

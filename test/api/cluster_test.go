@@ -117,7 +117,14 @@ func TestFollowerFarBehindCatchesUpBySnapshot(t *testing.T) {
 		t.Errorf("what was there before: %d bytes, %v", len(b), err)
 	}
 
-	// Until it has caught up, the leader answers for it, and has no last contact.
+	// Until it has caught up, other servers answer for it. The leader has no last contact.
+	last := info(lead, "last_log_index")
+	harness.Must(t, harness.Poll("the follower to apply the entries after the snapshot", func() error {
+		if applied := info(away, "applied_index"); applied < last {
+			return fmt.Errorf("it is at %d of %d", applied, last)
+		}
+		return nil
+	}))
 	stale := &api.QueryOptions{AllowStale: true}
 	harness.Must(t, harness.Poll("the follower to answer stale reads itself", func() error {
 		_, meta, err := connect(t, away).KV().Get("before", stale)
@@ -158,7 +165,7 @@ func TestClientAgentRestartsDiesAndLeaves(t *testing.T) {
 	t.Parallel()
 	c := harness.New(t, t.TempDir())
 	s, a := c.AddServer("s1"), c.AddClient("c1")
-	fast(s, a)
+	steady(s, a)
 	start(t, c, map[string]any{"bootstrap": true})
 	server := connect(t, s)
 	passes := func(service string) {
@@ -309,21 +316,23 @@ func lockDelay(t *testing.T, e *env) {
 		harness.Must(t, err)
 		return ok
 	}
-	first, second := session(2*time.Second), session(2*time.Second)
+	const delay = 2 * time.Second
+	first, second := session(delay), session(delay)
 	if !acquire(first) {
 		t.Fatal("a free key could not be locked")
 	}
+	begun := time.Now()
 	_, err := e.Session().Destroy(first, nil)
 	harness.Must(t, err)
-	if acquire(second) {
-		t.Error("it was locked at once after its session had been invalidated")
-	}
 	harness.Must(t, harness.Poll("the lock-delay to pass", func() error {
 		if !acquire(second) {
 			return errors.New("refused")
 		}
 		return nil
 	}))
+	if took := time.Since(begun); took < delay { // a busy machine only makes it longer
+		t.Errorf("it was locked %s after its session had been invalidated", took)
+	}
 	// A clean release has no delay.
 	if ok, _, err := e.KV().Release(&api.KVPair{Key: "delayed", Session: second}, nil); err != nil || !ok {
 		t.Fatalf("release: %t, %v", ok, err)

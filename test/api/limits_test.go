@@ -2,212 +2,367 @@ package api
 
 import (
 	"bufio"
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
-	"net/url"
+	"net/netip"
 	"os"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"lictor/rpc"
 	"lictor/test/harness"
 )
 
-// A trial tries one limit of the manual with the size n, and returns the refusal.
-type trial func(n int) error
+// TestLimitsAsStated tries each number in the tables of limits.md, and one more, on each path that reaches it. Then it sends
+// the costliest texts many times at once. Meanwhile, honest callers write over the same connections, and none of them may fail.
+func TestLimitsAsStated(t *testing.T) {
+	if harness.Race {
+		t.Skip("make test runs it: with the race detector, the largest requests outlast their timeouts, and memory cannot be judged")
+	}
+	t.Parallel()
+	c := startLimitsCluster(t)
+	before := map[*harness.Agent]int64{}
+	for _, a := range c.Running() {
+		before[a] = peakMemory(t, a)
+	}
+	stopWriters := c.startHonestWriters()
+	defer stopWriters()
 
-// statedLimits returns the numbers in the table of limits.md, by the first cell of their row, and the status that the row names.
-func statedLimits(t *testing.T) (limits map[string][]int, status map[string]string) {
+	rows, stated, cases := c.rows(), statedLimits(t), 0
+	for name := range rows {
+		if !slices.ContainsFunc(stated, func(s statedLimit) bool { return s.name == name }) {
+			t.Errorf("limits.md has no row %q", name)
+		}
+	}
+	for _, limit := range stated {
+		row, known := rows[limit.name]
+		if !known || len(row) != max(len(limit.numbers), 1) {
+			t.Errorf("limits.md has the row %q with the numbers %v, and the test tries %d", limit.name, limit.numbers, len(row))
+			continue
+		}
+		for i, trials := range row {
+			for _, path := range slices.Sorted(maps.Keys(trials)) {
+				cases++
+				limit.try(t, i, path, trials[path])
+			}
+		}
+	}
+	for name, send := range c.costlyRequests() {
+		cases++
+		var callers sync.WaitGroup
+		for range 4 {
+			callers.Go(func() {
+				if err := send(); !isRefusal(err) {
+					t.Errorf("%s: %.300v, want a refusal", name, err)
+				}
+			})
+		}
+		callers.Wait()
+	}
+	t.Logf("%d cases", cases)
+
+	stopWriters()
+	const mostMemory = 150 << 20
+	for a, peak := range before {
+		more := peakMemory(t, a) - peak
+		t.Logf("%s took %d MiB more", a.Name, more>>20)
+		if more > mostMemory {
+			t.Errorf("%s took %d MiB more memory", a.Name, more>>20)
+		}
+	}
+	for _, server := range []*harness.Agent{c.leader, c.follower, c.remote} {
+		if line := regexp.MustCompile(`.*WARN.* (connection|stream) closed.*`).FindString(server.Log().String()); line != "" {
+			t.Errorf("%s: %s", server.Name, line)
+		}
+	}
+}
+
+// statedLimit is a row of limits.md.
+type statedLimit struct {
+	name    string
+	numbers []int
+	status  string // of the HTTP API above the limit; "" if the row names none
+}
+
+// statedLimits returns the rows of all tables in limits.md that have a column "limit".
+func statedLimits(t *testing.T) (limits []statedLimit) {
 	page, err := os.ReadFile("../../docs/reference/limits.md")
 	harness.Must(t, err)
-	limits, status = map[string][]int{}, map[string]string{}
-	for line := range strings.Lines(string(page)) {
-		cells := strings.Split(line, "|")
-		if len(cells) != 6 {
-			continue
+	number, status := regexp.MustCompile(` (\d[\d,]*)( [KM]iB)?`), regexp.MustCompile(`\b[45]\d\d\b`)
+	for _, table := range regexp.MustCompile(`(?m)^\| \| limit \|.*\n.*\n((?:\|.*\n)+)`).FindAllStringSubmatch(string(page), -1) {
+		for line := range strings.Lines(table[1]) {
+			cells := strings.Split(line, "|")
+			limit := statedLimit{name: strings.TrimSpace(cells[1]), status: status.FindString(cells[len(cells)-2])}
+			for _, m := range number.FindAllStringSubmatch(cells[2], -1) {
+				n, _ := strconv.Atoi(strings.ReplaceAll(m[1], ",", ""))
+				limit.numbers = append(limit.numbers, n<<map[string]int{" KiB": 10, " MiB": 20}[m[2]])
+			}
+			limits = append(limits, limit)
 		}
-		row := strings.TrimSpace(cells[1])
-		for _, m := range regexp.MustCompile(` (\d[\d,]*)( [KM]iB)?`).FindAllStringSubmatch(cells[2], -1) {
-			n, _ := strconv.Atoi(strings.ReplaceAll(m[1], ",", ""))
-			limits[row] = append(limits[row], n<<map[string]int{" KiB": 10, " MiB": 20}[m[2]])
-		}
-		status[row] = regexp.MustCompile(`\b[45]\d\d\b`).FindString(cells[4])
 	}
-	return limits, status
+	return limits
 }
 
-// TestLimitsAsStated tries each number in the table of limits, and one more.
-func TestLimitsAsStated(t *testing.T) {
-	t.Parallel()
-	c := harness.New(t, t.TempDir())
-	s := c.AddServer("s1")
-	fast(s)
-	s.Set(object{"acl": object{"enabled": true, "tokens": object{"initial_management": "root", "default": "root"}}})
-	harness.Must(t, s.Start("-authority"))
-	// request sends a request from the address with the number from, on a connection that stays open.
-	request := func(from int, text string) error {
-		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", s.Addr(harness.HTTPPort))
-		harness.Must(t, err)
-		t.Cleanup(func() { conn.Close() })
-		conn.SetDeadline(time.Now().Add(harness.Patience))
-		conn.Write([]byte(text)) // the agent may refuse before it has read all
-		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
-		if err != nil {
-			return err
+// A trial tries a limit with the size n on one path, and returns the refusal.
+type trial func(n int) error
+
+// paths has the trials of one number by the names of their paths. A nil trial stands for a test in another package, which
+// its name gives as FILE:TEST.
+type paths map[string]trial
+
+// try tries the i-th number of the row, and one more.
+func (l statedLimit) try(t *testing.T, i int, path string, try trial) {
+	if try == nil {
+		file, test, _ := strings.Cut(path, ":")
+		if text, _ := os.ReadFile("../../" + file); !strings.Contains(string(text), "func "+test+"(") {
+			t.Errorf("%s: there is no test %s", l.name, path)
 		}
-		if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
-			return fmt.Errorf("status %d: %s", resp.StatusCode, body)
-		}
-		return nil
+		return
 	}
-	send := func(method, path string, body any) error {
-		text, isText := body.(string)
-		if !isText {
-			b, _ := json.Marshal(body)
-			text = string(b)
-		}
-		return request(199, fmt.Sprintf("%s /v1/%s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", method, path, len(text), text))
+	n := l.numbers[i]
+	if err := try(n); err != nil {
+		t.Errorf("%s, %s: %d is refused: %.300s", l.name, path, n, err)
 	}
-	fill := func(text string, n int) string { return text + strings.Repeat(" ", n-len(text)) }
-	letters := func(n int) string { return strings.Repeat("a", n) }
-	op := func(verb, key string) object { return object{"KV": object{"Verb": verb, "Key": key}} }
-	service := func(key string, value object) error {
-		return send("PUT", "agent/service/register", object{"Name": "web", key: value})
+	err := try(n + 1)
+	answer, overHTTP := errors.AsType[*harness.StatusError](err)
+	wrongStatus := overHTTP && l.status != "" && fmt.Sprint(answer.Code) != l.status
+	if !isRefusal(err) || wrongStatus {
+		t.Errorf("%s, %s: %d gives %.300v, want a refusal %s", l.name, path, n+1, err, l.status)
 	}
-	filter := func(text string) error { return send("GET", "catalog/nodes?filter="+url.QueryEscape(text), "") }
-	validate := func(text string) error {
-		file := filepath.Join(t.TempDir(), "a.json")
-		harness.Must(t, os.WriteFile(file, []byte(text), 0o600))
-		_, err := c.OK(c.Dir, "validate", "-partial", file)
+}
+
+// isRefusal reports whether err is an answer, and not the end of a connection.
+func isRefusal(err error) bool {
+	return err != nil && !rpc.Lost(err) && !regexp.MustCompile(`closed the connection|EOF|no answer in time`).MatchString(err.Error())
+}
+
+// peakMemory returns the most memory that an agent has had, or 0 on a system that does not tell.
+func peakMemory(t *testing.T, a *harness.Agent) (bytes int64) {
+	if runtime.GOOS != "linux" {
+		return 0
+	}
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.Pid()))
+	harness.Must(t, err)
+	_, peak, _ := strings.Cut(string(status), "VmHWM:")
+	_, err = fmt.Sscan(peak, &bytes)
+	harness.Must(t, err)
+	return bytes << 10
+}
+
+// limitsCluster has each kind of connection that callers share: from the client to the leader, from the follower to the
+// leader, and from there to the server of another datacenter.
+type limitsCluster struct {
+	*harness.Cluster
+	t                                *testing.T
+	client, leader, follower, remote *harness.Agent
+	// authority is a cluster of its own, because join tokens need encryption.
+	authority *harness.Agent
+	// pool calls servers as a client agent of Consul does, which leaves the limits to them.
+	pool  *rpc.Pool
+	names atomic.Int64
+}
+
+const rootToken = "root"
+
+func startLimitsCluster(t *testing.T) *limitsCluster {
+	c := &limitsCluster{Cluster: harness.New(t, t.TempDir()), t: t}
+	c.leader, c.follower, c.remote, c.client = c.AddServer("s1"), c.AddServer("s2"), c.AddServer("remote"), c.AddClient("c1")
+	c.authority = harness.New(t, t.TempDir()).AddServer("authority")
+	for _, a := range append(c.Agents(), c.authority) {
+		steady(a)
+		tokens := object{"initial_management": rootToken, "default": rootToken}
+		a.Set(object{"acl": object{"enabled": true, "tokens": tokens}, "ui_config": object{"enabled": true}})
+	}
+	c.leader.Set(object{"bootstrap": true})
+	c.remote.Set(object{"bootstrap": true, "datacenter": "dc2", "retry_join_wan": []string{c.leader.IP}})
+	harness.Must(t, c.authority.Launch("-authority"))
+	harness.Must(t, c.leader.Start())
+	for _, a := range []*harness.Agent{c.follower, c.remote, c.client} {
+		harness.Must(t, a.Launch())
+	}
+	for _, a := range []*harness.Agent{c.follower, c.remote, c.client, c.authority} {
+		harness.Must(t, a.Ready())
+	}
+	c.pool = rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(c.client.IP)})
+	t.Cleanup(func() { c.pool.Close() })
+	method := object{"Name": "jwt", "Type": "jwt", "Config": object{
+		"JWTValidationPubKeys": []string{publicKey}, "BoundAudiences": []string{"a"}, "ClaimMappings": object{"a": "a"},
+	}}
+	for name, api := range c.apis() {
+		harness.Must(t, harness.Poll("writes "+name, func() error { return api.send("PUT", "kv/ready", "") }))
+	}
+	for _, api := range []entrance{{c.leader, ""}, {c.remote, ""}} {
+		harness.Must(t, harness.Poll("an auth method", func() error { return api.send("PUT", "acl/auth-method", method) }))
+		harness.Must(t, api.send("PUT", "catalog/register", object{"Node": "external", "Address": "10.0.0.1"}))
+	}
+	harness.Must(t, harness.Poll("the follower to know the other datacenter", func() error {
+		return entrance{c.follower, "dc2"}.send("PUT", "kv/ready", "")
+	}))
+	harness.Must(t, harness.Poll("the CA", func() error { return entrance{agent: c.authority}.send("PUT", "authority/join-token", "") }))
+	return c
+}
+
+// entrance is the HTTP API of an agent, and the datacenter for which it is asked.
+type entrance struct {
+	agent *harness.Agent
+	dc    string
+}
+
+// apis returns the ways from an HTTP API to the servers.
+func (c *limitsCluster) apis() map[string]entrance {
+	return map[string]entrance{
+		"through the client":                          {c.client, ""},
+		"through the follower":                        {c.follower, ""},
+		"through the client, to the other datacenter": {c.client, "dc2"},
+	}
+}
+
+// send sends a request to /v1/path. body is a string, or a value for JSON.
+func (e entrance) send(method, path string, body any) error {
+	_, err := e.ask(method, "/v1/"+path, body)
+	return err
+}
+
+func (e entrance) ask(method, path string, body any) ([]byte, error) {
+	text, isText := body.(string)
+	if !isText {
+		b, _ := json.Marshal(body)
+		text = string(b)
+	}
+	if e.dc != "" {
+		path, query, _ := strings.Cut(path, "?")
+		return e.agent.Do(method, path+"?dc="+e.dc+"&"+query, []byte(text))
+	}
+	return e.agent.Do(method, path, []byte(text))
+}
+
+// sendRaw sends bytes to the API of the client from the address with the number from, on a connection that stays open.
+func (c *limitsCluster) sendRaw(from int, text string) error {
+	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", c.client.Addr(harness.HTTPPort))
+	harness.Must(c.t, err)
+	c.t.Cleanup(func() { conn.Close() })
+	conn.SetDeadline(time.Now().Add(harness.Patience))
+	conn.Write([]byte(text)) // the agent may refuse before it has read all
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
 		return err
 	}
-	const header = "GET /v1/agent/version HTTP/1.1\r\nHost: localhost\r\nX: "
-	harness.Must(t, harness.Poll("the CA", func() error { return send("PUT", "authority/join-token", "") }))
-
-	trials := map[string][]trial{
-		"a configuration file": {func(n int) error { return validate(fill(`{"data_dir": "data"}`, n)) }},
-		"the header of a request to the API, with its URL": {func(n int) error {
-			return request(200, header+letters(n+4<<10-len(header)-4)+"\r\n\r\n")
-		}},
-		"the body of a request to the API": {func(n int) error { return send("PUT", "session/create", fill(`{"NodeChecks": []}`, n)) }},
-		"the value of a key": {func(n int) error {
-			defer send("DELETE", "kv/large", "")
-			return send("PUT", "kv/large", letters(n))
-		}},
-		"a transaction": {
-			func(n int) error { return send("PUT", "txn", fill(`[{"KV": {"Verb": "delete", "Key": "x"}}]`, n)) },
-			func(n int) error { return send("PUT", "txn", slices.Repeat([]object{op("delete", "x")}, n)) },
-		},
-		"the keys that a transaction lists (`get-tree`)": {func(n int) error {
-			const times = 126 // that all keys are listed again; the keys below a/ are the rest
-			var keys []object
-			for i := range n / times {
-				keys = append(keys, op("set", fmt.Sprint(map[bool]string{true: "a/", false: "b/"}[i < n%times], i)))
-			}
-			harness.Must(t, send("DELETE", "kv/?recurse", ""))
-			for part := range slices.Chunk(keys, 128) {
-				harness.Must(t, send("PUT", "txn", part))
-			}
-			return send("PUT", "txn", append(slices.Repeat([]object{op("get-tree", "")}, 1+times), op("get-tree", "a/")))
-		}},
-		"a prepared query": {
-			func(n int) error { // the servers count the fields that a client leaves out, and name the size
-				query := func(tag int) error {
-					return send("POST", "query", object{"Name": fmt.Sprint(n), "Service": object{"Service": "x", "Tags": []string{letters(tag)}}})
-				}
-				size, _ := strconv.Atoi(regexp.MustCompile(`has (\d+) bytes`).FindStringSubmatch(fmt.Sprint(query(n)))[1])
-				return query(n - (size - n))
-			},
-			func(n int) error {
-				return send("POST", "query", object{"Name": fmt.Sprint(n), "Service": object{"Service": "x"}, "Template": object{"Type": "name_prefix_match", "Regexp": letters(n)}})
-			},
-		},
-		"`?filter=`":          {func(n int) error { return filter(fill(strings.Repeat("ID==a or ", n/9-1)+"ID==a", n)) }},
-		"parameters in a URL": {func(n int) error { return send("GET", "catalog/nodes?"+strings.Repeat("a&", n), "") }},
-		"connections to the API from one address": {func(n int) (err error) {
-			if runtime.GOOS == "linux" { // where the agent knows that we are operators
-				n += 16
-			}
-			for i := 0; i < n && err == nil; i++ {
-				err = request(201+n%2, header+"\r\n\r\n")
-			}
-			return err
-		}},
-		"metadata of a service, and `node_meta`": {
-			func(n int) error {
-				meta := object{}
-				for i := range n {
-					meta[fmt.Sprint("k", i)] = "v"
-				}
-				return service("Meta", meta)
-			},
-			func(n int) error { return service("Meta", object{letters(n): "v"}) },
-			func(n int) error { return service("Meta", object{"k": letters(n)}) },
-		},
-		"settings in the `Proxy` of a service": {func(n int) error {
-			return service("Proxy", object{"Config": json.RawMessage(strings.Repeat(`{"a":`, n) + "1" + strings.Repeat("}", n))})
-		}},
-		"the name of a node": {func(n int) error { return validate(`{"data_dir": "data", "node_name": "` + letters(n) + `"}`) }},
-		"a user event": {func(n int) error { // the name is sent twice
-			return errors.Join(send("PUT", "event/fire/e", letters(n-1)), send("PUT", "event/fire/"+letters(n-4)+"?node=a&service=a&tag=a", "a"))
-		}},
-		"the token of a login, or of an agent with `auto_config`": {func(n int) error {
-			harness.Must(t, send("PUT", "acl/auth-method", object{"Name": fmt.Sprint(n), "Type": "jwt", "Config": object{"JWTValidationPubKeys": []string{publicKey}, "BoundAudiences": []string{"a"}}}))
-			if err := send("POST", "acl/login", object{"AuthMethod": fmt.Sprint(n), "BearerToken": letters(n)}); strings.Contains(fmt.Sprint(err), "more than") {
-				return err
-			}
-			return nil // it is refused, but not for its size
-		}},
-		"join tokens": {
-			nil, // a thousand writes take too long: see the tests of agent/server/state
-			func(n int) error { return send("PUT", "authority/join-token", object{"Uses": n}) },
-			func(n int) error { return send("PUT", "authority/join-token", object{"TTL": fmt.Sprint(24*n, "h")}) },
-		},
-		"the output of a check": {func(n int) error {
-			harness.Must(t, send("PUT", "agent/check/register", object{"Name": "c", "TTL": "1h"}))
-			harness.Must(t, send("PUT", "agent/check/update/c", object{"Status": "passing", "Output": letters(n)}))
-			var checks map[string]struct{ Output string }
-			harness.Must(t, s.GetJSON("/v1/agent/checks", &checks))
-			if checks["c"].Output != letters(n) {
-				return errors.New("it is cut")
-			}
-			return nil
-		}},
-		"connections to a server from one address": {nil}, // nothing is refused: see the tests of rpc
+	if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
+		return &harness.StatusError{Code: resp.StatusCode, Body: string(body)}
 	}
-	limits, status := statedLimits(t)
-	if len(limits) != len(trials) {
-		t.Errorf("the page has %d rows with numbers, and the test knows %d", len(limits), len(trials))
-	}
-	for row, numbers := range limits {
-		if len(numbers) != len(trials[row]) {
-			t.Errorf("%s: the page has the limits %v, and the test tries %d", row, numbers, len(trials[row]))
-			continue
-		}
-		for i, try := range trials[row] {
-			if try == nil {
-				continue
-			}
-			if err := try(numbers[i]); err != nil {
-				t.Errorf("%s: %d is refused: %.300s", row, numbers[i], err)
-			}
-			if err := try(numbers[i] + 1); err == nil || !strings.Contains(err.Error(), status[row]) {
-				t.Errorf("%s: %d gives %.300v, want a refusal %s", row, numbers[i]+1, err, status[row])
-			}
-		}
-	}
+	return nil
 }
 
-const publicKey = `-----BEGIN PUBLIC KEY-----
-MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEN3UGZYBBC8dqhcHekX6NV3b+1Haz
-wCMoZCJTOGhFQMS3ji2UdzQWtSalkOhyMUKloHgdVuZH7qxjbJ8wheQLiw==
------END PUBLIC KEY-----`
+// caller calls a method with the fields of a request.
+type caller func(method string, request object) error
+
+// callers returns the ways from an RPC port to the server that answers.
+func (c *limitsCluster) callers() map[string]caller {
+	at := func(server *harness.Agent, dc string) caller {
+		return func(method string, request object) error {
+			request["Token"], request["Datacenter"] = rootToken, dc
+			var reply any
+			target := rpc.Target{Addr: server.Addr(harness.RPCPort), Datacenter: "dc1", Name: server.Name}
+			if err := c.pool.Call(c.t.Context(), target, method, request, &reply); err != nil {
+				return err
+			}
+			if fields, _ := reply.(map[string]any); fields["Errors"] != nil { // of a transaction
+				return fmt.Errorf("%v", fields["Errors"])
+			}
+			return nil
+		}
+	}
+	return map[string]caller{"RPC to the follower": at(c.follower, "dc1"), "RPC, to the other datacenter": at(c.leader, "dc2")}
+}
+
+// overHTTP returns a trial for each of apis. what tells the trials of one number apart.
+func (c *limitsCluster) overHTTP(what string, try func(api entrance, n int) error) paths {
+	all := paths{}
+	for name, api := range c.apis() {
+		all[what+" "+name] = func(n int) error { return try(api, n) }
+	}
+	return all
+}
+
+// overRPC returns a trial for each of callers.
+func (c *limitsCluster) overRPC(method string, request func(n int) object) paths {
+	all := paths{}
+	for name, call := range c.callers() {
+		all[method+" by "+name] = func(n int) error { return call(method, request(n)) }
+	}
+	return all
+}
+
+func joined(parts ...paths) paths {
+	all := paths{}
+	for _, part := range parts {
+		maps.Copy(all, part)
+	}
+	return all
+}
+
+// refusedWith returns trials that count only a refusal with the text. They are for requests that fail in any case.
+func refusedWith(text string, trials paths) paths {
+	all := paths{}
+	for name, try := range trials {
+		all[name] = func(n int) error {
+			if err := try(n); !isRefusal(err) || strings.Contains(err.Error(), text) {
+				return err
+			}
+			return nil
+		}
+	}
+	return all
+}
+
+// newName returns a name that no object has yet.
+func (c *limitsCluster) newName() string { return fmt.Sprintf("n%06d", c.names.Add(1)) }
+
+// startHonestWriters writes over each shared connection until stop is called. An agent never repeats a write that has lost
+// its connection, so such a write fails.
+func (c *limitsCluster) startHonestWriters() (stop func()) {
+	ctx, cancel := context.WithCancel(c.t.Context())
+	writes := map[string]func() error{}
+	for name, api := range c.apis() {
+		writes[name] = func() error { return api.send("PUT", "kv/honest", "1") }
+	}
+	for name, call := range c.callers() {
+		writes[name] = func() error { return call("KVS.Apply", object{"Op": "set", "DirEnt": object{"Key": "honest"}}) }
+	}
+	var writers sync.WaitGroup
+	for name, write := range writes {
+		writers.Go(func() {
+			tick := time.NewTicker(50 * time.Millisecond)
+			defer tick.Stop()
+			var failed error
+			for ; ctx.Err() == nil; <-tick.C {
+				// On a very busy machine, a leader can lose its follower for a moment.
+				begun := time.Now()
+				if err := write(); err != nil && !strings.Contains(err.Error(), "leader") && !harness.Busy(begun) {
+					failed = cmp.Or(failed, err)
+				}
+			}
+			if failed != nil {
+				c.t.Errorf("an honest write %s has failed: %v", name, failed)
+			}
+		})
+	}
+	return func() {
+		cancel()
+		writers.Wait()
+	}
+}

@@ -70,9 +70,10 @@ func start(t *testing.T, c *harness.Cluster, more map[string]any) {
 	harness.Must(t, c.StartAll())
 }
 
-func fast(agents ...*harness.Agent) {
+// steady has a leader outlast the pauses of a busy machine. One that ends is still replaced at once, because its port refuses connections.
+func steady(agents ...*harness.Agent) {
 	for _, a := range agents {
-		a.Set(map[string]any{"performance": map[string]any{"raft_multiplier": 2, "leave_drain_time": "100ms"}})
+		a.Set(map[string]any{"performance": map[string]any{"raft_multiplier": 10, "leave_drain_time": "100ms"}})
 	}
 }
 
@@ -80,7 +81,7 @@ func oneServer(t *testing.T, more map[string]any) *env {
 	t.Helper()
 	c := harness.New(t, t.TempDir())
 	s := c.AddServer("s1")
-	fast(s)
+	steady(s)
 	conf := map[string]any{"bootstrap": true}
 	maps.Copy(conf, more)
 	start(t, c, conf)
@@ -95,10 +96,10 @@ func throughClient(t *testing.T, more map[string]any) (*env, *harness.Cluster) {
 	t.Helper()
 	c := harness.New(t, t.TempDir())
 	for i := range 3 {
-		fast(c.AddServer(fmt.Sprintf("s%d", i+1)))
+		steady(c.AddServer(fmt.Sprintf("s%d", i+1)))
 	}
 	a := c.AddClient("c1")
-	fast(a)
+	steady(a)
 	conf := map[string]any{"bootstrap_expect": 3, "enable_script_checks": true}
 	maps.Copy(conf, more)
 	start(t, c, conf)
@@ -112,7 +113,7 @@ func otherDatacenter(t *testing.T) *env {
 	t.Helper()
 	c := harness.New(t, t.TempDir())
 	s1, s2 := c.AddServer("s1"), c.AddServer("s2")
-	fast(s1, s2)
+	steady(s1, s2)
 	s2.Set(map[string]any{"datacenter": "dc2"})
 	start(t, c, map[string]any{"bootstrap": true})
 	e := &env{Client: connect(t, s1), agent: s1, dc: "dc2", node: "s2"}

@@ -149,7 +149,7 @@ func TestNomad(t *testing.T) {
 	}
 	server.Set(map[string]any{"bootstrap": true, "acl": acl("initial_management", "agent")})
 	agent.Set(map[string]any{"acl": acl("agent"), "check_update_interval": "0s"})
-	fast(server)
+	steady(server)
 	harness.Must(t, c.StartAll())
 	address := agent.Addr(harness.HTTPPort)
 	client, err := api.NewClient(&api.Config{Address: address, Token: root})

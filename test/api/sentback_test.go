@@ -17,7 +17,7 @@ func TestAnswersSentBack(t *testing.T) {
 	t.Parallel()
 	c := harness.New(t, t.TempDir())
 	s := c.AddServer("s1")
-	fast(s)
+	steady(s)
 	s.Set(object{"bootstrap": true, "acl": object{"enabled": true, "tokens": object{"initial_management": "root", "default": "root"}}})
 	harness.Must(t, c.StartAll())
 	do := func(method, path string, body any) (answer object) {
@@ -92,7 +92,7 @@ func TestOddKeysOnTheCommandLine(t *testing.T) {
 	t.Parallel()
 	c := harness.New(t, t.TempDir())
 	s := c.AddServer("s1")
-	fast(s)
+	steady(s)
 	s.Set(object{"bootstrap": true})
 	harness.Must(t, c.StartAll())
 	kv := func(command string, args ...string) harness.Result {

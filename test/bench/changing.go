@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"lictor/atomicfile"
 	"lictor/gossip"
+	"lictor/internal/atomicfile"
 )
 
 // fleet is a plaintext cluster, which becomes strict and then changes its gossip key.

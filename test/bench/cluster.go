@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -51,7 +52,7 @@ type work struct {
 
 func leaderOf(c *cluster) string   { return c.leader }
 func followerOf(c *cluster) string { return c.follower }
-func clientOf(*cluster) string     { return agentIP }
+func clientOf(c *cluster) string   { return c.client }
 
 var works = []work{
 	{"KV get at the leader", leaderOf, "GET", "/v1/kv/bench", "", 1.6},
@@ -69,6 +70,7 @@ type cluster struct {
 	agents           []*exec.Cmd
 	ips              []string // of agents
 	leader, follower string   // addresses
+	client           string
 }
 
 // requests measures every kind of work.
@@ -121,65 +123,116 @@ func startCluster(dir, bin string) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{}
-	begin := func(name, ip string, server bool) error {
-		kind := "client"
-		conf := map[string]any{
-			"node_name": name, "server": server, "data_dir": filepath.Join(dir, name), "bind_addr": ip, "client_addr": ip,
-			"retry_join": serverIPs, "retry_interval": "500ms", "encrypt": strings.TrimSpace(string(key)), "log_level": "WARN",
-			"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true, "ca_file": "consul-agent-ca.pem",
-		}
-		if server {
-			kind, conf["bootstrap_expect"] = "server", len(serverIPs)
-		} else {
-			conf["dns_config"] = map[string]any{"use_cache": true}
-		}
-		conf["cert_file"], conf["key_file"] = "consul-"+kind+"-dc1-0.pem", "consul-"+kind+"-dc1-0-key.pem"
-		b, err := json.Marshal(conf)
-		if err != nil {
-			return err
-		}
-		file := filepath.Join(dir, name+".json")
-		if err := os.WriteFile(file, b, 0o600); err != nil {
-			return err
-		}
-		cmd := exec.Command(bin, "agent", "-config-file", file)
-		cmd.Dir = dir
-		if err := cmd.Start(); err != nil {
-			return err
-		}
-		c.agents, c.ips = append(c.agents, cmd), append(c.ips, ip)
-		return nil
+	return layout{
+		dir: dir, bin: bin, key: strings.TrimSpace(string(key)), servers: serverIPs, client: agentIP,
+		clientConfig: map[string]any{"dns_config": map[string]any{"use_cache": true}},
+	}.start()
+}
+
+// layout describes a cluster. Its configuration is valid for Lictor, and for Consul 1.7 and later.
+type layout struct {
+	dir          string   // has the certificates, and gets a folder for the cluster
+	bin, key     string   // the program and the gossip key
+	servers      []string // addresses
+	client       string
+	clientConfig map[string]any // further keys for the client agent
+	flags        []string       // further flags for all agents
+}
+
+// start starts all agents, and waits until the client agent knows the leader.
+func (l layout) start() (*cluster, error) {
+	folder, err := os.MkdirTemp(l.dir, "cluster")
+	if err != nil {
+		return nil, err
 	}
-	for i, ip := range serverIPs {
-		if err := begin(fmt.Sprintf("server%d", i+1), ip, true); err != nil {
+	logFile, err := os.Create(filepath.Join(folder, "log"))
+	if err != nil {
+		return nil, err
+	}
+	defer logFile.Close()
+	c := &cluster{client: l.client}
+	for i, ip := range append(slices.Clone(l.servers), l.client) {
+		name := fmt.Sprintf("server%d", i+1)
+		if ip == l.client {
+			name = "agent1"
+		}
+		cmd, err := l.startAgent(folder, name, ip, logFile)
+		if err != nil {
 			c.stop()
 			return nil, err
 		}
+		c.agents, c.ips = append(c.agents, cmd), append(c.ips, ip)
 	}
-	err = begin("agent1", agentIP, false)
-	for deadline := time.Now().Add(time.Minute); err == nil; time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			err = errors.New("the cluster has no leader")
-			break
-		}
-		var addr string
-		b, askErr := ask("GET", "http://"+agentIP+":8500/v1/status/leader", "")
-		if askErr == nil && json.Unmarshal(b, &addr) == nil && addr != "" {
-			c.leader, _, err = net.SplitHostPort(addr)
-			break
-		}
+	err = await(func() (err error) {
+		c.leader, err = c.currentLeader()
+		return err
+	})
+	if err != nil {
+		c.stop()
+		logged, _ := os.ReadFile(logFile.Name())
+		return nil, fmt.Errorf("start a cluster of %s: %w\n%s", l.bin, err, logged)
 	}
-	for _, ip := range serverIPs {
+	for _, ip := range l.servers {
 		if ip != c.leader {
 			c.follower = ip
 		}
 	}
+	return c, nil
+}
+
+func (l layout) startAgent(folder, name, ip string, logFile *os.File) (*exec.Cmd, error) {
+	conf := map[string]any{
+		"node_name": name, "data_dir": filepath.Join(folder, name), "bind_addr": ip, "client_addr": ip,
+		"retry_join": l.servers, "retry_interval": "500ms", "encrypt": l.key, "log_level": "WARN", "disable_update_check": true,
+		"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true, "ca_file": "consul-agent-ca.pem",
+		"limits": map[string]any{"http_max_conns_per_client": 10000},
+	}
+	kind := "server"
+	if ip == l.client {
+		kind = "client"
+		maps.Copy(conf, l.clientConfig)
+	} else {
+		conf["server"], conf["bootstrap_expect"] = true, len(l.servers)
+	}
+	conf["cert_file"], conf["key_file"] = "consul-"+kind+"-dc1-0.pem", "consul-"+kind+"-dc1-0-key.pem"
+	b, err := json.Marshal(conf)
 	if err != nil {
-		c.stop()
 		return nil, err
 	}
-	return c, nil
+	file := filepath.Join(folder, name+".json")
+	if err := os.WriteFile(file, b, 0o600); err != nil {
+		return nil, err
+	}
+	cmd := exec.Command(l.bin, append([]string{"agent", "-config-file", file}, l.flags...)...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = l.dir, logFile, logFile
+	return cmd, cmd.Start()
+}
+
+// currentLeader asks the client agent for the leader's address.
+func (c *cluster) currentLeader() (string, error) {
+	b, err := ask("GET", "http://"+c.client+":8500/v1/status/leader", "")
+	if err != nil {
+		return "", err
+	}
+	var addr string
+	if err := json.Unmarshal(b, &addr); err != nil {
+		return "", err
+	}
+	if addr == "" {
+		return "", errors.New("the cluster has no leader")
+	}
+	ip, _, err := net.SplitHostPort(addr)
+	return ip, err
+}
+
+// await calls try until it succeeds. After a minute it returns the last error.
+func await(try func() error) error {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		err := try()
+		if err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 // process is the agent of an address.
@@ -223,11 +276,15 @@ func (c *cluster) fill() error {
 }
 
 func ask(method, url, body string) ([]byte, error) {
+	return askWith(http.DefaultClient, method, url, body)
+}
+
+func askWith(client *http.Client, method, url, body string) ([]byte, error) {
 	req, err := http.NewRequest(method, url, strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}

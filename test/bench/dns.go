@@ -132,7 +132,7 @@ func (c *cluster) registerForDNS(service string, instances int, mix []dnsQuestio
 			return err
 		}
 	}
-	for _, ip := range append([]string{agentIP}, serverIPs...) {
+	for _, ip := range c.ips {
 		err := errors.New("no answer")
 		for deadline := time.Now().Add(time.Minute); err != nil; time.Sleep(100 * time.Millisecond) {
 			if time.Now().After(deadline) {

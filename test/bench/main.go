@@ -5,6 +5,8 @@
 // The costs of calls come from the Go benchmarks beside the code, as CPU time
 // of the process per operation; the costs of requests, memory, size and start are
 // those of the stripped binary, run as whole agents.
+//
+// The part peer compares Lictor with the program that LICTOR_BENCH_PEER names.
 package main
 
 import (
@@ -32,6 +34,8 @@ func main() {
 		run = serveFloor
 	case "dnsfloor":
 		run = serveDNSFloor
+	case "peer": // Lictor beside Consul, or beside another build
+		run = func() error { return comparePeer(os.Args[2:]) }
 	case "dns": // the rows of DNS alone
 		run = dnsOnly
 	case "requests": // the rows of single requests alone
@@ -68,6 +72,11 @@ func main() {
 		run = only(linked)
 	case "changing": // lictor secure and keyring -rotate alone
 		run = only(changing)
+	case "failover": // faults of servers and of the network alone
+		run = func() error {
+			printRows(nil)
+			return failover(printRow)
+		}
 	case "starts": // size, memory and start alone
 		run = only(starts)
 	case "soak":
@@ -110,7 +119,7 @@ func run() error {
 		return err
 	}
 	printRows(slices.Concat(rows, load, more))
-	return nil
+	return failover(printRow)
 }
 
 // only prints the rows of one measurement, and nothing else.
@@ -139,14 +148,18 @@ func printRows(rows []row) {
 	fmt.Println("| what | measured | floor | ratio | aim |")
 	fmt.Println("| --- | --- | --- | --- | --- |")
 	for _, r := range rows {
-		floor, ratio, aim := "-", "-", fmt.Sprintf("at most %.4g %s", r.aim, r.unit)
-		if r.ratio > 0 {
-			floor = fmt.Sprintf("%.4g %s", r.floor, r.unit)
-			ratio = fmt.Sprintf("%.2f", r.ratio)
-			aim = fmt.Sprintf("at most %.4g x", r.aim)
-		}
-		fmt.Printf("| %s | %.4g %s | %s | %s | %s |\n", r.what, r.value, r.unit, floor, ratio, aim)
+		printRow(r)
 	}
+}
+
+func printRow(r row) {
+	floor, ratio, aim := "-", "-", fmt.Sprintf("at most %.4g %s", r.aim, r.unit)
+	if r.ratio > 0 {
+		floor = fmt.Sprintf("%.4g %s", r.floor, r.unit)
+		ratio = fmt.Sprintf("%.2f", r.ratio)
+		aim = fmt.Sprintf("at most %.4g x", r.aim)
+	}
+	fmt.Printf("| %s | %.4g %s | %s | %s | %s |\n", r.what, r.value, r.unit, floor, ratio, aim)
 }
 
 // pair is a benchmark and its floor.
@@ -322,6 +335,10 @@ func build() (dir, bin string, err error) {
 	return dir, bin, nil
 }
 
+// idleTime is how long an idle agent runs before its memory counts. By then it has collected its garbage, which Go does at least
+// every two minutes, and has done all that it does regularly.
+const idleTime = 150 * time.Second
+
 // starts measures how large the binary is, how fast agents are there, and what they
 // hold when idle.
 func starts(dir, bin, key string) ([]row, error) {
@@ -331,6 +348,7 @@ func starts(dir, bin, key string) ([]row, error) {
 		return nil, err
 	}
 	var ready, answers []float64
+	var serverPid int
 	var serverRSS, clientRSS float64
 	for i := range times {
 		server, ms, err := start(dir, bin, "server", serverIP, key)
@@ -344,9 +362,7 @@ func starts(dir, bin, key string) ([]row, error) {
 			continue
 		}
 		defer stop(server)
-		if serverRSS, err = settled(server.Process.Pid); err != nil {
-			return nil, err
-		}
+		serverPid = server.Process.Pid
 	}
 	for i := range times {
 		client, ms, err := start(dir, bin, "client", clientIP, key)
@@ -355,7 +371,11 @@ func starts(dir, bin, key string) ([]row, error) {
 		}
 		answers = append(answers, ms)
 		if i == 0 {
-			clientRSS, err = settled(client.Process.Pid)
+			time.Sleep(idleTime)
+			var serverErr, clientErr error
+			serverRSS, serverErr = resident(serverPid)
+			clientRSS, clientErr = resident(client.Process.Pid)
+			err = errors.Join(serverErr, clientErr)
 		}
 		stop(client)
 		if err != nil {

@@ -242,8 +242,6 @@ func TestCutOffLeaderGivesWay(t *testing.T) {
 	t.Parallel()
 	c := harness.NewNetwork(t, t.TempDir())
 	servers := startCluster(t, c, "1s")
-	old, err := leader(servers, nil)
-	harness.Must(t, err)
 	put := func(a *harness.Agent, v string) error {
 		b, err := a.Do("PUT", "/v1/kv/x", []byte(v))
 		if err == nil && strings.TrimSpace(string(b)) != "true" {
@@ -251,7 +249,15 @@ func TestCutOffLeaderGivesWay(t *testing.T) {
 		}
 		return err
 	}
-	harness.Must(t, put(old, "before"))
+	harness.Must(t, harness.Poll("the first write", func() error { return put(servers[0], "before") }))
+	var old *harness.Agent
+	harness.Must(t, harness.Poll("a leader that has the write", func() (err error) {
+		if old, err = leader(servers, nil); err != nil {
+			return err
+		}
+		_, err = old.Get("/v1/kv/x?stale")
+		return err
+	}))
 	harness.Must(t, c.Cut(old))
 	next, err := leader(servers, old)
 	harness.Must(t, err)

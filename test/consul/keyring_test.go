@@ -3,6 +3,7 @@ package consul_test
 import (
 	"bufio"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"syscall"
@@ -33,15 +34,18 @@ func TestKeysThroughAClientOfConsul(t *testing.T) {
 	for _, req := range []wire.KeyringRequest{
 		{Operation: wire.KeyringInstall, Key: next}, {Operation: wire.KeyringUse, Key: next}, {Operation: wire.KeyringRemove, Key: gossipKey}, {Operation: wire.KeyringList},
 	} {
-		pools, err := keyringCall(theirs.IP, s, req)
-		if err != nil || len(pools) != 2 {
-			t.Fatalf("%s: %v, %v", req.Operation, pools, err)
-		}
-		for _, p := range pools {
-			if p.Error != "" || req.Operation == wire.KeyringList && (len(p.Keys) != 1 || p.Keys[next] != p.NumNodes) {
-				t.Errorf("%s: %+v", req.Operation, p)
+		harness.Must(t, harness.Poll("all members to answer in time", func() error {
+			pools, err := keyringCall(theirs.IP, s, req)
+			if err != nil || len(pools) != 2 {
+				return fmt.Errorf("%s: %v, %v", req.Operation, pools, err)
 			}
-		}
+			for _, p := range pools {
+				if p.Error != "" || req.Operation == wire.KeyringList && (len(p.Keys) != 1 || p.Keys[next] != p.NumNodes) {
+					return fmt.Errorf("%s: %+v", req.Operation, p)
+				}
+			}
+			return nil
+		}))
 	}
 
 	_, err := theirs.Stop(syscall.SIGKILL)

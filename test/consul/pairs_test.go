@@ -165,6 +165,25 @@ func start(c *harness.Cluster) error {
 				return err
 			}
 		}
+		if err := harness.Poll(from.Name+" to see no agent with legacy ACLs", func() error { return noLegacyACLs(from) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// noLegacyACLs returns an error while an agent sees a member in the legacy mode of access control. Agents of old releases of Consul
+// begin in that mode, and leave it in the background. Their tags and their answers differ until then.
+func noLegacyACLs(a *harness.Agent) error {
+	const legacy = "2"
+	for _, wan := range []bool{false, true} {
+		members, err := a.MemberList(wan)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(members, func(m harness.Member) bool { return m.Tags["acls"] == legacy }); i >= 0 {
+			return fmt.Errorf("%s has them", members[i].Name)
+		}
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 )
 
@@ -27,9 +28,9 @@ type Agent struct {
 	Alone         bool // it is not told to join the other servers
 	Bare          bool // it gets no configuration files at all: flags only
 
-	c     *Cluster
-	log   *Log
-	space string // its network namespace, "" for the test's own
+	c    *Cluster
+	log  *Log
+	link Link // empty if it runs in the network namespace of the test
 
 	mu      sync.Mutex     // guards the fields below
 	overlay map[string]any // the second configuration file
@@ -222,8 +223,8 @@ func (a *Agent) Launch(args ...string) error {
 	full = append(full, args...)
 	program := cmp.Or(a.program, filepath.Join(a.c.bin, "lictor"))
 	line := append(append(slices.Clone(a.wrap), program), full...)
-	if a.space != "" { // ip executes the program: the process is the agent's own
-		line = append([]string{"ip", "netns", "exec", a.space}, line...)
+	if a.link.Namespace != "" { // ip executes the program: the process is the agent's own
+		line = append([]string{"ip", "netns", "exec", a.link.Namespace}, line...)
 	}
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Dir, cmd.Env = a.Dir, append(cleanEnv(), a.env...)
@@ -290,10 +291,23 @@ func (a *Agent) Signal(sig syscall.Signal) error {
 	if p == nil {
 		return fmt.Errorf("%s does not run", a.Name)
 	}
-	if sig == syscall.SIGINT && p.consul { // Consul 1.7 misses one now and then
-		time.AfterFunc(15*time.Second, func() { p.cmd.Process.Signal(sig) }) // it does nothing if the process has ended
+	if sig == syscall.SIGINT && p.consul {
+		go p.insistOnEnd()
 	}
 	return p.cmd.Process.Signal(sig)
+}
+
+// insistOnEnd ends a process of Consul that has got SIGINT, as a service manager would. Now and then, Consul 1.7 misses the
+// signal, or hangs while it stops. A process of Lictor gets no such help: its test fails.
+func (p *process) insistOnEnd() {
+	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
+		select {
+		case <-p.done:
+			return
+		case <-time.After(15 * time.Second):
+			p.cmd.Process.Signal(sig)
+		}
+	}
 }
 
 // Stop sends sig, waits for the process to end and returns its exit status.
@@ -315,7 +329,7 @@ func (a *Agent) Wait() (int, error) {
 	select {
 	case <-p.done:
 	case <-time.After(Patience):
-		p.cmd.Process.Signal(syscall.SIGQUIT) // shows what it is doing
+		p.cmd.Process.Signal(syscall.SIGABRT) // shows what it is doing
 		select {
 		case <-p.done:
 		case <-time.After(10 * time.Second):
@@ -464,4 +478,22 @@ func (a *Agent) Pid() int {
 		return p.cmd.Process.Pid
 	}
 	return 0
+}
+
+// RunOlder lets an agent run another program, until its Wrap is called.
+func RunOlder(a *Agent, program string) { a.Wrap("sh", "-c", `shift; exec "$0" "$@"`, program) }
+
+// WalkLive calls visit for dir and everything below it, while an agent writes there. It leaves out what the agent renames or removes
+// meanwhile: temporary files, and old snapshots.
+func WalkLive(t testing.TB, dir string, visit func(path string, d fs.DirEntry) error) {
+	t.Helper()
+	Must(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil {
+			err = visit(path, d)
+		}
+		if path != dir && errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	}))
 }

@@ -57,19 +57,25 @@ func (e *StatusError) Error() string { return fmt.Sprintf("status %d: %s", e.Cod
 
 // Do is Get for any method, with a body.
 func (a *Agent) Do(method, path string, body []byte) ([]byte, error) {
-	b, err := a.do(method, "http://"+a.Addr(HTTPPort)+path, body)
-	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
-		return a.do(method, "https://"+a.Addr(HTTPSPort)+path, body)
-	}
+	ctx, cancel := context.WithTimeout(context.Background(), apiTimeout)
+	defer cancel()
+	b, _, err := a.Request(ctx, method, path, body)
 	return b, err
 }
 
-func (a *Agent) do(method, url string, body []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), apiTimeout)
-	defer cancel()
+// Request is Do without a time limit. It also returns the headers of the answer.
+func (a *Agent) Request(ctx context.Context, method, path string, body []byte) ([]byte, http.Header, error) {
+	b, header, err := a.do(ctx, method, "http://"+a.Addr(HTTPPort)+path, body)
+	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
+		return a.do(ctx, method, "https://"+a.Addr(HTTPSPort)+path, body)
+	}
+	return b, header, err
+}
+
+func (a *Agent) do(ctx context.Context, method, url string, body []byte) ([]byte, http.Header, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	// This is no test of the API's certificate: scripts do that with the CLI.
 	tc := &tls.Config{InsecureSkipVerify: true}
@@ -82,7 +88,7 @@ func (a *Agent) do(method, url string, body []byte) ([]byte, error) {
 	if files[0] != "" {
 		cert, err := tls.LoadX509KeyPair(files[0], files[1])
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		tc.Certificates = []tls.Certificate{cert}
 	}
@@ -90,17 +96,17 @@ func (a *Agent) do(method, url string, body []byte) ([]byte, error) {
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: tc, DisableKeepAlives: true, DisableCompression: true}}
 	resp, err := client.Do(req)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if resp.StatusCode != http.StatusOK {
-		return b, &StatusError{resp.StatusCode, string(b)}
+		return b, resp.Header, &StatusError{resp.StatusCode, string(b)}
 	}
-	return b, nil
+	return b, resp.Header, nil
 }
 
 // memberStatus is serf's numbering, as the API gives it.
@@ -167,10 +173,22 @@ func (c *Cluster) CLI(dir string, args ...string) (Result, error) {
 	return c.run(dir, nil, args...)
 }
 
+// CLIOnMachine runs the program in the network namespace of an agent of NewNetwork, where 127.0.0.1 is the agent's machine.
+func (a *Agent) CLIOnMachine(args ...string) (Result, error) { return a.CLIOnMachineWith(nil, args...) }
+
+// CLIOnMachineWith is CLIOnMachine with further variables in the environment.
+func (a *Agent) CLIOnMachineWith(env []string, args ...string) (Result, error) {
+	return runProgram(a.Dir, env, "ip", append([]string{"netns", "exec", a.link.Namespace, filepath.Join(a.c.bin, "lictor")}, args...))
+}
+
 func (c *Cluster) run(dir string, env []string, args ...string) (Result, error) {
+	return runProgram(dir, env, filepath.Join(c.bin, "lictor"), args)
+}
+
+func runProgram(dir string, env []string, program string, args []string) (Result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), Patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(c.bin, "lictor"), args...)
+	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env = dir, append(cleanEnv(), env...)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs

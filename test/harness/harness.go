@@ -31,7 +31,7 @@ import (
 	// Binary builds the program from it. Without this import go test would not know that
 	// an old result is void once the program has changed.
 	_ "lictor/command"
-	"lictor/test/logreader"
+	"lictor/test/harness/logreader"
 )
 
 // Patience is how long Poll waits for something that ought to happen. It is
@@ -131,6 +131,17 @@ func Parallel(n int) {
 	}
 }
 
+// ShareMachine is Parallel for the packages that go test runs side by side, and that start a cluster in almost every test. Each runs
+// only a few tests at once, and fewer if the long tests are among them. awaitRoom holds tests back if that is still too much.
+func ShareMachine() {
+	flag.Parse()
+	if testing.Short() {
+		Parallel(3)
+	} else {
+		Parallel(2)
+	}
+}
+
 // Cluster is a set of agents in one /24. Its methods may be called from several
 // goroutines.
 type Cluster struct {
@@ -139,6 +150,8 @@ type Cluster struct {
 	// Logs says what the Raft logs and snapshots of the servers may hold. They are read when t is done, after the agents
 	// have stopped. A test that damages one removes it.
 	Logs logreader.Reader
+	// MayDiverge is set by a test that gives servers different data. In all other tests, a leader that reports it is a fault.
+	MayDiverge bool
 
 	t      testing.TB
 	prefix string // "127.x.y.", or that of its network
@@ -160,6 +173,7 @@ func New(t testing.TB, dir string) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+	awaitRoom(t)
 	prefix, taken, err := freePrefix()
 	if err != nil {
 		t.Skip(err)
@@ -254,7 +268,7 @@ func (c *Cluster) add(name string, server bool) *Agent {
 	}
 	if c.net != nil {
 		var err error
-		if a.space, err = c.net.join(a.IP); err != nil {
+		if a.link, err = c.net.join(a.IP); err != nil {
 			c.t.Fatal(err)
 		}
 	}
@@ -349,12 +363,16 @@ func (c *Cluster) Close() {
 // raceMark is how a data race shows in a log.
 const raceMark = "WARNING: DATA RACE"
 
-// Healthy reports what no agent may ever have written: a data race or a panic.
+// Healthy reports what no agent may ever have written: a data race, a panic, or that servers have different data.
 func (c *Cluster) Healthy() error {
 	var errs []error
+	marks := []string{raceMark, "\npanic: ", "\nfatal error: "}
+	if !c.MayDiverge {
+		marks = append(marks, "other data than the majority", "have different data, and no majority")
+	}
 	for _, a := range c.Agents() {
 		log := startCrash.ReplaceAllString(a.log.String(), "")
-		for _, bad := range []string{raceMark, "\npanic: ", "\nfatal error: "} {
+		for _, bad := range marks {
 			if strings.Contains("\n"+log, bad) {
 				errs = append(errs, fmt.Errorf("%s logged %q:\n%s", a.Name, strings.TrimSpace(bad), after(log, strings.TrimSpace(bad))))
 			}
@@ -384,4 +402,13 @@ func Must(t testing.TB, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// NewChecked makes an empty cluster in a folder of its own and, at the end of the
+// test, checks that no agent has raced or panicked.
+func NewChecked(t *testing.T) *Cluster {
+	t.Helper()
+	c := New(t, t.TempDir())
+	c.CheckAtEnd()
+	return c
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -24,7 +25,7 @@ func NewNetwork(t testing.TB, dir string) *Cluster {
 		t.Fatal(err)
 	}
 	n := &network{id: fmt.Sprintf("lt%05x", rand.IntN(1<<20))}
-	prefix := fmt.Sprintf("10.%d.%d.", 64+rand.IntN(128), rand.IntN(256))
+	prefix := newPrefix()
 	t.Cleanup(n.remove)
 	if err := n.make(prefix); err != nil {
 		t.Fatal(err)
@@ -37,6 +38,19 @@ func NewNetwork(t testing.TB, dir string) *Cluster {
 		}
 	})
 	return c
+}
+
+// prefixes has the /24 of each network that this process has made.
+var prefixes sync.Map
+
+// newPrefix returns a /24 that no other network of this process has.
+func newPrefix() string {
+	for {
+		prefix := fmt.Sprintf("10.%d.%d.", 64+rand.IntN(128), rand.IntN(256))
+		if _, taken := prefixes.LoadOrStore(prefix, true); !taken {
+			return prefix
+		}
+	}
 }
 
 // CanNetwork says whether NewNetwork can make network namespaces here.
@@ -65,13 +79,23 @@ func (n *network) make(prefix string) error {
 	)
 }
 
+// Link is the connection of an agent's machine to the bridge of NewNetwork.
+type Link struct {
+	Namespace string // the machine's network namespace
+	Device    string // the interface in that namespace
+	Port      string // the interface on the bridge, in the test's namespace
+}
+
+// Link returns the agent's link. It is empty unless the cluster is from NewNetwork.
+func (a *Agent) Link() Link { return a.link }
+
 // join makes a namespace that has an address on the bridge.
-func (n *network) join(addr string) (space string, err error) {
+func (n *network) join(addr string) (Link, error) {
 	k := len(n.spaces) + 1
-	space = fmt.Sprintf("%s-%d", n.id, k)
+	space := fmt.Sprintf("%s-%d", n.id, k)
 	outer, inner := fmt.Sprintf("%so%d", n.id, k), fmt.Sprintf("%si%d", n.id, k)
 	n.spaces = append(n.spaces, space)
-	return space, errors.Join(
+	return Link{Namespace: space, Device: inner, Port: outer}, errors.Join(
 		ip("netns", "add", space),
 		ip("link", "add", outer, "type", "veth", "peer", "name", inner, "netns", space),
 		ip("link", "set", outer, "master", n.id, "up"),
@@ -114,7 +138,7 @@ func (c *Cluster) rule(verb string, a *Agent, port string) error {
 	if c.net == nil {
 		return errors.New("this cluster has no network of its own")
 	}
-	return ip("-n", a.space, "rule", verb, "pref", "10", "ipproto", "tcp", "dport", port, "prohibit")
+	return ip("-n", a.link.Namespace, "rule", verb, "pref", "10", "ipproto", "tcp", "dport", port, "prohibit")
 }
 
 func (c *Cluster) routes(verb string, a *Agent) error {
@@ -127,8 +151,8 @@ func (c *Cluster) routes(verb string, a *Agent) error {
 			continue
 		}
 		errs = append(errs,
-			ip("-n", a.space, "route", verb, "blackhole", other.IP+"/32"),
-			ip("-n", other.space, "route", verb, "blackhole", a.IP+"/32"))
+			ip("-n", a.link.Namespace, "route", verb, "blackhole", other.IP+"/32"),
+			ip("-n", other.link.Namespace, "route", verb, "blackhole", a.IP+"/32"))
 	}
 	return errors.Join(errs...)
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -35,19 +36,21 @@ func ReadPackets(t testing.TB, c *Cluster, handle func(*Packet)) (why string) {
 		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &prog),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 200_000}),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 32<<20),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1),
 	))
 	// Root of the machine may have more than the limit. For others, what they have must do.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 32<<20)
 	var done atomic.Bool
 	var reading sync.WaitGroup
 	reading.Go(func() {
-		buf := make([]byte, maxPacket)
+		buf, control := make([]byte, maxPacket), make([]byte, unix.CmsgSpace(binary.Size(unix.Timespec{})))
 		for !done.Load() {
-			n, _, err := unix.Recvfrom(fd, buf, 0)
+			n, _, _, _, err := unix.Recvmsg(fd, buf, control, 0)
 			if err != nil {
 				continue // nothing came in time
 			}
 			if p := parsePacket(buf[:n]); p != nil {
+				p.Sent = timestampOf(control)
 				handle(p)
 			}
 		}
@@ -65,6 +68,13 @@ func ReadPackets(t testing.TB, c *Cluster, handle func(*Packet)) (why string) {
 
 // maxPacket is more than any packet has, in bytes.
 const maxPacket = 1 << 18
+
+// timestampOf returns the time in the control message of SO_TIMESTAMPNS.
+func timestampOf(control []byte) time.Time {
+	var stamp unix.Timespec
+	_, _ = binary.Decode(control[unix.CmsgLen(0):], binary.NativeEndian, &stamp) // the buffer has the size of the message
+	return time.Unix(stamp.Unix())
+}
 
 // hostOrder returns a number in network order, as this machine reads it.
 func hostOrder(n uint16) uint16 {

@@ -20,7 +20,7 @@ func (a *Agent) Client(uid int) *http.Client {
 		return err
 	}}
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if a.space == "" {
+		if a.link.Namespace == "" {
 			return dialer.DialContext(ctx, network, addr)
 		}
 		type result struct {
@@ -30,7 +30,7 @@ func (a *Agent) Client(uid int) *http.Client {
 		done := make(chan result)
 		go func() {
 			runtime.LockOSThread() // and never unlocked: the thread ends with the goroutine
-			conn, err := net.Conn(nil), enter(a.space)
+			conn, err := net.Conn(nil), enter(a.link.Namespace)
 			if err == nil {
 				conn, err = dialer.DialContext(ctx, network, addr)
 			}

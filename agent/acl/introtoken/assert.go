@@ -11,9 +11,14 @@ import (
 	"github.com/hashicorp/go-bexpr/grammar"
 
 	"lictor/agent/acl/issuer"
+	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 	"lictor/tlsutil"
 )
+
+// An assertion is an entry of claim_assertions: a filter expression that must be true for the claims of a token, such as
+// value.node_name == "${node}". This file checks the assertions when the configuration is read, and evaluates them for a
+// token.
 
 // variable matches a variable in an assertion.
 var variable = regexp.MustCompile(`\$\{([^}]*)\}`)
@@ -53,6 +58,7 @@ func (c Config) checkAssertions() error {
 
 func (c Config) checkAssertion(assertion string) error {
 	text := withNode(assertion, sample)
+	// ${node} is replaced, so any variable that is left is a mistake.
 	switch v := variable.FindStringSubmatch(text); {
 	case v == nil:
 	case strings.TrimSpace(v[1]) == "segment" || strings.TrimSpace(v[1]) == "partition":
@@ -60,35 +66,38 @@ func (c Config) checkAssertion(assertion string) error {
 	default:
 		return fmt.Errorf("%s is unknown: there is only ${node}", v[0])
 	}
-	if _, err := filter.Parse(text); err != nil {
-		return errNoFilter
+	_, tree, err := filter.ParseTree(text)
+	if errors.Is(err, wire.ErrOverLimit) {
+		return err
 	}
-	tree, err := grammar.Parse("", []byte(text))
 	if err != nil {
 		return errNoFilter
 	}
-	return c.checkNode(tree, nil)
+	return c.checkExpression(tree, nil)
 }
 
-// checkNode checks a part of an expression. bound are the names that collection expressions
-// around it have given to their elements.
-func (c Config) checkNode(part any, bound []string) error {
+// checkExpression checks a part of an expression: each selector must name a claim, and ${node} must be compared as a whole.
+// bound has the variables that the enclosing "any" and "all" expressions declare.
+func (c Config) checkExpression(part any, bound []string) error {
 	switch p := part.(type) {
 	case *grammar.UnaryExpression:
-		return c.checkNode(p.Operand, bound)
+		return c.checkExpression(p.Operand, bound)
 	case *grammar.BinaryExpression:
-		return errors.Join(c.checkNode(p.Left, bound), c.checkNode(p.Right, bound))
+		return errors.Join(c.checkExpression(p.Left, bound), c.checkExpression(p.Right, bound))
 	case *grammar.CollectionExpression:
 		b := p.NameBinding
-		return errors.Join(c.checkSelector(p.Selector, bound), c.checkNode(p.Inner, append(slices.Clone(bound), b.Default, b.Index, b.Value)))
+		inner := append(slices.Clone(bound), b.Default, b.Index, b.Value)
+		return errors.Join(c.checkSelector(p.Selector, bound), c.checkExpression(p.Inner, inner))
 	case *grammar.MatchExpression:
-		if err := c.checkSelector(p.Selector, bound); err != nil || p.Value == nil || !strings.Contains(p.Value.Raw, sample) {
+		comparesNodeName := p.Value != nil && strings.Contains(p.Value.Raw, sample)
+		if err := c.checkSelector(p.Selector, bound); err != nil || !comparesNodeName {
 			return err
 		}
 		switch p.Operator {
 		case grammar.MatchEqual, grammar.MatchNotEqual:
 			return nil
 		case grammar.MatchIn, grammar.MatchNotIn, grammar.MatchContains, grammar.MatchNotContains:
+			// On a list, these operators compare whole elements. On a text, they would search for a substring.
 			if len(p.Selector.Path) == 2 && p.Selector.Path[0] == "list" {
 				return nil
 			}
@@ -98,23 +107,26 @@ func (c Config) checkNode(part any, bound []string) error {
 	return errNoFilter
 }
 
-// checkSelector returns an error if a selector names no claim. An expression with != would
-// always be true for it.
+// checkSelector returns an error if a selector names no claim. An expression with != would always be true for such a selector.
 func (c Config) checkSelector(s grammar.Selector, bound []string) error {
 	if len(s.Path) > 0 && slices.Contains(bound, s.Path[0]) {
 		return nil
 	}
-	if len(s.Path) == 1 && (s.Path[0] == "value" || s.Path[0] == "list") {
-		return nil // the map, as in: "name" in value
+	if len(s.Path) == 1 {
+		if kind := s.Path[0]; kind == "value" || kind == "list" {
+			return nil // the map, as in: "name" in value
+		}
 	}
 	if len(s.Path) == 2 {
 		kind, name := s.Path[0], s.Path[1]
-		if kind == "value" && slices.Contains(slices.Collect(maps.Values(c.Claims)), name) ||
-			kind == "list" && slices.Contains(slices.Collect(maps.Values(c.ListClaims)), name) {
+		isValue := kind == "value" && slices.Contains(slices.Collect(maps.Values(c.Claims)), name)
+		isList := kind == "list" && slices.Contains(slices.Collect(maps.Values(c.ListClaims)), name)
+		if isValue || isList {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is not known: write value.NAME with a name from claim_mappings, or list.NAME with one from list_claim_mappings", s)
+	return fmt.Errorf("%s is not known: write value.NAME with a name from claim_mappings, "+
+		"or list.NAME with one from list_claim_mappings", s)
 }
 
 // assert returns an error if an assertion is not true for the claims of a token.

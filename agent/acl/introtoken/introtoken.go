@@ -32,6 +32,7 @@ var names = issuer.Names{
 	PublicKeys: "jwt_validation_pub_keys", JWKSURL: "jwks_url", JWKSCACert: "jwks_ca_cert",
 	DiscoveryURL: "oidc_discovery_url", DiscoveryCACert: "oidc_discovery_ca_cert",
 	Issuer: "bound_issuer", Audiences: "bound_audiences", Algorithms: "jwt_supported_algs",
+	ExpirationLeeway: "expiration_leeway", NotBeforeLeeway: "not_before_leeway",
 }
 
 // Verifier verifies tokens. It is safe for concurrent use.
@@ -40,8 +41,8 @@ type Verifier struct {
 	issuer *issuer.Verifier
 }
 
-// New checks the settings. It asks nobody for keys, so it also works while the issuer is down.
-// The error has one line for each problem, which begins with the key below static.
+// New checks the settings. It fetches no keys, so it also works while the issuer is down. The error has one line for each problem,
+// and each line begins with the name of a key in auto_config.authorization.static.
 func New(cfg Config) (*Verifier, error) {
 	cfg.Names = names
 	v, err := issuer.New(cfg.Config)

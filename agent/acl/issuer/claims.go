@@ -8,12 +8,12 @@ import (
 	"github.com/mitchellh/pointerstructure"
 )
 
-// Attributes returns claims as expressions read them: texts in the map "value", and lists of texts in the map
-// "list". The keys of valueNames and listNames are names of claims or JSON pointers, and their values are the
-// keys in these maps. Claims that are missing or null are left out. A single text counts as a list of one.
+// Attributes returns claims in the form that filter expressions read: strings in the map "value", and lists of strings in the map
+// "list". valueNames and listNames map the name or JSON pointer of a claim to its key in these two maps. Claims that are missing
+// or null are left out. A single string counts as a list of one.
 //
-// A claim of another form is an *InvalidError. If it were left out, its holder would get what is meant for
-// those without it.
+// A claim of another form is an *InvalidError. If it were left out, the holder of the token would get the rights that are meant
+// for holders without that claim.
 func Attributes(claims map[string]any, valueNames, listNames map[string]string) (map[string]any, error) {
 	values, lists := map[string]string{}, map[string][]string{}
 	for claim, name := range valueNames {
@@ -21,7 +21,9 @@ func Attributes(claims map[string]any, valueNames, listNames map[string]string) 
 		if text, ok := scalar(found); ok {
 			values[name] = text
 		} else if found != nil {
-			return nil, &InvalidError{Malformed, fmt.Sprintf("its claim %.64q is a list or an object, and is mapped as a single value", claim)}
+			return nil, &InvalidError{
+				Malformed, fmt.Sprintf("its claim %.64q is a list or an object, and is mapped as a single value", claim),
+			}
 		}
 	}
 	for claim, name := range listNames {

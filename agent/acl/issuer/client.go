@@ -1,6 +1,7 @@
 package issuer
 
 import (
+	"bytes"
 	"context"
 	"crypto/fips140"
 	"encoding/base64"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"golang.org/x/oauth2"
@@ -26,32 +28,34 @@ const (
 )
 
 var (
-	// errAskedOften means that the issuer was asked shortly before. The library asks again for
-	// each token with an unknown key ID, and strangers can send such tokens.
+	// errAskedOften means that the rate limit for requests to the issuer is reached. The JWT library sends a request for each
+	// token with an unknown key ID, and unauthenticated callers can send such tokens.
 	errAskedOften = errors.New("the issuer was asked a moment ago")
 	errRedirected = errors.New("the answer is a redirect to another host")
 	errPlaintext  = errors.New("the third party names an address without TLS, although its own has TLS")
 )
 
-// Transport returns a transport for requests to a third party at an address. The CA certificates
-// are in PEM; "" means the CAs of the system. The names of the two settings are for errors.
+// Transport returns a transport for requests to a third party at an address. ca has CA certificates in PEM; "" means the CAs of
+// the system. urlName and caName are the names of the two settings, for errors.
 //
-// Requests have a timeout, answers a limited size, and redirects to other hosts fail. If the address
-// has TLS, all requests must, also those to addresses that the third party names.
+// Requests have a timeout, responses have a size limit, and redirects to other hosts fail. If the address is HTTPS, all requests
+// must use HTTPS, including requests to addresses that the third party names. Keys that cannot be parsed are removed from key
+// sets.
 func Transport(urlName, address, caName, ca string) (http.RoundTripper, error) {
 	u, err := url.Parse(address)
-	if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" {
+	if err != nil || u.Host == "" || !slices.Contains([]string{"https", "http"}, u.Scheme) {
 		return nil, fmt.Errorf("%s is not an HTTP address", urlName)
 	}
 	var trust *tlsutil.Configurator // nil means the CAs of the system
 	if ca != "" {
-		if trust, err = tlsutil.New(tlsutil.Config{InternalRPC: tlsutil.Stanza{CAPEM: []byte(ca)}}, nil); err != nil {
+		trust, err = tlsutil.New(tlsutil.Config{InternalRPC: tlsutil.Stanza{CAPEM: []byte(ca)}}, nil)
+		if err != nil {
 			return nil, fmt.Errorf("%s is not a certificate in PEM", caName)
 		}
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = tlsutil.CheckConfig(trust, "", false)
-	return limited{transport, u.Scheme == "https"}, nil
+	return restricted{transport, u.Scheme == "https"}, nil
 }
 
 // clientContext returns a context with the HTTP client that the library uses for keys.
@@ -60,61 +64,60 @@ func clientContext(urlName, address, caName, ca string) (context.Context, error)
 	if err != nil {
 		return nil, err
 	}
-	client := &http.Client{Transport: &seldom{transport, rate.NewLimiter(rate.Every(askEvery), askBurst)}}
+	client := &http.Client{Transport: &rateLimited{transport, rate.NewLimiter(rate.Every(askEvery), askBurst)}}
 	return context.WithValue(context.Background(), oauth2.HTTPClient, client), nil
 }
 
-// seldom limits how often requests are sent.
-type seldom struct {
+// rateLimited is a transport that limits how often requests are sent.
+type rateLimited struct {
 	http.RoundTripper
 	limit *rate.Limiter
 }
 
-func (s *seldom) RoundTrip(r *http.Request) (*http.Response, error) {
+func (s *rateLimited) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !s.limit.Allow() {
 		return nil, errAskedOften
 	}
 	return s.RoundTripper.RoundTrip(r)
 }
 
-// limited limits the time for a request, the size of its answer, and where redirects lead.
-type limited struct {
+// restricted is a transport that limits the duration of a request, the size of its response, and where redirects may lead.
+type restricted struct {
 	http.RoundTripper
-	tls bool // required
+	tls bool // only HTTPS requests are allowed
 }
 
-func (l limited) RoundTrip(r *http.Request) (*http.Response, error) {
-	if from := r.Response; from != nil && (from.Request.URL.Host != r.URL.Host || from.Request.URL.Scheme != r.URL.Scheme) {
-		return nil, errRedirected
+// RoundTrip reads the whole response, so that it can remove or refuse what the JWT library cannot handle: see keyset.go and
+// fips.go.
+func (l restricted) RoundTrip(r *http.Request) (*http.Response, error) {
+	if from := r.Response; from != nil { // r follows a redirect
+		sameOrigin := from.Request.URL.Host == r.URL.Host && from.Request.URL.Scheme == r.URL.Scheme
+		if !sameOrigin {
+			return nil, errRedirected
+		}
 	}
 	if l.tls && r.URL.Scheme != "https" {
 		return nil, errPlaintext
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
+	defer cancel()
 	resp, err := l.RoundTripper.RoundTrip(r.WithContext(ctx))
 	if err != nil {
-		cancel()
 		return nil, err
 	}
-	resp.Body = &answer{io.LimitReader(resp.Body, askBytes), resp.Body, cancel}
-	if fips140.Enforced() {
-		if err := dropCertificates(resp); err != nil {
-			return nil, err
-		}
+	body, err := io.ReadAll(io.LimitReader(resp.Body, askBytes))
+	resp.Body.Close()
+	if err == nil && fips140.Enforced() {
+		err = checkIDToken(body)
 	}
+	if err != nil {
+		return nil, err
+	}
+	if mayAskForKeys(r) {
+		body = withReadableKeys(body)
+	}
+	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	return resp, nil
-}
-
-// answer is the limited body of an answer. The time for the request ends when it is closed.
-type answer struct {
-	io.Reader
-	io.Closer
-	cancel context.CancelFunc
-}
-
-func (a *answer) Close() error {
-	defer a.cancel()
-	return a.Closer.Close()
 }
 
 func encode(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }

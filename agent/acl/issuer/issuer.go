@@ -12,6 +12,7 @@ import (
 	"crypto/fips140"
 	"crypto/rsa"
 	"crypto/x509"
+	"encoding/base64"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -22,23 +23,24 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/hashicorp/cap/jwt"
+
+	"lictor/rpc/wire/parselimit"
 )
 
 // Config says which tokens are valid.
 type Config struct {
-	// Exactly one of these says where the keys are that sign tokens. The CA certificates are
-	// for the servers at the two URLs, in PEM; "" means the CAs of the system.
+	// Exactly one of these fields says where the signing keys are. The CA certificates are for the servers at the two URLs, in
+	// PEM; "" means the CAs of the system.
 	PublicKeys                    []string // PEM
 	JWKSURL, JWKSCACert           string
 	DiscoveryURL, DiscoveryCACert string // of OpenID Connect
 
-	// Issuer must be in the token. "" means the one that DiscoveryURL names, as OpenID Connect requires.
-	// Without a DiscoveryURL it means any.
+	// Issuer must match the token's claim iss. "" means DiscoveryURL, as OpenID Connect requires, or any issuer if there is no
+	// DiscoveryURL.
 	Issuer     string
 	Audiences  []string // one of them must be in the token; none means any
 	Algorithms []string // none means RS256 with a DiscoveryURL, as in OpenID Connect, and otherwise all that fit the keys
-	// The leeways are for clocks that differ. 0 means the default of 150s, 150s and 60s, and a
-	// negative number means none.
+	// The leeways allow for clock skew. 0 means the default of 150s, 150s and 60s, and a negative number means no leeway.
 	ExpirationLeeway, NotBeforeLeeway, ClockSkewLeeway time.Duration
 
 	Names Names
@@ -48,20 +50,20 @@ type Config struct {
 type Names struct {
 	PublicKeys, JWKSURL, JWKSCACert, DiscoveryURL, DiscoveryCACert string
 	Issuer, Audiences, Algorithms                                  string
+	ExpirationLeeway, NotBeforeLeeway                              string
 }
 
 const (
 	// maxToken is the largest size of a token in bytes.
 	maxToken = 16 << 10
-	// keysLife is how long the keys of an issuer are used. An issuer takes back a key by no
-	// longer publishing it.
-	keysLife = time.Hour
+	// keysTTL is how long the keys of an issuer are cached. An issuer revokes a key by removing it from the published set.
+	keysTTL = time.Hour
 	// retryKeys is how long old keys are used after the issuer did not answer.
 	retryKeys = time.Minute
 )
 
-// algorithms are those that a token can have. All need a private key, so a token cannot choose one with which
-// a public key signs.
+// algorithms are the signature algorithms that a token can have. All are asymmetric, so a forged token cannot choose an algorithm
+// that signs with the public key.
 var algorithms = []string{"RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "EdDSA"}
 
 // Verifier verifies tokens. It is safe for concurrent use.
@@ -69,23 +71,23 @@ type Verifier struct {
 	cfg      Config
 	expected jwt.Expected
 	static   bool                       // the keys are in the settings
-	open     func() (jwt.KeySet, error) // may ask the issuer
+	open     func() (jwt.KeySet, error) // may send a request to the issuer
 
-	opening chan struct{} // has a value while a call gets the keys
-	keys    atomic.Pointer[keys]
+	fetching chan struct{} // holds a value while a call fetches the keys
+	keys     atomic.Pointer[keys]
 }
 
 // keys are the keys of an issuer.
 type keys struct {
 	*jwt.Validator
-	until time.Time // the issuer is then asked again
+	until time.Time // when the keys must be fetched again
 }
 
-// New checks the settings. It asks nobody for keys, so it also works while the issuer is down.
-// The error has one line for each problem, which begins with the name of the setting.
+// New checks the settings. It fetches no keys, so it also works while the issuer is down. The error has one line for each problem,
+// and each line begins with the name of the setting.
 func New(cfg Config) (*Verifier, error) {
-	v := &Verifier{cfg: cfg, opening: make(chan struct{}, 1), expected: jwt.Expected{
-		// The library accepts only a description whose issuer is exactly DiscoveryURL.
+	v := &Verifier{cfg: cfg, fetching: make(chan struct{}, 1), expected: jwt.Expected{
+		// The library accepts only a discovery document whose issuer is exactly DiscoveryURL.
 		Issuer: cmp.Or(cfg.Issuer, cfg.DiscoveryURL), Audiences: cfg.Audiences,
 		ExpirationLeeway: cfg.ExpirationLeeway, NotBeforeLeeway: cfg.NotBeforeLeeway, ClockSkewLeeway: cfg.ClockSkewLeeway,
 	}}
@@ -110,7 +112,7 @@ func New(cfg Config) (*Verifier, error) {
 	return v, nil
 }
 
-// source sets v.open.
+// source checks the settings that say where the keys are, and sets v.open.
 func (v *Verifier) source() error {
 	c := &v.cfg
 	sources := 0
@@ -147,7 +149,7 @@ func (v *Verifier) source() error {
 	return nil
 }
 
-// parseKey reads a public key in PEM. The library verifies with keys of Ed25519, but does not read them.
+// parseKey reads a public key in PEM. The library can verify with Ed25519 keys, but cannot parse them.
 func parseKey(text string) (crypto.PublicKey, error) {
 	if block, _ := pem.Decode([]byte(text)); block != nil {
 		key, _ := x509.ParsePKIXPublicKey(block.Bytes)
@@ -158,7 +160,7 @@ func parseKey(text string) (crypto.PublicKey, error) {
 	return jwt.ParsePublicKeyPEM([]byte(text))
 }
 
-// KeysError means that the issuer has not told its keys. The token may be valid.
+// KeysError means that the keys of the issuer could not be fetched. The token may be valid.
 type KeysError struct {
 	Err error // for the operators of the server
 }
@@ -168,10 +170,10 @@ func (e *KeysError) Error() string {
 }
 func (e *KeysError) Unwrap() error { return e.Err }
 
-// noKeys returns a KeysError. Errors of the library can have the whole answer of the issuer.
+// noKeys returns a KeysError. It shortens err, because errors of the library can contain the whole response of the issuer.
 func noKeys(err error) error { return &KeysError{fmt.Errorf("%.300q", err.Error())} }
 
-// InvalidError means that a token is not valid, and will not be.
+// InvalidError means that a token is not valid. A retry does not help.
 type InvalidError struct {
 	Reason Reason
 	text   string
@@ -204,15 +206,35 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 	case len(token) > maxToken:
 		return nil, &InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxToken)}
 	}
+	if err := checkDepth(token); err != nil {
+		return nil, &InvalidError{Malformed, "its " + err.Error()}
+	}
 	// A token that cannot be valid does not make the server ask the issuer.
 	if err := checkForm(token, joseAlgorithms(v.expected.SigningAlgorithms)); err != nil {
 		return nil, v.explain(err)
 	}
 	claims, err := v.validate(ctx, token)
-	if err != nil {
-		return nil, v.explain(err)
+	if err == nil {
+		return claims, nil
 	}
-	return claims, nil
+	err = v.explain(err)
+	if invalid, is := errors.AsType[*InvalidError](err); is {
+		return nil, v.explainMissingTime(token, invalid)
+	}
+	return nil, err
+}
+
+// checkDepth returns an error if the header or the claims of a token are nested too deeply. The library parses
+// them before it has verified the signature.
+func checkDepth(token string) error {
+	parts := strings.SplitN(token, ".", 3)
+	for _, part := range parts[:len(parts)-1] {
+		text, _ := base64.RawURLEncoding.DecodeString(part) // the library refuses what is not base64
+		if err := parselimit.JSON(text); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func joseAlgorithms[Name ~string](names []Name) (all []jose.SignatureAlgorithm) {
@@ -222,43 +244,50 @@ func joseAlgorithms[Name ~string](names []Name) (all []jose.SignatureAlgorithm) 
 	return all
 }
 
-// validate validates a token. If the keys are old, it gets new ones, and uses the old ones if the
-// issuer does not answer.
+// validate validates a token. If the cached keys are old, it fetches new keys, and falls back to the old keys if the issuer does
+// not answer. Only one call fetches at a time.
 func (v *Verifier) validate(ctx context.Context, token string) (map[string]any, error) {
-	known := v.keys.Load()
-	if known != nil && (v.static || time.Now().Before(known.until)) {
-		return known.Validate(ctx, token, v.expected)
+	cached := v.keys.Load()
+	if cached != nil && v.isFresh(cached) {
+		return cached.Validate(ctx, token, v.expected)
 	}
+	// Take the right to fetch. If another call has it, wait for that call only if there are no old keys to use meanwhile.
 	select {
-	case v.opening <- struct{}{}:
+	case v.fetching <- struct{}{}:
 	default:
-		if known != nil { // another call gets the new keys
-			return known.Validate(ctx, token, v.expected)
+		if cached != nil { // another call is fetching the new keys
+			return cached.Validate(ctx, token, v.expected)
 		}
 		select {
-		case v.opening <- struct{}{}:
+		case v.fetching <- struct{}{}:
 		case <-ctx.Done():
 			return nil, noKeys(context.Cause(ctx))
 		}
 	}
-	defer func() { <-v.opening }()
-	if now := v.keys.Load(); now != known {
-		return now.Validate(ctx, token, v.expected)
+	defer func() { <-v.fetching }()
+	if latest := v.keys.Load(); latest != cached { // another call has stored keys meanwhile
+		return latest.Validate(ctx, token, v.expected)
 	}
+	// The library fetches the keys during Validate, so only the error of Validate shows whether the issuer has answered.
 	next, err := v.newKeys()
 	if err == nil {
 		var claims map[string]any
-		if claims, err = next.Validate(ctx, token, v.expected); !notFetched(err) {
+		claims, err = next.Validate(ctx, token, v.expected)
+		if !notFetched(err) {
 			v.keys.Store(next)
 			return claims, err
 		}
 	}
-	if known == nil {
+	// The issuer has not answered. Keep the old keys for retryKeys, if there are any.
+	if cached == nil {
 		return nil, noKeys(err)
 	}
-	v.keys.Store(&keys{known.Validator, time.Now().Add(retryKeys)})
-	return known.Validate(ctx, token, v.expected)
+	v.keys.Store(&keys{cached.Validator, time.Now().Add(retryKeys)})
+	return cached.Validate(ctx, token, v.expected)
 }
+
+// isFresh reports whether the cached keys can be used without a request to the issuer.
+func (v *Verifier) isFresh(k *keys) bool { return v.static || time.Now().Before(k.until) }
 
 // newKeys returns a key set. The library fetches the keys from the issuer when it needs them.
 func (v *Verifier) newKeys() (*keys, error) {
@@ -267,17 +296,17 @@ func (v *Verifier) newKeys() (*keys, error) {
 		return nil, err
 	}
 	validator, err := jwt.NewValidator(set)
-	return &keys{validator, time.Now().Add(keysLife)}, err
+	return &keys{validator, time.Now().Add(keysTTL)}, err
 }
 
-// notFetched reports whether an error of the library means that the issuer has not told its keys.
+// notFetched reports whether an error of the library means that it could not fetch the keys of the issuer.
 func notFetched(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), "error verifying token signature: fetching keys")
 }
 
 // Ask asks the issuer for its keys. It returns a *KeysError if that fails.
 func (v *Verifier) Ask(ctx context.Context) error {
-	// No key has signed this token, so the library gets the keys.
+	// No known key has signed this token, so the library fetches the keys.
 	unknown := encode(fmt.Sprintf(`{"alg":%q,"kid":"lictor"}`, v.expected.SigningAlgorithms[0])) + "." + encode("{}") + "." + encode("x")
 	_, err := v.Claims(ctx, unknown)
 	if _, is := errors.AsType[*KeysError](err); is {
@@ -286,7 +315,7 @@ func (v *Verifier) Ask(ctx context.Context) error {
 	return nil
 }
 
-// explain returns our error for one of the library. The library's own errors can quote the token.
+// explain converts an error of the library to an error of this package, because the library's errors can quote the token.
 func (v *Verifier) explain(err error) error {
 	if _, is := errors.AsType[*KeysError](err); is {
 		return err
@@ -303,9 +332,9 @@ func (v *Verifier) explain(err error) error {
 		issuer = "another issuer (iss) than " + n.DiscoveryURL + " has signed it; if it is right, set " + n.Issuer
 	}
 	reasons := []struct {
-		theirs string
-		reason Reason
-		ours   string
+		libraryText string
+		reason      Reason
+		message     string
 	}{
 		{"invalid issuer", Issuer, issuer},
 		{"invalid audience", Audience, "it is for another audience (aud) than those in " + n.Audiences},
@@ -313,14 +342,15 @@ func (v *Verifier) explain(err error) error {
 		{"token not yet valid", NotYetValid, "it is not valid yet: compare the clocks of the issuer and the server"},
 		{"issued in the future", NotYetValid, "it is not valid yet: compare the clocks of the issuer and the server"},
 		{"no issued at", NoTime, "it has no time (exp, nbf or iat)"},
+		{"expected number value to unmarshal NumericDate", Malformed, "one of its times (exp, nbf or iat) is not a number"},
 		{"unexpected algorithm", Algorithm, "it is signed with an algorithm that is not in " + n.Algorithms},
 		{"unexpected signature algorithm", Algorithm, "it is signed with an algorithm that is not in " + n.Algorithms},
 		{"no known key", Signature, "none of the keys that the server trusts has signed it"},
 		{"failed to verify id token signature", Signature, "none of the keys that the server trusts has signed it"},
 	}
 	for _, r := range reasons {
-		if strings.Contains(err.Error(), r.theirs) {
-			return &InvalidError{r.reason, r.ours}
+		if strings.Contains(err.Error(), r.libraryText) {
+			return &InvalidError{r.reason, r.message}
 		}
 	}
 	return &InvalidError{Malformed, "it is not a signed JSON Web Token (JWT)"}

@@ -13,6 +13,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// A binding rule gives rights to the identities that match its selector. Its BindName names the role, policy, service or node,
+// and may have variables such as ${value.team}. This file checks such rules, and applies them in a login.
+
 // BindTypes are the kinds of rights that a binding rule can give.
 var BindTypes = []string{"service", "role", "node", "policy", "templated-policy"}
 
@@ -22,7 +25,7 @@ var variable = regexp.MustCompile(`\$\{([^}]*)\}`)
 // sample stands for the value of an attribute while a rule is checked.
 const sample = "a"
 
-// CheckRule returns an error if a binding rule of this method is malformed, or can match nobody.
+// CheckRule returns an error if a binding rule of this method is malformed, or can never match.
 func (m *Method) CheckRule(r *wire.ACLBindingRule) error {
 	if err := m.checkRule(r); err != nil {
 		return fmt.Errorf("Invalid Binding Rule: %w", err)
@@ -46,6 +49,7 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 	if r.BindVars != nil {
 		formats = append(formats, r.BindVars.Name)
 	}
+	// Try the rule on an identity that has a sample value for each variable, to see whether it gives a valid name.
 	values := map[string]any{}
 	for _, format := range formats {
 		for _, v := range variable.FindAllStringSubmatch(format, -1) {
@@ -60,7 +64,7 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 			values[group].(map[string]string)[key] = sample
 		}
 	}
-	return (&Rights{}).add(r, &Identity{values}, "dc")
+	return (&Rights{}).add(r, &Identity{groups: values}, "dc")
 }
 
 // variables lists the variables that a BindName can have.
@@ -81,9 +85,9 @@ type Rights struct {
 	Roles, Policies []string // names; the objects may not exist
 }
 
-// Rights returns the rights that the binding rules of the method give to an identity, in datacenter
-// dc. The error is a *RefusedError if no rule matches. A rule whose selector CheckRule would refuse gives
-// nothing, and is passed to invalid.
+// Rights returns the rights that the binding rules of the method give to an identity, in datacenter dc. The error is a
+// *RefusedError if no rule matches, or if a matching rule gives an invalid name. A rule is skipped if the identity has no
+// value for one of its variables. A rule with an invalid selector is skipped too, and is passed to the function invalid.
 func (m *Method) Rights(id *Identity, rules []*wire.ACLBindingRule, dc string, invalid func(*wire.ACLBindingRule, error)) (*Rights, error) {
 	rights, matched := &Rights{}, false
 	for _, r := range rules {
@@ -118,7 +122,7 @@ func (g *Rights) add(r *wire.ACLBindingRule, id *Identity, dc string) error {
 	if err != nil {
 		return err
 	}
-	// Names get into rules, so each must have only the characters that such a name can have.
+	// Names are inserted into ACL rules, so each name must be checked for invalid characters.
 	switch r.BindType {
 	case "service":
 		name = strings.ToLower(name)
@@ -139,23 +143,24 @@ func (g *Rights) add(r *wire.ACLBindingRule, id *Identity, dc string) error {
 	default:
 		return fmt.Errorf("unknown BindType %.64q", r.BindType)
 	}
-	if err != nil { // it can have a claim
+	if err != nil { // err is not returned, because it can quote a claim
 		return fmt.Errorf("BindName does not give a valid name of a %s", r.BindType)
 	}
 	return nil
 }
 
-// addTemplate adds the rights of a built-in template. It may be nil.
+// addTemplate adds the rights of a built-in template. It returns an error if t is nil.
 func (g *Rights) addTemplate(t *acl.Template, vars *wire.ACLTemplateVariables, id *Identity) error {
 	if t == nil {
 		return errors.New("BindName is not the name of a templated policy, such as builtin/service")
 	}
-	// Servers of other versions crash on a token whose template has nil instead of no variables.
+	// TemplateVariables is set even if the template has no variables, because servers of other versions crash if it is nil.
 	p := &wire.ACLTemplatedPolicy{TemplateID: t.ID, TemplateName: t.Name, TemplateVariables: &wire.ACLTemplateVariables{}}
+	hasName := vars != nil && vars.Name != ""
 	switch {
-	case !t.HasVariable && vars != nil && vars.Name != "":
+	case !t.HasVariable && hasName:
 		return fmt.Errorf("the template %s has no variables: remove BindVars", t.Name)
-	case t.HasVariable && (vars == nil || vars.Name == ""):
+	case t.HasVariable && !hasName:
 		return fmt.Errorf("the template %s needs BindVars.Name", t.Name)
 	case t.HasVariable:
 		name, err := id.expand(vars.Name)
@@ -181,13 +186,25 @@ func (id *Identity) TokenName(m *wire.ACLAuthMethod) string {
 	return fmt.Sprintf("%s-%d", name, rand.Uint64())
 }
 
+// maxInserted limits the bytes that variables add to a name. No valid name is that long, and a text with many variables
+// could otherwise multiply a long claim.
+const maxInserted = 16 << 10
+
+var errLongName = fmt.Errorf("its variables make a name of more than %d bytes", maxInserted)
+
 // expand replaces the variables in a text.
 func (id *Identity) expand(text string) (string, error) {
 	var err error
+	inserted := 0
 	text = variable.ReplaceAllStringFunc(text, func(v string) string {
 		value, ok := id.value(strings.TrimSpace(v[2 : len(v)-1]))
 		if !ok || value == "" {
 			err = errNoValue
+		}
+		inserted += len(value)
+		if inserted > maxInserted {
+			err = cmp.Or(err, errLongName)
+			return ""
 		}
 		return value
 	})

@@ -9,8 +9,8 @@ import (
 	"lictor/agent/config/decode"
 )
 
-// tokenConfig is the Config of the types jwt and oidc. Existing clients send all keys for both
-// types, with the zero value if they mean nothing.
+// tokenConfig is the Config of the types jwt and oidc. Existing clients send all keys for both types, with the zero value in the
+// keys that do not apply.
 type tokenConfig struct {
 	JWTSupportedAlgs                      []string
 	BoundAudiences                        []string
@@ -30,12 +30,12 @@ type tokenConfig struct {
 	OIDCScopes, OIDCACRValues      []string
 	AllowedRedirectURIs            []string
 	VerboseOIDCLogging             bool // has no effect: it would log credentials
-	// These are kept for Consul, which also ends the session at the provider when somebody logs out.
+	// These fields are only stored. Consul uses them to end the session at the provider on a logout.
 	OIDCLogoutURL              string
 	OIDCPostLogoutRedirectURIs []string
 }
 
-// clientAssertion is how a server proves who it is if it has no OIDCClientSecret.
+// clientAssertion is how a server authenticates to the provider if it has no OIDCClientSecret.
 type clientAssertion struct {
 	Audience     []string
 	PrivateKey   *struct{ PemKey string }
@@ -44,13 +44,17 @@ type clientAssertion struct {
 
 // jwtOnly and oidcOnly are the keys that only one of the types has.
 var (
-	jwtOnly  = []string{"JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"}
-	oidcOnly = []string{"OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCScopes", "OIDCACRValues", "AllowedRedirectURIs", "VerboseOIDCLogging",
-		"OIDCLogoutURL", "OIDCPostLogoutRedirectURIs"}
+	jwtOnly = []string{
+		"JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway",
+	}
+	oidcOnly = []string{
+		"OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCScopes", "OIDCACRValues",
+		"AllowedRedirectURIs", "VerboseOIDCLogging", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs",
+	}
 )
 
-// unset returns an error if one of the keys has a value.
-func (c *tokenConfig) unset(keys []string, methodType string) error {
+// requireUnset returns an error if one of the keys has a value.
+func (c *tokenConfig) requireUnset(keys []string, methodType string) error {
 	for _, key := range keys {
 		if !reflect.ValueOf(c).Elem().FieldByName(key).IsZero() {
 			return fmt.Errorf("%s must not be set for type %q", key, methodType)
@@ -59,7 +63,7 @@ func (c *tokenConfig) unset(keys []string, methodType string) error {
 	return nil
 }
 
-// addClaims adds the names that the setting key gives to claims.
+// addClaims adds an attribute for each claim in mappings. key is the name of the setting, for errors.
 func (a attributes) addClaims(key, group string, k kind, mappings map[string]string) error {
 	for _, name := range mappings {
 		if a[group+"."+name] != 0 {
@@ -70,8 +74,7 @@ func (a attributes) addClaims(key, group string, k kind, mappings map[string]str
 	return nil
 }
 
-// decodeConfig reads the Config of an auth method into a struct. No error has a value, because it
-// can be a secret.
+// decodeConfig reads the Config of an auth method into a struct. Its errors never quote a value, because a value can be a secret.
 func decodeConfig(config map[string]any, to any) error {
 	fields := reflect.TypeOf(to).Elem()
 	usual := map[string]any{}
@@ -90,8 +93,8 @@ func decodeConfig(config map[string]any, to any) error {
 	return nil
 }
 
-// usualForm converts two forms that Consul accepts, and stores as they are: one text in place of a list, and
-// a map inside a list, as converters of HCL write it.
+// usualForm converts two forms that Consul accepts and stores unchanged: a single string in place of a list, and a map inside a
+// list, as converters from HCL write it.
 func usualForm(value any, field reflect.Type) any {
 	switch v := value.(type) {
 	case string:

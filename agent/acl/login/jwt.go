@@ -13,6 +13,7 @@ var names = issuer.Names{
 	PublicKeys: "JWTValidationPubKeys", JWKSURL: "JWKSURL", JWKSCACert: "JWKSCACert",
 	DiscoveryURL: "OIDCDiscoveryURL", DiscoveryCACert: "OIDCDiscoveryCACert",
 	Issuer: "BoundIssuer", Audiences: "BoundAudiences", Algorithms: "JWTSupportedAlgs",
+	ExpirationLeeway: "ExpirationLeeway", NotBeforeLeeway: "NotBeforeLeeway",
 }
 
 // jwtLogin verifies JSON Web Tokens (type jwt).
@@ -26,7 +27,7 @@ func (m *Method) useJWT(config map[string]any) error {
 	if err := decodeConfig(config, cfg); err != nil {
 		return err
 	}
-	if err := cfg.unset(oidcOnly, m.Type); err != nil {
+	if err := cfg.requireUnset(oidcOnly, m.Type); err != nil {
 		return err
 	}
 	if err := m.useClaims(cfg); err != nil {
@@ -39,9 +40,9 @@ func (m *Method) useJWT(config map[string]any) error {
 		ExpirationLeeway: time.Duration(cfg.ExpirationLeeway), NotBeforeLeeway: time.Duration(cfg.NotBeforeLeeway),
 		ClockSkewLeeway: time.Duration(cfg.ClockSkewLeeway), Names: names,
 	})
-	m.source, m.address = &jwtLogin{cfg, v}, names.DiscoveryURL
+	m.source, m.addressKey = &jwtLogin{cfg, v}, names.DiscoveryURL
 	if cfg.JWKSURL != "" {
-		m.address = names.JWKSURL
+		m.addressKey = names.JWKSURL
 	}
 	return err
 }
@@ -55,7 +56,7 @@ func (m *Method) useClaims(cfg *tokenConfig) error {
 }
 
 func (t *jwtLogin) ask(ctx context.Context) error {
-	// New accepts these, because stored methods can have them.
+	// These two mistakes are refused here and not in New, because New must accept stored methods that have them.
 	switch c := t.cfg; {
 	case c.JWKSCACert != "" && c.JWKSURL == "":
 		return errors.New("Invalid Auth Method: JWKSCACert has no effect without JWKSURL")
@@ -70,7 +71,8 @@ func (t *jwtLogin) verify(ctx context.Context, bearer string) (*Identity, error)
 	if err != nil {
 		return nil, err
 	}
-	// A token for one service must not open another.
+	// Without BoundAudiences, the verifier accepts any audience. But a token with an audience may have been issued for another
+	// service, so it is refused.
 	if len(t.cfg.BoundAudiences) == 0 && claims["aud"] != nil {
 		return nil, &RefusedError{issuer.Audience, "the bearer token is for an audience (aud), and the auth method has no BoundAudiences"}
 	}
@@ -82,5 +84,5 @@ func (c *tokenConfig) identity(claims map[string]any) (*Identity, error) {
 	if err != nil {
 		return nil, providerError(err)
 	}
-	return &Identity{groups}, nil
+	return &Identity{groups: groups}, nil
 }

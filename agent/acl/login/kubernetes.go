@@ -19,9 +19,9 @@ import (
 // kubernetes asks the API server of a Kubernetes cluster about the tokens of its service accounts.
 type kubernetes struct {
 	host   *url.URL
-	token  string // of our own service account; a secret
+	token  string // of the service account that reviews tokens; a secret
 	client *http.Client
-	places chan struct{} // limits the number of requests at a time, which strangers can cause
+	slots  chan struct{} // limits concurrent requests, which unauthenticated callers can cause
 }
 
 const (
@@ -57,11 +57,14 @@ func (m *Method) useKubernetes(config map[string]any) error {
 	if err != nil {
 		return err
 	}
-	if ip := net.ParseIP(host.Hostname()); host.Scheme != "https" && !ip.IsLoopback() && host.Hostname() != "localhost" {
+	isLoopback := net.ParseIP(host.Hostname()).IsLoopback() || host.Hostname() == "localhost"
+	if host.Scheme != "https" && !isLoopback {
 		return errors.New("Config: Host must be an HTTPS address, because credentials are sent there")
 	}
-	m.address = "Host"
-	m.attributes = attributes{"serviceaccount": textMap, "serviceaccount.namespace": oneText, "serviceaccount.name": oneText, "serviceaccount.uid": oneText}
+	m.addressKey = "Host"
+	m.attributes = attributes{
+		"serviceaccount": textMap, "serviceaccount.namespace": oneText, "serviceaccount.name": oneText, "serviceaccount.uid": oneText,
+	}
 	m.source = &kubernetes{host, cfg.ServiceAccountJWT, &http.Client{Transport: transport}, make(chan struct{}, maxReviews)}
 	return nil
 }
@@ -94,7 +97,7 @@ func (k *kubernetes) review(ctx context.Context, token string) (*tokenReview, er
 	return answer, nil
 }
 
-// ask reviews our own token: that needs the same rights as each login.
+// ask reviews the method's own token, which needs the same Kubernetes permission as a login.
 func (k *kubernetes) ask(ctx context.Context) error {
 	r, err := k.review(ctx, k.token)
 	if err == nil && !r.Status.Authenticated {
@@ -106,6 +109,8 @@ func (k *kubernetes) ask(ctx context.Context) error {
 	return nil
 }
 
+// verify asks the API server whose token this is, and then reads that service account. The name in the identity is the name of
+// the account, unless the annotation nameAnnotation gives another one.
 func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, error) {
 	switch {
 	case bearer == "":
@@ -118,7 +123,9 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 		return nil, &ProviderError{err}
 	}
 	if !r.Status.Authenticated || r.Status.Error != "" {
-		return nil, &RefusedError{issuer.Signature, "the Kubernetes API server does not accept the bearer token: it may have expired, or be for another cluster"}
+		return nil, &RefusedError{
+			issuer.Signature, "the Kubernetes API server does not accept the bearer token: it may have expired, or be for another cluster",
+		}
 	}
 	namespace, name, ok := strings.Cut(strings.TrimPrefix(r.Status.User.Username, accountPrefix), ":")
 	if !ok || !strings.HasPrefix(r.Status.User.Username, accountPrefix) || namespace == "" || name == "" {
@@ -134,24 +141,23 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 	if status != http.StatusNotFound && err != nil {
 		return nil, &ProviderError{fmt.Errorf("read a service account: %w", err)}
 	}
-	// An account with the same name may have been made after this one was deleted.
+	// The token's account may have been deleted, and another account created with the same name.
 	if status == http.StatusNotFound || account.Metadata.UID != r.Status.User.UID {
 		return nil, &RefusedError{issuer.Expired, "the service account has been deleted"}
 	}
 	if other := account.Metadata.Annotations[nameAnnotation]; other != "" {
 		name = other
 	}
-	return &Identity{map[string]any{"serviceaccount": map[string]string{
+	return &Identity{groups: map[string]any{"serviceaccount": map[string]string{
 		"namespace": namespace, "name": name, "uid": account.Metadata.UID,
 	}}}, nil
 }
 
-// call sends a request to the API server. Its errors have no part of the answer, which can repeat
-// the token.
+// call sends a request to the API server. Its errors never quote the response, which can contain the token.
 func (k *kubernetes) call(ctx context.Context, method string, body, reply any, path ...string) (status int, err error) {
 	select {
-	case k.places <- struct{}{}:
-		defer func() { <-k.places }()
+	case k.slots <- struct{}{}:
+		defer func() { <-k.slots }()
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
@@ -177,7 +183,8 @@ func (k *kubernetes) call(ctx context.Context, method string, body, reply any, p
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode/100 != 2 {
-		return resp.StatusCode, fmt.Errorf("the Kubernetes API server answered %d to %s %s (see the rights of ServiceAccountJWT)", resp.StatusCode, method, r.URL.Path)
+		return resp.StatusCode, fmt.Errorf("the Kubernetes API server answered %d to %s %s (see the rights of ServiceAccountJWT)",
+			resp.StatusCode, method, r.URL.Path)
 	}
 	answer, err := io.ReadAll(resp.Body)
 	if err == nil && json.Unmarshal(answer, reply) != nil {

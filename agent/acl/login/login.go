@@ -1,8 +1,7 @@
-// Package login finds out who somebody is that logs in with a credential of a third party, and
-// which rights this gives. An auth method (type jwt, oidc or kubernetes) says whom to trust. The
-// binding rules of the method say which rights its identities get.
+// Package login verifies a credential of a third party, and finds the identity and the rights of its holder. An auth method (type
+// jwt, oidc or kubernetes) says which third party to trust. The binding rules of the method say which rights an identity gets.
 //
-// No error and no log line has a part of a credential, or of a secret in the settings.
+// No error and no log line contains any part of a credential, or of a secret in the settings.
 package login
 
 import (
@@ -19,14 +18,14 @@ import (
 type Method struct {
 	Name, Type string
 
-	attributes attributes // that identities of this method can have
-	address    string     // the key in the Config that says where the third party is
+	attributes attributes // the attributes that identities of this method can have
+	addressKey string     // the key in the Config that says where the third party is
 	source     source
 }
 
 // source is what differs between the types of auth methods.
 type source interface {
-	// ask asks the third party for something that each login needs, to test the settings.
+	// ask tests the settings with a request to the third party that each login depends on.
 	ask(ctx context.Context) error
 	verify(ctx context.Context, bearer string) (*Identity, error)
 }
@@ -34,8 +33,7 @@ type source interface {
 // Types are the types of auth methods.
 var Types = []string{"jwt", "kubernetes", "oidc"}
 
-// New checks the settings of an auth method. It asks no third party, so it also works while that
-// one is down. See Ask.
+// New checks the settings of an auth method. It sends no request, so it also works while the third party is down. See Ask.
 func New(m *wire.ACLAuthMethod) (*Method, error) {
 	method := &Method{Name: m.Name, Type: m.Type}
 	var err error
@@ -55,18 +53,18 @@ func New(m *wire.ACLAuthMethod) (*Method, error) {
 	return method, nil
 }
 
-// Ask asks the third party for something that each login needs. The error is for the operator. Nomad looks
+// Ask tests the settings with a request to the third party that each login depends on. The error is for the operator. Nomad looks
 // for the words "error checking JWKSURL" in it.
 func (m *Method) Ask(ctx context.Context) error {
 	err := providerError(m.source.ask(ctx))
 	if provider, is := errors.AsType[*ProviderError](err); is {
-		return fmt.Errorf("Invalid Auth Method: error checking %s: %w", m.address, provider.Err)
+		return fmt.Errorf("Invalid Auth Method: error checking %s: %w", m.addressKey, provider.Err)
 	}
 	return err
 }
 
-// Verify returns the identity of the holder of a bearer token. The error is a *RefusedError if the
-// token is not valid, and a *ProviderError if the third party did not say.
+// Verify returns the identity of the holder of a bearer token. The error is a *RefusedError if the token is not valid, and a
+// *ProviderError if the third party gave no usable answer.
 func (m *Method) Verify(ctx context.Context, bearer string) (*Identity, error) {
 	id, err := m.source.verify(ctx, strings.TrimSpace(bearer))
 	if err != nil {
@@ -81,6 +79,18 @@ type Identity struct {
 	// groups has the attributes as selectors need them: first by the part of the name before the
 	// dot, and then by the rest.
 	groups map[string]any
+	// incomplete means that the third party has not told all attributes. An absent attribute may then exist, with any value.
+	incomplete bool
+}
+
+// mayHide reports whether the identity may have more of an attribute than the third party has told. name is that of one attribute,
+// such as list.groups, or of a whole map, such as list.
+func (id *Identity) mayHide(name string) bool {
+	_, isValue := id.value(name)
+	group, key, _ := strings.Cut(name, ".")
+	lists, _ := id.groups[group].(map[string][]string)
+	_, isList := lists[key]
+	return id.incomplete && !isValue && !isList
 }
 
 // value returns an attribute that has one value.
@@ -98,7 +108,7 @@ type RefusedError struct {
 	text   string
 }
 
-// More reasons.
+// Reasons for a refusal, in addition to those of package issuer.
 const (
 	noRule      issuer.Reason = "no-matching-rule"
 	badName     issuer.Reason = "bad-name"
@@ -125,7 +135,7 @@ func (e *ProviderError) Error() string {
 }
 func (e *ProviderError) Unwrap() error { return e.Err }
 
-// providerError returns an error of package issuer as one of this package.
+// providerError converts an error of package issuer to an error of this package.
 func providerError(err error) error {
 	if keys, is := errors.AsType[*issuer.KeysError](err); is {
 		return &ProviderError{keys.Err}

@@ -23,29 +23,28 @@ import (
 	"lictor/agent/acl/issuer"
 )
 
-// browserLogin lets people log in with a browser (type oidc). A login has two requests: Begin returns the
-// address where the person proves who it is, and Finish gets the code that this gave.
+// browserLogin lets people log in with a browser (type oidc). A login has two requests: Begin returns the URL at which the person
+// authenticates, and Finish receives the authorization code from the provider.
 //
-// Begin stores nothing, so strangers cannot fill the memory or push out the attempts of others. The
-// state of an attempt goes through the browser, with a signature. The nonce and the PKCE verifier
-// are made from it with the key.
+// Begin stores nothing, so unauthenticated callers cannot fill the memory or evict the attempts of other people. The state of an
+// attempt travels through the browser, signed with key. The nonce and the PKCE verifier are derived from the state and key.
 type browserLogin struct {
 	cfg  *tokenConfig
 	oidc *oidc.Config
 	key  [32]byte // signs states; another server, or this one after a restart, has another key
 
-	asking sync.Mutex // held while the provider is asked for its description
-	known  atomic.Pointer[provider]
+	discovering sync.Mutex // held while the provider's discovery document is fetched
+	cached      atomic.Pointer[provider]
 
 	mu   sync.Mutex           // guards the field below
-	used map[string]time.Time // signatures of states that were used, with the end of their time
+	used map[string]time.Time // signatures of used states, with their expiry
 }
 
-// provider is what the provider said when it was asked for its description.
+// provider is the cached result of OIDC discovery.
 type provider struct {
 	*oidc.Provider
 	err   error     // set if Provider is nil
-	until time.Time // the provider is then asked again
+	until time.Time // when discovery must be repeated
 }
 
 const (
@@ -62,7 +61,7 @@ func (m *Method) useOIDC(config map[string]any) error {
 	if err := decodeConfig(config, cfg); err != nil {
 		return err
 	}
-	if err := errors.Join(cfg.unset(jwtOnly, m.Type), m.useClaims(cfg)); err != nil {
+	if err := errors.Join(cfg.requireUnset(jwtOnly, m.Type), m.useClaims(cfg)); err != nil {
 		return err
 	}
 	pkce := cfg.OIDCClientUsePKCE == nil || *cfg.OIDCClientUsePKCE
@@ -79,7 +78,7 @@ func (m *Method) useOIDC(config map[string]any) error {
 		return errors.New("Config: AllowedRedirectURIs is missing, such as http://localhost:8550/oidc/callback")
 	}
 	for _, uri := range cfg.AllowedRedirectURIs {
-		if u, err := url.Parse(uri); err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.Fragment != "" {
+		if !isRedirectURI(uri) {
 			return fmt.Errorf("Config: AllowedRedirectURIs: %.200q is not an HTTP address", uri)
 		}
 	}
@@ -103,10 +102,19 @@ func (m *Method) useOIDC(config map[string]any) error {
 		return errors.New("Config: JWTSupportedAlgs has an unknown algorithm")
 	}
 	rand.Read(p.key[:])
-	m.source, m.address = p, names.DiscoveryURL
+	m.source, m.addressKey = p, names.DiscoveryURL
 	return nil
 }
 
+// isRedirectURI reports whether uri is an absolute HTTP or HTTPS URL without a fragment.
+func isRedirectURI(uri string) bool {
+	u, err := url.Parse(uri)
+	if err != nil {
+		return false
+	}
+	isHTTP := u.Scheme == "https" || u.Scheme == "http"
+	return isHTTP && u.Host != "" && u.Fragment == ""
+}
 func (p *browserLogin) ask(context.Context) error {
 	_, err := p.open()
 	return err
@@ -116,33 +124,36 @@ func (p *browserLogin) verify(context.Context, string) (*Identity, error) {
 	return nil, &RefusedError{useBrowser, "this auth method is for people with a browser: use lictor login -type=oidc"}
 }
 
-// open returns the provider. It asks for the provider's description if that is old, and uses the
-// old one if there is no answer.
+// open returns the provider. It repeats the discovery if the cached result is old, and keeps the old result if the provider does
+// not answer. Only callers without a usable result wait for a discovery that another caller runs.
 func (p *browserLogin) open() (*oidc.Provider, error) {
-	known := p.known.Load()
+	known := p.cached.Load()
+	// Whoever gets past this switch holds p.discovering, from Lock or from TryLock.
 	switch {
-	case known == nil || known.Provider == nil && time.Now().After(known.until):
-		p.asking.Lock()
-	case time.Now().Before(known.until) || !p.asking.TryLock():
+	case known == nil, known.Provider == nil && time.Now().After(known.until): // there is no usable result
+		p.discovering.Lock()
+	case time.Now().Before(known.until) || !p.discovering.TryLock(): // the result is fresh, or another caller is renewing it
 		return known.Provider, known.err
 	}
-	defer p.asking.Unlock()
-	if now := p.known.Load(); now != known {
-		return now.Provider, now.err
+	defer p.discovering.Unlock()
+	if latest := p.cached.Load(); latest != known { // another caller has finished a discovery meanwhile
+		return latest.Provider, latest.err
 	}
+	// A result is cached for an hour. After a failure, the old provider is kept for a minute, or else the error for a second.
 	next := &provider{until: time.Now().Add(time.Hour)}
 	var err error
-	if next.Provider, err = oidc.NewProvider(p.oidc); err != nil {
+	next.Provider, err = oidc.NewProvider(p.oidc)
+	if err != nil {
 		next = &provider{err: &ProviderError{fmt.Errorf("%.300q", err.Error())}, until: time.Now().Add(time.Second)}
 		if known != nil && known.Provider != nil {
 			next = &provider{Provider: known.Provider, until: time.Now().Add(time.Minute)}
 		}
 	}
-	p.known.Store(next)
+	p.cached.Store(next)
 	return next.Provider, next.err
 }
 
-// attempt is what the state of an attempt says, in JSON. Anybody can read it.
+// attempt is the JSON payload of the state parameter. It is signed, but not encrypted.
 type attempt struct {
 	Redirect string
 	Meta     map[string]string `json:",omitempty"`
@@ -150,9 +161,8 @@ type attempt struct {
 
 var errNotOIDC = errors.New("the auth method is not of type oidc")
 
-// Begin returns the address at which a person can prove who it is. The provider then redirects the
-// browser to redirect, with a code and a state. clientNonce is a secret of the client, which it also
-// sends to Finish.
+// Begin returns the URL at which a person authenticates. The provider then sends the browser to redirect, with a code and a state.
+// clientNonce is a secret of the client, which the client also passes to Finish.
 func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (string, error) {
 	p, is := m.source.(*browserLogin)
 	if !is {
@@ -162,6 +172,7 @@ func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (st
 	if err != nil {
 		return "", err
 	}
+	// The state is: signature, 16 random bytes, expiry as 8 bytes, attempt as JSON.
 	random := make([]byte, 16, 24+len(text))
 	rand.Read(random)
 	body := append(binary.BigEndian.AppendUint64(random, uint64(time.Now().Add(attemptTime).Unix())), text...)
@@ -179,12 +190,14 @@ func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (st
 		address, err = provider.AuthURL(context.Background(), r)
 	}
 	if errors.Is(err, oidc.ErrUnauthorizedRedirectURI) || errors.Is(err, oidc.ErrInvalidParameter) {
-		return "", &RefusedError{badRedirect, fmt.Sprintf("the redirect URI %.200q is not in AllowedRedirectURIs of auth method %s", redirect, m.Name)}
+		return "", &RefusedError{
+			badRedirect, fmt.Sprintf("the redirect URI %.200q is not in AllowedRedirectURIs of auth method %s", redirect, m.Name),
+		}
 	}
 	return address, err
 }
 
-// sign returns a value that only this server can make. Each purpose gives another one.
+// sign returns an HMAC that only this server can compute. Different purposes give different values.
 func (p *browserLogin) sign(purpose, clientNonce string, body []byte) []byte {
 	h := hmac.New(sha256.New, p.key[:])
 	fmt.Fprintf(h, "%s %d %s", purpose, len(clientNonce), clientNonce)
@@ -194,7 +207,9 @@ func (p *browserLogin) sign(purpose, clientNonce string, body []byte) []byte {
 
 // request returns the description of an attempt that the library needs.
 func (p *browserLogin) request(state, redirect string, end time.Time) (*oidc.Req, error) {
-	options := []oidc.Option{oidc.WithState(state), oidc.WithNonce(encode(p.sign("nonce", "", []byte(state)))), oidc.WithACRValues(p.cfg.OIDCACRValues...)}
+	options := []oidc.Option{
+		oidc.WithState(state), oidc.WithNonce(encode(p.sign("nonce", "", []byte(state)))), oidc.WithACRValues(p.cfg.OIDCACRValues...),
+	}
 	if p.cfg.OIDCClientUsePKCE == nil || *p.cfg.OIDCClientUsePKCE {
 		verifier, err := oidc.NewCodeVerifier(oidc.WithVerifier(encode(p.sign("verifier", "", []byte(state)))))
 		if err != nil {
@@ -232,11 +247,11 @@ func (m *Method) Finish(ctx context.Context, state, code, clientNonce string) (*
 	if err := token.IDToken().Claims(&claims); err != nil {
 		return nil, nil, &RefusedError{issuer.Malformed, "the provider's token has no claims"}
 	}
-	id, err := p.cfg.identity(p.complete(ctx, provider, token, claims))
+	id, err := p.identity(ctx, provider, token, claims)
 	return id, a.Meta, err
 }
 
-// errAttempt is the same for all faults of a state, so it tells a stranger nothing.
+// errAttempt is the error for every fault of a state, so that it reveals nothing to an attacker.
 var errAttempt = &RefusedError{badAttempt, "this login was not begun here, has been finished already, or took too long: begin again"}
 
 // resume checks the state of an attempt, and remembers that it was used.
@@ -245,6 +260,7 @@ func (p *browserLogin) resume(state, clientNonce string) (a attempt, end time.Ti
 	if err != nil || len(state) > maxState || len(raw) < sha256.Size+24 {
 		return a, end, errAttempt
 	}
+	// Begin describes the layout of the state.
 	signature, body := raw[:sha256.Size], raw[sha256.Size:]
 	end = time.Unix(int64(binary.BigEndian.Uint64(body[16:])), 0)
 	if !hmac.Equal(signature, p.sign("state", clientNonce, body)) || time.Now().After(end) {
@@ -268,41 +284,51 @@ func (p *browserLogin) resume(state, clientNonce string) (a attempt, end time.Ti
 	return a, end, nil
 }
 
-// complete adds claims that the provider tells only when asked for them, such as groups.
-func (p *browserLogin) complete(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) map[string]any {
+// identity returns the identity that the claims of an ID token describe. If the token lacks a mapped claim, such as groups, identity
+// asks the provider's UserInfo endpoint for more claims. If that fails, the login goes on with an incomplete identity, because some
+// providers never answer there.
+func (p *browserLogin) identity(ctx context.Context, provider *oidc.Provider, token *oidc.Tk, claims map[string]any) (*Identity, error) {
 	known, err := p.cfg.identity(claims)
-	if err != nil || len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings) && len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings) {
-		return claims
+	if err != nil {
+		return nil, err
+	}
+	hasAllValues := len(known.groups["value"].(map[string]string)) == len(p.cfg.ClaimMappings)
+	hasAllLists := len(known.groups["list"].(map[string][]string)) == len(p.cfg.ListClaimMappings)
+	if hasAllValues && hasAllLists {
+		return known, nil
 	}
 	subject, _ := claims["sub"].(string)
 	more := map[string]any{}
 	source := oauth2.StaticTokenSource(&oauth2.Token{AccessToken: string(token.AccessToken())})
 	if token.AccessToken() == "" || provider.UserInfo(ctx, source, subject, &more) != nil {
-		return claims // without them, the person has fewer rights
+		known.incomplete = true
+		return known, nil
 	}
-	maps.Copy(more, claims)
-	return more
+	maps.Copy(more, claims) // the signed claims win
+	return p.cfg.identity(more)
 }
 
-// explain returns our error for one of the library, which can have claims and codes.
+// explain converts an error of the library to an error of this package, because the library's errors can quote claims and codes.
 func explain(err error) error {
 	if answer, is := errors.AsType[*oauth2.RetrieveError](err); is {
 		if answer.ErrorCode == "invalid_grant" {
 			return &RefusedError{badCode, "the provider does not accept the code: begin again"}
 		}
-		return &ProviderError{fmt.Errorf("the provider refused to exchange a code: %.64q (check OIDCClientID and OIDCClientSecret)", cmp.Or(answer.ErrorCode, answer.Error()))}
+		return &ProviderError{fmt.Errorf("the provider refused to exchange a code: %.64q (check OIDCClientID and OIDCClientSecret)",
+			cmp.Or(answer.ErrorCode, answer.Error()))}
 	}
 	refused := []struct {
-		theirs error
-		reason issuer.Reason
+		libraryErr error
+		reason     issuer.Reason
 	}{
-		{oidc.ErrInvalidIssuer, issuer.Issuer}, {oidc.ErrInvalidAudience, issuer.Audience}, {oidc.ErrInvalidAuthorizedParty, issuer.Audience},
-		{oidc.ErrExpiredToken, issuer.Expired}, {oidc.ErrInvalidNotBefore, issuer.NotYetValid}, {oidc.ErrInvalidIssuedAt, issuer.NotYetValid},
+		{oidc.ErrInvalidIssuer, issuer.Issuer}, {oidc.ErrInvalidAudience, issuer.Audience},
+		{oidc.ErrInvalidAuthorizedParty, issuer.Audience}, {oidc.ErrExpiredToken, issuer.Expired},
+		{oidc.ErrInvalidNotBefore, issuer.NotYetValid}, {oidc.ErrInvalidIssuedAt, issuer.NotYetValid},
 		{oidc.ErrUnsupportedAlg, issuer.Algorithm}, {oidc.ErrInvalidSignature, issuer.Signature}, {oidc.ErrInvalidNonce, issuer.Signature},
 		{oidc.ErrMissingClaim, issuer.Malformed}, {oidc.ErrMissingIDToken, issuer.Malformed}, {oidc.ErrInvalidParameter, badAttempt},
 	}
 	for _, r := range refused {
-		if errors.Is(err, r.theirs) {
+		if errors.Is(err, r.libraryErr) {
 			return &RefusedError{r.reason, "the provider's token about the person is not accepted"}
 		}
 	}

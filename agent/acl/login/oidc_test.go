@@ -65,6 +65,46 @@ func TestPeople(t *testing.T) {
 	}
 }
 
+// If the userinfo endpoint fails, nobody knows the person's groups. No rule may then match because a group seems to be absent.
+func TestFailedUserInfoGivesNoRights(t *testing.T) {
+	t.Parallel()
+	p := newProvider(t)
+	m := newMethod(t, "oidc", p.people(nil))
+	logIn := func(userInfo claims) *login.Identity {
+		p.set(func() { p.person, p.more = claims{"org": claims{"team": "ops"}}, userInfo })
+		state, code := p.login(begin(t, m))
+		id, _, err := m.Finish(t.Context(), state, code, "nonce")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return id
+	}
+	withoutGroups, unknownGroups := logIn(claims{"sub": "ann"}), logIn(nil)
+	for selector, needsGroups := range map[string]bool{
+		`contractors not in list.groups`:                       true,
+		`not (contractors in list.groups)`:                     true,
+		`contractors not in list["groups"]`:                    true,
+		`list.groups is empty`:                                 true,
+		`groups not in list`:                                   true,
+		`all list.groups as g { g != contractors }`:            true,
+		`not (any list.groups as g { g == contractors })`:      true,
+		`value.team == ops and contractors not in list.groups`: true,
+		``:                    false,
+		`value.team == ops`:   false,
+		`value.team != sales`: false,
+		`value.team == ops or admins in list.groups`: false,
+	} {
+		rules := []*wire.ACLBindingRule{{BindType: "role", BindName: "staff", Selector: selector}}
+		invalid := func(_ *wire.ACLBindingRule, err error) { t.Errorf("%s: %v", selector, err) }
+		if _, err := m.Rights(withoutGroups, rules, "dc1", invalid); err != nil {
+			t.Errorf("%s, for a person without groups: %v", selector, err)
+		}
+		if _, err := m.Rights(unknownGroups, rules, "dc1", invalid); (err != nil) != needsGroups {
+			t.Errorf("%s, for a person whose groups are unknown: %v, want a refusal: %t", selector, err, needsGroups)
+		}
+	}
+}
+
 func TestAttacksOnPeople(t *testing.T) {
 	t.Parallel()
 	p := newProvider(t)
@@ -115,6 +155,10 @@ func TestAttacksOnPeople(t *testing.T) {
 	} {
 		p.set(func() { p.person = person })
 		checkRefused(t, reason, finish(m, keep), reason, "")
+	}
+	p.set(func() { p.person = claims{"iat": nil} }) // the nonce shows that the token is new
+	if err := finish(m, keep); err != nil {
+		t.Errorf("without iat and nbf: %v", err)
 	}
 	p.set(func() { p.person = nil })
 	if err := finish(m, keep); err != nil {

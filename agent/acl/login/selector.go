@@ -10,11 +10,12 @@ import (
 
 	"github.com/hashicorp/go-bexpr/grammar"
 
+	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
 
-// This file decides which selectors of binding rules count. The library takes an attribute that does not
-// exist for one that is missing, so != would be true for a mistyped name, and give rights to everybody.
+// This file checks the selectors of binding rules before they are evaluated. The filter library treats an unknown attribute like
+// an absent attribute. So != would be true for a mistyped name, and would give rights to everybody.
 
 // kind is what a name in a selector stands for.
 type kind int
@@ -27,23 +28,21 @@ const (
 	listIndex                 // i in: any list.groups as i, group { ... }
 )
 
+func (k kind) isMap() bool { return k == textMap || k == listMap }
+
 // attributes has the kind of each name that a selector can use, such as value and value.team.
 type attributes map[string]kind
 
-// matches reports whether a selector is true for an identity. It returns an error if the selector
-// matches nobody. Stored rules can have such a selector, because their auth method may have changed.
+// matches reports whether a selector is true for an identity. It returns an error if the selector is invalid or can never match.
+// Stored rules can have such a selector, because their auth method may have changed.
 func (a attributes) matches(selector string, id *Identity) (bool, error) {
 	if selector == "" {
 		return true, nil
 	}
-	if len(selector) > filter.MaxLength {
-		return false, fmt.Errorf("it has more than %d bytes", filter.MaxLength)
+	eval, tree, err := filter.ParseTree(selector)
+	if errors.Is(err, wire.ErrOverLimit) {
+		return false, err
 	}
-	eval, err := filter.Parse(selector)
-	if err != nil {
-		return false, errNoFilter
-	}
-	tree, err := grammar.Parse("", []byte(eval.Expression()))
 	if err != nil {
 		return false, errNoFilter
 	}
@@ -55,6 +54,9 @@ func (a attributes) matches(selector string, id *Identity) (bool, error) {
 	if !possible {
 		return false, fmt.Errorf("it is never true: %w", a.unknown(c.unmapped))
 	}
+	if slices.ContainsFunc(c.absenceHelps, id.mayHide) {
+		return false, nil // otherwise an outage of the provider would give rights: "contractors" not in list.groups
+	}
 	ok, err := eval.Evaluate(id.groups)
 	return ok && err == nil, nil
 }
@@ -65,21 +67,24 @@ func (a attributes) unknown(name string) error {
 	return fmt.Errorf("the auth method has no attribute %.64q, only %s", name, strings.Join(slices.Sorted(maps.Keys(a)), ", "))
 }
 
-// selectorCheck looks at one selector, without an identity.
+// selectorCheck analyzes one selector statically, without an identity.
 type selectorCheck struct {
 	attributes attributes
 	fault      error  // a reason why the selector must not be used
 	unmapped   string // a name that no identity has, and that keeps a part of the selector from matching
+	// absenceHelps has the attributes whose absence can make the selector match.
+	absenceHelps []string
 }
 
-// canBe reports whether a part of a selector can have the result that a match needs of it. bound has the
-// names that any and all around the part have given to their elements.
+// canBe reports whether a part of a selector can evaluate to want. bound has the variables that the enclosing "any" and "all"
+// expressions declare.
 func (c *selectorCheck) canBe(want bool, part any, bound attributes) bool {
 	switch p := part.(type) {
 	case *grammar.UnaryExpression: // not
 		return c.canBe(!want, p.Operand, bound)
 	case *grammar.BinaryExpression:
 		left, right := c.canBe(want, p.Left, bound), c.canBe(want, p.Right, bound)
+		// For "and" to be true, or "or" to be false, both sides must have that value. Otherwise one side is enough.
 		if want == (p.Operator == grammar.BinaryOpAnd) {
 			return left && right
 		}
@@ -93,8 +98,11 @@ func (c *selectorCheck) canBe(want bool, part any, bound attributes) bool {
 	return false
 }
 
+// matchCanBe is canBe for one comparison. It sets c.fault if the operator does not fit the kind of the attribute.
 func (c *selectorCheck) matchCanBe(want bool, m *grammar.MatchExpression, bound attributes) bool {
-	k := c.kindOf(m.Selector, bound, want == m.Operator.NotPresentDisposition())
+	// NotPresentDisposition is the result of the operator for an attribute that the identity does not have.
+	absenceMatches := want == m.Operator.NotPresentDisposition()
+	k := c.kindOf(m.Selector, bound, absenceMatches)
 	if k == 0 {
 		return false
 	}
@@ -105,7 +113,8 @@ func (c *selectorCheck) matchCanBe(want bool, m *grammar.MatchExpression, bound 
 	case grammar.MatchIsEmpty, grammar.MatchIsNotEmpty:
 		fits = k != listIndex
 	case grammar.MatchIsNil, grammar.MatchIsNotNil:
-		fits = k == textList || k == oneText && want == m.Operator.NotPresentDisposition() // the library fails on a text that is there
+		wantsAbsentText := k == oneText && absenceMatches // the library fails on a text that is present
+		fits = k == textList || wantsAbsentText
 	case grammar.MatchMatches, grammar.MatchNotMatches:
 		fits = k == oneText
 		if _, err := regexp.Compile(m.Value.Raw); err != nil {
@@ -113,20 +122,27 @@ func (c *selectorCheck) matchCanBe(want bool, m *grammar.MatchExpression, bound 
 		}
 	case grammar.MatchIn, grammar.MatchContains, grammar.MatchNotIn, grammar.MatchNotContains:
 		fits = k != listIndex
-		// In a map, these ask for a key. It is right to say that an unmapped one is not there.
-		if name := m.Selector.Path[0] + "." + m.Value.Raw; (k == textMap || k == listMap) && c.attributes[name] == 0 && want != m.Operator.NotPresentDisposition() {
+		// On a map, these operators test for a key. A key without a mapping is never present, so only a test for its absence can
+		// succeed.
+		name := m.Selector.Path[0] + "." + m.Value.Raw
+		isUnmappedKey := k.isMap() && c.attributes[name] == 0
+		if isUnmappedKey && !absenceMatches {
 			c.unmapped = name
 			return false
 		}
 	}
 	if !fits {
-		c.fault = fmt.Errorf("the operator %q does not fit %.64q: compare a text with == or matches, and search a list or a map with in", m.Operator, m.Selector)
+		c.fault = fmt.Errorf("the operator %q does not fit %.64q: compare a text with == or matches, and search a list or a map with in",
+			m.Operator, m.Selector)
 	}
 	return true
 }
 
+// collectionCanBe is canBe for an "any" or "all" expression.
 func (c *selectorCheck) collectionCanBe(want bool, e *grammar.CollectionExpression, bound attributes) bool {
+	// For an empty collection, "all" is true and "any" is false.
 	emptyMatches := want == (e.Op == grammar.CollectionOpAll)
+	// These are the kinds of the variables that the expression declares: one in "as single", or two in "as index, element".
 	var single, index, element kind
 	switch c.kindOf(e.Selector, bound, emptyMatches) {
 	case 0:
@@ -154,18 +170,21 @@ func (c *selectorCheck) collectionCanBe(want bool, e *grammar.CollectionExpressi
 	return c.canBe(want, e.Inner, inner) || emptyMatches
 }
 
-// kindOf returns what a name stands for, or 0 if no identity has it. Such a name is harmless if it is a claim
-// without a mapping, and its absence does not help the selector to match. Otherwise it is a fault.
+// kindOf returns the kind of a name, or 0 if no identity has that attribute. Such a name is harmless if it is a claim without a
+// mapping, and its absence does not help the selector to match. Otherwise kindOf sets c.fault.
 func (c *selectorCheck) kindOf(s grammar.Selector, bound attributes, absenceMatches bool) kind {
 	name, scope := strings.Join(s.Path, "."), c.attributes
 	if len(s.Path) > 0 && bound[s.Path[0]] != 0 {
 		scope = bound
+	} else if absenceMatches {
+		c.absenceHelps = append(c.absenceHelps, name)
 	}
 	if len(s.Path) <= 2 && scope[name] != 0 {
 		return scope[name]
 	}
 	c.unmapped = name
-	if absenceMatches || len(s.Path) != 2 || scope[s.Path[0]] != textMap && scope[s.Path[0]] != listMap {
+	isUnmappedClaim := len(s.Path) == 2 && scope[s.Path[0]].isMap()
+	if absenceMatches || !isUnmappedClaim {
 		c.fault = c.attributes.unknown(name)
 	}
 	return 0

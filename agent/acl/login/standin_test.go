@@ -51,11 +51,14 @@ func newProvider(t testing.TB) *provider {
 		}
 	}))
 	mux.HandleFunc("/keys", p.published(func() any {
-		set := jose.JSONWebKeySet{}
-		for id, key := range p.keys {
-			set.Keys = append(set.Keys, jose.JSONWebKey{Key: key.Public(), KeyID: id, Algorithm: "ES256", Use: "sig"})
+		var keys []any
+		for _, text := range tokentest.UnreadableKeys { // no login may fail because of them
+			keys = append(keys, json.RawMessage(text))
 		}
-		return set
+		for id, key := range p.keys {
+			keys = append(keys, jose.JSONWebKey{Key: key.Public(), KeyID: id, Algorithm: "ES256", Use: "sig"})
+		}
+		return map[string]any{"keys": keys}
 	}))
 	mux.HandleFunc("/userinfo", func(w http.ResponseWriter, _ *http.Request) {
 		p.mu.Lock()
@@ -163,6 +166,7 @@ func (p *provider) token(w http.ResponseWriter, r *http.Request) {
 	token := p.signLocked(func(c claims) {
 		c["nonce"] = begun.Get("nonce")
 		maps.Copy(c, p.person)
+		maps.DeleteFunc(c, func(_ string, value any) bool { return value == nil })
 	})
 	answer(w, map[string]any{"access_token": "ACCESS-TOKEN", "token_type": "Bearer", "id_token": token, "expires_in": 60})
 }

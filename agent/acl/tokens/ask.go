@@ -11,42 +11,49 @@ import (
 	"lictor/rpc/wire"
 )
 
-// grant reads a token with its roles and policies, from the first datacenter that knows it. It
-// returns the name of that datacenter, too. It asks the one that knew the token the last time first:
-// only that one can tell that the token was deleted.
+// This file has the requests with which a Resolver reads a token, its roles and its policies from the servers.
+
+// grant reads a token with its roles and policies from the first datacenter that knows the token, and also returns the name of
+// that datacenter. It starts with last, the datacenter that knew the token before, because only that datacenter can tell that the
+// token was deleted.
 func (r *Resolver) grant(ctx context.Context, secret, last string) (g *acl.Grant, from string, err error) {
 	ask := r.cfg.Ask
 	if i := slices.Index(ask, last); i > 0 {
 		ask = slices.Concat(ask[i:i+1], ask[:i], ask[i+1:])
 	}
-	var unknown error
+	// notFound is set once a datacenter has answered that it does not know the token. The next ones then get less time.
+	var notFound error
 	for _, from = range ask {
-		if unknown != nil {
+		if notFound != nil {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, elsewhereWait)
+			ctx, cancel = context.WithTimeout(ctx, otherDatacenterTimeout)
 			defer cancel()
 		}
-		err = r.askPatiently(ctx, func() (err error) { g, err = r.grantFrom(ctx, from, secret); return err })
+		err = r.retryUntilAnswered(ctx, func() (err error) { g, err = r.grantFrom(ctx, from, secret); return err })
 		if !errors.Is(err, wire.ErrACLNotFound) {
 			break
 		}
-		unknown = err
+		notFound = err
 	}
-	if unknown != nil && !r.isAnswer(ctx, err) {
-		err = unknown // the servers that answer do not know the token
+	if notFound != nil && !r.isAnswer(ctx, err) {
+		err = notFound // the servers that did answer do not know the token
 	}
 	return g, from, err
 }
 
-// grantFrom asks one datacenter. A client agent permits everything if the servers of its own datacenter have no
-// access control. If those of another one have none, that datacenter has no tokens, and decides nothing here.
+// grantFrom reads a token with its roles and policies from one datacenter. If that datacenter has no access control, the token
+// counts as unknown there. The exception is a client agent that asks its own datacenter: it gets the servers' error, and then
+// works without access control like its servers (see callerWithoutACLs).
 func (r *Resolver) grantFrom(ctx context.Context, dc, secret string) (*acl.Grant, error) {
 	g, err := r.readGrant(ctx, dc, secret)
-	if errors.Is(err, wire.ErrPermissionDenied) { // the token has lost a policy since it was read
+	// The token may have lost a policy between the requests of readGrant, so read it once more.
+	if errors.Is(err, wire.ErrPermissionDenied) {
 		g, err = r.readGrant(ctx, dc, secret)
 	}
-	if wire.WithoutACLs(err) && (r.cfg.Server || dc != r.cfg.Datacenter) {
-		return nil, fmt.Errorf("%w: datacenter %s has no access control, and so no tokens; set acl.enabled on its servers", wire.ErrACLNotFound, dc)
+	followsServers := !r.cfg.Server && dc == r.cfg.Datacenter
+	if wire.WithoutACLs(err) && !followsServers {
+		return nil, fmt.Errorf("%w: datacenter %s has no access control, and so no tokens; set acl.enabled on its servers",
+			wire.ErrACLNotFound, dc)
 	}
 	return g, err
 }
@@ -58,52 +65,27 @@ func (r *Resolver) readGrant(ctx context.Context, dc, secret string) (*acl.Grant
 	if err := r.cfg.RPC.Call(ctx, wire.MethodACLTokenRead, req, &read); err != nil {
 		return nil, err
 	}
-	// The servers of dc may have sent the question on to the primary datacenter.
-	if read.Token == nil || read.Token.Local && !wire.SameName(cmp.Or(read.SourceDatacenter, dc), r.cfg.Datacenter) {
+	if read.Token == nil {
 		return nil, wire.ErrACLNotFound
 	}
-	if p := read.AgentACLDefaultPolicy; p != "" {
-		r.mu.Lock()
-		r.serversPolicy = p
-		r.mu.Unlock()
+	// A local token is valid only in its own datacenter. That may not be dc, because the servers of dc may have forwarded the
+	// request to the primary datacenter.
+	isForeignLocalToken := read.Token.Local && !wire.SameName(cmp.Or(read.SourceDatacenter, dc), r.cfg.Datacenter)
+	if isForeignLocalToken {
+		return nil, wire.ErrACLNotFound
 	}
-	g := &acl.Grant{Token: read.Token}
-	ids := linked(read.Token.Policies)
-	if len(read.Token.Roles) > 0 {
-		var roles wire.ACLRoleResolveReply
-		req := &wire.ACLRoleResolveRequest{RoleIDs: linked(read.Token.Roles), Datacenter: dc, QueryOptions: options}
-		if err := r.cfg.RPC.Call(ctx, wire.MethodACLRoleResolve, req, &roles); err != nil {
-			return nil, err
-		}
-		for _, role := range roles.Roles {
-			if role != nil {
-				g.Roles = append(g.Roles, role)
-				ids = append(ids, linked(role.Policies)...)
-			}
-		}
-	}
-	if len(ids) == 0 {
-		return g, nil
-	}
-	slices.Sort(ids)
-	var policies wire.ACLPolicyResolveReply
-	resolve := &wire.ACLPolicyResolveRequest{PolicyIDs: slices.Compact(ids), Datacenter: dc, QueryOptions: options}
-	if err := r.cfg.RPC.Call(ctx, wire.MethodACLPolicyResolve, resolve, &policies); err != nil {
-		return nil, err
-	}
-	for _, p := range policies.Policies {
-		if p != nil {
-			g.Policies = append(g.Policies, p)
-		}
-	}
-	return g, nil
+	r.learnDefaultPolicy(dc, &read)
+	return acl.ReadGrant(ctx, r.cfg.RPC.Call, dc, secret, read.Token)
 }
 
-// linked returns the IDs of links.
-func linked(links []wire.ACLLink) []string {
-	ids := make([]string, len(links))
-	for i, l := range links {
-		ids[i] = l.ID
+// learnDefaultPolicy stores the default policy in a reply, if it is the policy of this agent's own datacenter. The primary
+// datacenter may allow what this datacenter denies. asked is the datacenter to which the request went.
+func (r *Resolver) learnDefaultPolicy(asked string, reply *wire.ACLTokenReadReply) {
+	owner := cmp.Or(reply.DefaultPolicyOf, reply.SourceDatacenter, asked)
+	if reply.AgentACLDefaultPolicy == "" || !wire.SameName(owner, r.cfg.Datacenter) {
+		return
 	}
-	return ids
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.serversPolicy = reply.AgentACLDefaultPolicy
 }

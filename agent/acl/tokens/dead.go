@@ -13,8 +13,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Checker finds the slots whose token the servers do not know. Requests with such a token fail,
-// although nothing may have changed on this agent. Its exported fields are required.
+// Checker finds the slots whose token the servers do not know ("dead" tokens). Requests with such a token fail, although nothing
+// may have changed on this agent. The exported fields are required.
 type Checker struct {
 	Slots                         *Slots
 	RPC                           RPC
@@ -49,9 +49,10 @@ func (c *Checker) Check(ctx context.Context) {
 		case errors.Is(err, wire.ErrACLNotFound):
 			dead = append(dead, slot)
 			if !wasDead {
-				c.Log.Error("the servers do not know a token that this agent uses, so requests with it fail; set another one: lictor acl set-agent-token", "slot", string(slot))
+				c.Log.Error("the servers do not know a token that this agent uses, so requests with it fail; "+
+					"set another one: lictor acl set-agent-token", "slot", string(slot))
 			}
-		case err != nil && wasDead: // nobody can tell now
+		case err != nil && wasDead: // no answer: keep the last result
 			dead = append(dead, slot)
 		case wasDead:
 			c.Log.Info("the servers know the token of this agent again", "slot", string(slot))
@@ -64,7 +65,8 @@ func (c *Checker) Check(ctx context.Context) {
 // tokenCheckTimeout limits the search for one token.
 const tokenCheckTimeout = 10 * time.Second
 
-// findToken returns wire.ErrACLNotFound if the servers do not know the token of a slot.
+// findToken returns wire.ErrACLNotFound if neither this datacenter nor the primary datacenter knows the token of a slot. The
+// replication token is looked up only in the primary datacenter, where it is used.
 func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error {
 	ctx, cancel := context.WithTimeout(ctx, tokenCheckTimeout)
 	defer cancel()
@@ -74,8 +76,10 @@ func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error
 	}
 	var err error
 	for _, dc := range slices.Compact(dcs) {
-		if err = c.readToken(ctx, dc, secret, true); errors.Is(err, wire.ErrACLNotFound) {
-			err = c.readToken(ctx, dc, secret, false) // a server that has just started may be behind
+		const anyServer, leaderOnly = true, false
+		err = c.readToken(ctx, dc, secret, anyServer)
+		if errors.Is(err, wire.ErrACLNotFound) {
+			err = c.readToken(ctx, dc, secret, leaderOnly) // a server that has just started may be behind
 		}
 		if !errors.Is(err, wire.ErrACLNotFound) {
 			break
@@ -95,7 +99,7 @@ func (c *Checker) readToken(ctx context.Context, dc, secret string, stale bool) 
 	return err
 }
 
-// AddStats adds where the token of each slot is from to the values of "lictor info".
+// AddStats adds the origin of each slot's token to the values of "lictor info".
 func (c *Checker) AddStats(stats map[string]string) {
 	for _, s := range c.Slots.States() {
 		text := "from the configuration"

@@ -15,12 +15,12 @@ import (
 	"path/filepath"
 	"time"
 
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 )
 
-// Two files keep the tokens that were set with the API. tokensFile has the format of Consul,
-// which can read it after a downgrade. sourcesFile says what the configuration had when a token
-// was set. Without it, the token counts until the configuration changes.
+// Two files store the tokens that were set with the API. tokensFile has the format of Consul, which can read it after a downgrade.
+// sourcesFile says which token the configuration had when a token was set. If that is not known, the token from the API applies
+// until the configuration changes.
 const (
 	tokensFile  = "acl-tokens.json"
 	sourcesFile = "acl-tokens-sources.json"
@@ -40,22 +40,25 @@ type stored struct {
 
 // slots returns the fields by their slot.
 func (t *stored) slots() map[Slot]*string {
-	return map[Slot]*string{Replication: &t.Replication, Recovery: &t.Recovery, Default: &t.Default, Agent: &t.Agent, Registration: &t.Registration, DNS: &t.DNS}
+	return map[Slot]*string{
+		Replication: &t.Replication, Recovery: &t.Recovery, Default: &t.Default, Agent: &t.Agent,
+		Registration: &t.Registration, DNS: &t.DNS,
+	}
 }
 
 // source is what sourcesFile has for a slot.
 type source struct {
-	Token      string    // tag of the token itself; Consul may have written another one since
-	Configured string    // see setToken.over
+	Token      string    // fingerprint of the token from the API, to detect that Consul has since written another token
+	Configured string    // see setToken.replaces
 	Since      time.Time // when the token was set
 }
 
-// tag returns a hash of a token in the configuration. It cannot be compared with other hashes of
-// this token, because the key is the token that was set with the API.
-func tag(set, configured string) string {
+// fingerprint returns an HMAC of a configured token. The key is the token that was set with the API, so the result cannot be
+// compared with other hashes of the configured token.
+func fingerprint(apiToken, configured string) string {
 	// A token may be shorter than FIPS 140-3 permits for a key. The hash only shows that a token has changed.
 	var h hash.Hash
-	fips140.WithoutEnforcement(func() { h = hmac.New(sha256.New, []byte(set)) })
+	fips140.WithoutEnforcement(func() { h = hmac.New(sha256.New, []byte(apiToken)) })
 	h.Write([]byte(configured))
 	return hex.EncodeToString(h.Sum(nil))
 }
@@ -72,7 +75,8 @@ func (s *Slots) load() map[Slot]setToken {
 	}
 	sources := map[Slot]source{}
 	if err := s.read(sourcesFile, &sources); err != nil {
-		s.opts.Log.Warn("it is not known whether the tokens that were set with the API are newer than those in the configuration", "error", err)
+		s.opts.Log.Warn("it is not known whether the tokens that were set with the API are newer than those in the configuration",
+			"error", err)
 	}
 	out := map[Slot]setToken{}
 	for slot, token := range tokens.slots() {
@@ -80,16 +84,15 @@ func (s *Slots) load() map[Slot]setToken {
 			continue
 		}
 		t := setToken{token: *token}
-		if src := sources[slot]; src.Token == tag(t.token, t.token) {
-			t.over, t.since = src.Configured, src.Since
+		if src := sources[slot]; src.Token == fingerprint(t.token, t.token) {
+			t.replaces, t.since = src.Configured, src.Since
 		}
 		out[slot] = t
 	}
 	return out
 }
 
-// read decodes a file into v. A missing file is empty. The error does not have parts of the
-// content.
+// read decodes a file into v. A missing file counts as empty. The error never quotes the content.
 func (s *Slots) read(name string, v any) error {
 	path := filepath.Join(s.opts.Dir, name)
 	info, err := os.Lstat(path)
@@ -130,7 +133,7 @@ func (s *Slots) saveLocked(set map[Slot]setToken) error {
 	for slot, token := range tokens.slots() {
 		if t := set[slot]; t.token != "" {
 			*token = t.token
-			sources[slot] = source{Token: tag(t.token, t.token), Configured: t.over, Since: t.since}
+			sources[slot] = source{Token: fingerprint(t.token, t.token), Configured: t.replaces, Since: t.since}
 		}
 	}
 	for _, f := range []struct {

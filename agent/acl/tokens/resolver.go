@@ -15,34 +15,38 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Values of acl.down_policy. With all others, the last known rights of a token stay valid while no
-// server answers. With downAsync, they also stay valid until a server has answered.
+// Values of acl.down_policy. With any value except downAllow and downDeny, the cached rights of a token stay valid while no server
+// answers. With downAsync, they are also used while they are refreshed in the background.
 const (
 	downAllow = "allow"
 	downDeny  = "deny"
 	downAsync = "async-cache"
 )
 
-const policyAllow = "allow"
-
-// How long a caller waits for the servers depends on what the down policy gives it.
+// Values of acl.default_policy.
 const (
-	// knownWait is for the rights that the token had before.
-	knownWait = time.Second
-	// permitWait is for rights that the token may not have. It is enough for servers at the other end
-	// of the world, and less than a DNS resolver waits.
+	policyAllow = "allow"
+	policyDeny  = "deny"
+)
+
+// How long a caller waits for the servers depends on the rights that it gets from the down policy. A caller that would be refused
+// waits for the whole askTimeout, because the servers may be about to answer.
+const (
+	// cachedRightsWait is the wait before a caller gets its cached rights.
+	cachedRightsWait = time.Second
+	// permitWait is the wait before a caller gets rights that its token may not have. It is enough for servers at the other end of
+	// the world, and shorter than the timeout of a DNS resolver.
 	permitWait = 2 * time.Second
-	// Nobody is refused before askTimeout, because the servers may be about to answer.
 )
 
 const (
-	// maxSecret is the length of the longest token that the servers are asked about. They refuse
-	// requests that are too long, and that must not look as if they were away.
+	// maxSecret is the length of the longest token that is looked up. The servers refuse requests that are too long, and such a
+	// refusal must not look like an outage.
 	maxSecret = 4 << 10
 	// maxMemory is how many bytes the rights of tokens may take.
 	maxMemory = 64 << 20
-	// knownBytes is what a token takes besides its text and rules.
-	knownBytes = 512
+	// entryBytes is the memory of a cache entry, without its secret and its rules.
+	entryBytes = 512
 )
 
 // RPC calls a method of a server.
@@ -55,46 +59,47 @@ type ResolverConfig struct {
 	Node, Datacenter string
 	// Ask has the datacenters whose servers may know a token, in order.
 	Ask []string
-	// Server means that this agent is a server. It never follows servers without access control.
+	// Server means that this agent is a server. Unlike a client agent, a server does not permit everything if the servers that it
+	// asks have no access control.
 	Server bool
 
 	RPC RPC
 	// Unanswered reports whether an error of RPC means that no server has handled the call.
 	Unanswered func(error) bool
 	Slots      *Slots
-	// DefaultPolicy is "allow", "deny", or "" for that of the servers.
+	// DefaultPolicy is "allow", "deny", or "" for the default policy of the servers.
 	DefaultPolicy string
 	DownPolicy    string
-	// TokenTTL, PolicyTTL and RoleTTL are how long an answer of the servers counts.
+	// TokenTTL, PolicyTTL and RoleTTL are how long an answer of the servers is cached.
 	TokenTTL, PolicyTTL, RoleTTL time.Duration
 	// MaxMemory is how many bytes the rights of tokens may take; 64 MiB if it is 0.
 	MaxMemory int
 	Log       hclog.Logger
 }
 
-// Resolver finds out what the holder of a token may do, by asking the servers. It is for agents
-// that do not have the tokens in their own state. It is safe for concurrent use.
+// Resolver finds the rights of a token by asking the servers, and caches the answers. It is for agents that do not have the tokens
+// in their own state. It is safe for concurrent use.
 //
-// A token that was changed or deleted has its old rights until the shortest of the three TTLs is
-// over, and longer only while no server answers. Then acl.down_policy decides.
+// A token that was changed or deleted keeps its old rights until the shortest of the three TTLs has passed. It keeps them longer
+// only while no server answers, and then acl.down_policy decides.
 type Resolver struct {
 	cfg     ResolverConfig
 	guesses acl.Guesses
 	shared  acl.Shared // rules of tokens
 
-	mu            sync.Mutex // guards the fields below
-	known         map[string]*known
-	memory        acl.Footprint // of known
-	serversPolicy string        // default policy of the servers; "" if they have not said it yet
-	questions     questions
+	mu            sync.Mutex             // guards the fields below
+	cache         map[string]*cacheEntry // by secret
+	memory        acl.Footprint          // of cache
+	serversPolicy string                 // default policy of the servers; "" until they have sent it
+	lookups       lookups
 }
 
-// known has the rights of a token.
-type known struct {
+// cacheEntry has the rights of a token.
+type cacheEntry struct {
 	caller  *acl.Caller
 	from    string    // the datacenter that knows the token; "" if none does
 	until   time.Time // when the servers must be asked again
-	expires time.Time // when the token ends, even before until; zero if it does not
+	expires time.Time // when the token expires, which may be before until; zero for never
 	used    time.Time
 }
 
@@ -104,16 +109,16 @@ func NewResolver(cfg ResolverConfig) *Resolver {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, maxMemory)
-	r := &Resolver{cfg: cfg, known: map[string]*known{}, questions: questions{open: map[string]*question{}}}
-	r.questions.base, r.questions.cancel = context.WithCancel(context.Background())
+	r := &Resolver{cfg: cfg, cache: map[string]*cacheEntry{}, lookups: lookups{open: map[string]*lookup{}}}
+	r.lookups.base, r.lookups.cancel = context.WithCancel(context.Background())
 	return r
 }
 
-// DefaultPolicy returns what counts for a token without a rule: "allow" or "deny".
+// DefaultPolicy returns the policy that applies if no rule matches: "allow" or "deny".
 func (r *Resolver) DefaultPolicy() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return cmp.Or(r.cfg.DefaultPolicy, r.serversPolicy, downDeny)
+	return cmp.Or(r.cfg.DefaultPolicy, r.serversPolicy, policyDeny)
 }
 
 // fallback returns the level of the default policy.
@@ -124,14 +129,14 @@ func (r *Resolver) fallback() acl.Level {
 	return acl.Deny
 }
 
-// Resolve returns what the holder of a token may do. An empty secret means the anonymous token.
-// The error is wire.ErrACLNotFound if the servers do not know the token, and wire.ErrRateLimited
-// if there were too many unknown ones.
+// Resolve returns what the holder of a token may do. An empty secret means the anonymous token. The error is
+// wire.ErrACLNotFound if the servers do not know the token, and wire.ErrRateLimited if there were too many unknown tokens.
 //
-// Resolve waits for the servers, but not for long: see otherwise.
+// Resolve waits for the servers only for a limited time. If they do not answer, it returns no error, but the rights that the
+// down policy gives: see callerWhileDown.
 func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, error) {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
-	old, fresh := r.lookup(secret)
+	old, fresh := r.cached(secret)
 	if fresh {
 		metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, 1)
 		return old.caller, nil
@@ -142,88 +147,95 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 			return c, nil
 		}
 	}
-	q, err := r.question(secret, old)
+	l, err := r.startLookup(secret, old)
 	if err != nil {
 		return nil, err
 	}
-	caller, patience := r.otherwise(secret, old)
-	if q == nil {
+	caller, maxWait := r.callerWhileDown(secret, old)
+	if l == nil { // the servers count as down
 		return caller, nil
 	}
+	// The time for which the servers have already been silent counts towards maxWait. But the lookup always gets a short
+	// time from its start, because the servers may be back.
 	select {
-	case <-q.done:
-		if q.answered {
-			return q.caller, q.err
+	case <-l.done:
+		if l.answered {
+			return l.caller, l.err
 		}
-		caller, _ = r.otherwise(secret, old)
+		caller, _ = r.callerWhileDown(secret, old)
 		return caller, nil
-	case <-time.After(max(patience-r.silence(), patience/leastWait-time.Since(q.begun))):
+	case <-time.After(max(maxWait-r.silence(), maxWait/minWaitDivisor-time.Since(l.begun))):
 		return caller, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// Known returns what the holder of a token may do, as far as that is known now. It never waits. If
-// the rights are old, it asks the servers for new ones and returns the old ones in the meantime. It
-// returns nil if only Resolve can tell.
+// Known is like Resolve, but never waits. If the cached rights are old, it starts a lookup. Meanwhile it returns the old rights
+// only if their TTL ended a moment ago, or if the down policy says so. It returns nil if only Resolve can tell.
 func (r *Resolver) Known(secret string) *acl.Caller {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
-	old, fresh := r.lookup(secret)
+	old, fresh := r.cached(secret)
 	if fresh {
 		return old.caller
 	}
-	q, err := r.question(secret, old)
+	l, err := r.startLookup(secret, old)
 	if err != nil {
 		return nil
 	}
-	caller, patience := r.otherwise(secret, old)
+	caller, maxWait := r.callerWhileDown(secret, old)
 	switch {
-	case q == nil, r.silence() >= patience:
+	case l == nil, r.silence() >= maxWait:
 		return caller
-	case old != nil:
+	case old == nil:
+		return nil
+	case r.cfg.DownPolicy == downAsync, time.Since(old.until) < cachedRightsWait:
 		return old.caller
 	}
 	return nil
 }
 
-// Last returns the holder of a token as the servers have last described him, however long ago, or nil. It is
-// for naming him, not for decisions.
+// Last returns the cached holder of a token, however old the entry is, or nil. Use it to name the holder, never to decide.
 func (r *Resolver) Last(secret string) *acl.Caller {
-	if old, _ := r.lookup(cmp.Or(secret, wire.ACLAnonymousSecret)); old != nil {
+	if old, _ := r.cached(cmp.Or(secret, wire.ACLAnonymousSecret)); old != nil {
 		return old.caller
 	}
 	return nil
 }
 
-// lookup returns what is known of a token, or nil. It is fresh if the servers need not be asked again
-// yet. lookup forgets tokens that have expired.
-func (r *Resolver) lookup(secret string) (k *known, fresh bool) {
+// cached returns the cache entry of a token, or nil. The entry is fresh if its TTL has not passed. cached removes the entry if the
+// token has expired.
+func (r *Resolver) cached(secret string) (entry *cacheEntry, fresh bool) {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	k = r.known[secret]
-	if k == nil {
+	entry = r.cache[secret]
+	if entry == nil {
 		return nil, false
 	}
-	if !k.expires.IsZero() && !now.Before(k.expires) {
+	if !entry.expires.IsZero() && !now.Before(entry.expires) {
 		r.dropLocked(secret)
 		return nil, false
 	}
-	k.used = now
-	return k, now.Before(k.until)
+	entry.used = now
+	return entry, now.Before(entry.until)
 }
 
-// ask asks the servers for the rights of a token, and remembers them. from is the datacenter that
-// knew the token the last time, or "".
+// ask asks the servers for the rights of a token, and caches them. from is the datacenter that knew the token the last time,
+// or "". recovery says that the secret is this agent's recovery token. That token and the anonymous token get rights even if
+// the servers do not know them.
+//
+// If the servers do not answer, or limit the rate, the old cache entry stays for the down policy. If they refuse the token,
+// the entry is removed.
 func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) (*acl.Caller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
 	grant, from, err := r.grant(ctx, secret, from)
-	k, ttl := &known{from: from, used: begun}, r.cfg.TokenTTL
+	entry, ttl := &cacheEntry{from: from, used: begun}, r.cfg.TokenTTL
 	switch {
 	case err == nil:
-		if k.caller, err = r.caller(grant, recovery); err != nil {
+		entry.caller, err = r.caller(grant, recovery)
+		if err != nil {
 			return nil, err
 		}
 		if len(grant.Token.Roles) > 0 {
@@ -233,27 +245,31 @@ func (r *Resolver) ask(ctx context.Context, secret, from string, recovery bool) 
 			ttl = min(ttl, r.cfg.PolicyTTL)
 		}
 		if t := grant.Token.ExpirationTime; t != nil {
-			k.expires = *t
+			entry.expires = *t
 		}
 	case wire.WithoutACLs(err):
-		k.caller = r.withoutServers()
+		entry.caller = r.callerWithoutACLs()
 	case errors.Is(err, wire.ErrACLNotFound) && recovery:
-		k.caller = r.recoveryCaller()
+		entry.caller = r.recoveryCaller()
 	case errors.Is(err, wire.ErrACLNotFound) && secret == wire.ACLAnonymousSecret: // the cluster has no tokens yet
-		k.caller = acl.NewCaller(wire.ACLAnonymousAccessor, acl.Merge(r.fallback()))
-		k.caller.Anonymous = true
+		entry.caller = acl.NewCaller(wire.ACLAnonymousAccessor, acl.Merge(r.fallback()))
+		entry.caller.Anonymous = true
 	case !r.isAnswer(ctx, err), errors.Is(err, wire.ErrRateLimited):
 		return nil, err
 	default:
 		r.forget(secret)
 		return nil, err
 	}
-	k.caller.DecidedBy, k.until = r.cfg.Node, begun.Add(ttl)
-	r.remember(secret, k)
-	return k.caller, nil
+	entry.caller.DecidedBy, entry.until = r.cfg.Node, begun.Add(ttl)
+	entry.caller.Until = entry.until
+	if !entry.expires.IsZero() && entry.expires.Before(entry.until) {
+		entry.caller.Until = entry.expires
+	}
+	r.remember(secret, entry)
+	return entry.caller, nil
 }
 
-// caller returns the holder of a token. The holder of the recovery token has its rights, too.
+// caller returns the holder of a token. If the token is also the recovery token, the holder gets the recovery rights too.
 func (r *Resolver) caller(grant *acl.Grant, recovery bool) (*acl.Caller, error) {
 	if recovery {
 		p := &wire.ACLPolicy{Name: string(Recovery)}
@@ -274,40 +290,42 @@ func (r *Resolver) caller(grant *acl.Grant, recovery bool) (*acl.Caller, error) 
 	return c, nil
 }
 
-// withoutServers returns the holder of any token while the servers have no access control. This
-// agent follows them, unless its own configuration says "deny".
-func (r *Resolver) withoutServers() *acl.Caller {
-	if r.cfg.DefaultPolicy != downDeny {
+// callerWithoutACLs returns the holder of any token while the servers have no access control. Like the servers, this agent then
+// permits everything, unless its own default policy is "deny".
+func (r *Resolver) callerWithoutACLs() *acl.Caller {
+	if r.cfg.DefaultPolicy != policyDeny {
 		c := *acl.Unrestricted()
 		return &c
 	}
-	r.cfg.Log.Warn("the servers have no access control, so no token is valid, and this agent refuses requests; set acl.enabled on the servers first")
+	r.cfg.Log.Warn("the servers have no access control, so no token is valid, and this agent refuses requests; " +
+		"set acl.enabled on the servers first")
 	c := acl.NewCaller(wire.ACLAnonymousAccessor, acl.Merge(acl.Deny))
 	c.Anonymous = true
 	return c
 }
 
-func (r *Resolver) remember(secret string, k *known) {
+func (r *Resolver) remember(secret string, entry *cacheEntry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dropLocked(secret)
-	r.known[secret] = k
-	r.memory.Add(k.caller.Rules())
-	r.memory.Bytes += knownBytes + len(secret)
-	for r.memory.Bytes > r.cfg.MaxMemory && len(r.known) > 1 {
+	r.cache[secret] = entry
+	r.memory.Add(entry.caller.Rules())
+	r.memory.Bytes += entryBytes + len(secret)
+	for r.memory.Bytes > r.cfg.MaxMemory && len(r.cache) > 1 {
 		r.dropLocked(r.leastUsedLocked(secret))
 	}
 }
 
-// leastUsedLocked returns the one of some tokens that was not used for the longest time. It never
-// returns keep.
+// leastUsedLocked returns the least recently used token of a small random sample. It never returns keep.
 func (r *Resolver) leastUsedLocked(keep string) (least string) {
 	looked := 0
-	for s, k := range r.known { // in random order
-		if s != keep && (least == "" || k.used.Before(r.known[least].used)) {
+	for s, entry := range r.cache { // in random order
+		isOlder := least == "" || entry.used.Before(r.cache[least].used)
+		if s != keep && isOlder {
 			least = s
 		}
-		if looked++; looked == 8 && least != "" {
+		looked++
+		if looked == 8 && least != "" {
 			break
 		}
 	}
@@ -315,10 +333,10 @@ func (r *Resolver) leastUsedLocked(keep string) (least string) {
 }
 
 func (r *Resolver) dropLocked(secret string) {
-	if old := r.known[secret]; old != nil {
+	if old := r.cache[secret]; old != nil {
 		r.memory.Remove(old.caller.Rules())
-		r.memory.Bytes -= knownBytes + len(secret)
-		delete(r.known, secret)
+		r.memory.Bytes -= entryBytes + len(secret)
+		delete(r.cache, secret)
 	}
 }
 
@@ -328,14 +346,15 @@ func (r *Resolver) forget(secret string) {
 	r.dropLocked(secret)
 }
 
-// otherwise returns what the holder of a token may do if no server answers, and how long to wait for
-// an answer before that counts. old is what was known of the token, or nil.
-func (r *Resolver) otherwise(secret string, old *known) (*acl.Caller, time.Duration) {
+// callerWhileDown applies the down policy. It returns the rights of a token for the case that no server answers, and how long to
+// wait for an answer first. old is the cache entry of the token, or nil.
+func (r *Resolver) callerWhileDown(secret string, old *cacheEntry) (*acl.Caller, time.Duration) {
+	extendsCache := r.cfg.DownPolicy != downAllow && r.cfg.DownPolicy != downDeny
 	switch {
 	case r.IsRecovery(secret) && old == nil:
-		return r.recoveryCaller(), knownWait
-	case r.IsRecovery(secret), old != nil && r.cfg.DownPolicy != downAllow && r.cfg.DownPolicy != downDeny:
-		return old.caller, knownWait
+		return r.recoveryCaller(), cachedRightsWait
+	case r.IsRecovery(secret), old != nil && extendsCache:
+		return old.caller, cachedRightsWait
 	}
 	level := r.fallback()
 	switch r.cfg.DownPolicy {
@@ -345,15 +364,14 @@ func (r *Resolver) otherwise(secret string, old *known) (*acl.Caller, time.Durat
 		level = acl.Deny
 	}
 	c := acl.NewCaller(primaryDown, acl.Merge(level))
-	c.DecidedBy, c.Unknown = r.cfg.Node, true
+	c.DecidedBy, c.Unknown, c.Until = r.cfg.Node, true, time.Now()
 	if level == acl.Deny {
 		return c, askTimeout
 	}
 	return c, permitWait
 }
 
-// primaryDown stands for the accessor of a token that no server could tell. Existing tools know
-// this name.
+// primaryDown is the accessor ID of a token that no server could resolve. Existing tools know this name.
 const primaryDown = "primary-dc-down"
 
 // IsRecovery reports whether secret is the agent's recovery token.
@@ -362,7 +380,7 @@ func (r *Resolver) IsRecovery(secret string) bool {
 	return recovery != "" && subtle.ConstantTimeCompare([]byte(recovery), []byte(secret)) == 1
 }
 
-// recoveryCaller returns the holder of the recovery token, if this is not a token of the cluster.
+// recoveryCaller returns the holder of the recovery token, for the case that the servers do not know that token.
 func (r *Resolver) recoveryCaller() *acl.Caller {
 	return RecoveryCaller(r.cfg.Node, r.fallback())
 }
@@ -371,7 +389,7 @@ func (r *Resolver) recoveryCaller() *acl.Caller {
 // agent, and see all nodes. See acl.Merge for fallback.
 func RecoveryCaller(node string, fallback acl.Level) *acl.Caller {
 	c := acl.NewCaller("agent-recovery:"+node, acl.Merge(fallback, recoveryRules(node)))
-	c.DecidedBy = node
+	c.DecidedBy, c.Until = node, time.Now() // the agent may get another recovery token at any time
 	return c
 }
 

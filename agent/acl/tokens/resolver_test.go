@@ -23,6 +23,7 @@ type servers struct {
 	policies map[string]*wire.ACLPolicy
 	policy   string // default policy
 	source   string // datacenter that answers
+	policyOf string // datacenter that has the default policy, if the answer names it
 	fail     error
 	hang     bool
 	away     string        // a datacenter that does not answer
@@ -85,7 +86,7 @@ func (s *servers) Call(ctx context.Context, method string, args, reply any) erro
 		if t == nil || req.Token != req.TokenID || req.TokenIDType != "secret" {
 			return fmt.Errorf("token does not exist: %w", wire.ErrACLNotFound)
 		}
-		*reply.(*wire.ACLTokenReadReply) = wire.ACLTokenReadReply{Token: t, AgentACLDefaultPolicy: s.policy, SourceDatacenter: s.source}
+		*reply.(*wire.ACLTokenReadReply) = wire.ACLTokenReadReply{Token: t, AgentACLDefaultPolicy: s.policy, SourceDatacenter: s.source, DefaultPolicyOf: s.policyOf}
 	case *wire.ACLRoleResolveRequest:
 		for _, id := range req.RoleIDs {
 			reply.(*wire.ACLRoleResolveReply).Roles = append(reply.(*wire.ACLRoleResolveReply).Roles, s.roles[id])
@@ -147,6 +148,29 @@ func TestResolve(t *testing.T) {
 			t.Errorf("the default policy is %s", r.DefaultPolicy())
 		}
 	})
+}
+
+// A client agent of dc1 without a default policy takes only that of its own servers. The primary datacenter is main.
+func TestDefaultPolicyOfOwnServers(t *testing.T) {
+	for name, c := range map[string]struct{ knownIn, source, policyOf, want string }{
+		"its servers have the token":                          {"dc1", "dc1", "", "allow"},
+		"its servers name no datacenter":                      {"dc1", "", "", "allow"},
+		"its servers pass on the primary's answer":            {"dc1", "main", "", "deny"},
+		"its servers add their policy to the primary's token": {"dc1", "main", "dc1", "allow"},
+		"only the primary has the token":                      {"main", "main", "", "deny"},
+		"the primary names no datacenter":                     {"main", "", "", "deny"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newServers()
+			s.policy, s.source, s.policyOf = "allow", c.source, c.policyOf
+			s.tokens[c.knownIn+" a"] = &wire.ACLToken{AccessorID: "a"}
+			r := newResolver(t, s, func(c *tokens.ResolverConfig) { c.Ask = []string{"dc1", "main"} })
+			mayWrite := resolve(t, r, "a").May(acl.Agent, "n1", acl.Write)
+			if got := r.DefaultPolicy(); got != c.want || mayWrite != (c.want == "allow") {
+				t.Errorf("%s: the default policy is %s, want %s; a token without rules may write: %v", name, got, c.want, mayWrite)
+			}
+		})
+	}
 }
 
 // Many callers share one question, and its answer counts until the shortest TTL is over.
@@ -354,6 +378,22 @@ func TestOwnRateLimit(t *testing.T) {
 		if c := resolve(t, r, "a"); c.Accessor != "accessor of a" {
 			t.Errorf("the down policy counts although the servers answer: %+v", c)
 		}
+	})
+}
+
+// The first DNS query after a quiet night is not answered with the rights of the day before.
+func TestKnownHasNoOldRights(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServers()
+		s.grant("a", "web")
+		r := newResolver(t, s, nil)
+		resolve(t, r, "a")
+		time.Sleep(time.Hour)
+		s.with(func() { s.slow = 100 * time.Millisecond })
+		if c := r.Known("a"); c != nil {
+			t.Errorf("got %+v", c)
+		}
+		resolve(t, r, "a")
 	})
 }
 

@@ -1,10 +1,9 @@
-// Package tokens is access control for an agent that does not have the tokens in its state. A Resolver asks the servers
-// which rules a token has, and remembers the answer. Slots has the tokens that the agent uses itself, each for one purpose.
-// What the rules mean is left to package acl.
+// Package tokens is access control for an agent that does not have the tokens in its state. A Resolver asks the servers which
+// rules a token has, and caches the answer. Slots has the tokens that the agent uses itself, each for one purpose. Package acl
+// decides what the rules permit.
 //
-// Tokens that are set with the API are in clear text in data_dir/acl-tokens.json, which has mode
-// 0600 and the format of Consul. The package does not protect them against others who may read
-// the agent's files.
+// Tokens that are set with the API are stored in clear text in data_dir/acl-tokens.json, which has mode 0600 and the format of
+// Consul. The package does not protect them against anybody who can read the agent's files.
 package tokens
 
 import (
@@ -26,7 +25,7 @@ const (
 	Default Slot = "default"
 	// Agent is for what the agent does itself, such as updating its own node in the catalog.
 	Agent Slot = "agent"
-	// Recovery works without the servers. It permits to operate this agent.
+	// Recovery works without the servers. Its holder may operate this agent.
 	Recovery Slot = "agent_recovery"
 	// Replication is for servers that copy tokens and policies from the primary datacenter.
 	Replication Slot = "replication"
@@ -65,11 +64,10 @@ type Options struct {
 	Log     hclog.Logger
 }
 
-// Slots has the tokens of one agent. It is safe for concurrent use. The zero value has none, and
-// keeps nothing on disk.
+// Slots has the tokens of one agent. It is safe for concurrent use. The zero value has no tokens, and keeps nothing on disk.
 //
-// A token comes from the configuration or from Set. The newest source counts: a token from Set
-// replaces the configured one until the configuration has another.
+// A token comes from the configuration or from Set. The newer source wins: a token from Set replaces the configured token until
+// the configured token changes.
 type Slots struct {
 	opts Options
 
@@ -80,15 +78,14 @@ type Slots struct {
 
 // setToken is a token that was set with the API.
 type setToken struct {
-	token string // "" if the slot was cleared; this lasts until the next reload
+	token string // "" if the slot was cleared; it stays empty until the next reload
 	since time.Time
-	// over is the tag of the configured token that this one replaces, or "" if Consul wrote the
-	// file. See tag.
-	over string
+	// replaces is the fingerprint of the configured token that this token replaces, or "" if Consul wrote the file.
+	replaces string
 }
 
-// Open returns the slots with the configured tokens, and with those that were set before and
-// kept on disk. If the file cannot be used, the log says so, and the configured tokens count.
+// Open returns slots with the configured tokens, and with the tokens that were set earlier and saved on disk. If the file cannot
+// be read, Open logs a warning and uses the configured tokens.
 func Open(configured map[Slot]string, o Options) *Slots {
 	if o.Log == nil {
 		o.Log = hclog.NewNullLogger()
@@ -101,9 +98,8 @@ func Open(configured map[Slot]string, o Options) *Slots {
 	return s
 }
 
-// For returns the token to use for a purpose, and the slot that it is from. If the slot is
-// empty, that is the token of Default. It returns "" if this is empty, too, which means the
-// anonymous token.
+// For returns the token to use for a purpose, and the slot that it is from. An empty slot falls back to Default, except for
+// Recovery and Replication. The result "" means the anonymous token.
 func (s *Slots) For(slot Slot) (secret string, from Slot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,7 +123,7 @@ func (s *Slots) Set(slot Slot, secret string) error {
 	defer s.mu.Unlock()
 	next := map[Slot]setToken{}
 	maps.Copy(next, s.set)
-	next[slot] = setToken{token: secret, since: time.Now(), over: tag(secret, s.configured[slot])}
+	next[slot] = setToken{token: secret, since: time.Now(), replaces: fingerprint(secret, s.configured[slot])}
 	if err := s.saveLocked(next); err != nil {
 		return err
 	}
@@ -188,23 +184,25 @@ func (c *Change) Undo() error {
 	return c.slots.saveLocked(c.slots.set)
 }
 
-// useLocked replaces the configured tokens. It forgets the tokens that were set before the
-// configuration got another one for the same slot.
+// useLocked replaces the configured tokens. It drops a token from the API if the configured token of the same slot has changed
+// since.
 func (s *Slots) useLocked(configured map[Slot]string) {
 	next, changed := map[Slot]setToken{}, false
 	for slot, t := range s.set {
-		now := configured[slot]
-		over := tag(t.token, now)
-		known := t.over != ""
+		inConfig := configured[slot]
+		configFingerprint := fingerprint(t.token, inConfig)
+		knowsReplaced := t.replaces != ""
 		switch {
-		case t.token == "":
+		case t.token == "": // the slot was cleared, and gets its configured token back
 			continue
-		case t.over == over:
-		case now == "" || now == t.token || !known:
-			if now != "" && now != t.token {
-				s.opts.Log.Warn("a token was set with the API, and the configuration has another one; the one from the API counts until the configuration changes", "slot", slot)
+		case t.replaces == configFingerprint: // the configured token is unchanged
+		case inConfig == "" || inConfig == t.token || !knowsReplaced:
+			// The configuration has no other token that is known to be newer, so the token from the API stays.
+			if inConfig != "" && inConfig != t.token {
+				s.opts.Log.Warn("a token was set with the API, and the configuration has another one; "+
+					"the one from the API counts until the configuration changes", "slot", slot)
 			}
-			t.over, changed = over, true
+			t.replaces, changed = configFingerprint, true
 		default:
 			s.opts.Log.Info("the token in the configuration is newer than the one that was set with the API, and replaces it", "slot", slot)
 			changed = true

@@ -23,9 +23,8 @@ import (
 	"time"
 )
 
-// Into stores a value, as parsers of JSON and HCL return it, in the variable that to points at. Fields
-// without a key keep their values. If several keys are wrong, the error is about the first one in
-// alphabetical order.
+// Into decodes a value from a JSON or HCL parser into *to. Fields without a key keep their values. If several keys are
+// invalid, the error is about the first in alphabetical order.
 func Into(value, to any) error { return into(&input{value: value}, to) }
 
 // KnownInto is like Into, but ignores unknown keys.
@@ -44,10 +43,11 @@ type Ignored struct{}
 // Signed is a duration that may be negative.
 type Signed time.Duration
 
+// into returns the error that the hooks have recorded in d.err, and never an error of mapstructure, which may quote a value.
 func into(in *input, to any) error {
 	d := newDecoder(to)
 	if err := d.decode(in, to); err != nil && d.err == nil {
-		return errors.New("does not have the expected form") // err may quote a value
+		return errors.New("does not have the expected form")
 	}
 	return d.err
 }

@@ -9,16 +9,18 @@ import (
 
 // field is the field of a struct that a key stands for.
 type field struct {
-	index   []int // for reflect.Value.FieldByIndex; nil for the name of a namespace or partition
-	anyKeys bool  // see the tag "keys"
-	text    bool  // it is a string
-	ignored bool  // see Ignored
+	// index is for reflect.Value.FieldByIndex. It is nil for the keys that name a namespace or a partition, which every object
+	// accepts and no field stores.
+	index   []int
+	anyKeys bool // see the tag "keys"
+	text    bool // it is a string
+	ignored bool // see Ignored
 }
 
 // fields has the fields of a struct by their keys, in the spelling of Go and in that of fold.
 type fields map[string]*field
 
-// known has the fields of each type.
+// known caches the fields of each struct type.
 var known sync.Map
 
 func fieldsOf(t reflect.Type) fields {
@@ -32,7 +34,10 @@ func fieldsOf(t reflect.Type) fields {
 			continue
 		}
 		for _, key := range append(strings.Fields(f.Tag.Get("also")), cmp.Or(name, f.Name)) {
-			all.add(key, &field{f.Index, f.Tag.Get("keys") == "any", f.Type.Kind() == reflect.String, f.Type == reflect.TypeFor[Ignored]()})
+			all.add(key, &field{
+				index: f.Index, anyKeys: f.Tag.Get("keys") == "any",
+				text: f.Type.Kind() == reflect.String, ignored: f.Type == reflect.TypeFor[Ignored](),
+			})
 		}
 	}
 	for _, key := range []string{"Namespace", "Partition", "AuthMethodNamespace"} {

@@ -15,21 +15,25 @@ import (
 	"github.com/mitchellh/mapstructure"
 )
 
+// mapstructure calls a hook before it stores a value. This file wraps each value of a document in an input, which knows the
+// path of the value. The hook checks the input against the type of its target, and unwraps it. So errors can name the key
+// without quoting the value.
+
 // input is a value that was not checked yet, and its place in the document.
 type input struct {
 	value   any
-	in      *input // the object or list around it, or nil
-	key     string // as it is written there; "" for an element of a list
+	parent  *input // the enclosing object or list, or nil
+	key     string // as written in the enclosing object; "" for an element of a list
 	index   int    // in the list
 	anyKeys bool   // unknown keys in this value are ignored
 }
 
 // path returns the place of a value, such as "Checks[0].Interval".
 func (in *input) path() string {
-	if in.in == nil {
+	if in.parent == nil {
 		return ""
 	}
-	path := in.in.path()
+	path := in.parent.path()
 	if in.key == "" {
 		return path + "[" + strconv.Itoa(in.index) + "]"
 	}
@@ -71,7 +75,7 @@ func kindOf(value any) string {
 type decoder struct {
 	config  mapstructure.DecoderConfig
 	decoder *mapstructure.Decoder
-	err     error // the first one in alphabetical order, because mapstructure reads maps in any order
+	err     error // the alphabetically first error, because mapstructure reads maps in random order
 }
 
 func newDecoder(to any) *decoder {
@@ -79,14 +83,13 @@ func newDecoder(to any) *decoder {
 	d.config = mapstructure.DecoderConfig{Result: to, DecodeHook: mapstructure.DecodeHookFuncValue(d.hook)}
 	var err error
 	if d.decoder, err = mapstructure.NewDecoder(&d.config); err != nil {
-		panic(err) // to is no pointer
+		panic(err) // to is not a pointer
 	}
 	return d
 }
 
-// decode stores a value in the variable that to points at. All values of a document share one
-// mapstructure.Decoder, which reads Result only when it begins: one for each value would cost half as
-// much again.
+// decode stores a value in *to. All values of a document share one mapstructure.Decoder, which reads Result only at the
+// start of Decode. A decoder for each value would cost about 50% more.
 func (d *decoder) decode(in *input, to any) error {
 	d.config.Result = to
 	return d.decoder.Decode(in)
@@ -102,14 +105,14 @@ func (d *decoder) hook(from, to reflect.Value) (any, error) {
 		value, err := in.fit(to)
 		return value, d.note(err)
 	}
-	filled := to.Addr().Interface() // mapstructure would compare each key with each field
+	filled := to.Addr().Interface() // fill the struct here: mapstructure would compare each key with each field
 	if text, ok := filled.(encoding.TextUnmarshaler); ok {
 		return filled, d.note(in.text(text))
 	}
 	return filled, d.object(in, to)
 }
 
-// note keeps an error of this package, because mapstructure would return only its text.
+// note records an error of this package, because mapstructure would return only its text.
 func (d *decoder) note(err error) error {
 	if err != nil && (d.err == nil || err.Error() < d.err.Error()) {
 		d.err = err
@@ -124,8 +127,8 @@ var (
 	typeStrings  = reflect.TypeFor[[]string]()
 )
 
-// fit returns the value in a form that mapstructure stores in the target as it is. The parts of lists
-// and objects are inputs again.
+// fit returns the value in a form that mapstructure stores in the target without conversion. The elements of lists and
+// objects are returned as inputs, so that the hook checks them too.
 func (in *input) fit(to reflect.Value) (any, error) {
 	switch to.Type() {
 	case typeDuration, typeSigned:
@@ -204,7 +207,7 @@ func (in *input) list(to reflect.Value) (any, error) {
 	parts := make([]*input, 0, len(items))
 	for i, item := range items {
 		if item != nil {
-			parts = append(parts, &input{value: item, in: in, index: i, anyKeys: in.anyKeys})
+			parts = append(parts, &input{value: item, parent: in, index: i, anyKeys: in.anyKeys})
 		}
 	}
 	return parts, nil
@@ -220,7 +223,7 @@ func listOf(item reflect.Type) string {
 	return "a list"
 }
 
-// dict returns an object whose keys can be any.
+// dict returns the value for a map, which accepts any keys.
 func (in *input) dict(to reflect.Value) (any, error) {
 	item := to.Type().Elem()
 	raw, ok := in.value.(map[string]any)
@@ -243,7 +246,7 @@ func (in *input) dict(to reflect.Value) (any, error) {
 			value = []any{s}
 		}
 		if value != nil {
-			parts[key] = &input{value: value, in: in, key: key, anyKeys: in.anyKeys}
+			parts[key] = &input{value: value, parent: in, key: key, anyKeys: in.anyKeys}
 		}
 	}
 	return parts, nil
@@ -265,21 +268,25 @@ func (d *decoder) object(in *input, to reflect.Value) error {
 	for i, key := range keys {
 		f := fields.find(key)
 		if s, ok := raw[key].(string); ok && f != nil && f.text && !slices.Contains(filled, f) {
-			to.FieldByIndex(f.index).SetString(s) // most values are such, and mapstructure would take ten times as long
+			to.FieldByIndex(f.index).SetString(s) // fast path for strings; mapstructure takes ten times as long
 			filled = append(filled, f)
 			continue
 		}
-		part := &input{value: raw[key], in: in, key: key, anyKeys: in.anyKeys}
+		part := &input{value: raw[key], parent: in, key: key, anyKeys: in.anyKeys}
 		switch {
-		case f == nil && in.anyKeys || f != nil && (part.value == nil || f.ignored):
+		case f == nil && in.anyKeys: // an unknown key is ignored here
+		case f != nil && part.value == nil: // null counts as missing
+		case f != nil && f.ignored:
 		case f == nil:
 			return d.note(&UnknownKey{part.path()})
-		case f.index == nil:
-			if s, ok := part.value.(string); !ok || s != "" && s != "default" {
+		case f.index == nil: // the key names a namespace or a partition
+			s, ok := part.value.(string)
+			namesOther := s != "" && s != "default"
+			if !ok || namesOther {
 				return d.note(part.errorf(`can only be "default": namespaces and partitions are a Consul Enterprise feature`))
 			}
 		case slices.Contains(filled, f):
-			other := input{in: in, key: keys[slices.IndexFunc(keys[:i], func(key string) bool { return fields.find(key) == f })]}
+			other := input{parent: in, key: keys[slices.IndexFunc(keys[:i], func(key string) bool { return fields.find(key) == f })]}
 			return d.note(fmt.Errorf("keys %q and %q are two spellings of the same key", other.path(), part.path()))
 		default:
 			filled = append(filled, f)

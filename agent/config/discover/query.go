@@ -11,6 +11,7 @@
 package discover
 
 import (
+	"cmp"
 	"crypto/fips140"
 	"errors"
 	"fmt"
@@ -60,6 +61,10 @@ func Parse(text string) (*Query, error) {
 		rest, position = strings.TrimSpace(after), fmt.Sprintf("after %q", key)
 	}
 	q.provider = q.args["provider"]
+	if name, ok := q.args["username"]; ok && q.provider == "os" { // the example of go-discover has this spelling
+		q.args["user_name"] = cmp.Or(q.args["user_name"], name)
+		delete(q.args, "username")
+	}
 	switch {
 	case q.provider == "":
 		return nil, errors.New("provider= is missing")
@@ -67,7 +72,8 @@ func Parse(text string) (*Query, error) {
 		return nil, fmt.Errorf("provider %q is not part of Lictor, which has %s; give addresses instead, or a DNS name that has them",
 			q.provider[:min(len(q.provider), 20)], strings.Join(Providers, ", "))
 	case q.provider == "aliyun" && fips140.Enabled():
-		return nil, errors.New("provider aliyun signs its requests with SHA-1, which FIPS 140-3 mode excludes; give addresses instead, or a DNS name that has them")
+		return nil, errors.New(
+			"provider aliyun signs its requests with SHA-1, which FIPS 140-3 mode excludes; give addresses instead, or a DNS name that has them")
 	}
 	return q, nil
 }
@@ -85,7 +91,8 @@ func word(text, end string) (value, rest string, err error) {
 	}
 	if inner, ok := strings.CutPrefix(text, "'"); ok {
 		for i := range len(inner) {
-			if inner[i] == '\'' && (i+1 == len(inner) || strings.IndexByte(end, inner[i+1]) >= 0) {
+			endsWord := i+1 == len(inner) || strings.IndexByte(end, inner[i+1]) >= 0
+			if inner[i] == '\'' && endsWord {
 				return inner[:i], inner[i+1:], nil
 			}
 		}
@@ -110,8 +117,9 @@ func (q *Query) String() string { return "provider=" + q.provider + " ..." }
 func (q *Query) GoString() string { return q.String() }
 
 // notSecret has the settings that never contain credentials.
-var notSecret = []string{"provider", "region", "tag_key", "tag_value", "tag_name", "addr_type", "service", "proto", "domain", "zone_pattern", "project_name",
-	"endpoint", "auth_url", "user_name", "domain_name"}
+var notSecret = []string{"provider", "region", "tag_key", "tag_value", "tag_name", "addr_type", "service",
+	"proto", "domain", "zone_pattern", "project_name",
+	"endpoint", "auth_url", "user_name", "domain_name", "label_key", "label_value"}
 
 // shortSecret is the length below which a credential is replaced only where it is a whole
 // word. Otherwise the password "p" would remove every p from a text.
@@ -129,7 +137,9 @@ func (q *Query) Hide(text string) string {
 				continue
 			}
 			word := regexp.MustCompile(`(^|\W)` + regexp.QuoteMeta(encoded) + `($|\W)`)
-			for range 2 { // two matches cannot share the character between them
+			// Replace twice: if one character separates two occurrences, the first match consumes it, and the second
+			// occurrence is missed.
+			for range 2 {
 				text = word.ReplaceAllString(text, "${1}hidden${2}")
 			}
 		}

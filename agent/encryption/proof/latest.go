@@ -7,7 +7,7 @@ import (
 
 // Outcome is what a verification has found, without the results of each member.
 type Outcome struct {
-	Node    string // that ran it
+	Node    string // the agent that ran the verification
 	At      time.Time
 	Strict  bool
 	Verdict []string

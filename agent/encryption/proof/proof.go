@@ -50,7 +50,8 @@ type Member struct {
 	Checks           []Check  `json:",omitempty"`
 	// RPC and HTTPS are nil if no handshake with that port has succeeded.
 	RPC, HTTPS *Handshake `json:",omitempty"`
-	// Inventory is what the member has stated, or nil. The check Settings says whether it has proved who it is.
+	// Inventory is the member's own list of its listeners, keys and certificates, or nil. The check Settings says whether the
+	// member was authenticated.
 	Inventory *wire.EncryptionInventory `json:",omitempty"`
 }
 
@@ -72,7 +73,7 @@ func handshakeOf(r *rpc.ProbeResult) *Handshake {
 type Check struct {
 	Probe string // one of the constants below
 	Saw   string // a word or two
-	OK    bool   // a strict member would do the same
+	OK    bool   // the member behaved as a strict member does
 	Why   string `json:",omitempty"` // why OK is false; "" if another check has the reason
 }
 
@@ -87,10 +88,13 @@ func (c Check) SawPlaintext() bool {
 	return c.Saw == open || c.Saw == plainHTTP
 }
 
-// Disproves returns whether the check shows that the member is not strict. Other checks that fail leave that open: the
-// network, or the agent that tested, may be the reason.
+// Disproves reports whether the check shows that the member is not strict. A check can also fail without showing that, because the
+// network or the testing agent may be the cause.
 func (c Check) Disproves() bool {
-	return !c.OK && (c.SawPlaintext() || c.Saw == notStrict || strings.Contains(c.Saw, accepted) || c.Probe == RPCTLS && c.Why != "")
+	acceptsTooMuch := c.SawPlaintext() || strings.Contains(c.Saw, accepted)
+	hasOldTLS := c.Probe == RPCTLS && c.Why != ""
+	sawWeakness := acceptsTooMuch || hasOldTLS || c.Saw == notStrict
+	return !c.OK && sawWeakness
 }
 
 // The names of the probes, in the order in which they appear in Member.Checks.
@@ -132,7 +136,7 @@ type evidence struct {
 	// One result for each port that may serve plain HTTP or HTTPS.
 	http, https []*rpc.ProbeResult
 	selfReport  *selfReport
-	// apiHandshake is also set if this agent cannot judge the certificate.
+	// apiHandshake is what the member's HTTPS port has negotiated. It is set even if this agent cannot judge the certificate.
 	apiHandshake *Handshake
 }
 
@@ -197,11 +201,13 @@ func (m *Member) Unproven() bool {
 	return !m.Strict && len(m.Checks) > 0 && !slices.ContainsFunc(m.Checks, func(c Check) bool { return !c.OK && c.Saw != notProven })
 }
 
+// judgeGossip returns the checks for the three kinds of pings: in plaintext, with a random key, and with this agent's key.
 func judgeGossip(r gossip.ProbeResult) []Check {
 	plain := byTransport{refusal(r.UDP.Plain, r.UDP.Key), refusal(r.TCP.Plain, r.TCP.Key)}
 	other := byTransport{refusal(r.UDP.OtherKey, r.UDP.Key), refusal(r.TCP.OtherKey, r.TCP.Key)}
 	key := byTransport{cmp.Or(keyWords[r.UDP.Key], noAnswer), cmp.Or(keyWords[r.TCP.Key], noAnswer)}
-	if !reached(r.UDP) && !reached(r.TCP) && (r.TCP.Plain == gossip.Unreachable || r.UDP.Plain == gossip.Unreachable) {
+	sendFailed := r.TCP.Plain == gossip.Unreachable || r.UDP.Plain == gossip.Unreachable
+	if !reached(r.UDP) && !reached(r.TCP) && sendFailed {
 		why := "its gossip port cannot be reached from here"
 		if detail := cmp.Or(r.TCP.Detail, r.UDP.Detail); detail != "" {
 			why += " (" + detail + ")"
@@ -238,6 +244,7 @@ func judgeGossip(r gossip.ProbeResult) []Check {
 	return checks
 }
 
+// reached reports whether the peer has reacted to any of the pings.
 func reached(p gossip.Pings) bool {
 	return slices.ContainsFunc([]gossip.Outcome{p.Plain, p.OtherKey, p.Key}, func(o gossip.Outcome) bool {
 		return o != gossip.Ignored && o != gossip.NotSent && o != gossip.Unreachable
@@ -269,8 +276,8 @@ func (o byTransport) String() string {
 	return "UDP " + o.udp + ", TCP " + o.tcp
 }
 
-// refusal returns the outcome of a ping that a strict member must refuse. No answer
-// counts as a refusal only if the same member answered the ping with the right key.
+// refusal returns the outcome of a ping that a strict member must refuse. Silence counts as
+// a refusal only if the same member answered the ping with the right key (withKey).
 // Otherwise, the member may just be unreachable.
 func refusal(o, withKey gossip.Outcome) string {
 	switch {
@@ -304,8 +311,10 @@ var keyWords = map[gossip.Outcome]string{
 	gossip.NotSent:           noKeyHere,
 }
 
+// judgeRPC returns the five checks of a server's RPC port. If the port cannot be tested further, the remaining checks fail without a
+// reason of their own.
 func judgeRPC(r rpc.ProbeResult) []Check {
-	if r.Behind != rpc.BehindRPC {
+	if r.Behind != rpc.BehindRPC { // nothing listens at the address, or something else than an RPC server
 		word := "not RPC"
 		if r.Behind == rpc.BehindNobody {
 			word = unreachable
@@ -335,7 +344,8 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 	cert := Check{Probe: RPCCert, Saw: r.NameWanted, OK: true}
 	switch {
 	case !r.CertificateOK:
-		cert = Check{Probe: RPCCert, Saw: "not verified", Why: withReason("its certificate for RPC is not a server certificate from our CA", r.CertificateWhy)}
+		cert = Check{Probe: RPCCert, Saw: "not verified",
+			Why: withReason("its certificate for RPC is not a server certificate from our CA", r.CertificateWhy)}
 	case !r.NameOK:
 		cert = Check{Probe: RPCCert, Saw: "wrong name", Why: withReason("its certificate for RPC is not for "+r.NameWanted, r.NameWhy)}
 	}
@@ -352,7 +362,8 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 // judgeTLS requires TLS 1.2 or later. It does not check the key exchange and the cipher,
 // because crypto/tls offers only safe ones.
 func judgeTLS(r rpc.ProbeResult) Check {
-	words := slices.DeleteFunc([]string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}, func(w string) bool { return w == "" })
+	words := []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}
+	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
 	c := Check{Probe: RPCTLS, Saw: strings.Join(words, " "), OK: true}
 	if r.Version != tls.VersionName(tls.VersionTLS12) && r.Version != tls.VersionName(tls.VersionTLS13) {
 		c.OK, c.Why = false, "its RPC port speaks "+cmp.Or(r.Version, "no version of TLS that is known")
@@ -366,7 +377,7 @@ func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check
 	all := judge(*ports[0])
 	for _, r := range ports[1:] {
 		switch c := judge(*r); {
-		case all.OK && (!c.OK || all.Saw == closed):
+		case all.OK && !c.OK, all.OK && all.Saw == closed: // a failure or an open port says more
 			all = c
 		case !c.OK:
 			all.Why += "; " + c.Why
@@ -402,7 +413,8 @@ func judgeHTTPS(r rpc.ProbeResult) Check {
 	case r.Behind != rpc.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
 	case !r.CertificateOK:
-		return Check{Probe: HTTPS, Saw: "not verified", Why: withReason("its certificate for HTTPS is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))}
+		return Check{Probe: HTTPS, Saw: "not verified",
+			Why: withReason("its certificate for HTTPS is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))}
 	}
 	return Check{Probe: HTTPS, Saw: "verified", OK: true}
 }

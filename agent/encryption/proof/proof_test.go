@@ -354,10 +354,13 @@ func TestRunAlone(t *testing.T) {
 // Run probes a limited number of members at once, and stops when its context ends.
 func TestRunIsBounded(t *testing.T) {
 	t.Parallel()
+	if large, huge := parallel(1000), parallel(20000); large != 1000/batches || huge != maxParallel {
+		t.Errorf("%d of 1,000 members at once, and %d of 20,000", large, huge)
+	}
 	var now, most atomic.Int64
 	full := make(chan struct{})
 	lan := &pool{}
-	for i := range 5 * maxParallel {
+	for i := range 5 * minParallel {
 		lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
 	}
 	lan.probe = func(gossip.Member) gossip.ProbeResult {
@@ -365,7 +368,7 @@ func TestRunIsBounded(t *testing.T) {
 		defer now.Add(-1)
 		for m := most.Load(); n > m && !most.CompareAndSwap(m, n); m = most.Load() {
 		}
-		if n == maxParallel {
+		if n == minParallel {
 			select {
 			case <-full:
 			default:
@@ -380,8 +383,8 @@ func TestRunIsBounded(t *testing.T) {
 	if err != nil || !r.Strict || len(r.Members) != len(lan.members) {
 		t.Fatalf("%v", err)
 	}
-	if most.Load() != maxParallel {
-		t.Errorf("%d at once, want %d", most.Load(), maxParallel)
+	if most.Load() != minParallel {
+		t.Errorf("%d at once, want %d", most.Load(), minParallel)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()

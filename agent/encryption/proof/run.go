@@ -16,9 +16,10 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -53,10 +54,9 @@ type Config struct {
 	// Run cannot probe members that this agent does not see, and this agent may be the
 	// one with the wrong settings. If there are any peers here, the result is never strict.
 	Apart []string
-	// Says returns what a member reports about its own encryption. The member must have
-	// shown its certificate to whoever received the report. There are several reports if
-	// it is not clear which one is the member's. Reports that come with an error are only
-	// used for their inventory. If Says is nil, no member is strict.
+	// Says returns a member's own report of its encryption. The member must have presented its certificate to the agent that
+	// received the report. There are several reports if it is not clear which one is the member's. Reports that come with an error
+	// are only used for their inventory. If Says is nil, no member is strict.
 	Says func(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	// Probe probes a TCP port. Nil means rpc.Probe.
 	Probe func(context.Context, rpc.ProbeConfig) rpc.ProbeResult
@@ -66,30 +66,20 @@ type Config struct {
 // to limit the load on itself and on the members.
 var ErrBusy = errors.New("a verification is running already: wait for its end")
 
-// The number of members that are probed at the same time, and the timeout of one
-// connection.
-const (
-	maxParallel    = 16
-	connectTimeout = 3 * time.Second
-)
+// connectTimeout limits one connection.
+const connectTimeout = 3 * time.Second
 
 // Run probes all live members of the LAN pool and, unless lanOnly is set, of the WAN
-// pool and of network areas. It takes a few seconds for every 16 members. It returns an error only if ctx ends
-// first.
+// pool and of network areas. It returns an error only if ctx ends first.
 func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 	if cfg.Probe == nil {
 		cfg.Probe = rpc.Probe
-	}
-	type job struct {
-		pool   Pool
-		member gossip.Member
-		m      Member
 	}
 	var jobs []*job
 	add := func(kind gossip.Kind, pool Pool) {
 		for _, gm := range pool.Members() {
 			if gm.Status != serf.StatusLeft {
-				jobs = append(jobs, &job{pool, gm, memberOf(gm, kind)})
+				jobs = append(jobs, &job{pool: pool, member: gm, m: memberOf(gm, kind)})
 			}
 		}
 	}
@@ -98,33 +88,19 @@ func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 		add(gossip.WAN, cfg.WAN)
 	}
 	if cfg.Areas != nil && !lanOnly {
+		probed := map[string]bool{}
+		for _, j := range jobs {
+			probed[j.m.Node()] = true
+		}
 		for _, gm := range cfg.Areas() {
 			m := memberOf(gm, gossip.Area)
-			probed := slices.ContainsFunc(jobs, func(j *job) bool { return j.m.Node() == m.Node() })
-			if gm.Status != serf.StatusLeft && !probed {
-				jobs = append(jobs, &job{nil, gm, m})
+			if gm.Status != serf.StatusLeft && !probed[m.Node()] {
+				jobs = append(jobs, &job{member: gm, m: m})
+				probed[m.Node()] = true
 			}
 		}
 	}
-	slots := make(chan struct{}, maxParallel)
-	var running sync.WaitGroup
-	for _, j := range jobs {
-		if j.member.Status != serf.StatusAlive {
-			continue
-		}
-		select {
-		case slots <- struct{}{}:
-		case <-ctx.Done():
-		}
-		if ctx.Err() != nil {
-			break
-		}
-		running.Go(func() {
-			defer func() { <-slots }()
-			j.m.judge(cfg.probe(ctx, j.pool, j.member, j.m))
-		})
-	}
-	running.Wait()
+	cfg.probeAll(ctx, jobs)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -219,7 +195,10 @@ func (cfg Config) apiPorts(name string) []int {
 
 // judgesHTTPS returns whether this agent can judge certificates for HTTPS.
 func (cfg Config) judgesHTTPS() bool {
-	return cfg.HTTPSPort > 0 || cfg.TLS != nil && cfg.TLS.HTTPS().HasCA
+	if cfg.HTTPSPort > 0 {
+		return true
+	}
+	return cfg.TLS != nil && cfg.TLS.HTTPS().HasCA
 }
 
 // source returns the address to connect to the member from. It is the zero address, which
@@ -238,13 +217,12 @@ const maxNamed = 10
 // conclude sets Strict and the verdict from the checks of the members.
 func (r *Report) conclude(cfg Config, lanOnly bool) {
 	live, bad, unproven, remote := map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
-	var absent, silent []string
+	var silent []string
 	for _, m := range r.Members {
 		if m.Datacenter != cfg.Datacenter {
 			remote[m.Datacenter] = true
 		}
 		if m.Status != serf.StatusAlive.String() {
-			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
 			continue
 		}
 		if _, said := cfg.APIPorts[m.Name]; !said && m.Pool == gossip.LAN.String() {
@@ -265,8 +243,9 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	}
 	switch {
 	case r.Strict:
-		say("Strict: %s plaintext, other keys and callers without a certificate.",
-			plural.Pick(len(live), "the only live member that was tested refuses", "all "+plural.Count(len(live), "live member")+" that were tested refuse"))
+		say("Strict: %s plaintext, other keys and callers without a certificate, in the traffic between agents.",
+			plural.Pick(len(live), "the only live member that was tested refuses",
+				"all "+plural.Count(len(live), "live member")+" that were tested refuse"))
 		if len(live) == 1 {
 			say("That is only this agent: it sees no other live member. If there should be others, lictor members shows why they are missing.")
 		}
@@ -275,13 +254,14 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	}
 	if len(unproven) > 0 {
 		say("Not proven: %d of %s passed all probes, but %s settings are strict: %s.",
-			len(unproven), plural.Count(len(live), "live member"), plural.Pick(len(unproven), "has not confirmed that its", "have not confirmed that their"), nameList(slices.Sorted(maps.Keys(unproven))))
+			len(unproven), plural.Count(len(live), "live member"),
+			plural.Pick(len(unproven), "has not confirmed that its", "have not confirmed that their"),
+			nameList(slices.Sorted(maps.Keys(unproven))))
 	}
-	if len(absent) > 0 {
-		say("Not reachable, so not tested: %s.", nameList(absent))
-	}
+	r.Verdict = append(r.Verdict, r.Limits()...)
 	if len(remote) > 0 {
-		say("Only the servers of %s were tested, not the clients. To test those, run the command on an agent there.", nameList(slices.Sorted(maps.Keys(remote))))
+		say("Only the servers of %s were tested, not the clients. To test those, run the command on an agent there.",
+			nameList(slices.Sorted(maps.Keys(remote))))
 	}
 	switch {
 	case lanOnly:
@@ -299,6 +279,45 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	if !cfg.judgesHTTPS() {
 		say("HTTPS was not tested, because this agent has no CA for it.")
 	}
+}
+
+// Limits returns the sentences of the verdict that no summary may leave out: which ports take plaintext from the network, and
+// which members were not tested.
+func (r *Report) Limits() (limits []string) {
+	open, plainAPI := encryption.OpenPorts{}, false
+	var absent []string
+	for _, m := range r.Members {
+		if m.Status != serf.StatusAlive.String() {
+			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
+		}
+		for _, kind := range m.openListeners() {
+			open.Add(kind, m.Name)
+			plainAPI = plainAPI || kind == "http"
+		}
+	}
+	if len(open) > 0 {
+		limits = append(limits, open.String())
+	}
+	if plainAPI {
+		limits = append(limits, "To serve HTTPS and close plain HTTP to other machines, run on a server: lictor secure "+encryption.CloseHTTP)
+	}
+	if len(absent) > 0 {
+		limits = append(limits, "Not reachable, so not tested: "+nameList(absent)+".")
+	}
+	return limits
+}
+
+// openListeners returns the kinds of listeners that other machines can reach, as the member has stated them.
+func (m *Member) openListeners() (kinds []string) {
+	if m.Inventory == nil {
+		return nil
+	}
+	for _, l := range m.Inventory.Listeners {
+		if !l.Local && !slices.Contains(kinds, l.Kind) {
+			kinds = append(kinds, l.Kind)
+		}
+	}
+	return kinds
 }
 
 // Node returns a name that is the same for a member in both pools.

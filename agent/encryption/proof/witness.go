@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"sync"
 	"time"
 
 	"lictor/agent/members"
@@ -22,45 +23,59 @@ type Witness struct {
 	Self  func() wire.EncryptionRow // its own report
 	TLS   *tlsutil.Configurator
 	Conns *rpc.Pool
-	// Statements are what the client agents have sent to the servers. Failed is the reason if the servers did not ask them.
+	// Statements are the reports that the client agents have sent to the servers. Failed is the error if the servers could not
+	// collect them.
 	Statements []wire.EncryptionStatement
 	Failed     error
+
+	indexed sync.Once
+	byNode  map[string][]*wire.EncryptionStatement
+}
+
+// statementsOf returns the statements that have the name of a client agent.
+func (w *Witness) statementsOf(node string) []*wire.EncryptionStatement {
+	w.indexed.Do(func() {
+		w.byNode = map[string][]*wire.EncryptionStatement{}
+		for i := range w.Statements {
+			s := &w.Statements[i]
+			w.byNode[s.Node] = append(w.byNode[s.Node], s)
+		}
+	})
+	return w.byNode[node]
 }
 
 // reportTimeout limits how long one server may take to report how it encrypts.
 const reportTimeout = 5 * time.Second
 
-// Says implements Config.Says. It returns what a member reports about its own encryption, to a receiver to
-// which it has shown its certificate. This agent asks servers itself. Client agents have
-// sent their statements to the servers. Reports that come
-// with an error prove nothing: anybody may have sent them.
+// Says implements Config.Says. It returns a member's own report of its encryption, received over a connection on which the member
+// has presented its certificate. This agent calls a server directly. For a client agent, it uses Statements. If Says returns
+// reports together with an error, those are not authenticated and prove nothing.
 func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.EncryptionReport, err error) {
 	switch s := members.Parse(m); {
 	case m.Name == w.Node:
 		return []wire.EncryptionReport{*w.Self().Report}, nil
-	case s.RPCAddr.IsValid():
+	case s.RPCAddr.IsValid(): // only servers have an RPC address
 		reports, err = w.serverReport(ctx, s)
 	case w.Failed != nil:
 		err = fmt.Errorf("the servers did not ask it: %w", w.Failed)
 	default:
-		reports, err = statedBy(m.Name, w.Statements)
+		reports, err = statedIn(w.statementsOf(m.Name))
 	}
 	if settings := w.TLS.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
-		err = errors.New("this agent does not verify the servers that it calls, so it cannot believe what they say (verify_outgoing and verify_server_hostname are off)")
+		err = errors.New("this agent does not verify the servers that it calls, " +
+			"so it cannot believe what they say (verify_outgoing and verify_server_hostname are off)")
 	}
 	return reports, err
 }
 
-// statedBy returns the reports that a client agent has sent with a certificate. If there are none, it
-// returns an error, and those that came without one.
-func statedBy(node string, statements []wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
+// statedIn returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
+// reports and an error.
+func statedIn(statements []*wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
 	var proven, others []wire.EncryptionReport
 	for _, st := range statements {
-		switch {
-		case st.Node != node:
-		case st.Certificate != "":
+		if st.Certificate != "" {
 			proven = append(proven, st.Report)
-		default:
+		} else {
 			others = append(others, st.Report)
 		}
 	}
@@ -77,7 +92,8 @@ func (w *Witness) serverReport(ctx context.Context, s members.Member) ([]wire.En
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	var status wire.EncryptionStatus
-	err := w.Conns.Call(ctx, s.Target(), wire.MethodOperatorEncryptionStatus, &wire.EncryptionRequest{Datacenter: s.Datacenter, Self: true}, &status)
+	req := &wire.EncryptionRequest{Datacenter: s.Datacenter, Self: true}
+	err := w.Conns.Call(ctx, s.Target(), wire.MethodOperatorEncryptionStatus, req, &status)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +114,10 @@ func (w *Witness) serverReport(ctx context.Context, s members.Member) ([]wire.En
 func APIPorts(rows []wire.EncryptionRow) map[string][]int {
 	ports := map[string][]int{}
 	for _, r := range rows {
-		if r.Report == nil || r.Report.Cut && len(r.Report.API) == 0 {
+		if r.Report == nil {
+			continue
+		}
+		if r.Report.Cut && len(r.Report.API) == 0 { // the listeners may have been cut off
 			continue
 		}
 		ports[r.Node] = nil // it answered, even if it has no ports

@@ -33,20 +33,21 @@ func Parse(b []byte) (*Report, error) {
 	return &r, nil
 }
 
-// Compare sets Changes. It returns an error if old is of another cluster: most clusters have the same names, so
-// the two must have the ID of a cluster or of a member in common.
+// Compare sets Changes. It returns an error if old is a report of another cluster. Many clusters use the same names, so the two
+// reports must share a cluster ID or a member's ID.
 func (r *Report) Compare(old *Report) error {
-	known := old.ids()
-	if !slices.ContainsFunc(r.ids(), func(id string) bool { return id != "" && slices.Contains(known, id) }) {
+	known := setOf(old.ids())
+	if !slices.ContainsFunc(r.ids(), func(id string) bool { return id != "" && known[id] }) {
 		return errors.New("it is the report of another cluster: the two have neither a cluster ID nor the ID of a member in common")
 	}
-	c := &Changes{Since: old.Time, List: []Finding{}}
+	c := &Changes{Since: old.Time}
 	c.changed("The result for the cluster", string(old.Result), string(r.Result), "")
 	c.members(old, r)
 	c.channels(old, r)
 	c.sets("Datacenter", old.datacenterNames(), r.datacenterNames())
 	c.keys(old, r)
 	c.certificates(old, r)
+	c.List = merged(c.List)
 	r.Changes = c
 	return nil
 }
@@ -74,15 +75,17 @@ func (c *Changes) changed(what, from, to, member string) {
 	}
 }
 
-// sets notes what is only in one of the lists. What a report does not list may still exist, at a member that did not answer.
+// sets notes the elements that are in only one of the lists. The text says "listed", because an element that a report lacks may
+// still exist on a member that did not answer.
 func (c *Changes) sets(what string, old, now []string) {
+	was, is := setOf(old), setOf(now)
 	for _, s := range now {
-		if !slices.Contains(old, s) {
+		if !was[s] {
 			note(&c.List, what+" newly listed: "+s, "")
 		}
 	}
 	for _, s := range old {
-		if !slices.Contains(now, s) {
+		if !is[s] {
 			note(&c.List, what+" no longer listed: "+s, "")
 		}
 	}
@@ -148,10 +151,14 @@ func (c *Changes) keys(old, now *Report) {
 		return list
 	}
 	c.sets("Gossip key", names(old), names(now))
+	before := map[string]Key{}
+	for _, k := range old.Keys {
+		before[k.Fingerprint] = k
+	}
 	for _, k := range now.Keys {
-		i := slices.Index(names(old), k.Fingerprint)
+		accepted, primary := setOf(before[k.Fingerprint].Accepted), setOf(before[k.Fingerprint].Primary)
 		for _, m := range k.Primary {
-			if i >= 0 && slices.Contains(old.Keys[i].Accepted, m) && !slices.Contains(old.Keys[i].Primary, m) {
+			if accepted[m] && !primary[m] {
 				note(&c.List, "The member now encrypts with the gossip key "+k.Fingerprint, m)
 			}
 		}
@@ -159,9 +166,9 @@ func (c *Changes) keys(old, now *Report) {
 }
 
 func (c *Changes) certificates(old, now *Report) {
-	// held has the certificates of members, by use and member.
-	split := func(r *Report) (cas []string, held map[[2]string]Certificate) {
-		held = map[[2]string]Certificate{}
+	// split returns the descriptions of a report's CAs, and the certificates of its members by use and member name.
+	split := func(r *Report) (cas []string, ofMembers map[[2]string]Certificate) {
+		ofMembers = map[[2]string]Certificate{}
 		for _, cert := range r.Certificates {
 			if cert.Kind != kindMember {
 				cas = append(cas, fmt.Sprintf("%s (key ID %s, ends %s)", cert.Subject, cert.KeyID, date(cert.NotAfter)))
@@ -169,17 +176,21 @@ func (c *Changes) certificates(old, now *Report) {
 			}
 			for _, use := range cert.Uses {
 				for _, m := range cert.Members {
-					held[[2]string{use, m}] = cert
+					ofMembers[[2]string{use, m}] = cert
 				}
 			}
 		}
-		return cas, held
+		return cas, ofMembers
 	}
 	oldCAs, before := split(old)
 	cas, after := split(now)
 	c.sets("CA", oldCAs, cas)
+	wasMember := map[string]bool{}
+	for _, m := range old.Members {
+		wasMember[m.Name] = true
+	}
 	for _, m := range now.Members {
-		if !slices.ContainsFunc(old.Members, func(o Member) bool { return o.Name == m.Name }) {
+		if !wasMember[m.Name] {
 			continue
 		}
 		for _, use := range []string{"RPC", "HTTPS"} {

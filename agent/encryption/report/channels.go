@@ -10,6 +10,7 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
+	"lictor/version"
 )
 
 // Channel is one kind of traffic.
@@ -34,13 +35,14 @@ type Properties struct {
 	Permitted      string `json:",omitempty"` // what the settings permit for TLS
 	Authentication string `json:",omitempty"`
 	Tested         string `json:",omitempty"` // what a test has shown
-	Stated         string `json:",omitempty"` // where the rest is from
+	Stated         string `json:",omitempty"` // the source of the properties that were not tested
 }
 
 // Protection says how well a channel is protected.
 type Protection string
 
-// The kinds of protection.
+// The kinds of protection. Encrypted and Partly need evidence that the member encrypts what it sends: its own report, or its answer
+// to a test. A TLS handshake is no such evidence, because it shows only what a port accepts.
 const (
 	Plaintext      Protection = "plaintext"
 	Partly         Protection = "partly encrypted"
@@ -69,33 +71,41 @@ var channels = []struct {
 	name, purpose string
 	properties    func(*agent) Properties
 }{
-	{"LAN gossip", "The agents of one datacenter tell each other who is a member and who is alive, and pass on events. UDP and TCP, port 8301 by default.", lanGossip},
+	{"LAN gossip", "The agents of one datacenter tell each other who is a member and who is alive, and pass on events. UDP and TCP, " +
+		"port 8301 by default.", lanGossip},
 	{"WAN gossip", "The same between the servers of all datacenters. UDP and TCP, port 8302 by default.", wanGossip},
 	{"Area gossip", "The same between the servers of two datacenters that a network area links. It uses the port of RPC.", areaGossip},
-	{"RPC", "Agents call servers, and servers copy the cluster's data to each other. It carries all stored data and access tokens. TCP, port 8300 of servers by default.", rpcTraffic},
+	{"RPC", "Agents call servers, and servers copy the cluster's data to each other. It carries all stored data and access tokens. TCP, " +
+		"port 8300 of servers by default.", rpcTraffic},
 	{"HTTPS", "Programs and people use the API and the web pages of an agent, over TLS. TCP, usually port 8501.", httpsAPI},
 	{"HTTP", "The same API and web pages without TLS. It carries stored data and access tokens. TCP, port 8500 by default.", httpAPI},
+	{"gRPC", "Proxies of a service mesh get their configuration from an agent of Consul. Lictor has no such port. TCP, " +
+		"usually port 8502.", grpcPort},
 	{"DNS", "Programs look up the addresses of machines and services. UDP and TCP, port 8600 by default.", dnsPort},
-	{"Local port", "The command line controls the agent, and can read its gossip keys. TCP port 8400 by default, or a unix socket.", localPort},
-	{"Backups", "The leading server sends copies of all stored data and access tokens to a bucket, with the protocol of Amazon S3.", bucketTraffic},
+	{"Local port", "The command line controls the agent, and can read its gossip keys. TCP port 8400 by default, or a unix socket.",
+		localPort},
+	{"Backups", "The leading server sends copies of all stored data and access tokens to a bucket, with the protocol of Amazon S3.",
+		bucketTraffic},
 }
 
 func (r *Report) listChannels(agents []*agent) {
 	for _, kind := range channels {
 		c := Channel{Name: kind.name, Purpose: kind.purpose}
+		at := map[Properties]int{} // the index in c.Uses; members with the same properties share an entry
 		for _, a := range agents {
 			p := kind.properties(a)
 			if p.Protection == "" {
 				continue
 			}
 			if p.Protection == Unknown || p.Protection == Off {
-				p = Properties{Protection: p.Protection}
+				p = Properties{Protection: p.Protection, Detail: p.Detail, Tested: p.Tested}
 			} else {
 				p.Stated = a.stated()
 			}
-			i := slices.IndexFunc(c.Uses, func(u Use) bool { return u.Properties == p })
-			if i < 0 {
-				i, c.Uses = len(c.Uses), append(c.Uses, Use{Properties: p})
+			i, known := at[p]
+			if !known {
+				i = len(c.Uses)
+				c.Uses, at[p] = append(c.Uses, Use{Properties: p}), i
 			}
 			c.Uses[i].Members = append(c.Uses[i].Members, a.name)
 		}
@@ -108,7 +118,7 @@ func (r *Report) listChannels(agents []*agent) {
 	}
 }
 
-// listPlaintext lists what crosses the network in plaintext first.
+// listPlaintext lists the channels that are not fully encrypted. Those that cross the network in plaintext come first.
 func (r *Report) listPlaintext() {
 	for _, p := range []Protection{Plaintext, Partly, PlaintextLocal} {
 		for _, c := range r.Channels {
@@ -128,6 +138,7 @@ const (
 	notEncrypted = "is not encrypted: whoever is on the network path can read and change it"
 	sendsPlain   = "can be encrypted, but is sent in plaintext"
 	acceptsPlain = "is sent encrypted, but plaintext is accepted too"
+	onlyAccepted = "is accepted in plaintext; how it is sent is unknown"
 	nobody       = "nobody proves an identity"
 )
 
@@ -136,14 +147,17 @@ func lanGossip(a *agent) Properties {
 }
 
 func wanGossip(a *agent) Properties {
-	if !a.Server || a.Report != nil && a.Report.WAN == nil {
+	reportsNoWAN := a.Report != nil && a.Report.WAN == nil
+	if !a.Server || reportsNoWAN {
 		return Properties{}
 	}
 	return gossipPool(a, wan, a.GossipWAN, a.RefusesGossipWAN, a.KeyWAN)
 }
 
+// gossipPool returns the properties of the agent's gossip in a pool. stated is the posture that the agent reports, refuses is its
+// encrypt_verify_incoming, and key is the fingerprint of its primary key.
 func gossipPool(a *agent, pool, stated string, refuses bool, key string) Properties {
-	posture := tlsutil.ParsePosture(stated)
+	posture := a.posture(stated)
 	plain, keyed := a.check(proof.GossipPlain, pool), a.check(proof.GossipKey, pool)
 	p := Properties{
 		Protection: Encrypted, Protocol: "Serf (memberlist), each message encrypted by itself", CipherSuite: "AES-GCM, length of the key unknown",
@@ -156,23 +170,33 @@ func gossipPool(a *agent, pool, stated string, refuses bool, key string) Propert
 		p.Tested = "it answered a message with the key, encrypted"
 	}
 	p.addTest(plain)
-	accepts := plain.SawPlaintext() || posture != tlsutil.Unknown && !refuses
+	// p describes a strict member so far. The cases below weaken it, by the member's posture and by what the tests have seen.
+	statesAccepting := posture != tlsutil.Unknown && !refuses
+	accepts := plain.SawPlaintext() || statesAccepting
 	switch {
 	case posture == tlsutil.Plain:
 		return Properties{Protection: Plaintext, Detail: notEncrypted, Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
 	case posture == tlsutil.Ready || keyed.SawPlaintext():
 		p.Protection, p.Detail = Plaintext, sendsPlain
 	case posture == tlsutil.Unknown && !keyed.OK && accepts:
-		return Properties{Protection: Plaintext, Detail: "is accepted in plaintext; how it is sent is unknown", Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
+		return Properties{Protection: Plaintext, Detail: onlyAccepted, Protocol: "Serf (memberlist)", Authentication: nobody, Tested: p.Tested}
 	case accepts:
 		p.Protection, p.Detail = Partly, acceptsPlain
 	case posture == tlsutil.Unknown && !(keyed.OK && plain.OK):
-		p.Protection = Unknown
+		p.Protection, p.Detail = Unknown, lastAnnounced(stated)
 	}
 	if accepts {
 		p.Authentication = "a sender of plaintext proves nothing"
 	}
 	return p
+}
+
+// lastAnnounced returns the detail of a channel that is unknown. stated is the posture in the member's last gossip tag, if any.
+func lastAnnounced(stated string) string {
+	if stated == "" {
+		return ""
+	}
+	return "was last announced as " + stated + ", but the member has not confirmed that"
 }
 
 // addTest adds what a test with plaintext has shown.
@@ -191,30 +215,64 @@ func areaGossip(a *agent) Properties {
 	case slices.ContainsFunc(a.Report.Areas, func(area wire.EncryptionArea) bool { return !area.TLS }):
 		return Properties{Protection: Plaintext, Detail: "is sent in plaintext", Protocol: "Serf (memberlist)"}
 	}
-	p := rpcTraffic(a)
-	if p.Protection == Plaintext {
-		p.Protection, p.Detail = Partly, acceptsPlain
+	p := rpcPort(a)
+	if a.acceptsPlainRPC() {
+		callers := Encrypted
+		for _, area := range a.Report.Areas {
+			callers = worse(callers, a.areaCallers(area.Datacenter))
+		}
+		p.acceptPlaintext(callers)
 	}
 	return p
 }
 
+func worse(a, b Protection) Protection {
+	return protections[min(slices.Index(protections, a), slices.Index(protections, b))]
+}
+
 func rpcTraffic(a *agent) Properties {
-	posture := tlsutil.ParsePosture(a.RPC)
-	plain, noCert := a.check(proof.RPCPlain, pools...), a.check(proof.RPCNoCert, pools...)
+	p := rpcPort(a)
+	switch posture, accepts := a.posture(a.RPC), a.acceptsPlainRPC(); {
+	case posture == tlsutil.Plain:
+		return Properties{Protection: Plaintext, Detail: notEncrypted, Authentication: nobody, Tested: p.Tested}
+	case posture == tlsutil.Ready:
+		p.Protection, p.Detail = Plaintext, sendsPlain+", except to servers that refuse that"
+	case posture == tlsutil.Unknown && accepts:
+		// A server of Consul with a certificate finishes a handshake even if it calls others in plaintext, so the handshake is left out.
+		return Properties{Protection: Plaintext, Detail: onlyAccepted, Authentication: p.Authentication, Tested: "it accepted plaintext"}
+	case posture == tlsutil.Unknown && a.check(proof.RPCPlain, pools...).OK:
+		return Properties{Protection: Unknown, Detail: "is refused in plaintext; how it is sent is unknown", Tested: "it refused plaintext"}
+	case posture == tlsutil.Unknown:
+		return Properties{Protection: Unknown, Detail: lastAnnounced(a.RPC)}
+	case accepts:
+		p.acceptPlaintext(a.rpcCallers())
+	}
+	return p
+}
+
+// acceptsPlainRPC reports whether the agent is a server that answers calls in plaintext, according to a test or to its settings.
+func (a *agent) acceptsPlainRPC() bool {
+	stated := a.posture(a.RPC) != tlsutil.Unknown && !a.RefusesRPC
+	accepts := stated || a.check(proof.RPCPlain, pools...).SawPlaintext()
+	return a.Server && accepts
+}
+
+// rpcPort returns the properties that RPC has when it is encrypted.
+func rpcPort(a *agent) Properties {
+	posture, noCert := a.posture(a.RPC), a.check(proof.RPCNoCert, pools...)
 	handshake, _ := a.handshakes()
 	p := overTLS(handshake, a.listed().RPC)
 	if !a.Server {
 		p.Detail = "has no port on a client agent, which only calls servers"
 	}
-	p.addTest(plain)
-	accepts := a.Server && (plain.SawPlaintext() || posture != tlsutil.Unknown && !a.RefusesRPC)
+	p.addTest(a.check(proof.RPCPlain, pools...))
 	var proves []string
 	switch {
 	case !a.Server && a.Certificate != "":
 		proves = append(proves, "it shows a certificate to servers that ask for one")
 	case !a.Server:
 		proves = append(proves, "it has no certificate to show")
-	case accepts || noCert.Disproves():
+	case a.acceptsPlainRPC() || noCert.Disproves():
 		proves = append(proves, "callers need no certificate")
 	case noCert.OK || a.RefusesRPC:
 		proves = append(proves, "it shows a certificate, and requires one of callers (mutual TLS)")
@@ -228,22 +286,6 @@ func rpcTraffic(a *agent) Properties {
 		proves = append(proves, "whether it verifies the servers that it calls is unknown")
 	}
 	p.Authentication = strings.Join(proves, "; ")
-	switch {
-	case posture == tlsutil.Plain:
-		return Properties{Protection: Plaintext, Detail: notEncrypted, Authentication: nobody, Tested: p.Tested}
-	case posture == tlsutil.Ready:
-		p.Protection, p.Detail = Plaintext, sendsPlain+", except to servers that refuse that"
-	case posture == tlsutil.Unknown && accepts && handshake == nil:
-		return Properties{Protection: Plaintext, Detail: "is accepted in plaintext; how it is sent is unknown", Authentication: p.Authentication, Tested: p.Tested}
-	case posture == tlsutil.Unknown && accepts:
-		p.Protection, p.Detail = Partly, "is accepted in plaintext and over TLS; how it is sent is unknown"
-	case accepts:
-		p.Protection, p.Detail = Partly, acceptsPlain
-	case posture == tlsutil.Unknown && plain.OK && handshake != nil:
-		p.Detail = "is accepted only over TLS; how it is sent is unknown"
-	case posture == tlsutil.Unknown:
-		p.Protection = Unknown
-	}
 	return p
 }
 
@@ -278,7 +320,7 @@ func (a *agent) listeners(kind string) (list []wire.EncryptionListener, known bo
 	switch {
 	case a.inventory != nil:
 		list, known = a.inventory.Listeners, true
-	case a.Report != nil && (kind == "http" || kind == "https"):
+	case a.Report != nil && kind == "http", a.Report != nil && kind == "https":
 		list, known = a.Report.API, !a.Report.Cut
 	}
 	return slices.DeleteFunc(slices.Clone(list), func(l wire.EncryptionListener) bool { return l.Kind != kind }), known
@@ -298,26 +340,34 @@ func httpsAPI(a *agent) Properties {
 		p.Detail = "listens only to its own machine, where the tests do not reach it"
 	}
 	p.Authentication = "it shows a certificate; callers need none"
-	if handshake != nil && handshake.RequiresCert || handshake == nil && list[0].VerifyIncoming {
+	testedMutual := handshake != nil && handshake.RequiresCert
+	statedMutual := handshake == nil && list[0].VerifyIncoming
+	if testedMutual || statedMutual {
 		p.Authentication = "it shows a certificate, and requires one of callers (mutual TLS)"
 	}
 	return p
 }
 
 func httpAPI(a *agent) Properties {
-	p := plainPort(a, "http", "HTTP", "the agent proves nothing; callers show a token if access control is on")
 	seen := a.check(proof.HTTP, lan).SawPlaintext() || a.check(proof.HTTPS, lan).SawPlaintext()
-	if (seen || a.PlainAPI) && p.Protection != Plaintext {
-		p = Properties{Protection: Plaintext, Detail: "is not encrypted, and other machines can reach it", Protocol: "HTTP"}
-	}
+	p := plainPort(a, "http", seen || a.PlainAPI, "HTTP", "the agent proves nothing; callers show a token if access control is on")
 	if seen {
 		p.Tested = "it answered in plaintext at its address in the network"
 	}
 	return p
 }
 
+// grpcPort returns Unknown for an agent of Consul, which may have a gRPC port. Agents of Lictor have none.
+func grpcPort(a *agent) Properties {
+	if isLictor := version.OfMember(":"+a.Build) != ""; !isLictor && a.Report == nil {
+		return Properties{Protection: Unknown}
+	}
+	return Properties{}
+}
+
 func dnsPort(a *agent) Properties {
-	return plainPort(a, "dns", "DNS, without TLS and without signatures", nobody)
+	announced := a.PlainPorts != nil && a.PlainPorts.DNS
+	return plainPort(a, "dns", announced, "DNS, without TLS and without signatures", nobody)
 }
 
 func localPort(a *agent) Properties {
@@ -325,7 +375,11 @@ func localPort(a *agent) Properties {
 	if list, _ := a.listeners("local"); len(list) > 0 && list[0].VerifyIncoming {
 		proves = "callers send a shared secret (rpc_auth_key), in plaintext"
 	}
-	return plainPort(a, "local", "the RPC of the Serf agent (MessagePack)", proves)
+	if a.inventory == nil {
+		proves = ""
+	}
+	announced := a.PlainPorts != nil && a.PlainPorts.Local
+	return plainPort(a, "local", announced, "the RPC of the Serf agent (MessagePack)", proves)
 }
 
 func bucketTraffic(a *agent) Properties {
@@ -349,13 +403,16 @@ func bucketTraffic(a *agent) Properties {
 	case b.Endpoint:
 		p.Detail = "are encrypted on their way, and Lictor does not encrypt them in the bucket"
 	default:
-		p.Detail = "are encrypted on their way, unless the server's environment names an endpoint with plain HTTP; Lictor does not encrypt them in the bucket"
+		p.Protection = Unknown
+		p.Detail = "go to Amazon over TLS, or to an endpoint in the server's environment, which may have plain HTTP; " +
+			"Lictor does not encrypt them in the bucket"
 	}
 	return p
 }
 
-// plainPort returns the properties of listeners that never encrypt.
-func plainPort(a *agent, kind, protocol, proves string) Properties {
+// plainPort returns the properties of listeners that never encrypt. isOpen is true if a test or a gossip tag says that
+// other machines can reach one. proves describes the authentication.
+func plainPort(a *agent, kind string, isOpen bool, protocol, proves string) Properties {
 	list, known := a.listeners(kind)
 	var open []string
 	for _, l := range list {
@@ -367,6 +424,8 @@ func plainPort(a *agent, kind, protocol, proves string) Properties {
 	switch {
 	case len(open) > 0:
 		p.Protection, p.Detail = Plaintext, "is not encrypted, and listens to the network, at port "+strings.Join(open, ", ")
+	case isOpen:
+		p.Protection, p.Detail = Plaintext, "is not encrypted, and other machines can reach it"
 	case !known:
 		return Properties{Protection: Unknown}
 	case len(list) == 0:

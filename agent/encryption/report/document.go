@@ -9,16 +9,16 @@ import (
 	"unicode/utf8"
 
 	"lictor/agent/encryption/proof"
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
-// block is a part of the document, in plain text. Markdown and HTML write the same blocks.
+// block is a part of the document, in plain text: a heading, a paragraph, a list or a table. Markdown and HTML write the same blocks.
 type block struct {
-	Level   int // of Heading, from 1
+	Level   int // the level of Heading, from 1; 0 if the block is no heading
 	Heading string
 	Line    *line
 	List    []line
-	Head    []string // of the table Rows
+	Head    []string // the column titles of the table in Rows
 	Rows    [][]string
 }
 
@@ -47,8 +47,8 @@ func (d *document) table(rows [][]string, head ...string) {
 	d.blocks = append(d.blocks, block{Head: head, Rows: rows})
 }
 
-// who names members briefly.
-func (d *document) who(members []string) string {
+// memberNames names members briefly.
+func (d *document) memberNames(members []string) string {
 	switch n := len(members); {
 	case n == 0:
 		return "none"
@@ -67,7 +67,7 @@ func (d *document) findings(title string, findings []Finding, none string) {
 	for _, f := range findings {
 		l := line{Text: f.Text}
 		if len(f.Members) > 0 {
-			l.Lead = d.who(f.Members) + ":"
+			l.Lead = d.memberNames(f.Members) + ":"
 		}
 		list = append(list, l)
 	}
@@ -104,12 +104,14 @@ func (r *Report) blocks() []block {
 	return d.blocks
 }
 
-// limits are those of every report.
+// limits says what no report can show.
 var limits = []Finding{
 	{Text: "The tests show one moment, from one place in each datacenter. They cannot show who else has a copy of a key."},
-	{Text: "Connections that members open, DNS, the local port, and ports that listen only to their own machine are not tested. What the report says about them is stated by the members."},
+	{Text: "Connections that members open, DNS, the local port, and ports that listen only to their own machine are not tested. " +
+		"What the report says about them is stated by the members."},
 	{Text: "A test records what one connection negotiated. It does not try every version and cipher suite that a port permits."},
-	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS questions, other connections to third parties, and data on disks, backups in folders among them."},
+	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS questions, " +
+		"other connections to third parties, and data on disks, backups in folders among them."},
 }
 
 func (d *document) summary() {
@@ -120,11 +122,13 @@ func (d *document) summary() {
 		list = append(list, line{Text: s})
 	}
 	d.list(list...)
-	d.text("Lictor keeps a directory of machines, services and configuration data. Each machine runs an agent, which is a member of the cluster, " +
+	d.text("Lictor keeps a directory of machines, services and configuration data. Each machine runs an agent, " +
+		"which is a member of the cluster, " +
 		"and is named here as NAME.DATACENTER. Servers store the data, and client agents ask them (RPC). " +
 		"All agents tell each other who is alive (gossip).")
 	d.text("A member is strict if it encrypts all " +
-		"that it sends to other agents, refuses plaintext from them, verifies the servers that it calls, and offers no plain HTTP to other machines. " +
+		"that it sends to other agents, refuses plaintext from them, verifies the servers that it calls, " +
+		"and offers no plain HTTP to other machines. " +
 		"DNS and the local port for the command line are never encrypted, and do not count for that.")
 	d.list(
 		line{Lead: "Made:", Text: moment(d.Time) + ", through the agent " + cmp.Or(d.From, "that was asked, whose name is unknown")},
@@ -161,7 +165,7 @@ func (d *document) channels() {
 				}
 			}
 			if members := c.members(p); len(members) > 0 {
-				rows = append(rows, []string{c.Name, string(p), d.who(members), fmt.Sprintf("%d of %d", tested, len(members))})
+				rows = append(rows, []string{c.Name, string(p), d.memberNames(members), fmt.Sprintf("%d of %d", tested, len(members))})
 			}
 		}
 	}
@@ -170,7 +174,7 @@ func (d *document) channels() {
 		d.heading(3, c.Name)
 		d.text(c.Purpose)
 		for _, u := range c.Uses {
-			l := line{Lead: capital(string(u.Protection)) + ":", Text: d.who(u.Members) + ".", Mood: moods[string(u.Protection)]}
+			l := line{Lead: capital(string(u.Protection)) + ":", Text: d.memberNames(u.Members) + ".", Mood: moods[string(u.Protection)]}
 			if u.Detail != "" {
 				l.Text += " " + c.Name + " " + u.Detail + "."
 			}
@@ -206,19 +210,28 @@ func (d *document) keys() {
 		if !k.Since.IsZero() {
 			since = d.dated(k.Since)
 		}
-		rows = append(rows, []string{k.Fingerprint, cipher, strings.Join(k.Pools, ", "), d.who(k.Primary), d.who(k.Accepted), since})
+		rows = append(rows, []string{
+			k.Fingerprint, cipher, strings.Join(k.Pools, ", "), d.memberNames(k.Primary), d.memberNames(k.Accepted), since,
+		})
 	}
 	if len(rows) == 0 {
 		d.text("No member has stated one.")
 	} else {
 		d.table(rows, "Fingerprint", "Kind", "Gossip", "Main key of", "Also accepted by", "Held since")
-		d.text("A gossip key has no issuer and no end. Agents know only when their list of keys last changed, so a key can be older than it says here. " +
+		d.text("A gossip key has no issuer and no end. Agents know only when their list of keys last changed, " +
+			"so a key can be older than it says here. " +
 			"The fingerprint does not give the key away.")
 	}
 	d.heading(3, "Certificate authorities (CAs)")
+	signed := map[string]int{} // certificates of members, by the key ID of their signer
+	for _, c := range d.Certificates {
+		if c.Kind == kindMember {
+			signed[c.SignerID]++
+		}
+	}
 	for _, c := range d.Certificates {
 		if c.Kind != kindMember {
-			d.authority(c)
+			d.authority(c, signed[c.KeyID])
 		}
 	}
 	if !slices.ContainsFunc(d.Certificates, func(c Certificate) bool { return c.Kind != kindMember }) {
@@ -226,29 +239,24 @@ func (d *document) keys() {
 	}
 }
 
-func (d *document) authority(c Certificate) {
+func (d *document) authority(c Certificate, signed int) {
 	uses := strings.Join(c.Uses, " or ")
-	role := "Trusted for " + uses + " by " + d.who(c.Members) + "."
+	role := "Trusted for " + uses + " by " + d.memberNames(c.Members) + "."
 	switch {
 	case c.Kind == kindIntermediate:
-		role = "An intermediate certificate, shown for " + uses + " by " + d.who(c.Members) + "."
+		role = "An intermediate certificate, shown for " + uses + " by " + d.memberNames(c.Members) + "."
 	case len(c.Members) == 0:
 		role = "No member lists it as trusted."
 	}
 	if len(c.SignsIn) > 0 {
 		role += " The servers of " + strings.Join(c.SignsIn, ", ") + " sign new certificates with it."
 	}
-	signed := 0
-	for _, o := range d.Certificates {
-		if o.Kind == kindMember && o.SignerID == c.KeyID {
-			signed++
-		}
-	}
 	issuer := c.issuer()
 	if c.SignerID == c.KeyID {
 		issuer = "itself"
 	}
-	d.paragraph(line{Lead: c.Subject + ":", Text: role + " The last section lists " + plural.Count(signed, "certificate") + " that its key has signed."})
+	text := role + " The last section lists " + plural.Count(signed, "certificate") + " that its key has signed."
+	d.paragraph(line{Lead: c.Subject + ":", Text: text})
 	d.list(
 		line{Lead: "Fingerprint (SHA-256):", Text: c.Fingerprint},
 		line{Lead: "Key:", Text: c.Key + ", key ID " + c.KeyID},
@@ -283,13 +291,13 @@ func (d *document) memberCertificates() {
 			source = "tested"
 		}
 		rows[kind] = append(rows[kind], []string{
-			d.who(c.Members), c.Subject, strings.Join(c.Uses, ", "), d.dated(c.NotBefore), d.dated(c.NotAfter), c.Fingerprint, source,
+			d.memberNames(c.Members), c.Subject, strings.Join(c.Uses, ", "), d.dated(c.NotBefore), d.dated(c.NotAfter), c.Fingerprint, source,
 		})
 	}
 	if len(kinds) == 0 {
 		d.text("No member has listed or shown one.")
 	}
-	for _, kind := range kinds {
+	for _, kind := range merged(kinds) {
 		d.text(kind.Text)
 		d.table(rows[kind.Text], "Member", "Subject", "For", "Valid from", "Until", "Fingerprint (SHA-256)", "Source")
 	}
@@ -313,8 +321,10 @@ var probes = map[string][2]string{
 // tests lists every member. Those with the same results share a table, and the worst come first.
 func (d *document) tests() {
 	d.heading(2, "Tests and their results for each member")
-	d.text("For the tests, an agent connects to the ports of the running members of its datacenter, and tries what they have to refuse and to accept. " +
-		"It tries only the address that a member has for gossip: a port that is closed there can be open at another address, as the section Channels says. " +
+	d.text("For the tests, an agent connects to the ports of the running members of its datacenter, " +
+		"and tries what they have to refuse and to accept. " +
+		"It tries only the address that a member has for gossip: a port that is closed there can be open at another address, " +
+		"as the section Channels says. " +
 		"Members with the same results are listed together. To repeat the tests, run: lictor encryption verify")
 	var groups [][]Member
 	for _, m := range d.Members {

@@ -10,7 +10,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Key is a gossip key. It has no end.
+// Key is a gossip key. It does not expire.
 type Key struct {
 	Fingerprint string
 	Bits        int       // 0 if unknown
@@ -26,8 +26,8 @@ type Certificate struct {
 	Kind    string   // one of the constants below
 	Uses    []string // RPC, HTTPS
 	SignsIn []string `json:",omitempty"` // the datacenters whose servers sign new certificates with this CA
-	Members []string // that show it or, if it is a CA, trust it
-	Seen    bool     // a port has shown it in a test
+	Members []string // the members that present the certificate or, if it is a CA, trust it
+	Seen    bool     // a port has presented it in a test
 }
 
 // Values of Certificate.Kind.
@@ -40,20 +40,23 @@ const (
 func (r *Report) listKeys(agents []*agent) {
 	keys := map[string]*Key{}
 	for _, a := range agents {
-		if a.Gossip == "" && a.check(proof.GossipKey, lan).OK { // it states nothing, but has answered
+		if a.Gossip == "" && a.check(proof.GossipKey, lan).OK { // the member reports nothing, but has answered a ping with the test's key
 			include(&keyOf(keys, a.testKey, lan).Accepted, a.name)
 		}
-		for pool, ring := range map[string][]string{lan: append([]string{a.Key}, a.OtherKeys...), wan: append([]string{a.KeyWAN}, a.OtherWAN...)} {
+		rings := map[string][]string{lan: append([]string{a.Key}, a.OtherKeys...), wan: append([]string{a.KeyWAN}, a.OtherWAN...)}
+		for pool, ring := range rings {
 			for i, fingerprint := range ring {
 				if fingerprint == "" {
 					continue
 				}
 				k := keyOf(keys, fingerprint, pool)
 				k.Bits = a.keyBits[fingerprint]
-				if inv := a.inventory; pool == lan && inv != nil && !inv.KeysSince.IsZero() && (k.Since.IsZero() || inv.KeysSince.Before(k.Since)) {
-					k.Since = inv.KeysSince.UTC().Truncate(time.Second)
+				if inv := a.inventory; pool == lan && inv != nil && !inv.KeysSince.IsZero() {
+					if k.Since.IsZero() || inv.KeysSince.Before(k.Since) {
+						k.Since = inv.KeysSince.UTC().Truncate(time.Second)
+					}
 				}
-				if i == 0 {
+				if i == 0 { // the primary key is the first of the ring
 					include(&k.Primary, a.name)
 				} else {
 					include(&k.Accepted, a.name)
@@ -102,7 +105,7 @@ func (r *Report) listCertificates(agents []*agent) {
 			for _, d := range p.stated.CAs {
 				add(d, kindCA, p.use, a.name)
 			}
-			kind := kindMember
+			kind := kindMember // a chain begins with the member's own certificate
 			for _, d := range p.stated.Chain {
 				add(d, kind, p.use, a.name)
 				kind = kindIntermediate
@@ -113,7 +116,8 @@ func (r *Report) listCertificates(agents []*agent) {
 		}
 	}
 	r.Certificates = sortedValues(all, func(a, b Certificate) int {
-		return cmp.Or(strings.Compare(a.Kind, b.Kind), a.NotAfter.Truncate(day).Compare(b.NotAfter.Truncate(day)), slices.Compare(a.Members, b.Members))
+		return cmp.Or(strings.Compare(a.Kind, b.Kind), a.NotAfter.Truncate(day).Compare(b.NotAfter.Truncate(day)),
+			slices.Compare(a.Members, b.Members))
 	})
 	r.noteSeveralCAs(agents)
 }

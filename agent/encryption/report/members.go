@@ -37,9 +37,10 @@ type agent struct {
 	wire.EncryptionRow
 	name      string
 	tests     map[string]*proof.Member // by pool; only if it was tested there
-	testKey   string                   // the key of the test in the LAN pool
+	testKey   string                   // fingerprint of the gossip key with which the member was tested in the LAN pool
 	inventory *wire.EncryptionInventory
-	keyBits   map[string]int // of the gossip keys that any member has listed, by fingerprint
+	keyBits   map[string]int // the length of each gossip key that any member has listed, by fingerprint
+	cluster   []*agent       // all agents, this one included
 }
 
 var (
@@ -47,7 +48,7 @@ var (
 	pools    = []string{lan, wan, gossip.Area.String()}
 )
 
-// merge returns the agents that the status or a proof knows, by name.
+// merge returns the agents that the status or a proof knows, sorted by name. Each has its row, its tests and its inventory.
 func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 	byName, keyBits := map[string]*agent{}, map[string]int{}
 	add := func(row wire.EncryptionRow) *agent {
@@ -57,7 +58,7 @@ func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 	}
 	for _, row := range rows {
 		if row.Node != "" {
-			add(row)
+			add(encryption.Certain(row))
 		}
 	}
 	for _, p := range proofs {
@@ -69,8 +70,7 @@ func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 					Node: strings.TrimSuffix(m.Node(), "."+m.Datacenter), Datacenter: m.Datacenter, Address: m.Address, Server: m.Server, Status: m.Status,
 				})
 			}
-			// Several datacenters test the WAN pool. A failure counts, wherever it was seen from.
-			if known := a.tests[m.Pool]; len(m.Checks) > 0 && (known == nil || known.Strict && (!m.Strict || len(m.Checks) > len(known.Checks))) {
+			if replacesTest(m, a.tests[m.Pool]) {
 				a.tests[m.Pool] = m
 			}
 			if m.Pool == lan {
@@ -83,7 +83,35 @@ func merge(rows []wire.EncryptionRow, proofs []*proof.Report) (list []*agent) {
 		}
 	}
 	slices.SortFunc(list, func(a, b *agent) int { return strings.Compare(a.name, b.name) })
+	for _, a := range list {
+		a.cluster = list
+	}
 	return list
+}
+
+// replacesTest reports whether the test result m is kept instead of known, which may be nil. Several datacenters test the WAN pool.
+// The first failure counts, whichever datacenter has seen it. Among successes, the one with the most checks counts.
+func replacesTest(m, known *proof.Member) bool {
+	switch {
+	case len(m.Checks) == 0:
+		return false
+	case known == nil:
+		return true
+	case !known.Strict:
+		return false
+	}
+	return !m.Strict || len(m.Checks) > len(known.Checks)
+}
+
+// posture parses a posture from the agent's row. It returns Unknown if only an old gossip tag says that the agent encrypts, because
+// an agent that does not answer may run with other settings by now.
+func (a *agent) posture(stated string) tlsutil.Posture {
+	p := tlsutil.ParsePosture(stated)
+	answered := a.Report != nil || a.check(proof.Settings, pools...).OK
+	if p >= tlsutil.Sending && !answered {
+		return tlsutil.Unknown
+	}
+	return p
 }
 
 // check returns the result of a probe in the first of the pools that has it, or the zero value.
@@ -98,12 +126,12 @@ func (a *agent) check(probe string, pools ...string) proof.Check {
 	return proof.Check{}
 }
 
-// listed returns its inventory, which is empty if it has sent none.
+// listed returns the agent's inventory, which is empty if the agent has sent none.
 func (a *agent) listed() *wire.EncryptionInventory {
 	return cmp.Or(a.inventory, &wire.EncryptionInventory{})
 }
 
-// handshakes returns what its ports have negotiated. Each is nil if no test got that far.
+// handshakes returns what the agent's ports have negotiated. Each result is nil if no test has completed a handshake.
 func (a *agent) handshakes() (rpc, https *proof.Handshake) {
 	for _, pool := range pools {
 		if m := a.tests[pool]; m != nil {
@@ -113,13 +141,14 @@ func (a *agent) handshakes() (rpc, https *proof.Handshake) {
 	return rpc, https
 }
 
-// confirmed returns whether it has stated its settings with a certificate, and they agree with its answer in gossip.
+// confirmed reports whether the agent has stated its settings with a certificate, and those agree with its answer in gossip.
 func (a *agent) confirmed() bool {
 	c := a.check(proof.Settings, pools...)
-	return a.Report != nil && a.Certificate != "" && (c.OK || c.Disproves()) && c.OK == (len(a.weaknesses()) == 0)
+	conclusive := c.OK || c.Disproves()
+	return a.Report != nil && a.Certificate != "" && conclusive && c.OK == (len(a.weaknesses()) == 0)
 }
 
-// stated says how its own word has arrived.
+// stated describes the source of what is known about the agent's settings.
 func (a *agent) stated() string {
 	switch {
 	case a.confirmed():
@@ -132,27 +161,27 @@ func (a *agent) stated() string {
 	return ""
 }
 
-// weaknesses returns why it is not strict by its own word.
+// weaknesses returns why the agent is not strict, according to its own report or tag.
 func (a *agent) weaknesses() []string {
 	if a.Report != nil {
 		if list := encryption.Weaknesses(a.Report); len(list) > 0 {
 			return list
 		}
 	}
-	lowest := encryption.Lowest(&a.EncryptionRow)
-	if a.PlainAPI || lowest != tlsutil.Unknown && (lowest != tlsutil.Strict || !a.VerifyServerHostname) {
+	if encryption.KnownNotStrict(&a.EncryptionRow) {
 		return []string{"it has last announced settings that are not strict"}
 	}
 	return nil
 }
 
-// general removes its address from a text, so that the same finding about several members is one.
-func (a *agent) general(text string) string {
+// withoutAddress removes the agent's address from a text, so that the same finding about several members can be merged.
+func (a *agent) withoutAddress(text string) string {
 	host, _, _ := net.SplitHostPort(a.Address)
 	return strings.ReplaceAll(text, " "+net.JoinHostPort(host, ""), " port ")
 }
 
-// addMember judges an agent, and adds it with its findings.
+// addMember judges an agent, and adds it with its findings. The result starts as Strict. The agent's own settings, each failed test,
+// and a missing test can only make it worse.
 func (r *Report) addMember(a *agent) {
 	m := Member{Name: a.name, ID: a.ID, Address: a.Address, Server: a.Server, Program: program(a.Build), Result: Strict, Tests: []Test{}}
 	worsen := func(to Result) {
@@ -168,7 +197,7 @@ func (r *Report) addMember(a *agent) {
 	weaknesses := a.weaknesses()
 	for _, why := range weaknesses {
 		worsen(NotStrict)
-		note(&r.Findings, "Its own settings: "+a.general(why), a.name)
+		note(&r.Findings, "Its own settings: "+a.withoutAddress(why), a.name)
 	}
 	for _, pool := range pools {
 		if a.tests[pool] == nil {
@@ -186,11 +215,13 @@ func (r *Report) addMember(a *agent) {
 			case !c.OK:
 				worsen(NotProven)
 			}
-			why := strings.ReplaceAll(a.general(c.Why), "this agent", "the testing agent")
+			why := strings.ReplaceAll(a.withoutAddress(c.Why), "this agent", "the testing agent")
 			switch plain := tlsutil.Plain.String(); {
 			case why == "":
-			case c.Probe == proof.Settings && len(weaknesses) > 0, c.Probe == proof.GossipKey && a.Gossip == plain, c.Probe == proof.RPCCall && a.RPC == plain:
-				// Its own settings have said it.
+			case c.Probe == proof.Settings && len(weaknesses) > 0,
+				c.Probe == proof.GossipKey && a.Gossip == plain,
+				c.Probe == proof.RPCCall && a.RPC == plain:
+				// The findings about the agent's own settings cover this.
 			case c.Probe == proof.Settings:
 				note(&r.Findings, capital(why), a.name)
 			case isGossip:
@@ -212,7 +243,8 @@ func (r *Report) addMember(a *agent) {
 	}
 	switch {
 	case a.Source == wire.EncryptionFromNothing:
-		note(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, keys and certificates", a.name)
+		note(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, "+
+			"keys and certificates", a.name)
 	case a.inventory == nil:
 		note(&r.NotTested, "The member has not listed its certificates, the length of its keys, its DNS and its local port", a.name)
 	case a.inventory.Cut:

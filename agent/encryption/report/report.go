@@ -17,7 +17,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -30,7 +30,7 @@ type Report struct {
 	Format          string
 	Time            time.Time
 	From            string // the agent that was asked; "" if unknown
-	Program, Module string // that made the report
+	Program, Module string // the program that made the report, and its cryptographic module
 	Result          Result // Strict, NotStrict or NotProven
 	Summary         []string
 	Changes         *Changes `json:",omitempty"`
@@ -78,15 +78,15 @@ type Finding struct {
 type Source struct {
 	From   string // the agent that is asked, as NODE.DATACENTER; "" if unknown
 	Status *wire.EncryptionStatus
-	// Verify has a server of a datacenter test its members. With "", the agent that is asked tests those of its own.
+	// Verify makes a server of the datacenter dc test its members. If dc is "", the agent that is asked tests its own datacenter.
 	Verify func(dc string) (*proof.Report, error)
 }
 
 // Make tests each datacenter, and returns the report. If a test cannot be run, the report says so and why.
 func Make(s Source, now time.Time) *Report {
 	r := &Report{
-		Format: format, Time: now.UTC().Truncate(time.Second), From: s.From, Program: "Lictor " + version.String(), Module: version.Crypto().String(),
-		Findings: []Finding{}, Warnings: []Finding{}, Plaintext: []Finding{}, NotTested: []Finding{},
+		Format: format, Time: now.UTC().Truncate(time.Second), From: s.From, Program: "Lictor " + version.String(),
+		Module: version.Crypto().String(),
 	}
 	r.listDatacenters(s.Status.Rows)
 	proofs := r.test(s.Verify)
@@ -99,6 +99,7 @@ func Make(s Source, now time.Time) *Report {
 	r.listKeys(agents)
 	r.listCertificates(agents)
 	r.addVerdict(&s.Status.Verdict, agents)
+	r.Findings, r.Warnings, r.Plaintext, r.NotTested = merged(r.Findings), merged(r.Warnings), merged(r.Plaintext), merged(r.NotTested)
 	r.conclude(&s.Status.Verdict, proofs)
 	return r
 }
@@ -138,7 +139,8 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 		proofs = append(proofs, p)
 		r.datacenter(p.Datacenter).TestedFrom = p.Node + "." + p.Datacenter
 	}
-	if p, err := verify(""); err == nil { // otherwise a server tries, and its error is reported
+	// First the agent that was asked tests its own datacenter. If that fails, the loop below lets a server try, and reports its error.
+	if p, err := verify(""); err == nil {
 		keep(p)
 		r.From = p.Node + "." + p.Datacenter
 	}
@@ -152,7 +154,8 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 			why, _, _ := strings.Cut(err.Error(), "\n") // the rest is advice for the command line
 			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+why, "")
 		case p.Datacenter != d.Name:
-			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": the agent that was asked is too old to pass the request on", "")
+			note(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+
+				"the agent that was asked is too old to pass the request on", "")
 		default:
 			keep(p)
 		}
@@ -160,20 +163,21 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 	return proofs
 }
 
-// addVerdict adds what only follows from all members together.
+// addVerdict adds the damage and the warnings of the verdict, which result from comparing all members.
 func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
-	add := func(to *[]Finding, list []wire.EncryptionFinding, before string) {
+	add := func(to *[]Finding, list []wire.EncryptionFinding, prefix string) {
 		for _, f := range list {
 			name := f.Node + "." + f.Datacenter
 			if rest, found := strings.CutPrefix(f.Why, "rpc "); found {
 				f.Why = "RPC " + rest
 			}
+			// A finding is about a member, or is the "and N more" that ends a shortened list, or is about a datacenter.
 			if i := slices.IndexFunc(agents, func(a *agent) bool { return a.name == name }); i >= 0 {
-				note(to, capital(before+agents[i].general(f.Why)), name)
+				note(to, capital(prefix+agents[i].withoutAddress(f.Why)), name)
 			} else if more, shortened := strings.CutPrefix(f.Why, "and "); shortened {
 				note(to, "This list is shortened. There are "+more+", and other members may be concerned too", "")
 			} else {
-				note(to, capital(before+encryption.FindingText(f)), "")
+				note(to, capital(prefix+encryption.FindingText(f)), "")
 			}
 		}
 	}
@@ -183,7 +187,7 @@ func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
 
 // conclude sets the result and the summary. The result is never better than that of the status, or of any proof.
 func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
-	agreed := v.Strict && !slices.ContainsFunc(proofs, func(p *proof.Report) bool { return !p.Strict })
+	statusAndProofsStrict := v.Strict && !slices.ContainsFunc(proofs, func(p *proof.Report) bool { return !p.Strict })
 	by := map[Result][]string{}
 	for _, m := range r.Members {
 		by[m.Result] = append(by[m.Result], m.Name)
@@ -195,24 +199,27 @@ func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 		}
 		return fmt.Sprintf("%d of %s %s", len(by[result]), plural.Count(len(r.Members), "member"), plural.Pick(len(by[result]), "is", "are"))
 	}
+	allStrict := len(r.Members) > 0 && len(by[Strict]) >= len(r.Members)
+	allTested := !slices.ContainsFunc(r.Datacenters, func(d Datacenter) bool { return d.TestedFrom == "" })
 	switch {
 	case len(by[NotStrict]) > 0:
 		r.Result = NotStrict
-		say("%s not strict%s.", share(NotStrict), r.which(by[NotStrict]))
-	case !agreed || len(r.Members) == 0 || len(by[Strict]) < len(r.Members) || slices.ContainsFunc(r.Datacenters, func(d Datacenter) bool { return d.TestedFrom == "" }):
+		say("%s not strict%s.", share(NotStrict), r.nameSuffix(by[NotStrict]))
+	case !statusAndProofsStrict || !allStrict || !allTested:
 		r.Result = NotProven
 		say("No member was found that is not strict, but the evidence is not complete.")
 	default:
 		r.Result = Strict
 	}
 	if n := len(by[NotProven]); n > 0 {
-		say("%s not proven to be strict%s.", share(NotProven), r.which(by[NotProven]))
+		say("%s not proven to be strict%s.", share(NotProven), r.nameSuffix(by[NotProven]))
 	}
 	if n := len(by[Down]); n > 0 {
-		say("%s down, and %s not tested%s.", share(Down), plural.Pick(n, "was", "were"), r.which(by[Down]))
+		say("%s down, and %s not tested%s.", share(Down), plural.Pick(n, "was", "were"), r.nameSuffix(by[Down]))
 	}
 	if n := len(by[Strict]); n > 0 {
-		say("%s strict: %s passed every test that was run, and confirmed %s settings.", share(Strict), plural.Pick(n, "it", "they"), plural.Pick(n, "its", "their"))
+		say("%s strict: %s passed every test that was run, and confirmed %s settings.",
+			share(Strict), plural.Pick(n, "it", "they"), plural.Pick(n, "its", "their"))
 	}
 	for _, d := range r.Datacenters {
 		if !d.Answered {
@@ -246,8 +253,8 @@ func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 	}
 }
 
-// which names members at the end of a sentence, unless they are all.
-func (r *Report) which(members []string) string {
+// nameSuffix returns the names of members for the end of a sentence. It returns "" if they are all of several members.
+func (r *Report) nameSuffix(members []string) string {
 	if len(members) == len(r.Members) && len(members) > 1 {
 		return ""
 	}
@@ -264,16 +271,40 @@ func shortList(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// note adds a member to the finding with this text, which it adds if there is none. member may be "".
+// note adds a finding about a member, which may be "". merged joins the findings with the same text.
 func note(list *[]Finding, text, member string) {
-	text = strings.TrimSuffix(text, ".") + "."
-	i := slices.IndexFunc(*list, func(f Finding) bool { return f.Text == text })
-	if i < 0 {
-		i, *list = len(*list), append(*list, Finding{Text: text})
-	}
+	f := Finding{Text: strings.TrimSuffix(text, ".") + "."}
 	if member != "" {
-		include(&(*list)[i].Members, member)
+		f.Members = []string{member}
 	}
+	*list = append(*list, f)
+}
+
+// merged returns one finding for each text, with all its members in order. It is never nil.
+func merged(notes []Finding) []Finding {
+	list, at := []Finding{}, map[string]int{}
+	for _, f := range notes {
+		i, known := at[f.Text]
+		if !known {
+			i = len(list)
+			list, at[f.Text] = append(list, Finding{Text: f.Text}), i
+		}
+		list[i].Members = append(list[i].Members, f.Members...)
+	}
+	for i := range list {
+		slices.Sort(list[i].Members)
+		list[i].Members = slices.Compact(list[i].Members)
+	}
+	return list
+}
+
+// setOf returns the elements of a list as a set.
+func setOf(list []string) map[string]bool {
+	set := make(map[string]bool, len(list))
+	for _, s := range list {
+		set[s] = true
+	}
+	return set
 }
 
 // include adds a name to a sorted set.

@@ -143,7 +143,7 @@ func TestSaysWhatWasShown(t *testing.T) {
 		{"down", func(_ *cluster, m *member) {
 			m.row.Status, m.row.Source, m.row.Report = "failed", wire.EncryptionFromTag, nil
 			m.tests.Status, m.tests.Strict, m.tests.Checks, m.tests.Inventory = "failed", false, nil, nil
-		}, report.NotProven, []string{"is down, and was not tested: c1.dc1", "last announced by the member", "| LAN gossip | encrypted | all 2 members | 1 of 2 |", "| DNS | unknown | c1.dc1 |"}},
+		}, report.NotProven, []string{"is down, and was not tested: c1.dc1", "was last announced as strict", "| LAN gossip | unknown | c1.dc1 |", "| DNS | unknown | c1.dc1 |"}},
 		{"Consul", func(_ *cluster, m *member) {
 			m.row = wire.EncryptionRow{Node: "c1", Datacenter: "dc1", Build: "1.7.3", Status: "alive", Source: wire.EncryptionFromNothing}
 			m.tests.Inventory = nil
@@ -177,6 +177,9 @@ func TestSaysWhatWasShown(t *testing.T) {
 		{"encrypted backups over plain HTTP", func(c *cluster, _ *member) {
 			c.members[0].tests.Inventory.Bucket = &wire.BucketInventory{Endpoint: true, PlainHTTP: true, Age: true}
 		}, report.Strict, []string{"| Backups | encrypted | s1.dc1 | 0 of 1 |", "encrypted with age", "the bucket proves nothing"}},
+		{"backups to an endpoint that the settings do not name", func(c *cluster, _ *member) {
+			c.members[0].tests.Inventory.Bucket = &wire.BucketInventory{}
+		}, report.Strict, []string{"| Backups | unknown | s1.dc1 |", "which may have plain HTTP"}},
 		{"the local port is open", func(_ *cluster, m *member) {
 			m.tests.Inventory.Listeners = []wire.EncryptionListener{{Kind: "local", Addr: "0.0.0.0:8400", VerifyIncoming: true}}
 		}, report.Strict, []string{"In plaintext on the network: Local port (1 member)", "(rpc_auth_key), in plaintext"}},
@@ -268,5 +271,38 @@ func TestParseRefuses(t *testing.T) {
 		if _, err := report.Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %v, want %q", text, err, want)
 		}
+	}
+}
+
+// The old tag of a member that is down shows neither plaintext nor a key that is still in use.
+func TestTagThatLags(t *testing.T) {
+	c := newCluster()
+	m := c.add("old", "dc1", false)
+	m.row = wire.EncryptionRow{
+		Node: "old", Datacenter: "dc1", Build: m.row.Build, Status: "failed", Source: wire.EncryptionFromTag, TagMayLag: true,
+		Gossip: "ready", Key: "0ddddddddddddddd", RPC: "plain",
+	}
+	m.tests = proof.Member{Name: "old", Datacenter: "dc1", Pool: "LAN", Status: "failed"}
+	wantTexts(t, written(t, c.report().Markdown), "Result: not proven", "down, and was not tested: old.dc1", "!0ddddddddddddddd", "!In plaintext on the network")
+}
+
+func BenchmarkReport(b *testing.B) {
+	for _, agents := range []int{500, 5000} {
+		b.Run(fmt.Sprint(agents), func(b *testing.B) {
+			c := newCluster()
+			for i := range agents {
+				if m := c.add(fmt.Sprintf("web%05d", i), "dc1", false); i%2 == 0 {
+					m.row.Gossip = "ready"
+					m.fail(proof.GossipPlain, "accepted", fmt.Sprint("a reason that only this member has: ", i))
+				}
+			}
+			for b.Loop() {
+				r := c.report()
+				if err := r.Compare(r); err != nil {
+					b.Fatal(err)
+				}
+				r.Markdown()
+			}
+		})
 	}
 }

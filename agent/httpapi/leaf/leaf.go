@@ -1,9 +1,8 @@
-// Package leaf keeps the certificates of the services on this machine. Programs get them
-// from the HTTP API, each with its private key, and use them for mutual TLS with each other.
+// Package leaf keeps the certificates of the services on this machine. Programs get them from the HTTP API, each with its private
+// key, and use them for mutual TLS with each other.
 //
-// This agent makes the private keys and keeps them in memory only. A server signs the
-// certificates. Half-way through the life of a certificate, the next request for it, or one
-// that waits for a change, gets a new one.
+// This agent makes the private keys and keeps them in memory only. A server signs the certificates. After half of a certificate's
+// lifetime, the next request or a running blocking query renews it.
 package leaf
 
 import (
@@ -17,8 +16,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// maxCerts is how many certificates are kept. Every new name creates one, so the one that was
-// not requested for the longest time goes first.
+// maxCerts is how many certificates are kept. Every new name creates one. Beyond the limit, the least recently used certificate is
+// evicted.
 const maxCerts = 1024
 
 // retryPause is how long a certificate that could not be renewed is used before the next
@@ -63,8 +62,8 @@ func New(cfg Config) *Certs {
 	return &Certs{cfg: cfg, certs: map[string]*entry{}, outdated: make(chan struct{})}
 }
 
-// Outdate lets the next request for each certificate get a new one, because the CA has changed.
-// Requests that wait for a change end with a new one, too.
+// Outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
+// so do running blocking queries.
 func (c *Certs) Outdate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -80,8 +79,8 @@ func (c *Certs) Outdate() {
 // Request asks for the certificate of a service.
 type Request struct {
 	Service string
-	// Token is the secret with which the servers are asked for a new certificate. All callers
-	// share the certificate, so the caller of Get checks whether the token permits to have it.
+	// Token is the secret with which the servers are asked for a new certificate. All callers share the certificate, so the caller
+	// of Get must check whether the token may have it.
 	Token string
 	After uint64 // wait for the next certificate if this is the ModifyIndex of the present one
 	Wait  time.Duration
@@ -113,7 +112,8 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 	}
 }
 
-// current returns the certificate of a service, and renews it first if it is due.
+// current returns the certificate of a service, and renews it first if it is due. If the renewal fails while the old certificate is
+// still valid, current returns the old one, and tries again after retryPause.
 func (c *Certs) current(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
@@ -130,7 +130,7 @@ func (c *Certs) current(ctx context.Context, service, token string) (*entry, err
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
-			half := max(cert.ValidBefore.Sub(now)/2, 0) // the clock of this machine may be ahead
+			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
 			next.cert, next.due = cert, now.Add(half+rand.N(half/4+1))
 		case old != nil && now.Before(old.cert.ValidBefore):
 			next.cert, next.due = old.cert, now.Add(retryPause)
@@ -163,6 +163,7 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 	return cert, nil
 }
 
+// keep stores the entry of a service. At maxCerts, it first evicts the least recently used entry.
 func (c *Certs) keep(service string, e *entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -3,12 +3,14 @@ package views
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -21,6 +23,7 @@ type view struct {
 	changed     chan struct{} // closed and replaced when a field below changes
 	latest      *Revision     // nil until a server has answered
 	resets      int           // how often the state of the servers was replaced, as by restoring a snapshot
+	restoredAt  uint64        // highest index from before the last reset, or that the servers have reported: see wire.RolledBack
 	lostSince   time.Time     // when the view lost its server; zero while it has one
 	unavailable bool          // the view cannot answer, so callers have to ask the servers
 	timer       *time.Timer   // sets unavailable
@@ -53,8 +56,8 @@ func (v *view) disconnected() {
 	}
 }
 
-// forget makes the view unavailable at once, and drops its instances: the servers do not permit any
-// more to read them.
+// forget makes the view unavailable at once, and drops its instances, because the servers have withdrawn the permission to read
+// them.
 func (v *view) forget() {
 	v.mu.Lock()
 	v.latest = nil
@@ -84,9 +87,12 @@ func (v *view) setUnavailable() {
 	}
 }
 
-// publish replaces the instances. reset means that the state of the servers was replaced,
-// so the index may be lower than before. Otherwise, the view keeps its index if that is higher.
-func (v *view) publish(index uint64, nodes []wire.CheckServiceNode, reset bool) {
+// publish replaces the instances, and makes the view available. It wakes the waiting callers if the instances have changed, or if reset
+// is true.
+//
+// reset means that the state of the servers was replaced, or that the token has other rights, so the index may be lower than before.
+// Without a reset, the view keeps its index if that is higher.
+func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServiceNode, reset bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.timer.Stop()
@@ -94,12 +100,16 @@ func (v *view) publish(index uint64, nodes []wire.CheckServiceNode, reset bool) 
 	if reset {
 		v.resets++
 	}
+	v.restoredAt = max(v.restoredAt, restoredAt)
+	if reset && v.latest != nil {
+		v.restoredAt = max(v.restoredAt, v.latest.Index) // servers of Consul do not report RestoredAt
+	}
 	same := v.latest != nil && sameInstances(v.latest.Nodes, nodes)
 	if v.latest != nil && !reset {
 		index = max(index, v.latest.Index)
 	}
-	if !same || v.latest.Index != index {
-		v.latest = &Revision{Index: index, Nodes: nodes, shared: &shared{made: map[string]func() any{}}}
+	if !same || v.latest.Index != index || v.latest.Rights != rights {
+		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{made: map[string]func() any{}}}
 	}
 	// A new server usually sends the same instances. Then nobody has to be woken.
 	if !same || reset {
@@ -110,8 +120,17 @@ func (v *view) publish(index uint64, nodes []wire.CheckServiceNode, reset bool) 
 func sameInstances(a, b []wire.CheckServiceNode) bool {
 	return slices.EqualFunc(a, b, func(a, b wire.CheckServiceNode) bool {
 		// Revisions share the instances that have not changed.
-		return a.Node == b.Node && a.Service == b.Service && slices.Equal(a.Checks, b.Checks) || reflect.DeepEqual(a, b)
+		areShared := a.Node == b.Node && a.Service == b.Service && slices.Equal(a.Checks, b.Checks)
+		return areShared || reflect.DeepEqual(a, b)
 	})
+}
+
+// hasNewsLocked reports whether a caller that has seen the index after must be answered at once.
+func (v *view) hasNewsLocked(after uint64) bool {
+	if v.latest == nil {
+		return false
+	}
+	return v.latest.Index > after || wire.RolledBack(after, v.latest.Index, v.restoredAt)
 }
 
 // current returns the latest revision, or nil if there is none.
@@ -121,29 +140,31 @@ func (v *view) current() *Revision {
 	return v.latest
 }
 
-// get is like Set.Get, for this view.
-func (v *view) get(ctx context.Context, after uint64, wait time.Duration) (*Revision, error) {
+// get is like Set.GetWithRights, for this view.
+func (v *view) get(ctx context.Context, after, rights uint64, wait time.Duration) (*Revision, error) {
 	var timeout <-chan time.Time
 	if after > 0 {
 		timeout = time.After(wait)
 	}
-	resets := -1
+	resets := -1 // v.resets at the start of the wait; the first round sets it
 	for timedOut := false; ; {
 		v.mu.Lock()
 		latest, changed, unavailable, lost := v.latest, v.changed, v.unavailable, v.lostSince
 		if resets < 0 {
 			resets = v.resets
 		}
-		reset := v.resets != resets
+		hasNews := v.resets != resets || v.hasNewsLocked(after)
 		v.mu.Unlock()
 		switch {
-		case latest != nil && after == 0: // also without a server
+		case latest != nil && after == 0: // a caller that does not wait gets the instances even if the view has lost its server
 			known := *latest
 			known.Lost = lost
 			return &known, nil
 		case unavailable:
 			return nil, ErrNoView
-		case latest != nil && (latest.Index > after || reset):
+		case latest != nil && wire.OtherRights(rights, latest.Rights):
+			return nil, ErrBehind
+		case latest != nil && hasNews:
 			return latest, nil
 		case timedOut && latest == nil:
 			return nil, ErrNoView
@@ -167,6 +188,10 @@ const (
 	// reach a server.
 	firstPause = 50 * time.Millisecond
 	maxPause   = 15 * time.Second
+	// A server that stops ends the streams of many agents at once. So the first pause after a stream grows with the cluster.
+	// It stays well below defaultLostAfter.
+	pausePerNode  = 200 * time.Microsecond
+	maxFirstPause = time.Second
 	// snapshotTimeout is how long a server may take to send all instances.
 	snapshotTimeout = 10 * time.Second
 	// backAfter is how long all servers must have had a lower index than the view, before
@@ -198,7 +223,7 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		v.disconnected()
 		status, byServer := errors.AsType[*subscribe.StatusError](err)
 		switch {
-		case byServer && status.Code == subscribe.Aborted:
+		case byServer && status.Code == subscribe.Aborted: // the server's state or the token's rights have changed
 			f.reset = true
 			if f.live {
 				continue // no pause is needed: the server already has its new state
@@ -211,16 +236,15 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		case v.current() == nil:
 			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong
 		}
-		s.cfg.Log.Debug("the stream for a service ended, will retry", "service", service.Name, "error", err)
-		if f.live {
-			pause, f.attempt = firstPause, 0
+		s.cfg.Log.Debug("the stream for a service ended, will retry",
+			"service", wire.Redact(service.Name), "error", wire.Redact(fmt.Sprint(err)))
+		if f.live { // the stream has worked, so the backoff starts again
+			pause, f.attempt = min(max(firstPause, time.Duration(s.cfg.Nodes())*pausePerNode), maxFirstPause), 0
 		} else {
 			f.attempt++
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, rand.N(pause)) {
 			return
-		case <-time.After(rand.N(pause)):
 		}
 		pause = min(2*pause, maxPause)
 	}
@@ -231,14 +255,16 @@ type subscription struct {
 	set     *Set
 	service Service
 	view    *view
-	attempt int
+	attempt int       // failed attempts in a row; it selects the server: see Config.Subscribe
 	reset   bool      // the state of the servers was replaced since the last snapshot
-	behind  time.Time // since when all servers that were tried had an older state than the view; zero if the last one had not
+	behind  time.Time // since when every server that was tried has been behind the view; zero if the last server was not
 
-	live     bool // the stream has sent all instances, and now sends changes
-	followed bool // the view has instances from this stream
-	index    uint64
-	nodes    []wire.CheckServiceNode // sorted if live; shared with the view
+	live       bool // the stream has sent all instances, and now sends changes
+	followed   bool // the view has instances from this stream
+	index      uint64
+	rights     uint64
+	restoredAt uint64
+	nodes      []wire.CheckServiceNode // sorted if live; shared with the view
 }
 
 // follow opens a stream and applies its events until it ends.
@@ -252,7 +278,10 @@ func (f *subscription) follow(ctx context.Context) error {
 	defer streamTimer.Stop()
 	// The request never has an index. With one, a server without news would not answer,
 	// and the view could not tell it from a server that hangs.
-	stream, err := f.set.cfg.Subscribe(ctx, f.attempt, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: f.service.Name, Token: f.service.Token, Datacenter: f.service.Datacenter})
+	req := &subscribe.Request{
+		Topic: subscribe.ServiceHealth, Key: f.service.Name, Token: f.service.Token, Datacenter: f.service.Datacenter,
+	}
+	stream, err := f.set.cfg.Subscribe(ctx, f.attempt, req)
 	if err != nil {
 		return err
 	}
@@ -262,7 +291,8 @@ func (f *subscription) follow(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if size += len(b); size > maxStream {
+		size += len(b)
+		if size > maxStream {
 			return errLarge
 		}
 		event, err := subscribe.DecodeEvent(b)
@@ -287,7 +317,7 @@ func (f *subscription) apply(e *subscribe.Event) bool {
 		return false
 	case e.EndOfSnapshot:
 		slices.SortFunc(f.nodes, compare)
-		f.live, f.index = true, e.Index
+		f.live, f.index, f.rights, f.restoredAt = true, e.Index, e.Rights, e.RestoredAt
 		return true
 	case e.Batch == nil && e.Health == nil:
 		return false // a kind of event that this version does not know
@@ -325,17 +355,23 @@ func (f *subscription) change(c *subscribe.InstanceChange) {
 	}
 }
 
-// publish updates the view. It returns an error if the server has an older state than the
-// view.
+// publish gives the instances of the stream to the view. If their index is lower than that of the view, either the servers were
+// restored, or this server lags. A restore resets the view. For a server that lags, publish returns errBehind. If all servers have
+// lagged for backAfter, publish takes that for a restore too.
 func (f *subscription) publish() error {
 	reset := f.reset
 	switch before := f.view.current(); {
-	case before == nil || f.index >= before.Index || reset:
+	case before == nil || reset:
+	case wire.OtherRights(before.Rights, f.rights): // the rights have changed between two streams
+		reset = true
+	case f.index >= before.Index: // the usual case; in all following cases the index has gone down
 	case sameInstances(before.Nodes, f.nodes):
 		// A server that has restarted gives each service the index of its last snapshot. So
 		// servers have different indexes for a service that has not changed since.
-	case f.followed:
-		reset = true // new changes have higher indexes, unless the servers were restored from a backup
+	case wire.RolledBack(before.Index, f.index, f.restoredAt): // the servers were restored between two streams
+		reset = true
+	case f.followed: // within one stream, the index goes down only if the servers were restored from a backup
+		reset = true
 	default:
 		if f.behind.IsZero() {
 			f.behind = time.Now()
@@ -347,6 +383,6 @@ func (f *subscription) publish() error {
 		reset = true
 	}
 	f.reset, f.behind, f.followed = false, time.Time{}, true
-	f.view.publish(f.index, f.nodes, reset)
+	f.view.publish(f.index, f.rights, f.restoredAt, f.nodes, reset)
 	return nil
 }

@@ -7,8 +7,8 @@
 // unavailable, and callers have to ask the servers themselves. A view without instances
 // becomes unavailable as soon as a stream fails.
 //
-// The index of a view does not go down, unless the state of the servers was replaced. The view
-// learns that from a server, from a change with a lower index, or when all servers have been
+// The index of a view does not go down, unless the token has other rights or the state of the servers was
+// replaced. The view learns that from a server, from a change with a lower index, or when all servers have been
 // behind it for a long time.
 package views
 
@@ -41,8 +41,8 @@ const (
 // ErrNoView is returned if no view can answer. The caller has to ask the servers.
 var ErrNoView = errors.New("views: no view can answer")
 
-// ErrBehind is returned if the wait has ended and the view is older than the caller's
-// index. The caller has to ask the servers.
+// ErrBehind is returned if the wait has ended and the view may be older than what the caller
+// has. The caller has to ask the servers.
 var ErrBehind = errors.New("views: the view is older than the caller's index")
 
 // Config has what a Set needs from its agent.
@@ -56,7 +56,9 @@ type Config struct {
 	// LostAfter is how long a view may be without a server before it becomes unavailable.
 	// 0 means 3 seconds.
 	LostAfter time.Duration
-	Log       hclog.Logger
+	// Nodes returns the size of the cluster. nil means 1.
+	Nodes func() int
+	Log   hclog.Logger
 }
 
 // Stream has the messages of a server. *subscribe.Stream implements it.
@@ -96,6 +98,9 @@ type entry struct {
 // New returns a Set without views. The caller must close it.
 func New(cfg Config) *Set {
 	cfg.LostAfter = cmp.Or(cfg.LostAfter, defaultLostAfter)
+	if cfg.Nodes == nil {
+		cfg.Nodes = func() int { return 1 }
+	}
 	s := &Set{cfg: cfg, views: map[Service]*entry{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.tasks.Go(s.forget)
@@ -116,12 +121,19 @@ func (s *Set) Close() {
 // waits only for the first answer of a server. It returns ErrNoView, ErrBehind, or the
 // error of ctx.
 func (s *Set) Get(ctx context.Context, service Service, after uint64, wait time.Duration) (*Revision, error) {
+	return s.GetWithRights(ctx, service, after, 0, wait)
+}
+
+// GetWithRights is like Get, for a caller that already has instances. rights identifies the token's rights with which those were read
+// (wire.QueryMeta.Rights). If the view's instances were read with other rights, GetWithRights returns ErrBehind at once, because only
+// the servers know which rights are current.
+func (s *Set) GetWithRights(ctx context.Context, service Service, after, rights uint64, wait time.Duration) (*Revision, error) {
 	e := s.enter(service)
 	if e == nil {
 		return nil, ErrNoView
 	}
 	defer s.leave(e)
-	return e.get(ctx, after, wait)
+	return e.get(ctx, after, rights, wait)
 }
 
 // enter adds a caller to the view of a service, which it creates if there is none. The
@@ -153,7 +165,8 @@ func (s *Set) enter(service Service) *entry {
 func (s *Set) leave(e *entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e.callers--; e.callers == 0 {
+	e.callers--
+	if e.callers == 0 {
 		e.left = time.Now()
 	}
 }
@@ -167,7 +180,8 @@ func (s *Set) roomLocked() bool {
 	var oldest Service
 	var found *entry
 	for service, e := range s.views {
-		if e.callers == 0 && (found == nil || e.left.Before(found.left)) {
+		isOlder := found == nil || e.left.Before(found.left)
+		if e.callers == 0 && isOlder {
 			oldest, found = service, e
 		}
 	}
@@ -213,6 +227,8 @@ func (s *Set) unsupported() {
 type Revision struct {
 	Index uint64
 	Nodes []wire.CheckServiceNode // in the order that the servers use
+	// Rights is the stamp of the rights with which the server has sent Nodes: see wire.QueryMeta.
+	Rights uint64
 	// Lost is when the view lost its server, so that changes since then are missing. It is
 	// zero while the view has a server.
 	Lost time.Time

@@ -171,6 +171,37 @@ func TestOneStreamForAll(t *testing.T) {
 	s.want(s.ask(10, time.Millisecond), result{err: views.ErrBehind})
 }
 
+// A caller knows the index 9, and comes only after a restore has taken that change back. It does not wait.
+func TestCallerComesAfterARestore(t *testing.T) {
+	restored := subscribe.Event{Index: 5, EndOfSnapshot: true, RestoredAt: 9}
+	for name, row := range map[string]struct {
+		ended error // of the first stream
+		end   subscribe.Event
+	}{
+		"the view has missed the change":  {subscribe.Status(subscribe.Aborted, "restored"), restored},
+		"the view has missed the restore": {io.EOF, restored},
+		"the server is Consul":            {subscribe.Status(subscribe.Aborted, "restored"), end(5)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, st := startView(t)
+				if row.end.RestoredAt == 0 {
+					st.send(change(9, "b", false))
+				}
+				st.send(row.ended)
+				s.next().send(change(5, "old", false), row.end)
+				synctest.Wait()
+				s.want(s.ask(9, time.Hour), result{index: 5, nodes: "old"})
+				if ticket := s.set.Queue(views.Service{Name: "web"}, 9); ticket != nil {
+					ticket.Leave()
+					t.Error("a parked request would wait")
+				}
+				s.want(s.ask(10, time.Second), result{err: views.ErrBehind})
+			})
+		})
+	}
+}
+
 // A view does not go back to the older state of another server.
 func TestServerBehind(t *testing.T) {
 	t.Parallel()
@@ -283,6 +314,28 @@ func TestLostRights(t *testing.T) {
 	}
 }
 
+// The rights of a token may change while the view has no stream. The index does not show that, and may even go down.
+func TestOtherRightsInTheNextStream(t *testing.T) {
+	t.Parallel()
+	s := newServers(t, time.Hour)
+	first := s.ask(0, 0)
+	st := s.next()
+	st.send(change(7, "a", false), subscribe.Event{Index: 7, EndOfSnapshot: true, Rights: 1})
+	s.want(first, result{index: 7, nodes: "a"})
+	ticket, woken := s.set.Queue(views.Service{Name: "web"}, 7), make(chan result, 1)
+	ticket.Notify(func() { woken <- result{} })
+	st.send(errors.New("the connection is lost"))
+	s.next().send(subscribe.Event{Index: 1, EndOfSnapshot: true, Rights: 2})
+	s.want(woken, result{})
+	if !ticket.Leave() {
+		t.Error("a parked request would go on waiting")
+	}
+	s.want(s.ask(0, 0), result{index: 1})
+	if _, err := s.set.GetWithRights(t.Context(), views.Service{Name: "web"}, 7, 1, patience); !errors.Is(err, views.ErrBehind) {
+		t.Errorf("a caller with the instances from before: %v", err)
+	}
+}
+
 func TestCloseWakesCallers(t *testing.T) {
 	t.Parallel()
 	s, _ := startView(t)
@@ -351,5 +404,27 @@ func TestOwnDatacenterNamedOrNot(t *testing.T) {
 		if err != nil || r.Index != 5 {
 			t.Fatalf("datacenter %q: %+v, %v", dc, r, err)
 		}
+	}
+}
+
+// When a server stops, the agents of a large cluster do not all come to the next one at the same moment.
+func TestALargeClusterSpreadsItsNextStreams(t *testing.T) {
+	for nodes, within := range map[int]time.Duration{3: 50 * time.Millisecond, 5000: time.Second, 50000: time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &servers{t: t, requested: make(chan *stream)}
+			s.set = views.New(views.Config{Nodes: func() int { return nodes }, Log: hclog.NewNullLogger(), Subscribe: s.subscribe})
+			defer s.set.Close()
+			s.ask(0, 0)
+			st, longest := s.next(), time.Duration(0)
+			for range 50 {
+				st.send(end(5), io.EOF)
+				ended := time.Now()
+				st = s.next()
+				longest = max(longest, time.Since(ended))
+			}
+			if longest < within/2 || longest > within {
+				t.Errorf("with %d nodes, the longest pause is %s", nodes, longest)
+			}
+		})
 	}
 }

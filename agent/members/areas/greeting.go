@@ -13,23 +13,23 @@ import (
 	"lictor/tlsutil"
 )
 
-// A connection for an area begins with a greeting: the version, the kind of the connection, and the
-// names of the sender's datacenter and of the area's other one. Each name has its length in front, in
-// one byte. The answer is the reason for a refusal, with its length in front, in two bytes. An empty
-// reason means that the connection is accepted.
+// greeting is the first message on a connection for an area. It has the version, the kind of the connection, the name
+// of the sender's datacenter, and the name of the area's other datacenter. Each name has a one-byte length prefix. The
+// answer is the reason for a refusal, with a two-byte length prefix. An empty reason means that the connection is
+// accepted.
 //
-// A connection for packets then has the packets of its sender, each with its length in front, in two
-// bytes. A connection for a stream is the stream.
+// After the greeting, a packet connection carries the sender's packets, each with a two-byte length prefix. A stream
+// connection carries the gossip stream unchanged.
 type greeting struct {
 	kind       byte
-	from, peer string // the datacenter of the sender, and the other one of the area
+	from, peer string // the sender's datacenter, and the area's other datacenter
 }
 
 const (
 	greetingVersion byte = 1
 	kindStream      byte = 's'
 	kindPackets     byte = 'p'
-	kindTest        byte = 't' // is closed after the answer
+	kindTest        byte = 't' // only tests the connection; closed after the answer
 )
 
 const (
@@ -73,7 +73,8 @@ func readGreeting(c net.Conn) (g greeting, err error) {
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return g, err
 	}
-	if head[0] != greetingVersion || head[1] != kindStream && head[1] != kindPackets && head[1] != kindTest {
+	knownKind := head[1] == kindStream || head[1] == kindPackets || head[1] == kindTest
+	if head[0] != greetingVersion || !knownKind {
 		return g, errors.New("the greeting is not that of a network area, or of another version")
 	}
 	g.kind = head[1]
@@ -86,7 +87,8 @@ func readGreeting(c net.Conn) (g greeting, err error) {
 		if _, err := io.ReadFull(c, b); err != nil {
 			return g, err
 		}
-		if *name = wire.Fold(string(b)); !tlsutil.IsDatacenterName(*name) {
+		*name = wire.Fold(string(b))
+		if !tlsutil.IsDatacenterName(*name) {
 			return g, errors.New("the greeting has a name that no datacenter can have")
 		}
 	}

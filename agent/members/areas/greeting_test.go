@@ -35,7 +35,7 @@ func TestGreeting(t *testing.T) {
 	}
 }
 
-// FuzzGreeting reads what a stranger sends. It must end, and must not take more than the sender has sent.
+// FuzzGreeting reads what a toNonMember sends. It must end, and must not take more than the sender has sent.
 func FuzzGreeting(f *testing.F) {
 	f.Add([]byte{greetingVersion, kindPackets, 3, 'd', 'c', '1', 3, 'd', 'c', '2'})
 	f.Add([]byte{greetingVersion, kindStream, 255, 'd'})

@@ -17,37 +17,38 @@ import (
 
 // Limits of the connections for packets.
 const (
-	maxQueued    = 256 // packets that wait for a connection to one server; more are lost
-	maxStrangers = 64  // connections to servers that are not members yet; a peer can ask for an answer to any address
-	maxCouriers  = 1024
-	idleOutgoing = 2 * time.Minute
-	idleIncoming = 5 * time.Minute
-	dialTimeout  = 10 * time.Second
-	writeTimeout = 5 * time.Second
-	dialPause    = time.Second // after a connection has failed
+	maxQueued           = 256 // packets queued for one server; further packets are dropped
+	maxNonMemberSenders = 64  // connections to non-members; limited, as a peer can request a reply to any address
+	maxSenders          = 1024
+	idleOutgoing        = 2 * time.Minute
+	idleIncoming        = 5 * time.Minute
+	dialTimeout         = 10 * time.Second
+	writeTimeout        = 5 * time.Second
+	dialPause           = time.Second // after a connection has failed
 )
 
-// network carries the gossip of one area over the RPC ports of its servers. It implements
-// gossip.Network. Each gossip stream is a connection. The packets to a server share one, which is
-// opened when there is a packet and closed after a while without any.
+// network carries the gossip of one area over the RPC ports of its servers. It implements gossip.Network. Each gossip
+// stream has its own connection. All packets to one server share a connection, which is opened on demand and closed
+// when it is idle.
 type network struct {
 	dial func(ctx context.Context, addr string, kind byte) (net.Conn, error)
 	// encrypts reports whether connections must use TLS now.
 	encrypts func() bool
-	failed   func(addr string, err error)
-	// member reports whether the server at an address is a member of the area.
-	member func(addr string) bool
+	// failed is called when a packet could not be sent to the server at addr.
+	failed func(addr string, err error)
+	// isMember reports whether the server at an address is a member of the area, or a server of this datacenter.
+	isMember func(addr string) bool
 
-	life    context.Context
-	end     context.CancelFunc
-	at      *net.TCPAddr
-	streams chan net.Conn
-	packets chan packet
-	tasks   sync.WaitGroup
+	life      context.Context // ends when the network is closed
+	end       context.CancelFunc
+	localAddr *net.TCPAddr
+	streams   chan net.Conn // incoming streams, for listener.Accept
+	packets   chan packet   // incoming packets, for socket.ReadFromUDPAddrPort
+	tasks     sync.WaitGroup
 
-	mu        sync.Mutex // guards the fields below, and starting tasks
-	couriers  map[string]*courier
-	strangers int // couriers to servers that were no members when they started
+	mu               sync.Mutex // guards the fields below, and starting tasks
+	senders          map[string]*packetSender
+	nonMemberSenders int // number of senders whose server was not a member when they started
 }
 
 type packet struct {
@@ -56,14 +57,14 @@ type packet struct {
 }
 
 func newNetwork() *network {
-	n := &network{streams: make(chan net.Conn), packets: make(chan packet, maxQueued), couriers: map[string]*courier{}}
+	n := &network{streams: make(chan net.Conn), packets: make(chan packet, maxQueued), senders: map[string]*packetSender{}}
 	n.life, n.end = context.WithCancel(context.Background())
 	return n
 }
 
 // Listen implements gossip.Network. The server's RPC port is open already.
 func (n *network) Listen(at netip.AddrPort) (net.Listener, gossip.PacketSocket, error) {
-	n.at = net.TCPAddrFromAddrPort(at)
+	n.localAddr = net.TCPAddrFromAddrPort(at)
 	return listener{n}, socket{n}, nil
 }
 
@@ -82,11 +83,12 @@ func (n *network) close() {
 	n.tasks.Wait()
 }
 
-// take gives an accepted connection to the pool.
-func (n *network) take(c net.Conn, kind byte) {
+// deliver gives an accepted connection to the pool. For a stream, it returns when the pool has taken the connection. For a packet
+// connection, it reads packets until the connection or the network ends, and then closes the connection.
+func (n *network) deliver(c net.Conn, kind byte) {
 	if kind == kindStream {
 		s := &stream{Conn: c}
-		s.forget = context.AfterFunc(n.life, func() { c.Close() })
+		s.cancelAutoClose = context.AfterFunc(n.life, func() { c.Close() })
 		select {
 		case n.streams <- s:
 		case <-n.life.Done():
@@ -111,14 +113,14 @@ func (n *network) take(c net.Conn, kind byte) {
 	}
 }
 
-// stream is an incoming stream. It is closed with its area at the latest.
+// stream is an incoming stream. It is closed when its area stops, if not earlier.
 type stream struct {
 	net.Conn
-	forget func() bool
+	cancelAutoClose func() bool // undoes the context.AfterFunc that closes the stream when the area stops
 }
 
 func (s *stream) Close() error {
-	s.forget()
+	s.cancelAutoClose()
 	return s.Conn.Close()
 }
 
@@ -147,13 +149,13 @@ func (l listener) Accept() (net.Conn, error) {
 	}
 }
 
-func (l listener) Addr() net.Addr { return l.n.at }
+func (l listener) Addr() net.Addr { return l.n.localAddr }
 func (l listener) Close() error   { l.n.end(); return nil }
 
 // socket sends and receives the packets of an area.
 type socket struct{ n *network }
 
-func (s socket) LocalAddr() net.Addr     { return net.UDPAddrFromAddrPort(s.n.at.AddrPort()) }
+func (s socket) LocalAddr() net.Addr     { return net.UDPAddrFromAddrPort(s.n.localAddr.AddrPort()) }
 func (s socket) SetReadBuffer(int) error { return nil }
 func (s socket) Close() error            { s.n.end(); return nil }
 
@@ -166,6 +168,8 @@ func (s socket) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) {
 	}
 }
 
+// WriteToUDPAddrPort queues a packet for the server at the address to. Like UDP, it reports success even if it drops the packet,
+// which it does if the queue is full or if there are too many senders.
 func (s socket) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	if len(b) > math.MaxUint16 {
 		return 0, errors.New("the packet is too large")
@@ -174,12 +178,13 @@ func (s socket) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	n, addr := s.n, to.String()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	c := n.couriers[addr]
+	c := n.senders[addr]
 	if c == nil {
+		// isMember searches the gossip pools, so it runs without the lock. senderLocked looks for an existing sender again.
 		n.mu.Unlock()
-		member := n.member(addr) // reads all members
+		toNonMember := !n.isMember(addr)
 		n.mu.Lock()
-		c = n.startLocked(addr, !member)
+		c = n.senderLocked(addr, toNonMember)
 	}
 	if n.life.Err() != nil {
 		return 0, net.ErrClosed
@@ -187,41 +192,48 @@ func (s socket) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	if c != nil {
 		select {
 		case c.queue <- frame:
-		default: // lost, as on any network
+		default: // the queue is full: drop the packet, as UDP would
 		}
 	}
 	return len(b), nil
 }
 
-// startLocked returns the courier for an address, or nil if there are too many.
-func (n *network) startLocked(addr string, stranger bool) *courier {
-	c := n.couriers[addr]
-	if c != nil || n.life.Err() != nil || len(n.couriers) >= maxCouriers || stranger && n.strangers >= maxStrangers {
+// senderLocked returns the sender for an address, and starts it if necessary. It returns nil if there are too many
+// senders, or if the network is closed.
+func (n *network) senderLocked(addr string, toNonMember bool) *packetSender {
+	c := n.senders[addr]
+	if c != nil {
 		return c
 	}
-	c = &courier{n: n, addr: addr, stranger: stranger, queue: make(chan []byte, maxQueued)}
-	if stranger {
-		n.strangers++
+	tooManyNonMembers := toNonMember && n.nonMemberSenders >= maxNonMemberSenders
+	if n.life.Err() != nil || len(n.senders) >= maxSenders || tooManyNonMembers {
+		return nil
 	}
-	n.couriers[addr] = c
+	c = &packetSender{n: n, addr: addr, toNonMember: toNonMember, queue: make(chan []byte, maxQueued)}
+	if toNonMember {
+		n.nonMemberSenders++
+	}
+	n.senders[addr] = c
 	n.tasks.Go(c.run)
 	return c
 }
 
-// courier sends the packets for one server, in order.
-type courier struct {
-	n        *network
-	addr     string
-	stranger bool // see network.strangers
-	queue    chan []byte
+// packetSender sends the packets for one server, in order.
+type packetSender struct {
+	n           *network
+	addr        string
+	toNonMember bool // see network.nonMemberSenders
+	queue       chan []byte
 
 	conn      net.Conn
-	encrypted bool            // see network.encrypts
-	open      context.Context // ends when the server has closed conn
+	encrypted bool            // what network.encrypts returned when conn was opened
+	connLife  context.Context // ends when the server has closed conn
 }
 
-func (c *courier) run() {
-	defer c.hangUp()
+// run sends the queued packets until the network is closed. After idleOutgoing without a packet, it removes the sender from the
+// network and returns.
+func (c *packetSender) run() {
+	defer c.disconnect()
 	idle := time.NewTimer(idleOutgoing)
 	defer idle.Stop()
 	for {
@@ -232,9 +244,9 @@ func (c *courier) run() {
 			c.n.mu.Lock()
 			done := len(c.queue) == 0
 			if done {
-				delete(c.n.couriers, c.addr)
-				if c.stranger {
-					c.n.strangers--
+				delete(c.n.senders, c.addr)
+				if c.toNonMember {
+					c.n.nonMemberSenders--
 				}
 			}
 			c.n.mu.Unlock()
@@ -250,7 +262,7 @@ func (c *courier) run() {
 				case <-c.n.life.Done():
 				case <-time.After(dialPause):
 				}
-				for len(c.queue) > 0 { // they are too old, and each would cost another attempt
+				for len(c.queue) > 0 { // drop the queued packets: they are stale, and each would cause another dial
 					<-c.queue
 				}
 			}
@@ -258,48 +270,49 @@ func (c *courier) run() {
 	}
 }
 
-// send sends a packet. If the connection has just ended, it opens another one.
-func (c *courier) send(frame []byte) error {
-	fresh := false
+// send sends a packet. It first connects if there is no open connection, or if the TLS setting has changed. If the write fails on
+// an old connection, send tries once more on a new one.
+func (c *packetSender) send(frame []byte) error {
+	justConnected := false
 	for {
-		if c.conn == nil || c.open.Err() != nil || c.encrypted != c.n.encrypts() {
+		if c.conn == nil || c.connLife.Err() != nil || c.encrypted != c.n.encrypts() {
 			if err := c.connect(); err != nil {
 				return err
 			}
-			fresh = true
+			justConnected = true
 		}
 		c.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		_, err := c.conn.Write(frame)
 		if err == nil {
 			return nil
 		}
-		c.hangUp()
-		if fresh {
+		c.disconnect()
+		if justConnected {
 			return err
 		}
 	}
 }
 
-// connect opens a connection, and then closes the one before.
-func (c *courier) connect() error {
+// connect opens a new connection. It closes the previous connection afterwards, even if the new one could not be opened.
+func (c *packetSender) connect() error {
 	ctx, cancel := context.WithTimeout(c.n.life, dialTimeout)
 	defer cancel()
 	encrypted := c.n.encrypts()
 	conn, err := c.n.dial(ctx, c.addr, kindPackets)
-	c.hangUp()
+	c.disconnect()
 	if err != nil {
 		return err
 	}
-	open, closed := context.WithCancel(c.n.life)
-	c.conn, c.encrypted, c.open = conn, encrypted, open
+	connLife, endConnLife := context.WithCancel(c.n.life)
+	c.conn, c.encrypted, c.connLife = conn, encrypted, connLife
 	c.n.tasks.Go(func() {
-		defer closed()
+		defer endConnLife()
 		io.Copy(io.Discard, conn) // the server sends nothing; this ends with the connection
 	})
 	return nil
 }
 
-func (c *courier) hangUp() {
+func (c *packetSender) disconnect() {
 	if c.conn != nil {
 		c.conn.Close()
 		c.conn = nil

@@ -15,7 +15,7 @@ func TestSilentStreamEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	near, far := net.Pipe()
-	go n.take(far, kindStream)
+	go n.deliver(far, kindStream)
 	if _, err := streams.Accept(); err != nil {
 		t.Fatal(err)
 	}

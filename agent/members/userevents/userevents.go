@@ -1,5 +1,5 @@
-// Package userevents has the events that users send to all members (lictor event): their bytes in gossip, for which nodes they
-// are meant, and the last ones that an agent has received.
+// Package userevents handles the events that users send to all members (lictor event). It encodes them for gossip, matches their
+// filters, and keeps the last events that an agent has received.
 package userevents
 
 import (
@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-uuid"
 
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/parselimit"
 )
 
 // maxEvents is how many user events an agent keeps.
@@ -72,8 +73,31 @@ func eventHandle() *codec.MsgpackHandle {
 // maxSize is the limit for the name, the payload and the filters of an event together, in bytes.
 const maxSize = 512
 
-// Encode gives an event an ID and encodes it. It returns an error if one of the
-// event's filters is not a regular expression.
+// sizeOf returns the bytes of an event that count for maxSize.
+func sizeOf(ev *wire.UserEvent) int {
+	return len(ev.Name) + len(ev.Payload) + len(ev.NodeFilter) + len(ev.ServiceFilter) + len(ev.TagFilter)
+}
+
+func checkSize(size int) error {
+	if size <= maxSize {
+		return nil
+	}
+	return fmt.Errorf("user event exceeds configured limit of %d bytes before encoding: it has %d with its name and filters; "+
+		"store the data as a key, and send its name", maxSize, size)
+}
+
+// CheckEncoded returns an error if an event that another program has encoded is too large. If payload is the result of Encode for
+// an event with this name, the decoded fields count, as in Encode. Any other payload counts with all its bytes.
+func CheckEncoded(name string, payload []byte) error {
+	ev, err := Decode(payload)
+	if err != nil || ev.Name != name {
+		return checkSize(len(name) + len(payload))
+	}
+	return checkSize(sizeOf(&ev))
+}
+
+// Encode sets the ID and the version of an event, and encodes it. It returns an error if the event has no name or is too large,
+// or if a filter is invalid or too costly.
 func Encode(ev *wire.UserEvent) ([]byte, error) {
 	if ev.Name == "" {
 		return nil, errors.New("missing event name")
@@ -81,8 +105,11 @@ func Encode(ev *wire.UserEvent) ([]byte, error) {
 	if ev.TagFilter != "" && ev.ServiceFilter == "" {
 		return nil, errors.New("Cannot provide tag filter without service filter")
 	}
-	if size := len(ev.Name) + len(ev.Payload) + len(ev.NodeFilter) + len(ev.ServiceFilter) + len(ev.TagFilter); size > maxSize {
-		return nil, fmt.Errorf("error broadcasting event: user event exceeds configured limit of %d bytes before encoding: it has %d with its name and filters; store the data as a key, and send its name", maxSize, size)
+	if err := checkSize(sizeOf(ev)); err != nil {
+		return nil, fmt.Errorf("error broadcasting event: %w", err)
+	}
+	if err := parselimit.Regexps(ev.NodeFilter, ev.ServiceFilter, ev.TagFilter); err != nil {
+		return nil, fmt.Errorf("Invalid filter: %w", err)
 	}
 	for _, f := range []struct{ name, expr string }{
 		{"node", ev.NodeFilter}, {"service", ev.ServiceFilter}, {"tag", ev.TagFilter},
@@ -105,38 +132,45 @@ func Encode(ev *wire.UserEvent) ([]byte, error) {
 func Decode(b []byte) (wire.UserEvent, error) {
 	var ev wire.UserEvent
 	// Only a msgpack map can be an event. A bare value would decode without an error.
-	if len(b) == 0 || b[0]&0xf0 != 0x80 && b[0] != 0xde && b[0] != 0xdf {
+	if len(b) == 0 || !beginsMap(b[0]) {
 		return ev, errors.New("the payload is not a map")
 	}
 	err := codec.NewDecoderBytes(b, eventHandle()).Decode(&ev)
 	return ev, err
 }
 
+// beginsMap reports whether a msgpack value with this first byte is a map: fixmap, map 16 or map 32.
+func beginsMap(first byte) bool { return first&0xf0 == 0x80 || first == 0xde || first == 0xdf }
+
 // IsFor returns whether an event is meant for a node with this name and these services.
 // The node filter must match the name. If there is a service filter, one service must
 // match it and, if there is a tag filter, have a matching tag. A filter that is not a
-// regular expression matches nothing.
+// regular expression, or is too costly, matches nothing.
 func IsFor(ev wire.UserEvent, node string, services map[string]*wire.NodeService) bool {
-	if ev.NodeFilter != "" && !matches(ev.NodeFilter, node) {
+	if parselimit.Regexps(ev.NodeFilter, ev.ServiceFilter, ev.TagFilter) != nil {
+		return false
+	}
+	if !matcher(ev.NodeFilter)(node) {
 		return false
 	}
 	if ev.ServiceFilter == "" {
 		return true
 	}
+	serviceMatches, tagMatches := matcher(ev.ServiceFilter), matcher(ev.TagFilter)
 	for _, s := range services {
-		if !matches(ev.ServiceFilter, s.Service) {
+		if !serviceMatches(s.Service) {
 			continue
 		}
-		if ev.TagFilter == "" || slices.ContainsFunc(s.Tags, func(tag string) bool { return matches(ev.TagFilter, tag) }) {
+		if ev.TagFilter == "" || slices.ContainsFunc(s.Tags, tagMatches) {
 			return true
 		}
 	}
 	return false
 }
 
-// matches returns whether text matches a filter of an event. The filter comes from
+// matcher returns a function that reports whether a text matches a filter of an event. The filter comes from
 // another agent and may be invalid.
-func matches(filter, text string) bool {
+func matcher(filter string) func(string) bool {
 	re, err := regexp.Compile(filter)
-	return err == nil && re.MatchString(text)
+	return func(text string) bool { return err == nil && re.MatchString(text) }
 }

@@ -29,14 +29,15 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 		return fmt.Errorf("Invalid Auth Method: MaxTokenTTL %s cannot be less than %s", m.MaxTokenTTL, minTokenTTL)
 	}
 	if _, old := e.cfg.State().ACLAuthMethod(nil, m.Name); old != nil {
-		if m.Type = cmp.Or(m.Type, old.Type); m.Type != old.Type {
+		m.Type = cmp.Or(m.Type, old.Type)
+		if m.Type != old.Type {
 			return errors.New("the Type field of an Auth Method is immutable")
 		}
 	}
 	if err := e.checkAuthMethod(ctx, &m); err != nil {
 		return err
 	}
-	return changes(e, func(ctx context.Context, m *wire.ACLAuthMethod, reply *wire.ACLAuthMethod) error {
+	return serialized(e, func(ctx context.Context, m *wire.ACLAuthMethod, reply *wire.ACLAuthMethod) error {
 		if err := e.apply(ctx, fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{m}}); err != nil {
 			return err
 		}
@@ -44,37 +45,39 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 	})(ctx, &m, reply)
 }
 
-// authMethodDelete also deletes the binding rules of the method, and the tokens that it gave.
+// authMethodDelete deletes an auth method, its binding rules, and the tokens that it has issued.
 func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
 		return authMethodKind.missing()
 	}
-	// With a method that gives local tokens now, the state machine leaves the global ones that it gave before. They go first: if
-	// that fails, the command can be repeated.
-	var others state.ACLTokenDeleteRequest
+	// If the method's locality is local, the state machine deletes only local tokens. The method may have issued global tokens
+	// under an earlier locality. Those are deleted first, so that the command can be repeated if that fails.
+	var global state.ACLTokenDeleteRequest
 	if !e.Secondary() && m.TokenLocality != "global" {
 		_, tokens := e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{AuthMethod: req.ID})
 		for _, t := range tokens {
 			if !t.Local {
-				others.TokenIDs = append(others.TokenIDs, t.AccessorID)
+				global.TokenIDs = append(global.TokenIDs, t.AccessorID)
 			}
 		}
 	}
-	if len(others.TokenIDs) > 0 {
-		if err := e.apply(ctx, fsm.ACLTokenDelete, &others); err != nil {
+	if len(global.TokenIDs) > 0 {
+		if err := e.apply(ctx, fsm.ACLTokenDelete, &global); err != nil {
 			return err
 		}
 	}
 	return e.apply(ctx, fsm.ACLAuthMethodDelete, &state.ACLAuthMethodDeleteRequest{AuthMethodNames: []string{req.ID}})
 }
 
-func authMethodList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLAuthMethod]) (idx uint64, err error) {
+func authMethodList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest,
+	reply *wire.ACLListReply[wire.ACLAuthMethod]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLAuthMethods(ws)
 	return idx, nil
 }
 
-// hideMethodSecrets hides the secrets in an auth method from callers that may not change it.
+// hideMethodSecrets hides the secrets in an auth method from callers that may not change it. It returns false, because it
+// removes no object from the reply.
 func hideMethodSecrets(a *call.Asker, r *wire.ACLReadReply[wire.ACLAuthMethod]) bool {
 	if r.Object != nil && !a.May(acl.ACL, "", acl.Write) {
 		r.Object = r.Object.WithoutSecrets()
@@ -124,7 +127,8 @@ func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequ
 	return e.apply(ctx, fsm.ACLBindingRuleDelete, &state.ACLBindingRuleDeleteRequest{BindingRuleIDs: []string{r.ID}})
 }
 
-func bindingRuleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLBindingRule]) (idx uint64, err error) {
+func bindingRuleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest,
+	reply *wire.ACLListReply[wire.ACLBindingRule]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLBindingRules(ws, req.AuthMethod)
 	return idx, nil
 }

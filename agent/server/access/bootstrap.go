@@ -18,34 +18,35 @@ import (
 	"lictor/rpc/wire"
 )
 
-// BootstrapResetFile is the name of the file in the data directory of the leader with which an
-// operator who has lost all management tokens gets another one. The file has the number that
-// ACL.BootstrapTokens names in its error. This is Consul's procedure.
+// BootstrapResetFile is the name of a file in the leader's data directory. An operator who has lost all management tokens writes
+// this file to get a new token. The file holds the reset index that ACL.BootstrapTokens names in its error. This is Consul's
+// procedure.
 //
-// There, everybody who reaches the API can take the token between the writing of the file and the
-// operator's call. Here, the caller must be root or the agent's own user on the leader's machine. Or
-// the file has a secret after the number, and the call has the same one: it becomes the secret of the
-// new token.
+// With Consul, anybody who reaches the API can take the token between the writing of the file and the operator's call. With
+// Lictor, the caller must be root or the agent's own user on the leader's machine. Alternatively, the file has a secret after the
+// index, and the call sends the same secret, which becomes the secret of the new token.
 const BootstrapResetFile = "acl-bootstrap-reset"
 
 // bootstrapTokens makes the first management token. A repeated call with the same secret returns the
-// same token, because the first answer may have been lost.
+// same token, because the first answer may have been lost. In a cluster that is bootstrapped already, it makes another management
+// token only if mayReset permits that.
 func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapRequest, reply *wire.ACLToken) error {
 	if e.Secondary() {
 		return fmt.Errorf("%w here: the first token is made in datacenter %s", wire.ErrACLDisabled, e.cfg.Settings.PrimaryDatacenter)
 	}
 	if e.cfg.Settings.NoBootstrap {
-		return fmt.Errorf("%w: acl.msp_disable_bootstrap is true on the leader; set a management token with acl.tokens.initial_management", wire.ErrPermissionDenied)
+		return fmt.Errorf("%w: acl.msp_disable_bootstrap is true on the leader; "+
+			"set a management token with acl.tokens.initial_management", wire.ErrPermissionDenied)
 	}
 	s := e.cfg.State()
-	done := s.ACLBootstrapIndex()
-	if _, t := s.ACLTokenBySecret(nil, req.Secret); t != nil && done != 0 && t.CreateIndex == done {
+	bootstrapIndex := s.ACLBootstrapIndex()
+	if _, t := s.ACLTokenBySecret(nil, req.Secret); t != nil && bootstrapIndex != 0 && t.CreateIndex == bootstrapIndex {
 		*reply = *s.ACLTokenWithNames(t)
 		return nil
 	}
-	again := bootstrapped(s)
-	if again {
-		if err := e.mayReset(req, done); err != nil {
+	isReset := bootstrapped(s)
+	if isReset {
+		if err := e.mayReset(req, bootstrapIndex); err != nil {
 			return err
 		}
 	}
@@ -55,12 +56,12 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	} else if err := acl.CheckID(req.Secret); err != nil {
 		return fmt.Errorf("the secret for the new token: %w", err)
 	}
-	if err := e.bootstrap(ctx, t, done); err != nil {
+	if err := e.bootstrap(ctx, t, bootstrapIndex); err != nil {
 		return err
 	}
-	if again {
-		e.log.Warn("an operator of this machine made another management token; the old ones are still valid: delete those that are not needed (lictor acl token list)",
-			"accessor", t.AccessorID)
+	if isReset {
+		e.log.Warn("an operator of this machine made another management token; the old ones are still valid: "+
+			"delete those that are not needed (lictor acl token list)", "accessor", t.AccessorID)
 		if err := os.Remove(e.cfg.Settings.ResetFile); err != nil && !errors.Is(err, fs.ErrNotExist) && e.cfg.Settings.ResetFile != "" {
 			e.log.Warn("could not remove the file "+BootstrapResetFile+"; it has no effect any more", "error", err)
 		}
@@ -70,8 +71,8 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 	return tokenKind.stored(e.cfg.State(), t.AccessorID, reply)
 }
 
-// bootstrapped reports whether this cluster has tokens, or has had some. A secondary datacenter that has become
-// the primary has copied them, so at first it has no ACLBootstrapIndex.
+// bootstrapped reports whether this cluster has or had tokens. A secondary datacenter that has become the primary has replicated
+// tokens, but at first no ACLBootstrapIndex.
 func bootstrapped(s *state.Store) bool {
 	if s.ACLBootstrapIndex() != 0 {
 		return true
@@ -86,22 +87,24 @@ func bootstrapped(s *state.Store) bool {
 	return false
 }
 
-// adoptCopies makes the tokens that this datacenter has copied its own, after it has become the primary. Without
-// an ACLBootstrapIndex, a new cluster would not take them from a snapshot.
-func (e *Control) adoptCopies(ctx context.Context) error {
+// adoptReplicatedTokens sets the ACLBootstrapIndex of a secondary datacenter that has become the primary, and so makes the
+// replicated tokens its own. Without the index, a new cluster would not take the tokens from a snapshot. In any other datacenter,
+// the function does nothing.
+func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
 	s := e.cfg.State()
 	if e.Secondary() || s.ACLBootstrapIndex() != 0 || !bootstrapped(s) {
 		return nil
 	}
 	_, t := s.ACLToken(nil, wire.ACLAnonymousAccessor)
-	if t == nil || s.MayGoBack() { // Consul's servers may not take the entry below
+	if t == nil || s.MayGoBack() { // Consul's servers may not accept the entries below
 		return nil
 	}
-	// Until now, other datacenters did not tell this one which global tokens they use.
+	// Stop the tracking of token use, so that Seed starts it anew. The uses that were recorded so far are incomplete, because other
+	// datacenters have reported their uses of global tokens only to the former primary.
 	if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err != nil {
 		return err
 	}
-	// The entry that sets the index also writes a token. The anonymous one stays as it is, except for links to
+	// The entry that sets the index must also write a token. It rewrites the anonymous token, unchanged except for links to
 	// objects that do not exist.
 	t = s.ACLTokenWithNames(t)
 	t.Hash = acl.HashToken(t)
@@ -112,9 +115,11 @@ func (e *Control) adoptCopies(ctx context.Context) error {
 	return nil
 }
 
-func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, reset uint64) error {
+// bootstrap writes the management token t, and sets the ACLBootstrapIndex. resetIndex is the ACLBootstrapIndex that the caller has
+// seen. If the index has changed since then, nothing is written.
+func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, resetIndex uint64) error {
 	t.AccessorID, t.CreateTime = call.NewID(), time.Now().UTC()
-	err := e.apply(ctx, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *t, ResetIndex: reset})
+	err := e.apply(ctx, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *t, ResetIndex: resetIndex})
 	if errors.Is(err, state.ErrBootstrapped) { // another call was faster
 		return errBootstrapped(e.cfg.State().ACLBootstrapIndex())
 	}
@@ -125,13 +130,13 @@ func managementToken(secret, description string) *wire.ACLToken {
 	return &wire.ACLToken{SecretID: secret, Description: description, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}}
 }
 
-func errBootstrapped(done uint64) error {
-	return fmt.Errorf("%w: ACL bootstrap no longer allowed (reset index: %d)", wire.ErrPermissionDenied, done)
+func errBootstrapped(bootstrapIndex uint64) error {
+	return fmt.Errorf("%w: ACL bootstrap no longer allowed (reset index: %d)", wire.ErrPermissionDenied, bootstrapIndex)
 }
 
-// mayReset returns an error unless the file BootstrapResetFile permits this caller to make another
-// management token.
-func (e *Control) mayReset(req *wire.ACLBootstrapRequest, done uint64) error {
+// mayReset returns an error unless this caller may make another management token. There are two ways. An operator on the leader's
+// machine may set req.Reset, and then needs no file. Otherwise the file BootstrapResetFile must permit the call.
+func (e *Control) mayReset(req *wire.ACLBootstrapRequest, bootstrapIndex uint64) error {
 	if req.Reset {
 		if req.ByOperator {
 			return nil
@@ -140,30 +145,34 @@ func (e *Control) mayReset(req *wire.ACLBootstrapRequest, done uint64) error {
 	}
 	text, err := os.ReadFile(e.cfg.Settings.ResetFile)
 	if errors.Is(err, fs.ErrNotExist) || e.cfg.Settings.ResetFile == "" {
-		return errBootstrapped(done)
+		return errBootstrapped(bootstrapIndex)
 	}
 	if err != nil {
 		e.log.Error("cannot read the file "+BootstrapResetFile, "error", err)
-		return errBootstrapped(done)
+		return errBootstrapped(bootstrapIndex)
 	}
 	number, secret, _ := strings.Cut(strings.TrimSpace(string(text)), " ")
 	index, err := strconv.ParseUint(number, 10, 64)
 	switch {
 	case err != nil || index == 0:
-		e.log.Warn("the file "+BootstrapResetFile+" does not begin with a number", "want", done)
-		return errBootstrapped(done)
-	case index != done:
-		return fmt.Errorf("Invalid bootstrap reset index (specified %d, reset index: %d)", index, done)
+		e.log.Warn("the file "+BootstrapResetFile+" does not begin with a number", "want", bootstrapIndex)
+		return errBootstrapped(bootstrapIndex)
+	case index != bootstrapIndex:
+		return fmt.Errorf("Invalid bootstrap reset index (specified %d, reset index: %d)", index, bootstrapIndex)
 	}
 	secret = strings.TrimSpace(secret)
-	if secret == "" && req.ByOperator || secret != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(req.Secret)) == 1 {
+	anyOperatorMay := secret == "" && req.ByOperator
+	knowsSecret := secret != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(req.Secret)) == 1
+	if anyOperatorMay || knowsSecret {
 		return nil
 	}
-	e.log.Warn("refused to make another management token for a caller who may not be the one who wrote the file "+BootstrapResetFile, "secret_in_file", secret != "")
+	e.log.Warn("refused to make another management token for a caller who may not be the one who wrote the file "+BootstrapResetFile,
+		"secret_in_file", secret != "")
 	return fmt.Errorf("%w (reset index: %d): call the API of the leader as root or as the agent's own user on its machine, "+
-		"or write a new UUID after the number in %s, and send it as BootstrapSecret", errNotOperator, done, BootstrapResetFile)
+		"or write a new UUID after the number in %s, and send it as BootstrapSecret", errNotOperator, bootstrapIndex, BootstrapResetFile)
 }
 
-var errResetElsewhere = fmt.Errorf("%w: another management token is made only on the machine of the leader, for root or the agent's own user, over plain HTTP on loopback or a unix socket", wire.ErrPermissionDenied)
+var errResetElsewhere = fmt.Errorf("%w: another management token is made only on the machine of the leader, "+
+	"for root or the agent's own user, over plain HTTP on loopback or a unix socket", wire.ErrPermissionDenied)
 
 var errNotOperator = fmt.Errorf("%w: nobody knows whether this caller wrote the file for the reset", wire.ErrPermissionDenied)

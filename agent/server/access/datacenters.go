@@ -13,23 +13,27 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Policies, roles and global tokens belong to the primary datacenter, and are valid everywhere. A
-// local token is valid only in its own datacenter, and its secret does not leave it. Auth methods and
-// binding rules belong to their datacenter.
+// This file sends each request about access control to the datacenter that owns the object, which is called its home.
+//
+// Policies, roles and global tokens belong to the primary datacenter, and are valid everywhere. A local token is valid only in its
+// own datacenter, and its secret never leaves that datacenter. Auth methods and binding rules belong to the datacenter in which
+// they were made.
 
-// Secondary reports whether the policies of this datacenter come from another one.
+// Secondary reports whether this datacenter gets its policies from another datacenter, the primary.
 func (e *Control) Secondary() bool {
 	primary := e.cfg.Settings.PrimaryDatacenter
 	return e.Enabled() && primary != "" && !e.calls.Here(primary)
 }
 
-// asksPrimary reports whether global tokens are only in the primary datacenter.
-func (e *Control) asksPrimary() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
+// lacksGlobalTokens reports whether this is a secondary datacenter without token replication. Such a datacenter asks the primary
+// about every global token, and cannot create local tokens.
+func (e *Control) lacksGlobalTokens() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
 
 // Errors of a datacenter without local tokens.
 var (
 	errNoLocalTokens = errors.New("Local tokens are disabled: set acl.enable_token_replication on the servers of this datacenter")
-	errNoAuthMethods = errors.New("Token replication is required for auth methods to function: set acl.enable_token_replication on the servers of this datacenter")
+	errNoAuthMethods = errors.New("Token replication is required for auth methods to function: " +
+		"set acl.enable_token_replication on the servers of this datacenter")
 )
 
 // checkLogins returns an error if this datacenter cannot have auth methods.
@@ -37,7 +41,7 @@ func (e *Control) checkLogins() error {
 	switch {
 	case !e.Enabled():
 		return wire.ErrACLDisabled
-	case e.asksPrimary():
+	case e.lacksGlobalTokens():
 		return errNoAuthMethods
 	}
 	return nil
@@ -55,7 +59,7 @@ const (
 // findHome says which datacenter has the object of a request.
 type findHome[Req any] = func(s *state.Store, req *Req) home
 
-// movable is a request that can be sent to another datacenter than it names.
+// movable is a request that can be redirected to another datacenter.
 type movable[Req any] interface {
 	*Req
 	wire.WithToken
@@ -69,8 +73,9 @@ type movableRead[Req any] interface {
 	wire.ReadRequest
 }
 
-// atHome returns the method m, which in a secondary datacenter sends requests about objects of the
-// primary datacenter there.
+// atHome wraps the method m. In a secondary datacenter, the wrapper forwards a request to the primary datacenter if the object
+// belongs to the primary. If the home is unknown, this datacenter tries first, and forwards the request only if it does not have
+// the token. The primary's local tokens stay hidden from the caller.
 func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
@@ -81,16 +86,21 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find find
 		}
 		at := find(e.cfg.State(), req)
 		if at != homePrimary {
-			if err := next(ctx, req, reply); at == homeHere || !errors.Is(err, wire.ErrNoSuchToken) && !errors.Is(err, wire.ErrACLNotFound) {
+			err := next(ctx, req, reply)
+			if at == homeHere || !isUnknownToken(err) {
 				return err
 			}
 		}
 		if rpc.FromRemote(ctx) {
-			return fmt.Errorf("%w: only datacenter %s can do this: send the request there", call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
+			return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
+				call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
 		}
 		there := *req
 		P(&there).SetDatacenter(e.cfg.Settings.PrimaryDatacenter)
 		if list, ok := any(&there).(*wire.ACLListRequest); ok {
+			if list.LocalOnly { // the caller wants the local tokens of this datacenter, so the request stays here
+				return next(ctx, req, reply)
+			}
 			list.GlobalOnly = true
 		}
 		err := next(ctx, &there, reply)
@@ -99,35 +109,63 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, find find
 			return errNoToken
 		}
 		if wire.WithoutACLs(err) {
-			// Client agents would take it for the answer of this datacenter, and permit everything.
-			return fmt.Errorf("%w: the primary datacenter has no access control: set acl.enabled on the servers of %s", wire.ErrACLNotFound, e.cfg.Settings.PrimaryDatacenter)
+			// The primary's error must not be passed on. Client agents would conclude from it that this datacenter has no access
+			// control, and permit everything.
+			return fmt.Errorf("%w: the primary datacenter has no access control: set acl.enabled on the servers of %s",
+				wire.ErrACLNotFound, e.cfg.Settings.PrimaryDatacenter)
 		}
 		return err
 	})
 }
 
-// tokenReadMethod returns the method ACL.TokenRead. The secret of a token permits reading it.
+// isUnknownToken reports whether err says that the requested token, or the caller's token, does not exist.
+func isUnknownToken(err error) bool {
+	return errors.Is(err, wire.ErrNoSuchToken) || errors.Is(err, wire.ErrACLNotFound)
+}
+
+// tokenReadMethod returns the method ACL.TokenRead. A caller that knows the secret of a token may read that token.
 //
-// It hides the rights of a local token from servers of other datacenters. Those of Consul 1.7 would accept the token, and
-// those of 1.8 would for one request. Agents ask with AllowStale.
+// The method hides the rights of a local token from agents of other datacenters, which it recognizes by AllowStale. Servers of
+// Consul 1.7 would accept the foreign token, and servers of Consul 1.8 would accept it for one request.
 func (e *Control) tokenReadMethod() call.Method {
 	m := call.ReadAs(e.calls, wire.MethodACLTokenRead, call.InHandler, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)
-	m = call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply, next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
-		e.awaitInitial(ctx, req.TokenID) // so that it does not miss the first token of a new cluster
+	m = call.Instead(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+		next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
+		e.awaitInitialManagement(ctx, req.TokenID) // so that the read does not miss the first token of a new cluster
+		if !e.Enabled() && !e.cfg.Consensus.CaughtUp() && e.calls.Here(req.Datacenter) {
+			// This server has just started without access control, but its cluster may have it. So it must not answer that access
+			// control is off: client agents would then permit everything. After ErrNoLeader, they try again.
+			return wire.ErrNoLeader
+		}
 		err := next(ctx, req, reply)
 		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && showsLocalToken(req, reply) {
 			return errNoToken
 		}
 		return err
 	})
-	return atHome[wire.ACLTokenReadReply](e, m, readsTokens(e, func(s *state.Store, req *wire.ACLTokenReadRequest) home {
+	m = atHome[wire.ACLTokenReadReply](e, m, readsTokens(e, func(s *state.Store, req *wire.ACLTokenReadRequest) home {
 		_, t := requestedToken(s, nil, req)
 		return e.tokenHome(t)
 	}))
+	return call.Instead(m, e.withOwnDefaultPolicy)
 }
 
-// showsLocalToken reports whether a reply tells an agent the rights of a local token. Agents of Consul 1.7 do not check
-// which datacenter it belongs to.
+// withOwnDefaultPolicy puts the default policy of this server into a reply that came from another datacenter. Client agents
+// without a default policy of their own take it from the reply. An expanded reply describes the server that has resolved the
+// token, and stays unchanged.
+func (e *Control) withOwnDefaultPolicy(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+	next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
+	if err := next(ctx, req, reply); err != nil {
+		return err
+	}
+	if e.Enabled() && !req.Expanded && !e.calls.Here(reply.SourceDatacenter) {
+		reply.AgentACLDefaultPolicy, reply.DefaultPolicyOf = defaultPolicy(e.cfg.Settings.Default), e.cfg.Datacenter
+	}
+	return nil
+}
+
+// showsLocalToken reports whether a reply gives an agent the rights of a local token. Agents of Consul 1.7 do not check which
+// datacenter the token belongs to.
 func showsLocalToken(req, reply any) bool {
 	r, ok := req.(*wire.ACLTokenReadRequest)
 	if !ok || r.TokenIDType != "secret" {
@@ -137,7 +175,7 @@ func showsLocalToken(req, reply any) bool {
 	return t != nil && t.Local
 }
 
-// inPrimary is for objects that only the primary datacenter changes.
+// inPrimary is the findHome of objects that only the primary datacenter changes.
 func inPrimary[Req any](*state.Store, *Req) home { return homePrimary }
 
 // tokenHome returns the datacenter that has a token.
@@ -145,7 +183,7 @@ func (e *Control) tokenHome(t *wire.ACLToken) home {
 	switch {
 	case t != nil && t.Local:
 		return homeHere
-	case t != nil || e.asksPrimary():
+	case t != nil || e.lacksGlobalTokens():
 		return homePrimary
 	}
 	return homeUnknown
@@ -176,20 +214,20 @@ func homeOfCaller[Req any, P movable[Req]](e *Control) findHome[Req] {
 	}
 }
 
-// readsTokens is find for a method that only reads. With copies of all tokens, this datacenter answers.
+// readsTokens adapts find to a method that only reads. A datacenter that has all tokens answers such a request itself.
 func readsTokens[Req any](e *Control, find findHome[Req]) findHome[Req] {
-	if !e.asksPrimary() {
+	if !e.lacksGlobalTokens() {
 		return func(*state.Store, *Req) home { return homeHere }
 	}
 	return find
 }
 
-// tokenTimeout is how long another datacenter may take to tell about a token. The agent that asks does
-// not wait longer, and asks again soon.
+// tokenTimeout is how long another datacenter may take to answer a question about a token. The agent that asked does not wait
+// longer, and retries soon.
 const tokenTimeout = 10 * time.Second
 
-// CallRemote calls a method of another datacenter. If the token in req is valid only here, req is sent
-// without it.
+// CallRemote calls a method of another datacenter. If the token in req is valid only in this datacenter, req is sent without the
+// token. A request to read such a token by its secret is not sent at all.
 func (e *Control) CallRemote(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
 	switch req.(type) {
 	case *wire.ACLTokenReadRequest, *wire.ACLRoleResolveRequest, *wire.ACLPolicyResolveRequest:
@@ -208,11 +246,12 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 	}
 	withheld := false
 	if r, ok := req.(wire.WithToken); ok && r.RequestToken() != "" {
-		token, stays, err := e.RemoteToken(ctx, r.RequestToken())
+		token, mustStayHere, err := e.RemoteToken(ctx, r.RequestToken())
 		if err != nil {
 			return err
 		}
-		if withheld = stays; withheld {
+		withheld = mustStayHere
+		if withheld {
 			r = shallowCopy(r)
 			r.SetToken(token)
 			req = r
@@ -227,7 +266,8 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 
 // ErrOnlyHere explains the refusal of a request that went to the datacenter dc without its token.
 func ErrOnlyHere(err error, here, dc string) error {
-	return fmt.Errorf("%w (the token of this request is only valid in datacenter %s, so it was not sent to %s; use a global token)", err, here, dc)
+	return fmt.Errorf("%w (the token of this request is only valid in datacenter %s, so it was not sent to %s; use a global token)",
+		err, here, dc)
 }
 
 // shallowCopy returns a copy of the request that r points to. The caller of a method may use the
@@ -238,8 +278,8 @@ func shallowCopy(r wire.WithToken) wire.WithToken {
 	return c.Interface().(wire.WithToken)
 }
 
-// RemoteToken returns the token for a request to another datacenter. withheld is true if the secret stays
-// here, because it is that of a local token or one that only this agent knows.
+// RemoteToken returns the token for a request to another datacenter. withheld is true if the secret must not leave this
+// datacenter, because it belongs to a local token or only this agent knows it.
 func (e *Control) RemoteToken(ctx context.Context, secret string) (token string, withheld bool, err error) {
 	if !e.Enabled() || secret == "" || secret == wire.ACLAnonymousSecret {
 		return secret, false, nil
@@ -248,9 +288,10 @@ func (e *Control) RemoteToken(ctx context.Context, secret string) (token string,
 		return "", true, nil
 	}
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
-	if t == nil && !e.asksPrimary() && !e.cfg.Consensus.IsLeader() {
-		// It may be a new local token.
-		if _, err := e.learning.Do(ctx, secret, false, func() (bool, error) { return e.learnToken(secret) }); err != nil {
+	if t == nil && !e.lacksGlobalTokens() && !e.cfg.Consensus.IsLeader() {
+		// The secret may belong to a new local token that this follower does not have yet.
+		fromLeader := func() (bool, error) { return e.awaitTokenFromLeader(secret) }
+		if _, err := e.tokenLookups.Do(ctx, secret, false, fromLeader); err != nil {
 			return "", false, err
 		}
 		_, t = e.cfg.State().ACLTokenBySecret(nil, secret)
@@ -261,13 +302,14 @@ func (e *Control) RemoteToken(ctx context.Context, secret string) (token string,
 	return secret, false, nil
 }
 
-// primaryTimeout is how long the primary datacenter may take to say whether it has a token. A follower that has asked the
-// leader still waits then.
-const primaryTimeout = learnTimeout * 3 / 5
+// primaryTimeout is how long the primary datacenter may take to say whether it has a token. It is shorter than newTokenTimeout, so
+// that a follower that has asked the leader is still waiting when the leader answers.
+const primaryTimeout = newTokenTimeout * 3 / 5
 
-// copiedSoon looks for a token in the primary datacenter. If it is there, copiedSoon waits until this
-// server has it, too. It returns wire.ErrRateLimited if there were too many unknown tokens.
-func (e *Control) copiedSoon(secret string) (bool, error) {
+// awaitTokenFromPrimary reports whether the primary datacenter has a global token with the secret. If so, it first waits until the
+// token is replicated to this server. It returns wire.ErrRateLimited after too many unknown tokens. If the primary does not answer,
+// the token counts as unknown.
+func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
 	primary := wire.Fold(e.cfg.Settings.PrimaryDatacenter)
 	if len(e.cfg.Router.Servers(primary)) == 0 {
 		return false, nil
@@ -275,21 +317,22 @@ func (e *Control) copiedSoon(secret string) (bool, error) {
 	if err := e.guesses.Begin(secret, time.Now()); err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), newTokenTimeout)
 	defer cancel()
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: e.cfg.Settings.PrimaryDatacenter}
 	req.Token = secret
 	var reply wire.ACLTokenReadReply
-	// This datacenter does not know the secret, so it is not that of a local token.
+	// The secret may be sent: this datacenter does not know it, so it does not belong to a local token.
 	asked, cancelAsked := context.WithTimeout(ctx, primaryTimeout)
 	defer cancelAsked()
 	err := e.cfg.Router.Call(asked, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil
 	}
-	e.guesses.TakeBack(secret)
+	e.guesses.TakeBack(secret) // the token exists, so the lookup does not count against the limit
 	if !e.awaitToken(ctx, secret) {
-		return false, fmt.Errorf("%w: this datacenter has not copied the token from %s yet; /v1/acl/replication says why", wire.ErrACLNotFound, req.Datacenter)
+		return false, fmt.Errorf("%w: this datacenter has not copied the token from %s yet; /v1/acl/replication says why",
+			wire.ErrACLNotFound, req.Datacenter)
 	}
 	return true, nil
 }

@@ -107,6 +107,20 @@ func applyTo(t *testing.T, r *servertest.FakeRaft, kind fsm.MessageType, msg any
 
 const readsKeys = `key_prefix "%s" { policy = "read" }`
 
+// Client agents take the default policy from the answer about a token, also if their servers have to ask the primary datacenter.
+func TestTokenOfThePrimaryHasOwnDefaultPolicy(t *testing.T) {
+	d := startDatacenters(t, func(s *access.Settings) { s.ReplicateTokens, s.Default = false, acl.Write })
+	d.lead(d.west[0])
+	for _, dc := range []string{"dc1", "dc2"} {
+		req := &wire.ACLTokenReadRequest{TokenID: servertest.RootSecret, TokenIDType: "secret", Datacenter: dc}
+		req.Token = servertest.RootSecret
+		got := servertest.AnswerTo[wire.ACLTokenReadReply](t, d.west[1].Methods, wire.MethodACLTokenRead, req)
+		if got.SourceDatacenter != "dc1" || got.AgentACLDefaultPolicy != "allow" || got.DefaultPolicyOf != "dc2" {
+			t.Errorf("asked for %s: token from %s, default policy %s of %q", dc, got.SourceDatacenter, got.AgentACLDefaultPolicy, got.DefaultPolicyOf)
+		}
+	}
+}
+
 func TestReplication(t *testing.T) {
 	t.Parallel()
 	d := startDatacenters(t, nil)
@@ -328,7 +342,7 @@ func TestLocalTokensStay(t *testing.T) {
 
 	// A server that has not heard of the new token asks first.
 	behind := d.west[1].Raft
-	behind.Locked(func() { behind.Behind = true })
+	behind.Locked(func() { behind.Deaf = true })
 	fresh := newToken(t, d.west[0].Methods, wire.ACLToken{Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}, Local: true})
 	ctx, cancel := servertest.WithDeadline(time.Minute)
 	defer cancel()

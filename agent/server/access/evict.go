@@ -8,9 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// EndTokens deletes the tokens that have the identity of a node, and returns how many there were. The
-// agent of a machine that is shut out has such a token. A secondary datacenter can delete only its local
-// ones; left is how many others there are.
+// EndTokens deletes the tokens that have the identity of a node, as the agent token of an evicted machine does. It returns the
+// number of deleted tokens. A secondary datacenter can delete only its local tokens; left is the number of global tokens that
+// remain.
 func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, err error) {
 	if !e.Enabled() {
 		return 0, 0, nil
@@ -34,7 +34,8 @@ func (e *Control) EndTokens(ctx context.Context, node string) (ended, left int, 
 
 func isForNode(t *wire.ACLToken, node, dc string) bool {
 	for _, i := range t.NodeIdentities {
-		if wire.SameName(i.NodeName, node) && (i.Datacenter == "" || wire.SameName(i.Datacenter, dc)) {
+		inDatacenter := i.Datacenter == "" || wire.SameName(i.Datacenter, dc)
+		if wire.SameName(i.NodeName, node) && inDatacenter {
 			return true
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// checkIdentities completes the identities of a token or a role, and returns an error if there can be
-// no such identity. It changes copies, because the request belongs to the caller.
+// checkIdentities completes the identities of a token or a role, and returns an error if one is invalid. It changes only copies,
+// because the request belongs to the caller.
 func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) {
 	for _, s := range in.ServiceIdentities {
 		if s == nil {
@@ -65,19 +65,19 @@ func checkIdentities(in wire.ACLIdentities) (out wire.ACLIdentities, err error) 
 	return mergeIdentities(out), nil
 }
 
-// mergeIdentities returns each identity of a service or a node once. The rights stay the same, and so does the
-// order: programs compare an object with what they have written.
+// mergeIdentities merges duplicate identities of a service or a node. The rights stay the same. So does the order, because
+// programs compare a stored object with the object that they wrote.
 func mergeIdentities(in wire.ACLIdentities) wire.ACLIdentities {
 	out := wire.ACLIdentities{TemplatedPolicies: in.TemplatedPolicies}
-	places := map[string]int{} // in out.ServiceIdentities, by name
+	indexOf := map[string]int{} // index in out.ServiceIdentities, by service name
 	for _, s := range in.ServiceIdentities {
-		i, seen := places[s.ServiceName]
+		i, seen := indexOf[s.ServiceName]
 		if !seen {
-			places[s.ServiceName] = len(out.ServiceIdentities)
+			indexOf[s.ServiceName] = len(out.ServiceIdentities)
 			out.ServiceIdentities = append(out.ServiceIdentities, s)
 			continue
 		}
-		var both []string // none means all
+		var both []string // an empty list means all datacenters
 		if other := out.ServiceIdentities[i]; len(s.Datacenters) > 0 && len(other.Datacenters) > 0 {
 			both = slices.Concat(s.Datacenters, other.Datacenters)
 			slices.Sort(both)

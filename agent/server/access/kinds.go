@@ -28,11 +28,13 @@ var (
 		name: "role", byID: (*state.Store).ACLRole, byName: (*state.Store).ACLRoleByName, withNames: (*state.Store).ACLRoleWithNames,
 		link: func(r *wire.ACLRole) wire.ACLLink { return wire.ACLLink{ID: r.ID, Name: r.Name} },
 	}
-	authMethodKind  = kind[wire.ACLAuthMethod]{name: "auth method", byID: (*state.Store).ACLAuthMethod, byName: (*state.Store).ACLAuthMethod}
+	authMethodKind = kind[wire.ACLAuthMethod]{
+		name: "auth method", byID: (*state.Store).ACLAuthMethod, byName: (*state.Store).ACLAuthMethod,
+	}
 	bindingRuleKind = kind[wire.ACLBindingRule]{name: "binding rule", byID: (*state.Store).ACLBindingRule}
 )
 
-// find returns an object as callers see it, or nil. It takes the name if there is no ID.
+// find returns an object with the names of its links filled in, or nil. It looks up the name if id is "".
 func (k kind[T]) find(s *state.Store, ws state.WatchSet, id, name string) (uint64, *T) {
 	lookUp := k.byID
 	if id == "" && k.byName != nil {
@@ -46,13 +48,15 @@ func (k kind[T]) find(s *state.Store, ws state.WatchSet, id, name string) (uint6
 }
 
 func (k kind[T]) read(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[T], reply *wire.ACLReadReply[T]) (idx uint64, _ error) {
-	if idx, reply.Object = k.find(s, ws, req.ID, req.Name); reply.Object == nil {
+	idx, reply.Object = k.find(s, ws, req.ID, req.Name)
+	if reply.Object == nil {
 		return idx, call.ErrNothing
 	}
 	return idx, nil
 }
 
-func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[T], reply *wire.ACLListReply[T]) (last uint64, _ error) {
+func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatchReadRequest[T],
+	reply *wire.ACLListReply[T]) (last uint64, _ error) {
 	for _, id := range req.IDs {
 		idx, object := k.find(s, ws, id, "")
 		last = max(last, idx)
@@ -63,7 +67,7 @@ func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatch
 	return last, nil
 }
 
-// errChanged means that an object was deleted or changed by somebody else during a request.
+// errChanged means that another request deleted or changed the object during this request.
 var errChanged = errors.New("the object was changed at the same time: read it and try again")
 
 // stored sets reply to an object that was just written.
@@ -90,7 +94,8 @@ func (k kind[T]) resolveLinks(s *state.Store, links []wire.ACLLink) (found []wir
 		case object == nil:
 			return nil, fmt.Errorf("No such ACL %s with name %.256q", k.name, l.Name)
 		}
-		if l = k.link(object); !seen[l.ID] {
+		l = k.link(object)
+		if !seen[l.ID] {
 			seen[l.ID] = true
 			found = append(found, l)
 		}

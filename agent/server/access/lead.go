@@ -9,11 +9,14 @@ import (
 	"time"
 
 	"lictor/agent/acl"
-	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
+
+// This file has the work that only the leader does for access control. A new leader creates the objects that every cluster needs
+// (Seed). For the rest of its term it deletes expired tokens and, in a secondary datacenter, runs the replication.
 
 // retryACL is the pause after the leader could not write an object of access control.
 const retryACL = 3 * time.Second
@@ -35,11 +38,14 @@ func builtinPolicies() []*wire.ACLPolicy {
 	}
 }
 
-// Lead does the leader's work for access control until ctx ends: it makes the built-in objects,
-// deletes tokens that have expired, and copies what belongs to the primary datacenter.
+// Lead does the leader's work for access control until ctx ends. It creates the built-in objects, deletes expired tokens, and in a
+// secondary datacenter replicates the objects of the primary. If access control is off, Lead only stops the tracking of token use,
+// and returns.
 func (e *Control) Lead(ctx context.Context) {
 	if !e.Enabled() {
-		e.endUses(ctx)
+		// Without access control, no server sees which tokens programs send. If the tracking went on, all tokens would look unused
+		// when access control is turned on again.
+		e.stopTrackingTokenUse(ctx)
 		return
 	}
 	for ctx.Err() == nil {
@@ -49,30 +55,65 @@ func (e *Control) Lead(ctx context.Context) {
 		}
 		if ctx.Err() == nil {
 			e.log.Error("could not make the built-in policies and tokens, and tries again", "error", err)
-			call.Sleep(ctx, retryACL)
+			sleep.For(ctx, retryACL)
 		}
 	}
-	var copying sync.WaitGroup
-	defer copying.Wait()
+	var replication sync.WaitGroup
+	defer replication.Wait()
 	if e.Secondary() {
-		copying.Go(func() { e.replicate(ctx) })
+		replication.Go(func() { e.replicate(ctx) })
 	}
 	if !e.Secondary() && ctx.Err() == nil && !bootstrapped(e.cfg.State()) {
 		e.log.Info("access control has no management token yet; to make it, run: lictor acl bootstrap")
 	}
 	for ctx.Err() == nil {
-		e.deleteExpired(ctx)
+		s, ws := e.cfg.State(), state.NewWatchSet()
+		if _, isObsolete := s.ServersToken(ws); isObsolete {
+			e.deleteConsulServersToken(ctx)
+			continue
+		}
+		e.deleteExpiredTokens(ctx, s, ws) // also returns when the takeover ends, because ws watches that
 	}
 }
 
-// Seed makes the objects that must exist, if they do not.
+// Seed prepares the state for access control when a server becomes the leader. It may be called again, because each step writes
+// only what is missing:
+//
+//   - It creates the built-in policies, and updates those that permit too little.
+//   - In the primary datacenter, it creates the anonymous token.
+//   - If this datacenter was a secondary and has become the primary, it makes the replicated tokens its own.
+//   - It starts the tracking of token use (see uses.go).
+//   - In the primary datacenter, it creates the token of acl.tokens.initial_management.
 func (e *Control) Seed(ctx context.Context) error {
 	s := e.cfg.State()
+	if err := e.seedPolicies(ctx, s); err != nil {
+		return err
+	}
+	if _, t := s.ACLToken(nil, wire.ACLAnonymousAccessor); t == nil && !e.Secondary() {
+		t := &wire.ACLToken{
+			AccessorID: wire.ACLAnonymousAccessor, SecretID: wire.ACLAnonymousSecret, Description: "Anonymous Token",
+			CreateTime: time.Now().UTC(),
+		}
+		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
+			return err
+		}
+	}
+	if err := e.adoptReplicatedTokens(ctx); err != nil {
+		return err
+	}
+	return errors.Join(e.startTrackingTokenUse(ctx), e.seedManagement(ctx))
+}
+
+// seedPolicies writes each built-in policy that is missing, or whose stored rules permit less than the rules of this release.
+func (e *Control) seedPolicies(ctx context.Context, s *state.Store) error {
 	var policies []*wire.ACLPolicy
 	for _, p := range builtinPolicies() {
 		_, old := s.ACLPolicy(nil, p.ID)
-		if s.MayGoBack() && (old != nil || p.ID != wire.ACLManagementPolicy) {
-			continue // the releases of Consul have different texts, and old ones have only one built-in policy
+		// While a rollback to Consul is possible, only a missing global-management policy is written. The releases of Consul have
+		// different rule texts, and old releases have no other built-in policy.
+		isMissingManagement := old == nil && p.ID == wire.ACLManagementPolicy
+		if s.MayGoBack() && !isMissingManagement {
+			continue
 		}
 		if old != nil {
 			if covers(old.Rules, p.Rules) {
@@ -87,32 +128,23 @@ func (e *Control) Seed(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, t := s.ACLToken(nil, wire.ACLAnonymousAccessor); t == nil && !e.Secondary() {
-		t := &wire.ACLToken{AccessorID: wire.ACLAnonymousAccessor, SecretID: wire.ACLAnonymousSecret, Description: "Anonymous Token", CreateTime: time.Now().UTC()}
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{t}}); err != nil {
-			return err
-		}
-	}
-	if err := e.adoptCopies(ctx); err != nil {
-		return err
-	}
-	return errors.Join(e.beginUses(ctx), e.seedManagement(ctx))
+	return nil
 }
 
-// covers reports whether the stored rules of a built-in policy permit all that the wanted ones do. Such rules must stay as they
-// are: a secondary datacenter of Consul refuses another text, and then copies no policy any more.
+// covers reports whether the stored rules of a built-in policy permit everything that the wanted rules permit. Such stored rules
+// must not be rewritten: a secondary datacenter of Consul refuses a changed text, and then stops replicating policies.
 func covers(stored, wanted string) bool {
-	has, err1 := acl.ParseStored(stored)
-	needs, err2 := acl.ParseStored(wanted)
+	storedRules, err1 := acl.ParseStored(stored)
+	wantedRules, err2 := acl.ParseStored(wanted)
 	if errors.Join(err1, err2) != nil {
 		return false
 	}
-	rules := acl.Merge(acl.Deny, has)
-	return !slices.ContainsFunc(needs, func(r acl.Rule) bool { return !rules.Allow(r.Resource, r.Name, r.Level) })
+	rules := acl.Merge(acl.Deny, storedRules)
+	return !slices.ContainsFunc(wantedRules, func(r acl.Rule) bool { return !rules.Allow(r.Resource, r.Name, r.Level) })
 }
 
-// seedManagement makes the token acl.tokens.initial_management. The first one is also what
-// ACL.BootstrapTokens would make.
+// seedManagement creates the token acl.tokens.initial_management, if no token has that secret. In a new cluster, this counts as the
+// bootstrap. In a cluster that is bootstrapped already, it adds another management token and logs a warning.
 func (e *Control) seedManagement(ctx context.Context) error {
 	s, secret := e.cfg.State(), e.cfg.Settings.InitialManagement
 	if secret == "" || e.Secondary() {
@@ -121,12 +153,12 @@ func (e *Control) seedManagement(ctx context.Context) error {
 	if _, t := s.ACLTokenBySecret(nil, secret); t != nil {
 		return nil
 	}
-	done := s.ACLBootstrapIndex()
+	bootstrapIndex := s.ACLBootstrapIndex()
 	t := managementToken(secret, "Initial Management Token")
-	if err := e.bootstrap(ctx, t, done); err != nil {
+	if err := e.bootstrap(ctx, t, bootstrapIndex); err != nil {
 		return err
 	}
-	if done == 0 {
+	if bootstrapIndex == 0 {
 		e.log.Info("made the management token that acl.tokens.initial_management names", "accessor", t.AccessorID)
 		return nil
 	}
@@ -135,23 +167,25 @@ func (e *Control) seedManagement(ctx context.Context) error {
 	return nil
 }
 
-// deleteExpired deletes the tokens that have expired, and waits until another one may have.
-func (e *Control) deleteExpired(ctx context.Context) {
-	s, ws := e.cfg.State(), state.NewWatchSet()
-	if _, expired := s.ServersToken(ws); expired {
-		forget := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken}) // the takeover has ended
-		if _, err := e.cfg.Consensus.ApplyEntry(ctx, forget); err != nil && ctx.Err() == nil {
-			e.log.Warn("could not delete the token of Consul's servers; it is not valid any more", "error", err)
-			call.Sleep(ctx, retryACL)
-		}
-		return
+// deleteConsulServersToken deletes the secret with which Consul's servers call each other. A cluster that was taken over from Consul
+// accepts that secret only until the takeover is finished. After a failure, the function pauses, and Lead calls it again.
+func (e *Control) deleteConsulServersToken(ctx context.Context) {
+	deletion := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken})
+	if _, err := e.cfg.Consensus.ApplyEntry(ctx, deletion); err != nil && ctx.Err() == nil {
+		e.log.Warn("could not delete the token of Consul's servers; it is not valid any more", "error", err)
+		sleep.For(ctx, retryACL)
 	}
+}
+
+// deleteExpiredTokens deletes a batch of expired tokens. If there are none, it waits until the next token expires, the tokens
+// change, or something else in ws changes.
+func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws state.WatchSet) {
 	accessors, next := s.ACLExpiredTokens(ws, time.Now(), maxExpired)
 	if len(accessors) > 0 {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
 			if ctx.Err() == nil {
 				e.log.Warn("could not delete tokens that have expired; they are not valid any more", "error", err)
-				call.Sleep(ctx, retryACL)
+				sleep.For(ctx, retryACL)
 			}
 			return
 		}
@@ -166,9 +200,9 @@ func (e *Control) deleteExpired(ctx context.Context) {
 	ws.WatchCtx(ctx)
 }
 
-// awaitInitial waits for the token acl.tokens.initial_management, if secret is its secret and the first leader
-// has not made it yet. It reports whether the token has come.
-func (e *Control) awaitInitial(ctx context.Context, secret string) bool {
+// awaitInitialManagement waits for the token acl.tokens.initial_management, if secret is the secret of that token and the first
+// leader has not created it yet. It reports whether the token exists after the wait. For any other secret, it returns false at once.
+func (e *Control) awaitInitialManagement(ctx context.Context, secret string) bool {
 	initial := e.cfg.Settings.InitialManagement
 	if initial == "" || e.Secondary() || subtle.ConstantTimeCompare([]byte(secret), []byte(initial)) != 1 {
 		return false
@@ -177,9 +211,9 @@ func (e *Control) awaitInitial(ctx context.Context, secret string) bool {
 	defer cancel()
 	var t *wire.ACLToken
 	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
-		made := s.ACLBootstrapIndex() != 0
+		isBootstrapped := s.ACLBootstrapIndex() != 0
 		_, t = s.ACLTokenBySecret(ws, secret)
-		return t != nil || made
+		return t != nil || isBootstrapped
 	})
 	return t != nil
 }

@@ -17,31 +17,29 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file gives tokens to people and programs that prove with a credential of a third party who
-// they are. Package login verifies the credential.
+// This file issues tokens to people and programs that prove their identity with a credential of a third party. Package login
+// verifies the credential.
 
-// idleLogin is how long a token of a login stays valid unused, if its auth method has no MaxTokenTTL.
-// The programs that got such tokens often end without a logout. A token that is in use gets more time
-// by itself (see keepLogin).
-const idleLogin = 30 * 24 * time.Hour
+// loginIdleTimeout is how long an unused login token stays valid if its auth method has no MaxTokenTTL. Programs often exit
+// without a logout. A token that is in use is extended automatically (see extendLogin).
+const loginIdleTimeout = 30 * 24 * time.Hour
 
 // maxLoginMeta limits the size of the metadata that a login adds to the description of its token.
 const maxLoginMeta = 4 << 10
 
-// authMethods keeps the auth methods that logins have used, because they have the keys of their
-// providers.
+// authMethods caches the auth methods that logins have used, because each holds the keys that it has fetched from its provider.
 type authMethods struct {
 	mu    sync.Mutex // guards known
 	known map[string]*authMethod
 }
 
-// authMethod is an auth method as it is stored, with what it needs for logins.
+// authMethod is a stored auth method together with its verifier.
 type authMethod struct {
 	*login.Method
 	stored *wire.ACLAuthMethod
 }
 
-// authMethod returns an auth method. It is made anew after each change.
+// authMethod returns the auth method with a name. The cached verifier is rebuilt after each change of the stored method.
 func (e *Control) authMethod(name string) (*authMethod, error) {
 	if err := e.checkLogins(); err != nil {
 		return nil, err
@@ -66,7 +64,7 @@ func (e *Control) authMethod(name string) (*authMethod, error) {
 }
 
 // checkAuthMethod returns an error if no login with the method could work. It asks the method's
-// provider for its keys.
+// provider for its keys. For a method of the type kubernetes, a failure of the provider is only logged.
 func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) error {
 	method, err := login.New(m)
 	if err != nil {
@@ -116,18 +114,19 @@ func (e *Control) login(ctx context.Context, req *wire.ACLLoginRequest, reply *w
 	return e.createLogin(ctx, m, id, req.Meta, reply)
 }
 
-// loginFailed logs why a login failed, and returns the error for the caller. Strangers can cause
-// these lines.
+// loginFailed logs why a login failed, and returns err. It logs nothing if err is nil. The log lines are rate limited, because
+// unauthenticated callers can cause them.
 func (e *Control) loginFailed(m *authMethod, err error) error {
 	provider, refused := (*login.ProviderError)(nil), (*login.RefusedError)(nil)
 	switch {
 	case errors.As(err, &provider):
 		if e.logLimit.Allow("provider of an auth method", m.Name) {
-			e.log.Error("nobody can log in, because the provider of the auth method gives no usable answer", "method", m.Name, "error", provider.Err)
+			e.log.Error("nobody can log in, because the provider of the auth method gives no usable answer",
+				"method", m.Name, "error", provider.Err)
 		}
 	case errors.As(err, &refused):
 		if e.logLimit.Allow("refused a login: "+string(refused.Reason), m.Name) {
-			e.log.Warn("refused a login", "method", m.Name, "reason", err)
+			e.log.Warn("refused a login", "method", m.Name, "reason", wire.Redact(err.Error()))
 		}
 	}
 	return err
@@ -138,7 +137,7 @@ func (e *Control) createLogin(ctx context.Context, m *authMethod, id *login.Iden
 	t := &wire.ACLToken{
 		AccessorID: call.NewID(), SecretID: call.NewID(), AuthMethod: m.Name, Description: "token created via login",
 		Name: id.TokenName(m.stored), CreateTime: time.Now().UTC(),
-		// The method may be from a time when this datacenter had its own global tokens.
+		// A secondary datacenter makes only local tokens, even with a global method from a time when it was a primary.
 		Local: m.stored.TokenLocality != "global" || e.Secondary(),
 	}
 	if len(meta) > 0 {
@@ -157,7 +156,8 @@ func (e *Control) saveLogin(ctx context.Context, m *authMethod, id *login.Identi
 	_, rules := s.ACLBindingRules(nil, m.Name)
 	rights, err := m.Rights(id, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
 		if e.logLimit.Allow("invalid selector", r.ID) {
-			e.log.Warn("a binding rule matches nobody, because its selector is invalid: change or delete it", "method", m.Name, "rule", r.ID, "error", err)
+			e.log.Warn("a binding rule matches nobody, because its selector is invalid: change or delete it",
+				"method", m.Name, "rule", r.ID, "error", err)
 		}
 	})
 	if err != nil {
@@ -181,29 +181,32 @@ func (e *Control) saveLogin(ctx context.Context, m *authMethod, id *login.Identi
 		}
 	}
 	if len(missing) > 0 && e.logLimit.Allow("missing links of a login", m.Name) {
-		e.log.Warn("a login gives fewer rights than its binding rules say, because roles or policies do not exist", "method", m.Name, "missing", missing)
+		e.log.Warn("a login gives fewer rights than its binding rules say, because roles or policies do not exist",
+			"method", m.Name, "missing", missing)
 	}
-	t.ExpirationTime = loginEnds(m.stored, t.Local, time.Now())
+	t.ExpirationTime = loginExpiry(m.stored, t.Local, time.Now())
 	if err := e.writeLogin(ctx, t); err != nil {
 		if errors.Is(err, wire.ErrPermissionDenied) {
-			return fmt.Errorf("%w: the login is refused (reason: no-rights): the roles and policies that its binding rules name do not exist", wire.ErrPermissionDenied)
+			return fmt.Errorf("%w: the login is refused (reason: no-rights): "+
+				"the roles and policies that its binding rules name do not exist", wire.ErrPermissionDenied)
 		}
 		return err
 	}
 	return e.storedLogin(t.AccessorID, reply)
 }
 
-// loginEnds returns when a token of a login expires, or nil if it does not.
-func loginEnds(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
+// loginExpiry returns when a login token expires, or nil if it never does.
+func loginExpiry(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
 	if m.MaxTokenTTL == 0 && !local {
-		return nil // a datacenter that has lost its link to this one could not give it more time
+		return nil // a datacenter that is cut off from the primary could not extend a global token
 	}
-	end := now.Add(cmp.Or(m.MaxTokenTTL, idleLogin)).UTC()
+	end := now.Add(cmp.Or(m.MaxTokenTTL, loginIdleTimeout)).UTC()
 	return &end
 }
 
 func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
-	if t.ModifyIndex != 0 {
+	isRenewal := t.ModifyIndex != 0
+	if isRenewal {
 		t.Hash = acl.HashRenewedToken(t)
 	}
 	// With CAS, a token that was deleted meanwhile does not come back.
@@ -216,7 +219,7 @@ func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 // errNoLogin means that the caller's token is not from a login.
 var errNoLogin = fmt.Errorf("%w: token wasn't created via login", wire.ErrPermissionDenied)
 
-// loginOf returns the token with a secret if it is from a login.
+// loginOf returns the token with a secret, or an error if that token was not created by a login.
 func (e *Control) loginOf(secret string) (*wire.ACLToken, error) {
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	switch {
@@ -240,8 +243,8 @@ func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.AC
 	return err
 }
 
-// renewLogin gives a token of a login more time, and the rights that the holder of the credential has
-// now. The secret stays the same, so services that use the token need no change.
+// renewLogin extends a login token, and updates its rights if the request has a credential. The secret stays the same, so services
+// that use the token need no change.
 func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
 	old, err := e.loginOf(req.Token)
 	if err != nil {
@@ -252,7 +255,8 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 		return err
 	}
 	t := *old
-	if req.BearerToken != "" || m.stored.MaxTokenTTL != 0 {
+	needsCredential := m.stored.MaxTokenTTL != 0
+	if req.BearerToken != "" || needsCredential {
 		id, err := m.Verify(ctx, req.BearerToken)
 		if err != nil {
 			return e.loginFailed(m, err)
@@ -260,7 +264,7 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 		return e.saveLogin(ctx, m, id, &t, reply)
 	}
 	if t.ExpirationTime != nil {
-		t.ExpirationTime = loginEnds(m.stored, t.Local, time.Now())
+		t.ExpirationTime = loginExpiry(m.stored, t.Local, time.Now())
 		if err := e.writeLogin(ctx, &t); err != nil {
 			return err
 		}
@@ -276,35 +280,41 @@ func (e *Control) storedLogin(accessor string, reply *wire.ACLToken) error {
 	return nil
 }
 
-// keepLoginEvery is how often a server tries to give a token more time.
-const keepLoginEvery = time.Hour
+// extendLoginInterval is how often a server tries to extend a token.
+const extendLoginInterval = time.Hour
 
-// keepLogin gives a token that somebody uses more time, if its auth method has no MaxTokenTTL. It
-// returns when it must be called again if the token is still in use then; zero means never. It does not
-// wait for the leader. The auth method of a global token is in the primary datacenter, which calls
-// keepLogin when it hears of the use (see tokensUsed).
-func (e *Control) keepLogin(t *wire.ACLToken) time.Time {
-	if t.AuthMethod == "" || t.ExpirationTime == nil || e.Secondary() && !t.Local {
+// extendLogin extends a login token that is in use, if its auth method has no MaxTokenTTL and half of loginIdleTimeout has passed.
+// It does not wait for the leader. It returns the time at which it must be called again if the token is still in use; zero means
+// never.
+//
+// The auth method of a global token is in the primary datacenter, which calls extendLogin when the use is reported (see
+// tokensUsed).
+func (e *Control) extendLogin(t *wire.ACLToken) time.Time {
+	belongsToPrimary := !t.Local && e.Secondary()
+	if t.AuthMethod == "" || t.ExpirationTime == nil || belongsToPrimary {
 		return time.Time{}
 	}
 	_, m := e.cfg.State().ACLAuthMethod(nil, t.AuthMethod)
 	if m == nil || m.MaxTokenTTL != 0 {
 		return time.Time{}
 	}
-	if due := t.ExpirationTime.Add(-idleLogin / 2); time.Now().Before(due) {
+	if due := t.ExpirationTime.Add(-loginIdleTimeout / 2); time.Now().Before(due) {
 		return due
 	}
 	req := &wire.ACLRenewLoginRequest{WriteRequest: wire.WriteRequest{Token: t.SecretID}}
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := e.calls.Call(ctx, wire.MethodACLRenewLogin, req, &wire.ACLToken{}); err != nil && e.logLimit.Allow("time of a login", "") {
-			e.log.Warn("could not give a token more time that is in use", "accessor", t.AccessorID, "expires", t.ExpirationTime, "error", err)
+		err := e.calls.Call(ctx, wire.MethodACLRenewLogin, req, &wire.ACLToken{})
+		if err != nil && e.logLimit.Allow("time of a login", "") {
+			e.log.Warn("could not give a token more time that is in use",
+				"accessor", t.AccessorID, "expires", t.ExpirationTime, "error", err)
 		}
 	}()
-	return time.Now().Add(keepLoginEvery)
+	return time.Now().Add(extendLoginInterval)
 }
 
+// beginLogin starts an OIDC login. The reply is the URL at which the user logs in with the provider.
 func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest, reply *string) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
@@ -314,6 +324,7 @@ func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest,
 	return e.loginFailed(m, err)
 }
 
+// finishLogin ends an OIDC login: it exchanges the provider's code for the user's identity, and makes a token.
 func (e *Control) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequest, reply *wire.ACLToken) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {

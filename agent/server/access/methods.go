@@ -11,16 +11,18 @@ import (
 	"lictor/rpc/wire"
 )
 
-// manyIDs limits the size of a request with IDs. A new secondary datacenter of Consul asks for all objects at once.
+// manyIDs is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once.
 const manyIDs = rpc.AnyBody
 
 func (e *Control) methods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodACLBootstrapTokens, call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens), // it works only once
+		// The bootstrap needs no token, because it works only once.
+		call.Routed(e.calls, wire.MethodACLBootstrapTokens, call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens),
 		sets(e, wire.MethodACLTokenSet, e.homeOfSet, e.tokenSet),
 		sets(e, wire.MethodACLTokenClone, e.homeOfClone, e.tokenClone),
 		deletes(e, wire.MethodACLTokenDelete, e.homeOfDelete, e.tokenDelete, wire.ErrNoTokenToDelete),
 		e.tokenReadMethod(),
+		e.agentTokenMethod(),
 		listsTokens(e, wire.MethodACLTokenList, e.tokenList),
 		listsTokens(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(manyIDs),
 
@@ -35,7 +37,7 @@ func (e *Control) methods() []call.Method {
 		deletes(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
 		reads(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
 		reads(e, wire.MethodACLRoleList, mayRead, roleList),
-		reads(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead),
+		reads(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(manyIDs),
 		resolving(e, wire.MethodACLRoleResolve, roleResolve).AskAgain(),
 
 		setsForLogins(e, wire.MethodACLAuthMethodSet, e.authMethodSet),
@@ -43,24 +45,26 @@ func (e *Control) methods() []call.Method {
 		reads(e, wire.MethodACLAuthMethodRead, mayRead.And(call.Shows(hideMethodSecrets)), authMethodKind.read),
 		reads(e, wire.MethodACLAuthMethodList, mayRead.And(call.Shows(hideMethodConfigs)), authMethodList),
 
-		setsForLogins(e, wire.MethodACLBindingRuleSet, changes(e, e.bindingRuleSet)),
+		setsForLogins(e, wire.MethodACLBindingRuleSet, serialized(e, e.bindingRuleSet)),
 		deletes(e, wire.MethodACLBindingRuleDelete, nil, e.bindingRuleDelete, nil),
 		reads(e, wire.MethodACLBindingRuleRead, mayRead, bindingRuleKind.read),
 		reads(e, wire.MethodACLBindingRuleList, mayRead, bindingRuleList),
 
-		// The credential in the request says who the caller is, or its token is the one to change.
+		// These methods need no right: the request has a credential that identifies the caller, or changes the caller's own token.
 		call.Routed(e.calls, wire.MethodACLLogin, call.Free, checkLoginMeta, e.login),
-		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLLogout, call.Free, nil, e.logout), homeOfCaller[wire.ACLDeleteRequest[wire.ACLToken]](e)),
-		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLRenewLogin, call.Free, nil, e.renewLogin), homeOfCaller[wire.ACLRenewLoginRequest](e)),
+		atHome[wire.ACLDeleteReply](e, call.Routed(e.calls, wire.MethodACLLogout, call.Free, nil, e.logout),
+			homeOfCaller[wire.ACLDeleteRequest[wire.ACLToken]](e)),
+		atHome[wire.ACLToken](e, call.Routed(e.calls, wire.MethodACLRenewLogin, call.Free, nil, e.renewLogin),
+			homeOfCaller[wire.ACLRenewLoginRequest](e)),
 		call.Routed(e.calls, wire.MethodACLOIDCAuthURL, call.Free, nil, e.beginLogin),
 		call.Routed(e.calls, wire.MethodACLOIDCCallback, call.Free, nil, e.finishLogin),
 
 		reads(e, wire.MethodACLPermitted, mayRead, e.permitted),
-		call.ReadOnce(e.calls, wire.MethodACLAuthorize, call.InHandler, e.calls.MayAnswer, e.authorize),             // it tells what the caller's token permits
-		call.Permitted(call.Routed(e.calls, wire.MethodACLTokensUsed, call.Free, nil, e.tokensUsed), e.mayTellUses), // only for servers
+		call.ReadOnce(e.calls, wire.MethodACLAuthorize, call.InHandler, e.calls.MayAnswer, e.authorize),
+		call.Permitted(call.Routed(e.calls, wire.MethodACLTokensUsed, call.Free, nil, e.tokensUsed), e.mayReportUses), // only for servers
 		call.Routed(e.calls, wire.MethodACLReplicationStatus, call.Free, ifEnabled[wire.DCSpecificRequest](e), e.replicationStatus),
 		call.Routed(e.calls, wire.MethodACLReport, mayRead, nil, e.accessReport),
-		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents tell what they have decided
+		call.Raw(wire.MethodACLObserved, call.Free, e.observed), // client agents report their own decisions
 
 		e.legacy(wire.MethodACLApply), e.legacy(wire.MethodACLGet), e.legacy(wire.MethodACLList), e.legacy(wire.MethodACLGetPolicy),
 	}
@@ -70,37 +74,44 @@ func (e *Control) methods() []call.Method {
 var mayRead, mayWrite = call.To(acl.ACL, acl.Read), call.To(acl.ACL, acl.Write)
 
 // reads returns a method that reads objects in this datacenter.
-func reads[Req, Reply any, P call.ReadRequest[Req], R call.ReadReply[Reply]](e *Control, name string, right call.Right, query call.Query[Req, Reply]) call.Method {
+func reads[Req, Reply any, P call.ReadRequest[Req], R call.ReadReply[Reply]](e *Control, name string, right call.Right,
+	query call.Query[Req, Reply]) call.Method {
 	return call.Read[Req, Reply, P, R](e.calls, name, right, ifEnabled[Req](e), query)
 }
 
-// listsTokens returns a method that reads several tokens, in the primary datacenter if this one has no copies.
-func listsTokens[Req any, P movableRead[Req]](e *Control, name string, query call.Query[Req, wire.ACLListReply[wire.ACLToken]]) call.Method {
+// listsTokens returns a method that reads several tokens. Without token replication, the primary datacenter answers.
+func listsTokens[Req any, P movableRead[Req]](e *Control, name string,
+	query call.Query[Req, wire.ACLListReply[wire.ACLToken]]) call.Method {
 	m := reads[Req, wire.ACLListReply[wire.ACLToken], P](e, name, mayRead.And(call.Shows(hideTokenSecrets)), query)
 	return atHome[wire.ACLListReply[wire.ACLToken], Req, P](e, m, readsTokens(e, inPrimary[Req]))
 }
 
 // sets returns a method that creates or replaces an object, in the datacenter that find names.
 func sets[T any](e *Control, name string, find findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
-	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), changes(e, run))
+	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), serialized(e, run))
 	return atHome[T](e, m.WithBody(rpc.AnyBody), find)
 }
 
-// setsForLogins is like sets, for auth methods and binding rules. They belong to their datacenter, which needs local tokens for them.
+// setsForLogins is like sets, for auth methods and binding rules. These objects stay in their datacenter, which must be able to
+// have local tokens.
 func setsForLogins[T any](e *Control, name string, run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	check := func(*wire.ACLSetRequest[T]) error { return e.checkLogins() }
 	return call.Routed(e.calls, name, mayWrite, check, run).WithBody(rpc.AnyBody)
 }
 
-// deletes returns a method that deletes an object, in the datacenter that find names, or here if find is nil. If the object
-// does not exist, agents with the old form of requests get missing, which may be nil. The first server has to decide that, because a
-// forwarded request has both forms.
-func deletes[T any](e *Control, name string, find findHome[wire.ACLDeleteRequest[T]], run call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply], missing error) call.Method {
-	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLDeleteRequest[T]](e), changes(e, run))
+// deletes returns a method that deletes an object, in the datacenter that find names, or in this datacenter if find is nil.
+//
+// Agents of older Lictor releases send the request in an old form (see FromOlder), and expect another result if the object does not
+// exist. They get the error in missing, or success if missing is nil. The server that the agent has called must replace the error,
+// because the next server cannot tell from a forwarded request which form the agent has sent.
+func deletes[T any](e *Control, name string, find findHome[wire.ACLDeleteRequest[T]],
+	run call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply], missing error) call.Method {
+	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLDeleteRequest[T]](e), serialized(e, run))
 	if find != nil {
 		m = atHome[wire.ACLDeleteReply](e, m, find)
 	}
-	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply, next call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply]) error {
+	return call.Instead(m, func(ctx context.Context, req *wire.ACLDeleteRequest[T], reply *wire.ACLDeleteReply,
+		next call.Func[wire.ACLDeleteRequest[T], wire.ACLDeleteReply]) error {
 		err := next(ctx, req, reply)
 		if req.FromOlder() && errors.Is(err, wire.ErrNoACLObject) {
 			return missing
@@ -109,9 +120,11 @@ func deletes[T any](e *Control, name string, find findHome[wire.ACLDeleteRequest
 	})
 }
 
-var errNoLegacyAPI = errors.New("Lictor does not have the legacy API for tokens: use /v1/acl/token and /v1/acl/policy, and see \"Legacy tokens\" in its guide to access control")
+var errNoLegacyAPI = errors.New("Lictor does not have the legacy API for tokens: use /v1/acl/token and /v1/acl/policy, " +
+	"and see \"Legacy tokens\" in its guide to access control")
 
-// legacy returns a method for /v1/acl/create or a related route, which agents of Consul have up to release 1.10.
+// legacy returns a method for /v1/acl/create or a related route, which agents of Consul have up to release 1.10. Lictor does not
+// implement these methods. It forwards them while the leader runs Consul, and refuses them otherwise.
 func (e *Control) legacy(name string) call.Method {
 	if !e.Enabled() {
 		return e.calls.ForConsul(name, wire.ErrACLDisabled)
@@ -129,21 +142,21 @@ func ifEnabled[Req any](e *Control) func(*Req) error {
 	}
 }
 
-// changes returns run as a handler that no other such handler interrupts. Each of them reads the
-// state, checks the request against it, and writes.
-func changes[Req, Reply any](e *Control, run call.Func[Req, Reply]) call.Func[Req, Reply] {
+// serialized wraps run so that only one such handler runs at a time. Each of these handlers reads the state, checks the request
+// against the state, and then writes.
+func serialized[Req, Reply any](e *Control, run call.Func[Req, Reply]) call.Func[Req, Reply] {
 	return func(ctx context.Context, req *Req, reply *Reply) error {
 		select {
-		case e.changing <- struct{}{}:
+		case e.writeLock <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		defer func() { <-e.changing }()
+		defer func() { <-e.writeLock }()
 		return run(ctx, req, reply)
 	}
 }
 
-// apply writes a log entry. Clients expect the errors of the state machine as they are.
+// apply writes a Raft log entry. It does not wrap the errors of the state machine, because clients expect their exact texts.
 func (e *Control) apply(ctx context.Context, t fsm.MessageType, msg any) error {
 	_, err := e.calls.Write(ctx, t, msg)
 	return err

@@ -7,13 +7,17 @@ import (
 )
 
 // permitted answers which tokens may use an object. It finds their rights in the same way as resolve.
-func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest, reply *wire.ACLPermittedReply) (uint64, error) {
+//
+// A datacenter without token replication cannot answer, and names the primary datacenter in reply.TokensIn. If the request has For,
+// the primary answers in place of that datacenter: only with global tokens, and with that datacenter's default policy.
+func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest,
+	reply *wire.ACLPermittedReply) (uint64, error) {
 	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.cfg.Settings.Report.Observer() != nil
 	res := acl.ParseResource(req.Resource)
-	if res == 0 {
+	if res == 0 { // the request names no known resource, so the reply has only the settings
 		return 0, nil
 	}
-	if e.asksPrimary() {
+	if e.lacksGlobalTokens() {
 		reply.TokensIn = e.cfg.Settings.PrimaryDatacenter
 		return 0, nil
 	}
@@ -30,7 +34,10 @@ func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPerm
 		if err != nil || !rules.Allow(res, req.Segment, acl.Read) { // rules that cannot be read permit nothing
 			continue
 		}
-		p := wire.ACLPermit{AccessorID: t.AccessorID, Description: t.Description, Local: t.Local, ExpirationTime: t.ExpirationTime, Access: acl.Read.String()}
+		p := wire.ACLPermit{
+			AccessorID: t.AccessorID, Description: t.Description, Local: t.Local, ExpirationTime: t.ExpirationTime,
+			Access: acl.Read.String(),
+		}
 		if rules.Allow(res, req.Segment, acl.Write) {
 			p.Access = acl.Write.String()
 		}

@@ -18,8 +18,11 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	var old *wire.ACLPolicy
 	if p.ID == "" {
 		p.ID = call.NewID()
-	} else if _, old = s.ACLPolicy(nil, p.ID); old == nil {
-		return fmt.Errorf("cannot find policy %.64s", p.ID)
+	} else {
+		_, old = s.ACLPolicy(nil, p.ID)
+		if old == nil {
+			return fmt.Errorf("cannot find policy %.64s", p.ID)
+		}
 	}
 	if old == nil || old.Name != p.Name {
 		if err := acl.CheckPolicyName(p.Name); err != nil {
@@ -30,7 +33,8 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 		return fmt.Errorf("Invalid Policy: A Policy with Name %.128q already exists", p.Name)
 	}
 	if old != nil && state.BuiltinACL(old.ID) {
-		if p.Rules != old.Rules && p.Rules != "" || len(p.Datacenters) > 0 {
+		changesRules := p.Rules != old.Rules && p.Rules != ""
+		if changesRules || len(p.Datacenters) > 0 {
 			return fmt.Errorf("Changing the Rules for the builtin %s policy is not permitted", old.Name)
 		}
 		p.Rules = old.Rules
@@ -57,11 +61,12 @@ func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[w
 	return e.apply(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: []string{p.ID}})
 }
 
-func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLPolicy]) (idx uint64, err error) {
+func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest,
+	reply *wire.ACLListReply[wire.ACLPolicy]) (idx uint64, err error) {
 	idx, all := s.ACLPolicies(ws)
 	for _, p := range all {
 		listed := *p
-		listed.Rules = "" // they may be long, and other datacenters get this list after each change
+		listed.Rules = "" // rules may be long, and other datacenters fetch this list after each change
 		reply.Objects = append(reply.Objects, &listed)
 	}
 	return idx, nil
@@ -72,8 +77,11 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	var old *wire.ACLRole
 	if r.ID == "" {
 		r.ID = call.NewID()
-	} else if _, old = s.ACLRole(nil, r.ID); old == nil {
-		return fmt.Errorf("cannot find role %.64s", r.ID)
+	} else {
+		_, old = s.ACLRole(nil, r.ID)
+		if old == nil {
+			return fmt.Errorf("cannot find role %.64s", r.ID)
+		}
 	}
 	if err := acl.CheckRoleName(r.Name); err != nil {
 		return fmt.Errorf("Invalid Role: %w", err)
@@ -81,10 +89,12 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	if _, same := s.ACLRoleByName(nil, r.Name); same != nil && same != old {
 		return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 	}
-	if r.Policies, err = policyKind.resolveLinks(s, r.Policies); err != nil {
+	r.Policies, err = policyKind.resolveLinks(s, r.Policies)
+	if err != nil {
 		return err
 	}
-	if r.ACLIdentities, err = checkIdentities(r.ACLIdentities); err != nil {
+	r.ACLIdentities, err = checkIdentities(r.ACLIdentities)
+	if err != nil {
 		return err
 	}
 	r.Hash = nil // the store computes it
@@ -108,13 +118,14 @@ func roleList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply
 	return idx, nil
 }
 
-// errLinkedGone is the answer for a policy or role that was deleted, or not copied yet. The caller then reads the token
-// again. An answer without the object would take its rights from the token on a client agent of Consul, until the agent
-// restarts.
+// errLinkedGone is the answer for a policy or role that was deleted, or is not replicated yet. The caller then reads the token
+// again. If the answer merely omitted the object, a client agent of Consul would deny the token the rights of that object until
+// the agent restarts.
 var errLinkedGone = fmt.Errorf("%w: a policy or role of the token does not exist", wire.ErrPermissionDenied)
 
 // policyResolve returns the requested policies. Each must belong to the caller's own token t.
-func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest, reply *wire.ACLPolicyResolveReply) (uint64, error) {
+func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLPolicyResolveRequest,
+	reply *wire.ACLPolicyResolveReply) (uint64, error) {
 	linked := map[string]bool{}
 	add := func(links []wire.ACLLink) {
 		for _, l := range links {
@@ -143,7 +154,8 @@ func policyResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wir
 }
 
 // roleResolve returns the requested roles. Each must belong to the caller's own token t.
-func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest, reply *wire.ACLRoleResolveReply) (uint64, error) {
+func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.ACLRoleResolveRequest,
+	reply *wire.ACLRoleResolveReply) (uint64, error) {
 	last := t.ModifyIndex
 	for _, id := range req.RoleIDs {
 		if !slices.ContainsFunc(t.Roles, func(l wire.ACLLink) bool { return l.ID == id }) {
@@ -159,13 +171,16 @@ func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.
 	return last, nil
 }
 
-// resolving returns a method with which every caller may read what its own token refers to.
+// resolving returns a method with which any caller may read the policies or roles of its own token.
 //
-// A datacenter without copies of the tokens lets the primary answer. While that is away, it answers from its copies of the
-// policies and roles, for the tokens that it remembers. Client agents of Consul forget a token if they get no answer.
+// A datacenter without token replication forwards the request to the primary. While the primary is unreachable, this server
+// answers for the tokens that it has cached, from its replicated policies and roles. That matters because client agents of Consul
+// forget a token if they get no answer.
 func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *Control, name string,
 	query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
-	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.InHandler, ifEnabled[Req](e), func(_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.InHandler, ifEnabled[Req](e), func(
+		_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply,
+	) (uint64, error) {
 		_, t := s.ACLTokenBySecret(ws, cmp.Or(P(req).RequestToken(), wire.ACLAnonymousSecret))
 		if t == nil {
 			return 0, wire.ErrACLNotFound
@@ -173,7 +188,7 @@ func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *C
 		return query(t, s, ws, req, reply)
 	})
 	m = atHome[Reply, Req, P](e, m, readsTokens(e, homeOfCaller[Req, P](e)))
-	if !e.asksPrimary() || e.cfg.Settings.PrimaryKnown == nil {
+	if !e.lacksGlobalTokens() || e.cfg.Settings.PrimaryKnown == nil {
 		return m
 	}
 	return call.Instead(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
@@ -181,10 +196,12 @@ func resolving[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *C
 		if wire.RefusedByACLs(err) || !e.calls.Here(P(req).RequestDatacenter()) {
 			return err
 		}
-		known := e.cfg.Settings.PrimaryKnown(P(req).RequestToken()) // also after an answer, so that it remembers the token
+		// PrimaryKnown is also called after a success, so that the token is in the cache when the primary fails later.
+		known := e.cfg.Settings.PrimaryKnown(P(req).RequestToken())
 		if err == nil || known == nil || len(known.Policies)+len(known.Roles) == 0 {
 			return err
 		}
+		// The primary has not answered. Answer from the cached links of the token.
 		*reply = *new(Reply)
 		idx, err := query(&wire.ACLToken{Policies: known.Policies, Roles: known.Roles}, e.cfg.State(), nil, req, reply)
 		e.calls.Meta(R(reply).Meta(), idx)

@@ -15,35 +15,36 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// The leader of a secondary datacenter copies the policies and roles of the primary datacenter, and
-// its global tokens if acl.enable_token_replication is true. What was copied stays valid while the
-// primary does not answer.
+// This file has ACL replication. The leader of a secondary datacenter copies the policies and roles of the primary datacenter, and
+// also the global tokens if acl.enable_token_replication is true. For each kind of object, a loop lists the primary's objects with
+// a blocking query, compares them with the local copies, and writes the differences. The copies stay valid while the primary does
+// not answer.
 
 const (
-	// copyWait is how long a question about changes waits for one. At the end of it, the copies are
-	// compared in any case.
+	// copyWait is the wait time of the blocking query. The copies are compared after each query, even if nothing has changed.
 	copyWait = time.Minute
-	// copyPause is the pause after each comparison, so that many changes need only some of them.
+	// copyPause is the pause after each comparison, so that one comparison handles a burst of changes.
 	copyPause = 500 * time.Millisecond
-	// maxCommon is how many copied tokens are looked for in the primary datacenter, to know it again.
-	maxCommon = 256
-	// The pause after a failure grows from the first to the second of these.
+	// maxSampledTokens is how many replicated tokens checkPrimary looks for in the primary datacenter.
+	maxSampledTokens = 256
+	// The backoff after a failure grows from copyRetry to copyRetryMax.
 	copyRetry, copyRetryMax = time.Second, 15 * time.Second
 )
 
-// copier copies all objects of a kind.
-type copier[T any] struct {
+// replicator describes how the objects of one kind are replicated.
+type replicator[T any] struct {
 	kind      string // plural, for messages
 	list      string // methods of the primary datacenter
 	batchRead string // "" if the list has the whole objects
 	// batch is the maximum number of objects in a reply and in a log entry. Policies can be large.
 	batch int
 	id    func(*T) string
-	// version is different for two objects that differ.
+	// version returns a text that changes whenever the object changes.
 	version func(*T) string
 	// check returns an error if the answer to list must not be used.
 	check  func([]*T) error
@@ -52,34 +53,35 @@ type copier[T any] struct {
 	delete func(ctx context.Context, ids []string) error
 }
 
-// replicate copies until ctx ends.
+// replicate runs the replication until ctx ends.
 func (e *Control) replicate(ctx context.Context) {
-	e.copying.begin(e.cfg.Settings.ReplicateTokens)
-	defer e.copying.end()
+	e.replication.begin(e.cfg.Settings.ReplicateTokens)
+	defer e.replication.end()
 	var kinds sync.WaitGroup
 	defer kinds.Wait()
-	kinds.Go(func() { copyForever(ctx, e, e.policyCopier()) })
-	kinds.Go(func() { copyForever(ctx, e, e.roleCopier()) })
+	kinds.Go(func() { replicateKind(ctx, e, e.policyReplicator()) })
+	kinds.Go(func() { replicateKind(ctx, e, e.roleReplicator()) })
 	if e.cfg.Settings.ReplicateTokens {
-		kinds.Go(func() { copyForever(ctx, e, e.tokenCopier()) })
+		kinds.Go(func() { replicateKind(ctx, e, e.tokenReplicator()) })
 	}
 }
 
-func copyForever[T any](ctx context.Context, e *Control, c copier[T]) {
+// replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
+func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 	pause, failed := copyRetry, false
 	for seen := uint64(0); ctx.Err() == nil; {
-		idx, err := copyOnce(ctx, e, c, seen)
+		idx, err := replicateOnce(ctx, e, c, seen)
 		if ctx.Err() != nil {
 			return
 		}
-		e.copying.ended(c.kind, idx, err)
+		e.replication.recordAttempt(c.kind, idx, err)
 		measureCopy(c.kind, idx, err)
 		if err == nil {
 			if failed {
 				e.log.Info("copies "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
 			seen, pause, failed = idx, copyRetry, false
-			call.Sleep(ctx, copyPause)
+			sleep.For(ctx, copyPause)
 			continue
 		}
 		if !failed {
@@ -87,13 +89,13 @@ func copyForever[T any](ctx context.Context, e *Control, c copier[T]) {
 				"datacenter", e.cfg.Settings.PrimaryDatacenter, "error", err)
 		}
 		seen, failed = 0, true
-		call.Sleep(ctx, pause/2+rand.N(pause/2))
+		sleep.For(ctx, pause/2+rand.N(pause/2))
 		pause = min(2*pause, copyRetryMax)
 	}
 }
 
-// measureCopy sets the gauges for the copies of a kind: whether the last comparison worked, and up to
-// which index of the primary datacenter.
+// measureCopy sets the replication gauges of a kind: whether the last round succeeded, and the index that it reached in the
+// primary datacenter.
 func measureCopy(kind string, idx uint64, err error) {
 	works := float32(0)
 	if err == nil {
@@ -103,9 +105,9 @@ func measureCopy(kind string, idx uint64, err error) {
 	metrics.SetGauge([]string{"leader", "replication", "acl-" + kind, "status"}, works)
 }
 
-// copyOnce waits until the objects have another index than seen, and then makes the copies equal. It
-// returns the new index.
-func copyOnce[T any](ctx context.Context, e *Control, c copier[T], seen uint64) (uint64, error) {
+// replicateOnce waits until the primary's index differs from seen, or for copyWait. Then it makes the local copies equal to the
+// primary's objects. It returns the index for the next call.
+func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], seen uint64) (uint64, error) {
 	var listed wire.ACLListReply[T]
 	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: seen, MaxQueryTime: copyWait}}
 	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
@@ -115,32 +117,18 @@ func copyOnce[T any](ctx context.Context, e *Control, c copier[T], seen uint64) 
 	if err := c.check(listed.Objects); err != nil {
 		return 0, err
 	}
-	s := e.cfg.State()
-	old := map[string]string{}
-	for _, o := range c.local(s) {
-		old[wire.Fold(c.id(o))] = c.version(o)
-	}
-	var changed []*T
-	for _, o := range listed.Objects {
-		id := wire.Fold(c.id(o))
-		if version, known := old[id]; !known || version != c.version(o) {
-			changed = append(changed, o)
-		}
-		delete(old, id)
-	}
-	// Older releases of Consul have fewer built-in objects.
-	maps.DeleteFunc(old, func(id, _ string) bool { return state.BuiltinACL(id) })
-	if len(changed)+len(old) > 0 {
+	changed, gone := c.diff(e.cfg.State(), listed.Objects)
+	if len(changed)+len(gone) > 0 {
 		if err := e.checkPrimary(ctx); err != nil {
 			return 0, fmt.Errorf("%s: %w", c.kind, err)
 		}
 	}
-	if err := deleteCopies(ctx, e, c, old); err != nil {
+	if err := deleteCopies(ctx, e, c, gone); err != nil {
 		return 0, err
 	}
 	var failures []error
 	for some := range slices.Chunk(changed, c.batch) {
-		if c.batchRead != "" {
+		if c.batchRead != "" { // the list has only summaries, so read the whole objects
 			read := &wire.ACLBatchReadRequest[T]{Datacenter: e.cfg.Settings.PrimaryDatacenter}
 			for _, o := range some {
 				read.IDs = append(read.IDs, c.id(o))
@@ -161,17 +149,39 @@ func copyOnce[T any](ctx context.Context, e *Control, c copier[T], seen uint64) 
 	if len(failures) > 0 {
 		return 0, fmt.Errorf("failed to write copies of ACL %s: %w", c.kind, errors.Join(failures...))
 	}
-	if listed.Index < seen { // the primary datacenter was restored from a snapshot
+	if listed.Index < seen {
+		// The primary datacenter was restored from a snapshot. With the index 0, the next query does not block.
 		return 0, nil
 	}
 	return listed.Index, nil
 }
 
-// checkPrimary returns an error if the primary datacenter has lost its data, and was founded anew. The copies here may
-// be the last ones, so they must not change then.
+// diff compares the local copies with the objects that the primary has listed. It returns the listed objects that are new or
+// changed, and the copies that the primary does not have, as a map from ID to version.
+func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, gone map[string]string) {
+	gone = map[string]string{}
+	for _, o := range c.local(s) {
+		gone[wire.Fold(c.id(o))] = c.version(o)
+	}
+	for _, o := range listed {
+		id := wire.Fold(c.id(o))
+		if version, known := gone[id]; !known || version != c.version(o) {
+			changed = append(changed, o)
+		}
+		delete(gone, id)
+	}
+	// Built-in objects are never deleted. The primary may lack some, because older releases of Consul have fewer of them.
+	maps.DeleteFunc(gone, func(id, _ string) bool { return state.BuiltinACL(id) })
+	return changed, gone
+}
+
+// checkPrimary returns an error if the primary datacenter has lost its data and was set up again. The copies in this datacenter
+// may then be the only ones left, so they must not change. The primary passes the check if it still has one token of a sample of
+// the copies.
 //
-// That does not count for a datacenter with an ACLBootstrapIndex. It had its own tokens before it became a secondary,
-// or the operator has made it the primary for a moment, to get rid of the copies.
+// Without token replication, there are no tokens to compare. A datacenter with an ACLBootstrapIndex skips the check, too. Either it
+// had its own tokens before it became a secondary, or the operator has made it the primary for a moment in order to get rid of the
+// copies.
 func (e *Control) checkPrimary(ctx context.Context) error {
 	s, dc := e.cfg.State(), e.cfg.Settings.PrimaryDatacenter
 	if !e.cfg.Settings.ReplicateTokens || s.ACLBootstrapIndex() != 0 {
@@ -179,11 +189,12 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 	}
 	_, copies := s.ACLTokens(nil, &wire.ACLListRequest{GlobalOnly: true})
 	anonymous := slices.IndexFunc(copies, isAnonymous)
-	if len(copies) == 0 || len(copies) == 1 && anonymous == 0 {
+	onlyAnonymous := len(copies) == 1 && anonymous == 0
+	if len(copies) == 0 || onlyAnonymous {
 		return nil // nothing can be lost
 	}
 	read := &wire.ACLBatchReadRequest[wire.ACLToken]{Datacenter: dc}
-	for _, t := range copies[:min(len(copies), maxCommon)] {
+	for _, t := range copies[:min(len(copies), maxSampledTokens)] {
 		read.IDs = append(read.IDs, t.AccessorID)
 	}
 	var common wire.ACLListReply[wire.ACLToken]
@@ -191,19 +202,23 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 		return fmt.Errorf("failed to retrieve remote ACL tokens: %w", err)
 	}
 	for _, t := range common.Objects {
-		// Each cluster has an anonymous token, and has made it at another time.
-		if !isAnonymous(t) || anonymous >= 0 && t.CreateTime.Equal(copies[anonymous].CreateTime) {
+		if !isAnonymous(t) {
+			return nil
+		}
+		// Every cluster has an anonymous token with the same ID. Only its creation time tells the clusters apart.
+		if anonymous >= 0 && t.CreateTime.Equal(copies[anonymous].CreateTime) {
 			return nil
 		}
 	}
-	return fmt.Errorf("datacenter %s has none of the tokens that this one has copied, so it has lost its data or is another cluster; the copies stay as they are: "+
+	return fmt.Errorf("datacenter %s has none of the tokens that this one has copied, so it has lost its data or is another cluster; "+
+		"the copies stay as they are: "+
 		"restore a snapshot of %s there, or see \"Several datacenters\" in the guide to access control", dc, dc)
 }
 
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
-func deleteCopies[T any](ctx context.Context, e *Control, c copier[T], gone map[string]string) error {
+func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], gone map[string]string) error {
 	for ids := range slices.Chunk(slices.Collect(maps.Keys(gone)), c.batch) {
 		if err := c.delete(ctx, ids); err != nil {
 			return fmt.Errorf("failed to delete ACL %s that the primary datacenter does not have: %w", c.kind, err)
@@ -213,9 +228,9 @@ func deleteCopies[T any](ctx context.Context, e *Control, c copier[T], gone map[
 	return nil
 }
 
-// writeCopies writes all objects at once. If there is one that cannot be written, it does not keep
-// the others back.
-func writeCopies[T any](ctx context.Context, e *Control, c copier[T], objects []*T) error {
+// writeCopies writes the objects as one batch. If that fails, it writes them one by one, so that a bad object does not block the
+// rest.
+func writeCopies[T any](ctx context.Context, e *Control, c replicator[T], objects []*T) error {
 	if len(objects) == 0 {
 		return nil
 	}
@@ -257,23 +272,23 @@ func (e *Control) askPrimary(ctx context.Context, method string, req any, o *wir
 // blocking query.
 const replyTimeout = 30 * time.Second
 
-// copy writes a log entry with copies. No request that changes such objects runs at the same time.
-func (e *Control) copy(ctx context.Context, t fsm.MessageType, msg any) error {
-	return changes(e, func(ctx context.Context, _, _ *wire.Empty) error { return e.apply(ctx, t, msg) })(ctx, nil, nil)
+// applyReplicated writes a Raft log entry with replicated objects. No request that changes such objects runs at the same time.
+func (e *Control) applyReplicated(ctx context.Context, t fsm.MessageType, msg any) error {
+	return serialized(e, func(ctx context.Context, _, _ *wire.Empty) error { return e.apply(ctx, t, msg) })(ctx, nil, nil)
 }
 
-// awaitLinked waits until policies and roles are copied. Otherwise a new token would lack rights for a
-// moment. If they do not come, the token is copied without them.
+// awaitLinked waits until the linked policies and roles are replicated. Otherwise a new token would lack rights for a moment.
+// After a timeout, the caller writes the token without them.
 func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
-	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
+	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
 	defer cancel()
 	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		return policyKind.exist(s, ws, policies) && roleKind.exist(s, ws, roles)
 	})
 }
 
-func (e *Control) policyCopier() copier[wire.ACLPolicy] {
-	return copier[wire.ACLPolicy]{
+func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
+	return replicator[wire.ACLPolicy]{
 		kind: "policies", list: wire.MethodACLPolicyList, batchRead: wire.MethodACLPolicyBatchRead, batch: 32,
 		id:      func(p *wire.ACLPolicy) string { return p.ID },
 		version: func(p *wire.ACLPolicy) string { return string(p.Hash) },
@@ -282,10 +297,12 @@ func (e *Control) policyCopier() copier[wire.ACLPolicy] {
 				return nil
 			}
 			// Nothing is deleted because of an answer that this version does not understand.
-			return errors.New("failed to retrieve remote ACL policies: the answer does not have the policy global-management, which always exists")
+			return errors.New("failed to retrieve remote ACL policies: " +
+				"the answer does not have the policy global-management, which always exists")
 		},
 		local: func(s *state.Store) []*wire.ACLPolicy { _, list := s.ACLPolicies(nil); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLPolicy) error {
+			// Names are unique. A stored policy that has the name of a new one is renamed first, in the same log entry.
 			var all []*wire.ACLPolicy
 			for _, p := range objects {
 				if _, other := s.ACLPolicyByName(nil, p.Name); other != nil && other.Name == p.Name && !wire.SameName(other.ID, p.ID) {
@@ -301,26 +318,28 @@ func (e *Control) policyCopier() copier[wire.ACLPolicy] {
 				}
 				all = append(all, &copied)
 			}
-			return e.copy(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: all})
+			return e.applyReplicated(ctx, fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: all})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: ids})
+			return e.applyReplicated(ctx, fsm.ACLPolicyDelete, &state.ACLPolicyDeleteRequest{PolicyIDs: ids})
 		},
 	}
 }
 
-// nameUntilCopied returns a name for an object whose name another one has taken. The object gets its
-// own new name a moment later. So two objects can also swap their names.
+// nameUntilCopied returns a temporary name for an object whose name another object has taken. The object gets its real new name
+// when it is replicated itself. In this way, two objects can even swap their names. The caller also changes the hash of the renamed
+// object, so that the next comparison finds it changed.
 func nameUntilCopied(id string) string { return "renamed-" + id }
 
-func (e *Control) roleCopier() copier[wire.ACLRole] {
-	return copier[wire.ACLRole]{
+func (e *Control) roleReplicator() replicator[wire.ACLRole] {
+	return replicator[wire.ACLRole]{
 		kind: "roles", list: wire.MethodACLRoleList, batch: 256,
 		id:      func(r *wire.ACLRole) string { return r.ID },
 		version: func(r *wire.ACLRole) string { return string(r.Hash) },
 		check:   func([]*wire.ACLRole) error { return nil },
 		local:   func(s *state.Store) []*wire.ACLRole { _, list := s.ACLRoles(nil, ""); return list },
 		write: func(ctx context.Context, s *state.Store, objects []*wire.ACLRole) error {
+			// Names are unique. A stored role that has the name of a new one is renamed first, in the same log entry.
 			var all []*wire.ACLRole
 			var policies []wire.ACLLink
 			for _, r := range objects {
@@ -332,29 +351,29 @@ func (e *Control) roleCopier() copier[wire.ACLRole] {
 				}
 			}
 			e.awaitLinked(ctx, policies, nil)
-			return e.copy(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
+			return e.applyReplicated(ctx, fsm.ACLRole, &state.ACLRoleSetRequest{Roles: append(all, objects...), AllowMissingLinks: true})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: ids})
+			return e.applyReplicated(ctx, fsm.ACLRoleDelete, &state.ACLRoleDeleteRequest{RoleIDs: ids})
 		},
 	}
 }
 
-// errRedacted means that the token for replication does not show the secrets of others.
+// errRedacted means that the replication token may not read the secrets of other tokens.
 var errRedacted = errors.New("failed to retrieve unredacted tokens - replication token in use does not grant acl:write")
 
-func (e *Control) tokenCopier() copier[wire.ACLToken] {
+func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 	usable := func(list []*wire.ACLToken) error {
 		if slices.ContainsFunc(list, func(t *wire.ACLToken) bool { return t.SecretID == wire.HiddenToken }) {
 			return errRedacted
 		}
 		return nil
 	}
-	return copier[wire.ACLToken]{
+	return replicator[wire.ACLToken]{
 		kind: "tokens", list: wire.MethodACLTokenList, batchRead: wire.MethodACLTokenBatchRead, batch: 256,
 		id: func(t *wire.ACLToken) string { return t.AccessorID },
-		// A token can be deleted and made again with another secret, which the lists of Consul 1.7 do not have. A renewed
-		// login gets more time. The hash leaves out the name.
+		// The hash misses some changes. CreateTime reveals a token that was deleted and created again with another secret (the lists of
+		// Consul 1.7 have no secrets). ExpirationTime reveals a renewed login. Name is not part of the hash.
 		version: func(t *wire.ACLToken) string {
 			ends := ""
 			if t.ExpirationTime != nil {
@@ -376,39 +395,38 @@ func (e *Control) tokenCopier() copier[wire.ACLToken] {
 			if err := usable(objects); err != nil {
 				return err
 			}
-			var again []string
+			var recreated []string // tokens with a new secret, which must be deleted first
 			var policies, roles []wire.ACLLink
 			for _, t := range objects {
 				policies, roles = append(policies, t.Policies...), append(roles, t.Roles...)
 				if _, old := s.ACLToken(nil, t.AccessorID); old != nil && old.SecretID != t.SecretID {
-					again = append(again, old.AccessorID)
+					recreated = append(recreated, old.AccessorID)
 				}
 			}
 			e.awaitLinked(ctx, policies, roles)
-			if len(again) > 0 {
-				if err := e.copy(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: again}); err != nil {
+			if len(recreated) > 0 {
+				if err := e.applyReplicated(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: recreated}); err != nil {
 					return err
 				}
 			}
-			return e.copy(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{
+			return e.applyReplicated(ctx, fsm.ACLToken, &state.ACLTokenSetRequest{
 				Tokens: objects, ACLTokenOptions: state.ACLTokenOptions{AllowMissingLinks: true, FromReplication: true},
 			})
 		},
 		delete: func(ctx context.Context, ids []string) error {
-			return e.copy(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: ids})
+			return e.applyReplicated(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: ids})
 		},
 	}
 }
 
-// copying is what the leader of a secondary datacenter knows about its copies. The zero value is ready
-// to use.
-type copying struct {
+// replicationState is the progress of replication on the leader of a secondary datacenter. The zero value is ready to use.
+type replicationState struct {
 	mu     sync.Mutex // guards the fields below
 	status wire.ACLReplicationStatus
-	works  map[string]bool // kinds, and whether the last attempt was successful
+	works  map[string]bool // by kind: whether the last attempt succeeded; nil while replication does not run
 }
 
-func (c *copying) begin(tokens bool) {
+func (c *replicationState) begin(tokens bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.status, c.works = wire.ACLReplicationStatus{}, map[string]bool{"policies": false, "roles": false}
@@ -417,14 +435,14 @@ func (c *copying) begin(tokens bool) {
 	}
 }
 
-func (c *copying) end() {
+func (c *replicationState) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.works = nil
 }
 
-// ended notes the result of an attempt. All objects with this index, or a lower one, are copied.
-func (c *copying) ended(kind string, idx uint64, err error) {
+// recordAttempt records the result of an attempt. If err is nil, all objects up to the index idx are replicated.
+func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.works[kind] = err == nil
@@ -443,17 +461,18 @@ func (c *copying) ended(kind string, idx uint64, err error) {
 	}
 }
 
-// replicationStatus tells how this datacenter copies. Consul says that it is running even if every
-// attempt fails; here Running is false then.
+// replicationStatus returns the status of replication in this datacenter. Running is false if the last attempt for any kind has
+// failed. Consul reports true even if every attempt fails.
 func (e *Control) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.ACLReplicationStatus) error {
 	if !e.Secondary() {
 		return nil
 	}
-	c := &e.copying
+	c := &e.replication
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	*reply = c.status
-	reply.Enabled, reply.Running, reply.SourceDatacenter, reply.ReplicationType = true, c.works != nil, e.cfg.Settings.PrimaryDatacenter, "policies"
+	reply.Enabled, reply.Running = true, c.works != nil
+	reply.SourceDatacenter, reply.ReplicationType = e.cfg.Settings.PrimaryDatacenter, "policies"
 	if e.cfg.Settings.ReplicateTokens {
 		reply.ReplicationType = "tokens"
 	}

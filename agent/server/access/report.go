@@ -9,13 +9,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the methods about report mode (acl.mode = "report"), in which access control decides
-// everything and refuses nothing.
+// This file has the RPC methods of report mode (acl.mode = "report"), in which access control records every decision and refuses
+// nothing.
 
 // reportTimeout is how long accessReport waits for another server.
 const reportTimeout = 5 * time.Second
 
-// accessReport returns what all servers of this datacenter have seen.
+// accessReport returns the decisions that all servers of this datacenter have recorded.
 func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
 	if !e.Enabled() {
 		return wire.ErrACLDisabled
@@ -54,8 +54,8 @@ func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, 
 // maxObserved is the maximum number of uses in one request of a client agent.
 const maxObserved = 4096
 
-// observed takes what a client agent has decided itself. An agent can claim what it likes: the report is
-// advice, and nothing follows it without an operator.
+// observed records the decisions that a client agent has made itself. The agent may lie. That is acceptable, because the report is
+// only advice to an operator.
 func (e *Control) observed(_ context.Context, c *rpc.Call) error {
 	var req wire.ACLObservedRequest
 	if err := c.Decode(&req); err != nil {

@@ -17,22 +17,28 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file resolves the secret of a token to its rights. Usually the answer comes from a cache or from this server's state. For a
+// secret that this server does not know, it asks the leader or the primary datacenter. A server that is behind the leader does not
+// trust its own state: see resolve_at_leader.go.
+
 // Authorize returns what the holder of a token may do. It returns wire.ErrACLNotFound if there is
 // no such token. Without access control, everybody may do everything.
 func (e *Control) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
 	return e.Caller(ctx, nil, secret)
 }
 
-// Known is like Authorize, for callers that cannot wait. It returns nil if this server would have to ask
-// others.
+// Known is like Authorize, for callers that cannot wait. It returns nil if this server would have to ask another server.
 func (e *Control) Known(secret string) *acl.Caller {
 	if !e.Enabled() {
 		return acl.Unrestricted()
 	}
-	if c, err := e.resolved(e.cfg.State(), nil, secret); err == nil {
+	if e.leaderFor(nil, secret) != "" {
+		return nil
+	}
+	if c, err := e.resolveCached(e.cfg.State(), nil, secret); err == nil {
 		return c
 	}
-	if known := e.cfg.Settings.PrimaryKnown; known != nil && e.asksPrimary() {
+	if known := e.cfg.Settings.PrimaryKnown; known != nil && e.lacksGlobalTokens() {
 		if c := known(secret); c != nil {
 			return e.cfg.Settings.Report.Watch(c)
 		}
@@ -41,17 +47,25 @@ func (e *Control) Known(secret string) *acl.Caller {
 }
 
 // Caller is like Authorize. It adds channels to ws that are closed when the answer may have
-// changed.
+// changed. For changes that no channel announces, see call.Watch.
 func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if !e.Enabled() {
 		return acl.Unrestricted(), nil
 	}
-	c, err := e.resolved(e.cfg.State(), ws, secret)
-	if errors.Is(err, wire.ErrACLNotFound) && e.awaitInitial(ctx, secret) {
-		c, err = e.resolved(e.cfg.State(), ws, secret)
+	if report := e.cfg.Settings.Report; ws != nil && report != nil {
+		ws.Add(report.Toggled())
+	}
+	if leader := e.leaderFor(ws, secret); leader != "" {
+		if c, decided, err := e.callerAtLeader(ctx, ws, leader, secret); decided {
+			return c, err
+		}
+	}
+	c, err := e.resolveCached(e.cfg.State(), ws, secret)
+	if errors.Is(err, wire.ErrACLNotFound) && e.awaitInitialManagement(ctx, secret) {
+		c, err = e.resolveCached(e.cfg.State(), ws, secret)
 	}
 	if errors.Is(err, wire.ErrACLNotFound) {
-		c, err = e.elsewhereKnown(ctx, ws, secret)
+		c, err = e.resolveElsewhere(ctx, ws, secret)
 	}
 	if errors.Is(err, wire.ErrACLNotFound) && !e.Secondary() && !bootstrapped(e.cfg.State()) {
 		return nil, wire.ErrACLNotBootstrapped
@@ -59,8 +73,9 @@ func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) 
 	return c, err
 }
 
-// resolved finds the rights of a token in this server's state.
-func (e *Control) resolved(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
+// resolveCached returns the rights of a token from the cache, or else from this server's state, and marks the token as used. An
+// empty secret means the anonymous token. A secret that only this agent knows gets its rights from Settings.AgentCaller.
+func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if secret == "" {
 		secret = wire.ACLAnonymousSecret
 	} else if agent := e.cfg.Settings.AgentCaller; agent != nil {
@@ -70,16 +85,17 @@ func (e *Control) resolved(s *state.Store, ws state.WatchSet, secret string) (*a
 	}
 	known := e.callers.get(secret)
 	if known != nil && known.valid(s) {
-		e.knownTokens.Add(1)
+		e.cacheHits.Add(1)
 	} else {
 		metrics.IncrCounter([]string{"acl", "token", "cache_miss"}, 1)
 		var err error
-		if known, err = e.resolve(s, secret); err != nil {
+		known, err = e.resolve(s, secret)
+		if err != nil {
 			return nil, err
 		}
 		e.callers.put(secret, known)
 	}
-	if !known.used.Load() { // a load does not disturb other CPUs, and a store does
+	if !known.used.Load() { // a load is cheap, but a store invalidates the cache line on other CPUs
 		known.used.Store(true)
 	}
 	ws.AddAll(known.depends)
@@ -91,12 +107,18 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
 	_, token := s.ACLTokenBySecret(ws, secret)
-	if servers, _ := s.ServersToken(ws); token == nil && servers != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(servers)) == 1 {
-		token = &wire.ACLToken{AccessorID: state.ManagementToken, SecretID: secret, Local: true, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}}
+	if isServersToken(s, ws, secret) && token == nil {
+		// During a takeover, Consul's servers call with a secret that belongs to no stored token. It has all rights.
+		token = &wire.ACLToken{
+			AccessorID: state.ManagementToken, SecretID: secret, Local: true, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}},
+		}
 	}
 	anonymous := secret == wire.ACLAnonymousSecret
-	if e.asksPrimary() && (token == nil || !token.Local) {
-		return nil, wire.ErrACLNotFound // an old copy may have rights that the token has lost
+	isLocal := token != nil && token.Local
+	if e.lacksGlobalTokens() && !isLocal {
+		// The caller must ask the primary datacenter. The state may still have the global token from a time when tokens were
+		// replicated, but that copy may have rights that the token has lost.
+		return nil, wire.ErrACLNotFound
 	}
 	switch {
 	case token == nil && anonymous:
@@ -105,24 +127,43 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	case token == nil || token.Expired(time.Now()):
 		return nil, wire.ErrACLNotFound
 	}
-	rules, err := e.grantOf(s, ws, token, "").Merge(e.cfg.Datacenter, e.cfg.Settings.Default)
+	c, err := e.callerOf(e.grantOf(s, ws, token, ""))
 	if err != nil {
-		return nil, fmt.Errorf("%w: the rules of token %s cannot be read, so it permits nothing: %w", wire.ErrPermissionDenied, token.AccessorID, err)
+		return nil, err
 	}
-	c := acl.NewCaller(token.AccessorID, rules)
-	c.Description, c.Created = token.Description, token.CreateTime
-	c.Anonymous, c.DecidedBy = anonymous, e.cfg.Settings.Node
 	known := &resolvedCaller{caller: c, store: s, depends: ws, changed: ws.Channels()}
 	if token.ExpirationTime != nil {
 		known.expires = *token.ExpirationTime
-		if again := e.keepLogin(token); !again.IsZero() && again.Before(known.expires) {
-			known.expires = again
+		// The cache entry of a login token expires early, so that a later request comes here again and extends the token.
+		if nextExtension := e.extendLogin(token); !nextExtension.IsZero() && nextExtension.Before(known.expires) {
+			known.expires = nextExtension
 		}
+		c.Until = known.expires
 	}
 	return known, nil
 }
 
-// grantOf returns a token with its roles and policies. It leaves out the one with the ID without.
+// isServersToken reports whether a secret is the one with which Consul's servers call each other during a takeover.
+func isServersToken(s *state.Store, ws state.WatchSet, secret string) bool {
+	servers, _ := s.ServersToken(ws)
+	return servers != "" && subtle.ConstantTimeCompare([]byte(secret), []byte(servers)) == 1
+}
+
+// callerOf returns a Caller with the merged rules of a grant.
+func (e *Control) callerOf(grant *acl.Grant) (*acl.Caller, error) {
+	token := grant.Token
+	rules, err := grant.Merge(e.cfg.Datacenter, e.cfg.Settings.Default)
+	if err != nil {
+		return nil, fmt.Errorf("%w: the rules of token %s cannot be read, so it permits nothing: %w",
+			wire.ErrPermissionDenied, token.AccessorID, err)
+	}
+	c := acl.NewCaller(token.AccessorID, rules)
+	c.Description, c.Created = token.Description, token.CreateTime
+	c.Anonymous, c.DecidedBy = token.SecretID == wire.ACLAnonymousSecret, e.cfg.Settings.Node
+	return c, nil
+}
+
+// grantOf returns a token with its roles and policies. It leaves out the role or policy whose ID is in without.
 func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, without string) *acl.Grant {
 	grant := &acl.Grant{Token: token, Shared: &e.shared}
 	policies := token.Policies
@@ -140,30 +181,31 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 	return grant
 }
 
-// elsewhereKnown looks for a token that this server does not have. A token that was made a moment
-// ago is at the leader, and perhaps not here yet. A token of the primary datacenter may be only
-// there.
-func (e *Control) elsewhereKnown(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+// resolveElsewhere looks for a token that this server does not have. A very new token may have reached only the leader, and a
+// global token may exist only in the primary datacenter. In report mode, an unknown token gets the rights of the anonymous token.
+func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	notFound := error(wire.ErrACLNotFound)
 	reporting := e.cfg.Settings.Report.Observer() != nil
 	switch {
-	case e.asksPrimary():
+	case e.lacksGlobalTokens():
+		// The leader has no global tokens either, so only the primary datacenter is asked.
 	case e.cfg.Consensus.IsLeader():
 		if !e.cfg.Consensus.ReadyForConsistentReads() {
 			return nil, wire.ErrNotReady // a new leader may not have applied the entry with the token yet
 		}
 	default:
-		known, err := e.learning.Do(ctx, secret, false, func() (bool, error) { return e.learnToken(secret) })
+		known, err := e.tokenLookups.Do(ctx, secret, false, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
 		if err != nil {
 			return nil, err
 		}
 		if known {
-			return e.resolved(e.cfg.State(), ws, secret)
+			return e.resolveCached(e.cfg.State(), ws, secret)
 		}
 	}
 	if e.Secondary() {
-		c, err := e.knownInPrimary(ctx, ws, secret)
-		if !errors.Is(err, wire.ErrACLNotFound) && !(reporting && errors.Is(err, wire.ErrRateLimited)) {
+		c, err := e.resolveInPrimary(ctx, ws, secret)
+		limitedInReportMode := reporting && errors.Is(err, wire.ErrRateLimited)
+		if !errors.Is(err, wire.ErrACLNotFound) && !limitedInReportMode {
 			return c, err
 		}
 		notFound = err
@@ -171,10 +213,10 @@ func (e *Control) elsewhereKnown(ctx context.Context, ws state.WatchSet, secret 
 	if reporting {
 		var c *acl.Caller
 		var err error
-		if e.asksPrimary() {
-			c, err = e.knownInPrimary(ctx, ws, "")
+		if e.lacksGlobalTokens() {
+			c, err = e.resolveInPrimary(ctx, ws, "")
 		} else {
-			c, err = e.resolved(e.cfg.State(), ws, "")
+			c, err = e.resolveCached(e.cfg.State(), ws, "")
 		}
 		if err != nil {
 			return nil, err
@@ -184,9 +226,10 @@ func (e *Control) elsewhereKnown(ctx context.Context, ws state.WatchSet, secret 
 	return nil, notFound
 }
 
-// knownInPrimary looks for a token in the primary datacenter.
-func (e *Control) knownInPrimary(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	if e.asksPrimary() {
+// resolveInPrimary looks for a token in the primary datacenter. Without token replication, the primary's answer gives the rights.
+// With token replication, it waits until the token is replicated, and then resolves the token from this server's state.
+func (e *Control) resolveInPrimary(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+	if e.lacksGlobalTokens() {
 		if e.cfg.Settings.Primary == nil {
 			return nil, wire.ErrACLNotFound
 		}
@@ -196,27 +239,27 @@ func (e *Control) knownInPrimary(ctx context.Context, ws state.WatchSet, secret 
 		}
 		return e.cfg.Settings.Report.Watch(c), nil
 	}
-	known, err := e.learning.Do(ctx, "primary "+secret, false, func() (bool, error) { return e.copiedSoon(secret) })
+	known, err := e.tokenLookups.Do(ctx, "primary "+secret, false, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
 	if err != nil {
 		return nil, err
 	}
 	if !known {
 		return nil, wire.ErrACLNotFound
 	}
-	return e.resolved(e.cfg.State(), ws, secret)
+	return e.resolveCached(e.cfg.State(), ws, secret)
 }
 
-// learnTimeout is how long a follower waits for a new token.
-const learnTimeout = 5 * time.Second
+// newTokenTimeout is how long a follower waits for a new token.
+const newTokenTimeout = 5 * time.Second
 
-// learnToken asks the leader for a token. If the leader has it, learnToken waits until this server
-// has it, too.
-func (e *Control) learnToken(secret string) (bool, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), learnTimeout)
+// awaitTokenFromLeader reports whether the leader has a token with the secret. If so, it first waits until this server has the
+// token too.
+func (e *Control) awaitTokenFromLeader(secret string) (bool, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), newTokenTimeout)
 	defer cancel()
 	addr, id := e.cfg.Consensus.Leader()
 	if addr == "" || id == e.cfg.NodeID {
-		return false, wire.ErrNoLeader // so nobody knows whether the token exists
+		return false, wire.ErrNoLeader // only a leader can say that the token does not exist
 	}
 	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: e.cfg.Datacenter}
 	req.Token = secret
@@ -224,6 +267,8 @@ func (e *Control) learnToken(secret string) (bool, error) {
 	err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, addr, wire.MethodACLTokenRead, req, &reply)
 	switch {
 	case errors.Is(err, wire.ErrACLNotFound), err == nil && reply.Token == nil:
+		return false, nil
+	case errors.Is(err, wire.ErrACLDisabled): // access control is turned on server by server, and the leader has no tokens yet
 		return false, nil
 	case err != nil:
 		return false, call.Hop(err)
@@ -234,7 +279,7 @@ func (e *Control) learnToken(secret string) (bool, error) {
 	return true, nil
 }
 
-// awaitToken waits until this server has a token. It returns false if ctx ends before.
+// awaitToken waits until this server has a token. It returns false if ctx ends first.
 func (e *Control) awaitToken(ctx context.Context, secret string) bool {
 	return state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		_, t := s.ACLTokenBySecret(ws, secret)
@@ -242,18 +287,22 @@ func (e *Control) awaitToken(ctx context.Context, secret string) bool {
 	})
 }
 
-// resolvedCaller is a caller with what its rights depend on.
+// resolvedCaller is an entry of the token cache: a caller, and the state that its rights depend on.
 type resolvedCaller struct {
 	caller  *acl.Caller
 	store   *state.Store
 	depends state.WatchSet    // the token, and its roles and policies
 	changed []<-chan struct{} // one is closed when something in depends may have changed
-	expires time.Time         // the rights must be found again then; zero for never
-	used    atomic.Bool       // the token was used since the last call of callers.takeUsed
+	expires time.Time         // when the token must be resolved again; zero means never
+	used    atomic.Bool       // the token was used since the last call of callerCache.takeUsed
 }
 
+// valid reports whether the cache entry may still be used. s is the current store, or nil for an entry that came from the leader.
 func (r *resolvedCaller) valid(s *state.Store) bool {
-	if r.store != s || !r.expires.IsZero() && !time.Now().Before(r.expires) {
+	if r.store != s {
+		return false
+	}
+	if !r.expires.IsZero() && !time.Now().Before(r.expires) {
 		return false
 	}
 	for _, ch := range r.changed {
@@ -266,26 +315,27 @@ func (r *resolvedCaller) valid(s *state.Store) bool {
 	return true
 }
 
-// maxCallers is how much memory the rights of tokens may take. Only existing tokens are cached, so nobody
-// can fill the cache with guesses.
-const maxCallers = 128 << 20
+// maxCacheBytes is how much memory the token cache may take. Only existing tokens are cached, so nobody can fill the cache with
+// guesses.
+const maxCacheBytes = 128 << 20
 
-// callers keeps the rights of tokens by secret.
-type callers struct {
+// callerCache caches the rights of tokens by secret.
+type callerCache struct {
 	mu     sync.RWMutex // guards the fields below
 	known  map[string]*resolvedCaller
 	memory acl.Footprint
-	limit  int      // of memory
-	used   []string // accessor IDs for takeUsed, beside those in known
+	limit  int      // in bytes
+	used   []string // accessor IDs for takeUsed, in addition to the marked entries of known
 }
 
-func (c *callers) get(secret string) *resolvedCaller {
+func (c *callerCache) get(secret string) *resolvedCaller {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.known[secret]
 }
 
-func (c *callers) put(secret string, r *resolvedCaller) {
+// put adds an entry, and evicts other entries while the cache exceeds its limit.
+func (c *callerCache) put(secret string, r *resolvedCaller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.drop(secret)
@@ -297,13 +347,13 @@ func (c *callers) put(secret string, r *resolvedCaller) {
 			break
 		}
 		if other != secret {
-			c.drop(other) // any: each costs one look at the state
+			c.drop(other) // random eviction is enough: a miss costs only one read of the state
 		}
 	}
 }
 
 // drop removes a token. The caller holds c.mu.
-func (c *callers) drop(secret string) {
+func (c *callerCache) drop(secret string) {
 	old := c.known[secret]
 	if old == nil {
 		return

@@ -14,7 +14,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// minTokenTTL is the shortest life of a token.
+// minTokenTTL is the shortest lifetime of a token.
 const minTokenTTL = time.Minute
 
 var errNoToken = tokenKind.missing()
@@ -22,20 +22,24 @@ var errNoToken = tokenKind.missing()
 // tokenSet creates a token, or replaces everything about one that may change.
 func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
-	if t.Local && e.asksPrimary() {
+	if t.Local && e.lacksGlobalTokens() {
 		return errNoLocalTokens
 	}
-	if t.Rules != "" || t.Type != "" {
+	hasLegacyFields := t.Rules != "" || t.Type != ""
+	if hasLegacyFields {
 		return errors.New("Rules cannot be specified for this token: make a policy with them")
 	}
 	var err error
-	if t.Policies, err = policyKind.resolveLinks(s, t.Policies); err != nil {
+	t.Policies, err = policyKind.resolveLinks(s, t.Policies)
+	if err != nil {
 		return err
 	}
-	if t.Roles, err = roleKind.resolveLinks(s, t.Roles); err != nil {
+	t.Roles, err = roleKind.resolveLinks(s, t.Roles)
+	if err != nil {
 		return err
 	}
-	if t.ACLIdentities, err = checkIdentities(t.ACLIdentities); err != nil {
+	t.ACLIdentities, err = checkIdentities(t.ACLIdentities)
+	if err != nil {
 		return err
 	}
 	if req.Create {
@@ -49,7 +53,7 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 	return e.writeToken(ctx, &t, reply)
 }
 
-// completeToken gives a new token what the request leaves out.
+// completeToken fills in the fields of a new token that the request leaves out.
 func completeToken(s *state.Store, t *wire.ACLToken, now time.Time) error {
 	if err := cmp.Or(checkNewID(s, "AccessorID", t.AccessorID), checkNewID(s, "SecretID", t.SecretID)); err != nil {
 		return err
@@ -100,8 +104,7 @@ func setExpiration(t *wire.ACLToken, now time.Time) error {
 	return nil
 }
 
-// updateToken copies to t what never changes about a token. It returns an error if the request asks
-// to change that.
+// updateToken copies the immutable fields of the stored token to t. It returns an error if t tries to change one of them.
 func updateToken(s *state.Store, t *wire.ACLToken) error {
 	_, old := s.ACLToken(nil, t.AccessorID)
 	switch {
@@ -113,7 +116,7 @@ func updateToken(s *state.Store, t *wire.ACLToken) error {
 		return fmt.Errorf("Cannot toggle local mode of %s", old.AccessorID)
 	case t.AuthMethod != "" && t.AuthMethod != old.AuthMethod:
 		return fmt.Errorf("Cannot change AuthMethod of %s", old.AccessorID)
-	case t.ExpirationTTL != 0 || t.ExpirationTime != nil && !t.ExpirationTime.IsZero() && (old.ExpirationTime == nil || !t.ExpirationTime.Equal(*old.ExpirationTime)):
+	case changesExpiration(t, old):
 		return fmt.Errorf("Cannot change expiration time of %s", old.AccessorID)
 	case old.Legacy() && len(t.Policies)+len(t.Roles)+len(t.ServiceIdentities)+len(t.NodeIdentities)+len(t.TemplatedPolicies) == 0:
 		return fmt.Errorf("%s is a legacy token, and loses its rules with this change: give it a policy in their place", old.AccessorID)
@@ -121,6 +124,17 @@ func updateToken(s *state.Store, t *wire.ACLToken) error {
 	t.AccessorID, t.SecretID, t.AuthMethod = old.AccessorID, old.SecretID, old.AuthMethod
 	t.ExpirationTime, t.CreateTime, t.RaftIndex = old.ExpirationTime, old.CreateTime, old.RaftIndex
 	return nil
+}
+
+// changesExpiration reports whether the update t asks for another expiration time than the stored token has.
+func changesExpiration(t, old *wire.ACLToken) bool {
+	if t.ExpirationTTL != 0 {
+		return true
+	}
+	if t.ExpirationTime == nil || t.ExpirationTime.IsZero() {
+		return false
+	}
+	return old.ExpirationTime == nil || !t.ExpirationTime.Equal(*old.ExpirationTime)
 }
 
 // writeToken writes a token, and sets reply to it. If the token has changed since the request was
@@ -137,6 +151,7 @@ func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.
 	}); err != nil {
 		return err
 	}
+	// A write with CAS reports no error if the token has changed meanwhile. So compare the stored token with the one that was sent.
 	s := e.cfg.State()
 	_, stored := s.ACLToken(nil, t.AccessorID)
 	if stored == nil || stored.ModifyIndex == t.ModifyIndex || stored.SecretID != t.SecretID || string(stored.Hash) != string(t.Hash) {
@@ -146,8 +161,8 @@ func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.
 	return nil
 }
 
-// tokenClone makes a token with the rights of another one. The request has the AccessorID of that one,
-// and a description unless it stays the same.
+// tokenClone creates a token with the rights of an existing token. The request has the AccessorID of the existing token, and
+// optionally a new description.
 func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, old := s.ACLToken(nil, req.Object.AccessorID)
@@ -161,8 +176,8 @@ func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.A
 	}
 	old = s.ACLTokenWithNames(old) // without links to objects that were deleted
 	t := wire.ACLToken{
-		Description: cmp.Or(req.Object.Description, old.Description), Policies: old.Policies, Roles: old.Roles, ACLIdentities: old.ACLIdentities, Local: old.Local,
-		ExpirationTime: old.ExpirationTime,
+		Description: cmp.Or(req.Object.Description, old.Description), Policies: old.Policies, Roles: old.Roles,
+		ACLIdentities: old.ACLIdentities, Local: old.Local, ExpirationTime: old.ExpirationTime,
 	}
 	if err := completeToken(s, &t, time.Now()); err != nil {
 		return err
@@ -184,8 +199,9 @@ func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wi
 	return e.apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{t.AccessorID}})
 }
 
-// tokenRead needs no right for the token with a secret that the caller knows.
-func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply) (uint64, error) {
+// tokenRead returns a token. A lookup by secret needs no right, and a lookup by accessor ID needs acl:read.
+func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest,
+	reply *wire.ACLTokenReadReply) (uint64, error) {
 	reply.SourceDatacenter, reply.AgentACLDefaultPolicy = e.cfg.Datacenter, defaultPolicy(e.cfg.Settings.Default)
 	if req.TokenIDType != "secret" {
 		if err := a.Require(acl.ACL, "", acl.Read); err != nil {
@@ -249,7 +265,8 @@ func expand(s *state.Store, ws state.WatchSet, t *wire.ACLToken) (policies []*wi
 	return policies, roles
 }
 
-func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest, reply *wire.ACLListReply[wire.ACLToken]) (idx uint64, err error) {
+func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest,
+	reply *wire.ACLListReply[wire.ACLToken]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLTokens(ws, req)
 	reply.Uses = make(map[string]wire.ACLTokenUse, len(reply.Objects))
 	for _, t := range reply.Objects {
@@ -258,8 +275,8 @@ func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLList
 	return idx, nil
 }
 
-// hideTokenSecrets replaces the secrets of tokens for callers that may read tokens but not change
-// them. Nothing is left out.
+// hideTokenSecrets replaces the secrets of tokens for callers that may read tokens but not change them. It returns false, because
+// it removes no token from the list.
 func hideTokenSecrets(a *call.Asker, r *wire.ACLListReply[wire.ACLToken]) bool {
 	if a.May(acl.ACL, "", acl.Write) {
 		return false

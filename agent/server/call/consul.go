@@ -12,8 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While a cluster is taken over, some of its servers and clients are Consul's. This file handles the calls that only one
-// of the two programs has, and those for which Consul's agents need a special error.
+// While a cluster is taken over, some of its servers and clients run Consul. This file handles the methods that only one of
+// the two programs has, and the calls for which Consul's agents need a special error.
 
 // AfterTakeover returns an error if a method has to wait for the end of the takeover.
 func (ms *Methods) AfterTakeover(method string) error {
@@ -23,29 +23,37 @@ func (ms *Methods) AfterTakeover(method string) error {
 	return nil
 }
 
-// RunsConsul reports whether servers of a datacenter run Consul. Gossip remembers for days those that are gone, and they do
-// not count.
+// RunsConsul reports whether any live server of dc runs Consul. Gossip remembers departed servers for days, and those do not count.
 func (ms *Methods) RunsConsul(dc string) bool {
-	return slices.ContainsFunc(members.Servers(ms.cfg.Everyone()), func(m members.Member) bool {
+	return slices.ContainsFunc(members.Servers(ms.cfg.AllServers()), func(m members.Member) bool {
 		return wire.SameName(m.Datacenter, dc) && m.Answers() && !m.IsLictor()
 	})
 }
 
-// isConsuls reports whether the server with an ID runs Consul.
-func (ms *Methods) isConsuls(id string) bool {
-	return slices.ContainsFunc(members.Servers(ms.cfg.Members()), func(m members.Member) bool { return m.ID == id && !m.IsLictor() })
+// serverRunsConsul reports whether the server with this ID runs Consul.
+func (ms *Methods) serverRunsConsul(id string) bool {
+	return slices.ContainsFunc(members.Servers(ms.cfg.ServerMembers()), func(m members.Member) bool {
+		return m.ID == id && !m.IsLictor()
+	})
+}
+
+// lacksMethod reports whether the server s runs Consul, and only Lictor has the method.
+func (ms *Methods) lacksMethod(s peer, method string) bool {
+	onlyLictorHasIt := wire.Methods[method].Program >= wire.LictorMethod
+	return onlyLictorHasIt && ms.serverRunsConsul(s.id)
 }
 
 // fromConsul reports whether an agent of Consul runs at the address of a peer.
 func (ms *Methods) fromConsul(peer rpc.Peer) bool {
-	return slices.ContainsFunc(ms.cfg.Everyone(), func(m serf.Member) bool {
+	candidates := slices.Concat(ms.cfg.MembersAt(peer.IP()), ms.cfg.MembersCallingFrom(peer.IP()), ms.cfg.AllServers())
+	return slices.ContainsFunc(candidates, func(m serf.Member) bool {
 		return members.CallsFrom(&m, peer.IP()) && !members.Parse(m).IsLictor()
 	})
 }
 
-// AskAgain returns the method as one that refuses agents of Consul if it cannot answer them at the moment. They then begin
-// again with the token. After any other error they would never ask for its policies again, and the token would have no rights
-// there until the agent restarts.
+// AskAgain returns a variant of m that reports temporary failures to Consul's agents as "permission denied". Such an agent
+// then resolves the token again. After any other error it would never ask for the token's policies again, and the token would
+// have no rights on that agent until the agent restarts.
 func (m Method) AskAgain() Method {
 	handle := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
@@ -58,15 +66,16 @@ func (m Method) AskAgain() Method {
 	return m
 }
 
-// ForConsul returns a method that only Consul has. A leader that runs Consul gets the requests of Consul's agents as they
-// are, and decides about their tokens. Otherwise the answer is refusal.
+// ForConsul returns a method that only Consul implements. If both the leader and the caller run Consul, the request is
+// forwarded unchanged, and the leader checks its token. Otherwise the method returns refusal.
 func (ms *Methods) ForConsul(method string, refusal error) Method {
 	return Raw(method, Free, func(ctx context.Context, c *rpc.Call) error {
 		addr, id := ms.cfg.Consensus.Leader()
 		if id == "" {
 			return wire.ErrNoLeader
 		}
-		if !ms.isConsuls(id) || !ms.fromConsul(c.Peer) {
+		isBetweenConsuls := ms.serverRunsConsul(id) && ms.fromConsul(c.Peer)
+		if !isBetweenConsuls {
 			return refusal
 		}
 		var body, reply any

@@ -1,6 +1,7 @@
 package call
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -27,7 +29,7 @@ func (ms *Methods) forward(ctx context.Context, method, dc string, args, reply a
 	}
 	dc = wire.Fold(dc)
 	err := ms.cfg.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
-	if !errors.Is(err, wire.ErrNoPath) { // callers may ask for any name
+	if !errors.Is(err, wire.ErrNoPath) { // callers may name any datacenter, so unknown names must not become labels
 		metrics.IncrCounterWithLabels([]string{"rpc", "cross-dc"}, 1, []metrics.Label{{Name: "datacenter", Value: dc}})
 	}
 	return Hop(err)
@@ -56,26 +58,81 @@ type LeaderCall struct {
 	Read        *wire.QueryOptions // nil if the call is not a read
 }
 
-// AtLeader runs the function here if this server is the leader. Otherwise it sends the call
-// to the leader. If there is no leader, it retries until the hold timeout. It also retries a
-// call that failed, if the call certainly did not run or may run twice. A write that was
-// sent and has no answer is not retried, because it may have run.
+// onlyReads reports whether the call may be abandoned at any moment, and sent to another server.
+func (c LeaderCall) onlyReads() bool {
+	facts := wire.Methods[c.Method]
+	countsAsRead := facts.Repeatable && facts.Counted == wire.Reads
+	return c.Read != nil || countsAsRead
+}
+
+// blocks reports whether the call is a blocking query.
+func (c LeaderCall) blocks() bool { return c.Read != nil && c.Read.MinQueryIndex > 0 }
+
+// AtLeader calls the function here if this server is the leader. Otherwise it forwards the call to the leader. If there is no
+// leader, it retries until the hold timeout. It also retries a failed call that certainly did not run, or that may run twice.
+// A write that was sent and has no answer is not retried, because it may have run.
 //
-// A call cannot be forwarded in a circle. A server forwards a call only to the leader of a
-// later term than any in which it led itself.
+// The hold timeout (rpc_hold_timeout) is how long a server keeps a call while it waits for a leader.
+//
+// Forwarding cannot loop. A server forwards a call only to the leader of a later term than any in which it was the leader itself.
 func (ms *Methods) AtLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) error {
 	var h Hold
+	var interrupted error // the error of an attempt that may have written something
+	arrived := time.Now()
 	for {
+		begun := time.Now()
+		changed := ms.cfg.Consensus.LeaderChanged()
 		retry, err := ms.tryLeader(ctx, c, here)
-		if err == nil || !retry || !h.Wait(ctx, ms.cfg.Router.HoldTimeout) {
-			return err
+		if err == nil || !retry {
+			return markOutcomeUnknown(err)
+		}
+		if c.blocks() && ms.cfg.Router.Interrupted(c.Read, err, begun) {
+			h = Hold{} // the query has waited at a leader, so the search for the next leader gets the whole hold timeout
+		}
+		if errors.Is(err, raft.ErrLeadershipLost) {
+			interrupted = err
+		}
+		if ms.stopsHolding(ctx, c, time.Since(arrived)) {
+			// The caller must try another server. It does so after wire.ErrNoLeader, but perhaps not after err.
+			return cmp.Or[error](interrupted, wire.ErrNoLeader)
+		}
+		if !h.waitFor(ctx, ms.cfg.Router.HoldTimeout, changed) {
+			return cmp.Or(interrupted, err)
 		}
 	}
 }
 
-// tryLeader is one attempt of AtLeader. retry means that AtLeader may retry.
+// markOutcomeUnknown adds wire.ErrOutcomeUnknown to the error of a write during which this server has lost the leadership.
+func markOutcomeUnknown(err error) error {
+	if errors.Is(err, raft.ErrLeadershipLost) && !errors.Is(err, wire.ErrOutcomeUnknown) {
+		return fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
+	}
+	return err
+}
+
+// overNetworkKey marks the context of a call that has come from another agent.
+type overNetworkKey struct{}
+
+// cutOffHold is how long a server that is cut off from the leader holds the call of another agent. The other servers may have
+// elected a leader that this server does not know. The caller needs the rest of its own hold timeout to ask them.
+const cutOffHold = 500 * time.Millisecond
+
+// stopsHolding reports whether a call that has found no leader must fail now, because its caller may find the leader through
+// another server. For blocking queries, route makes that decision.
+func (ms *Methods) stopsHolding(ctx context.Context, c LeaderCall, held time.Duration) bool {
+	if c.blocks() || ctx.Value(overNetworkKey{}) == nil {
+		return false
+	}
+	lostItsLeader := ms.cfg.Consensus.CaughtUp() && ms.isCutOff()
+	heldLongEnough := lostItsLeader && held >= cutOffHold
+	return ms.behind.Load() || heldLongEnough
+}
+
+// tryLeader is one attempt of AtLeader. retry means that AtLeader may retry. There are four cases: this server is the leader, there
+// is no leader, the leader runs Consul and lacks the method, or the call is forwarded to the leader.
 func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(context.Context) error) (retry bool, err error) {
-	if ms.cfg.Consensus.IsLeader() {
+	leadership := ms.leadership()
+	if leadership.value.self {
 		// A new leader may not have applied all acknowledged writes yet. Writes must wait
 		// too, because they read the state first, for example for a lock-delay.
 		if !ms.cfg.Consensus.ReadyForConsistentReads() {
@@ -84,45 +141,58 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 		if err := ms.AfterTakeover(c.Method); err != nil {
 			return false, err
 		}
-		if c.Read != nil && c.Read.RequireConsistent {
+		if c.Read != nil && !ms.mayReadUnderLease(c.Read) {
 			begun := time.Now()
 			if err := ms.cfg.Consensus.VerifyLeader(ctx); err != nil {
 				return ctx.Err() == nil, err
 			}
-			metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
+			if c.Read.RequireConsistent {
+				metrics.MeasureSince([]string{"rpc", "consistentRead"}, begun)
+			}
 		}
-		err := here(ctx)
-		return errors.Is(err, wire.ErrNoLeader) || errors.Is(err, raft.ErrLeadershipLost) && wire.Methods[c.Method].Repeatable, err
+		err := runWriter(ctx, here)
+		if errors.Is(err, raft.ErrLeadershipLost) {
+			return wire.Methods[c.Method].Repeatable, err
+		}
+		return errors.Is(err, wire.ErrNoLeader), err
 	}
-	addr, id := ms.cfg.Consensus.Leader()
-	if addr == "" || id == ms.cfg.NodeID { // there is no leader, or this server is about to lead
-		if c.Read != nil && ms.MayAnswer(c.Read) { // it no longer waits for a leader after its start
+	leader := leadership.value.other
+	if leader == (peer{}) {
+		// After a restart, MayAnswer becomes true once this server has waited long enough for a leader.
+		if c.Read != nil && ms.MayAnswer(c.Read) {
 			return false, here(ctx)
 		}
 		return true, wire.ErrNoLeader
 	}
-	if wire.Methods[c.Method].Program >= wire.LictorMethod && ms.isConsuls(id) {
+	if ms.lacksMethod(leader, c.Method) {
 		if c.Read != nil {
-			return false, here(ctx) // this server has the same state
+			return false, here(ctx) // Consul cannot answer the read, so this server answers from its replica of the state
 		}
 		return false, wire.ErrMayGoBack
 	}
 	if c.Read != nil {
 		var cancel context.CancelFunc
-		ctx, cancel = ms.patience(ctx, c.Read)
+		ctx, cancel = ms.withForwardTimeout(ctx, c.Read)
 		defer cancel()
 	}
 	call := ctx
-	if c.Read != nil && c.Read.HeadStart > 0 {
+	if c.onlyReads() {
+		// Abandon a read when the leader changes. A former leader that hangs does not answer, and does not close its connections.
 		var cancel context.CancelFunc
-		call, cancel = ms.WhileLeader(ctx, id, c.Read.HeadStart)
+		call, cancel = leadership.during(ctx)
 		defer cancel()
 	}
-	err = ms.CallServer(call, addr, c.Method, c.Args, c.Reply)
-	switch _, remote := errors.AsType[rpc.RemoteError](err); {
+	err = ms.CallServer(call, leader.addr, c.Method, c.Args, c.Reply)
+	leaderChanged := call.Err() != nil && ctx.Err() == nil
+	_, remote := errors.AsType[rpc.RemoteError](err)
+	switch {
 	case err == nil:
 		return false, nil
-	case ctx.Err() != nil:
+	case leaderChanged && c.blocks():
+		return false, errMoved
+	case leaderChanged:
+		return true, wire.ErrNoLeader
+	case ctx.Err() != nil, rpc.Unfit(err):
 		retry = false
 	case remote:
 		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy)
@@ -132,11 +202,12 @@ func (ms *Methods) tryLeader(ctx context.Context, c LeaderCall, here func(contex
 	return retry, Hop(err)
 }
 
-// CallServer calls a method on the server of this datacenter at addr. If the caller must have a
-// certificate, it uses TLS, also while verify_outgoing is off. If one of them has no certificate yet,
-// it calls as always, and the other server says what to do.
+// CallServer calls a method on the server of this datacenter at addr. If the method requires a certificate, CallServer uses
+// TLS, even while verify_outgoing is off. If either server has no certificate yet, it makes an ordinary call, and the error of
+// the other server tells the operator what to do.
 func (ms *Methods) CallServer(ctx context.Context, addr, method string, args, reply any) error {
-	if ms.rows[method].certificate && ms.cfg.HasCertificate() && !ms.LacksTLS(addr) {
+	useVerifiedTLS := ms.rows[method].needsCertificate && ms.cfg.HasCertificate() && !ms.LacksTLS(addr)
+	if useVerifiedTLS {
 		return ms.cfg.Router.CallVerified(ctx, ms.cfg.Datacenter, addr, method, args, reply)
 	}
 	return ms.cfg.Router.CallServer(ctx, ms.cfg.Datacenter, addr, method, args, reply)
@@ -144,17 +215,18 @@ func (ms *Methods) CallServer(ctx context.Context, addr, method string, args, re
 
 // LacksTLS reports whether the server at addr announces that it has no certificate.
 func (ms *Methods) LacksTLS(addr string) bool {
-	return slices.ContainsFunc(members.Servers(ms.cfg.Members()), func(s members.Member) bool { return !s.TLS && s.RPCAddr.String() == addr })
+	return slices.ContainsFunc(members.Servers(ms.cfg.ServerMembers()), func(s members.Member) bool {
+		return !s.TLS && s.RPCAddr.String() == addr
+	})
 }
 
-// WhileLeader returns a context that ends when the server id is no longer the leader. It
-// checks that after each interval. A leader that hangs does not answer, and does not close
-// its connections.
+// WhileLeader returns a context that ends when the server with this id is no longer the leader. It checks that after each
+// interval. Calls to the leader need such a context, because a leader that hangs neither answers nor closes its connections.
 func (ms *Methods) WhileLeader(ctx context.Context, id string, interval time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for leader := id; leader == id && Sleep(ctx, interval); {
+		for leader := id; leader == id && sleep.For(ctx, interval); {
 			_, leader = ms.cfg.Consensus.Leader()
 		}
 	}()
@@ -176,6 +248,11 @@ const firstPause = 16 * time.Millisecond
 // Wait sleeps before the next attempt. Each pause is about twice as long as the one before,
 // up to a 16th of the total time. It returns false if the time is over or ctx has ended.
 func (h *Hold) Wait(ctx context.Context, total func() time.Duration) bool {
+	return h.waitFor(ctx, total, nil)
+}
+
+// waitFor is like Wait. It also returns when wake is closed, and then begins again with short pauses.
+func (h *Hold) waitFor(ctx context.Context, total func() time.Duration, wake <-chan struct{}) bool {
 	if h.end.IsZero() {
 		t := total()
 		h.end, h.max, h.pause = time.Now().Add(t), t/16, firstPause
@@ -186,15 +263,12 @@ func (h *Hold) Wait(ctx context.Context, total func() time.Duration) bool {
 	}
 	pause := min(h.pause/2+rand.N(h.pause/2+1), left)
 	h.pause = min(2*h.pause, max(h.max, firstPause))
-	return Sleep(ctx, pause)
-}
-
-// Sleep waits until d has passed. It returns false if ctx ends before.
-func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(d):
-		return true
+	case <-wake:
+		h.pause = firstPause
+	case <-time.After(pause):
 	}
+	return true
 }

@@ -24,7 +24,7 @@ type requestLimiter struct {
 	rates  [wire.Uncounted]*rate.Limiter // for wire.Reads and wire.Writes
 }
 
-// burstSeconds is how much a server that had no requests may answer at once, in seconds of its rate.
+// burstSeconds is the size of the burst that a limiter permits, in seconds of its rate.
 const burstSeconds = 10
 
 // SetLimits replaces the limits for requests.
@@ -57,23 +57,23 @@ func (ms *Methods) Admit(method string, from netip.Addr) error {
 	if m.Counted == wire.Uncounted || l.rates[m.Counted] == nil || l.rates[m.Counted].Allow() {
 		return nil
 	}
-	ms.exceeded(l, method, from)
+	ms.reportExceeded(l, method, from)
 	if !l.limits.Enforce {
 		return nil
 	}
-	kind, what := wire.ErrBusy, "reads"
+	kind, noun := wire.ErrBusy, "reads"
 	if m.Counted == wire.Writes {
-		what = "writes"
+		noun = "writes"
 		if ms.cfg.Consensus.IsLeader() {
 			kind = wire.ErrLeaderBusy
 		}
 	}
-	return fmt.Errorf("%w: this server answers %g %s per second (limits.request_limits)", kind, l.rates[m.Counted].Limit(), what)
+	return fmt.Errorf("%w: this server answers %g %s per second (limits.request_limits)", kind, l.rates[m.Counted].Limit(), noun)
 }
 
-// exceeded counts and logs a request that exceeds the limits. People search for the text and the names
-// that Consul has for it.
-func (ms *Methods) exceeded(l *requestLimiter, method string, from netip.Addr) {
+// reportExceeded counts and logs a request that exceeds the limits. The log line and the metrics have Consul's wording,
+// because operators search for it.
+func (ms *Methods) reportExceeded(l *requestLimiter, method string, from netip.Addr) {
 	limit, mode, source := "global/read", "permissive", "this agent"
 	if wire.Methods[method].Counted == wire.Writes {
 		limit = "global/write"
@@ -90,6 +90,7 @@ func (ms *Methods) exceeded(l *requestLimiter, method string, from netip.Addr) {
 		metrics.IncrCounter([]string{"rpc", "rate_limit", "log_dropped"}, 1)
 		return
 	}
-	ms.cfg.Log.Warn("RPC exceeded allowed rate limit", "rpc", method, "source_addr", source, "limit_type", limit, "limit_enforced", l.limits.Enforce,
+	ms.cfg.Log.Warn("RPC exceeded allowed rate limit",
+		"rpc", method, "source_addr", source, "limit_type", limit, "limit_enforced", l.limits.Enforce,
 		"fix", "find out which programs there send so many requests, or raise limits.request_limits")
 }

@@ -3,6 +3,8 @@ package call_test
 import (
 	"bytes"
 	"errors"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -118,6 +120,76 @@ func TestWhatCountsAsRead(t *testing.T) {
 	for name, m := range wire.Methods {
 		if m.Counted == wire.Reads && !m.Repeatable {
 			t.Errorf("%s counts as a read", name)
+		}
+	}
+}
+
+// uncounted has the methods that count for no rate, by their row in the manual.
+var uncounted = map[string][]string{
+	"Raft, and joining and leaving": {
+		wire.MethodVerificationBegin, wire.MethodVerificationDigests,
+		wire.MethodStatusRaftStats, wire.MethodAuthorityJoin, wire.MethodAutoConfigInitialConfiguration, wire.MethodACLAgentToken,
+	},
+	"removing a server or a member, and handing over the leadership": {
+		wire.MethodOperatorRaftRemovePeerByAddress, wire.MethodOperatorRaftRemovePeerByID, wire.MethodOperatorForceLeave,
+		wire.MethodOperatorTransferLeader,
+	},
+	"certificates, join tokens, gossip keys and the steps of `lictor secure`": {
+		wire.MethodConnectCARoots, wire.MethodConnectCASign, wire.MethodAutoEncryptSign, wire.MethodAuthorityRenew,
+		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityRevoke, wire.MethodAuthorityListTokens,
+		wire.MethodAuthorityKey, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
+		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureAdopt,
+		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,
+		wire.MethodSecureRotateKeys, wire.MethodSecureEvict,
+	},
+	"the rights of tokens": {
+		wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve, wire.MethodACLGetPolicy, wire.MethodACLObserved,
+	},
+	"the last use of a token": {wire.MethodACLTokensUsed},
+	"the status of a server, its log and its encryption": {
+		wire.MethodStatusPing, wire.MethodStatusCallerAddress, wire.MethodStatusLeader, wire.MethodStatusPeers, wire.MethodAgentMonitor,
+		wire.MethodInternalAgentInfo, wire.MethodInternalStateEncryption, wire.MethodOperatorEncryptionStatements,
+		wire.MethodOperatorAreaTryTLS,
+	},
+}
+
+// A method counts for a rate, or the manual says why it does not.
+func TestWhatIsNotCounted(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/limits.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var listed []string
+	for row, methods := range uncounted {
+		if !strings.Contains(string(page), "\n| "+row+" | ") {
+			t.Errorf("limits.md has no row %q", row)
+		}
+		listed = append(listed, methods...)
+	}
+	for name, m := range wire.Methods {
+		if isListed := slices.Contains(listed, name); isListed != (m.Counted == wire.Uncounted) {
+			t.Errorf("%s: it is listed as not counted: %v; its row in wire.Methods says the opposite", name, isListed)
+		}
+	}
+}
+
+// Each method that counts as a write is refused above the rate, before it looks at its request.
+func TestEveryWriteIsLimited(t *testing.T) {
+	_, nodes := servertest.StartCluster(t, "a")
+	leader := nodes[0]
+	leader.SetRequestLimits(call.RequestLimits{WriteRate: one, Enforce: true})
+	attempts(func(method string, args, reply any) error {
+		return leader.Call(servertest.Context(t), method, args, reply)
+	})
+	for name, m := range wire.Methods {
+		if m.Counted != wire.Writes {
+			continue
+		}
+		if err := leader.Call(servertest.Context(t), name, nil, nil); !errors.Is(err, wire.ErrLeaderBusy) {
+			t.Errorf("%s from the API of the leader: %v", name, err)
+		}
+		if err := leader.Pool.Call(servertest.Context(t), leader.Target, name, nil, nil); !errors.Is(err, wire.ErrLeaderBusy) {
+			t.Errorf("%s from another agent: %v", name, err)
 		}
 	}
 }

@@ -19,10 +19,10 @@ type Method struct {
 	Body   int // limit for the size of a request, in bytes; 0 means rpc.ShortBody
 	Handle rpc.Handler
 
-	ms    *Methods // nil for a method of Raw
+	ms    *Methods // nil for a method that the function Raw has built
 	right Right
-	// certificate is true if the caller must have a certificate: see WithCertificate.
-	certificate bool
+	// needsCertificate is true if the caller must have a certificate: see WithCertificate.
+	needsCertificate bool
 	// call is nil if the method cannot be called from within this process.
 	call func(ctx context.Context, args, reply any) error
 }
@@ -35,7 +35,8 @@ func Raw(name string, right Right, handle rpc.Handler) Method {
 	return Method{Name: name, right: right, Handle: handle}
 }
 
-// WithPeer returns a handler for a function whose answer depends on who calls it. It applies no rights, and forwards nothing.
+// WithPeer returns a handler for a function whose answer depends on the calling peer. The handler checks no token, and does
+// not forward the call.
 func WithPeer[Req, Reply any](answer func(ctx context.Context, peer rpc.Peer, req *Req) (*Reply, error)) rpc.Handler {
 	return func(ctx context.Context, c *rpc.Call) error {
 		req := new(Req)
@@ -50,7 +51,7 @@ func WithPeer[Req, Reply any](answer func(ctx context.Context, peer rpc.Peer, re
 	}
 }
 
-// Streaming returns the method as one that replies more than once.
+// Streaming returns a variant of m that sends frames after its reply.
 func (m Method) Streaming() Method {
 	m.Stream = true
 	return m
@@ -66,14 +67,15 @@ func (m Method) WithBody(bytes int) Method {
 var ErrOnlyAddress = fmt.Errorf("only callers with the certificate of an agent may do this, and this one is known only by its address: " +
 	"encrypt the cluster first (lictor secure), or run the command on the server that leads it (lictor operator raft list-peers)")
 
-// WithCertificate returns a method that refuses callers that only their address identifies.
-// If verify_incoming is off, every user of a server's machine has that address. With a join
-// token, such a user would get a certificate.
+// WithCertificate returns a variant of m that refuses callers whose role comes only from their address. If verify_incoming is
+// off, every local user on a server's machine calls from that server's address. Such a user could otherwise create a join
+// token, and get a certificate with it.
 func WithCertificate(m Method) Method {
-	m.certificate = true
+	m.needsCertificate = true
 	handle := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
-		if !c.Peer.Local && c.Peer.Identity.Role == tlsutil.RoleNone {
+		hasCertificateRole := c.Peer.Identity.Role != tlsutil.RoleNone
+		if !c.Peer.Local && !hasCertificateRole {
 			return ErrOnlyAddress
 		}
 		return handle(ctx, c)
@@ -86,13 +88,15 @@ func Unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 	return unary(ms, name, right, withRights(ms, name, right, run))
 }
 
-// Instead returns the method m with another function, which may call that of m. The function applies no
-// rights and no limits: m does.
+// Instead returns a variant of m that is answered by run. run may call the original function of m as next. Rights and limits
+// are applied inside m, not to run.
 func Instead[Req, Reply any](m Method, run func(ctx context.Context, req *Req, reply *Reply, next Func[Req, Reply]) error) Method {
 	next := func(ctx context.Context, req *Req, reply *Reply) error { return m.call(ctx, req, reply) }
-	return unary(m.ms, m.Name, m.right, func(ctx context.Context, req *Req, reply *Reply) error { return run(ctx, req, reply, next) }).WithBody(m.Body)
+	wrapped := func(ctx context.Context, req *Req, reply *Reply) error { return run(ctx, req, reply, next) }
+	return unary(m.ms, m.Name, m.right, wrapped).WithBody(m.Body)
 }
 
+// unary returns a method that calls run, both for calls over the network and for calls from within this process. It applies no rights.
 func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
 	return Method{
 		Name:  name,
@@ -113,10 +117,13 @@ func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 			err := run(ctx, req, reply)
 			switch {
 			case err == nil:
+				if r, ok := any(reply).(hasMeta); ok {
+					r.Meta().ServerBehind = ms.behind.Load() // describes this server, even if another one has answered
+				}
 				return c.Reply(wire.ReplyTo(req, reply))
 			case waits && ctx.Err() != nil:
-				// Either the caller has gone and does not see this error. Or this server is
-				// stopping, and the caller's router asks another server.
+				// Either the caller has gone and does not see this error, or this server is stopping and the caller's router
+				// asks another server.
 				return wire.ErrStopping
 			}
 			return err
@@ -142,16 +149,16 @@ func unary[Req, Reply any](ms *Methods, name string, right Right, run Func[Req, 
 	}
 }
 
-// Permitted returns the method m with one more check of callers that wire.Methods permits: may returns an error
-// to refuse one. Calls from within this process are not checked.
-func Permitted[Req any](m Method, may func(ctx context.Context, peer rpc.Peer, req *Req) error) Method {
+// Permitted returns a variant of m with an additional check, for callers that wire.Methods already permits. If check returns
+// an error, the caller is refused. Calls from within this process are not checked.
+func Permitted[Req any](m Method, check func(ctx context.Context, peer rpc.Peer, req *Req) error) Method {
 	handle := m.Handle
 	m.Handle = func(ctx context.Context, c *rpc.Call) error {
 		req := new(Req)
 		if err := c.Decode(req); err != nil {
 			return err
 		}
-		if err := may(ctx, c.Peer, req); err != nil {
+		if err := check(ctx, c.Peer, req); err != nil {
 			return err
 		}
 		return handle(ctx, c)
@@ -168,23 +175,27 @@ type datacenter[Req any] interface {
 // Routed returns a method that a server of the requested datacenter answers: its leader if
 // wire.Methods says so, and otherwise any server. The function check, which may be nil,
 // validates the request before it goes to the leader.
-func Routed[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, check func(*Req) error, run Func[Req, Reply]) Method {
+func Routed[Req, Reply any, P datacenter[Req]](
+	ms *Methods, name string, right Right, check func(*Req) error, run Func[Req, Reply],
+) Method {
 	run = withRights(ms, name, right, run)
 	needsLeader := wire.Methods[name].Leader
 	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
 		if check != nil {
 			if err := check(req); err != nil {
+				// If the method is not available during a takeover, that reason comes before the error of the check.
 				return cmp.Or(ms.AfterTakeover(name), err)
 			}
 		}
 		if !needsLeader {
 			return run(ctx, req, reply)
 		}
-		return ms.AtLeader(ctx, LeaderCall{Method: name, Args: req, Reply: reply}, func(ctx context.Context) error { return run(ctx, req, reply) })
+		here := func(ctx context.Context) error { return run(ctx, req, reply) }
+		return ms.AtLeader(ctx, LeaderCall{Method: name, Args: req, Reply: reply}, here)
 	})
 }
 
-// ToLeader is like Routed, for a method that works here first, and then calls the leader itself.
+// ToLeader is like Routed, but run starts on the called server, and must call the leader itself.
 func ToLeader[Req, Reply any, P datacenter[Req]](ms *Methods, name string, right Right, run Func[Req, Reply]) Method {
 	return inDatacenter[Req, Reply, P](ms, name, right, withRights(ms, name, right, run))
 }

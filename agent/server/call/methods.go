@@ -1,10 +1,9 @@
-// Package call makes the RPC methods of a server, and answers calls of them.
+// Package call builds the RPC methods of a server, and answers their calls.
 //
-// Packages such as data describe each of their methods in one row: its name, what the caller's token must
-// permit, what a request must have, and the typed function that answers. This package does what all
-// methods have in common. It applies rights and limits, forwards a call to the leader or to another
-// datacenter, reads with the consistency that the caller wants, waits for changes, and writes through
-// Raft. It knows no method.
+// Packages such as data describe each of their methods in one row: its name, what the caller's token must permit, how a
+// request is validated, and the typed function that answers. This package does the work that all methods have in common. It
+// applies rights and limits, forwards a call to the leader or to another datacenter, reads with the consistency that the
+// caller wants, waits for changes, and writes through Raft. It defines no method itself.
 package call
 
 import (
@@ -20,9 +19,10 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/members"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -32,6 +32,8 @@ type Consensus interface {
 	IsLeader() bool
 	// Leader returns the RPC address and the id of the leader. Both are "" if there is none.
 	Leader() (addr, id string)
+	// LeaderChanged returns a channel that is closed when Leader, IsLeader or ReadyForConsistentReads may have changed.
+	LeaderChanged() <-chan struct{}
 	// Apply commits a log entry and returns the result of the state machine. The error
 	// wire.ErrNoLeader means that the entry is not in the log, and will never be.
 	Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error)
@@ -40,42 +42,44 @@ type Consensus interface {
 	// VerifyLeader returns nil if a majority has confirmed that this server is the leader.
 	VerifyLeader(ctx context.Context) error
 	ReadyForConsistentReads() bool
-	// LastContact returns the time since this server heard from the leader. Age returns how old its
-	// state can be, or math.MaxInt64 if the state must not be used.
-	LastContact() time.Duration
+	// HoldsLease reports whether this server is the leader, and no other server can have been elected.
+	HoldsLease() bool
+	// Age returns the time since this server was last up to date, or math.MaxInt64 if its state must not be used.
 	Age() time.Duration
+	// Behind reports whether this server is a follower that does not keep up with the leader, or cannot write its log.
+	Behind() bool
 	// CaughtUp reports whether this server has caught up with the leader since it started.
 	CaughtUp() bool
 }
 
-// Server is what the methods of every subject need of the server that answers them.
+// Server has the parts of a server that all packages with methods need.
 type Server struct {
 	Datacenter string
 	NodeID     string
 	Router     *rpc.Router
 	Consensus  Consensus
-	State      func() *state.Store  // returns the current store; a restore replaces it
-	Members    func() []serf.Member // of the LAN pool; the caller may change the slice
+	State      func() *state.Store // returns the current store; a restore replaces it
 	Log        hclog.Logger
+	// Lookup finds the members of the LAN pool.
+	members.Lookup
 }
 
-// Config configures Methods. All fields are required, except those that say what nil does.
+// Config configures Methods. All fields are required, unless their comment says what nil means.
 type Config struct {
 	Server
-	// Everyone returns Members, and the servers of all other datacenters.
-	Everyone func() []serf.Member
-	// HasCertificate reports whether other servers can see from the certificate of this one that it is
-	// a server.
+	// AllServers returns the members that are servers, of all datacenters.
+	AllServers func() []serf.Member
+	// HasCertificate reports whether this server has a certificate that proves its role to other servers.
 	HasCertificate func() bool
 
-	// Caller returns the rights of a token, and adds channels to ws that are closed when they may have
-	// changed. It is nil if there is no access control.
+	// Caller returns the rights of a token. It adds channels to ws that are closed when those rights may have changed. Caller
+	// is nil if there is no access control.
 	Caller func(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error)
 	// ListKeys is acl.enable_key_list_policy.
 	ListKeys bool
 	// Report gets all decisions in report mode. It may be nil.
 	Report *acl.Report
-	// CallRemote calls a method of another datacenter for a user. It removes secrets that must stay here.
+	// CallRemote calls a method in another datacenter for a user. It removes secrets that must not leave this datacenter.
 	CallRemote func(ctx context.Context, method string, args, reply any, o rpc.CallOptions) error
 	// Refuse returns an error if there is no room on disk for a write.
 	Refuse func(msg any) error
@@ -89,36 +93,48 @@ type Methods struct {
 	cfg      Config
 	rows     map[string]Method
 	blocked  atomic.Int64                   // number of blocking queries that wait now
-	queries  atomic.Int64                   // since the last call of Measure
+	queries  atomic.Int64                   // number of reads since the last call of Measure
 	limiter  atomic.Pointer[requestLimiter] // nil if there is no limit for requests
 	logLimit loglimit.Limiter               // limits log lines that callers can cause
 	started  time.Time
+
+	// Monitor keeps these up to date. monitor.go explains the states.
+	leader   watched[leadership]
+	relay    watched[peer] // see Relay
+	cutOff   watched[bool] // see isCutOff
+	outdated watched[bool] // see Outdated
+	behind   atomic.Bool   // callers should prefer another server
 }
 
-// New returns a server's methods: none, before Add.
+// New returns an empty set of methods. The caller fills it with Add.
 func New(cfg Config) *Methods {
 	cfg.DefaultQueryTime = cmp.Or(cfg.DefaultQueryTime, defaultQueryTime)
 	cfg.MaxQueryTime = cmp.Or(cfg.MaxQueryTime, maxQueryTime)
-	return &Methods{cfg: cfg, rows: map[string]Method{}, started: time.Now()}
+	ms := &Methods{cfg: cfg, rows: map[string]Method{}, started: time.Now()}
+	ms.leader.set(leadership{})
+	ms.relay.set(peer{})
+	ms.cutOff.set(false)
+	ms.outdated.set(false)
+	return ms
 }
 
-// Add adds methods. It panics if nothing says what the caller's token must permit.
+// Add adds methods. It panics if a method does not say what the caller's token must permit.
 func (ms *Methods) Add(all ...Method) {
 	for _, m := range all {
-		if !m.right.set() {
+		if !m.right.isSet() {
 			panic(fmt.Sprintf("call: the row of %s does not say what a token must permit", m.Name))
 		}
 		ms.rows[m.Name] = m
 	}
 }
 
-// Change replaces the handler of a method, for calls over the network.
-func (ms *Methods) Change(name string, by func(next rpc.Handler) rpc.Handler) {
+// Change wraps the handler of a method. That affects only calls over the network.
+func (ms *Methods) Change(name string, wrap func(next rpc.Handler) rpc.Handler) {
 	m, ok := ms.rows[name]
 	if !ok {
 		panic("call: there is no method " + name)
 	}
-	m.Handle = by(m.Handle)
+	m.Handle = wrap(m.Handle)
 	ms.rows[name] = m
 }
 
@@ -130,19 +146,18 @@ func (ms *Methods) Table() rpc.Table {
 			if err := ms.Admit(name, c.Peer.IP()); err != nil {
 				return err
 			}
-			return m.Handle(ctx, c)
+			return m.Handle(context.WithValue(ctx, overNetworkKey{}, true), c)
 		}
 		t[name] = rpc.Row{Access: wire.Methods[name].Access, Handle: limited, Stream: m.Stream, Body: m.Body}
 	}
 	return t
 }
 
-// Call calls a method from within this process. It encodes nothing, and uses the network
-// only if another server must answer. args is the request or a pointer to it; Call does not
-// change it. reply is a pointer to the reply, or nil. The reply may share data with the
-// state store, so the caller must not change what it points to.
+// Call calls a method from within this process. It encodes nothing, and uses the network only if another server must answer.
+// args is the request or a pointer to it; Call does not change it. reply is a pointer to the reply, or nil. The reply may
+// share data with the state store, so the caller must not change that data.
 //
-// The limits for requests do not apply: the call belongs to another request, or to the duties of a server.
+// The request limits do not apply, because the call is part of another request, or one of the server's own duties.
 func (ms *Methods) Call(ctx context.Context, method string, args, reply any) error {
 	m, ok := ms.rows[method]
 	if !ok || m.call == nil {
@@ -159,18 +174,18 @@ func (ms *Methods) CallForUser(ctx context.Context, method string, args, reply a
 	return ms.Call(ctx, method, args, reply)
 }
 
-// Here reports whether dc, from a request, names this server's datacenter. Everywhere else
-// the names of datacenters are in lower case.
+// Here reports whether dc names this server's datacenter. An empty name does. The comparison ignores case, because a request may
+// spell the name in any way.
 func (ms *Methods) Here(dc string) bool { return dc == "" || wire.SameName(dc, ms.cfg.Datacenter) }
 
-// Everyone returns the members of all pools: agents of this datacenter, and servers of the others.
-func (ms *Methods) Everyone() []serf.Member { return ms.cfg.Everyone() }
+// AllServers returns the members that are servers, of all datacenters.
+func (ms *Methods) AllServers() []serf.Member { return ms.cfg.AllServers() }
 
-// HasCertificate reports whether other servers can see from the certificate of this one that it is a server.
+// HasCertificate reports whether this server has a certificate that proves its role to other servers.
 func (ms *Methods) HasCertificate() bool { return ms.cfg.HasCertificate() }
 
-// Measure reports counts of what happens with nearly every request: to report each one would cost more
-// than a hundredth of the request. It must be called regularly.
+// Measure publishes the number of reads since its last call. It must be called regularly. Updating the metric for each read
+// would add more than 1% to the cost of a read.
 func (ms *Methods) Measure() {
 	metrics.IncrCounter([]string{"rpc", "query"}, float32(ms.queries.Swap(0)))
 }

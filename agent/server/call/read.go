@@ -1,6 +1,7 @@
 package call
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -31,51 +33,73 @@ type ReadReply[Reply any] interface {
 // for a missing object goes on waiting if only other objects are created.
 var ErrNothing = errors.New("nothing there")
 
-// Query reads the store s and fills reply. It adds to ws the channels of everything that it has read, and returns the
-// index that a blocking query compares. It runs again after each change, each time with an empty reply.
+// Query reads the store s and fills reply. It adds to ws the channels of everything that it has read, and returns the index
+// that a blocking query compares. It runs again after each change, each time with an empty reply.
 type Query[Req, Reply any] = func(s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)
 
-// Read returns a method that reads the state store, and applies a right to what the query has found. The function
-// check, which may be nil, validates the request first.
+// Read returns a method that reads the state store, and applies right to the result of the query. The function check, which
+// may be nil, validates the request first.
 //
-// With AllowStale, this server answers. Otherwise the leader does. With RequireConsistent, a
-// majority must first confirm that it is still the leader.
-func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods, name string, right Right, check func(*Req) error, query Query[Req, Reply]) Method {
+// With AllowStale, this server answers, unless it is behind the leader. Otherwise the leader answers. With RequireConsistent,
+// a quorum must first confirm the leadership.
+func Read[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](
+	ms *Methods, name string, right Right, check func(*Req) error, query Query[Req, Reply],
+) Method {
 	r := right
-	if ms.cfg.Caller == nil {
+	if ms.cfg.Caller == nil { // without access control, only the filter applies
 		r = Right{filter: right.filter}
 	}
-	return ReadAs[Req, Reply, P, R](ms, name, right, check, func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
+	queryWithRights := func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error) {
 		if r.need != nil {
 			if err := r.need(a, req); err != nil {
 				return 0, err
 			}
 		}
 		if r.sees != nil && !r.sees(a, req) {
-			_, err := query(empty(), nil, req, reply)
+			// The caller may read none of the data, and gets the answer of an empty cluster: see OnlyIf.
+			_, err := query(emptyStore(), nil, req, reply)
 			R(reply).Meta().SeesNothing = true
 			return 0, err
 		}
 		idx, err := query(s, ws, req, reply)
 		if err == nil || err == ErrNothing {
-			r.shorten(a, req, reply)
+			r.hideUnreadable(a, req, reply)
 		}
 		if expr := P(req).Options().Filter; err == nil && expr != "" && r.filter != nil {
 			err = r.filter(reply, expr)
 		}
 		return idx, err
-	})
+	}
+	return ReadAs[Req, Reply, P, R](ms, name, right, check, queryWithRights)
 }
 
-// ReadAs is like Read, for a method whose query applies the right and the filter itself. The asker may do
-// everything if there is no access control. A blocking query asks again after each change of the
-// caller's rights.
+// ReadAs is like Read, for a method whose query applies the right and the filter itself. If there is no access control, the
+// Asker has all rights. A blocking query is also answered when the caller's rights change.
 func ReadAs[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods, name string, r Right,
 	check func(*Req) error, query func(a *Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) Method {
+	here := func(ctx context.Context, moved <-chan struct{}, req *Req, reply *Reply) error {
+		ask := func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error) {
+			return ms.asker(ctx, r, s, ws, req)
+		}
+		return ms.query(ctx, moved, P(req).Options(), R(reply).Meta(), ask, func(a *Asker, ws state.WatchSet) (uint64, error) {
+			*reply = *new(Reply)
+			s := a.State
+			if p, ok := any(req).(interface{ ForPeer() bool }); ok && p.ForPeer() {
+				// The request asks for data from one of Consul's cluster peerings. Lictor imports no such data.
+				s, ws = emptyStore(), nil
+			}
+			idx, err := query(a, s, ws, req, reply)
+			if !r.free {
+				R(reply).Meta().Rights = a.Stamp()
+			}
+			return idx, err
+		})
+	}
+	method := read[Req, Reply]{name, ms.MayAnswer, here}
 	return unary(ms, name, r, func(ctx context.Context, req *Req, reply *Reply) error {
-		o := P(req).Options()
 		if dc := P(req).RequestDatacenter(); !ms.Here(dc) {
-			ctx, cancel := ms.patience(ctx, o)
+			req = startWait[Req, P](ms, req)
+			ctx, cancel := ms.withForwardTimeout(ctx, P(req).Options())
 			defer cancel()
 			return ms.forward(ctx, name, dc, req, reply)
 		}
@@ -85,25 +109,12 @@ func ReadAs[Req, Reply any, P ReadRequest[Req], R ReadReply[Reply]](ms *Methods,
 				return err
 			}
 		}
-		answer := func(ctx context.Context) error {
-			return ms.query(ctx, o, R(reply).Meta(), func(s *state.Store, ws state.WatchSet) (uint64, error) {
-				*reply = *new(Reply)
-				a, err := ms.asker(ctx, r, s, ws, req)
-				if err != nil {
-					return 0, err
-				}
-				return query(a, s, ws, req, reply)
-			})
-		}
-		if ms.MayAnswer(o) || o.MinQueryIndex == 0 && ms.leadsFor(o) {
-			return answer(ctx)
-		}
-		return ms.AtLeader(ctx, LeaderCall{name, req, reply, o}, answer)
+		return route[Req, Reply, P](ctx, ms, method, req, reply)
 	})
 }
 
-// OrError returns the method m of Read, with the error missing in place of a reply in which found finds nothing. For some
-// methods, client agents of Consul expect that. A blocking query still waits for the object.
+// OrError returns a variant of the read method m that returns the error missing if found reports that the reply is empty. For
+// some methods, Consul's client agents expect that. A blocking query still waits for the object.
 func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) Method {
 	return Instead(m, func(ctx context.Context, req *Req, reply *Reply, read Func[Req, Reply]) error {
 		if err := read(ctx, req, reply); err != nil || found(reply) {
@@ -113,18 +124,18 @@ func OrError[Req, Reply any](m Method, found func(*Reply) bool, missing error) M
 	})
 }
 
-// ReadOnce returns a method that reads, but never blocks, even if its options have an
-// index. The function run may call other servers. The function may reports whether this
-// server may answer a stale read itself. It is MayAnswer if the answer depends on the state.
-func ReadOnce[Req, Reply any, P ReadRequest[Req]](ms *Methods, name string, right Right, may func(*wire.QueryOptions) bool, run Func[Req, Reply]) Method {
+// ReadOnce returns a method that reads but never blocks, even if its options have an index. The function run may call other
+// servers. mayAnswer reports whether this server may answer a stale read itself. Pass Methods.MayAnswer if the answer depends
+// on the state store.
+func ReadOnce[Req, Reply any, P ReadRequest[Req]](
+	ms *Methods, name string, right Right, mayAnswer func(*wire.QueryOptions) bool, run Func[Req, Reply],
+) Method {
 	run = withRights(ms, name, right, run)
+	here := func(ctx context.Context, _ <-chan struct{}, req *Req, reply *Reply) error {
+		return run(ctx, req, reply)
+	}
 	return inDatacenter[Req, Reply, P](ms, name, right, func(ctx context.Context, req *Req, reply *Reply) error {
-		here := func(ctx context.Context) error { return run(ctx, req, reply) }
-		o := P(req).Options()
-		if may(o) {
-			return here(ctx)
-		}
-		return ms.AtLeader(ctx, LeaderCall{name, req, reply, o}, here)
+		return route[Req, Reply, P](ctx, ms, read[Req, Reply]{name, mayAnswer, here}, req, reply)
 	})
 }
 
@@ -134,10 +145,9 @@ func blocks(req any) bool {
 	return ok && r.Options().MinQueryIndex > 0
 }
 
-// MayAnswer reports whether this server may answer a stale read itself, even if it is not
-// the leader. Until it has caught up after a start, it does so only if there is no leader, and
-// only if it has the state from before the start. Otherwise it would say that keys and services
-// do not exist which it only does not know yet.
+// MayAnswer reports whether this server may answer a stale read itself, even if it is not the leader. A server that has not
+// caught up since its start answers only if there is no leader, and only if it has its state from before the start. Otherwise
+// it would report keys and services as missing that it just has not received yet.
 func (ms *Methods) MayAnswer(o *wire.QueryOptions) bool {
 	if !o.AllowStale || o.RequireConsistent {
 		return false
@@ -145,16 +155,23 @@ func (ms *Methods) MayAnswer(o *wire.QueryOptions) bool {
 	if ms.cfg.Consensus.CaughtUp() {
 		return o.MaxStaleDuration <= 0 || ms.cfg.Consensus.Age() <= o.MaxStaleDuration
 	}
+	// Shortly after the start, an unknown leader does not mean that there is none: a leader may be about to make contact.
 	addr, _ := ms.cfg.Consensus.Leader()
-	if addr != "" || time.Since(ms.started) < ms.cfg.Router.HoldTimeout()/2 { // a leader may be about to make contact
+	if addr != "" || time.Since(ms.started) < ms.cfg.Router.HoldTimeout()/2 {
 		return false
 	}
 	age := ms.cfg.Consensus.Age()
-	return age != math.MaxInt64 && (o.MaxStaleDuration <= 0 || age <= o.MaxStaleDuration)
+	hasUsableState := age != math.MaxInt64
+	isFreshEnough := o.MaxStaleDuration <= 0 || age <= o.MaxStaleDuration
+	return hasUsableState && isFreshEnough
 }
 
-// AwaitLog waits until this server has applied the log that it had at its start. Until then, its state is that of a
-// snapshot. It returns wire.ErrNotReady after the hold timeout, or when ctx ends.
+// errBehind makes a caller ask another server.
+const errBehind = wire.ErrNotReady + ": this server is behind the leader, ask another server"
+
+// AwaitLog waits until this server has applied the log that it had at its start. Until then, its state is only that of a
+// snapshot. AwaitLog returns wire.ErrNotReady after the hold timeout, or when ctx ends. If the server has caught up once but
+// has fallen behind since (see Relay), AwaitLog returns that error at once, so that the caller has time to ask another server.
 func (ms *Methods) AwaitLog(ctx context.Context) error {
 	var h Hold
 	for !ms.cfg.Consensus.CaughtUp() {
@@ -162,12 +179,30 @@ func (ms *Methods) AwaitLog(ctx context.Context) error {
 			return wire.ErrNotReady
 		}
 	}
+	return ms.refuseIfBehind()
+}
+
+func (ms *Methods) refuseIfBehind() error {
+	if leader, _ := ms.Relay(); leader != "" {
+		return errBehind
+	}
 	return nil
 }
 
-// AfterLog returns a handler that first waits for the log. Handlers that give away certificates or keys need that. Before
-// the log is applied, this server may still have a CA that was dropped, whose certificates all others refuse, and lack a
-// revocation. Or it may still be at a step of "lictor secure" that gives secrets to agents without a certificate.
+// UnlessBehind returns a handler that sends callers to another server while this server is behind the leader. A server that is
+// behind may not know that the caller's certificate was revoked.
+func (ms *Methods) UnlessBehind(handle rpc.Handler) rpc.Handler {
+	return func(ctx context.Context, c *rpc.Call) error {
+		if err := ms.refuseIfBehind(); err != nil {
+			return err
+		}
+		return handle(ctx, c)
+	}
+}
+
+// AfterLog returns a handler that first calls AwaitLog. Handlers that return certificates or keys need that. Before the log is
+// applied, this server may miss a revocation, or still use a removed CA whose certificates all other agents refuse. It may
+// also still be at a step of "lictor secure" that gives secrets to agents without a certificate.
 func (ms *Methods) AfterLog(handle rpc.Handler) rpc.Handler {
 	return func(ctx context.Context, c *rpc.Call) error {
 		if err := ms.AwaitLog(ctx); err != nil {
@@ -177,91 +212,142 @@ func (ms *Methods) AfterLog(handle rpc.Handler) rpc.Handler {
 	}
 }
 
-// leadsFor reports whether this server is the leader and may answer a read without asking
-// the other servers.
-func (ms *Methods) leadsFor(o *wire.QueryOptions) bool {
-	return !o.RequireConsistent && ms.cfg.Consensus.IsLeader() && ms.cfg.Consensus.ReadyForConsistentReads()
+// mayReadUnderLease reports whether this server is the leader and may answer a read without asking the other servers.
+func (ms *Methods) mayReadUnderLease(o *wire.QueryOptions) bool {
+	return !o.RequireConsistent && ms.cfg.Consensus.HoldsLease() && ms.cfg.Consensus.ReadyForConsistentReads()
 }
 
 // Defaults for the limits of blocking queries in Config.
 const (
 	defaultQueryTime = 300 * time.Second
 	maxQueryTime     = 600 * time.Second
-	// waitJitter: a random time of up to 1/16 of the wait is added to each wait.
+	// waitJitter is the divisor for the jitter: a random time of up to 1/16 of the wait is added to each wait.
 	waitJitter = 16
 )
 
-// Longest returns how long a blocking query takes at most that waits for a time.
+// Longest returns the longest duration of a blocking query with the given wait time, including the jitter.
 func Longest(wait time.Duration) time.Duration { return wait + wait/waitJitter }
 
-// wait returns how long a blocking query waits, without the random time.
-func (ms *Methods) wait(o *wire.QueryOptions) time.Duration {
-	wait := o.MaxQueryTime
+// waitTime returns how long a blocking query waits from now, without the jitter.
+func (ms *Methods) waitTime(o *wire.QueryOptions) time.Duration {
+	wait := o.RemainingWait()
 	if wait <= 0 {
 		wait = ms.cfg.DefaultQueryTime
 	}
 	return min(wait, ms.cfg.MaxQueryTime)
 }
 
-// patience returns a ctx for a read that another server answers. If the read is a
-// blocking query, it ends after the longest time that the query may wait, plus the hold
-// timeout.
-func (ms *Methods) patience(ctx context.Context, o *wire.QueryOptions) (context.Context, context.CancelFunc) {
+// withForwardTimeout returns the context for a read that another server answers. For a blocking query, the context ends after
+// the longest time that the query may wait, plus the hold timeout.
+func (ms *Methods) withForwardTimeout(ctx context.Context, o *wire.QueryOptions) (context.Context, context.CancelFunc) {
 	if o.MinQueryIndex == 0 {
 		return ctx, func() {}
 	}
-	wait := ms.wait(o)
+	wait := ms.waitTime(o)
 	return context.WithTimeout(ctx, Longest(wait)+ms.cfg.Router.HoldTimeout())
 }
 
-// query runs a query once. If it is a blocking query, it runs again after each change of
-// what it has watched, until its index is higher than o.MinQueryIndex. The last result is
-// the answer. At the end of the wait, and if a restore replaces the store, the query runs
-// once more and answers with any index. If ctx ends, query returns its error.
-func (ms *Methods) query(ctx context.Context, o *wire.QueryOptions, m *wire.QueryMeta, run func(*state.Store, state.WatchSet) (uint64, error)) error {
-	if o.MinQueryIndex == 0 {
-		idx, err := run(ms.cfg.State(), nil)
-		if err != nil && err != ErrNothing {
-			return err
-		}
-		ms.Meta(m, idx)
-		return nil
+// askFunc resolves the caller of a read. It adds to ws the channels that announce a change of the caller's rights.
+type askFunc = func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error)
+
+// runFunc runs a query for a caller, and returns its index.
+type runFunc = func(*Asker, state.WatchSet) (uint64, error)
+
+// query answers a read from the state of this server, and fills m.
+func (ms *Methods) query(
+	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, m *wire.QueryMeta, ask askFunc, run runFunc,
+) error {
+	if o.MinQueryIndex > 0 {
+		return ms.blockingQuery(ctx, moved, o, m, ask, run)
 	}
-	ms.blocking(1)
-	defer ms.blocking(-1)
-	wait := ms.wait(o)
+	a, err := ask(ctx, ms.cfg.State(), nil)
+	if err != nil {
+		return err
+	}
+	idx, err := run(a, nil)
+	if err != nil && err != ErrNothing {
+		return err
+	}
+	ms.Meta(m, idx)
+	m.RestoredAt = a.State.RestoredAt
+	return nil
+}
+
+// blockingQuery runs a query again after each change of the data that it has read. The last result is the answer.
+//
+// It returns when the index is higher than o.MinQueryIndex, when the caller's rights have changed, or at the end of the wait.
+// If a restore replaces the store, the query runs once more and answers with any index. It does not wait at all if an earlier
+// restore has rolled back o.MinQueryIndex.
+//
+// If ctx ends, blockingQuery returns the error of ctx. If moved is closed while it waits, it returns errMoved.
+func (ms *Methods) blockingQuery(
+	ctx context.Context, moved <-chan struct{}, o *wire.QueryOptions, m *wire.QueryMeta, ask askFunc, run runFunc,
+) error {
+	ms.countBlocking(1)
+	defer ms.countBlocking(-1)
+	wait := ms.waitTime(o)
 	timed, cancel := context.WithTimeout(ctx, wait+rand.N(wait/waitJitter+1))
 	defer cancel()
+	lookup := func(ctx context.Context) (*acl.Caller, error) {
+		a, err := ask(ctx, ms.cfg.State(), nil)
+		if err != nil {
+			return nil, err
+		}
+		return a.Caller, nil
+	}
 
-	nothing := false // the last run found nothing
-	for last := false; ; {
+	foundNothing := false // the last run found nothing
+	// knownRights is the stamp of the rights that the caller had in an earlier answer, or else in the first run.
+	knownRights := o.KnownRights
+	for isLastRun := false; ; {
 		s := ms.cfg.State()
 		ws := state.NewWatchSet()
 		ws.Add(s.AbandonCh())
-		idx, err := run(s, ws)
+		ws.Add(moved)
+		a, err := ask(ctx, s, ws)
+		if err != nil {
+			return err
+		}
+		idx, err := run(a, ws)
 		if err != nil && err != ErrNothing {
 			return err
 		}
 		ms.Meta(m, idx)
-		if last || idx > o.MinQueryIndex && !(nothing && err == ErrNothing) {
+		knownRights = cmp.Or(knownRights, a.Stamp())
+		m.RightsChanged = knownRights != a.Stamp()
+		// If the object is still missing, only other objects have raised the index: see ErrNothing.
+		stillNothing := foundNothing && err == ErrNothing
+		hasNews := idx > o.MinQueryIndex && !stillNothing
+		m.RestoredAt = s.RestoredAt
+		if isLastRun || hasNews || m.RightsChanged || wire.RolledBack(o.MinQueryIndex, m.Index, s.RestoredAt) {
 			return nil
 		}
-		nothing = err == ErrNothing
-		over := ws.WatchCtx(timed) != nil
-		if ctx.Err() != nil || over && !ws.Changed() {
-			ms.Meta(m, idx) // update LastContact
+		foundNothing = err == ErrNothing
+		timedOut := !Watch(timed, ws, a.Caller, lookup)
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		select {
-		case <-s.AbandonCh():
-			last = true
+		case <-moved:
+			return errMoved
 		default:
-			last = over // other changes have raised the index of something that does not exist
+		}
+		rightsHaveExpired := !a.Until.IsZero() && !time.Now().Before(a.Until)
+		if timedOut && !ws.Changed() && !rightsHaveExpired {
+			ms.Meta(m, idx) // the last result is still the answer, and only its LastContact must be updated
+			return nil
+		}
+		select {
+		case <-s.AbandonCh(): // a restore has replaced the store
+			isLastRun = true
+		default:
+			isLastRun = timedOut // after the timeout, run once more, because other changes may have raised the index
 		}
 	}
 }
 
-func (ms *Methods) blocking(n int64) {
+// countBlocking adds n to the number of waiting queries, and updates its gauge.
+func (ms *Methods) countBlocking(n int64) {
 	metrics.SetGauge([]string{"rpc", "queries_blocking"}, float32(ms.blocked.Add(n)))
 }
 

@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
 )
@@ -293,7 +293,7 @@ func TestConsistency(t *testing.T) {
 	c, nodes := servertest.StartCluster(t, "a", "b")
 	leader, follower := nodes[0], nodes[1]
 	servertest.Set(t, follower.Methods, "a", "1") // forwarded
-	follower.Raft.Locked(func() { follower.Raft.Behind, follower.Raft.Contact = true, time.Second })
+	follower.Raft.Locked(func() { follower.Raft.Deaf, follower.Raft.Contact = true, time.Second })
 	servertest.Set(t, leader.Methods, "a", "2")
 
 	for name, row := range map[string]struct {
@@ -318,6 +318,16 @@ func TestConsistency(t *testing.T) {
 	leader.Raft.Locked(func() {
 		if leader.Raft.Verified != 2 {
 			t.Errorf("leadership was verified %d times, want 2: once for each consistent read", leader.Raft.Verified)
+		}
+	})
+
+	// Without its lease, the leader asks the others before each read.
+	leader.Raft.Locked(func() { leader.Raft.NoLease = true })
+	servertest.Get(t, leader.Methods, wire.KeyRequest{Key: "a"})
+	leader.Raft.Locked(func() {
+		leader.Raft.NoLease = false
+		if leader.Raft.Verified != 3 {
+			t.Error("a leader without its lease has answered a read on its own")
 		}
 	})
 

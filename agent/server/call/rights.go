@@ -17,7 +17,7 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
-// Asker is the caller of a method, and the state from which it is answered.
+// Asker is the caller of a method, together with the state store from which the call is answered.
 type Asker struct {
 	*acl.Caller
 	State *state.Store
@@ -25,27 +25,28 @@ type Asker struct {
 	ListKeys bool
 }
 
-// Right says what a method requires of the caller's token. The server that answers a call applies it, and
-// not one that forwards the call.
+// Right says what a method requires of the caller's token. It is applied by the server that answers a call, not by a server
+// that only forwards the call.
 type Right struct {
-	free, inHandler bool
-	need            func(a *Asker, req any) error
-	hide            func(a *Asker, reply any) bool
-	sees            func(a *Asker, req any) bool
-	filter          func(reply any, expr string) error
+	free, inHandler bool                               // see Free and InHandler
+	need            func(a *Asker, req any) error      // refuses the request; see Needs and To
+	hide            func(a *Asker, reply any) bool     // removes objects from the reply; see Shows
+	sees            func(a *Asker, req any) bool       // see OnlyIf
+	filter          func(reply any, expr string) error // see Filters
 }
 
 var (
-	// Free methods need no token. Either they tell nothing that is worth protecting, or only
-	// agents call them for themselves, which wire.Methods controls.
+	// Free methods need no token. Either they reveal nothing that is worth protecting, or only agents call them on their own
+	// behalf, which wire.Methods enforces.
 	Free = Right{free: true}
-	// InHandler methods check the token themselves, because the answer depends on it in another way.
+	// InHandler methods check the token themselves, because the other kinds of Right cannot express what they need.
 	InHandler = Right{inHandler: true}
 )
 
-func (r Right) set() bool { return r.free || r.inHandler || r.need != nil || r.hide != nil }
+// isSet reports whether the right says anything about the caller's token.
+func (r Right) isSet() bool { return r.free || r.inHandler || r.need != nil || r.hide != nil }
 
-// Needs returns the right for a method whose requests may be refused.
+// Needs returns the right for a method that refuses a request if need returns an error.
 func Needs[Req any](need func(a *Asker, req *Req) error) Right {
 	return Right{need: func(a *Asker, req any) error {
 		r, ok := req.(*Req)
@@ -61,17 +62,16 @@ func To(res acl.Resource, level acl.Level) Right {
 	return Right{need: func(a *Asker, _ any) error { return a.Require(res, "", level) }}
 }
 
-// Shows returns the right for a method that everybody may call, and whose replies are shortened. The
-// function hide removes from the reply what the token does not permit to see, and reports whether it has
-// removed something. The reply may share its lists and objects with the state store, so hide replaces
-// them and does not change them.
+// Shows returns the right for a method that any token may call, and whose replies are filtered by the token's rights. The
+// function hide removes from the reply the objects that the token may not read, and reports whether it has removed any. The
+// reply may share its lists and objects with the state store, so hide must replace them instead of changing them.
 func Shows[Reply any](hide func(a *Asker, reply *Reply) bool) Right {
 	return Right{hide: func(a *Asker, reply any) bool { return hide(a, reply.(*Reply)) }}
 }
 
-// Filters returns the part of a right that applies the filter expression of a read to its reply. It comes after Shows.
-// A filter that sees more would tell the caller about the rest: by the metadata of the reply, by errors, and by
-// the time that it takes. Other methods of Read ignore the expression.
+// Filters returns the part of a right that applies the filter expression of a read to its reply. The filter runs after Shows.
+// If it ran on hidden objects too, it would leak them through the metadata of the reply, through errors, and through timing.
+// Read methods without Filters ignore the expression.
 func Filters[Reply any](apply func(reply *Reply, expr string) error) Right {
 	return Right{filter: func(reply any, expr string) error { return apply(reply.(*Reply), expr) }}
 }
@@ -103,9 +103,10 @@ func Keep[T any](a *Asker, items []T, sees func(*Asker, T) bool) ([]T, bool) {
 	return seen, true
 }
 
-// OnlyIf returns the right r for callers who may read something of what they ask for, as sees reports. Others must not learn
-// whether it exists: not from the index of the reply, nor from when a blocking query ends, nor from a note that something
-// is hidden. They get the answer of an empty cluster. It costs nothing, and only changes with their rights.
+// OnlyIf returns the right r, restricted to callers for whom sees reports that they may read some of the requested data. Other
+// callers must not learn whether the data exists: not from the index of the reply, not from the time at which a blocking query
+// ends, and not from a note that results are hidden. They get the answer of an empty cluster. That answer is cheap, and
+// changes only when their rights change.
 func OnlyIf[Req any](sees func(a *Asker, req *Req) bool, r Right) Right {
 	r.sees = func(a *Asker, req any) bool { return a.Observe != nil || sees(a, req.(*Req)) } // report mode hides nothing
 	return r
@@ -126,9 +127,9 @@ func (r Right) And(other Right) Right {
 	return r
 }
 
-// shorten removes from a reply what the caller may not see, and notes that in its metadata. There is no note if the
-// request has conditions: the caller could find out the tags and the metadata of the hidden objects.
-func (r Right) shorten(a *Asker, req, reply any) {
+// hideUnreadable removes from a reply the objects that the caller may not read, and sets ResultsFilteredByACLs. The flag is
+// not set if the request has conditions, because the caller could use it to guess the tags and the metadata of hidden objects.
+func (r Right) hideUnreadable(a *Asker, req, reply any) {
 	if r.hide == nil || !r.hide(a, reply) {
 		return
 	}
@@ -145,10 +146,10 @@ func (a *Asker) SeesSome(all ...acl.Resource) bool {
 	return !slices.ContainsFunc(all, func(res acl.Resource) bool { return !a.MaySome(res, "", acl.Read) })
 }
 
-// empty returns a store without objects.
-var empty = sync.OnceValue(state.New)
+// emptyStore returns a store without objects.
+var emptyStore = sync.OnceValue(state.New)
 
-// byServerKey is the key of a context in which a server works for itself, and not for a user.
+// byServerKey marks a context in which a server acts on its own behalf, and not for a user.
 type byServerKey struct{}
 
 // ByServer returns a context for calls that this server makes for itself. They need no token.
@@ -156,11 +157,11 @@ func ByServer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, byServerKey{}, true)
 }
 
-// ForItself returns a context that needs no token if the peer is a server that sends the request for
-// itself, and not for a user. No other peer can claim that, here or in another datacenter.
+// ForItself returns a context that needs no token if the peer is a server that sends the request on its own behalf, and not
+// for a user. If any other peer makes that claim, ForItself clears the claim in req, so that it is not forwarded either.
 //
-// In report mode, it also makes the peer the sender of a request that names none. Such a request is for the agent
-// itself, or from an agent that does not name the senders: one of Consul, or one without access control.
+// In report mode, ForItself also records the peer as the sender of a request that names no sender. Such a request is either
+// the agent's own, or comes from an agent that does not name senders: a Consul agent, or an agent without access control.
 func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
 	if r, ok := req.(wire.WithToken); ok && ms.cfg.Report.Observer() != nil && *r.Caller() == "" {
 		*r.Caller() = "agent " + peer.IP().String()
@@ -169,7 +170,8 @@ func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) contex
 	if !ok {
 		return ctx
 	}
-	if peer.Classes()&wire.AllowServers == 0 {
+	isServer := peer.Classes()&wire.AllowServers != 0
+	if !isServer {
 		*r.ByServer() = false
 	}
 	if *r.ByServer() {
@@ -183,11 +185,12 @@ func (ms *Methods) Asker(ctx context.Context, req wire.WithToken) (*Asker, error
 	return ms.asker(ctx, InHandler, ms.cfg.State(), nil, req)
 }
 
-// asker returns the caller of a method with the right r. It adds channels to ws that are closed when its rights may
+// asker resolves the caller of a method with the right r. It adds channels to ws that are closed when the caller's rights may
 // have changed.
 func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.WatchSet, req any) (*Asker, error) {
-	if ms.cfg.Caller == nil || r.free || ctx.Value(byServerKey{}) != nil {
-		return &Asker{acl.Unrestricted(), s, false}, nil
+	needsNoToken := ms.cfg.Caller == nil || r.free || ctx.Value(byServerKey{}) != nil
+	if needsNoToken {
+		return &Asker{Caller: acl.Unrestricted(), State: s}, nil
 	}
 	sent, ok := req.(wire.WithToken)
 	if !ok {
@@ -197,13 +200,15 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 	if err != nil {
 		return nil, err
 	}
-	if c.Observe != nil && ok { // in report mode, every request has a Caller of its own
+	if c.Observe != nil && ok {
+		// Report mode records who has sent the request. c may be changed, because in this mode every request gets its own copy.
 		c.From = cmp.Or(*sent.Caller(), "agent "+c.DecidedBy)
 	}
 	return &Asker{c, s, ms.cfg.ListKeys}, nil
 }
 
-// withRights returns a function that applies a right before and after run. It also measures run.
+// withRights returns a function that checks the request before run, and filters the reply after run. It also measures the
+// duration of run, if the method has a metric.
 func withRights[Req, Reply any](ms *Methods, name string, r Right, run Func[Req, Reply]) Func[Req, Reply] {
 	if key := wire.Methods[name].Metric; key != nil {
 		untimed := run
@@ -228,7 +233,7 @@ func withRights[Req, Reply any](ms *Methods, name string, r Right, run Func[Req,
 		if err := run(ctx, req, reply); err != nil {
 			return err
 		}
-		r.shorten(a, req, reply)
+		r.hideUnreadable(a, req, reply)
 		return nil
 	}
 }

@@ -5,8 +5,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -15,20 +19,57 @@ func (ms *Methods) Write(ctx context.Context, t fsm.MessageType, msg any) (any, 
 	if err := ms.cfg.Refuse(msg); err != nil {
 		return nil, err
 	}
-	return ms.cfg.Consensus.Apply(ctx, t, msg)
+	return ms.apply(ctx, t, msg)
 }
 
-// WriteAs is like Write. It adds a prefix, which clients expect, to errors. It does not add one to
-// wire.ErrNoLeader, which AtLeader must recognize.
+// WriteAs is like Write, but adds a prefix to errors, as clients expect. It adds none to wire.ErrNoLeader, which AtLeader must
+// recognize.
 func (ms *Methods) WriteAs(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
 	if err := ms.cfg.Refuse(msg); err != nil {
 		return nil, err
 	}
-	result, err := ms.cfg.Consensus.Apply(ctx, t, msg)
+	result, err := ms.apply(ctx, t, msg)
 	if err == nil || errors.Is(err, wire.ErrNoLeader) || ctx.Err() != nil {
 		return result, err
 	}
 	return nil, fmt.Errorf("%s: %w", prefix, err)
+}
+
+func (ms *Methods) apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
+	result, err := ms.cfg.Consensus.Apply(ctx, t, msg)
+	if err == nil {
+		NoteWrite(ctx)
+	}
+	return result, err
+}
+
+// wroteKey is the key of an *atomic.Bool in the context of a handler. It is true once the handler has committed something.
+type wroteKey struct{}
+
+// NoteWrite records that the handler of a call has committed something. Write and WriteAs call it.
+func NoteWrite(ctx context.Context) {
+	if wrote, ok := ctx.Value(wroteKey{}).(*atomic.Bool); ok {
+		wrote.Store(true)
+	}
+}
+
+// errPartlyDone is the error of a handler that has committed something, and cannot go on. It omits the text of the cause,
+// because that text would tell callers that nothing was done and that they may retry.
+var errPartlyDone = fmt.Errorf("%w: a part of this request was done, and %w", raft.ErrLeadershipLost, wire.ErrOutcomeUnknown)
+
+// runWriter runs a handler that may write several times. After the handler's first write, runWriter replaces a retryable error
+// with errPartlyDone.
+func runWriter(ctx context.Context, run func(context.Context) error) error {
+	var wrote atomic.Bool
+	err := run(context.WithValue(ctx, wroteKey{}, &wrote))
+	if !wrote.Load() {
+		return err
+	}
+	NoteWrite(ctx) // for an outer handler that has called this one
+	if err != nil && rpc.Retryable(err) {
+		return errPartlyDone
+	}
+	return err
 }
 
 // NewID returns a random UUID for a new object. With 128 random bits, no other object has it.

@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -27,11 +28,14 @@ import (
 
 func (e *admin) areaMethods() []call.Method {
 	return []call.Method{
-		call.Permitted(call.Routed(e.calls, wire.MethodOperatorAreaApply, call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea), e.mayChangeArea),
-		call.Read(e.calls, wire.MethodOperatorAreaList, call.To(acl.Operator, acl.Read), nil, func(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedAreas) (idx uint64, err error) {
-			idx, reply.Areas = s.Areas(ws)
-			return idx, nil
-		}),
+		call.Permitted(
+			call.Routed(e.calls, wire.MethodOperatorAreaApply, call.To(acl.Operator, acl.Write), e.checkArea, e.applyArea),
+			e.mayChangeArea),
+		call.Read(e.calls, wire.MethodOperatorAreaList, call.To(acl.Operator, acl.Read), nil,
+			func(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedAreas) (idx uint64, err error) {
+				idx, reply.Areas = s.Areas(ws)
+				return idx, nil
+			}),
 		call.Routed(e.calls, wire.MethodOperatorAreaMembers, call.To(acl.Operator, acl.Read), nil, e.areaMembers),
 		call.Routed(e.calls, wire.MethodOperatorAreaJoin, call.To(acl.Operator, acl.Write), e.checkAreaJoin, e.joinArea),
 		call.Unary(e.calls, wire.MethodOperatorAreaTryTLS, call.Free, e.tryAreaTLS), // only for servers
@@ -42,11 +46,17 @@ func (e *admin) areaMethods() []call.Method {
 // certificate of one client agent would otherwise be enough to cut off other datacenters.
 func (e *admin) mayChangeArea(_ context.Context, peer rpc.Peer, req *wire.AreaRequest) error {
 	old := e.areaByID(req.Area.ID)
-	lowers := req.Op == wire.AreaDelete || req.Op == wire.AreaUpdate && !req.Area.UseTLS && old != nil && old.UseTLS
-	if !lowers || !e.calls.Here(req.Datacenter) || e.cfg.Access.Enabled() || peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 {
+	usesTLS := old != nil && old.UseTLS
+	turnsOffTLS := req.Op == wire.AreaUpdate && usesTLS && !req.Area.UseTLS
+	if req.Op != wire.AreaDelete && !turnsOffTLS {
 		return nil
 	}
-	return fmt.Errorf("%w: without access control, only a server of datacenter %s can delete a network area or turn off its TLS: run the command there", wire.ErrPermissionDenied, e.cfg.Datacenter)
+	fromServerOrCLI := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
+	if !e.calls.Here(req.Datacenter) || e.cfg.Access.Enabled() || fromServerOrCLI {
+		return nil
+	}
+	return fmt.Errorf("%w: without access control, only a server of datacenter %s can delete a network area or turn off its TLS: run the command there",
+		wire.ErrPermissionDenied, e.cfg.Datacenter)
 }
 
 // maxJoinAddrs limits the addresses of an area.
@@ -87,10 +97,13 @@ func (e *admin) checkJoinAddrs(list []string) error {
 		if err != nil {
 			host, port = addr, "8300"
 		}
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" || strings.ContainsAny(host, " /") {
+		number, err := strconv.ParseUint(port, 10, 16)
+		validPort := err == nil && number != 0
+		validHost := host != "" && !strings.ContainsAny(host, " /")
+		if !validPort || !validHost {
 			return badArea("%.128q is not the address of a server: use HOST or HOST:PORT, with the port of RPC (8300)", addr)
 		}
-		for _, m := range members.Servers(e.cfg.Members()) {
+		for _, m := range members.Servers(e.cfg.ServerMembers()) {
 			if m.RPCAddr.String() == net.JoinHostPort(host, port) {
 				return badArea("%s is the address of %s, which is in this datacenter: name a server of the other one", addr, m.Name)
 			}
@@ -106,26 +119,32 @@ func (e *admin) checkAreaJoin(req *wire.AreaSpecificRequest) error {
 	return e.checkJoinAddrs(req.Addresses)
 }
 
+// applyArea creates, updates or deletes an area, and replies with its ID. It turns on TLS only if all servers of this
+// datacenter can use it.
 func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string) error {
 	req := *in
 	_, all := e.cfg.State().Areas(nil)
-	same := slices.IndexFunc(all, func(a *wire.Area) bool { return a.PeerDatacenter == req.Area.PeerDatacenter })
+	samePeer := slices.IndexFunc(all, func(a *wire.Area) bool { return a.PeerDatacenter == req.Area.PeerDatacenter })
 	old := e.areaByID(req.Area.ID)
 	switch {
-	case req.Op == wire.AreaCreate && same >= 0:
-		return badArea("there is one with datacenter %s already: %s", req.Area.PeerDatacenter, all[same].ID)
+	case req.Op == wire.AreaCreate && samePeer >= 0:
+		return badArea("there is one with datacenter %s already: %s", req.Area.PeerDatacenter, all[samePeer].ID)
 	case req.Op == wire.AreaCreate:
 		req.Area.ID = call.NewID()
 	case old == nil:
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, req.Area.ID)
 	case req.Op == wire.AreaUpdate && req.Area.PeerDatacenter != old.PeerDatacenter:
-		return badArea("it links datacenter %s, and that cannot change: create another one for %s", old.PeerDatacenter, req.Area.PeerDatacenter)
+		return badArea("it links datacenter %s, and that cannot change: create another one for %s",
+			old.PeerDatacenter, req.Area.PeerDatacenter)
 	}
-	if req.Op != wire.AreaDelete && req.Area.UseTLS && (old == nil || !old.UseTLS) {
+	usesTLS := old != nil && old.UseTLS
+	turnsOnTLS := req.Op != wire.AreaDelete && !usesTLS && req.Area.UseTLS
+	if turnsOnTLS {
 		if err := e.readyForAreaTLS(ctx, old); err != nil {
 			return err
 		}
 	}
+	// With the index, the write fails if somebody else has changed the area since the checks above.
 	if req.Op == wire.AreaUpdate && req.Area.ModifyIndex == 0 {
 		req.Area.ModifyIndex = old.ModifyIndex
 	}
@@ -134,11 +153,12 @@ func (e *admin) applyArea(ctx context.Context, in *wire.AreaRequest, id *string)
 	}
 	*id = req.Area.ID
 	if req.Op == wire.AreaCreate && e.cfg.Areas != nil {
-		if _, err := e.link(ctx, *id); err != nil { // so that it can be joined as soon as the operator has the ID
+		if _, err := e.link(ctx, *id); err != nil { // wait for the pool, so that the operator can join it at once
 			e.log.Warn("a new network area is not open yet", "id", *id, "reason", err)
 		}
 	}
-	e.log.Info("changed a network area", "operation", req.Op, "id", req.Area.ID, "peer_datacenter", req.Area.PeerDatacenter, "use_tls", req.Area.UseTLS)
+	e.log.Info("changed a network area",
+		"operation", req.Op, "id", req.Area.ID, "peer_datacenter", req.Area.PeerDatacenter, "use_tls", req.Area.UseTLS)
 	return nil
 }
 
@@ -151,23 +171,28 @@ func (e *admin) areaByID(id string) *wire.Area {
 	return nil
 }
 
-// readyForAreaTLS returns an error if a server of this datacenter could not use TLS in an area. Its gossip would fail
-// then, and the others would see it as failed. area is nil if it does not exist yet.
+// readyForAreaTLS returns an error if a server of this datacenter could not use TLS in an area. That server's gossip
+// would break, and the other members would mark it as failed. area is nil if it does not exist yet.
 func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
-	var without []string
-	mine, servers := e.cfg.TLS.RPC(), members.Servers(e.cfg.Members())
+	var withoutTLS []string
+	ownTLS := e.cfg.TLS.RPC()
+	hasCAAndCert := ownTLS.HasCA && ownTLS.HasCert
+	servers := members.Servers(e.cfg.ServerMembers())
 	for _, m := range servers {
-		if m.Alive() && !m.TLS || m.ID == e.cfg.NodeID && !(mine.HasCA && mine.HasCert) {
-			without = append(without, m.Name)
+		announcesNoTLS := m.Alive() && !m.TLS
+		isSelfWithoutTLS := m.ID == e.cfg.NodeID && !hasCAAndCert
+		if announcesNoTLS || isSelfWithoutTLS {
+			withoutTLS = append(withoutTLS, m.Name)
 		}
 	}
-	if len(without) > 0 {
+	if len(withoutTLS) > 0 {
 		return fmt.Errorf("these servers have no certificate or no CA, so they cannot use TLS in a network area: %s. Set ca_file, cert_file and key_file there, or run lictor secure",
-			strings.Join(without, ", "))
+			strings.Join(withoutTLS, ", "))
 	}
 	if area == nil {
 		return nil
 	}
+	// The area exists, so each live server can try a TLS connection to the other servers in it.
 	var tests sync.WaitGroup
 	failed := make([]error, len(servers))
 	for i, m := range servers {
@@ -193,7 +218,7 @@ func (e *admin) readyForAreaTLS(ctx context.Context, area *wire.Area) error {
 	return nil
 }
 
-// tryAreaTLS tries TLS from this server to all others in an area.
+// tryAreaTLS tests TLS from this server to all other servers in an area.
 func (e *admin) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _ *wire.Empty) error {
 	l, err := e.link(ctx, req.ID)
 	if err != nil {
@@ -205,26 +230,29 @@ func (e *admin) tryAreaTLS(ctx context.Context, req *wire.AreaSpecificRequest, _
 // areaWait is how long a request waits until this server has opened the pool of a new area.
 const areaWait = 5 * time.Second
 
-// link returns this server's side of an area.
+// link returns this server's side of an area. A server opens the pool of a new area in the background, so link waits for up to
+// areaWait. It fails at once if the leader does not know the area.
 func (e *admin) link(ctx context.Context, id string) (*areas.Link, error) {
 	ctx, cancel := context.WithTimeout(ctx, areaWait)
 	defer cancel()
-	for exists := false; ; {
+	exists := false
+	for {
 		for _, l := range e.cfg.Areas.Links() {
 			if l.Area().ID == id {
 				return l, nil
 			}
 		}
-		if !exists { // this server may be behind the leader
+		if !exists { // ask the leader, because this server may be behind
 			var all wire.IndexedAreas
 			if err := e.calls.Call(call.ByServer(ctx), wire.MethodOperatorAreaList, &wire.DCSpecificRequest{}, &all); err != nil {
 				return nil, err
 			}
-			if exists = slices.ContainsFunc(all.Areas, func(a *wire.Area) bool { return a.ID == id }); !exists {
+			exists = slices.ContainsFunc(all.Areas, func(a *wire.Area) bool { return a.ID == id })
+			if !exists {
 				return nil, fmt.Errorf("%w: %.64s", wire.ErrNoArea, id)
 			}
 		}
-		if !call.Sleep(ctx, 20*time.Millisecond) {
+		if !sleep.For(ctx, 20*time.Millisecond) {
 			return nil, errors.New("this server has not opened the network area yet: its log says why")
 		}
 	}
@@ -237,7 +265,7 @@ func (e *admin) areaMembers(ctx context.Context, req *wire.AreaSpecificRequest, 
 	}
 	here, _ := l.Pool.Coordinate(l.Pool.LocalMember().Name)
 	reply.Members = []wire.AreaMember{}
-	for _, m := range members.Servers(l.Pool.Members()) {
+	for _, m := range members.Servers(l.Pool.ServerMembers()) {
 		out := wire.AreaMember{
 			ID: m.ID, Name: m.Name, Datacenter: m.Datacenter, Addr: m.RPCAddr.Addr().String(), Port: m.RPCAddr.Port(),
 			Build: m.Release(), Protocol: m.Protocol, Status: m.Status.String(), RTT: -1,

@@ -13,6 +13,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -24,7 +25,7 @@ type Config struct {
 	TLS  *tlsutil.Configurator
 
 	LAN   *gossip.Pool
-	Areas *areas.Set // nil has none
+	Areas *areas.Set // nil means that there are no areas
 
 	Operator Operator
 	Access   *access.Control
@@ -42,6 +43,8 @@ type admin struct {
 	cfg   Config
 	log   hclog.Logger
 	calls *call.Methods
+
+	diagnoses flight.Group[struct{}, wire.Problems]
 }
 
 // New adds the methods of this package to calls. It starts no goroutines.

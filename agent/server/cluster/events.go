@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/members/userevents"
 	"lictor/agent/server/call"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -13,7 +14,8 @@ import (
 // internalMethods returns methods that agents need for their own work.
 func (e *admin) internalMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodInternalAgentInfo, call.Free, nil, e.agentInfo), // every member learns it from gossip
+		// This needs no right, because gossip tells every member the same.
+		call.Routed(e.calls, wire.MethodInternalAgentInfo, call.Free, nil, e.agentInfo),
 		call.Routed(e.calls, wire.MethodInternalEventFire, call.Needs(mayFireEvent), nil, e.eventFire),
 		call.Raw(wire.MethodAgentMonitor, call.InHandler, e.monitor).Streaming(),
 	}
@@ -31,6 +33,9 @@ func mayFireEvent(a *call.Asker, req *wire.EventFireRequest) error {
 // eventFire sends a user event through the LAN pool. If the event is too large, the error
 // names the limit.
 func (e *admin) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire.EventFireResponse) error {
+	if err := userevents.CheckEncoded(req.Name, req.Payload); err != nil {
+		return err
+	}
 	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload, false)
 }
 
@@ -43,16 +48,23 @@ func (e *admin) leader(_ context.Context, _ *wire.DCSpecificRequest, reply *stri
 // whether the reader is still there.
 const monitorIdle = 30 * time.Second
 
+// monitor streams this agent's log to the caller. It checks the caller's token again before each frame, so the stream ends when
+// the token loses its right.
 func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
 	var req wire.MonitorRequest
 	if err := c.Decode(&req); err != nil {
 		return err
 	}
-	a, err := e.calls.Asker(ctx, &req)
-	if err != nil {
-		return err
+	var permitted uint64 // stamp of the rights that were last checked
+	permit := func() error {
+		a, err := e.calls.Asker(ctx, &req)
+		if err != nil || a.Stamp() == permitted {
+			return err
+		}
+		permitted = a.Stamp()
+		return a.Require(acl.Agent, e.cfg.Node, acl.Read)
 	}
-	if err := a.Require(acl.Agent, e.cfg.Node, acl.Read); err != nil {
+	if err := permit(); err != nil {
 		return err
 	}
 	stream, err := e.cfg.Monitor(req.LogLevel, req.LogJSON)
@@ -77,9 +89,13 @@ func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
 			frame.Log = line
 		case <-idle.C:
 		}
+		if err := permit(); err != nil {
+			return err
+		}
 		if err := c.Send(frame); err != nil {
 			return nil // the reader has gone
 		}
+		// If the reader was too slow and lines were dropped, tell it so.
 		if gap := stream.Gap(); gap != "" && c.Send(wire.LogFrame{Log: gap}) != nil {
 			return nil
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 	raftchunking "github.com/hashicorp/go-raftchunking"
 	"github.com/hashicorp/raft"
+	"github.com/hashicorp/raft-wal/segment"
 
 	"lictor/agent/server/fsm"
 	"lictor/rpc/wire"
@@ -18,10 +19,9 @@ const (
 	enqueueTimeout = 30 * time.Second // for Raft to accept a command
 	barrierTimeout = 2 * time.Minute
 	bigEntry       = 1 << 20 // bytes; a warning is logged for larger entries
-	// maxEntry is the largest entry, in bytes. The library raft-wal writes entries above
-	// 64 MiB, but takes them for damage when it reads them back. The difference is room for
-	// what Raft adds to an entry.
-	maxEntry = 64<<20 - 64<<10
+	// maxEntry is the size of the largest entry, in bytes. raft-wal can write larger entries, but its reader, which Consul
+	// uses, reports them as corrupt. The 64 KiB are room for the fields that Raft adds to an entry.
+	maxEntry = segment.MaxEntrySize - 64<<10
 )
 
 // errRestoring means that an entry cannot be applied during a restore (see Restore). It
@@ -34,35 +34,99 @@ var errRestoring = wire.ErrNoLeader + ": a snapshot is being restored"
 // ErrLeadershipLost, ErrShutdown, a restore or the end of ctx, the caller cannot know
 // whether the command was applied. It may also be applied later.
 func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
-	if !n.IsLeader() {
-		return nil, wire.ErrNoLeader
+	if err := n.awaitLease(ctx); err != nil {
+		return nil, err
 	}
-	if t.SaysWhoBelongs() {
-		if !n.restoring.TryRLock() {
+	// A running restore copies such data from the current state (see fsm.Merge), and would lose a change that is made now.
+	if t.SurvivesRestore() {
+		if !n.restoreLock.TryRLock() {
 			return nil, errRestoring
 		}
-		defer n.restoring.RUnlock()
+		defer n.restoreLock.RUnlock()
 	}
 	if t.LeaderDecides() {
-		if err := n.deciding.Acquire(ctx, 1); err != nil {
-			return nil, err
-		}
-		defer n.deciding.Release(1)
-		if err := n.settle(ctx); err != nil {
-			return nil, err
-		}
+		return n.decide(ctx, t, msg)
 	}
 	p, err := n.cfg.Encode(t, msg)
 	if err != nil {
 		return nil, err
 	}
-	answer := p.Answer
-	for _, entry := range p.Entries {
-		result, err := n.ApplyEntry(ctx, entry)
+	return n.applyAll(ctx, p)
+}
+
+// decide is Apply for a command whose entries depend on the current state. Decisions are made one at a time. Even if
+// ctx ends, the next decision waits until the write of these entries has ended. A barrier could not replace that wait:
+// Raft may not have received the entries yet, and the barrier would overtake them.
+func (n *Node) decide(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
+	if err := n.decisionLock.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	handedOver := false // true once the goroutine of the write has to release decisionLock
+	defer func() {
+		if !handedOver {
+			n.decisionLock.Release(1)
+		}
+	}()
+	if err := n.awaitEarlierEntries(ctx); err != nil {
+		return nil, err
+	}
+	p, err := n.cfg.Encode(t, msg)
+	if err != nil {
+		return nil, err
+	}
+	handedOver = true
+	var answer any
+	err = n.wait(ctx, nil, func() (err error) {
+		defer n.decisionLock.Release(1)
+		answer, err = n.applyAll(context.WithoutCancel(ctx), p)
 		if err != nil {
-			if t.LeaderDecides() {
-				n.settled = 0 // the entry may still be applied
-			}
+			n.settledTerm = 0 // an entry may still be applied, so the next decision needs a barrier
+		}
+		return err
+	})
+	if err != nil {
+		return nil, leaderError(err)
+	}
+	return answer, nil
+}
+
+// withWriteGate calls write. While the leadership is being transferred, it returns wire.ErrNoLeader instead. A transfer
+// waits until write has returned.
+func (n *Node) withWriteGate(write func() error) error {
+	if !n.writeGate.TryAcquire(1) {
+		return wire.ErrNoLeader
+	}
+	defer n.writeGate.Release(1)
+	return write()
+}
+
+// asLeader runs a call that only the leader's Raft can answer. If this server resigns meanwhile, it returns ErrLeadershipLost at once.
+func (n *Node) asLeader(ctx context.Context, call func() error) error {
+	resigned := n.resignation.next()
+	switch {
+	case n.stopped():
+		return ErrShutdown
+	case !n.IsLeader():
+		return raft.ErrNotLeader
+	}
+	return n.wait(ctx, resigned, call)
+}
+
+// applyAll applies the entries of one command, in order. It returns p.Answer if the leader has decided the command, and otherwise
+// the result of the state machine.
+func (n *Node) applyAll(ctx context.Context, p *fsm.Prepared) (any, error) {
+	if !n.writeGate.TryAcquire(1) { // as in withWriteGate
+		return nil, wire.ErrNoLeader
+	}
+	defer n.writeGate.Release(1)
+	answer := p.Answer
+	for appliedEntries, entry := range p.Entries {
+		result, err := n.applyEntry(ctx, entry)
+		// wire.ErrNoLeader promises that nothing was done, which holds only for the first entry.
+		if appliedEntries > 0 && errors.Is(err, wire.ErrNoLeader) {
+			return nil, fmt.Errorf("%w: a part of this write was done", ErrLeadershipLost)
+		}
+		if err != nil {
 			return nil, err
 		}
 		if !p.Decided {
@@ -72,22 +136,33 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	return answer, nil
 }
 
-// settle returns when this server has applied all entries that were written before, also those of other leaders. The
-// caller holds deciding.
-func (n *Node) settle(ctx context.Context) error {
+// awaitEarlierEntries returns when this server has applied all entries that were written before, including the entries
+// of earlier leaders. Normally that takes one barrier per term. The caller holds decisionLock.
+func (n *Node) awaitEarlierEntries(ctx context.Context) error {
 	term := n.raft.CurrentTerm()
-	if n.settled == term {
+	if n.settledTerm == term {
 		return nil
 	}
 	if err := n.Barrier(ctx); err != nil {
 		return err
 	}
-	n.settled = term
+	n.settledTerm = term
 	return nil
 }
 
 // ApplyEntry is like Apply, for an encoded entry.
-func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (any, error) {
+func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (answer any, err error) {
+	if err := n.awaitLease(ctx); err != nil {
+		return nil, err
+	}
+	err = n.withWriteGate(func() (err error) {
+		answer, err = n.applyEntry(ctx, entry)
+		return err
+	})
+	return answer, err
+}
+
+func (n *Node) applyEntry(ctx context.Context, entry []byte) (any, error) {
 	if len(entry) > maxEntry {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrEntryTooLarge, len(entry), maxEntry)
 	}
@@ -97,23 +172,24 @@ func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (any, error) {
 	defer metrics.MeasureSince([]string{"consensus", "apply"}, time.Now())
 	timeout := enqueueTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		// 0 would mean no limit at all.
+		// The timeout must stay positive, because for Raft 0 means no limit at all.
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
-	if n.stopped() {
-		return nil, ErrShutdown
-	}
 	var f raft.ApplyFuture
-	if fsm.InPieces(entry) {
-		f = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
-	} else {
-		f = n.raft.Apply(entry, timeout)
-	}
-	if err := n.waitFuture(ctx, f); err != nil {
+	err := n.asLeader(ctx, func() error {
+		if fsm.InPieces(entry) {
+			f = raftchunking.ChunkingApply(entry, nil, timeout, n.raft.ApplyLog)
+		} else {
+			f = n.raft.Apply(entry, timeout)
+		}
+		return f.Error()
+	})
+	if err != nil {
 		return nil, leaderError(err)
 	}
 	answer := f.Response()
-	if _, lost := answer.(fsm.Incomplete); lost {
+	// The leader has changed between the pieces of a large command, so the command was not applied and can be repeated.
+	if _, incomplete := answer.(fsm.Incomplete); incomplete {
 		return nil, wire.ErrNoLeader
 	}
 	if err, ok := answer.(error); ok {
@@ -126,7 +202,7 @@ func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (any, error) {
 // was done" into wire.ErrNoLeader, which callers retry.
 func leaderError(err error) error {
 	switch {
-	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
+	case errors.Is(err, raft.ErrNotLeader):
 		return wire.ErrNoLeader
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("the write may still be done: %w", err)
@@ -134,28 +210,10 @@ func leaderError(err error) error {
 	return err
 }
 
-// VerifyLeader asks a majority of the servers whether this one still leads. It returns nil
-// if this server was the leader at some moment after the call began. The state that it has
-// applied by then is up to date.
-func (n *Node) VerifyLeader(ctx context.Context) error {
-	if !n.IsLeader() {
-		return wire.ErrNoLeader
-	}
-	_, err := n.leaderChecks.Do(ctx, "", true, func() (struct{}, error) {
-		err := n.waitFuture(ctx, n.raft.VerifyLeader())
-		if errors.Is(err, ErrLeadershipLost) || errors.Is(err, raft.ErrNotLeader) {
-			err = wire.ErrNoLeader // the caller can send the read to the next leader
-		}
-		return struct{}{}, err
-	})
-	return err
-}
-
 // Barrier returns when this server has applied everything that was committed before the
 // call. It works only on the leader.
 func (n *Node) Barrier(ctx context.Context) error {
-	if n.stopped() {
-		return ErrShutdown
-	}
-	return leaderError(n.waitFuture(ctx, n.raft.Barrier(barrierTimeout)))
+	return n.withWriteGate(func() error {
+		return leaderError(n.asLeader(ctx, func() error { return n.raft.Barrier(barrierTimeout).Error() }))
+	})
 }

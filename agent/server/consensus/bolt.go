@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math"
 	"os"
 	"path/filepath"
@@ -15,13 +16,30 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// boltLog is the log, the term and the vote in one file. Older releases of Consul keep them so, and can
-// read nothing else: a server that finds such a file goes on with it.
-type boltLog struct{ db *bbolt.DB }
+// boltLog is the log, the term and the vote in one BoltDB file, raft.db. Older releases of Consul use this format and
+// can read no other. A server that finds such a file keeps using it until the takeover is finished (see move.go).
+type boltLog struct {
+	db      *bbolt.DB
+	memory  boltMemory // checksums of the entries, and a copy of the term and the vote (see boltcheck.go)
+	started bool       // the node has started, so Close may change the file
+}
+
+// BoltSettings are for a server that finds a raft.db.
+type BoltSettings struct {
+	// NoFreelistSync keeps the list of free pages in memory. Otherwise each write stores the whole list, which can be very long.
+	NoFreelistSync bool
+	// NeedsFreelist reports whether the cluster may roll back to a release of Consul that cannot open a file without the
+	// list of free pages. Until NeedsFreelist returns false, NoFreelistSync has no effect. It may be nil.
+	NeedsFreelist func() bool
+	// Keep is true if the operator has chosen raft.db. Then the log never moves to the folder wal.
+	Keep bool
+	// MayGoBack reports whether the cluster may still go back to Consul, which needs raft.db. If it is nil, the log never moves.
+	MayGoBack func() bool
+}
 
 var (
-	boltEntries = []byte("logs") // by index, big-endian
-	boltState   = []byte("conf")
+	boltEntries = []byte("logs") // the bucket of the entries; a key is an index in big-endian form
+	boltState   = []byte("conf") // the bucket of the term and the vote
 )
 
 var boltHandle = func() *codec.MsgpackHandle {
@@ -30,15 +48,30 @@ var boltHandle = func() *codec.MsgpackHandle {
 	return &h
 }()
 
-// openBolt opens the log, and passes the commands after newest, which have yet to be applied, to check.
+// skipsFreelist reports whether the next write leaves out the list of free pages.
+func (s BoltSettings) skipsFreelist() bool {
+	if !s.NoFreelistSync {
+		return false
+	}
+	return s.NeedsFreelist == nil || !s.NeedsFreelist()
+}
+
+// openBolt opens the log. It calls check for each command after the index newest, because those commands have yet to be
+// applied.
 func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *boltLog, err error) {
 	path := filepath.Join(dir, boltFile)
+	var db *bbolt.DB // stays nil if Open itself panics: then bbolt keeps the file locked until the process ends
 	defer func() {
 		if p := recover(); p != nil { // bbolt panics on some damaged pages
 			err = corrupt(dir, path, "%v", p)
 		}
+		if err != nil && db != nil {
+			db.Close()
+		}
 	}()
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: lockWait})
+	// Without NoFreelistSync, Open would write to a file that has no list of free pages. The file must stay unchanged,
+	// because the start may still be refused.
+	db, err = bbolt.Open(path, 0o600, &bbolt.Options{Timeout: lockWait, NoFreelistSync: true})
 	if errors.Is(err, bbolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("consensus: %s is %w", path, ErrInUse)
 	}
@@ -48,22 +81,19 @@ func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *bol
 	if err != nil {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			db.Close()
-		}
-	}()
-	b := &boltLog{db}
+	b := &boltLog{db: db}
 	err = db.View(func(tx *bbolt.Tx) error {
 		if tx.Bucket(boltEntries) == nil || tx.Bucket(boltState) == nil {
 			return corrupt(dir, path, "it lacks a part")
 		}
+		b.memory.load(tx)
 		at := tx.Bucket(boltEntries).Cursor()
 		for k, v := at.Seek(boltKey(newest + 1)); k != nil; k, v = at.Next() {
 			var e raft.Log
 			if err := decodeBolt(v, &e); err != nil || e.Index != binary.BigEndian.Uint64(k) {
 				return corrupt(dir, path, "entry %d cannot be read", binary.BigEndian.Uint64(k))
 			}
+			// An entry with extensions may be a piece of a large command, which cannot be checked on its own.
 			if e.Type == raft.LogCommand && len(e.Extensions) == 0 {
 				if err := check(e.Data); err != nil {
 					return unreadable(fmt.Sprintf("log entry %d in %s", e.Index, path), err)
@@ -75,19 +105,20 @@ func openBolt(dir string, newest uint64, check func(entry []byte) error) (_ *bol
 	return b, err
 }
 
-// boltUnchanged reports whether the log in dir still ends where it ended when Lictor stopped. Old releases of Consul leave
-// server_metadata.json as it is, and all of them have this kind of log. It returns true if nothing is known.
+// boltUnchanged reports whether raft.db in dir still ends at the index at which Lictor stopped. That detects a run of
+// an old release of Consul: those releases do not update server_metadata.json, and all of them use raft.db. It returns
+// true if raft.db or end.json is missing.
 func boltUnchanged(dir string) (bool, error) {
 	path := filepath.Join(dir, boltFile)
-	stopped, err := os.ReadFile(filepath.Join(dir, endFile))
-	if _, missing := os.Lstat(path); errors.Is(err, os.ErrNotExist) || errors.Is(missing, os.ErrNotExist) {
+	endJSON, err := os.ReadFile(filepath.Join(dir, endFile))
+	if _, statErr := os.Lstat(path); errors.Is(err, os.ErrNotExist) || errors.Is(statErr, os.ErrNotExist) {
 		return true, nil
 	}
-	var e end
-	if err != nil || json.Unmarshal(stopped, &e) != nil { // checkEnd reports a damaged file
+	var e endRecord
+	if err != nil || json.Unmarshal(endJSON, &e) != nil { // checkEnd reports a damaged file
 		return true, err
 	}
-	b, err := openBolt(dir, math.MaxUint64-1, nil)
+	b, err := openBolt(dir, math.MaxUint64-1, nil) // no entry comes after this index, so no check function is needed
 	if err != nil {
 		return false, err
 	}
@@ -99,17 +130,49 @@ func boltKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, in
 
 func decodeBolt(b []byte, e *raft.Log) error { return codec.NewDecoderBytes(b, boltHandle).Decode(e) }
 
-// Close closes the file.
-func (b *boltLog) Close() error { return b.db.Close() }
+// Close closes the file. It first stores the list of free pages, so that the next start need not read the whole file.
+func (b *boltLog) Close() error {
+	if !b.started {
+		return b.db.Close()
+	}
+	b.db.NoFreelistSync = false
+	return errors.Join(b.db.Update(func(*bbolt.Tx) error { return nil }), b.db.Close())
+}
+
+// entryOverhead is about the size of a stored entry without data.
+const entryOverhead = 64
+
+// consecutive returns the first run of consecutive entries between the indexes first and last, and its size. It stops
+// at a gap, or after about limit bytes. Each entry is read in its own transaction, because a write that enlarges the
+// file waits for all open transactions.
+func (b *boltLog) consecutive(first, last uint64, limit int) (entries []*raft.Log, size int, err error) {
+	for index := first; index <= last && size < limit; {
+		e := new(raft.Log)
+		err := readEntry(b, index, e)
+		switch {
+		case err == raft.ErrLogNotFound && len(entries) > 0:
+			return entries, size, nil
+		case err == raft.ErrLogNotFound:
+			index = b.memory.nextIndex(index)
+			continue
+		case err != nil:
+			return nil, 0, err
+		}
+		entries = append(entries, e)
+		size += entryOverhead + len(e.Data) + len(e.Extensions)
+		index++
+	}
+	return entries, size, nil
+}
 
 // FirstIndex implements raft.LogStore.
-func (b *boltLog) FirstIndex() (uint64, error) { return b.end((*bbolt.Cursor).First) }
+func (b *boltLog) FirstIndex() (uint64, error) { return b.edgeIndex((*bbolt.Cursor).First) }
 
 // LastIndex implements raft.LogStore.
-func (b *boltLog) LastIndex() (uint64, error) { return b.end((*bbolt.Cursor).Last) }
+func (b *boltLog) LastIndex() (uint64, error) { return b.edgeIndex((*bbolt.Cursor).Last) }
 
-func (b *boltLog) end(of func(*bbolt.Cursor) (k, v []byte)) (index uint64, err error) {
-	err = b.db.View(func(tx *bbolt.Tx) error {
+func (b *boltLog) edgeIndex(of func(*bbolt.Cursor) (k, v []byte)) (index uint64, err error) {
+	err = b.view(func(tx *bbolt.Tx) error {
 		if k, _ := of(tx.Bucket(boltEntries).Cursor()); k != nil {
 			index = binary.BigEndian.Uint64(k)
 		}
@@ -118,39 +181,37 @@ func (b *boltLog) end(of func(*bbolt.Cursor) (k, v []byte)) (index uint64, err e
 	return index, err
 }
 
-// GetLog implements raft.LogStore.
-func (b *boltLog) GetLog(index uint64, e *raft.Log) error {
-	return b.db.View(func(tx *bbolt.Tx) error {
-		v := tx.Bucket(boltEntries).Get(boltKey(index))
-		if v == nil {
-			return raft.ErrLogNotFound
-		}
-		return decodeBolt(v, e)
-	})
-}
-
 // StoreLog implements raft.LogStore.
 func (b *boltLog) StoreLog(e *raft.Log) error { return b.StoreLogs([]*raft.Log{e}) }
 
 // StoreLogs implements raft.LogStore.
 func (b *boltLog) StoreLogs(entries []*raft.Log) error {
-	return b.db.Update(func(tx *bbolt.Tx) error {
+	sums := make(map[uint64]uint32, len(entries))
+	err := b.update(func(tx *bbolt.Tx) error {
 		for _, e := range entries {
 			var v []byte
 			if err := codec.NewEncoderBytes(&v, boltHandle).Encode(e); err != nil {
 				return err
 			}
+			sums[e.Index] = crc32.Checksum(v, castagnoli)
 			if err := tx.Bucket(boltEntries).Put(boltKey(e.Index), v); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	if err == nil {
+		b.memory.addSums(sums)
+	}
+	return err
 }
 
 // DeleteRange implements raft.LogStore.
 func (b *boltLog) DeleteRange(first, last uint64) error {
-	return b.db.Update(func(tx *bbolt.Tx) error {
+	// The checksums are removed first, so that GetLog reports these entries as not found, and not as damaged. They are put back if
+	// the deletion fails.
+	sums := b.memory.takeSums(first, last)
+	err := b.update(func(tx *bbolt.Tx) error {
 		at := tx.Bucket(boltEntries).Cursor()
 		for k, _ := at.Seek(boltKey(first)); k != nil && binary.BigEndian.Uint64(k) <= last; k, _ = at.Next() {
 			if err := at.Delete(); err != nil {
@@ -159,28 +220,14 @@ func (b *boltLog) DeleteRange(first, last uint64) error {
 		}
 		return nil
 	})
+	if err != nil {
+		b.memory.addSums(sums)
+	}
+	return err
 }
 
 // errNotFound is what Raft expects for a value that was never set.
 var errNotFound = errors.New("not found")
-
-// Set implements raft.StableStore.
-func (b *boltLog) Set(key, value []byte) error {
-	return b.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(boltState).Put(key, value) })
-}
-
-// Get implements raft.StableStore.
-func (b *boltLog) Get(key []byte) (value []byte, err error) {
-	err = b.db.View(func(tx *bbolt.Tx) error {
-		v := tx.Bucket(boltState).Get(key)
-		if v == nil {
-			return errNotFound
-		}
-		value = append([]byte{}, v...)
-		return nil
-	})
-	return value, err
-}
 
 // SetUint64 implements raft.StableStore.
 func (b *boltLog) SetUint64(key []byte, value uint64) error { return b.Set(key, boltKey(value)) }

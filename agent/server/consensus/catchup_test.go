@@ -1,6 +1,7 @@
 package consensus_test
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -179,6 +180,29 @@ func TestStartWithoutLeader(t *testing.T) {
 		}
 		if age := nw.start(back.cfg.NodeID, dirs[0], nw.expect(3)).Age(); age != math.MaxInt64 {
 			t.Errorf("after a crash, its state is %s old", age)
+		}
+	})
+}
+
+// While the cluster lowers its encryption, a server that was away gets the messages of Raft and can make no call. It has to learn from its
+// own state what to do.
+func TestCatchingUpWithoutACallToTheLeader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nw := newNetwork(t)
+		lead := leader(t, nw.start("a", t.TempDir(), alone))
+		for range 200 {
+			lead.put(t, "x")
+		}
+		late := nw.start("b", t.TempDir(), func(c *consensus.Config) {
+			c.LastIndex = func(context.Context, string) (uint64, error) { return 0, errCut }
+		})
+		if err := lead.Raft().AddNonvoter("b", raft.ServerAddress(late.addr), 0, 0).Error(); err != nil {
+			t.Fatal(err)
+		}
+		expect.Eventually(t, "it has caught up", late.CaughtUp)
+		if got := len(late.fsm.all()); got != 200 {
+			t.Errorf("it has %d entries", got)
 		}
 	})
 }

@@ -1,20 +1,3 @@
-// Package consensus runs Raft among the servers of one datacenter. It uses connections of
-// the RPC port, keeps the log and the snapshots on disk, and changes who is in the cluster.
-// Package fsm encodes the commands; this package does not know what they mean.
-//
-// The files are in DATA/raft. The folder wal has the log, the term and the vote, in the
-// format of raft-wal. The folder snapshots has the snapshots. An operator can write the file
-// peers.json to name the remaining servers after a loss of quorum. If the log or a snapshot
-// is damaged, the node does not start. The error names the file, and the file stays as it
-// is. A write that was cut off when the machine stopped is not damage, because nobody was
-// told that it had succeeded. It is removed.
-//
-// The log is a stack of three: a cache of new entries; the journal, which watches the disk and knows the newest snapshot; and
-// the files of raft-wal or, in a data directory from an older Consul, raft.db. check.go finds damage that raft-wal would not.
-//
-// Package rpc lets only servers of this datacenter open a Raft connection. It identifies
-// them by their certificate, or by their address in gossip. This package trusts them. It
-// does not defend against a server that lies.
 package consensus
 
 import (
@@ -45,18 +28,25 @@ type Config struct {
 	// cannot read a snapshot that begins with these bytes. New calls them for the files on
 	// disk. If they are nil, there is no check.
 	CheckEntry, CheckSnapshot func([]byte) error
-	// Checked is called after these. If it returns an error, New fails and has changed nothing. It may be nil.
+	// Checked is called after those checks have passed. If it returns an error, New fails and has changed nothing. It may
+	// be nil.
 	Checked func() error
 	// Dial opens a Raft connection to the server at addr. It is called from any
 	// goroutine.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
-	// Resolve returns the current address of a server. It is used instead of configured,
-	// the address in the Raft configuration, which may be "". It returns false if it does
-	// not know the server. If Resolve is nil, the node uses the configured addresses.
+	// Resolve returns the current address of the server with this id, or false if it does not know the server. The
+	// parameter configured is the address in the Raft configuration, and may be "". If Resolve is nil, the node uses the
+	// configured addresses.
 	Resolve func(id, configured string) (addr string, ok bool)
 
-	// NoPreVote reports whether a server does not know the question whether it would vote. It may be nil.
+	// NoPreVote reports whether a server is too old to understand pre-vote requests. It may be nil.
 	NoPreVote func(id string) bool
+	// ElectionTimeoutOf returns the election timeout that another server announces (see Settings.ElectionTimeout), or 0 if
+	// that server announces none. If ElectionTimeoutOf is nil, all servers are assumed to have this server's timeout.
+	ElectionTimeoutOf func(id string) time.Duration
+	// Foreign reports whether the server at addr, which is not in the Raft configuration, may belong to another cluster.
+	// It may be nil.
+	Foreign func(addr string) bool
 	// LastIndex asks the leader at addr for the last index of its log (Status.RaftStats), to
 	// find out when this server has caught up. If it is nil, only this server's own log counts.
 	LastIndex func(ctx context.Context, addr string) (uint64, error)
@@ -71,11 +61,15 @@ type Config struct {
 	SegmentSize int
 	// NoLogCache turns off the cache of recent log entries, from which followers are served.
 	NoLogCache bool
+	// Bolt is used only if the data directory has a raft.db.
+	Bolt BoltSettings
 	// DiskUsage returns the free bytes and the size of the disk that has the folder dir.
 	// If it is nil, the node asks the operating system.
 	DiskUsage func(dir string) (free, total uint64, err error)
+	// Wrap is for tests that simulate the disk.
+	Wrap Wrappers
 	// RejoinAgeMax is server_rejoin_age_max. A server that was away for longer does not
-	// start. 0 means no limit.
+	// start, unless it is the only voter or has a peers.json. 0 means no limit.
 	RejoinAgeMax time.Duration
 	Log          hclog.Logger // may be nil
 }
@@ -83,7 +77,7 @@ type Config struct {
 // Settings are the settings that Node.Reload can change while the node runs. Each field
 // names its configuration key and the default, which replaces 0.
 type Settings struct {
-	Multiplier        int           // performance.raft_multiplier; 5
+	Multiplier        int           // performance.raft_multiplier; see ElectionTimeout
 	SnapshotThreshold uint64        // raft_snapshot_threshold; 16384 entries
 	SnapshotInterval  time.Duration // raft_snapshot_interval; 30s
 	TrailingLogs      uint64        // raft_trailing_logs; 10240 entries
@@ -91,34 +85,49 @@ type Settings struct {
 }
 
 func (s Settings) withDefaults() Settings {
-	s.Multiplier = cmp.Or(s.Multiplier, 5)
 	s.SnapshotThreshold = cmp.Or(s.SnapshotThreshold, 16384)
 	s.SnapshotInterval = cmp.Or(s.SnapshotInterval, 30*time.Second)
 	s.TrailingLogs = cmp.Or(s.TrailingLogs, 10240)
 	return s
 }
 
-// Bootstrap says how to found a new cluster. With the zero value the node waits until the
-// leader of an existing cluster adds it.
+// ElectionTimeout returns how long a leader may be silent before its followers try to replace it. If Multiplier is not
+// set, the timeout is one second, while Raft's own timers keep Consul's longer defaults (see leaderwatch.go).
+func (s Settings) ElectionTimeout() time.Duration {
+	return time.Duration(cmp.Or(s.Multiplier, 1)) * heartbeatTimeout
+}
+
+// ElectionTimeout returns the election timeout that this server announces. It is 0 if the server leaves elections to Raft's timers.
+func (c *Config) ElectionTimeout() time.Duration {
+	if c.Dev || c.PreVoteDisabled {
+		return 0
+	}
+	return c.Settings.ElectionTimeout()
+}
+
+// Bootstrap says how to create a new cluster. With the zero value the node waits until the leader of an existing
+// cluster adds it.
 type Bootstrap struct {
-	// Alone founds a cluster of this server alone, unless it already has Raft state.
+	// Alone creates a cluster of this server alone, unless the server already has Raft state.
 	Alone bool
-	// Expect is the number of servers that found the cluster together. 0 and 1 turn this
-	// off.
+	// Expect is bootstrap_expect: the number of servers that create the cluster together. 0 and 1 turn this off.
 	Expect int
-	// Servers returns the servers of this datacenter that are alive in gossip, including
-	// this one. Required with Expect.
+	// Servers returns the servers of this datacenter that are alive in gossip, including this one. Required with Expect.
+	// If Servers is nil, a server with Alone does not check whether a cluster exists already.
 	Servers func() []Candidate
+	// Searching returns why the result of Servers may still be incomplete, or "" once it is complete. It may be nil.
+	Searching func() string
 	// Peers asks the server at addr for its Raft peers (Status.Peers). Required
-	// with Expect.
+	// with Servers.
 	Peers func(ctx context.Context, addr string) ([]string, error)
 }
 
-// Candidate is a server that could take part in founding a cluster.
+// Candidate is a server that could take part in the bootstrap of a cluster.
 type Candidate struct {
 	ID, Name, Addr string
 	Expect         int  // its bootstrap_expect, or 0
-	Alone          bool // whether it founds a cluster of its own
+	Alone          bool // whether it bootstraps a cluster of its own
+	Empty          bool // whether it announces that it has no data
 }
 
 // Errors that callers can test for. After ErrLeadershipLost, the caller cannot know whether a
@@ -141,7 +150,9 @@ var (
 	ErrUnknownServer = errors.New("no such server in the Raft configuration")
 )
 
+// check validates the configuration and fills in the defaults.
 func (c *Config) check() error {
+	canAskServers := c.Bootstrap.Servers != nil && c.Bootstrap.Peers != nil
 	switch {
 	case c.NodeID == "":
 		return errors.New("consensus: a server needs a node id")
@@ -149,7 +160,7 @@ func (c *Config) check() error {
 		return errors.New("consensus: no state machine, or no way to dial")
 	case c.Settings.Multiplier < 0 || c.Settings.Multiplier > 10:
 		return fmt.Errorf("consensus: raft_multiplier is %d, must be 1 to 10", c.Settings.Multiplier)
-	case c.Bootstrap.Expect > 1 && (c.Bootstrap.Servers == nil || c.Bootstrap.Peers == nil):
+	case c.Bootstrap.Expect > 1 && !canAskServers:
 		return errors.New("consensus: bootstrap_expect without a list of servers")
 	}
 	if _, _, err := net.SplitHostPort(c.Address); err != nil {
@@ -174,14 +185,15 @@ func (c *Config) check() error {
 	return nil
 }
 
-// Raft's timers and sizes. The multiplier lengthens heartbeatTimeout and leaseTimeout. The
-// timers dev... are those of -dev, and are not multiplied.
+// Raft's timers and sizes. heartbeatTimeout and leaseTimeout are multiplied by raft_multiplier, or by consulMultiplier
+// if that is not set. The last three timers are for -dev, and are not multiplied.
 const (
 	heartbeatTimeout = time.Second
 	leaseTimeout     = 500 * time.Millisecond
 	commitTimeout    = 50 * time.Millisecond
+	consulMultiplier = 5
 	maxAppend        = 64
-	logCache         = 512
+	logCacheSize     = 512
 	snapshotsKept    = 2
 
 	devHeartbeat = 100 * time.Millisecond
@@ -189,10 +201,11 @@ const (
 	devCommit    = 5 * time.Millisecond
 )
 
+// raft returns the configuration of the Raft library.
 func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(c.NodeID)
-	rc.Logger = raftLog{log, time.Now()}
+	rc.Logger = raftLogger{log, time.Now()}
 	rc.PreVoteDisabled = c.PreVoteDisabled
 	rc.NoLegacyTelemetry = true
 	// A leader that is removed from the cluster goes on as a follower without a vote. It can
@@ -200,7 +213,7 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc.ShutdownOnRemove = false
 	rc.MaxAppendEntries = maxAppend
 	rc.BatchApplyCh = true
-	m := time.Duration(c.Settings.Multiplier)
+	m := time.Duration(cmp.Or(c.Settings.Multiplier, consulMultiplier))
 	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeatTimeout*m, heartbeatTimeout*m
 	rc.LeaderLeaseTimeout, rc.CommitTimeout = leaseTimeout*m, commitTimeout
 	if c.Dev {

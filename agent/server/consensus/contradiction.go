@@ -7,54 +7,69 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 )
 
-// Raft takes every snapshot for committed. But the snapshot of a restore is on the leader's disk before the others have it. If this
-// leader is cut off then, the others may elect one that does not know of the restore. The old leader would refuse all its entries, and
-// answer with the restored state for ever. So it has to throw the snapshot away, which the library cannot do while it runs.
+// This file detects a snapshot that was restored but never committed.
+//
+// Raft assumes that every snapshot is committed. But when an operator restores a snapshot, the leader has it on disk
+// before the other servers do. If the leader is cut off at that moment, the other servers may elect a new leader that
+// knows nothing of the restore. The old leader would refuse all entries of the new one, and serve the restored state
+// for ever. The same can happen to a follower, if only a minority has received the snapshot. Such a server has to
+// discard the snapshot. The library cannot do that while it runs, so the node halts, and the next start discards the
+// snapshot (see abandoned.go).
 
 // errContradicted halts a server that has to throw its newest snapshot away.
 var errContradicted = errors.New("a snapshot was restored here, but the other servers did not get it, and have gone on without it: " +
 	"start this agent again, and it gets their state")
 
-// contradicts reports whether the leader that has sent this message has another entry where the snapshot ends that was restored on this
-// server. A leader has all entries that are committed, so this snapshot is not.
-func (n *Node) contradicts(m *raft.AppendEntriesRequest) bool {
-	snapshot, running := n.store.newest(), n.running.Load()
-	if !n.store.restoring.Load() || snapshot == nil || running == nil || m.PrevLogEntry > snapshot.Index || m.Term < running.CurrentTerm() {
+// contradicts reports whether a leader's message proves that this server's newest snapshot is not committed. A leader
+// has all committed entries, so it is proof if the leader's log cannot contain the last entry of the snapshot.
+func (n *Node) contradicts(message any) bool {
+	snapshot := n.store.newestSnapshot()
+	if snapshot == nil {
 		return false
 	}
-	if m.PrevLogEntry == snapshot.Index {
-		return m.PrevLogTerm != snapshot.Term
+	// excludes reports whether a log that has this entry cannot have the snapshot's last entry. Terms never decrease along
+	// a log.
+	excludes := func(index, term uint64) bool {
+		if index == snapshot.Index {
+			return term != snapshot.Term
+		}
+		return index < snapshot.Index && term > snapshot.Term
 	}
-	return slices.ContainsFunc(m.Entries, func(e *raft.Log) bool { return e.Index == snapshot.Index && e.Term != snapshot.Term })
+	var leaderTerm uint64
+	var excluded bool
+	switch m := message.(type) {
+	case *raft.AppendEntriesRequest:
+		leaderTerm = m.Term
+		excluded = excludes(m.PrevLogEntry, m.PrevLogTerm) ||
+			slices.ContainsFunc(m.Entries, func(e *raft.Log) bool { return excludes(e.Index, e.Term) })
+	case *raft.InstallSnapshotRequest:
+		leaderTerm, excluded = m.Term, excludes(m.LastLogIndex, m.LastLogTerm)
+	}
+	// The log of a former leader, whose term is lower than this server's, proves nothing.
+	return excluded && leaderTerm >= n.raft.CurrentTerm() && n.mayBeUncommitted(snapshot)
 }
 
-// receive passes the messages of other servers on to Raft, until the node stops.
-func (n *Node) receive(from <-chan raft.RPC, to chan<- raft.RPC) {
-	for {
-		select {
-		case <-n.life.Done():
-			return
-		case rpc := <-from:
-			if m, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && n.contradicts(m) {
-				n.machine.haltWith(errors.Join(errContradicted, n.store.noteContradicted()))
-				rpc.Respond(nil, errContradicted)
-				continue
-			}
-			select {
-			case to <- rpc:
-			case <-n.life.Done():
-				return
-			}
-		}
+// mayBeUncommitted reports whether a snapshot may come from a restore that no majority has received. A snapshot that
+// this server has taken of its own log is committed, and is never discarded, whatever a leader sends.
+func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
+	// This server has run a restore as the leader, and does not know yet that a majority has the snapshot.
+	if n.store.restoring.Load() {
+		return true
 	}
+	// Otherwise the snapshot is in doubt only if a leader has sent it. The log tells the two cases apart: it keeps trailing entries
+	// after this server has taken a snapshot, but is cleared up to the end of a snapshot that is installed.
+	first, err := n.store.logs.FirstIndex()
+	installedFromLeader := first == 0 || first > snapshot.Index
+	// Only committed entries are applied. So an applied entry after the snapshot proves that the snapshot is committed too.
+	return err == nil && installedFromLeader && n.raft.AppliedIndex() <= snapshot.Index
 }
 
 // noteContradicted makes the next start throw the newest snapshot away.
 func (st *storage) noteContradicted() error {
-	newest := st.newest()
-	end := endOf(&raft.SnapshotMeta{Index: newest.Index, Term: newest.Term})
+	newest := st.newestSnapshot()
+	end := termAndIndex(&raft.SnapshotMeta{Index: newest.Index, Term: newest.Term})
 	return atomicfile.Write(filepath.Join(st.dir, contradictedFile), []byte(end), 0o600)
 }

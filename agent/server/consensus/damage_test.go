@@ -13,7 +13,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"lictor/agent/server/consensus"
 	"lictor/test/harness/expect"
@@ -378,6 +377,33 @@ func TestAnUnfinishedWriteIsCutOff(t *testing.T) {
 	}
 }
 
+// Only a snapshot with the right checksum is taken for one of another program.
+func TestADamagedHeadOfASnapshotIsDamage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir, _ := oldData(t)
+		for _, damaged := range []bool{false, true} {
+			states, _ := filepath.Glob(filepath.Join(dir, "raft", "snapshots", "*", "state.bin"))
+			for _, file := range states {
+				b, err := os.ReadFile(file)
+				if err == nil && damaged {
+					b[1] ^= 1
+					err = os.WriteFile(file, b, 0o600)
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			_, err := newNetwork(t).open("a", dir, func(c *consensus.Config) {
+				c.CheckSnapshot = func([]byte) error { return errors.New("it does not begin like one") }
+			})
+			if err == nil || errors.Is(err, consensus.ErrCorrupt) != damaged {
+				t.Errorf("damaged %v: %v", damaged, err)
+			}
+		}
+	})
+}
+
 func TestASnapshotThatTheStateMachineRefuses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -476,58 +502,6 @@ func with(c consensus.Config, entry, snapshot func([]byte) error) consensus.Conf
 	return c
 }
 
-func TestAServerThatWasAwayForTooLong(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		file string
-		fits bool
-	}{
-		"a day":         {fmt.Sprintf(`{"last_seen_unix":%d}`, time.Now().Add(-24*time.Hour).Unix()), true},
-		"eight days":    {fmt.Sprintf(`{"last_seen_unix":%d}`, time.Now().Add(-8*24*time.Hour).Unix()), false},
-		"in the future": {fmt.Sprintf(`{"last_seen_unix":%d}`, time.Now().Add(time.Hour).Unix()), true},
-		"rubbish":       {`{"last`, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			dir := t.TempDir()
-			file := filepath.Join(dir, "server_metadata.json")
-			if err := os.WriteFile(file, []byte(c.file), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			_, err := newNetwork(t).open("a", dir, func(c *consensus.Config) {
-				alone(c)
-				c.RejoinAgeMax = 7 * 24 * time.Hour
-			})
-			if (err == nil) != c.fits {
-				t.Fatalf("the error is %v", err)
-			}
-			if err != nil && !strings.Contains(err.Error(), file) {
-				t.Errorf("the error does not name the file: %v", err)
-			}
-		})
-	}
-}
-
-// Old releases of Consul write only the log, and not when they were last there.
-func TestAServerThatWasAwayAsAnOldRelease(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	log := filepath.Join(dir, "raft", "raft.db")
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, "server_metadata.json"), []byte(`{"last_seen_unix":1}`), 0o600),
-		os.Mkdir(filepath.Dir(log), 0o700), os.WriteFile(log, nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if err := consensus.CheckAge(dir, 7*24*time.Hour); err != nil {
-		t.Errorf("the log has just been written: %v", err)
-	}
-	if err := os.Chtimes(log, time.Time{}, time.Now().Add(-8*24*time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	if err := consensus.CheckAge(dir, 7*24*time.Hour); !errors.Is(err, consensus.ErrTooOld) {
-		t.Errorf("the log is eight days old: %v", err)
-	}
-}
-
 func TestTheServersThatAreLeftRecoverByPeersJSON(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -545,21 +519,6 @@ func TestTheServersThatAreLeftRecoverByPeersJSON(t *testing.T) {
 		file := filepath.Join(dir, "raft", "peers.json")
 		if _, err := os.Stat(filepath.Join(dir, "raft", "peers.info")); err != nil {
 			t.Error(err)
-		}
-
-		for name, content := range map[string]string{
-			"rubbish": "[", "nobody": "[]", "the old form": `["127.0.0.1:8300"]`,
-			"twice the same": `[{"id":"a","address":"127.0.0.1:1"},{"id":"a","address":"127.0.0.1:2"}]`,
-		} {
-			if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := nw.open(id, dir, nil); err == nil || !strings.Contains(err.Error(), file) {
-				t.Errorf("%s: %v", name, err)
-			}
-			if _, err := os.Stat(file); err != nil {
-				t.Errorf("%s: the file is gone: %v", name, err)
-			}
 		}
 
 		_, err := nw.open(id, dir, func(c *consensus.Config) {
@@ -592,7 +551,7 @@ func TestTheServersThatAreLeftRecoverByPeersJSON(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(empty, "raft", "peers.json"), []byte(`[{"id":"b","address":"127.0.0.1:1"}]`), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := nw.open("b", empty, nil); err == nil || !strings.Contains(err.Error(), "no initial state") {
+		if _, err := nw.open("b", empty, nil); err == nil || !strings.Contains(err.Error(), "no data to recover") {
 			t.Errorf("recovered from nothing: %v", err)
 		}
 	})

@@ -9,6 +9,10 @@ import (
 	disks "github.com/shirou/gopsutil/v4/disk"
 )
 
+// This file measures the free space on the disk of the log. A server with a full disk can write neither its log nor the snapshot
+// that would shorten the log. So a part of the disk, the reserve, is kept free: the writes of clients are refused once the free
+// space falls below it (see Room).
+
 // Room says how much room the disk that has the log still has for writes.
 type Room int32
 
@@ -24,14 +28,16 @@ var errNoRoom = errors.New("the disk is full: make room on it")
 
 // disk is the disk that holds the log. Its methods may be called from any goroutine.
 type disk struct {
-	dir   string // DATA/raft
-	share uint64 // 1/32 of the disk, from 64 KiB to 64 MiB
-	file  uint64 // size of a file of the log, in bytes
+	dir string // DATA/raft
+	// sizeUnit adapts two sizes to a small disk. It is the largest size of a file of the log, and the least number of bytes that
+	// the log grows between two snapshots (see journal.resetUnsaved). It is 1/32 of the disk, but between 64 KiB and 64 MiB.
+	sizeUnit uint64
+	fileSize uint64 // size of a file of the log, in bytes
 	// usage returns the bytes that are free in dir, and the size of its disk.
 	usage func(dir string) (free, total uint64, err error)
 
 	minFree atomic.Uint64 // Settings.MinFreeDisk
-	room    atomic.Int32  // a Room, of the last measurement
+	room    atomic.Int32  // the Room at the last measurement
 	free    atomic.Uint64 // free bytes at the last measurement
 }
 
@@ -52,22 +58,23 @@ func newDisk(dir string, size int, usage func(string) (uint64, uint64, error)) *
 	if usage == nil {
 		usage = diskUsage
 	}
-	d := &disk{dir: dir, usage: usage, share: segmentSize}
+	d := &disk{dir: dir, usage: usage, sizeUnit: segmentSize}
 	if _, total, err := usage(dir); err == nil && total > 0 {
-		d.share = min(d.share, max(total/32, 64<<10))
+		d.sizeUnit = min(d.sizeUnit, max(total/32, 64<<10))
 	}
-	d.file = min(uint64(cmp.Or(size, segmentSize)), d.share)
+	d.fileSize = min(uint64(cmp.Or(size, segmentSize)), d.sizeUnit)
 	return d
 }
 
-// reserve returns how many bytes must be free on a disk of this size. It is a tenth of the
-// disk or MinFreeDisk, whichever is less, but at least the size of three files of the log.
+// reserve returns how many bytes must stay free on a disk of total bytes. That is MinFreeDisk, with two corrections. On a small
+// disk the reserve is only a tenth of the disk, so that most of the disk can be used. And it is never less than three files of the
+// log. If MinFreeDisk is 0, there is no reserve, and the room is always RoomEnough.
 func (d *disk) reserve(total uint64) uint64 {
 	minFree := d.minFree.Load()
 	if minFree == 0 {
 		return 0
 	}
-	return max(min(total/10, minFree), 3*d.file)
+	return max(min(total/10, minFree), 3*d.fileSize)
 }
 
 // roomFor returns the room on a disk of this size with this many free bytes.
@@ -81,9 +88,11 @@ func (d *disk) roomFor(free, total uint64) Room {
 	return RoomEnough
 }
 
-// measure measures the disk. It returns errNoRoom if there is no room for size more bytes
-// and another file of the log. A disk that cannot be measured counts as one with room: if
-// something is wrong with it, writing to it will fail.
+// measure updates d.room and d.free. It returns errNoRoom unless there is room for a write of size bytes, for another file of the
+// log, and for the bytes that may be written until the next measurement. That limit does not depend on the reserve, and applies to
+// Raft's own writes too.
+//
+// A disk that cannot be measured counts as one with room: if something is wrong with it, writing to it will fail.
 func (d *disk) measure(size int64) error {
 	free, total, err := d.usage(d.dir)
 	if err != nil {
@@ -92,7 +101,7 @@ func (d *disk) measure(size int64) error {
 	}
 	d.room.Store(int32(d.roomFor(free, total)))
 	d.free.Store(free)
-	if free < d.file+uint64(size)+measureEvery {
+	if free < d.fileSize+uint64(size)+measureEvery {
 		return fmt.Errorf("%w: %d MB are free in %s", errNoRoom, free>>20, d.dir)
 	}
 	return nil

@@ -2,13 +2,10 @@ package consensus
 
 // RoomWith returns the room on a disk of this size if Settings.MinFreeDisk is minFree.
 func RoomWith(free, total, minFree uint64) Room {
-	d := &disk{file: segmentSize}
+	d := &disk{fileSize: segmentSize}
 	d.minFree.Store(minFree)
 	return d.roomFor(free, total)
 }
-
-// CheckAge returns ErrTooOld if the server with this data was away for longer than limit.
-var CheckAge = checkAge
 
 // OnlyOwner removes the permissions of others from files.
 var OnlyOwner = onlyOwner

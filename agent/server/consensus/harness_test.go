@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -31,9 +32,16 @@ type machine struct {
 
 	restoring func() // called by Restore before the state changes; may be nil
 	saving    func() // called by Snapshot; may be nil
+
+	applying func(entry string) // called by Apply; may be nil
+	valve    valve              // holds up Apply
 }
 
 func (m *machine) Apply(l *raft.Log) any {
+	m.valve.pass()
+	if m.applying != nil {
+		m.applying(string(l.Data))
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if string(l.Data) == "refuse" {
@@ -104,6 +112,8 @@ type server struct {
 	cfg  consensus.Config
 	ln   *bufconn.Listener
 	addr string
+
+	encode func() *fsm.Prepared // the entries of a request; may be nil
 }
 
 // ports counts the ports of all servers.
@@ -133,7 +143,7 @@ func (nw *network) dial(from string) func(context.Context, string) (net.Conn, er
 			return nil, errCut
 		}
 		if to == nil {
-			return nil, errors.New("nobody listens there")
+			return nil, syscall.ECONNREFUSED
 		}
 		return to.ln.DialContext(ctx)
 	}
@@ -194,6 +204,9 @@ func (nw *network) open(id, dir string, change func(*consensus.Config)) (*server
 	s.cfg = consensus.Config{
 		NodeID: id, Address: addr, DataDir: dir, FSM: s.fsm,
 		Encode: func(fsm.MessageType, any) (*fsm.Prepared, error) {
+			if s.encode != nil {
+				return s.encode(), nil
+			}
 			return &fsm.Prepared{Entries: [][]byte{[]byte("a request")}}, nil
 		},
 		Dial: nw.dial(addr), LastIndex: nw.lastIndex, Dev: true, SegmentSize: 64 << 10, Log: logger(nw.t),
@@ -201,6 +214,7 @@ func (nw *network) open(id, dir string, change func(*consensus.Config)) (*server
 	if change != nil {
 		change(&s.cfg)
 	}
+	addr, s.addr = s.cfg.Address, s.cfg.Address
 	node, err := consensus.New(s.cfg)
 	if err == nil {
 		err = node.Start()
@@ -240,6 +254,16 @@ func (nw *network) start(id, dir string, change func(*consensus.Config)) *server
 		nw.t.Fatal(err)
 	}
 	return s
+}
+
+// restart starts a server that has stopped, with its address and its configuration.
+func (nw *network) restart(s *server) *server {
+	nw.t.Helper()
+	return nw.start(s.cfg.NodeID, s.cfg.DataDir, func(c *consensus.Config) {
+		empty := c.FSM
+		*c = s.cfg
+		c.FSM = empty
+	})
 }
 
 func (nw *network) stop(s *server) {
@@ -327,4 +351,11 @@ func (l *lines) tail(n int) string {
 	defer l.mu.Unlock()
 	all := strings.Split(l.b.String(), "\n")
 	return strings.Join(all[max(0, len(all)-n):], "\n")
+}
+
+// forward makes s answer at another address too.
+func (nw *network) forward(addr string, s *server) {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	nw.by[addr] = s
 }

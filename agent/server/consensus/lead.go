@@ -7,12 +7,15 @@ import (
 	"sync"
 	"time"
 
+	"lictor/internal/sleep"
+
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
 )
 
-// When Raft elects this server, watch starts establish, which waits until the state is up to
-// date and then sets Node.leadership. Lead waits for that and calls the duties.
+// This file tracks who leads. When Raft elects this server, watchLeadership starts establishLeadership, which waits
+// until the state is up to date and then sets Node.leadership. Lead waits for that field, and calls the leader's
+// duties.
 
 // leadership is a period in which this server leads and has applied everything that was
 // committed before. Its ctx ends with the period. Each period has its own pointer, so that
@@ -22,25 +25,32 @@ type leadership struct{ ctx context.Context }
 // retryBarrier is the pause before a new leader retries its barrier.
 const retryBarrier = time.Second
 
-// watch starts a period of leadership when Raft elects this server, and ends it when this
-// server loses the leadership. It returns when the node stops.
-func (n *Node) watch() {
+// watchLeadership starts a period of leadership when Raft elects this server, and ends the period when this server
+// loses the leadership. It returns when the node stops.
+func (n *Node) watchLeadership() {
 	for leads := false; !n.stopped(); {
-		leads = n.period(leads)
+		leads = n.runLeadershipPeriod(leads)
 	}
 }
 
-// period lasts until Raft says that the leadership has changed, and returns whether this server leads then. Raft's channel
-// keeps only the last change. If it was true before and is true again, this server has lost the leadership in between.
-func (n *Node) period(leads bool) bool {
-	var establishing sync.WaitGroup
-	defer establishing.Wait()
+// runLeadershipPeriod runs the leader's goroutines if leads is true. It returns when Raft reports a change of the
+// leadership, or this server resigns, and reports whether this server leads from then on. Raft's channel keeps only the
+// last change, so two reports of true in a row mean that the leadership was lost in between.
+func (n *Node) runLeadershipPeriod(leads bool) bool {
+	defer n.followers.changed.raise()
+	var leading sync.WaitGroup
+	defer leading.Wait()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	if leads {
-		establishing.Go(func() { n.establish(ctx) })
+	resigned := n.resignation.next()
+	if leads && n.IsLeader() {
+		leading.Go(func() { n.establishLeadership(ctx) })
+		leading.Go(func() { n.resignOnStall(ctx) })
+		leading.Go(func() { n.sendExtraHeartbeats(ctx) })
 	}
 	select {
+	case <-resigned:
+		return n.IsLeader()
 	case <-n.life.Done():
 		return false
 	case leads = <-n.raft.LeaderCh():
@@ -48,28 +58,28 @@ func (n *Node) period(leads bool) bool {
 	}
 }
 
-// establish waits until this server has applied everything that was committed before. Then
-// it sets the leadership until ctx ends.
-func (n *Node) establish(ctx context.Context) {
+// establishLeadership waits until this server has applied everything that was committed before. Then it sets
+// Node.leadership until ctx ends.
+func (n *Node) establishLeadership(ctx context.Context) {
 	begun := time.Now()
 	for {
 		term := n.raft.CurrentTerm()
-		err := n.waitFuture(ctx, n.raft.Barrier(barrierTimeout))
+		err := n.wait(ctx, nil, func() error { return n.raft.Barrier(barrierTimeout).Error() })
 		if err == nil {
-			if n.store.restoring.Load() { // the others have the snapshot now
+			if n.store.restoring.Load() { // the barrier is committed, so a majority has the restored snapshot
 				n.store.forgetRestore(n.log)
 			}
-			n.ready.Store(term)
+			n.age.noteUpToDate(begun)
+			n.readyTerm.Store(term)
+			n.leaderChanges.raise()
 			break
 		}
 		if ctx.Err() != nil || errors.Is(err, ErrShutdown) {
 			return
 		}
 		n.log.Warn("the new leader could not write its barrier", "error", err)
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, retryBarrier) {
 			return
-		case <-time.After(retryBarrier):
 		}
 	}
 	metrics.MeasureSince([]string{"leader", "barrier"}, begun)
@@ -83,8 +93,8 @@ func (n *Node) setLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.leadership = l
-	close(n.changed)
-	n.changed = make(chan struct{})
+	close(n.leadershipChanged)
+	n.leadershipChanged = make(chan struct{})
 }
 
 // Lead calls duties each time this server has become the leader and has applied everything
@@ -95,7 +105,7 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 	var last *leadership
 	for {
 		n.mu.Lock()
-		current, changed := n.leadership, n.changed
+		current, changed := n.leadership, n.leadershipChanged
 		n.mu.Unlock()
 		if current != nil && current != last {
 			last = current
@@ -118,11 +128,26 @@ func (n *Node) Lead(ctx context.Context, duties func(context.Context)) {
 
 // IsLeader reports whether this server believes that it is the leader. Another server may
 // already have replaced it: use VerifyLeader to be sure.
-func (n *Node) IsLeader() bool { return n.raft.State() == raft.Leader }
+func (n *Node) IsLeader() bool { return n.leadsIn(n.raft.CurrentTerm()) }
 
-// Leader returns the address and the id of the leader. Both are "" if it is not known.
+// leadsIn is IsLeader for one term.
+func (n *Node) leadsIn(term uint64) bool {
+	return n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.resignedTerm.Load() != term
+}
+
+// Leader returns the address and the id of the leader. Both are "" if the leader is not known. Raft's answer can be out
+// of date while its main loop waits for a disk that hangs, or after this server has resigned. Leader then returns the
+// sender of the last message from a leader.
 func (n *Node) Leader() (addr, id string) {
 	a, i := n.raft.LeaderWithID()
+	raftIsOutOfDate := n.diskWatch.hangs() || string(i) == n.cfg.NodeID
+	if raftIsOutOfDate && !n.IsLeader() {
+		heard := n.recentLeaderContact()
+		if heard == nil {
+			return "", ""
+		}
+		a, i = heard.addr, heard.id
+	}
 	return string(a), string(n.leaderID(a, i))
 }
 
@@ -140,6 +165,10 @@ func (n *Node) leaderID(addr raft.ServerAddress, id raft.ServerID) raft.ServerID
 	return ""
 }
 
+// LeaderChanged returns a channel that is closed when the result of Leader, IsLeader or ReadyForConsistentReads may
+// have changed. Call LeaderChanged before those methods, so that no change is missed.
+func (n *Node) LeaderChanged() <-chan struct{} { return n.leaderChanges.next() }
+
 // PreviousLeader returns the id of the last leader that was not this server, or "" if none is known.
 func (n *Node) PreviousLeader() string {
 	if id := n.otherLeader.Load(); id != nil {
@@ -148,12 +177,17 @@ func (n *Node) PreviousLeader() string {
 	return ""
 }
 
-// noteLeader is the filter of an observer. Raft calls it at each change, and it lets nothing pass.
+// noteLeader is registered as the filter of a Raft observer, so that Raft calls it synchronously at each change. It
+// always returns false, because the observer has no channel.
 func (n *Node) noteLeader(o *raft.Observation) bool {
-	if l, ok := o.Data.(raft.LeaderObservation); ok {
+	switch l := o.Data.(type) {
+	case raft.LeaderObservation:
 		if id := n.leaderID(l.LeaderAddr, l.LeaderID); id != "" && string(id) != n.cfg.NodeID {
 			n.otherLeader.Store(&id)
 		}
+		n.leaderChanges.raise()
+	case raft.RaftState:
+		n.leaderChanges.raise()
 	}
 	return false
 }
@@ -186,7 +220,7 @@ func (n *Node) await(ctx context.Context, every time.Duration, done func() bool)
 // ReadyForConsistentReads reports whether this server is the leader and has applied
 // everything that was committed before it became the leader.
 func (n *Node) ReadyForConsistentReads() bool {
-	return n.IsLeader() && n.ready.Load() == n.raft.CurrentTerm()
+	return n.leadsIn(n.readyTerm.Load())
 }
 
 // LastContact returns the time since this server heard from the leader. It is 0 on the
@@ -195,8 +229,8 @@ func (n *Node) LastContact() time.Duration {
 	if n.IsLeader() {
 		return 0
 	}
-	last := n.raft.LastContact()
-	if last.IsZero() || last.UnixNano() <= n.resumed.Load() {
+	last := n.lastContact()
+	if last.IsZero() || last.UnixNano() <= n.resumedAt.Load() {
 		return math.MaxInt64
 	}
 	return time.Since(last)

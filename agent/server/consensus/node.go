@@ -20,48 +20,74 @@ import (
 // Node runs Raft on this server. Any goroutine may call its methods after Start has
 // returned. The caller of New must call Shutdown.
 type Node struct {
-	cfg          Config
-	log          hclog.Logger
-	store        *storage
-	streams      *streams
-	trans        *raft.NetworkTransport
-	raft         *raft.Raft
-	tuning       tuning
-	leaderChecks flight.Group[string, struct{}]
-	// restoring is held during a restore. Entries that say who belongs to the cluster hold it
-	// for reading while they are applied.
-	restoring sync.RWMutex
-	// deciding is held while this server decides about a request and writes the result to the log
+	cfg      Config
+	log      hclog.Logger
+	store    *storage
+	streams  *streams
+	trans    *raft.NetworkTransport
+	unpooled *raft.NetworkTransport // opens a new connection for each message; see votes.go
+	outgoing *transport             // the transport that Raft uses; it wraps trans
+	raft     *raft.Raft
+	tuning   tuning
+
+	leaderChecks flight.Group[string, struct{}] // lets concurrent calls of VerifyLeader share one check
+	// restoreLock is held during a restore. It is held for reading while a command is applied whose effect must
+	// survive a restore, such as a change of who belongs to the cluster (see fsm.Merge).
+	restoreLock sync.RWMutex
+	// replacedLastIndex is the last index of the log that a running restore replaces. It is set when Raft begins
+	// to read the snapshot, and is 0 at other times.
+	replacedLastIndex atomic.Uint64
+	// decisionLock is held while this server decides about a request and writes the result to the log
 	// (see fsm.MessageType.LeaderDecides).
-	deciding *semaphore.Weighted
-	settled  uint64 // the term in which all earlier entries are applied; guarded by deciding
+	decisionLock *semaphore.Weighted
+	// settledTerm is the term in which awaitEarlierEntries needs no further barrier. decisionLock guards it.
+	settledTerm uint64
 
 	life   context.Context // ends at Shutdown
 	cancel context.CancelFunc
 	stop   sync.Once
 	tasks  sync.WaitGroup
 
-	// ready is the last term in which this server led and its barrier was applied. In this
-	// term its reads are consistent.
-	ready atomic.Uint64
+	// readyTerm is the last term in which this server led and its barrier was applied. In that
+	// term, this server can answer consistent reads.
+	readyTerm atomic.Uint64
 
-	otherLeader atomic.Pointer[raft.ServerID] // see PreviousLeader
+	created       time.Time                     // when New was called; see mayOweLease
+	otherLeader   atomic.Pointer[raft.ServerID] // the last leader that was not this server
+	leaderChanges signal                        // see LeaderChanged
+	leaderWatch   leaderWatch
+	candidacy     candidacy
+	leaseMessage  atomic.Pointer[message] // caches the result of quorumConfirmed, with which the lease begins
 
-	received chan raft.RPC             // what Raft reads; set by start, never changed
-	machine  *machine                  // set by start, never changed
-	running  atomic.Pointer[raft.Raft] // same as raft, for functions that Raft calls while it starts
-	caughtUp atomic.Bool
-	restored uint64       // index of the snapshot that was restored at the start, or 0; set by start, never changed
-	resumed  atomic.Int64 // in Unix nanoseconds; older contacts are of resume and not of a leader
+	followers    followers
+	writeGate    *semaphore.Weighted // lets a leadership transfer stop all writes; see writeGateSize
+	transferring atomic.Bool         // a leadership transfer is running
+	diskWatch    diskWatch
+	stalledSince atomic.Pointer[time.Time] // since when this leader has committed nothing; see WriteStall
+	resignedTerm atomic.Uint64             // the last term in which this server has resigned
+	resignation  signal                    // raised when this server resigns
 
-	mu         sync.Mutex    // guards the fields below
-	leadership *leadership   // nil unless this server leads
-	changed    chan struct{} // closed and replaced when leadership changes
+	heartbeats    chan raft.RPC           // from answerHeartbeat to receive
+	received      chan raft.RPC           // from receive to Raft
+	leaderContact atomic.Pointer[contact] // the last message from a leader; see recentLeaderContact
+	age           stateAge
+
+	machine       *machine                  // set by start, never changed
+	running       atomic.Pointer[raft.Raft] // same as raft, for functions that Raft calls while it starts
+	caughtUp      atomic.Bool
+	restoredIndex uint64 // index of the snapshot that was restored at the start, or 0; set by start, never changed
+	// resumedAt is when replayAppliedEntries ended, in Unix nanoseconds. A contact that Raft has noted up to then
+	// is the message of that function, and does not count as contact with a leader.
+	resumedAt atomic.Int64
+
+	mu                sync.Mutex    // guards the fields below
+	leadership        *leadership   // nil unless this server leads
+	leadershipChanged chan struct{} // closed and replaced when leadership changes
 }
 
 const (
-	transportTimeout = 10 * time.Second // to connect, and for each message
-	transportPool    = 3                // idle connections that are kept for each server
+	transportTimeout = 10 * time.Second          // to connect, and for each message
+	transportPool    = 2 + maxHeartbeatsInFlight // idle connections that are kept for each server
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
@@ -70,14 +96,17 @@ func New(cfg Config) (*Node, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	if err := checkAge(cfg.DataDir, cfg.RejoinAgeMax); err != nil {
-		return nil, err
-	}
 	store, err := openStorage(&cfg)
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, log: cfg.Log, store: store, changed: make(chan struct{}), deciding: semaphore.NewWeighted(1)}
+	n := &Node{
+		cfg: cfg, log: cfg.Log, store: store, created: time.Now(),
+		leadershipChanged: make(chan struct{}), decisionLock: semaphore.NewWeighted(1),
+	}
+	n.writeGate, n.diskWatch.onTrouble = semaphore.NewWeighted(writeGateSize), n.resign
+	n.leaderWatch.timeout.Store(int64(cfg.ElectionTimeout()))
+	n.heartbeats, n.received = make(chan raft.RPC, 1), make(chan raft.RPC)
 	n.life, n.cancel = context.WithCancel(context.Background())
 	return n, nil
 }
@@ -88,80 +117,97 @@ func (n *Node) Start() (err error) {
 	cfg := &n.cfg
 	n.streams = newStreams(cfg)
 	tc := &raft.NetworkTransportConfig{
-		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout, Logger: raftLog{cfg.Log.Named("transport"), time.Now()},
-		// With two messages on their way, Raft can stop sending entries to a follower that has refused one, for
-		// good: github.com/hashicorp/raft/issues/612. Its leader could not even be stopped.
+		Stream: n.streams, MaxPool: transportPool, Timeout: transportTimeout,
+		Logger: raftLogger{cfg.Log.Named("transport"), time.Now()},
+		// No pipeline: with two messages in flight, Raft can stop for ever to send entries to a follower that has refused
+		// one, and the leader cannot even be shut down. See github.com/hashicorp/raft/issues/612.
 		MaxRPCsInFlight: 1,
 	}
 	if cfg.Resolve != nil {
 		tc.ServerAddressProvider = resolver{n}
 	}
-	n.trans = raft.NewNetworkTransportWithConfig(tc)
+	n.trans, n.unpooled = raft.NewNetworkTransportWithConfig(tc), newUnpooled(*tc, n.streams)
+	n.outgoing = &transport{n.trans, n}
+	n.trans.SetHeartbeatHandler(n.answerHeartbeat)
 	if err := n.start(cfg.raft(cfg.Log)); err != nil {
 		n.Shutdown()
 		return err
 	}
 	n.tuning.wanted = n.raft.ReloadableConfig()
 	last := n.raft.LastIndex()
-	n.tasks.Go(n.watch)
+	n.tasks.Go(n.receive)
+	n.tasks.Go(n.watchLeadership)
 	n.tasks.Go(func() { n.catchUp(last) })
-	if cfg.DataDir != "" {
-		n.tasks.Go(n.noteAge)
-		n.tasks.Go(n.keepRoom)
+	if n.ownTimeout() > 0 {
+		n.tasks.Go(n.watchLeader)
+		n.tasks.Go(n.watchConnections)
 	}
-	if n.alone() {
+	if cfg.DataDir != "" {
+		n.tasks.Go(n.refreshLastSeen)
+		n.tasks.Go(n.manageDiskSpace)
+		n.tasks.Go(n.moveLog)
+		n.tasks.Go(n.heal)
+		n.tasks.Go(n.probeDisk)
+		n.tasks.Go(n.reportDisk)
+	}
+	if n.isOnlyVoter() {
 		n.tasks.Go(func() { n.Stand(n.life) })
-	} else if cfg.Bootstrap.Expect > 1 && n.raft.LastIndex() == 0 {
-		n.tasks.Go(n.expect)
+	} else if cfg.Bootstrap.asksPeersFirst() && n.raft.LastIndex() == 0 {
+		n.tasks.Go(n.bootstrap)
 	} else if n.raft.LastIndex() == 0 {
 		n.log.Info("waiting for the leader of an existing cluster to add this server; to start a new cluster, set bootstrap_expect")
 	}
 	return nil
 }
 
-// start creates the Raft instance from the files on disk.
+// start creates the Raft instance from the files on disk. Before that, it applies peers.json, and bootstraps a cluster if there
+// are no other servers to ask. After an error, it undoes the changes of prepareStart.
 func (n *Node) start(rc *raft.Config) (err error) {
 	n.machine = &machine{BatchingFSM: n.cfg.FSM, journal: n.store.journal, halted: make(chan error, 1)}
-	undo, err := n.store.begin()
+	undo, err := n.store.prepareStart()
 	if err != nil {
 		return err
 	}
 	defer func() {
-		if p := recover(); p != nil { // Raft panics if it cannot read its log
+		if p := recover(); p != nil { // Raft panics if it cannot read its log, or write its term
 			err = corrupt(n.store.dir, filepath.Join(n.store.dir, walDir), "%v", p)
 		}
+		// Raft's own error does not say why the start has failed. Replace it by the cause, if one of the wrappers has recorded it.
 		switch {
 		case err == nil:
+		case n.DiskTrouble() != nil:
+			err = fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskTrouble(), n.store.dir)
 		case n.store.snaps.failed != nil:
 			err = n.store.snaps.failed
 		case n.machine.failed != nil:
-			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed", filepath.Join(n.store.dir, snapshotDir), n.machine.failed)
+			err = fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
+				filepath.Join(n.store.dir, snapshotDir), n.machine.failed)
 		}
 		if err != nil {
 			undo()
 			return
 		}
-		if len(n.store.cutOff) > 0 {
+		if len(n.store.abandoned) > 0 {
 			n.store.forgetRestore(n.log)
 		}
 	}()
 	if err := n.store.recoverPeers(rc, n.machine, n.trans); err != nil {
 		return err
 	}
-	if n.cfg.Bootstrap.Alone {
+	if n.cfg.Bootstrap.isImmediate() {
 		servers := raft.Configuration{Servers: []raft.Server{n.self()}}
 		err := raft.BootstrapCluster(rc, n.store.logs, n.store.stable, n.store.snaps, n.trans, servers)
 		if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 			return fmt.Errorf("consensus: bootstrap: %w", err)
 		}
 	}
-	n.received = make(chan raft.RPC)
-	n.tasks.Go(func() { n.receive(n.trans.Consumer(), n.received) })
-	if n.raft, err = raft.NewRaft(rc, n.machine, n.store.logs, n.store.stable, n.store.snaps, &transport{n.trans, n.cfg.NoPreVote, n.received}); err != nil {
+	writes := &raftWrites{LogStore: n.store.logs, StableStore: n.store.stable, n: n}
+	n.raft, err = raft.NewRaft(rc, n.machine, raftReads{writes}, writes, n.store.snaps, n.outgoing)
+	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
 	n.raft.RegisterObserver(raft.NewObserver(nil, false, n.noteLeader))
-	n.restored = n.raft.AppliedIndex()
+	n.restoredIndex = n.raft.AppliedIndex()
 	n.running.Store(n.raft)
 	n.store.snaps.started.Store(true)
 	n.machine.started.Store(true)
@@ -172,9 +218,9 @@ func (n *Node) self() raft.Server {
 	return raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.NodeID), Address: raft.ServerAddress(n.cfg.Address)}
 }
 
-// resolver tells Raft the addresses that Config.Resolve returns, instead of those in the
-// Raft configuration. When a server comes back with another address, the leader must reach
-// it there before it can change the configuration.
+// resolver gives Raft the addresses that Config.Resolve returns, instead of the addresses in the Raft configuration.
+// When a server comes back with a new address, the leader must reach it at the new address before the leader can change
+// the configuration.
 type resolver struct{ n *Node }
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -195,7 +241,7 @@ func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 }
 
 // Accept gives an incoming connection to Raft, which closes it in the end. The caller has
-// read the first byte, 1, and has checked that the peer may speak Raft. Accept blocks until
+// read the protocol byte, and has checked that the peer may speak Raft. Accept blocks until
 // Raft takes the connection or the node stops.
 func (n *Node) Accept(c net.Conn) { n.streams.handOver(c) }
 
@@ -207,14 +253,15 @@ func (n *Node) CloseConns() {
 }
 
 // Reload applies new settings. Raft cannot change the leader's lease while it runs, and the
-// heartbeat timeout must not be shorter than the lease. A lower Multiplier therefore takes
-// full effect only after a restart.
+// heartbeat timeout must not be shorter than the lease. A lower Multiplier therefore shortens
+// Raft's own timers only after a restart.
 func (n *Node) Reload(s Settings) error {
 	next := n.cfg
 	next.Settings = s
 	if err := next.check(); err != nil {
 		return err
 	}
+	n.leaderWatch.timeout.Store(int64(next.ElectionTimeout()))
 	rc := next.raft(n.log)
 	lease := n.cfg.raft(n.log).LeaderLeaseTimeout
 	if n.store.journal != nil {
@@ -227,17 +274,32 @@ func (n *Node) Reload(s Settings) error {
 	return n.tune(func(t *tuning) { t.wanted = wanted })
 }
 
-// Halted returns a channel that receives an error when the state machine cannot read a log
-// entry, for example one of another program or of a newer version, or when the other servers have gone on without a snapshot that was
-// restored here. The node then applies no more entries, and the caller must shut it down.
+// Halted returns a channel that receives an error when the node cannot go on. The node then applies no more entries,
+// and the caller must shut it down. There are two causes:
+//   - The state machine cannot read a log entry or a snapshot: another program or a newer version has written it, or
+//     the entry is damaged on the disk.
+//   - A snapshot was restored on this server, but the other servers have gone on without it (see contradiction.go).
 func (n *Node) Halted() <-chan error { return n.machine.halted }
 
 // Raft returns the handle of the Raft library. Autopilot needs it.
 func (n *Node) Raft() *raft.Raft { return n.raft }
 
-// Stats returns Raft's counters as text. The command "lictor info" shows them in the group
-// "raft".
-func (n *Node) Stats() map[string]string { return n.raft.Stats() }
+// Stats returns Raft's counters as text. The command "lictor info" shows them in the group "raft". A leader that has
+// resigned is reported as a follower, although Raft itself may not step down while the disk hangs.
+func (n *Node) Stats() map[string]string {
+	stats := n.raft.Stats()
+	// Raft reports "0" on a leader. On a follower, its value may count messages that this package has made up (see lastContact).
+	if last := n.lastContact(); stats["last_contact"] != "0" && !last.IsZero() {
+		stats["last_contact"] = time.Since(last).String()
+	}
+	if stats["state"] == raft.Leader.String() && !n.IsLeader() {
+		stats["state"], stats["last_contact"] = raft.Follower.String(), "never"
+		if last := n.leaderContact.Load(); last != nil {
+			stats["last_contact"] = time.Since(last.at).String()
+		}
+	}
+	return stats
+}
 
 // Shutdown stops Raft. It returns when all goroutines of the node have ended and the log is
 // closed. It may be called more than once, and without Start.
@@ -247,42 +309,49 @@ func (n *Node) Shutdown() {
 		if n.raft == nil { // the node has not started, so the files must stay as they are
 			if n.trans != nil {
 				n.trans.Close()
+				n.unpooled.Close()
 			}
 			n.store.close()
 			return
 		}
+		n.awaitRestoredState()
 		progress := n.progress()
 		if err := n.raft.Shutdown().Error(); err != nil {
 			n.log.Warn("Raft did not stop cleanly", "error", err)
 		}
 		n.trans.Close()
+		n.unpooled.Close()
 		n.tasks.Wait()
-		if err := n.store.finish(progress); err != nil {
+		if err := n.store.closeCleanly(progress); err != nil {
 			n.log.Warn("the log was not closed cleanly", "error", err)
 		}
-		if err := writeAge(n.cfg.DataDir); err != nil {
+		if err := writeLastSeen(n.cfg.DataDir); err != nil {
 			n.log.Warn("could not note that this server was seen", "error", err)
 		}
 	})
 }
 
-// stopped reports whether the node stops, or has stopped. Raft might take a command then, and never
-// answer it.
+// stopped reports whether Shutdown has begun. From then on, Raft might accept a command and never answer it.
 func (n *Node) stopped() bool { return n.life.Err() != nil }
 
-// waitFuture waits for the result of a Raft future, until ctx ends or the node stops. When
-// Raft stops, it leaves some futures without a result.
-func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
+// waitFuture waits for the result of a Raft future, until ctx ends or the node stops.
+func (n *Node) waitFuture(ctx context.Context, f raft.Future) error { return n.wait(ctx, nil, f.Error) }
+
+// wait runs call in a goroutine, and waits for its result until ctx ends, the node stops, or the channel resigned is
+// closed. Waiting for call alone could block for ever: when Raft stops, it leaves some futures without a result.
+func (n *Node) wait(ctx context.Context, resigned <-chan struct{}, call func() error) error {
 	done := make(chan error, 1)
-	go func() { done <- f.Error() }()
+	go func() { done <- call() }()
 	select {
 	case err := <-done:
 		return err
+	case <-resigned:
+		return ErrLeadershipLost
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-n.life.Done():
 	}
-	select { // Raft is stopping; the other futures get their results now
+	select { // Raft is stopping, which gives most futures their result
 	case err := <-done:
 		return err
 	case <-time.After(time.Second):

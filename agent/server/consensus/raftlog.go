@@ -11,15 +11,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftLog is the logger of Raft. Raft warns about steps of its own protocol, and logs an error for each call to
-// a server that restarts. raftLog lowers the level of these lines. The leader warns if a server stays away.
-type raftLog struct {
+// raftLogger is the logger that Raft uses. Raft warns about normal steps of its protocol, and logs an error for each
+// call to a server that is restarting. raftLogger lowers the level of these lines. Package leader warns if a server
+// stays away.
+type raftLogger struct {
 	hclog.Logger
 	started time.Time
 }
 
-func (l raftLog) Warn(msg string, args ...any)  { l.Log(l.level(hclog.Warn, msg, args), msg, args...) }
-func (l raftLog) Error(msg string, args ...any) { l.Log(l.level(hclog.Error, msg, args), msg, args...) }
+func (l raftLogger) Warn(msg string, args ...any) {
+	l.Log(l.level(hclog.Warn, msg, args), msg, args...)
+}
+func (l raftLogger) Error(msg string, args ...any) {
+	l.Log(l.level(hclog.Error, msg, args), msg, args...)
+}
 
 // routineLines are what Raft says when a server joins, restarts, leaves, gets a snapshot or follows a new leader.
 var routineLines = []string{
@@ -45,30 +50,47 @@ var electionLines = []string{
 
 const firstElection = 30 * time.Second
 
+// missingEntryLines are routine if the log does not have the entry. The leader then sends older entries, or a snapshot.
+var missingEntryLines = []string{"failed to get log", "failed to get previous log"}
+
 // peerLines are about an exchange with another server.
 var peerLines = []string{
 	"failed to appendEntries to", "failed to heartbeat to", "failed to make requestVote RPC", "failed to pipeline appendEntries",
 	"failed to start pipeline replication to", "failed to decode incoming command", "failed to flush response",
 }
 
-// peerStopped are the ends of the errors that a stopped server causes. The decoder wraps only their text.
+// peerStopped are the suffixes of the errors that a stopped server causes. They are matched as text, because the
+// decoder does not wrap the original error.
 var peerStopped = []string{"EOF", "connection refused", "connection reset by peer", "broken pipe", raft.ErrTransportShutdown.Error()}
 
-func (l raftLog) level(given hclog.Level, msg string, args []any) hclog.Level {
-	if slices.Contains(routineLines, msg) || slices.Contains(electionLines, msg) && time.Since(l.started) < firstElection {
+// isPeerStopped reports whether err is one that a stopped server causes.
+func isPeerStopped(err error) bool {
+	return slices.ContainsFunc(peerStopped, func(suffix string) bool { return strings.HasSuffix(err.Error(), suffix) })
+}
+
+// level returns the level at which a line of Raft is logged. given is the level that Raft has chosen.
+func (l raftLogger) level(given hclog.Level, msg string, args []any) hclog.Level {
+	isFirstElection := slices.Contains(electionLines, msg) && time.Since(l.started) < firstElection
+	if slices.Contains(routineLines, msg) || isFirstElection {
 		return hclog.Info
 	}
 	for _, arg := range args {
 		err, ok := arg.(error)
 		switch {
 		case !ok:
-		case strings.Contains(err.Error(), net.ErrClosed.Error()): // this server has closed it, because its TLS settings have changed
+		case strings.Contains(err.Error(), net.ErrClosed.Error()): // this server has closed the connection to apply new TLS settings
 			return hclog.Debug
-		case serversChange(err): // the snapshot is tried again
+		case errors.Is(err, errResigned): // resign logs the reason
 			return hclog.Debug
-		case errors.Is(err, raft.ErrLogNotFound) && (msg == "failed to get log" || msg == "failed to get previous log"): // older entries or a snapshot follow
+		case errors.Is(err, errHealing), errors.Is(err, errPlaceholder): // a snapshot is about to be sent
+			return hclog.Debug
+		case isConfigChangePending(err): // the snapshot is tried again
+			return hclog.Debug
+		case errors.Is(err, raft.ErrNothingNewToSnapshot): // the newest snapshot is up to date
+			return hclog.Debug
+		case errors.Is(err, raft.ErrLogNotFound) && slices.Contains(missingEntryLines, msg):
 			return hclog.Info
-		case slices.Contains(peerLines, msg) && slices.ContainsFunc(peerStopped, func(end string) bool { return strings.HasSuffix(err.Error(), end) }):
+		case slices.Contains(peerLines, msg) && isPeerStopped(err):
 			return hclog.Info
 		}
 	}

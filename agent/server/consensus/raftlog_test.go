@@ -3,13 +3,28 @@ package consensus
 import (
 	"errors"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"lictor/test/harness/library"
 )
 
+// Each line whose level raftLogger lowers is a warning or an error in the source of Raft.
+func TestLogLinesOfRaft(t *testing.T) {
+	t.Parallel()
+	theirs := library.Read(t, "github.com/hashicorp/raft").Texts("Warn", "Error")
+	for _, line := range slices.Concat(routineLines, electionLines, peerLines, missingEntryLines) {
+		if !slices.Contains(theirs, line) {
+			t.Errorf("Raft has no warning or error %q", line)
+		}
+	}
+}
+
+// The level of a line depends on its error, and on the time since the start.
 func TestRaftWarnsOnlyOfFaults(t *testing.T) {
 	for _, tt := range []struct {
 		msg     string
@@ -29,7 +44,7 @@ func TestRaftWarnsOnlyOfFaults(t *testing.T) {
 		{"heartbeat timeout reached, starting election", nil, -time.Hour, false},
 		{"heartbeat timeout reached, starting election", nil, time.Hour, true},
 	} {
-		l := raftLog{started: time.Now().Add(-tt.running)}
+		l := raftLogger{started: time.Now().Add(-tt.running)}
 		if got := l.level(hclog.Error, tt.msg, []any{"error", tt.err}); (got == hclog.Error) != tt.fault {
 			t.Errorf("%s (%v) after %s has the level %s", tt.msg, tt.err, tt.running, got)
 		}

@@ -111,3 +111,46 @@ func TestRepeatedAfterSnapshot(t *testing.T) {
 		l.has("snapshot", "13", "14")
 	})
 }
+
+// A snapshot that was held up arrives when the server has more. It takes back neither the state nor a change of the servers.
+func TestALateSnapshotTakesNothingBack(t *testing.T) {
+	t.Parallel()
+	for name, goesOn := range map[string]func(*scripted){
+		"entries":               func(l *scripted) { l.sends(10, 5, 2) },
+		"a snapshot":            func(l *scripted) { l.restores(20); l.sends(20, 5, 2) },
+		"a change of servers":   func(l *scripted) { l.adds("c", 10) },
+		"a snapshot of its own": func(l *scripted) { l.sends(10, 5, 2); l.s.Raft().Snapshot().Error() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nw := newNetwork(t)
+				trans := raft.NewNetworkTransport(dialer{bufconn.Listen(1), nw}, 1, 20*time.Second, nil)
+				t.Cleanup(func() { trans.Close() })
+				l := &scripted{t: t, trans: trans, s: nw.start("b", t.TempDir(), nil), term: 5}
+				has := func() string {
+					synctest.Wait()
+					return fmt.Sprint(l.s.fsm.all(), l.s.AppliedIndex(), l.s.Peers())
+				}
+				l.restores(10)
+				goesOn(l)
+				before := has()
+				l.restores(10)
+				if after := has(); after != before {
+					t.Errorf("the server had %s, and has %s", before, after)
+				}
+			})
+		})
+	}
+}
+
+// adds sends an entry that adds a server, after an entry of this term.
+func (l *scripted) adds(id raft.ServerID, after uint64) {
+	l.t.Helper()
+	servers := raft.Configuration{Servers: append(l.s.Servers(), raft.Server{ID: id, Address: "127.0.0.1:2"})}
+	req := &raft.AppendEntriesRequest{RPCHeader: l.header(), Term: l.term, PrevLogEntry: after, PrevLogTerm: l.term}
+	req.Entries = []*raft.Log{{Index: after + 1, Term: l.term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(servers)}}
+	var resp raft.AppendEntriesResponse
+	if err := l.trans.AppendEntries("b", raft.ServerAddress(l.s.addr), req, &resp); err != nil || !resp.Success {
+		l.t.Fatalf("%+v, %v", resp, err)
+	}
+}

@@ -293,3 +293,35 @@ func TestARestoreFailsWhenItsSnapshotIsWritten(t *testing.T) {
 		}
 	})
 }
+
+// Raft panics if it is stopped while the state machine restores an operator's snapshot.
+func TestAServerStopsDuringARestore(t *testing.T) {
+	kinds(t, func(t *testing.T, dir string) {
+		nw := newNetwork(t)
+		s := leader(t, nw.start("a", dir, alone))
+		begun := make(chan struct{})
+		s.fsm.restoring = func() {
+			close(begun)
+			time.Sleep(time.Minute)
+		}
+		go s.restore(t, `["restored"]`)
+		<-begun
+		nw.stop(s)
+		leader(t, nw.start("a", dir, alone)).put(t, "x")
+	})
+}
+
+// The name of a snapshot has its term, its index and the millisecond.
+func TestTwoSnapshotsInOneMillisecond(t *testing.T) {
+	kinds(t, func(t *testing.T, dir string) {
+		s := leader(t, newNetwork(t).start("a", dir, alone))
+		s.put(t, "x")
+		for range 2 {
+			_, r, err := s.Snapshot(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.Close()
+		}
+	})
+}

@@ -2,11 +2,7 @@ package consensus
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -16,7 +12,7 @@ import (
 // none if it was never in a cluster.
 func (n *Node) Servers() []raft.Server { return n.raft.GetConfiguration().Configuration().Servers }
 
-// Server returns the one of Servers that has this id, or false if there is none.
+// Server returns the server with this id in the Raft configuration, or false if there is none.
 func (n *Node) Server(id string) (raft.Server, bool) { return serverWithID(n.raft, id) }
 
 func serverWithID(r *raft.Raft, id string) (raft.Server, bool) {
@@ -56,42 +52,46 @@ func (n *Node) OldestEntryAge() time.Duration {
 
 // LastTerm returns the term of the last entry of this server's log.
 func (n *Node) LastTerm() uint64 {
-	term, _ := strconv.ParseUint(n.raft.Stats()["last_log_term"], 10, 64) // the library has no other way
+	_, term := n.lastLog()
 	return term
+}
+
+// lastLog returns the index and the term of the last entry that Raft has stored, even if a snapshot has replaced it.
+func (n *Node) lastLog() (index, term uint64) { return indexAndTerm(n.raft.Stats(), "last_log") }
+
+// lastEntry returns the last entry that this server has, in its log or in a snapshot.
+func (n *Node) lastEntry() (index, term uint64) {
+	stats := n.raft.Stats()
+	index, term = indexAndTerm(stats, "last_log")
+	if snapshotIndex, snapshotTerm := indexAndTerm(stats, "last_snapshot"); snapshotIndex > index {
+		return snapshotIndex, snapshotTerm
+	}
+	return index, term
+}
+
+// indexAndTerm reads an index and its term from Raft's Stats. The library exports the term in no other way.
+func indexAndTerm(stats map[string]string, name string) (index, term uint64) {
+	index, _ = strconv.ParseUint(stats[name+"_index"], 10, 64)
+	term, _ = strconv.ParseUint(stats[name+"_term"], 10, 64)
+	return index, term
 }
 
 // RemoveServer removes a server from the cluster. It works only on the leader.
 func (n *Node) RemoveServer(ctx context.Context, id string) error {
 	if s, ok := n.Server(id); ok {
-		return leaderError(n.waitFuture(ctx, n.raft.RemoveServer(s.ID, 0, enqueueTimeout)))
+		return n.withWriteGate(func() error {
+			return leaderError(n.asLeader(ctx, func() error { return n.raft.RemoveServer(s.ID, 0, enqueueTimeout).Error() }))
+		})
 	}
 	return ErrUnknownServer
 }
 
-// TransferLeadership makes the server with this id the leader. If id is "", Raft chooses the
-// server that is most up to date. It returns when the other server was told to stand for
-// election and this one is no longer the leader.
-func (n *Node) TransferLeadership(ctx context.Context, id string) error {
-	switch s, known := n.Server(id); {
-	case id == "" && n.alone():
-		return errors.New("cannot find peer: this is the only server with a vote")
-	case id == "":
-		return leaderError(n.waitFuture(ctx, n.raft.LeadershipTransfer()))
-	case !known:
-		return fmt.Errorf("Could not find address for server id %.64s", id)
-	case s.Suffrage != raft.Voter:
-		return fmt.Errorf("the server %.64s has no vote, so it cannot be the leader", id)
-	default:
-		return leaderError(n.waitFuture(ctx, n.raft.LeadershipTransferToServer(s.ID, s.Address)))
-	}
-}
-
-// Stand makes this server stand for election at once, as if the leader had given it the leadership. The others vote although
-// their heartbeat timeout has not passed. An election is safe at any time, but disturbs a leader. Call Stand only if no other
-// server can be the leader.
+// Stand makes this server start an election at once, as if the leader had transferred the leadership to it. The voters
+// vote although their heartbeat timeout has not passed. An election is safe at any time, but it disturbs a working
+// leader. Call Stand only if no other server can be the leader.
 func (n *Node) Stand(ctx context.Context) {
 	select {
-	case n.received <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:
+	case n.received <- oneWayRPC(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}):
 	case <-ctx.Done():
 	case <-n.life.Done():
 	}
@@ -103,7 +103,7 @@ func (n *Node) Stand(ctx context.Context) {
 // cluster, while its own vote still counts. Leave does nothing if this server is the only
 // voter.
 func (n *Node) Leave(ctx context.Context) error {
-	if !n.IsLeader() || n.alone() {
+	if !n.IsLeader() || n.isOnlyVoter() {
 		return nil
 	}
 	err := n.TransferLeadership(ctx, "")
@@ -119,45 +119,6 @@ func (n *Node) Leave(ctx context.Context) error {
 func (n *Node) AwaitRemoval(ctx context.Context) error {
 	return n.await(ctx, 50*time.Millisecond, func() bool {
 		_, member := n.Server(n.cfg.NodeID)
-		return n.alone() || !member
+		return n.isOnlyVoter() || !member
 	})
-}
-
-// snapshotPatience limits how long a snapshot waits while a server is added or removed. After a restart, this server
-// may be unable to apply that change until there is a leader.
-const snapshotPatience = 5 * time.Second
-
-// serversChange reports whether Raft has refused a snapshot because the state machine lacks the last change of the servers.
-// Raft has only a text for that.
-func serversChange(err error) bool {
-	return err != nil && strings.HasPrefix(err.Error(), "cannot take snapshot now")
-}
-
-// Snapshot takes a snapshot of the state that this server has applied, and opens it. The
-// caller closes the reader.
-func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	var f raft.SnapshotFuture
-	var err error
-	end := time.Now().Add(snapshotPatience)
-	if ended := n.await(ctx, 50*time.Millisecond, func() bool {
-		f = n.raft.Snapshot()
-		err = n.waitFuture(ctx, f)
-		return !serversChange(err) || time.Now().After(end)
-	}); ended != nil {
-		return nil, nil, ended
-	}
-	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		list, err := n.store.snaps.List()
-		if err != nil {
-			return nil, nil, err
-		}
-		if len(list) == 0 {
-			return nil, nil, raft.ErrNothingNewToSnapshot
-		}
-		return n.store.snaps.Open(list[0].ID)
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	return f.Open()
 }

@@ -22,7 +22,8 @@ func TestAStoppedNodeLeavesNothingRunning(t *testing.T) {
 		for _, g := range strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n") {
 			// Raft never completes the futures that were open when it stopped.
 			forgotten := strings.Contains(g, "raft.(*deferError).Error")
-			if !forgotten && (strings.Contains(g, "hashicorp/raft") || strings.Contains(g, "server/consensus.")) && !strings.Contains(g, "consensus_test.Test") {
+			ours := strings.Contains(g, "hashicorp/raft") || strings.Contains(g, "server/consensus.")
+			if ours && !forgotten && !strings.Contains(g, "testing.tRunner") {
 				out = append(out, g)
 			}
 		}

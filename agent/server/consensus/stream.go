@@ -25,7 +25,8 @@ func (a address) String() string  { return string(a) }
 type streams struct {
 	self   address
 	dial   func(ctx context.Context, addr string) (net.Conn, error)
-	in     chan net.Conn
+	in     chan net.Conn   // passes incoming connections from handOver to Accept
+	hungUp chan struct{}   // receives a value when an incoming connection has ended
 	life   context.Context // ends at Close
 	cancel context.CancelFunc
 
@@ -34,7 +35,8 @@ type streams struct {
 }
 
 func newStreams(cfg *Config) *streams {
-	s := &streams{self: address(cfg.Address), dial: cfg.Dial, in: make(chan net.Conn), open: map[*stream]struct{}{}}
+	s := &streams{self: address(cfg.Address), dial: cfg.Dial, open: map[*stream]struct{}{}}
+	s.in, s.hungUp = make(chan net.Conn), make(chan struct{}, 1)
 	s.life, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -42,7 +44,8 @@ func newStreams(cfg *Config) *streams {
 // stream is one open Raft connection.
 type stream struct {
 	net.Conn
-	owner *streams
+	owner  *streams
+	dialed time.Time // when the connection was opened, if Raft may keep it in its pool; zero for all other connections
 }
 
 func (c *stream) Close() error {
@@ -53,8 +56,8 @@ func (c *stream) Close() error {
 }
 
 // track adds an open connection. If the layer is closed, it closes conn and returns nil.
-func (s *streams) track(conn net.Conn) *stream {
-	c := &stream{Conn: conn, owner: s}
+func (s *streams) track(conn net.Conn, dialed time.Time) *stream {
+	c := &stream{Conn: conn, owner: s, dialed: dialed}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.life.Err() != nil {
@@ -68,7 +71,7 @@ func (s *streams) track(conn net.Conn) *stream {
 // handOver gives an incoming connection to Raft. If Raft has stopped, it closes the
 // connection.
 func (s *streams) handOver(conn net.Conn) {
-	c := s.track(conn)
+	c := s.track(conn, time.Time{})
 	if c == nil {
 		return
 	}
@@ -80,12 +83,21 @@ func (s *streams) handOver(conn net.Conn) {
 }
 
 // closeAll closes all open connections. Raft then opens new ones.
-func (s *streams) closeAll() {
+func (s *streams) closeAll() { s.closeIf(func(*stream) bool { return true }) }
+
+// closeDialedBefore closes the connections of the pool that are older than t.
+func (s *streams) closeDialedBefore(t time.Time) {
+	s.closeIf(func(c *stream) bool { return !c.dialed.IsZero() && c.dialed.Before(t) })
+}
+
+func (s *streams) closeIf(chosen func(*stream) bool) {
 	s.mu.Lock()
 	open := slices.Collect(maps.Keys(s.open))
 	s.mu.Unlock()
 	for _, c := range open {
-		c.Close()
+		if chosen(c) {
+			c.Close()
+		}
 	}
 }
 
@@ -111,10 +123,15 @@ func (s *streams) Close() error {
 
 // Dial implements raft.StreamLayer.
 func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	return s.connect(addr, timeout, true)
+}
+
+// connect opens a connection. pooled says whether it may be kept for more messages.
+func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration, pooled bool) (net.Conn, error) {
 	if string(addr) == string(s.self) {
 		near, far := net.Pipe()
 		s.handOver(far)
-		return s.outbound(near)
+		return s.outbound(near, pooled)
 	}
 	ctx, cancel := context.WithTimeout(s.life, timeout)
 	defer cancel()
@@ -122,11 +139,15 @@ func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn
 	if err != nil {
 		return nil, err
 	}
-	return s.outbound(conn)
+	return s.outbound(conn, pooled)
 }
 
-func (s *streams) outbound(conn net.Conn) (net.Conn, error) {
-	c := s.track(conn)
+func (s *streams) outbound(conn net.Conn, pooled bool) (net.Conn, error) {
+	var dialed time.Time
+	if pooled {
+		dialed = time.Now()
+	}
+	c := s.track(conn, dialed)
 	if c == nil {
 		return nil, net.ErrClosed
 	}
@@ -137,38 +158,51 @@ func (s *streams) outbound(conn net.Conn) (net.Conn, error) {
 // goroutine. Without these deadlines, a leader that is cut off while it sends a snapshot
 // would block this server until a restart.
 const (
-	stallTimeout = 30 * time.Second // for each read in the middle of a request
-	replyTimeout = 10 * time.Second // for each write of an answer
+	stallTimeout   = 30 * time.Second // from one byte of a request to the next
+	minReadTimeout = time.Second      // for a read that begins after stallTimeout, because this server was busy
+	replyTimeout   = 10 * time.Second // for each write of an answer
 )
 
 // inbound is an incoming connection. From the first byte of a request until the answer, each
 // read has a deadline. Between requests the connection may be idle.
 type inbound struct {
 	*stream
-	// busy is true while a request is read, and timed while a read deadline is set. Only the
-	// goroutine that reads requests and writes answers uses them.
-	busy, timed bool
+	// inRequest is true while a request is being read, and hasDeadline while a read deadline is set. Only the goroutine
+	// that reads requests and writes answers uses these fields.
+	inRequest, hasDeadline bool
+	lastByte               time.Time // when something was last read
 }
 
 func (c *inbound) Read(p []byte) (int, error) {
 	switch {
-	case c.busy:
-		c.SetReadDeadline(time.Now().Add(stallTimeout))
-		c.timed = true
-	case c.timed:
+	case c.inRequest:
+		c.SetReadDeadline(time.Now().Add(max(stallTimeout-time.Since(c.lastByte), minReadTimeout)))
+		c.hasDeadline = true
+	case c.hasDeadline:
 		c.SetReadDeadline(time.Time{})
-		c.timed = false
+		c.hasDeadline = false
 	}
 	n, err := c.stream.Read(p)
-	c.busy = c.busy || n > 0
+	if n > 0 {
+		c.inRequest, c.lastByte = true, time.Now()
+	}
 	if errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe) {
 		err = io.EOF // this side closed the connection; Raft logs no error for io.EOF
 	}
 	return n, err
 }
 
+// Close is called by Raft when the connection has ended.
+func (c *inbound) Close() error {
+	select {
+	case c.owner.hungUp <- struct{}{}:
+	default:
+	}
+	return c.stream.Close()
+}
+
 func (c *inbound) Write(p []byte) (int, error) {
-	c.busy = false
+	c.inRequest = false
 	c.SetWriteDeadline(time.Now().Add(replyTimeout))
 	return c.stream.Write(p)
 }

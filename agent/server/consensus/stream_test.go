@@ -80,3 +80,20 @@ func TestConnectionsThatAreClosedOnThisEndJustEnd(t *testing.T) {
 		}
 	})
 }
+
+// A leader that gets no answer sends its snapshot again and again, and Raft reads these requests one after the other.
+func TestARequestThatHasStalledWhileItWaitedFailsSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in, peer := pair(t)
+		go peer.Write([]byte{0})
+		if _, err := in.Read(make([]byte, 8)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(stallTimeout)
+		begun := time.Now()
+		_, err := in.Read(make([]byte, 8))
+		if took := time.Since(begun); !errors.Is(err, os.ErrDeadlineExceeded) || took != minReadTimeout {
+			t.Errorf("waited %s more: %v", took, err)
+		}
+	})
+}

@@ -1,90 +1,269 @@
 package consensus
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/segment"
+	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/types"
 )
 
-// walLog is the log in the folder wal. If the library could not create the next file, because something had just filled
-// the disk, it refuses all later entries. Then a walLog opens the log again, as soon as there is room.
+// walLog is the log in the folder wal, kept by the library raft-wal.
+//
+// The log is a list of files. Entries are appended to the last file, the tail. When the tail is full, the library seals it and
+// creates a new one, which is called a rotation.
+//
+// After a crash or a failed write, the library can disagree with its own files: it leaves a rotation unfinished, keeps
+// the remains of a batch, or has a truncation on the disk but not in memory. So walLog runs a repair before its first
+// write, and before the next write after a failure. The repair resets the files to what was acknowledged, and opens a
+// new instance of the library. Until then the old instance serves reads.
 type walLog struct {
-	dir  string // DATA/raft
-	disk *disk
-	log  hclog.Logger
+	dir   string // DATA/raft
+	disk  *disk
+	log   hclog.Logger
+	files *segmentFiles
+	meta  *walMeta
 
-	mu     sync.RWMutex // guards the fields below. Whoever uses wal holds it for reading
-	wal    *wal.WAL
-	closed bool
+	writing     sync.Mutex          // held during each change of the entries; guards the fields below
+	needsRepair bool                // the next write must run a repair first
+	wanted      []types.SegmentInfo // the list of files after the last successful write, which a repair restores
+	written     bool                // a write or a repair was tried, so Close may change the files
+	closed      bool
+
+	mu  sync.RWMutex // guards wal; held for reading during each use of wal
+	wal *wal.WAL
 }
 
-func openWAL(dir string, d *disk, log hclog.Logger) (*walLog, error) {
-	l := &walLog{dir: dir, disk: d, log: log.Named("wal")}
-	return l, l.open()
-}
-
-func (l *walLog) open() error {
-	path := filepath.Join(l.dir, walDir)
-	w, err := wal.Open(path, wal.WithSegmentFiler(segment.NewFiler(path, privateFS{walfs.New()})), wal.WithLogger(l.log), wal.WithSegmentSize(int(l.disk.file)), wal.WithMetricsCollector(walMetrics{}))
-	switch {
-	case errors.Is(err, wal.ErrCorrupt):
-		return corrupt(l.dir, path, "%v", err)
-	case err != nil:
-		return fmt.Errorf("consensus: open the log in %s: %w", path, err)
+// openWAL opens the log. It changes no file that has entries, because the caller may still find that the log is damaged.
+func openWAL(dir string, d *disk, log hclog.Logger, wrap Wrappers) (*walLog, error) {
+	path := filepath.Join(dir, walDir)
+	l := &walLog{
+		dir: dir, disk: d, log: log.Named("wal"), needsRepair: true,
+		files: newSegmentFiles(path, wrapped[types.VFS](wrap.Files, privateFS{walfs.New()})),
+		meta:  &walMeta{dir: path, file: wrapped[types.MetaStore](wrap.Meta, &metadb.BoltMetaDB{})},
 	}
-	l.wal = w
+	err := l.load()
+	if err == nil {
+		return l, nil
+	}
+	l.meta.file.Close()
+	if isDamage(err) {
+		return nil, corrupt(dir, path, "%v", err)
+	}
+	return nil, fmt.Errorf("consensus: open the log in %s: %w", path, err)
+}
+
+func (l *walLog) load() (err error) {
+	if err := l.meta.open(); err != nil {
+		return err
+	}
+	for _, info := range l.meta.segments() {
+		if err := l.files.scan(info); err != nil {
+			return err
+		}
+	}
+	l.wal, err = l.openLibrary()
+	l.wanted = l.meta.segments()
+	return err
+}
+
+func (l *walLog) openLibrary() (*wal.WAL, error) {
+	return wal.Open(l.files.dir, wal.WithSegmentFiler(l.files), wal.WithMetaStore(l.meta), wal.WithLogger(l.log),
+		wal.WithSegmentSize(int(l.disk.fileSize)), wal.WithMetricsCollector(walMetrics{}))
+}
+
+// repair finishes or undoes what a crash has left. It also syncs all entries, because Raft assumes that the entries it
+// finds at the start are durable.
+func (l *walLog) repair() error { return l.write(func(*wal.WAL) error { return nil }) }
+
+// write changes the entries. After an error the log is as it was before.
+func (l *walLog) write(change func(*wal.WAL) error) error {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if l.closed {
+		return wal.ErrClosed
+	}
+	l.written = true
+	if err := l.repairLocked(); err != nil {
+		return err
+	}
+	err := l.withWAL(change)
+	l.needsRepair = err != nil
+	return err
+}
+
+// awaitRotationLocked waits for the rotation to a new file that the last write may have started in the background, and
+// records its result.
+func (l *walLog) awaitRotationLocked() {
+	if l.needsRepair {
+		return
+	}
+	_ = l.wal.DeleteRange(math.MaxUint64, math.MaxUint64) // deletes nothing, but waits for the rotation
+	l.wanted = l.meta.segments()
+	l.needsRepair = l.files.tail.Load().sealed() // a sealed tail means that the rotation has failed; the library only logs that
+}
+
+// repairLocked runs a repair if one is needed. It can be repeated after an error or a crash at any point.
+func (l *walLog) repairLocked() error {
+	l.awaitRotationLocked()
+	if !l.needsRepair {
+		return nil
+	}
+	if err := l.files.trim(l.wanted[len(l.wanted)-1]); err != nil {
+		return err
+	}
+	l.wanted = l.rotated(l.wanted)
+	if err := l.meta.CommitState(l.meta.listOf(l.wanted)); err != nil {
+		return err
+	}
+	fresh, err := l.openLibrary()
+	if isDamage(err) {
+		// The last file is damaged. It is the only file that the library reads when it opens, so every repair would fail. The
+		// next repair therefore starts a new last file. The returned error makes the node replace the damaged file (see
+		// heal.go).
+		l.wanted = l.withNewFile(l.wanted)
+	}
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.wal.Close()
+	l.wal, l.needsRepair = fresh, false
 	return nil
 }
 
-// reopen replaces the log that was used until now, unless somebody else has done that.
-func (l *walLog) reopen(used *wal.WAL) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case l.closed:
+// rotated returns the list with a new last file, if the current last file is sealed.
+func (l *walLog) rotated(list []types.SegmentInfo) []types.SegmentInfo {
+	if !l.files.file(list[len(list)-1]).sealed() {
+		return list
+	}
+	return l.withNewFile(list)
+}
+
+// withNewFile returns the list with a new last file, unless the current last file is empty.
+func (l *walLog) withNewFile(list []types.SegmentInfo) []types.SegmentInfo {
+	tail := &list[len(list)-1]
+	file := l.files.file(*tail)
+	if file.lastIndex() == 0 {
+		return list
+	}
+	tail.SealTime, tail.MaxIndex, tail.IndexStart = time.Now(), file.lastIndex(), uint64(file.indexAt)
+	return append(list, l.newSegment(tail.MaxIndex+1))
+}
+
+// keepFrom implements logFiles. DeleteRange would keep a file that has entries on both sides of first, so the entries that stay are
+// copied to new files.
+func (l *walLog) keepFrom(first uint64) error {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if l.closed {
 		return wal.ErrClosed
-	case l.wal != used:
-		return nil
 	}
-	if err := l.disk.measure(0); err != nil {
+	l.awaitRotationLocked()
+	oldest, err1 := l.FirstIndex()
+	last, err2 := l.LastIndex()
+	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
-	if err := used.Close(); err != nil {
+	tail := l.files.tail.Load() // copyEntries changes the tail, so it has to be put back after an error
+	list, err := l.copyEntries(max(first, oldest), last)
+	if err != nil {
+		l.files.tail.Store(tail)
+		for _, info := range list {
+			_ = l.files.Delete(info.BaseIndex, info.ID) // if this fails, the next start deletes the file
+		}
 		return err
 	}
-	l.log.Warn("the next file of the log could not be created, opening the log again")
-	return l.open()
+	// A repair switches the library to the new files.
+	l.wanted, l.needsRepair, l.written = list, true, true
+	return l.repairLocked()
+}
+
+// copyEntries writes the entries from next to last to new files. It returns the list of these files, also after an
+// error.
+func (l *walLog) copyEntries(next, last uint64) ([]types.SegmentInfo, error) {
+	list := []types.SegmentInfo{l.newSegment(next)}
+	for next <= last {
+		info := list[len(list)-1]
+		if err := l.fill(info, last); err != nil {
+			return list, err
+		}
+		next, list = l.files.file(info).lastIndex()+1, l.rotated(list)
+	}
+	return list, nil
+}
+
+// copyBatch is the size in bytes of the batches that fill writes.
+const copyBatch = 1 << 20
+
+// fill creates a file, and copies entries to it until it is full or has the entry last.
+func (l *walLog) fill(info types.SegmentInfo, last uint64) error {
+	w, err := l.files.Create(info)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	var batch []types.LogEntry
+	size := 0
+	for index := info.BaseIndex; index <= last && !l.files.file(info).sealed(); index++ {
+		var entry raft.Log
+		var encoded bytes.Buffer
+		if err := readEntry(l, index, &entry); err != nil {
+			return err
+		}
+		if err := new(wal.BinaryCodec).Encode(&entry, &encoded); err != nil {
+			return err
+		}
+		batch, size = append(batch, types.LogEntry{Index: index, Data: encoded.Bytes()}), size+encoded.Len()
+		if index < last && size < min(copyBatch, int(info.SizeLimit)) {
+			continue
+		}
+		if err := w.Append(batch); err != nil {
+			return err
+		}
+		batch, size = nil, 0
+	}
+	return nil
+}
+
+// verifyVote implements logFiles.
+func (l *walLog) verifyVote() (damage, err error) { return l.meta.verify() }
+
+// isDamage reports whether err means that a file is damaged.
+func isDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, wal.ErrCorrupt) }
+
+// newSegment describes a new file whose first entry will be base.
+func (l *walLog) newSegment(base uint64) types.SegmentInfo {
+	return types.SegmentInfo{
+		ID: l.meta.newID(), BaseIndex: base, MinIndex: base,
+		Codec: wal.CodecBinaryV1, SizeLimit: uint32(l.disk.fileSize), CreateTime: time.Now(),
+	}
 }
 
 // StoreLogs implements raft.LogStore.
 func (l *walLog) StoreLogs(entries []*raft.Log) error {
-	var used *wal.WAL
-	store := func() error { return l.do(func(w *wal.WAL) error { used = w; return w.StoreLogs(entries) }) }
-	err := store()
-	if errors.Is(err, wal.ErrSealed) || errors.Is(err, wal.ErrClosed) {
-		if err = l.reopen(used); err == nil {
-			err = store()
-		}
-	}
-	return err
+	return l.write(func(w *wal.WAL) error { return w.StoreLogs(entries) })
 }
 
-func (l *walLog) do(use func(*wal.WAL) error) error {
+func (l *walLog) withWAL(use func(*wal.WAL) error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return use(l.wal)
 }
 
-// read is like do, for a use that has a result.
-func read[T any](l *walLog, use func(*wal.WAL) (T, error)) (T, error) {
+// readWAL is like withWAL, for a function that has a result.
+func readWAL[T any](l *walLog, use func(*wal.WAL) (T, error)) (T, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return use(l.wal)
@@ -93,43 +272,52 @@ func read[T any](l *walLog, use func(*wal.WAL) (T, error)) (T, error) {
 // These methods implement the rest of raft.LogStore and raft.StableStore.
 
 func (l *walLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
-func (l *walLog) FirstIndex() (uint64, error)    { return read(l, (*wal.WAL).FirstIndex) }
-func (l *walLog) LastIndex() (uint64, error)     { return read(l, (*wal.WAL).LastIndex) }
+func (l *walLog) FirstIndex() (uint64, error)    { return readWAL(l, (*wal.WAL).FirstIndex) }
+func (l *walLog) LastIndex() (uint64, error)     { return readWAL(l, (*wal.WAL).LastIndex) }
 
 func (l *walLog) GetLog(index uint64, entry *raft.Log) error {
-	return l.do(func(w *wal.WAL) error { return w.GetLog(index, entry) })
+	return l.withWAL(func(w *wal.WAL) error { return w.GetLog(index, entry) })
 }
 
 func (l *walLog) DeleteRange(first, last uint64) error {
-	return l.do(func(w *wal.WAL) error { return w.DeleteRange(first, last) })
+	return l.write(func(w *wal.WAL) error { return w.DeleteRange(first, last) })
 }
 
 func (l *walLog) Set(key, value []byte) error {
-	return l.do(func(w *wal.WAL) error { return w.Set(key, value) })
+	return l.withWAL(func(w *wal.WAL) error { return w.Set(key, value) })
 }
 
 func (l *walLog) Get(key []byte) ([]byte, error) {
-	return read(l, func(w *wal.WAL) ([]byte, error) { return w.Get(key) })
+	return readWAL(l, func(w *wal.WAL) ([]byte, error) { return w.Get(key) })
 }
 
 func (l *walLog) SetUint64(key []byte, value uint64) error {
-	return l.do(func(w *wal.WAL) error { return w.SetUint64(key, value) })
+	return l.withWAL(func(w *wal.WAL) error { return w.SetUint64(key, value) })
 }
 
 func (l *walLog) GetUint64(key []byte) (uint64, error) {
-	return read(l, func(w *wal.WAL) (uint64, error) { return w.GetUint64(key) })
+	return readWAL(l, func(w *wal.WAL) (uint64, error) { return w.GetUint64(key) })
 }
 
-// Close closes the log.
-func (l *walLog) Close() error {
+// Close closes the log. It repairs the files first, because Consul may be the next to open them, and Consul does not
+// repair them.
+func (l *walLog) Close() (err error) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if l.closed {
+		return nil
+	}
+	l.closed = true
+	if l.written {
+		err = l.repairLocked()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.closed = true
-	return l.wal.Close()
+	return errors.Join(err, l.wal.Close(), l.meta.file.Close())
 }
 
-// walMetrics reports the metrics of the log on disk. The collector in the library would report them to
-// another package.
+// walMetrics reports the metrics of raft-wal. The library's own collector would report them to another metrics package
+// than the one that Lictor uses.
 type walMetrics struct{}
 
 // IncrementCounter implements metrics.Collector of raft-wal.

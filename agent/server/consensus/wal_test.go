@@ -2,44 +2,50 @@ package consensus_test
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"github.com/hashicorp/raft-wal/types"
 
 	"lictor/agent/server/consensus"
 	"lictor/test/harness/expect"
 )
 
-// The disk fills just when the log needs its next file, which stays without an entry. When there is room again, writes go on. So
-// they do if the server is started anew.
+// fullDisk has no room for a new file while full is set.
+type fullDisk struct {
+	types.VFS
+	full *atomic.Bool
+}
+
+func (d fullDisk) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	if d.full.Load() {
+		return nil, syscall.ENOSPC
+	}
+	return d.VFS.Create(dir, name, size)
+}
+
+// The disk fills just when the log needs its next file. When there is room again, writes go on, with or without a restart.
 func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 	t.Parallel()
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprintf("restarts=%v", restarts), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				nw, d, dir := newNetwork(t), newDisk(50<<30, 100<<30), t.TempDir()
+				nw, dir := newNetwork(t), t.TempDir()
+				var full atomic.Bool
 				start := func() *server {
 					return nw.start("a", dir, func(c *consensus.Config) {
 						alone(c)
-						c.DiskUsage = d.usage
+						c.Wrap.Files = func(files types.VFS) types.VFS { return fullDisk{files, &full} }
 					})
 				}
 				s := start()
 				leader(t, s)
 				s.put(t, "first")
-				// The library cannot create a file that is there already.
-				next := func(first uint64) string {
-					return filepath.Join(dir, "raft", "wal", fmt.Sprintf("%020d-%016x.wal", first, 1))
-				}
 				const last = 100
-				for first := range uint64(last) {
-					if err := os.WriteFile(next(first), make([]byte, 4<<10), 0o600); err != nil {
-						t.Fatal(err)
-					}
-				}
-				d.free.Store(1 << 10)
+				full.Store(true)
 				entry, n := make([]byte, 8<<10), uint64(0)
 				for ; n < last; n++ {
 					if _, err := s.ApplyEntry(t.Context(), entry); err != nil {
@@ -49,15 +55,7 @@ func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 				if n == last {
 					t.Fatal("the log needs no second file")
 				}
-				wanted := s.LastIndex() + 1
-				for first := range uint64(last) {
-					if first != wanted {
-						if err := os.Remove(next(first)); err != nil {
-							t.Fatal(err)
-						}
-					}
-				}
-				d.free.Store(50 << 30)
+				full.Store(false)
 				if restarts {
 					nw.stop(s)
 					s = start()

@@ -26,12 +26,17 @@ func (e *API) catalogMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodCatalogRegister, call.InHandler, checkRegister, e.register).WithBody(rpc.AnyBody),
 		call.Routed(e.calls, wire.MethodCatalogDeregister, call.InHandler, checkDeregister, e.deregister),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
-		call.Read(e.calls, wire.MethodCatalogListNodes, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeList), nil, e.listNodes),
-		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler, nil, e.listServices), // a filter in the request is for instances, which the reply does not have
-		call.Read(e.calls, wire.MethodCatalogServiceList, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)), nil, e.serviceList),
-		call.Read(e.calls, wire.MethodCatalogServiceNodes, call.OnlyIf(seesInstancesOf, serviceNodeList), serviceNamedOrAddressed, e.serviceNodes),
+		call.Read(e.calls, wire.MethodCatalogListNodes,
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeList), nil, e.listNodes),
+		// The handler checks the rights, because a filter in the request applies to instances, which the reply does not have.
+		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler, nil, e.listServices),
+		call.Read(e.calls, wire.MethodCatalogServiceList,
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)), nil, e.serviceList),
+		call.Read(e.calls, wire.MethodCatalogServiceNodes,
+			call.OnlyIf(seesInstancesOf, serviceNodeList), serviceNamedOrAddressed, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, nodeNamed, e.nodeServices), // a caller who may not see the node may see others below it
+		// The handler checks the rights, because a caller who may not see the node may still see the nodes below its name.
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, nodeNamed, e.nodeServices),
 		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, nodeNamed, e.nodeServiceList),
 	}
 }
@@ -58,26 +63,36 @@ func required(field string, missing error) error {
 func nodeNamed(req *wire.NodeSpecificRequest) error { return required(req.Node, errNoNode) }
 
 func serviceNamed(req *wire.ServiceSpecificRequest) error {
-	return required(req.ServiceName, errNoService)
+	return cmp.Or(required(req.ServiceName, errNoService), noPeering(req.SamenessGroup))
 }
 
 func serviceNamedOrAddressed(req *wire.ServiceSpecificRequest) error {
-	return required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService)
+	return cmp.Or(required(cmp.Or(req.ServiceName, req.ServiceAddress), errNoService), noPeering(req.SamenessGroup))
 }
 
-// plain returns an error if a name contains control characters.
-func plain(field, name string) error {
+// noPeering returns an error if a request names a peer or a sameness group. The catalog cannot store the objects of a
+// peer, so such a write would change the local object with the same name.
+func noPeering(name string) error {
+	if name != "" {
+		return wire.ErrNoPeering
+	}
+	return nil
+}
+
+// checkPlainName returns an error if a name contains control characters.
+func checkPlainName(field, name string) error {
 	if !wire.PlainName(name) {
 		return fmt.Errorf("Invalid %s: it must not contain control characters", field)
 	}
 	return nil
 }
 
-func checkNode(id, node, address string, update bool) error {
+// checkNode validates the fields of a node. The address is required only if the request updates the node.
+func checkNode(id, node, address string, updatesNode bool) error {
 	switch {
 	case node == "":
 		return errNoNode
-	case address == "" && update:
+	case address == "" && updatesNode:
 		return errNoAddress
 	}
 	if id != "" {
@@ -85,7 +100,7 @@ func checkNode(id, node, address string, update bool) error {
 			return fmt.Errorf("Bad node ID: %w", err)
 		}
 	}
-	return plain("Node", node)
+	return checkPlainName("Node", node)
 }
 
 func checkService(s *wire.NodeService) error {
@@ -95,7 +110,8 @@ func checkService(s *wire.NodeService) error {
 	if addr, err := netip.ParseAddr(s.Address); err == nil && addr.IsUnspecified() {
 		return fmt.Errorf("Invalid service address: nobody can connect to %s", addr)
 	}
-	return errors.Join(plain("Service.Service", s.Service), plain("Service.ID", s.ID), s.MeshSettings.Check())
+	return errors.Join(checkPlainName("Service.Service", s.Service), checkPlainName("Service.ID", s.ID),
+		s.MeshSettings.Check(), noPeering(s.PeerName))
 }
 
 // checkCheck validates a check that is registered for node.
@@ -106,11 +122,11 @@ func checkCheck(c *wire.HealthCheck, node string) error {
 	case c.Node != "" && !wire.SameName(c.Node, node):
 		return fmt.Errorf("check %q is of node %q, and is registered for node %q", c.IDOrName(), c.Node, node)
 	}
-	return errors.Join(plain("Check.CheckID", c.IDOrName()), plain("Check.ServiceID", c.ServiceID))
+	return errors.Join(checkPlainName("Check.CheckID", c.IDOrName()), checkPlainName("Check.ServiceID", c.ServiceID), noPeering(c.PeerName))
 }
 
 func checkRegister(req *wire.RegisterRequest) error {
-	if err := checkNode(req.ID, req.Node, req.Address, !req.SkipNodeUpdate); err != nil {
+	if err := cmp.Or(checkNode(req.ID, req.Node, req.Address, !req.SkipNodeUpdate), noPeering(req.PeerName)); err != nil {
 		return err
 	}
 	if req.Service != nil {
@@ -126,19 +142,20 @@ func checkRegister(req *wire.RegisterRequest) error {
 	return nil
 }
 
+// checksOf returns the checks in both fields of a registration, Checks and Check, in a new list.
 func checksOf(req *wire.RegisterRequest) []*wire.HealthCheck {
 	all := slices.Concat(req.Checks, []*wire.HealthCheck{req.Check})
 	return slices.DeleteFunc(all, func(c *wire.HealthCheck) bool { return c == nil })
 }
 
-// completed returns a copy of s in which the optional fields have their default values.
-func completed(s *wire.NodeService) *wire.NodeService {
+// completedService returns a copy of s in which the optional fields have their default values.
+func completedService(s *wire.NodeService) *wire.NodeService {
 	out := *s
 	out.ID, out.Weights = s.IDOrName(), new(s.WeightsOrDefault())
 	return &out
 }
 
-// completedCheck is like completed, for a check of node.
+// completedCheck is like completedService, for a check of node.
 func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 	out := *c
 	out.CheckID = c.IDOrName()
@@ -149,7 +166,7 @@ func completedCheck(c *wire.HealthCheck, node string) *wire.HealthCheck {
 }
 
 func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Empty) error {
-	a, release, err := e.decide(ctx, in)
+	a, release, err := e.beginCatalogWrite(ctx, in)
 	if err != nil {
 		return err
 	}
@@ -157,10 +174,13 @@ func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Em
 	if err := mayRegister(a, in); err != nil {
 		return err
 	}
+	if err := checkRegisterLimits(a.State, in); err != nil {
+		return err
+	}
 	req := *in // a copy, because the caller may keep in
 	req.Datacenter = e.cfg.Datacenter
 	if req.Service != nil {
-		req.Service = completed(req.Service)
+		req.Service = completedService(req.Service)
 	}
 	req.Check, req.Checks = nil, checksOf(in)
 	for i, c := range req.Checks {
@@ -170,10 +190,12 @@ func (e *API) register(ctx context.Context, in *wire.RegisterRequest, _ *wire.Em
 	return err
 }
 
-func checkDeregister(req *wire.DeregisterRequest) error { return required(req.Node, errNoNode) }
+func checkDeregister(req *wire.DeregisterRequest) error {
+	return cmp.Or(required(req.Node, errNoNode), noPeering(req.PeerName))
+}
 
 func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wire.Empty) error {
-	a, release, err := e.decide(ctx, req)
+	a, release, err := e.beginCatalogWrite(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -187,11 +209,13 @@ func (e *API) deregister(ctx context.Context, req *wire.DeregisterRequest, _ *wi
 
 func (e *API) listNodes(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodes) (uint64, error) {
 	idx, nodes := s.Nodes(ws, req.NodeMetaFilters)
-	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
+	reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.Node) string { return n.Node }))
 	return idx, nil
 }
 
-func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
+func (e *API) listServices(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices,
+) (uint64, error) {
 	if !a.SeesSome(acl.Service, acl.Node) {
 		reply.Services, reply.SeesNothing = map[string][]string{}, true
 		return 0, nil
@@ -204,23 +228,26 @@ func (e *API) listServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 		services = map[string][]string{}
 	}
 	reply.Services = services
+	// With conditions in the request, the flag would let the caller guess the metadata of hidden nodes.
 	reply.ResultsFilteredByACLs = hideServices(a, reply) && !req.HasConditions()
 	return idx, nil
 }
 
 // filteredServices lists the services whose instances match the filter of the request, with
 // the tags of these instances.
-func (e *API) filteredServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices) (uint64, error) {
-	idx, all := instances(s, ws, req.NodeMetaFilters)
+func (e *API) filteredServices(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices,
+) (uint64, error) {
+	idx, all := allInstances(s, ws, req.NodeMetaFilters)
 	all, hid := call.Keep(a, all, seesServiceNode)
 	reply.ResultsFilteredByACLs = hid && !req.HasConditions()
-	all, err := filter.List(req.Filter, all) // only now: see call.Filters
+	all, err := filter.List(req.Filter, all) // filter after the ACL check: see call.Filters
 	if err != nil {
 		return 0, err
 	}
 	reply.Services = map[string][]string{}
 	for _, in := range all {
-		tags := append(list(reply.Services[in.ServiceName]), in.ServiceTags...)
+		tags := append(orEmpty(reply.Services[in.ServiceName]), in.ServiceTags...)
 		slices.Sort(tags)
 		reply.Services[in.ServiceName] = slices.Compact(tags)
 	}
@@ -237,26 +264,30 @@ func (e *API) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecifi
 	return idx, nil
 }
 
-func (e *API) serviceNodes(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes) (uint64, error) {
+func (e *API) serviceNodes(
+	s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedServiceNodes,
+) (uint64, error) {
 	var idx uint64
 	var nodes []*wire.ServiceNode
-	if req.ServiceName == "" {
-		idx, nodes = instances(s, ws, req.NodeMetaFilters)
+	if req.ServiceAddress != "" { // as in Consul, the name and the tags are ignored then
+		idx, nodes = allInstances(s, ws, req.NodeMetaFilters)
 		nodes = slices.DeleteFunc(nodes, func(n *wire.ServiceNode) bool { return n.ServiceAddress != req.ServiceAddress })
 	} else {
 		idx, nodes = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	}
-	if mesh(req) {
+	if asksForMesh(req) {
 		nodes = nil
 	}
-	reply.ServiceNodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
+	reply.ServiceNodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
 	countServiceQuery(req, len(nodes))
 	return idx, nil
 }
 
 // addressOwners finds the node or the services that have an address. Agents need it to
 // answer reverse DNS queries.
-func (e *API) addressOwners(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.AddressOwners) (idx uint64, err error) {
+func (e *API) addressOwners(
+	s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.AddressOwners,
+) (idx uint64, err error) {
 	addr, err := netip.ParseAddr(req.ServiceAddress)
 	if err != nil {
 		return 0, errNotAnAddress
@@ -265,8 +296,9 @@ func (e *API) addressOwners(s *state.Store, ws state.WatchSet, req *wire.Service
 	return idx, nil
 }
 
-// mesh reports whether a request asks for the proxies of a service mesh. There are none.
-func mesh(req *wire.ServiceSpecificRequest) bool { return req.Connect || req.Ingress }
+// asksForMesh reports whether a request asks for the proxies of a service mesh. Lictor has no mesh, so the result of such a
+// request is empty.
+func asksForMesh(req *wire.ServiceSpecificRequest) bool { return req.Connect || req.Ingress }
 
 // tagsOf returns the tags that an instance must have. Older agents send one tag at most, in
 // ServiceTag.
@@ -280,8 +312,8 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 	return req.ServiceTags
 }
 
-// instances returns all instances of all services on nodes that have the given metadata.
-func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
+// allInstances returns all instances of all services on nodes that have the given metadata.
+func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
 	idx, all := s.ServiceDump(ws, "", false)
 	out := make([]*wire.ServiceNode, 0, len(all))
 	for _, in := range all {
@@ -292,7 +324,8 @@ func instances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint6
 	return idx, out
 }
 
-// nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID.
+// nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID. An ID is not
+// resolved if the caller may not read that node.
 func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) string {
 	if _, err := uuid.ParseUUID(asked); err != nil {
 		return asked
@@ -305,8 +338,8 @@ func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, asked string) st
 	return asked
 }
 
-// maxBelow is how many names IndexedNodeServices.Below has at most. The caller may be permitted to
-// see only some of them, and needs one.
+// maxBelow limits the names in IndexedNodeServices.Below. The caller needs only one name, but may lack the right to see
+// some of them.
 const maxBelow = 16
 
 // readNode returns a node with its services, or with none if nodeOnly is set. It returns nil if there is no such node.
@@ -321,15 +354,22 @@ func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (ui
 	return idx, &wire.NodeServices{Node: node}
 }
 
-func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices) (uint64, error) {
+// nodeServices replies with a node and those of its services that the caller may see. A node that the caller may not read is
+// treated as missing. For a missing node, reply.Below lists some nodes "below" the name, as in DNS: the node "a.b" is below
+// "b".
+func (e *API) nodeServices(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices,
+) (uint64, error) {
 	name := nodeName(a, s, ws, req.Node)
-	if reply.SeesNothing = !a.May(acl.Node, name, acl.Read); reply.SeesNothing {
+	reply.SeesNothing = !a.May(acl.Node, name, acl.Read)
+	if reply.SeesNothing {
 		name = "" // no node has this name
 	}
 	idx, ns := readNode(s, ws, name, req.NodeOnly)
 	if ns == nil {
 		for name := range s.NodesBelow(req.Node) {
-			if reply.Below = append(reply.Below, name); len(reply.Below) == maxBelow {
+			reply.Below = append(reply.Below, name)
+			if len(reply.Below) == maxBelow {
 				break
 			}
 		}
@@ -342,12 +382,14 @@ func (e *API) nodeServices(a *call.Asker, s *state.Store, ws state.WatchSet, req
 		maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !seesService(a, s) })
 		reply.ResultsFilteredByACLs = len(services) < len(ns.Services)
 	}
-	services, err := filter.Map(req.Filter, services) // only now: see call.Filters
+	services, err := filter.Map(req.Filter, services) // filter after the ACL check: see call.Filters
 	reply.NodeServices = &wire.NodeServices{Node: ns.Node, Services: services}
 	return idx, err
 }
 
-func (e *API) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList) (uint64, error) {
+func (e *API) nodeServiceList(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServiceList,
+) (uint64, error) {
 	var found wire.IndexedNodeServices
 	idx, err := e.nodeServices(a, s, ws, req, &found)
 	reply.QueryMeta = found.QueryMeta
@@ -359,14 +401,14 @@ func (e *API) nodeServiceList(a *call.Asker, s *state.Store, ws state.WatchSet, 
 	return idx, nil
 }
 
-// countServiceQuery counts a read of a service in the catalog. Its name is not part of the metric,
-// because callers may ask for any.
+// countServiceQuery counts a read of a service in the catalog. The service name is not part of the metric, because
+// callers could create any number of metrics that way.
 func countServiceQuery(req *wire.ServiceSpecificRequest, found int) {
 	metrics.IncrCounter([]string{"catalog", "service", "query"}, 1)
 	switch tags := tagsOf(req); {
 	case len(tags) == 1:
 		metrics.IncrCounter([]string{"catalog", "service", "query-tag"}, 1)
-		fallthrough
+		fallthrough // a query with one tag counts in both metrics
 	case len(tags) > 1:
 		metrics.IncrCounter([]string{"catalog", "service", "query-tags"}, 1)
 	}

@@ -22,8 +22,10 @@ func (e *API) coordinateMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodCoordinateUpdate, call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
 		call.Unary(e.calls, wire.MethodCoordinateListDatacenters, call.Free, e.listDatacenterCoordinates),
-		call.Read(e.calls, wire.MethodCoordinateListNodes, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), coordinateList), nil, e.coordinates),
-		call.Read(e.calls, wire.MethodCoordinateNode, call.Needs(mayReadNode).And(call.Filters(filterCoordinates)), nodeNamed, e.nodeCoordinates),
+		call.Read(e.calls, wire.MethodCoordinateListNodes,
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), coordinateList), nil, e.coordinates),
+		call.Read(e.calls, wire.MethodCoordinateNode,
+			call.Needs(mayReadNode).And(call.Filters(filterCoordinates)), nodeNamed, e.nodeCoordinates),
 	}
 }
 
@@ -48,7 +50,7 @@ func checkCoordinate(req *wire.CoordinateUpdateRequest) error {
 	case !req.Coord.IsValid() || len(req.Coord.Vec) != int(coordinate.DefaultConfig().Dimensionality):
 		return errBadCoordinate
 	}
-	return plain("Node", req.Node)
+	return checkPlainName("Node", req.Node)
 }
 
 // updateCoordinate adds a coordinate to the leader's next batch.
@@ -59,13 +61,15 @@ func (e *API) updateCoordinate(_ context.Context, req *wire.CoordinateUpdateRequ
 
 func (e *API) coordinates(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
 	idx, all := s.Coordinates(ws)
-	reply.Coordinates = list(all)
+	reply.Coordinates = orEmpty(all)
 	return idx, nil
 }
 
-func (e *API) nodeCoordinates(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedCoordinates) (uint64, error) {
+func (e *API) nodeCoordinates(
+	s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedCoordinates,
+) (uint64, error) {
 	idx, all := s.NodeCoordinates(ws, req.Node)
-	reply.Coordinates = list(all)
+	reply.Coordinates = orEmpty(all)
 	if len(all) == 0 {
 		return idx, call.ErrNothing
 	}
@@ -84,17 +88,18 @@ func (e *API) listDatacenterCoordinates(_ context.Context, _ *wire.Empty, reply 
 			*reply = append(*reply, wire.DatacenterMap{Datacenter: dc, AreaID: p.Area, Coordinates: byDC[dc]})
 		}
 	}
+	// A datacenter without known coordinates is listed, too, with an empty list.
 	for _, dc := range e.Datacenters() {
 		if !listed[dc] {
-			*reply = append(*reply, wire.DatacenterMap{Datacenter: dc, AreaID: WANArea, Coordinates: list[*wire.Coordinate](nil)})
+			*reply = append(*reply, wire.DatacenterMap{Datacenter: dc, AreaID: WANArea, Coordinates: []*wire.Coordinate{}})
 		}
 	}
 	slices.SortStableFunc(*reply, func(a, b wire.DatacenterMap) int { return strings.Compare(a.Datacenter, b.Datacenter) })
 	return nil
 }
 
-// coordinates returns the known coordinates of the live servers in a pool, by datacenter. They cannot be
-// compared with those of another pool.
+// coordinates returns the known coordinates of the live servers in a pool, by datacenter. Coordinates from different
+// pools cannot be compared.
 func (p Pool) coordinates() map[string][]*wire.Coordinate {
 	out := map[string][]*wire.Coordinate{}
 	for _, s := range members.Servers(p.Members()) {
@@ -148,10 +153,10 @@ func distances(from *coordinate.Coordinate, servers map[string][]*wire.Coordinat
 	return out
 }
 
-// sortByDistance sorts datacenters by their distance. The datacenter here comes first. Those without a known
+// sortByDistance sorts datacenters by their distance. The datacenter named by here comes first. Those without a known
 // distance come last, and keep their order.
 func sortByDistance(dcs []string, here string, distance map[string]float64) {
-	at := func(dc string) float64 {
+	distanceOf := func(dc string) float64 {
 		if dc == here {
 			return -1
 		}
@@ -160,5 +165,5 @@ func sortByDistance(dcs []string, here string, distance map[string]float64) {
 		}
 		return math.Inf(1)
 	}
-	slices.SortStableFunc(dcs, func(a, b string) int { return cmp.Compare(at(a), at(b)) })
+	slices.SortStableFunc(dcs, func(a, b string) int { return cmp.Compare(distanceOf(a), distanceOf(b)) })
 }

@@ -1,6 +1,6 @@
-// Package data has the RPC methods about what a cluster stores for its users: nodes, services and checks,
-// keys, transactions, sessions, prepared queries and coordinates. It also serves the streams over which
-// client agents follow services.
+// Package data has the RPC methods for the data that a cluster stores for its users: nodes, services and checks, keys,
+// transactions, sessions, prepared queries and coordinates. It also serves the streams over which client agents follow
+// services.
 package data
 
 import (
@@ -17,8 +17,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Duties is the part of the leader's duties that the methods need. They call it only while this server is
-// the leader.
+// Duties is the part of the leader's duties that the RPC methods need. The methods call it only while this server is the leader.
 type Duties interface {
 	// ResetSession starts the TTL of a new session.
 	ResetSession(id string, ttl time.Duration)
@@ -50,8 +49,8 @@ type Config struct {
 	NoStreaming bool
 	// Subscribe opens a stream to a server of the datacenter that the request names.
 	Subscribe func(ctx context.Context, attempt int, r *subscribe.Request) (*subscribe.Stream, error)
-	// FailoverNext is how long a prepared query waits for a datacenter before it asks the next one, too. The
-	// default is 1s. After FailoverTotal, it gives up; the default is 7s.
+	// FailoverNext is how long a prepared query waits for one datacenter before it also asks the next. The default is
+	// 1s. FailoverTotal is the timeout for all datacenters together; the default is 7s.
 	FailoverNext, FailoverTotal time.Duration
 	// BackupTrouble returns what Health.Failing says about backups. It may be nil.
 	BackupTrouble func() *wire.BackupTrouble
@@ -59,11 +58,11 @@ type Config struct {
 
 // API answers the methods of this package. It is safe for concurrent use.
 type API struct {
-	cfg     Config
-	log     hclog.Logger
-	calls   *call.Methods
-	encoded encodedAnswers
-	claims  *claims
+	cfg       Config
+	log       hclog.Logger
+	calls     *call.Methods
+	encoded   encodedAnswers
+	nameLocks *nameLocks
 }
 
 // New returns the API, and adds its methods to calls. It starts no goroutines.
@@ -71,9 +70,10 @@ func New(cfg Config, calls *call.Methods) *API {
 	cfg.SessionTTLMin = cmp.Or(cfg.SessionTTLMin, sessionTTLMin)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
-	e := &API{cfg: cfg, log: cfg.Log, calls: calls, claims: newClaims()}
+	e := &API{cfg: cfg, log: cfg.Log, calls: calls, nameLocks: newNameLocks()}
 	for _, kind := range [][]call.Method{
-		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(), e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
+		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
+		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
 	} {
 		calls.Add(kind...)
 	}

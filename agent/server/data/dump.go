@@ -11,32 +11,36 @@ import (
 func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
 		call.Read(e.calls, wire.MethodInternalNodeInfo, call.OnlyIf(seesAskedNode, nodeInfoList), nodeNamed, e.nodeInfo),
-		call.Read(e.calls, wire.MethodInternalNodeDump, call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeInfoList), nil, e.nodeDump),
-		call.Read(e.calls, wire.MethodInternalServiceDump, call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), instanceList), nil, e.serviceDump),
+		call.Read(e.calls, wire.MethodInternalNodeDump,
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), nodeInfoList), nil, e.nodeDump),
+		call.Read(e.calls, wire.MethodInternalServiceDump,
+			call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), instanceList), nil, e.serviceDump),
 		call.Read(e.calls, wire.MethodInternalCatalogOverview, call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
 	}
 }
 
 func (e *API) nodeInfo(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
 	idx, dump := s.NodeInfo(ws, req.Node)
-	reply.Dump = list(dump)
+	reply.Dump = orEmpty(dump)
 	return idx, nil
 }
 
 func (e *API) nodeDump(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedNodeDump) (uint64, error) {
 	idx, dump := s.NodeDump(ws)
-	reply.Dump = list(dump)
+	reply.Dump = orEmpty(dump)
 	return idx, nil
 }
 
-func (e *API) serviceDump(s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
+func (e *API) serviceDump(
+	s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes,
+) (uint64, error) {
 	idx, nodes := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
-	reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
+	reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
 	return idx, nil
 }
 
 func (e *API) catalogOverview(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.CatalogOverview) (uint64, error) {
 	idx, o := s.Overview(ws)
-	reply.Nodes, reply.Services, reply.Checks = list(o.Nodes), list(o.Services), list(o.Checks)
+	reply.Nodes, reply.Services, reply.Checks = orEmpty(o.Nodes), orEmpty(o.Services), orEmpty(o.Checks)
 	return idx, nil
 }

@@ -2,8 +2,8 @@ package data
 
 import "sync"
 
-// Limits of the cache of encoded answers. Each different request adds an answer, so a client
-// can add as many as it likes. Each new one then replaces an old one.
+// Limits of the cache of encoded answers. Each distinct request adds an answer, so a client could add any number of
+// them. When the cache is full, a new answer evicts old ones.
 const (
 	encodedEntries = 256
 	encodedBytes   = 32 << 20
@@ -44,7 +44,7 @@ func (e *encodedAnswers) put(store <-chan struct{}, key []byte, index uint64, bo
 	e.drop(string(key))
 	e.entries[string(key)] = encodedAnswer{index, body}
 	e.bytes += len(key) + len(body)
-	// It does not matter which answers are dropped: each costs one encoding.
+	// Evict arbitrary answers: a miss costs only one encoding.
 	for other := range e.entries {
 		if len(e.entries) <= encodedEntries && e.bytes <= encodedBytes {
 			return

@@ -129,7 +129,7 @@ func TestEncodedAnswersAreBounded(t *testing.T) {
 	}
 	for i := range 60 {
 		servertest.AnswerTo[wire.Empty](t, e, "Catalog.Register", &wire.RegisterRequest{Node: fmt.Sprint("big", i), Address: "10.0.0.1",
-			Service: &wire.NodeService{Service: "big", Meta: map[string]string{"m": strings.Repeat("x", 10_000)}}})
+			Service: &wire.NodeService{Service: "big", Tags: []string{strings.Repeat("x", 10_000)}}})
 	}
 	for i := range 100 {
 		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "big"}}

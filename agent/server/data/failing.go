@@ -4,40 +4,47 @@ import (
 	"slices"
 
 	"lictor/agent/acl"
+	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
 
-// healthFailing replies with everything that is not healthy. The filter of the request is for the checks. What a reply
-// costs grows with the number of checks that fail, and with that of the instances of the services that fail.
+// healthFailing replies with everything that is not healthy. The filter of the request applies to the checks. The cost
+// of a reply grows with the number of failing checks, and with the number of instances of the failing services.
 //
-// A query that waits is only woken by checks and lost servers, and not by each change of the catalog.
-func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing) (uint64, error) {
+// A blocking query is woken only by changes of checks and of lost servers, not by every change of the catalog.
+func (e *API) healthFailing(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedFailing,
+) (uint64, error) {
 	var idx uint64
 	var all []*wire.HealthCheck
 	var lost state.Lost
-	if reply.SeesNothing = !a.SeesSome(acl.Node); !reply.SeesNothing {
+	reply.SeesNothing = !a.SeesSome(acl.Node)
+	if !reply.SeesNothing {
 		idx, all = s.FailingChecks(ws)
 		lost = s.Lost()
 	}
 	seen, hidChecks := call.Keep(a, all, seesCheck)
-	fails := map[[2]string]bool{} // by node, and service ID or ""
+	// fails has the node and the service ID of each failing check. The ID is "" for a check of the node itself. It is filled
+	// before the filter applies, so the numbers of instances do not depend on the filter.
+	fails := map[[2]string]bool{}
 	key := func(node, id string) [2]string { return [2]string{wire.Fold(node), wire.Fold(id)} }
 	for _, c := range seen {
 		fails[key(c.Node, c.ServiceID)] = true
 	}
 	maintenance := wire.MaintenanceOf(seen)
-	seen, err := filter.List(req.Filter, seen) // only now: see call.Filters
+	seen, err := filter.List(req.Filter, seen) // filter after the ACL check: see call.Filters
 	if err != nil {
 		return 0, err
 	}
-	reply.Failing = *wire.NewFailing(seen, func(nodes []*wire.FailingNode) {
+	// The services on a failing node fail, too.
+	setServicesOfNodes := func(nodes []*wire.FailingNode) {
 		for _, n := range nodes {
 			var names []string
-			if _, on := s.NodeServices(nil, n.Node); on != nil {
-				for _, svc := range on.Services {
+			if _, onNode := s.NodeServices(nil, n.Node); onNode != nil {
+				for _, svc := range onNode.Services {
 					if seesService(a, svc) {
 						names = append(names, svc.Service)
 					}
@@ -45,7 +52,8 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 			}
 			n.SetServices(names)
 		}
-	}, func(services []*wire.FailingService) {
+	}
+	countInstances := func(services []*wire.FailingService) {
 		for _, svc := range services {
 			for i := range s.Instances(svc.Service) {
 				node, id := i.Node, i.Service.ID
@@ -61,14 +69,26 @@ func (e *API) healthFailing(a *call.Asker, s *state.Store, ws state.WatchSet, re
 				}
 			}
 		}
-	})
-	n := len(lost.Servers)
+	}
+	reply.Failing = *wire.NewFailing(seen, setServicesOfNodes, countInstances)
+
+	// The rest of the reply is not about checks: lost servers, servers with too little access control, failing audit sinks,
+	// and backups. The caller learns only about the nodes that it may read.
+	allLost := len(lost.Servers)
 	lost.Servers = slices.DeleteFunc(lost.Servers, func(l wire.LostServer) bool { return !a.May(acl.Node, l.Node, acl.Read) })
-	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < n
+	reply.ResultsFilteredByACLs = hidChecks || len(lost.Servers) < allLost
 	reply.SetLost(lost.Losses)
+	lan := e.cfg.Members()
+	reply.Unprotected = slices.DeleteFunc(members.Unprotected(lan), func(s wire.UnprotectedServer) bool {
+		return !a.May(acl.Node, s.Node, acl.Read)
+	})
+	sinks := members.FailingSinks(lan)
+	reply.AuditSinks = slices.DeleteFunc(sinks, func(s wire.FailingSink) bool { return !a.May(acl.Node, s.Node, acl.Read) })
+	reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || len(reply.AuditSinks) < len(sinks)
 	if e.cfg.BackupTrouble != nil && !reply.SeesNothing {
-		if reply.Backup = e.cfg.BackupTrouble(); reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
-			reply.Backup.Error = "" // it names folders and buckets
+		reply.Backup = e.cfg.BackupTrouble()
+		if reply.Backup != nil && !a.May(acl.Operator, "", acl.Read) {
+			reply.Backup.Error = "" // the error text names folders and buckets
 		}
 	}
 	return idx, nil

@@ -1,9 +1,11 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/acl"
@@ -14,21 +16,34 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file serves one stream in which a client follows the instances of a service. The client first gets all instances, and
+// then their changes. subscriptions.go accepts the streams.
+
 // topic is a service that one or more streams follow. The streams share the changes that are
 // computed and encoded for them.
 type topic struct {
-	streams int // number of streams; guarded by Subscriptions.mu
+	streams atomic.Int64 // number of streams; changed while Subscriptions.mu is held
 
-	mu     sync.Mutex // guards latest
+	mu     sync.Mutex // guards the fields below
 	latest *revision
+	next   time.Time // latest is not replaced before this time
 }
+
+// Each revision costs a pass over all instances, and a message in each stream. So each revision is followed by a pause
+// that grows with the numbers of instances and streams. All changes during the pause share the next revision. A change
+// after a quiet period is sent at once.
+const (
+	pausePerInstance = 10 * time.Microsecond
+	pausePerStream   = 100 * time.Microsecond
+	maxRevisionPause = 150 * time.Millisecond // DNS on a client agent waits 250 ms for a stream, and then reads all instances
+)
 
 // revision has the instances of a service as they are between two changes.
 type revision struct {
-	store <-chan struct{} // identifies the store that they are from: its AbandonCh
+	store <-chan struct{} // AbandonCh of the store that the instances are from, as its identity
 	index uint64
 	nodes []wire.CheckServiceNode // in the order of subscribe.Compare
-	// partial means that instances are missing that a client may not see.
+	// partial means that some instances were removed because the client may not see them.
 	partial bool
 
 	mu      sync.Mutex // guards the fields below
@@ -36,6 +51,7 @@ type revision struct {
 	changes []byte     // encoded message with the changes since then
 }
 
+// join returns the topic of a service, and counts one more stream in it until leave is called.
 func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 	name := wire.Fold(service)
 	s.mu.Lock()
@@ -44,101 +60,144 @@ func (s *Subscriptions) join(service string) (t *topic, leave func()) {
 		t = &topic{}
 		s.topics[name] = t
 	}
-	t.streams++
+	t.streams.Add(1)
 	return t, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if t.streams--; t.streams == 0 {
+		if t.streams.Add(-1) == 0 {
 			delete(s.topics, name)
 		}
 	}
 }
 
-// read returns the current instances of the service. It adds a channel to ws that is closed
-// at their next change.
-func (t *topic) read(s *state.Store, ws state.WatchSet, service string) *revision {
+// read returns the current instances of the service, and adds a watch for their next change to ws. last is the result of the
+// stream's previous call, or nil.
+//
+// The exception is a change during the pause after a revision. A stream with a previous result then gets an outdated revision,
+// though never one older than last. read adds nothing to ws in that case, and left is the rest of the pause. A new stream does
+// not wait for the pause: it gets a revision of its own.
+func (t *topic) read(s *state.Store, ws state.WatchSet, service string, last *revision) (_ *revision, left time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	idx := max(s.HealthIndex(ws, service), 1)
-	if t.latest != nil && t.latest.store == s.AbandonCh() && t.latest.index == idx {
-		return t.latest
+	hasLatest := t.latest != nil && t.latest.store == s.AbandonCh()
+	isLatest := func(idx uint64) bool { return hasLatest && t.latest.index == max(idx, 1) }
+	left = time.Until(t.next)
+	inPause := hasLatest && left > 0
+	if inPause && last != nil && !isLatest(s.HealthIndex(nil, service)) {
+		if last.index >= t.latest.index {
+			return last, left
+		}
+		return t.latest, left
+	}
+	if isLatest(s.HealthIndex(ws, service)) {
+		return t.latest, 0
 	}
 	idx, nodes := s.CheckServiceNodes(nil, service, nil, nil) // at least as new as the index that ws watches
-	t.latest = &revision{store: s.AbandonCh(), index: max(idx, 1), nodes: nodes}
-	return t.latest
+	current := &revision{store: s.AbandonCh(), index: max(idx, 1), nodes: nodes}
+	if !inPause { // during a pause, the other streams keep using latest
+		pause := time.Duration(len(nodes))*pausePerInstance + time.Duration(t.streams.Load())*pausePerStream
+		t.latest, t.next = current, time.Now().Add(min(pause, maxRevisionPause))
+	}
+	return current, 0
 }
 
-// follower is a client that follows a service.
-type follower struct {
-	out         *eventWriter
-	allow       func() error // returns an error if the client may no longer follow; called before each message
-	token       string
-	needsLeader bool // end the stream if this server loses contact with the leader
+// subscriber is a client that follows a service.
+type subscriber struct {
+	out        *eventWriter
+	allow      func() error // returns an error if the client may no longer follow; called before each message
+	token      string
+	rights     uint64 // the stamp (see acl.Caller.Stamp) of the rights by which the instances were filtered
+	restoredAt uint64 // RestoredAt of the store that the instances are from
+	canMove    bool   // the client tries another server if this one ends the stream
 }
 
-// A server has lost the leader if it has not heard from it for leaderLost. Streams check
-// that every contactEvery.
-const (
-	leaderLost   = 10 * time.Second
-	contactEvery = 5 * time.Second
+// Errors that make a client of Lictor subscribe to another server.
+var (
+	errOutdated = subscribe.Status(subscribe.Unavailable, "No cluster leader: this server is not up to date: subscribe to another server")
+	errBehind   = subscribe.Status(subscribe.Unavailable, "this server is behind the leader: subscribe to another server")
 )
 
-// errLeaderLost makes a client subscribe to another server.
-var errLeaderLost = subscribe.Status(subscribe.Unavailable, "No cluster leader: this server has heard nothing of it for %s", leaderLost)
+// errNewSource makes a client subscribe again, to any server.
+var errNewSource = subscribe.Status(subscribe.Aborted, "this server has fallen behind the leader, or has caught up: subscribe again")
 
-func (f *follower) send(b []byte) error {
+func (f *subscriber) send(b []byte) error {
 	if err := f.allow(); err != nil {
 		return err
 	}
 	return f.out.send(b)
 }
 
-// follow sends the instances of a service and then their changes, until ctx ends or the
-// state is replaced.
-func (s *Subscriptions) follow(ctx context.Context, req *subscribe.Request, f *follower) error {
-	// Before the log is applied, clients would hear that existing services are gone.
+// followHere serves a stream for a service of this datacenter. If this server is behind the leader, it sends the client
+// to another server. If the client cannot move, this server subscribes to another server, and relays the events.
+func (s *Subscriptions) followHere(ctx context.Context, req *subscribe.Request, f *subscriber) error {
+	relay, untilRelayChanges := s.e.calls.Relay()
+	if relay == "" { // this server's own state is recent enough
+		return s.follow(ctx, untilRelayChanges, req, f)
+	}
+	if f.canMove {
+		return errBehind
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(untilRelayChanges, cancel)()
+	req.Datacenter = s.e.cfg.Datacenter
+	err := s.forward(ctx, req, f) // a server that is also behind refuses, so the relay cannot loop
+	if untilRelayChanges.Err() != nil {
+		return errNewSource
+	}
+	return err
+}
+
+// follow sends the instances of a service and then their changes, until ctx ends or the state is replaced. upToDate ends when
+// this server falls behind the leader.
+func (s *Subscriptions) follow(ctx, upToDate context.Context, req *subscribe.Request, f *subscriber) error {
+	// Until the log is applied, the state would tell clients that existing services are gone.
 	if s.e.calls.AwaitLog(ctx) != nil {
 		return subscribe.Status(subscribe.Unavailable, "this server has just started and does not know the catalog yet")
 	}
 	t, leave := s.join(req.Key)
 	defer leave()
 	store := s.e.cfg.State()
-	var sent *revision
-	var rights *acl.Rules // of the client when sent was sent
+	f.restoredAt = store.RestoredAt
+	lookup := func(ctx context.Context) (*acl.Caller, error) { return s.e.cfg.Access.Authorize(ctx, f.token) }
+	var read, sent *revision // sent is the part of read that the client may see
 	for {
 		ws := state.NewWatchSet()
 		ws.Add(store.AbandonCh())
-		now := t.read(store, ws, req.Key)
+		if err := s.checkFresh(upToDate, ws, f); err != nil {
+			return err
+		}
+		current, pause := t.read(store, ws, req.Key, read)
+		read = current
 		caller, err := s.e.cfg.Access.Caller(ctx, ws, f.token)
 		if err != nil {
 			return subscribe.Status(subscribe.Unknown, "%s", err)
 		}
-		if sent != nil && !caller.Rules().Equal(rights) {
+		if sent != nil && caller.Stamp() != f.rights {
 			return errNewRights
 		}
-		rights = caller.Rules()
-		now = now.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
+		f.rights = caller.Stamp()
+		current = current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
 		if req.Topic != subscribe.ServiceHealth || req.Peer != "" {
 			// The request is for mesh proxies or for a peer cluster. There are none.
-			now = &revision{store: now.store, index: now.index}
+			current = &revision{store: current.store, index: current.index}
 		}
 		switch {
-		case f.needsLeader && !s.e.cfg.Consensus.IsLeader() && s.e.cfg.Consensus.LastContact() > leaderLost:
-			return errLeaderLost
 		case sent == nil:
-			err = f.sendAll(now, req.Index > 0)
-		case now.index > sent.index:
-			if changes := now.since(sent); changes != nil {
+			err = f.sendAll(current, req.Index > 0) // a client that names an index has instances from an earlier stream
+		case current.index > sent.index:
+			if changes := current.changesSince(sent); changes != nil {
 				err = f.send(changes)
-			} else {
-				err = f.sendAll(now, true)
+			} else { // the changes are too large for one message
+				err = f.sendAll(current, true)
 			}
 		}
 		if err != nil {
 			return err
 		}
-		sent = now
-		if err := f.wait(ctx, ws); err != nil {
+		sent = current
+		// Wake up at least once per UseStep to use the token again. Otherwise it would count as unused.
+		if err := f.wait(ctx, cmp.Or(pause, access.UseStep), ws, caller, lookup); err != nil {
 			return err
 		}
 		select {
@@ -149,7 +208,30 @@ func (s *Subscriptions) follow(ctx context.Context, req *subscribe.Request, f *f
 	}
 }
 
-// errNewRights makes a client forget what it has, and subscribe again.
+// checkFresh returns an error if the state of this server is too old for a stream. It adds watches to ws that fire when
+// the answer may have changed.
+//
+// A server that is behind the leader ends all streams. A server that is only outdated (see call.Methods.Outdated) ends the
+// streams of the clients that can move to another server.
+func (s *Subscriptions) checkFresh(upToDate context.Context, ws state.WatchSet, f *subscriber) error {
+	ws.Add(upToDate.Done())
+	switch behind := upToDate.Err() != nil; {
+	case behind && f.canMove:
+		return errBehind
+	case behind:
+		return errNewSource
+	case !f.canMove:
+		return nil
+	}
+	outdated, changed := s.e.calls.Outdated()
+	if outdated {
+		return errOutdated
+	}
+	ws.Add(changed)
+	return nil
+}
+
+// errNewRights makes a client discard its instances, and subscribe again.
 var errNewRights = subscribe.Status(subscribe.Aborted, "the rights of the token have changed: subscribe again")
 
 // seenBy returns the revision without the instances that a client may not see.
@@ -158,6 +240,7 @@ func (r *revision) seenBy(a *call.Asker, service string) *revision {
 		return r
 	}
 	if !seesInstancesOf(a, &wire.ServiceSpecificRequest{ServiceName: service}) {
+		// The index is constant, so that the client does not learn when the service changes.
 		return &revision{store: r.store, index: 1}
 	}
 	nodes, hid := call.Keep(a, r.nodes, seesInstance)
@@ -167,22 +250,17 @@ func (r *revision) seenBy(a *call.Asker, service string) *revision {
 	return &revision{store: r.store, index: r.index, nodes: nodes, partial: true}
 }
 
-// wait waits until a channel of ws is closed, or until it is time to check the contact with
-// the leader, or to use the token again: it counts as unused otherwise. It returns an error if ctx has
-// ended.
-func (f *follower) wait(ctx context.Context, ws state.WatchSet) error {
-	next := access.UseStep
-	if f.needsLeader {
-		next = contactEvery
-	}
-	timed, cancel := context.WithTimeout(ctx, next)
+// wait blocks until a watch in ws fires, the caller's rights change, or d has passed. It returns an error if ctx has ended.
+func (f *subscriber) wait(ctx context.Context, d time.Duration, ws state.WatchSet, c *acl.Caller,
+	lookup func(context.Context) (*acl.Caller, error)) error {
+	timed, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	ws.WatchCtx(timed) // the error only says that ctx or timed has ended
+	call.Watch(timed, ws, c, lookup)
 	return ctx.Err()
 }
 
-// Several messages are written at once, until they have sendBytes. If the message with the
-// changes would be larger than maxChanges, a new snapshot is sent instead.
+// Messages are batched into writes of about sendBytes. If the message with the changes would be larger than maxChanges,
+// a new snapshot is sent instead.
 const (
 	sendBytes  = 32 << 10
 	maxChanges = subscribe.MaxMessage / 2
@@ -190,40 +268,41 @@ const (
 
 // sendAll sends all instances as a snapshot. replace means that the client already has
 // instances, which the snapshot replaces.
-func (f *follower) sendAll(r *revision, replace bool) error {
+func (f *subscriber) sendAll(r *revision, replace bool) error {
 	var b []byte
 	if replace {
 		b = subscribe.AppendEvent(b, &subscribe.Event{NewSnapshotToFollow: true})
 	}
 	for i := range r.nodes {
-		event := changed(r.index, &r.nodes[i])
-		if b = subscribe.AppendEvent(b, &event); len(b) >= sendBytes {
+		event := changedEvent(r.index, &r.nodes[i])
+		b = subscribe.AppendEvent(b, &event)
+		if len(b) >= sendBytes {
 			if err := f.send(b); err != nil {
 				return err
 			}
 			b = b[:0]
 		}
 	}
-	return f.send(subscribe.AppendEvent(b, &subscribe.Event{Index: r.index, EndOfSnapshot: true}))
+	return f.send(subscribe.AppendEvent(b,
+		&subscribe.Event{Index: r.index, EndOfSnapshot: true, Rights: f.rights, RestoredAt: f.restoredAt}))
 }
 
-func changed(index uint64, i *wire.CheckServiceNode) subscribe.Event {
+func changedEvent(index uint64, i *wire.CheckServiceNode) subscribe.Event {
 	return subscribe.Event{Index: index, Health: &subscribe.InstanceChange{Instance: *i}}
 }
 
-func gone(index uint64, i *wire.CheckServiceNode) subscribe.Event {
+func goneEvent(index uint64, i *wire.CheckServiceNode) subscribe.Event {
 	return subscribe.Event{Index: index, Health: &subscribe.InstanceChange{Gone: true, Instance: wire.CheckServiceNode{
 		Node: &wire.Node{Node: i.Node.Node}, Service: &wire.NodeService{ID: i.Service.ID, Service: i.Service.Service},
 	}}}
 }
 
-// since returns the message with all changes since an older revision, or nil if it would be
-// too large. Most streams have the same older revision and share the message. If the older revision
-// was partial, the stream has a message of its own: the shared one may have instances that its client may
-// not see.
-func (r *revision) since(old *revision) []byte {
+// changesSince returns the message with all changes since an older revision, or nil if that message would be too large. Most
+// streams have the same older revision, and share a cached message. If the older revision was partial, the stream gets
+// a message of its own: the shared message may have instances that the stream's client may not see.
+func (r *revision) changesSince(old *revision) []byte {
 	if old.partial {
-		return (&revision{index: r.index, nodes: r.nodes}).since(&revision{index: old.index, nodes: old.nodes})
+		return (&revision{index: r.index, nodes: r.nodes}).changesSince(&revision{index: old.index, nodes: old.nodes})
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -233,9 +312,9 @@ func (r *revision) since(old *revision) []byte {
 	events := r.compare(old)
 	switch {
 	case len(events) == 0 && len(r.nodes) > 0:
-		events = append(events, changed(r.index, &r.nodes[0])) // tells the client the new index
+		events = append(events, changedEvent(r.index, &r.nodes[0])) // tells the client the new index
 	case len(events) == 0:
-		return []byte{}
+		return []byte{} // there is nothing to send; nil would mean "too large"
 	}
 	event := &events[0]
 	if len(events) > 1 {
@@ -251,29 +330,29 @@ func (r *revision) since(old *revision) []byte {
 // compare returns the changes from old to r. The state store never changes an object, but
 // replaces it. The same pointer therefore means the same content.
 func (r *revision) compare(old *revision) (events []subscribe.Event) {
-	was, is := old.nodes, r.nodes
-	for len(was) > 0 || len(is) > 0 {
+	before, after := old.nodes, r.nodes
+	for len(before) > 0 || len(after) > 0 {
 		order := 0
 		switch {
-		case len(was) == 0:
+		case len(before) == 0:
 			order = 1
-		case len(is) == 0:
+		case len(after) == 0:
 			order = -1
 		default:
-			order = subscribe.Compare(&was[0], &is[0])
+			order = subscribe.Compare(&before[0], &after[0])
 		}
 		switch {
 		case order < 0:
-			events = append(events, gone(r.index, &was[0]))
-			was = was[1:]
+			events = append(events, goneEvent(r.index, &before[0]))
+			before = before[1:]
 		case order > 0:
-			events = append(events, changed(r.index, &is[0]))
-			is = is[1:]
+			events = append(events, changedEvent(r.index, &after[0]))
+			after = after[1:]
 		default:
-			if was[0].Node != is[0].Node || was[0].Service != is[0].Service || !slices.Equal(was[0].Checks, is[0].Checks) {
-				events = append(events, changed(r.index, &is[0]))
+			if before[0].Node != after[0].Node || before[0].Service != after[0].Service || !slices.Equal(before[0].Checks, after[0].Checks) {
+				events = append(events, changedEvent(r.index, &after[0]))
 			}
-			was, is = was[1:], is[1:]
+			before, after = before[1:], after[1:]
 		}
 	}
 	return events

@@ -8,9 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Grows reports whether a write may make the state larger. Deletes do not. Neither do
-// updates of the status of checks; without them, clients would go on using services that
-// have failed.
+// Grows reports whether a write may make the state larger. Such writes are refused first when the disks are nearly full.
+// Deletes do not count as growth. Neither do updates of existing checks: if those were refused, clients would go on using
+// services that have failed.
 func Grows(s *state.Store, msg any) bool {
 	switch r := msg.(type) {
 	case *wire.KVSRequest:
@@ -21,7 +21,8 @@ func Grows(s *state.Store, msg any) bool {
 		return r.Op != wire.QueryDelete
 	case *wire.AreaRequest:
 		return r.Op != wire.AreaDelete
-	case *wire.DeregisterRequest, *wire.Revocation, *state.ACLTokenDeleteRequest, *state.ACLPolicyDeleteRequest, *state.ACLRoleDeleteRequest,
+	case *wire.DeregisterRequest, *wire.Revocation, *state.ACLTokenDeleteRequest,
+		*state.ACLPolicyDeleteRequest, *state.ACLRoleDeleteRequest,
 		*state.ACLAuthMethodDeleteRequest, *state.ACLBindingRuleDeleteRequest:
 		return false
 	case *fsm.JoinTokenRequest:
@@ -41,9 +42,9 @@ func kvGrows(s *state.Store, op wire.KVOp, e *wire.DirEntry) bool {
 	switch op {
 	case wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree:
 		return false
-	case wire.KVUnlock: // it also writes a value
-		_, now := s.KVSGet(nil, e.Key)
-		return now != nil && len(e.Value) > len(now.Value)
+	case wire.KVUnlock: // an unlock also writes a value
+		_, stored := s.KVSGet(nil, e.Key)
+		return stored != nil && len(e.Value) > len(stored.Value)
 	}
 	return true
 }

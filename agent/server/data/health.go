@@ -3,6 +3,7 @@ package data
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/maphash"
 	"maps"
 	"slices"
@@ -18,12 +19,13 @@ import (
 
 func (e *API) healthMethods() []call.Method {
 	return []call.Method{
-		call.Read(e.calls, wire.MethodHealthChecksInState, call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), checkList), stateNamed, e.checksInState),
+		call.Read(e.calls, wire.MethodHealthChecksInState,
+			call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), checkList), stateNamed, e.checksInState),
 		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, checkList), nodeNamed, e.nodeChecks),
 		call.Read(e.calls, wire.MethodHealthServiceChecks, call.OnlyIf(seesInstancesOf, checkList), serviceNamed, e.serviceChecks),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler, serviceNamed, e.healthServiceNodes),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler, checkInstancesRequest, e.healthServiceNodes),
 		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler, func(req *wire.ServiceNodesJSONRequest) error {
-			return serviceNamed(&req.ServiceSpecificRequest)
+			return checkInstancesRequest(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
 		call.ReadAs(e.calls, wire.MethodHealthFailing, call.InHandler, nil, e.healthFailing),
 	}
@@ -33,23 +35,51 @@ var errNoState = errors.New("Must provide check state")
 
 func stateNamed(req *wire.ChecksInStateRequest) error { return required(req.State, errNoState) }
 
+func checkInstancesRequest(req *wire.ServiceSpecificRequest) error {
+	if req.HealthFilterType < wire.HealthFilterNone || req.HealthFilterType > wire.HealthFilterPassing {
+		return fmt.Errorf("Invalid HealthFilterType %d: it must be 0 (all instances), 1 (not critical) or 2 (passing)",
+			req.HealthFilterType)
+	}
+	return serviceNamed(req)
+}
+
+// filterByHealth removes the instances that a value of HealthFilterType excludes. It changes the list.
+func filterByHealth(instances []wire.CheckServiceNode, filterType int) []wire.CheckServiceNode {
+	if filterType == wire.HealthFilterNone {
+		return instances
+	}
+	excludes := func(c *wire.HealthCheck) bool {
+		if filterType == wire.HealthFilterPassing {
+			return c.Status != wire.HealthPassing
+		}
+		return c.Status == wire.HealthCritical
+	}
+	return slices.DeleteFunc(instances, func(i wire.CheckServiceNode) bool { return slices.ContainsFunc(i.Checks, excludes) })
+}
+
 func checkNodeName(c *wire.HealthCheck) string { return c.Node }
 
-func (e *API) checksInState(s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) checksInState(
+	s *state.Store, ws state.WatchSet, req *wire.ChecksInStateRequest, reply *wire.IndexedHealthChecks,
+) (uint64, error) {
 	idx, checks := s.ChecksInState(ws, req.State, req.NodeMetaFilters)
-	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
+	reply.HealthChecks = orEmpty(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
 	return idx, nil
 }
 
-func (e *API) nodeChecks(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) nodeChecks(
+	s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedHealthChecks,
+) (uint64, error) {
 	idx, checks := s.NodeChecks(ws, req.Node)
-	reply.HealthChecks = list(checks)
+	reply.HealthChecks = orEmpty(checks)
 	return idx, nil
 }
 
-func (e *API) serviceChecks(s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks) (uint64, error) {
+func (e *API) serviceChecks(
+	s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedHealthChecks,
+) (uint64, error) {
 	idx, checks := s.ServiceChecks(ws, req.ServiceName, req.NodeMetaFilters)
-	reply.HealthChecks = list(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
+	reply.HealthChecks = orEmpty(near(s, e.cfg.Datacenter, req.Source, checks, checkNodeName))
 	return idx, nil
 }
 
@@ -65,54 +95,63 @@ func seesAllInstances(a *call.Asker, service string) bool {
 	return a.SeesAll(acl.Node) && a.May(acl.Service, service, acl.Read)
 }
 
-func (e *API) healthServiceNodes(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes) (uint64, error) {
+func (e *API) healthServiceNodes(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceSpecificRequest, reply *wire.IndexedCheckServiceNodes,
+) (uint64, error) {
 	reply.Nodes = []wire.CheckServiceNode{}
 	if !seesInstancesOf(a, req) {
 		reply.SeesNothing = true
 		return 0, nil
 	}
-	if req.Source.Node == "" { // a change of a distance does not change the index
+	// An Epoch promises that replies with the same index are equal. That is not true for a reply that is sorted by distance,
+	// because a change of a distance does not change the index.
+	if req.Source.NearNode() == "" {
 		reply.Epoch = epoch(a, s)
 		if req.IndexOnly {
 			return s.HealthIndex(ws, req.ServiceName), nil
 		}
 	}
 	idx, nodes := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
-	if !mesh(req) {
-		reply.Nodes = list(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
+	if !asksForMesh(req) {
+		reply.Nodes = orEmpty(near(s, e.cfg.Datacenter, req.Source, nodes, instanceNode))
 	}
 	if !seesAllInstances(a, req.ServiceName) {
 		seen, hid := call.Keep(a, reply.Nodes, seesInstance)
 		reply.Nodes, reply.ResultsFilteredByACLs = seen, hid && !req.HasConditions()
 	}
+	// Filter by health after the ACL check. Otherwise ResultsFilteredByACLs would reveal the health of hidden instances.
+	reply.Nodes = filterByHealth(reply.Nodes, req.HealthFilterType)
 	var err error
-	reply.Nodes, err = filter.List(req.Filter, reply.Nodes) // only now: see call.Filters
+	reply.Nodes, err = filter.List(req.Filter, reply.Nodes) // filter after the ACL check: see call.Filters
 	return idx, err
 }
 
 var epochSeed = maphash.MakeSeed()
 
-// epoch returns the value of wire.IndexedCheckServiceNodes.Epoch.
+// epoch returns the value of wire.IndexedCheckServiceNodes.Epoch: a hash of the identity of the store and of the caller's
+// rights. The lowest bit is set, because 0 means "no epoch".
 func epoch(a *call.Asker, s *state.Store) uint64 {
 	return 1 | maphash.Comparable(epochSeed, struct {
-		store      uint64
-		rules      acl.RulesID
-		reportMode bool
-	}{s.ID(), a.Rules().ID(), a.Observe != nil})
+		store, rights uint64
+	}{s.ID(), a.Stamp()})
 }
 
-// healthServiceNodesJSON is like healthServiceNodes, but replies with the JSON of the HTTP
-// API. Only Lictor agents call it. The encoded answer serves all equal requests, from any
-// agent, until the service changes.
+// healthServiceNodesJSON is like healthServiceNodes, but replies with the JSON of the HTTP API. Only Lictor agents call
+// it. The encoded answer is cached, and serves all equal requests, from any agent, until the service changes.
 //
-// Three kinds of answers are not cached: those for callers that may not see every instance, those that are sorted by
-// distance, because a change of a coordinate does not change their index, and those for the mesh, which are always empty.
-func (e *API) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer) (uint64, error) {
-	cached := req.Source.Node == "" && !mesh(&req.ServiceSpecificRequest) && seesAllInstances(a, req.ServiceName)
-	var room [256]byte
+// These answers are not cached:
+//   - Answers for callers that may not see every instance.
+//   - Answers that are sorted by distance, because a change of a coordinate does not change their index.
+//   - Answers for the mesh or for a peer, which are always empty.
+func (e *API) healthServiceNodesJSON(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer,
+) (uint64, error) {
+	alwaysEmpty := asksForMesh(&req.ServiceSpecificRequest) || req.ForPeer()
+	cacheable := req.Source.NearNode() == "" && !alwaysEmpty && seesAllInstances(a, req.ServiceName)
+	var keyBuffer [256]byte
 	var key []byte
-	if cached {
-		key = serviceNodesKey(room[:0], req)
+	if cacheable {
+		key = serviceNodesKey(keyBuffer[:0], req)
 		idx := s.HealthIndex(ws, req.ServiceName)
 		if body, ok := e.encoded.get(s.AbandonCh(), key, idx); ok {
 			reply.Body = body
@@ -127,7 +166,7 @@ func (e *API) healthServiceNodesJSON(a *call.Asker, s *state.Store, ws state.Wat
 		return idx, err
 	}
 	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, plain.Nodes, req.Passing), plain.QueryMeta
-	if cached {
+	if cacheable {
 		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
 	}
 	return idx, nil
@@ -140,6 +179,7 @@ func serviceNodesKey(b []byte, req *wire.ServiceNodesJSONRequest) []byte {
 	part(req.ServiceName)
 	part(req.Filter)
 	part(strconv.FormatBool(req.Passing))
+	part(strconv.Itoa(req.HealthFilterType))
 	tags := tagsOf(&req.ServiceSpecificRequest)
 	b = binary.AppendUvarint(b, uint64(len(tags)))
 	for _, tag := range tags {

@@ -18,7 +18,8 @@ func (e *API) kvsMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
 		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey), nil, e.kvsGet),
-		call.Read(e.calls, wire.MethodKVSList, call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))), nil, e.kvsList),
+		call.Read(e.calls, wire.MethodKVSList,
+			call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))), nil, e.kvsList),
 		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.InHandler, nil, e.kvsListKeys),
 	}
 }
@@ -49,14 +50,13 @@ func (e *API) lockDelayed(want *wire.DirEntry) bool {
 
 // lockTaken reports whether another session holds the lock of a key.
 //
-// If so, the request is refused without a log entry. This saves a write, and it closes a
-// gap. The holder could be lost after the check of the lock-delay and before the write.
-// That would start a lock-delay, and the write would succeed in spite of it. Callers check the
-// lock-delay after lockTaken, so they see that of a holder that was lost in between.
+// If so, the request is refused without a log entry. This saves a write, and it closes a race. The holder's session
+// could be invalidated after the check of the lock-delay and before the write. That would start a lock-delay, and the
+// write would succeed in spite of it. Callers check the lock-delay after lockTaken, so they see the delay of a session
+// that was invalidated in between.
 //
-// The answer is a read of the current state, so a majority must confirm that this server is
-// still the leader. If the caller's own session does not exist, lockTaken returns false, and
-// the state machine returns the error.
+// The answer is a read of the current state, so a quorum must confirm that this server is still the leader. If the
+// caller's own session does not exist, lockTaken returns false, and the state machine returns the error.
 func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) {
 	s := e.cfg.State()
 	if _, entry := s.KVSGet(nil, want.Key); entry == nil || entry.Session == "" || entry.Session == want.Session {
@@ -68,9 +68,9 @@ func (e *API) lockTaken(ctx context.Context, want *wire.DirEntry) (bool, error) 
 	return true, e.cfg.Consensus.VerifyLeader(ctx)
 }
 
-// asGivenOut returns the ID of a session in the upper and lower case in which its holder got it. The keys have it, and
-// all servers compare it with theirs byte by byte.
-func asGivenOut(s *state.Store, id string) string {
+// canonicalSessionID returns a session ID in the letter case in which the session was created. Locked keys store the ID, and
+// all servers compare it byte by byte.
+func canonicalSessionID(s *state.Store, id string) string {
 	if _, session := s.SessionGet(nil, id); session != nil {
 		return session.ID
 	}
@@ -81,7 +81,7 @@ func (e *API) kvsApply(ctx context.Context, in *wire.KVSRequest, reply *bool) er
 	*reply = false
 	req := new(*in) // a copy, because the caller may keep in
 	if req.DirEnt.Session != "" {
-		req.DirEnt.Session = asGivenOut(e.cfg.State(), req.DirEnt.Session)
+		req.DirEnt.Session = canonicalSessionID(e.cfg.State(), req.DirEnt.Session)
 	}
 	if req.Op == wire.KVLock {
 		if taken, err := e.lockTaken(ctx, &req.DirEnt); taken || err != nil {
@@ -117,12 +117,17 @@ func (e *API) kvsList(s *state.Store, ws state.WatchSet, req *wire.KeyRequest, r
 	return idx, nil
 }
 
-// kvsListKeys looks at the caller's rights itself, because they are for whole keys, and the reply has folders.
-func (e *API) kvsListKeys(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList) (uint64, error) {
+// kvsListKeys checks the caller's rights itself, because the rights apply to whole keys, and the reply has keys that
+// are cut at the separator.
+func (e *API) kvsListKeys(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.KeyListRequest, reply *wire.IndexedKeyList,
+) (uint64, error) {
 	if err := mayList(a, req.Prefix); err != nil {
 		return 0, err
 	}
-	if a.Observe == nil && !a.MaySome(acl.Key, req.Prefix, acl.Read) { // see call.OnlyIf
+	// As with call.OnlyIf, a caller who may read none of the keys gets the answer of an empty cluster.
+	inReportMode := a.Observe != nil
+	if !inReportMode && !a.MaySome(acl.Key, req.Prefix, acl.Read) {
 		reply.Keys, reply.SeesNothing = []string{}, true
 		return 0, call.ErrNothing
 	}

@@ -11,8 +11,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// list returns l, or an empty list if l is nil. In JSON, clients see the difference.
-func list[T any](l []T) []T {
+// orEmpty returns l, or an empty list if l is nil. In JSON, clients see the difference.
+func orEmpty[T any](l []T) []T {
 	if l == nil {
 		return []T{}
 	}
@@ -33,34 +33,36 @@ func distance(a, b *coordinate.Coordinate) float64 {
 // last. Elements at the same distance keep their order. If there is no source, or if its
 // coordinate is not known, near returns l itself.
 func near[T any](s *state.Store, dc string, src wire.QuerySource, l []T, node func(T) string) []T {
-	if src.Node == "" || len(l) < 2 || (src.Datacenter != "" && !wire.SameName(src.Datacenter, dc)) {
+	inOtherDatacenter := src.Datacenter != "" && !wire.SameName(src.Datacenter, dc)
+	if src.NearNode() == "" || len(l) < 2 || inOtherDatacenter {
 		return l
 	}
 	from := coordinateOf(s, src.Node)
 	if from == nil {
 		return l
 	}
-	type placed struct {
-		at   float64
-		what T
+	type measured struct {
+		distance float64
+		element  T
 	}
-	known := map[string]float64{}
-	all := make([]placed, len(l))
-	for i, what := range l {
-		name := node(what)
-		at, ok := known[name]
-		if !ok {
-			if at = distance(from, coordinateOf(s, name)); wire.SameName(name, src.Node) {
-				at = -1 // the estimated distance of a node from itself is not 0
+	byNode := map[string]float64{}
+	all := make([]measured, len(l))
+	for i, element := range l {
+		name := node(element)
+		d, known := byNode[name]
+		if !known {
+			d = distance(from, coordinateOf(s, name))
+			if wire.SameName(name, src.Node) {
+				d = -1 // the estimated distance of a node from itself is not 0
 			}
-			known[name] = at
+			byNode[name] = d
 		}
-		all[i] = placed{at, what}
+		all[i] = measured{d, element}
 	}
-	slices.SortStableFunc(all, func(a, b placed) int { return cmp.Compare(a.at, b.at) })
+	slices.SortStableFunc(all, func(a, b measured) int { return cmp.Compare(a.distance, b.distance) })
 	out := make([]T, len(all))
-	for i, p := range all {
-		out[i] = p.what
+	for i, m := range all {
+		out[i] = m.element
 	}
 	return out
 }

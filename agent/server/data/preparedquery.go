@@ -12,19 +12,25 @@ import (
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
 func (e *API) preparedQueryMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodPreparedQueryApply, call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply),
+		call.Routed(e.calls, wire.MethodPreparedQueryApply, call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply).
+			WithBody(rpc.AnyBody), // the limit is maxPreparedQuery
 		call.OrError[wire.PreparedQuerySpecificRequest](
-			call.Read(e.calls, wire.MethodPreparedQueryGet, call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
+			call.Read(e.calls, wire.MethodPreparedQueryGet,
+				call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
 			func(r *wire.IndexedPreparedQueries) bool { return len(r.Queries) > 0 }, wire.ErrQueryNotFound),
 		call.Read(e.calls, wire.MethodPreparedQueryList, call.Shows(hideQueries), nil, e.preparedQueryList),
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.InHandler, e.calls.MayAnswer, e.explainQuery), // the name in the request may be that of a template
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery), // a query may have a token of its own
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeRemoteQuery),
+		// The handler checks the rights, because the name in the request may resolve to a template.
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExplain, call.InHandler, e.calls.MayAnswer, e.explainQuery),
+		// The handler checks the rights, because a query may have a token of its own.
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery),
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.Shows(hideQueryNodes), e.calls.MayAnswer, e.executeRemoteQuery).
+			WithBody(rpc.AnyBody), // the request has the whole query
 	}
 }
 
@@ -32,8 +38,8 @@ func (e *API) preparedQueryMethods() []call.Method {
 // query.
 const maxPreparedQuery = 128 << 10
 
-// invalid returns an error about a query that cannot be stored.
-func invalid(format string, args ...any) error {
+// invalidQuery returns an error about a query that cannot be stored.
+func invalidQuery(format string, args ...any) error {
 	return fmt.Errorf("Invalid prepared query: "+format, args...)
 }
 
@@ -52,20 +58,18 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 	}
 	switch {
 	case q.Name == "" && q.Template.Type == "" && q.Session == "":
-		return invalid("Must be bound to a session, or have a Name")
+		return invalidQuery("Must be bound to a session, or have a Name")
 	case len(q.Name) > template.MaxName:
-		return invalid("Name has %d bytes, at most %d are allowed", len(q.Name), template.MaxName)
+		return invalidQuery("Name has %d bytes, at most %d are allowed", len(q.Name), template.MaxName)
 	case q.Template.Type != "" && q.Template.Type != wire.TemplateNamePrefix:
-		return invalid("Bad Template.Type '%.64s', the only one is '%s'", q.Template.Type, wire.TemplateNamePrefix)
+		return invalidQuery("Bad Template.Type '%.64s', the only one is '%s'", q.Template.Type, wire.TemplateNamePrefix)
 	}
-	if err := cmp.Or(plain("Name", q.Name), checkServiceQuery(&q.Service), checkQueryTTL(q.DNS.TTL)); err != nil {
+	if err := cmp.Or(checkPlainName("Name", q.Name), checkServiceQuery(&q.Service), checkQueryTTL(q.DNS.TTL)); err != nil {
 		return err
 	}
 	if b, err := json.Marshal(q); err != nil || len(b) > maxPreparedQuery {
-		return invalid("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones", wire.ErrTooLarge, len(b), maxPreparedQuery)
-	}
-	if q.Template.Type == "" {
-		return nil
+		return invalidQuery("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones",
+			wire.ErrTooLarge, len(b), maxPreparedQuery)
 	}
 	// Check the template here, and not when the log entry is applied. Servers that were
 	// built with different versions of Go could disagree about a regular expression.
@@ -77,19 +81,20 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 
 func checkServiceQuery(s *wire.ServiceQuery) error {
 	f := &s.Failover
+	selectsDatacenters := f.NearestN > 0 || len(f.Datacenters) > 0
 	switch {
 	case s.Service == "":
-		return invalid("Must provide a Service name to query")
+		return invalidQuery("Must provide a Service name to query")
 	case s.Peer != "" || s.SamenessGroup != "":
-		return invalid("Service.Peer and Service.SamenessGroup cannot be used: there is no cluster peering")
+		return invalidQuery("Service.Peer and Service.SamenessGroup cannot be used: there is no cluster peering")
 	case f.NearestN < 0:
-		return invalid("Bad Service.Failover.NearestN '%d', must not be negative", f.NearestN)
-	case len(f.Targets) > 0 && (f.NearestN > 0 || len(f.Datacenters) > 0):
-		return invalid("Service.Failover.Targets cannot be used together with NearestN or Datacenters")
+		return invalidQuery("Bad Service.Failover.NearestN '%d', must not be negative", f.NearestN)
+	case len(f.Targets) > 0 && selectsDatacenters:
+		return invalidQuery("Service.Failover.Targets cannot be used together with NearestN or Datacenters")
 	}
 	for _, t := range f.Targets {
 		if t.PeerName != "" || t.Datacenter == "" {
-			return invalid("Service.Failover.Targets must name datacenters: there is no cluster peering")
+			return invalidQuery("Service.Failover.Targets must name datacenters: there is no cluster peering")
 		}
 	}
 	return nil
@@ -102,9 +107,9 @@ func checkQueryTTL(ttl string) error {
 	d, err := time.ParseDuration(ttl)
 	switch {
 	case err != nil:
-		return invalid("Bad DNS TTL '%.64s': %w", ttl, err)
+		return invalidQuery("Bad DNS TTL '%.64s': %w", ttl, err)
 	case d < 0:
-		return invalid("Bad DNS TTL '%.64s': must not be negative", ttl)
+		return invalidQuery("Bad DNS TTL '%.64s': must not be negative", ttl)
 	}
 	return nil
 }
@@ -113,8 +118,10 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 	req := *in
 	if req.Op == wire.QueryCreate {
 		req.Query.ID = call.NewID()
-	} else if _, now := e.cfg.State().PreparedQuery(nil, req.Query.ID); now == nil {
-		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID)) // it needs no log entry: see write
+	} else if _, stored := e.cfg.State().PreparedQuery(nil, req.Query.ID); stored == nil {
+		// The request fails without a log entry. As in runIdle, a quorum must first confirm that this server has the newest
+		// state.
+		return cmp.Or(e.cfg.Consensus.VerifyLeader(ctx), state.NoQuery(req.Query.ID))
 	}
 	if err := e.cfg.State().CheckQueryName(&req.Query); err != nil && req.Op != wire.QueryDelete {
 		return fmt.Errorf("raft apply failed: %w", err)
@@ -124,7 +131,7 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 	}
 	_, err := e.calls.WriteAs(ctx, fsm.PreparedQuery, &req, "raft apply failed")
 	if errors.Is(err, state.ErrNoQuery) {
-		return errors.Unwrap(err) // clients expect this error without the prefix of apply
+		return errors.Unwrap(err) // clients expect this error without the prefix "raft apply failed"
 	}
 	if err != nil {
 		return err
@@ -133,7 +140,9 @@ func (e *API) preparedQueryApply(ctx context.Context, in *wire.PreparedQueryRequ
 	return nil
 }
 
-func (e *API) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
+func (e *API) preparedQueryGet(
+	s *state.Store, ws state.WatchSet, req *wire.PreparedQuerySpecificRequest, reply *wire.IndexedPreparedQueries,
+) (uint64, error) {
 	idx, q := s.PreparedQuery(ws, req.QueryID)
 	if q == nil {
 		return idx, call.ErrNothing
@@ -142,11 +151,13 @@ func (e *API) preparedQueryGet(s *state.Store, ws state.WatchSet, req *wire.Prep
 	return idx, nil
 }
 
-func (e *API) preparedQueryList(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedPreparedQueries) (uint64, error) {
+func (e *API) preparedQueryList(
+	s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedPreparedQueries,
+) (uint64, error) {
 	idx, all := s.PreparedQueries(ws)
 	for i, q := range all {
 		all[i] = q.WithoutSecret()
 	}
-	reply.Queries = list(all)
+	reply.Queries = orEmpty(all)
 	return idx, nil
 }

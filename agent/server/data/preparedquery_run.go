@@ -55,7 +55,7 @@ func (e *API) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	}
 	q, err := e.findQuery(req)
 	if errors.Is(err, wire.ErrQueryNotFound) && !a.May(acl.Query, req.QueryIDOrName, acl.Read) {
-		return denyQuery(a, req.QueryIDOrName) // as if there were one
+		return denyQuery(a, req.QueryIDOrName) // the same error as for a hidden query that exists
 	}
 	if err != nil {
 		return err
@@ -68,6 +68,8 @@ func (e *API) explainQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	return nil
 }
 
+// executeQuery runs a query with the rights of the query's own token or, if it has none, of the caller's token. If this
+// datacenter has no instance that the token may see, executeQuery asks the datacenters of the query's failover.
 func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
@@ -84,18 +86,20 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	if err != nil {
 		return err
 	}
-	asked := *q
+	toRun := *q
+	// If the token may not read the service, the query runs without a service name, and finds nothing. If the token may not
+	// read the query either, it does not even learn that the query exists.
 	if !seesInstancesOf(a, &wire.ServiceSpecificRequest{ServiceName: q.Service.Service}) {
-		if named(q) && !a.May(acl.Query, q.Name, acl.Read) {
+		if isNamedQuery(q) && !a.May(acl.Query, q.Name, acl.Read) {
 			return wire.ErrQueryNotFound
 		}
-		asked.Service.Service, reply.SeesNothing = "", true // no service has this name
+		toRun.Service.Service, reply.SeesNothing = "", true // no service has this name
 	}
-	e.runQuery(&asked, req.Connect, reply)
-	reply.Service = q.Service.Service
+	e.runQuery(&toRun, req.Connect, reply)
+	reply.Service, reply.Rights = q.Service.Service, a.Stamp()
 	reply.ResultsFilteredByACLs = hideQueryNodes(a, reply) && !q.HasConditions()
 	s := e.cfg.State()
-	reply.Nodes = limited(near(s, e.cfg.Datacenter, source(s, q, req), reply.Nodes, instanceNode), req.Limit)
+	reply.Nodes = limited(near(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, instanceNode), req.Limit)
 	if len(reply.Nodes) > 0 || q.Service.Service == "" {
 		return nil
 	}
@@ -104,9 +108,11 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 	return e.failover(ctx, q, &remote, reply)
 }
 
-// executeRemoteQuery runs a query for a server of another datacenter. It looks for
-// instances only here; that server asks the next datacenter if there are none.
-func (e *API) executeRemoteQuery(_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+// executeRemoteQuery runs a query for a server of another datacenter. It looks for instances only in this datacenter.
+// If there are none, the calling server asks the next datacenter.
+func (e *API) executeRemoteQuery(
+	_ context.Context, req *wire.PreparedQueryExecuteRemoteRequest, reply *wire.PreparedQueryExecuteResponse,
+) error {
 	if req.Limit < 0 {
 		return fmt.Errorf("Bad limit: %d, must not be negative", req.Limit)
 	}
@@ -130,7 +136,10 @@ func (e *API) runQuery(q *wire.PreparedQuery, connect bool, reply *wire.Prepared
 	if connect || want.Connect {
 		all = nil // there is no service mesh
 	}
-	reply.Nodes = list(slices.DeleteFunc(all, func(n wire.CheckServiceNode) bool {
+	if want.Peer != "" || want.SamenessGroup != "" { // only a server of Consul accepts such a query
+		all = nil
+	}
+	reply.Nodes = orEmpty(slices.DeleteFunc(all, func(n wire.CheckServiceNode) bool {
 		excluded := func(tag string) bool { return wire.HasTags(n.Service.Tags, []string{tag}) }
 		return !healthy(n.Checks, want) || slices.ContainsFunc(without, excluded) || !wire.HasMeta(n.Service.Meta, want.ServiceMeta)
 	}))
@@ -155,7 +164,8 @@ func splitTags(tags []string) (with, without []string) {
 // healthy reports whether the checks of an instance are good enough for a query.
 func healthy(checks []*wire.HealthCheck, want *wire.ServiceQuery) bool {
 	return !slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
-		good := c.Status == wire.HealthPassing || c.Status == wire.HealthWarning && !want.OnlyPassing
+		toleratedWarning := c.Status == wire.HealthWarning && !want.OnlyPassing
+		good := c.Status == wire.HealthPassing || toleratedWarning
 		return !good && !slices.Contains(want.IgnoreCheckIDs, c.CheckID)
 	})
 }
@@ -166,12 +176,12 @@ const (
 	nearIP    = "_ip"    // the node that has the address of the client
 )
 
-// source returns the node from which the distance to the instances is measured. The
+// distanceSource returns the node from which the distance to the instances is measured. The
 // request can name one; otherwise it is the one that the query names.
-func source(s *state.Store, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest) wire.QuerySource {
+func distanceSource(s *state.Store, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest) wire.QuerySource {
 	src := req.Source
-	if src.Node == "" {
-		src.Datacenter, src.Node = "", q.Service.Near
+	if src.NearNode() == "" {
+		src = wire.QuerySource{Node: q.Service.Near}
 	}
 	switch src.Node {
 	case nearAgent:
@@ -208,13 +218,17 @@ func (e *API) failoverDatacenters(f *wire.QueryFailover) []string {
 	return wanted
 }
 
-// failover asks other datacenters, one after the other, until one has instances, and
-// copies its answer to reply. If none has any, it only sets reply.Failovers to the number
-// of datacenters.
+// failover asks other datacenters in order, until one has instances, and copies that answer to reply. If no datacenter
+// has instances, it only sets reply.Failovers to the number of datacenters.
 //
-// If none has any and one of them did not answer, failover returns an error. An empty answer
-// would make clients forget the instances that they know.
-func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse) error {
+// It does not wait for a slow datacenter: after Config.FailoverNext it also asks the next one, and the first answer with
+// instances wins.
+//
+// If no datacenter has instances and one did not answer, failover returns an error. An empty answer would make clients
+// forget the instances that they know.
+func (e *API) failover(
+	ctx context.Context, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse,
+) error {
 	dcs := e.failoverDatacenters(&q.Service.Failover)
 	if len(dcs) == 0 {
 		return nil
@@ -233,7 +247,9 @@ func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.Pre
 	ask := func() {
 		dc := dcs[asked]
 		asked++
-		remote := &wire.PreparedQueryExecuteRemoteRequest{Datacenter: dc, Query: *q, Limit: req.Limit, Connect: req.Connect, QueryOptions: req.QueryOptions}
+		remote := &wire.PreparedQueryExecuteRemoteRequest{
+			Datacenter: dc, Query: *q, Limit: req.Limit, Connect: req.Connect, QueryOptions: req.QueryOptions,
+		}
 		remote.Query.Service.Connect = q.Service.Connect || req.Connect
 		remote.MinQueryIndex, remote.Query.Token, remote.Query.TokenAccessor = 0, "", "" // the request has the token
 		calls.Go(func() {
@@ -251,14 +267,16 @@ func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.Pre
 		case a := <-answers:
 			if a.err == nil && len(a.reply.Nodes) > 0 {
 				*reply = *a.reply
+				reply.Rights = 0 // the answer depends on the rights in two datacenters, and no stamp covers both
 				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), asked
 				return nil
 			}
 			if a.err != nil {
-				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", q.ID, "error", a.err)
+				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", wire.Redact(q.ID), "error", a.err)
 				silent = append(silent, a.dc)
 			}
-			if ended++; asked < len(dcs) {
+			ended++
+			if asked < len(dcs) {
 				ask()
 				next.Reset(e.cfg.FailoverNext)
 			}
@@ -269,7 +287,8 @@ func (e *API) failover(ctx context.Context, q *wire.PreparedQuery, req *wire.Pre
 		}
 	}
 	if len(silent) > 0 {
-		return fmt.Errorf("there is no instance of %.200q in this datacenter, and %s did not answer", q.Service.Service, strings.Join(silent, ", "))
+		return fmt.Errorf("there is no instance of %.200q in this datacenter, and %s did not answer",
+			q.Service.Service, strings.Join(silent, ", "))
 	}
 	reply.Failovers = asked
 	return nil

@@ -10,9 +10,14 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
-// This file says what a token must permit for the methods about nodes, services and checks.
+// This file says what a token must permit for the methods about nodes, services and checks. Here and in the other files
+// rights_*.go, the name of a function tells its job:
+//
+//   - may... decides whether a request is refused.
+//   - sees... reports whether the caller may read an object.
+//   - hide... removes from a reply the objects that the caller may not read, and reports whether it has removed any.
 
-// The lists in replies, and who sees an object in each.
+// The lists in replies, each with the function that decides whether the caller may see an element.
 var (
 	nodeList        = call.Lists(func(r *wire.IndexedNodes) *[]*wire.Node { return &r.Nodes }, seesNode)
 	serviceNodeList = call.Lists(func(r *wire.IndexedServiceNodes) *[]*wire.ServiceNode { return &r.ServiceNodes }, seesServiceNode)
@@ -32,7 +37,10 @@ func seesService(a *call.Asker, s *wire.NodeService) bool {
 
 // seesCheck reports whether the caller may read a check: its node, and its service if it has one.
 func seesCheck(a *call.Asker, c *wire.HealthCheck) bool {
-	return a.May(acl.Node, c.Node, acl.Read) && (c.ServiceName == "" || a.May(acl.Service, c.ServiceName, acl.Read))
+	if !a.May(acl.Node, c.Node, acl.Read) {
+		return false
+	}
+	return c.ServiceName == "" || a.May(acl.Service, c.ServiceName, acl.Read)
 }
 
 func seesInstance(a *call.Asker, i wire.CheckServiceNode) bool {
@@ -43,7 +51,7 @@ func seesServiceNode(a *call.Asker, n *wire.ServiceNode) bool {
 	return a.May(acl.Node, n.Node, acl.Read) && a.May(acl.Service, n.ServiceName, acl.Read)
 }
 
-// seesSome is for call.OnlyIf, and lists of objects that need a right for each of these resources.
+// seesSome returns a condition for call.OnlyIf: the caller may read at least some objects of each of these resources.
 func seesSome[Req any](all ...acl.Resource) func(*call.Asker, *Req) bool {
 	return func(a *call.Asker, _ *Req) bool { return a.SeesSome(all...) }
 }
@@ -56,17 +64,20 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 	if req.ServiceName == "" { // a list by address
 		return a.SeesSome(acl.Service, acl.Node)
 	}
-	return a.Observe != nil || a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
+	if a.Observe != nil { // report mode hides nothing
+		return true
+	}
+	return a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
 }
 
-// visible returns the services that have an instance on a node that the caller may read, with the
+// servicesOnVisibleNodes returns the services that have an instance on a node that the caller may read, with the
 // tags of these instances. It returns nil if the caller may read all nodes.
-func visible(a *call.Asker) map[string][]string {
+func servicesOnVisibleNodes(a *call.Asker) map[string][]string {
 	if a.SeesAll(acl.Node) {
 		return nil
 	}
 	found := map[string][]string{}
-	_, all := instances(a.State, nil, nil)
+	_, all := allInstances(a.State, nil, nil)
 	for _, i := range all {
 		if a.May(acl.Node, i.Node, acl.Read) {
 			found[i.ServiceName] = append(found[i.ServiceName], i.ServiceTags...)
@@ -75,23 +86,26 @@ func visible(a *call.Asker) map[string][]string {
 	return found
 }
 
+// hideServices removes the services that the caller may not read, or that run only on nodes that it may not read. It also
+// removes the tags that only the instances on such nodes have.
 func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
 	if a.SeesAll(acl.Service, acl.Node) {
 		return false
 	}
-	visible := visible(a)
+	visible := servicesOnVisibleNodes(a)
 	shown := make(map[string][]string, len(r.Services))
 	hid := false
 	for name, tags := range r.Services {
-		on, found := visible[name]
-		if visible != nil && !found || !a.May(acl.Service, name, acl.Read) {
+		visibleTags, found := visible[name]
+		onlyOnHiddenNodes := visible != nil && !found
+		if onlyOnHiddenNodes || !a.May(acl.Service, name, acl.Read) {
 			hid = true
 			continue
 		}
 		if visible != nil {
-			var less bool
-			tags, less = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(on, tag) })
-			hid = hid || less
+			var hidTags bool
+			tags, hidTags = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(visibleTags, tag) })
+			hid = hid || hidTags
 		}
 		shown[name] = tags
 	}
@@ -100,15 +114,17 @@ func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
 }
 
 func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hid bool) {
-	visible := visible(a)
+	visible := servicesOnVisibleNodes(a)
 	r.Services, hid = call.Keep(a, r.Services, func(a *call.Asker, s wire.ServiceName) bool {
 		_, found := visible[s.Name]
-		return (visible == nil || found) && a.May(acl.Service, s.Name, acl.Read)
+		onVisibleNode := visible == nil || found
+		return onVisibleNode && a.May(acl.Service, s.Name, acl.Read)
 	})
 	return hid
 }
 
-// hideOwners does not say that an address belongs to something hidden.
+// hideOwners removes the owners that the caller may not see. It always returns false, so that the reply does not reveal
+// that the address has a hidden owner.
 func hideOwners(a *call.Asker, r *wire.AddressOwners) bool {
 	if r.Node != "" && !a.May(acl.Node, r.Node, acl.Read) {
 		r.Node = ""
@@ -124,12 +140,12 @@ func hideNodeInfo(a *call.Asker, r *wire.IndexedNodeDump) (hid bool) {
 	}
 	dump := make([]*wire.NodeInfo, 0, len(r.Dump))
 	for _, n := range r.Dump {
-		var services, checks bool
+		var hidServices, hidChecks bool
 		seen := *n
-		seen.Services, services = call.Keep(a, n.Services, seesService)
-		seen.Checks, checks = call.Keep(a, n.Checks, seesCheck)
+		seen.Services, hidServices = call.Keep(a, n.Services, seesService)
+		seen.Checks, hidChecks = call.Keep(a, n.Checks, seesCheck)
 		dump = append(dump, &seen)
-		hid = hid || services || checks
+		hid = hid || hidServices || hidChecks
 	}
 	r.Dump = dump
 	return hid
@@ -144,8 +160,8 @@ func mayReadNode(a *call.Asker, req *wire.NodeSpecificRequest) error {
 	return a.Require(acl.Node, req.Node, acl.Read)
 }
 
-// mayRegister needs service:write for a service, also for the one that it replaces, and for its
-// checks. Everything else that a registration changes needs node:write.
+// mayRegister requires service:write for the registered service, for the service that it replaces, and for its checks.
+// Any other change by the registration requires node:write.
 func mayRegister(a *call.Asker, req *wire.RegisterRequest) error {
 	if s := req.Service; s != nil {
 		if err := a.Require(acl.Service, s.Service, acl.Write); err != nil {
@@ -156,7 +172,8 @@ func mayRegister(a *call.Asker, req *wire.RegisterRequest) error {
 		}
 	}
 	for _, c := range checksOf(req) {
-		// A check of the service in the same request needs no other right than that.
+		// The right for the service in this request, which is checked above, covers its checks. Only a check that is
+		// replaced needs a further right.
 		if req.Service != nil && wire.SameName(c.ServiceID, req.Service.IDOrName()) {
 			if err := mayChangeCheck(a, req.Node, c.IDOrName()); err != nil {
 				return err
@@ -167,15 +184,16 @@ func mayRegister(a *call.Asker, req *wire.RegisterRequest) error {
 			return err
 		}
 	}
-	// Only now: what the caller may not do at all must not depend on the node.
-	if changesNode(a, req) || req.Service == nil && len(checksOf(req)) == 0 {
+	// The node is checked last, so that the refusals above reveal nothing about the stored node.
+	hasOnlyNode := req.Service == nil && len(checksOf(req)) == 0
+	if changesNode(a, req) || hasOnlyNode {
 		return mayWriteNode(a, &wire.Node{ID: req.ID, Node: req.Node})
 	}
 	return nil
 }
 
-// changesNode reports whether a registration creates a node or changes it. An agent sends the data
-// of its node with each service, which the token of the service need not permit to change.
+// changesNode reports whether a registration creates or changes a node. An agent sends the data of its node with each
+// service. While that data is unchanged, the service's token needs no right for the node.
 func changesNode(a *call.Asker, req *wire.RegisterRequest) bool {
 	_, n := a.State.Node(nil, req.Node)
 	if n == nil {
@@ -184,12 +202,15 @@ func changesNode(a *call.Asker, req *wire.RegisterRequest) bool {
 	if req.SkipNodeUpdate {
 		return false
 	}
-	sameLocality := req.Locality == n.Locality || req.Locality != nil && n.Locality != nil && *req.Locality == *n.Locality
+	sameLocality := req.Locality == n.Locality
+	if req.Locality != nil && n.Locality != nil {
+		sameLocality = *req.Locality == *n.Locality
+	}
 	return !wire.SameName(req.ID, n.ID) || req.Node != n.Node || req.Address != n.Address || !sameLocality ||
 		req.PeerName != n.PeerName || !maps.Equal(req.TaggedAddresses, n.TaggedAddresses) || !maps.Equal(req.NodeMeta, n.Meta)
 }
 
-// mayChangeService needs service:write for each service that an ID means.
+// mayChangeService requires service:write for each service that is registered under the ID.
 func mayChangeService(a *call.Asker, node, id string) error {
 	var names []string
 	for _, s := range a.State.ServicesWithID(node, id) {
@@ -198,8 +219,9 @@ func mayChangeService(a *call.Asker, node, id string) error {
 	return a.RequireService(id, names, acl.Write)
 }
 
-// mayChangeCheck needs service:write for the checks of a service that an ID means, and node:write for those of the node.
-// If there are none, the caller must be able to write some check.
+// mayChangeCheck requires the right for each check that is registered under the ID: service:write for a check of a
+// service, and node:write for a check of the node. If there is no such check, the caller must be able to write some
+// check.
 func mayChangeCheck(a *call.Asker, node, id string) error {
 	found := a.State.ChecksWithID(node, id)
 	may := len(found) > 0 || a.May(acl.Node, node, acl.Write) || a.MaySome(acl.Service, "", acl.Write)
@@ -212,7 +234,7 @@ func mayChangeCheck(a *call.Asker, node, id string) error {
 	return nil
 }
 
-// maySetCheck needs the right for a check, and for the one that it replaces.
+// maySetCheck requires the right for c, and for the check that c replaces.
 func maySetCheck(a *call.Asker, node string, c *wire.HealthCheck) error {
 	if err := mayChangeCheck(a, node, c.IDOrName()); err != nil {
 		return err
@@ -220,7 +242,7 @@ func maySetCheck(a *call.Asker, node string, c *wire.HealthCheck) error {
 	return mayWriteCheckOf(a, node, c.ServiceID)
 }
 
-// mayWriteCheckOf needs the right for the checks of a service, or for those of the node if serviceID is "".
+// mayWriteCheckOf requires the right for the checks of a service, or for the checks of the node if serviceID is "".
 func mayWriteCheckOf(a *call.Asker, node, serviceID string) error {
 	if serviceID != "" {
 		return mayChangeService(a, node, serviceID)
@@ -228,17 +250,17 @@ func mayWriteCheckOf(a *call.Asker, node, serviceID string) error {
 	return a.Require(acl.Node, node, acl.Write)
 }
 
-// mayDeregister also permits to remove a service or a check with node:write, so that the agent's own
-// token can remove a service whose token is gone.
+// mayDeregister checks the rights for a deregistration. node:write also permits removing a service or a check, so that
+// the agent's own token can remove a service whose token is gone.
 func mayDeregister(a *call.Asker, req *wire.DeregisterRequest) error {
 	switch {
-	case a.Rules().Allow(acl.Node, req.Node, acl.Write):
+	case a.Rules().Allow(acl.Node, req.Node, acl.Write): // permitted: go on to the Require below
 	case req.ServiceID != "":
 		return mayChangeService(a, req.Node, req.ServiceID)
 	case req.CheckID != "":
 		return mayChangeCheck(a, req.Node, req.CheckID)
 	}
-	return a.Require(acl.Node, req.Node, acl.Write) // report mode sees it
+	return a.Require(acl.Node, req.Node, acl.Write) // unlike Rules().Allow, Require is recorded in report mode
 }
 
 func mayUpdateCoordinate(a *call.Asker, req *wire.CoordinateUpdateRequest) error {

@@ -31,6 +31,7 @@ func mayReadKey(a *call.Asker, req *wire.KeyRequest) error {
 
 func mayListEntries(a *call.Asker, req *wire.KeyRequest) error { return mayList(a, req.Key) }
 
+// mayList requires key:list for a prefix, but only if acl.enable_key_list_policy is on.
 func mayList(a *call.Asker, prefix string) error {
 	if !a.ListKeys {
 		return nil
@@ -58,11 +59,14 @@ func mayRenewSession(a *call.Asker, req *wire.SessionSpecificRequest) error {
 	return mayWriteSession(a, sessionID(req))
 }
 
-// mayWriteSession needs session:write for the node of a session. If there is no such session, the caller must be
+// mayWriteSession requires session:write for the node of a session. If there is no such session, the caller must be
 // able to write some session.
 func mayWriteSession(a *call.Asker, id string) error {
 	_, s := a.State.SessionGet(nil, id)
-	if s == nil && a.MayOther(acl.Session, "", acl.Write) || s != nil && a.May(acl.Session, s.Node, acl.Write) {
+	if s == nil && a.MayOther(acl.Session, "", acl.Write) {
+		return nil
+	}
+	if s != nil && a.May(acl.Session, s.Node, acl.Write) {
 		return nil
 	}
 	return a.DenyWith(fmt.Sprintf("'session:write' on the node of the session %q", id))
@@ -77,35 +81,37 @@ func hideSessions(a *call.Asker, r *wire.IndexedSessions) (hid bool) {
 	return hid
 }
 
-// named reports whether a right for a name protects a prepared query. The ID of one without a name is a secret, and
-// whoever knows it may read and run the query. A template for all names counts as a name.
-func named(q *wire.PreparedQuery) bool { return q.Name != "" || q.Template.Type != "" }
+// isNamedQuery reports whether a prepared query is protected by the ACL rules for its name. A template always is, even with an
+// empty name. An unnamed query is protected only by its secret ID: any caller who knows the ID may read and run the
+// query.
+func isNamedQuery(q *wire.PreparedQuery) bool { return q.Name != "" || q.Template.Type != "" }
 
-// mayChangeQuery needs query:write for the name of a query, and for the one that it has now. One without a name
-// belongs to its session.
+// mayChangeQuery requires query:write for the new name of a query, and for its current name. An unnamed query requires
+// the right for its session instead.
 func mayChangeQuery(a *call.Asker, req *wire.PreparedQueryRequest) error {
 	if req.Op != wire.QueryCreate {
-		_, now := a.State.PreparedQuery(nil, req.Query.ID)
-		if !mayWriteQuery(a, now) {
-			return a.DenyWith(fmt.Sprintf("'query:write' or, if it has no name, 'session:write' for the prepared query with the ID %q", req.Query.ID))
+		_, stored := a.State.PreparedQuery(nil, req.Query.ID)
+		if !mayWriteQuery(a, stored) {
+			return a.DenyWith(
+				fmt.Sprintf("'query:write' or, if it has no name, 'session:write' for the prepared query with the ID %q", req.Query.ID))
 		}
 		if req.Op == wire.QueryDelete {
 			return nil
 		}
 	}
-	if named(&req.Query) {
+	if isNamedQuery(&req.Query) {
 		return a.Require(acl.Query, req.Query.Name, acl.Write)
 	}
 	return mayWriteSession(a, req.Query.Session)
 }
 
-// mayWriteQuery reports whether the caller may change a query that exists. If q is nil, there is none, and the caller must
-// be able to write some query.
+// mayWriteQuery reports whether the caller may change the stored query q. If q is nil, the caller must be able to write
+// some query.
 func mayWriteQuery(a *call.Asker, q *wire.PreparedQuery) bool {
 	switch {
 	case q == nil:
 		return a.MayOther(acl.Query, "", acl.Write) || a.MaySome(acl.Session, "", acl.Write)
-	case named(q):
+	case isNamedQuery(q):
 		return a.May(acl.Query, q.Name, acl.Write)
 	}
 	return mayWriteSession(a, q.Session) == nil
@@ -116,23 +122,25 @@ func mayReadQuery(a *call.Asker, req *wire.PreparedQuerySpecificRequest) error {
 	return maySeeQuery(a, q, req.QueryID)
 }
 
-// maySeeQuery needs query:read for the name of a query, or acl:write. The caller knows the query by its name or its ID.
-func maySeeQuery(a *call.Asker, q *wire.PreparedQuery, known string) error {
-	if q == nil || !named(q) || a.Rules().Allow(acl.ACL, "", acl.Write) || a.May(acl.Query, q.Name, acl.Read) {
+// maySeeQuery requires query:read for the name of a query, or acl:write. A missing or unnamed query needs no right. askedAs is
+// the name or ID by which the caller has asked for the query.
+func maySeeQuery(a *call.Asker, q *wire.PreparedQuery, askedAs string) error {
+	if q == nil || !isNamedQuery(q) || a.Rules().Allow(acl.ACL, "", acl.Write) || a.May(acl.Query, q.Name, acl.Read) {
 		return nil
 	}
-	return denyQuery(a, known)
+	return denyQuery(a, askedAs)
 }
 
-// denyQuery returns the error for a prepared query that the caller may not read. It can be a template with another name.
-func denyQuery(a *call.Asker, known string) error {
-	return a.DenyWith(fmt.Sprintf("'query:read' for the prepared query behind %q", known))
+// denyQuery returns the error for a prepared query that the caller may not read. The error quotes only askedAs, because
+// the query may be a template with another name.
+func denyQuery(a *call.Asker, askedAs string) error {
+	return a.DenyWith(fmt.Sprintf("'query:read' for the prepared query behind %q", askedAs))
 }
 
-// showQueryTokens puts the secrets of the tokens into queries for callers that may see them, and hides
-// nothing.
+// showQueryTokens adds the token secrets to the queries if the caller has acl:write. It hides nothing, and always returns false.
 func showQueryTokens(a *call.Asker, r *wire.IndexedPreparedQueries) bool {
-	if !slices.ContainsFunc(r.Queries, func(q *wire.PreparedQuery) bool { return q.Token != "" }) || !a.Rules().Allow(acl.ACL, "", acl.Write) {
+	if !slices.ContainsFunc(r.Queries, func(q *wire.PreparedQuery) bool { return q.Token != "" }) ||
+		!a.Rules().Allow(acl.ACL, "", acl.Write) {
 		return false
 	}
 	shown := slices.Clone(r.Queries)
@@ -159,31 +167,39 @@ func querySecret(a *call.Asker, id string) string {
 	return q.StoredSecret()
 }
 
-// setQueryToken replaces the secret of a query's token by its public name. If this server does not know
-// the token, the secret stays: the token may be made later, or be only in the primary datacenter.
+// setQueryToken decides how the token of a query is stored. Usually it sets the token's accessor ID, and the secret is left out
+// of the log entry. It sets req.KeepToken to store the secret instead in two cases. This server may not know the token, which
+// may be created later, or exist only in the primary datacenter. Or the cluster may roll back to Consul, whose servers know
+// only queries with a secret.
+//
+// A caller who may not see the secret reads wire.HiddenToken in its place, and sends that back in an update. The query then
+// keeps its stored token. Unless the caller has acl:write, such an update must not change what the query returns.
 func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest) error {
 	q := &req.Query
 	q.TokenAccessor, req.KeepToken = "", false
 	switch {
 	case q.Token == "" || !e.cfg.Access.Enabled():
 		return nil
-	case q.Token == wire.HiddenToken: // an update by somebody who could not see it
+	case q.Token == wire.HiddenToken: // an update by a caller who could not see the secret
 		a, err := e.calls.Asker(ctx, req)
 		if err != nil {
 			return err
 		}
-		_, now := a.State.PreparedQuery(nil, q.ID)
-		if now == nil || now.TokenAccessor == "" && now.StoredSecret() == "" {
+		_, stored := a.State.PreparedQuery(nil, q.ID)
+		if stored == nil {
 			return nil
 		}
-		if !returnsTheSame(now, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {
+		if stored.TokenAccessor == "" && stored.StoredSecret() == "" { // the stored query has no token
+			return nil
+		}
+		if !returnsTheSame(stored, q) && !a.Rules().Allow(acl.ACL, "", acl.Write) {
 			return errQueryToken
 		}
-		q.Token, q.TokenAccessor, req.KeepToken = now.Token, now.TokenAccessor, now.StoredSecret() != ""
+		q.Token, q.TokenAccessor, req.KeepToken = stored.Token, stored.TokenAccessor, stored.StoredSecret() != ""
 		return nil
 	}
 	s := e.cfg.State()
-	if _, t := s.ACLTokenBySecret(nil, q.Token); t != nil && !s.MayGoBack() { // Consul's servers know it only by its secret
+	if _, t := s.ACLTokenBySecret(nil, q.Token); t != nil && !s.MayGoBack() {
 		q.TokenAccessor = t.AccessorID
 	} else {
 		req.KeepToken = true
@@ -191,13 +207,14 @@ func (e *API) setQueryToken(ctx context.Context, req *wire.PreparedQueryRequest)
 	return nil
 }
 
-// errQueryToken means that a caller wants to read with a token that it does not know.
+// errQueryToken means that a caller wants to change what a query returns, but does not know the query's token.
 var errQueryToken = fmt.Errorf("%w: the query runs with the rights of its own token: to change what it returns, send that token again in the field Token, or another one",
 	wire.ErrPermissionDenied)
 
 // returnsTheSame reports whether two versions of a query look for the same instances.
 func returnsTheSame(a, b *wire.PreparedQuery) bool {
-	if a.Template != b.Template || a.Template.Type != "" && a.Name != b.Name { // the name is part of what a template looks for
+	renamesTemplate := a.Template.Type != "" && a.Name != b.Name // a template's variables depend on its name
+	if a.Template != b.Template || renamesTemplate {
 		return false
 	}
 	return reflect.DeepEqual(a.Service, b.Service)
@@ -218,13 +235,17 @@ func (e *API) queryToken(q *wire.PreparedQuery, caller string) (string, error) {
 	return t.SecretID, nil
 }
 
+// hideQueries removes the queries that the caller may not list. For a caller with acl:write, it adds the token secrets instead.
+// A caller who may read no query at all is not told that some were hidden.
 func hideQueries(a *call.Asker, r *wire.IndexedPreparedQueries) (hid bool) {
 	showQueryTokens(a, r)
 	if a.Rules().Allow(acl.ACL, "", acl.Write) {
 		return false // this caller could give itself any right, so it sees all queries, also unnamed ones
 	}
 	r.Queries, hid = call.Keep(a, r.Queries, func(a *call.Asker, q *wire.PreparedQuery) bool {
-		if !named(q) {
+		// The caller lacks acl:write, so this hides every unnamed query. May is called so that report mode records the
+		// decision.
+		if !isNamedQuery(q) {
 			return a.May(acl.ACL, "", acl.Write)
 		}
 		return a.May(acl.Query, q.Name, acl.Read)

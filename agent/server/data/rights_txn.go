@@ -13,42 +13,49 @@ import (
 
 // txnOps has the operations of a transaction that a server runs for a caller. The lists have the same length.
 type txnOps struct {
-	ops     []*wire.TxnOp
-	places  []int    // of each operation in the request
-	unseen  []string // the error to report if a rewritten operation fails; or ""
-	dropped bool     // some operations are missing: see permittedOps
+	ops        []*wire.TxnOp
+	positions  []int    // index of each operation in the request
+	errorTexts []string // the error to report if a rewritten operation fails; or ""
+	dropped    bool     // some operations are missing: see permittedOps
 }
 
-func (t *txnOps) add(op *wire.TxnOp, place int, unseen string) {
-	t.ops, t.places, t.unseen = append(t.ops, op), append(t.places, place), append(t.unseen, unseen)
+func (t *txnOps) add(op *wire.TxnOp, position int, errorText string) {
+	t.ops = append(t.ops, op)
+	t.positions = append(t.positions, position)
+	t.errorTexts = append(t.errorTexts, errorText)
 }
 
-// inRequest changes errors about these operations into those about the request, and returns them.
+// inRequest rewrites errors so that they refer to the operations of the original request, and returns them.
 func (t *txnOps) inRequest(errs []*wire.TxnError) []*wire.TxnError {
 	for _, e := range errs {
-		if text := t.unseen[e.OpIndex]; text != "" {
+		if text := t.errorTexts[e.OpIndex]; text != "" {
 			e.What = text
 		}
-		e.OpIndex = t.places[e.OpIndex]
+		e.OpIndex = t.positions[e.OpIndex]
 	}
 	return errs
 }
 
-// permittedOps returns the operations of a transaction that a server runs for a caller. It drops those that read
-// something by a name that the caller may not read: they have no result, whether the object exists or not. If an ID means
-// what the caller may not see, it is replaced by one that means nothing. For each operation that the caller may not do,
-// permittedOps returns an error.
+// permittedOps applies the caller's rights to the operations of a transaction. It returns the operations to run, and an
+// error for each operation that the caller may not perform.
+//
+// A read of a name that the caller may not read is dropped: it has no result, whether the object exists or not. A read
+// of an ID whose object the caller may not see is replaced by a read that finds nothing.
+//
+// permittedOps also normalizes two kinds of operations: a node that is given by both ID and name, and the letter case of a
+// session ID.
 func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire.TxnError) {
 	for i, op := range all {
-		switch err := mayDo(a, op); {
+		switch err := mayRunOp(a, op); {
 		case err != nil:
 			refused = append(refused, &wire.TxnError{OpIndex: i, What: err.Error()})
 		case seesNothing(a, op):
 			run.dropped = true
 		case readsHidden(a, op):
-			run.add(readsNothing(op), i, state.NotThere(op).Error())
-		case op != nil && op.Node != nil && op.Node.Node.ID != "" && op.Node.Node.Node != "" && !sets(op.Node.Verb):
-			// The two may mean different nodes. Servers of Consul read by the ID and delete by the name.
+			run.add(readOfMissingObject(op), i, state.NotThere(op).Error())
+		case findsNodeByIDAndName(op):
+			// The ID and the name may identify different nodes, so only one is kept. Consul servers read by the ID and
+			// delete by the name.
 			node, notThere := *op.Node, ""
 			if node.Verb == wire.VerbGet {
 				node.Node.Node, notThere = "", state.NotThere(op).Error()
@@ -58,7 +65,7 @@ func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire
 			run.add(&wire.TxnOp{Node: &node}, i, notThere)
 		case op != nil && op.KV != nil && op.KV.DirEnt.Session != "":
 			kv := *op.KV
-			kv.DirEnt.Session = asGivenOut(a.State, kv.DirEnt.Session)
+			kv.DirEnt.Session = canonicalSessionID(a.State, kv.DirEnt.Session)
 			run.add(&wire.TxnOp{KV: &kv}, i, "")
 		default:
 			run.add(op, i, "")
@@ -67,7 +74,16 @@ func permittedOps(a *call.Asker, all []*wire.TxnOp) (run txnOps, refused []*wire
 	return run, refused
 }
 
-func mayDo(a *call.Asker, op *wire.TxnOp) error {
+// findsNodeByIDAndName reports whether op reads or deletes a node, and has both an ID and a name for it.
+func findsNodeByIDAndName(op *wire.TxnOp) bool {
+	if op == nil || op.Node == nil || isSetVerb(op.Node.Verb) {
+		return false
+	}
+	return op.Node.Node.ID != "" && op.Node.Node.Node != ""
+}
+
+// mayRunOp returns an error if the caller may not perform op. Most reads are not refused: see permittedOps.
+func mayRunOp(a *call.Asker, op *wire.TxnOp) error {
 	switch {
 	case op == nil:
 	case op.KV != nil:
@@ -80,7 +96,7 @@ func mayDo(a *call.Asker, op *wire.TxnOp) error {
 		case wire.KVCheckSession, wire.KVCheckIndex:
 			return a.Require(acl.Key, key, acl.Read)
 		}
-		return mayWriteKey(a, op.KV.Verb, key)
+		return mayWriteKey(a, op.KV.Verb, key) // all other verbs, even check-not-exists
 	case op.Node != nil && op.Node.Verb != wire.VerbGet:
 		return mayWriteNode(a, &op.Node.Node)
 	case op.Service != nil && op.Service.Verb != wire.VerbGet:
@@ -91,7 +107,7 @@ func mayDo(a *call.Asker, op *wire.TxnOp) error {
 		return a.Require(acl.Service, s.Service, acl.Write)
 	case op.Check != nil && op.Check.Verb != wire.VerbGet:
 		c := &op.Check.Check
-		if !sets(op.Check.Verb) { // only the ID of the check counts
+		if !isSetVerb(op.Check.Verb) { // only the ID of the check counts
 			return mayChangeCheck(a, c.Node, c.IDOrName())
 		}
 		return maySetCheck(a, c.Node, c)
@@ -101,7 +117,7 @@ func mayDo(a *call.Asker, op *wire.TxnOp) error {
 	return nil
 }
 
-// seesNothing reports whether an operation only reads, and the caller may read nothing with the name in it.
+// seesNothing reports whether op only reads, and the caller may read no object that op could find.
 func seesNothing(a *call.Asker, op *wire.TxnOp) bool {
 	switch {
 	case op == nil || !state.OnlyReads(op):
@@ -119,8 +135,7 @@ func seesNothing(a *call.Asker, op *wire.TxnOp) bool {
 	return false
 }
 
-// readsHidden reports whether an operation reads a node, a service or a check by an ID, and the caller may not see what
-// the ID means.
+// readsHidden reports whether op reads a node, a service or a check by ID, and the caller may not see the object with that ID.
 func readsHidden(a *call.Asker, op *wire.TxnOp) bool {
 	if op == nil || op.KV != nil || !state.OnlyReads(op) {
 		return false
@@ -129,8 +144,8 @@ func readsHidden(a *call.Asker, op *wire.TxnOp) bool {
 	return hideResults(a, &wire.TxnResponse{Results: found})
 }
 
-// readsNothing returns an operation that fails as if the object of op did not exist.
-func readsNothing(op *wire.TxnOp) *wire.TxnOp {
+// readOfMissingObject returns an operation that fails as if the object of op did not exist.
+func readOfMissingObject(op *wire.TxnOp) *wire.TxnOp {
 	switch {
 	case op.Node != nil:
 		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: wire.VerbGet}}
@@ -140,16 +155,19 @@ func readsNothing(op *wire.TxnOp) *wire.TxnOp {
 	return &wire.TxnOp{Check: &wire.TxnCheckOp{Verb: wire.VerbGet}}
 }
 
-// mayWriteNode needs node:write for the name of a node, and for the name that a node with this ID
-// has now.
+// mayWriteNode requires node:write for the name in n, and for the current name of the node with the ID in n. n may lack the
+// name or the ID. If no node has the ID, the caller must be able to write some node.
 func mayWriteNode(a *call.Asker, n *wire.Node) error {
 	if n.Node != "" || n.ID == "" {
 		if err := a.Require(acl.Node, n.Node, acl.Write); err != nil || n.ID == "" {
 			return err
 		}
 	}
-	now := a.State.NodeByID(nil, n.ID)
-	if now == nil && a.MaySome(acl.Node, "", acl.Write) || now != nil && a.May(acl.Node, now.Node, acl.Write) {
+	stored := a.State.NodeByID(nil, n.ID)
+	if stored == nil && a.MaySome(acl.Node, "", acl.Write) {
+		return nil
+	}
+	if stored != nil && a.May(acl.Node, stored.Node, acl.Write) {
 		return nil
 	}
 	return a.DenyWith(fmt.Sprintf("'node:write' on the node with the ID %q", n.ID))

@@ -18,9 +18,12 @@ func (e *API) sessionMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodSessionApply, call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
 		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), sessionNamed, e.sessionRenew),
-		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, sessionNamed, e.sessionGet), // the right is for the node of the session
-		call.Read(e.calls, wire.MethodSessionList, call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)), nil, e.sessionList),
-		call.Read(e.calls, wire.MethodSessionNodeSessions, call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), nodeNamed, e.nodeSessions),
+		// The handler checks the right, because it depends on the node of the session.
+		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, sessionNamed, e.sessionGet),
+		call.Read(e.calls, wire.MethodSessionList,
+			call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)), nil, e.sessionList),
+		call.Read(e.calls, wire.MethodSessionNodeSessions,
+			call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), nodeNamed, e.nodeSessions),
 	}
 }
 
@@ -76,7 +79,8 @@ func (e *API) sessionTTL(s *wire.Session) (time.Duration, error) {
 	if err != nil {
 		return 0, fmt.Errorf("Session TTL '%.64s' invalid: %w", s.TTL, err)
 	}
-	if ttl != 0 && (ttl < e.cfg.SessionTTLMin || ttl > sessionTTLMax) {
+	outOfRange := ttl < e.cfg.SessionTTLMin || ttl > sessionTTLMax
+	if ttl != 0 && outOfRange {
 		return 0, fmt.Errorf("Invalid Session TTL '%d', must be between [%s=%s]", ttl, e.cfg.SessionTTLMin, sessionTTLMax)
 	}
 	return ttl, nil
@@ -97,16 +101,16 @@ func (e *API) sessionApply(ctx context.Context, in *wire.SessionRequest, id *str
 		return err
 	}
 	s.ID, s.Behavior = call.NewID(), cmp.Or(s.Behavior, wire.SessionRelease)
-	if ttl > 0 { // before the write, which may be done although the caller has hung up
+	if ttl > 0 { // start the timer first: the write may succeed although the caller has hung up
 		e.cfg.Duties.ResetSession(s.ID, ttl)
 	}
 	if _, err := e.calls.WriteAs(ctx, fsm.Session, &req, "apply failed"); err != nil {
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // if the caller has hung up, the session may exist, and needs its timer
 			e.cfg.Duties.ClearSession(s.ID)
 		}
 		return err
 	}
-	if ttl > 0 { // now it counts, and this server may have become the leader meanwhile
+	if ttl > 0 { // restart the timer: the TTL counts from now, and this server may have become the leader meanwhile
 		e.cfg.Duties.ResetSession(s.ID, ttl)
 	}
 	*id = s.ID
@@ -132,10 +136,12 @@ func (e *API) sessionRenew(_ context.Context, req *wire.SessionSpecificRequest, 
 }
 
 // sessionGet finds nothing if the caller may not see the session.
-func (e *API) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
+func (e *API) sessionGet(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.SessionSpecificRequest, reply *wire.IndexedSessions,
+) (uint64, error) {
 	idx, session := s.SessionGet(ws, sessionID(req))
 	if session != nil && !a.May(acl.Session, session.Node, acl.Read) {
-		idx, session = s.SessionGet(nil, "")
+		idx, session = s.SessionGet(nil, "") // answer as for a missing session, also with its index
 	}
 	reply.Sessions = []*wire.Session{}
 	if session == nil {
@@ -147,12 +153,12 @@ func (e *API) sessionGet(a *call.Asker, s *state.Store, ws state.WatchSet, req *
 
 func (e *API) sessionList(s *state.Store, ws state.WatchSet, _ *wire.SessionSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, sessions := s.SessionList(ws)
-	reply.Sessions = list(sessions)
+	reply.Sessions = orEmpty(sessions)
 	return idx, nil
 }
 
 func (e *API) nodeSessions(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, sessions := s.NodeSessions(ws, req.Node)
-	reply.Sessions = list(sessions)
+	reply.Sessions = orEmpty(sessions)
 	return idx, nil
 }

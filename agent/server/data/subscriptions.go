@@ -16,18 +16,22 @@ import (
 
 	"lictor/agent/server/call"
 	"lictor/rpc"
+	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
 
+// This file accepts the streams over which client agents follow services. The streams are gRPC calls, as in Consul, and a plain
+// HTTP/2 server serves them. This file checks and limits the requests, and forwards those for other datacenters. follow.go
+// produces the events.
+
 // Limits of the streams over which client agents follow services.
 const (
-	// maxSubscriptions limits the open streams of one address, and those of one connection.
+	// maxSubscriptions limits the open streams of one connection. It also limits the streams from one address, unless
+	// the peer is a server.
 	maxSubscriptions = 8192
-	// maxAllSubscriptions limits the open streams of all clients together.
-	maxAllSubscriptions = 65536
-	requestTimeout      = 10 * time.Second // for a request to arrive
-	sendTimeout         = 30 * time.Second // for a message to be sent
+	requestTimeout   = 10 * time.Second // for a request to arrive
+	sendTimeout      = 30 * time.Second // for a message to be sent
 	// A connection that is silent for pingAfter must answer a ping within pingTimeout.
 	pingAfter   = time.Minute
 	pingTimeout = 20 * time.Second
@@ -38,9 +42,9 @@ const (
 // transferMethod is how a server of Consul asks the leader to make another server the leader.
 const transferMethod = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
 
-// subscribers says who may follow services. A stream follows what Health.ServiceNodes answers once, so it is
-// for the same callers, and counts as one call of that method.
-var subscribers = wire.Methods[wire.MethodHealthServiceNodes].Access
+// subscribeAccess says which peers may follow services. A stream delivers the same data as Health.ServiceNodes, so it is
+// open to the same callers, and counts as one call of that method.
+var subscribeAccess = wire.Methods[wire.MethodHealthServiceNodes].Access
 
 // Subscriptions serves the streams of package subscribe. It gets its connections from the
 // RPC server.
@@ -48,6 +52,8 @@ type Subscriptions struct {
 	e    *API
 	log  hclog.Logger
 	http *http.Server
+	// maxOpen limits the open streams of all clients together.
+	maxOpen int
 
 	accepted chan net.Conn
 	closed   chan struct{}
@@ -55,7 +61,7 @@ type Subscriptions struct {
 	conns    atomic.Int64 // open connections
 
 	mu     sync.Mutex // guards the fields below
-	ending bool
+	ending bool       // Close was called
 	open   int
 	openOf map[string]int // number of open streams, by the client's address
 	topics map[string]*topic
@@ -66,7 +72,7 @@ type Subscriptions struct {
 func NewSubscriptions(e *API) *Subscriptions {
 	s := &Subscriptions{
 		e: e, log: e.log.Named("subscribe"), accepted: make(chan net.Conn), closed: make(chan struct{}),
-		openOf: map[string]int{}, topics: map[string]*topic{},
+		openOf: map[string]int{}, topics: map[string]*topic{}, maxOpen: memory.Streams(),
 	}
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true) // the RPC server has done the TLS handshake
@@ -78,18 +84,18 @@ func NewSubscriptions(e *API) *Subscriptions {
 			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: sendTimeout,
 		},
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, allowKey{}, c.(*subscriberConn).allow)
+			return context.WithValue(ctx, connKey{}, c)
 		},
 	}
 	s.serving.Go(func() { s.http.Serve((*handedListener)(s)) }) // returns after Close
 	return s
 }
 
-// Accept serves a connection whose first byte was 8, and closes it in the end. The
+// Accept serves a connection to the server port whose first byte was 8, which selects gRPC, and closes it in the end. The
 // function allow says what the peer may do.
 func (s *Subscriptions) Accept(c net.Conn, allow rpc.Allow) {
 	s.conns.Add(1)
-	metrics.IncrCounterWithLabels([]string{"grpc", "server", "connection", "count"}, 1, internal)
+	metrics.IncrCounterWithLabels([]string{"grpc", "server", "connection", "count"}, 1, internalLabel)
 	c = &subscriberConn{Conn: c, allow: allow, closed: sync.OnceFunc(func() { s.conns.Add(-1) })}
 	select {
 	case s.accepted <- c:
@@ -120,18 +126,19 @@ func (c *subscriberConn) Close() error {
 	return c.Conn.Close()
 }
 
-// internal is the label that Consul gives to metrics of the streams between agents.
-var internal = []metrics.Label{{Name: "server_type", Value: "internal"}}
+// internalLabel is the label that Consul gives to metrics of the streams between agents.
+var internalLabel = []metrics.Label{{Name: "server_type", Value: "internal"}}
 
 // Measure sets the gauges about connections and streams. It must be called regularly.
 func (s *Subscriptions) Measure() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	metrics.SetGaugeWithLabels([]string{"grpc", "server", "streams"}, float32(s.open), internal)
-	metrics.SetGaugeWithLabels([]string{"grpc", "server", "connections"}, float32(s.conns.Load()), internal)
+	metrics.SetGaugeWithLabels([]string{"grpc", "server", "streams"}, float32(s.open), internalLabel)
+	metrics.SetGaugeWithLabels([]string{"grpc", "server", "connections"}, float32(s.conns.Load()), internalLabel)
 }
 
-type allowKey struct{}
+// connKey is the context key of the *subscriberConn of a request.
+type connKey struct{}
 
 // handedListener is a net.Listener that returns the connections given to
 // Subscriptions.Accept.
@@ -161,6 +168,7 @@ func (s *Subscriptions) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	subscribe.WriteStatus(w.Header(), err)
 }
 
+// serve checks and reads one request, and then serves its stream. The result becomes the gRPC status that ends the stream.
 func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	switch {
 	case r.URL.Path == transferMethod:
@@ -170,8 +178,9 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	case r.URL.Path != subscribe.Method:
 		return subscribe.Status(subscribe.Unimplemented, "%.100s is not served by this agent", r.URL.Path)
 	}
+	conn := r.Context().Value(connKey{}).(*subscriberConn)
 	allow := func() error {
-		err := r.Context().Value(allowKey{}).(rpc.Allow)("Health.Subscribe", subscribers)
+		err := conn.allow("Health.Subscribe", subscribeAccess)
 		if err != nil {
 			return subscribe.Status(subscribe.PermissionDenied, "%s", err)
 		}
@@ -184,7 +193,7 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	if err := s.e.calls.Admit(wire.MethodHealthServiceNodes, from.Addr()); err != nil {
 		return subscribe.Status(subscribe.ResourceExhausted, "%s", err)
 	}
-	leave, ok := s.enter(r.RemoteAddr)
+	leave, ok := s.enter(r.RemoteAddr, rpc.IsFromServer(conn.Conn))
 	if !ok {
 		return subscribe.Status(subscribe.ResourceExhausted, "too many open streams")
 	}
@@ -200,56 +209,65 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 		return subscribe.Status(subscribe.InvalidArgument, "%s", err)
 	}
 	metrics.IncrCounter([]string{"rpc", "subscribe"}, 1)
-	metrics.IncrCounterWithLabels([]string{"grpc", "server", "request", "count"}, 1, internal)
-	f := &follower{out: out, allow: allow, token: req.Token, needsLeader: r.Header.Get(subscribe.ContactHeader) != ""}
+	metrics.IncrCounterWithLabels([]string{"grpc", "server", "request", "count"}, 1, internalLabel)
+	f := &subscriber{out: out, allow: allow, token: req.Token, canMove: r.Header.Get(subscribe.ContactHeader) != ""}
 	switch {
 	case !s.e.calls.Here(req.Datacenter):
-		if r.Context().Value(allowKey{}).(rpc.Allow)("Health.Subscribe", subscribers&^wire.AllowRemoteServer) != nil {
+		// A request that a server of another datacenter has forwarded is not forwarded again.
+		isFromRemoteServer := conn.allow("Health.Subscribe", subscribeAccess&^wire.AllowRemoteServer) != nil
+		if isFromRemoteServer {
 			return subscribe.Status(subscribe.InvalidArgument, "%s", call.ErrSecondHop)
 		}
 		req.Datacenter = wire.Fold(req.Datacenter)
-		return s.pass(r.Context(), req, f)
+		return s.forwardToDatacenter(r.Context(), req, f)
 	case req.Topic != subscribe.ServiceHealth && req.Topic != subscribe.ServiceHealthConnect:
 		return subscribe.Status(subscribe.Unimplemented, "topic %d is not served by this agent", req.Topic)
 	case req.Key == "":
 		return subscribe.Status(subscribe.InvalidArgument, "the request names no service")
 	}
-	return s.follow(r.Context(), req, f)
+	return s.followHere(r.Context(), req, f)
 }
 
-// enter counts a new stream. The caller ends it with leave. ok is false if there are too
-// many streams.
-func (s *Subscriptions) enter(remote string) (leave func(), ok bool) {
+// enter counts a new stream. The caller ends it with leave. ok is false if there are too many streams. Servers are
+// exempt from the limit for one address, because a server forwards the streams of all its agents.
+func (s *Subscriptions) enter(remote string, fromServer bool) (leave func(), ok bool) {
 	host, _, err := net.SplitHostPort(remote)
 	if err != nil {
 		host = remote
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ending || s.open >= maxAllSubscriptions || s.openOf[host] >= maxSubscriptions {
+	atAddressLimit := !fromServer && s.openOf[host] >= maxSubscriptions
+	if s.ending || s.open >= s.maxOpen || atAddressLimit {
 		return nil, false
 	}
 	s.open++
 	s.openOf[host]++
-	metrics.IncrCounterWithLabels([]string{"grpc", "server", "stream", "count"}, 1, internal)
+	metrics.IncrCounterWithLabels([]string{"grpc", "server", "stream", "count"}, 1, internalLabel)
 	s.serving.Add(1)
 	return func() {
 		defer s.serving.Done()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open--
-		if s.openOf[host]--; s.openOf[host] == 0 {
+		s.openOf[host]--
+		if s.openOf[host] == 0 {
 			delete(s.openOf, host)
 		}
 	}, true
 }
 
-// pass forwards a request to a server of another datacenter, and its events to the client.
-func (s *Subscriptions) pass(ctx context.Context, req *subscribe.Request, f *follower) error {
-	var err error
+// forwardToDatacenter is like forward, for another datacenter. A token that is local to this datacenter is not forwarded.
+func (s *Subscriptions) forwardToDatacenter(ctx context.Context, req *subscribe.Request, f *subscriber) (err error) {
 	if req.Token, _, err = s.e.cfg.Access.RemoteToken(ctx, req.Token); err != nil {
 		return err
 	}
+	return s.forward(ctx, req, f)
+}
+
+// forward passes a request to another server, and its events to the client. If that server is behind, the
+// next stream goes to another one.
+func (s *Subscriptions) forward(ctx context.Context, req *subscribe.Request, f *subscriber) error {
 	stream, err := s.e.cfg.Subscribe(ctx, 0, req)
 	if err != nil {
 		return err
@@ -259,6 +277,9 @@ func (s *Subscriptions) pass(ctx context.Context, req *subscribe.Request, f *fol
 		b, err := stream.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
+		}
+		if status, ok := errors.AsType[*subscribe.StatusError](err); ok && status.Code == subscribe.Unavailable {
+			s.e.cfg.Router.Avoid(req.Datacenter, stream.Server)
 		}
 		if err != nil {
 			return err

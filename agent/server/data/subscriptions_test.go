@@ -13,7 +13,6 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
-	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -24,7 +23,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	defer s.Close()
 	var leave []func()
 	enter := func(from string) bool {
-		done, ok := s.enter(from)
+		done, ok := s.enter(from, false)
 		if ok {
 			leave = append(leave, done)
 		}
@@ -37,6 +36,11 @@ func TestStreamsAreBounded(t *testing.T) {
 	}
 	if enter("10.0.0.1:4712") {
 		t.Error("there is no bound for one address")
+	}
+	if done, ok := s.enter("10.0.0.1:4712", true); ok {
+		done()
+	} else {
+		t.Error("a server, which forwards the streams of many clients, has the bound of one")
 	}
 	if !enter("10.0.0.2:4711") {
 		t.Error("another address is refused")
@@ -57,7 +61,7 @@ func TestStreamsCountAsReads(t *testing.T) {
 	s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}}, calls))
 	defer s.Close()
 	r := httptest.NewRequest(http.MethodPost, subscribe.Method, nil)
-	r = r.WithContext(context.WithValue(r.Context(), allowKey{}, rpc.Allow(func(string, wire.Access) error { return nil })))
+	r = r.WithContext(context.WithValue(r.Context(), connKey{}, &subscriberConn{allow: func(string, wire.Access) error { return nil }}))
 	for i, limited := range []bool{false, true} {
 		err := s.serve(r, &eventWriter{control: http.NewResponseController(httptest.NewRecorder())})
 		var status *subscribe.StatusError
@@ -96,7 +100,7 @@ func TestStreamsShareOnlyWhatTheirClientsSee(t *testing.T) {
 		before := &revision{index: 1, nodes: []wire.CheckServiceNode{open, secret}}
 		after := &revision{index: 2, nodes: []wire.CheckServiceNode{open}}
 		for _, a := range order {
-			changes := after.seenBy(a, "web").since(before.seenBy(a, "web"))
+			changes := after.seenBy(a, "web").changesSince(before.seenBy(a, "web"))
 			if told := bytes.Contains(changes, []byte("secret")); told != (a == strong) {
 				t.Errorf("a client that may see everything: %t; it is told about the instance that has gone: %t", a == strong, told)
 			}

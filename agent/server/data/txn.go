@@ -20,8 +20,12 @@ import (
 func (e *API) txnMethods() []call.Method {
 	reads := call.ReadAs(e.calls, wire.MethodTxnRead, call.InHandler, nil, e.txnRead)
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody), // the reply says which operation is refused
-		call.Instead(reads, func(ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse, next call.Func[wire.TxnReadRequest, wire.TxnReadResponse]) error {
+		// The handler checks the rights, because the reply must say which operation is refused.
+		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody),
+		call.Instead(reads, func(
+			ctx context.Context, in *wire.TxnReadRequest, reply *wire.TxnReadResponse,
+			next call.Func[wire.TxnReadRequest, wire.TxnReadResponse],
+		) error {
 			if err := checkOps(in.Ops); err != nil {
 				return err
 			}
@@ -48,13 +52,19 @@ func checkOps(ops []*wire.TxnOp) error {
 // txnApply runs a transaction. If the transaction fails, the errors are in the reply.
 // Registrations in a transaction are validated like those of Catalog.Register.
 func (e *API) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.TxnResponse) error {
-	a, release, err := e.decide(ctx, in)
+	a, release, err := e.beginCatalogWrite(ctx, in)
 	if err != nil {
 		return err
 	}
 	defer release()
+	// Before anything is written, the operations are checked for rights, size limits, locks that other sessions hold, valid
+	// fields, and the number of listed keys. failed collects the errors, with the positions that the operations have in the
+	// request.
 	run, failed := permittedOps(a, in.Ops)
 	if failed == nil {
+		if err := checkTxnLimits(a.State, in.Ops); err != nil {
+			return err
+		}
 		taken, err := e.takenLocks(ctx, run.ops)
 		if err != nil {
 			return err
@@ -64,7 +74,7 @@ func (e *API) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.Txn
 	for i, op := range run.ops {
 		var err error
 		if run.ops[i], err = e.checkOp(op); err != nil {
-			failed = append(failed, &wire.TxnError{OpIndex: run.places[i], What: err.Error()})
+			failed = append(failed, &wire.TxnError{OpIndex: run.positions[i], What: err.Error()})
 		}
 	}
 	if failed == nil {
@@ -84,7 +94,7 @@ func (e *API) txnApply(ctx context.Context, in *wire.TxnRequest, reply *wire.Txn
 
 // runTxn runs a transaction as a log entry, unless it changes nothing.
 func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply wire.TxnResponse, err error) {
-	if results, errs, idle, err := e.runIdle(ctx, ops); idle || err != nil {
+	if results, errs, changesNothing, err := e.runIdle(ctx, ops); changesNothing || err != nil {
 		return wire.TxnResponse{Results: results, Errors: errs}, err
 	}
 	result, err := e.calls.WriteAs(ctx, fsm.Txn, &wire.TxnRequest{Datacenter: dc, Ops: ops}, "raft apply failed")
@@ -101,7 +111,9 @@ func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply w
 // tooLong returns an error for the operation with which a transaction lists too many keys. See state.Store.TooLong.
 func tooLong(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 	if i := s.TooLong(ops); i >= 0 {
-		return []*wire.TxnError{{OpIndex: i, What: "the transaction lists the same keys too often: list them once, or in several transactions"}}
+		return []*wire.TxnError{{
+			OpIndex: i, What: "the transaction lists the same keys too often: list them once, or in several transactions",
+		}}
 	}
 	return nil
 }
@@ -110,7 +122,7 @@ func tooLong(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire.TxnError, err error) {
 	for i, op := range ops {
 		if mayRelease(op) {
-			break // the transaction may get the locks that follow
+			break // this operation may release the locks that later operations want
 		}
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVLock {
 			continue
@@ -120,7 +132,9 @@ func (e *API) takenLocks(ctx context.Context, ops []*wire.TxnOp) (failed []*wire
 			return nil, err
 		}
 		if taken {
-			failed = append(failed, &wire.TxnError{OpIndex: i, What: fmt.Sprintf("failed to lock key %q, lock is already held", op.KV.DirEnt.Key)})
+			failed = append(failed, &wire.TxnError{
+				OpIndex: i, What: fmt.Sprintf("failed to lock key %q, lock is already held", op.KV.DirEnt.Key),
+			})
 		}
 	}
 	return failed, nil
@@ -145,27 +159,29 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	switch {
 	case op == nil || *op == (wire.TxnOp{}):
 		return nil, errEmptyOp
+	case peerOf(op) != "":
+		return op, wire.ErrNoPeering
 	case op.KV != nil:
 		return op, e.checkKVOp(op.KV)
-	case op.Node != nil && sets(op.Node.Verb):
+	case op.Node != nil && isSetVerb(op.Node.Verb):
 		set := *op.Node
 		set.Node.Datacenter = e.cfg.Datacenter
 		return &wire.TxnOp{Node: &set}, checkNode(set.Node.ID, set.Node.Node, set.Node.Address, true)
-	case op.Service != nil && sets(op.Service.Verb):
+	case op.Service != nil && isSetVerb(op.Service.Verb):
 		set := *op.Service
-		set.Service = *completed(&set.Service)
-		err := errors.Join(plain("Node", set.Node), checkService(&op.Service.Service))
+		set.Service = *completedService(&set.Service)
+		err := errors.Join(checkPlainName("Node", set.Node), checkService(&op.Service.Service))
 		return &wire.TxnOp{Service: &set}, cmp.Or(required(set.Node, errNoNode), err)
-	case op.Check != nil && sets(op.Check.Verb):
+	case op.Check != nil && isSetVerb(op.Check.Verb):
 		c := &op.Check.Check
 		set := wire.TxnCheckOp{Verb: op.Check.Verb, Check: *completedCheck(c, c.Node)}
-		err := errors.Join(plain("Node", c.Node), checkCheck(c, c.Node))
+		err := errors.Join(checkPlainName("Node", c.Node), checkCheck(c, c.Node))
 		return &wire.TxnOp{Check: &set}, cmp.Or(required(c.Node, errNoNode), err)
 	}
 	return op, nil
 }
 
-func sets(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
+func isSetVerb(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
 
 func (e *API) checkKVOp(op *wire.TxnKVOp) error {
 	if op.DirEnt.Key == "" && op.Verb != wire.KVDeleteTree && op.Verb != wire.KVGetTree {
@@ -179,11 +195,13 @@ func (e *API) checkKVOp(op *wire.TxnKVOp) error {
 
 // txnRead runs operations that only read. For other operations it puts errors into the
 // reply.
-func (e *API) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire.TxnReadRequest, reply *wire.TxnReadResponse) (uint64, error) {
+func (e *API) txnRead(
+	a *call.Asker, s *state.Store, _ state.WatchSet, req *wire.TxnReadRequest, reply *wire.TxnReadResponse,
+) (uint64, error) {
 	defer metrics.MeasureSince([]string{"txn", "read"}, time.Now())
 	run, failed := permittedOps(a, req.Ops)
 	for i, op := range req.Ops {
-		if what := notARead(op); what != "" {
+		if what := whyNotARead(op); what != "" {
 			failed = append(failed, &wire.TxnError{OpIndex: i, What: what})
 		}
 	}
@@ -198,20 +216,38 @@ func (e *API) txnRead(a *call.Asker, s *state.Store, _ state.WatchSet, req *wire
 	reply.Results, reply.Errors = results, run.inRequest(errs)
 	hid := hideResults(a, &reply.TxnResponse)
 	reply.SeesNothing = len(run.ops) == 0 && run.dropped
-	reply.ResultsFilteredByACLs = (hid || run.dropped) && !reply.SeesNothing
+	if !reply.SeesNothing {
+		reply.ResultsFilteredByACLs = hid || run.dropped
+	}
 	return idx, nil
 }
 
-// notARead returns why an operation cannot be part of a transaction that only reads, or
+// whyNotARead returns why an operation cannot be part of a transaction that only reads, or
 // "" if it can.
-func notARead(op *wire.TxnOp) string {
+func whyNotARead(op *wire.TxnOp) string {
 	switch {
 	case op == nil || *op == (wire.TxnOp{}):
 		return errEmptyOp.Error()
+	case peerOf(op) != "":
+		return wire.ErrNoPeering.Error()
 	case state.OnlyReads(op) || verbOf(op) == wire.VerbGet:
 		return ""
 	}
-	return fmt.Sprintf("unknown verb %q, or one that is not for a transaction that only reads", strings.ToValidUTF8(fmt.Sprintf("%.32s", verbOf(op)), "?"))
+	return fmt.Sprintf("unknown verb %q, or one that is not for a transaction that only reads",
+		strings.ToValidUTF8(fmt.Sprintf("%.32s", verbOf(op)), "?"))
+}
+
+// peerOf returns the name of the peer whose object an operation means, or "".
+func peerOf(op *wire.TxnOp) string {
+	switch {
+	case op.Node != nil:
+		return op.Node.Node.PeerName
+	case op.Service != nil:
+		return op.Service.Service.PeerName
+	case op.Check != nil:
+		return op.Check.Check.PeerName
+	}
+	return ""
 }
 
 // verbOf returns the verb of an operation that is not empty.

@@ -7,7 +7,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// write commits a log entry. A request that only deletes what is not there needs none, so it cannot fill the disk.
+// write commits a log entry, and returns its result. prefix begins the text of an error from the write. A request that only
+// deletes a missing object gets no entry, so such requests cannot fill the disk.
 func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, prefix string) (any, error) {
 	if op := deletion(msg); op != nil {
 		if _, _, idle, err := e.runIdle(ctx, []*wire.TxnOp{op}); idle || err != nil {
@@ -17,8 +18,8 @@ func (e *API) write(ctx context.Context, t fsm.MessageType, msg any, prefix stri
 	return e.calls.WriteAs(ctx, t, msg, prefix)
 }
 
-// runIdle runs a transaction that changes nothing, and needs no log entry. It returns false if the transaction would change
-// something. A majority must confirm that this server still leads, and so knows the newest state.
+// runIdle runs a transaction that changes nothing, without a log entry. idle is false if the transaction would change
+// something. A quorum must confirm that this server is still the leader, and therefore has the newest state.
 func (e *API) runIdle(ctx context.Context, ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool, err error) {
 	if _, _, idle = e.cfg.State().TxnIdle(ops); !idle {
 		return nil, nil, false, nil
@@ -26,11 +27,11 @@ func (e *API) runIdle(ctx context.Context, ops []*wire.TxnOp) (results []*wire.T
 	if err := e.cfg.Consensus.VerifyLeader(ctx); err != nil {
 		return nil, nil, false, err
 	}
-	results, errs, idle = e.cfg.State().TxnIdle(ops)
+	results, errs, idle = e.cfg.State().TxnIdle(ops) // again, because the state may have changed during VerifyLeader
 	return results, errs, idle, nil
 }
 
-// deletion returns a request that deletes something as the operation of a transaction, or nil for other requests.
+// deletion returns the operation of a transaction that is equivalent to a delete request, or nil for other requests.
 func deletion(msg any) *wire.TxnOp {
 	switch r := msg.(type) {
 	case *wire.KVSRequest:

@@ -9,8 +9,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ACLTokenUsesRequest says that tokens with these accessor IDs are in use at a time, or, with
-// End, that uses are not known from now on.
+// This file has the parts of ACL entries that need more than a row in entryTypes: the record of when tokens were last used, the
+// legacy tokens of old releases of Consul, and the hashes that Consul servers expect in ACL objects.
+
+// ACLTokenUsesRequest records that the tokens with these accessor IDs were in use at Time. With End, it records that
+// token use is not tracked from now on.
 type ACLTokenUsesRequest struct {
 	Time     time.Time
 	TokenIDs []string
@@ -32,6 +35,8 @@ type legacyTokenRequest struct {
 	ACL struct{ ID, Name, Type, Rules string }
 }
 
+// changeLegacyToken applies an entry of Consul's legacy ACL API. Lictor writes no such entries, but finds them in a log that it
+// takes over.
 func changeLegacyToken(w *state.Write, idx uint64, m *legacyTokenRequest) any {
 	switch m.Op {
 	case "set":
@@ -43,7 +48,8 @@ func changeLegacyToken(w *state.Write, idx uint64, m *legacyTokenRequest) any {
 	return fmt.Errorf("the operation %.32q on legacy tokens is not supported", m.Op)
 }
 
-// addHashes completes the objects in a body. Consul's servers find the hash of an object in the log, and store it as it is.
+// addHashes sets the missing hashes of the ACL objects in a request body. Consul servers expect the hash of an object
+// in the log entry, and store it as it is.
 func addHashes(body any) {
 	switch m := body.(type) {
 	case *state.ACLBootstrapRequest:
@@ -51,21 +57,23 @@ func addHashes(body any) {
 			m.Token.Hash = acl.HashToken(&m.Token)
 		}
 	case *state.ACLTokenSetRequest:
-		m.Tokens = hashed(m.Tokens, func(t *wire.ACLToken) *[]byte { return &t.Hash }, acl.HashToken)
+		m.Tokens = withHashes(m.Tokens, func(t *wire.ACLToken) *[]byte { return &t.Hash }, acl.HashToken)
 	case *state.ACLPolicySetRequest:
-		m.Policies = hashed(m.Policies, func(p *wire.ACLPolicy) *[]byte { return &p.Hash }, acl.HashPolicy)
+		m.Policies = withHashes(m.Policies, func(p *wire.ACLPolicy) *[]byte { return &p.Hash }, acl.HashPolicy)
 	case *state.ACLRoleSetRequest:
-		m.Roles = hashed(m.Roles, func(r *wire.ACLRole) *[]byte { return &r.Hash }, acl.HashRole)
+		m.Roles = withHashes(m.Roles, func(r *wire.ACLRole) *[]byte { return &r.Hash }, acl.HashRole)
 	}
 }
 
-// hashed returns the objects, each with its hash. An object without a hash is copied, and the copy gets one.
-func hashed[T any](objects []*T, field func(*T) *[]byte, hash func(*T) []byte) []*T {
+// withHashes returns the objects, each with its hash. An object without a hash is copied, and the copy gets one. hashField returns
+// a pointer to the field Hash of an object, and computeHash computes the value for it.
+func withHashes[T any](objects []*T, hashField func(*T) *[]byte, computeHash func(*T) []byte) []*T {
 	out := make([]*T, len(objects))
 	for i, o := range objects {
-		if out[i] = o; o != nil && len(*field(o)) == 0 {
+		out[i] = o
+		if o != nil && len(*hashField(o)) == 0 {
 			complete := *o
-			*field(&complete) = hash(&complete)
+			*hashField(&complete) = computeHash(&complete)
 			out[i] = &complete
 		}
 	}

@@ -10,16 +10,16 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
-// A large command is written in pieces, each of which is a log entry. The extensions of an entry say which
-// piece it is. The command is applied with the last one.
+// A large command is split into chunks, called pieces here. Each piece is one log entry, whose extensions hold the
+// piece's sequence number. The command is applied when its last piece arrives.
 
-// pieces has the pieces of commands that are not complete.
+// pieces buffers the pieces of incomplete commands.
 type pieces struct {
-	store raftchunking.ChunkMap
-	term  uint64 // of the last piece
+	store raftchunking.ChunkMap // the pieces of each command, by the command's number; a missing piece is nil
+	term  uint64                // the term of the last piece
 }
 
 // join adds a piece. It returns the command if the piece completes it, or nil.
@@ -28,12 +28,12 @@ func (p *pieces) join(entry *raft.Log) ([]byte, error) {
 	if err := proto.Unmarshal(entry.Extensions, &info); err != nil || info.SequenceNum >= info.NumChunks {
 		return nil, fmt.Errorf("%w: its extensions do not say which piece of a command it is", ErrCorruptEntry)
 	}
-	if p.term != entry.Term { // nobody completes the commands of an earlier leader
+	if p.term != entry.Term { // the commands of an earlier leader will never be completed
 		p.store, p.term = raftchunking.ChunkMap{}, entry.Term
 	}
 	all := p.store[info.OpNum]
 	if all == nil {
-		// A stranger cannot write to the log, but a damaged number must not take all memory.
+		// Only servers write to the log, but a corrupt number must not exhaust the memory.
 		if info.NumChunks > maxPieces {
 			return nil, fmt.Errorf("%w: a command of %s", ErrCorruptEntry, plural.Count(info.NumChunks, "piece"))
 		}
@@ -57,7 +57,7 @@ func (p *pieces) join(entry *raft.Log) ([]byte, error) {
 	return command, nil
 }
 
-// maxPieces is more than any command has: it would be too large for the log.
+// maxPieces is more pieces than any valid command has. A command with so many would be too large for the log.
 const maxPieces = 1 << 12
 
 // state returns the pieces for a snapshot.
@@ -69,7 +69,7 @@ func (p *pieces) state() raftchunking.State {
 	return raftchunking.State{ChunkMap: copied}
 }
 
-// restore continues with the pieces of a snapshot.
+// restore replaces the buffered pieces by those of a snapshot.
 func (p *pieces) restore(s raftchunking.State) {
 	*p = pieces{store: s.ChunkMap}
 	if p.store == nil {
@@ -84,20 +84,19 @@ func (p *pieces) restore(s raftchunking.State) {
 	}
 }
 
-// checkpointMagic begins the extensions of entries with which a server of Consul checks the logs of the
-// others. They have no effect on the state.
+// checkpointMagic begins the extensions of the checkpoint entries with which Consul servers verify their logs.
+// Checkpoints have no effect on the state.
 const checkpointMagic = 0xafd1f9d60392a503
 
 func isCheckpoint(extensions []byte) bool {
 	return len(extensions) == 24 && binary.LittleEndian.Uint64(extensions) == checkpointMagic
 }
 
-// InPieces reports whether an entry has to be written in pieces: a large change of a key, which is the only
-// kind that Consul writes so.
+// InPieces reports whether an entry must be split into pieces. Only large KV writes are split, as in Consul.
 func InPieces(entry []byte) bool {
 	return len(entry) > raftchunking.ChunkSize && MessageType(entry[0]) == KVS && !isFormat1(entry)
 }
 
-// Incomplete is the result of a piece that does not complete a command. If the last piece has it, nothing was
-// done: the leader has changed in between.
+// Incomplete is the result of a piece that does not complete a command. If the last piece of a command gets this
+// result, the leader changed between the pieces, and the command was not applied.
 type Incomplete struct{}

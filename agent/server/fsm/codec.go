@@ -6,17 +6,19 @@ import (
 	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/rpc/wire"
 )
 
-// maxDepth limits the nesting of a body.
+// maxDepth limits the nesting of a body in format 1.
 const maxDepth = 32
 
 // maxInit is how much the decoder allocates at once for a length that the data declares.
 // Longer values grow in steps of this size, as their data is read.
 const maxInit = 1 << 20
 
-// msgpack is the encoding of one format. Any goroutine may use it. Encoders and decoders that have failed do not go back to
-// their pools.
+// msgpack encodes and decodes one format. It is safe for concurrent use. An encoder or decoder that has failed is not
+// returned to its pool.
 type msgpack struct {
 	handle             *codec.MsgpackHandle
 	encoders, decoders sync.Pool
@@ -24,7 +26,10 @@ type msgpack struct {
 
 // consulMsgpack is Consul's encoding of log entries and snapshots: the old msgpack types only, times in their binary form, and
 // the names of fields as keys.
-var consulMsgpack = newMsgpack(func(h *codec.MsgpackHandle) { h.TimeNotBuiltin, h.PositiveIntUnsigned = true, true })
+var consulMsgpack = newMsgpack(func(h *codec.MsgpackHandle) {
+	h.TimeNotBuiltin, h.PositiveIntUnsigned = true, true
+	h.MaxDepth = wire.MaxStoredDepth
+})
 
 func newMsgpack(adjust func(*codec.MsgpackHandle)) *msgpack {
 	h := &codec.MsgpackHandle{}
@@ -76,8 +81,19 @@ func (m *msgpack) decode(b []byte, v any) (n int, err error) {
 	return n, nil
 }
 
+// encodeConsul appends v to b, in Consul's encoding. KV entries take the fast path of keycodec.go.
+func encodeConsul(b []byte, v any) ([]byte, error) {
+	if onlyKeys(v) {
+		return appendKeys(b, v), nil
+	}
+	return consulMsgpack.encode(b, v)
+}
+
 // decodeConsul decodes the value at the beginning of b into v. Like Consul, it ignores what follows.
 func decodeConsul(b []byte, v any) error {
+	if readKeys(b, v) {
+		return nil
+	}
 	_, err := consulMsgpack.decode(b, v)
 	return err
 }

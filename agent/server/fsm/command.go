@@ -11,25 +11,28 @@ import (
 	"lictor/rpc/wire"
 )
 
-// command is a decoded log entry. Either apply or txn is set. The zero value is an entry that is passed over.
+// This file has the table entryTypes, which says for each type of log entry how its body is decoded, which operation of the state
+// store it runs, and which metric times it.
+
+// command is a decoded log entry. Either apply or txn is set. The zero value is an entry that is skipped.
 type command struct {
-	row   *entryType
-	apply func(w *state.Write, idx uint64) any // runs as part of a write
+	row   *entryType                           // the row of the entry's type in entryTypes
+	apply func(w *state.Write, idx uint64) any // runs in a write that it may share with other entries
 	txn   func(s *state.Store, idx uint64) any // runs as a write of its own
 	op    string                               // what the entry does, for the types that do several things
 }
 
-// entryType has the facts about one message type.
+// entryType describes one message type. It is a row of the table entryTypes.
 type entryType struct {
-	source source
-	stays  bool // see SaysWhoBelongs
-	// metric says how long the entries take to apply. Consul documents these names. Where one stands for several types or
-	// operations, the label "op" tells them apart.
+	source          source
+	survivesRestore bool // the effect survives an operator's restore: see SurvivesRestore
+	// metric names the timer for applying these entries. Consul documents these names. If several types or operations
+	// share a name, the label "op" tells them apart.
 	metric []string
 	op     string
 
 	newBody func() any                      // returns a pointer to an empty body
-	bodyOf  func(msg any) any               // returns a pointer to a copy of a request, or nil if that is of another type
+	bodyOf  func(msg any) any               // returns a pointer to a copy of msg, or nil if msg has another type
 	command func(body any) (command, error) // fails if this release does not know the operation in the body
 }
 
@@ -39,10 +42,10 @@ type source uint8
 const (
 	request   source = iota // Encode writes the request as it is
 	decision                // Encode runs the request, and writes the result as system metadata
-	noRequest               // Consul writes them
+	noRequest               // Encode refuses the type; Consul writes these entries, and Lictor only those of systemMetadata
 )
 
-// entryTypes has all types of requests and log entries.
+// entryTypes has all types of requests and log entries. withOps, inBatch and aclType make a row, and timed adds its metric.
 var entryTypes = map[MessageType]*entryType{
 	Register:        inBatch(request, (*state.Write).EnsureRegistration).timed("", "register"),
 	Deregister:      inBatch(request, deregister).timed("", "deregister"),
@@ -54,36 +57,36 @@ var entryTypes = map[MessageType]*entryType{
 	Txn:             withOps(request, txnCommand).timed("", "txn"),
 	Autopilot:       inBatch(request, setAutopilot).timed("", "autopilot"),
 
-	ACLBootstrap:         ofACL((*state.Store).ACLBootstrap),
-	ACLToken:             ofACL((*state.Store).ACLTokenSet).timed("upsert", "acl", "token"),
-	ACLTokenDelete:       ofACL((*state.Store).ACLTokenDelete).timed("delete", "acl", "token"),
-	ACLPolicy:            ofACL((*state.Store).ACLPolicySet).timed("upsert", "acl", "policy"),
-	ACLPolicyDelete:      ofACL((*state.Store).ACLPolicyDelete).timed("delete", "acl", "policy"),
-	ACLRole:              ofACL((*state.Store).ACLRoleSet).timed("upsert", "acl", "role"),
-	ACLRoleDelete:        ofACL((*state.Store).ACLRoleDelete).timed("delete", "acl", "role"),
-	ACLBindingRule:       ofACL((*state.Store).ACLBindingRuleSet).timed("upsert", "acl", "bindingrule"),
-	ACLBindingRuleDelete: ofACL((*state.Store).ACLBindingRuleDelete).timed("delete", "acl", "bindingrule"),
-	ACLAuthMethod:        ofACL((*state.Store).ACLAuthMethodSet).timed("upsert", "acl", "authmethod"),
-	ACLAuthMethodDelete:  ofACL((*state.Store).ACLAuthMethodDelete).timed("delete", "acl", "authmethod"),
+	ACLBootstrap:         aclType((*state.Store).ACLBootstrap),
+	ACLToken:             aclType((*state.Store).ACLTokenSet).timed("upsert", "acl", "token"),
+	ACLTokenDelete:       aclType((*state.Store).ACLTokenDelete).timed("delete", "acl", "token"),
+	ACLPolicy:            aclType((*state.Store).ACLPolicySet).timed("upsert", "acl", "policy"),
+	ACLPolicyDelete:      aclType((*state.Store).ACLPolicyDelete).timed("delete", "acl", "policy"),
+	ACLRole:              aclType((*state.Store).ACLRoleSet).timed("upsert", "acl", "role"),
+	ACLRoleDelete:        aclType((*state.Store).ACLRoleDelete).timed("delete", "acl", "role"),
+	ACLBindingRule:       aclType((*state.Store).ACLBindingRuleSet).timed("upsert", "acl", "bindingrule"),
+	ACLBindingRuleDelete: aclType((*state.Store).ACLBindingRuleDelete).timed("delete", "acl", "bindingrule"),
+	ACLAuthMethod:        aclType((*state.Store).ACLAuthMethodSet).timed("upsert", "acl", "authmethod"),
+	ACLAuthMethodDelete:  aclType((*state.Store).ACLAuthMethodDelete).timed("delete", "acl", "authmethod"),
 
-	JoinToken:    withOps(decision, joinTokenCommand).staying(),
-	Revocation:   inBatch(decision, (*state.Write).Revoke).staying(),
-	SecurePlan:   inBatch(decision, (*state.Write).SecurePlanCAS).staying(),
-	ACLTokenUses: inBatch(decision, noteTokenUses).staying(),
+	JoinToken:    withOps(decision, joinTokenCommand).survivingRestore(),
+	Revocation:   inBatch(decision, (*state.Write).Revoke).survivingRestore(),
+	SecurePlan:   inBatch(decision, (*state.Write).SecurePlanCAS).survivingRestore(),
+	ACLTokenUses: inBatch(decision, noteTokenUses).survivingRestore(),
 	Area:         inBatch(decision, changeArea),
-	CARoots:      inBatch(decision, replaceCARoots).staying(),
+	CARoots:      inBatch(decision, replaceCARoots).survivingRestore(),
 
 	legacyToken:      inBatch(noRequest, changeLegacyToken),
 	intention:        inBatch(noRequest, changeIntention),
 	connectCA:        inBatch(noRequest, changeCA),
-	connectLeaf:      inBatch(noRequest, func(_ *state.Write, idx uint64, _ *any) any { return idx }),
+	connectLeaf:      inBatch(noRequest, func(_ *state.Write, idx uint64, _ *any) any { return idx }), // changes nothing
 	configEntry:      withOps(noRequest, configEntryCommand),
 	federationState:  inBatch(noRequest, changeFederation),
 	systemMetadata:   inBatch(noRequest, changeMetadata),
 	manualVirtualIPs: inBatch(noRequest, changeVirtualIPs),
 }
 
-// withOps returns the row of a type whose body is a T, and whose command depends on the body.
+// withOps returns the row of a type whose body is a T, and that has several operations. commandOf chooses the command for a body.
 func withOps[T any](from source, commandOf func(m *T) (command, error)) *entryType {
 	return &entryType{
 		source:  from,
@@ -101,36 +104,41 @@ func withOps[T any](from source, commandOf func(m *T) (command, error)) *entryTy
 	}
 }
 
-// inBatch is like withOps, for a type whose command is always apply.
+// inBatch is like withOps, for a type whose entries all run apply, and may share a write with other entries.
 func inBatch[T, Result any](from source, apply func(w *state.Write, idx uint64, m *T) Result) *entryType {
 	return withOps(from, func(m *T) (command, error) {
 		return command{apply: func(w *state.Write, idx uint64) any { return apply(w, idx, m) }}, nil
 	})
 }
 
-// ofACL is like withOps, for a type of access control. Each of its entries is written as a whole, or has no effect.
-func ofACL[T any](apply func(s *state.Store, idx uint64, m *T) error) *entryType {
+// aclType is like withOps, for an ACL type. Each entry is a transaction of its own: it is applied completely or not at all.
+func aclType[T any](apply func(s *state.Store, idx uint64, m *T) error) *entryType {
 	return withOps(request, func(m *T) (command, error) {
 		return command{txn: func(s *state.Store, idx uint64) any { return apply(s, idx, m) }}, nil
-	}).staying()
+	}).survivingRestore()
 }
 
-func (e *entryType) staying() *entryType {
-	e.stays = true
+func (e *entryType) survivingRestore() *entryType {
+	e.survivesRestore = true
 	return e
 }
 
+// timed sets the name of the row's timer to "fsm" followed by metric. op is the value of the label "op". It is "" if there is no
+// such label, or if each command sets its own.
 func (e *entryType) timed(op string, metric ...string) *entryType {
 	e.op, e.metric = op, append([]string{"fsm"}, metric...)
 	return e
 }
 
-// SaysWhoBelongs reports whether requests of this type say who belongs to the cluster, or what the holders of tokens may do.
-// When an operator restores a snapshot, their effect stays (see Merge).
-func (t MessageType) SaysWhoBelongs() bool { return entryTypes[t] != nil && entryTypes[t].stays }
+// SurvivesRestore reports whether requests of this type change the membership of the cluster or its ACLs. Their effect
+// survives an operator's restore of a snapshot (see Merge).
+func (t MessageType) SurvivesRestore() bool {
+	return entryTypes[t] != nil && entryTypes[t].survivesRestore
+}
 
-// LeaderDecides reports whether requests of this type change data that only Lictor has. The leader decides about
-// them, one at a time: between Encode and the end of the last Apply, there must be no other one.
+// LeaderDecides reports whether requests of this type change data that only Lictor has. The leader evaluates such a
+// request in Encode, and logs only the result. These requests must be serialized: no other one may run between Encode
+// and the end of the last Apply.
 func (t MessageType) LeaderDecides() bool {
 	return entryTypes[t] != nil && entryTypes[t].source == decision
 }
@@ -152,13 +160,16 @@ func deregister(w *state.Write, idx uint64, m *wire.DeregisterRequest) any {
 	return nil
 }
 
+// kvsCommand returns the command for a write to the key-value store. The result of an operation without a condition is an error or
+// nil. The other operations return an error, or a bool that says whether the condition held.
 func kvsCommand(m *wire.KVSRequest) (command, error) {
 	if !state.ChangesKeys(m.Op) {
 		return command{}, fmt.Errorf("%w: KVS operation %q", ErrUnknownEntry, m.Op)
 	}
 	return command{op: string(m.Op), apply: func(w *state.Write, idx uint64) any {
 		done, err := w.KVS(idx, m.Op, &m.DirEnt)
-		if err != nil || m.Op == wire.KVSet || m.Op == wire.KVDelete || m.Op == wire.KVDeleteTree { // these have no condition
+		unconditional := m.Op == wire.KVSet || m.Op == wire.KVDelete || m.Op == wire.KVDeleteTree
+		if err != nil || unconditional {
 			return err
 		}
 		return done
@@ -167,7 +178,10 @@ func kvsCommand(m *wire.KVSRequest) (command, error) {
 
 func sessionCommand(m *wire.SessionRequest) (command, error) {
 	if m.Op == wire.SessionDestroy {
-		return command{op: m.Op, apply: func(w *state.Write, idx uint64) any { w.SessionDestroy(idx, m.Session.ID); return nil }}, nil
+		return command{op: m.Op, apply: func(w *state.Write, idx uint64) any {
+			w.SessionDestroy(idx, m.Session.ID)
+			return nil
+		}}, nil
 	}
 	return command{op: wire.SessionCreate, apply: func(w *state.Write, idx uint64) any {
 		if err := w.SessionCreate(idx, &m.Session); err != nil {
@@ -221,6 +235,8 @@ func joinTokenCommand(m *JoinTokenRequest) (command, error) {
 		return command{apply: func(w *state.Write, idx uint64) any { return w.JoinTokenRevoke(idx, m.Revoke.ID, m.Revoke.Time) }}, nil
 	case m.Use != nil:
 		return command{apply: func(w *state.Write, idx uint64) any { return w.JoinTokenUse(idx, m.Use) }}, nil
+	case len(m.Uses) > 0:
+		return command{apply: func(w *state.Write, idx uint64) any { return w.JoinTokenUseAll(idx, m.Uses) }}, nil
 	}
 	return command{}, fmt.Errorf("%w: an operation on join tokens", ErrUnknownEntry)
 }

@@ -9,9 +9,13 @@ import (
 	"lictor/agent/server/state"
 )
 
+// This file applies the log entries with which Consul changes its CA: the configuration, the roots and the provider's state.
+// Only a Consul leader writes these entries. Lictor's servers must reach the same state, but no caller reads the results here.
+
+// caRequest is the body of an entry of the type connectCA. Op says which of the other fields are used.
 type caRequest struct {
 	Op            string
-	Index         uint64
+	Index         uint64 // for a change of the roots: the index of their last change that the writer has seen
 	Config        object
 	Roots         []object
 	ProviderState object
@@ -25,13 +29,14 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 		return setCARoots(w, idx, m)
 	case "set-roots-config":
 		if w.Counter(counterRoots) != m.Index {
-			return true // somebody else was faster
+			return true // another change of the roots came first, so this entry changes nothing
 		}
-		if staleCAConfig(w, m.Config) {
-			return errStaleCAConfig
+		// The configuration is checked before the roots are written, so that either both change or neither does.
+		if err := checkCAConfig(w, m.Config); err != nil {
+			return err
 		}
-		if done := setCARoots(w, idx, m); done != true {
-			return done
+		if result := setCARoots(w, idx, m); result != true { // the result is an error
+			return result
 		}
 		setCAConfig(w, idx, m.Config)
 		return true
@@ -44,6 +49,7 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 		w.SetCounter(counterProvider, idx)
 		return true
 	case "increment-provider-serial":
+		// The first serial number continues from the index of the last change of the provider's state.
 		next := cmp.Or(w.Counter(counterSerial), w.Counter(counterProvider)) + 1
 		w.SetCounter(counterSerial, next)
 		return next
@@ -51,17 +57,24 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 	return fmt.Errorf("Invalid CA operation '%s'", m.Op)
 }
 
-var errStaleCAConfig = errors.New("ModifyIndex did not match existing")
-
-// staleCAConfig reports whether c is a change of a configuration that is no longer the current one.
-func staleCAConfig(w *state.Write, c object) bool {
+// checkCAConfig returns an error if c is missing, or is a conditional change whose ModifyIndex does not match the stored
+// configuration.
+func checkCAConfig(w *state.Write, c object) error {
+	if c == nil {
+		return errors.New("a CA configuration without content")
+	}
 	want := state.Number(c, "ModifyIndex")
-	return want != 0 && !fresh(w.ConsulObject(state.KindCAConfig, ""), want)
+	if want != 0 && !matchesCAS(w.ConsulObject(state.KindCAConfig, ""), want) {
+		return errors.New("ModifyIndex did not match existing")
+	}
+	return nil
 }
 
+// setCAConfig stores the configuration of the CA. A configuration without a ClusterID keeps the stored one. The result is an
+// error, true after a conditional change, or nil after an unconditional one.
 func setCAConfig(w *state.Write, idx uint64, c object) any {
-	if staleCAConfig(w, c) {
-		return errStaleCAConfig
+	if err := checkCAConfig(w, c); err != nil {
+		return err
 	}
 	conditional := state.Number(c, "ModifyIndex") != 0
 	c = withoutIndexes(c)
@@ -75,6 +88,7 @@ func setCAConfig(w *state.Write, idx uint64, c object) any {
 	return nil
 }
 
+// setCARoots replaces all roots by m.Roots, unless they have changed since m.Index. The result is an error, or true in both cases.
 func setCARoots(w *state.Write, idx uint64, m *caRequest) any {
 	active := 0
 	for _, r := range m.Roots {
@@ -86,7 +100,7 @@ func setCARoots(w *state.Write, idx uint64, m *caRequest) any {
 		return errors.New("there must be exactly one active CA root")
 	}
 	if w.Counter(counterRoots) != m.Index {
-		return true // somebody else was faster
+		return true // another change of the roots came first, so this entry changes nothing
 	}
 	for old := range w.ConsulObjects(state.KindCARoot) {
 		if !slices.ContainsFunc(m.Roots, func(r object) bool { return state.Text(r, "ID") == old.Key }) {

@@ -12,14 +12,16 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file applies the log entries with which Consul changes config entries and intentions. Lictor has no service mesh,
+// but keeps this data as Consul's servers do, so that the cluster can go back to Consul.
+
 // configRequest is a change of a config entry.
 type configRequest struct {
 	kind, op string
 	entry    object
 }
 
-// readConfigRequest reads a config entry from the log or a snapshot: a string that holds the kind and then a
-// request.
+// readConfigRequest reads a config entry from the log or a snapshot. blob holds two msgpack values: the kind, and then a request.
 func readConfigRequest(blob []byte) (c configRequest, err error) {
 	var m struct {
 		Datacenter, Op string
@@ -32,6 +34,7 @@ func readConfigRequest(blob []byte) (c configRequest, err error) {
 	if err != nil {
 		return c, err
 	}
+	// The entry is usually a map. That of proxy-defaults is encoded a second time, and arrives as a string or as bytes.
 	switch e := m.Entry.(type) {
 	case object:
 		c.entry = e
@@ -40,7 +43,8 @@ func readConfigRequest(blob []byte) (c configRequest, err error) {
 	case []byte:
 		err = decodeConsul(e, &c.entry)
 	}
-	if c.op = m.Op; err == nil && c.entry == nil {
+	c.op = m.Op
+	if err == nil && c.entry == nil {
 		err = errors.New("a config entry without content")
 	}
 	return c, err
@@ -67,10 +71,15 @@ func configEntryCommand(blob *[]byte) (command, error) {
 
 func configKey(kind, name string) string { return kind + "/" + name }
 
+// changeConfig writes or deletes a config entry. An operation whose name ends in "cas" returns false unless the ModifyIndex in
+// entry is that of the stored config entry.
 func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any {
 	id := configKey(kind, state.Text(entry, "Name"))
 	old, want := w.ConsulObject(state.KindConfigEntry, id), state.Number(entry, "ModifyIndex")
-	if strings.HasSuffix(op, "cas") && (!fresh(old, want) || op == "delete-cas" && old == nil) {
+	if strings.HasSuffix(op, "cas") && !matchesCAS(old, want) {
+		return false
+	}
+	if op == "delete-cas" && old == nil {
 		return false
 	}
 	switch op {
@@ -85,6 +94,7 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 		return fmt.Errorf("Invalid config entry operation '%s'", op)
 	}
 	entry = withoutIndexes(entry)
+	// Only "upsert-with-status-cas" may change the status of an existing entry. The other operations keep the stored status.
 	if status, ok := entry["Status"]; ok && status != nil && old != nil && op != "upsert-with-status-cas" {
 		entry["Status"] = old.Body.(object)["Status"]
 	}
@@ -95,7 +105,8 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 	return true
 }
 
-// protocol returns the protocol that config entries give a service.
+// protocol returns the protocol of a service: that of its service-defaults, or else that of the global proxy-defaults, or else
+// tcp.
 func protocol(w *state.Write, service string) string {
 	for _, id := range [...]string{configKey("service-defaults", service), configKey(wire.ProxyDefaults, "global")} {
 		k := w.ConsulObject(state.KindConfigEntry, id)
@@ -113,14 +124,16 @@ func protocol(w *state.Write, service string) string {
 	return "tcp"
 }
 
-// checkRoutes refuses an entry that sends requests to services of another protocol, as Consul does.
+// checkRoutes refuses a service-router or a service-splitter whose service has the protocol tcp, or that sends requests to
+// services of another protocol, as Consul does. It accepts all other kinds.
 func checkRoutes(w *state.Write, kind string, entry object) error {
-	var list, part string
+	// listField is the field of the entry that lists the targets. In a route, the target is nested in the field targetField.
+	var listField, targetField string
 	switch kind {
 	case "service-router":
-		list, part = "Routes", "Destination"
+		listField, targetField = "Routes", "Destination"
 	case "service-splitter":
-		list = "Splits"
+		listField = "Splits"
 	default:
 		return nil
 	}
@@ -129,14 +142,15 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 	if wanted == "tcp" {
 		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, wanted)
 	}
-	targets, _ := entry[list].([]any)
+	targets, _ := entry[listField].([]any)
 	for _, t := range targets {
 		target, _ := t.(object)
-		if part != "" {
-			target, _ = target[part].(object)
+		if targetField != "" {
+			target, _ = target[targetField].(object)
 		}
 		if to := cmp.Or(state.Text(target, "Service"), name); protocol(w, to) != wanted {
-			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q", name, to, protocol(w, to), wanted)
+			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q",
+				name, to, protocol(w, to), wanted)
 		}
 	}
 	return nil
@@ -144,7 +158,7 @@ func checkRoutes(w *state.Write, kind string, entry object) error {
 
 type intentionRequest struct {
 	Op        string
-	Intention object // of a release before 1.9; later ones have a Mutation
+	Intention object // set by Consul before 1.9; later releases set Mutation
 	Mutation  *struct {
 		ID                  string
 		Source, Destination object
@@ -152,9 +166,11 @@ type intentionRequest struct {
 	}
 }
 
-// changeIntention changes one source of the config entry that has the intentions of a service. Its hash, which
-// only Consul computes and compares, stays.
+// changeIntention changes one source in the config entry that holds the intentions of a service. The hash of the config
+// entry is not updated: only Consul computes and compares it.
 func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
+	// "delete-all" deletes the intentions of the old form, from before Consul 1.9, and records that config entries have replaced
+	// them.
 	if m.Op == "delete-all" {
 		for _, k := range slices.Collect(w.ConsulObjects(state.KindIntention)) {
 			w.DeleteConsulObject(idx, k.Kind, k.Key)
@@ -176,6 +192,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		entry = maps.Clone(old.Body.(object))
 	}
 	sources, _ := entry["Sources"].([]any)
+	// at is the position of the source in the list, or -1 if the source is new.
 	at := slices.IndexFunc(sources, func(s any) bool { o, _ := s.(object); return state.Text(o, "Name") == source })
 	sources = slices.Clone(sources)
 	switch m.Op {
@@ -203,9 +220,12 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 	default:
 		return fmt.Errorf("Invalid intention operation '%s'", m.Op)
 	}
-	slices.SortStableFunc(sources, func(a, b any) int {
-		return cmp.Compare(state.Number(b.(object), "Precedence"), state.Number(a.(object), "Precedence"))
-	})
+	// The sources are stored with the highest precedence first.
+	precedenceOf := func(source any) uint64 {
+		fields, _ := source.(object)
+		return state.Number(fields, "Precedence")
+	}
+	slices.SortStableFunc(sources, func(a, b any) int { return cmp.Compare(precedenceOf(b), precedenceOf(a)) })
 	entry["Sources"] = sources
 	w.PutConsulObject(idx, state.KindConfigEntry, id, entry)
 	return nil
@@ -222,11 +242,14 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	default:
 		return fmt.Errorf("Invalid intention operation '%s'", op)
 	}
-	between := func(o object) string {
+	if o == nil {
+		return errors.New("an intention without content")
+	}
+	endpoints := func(o object) string {
 		return wire.Fold(state.Text(o, "SourceName") + "\x00" + state.Text(o, "DestinationName"))
 	}
 	for other := range w.ConsulObjects(state.KindIntention) {
-		if other.Key != id && between(other.Body.(object)) == between(o) {
+		if other.Key != id && endpoints(other.Body.(object)) == endpoints(o) {
 			return fmt.Errorf("duplicate intention found: %s", other.Key)
 		}
 	}
@@ -241,13 +264,13 @@ func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
 	return nil
 }
 
-// hasOldIntentions reports whether Consul before release 1.9 copies the intentions of the primary datacenter with a transaction.
-// wire.TxnOp has no field for them.
+// hasOldIntentions reports whether m is a transaction with which Consul before 1.9 replicates the intentions of the
+// primary datacenter. wire.TxnOp has no field for intentions, so the operations of such a transaction decode as empty.
 func hasOldIntentions(m *wire.TxnRequest) bool {
 	return len(m.Ops) > 0 && m.Ops[0] != nil && *m.Ops[0] == wire.TxnOp{}
 }
 
-// oldIntentionsCommand is the command of such a transaction.
+// oldIntentionsCommand returns the command of a transaction for which hasOldIntentions is true.
 func oldIntentionsCommand(body []byte) (command, error) {
 	var m struct {
 		Ops []struct{ Intention intentionRequest }
@@ -268,7 +291,7 @@ func oldIntentionsCommand(body []byte) (command, error) {
 	}}, nil
 }
 
-// precedence says which of several intentions counts: the highest one that fits.
+// precedence returns the rank of an intention. If several intentions match, the one with the highest rank applies.
 func precedence(source, destination string) uint64 {
 	switch {
 	case source != "*" && destination != "*":

@@ -11,8 +11,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file and the others that begin with consul_ change Consul's objects (see state.ConsulObject). All servers of a cluster
-// must have the same, so these functions follow Consul's rules.
+// This file and the other consul_*.go files change Consul's objects (see state.ConsulObject). All servers of a mixed
+// cluster must reach the same state, so these functions follow Consul's rules.
 
 // Names of the counters that belong to the CA.
 const (
@@ -24,7 +24,7 @@ const (
 // object is a decoded map.
 type object = map[string]any
 
-// withoutIndexes returns an object without the indexes, which state.ConsulObject has.
+// withoutIndexes returns a copy of o without its Raft indexes. state.ConsulObject stores those in fields of its own.
 func withoutIndexes(o object) object {
 	o = maps.Clone(o)
 	delete(o, "CreateIndex")
@@ -32,10 +32,11 @@ func withoutIndexes(o object) object {
 	return o
 }
 
-// recordValue returns the value of the record that has an object in a snapshot.
+// recordValue returns the value of the snapshot record for k: its body with the Raft indexes. In Consul's snapshots, a federation
+// state and a config entry are also wrapped in the request that would write them.
 func recordValue(k *state.ConsulObject) (any, error) {
 	body, ok := k.Body.(object)
-	if !ok || k.Kind == recordFreeVirtualIP { // the only records without indexes
+	if !ok || k.Kind == recordFreeVirtualIP { // protobuf messages and free virtual IPs are written as they are, without indexes
 		return k.Body, nil
 	}
 	o := object{"CreateIndex": k.CreateIndex, "ModifyIndex": k.ModifyIndex}
@@ -59,7 +60,9 @@ func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
 		o = *v
 		k.Key = state.Text(o, "ID")
 	case *[]byte:
-		if kind != state.KindConfigEntry { // its name is in a message that Lictor does not know
+		// The other kinds with a value of bytes are peerings, their trust bundles and secrets, and resources. The name or ID of
+		// such an object is inside a protobuf message that Lictor does not decode, so the whole message serves as the key.
+		if kind != state.KindConfigEntry {
 			k.Key, k.Body = string(*v), *v
 			return k, nil
 		}
@@ -77,8 +80,11 @@ func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
 		service, _ := o["Service"].(object)
 		k.Key = virtualIPKey(service)
 	case recordFreeVirtualIP:
+		// These records have no ID. Each holds either a freed address or, if IsCounter is set, the counter from which new
+		// addresses come. Both can have the same IP, so the key needs both fields.
 		k.Key = fmt.Sprint(o["IP"], o["IsCounter"])
 	case state.KindCAConfig:
+		// A cluster has only one CA configuration.
 		k.Key = ""
 	}
 	if o == nil {
@@ -89,8 +95,8 @@ func consulObjectOf(kind byte, value any) (*state.ConsulObject, error) {
 	return k, nil
 }
 
-// fresh reports whether an object has the ModifyIndex that a change expects. 0 means that there is none.
-func fresh(old *state.ConsulObject, want uint64) bool {
+// matchesCAS reports whether old has the ModifyIndex that a check-and-set expects. If want is 0, the object must not exist.
+func matchesCAS(old *state.ConsulObject, want uint64) bool {
 	if old == nil {
 		return want == 0
 	}
@@ -108,6 +114,10 @@ func changeFederation(w *state.Write, idx uint64, m *federationRequest) any {
 		w.DeleteConsulObject(idx, state.KindFederation, dc)
 		return nil
 	}
+	if m.State == nil {
+		return errors.New("a federation state without content")
+	}
+	// Consul's rule: if the request has no PrimaryModifyIndex, the index of this log entry is stored. Any other value is kept.
 	if state.Number(m.State, "PrimaryModifyIndex") == 0 {
 		m.State["PrimaryModifyIndex"] = idx
 	}
@@ -136,8 +146,8 @@ type virtualIPsRequest struct {
 	ManualIPs []string
 }
 
-// changeVirtualIPs sets the addresses that an operator has chosen for a service. Lictor gives out no
-// virtual addresses, because only proxies use them.
+// changeVirtualIPs sets the addresses that an operator has chosen for a service. Lictor assigns no virtual addresses
+// itself, because only proxies use them.
 func changeVirtualIPs(w *state.Write, idx uint64, m *virtualIPsRequest) any {
 	id := virtualIPKey(object{"Peer": m.Service.Peer, "ServiceName": m.Service.ServiceName})
 	old := w.ConsulObject(recordVirtualIP, id)

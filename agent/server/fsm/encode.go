@@ -9,11 +9,12 @@ import (
 
 // Prepared is a request that is ready for the log.
 type Prepared struct {
-	// Entries are written one after the other. There is more than one only if the leader has decided to change
-	// several objects; if it stops between them, the request can be repeated.
+	// Entries must be written in order. There are several only if a request that the leader decides changes several
+	// objects. If the leader stops between two entries, the request can be repeated.
 	Entries [][]byte
-	// Answer is the answer of the request if there is no entry, or if Decided.
-	Answer  any
+	// Answer is the result of the request if Entries is empty, or if Decided is true.
+	Answer any
+	// Decided is true if the leader has already evaluated the request (see MessageType.LeaderDecides).
 	Decided bool
 }
 
@@ -32,79 +33,46 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 	if err := checkRelease(f.State(), body); err != nil {
 		return nil, err
 	}
-	return oneEntry(encodeEntry(t, body))
+	entry, err := encodeEntry(t, body)
+	// A KV request has only strings and numbers, which always decode, so it does not need the check of oneEntry.
+	if err == nil && onlyKeys(body) {
+		return &Prepared{Entries: [][]byte{entry}}, nil
+	}
+	return oneEntry(entry, err)
 }
 
-// encodeEntry returns the entry for what bodyOf has made of a request.
+// encodeEntry returns the log entry for a body that bodyOf has returned.
 func encodeEntry(t MessageType, body any) ([]byte, error) {
 	switch m := body.(type) {
 	case *TombstoneRequest:
 		body = &consulTombstones{Op: "reap", ReapIndex: m.ReapIndex}
 	case *[]*wire.Coordinate:
-		t |= mayIgnore
+		t |= mayIgnore // a server that does not know the type may skip coordinates
 	}
 	addHashes(body)
-	b, err := consulMsgpack.encode([]byte{byte(t)}, body)
+	b, err := encodeConsul([]byte{byte(t)}, body)
 	if err != nil {
 		return nil, fmt.Errorf("fsm: encode %T: %w", body, err)
 	}
 	return b, nil
 }
 
+// consulTombstones is the form of a TombstoneRequest in the log, with the fields that Consul expects.
 type consulTombstones struct {
 	Datacenter, Op string
 	ReapIndex      uint64
 }
 
+// oneEntry takes the results of encoding an entry, and decodes the entry again as a check. An entry that cannot be
+// decoded would stop all servers, and stop them again at each start.
 func oneEntry(entry []byte, err error) (*Prepared, error) {
-	if _, err := reopen(entry, err); err != nil {
+	if err != nil {
 		return nil, err
+	}
+	if _, err := open(entry); err != nil {
+		return nil, fmt.Errorf("fsm: the request cannot be stored: %w", err)
 	}
 	return &Prepared{Entries: [][]byte{entry}}, nil
-}
-
-// reopen takes the result of encoding an entry, and decodes it again. An entry that cannot be decoded would stop all servers,
-// and again at each start.
-func reopen(entry []byte, err error) (command, error) {
-	if err != nil {
-		return command{}, err
-	}
-	cmd, err := open(entry)
-	if err != nil {
-		return command{}, fmt.Errorf("fsm: the request cannot be stored: %w", err)
-	}
-	return cmd, nil
-}
-
-// decide runs a request about data that only Lictor has, and returns the entries that have the same effect. The request runs
-// as its entry of format 1 would, so that both formats store the same values: times in UTC, for example.
-func (f *FSM) decide(t MessageType, body any) (*Prepared, error) {
-	cmd, err := reopen(encodeFormat1(t, body))
-	if err != nil {
-		return nil, err
-	}
-	store := f.State()
-	if store.MayGoBack() {
-		if t == ACLTokenUses { // only for information
-			return &Prepared{Decided: true}, nil
-		}
-		return nil, wire.ErrMayGoBack
-	}
-	w := store.Begin()
-	defer w.Abort()
-	answer := cmd.apply(w, 0)
-	if err, failed := answer.(error); failed {
-		return nil, err
-	}
-	changes, err := w.MetadataChanges()
-	if err != nil {
-		return nil, err
-	}
-	p := &Prepared{Answer: answer, Decided: true}
-	for _, c := range changes {
-		p.Entries = append(p.Entries, MetadataEntry(c))
-	}
-	return p, nil
 }
 
 // MetadataEntry returns the entry for a change of the system metadata.
@@ -113,7 +81,7 @@ func MetadataEntry(c state.MetadataChange) []byte {
 	if c.Value == nil {
 		m.Op = "delete"
 	}
-	entry, _ := encodeEntry(systemMetadata, m) // it has only texts and numbers
+	entry, _ := encodeEntry(systemMetadata, m) // strings and numbers always encode
 	return entry
 }
 
@@ -122,6 +90,6 @@ func FinishTakeover() []byte {
 	return MetadataEntry(state.MetadataChange{Key: state.FinishedKey, Value: []byte("true")})
 }
 
-// TakesNotes reports whether the log may have the notes about lost servers and backups. Servers of Consul and those with
-// format 1 could not read them.
+// TakesNotes reports whether notes, such as those about lost servers and backups, may be written to the log (see state/notes.go).
+// They may not while the cluster has format 1 or may go back to Consul, because such servers could not read them.
 func (f *FSM) TakesNotes() bool { return !f.Format1() && !f.State().MayGoBack() }

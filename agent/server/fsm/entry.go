@@ -4,12 +4,12 @@ import (
 	"errors"
 	"fmt"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
-// A log entry is a type, and a body in msgpack with the names of the fields. A server of Consul stops for good if it cannot
-// decode an entry. Unknown fields are no problem.
+// A log entry is a type byte, followed by a msgpack body with named fields. A Consul server that cannot decode an entry
+// stops permanently, but it ignores unknown fields.
 
 // MessageType is the first byte of a log entry, or the type of a request that the leader decides.
 type MessageType uint8
@@ -63,14 +63,20 @@ const (
 	systemMetadata   MessageType = 31
 	manualVirtualIPs MessageType = 43
 
-	// featureGates is the type with which leaders of Consul 2.1 turn features on. Lictor has none of them. Snapshots
-	// of Consul have the gates as system metadata, which it keeps.
+	// featureGates is the type with which leaders of Consul 2.1 turn features on. Lictor has none of these features. In
+	// Consul's snapshots the gates are system metadata, which Lictor keeps.
 	featureGates = 45 | mayIgnore
 )
 
-// isPeering reports whether entries of a type belong to cluster peering or to resources. Lictor does not keep them,
-// but stopping would be worse: in a cluster that is taken over, all its servers would stop together.
-func isPeering(t MessageType) bool { return t >= 35 && t <= 40 || t == 42 }
+// isPeering reports whether entries of a type belong to cluster peering or to resources. Lictor skips these entries. To
+// stop would be worse: in a cluster that is being taken over, all Lictor servers would stop together.
+func isPeering(t MessageType) bool {
+	switch t {
+	case 35, 36, 37, 38, 39, 40, 42:
+		return true
+	}
+	return false
+}
 
 // ErrUnknownEntry means that this server does not know the type of an entry.
 var ErrUnknownEntry = errors.New("unknown log entry")
@@ -81,7 +87,7 @@ var ErrCorruptEntry = errors.New("corrupt log entry")
 // unknown returns the error for an entry that Lictor cannot apply.
 func unknown(t MessageType) error {
 	what := "only a newer version of Lictor or Consul knows it"
-	if t == 10 || t >= 64 {
+	if isEnterpriseType := t == 10 || t >= 64; isEnterpriseType {
 		what = "it belongs to the enterprise edition of another program"
 	}
 	return fmt.Errorf("%w of type %d: %s", ErrUnknownEntry, t, what)
@@ -94,7 +100,7 @@ func CheckEntry(b []byte) error {
 	}
 	switch t := MessageType(b[0]); {
 	case isFormat1(b):
-	case b[1] < 8: // no value of Consul's begins with such a small number
+	case b[1] < 8: // no body of Consul's begins with such a small byte, so it is the number of a later format of Lictor
 		return fmt.Errorf("%w: type %d version %d: a newer version of this program wrote it", ErrUnknownEntry, b[0], b[1])
 	case typeInLog(t) == nil && t&mayIgnore == 0 && !isPeering(t):
 		return unknown(t)
@@ -102,7 +108,8 @@ func CheckEntry(b []byte) error {
 	return nil
 }
 
-// typeInLog returns the row for the first byte of an entry, or nil if there is none.
+// typeInLog returns the row for the first byte of an entry of format 2, or nil if there is none. The types that the leader decides
+// do not count, because they reach the log only as system metadata.
 func typeInLog(t MessageType) *entryType {
 	if row := entryTypes[t&^mayIgnore]; row != nil && row.source != decision {
 		return row
@@ -110,7 +117,7 @@ func typeInLog(t MessageType) *entryType {
 	return nil
 }
 
-// open decodes the command of a log entry.
+// open decodes the command of a log entry. It returns the zero command for an entry that may be skipped.
 func open(b []byte) (command, error) {
 	if err := CheckEntry(b); err != nil {
 		return command{}, err
@@ -126,6 +133,7 @@ func open(b []byte) (command, error) {
 	body := row.newBody()
 	err := decodeConsul(b[1:], body)
 	var cmd command
+	// Consul before 1.9 can put intentions into a transaction, which then has to be decoded again, into another type.
 	if m, ok := body.(*wire.TxnRequest); ok && err == nil && hasOldIntentions(m) {
 		cmd, err = oldIntentionsCommand(b[1:])
 	} else if err == nil {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,29 +10,35 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
-// Examiner looks for what Lictor would not serve in Consul's data.
+// Examiner scans Consul's snapshot and log for features that Lictor does not support.
 type Examiner struct {
-	// ByLictor is true if the data has something that only Lictor writes. Then there is nothing to take over.
+	// ByLictor is true if the data contains something that only Lictor writes. In that case there is nothing to take over.
 	ByLictor bool
-	mesh     map[string]string // kinds of proxies and gateways, by node and ID
-	provider string            // of the CA
-	peering  bool
-	unused   int // config entries and intentions
+	mesh     map[string]string // descriptions of the mesh services, by serviceKey
+	provider string            // the provider in the last configuration of the CA
+	peering  bool              // the data has records or entries of cluster peering
+	unused   int               // the number of config entries and intentions
 	found    Findings
 }
 
 // Findings is what an Examiner has found.
 type Findings struct {
-	Refused []string // Lictor does not serve it: the cluster cannot be taken over
-	Unused  []string // Lictor keeps it, and does not use it
+	Refused []string // unsupported features that prevent a takeover
+	Unused  []string // data that Lictor stores but does not use
 	ACLs    bool     // there are tokens: the configuration must turn access control on
-	// UndatedNodes says that a snapshot lacks the indexes of nodes. A server that restores it has other ones than the server that saved it.
+	// ACLsWereOn is true if the last leader was a Lictor server with ACLs enabled. Only such a leader records the uses of tokens.
+	ACLsWereOn bool
+	// UndatedNodes is true if a snapshot lacks the Raft indexes of nodes. A server that restores this snapshot gets
+	// different indexes than the server that saved it.
 	UndatedNodes bool
-	Records      int // of a snapshot
+	Records      int // the number of records in the snapshot
+	Entries      int // the number of entries in the log
+	// Release is the version with which the leader has last registered a server, such as "1.7.3". It is "" if there is none.
+	Release string
 }
 
 // NewExaminer returns an Examiner that has seen nothing.
@@ -51,14 +58,15 @@ func (x *Examiner) record(r Record) error {
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
 	if r.format1 {
 		x.ByLictor = true
-	} else if !r.portable {
-		x.see(MessageType(r.kind), r.value)
+	} else if !r.portable { // a server that starts from this snapshot ignores the records of an archive (see Portable)
+		x.examineValue(MessageType(r.kind), r.value)
 	}
 	return nil
 }
 
 // Entry examines a log entry.
 func (x *Examiner) Entry(b []byte) {
+	x.found.Entries++
 	if isFormat1(b) {
 		x.ByLictor = true
 		return
@@ -69,29 +77,41 @@ func (x *Examiner) Entry(b []byte) {
 	switch t := MessageType(b[0]); t {
 	case Register, Deregister, systemMetadata, connectCA:
 		if body := entryTypes[t].newBody(); decodeConsul(b[1:], body) == nil {
-			x.see(t, body)
+			x.examineValue(t, body)
 		}
 	case ACLToken, ACLBootstrap:
 		x.found.ACLs = true
 	case configEntry:
 		x.unused++
-	case recordPeering, 38, 40:
+	case recordPeering, 38, 40: // a peering, its trust bundle, its secret
 		x.peering = true
 	}
 }
 
-// see examines the value of a record, or the body of an entry.
-func (x *Examiner) see(t MessageType, value any) {
+// examineValue examines the value of a record, or the body of an entry.
+func (x *Examiner) examineValue(t MessageType, value any) {
 	switch v := value.(type) {
 	case *wire.RegisterRequest:
 		x.register(v)
 	case *wire.DeregisterRequest:
+		// A mesh service that was deregistered later does not prevent the takeover.
 		maps.DeleteFunc(x.mesh, func(id, _ string) bool {
-			return id == serviceKey(v.Node, v.ServiceID) || v.ServiceID == "" && v.CheckID == "" && strings.HasPrefix(id, serviceKey(v.Node, ""))
+			if v.ServiceID == "" && v.CheckID == "" { // the whole node
+				return strings.HasPrefix(id, serviceKey(v.Node, ""))
+			}
+			return id == serviceKey(v.Node, v.ServiceID)
 		})
+	// ACLs were on if the data has the time at which the tracking of token uses began, and no later entry has deleted that time.
+	// In format 2 it is the metadata UsesSinceKey. As an object of the store, it is the ACLTokenUse without an accessor ID.
 	case *metadataRequest:
-		x.see(t, &v.Entry)
+		x.examineValue(t, &v.Entry)
+		if v.Entry.Key == state.UsesSinceKey && v.Op == "delete" {
+			x.found.ACLsWereOn = false
+		}
+	case *state.ACLTokenUse:
+		x.found.ACLsWereOn = x.found.ACLsWereOn || v.AccessorID == ""
 	case *state.Metadata:
+		x.found.ACLsWereOn = x.found.ACLsWereOn || v.Key == state.UsesSinceKey
 		x.ByLictor = x.ByLictor || strings.HasPrefix(v.Key, state.LictorPrefix)
 	case *caRequest:
 		if v.Config != nil {
@@ -100,6 +120,7 @@ func (x *Examiner) see(t MessageType, value any) {
 	case *wire.ACLToken:
 		x.found.ACLs = true
 	}
+	// Consul's objects have no Go types of their own, so the number of the record tells them apart.
 	switch byte(t) {
 	case state.KindCAConfig:
 		x.provider = state.Text(*value.(*object), "Provider")
@@ -112,9 +133,13 @@ func (x *Examiner) see(t MessageType, value any) {
 
 func serviceKey(node, id string) string { return wire.Fold(node + "\x00" + id) }
 
+// register notes the release of a server, and whether a service belongs to a mesh. A later registration replaces an earlier one.
 func (x *Examiner) register(m *wire.RegisterRequest) {
 	if m.Service == nil {
 		return
+	}
+	if m.Service.ID == wire.ConsulService {
+		x.found.Release = cmp.Or(m.Service.Meta["version"], x.found.Release)
 	}
 	id := serviceKey(m.Node, m.Service.ID)
 	delete(x.mesh, id)
@@ -123,7 +148,8 @@ func (x *Examiner) register(m *wire.RegisterRequest) {
 	}
 }
 
-// NotServed describes a service that Lictor keeps, and does not serve: it belongs to a mesh. It returns "" for others.
+// NotServed returns a description of s if s belongs to a service mesh, which Lictor stores but does not serve.
+// Otherwise it returns "".
 func NotServed(node string, s *wire.NodeService) string {
 	switch {
 	case s.Kind != "":
@@ -145,7 +171,8 @@ func (x *Examiner) Findings() Findings {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
 	if x.unused > 0 {
-		f.Unused = []string{fmt.Sprintf("%d %s", x.unused, plural.Pick(x.unused, "config entry or intention", "config entries and intentions"))}
+		f.Unused = []string{fmt.Sprintf("%d %s", x.unused,
+			plural.Pick(x.unused, "config entry or intention", "config entries and intentions"))}
 	}
 	return f
 }

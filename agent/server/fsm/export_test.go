@@ -24,3 +24,13 @@ func encodeWith(encode func(MessageType, any) ([]byte, error), t MessageType, ms
 	}
 	return p.Entries[0], nil
 }
+
+// RequestTypes returns all types for which Encode takes requests.
+func RequestTypes() (types []MessageType) {
+	for t, row := range entryTypes {
+		if row.source != noRequest {
+			types = append(types, t)
+		}
+	}
+	return types
+}

@@ -12,18 +12,19 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/agent/server/state"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
-// Format 1 is that of Lictor's first release. It is read for good, and written only while a server of the cluster may not read
-// format 2. This file turns its entries and records into those of format 2, and back. The rules by which its entries are applied
-// are in the file of the same name in package state.
+// Format 1 is the format of Lictor's first release. It will always be read, but it is written only while some server of
+// the cluster may be unable to read format 2. This file converts its entries and records to those of format 2, and
+// back. The rules for applying its entries are in state/format1.go.
 
-// Format1 reports whether the log has only entries of format 1. An entry of format 2 ends that for good.
+// Format1 reports whether the log has only entries of format 1. After the first entry of format 2, it returns false.
 func (f *FSM) Format1() bool { return f.format.Load() == 1 }
 
 // BeginFormat1 makes a new cluster write its log in format 1. The leader calls it if a server cannot read format 2.
+// It does nothing once the log has an entry of format 2.
 func (f *FSM) BeginFormat1() { f.format.CompareAndSwap(0, 1) }
 
 // BeginFormat2 returns the entry with which a cluster ends format 1.
@@ -42,11 +43,13 @@ func decodeFormat1(b []byte, v any) error {
 	return err
 }
 
-// isFormat1 reports whether an entry is of format 1: a type, the byte 1, and a body. In format 2, the second byte is the
-// beginning of a msgpack or protobuf value. The requests that the leader decides in format 2 are entries like all others here.
+// isFormat1 reports whether an entry is of format 1: a type, the byte 1, and a body. In format 2, the second byte
+// begins a msgpack or protobuf value. In format 1, the requests that the leader decides (see LeaderDecides) are
+// ordinary entries.
 func isFormat1(entry []byte) bool { return len(entry) >= 2 && entry[1] == 1 }
 
-// swapCA converts a type of today into that of format 1, and back. There, CARoots has the number that Consul uses for its CA.
+// swapCA converts a type number between format 2 and format 1, in either direction. In format 1, CARoots has the number
+// that Consul uses for its CA.
 func swapCA(t MessageType) MessageType {
 	switch t {
 	case CARoots:
@@ -57,7 +60,7 @@ func swapCA(t MessageType) MessageType {
 	return t
 }
 
-// These bodies of entries and records differ from today's. Those of keys are arrays, without the names of the fields.
+// These bodies of entries and records differ from those of format 2. KV bodies are arrays, without field names.
 type (
 	format1KVS struct {
 		_struct     bool `codec:",toarray"` //lint:ignore U1000 the codec reads it
@@ -89,13 +92,14 @@ func appendFormat1(b []byte, body any) ([]byte, error) {
 		body = &format1Coordinates{*m}
 	case *wire.DirEntry:
 		body = &format1Key{
-			Key: m.Key, Value: m.Value, Flags: m.Flags, LockIndex: m.LockIndex, Session: m.Session, CreateIndex: m.CreateIndex, ModifyIdx: m.ModifyIndex,
+			Key: m.Key, Value: m.Value, Flags: m.Flags, LockIndex: m.LockIndex,
+			Session: m.Session, CreateIndex: m.CreateIndex, ModifyIdx: m.ModifyIndex,
 		}
 	}
 	return format1Msgpack.encode(b, body)
 }
 
-// parseFormat1 decodes what appendFormat1 has made of a body.
+// parseFormat1 is the inverse of appendFormat1.
 func parseFormat1(b []byte, body any) (err error) {
 	switch m := body.(type) {
 	case *wire.KVSRequest:
@@ -118,7 +122,7 @@ func parseFormat1(b []byte, body any) (err error) {
 	return err
 }
 
-// encodeFormat1 returns the entry for what bodyOf has made of a request.
+// encodeFormat1 returns the log entry for a body that bodyOf has returned.
 func encodeFormat1(t MessageType, body any) ([]byte, error) {
 	b, err := appendFormat1([]byte{byte(swapCA(t)), 1}, body)
 	if err != nil {
@@ -144,6 +148,7 @@ func openFormat1(b []byte) (cmd command, err error) {
 	if err != nil {
 		return command{}, fmt.Errorf("%w: type %d of format 1: %w", ErrCorruptEntry, t, err)
 	}
+	// A transaction is a write of its own, so ApplyBatch cannot switch it to the rules of format 1. It gets its own command.
 	if m, ok := body.(*wire.TxnRequest); ok {
 		cmd.txn = func(s *state.Store, idx uint64) any { return txnResponse(s.TxnFormat1(idx, m.Ops)) }
 	}
@@ -165,25 +170,25 @@ const (
 )
 
 var format1Records = recordTypes{
-	1:  recordOf[state.ScopeIndex]("Indexes"),
-	2:  recordOf[wire.Node]("Nodes"),
-	3:  recordOf[state.Instance]("Services"),
-	4:  recordOf[wire.HealthCheck]("Checks"),
-	5:  recordOf[wire.DirEntry]("KVs"),
-	6:  recordOf[state.Tombstone]("Tombstones"),
-	7:  recordOf[wire.Session]("Sessions"),
-	8:  recordOf[state.NodeCoordinate]("Coordinates"),
+	1:  recordOf[state.ScopeIndex]("Index"),
+	2:  recordOf[wire.Node]("Register"),
+	3:  recordOf[state.Instance]("Register"),
+	4:  recordOf[wire.HealthCheck]("Register"),
+	5:  recordOf[wire.DirEntry]("KVS"),
+	6:  recordOf[state.Tombstone]("Tombstone"),
+	7:  recordOf[wire.Session]("Session"),
+	8:  recordOf[state.NodeCoordinate]("CoordinateBatchUpdate"),
 	9:  recordOf[wire.AutopilotConfig]("Autopilot"),
-	10: recordOf[wire.PreparedQuery]("PreparedQueries"), // from version 2 on
+	10: recordOf[wire.PreparedQuery]("PreparedQuery"), // from version 2 on
 	11: recordOf[wire.CARoot]("CARoots"),
 	12: recordOf[wire.JoinToken]("JoinTokens"),
 	13: recordOf[wire.Revocation]("Revocations"),
 	14: recordOf[wire.SecurePlan]("SecurePlan"), // from version 3 on
-	15: recordOf[wire.ACLToken]("ACLTokens"),    // from version 4 on
-	16: recordOf[wire.ACLPolicy]("ACLPolicies"),
-	17: recordOf[wire.ACLRole]("ACLRoles"),
-	18: recordOf[wire.ACLAuthMethod]("ACLAuthMethods"),
-	19: recordOf[wire.ACLBindingRule]("ACLBindingRules"),
+	15: recordOf[wire.ACLToken]("ACLToken"),     // from version 4 on
+	16: recordOf[wire.ACLPolicy]("ACLPolicy"),
+	17: recordOf[wire.ACLRole]("ACLRole"),
+	18: recordOf[wire.ACLAuthMethod]("ACLAuthMethod"),
+	19: recordOf[wire.ACLBindingRule]("ACLBindingRule"),
 	20: recordOf[state.ACLTokenUse]("ACLTokenUses"),
 	21: recordOf[wire.Area]("Areas"), // from version 5 on
 }
@@ -212,8 +217,8 @@ func (w *format1Writer) write(b []byte) {
 	}
 }
 
-// put leaves out Consul's objects and the pieces of commands. Format 1 has no place for them, and they come only from the
-// snapshots of other clusters.
+// put writes one object. It skips Consul's objects and the pieces of commands: format 1 has no record type for them,
+// and they come only from the snapshots of other clusters.
 func (w *format1Writer) put(obj any) error {
 	if t, ok := format1Records.numberOf(obj); ok && w.err == nil {
 		w.buf, w.err = appendFormat1(w.buf[:0], obj)
@@ -225,8 +230,9 @@ func (w *format1Writer) put(obj any) error {
 }
 
 func (w *format1Writer) end() error {
-	b := binary.BigEndian.AppendUint64([]byte{format1End, 12}, w.count)
-	if w.write(binary.BigEndian.AppendUint32(b, w.crc)); w.err != nil {
+	b := binary.BigEndian.AppendUint64([]byte{format1End, 12}, w.count) // the body has 12 bytes: the count and the CRC
+	w.write(binary.BigEndian.AppendUint32(b, w.crc))
+	if w.err != nil {
 		return w.err
 	}
 	return w.out.Flush()
@@ -241,8 +247,8 @@ func beginsFormat1(in *bufio.Reader) (bool, error) {
 	return string(head) == format1Magic, nil
 }
 
-// readFormat1 reads a snapshot and calls see for each record. The checksum comes last, so no record may count before
-// readFormat1 has returned without an error.
+// readFormat1 reads a snapshot and calls see for each record. The checksum comes last, so the caller must not trust any
+// record until readFormat1 has returned nil.
 func readFormat1(in *bufio.Reader, see func(Record) error) error {
 	head := make([]byte, len(format1Magic)+1)
 	if _, err := io.ReadFull(in, head); err != nil {
@@ -259,7 +265,7 @@ func readFormat1(in *bufio.Reader, see func(Record) error) error {
 			return corrupt(n, err)
 		}
 		if t == format1End {
-			return corrupt(n, checkEnd(in, body.Bytes(), n, crc))
+			return corrupt(n, checkEnd(in, body.Bytes(), n, crc)) // nil if the end record is correct
 		}
 		frame := binary.AppendUvarint([]byte{t}, uint64(body.Len()))
 		crc = crc32.Update(crc32.Update(crc, crcTable, frame), crcTable, body.Bytes())

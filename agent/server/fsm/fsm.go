@@ -1,15 +1,15 @@
-// Package fsm is the state machine that Raft drives. It applies log entries to the state
-// store, and writes and reads snapshots of it.
+// Package fsm is the state machine that Raft drives. It applies log entries to the state store, and writes and reads
+// snapshots of the store.
 //
-// The log and the snapshots have Consul's format, so that servers of Consul and of Lictor can form one cluster. That is
-// format 2. All that is only for format 1, which commit 84fec28 wrote, is in format1.go.
+// The log and the snapshots have Consul's format, so that Consul servers and Lictor servers can form one cluster. This
+// is called format 2. Format 1 is that of Lictor's first release (commit 84fec28), and its code is in format1.go.
 //
-// A server that meets an entry that it does not understand stops. If it skipped the entry,
-// its state would differ from that of the other servers from then on. Only entries whose
-// type has the bit mayIgnore can be skipped.
+// A server stops at an entry that it does not understand. If it skipped the entry, its state would differ from that of
+// the other servers from then on. Only entries whose type has the bit mayIgnore, and those of cluster peering (see
+// isPeering), are skipped.
 //
-// The effect of an entry depends only on the entries before it, so all servers reach the
-// same state. Entries do not contain the tokens of requests, because the log is a file.
+// The effect of an entry depends only on the entries before it, so all servers reach the same state. Entries do not
+// contain the tokens of requests, because the log is stored on disk.
 package fsm
 
 import (
@@ -31,11 +31,14 @@ type FSM struct {
 	log   hclog.Logger
 	state atomic.Pointer[state.Store]
 
-	format atomic.Int32 // of the log that led to the state: 1, 2, or 0 if there is no log yet
+	format atomic.Int32 // the format of the log that led to the state: 1 or 2, or 0 if there is no log yet
 
 	mu     sync.Mutex // held while the state changes; guards the fields below
 	pieces pieces
-	last   uint64 // index of the last entry
+	last   uint64 // the index of the last entry that was applied; a restore does not change it
+	// position is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
+	position uint64
+	history  *history // nil unless servers are comparing their states
 }
 
 var _ raft.BatchingFSM = (*FSM)(nil)
@@ -65,7 +68,7 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	store := f.State()
-	var w *state.Write
+	var w *state.Write // the open write that consecutive entries share, or nil
 	defer func() {
 		if w != nil {
 			w.Abort()
@@ -79,61 +82,76 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	}
 	results := make([]any, len(entries))
 	for i, entry := range entries {
-		f.last = entry.Index
-		if entry.Type != raft.LogCommand {
-			continue
-		}
-		data := entry.Data
-		if isCheckpoint(entry.Extensions) {
-			results[i] = entry.Index
-			continue
-		}
-		if len(entry.Extensions) > 0 {
-			var err error
-			if data, err = f.pieces.join(entry); err != nil {
-				f.halt(entry.Index, err)
-			}
-			if data == nil {
-				results[i] = Incomplete{}
-				continue
-			}
-		}
-		cmd, err := open(data)
-		if err != nil {
-			f.halt(entry.Index, err)
-		}
-		if isFormat1(data) {
-			f.BeginFormat1()
-		} else {
-			f.format.Store(2)
-		}
-		store.At(entry.AppendedAt)
+		f.last, f.position = entry.Index, entry.Index
+		cmd, format1, result := f.decode(entry)
 		begun := time.Now()
 		switch {
-		case cmd.row == nil:
-			f.passOver(entry.Index, MessageType(data[0]))
-			continue
+		case cmd.row == nil: // the entry does not change the store
+			results[i] = result
 		case cmd.txn != nil:
 			commit()
 			results[i] = cmd.txn(store, entry.Index)
+			cmd.measure(begun)
 		default:
 			if w == nil {
 				w = store.Begin()
 			}
-			w.UseFormat1(isFormat1(data))
+			w.UseFormat1(format1)
 			results[i] = cmd.apply(w, entry.Index)
+			cmd.measure(begun)
 		}
-		cmd.measure(begun)
+		// While servers compare their states, the state after each single entry is kept (see history.go).
+		if f.history.wants(entry.Index) {
+			commit()
+			f.history.add(store, entry.Index)
+		}
 	}
 	commit()
 	return results
 }
 
-// passOver logs that an entry has no effect here.
-func (f *FSM) passOver(index uint64, t MessageType) {
+// decode returns the command of the next entry, and whether the entry is of format 1. It also records that format, and gives the
+// store the time of the entry. If the entry does not change the store, decode returns the zero command and the result of the
+// entry. That is the case for Raft's own entries, checkpoints, pieces of an incomplete command, and entries that may be skipped.
+func (f *FSM) decode(entry *raft.Log) (cmd command, format1 bool, result any) {
+	if entry.Type != raft.LogCommand {
+		return command{}, false, nil
+	}
+	if isCheckpoint(entry.Extensions) {
+		return command{}, false, entry.Index
+	}
+	data := entry.Data
+	if len(entry.Extensions) > 0 {
+		var err error
+		if data, err = f.pieces.join(entry); err != nil {
+			f.halt(entry.Index, err)
+		}
+		if data == nil {
+			return command{}, false, Incomplete{}
+		}
+	}
+	cmd, err := open(data)
+	if err != nil {
+		f.halt(entry.Index, err)
+	}
+	if isFormat1(data) {
+		f.BeginFormat1()
+	} else {
+		f.format.Store(2)
+	}
+	f.State().At(entry.AppendedAt)
+	if cmd.row == nil {
+		f.logSkipped(entry.Index, MessageType(data[0]))
+	}
+	return cmd, isFormat1(data), nil
+}
+
+// logSkipped logs that an entry has no effect here.
+func (f *FSM) logSkipped(index uint64, t MessageType) {
 	switch {
 	case isPeering(t):
-		f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there", "index", index)
+		f.log.Error("passed over a log entry about cluster peering, which this program does not have: if this cluster goes back to Consul, make the peering again there",
+			"index", index)
 	case t == featureGates:
 		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)
 	default:
@@ -146,6 +164,7 @@ func (f *FSM) passOver(index uint64, t MessageType) {
 func (f *FSM) halt(index uint64, err error) {
 	f.log.Error("cannot apply a log entry; this server stops rather than disagree with the others. "+
 		"If they run a newer version, run that here too; if not, the log is damaged: "+
-		"let this server join again with an empty data directory", "index", index, "error", err)
+		"while they have a leader, let this server join again with an empty data directory. "+
+		"On the only server, that loses all data", "index", index, "error", err)
 	panic(fmt.Errorf("fsm: log entry %d: %w", index, err))
 }

@@ -577,7 +577,7 @@ func restoreInto(t *testing.T, now *fsm.FSM, saved []byte, withACL, format1 bool
 	current := now.State().Snapshot()
 	defer current.Close()
 	var merged bytes.Buffer
-	if err := fsm.Merge(&merged, bytes.NewReader(saved), current, withACL, format1, last); err != nil {
+	if _, err := fsm.Merge(&merged, bytes.NewReader(saved), current, withACL, format1, last); err != nil {
 		t.Fatal(err)
 	}
 	f := newFSM(t)
@@ -637,7 +637,7 @@ func TestMergeKeepsWhoBelongs(t *testing.T) {
 	current := f.State().Snapshot()
 	defer current.Close()
 	for i := range saved {
-		if err := fsm.Merge(io.Discard, bytes.NewReader(saved[:i]), current, false, true, 0); !errors.Is(err, fsm.ErrSnapshotCorrupt) {
+		if _, err := fsm.Merge(io.Discard, bytes.NewReader(saved[:i]), current, false, true, 0); !errors.Is(err, fsm.ErrSnapshotCorrupt) {
 			t.Fatalf("cut at %d: %v", i, err)
 		}
 	}

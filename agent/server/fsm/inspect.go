@@ -5,20 +5,28 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
-// Inspect reads a snapshot without restoring it, and calls see for each record. It returns
-// the error of see, or an error if the snapshot is damaged.
+// Inspect reads a snapshot without restoring it, and calls see for each record. It returns the error of see, or an
+// error if the snapshot is damaged. The header is not reported as a record: its size is added to the first record.
 func Inspect(src io.Reader, see func(Record) error) error {
-	_, err := readRecords(src, see)
+	headerSize := 0
+	_, err := readRecords(src, func(r Record) error {
+		if index, ok := r.value.(*namedIndex); ok && index.Key == "" { // readRecords passes the header in this form
+			headerSize = r.Size
+			return nil
+		}
+		r.Size, headerSize = r.Size+headerSize, 0
+		return see(r)
+	})
 	return err
 }
 
-// Key returns the key of a record of the type "KVs", and "" for other records.
+// Key returns the key of a record of the type "KVS", and "" for other records.
 func (r Record) Key() string {
-	if r.Type != "KVs" {
+	if r.Type != "KVS" {
 		return ""
 	}
 	return r.value.(*wire.DirEntry).Key

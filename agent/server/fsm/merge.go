@@ -5,105 +5,129 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
-// Merge writes the snapshot that an operator's restore puts in place. It has the data of the
-// snapshot saved, but the join tokens, CA certificates, revocations and the plan for encryption of
-// the state now. An old snapshot must not decide who belongs to the cluster: it could bring back a
-// join token that was used, a CA that was replaced, or a certificate that was revoked.
+// Merge writes the snapshot that an operator's restore installs. It combines two sources: saved is the operator's
+// snapshot, and now is the current state. format1 says whether the cluster has format 1, and last is the index of its last log entry.
 //
-// For the same reason, tokens and policies stay as they are now: a token that was deleted does not
-// come back, and nobody who has one now is locked out, including the operator. There is one
-// exception. A new cluster that gets the data of another one, which may be lost, also gets its
-// tokens and policies. With withACL, every cluster gets them, if the snapshot has a management token. A secondary datacenter
-// has none, and copies most of it from the primary one. It gets only its local tokens, auth methods and binding rules.
+// The data comes from saved. The join tokens, CA certificates, revocations and the encryption plan come from now. An
+// old snapshot must not decide who belongs to the cluster: it could bring back a used join token, a replaced CA, or a
+// revoked certificate.
 //
-// If a lost cluster was founded anew with its old CA, its certificates are valid again. So are its revocations then.
-// It has no plan for encryption of its own, and gets the saved one if that had reached strict: the plan has the CAs of
-// the other datacenters, and says whether the API uses HTTPS.
+// For the same reason, ACL tokens and policies come from now: a deleted token does not come back, and no holder of a
+// current token is locked out, including the operator. They come from saved if withACL is true, if the snapshot is from
+// another cluster (of which this cluster is the successor or the standby), or if this cluster has no ACLs of the same
+// origin. In each case the snapshot must have a management token. A secondary datacenter has none, and replicates most
+// ACL objects from the primary datacenter. It gets only the saved local tokens, auth methods and binding rules.
 //
-// A network area that exists now stays as it is, because an old snapshot could turn off its TLS. So do the
-// lost servers, because a restore does not change which servers there are. So does the note about backups: a cluster that
-// is restored for a trial must not take the backups of the original for its own.
+// If a lost cluster was created again with its old CA, its old certificates are valid again, so the saved revocations
+// are restored too. If such a cluster has no encryption plan, it gets the saved plan, provided that this plan had
+// reached strict: the plan holds the CAs of the other datacenters, and says whether the API uses HTTPS.
 //
-// format1 says whether the cluster has format 1, and last is the index of its last log entry.
-func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, format1 bool, last uint64) error {
+// Three more things keep their current values (a note is a piece of Lictor's system metadata: see state/notes.go):
+//   - Existing network areas, because an old snapshot could turn off their TLS.
+//   - The note about lost servers, because a restore does not change the set of servers.
+//   - The note about backups, because a cluster that is restored for a trial must not treat the backups of the original
+//     cluster as its own.
+//
+// The cluster keeps its identity, and adds a reference to the cluster of the snapshot, so that the client agents of
+// that cluster may move to this one.
+func Merge(to io.Writer, saved io.Reader, now *state.Snapshot, withACL, format1 bool, last uint64) (*wire.RestoreReport, error) {
 	m := &merging{out: newWriter(to, format1, last), mayGoBack: now.MayGoBack()}
 	m.begin(now)
-	if _, err := readRecords(saved, func(r Record) error { return r.putObjects(m.take) }); err != nil {
-		return err
+	if _, err := readRecords(saved, func(r Record) error { return r.putObjects(m.addSaved) }); err != nil {
+		return nil, err
 	}
-	m.founded = m.founded || state.RegisteredByOldConsul(m.consuls)
-	if m.mayGoBack && !m.founded { // nothing would say any more that the way back is open
-		return fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
+	m.createdByConsul = m.createdByConsul || state.RegisteredByOldConsul(m.consulServices)
+	if m.mayGoBack && !m.createdByConsul { // the restored state would not show that the cluster may go back to Consul
+		return nil, fmt.Errorf("%w (restoring the snapshot of a cluster that Consul has not founded)", wire.ErrMayGoBack)
 	}
+	// The remaining decisions need facts from the whole snapshot. They follow the rules in the comment above.
 	if m.sameCA {
 		m.write(m.revocations...)
 	}
-	if p := m.plan; m.sameCA && !m.hasPlan && p != nil && p.Settled && p.Step == wire.SecureStrict {
-		p.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
-		m.write(&state.ScopeIndex{Name: state.SecurePlanScope, Index: last}, p)
+	savedPlanIsStrict := m.plan != nil && m.plan.Settled && m.plan.Step == wire.SecureStrict
+	if m.sameCA && !m.hasPlan && savedPlanIsStrict {
+		m.plan.Keys = wire.KeyChange{} // the new cluster has a gossip key of its own
+		m.write(&state.ScopeIndex{Name: state.SecurePlanScope, Index: last}, m.plan)
 	}
-	m.writeAccessControl(withACL)
+	report := &wire.RestoreReport{LeftOut: map[string]int{}, Kept: map[string]int{}, OtherCA: m.hasCA && !m.sameCA}
+	if m.lostJoinTokens > 0 {
+		report.LeftOut["join token"] = m.lostJoinTokens
+	}
+	m.writeAccessControl(withACL, report)
 	at := wire.RaftIndex{CreateIndex: last, ModifyIndex: last}
-	if m.founded && !m.mayGoBack && !m.finished {
-		// Only the data is from Consul: this cluster goes on with what it has.
+	if m.createdByConsul && !m.mayGoBack && !m.finished {
+		// The snapshot is from Consul, but this cluster cannot go back to Consul. Mark the takeover as finished, so
+		// that the cluster keeps using the features that only Lictor has.
 		m.write(state.NewMetadata(state.FinishedKey, "true", at))
 	}
 	m.write(m.metadata...)
-	if m.saved.backups != m.now.backups && !m.marked && !m.mayGoBack && !format1 {
+	if m.now.identity.Named() {
+		change := state.IdentityChange(m.now.identity.AfterRestore(m.saved.identity))
+		m.write(state.NewMetadata(change.Key, string(change.Value), at))
+	}
+	// If the two sides have different IDs for their backups, the snapshot is from another cluster (see state.Store.WasRestored).
+	takesNotes := !m.mayGoBack && !format1 // see FSM.TakesNotes
+	if m.saved.backups != m.now.backups && !m.markedRestored && takesNotes {
 		m.write(state.NewMetadata(state.RestoredKey, "true", at))
 	}
-	return m.out.end()
+	return report, m.out.end()
 }
 
-// staysIndex reports whether an index is that of something that a restore does not change.
-func staysIndex(name string) bool {
-	return state.SaysWhoBelongs(name) || name == counterRoots || name == counterProvider || name == counterSerial
+// indexSurvivesRestore reports whether the named index belongs to data that a restore does not change.
+func indexSurvivesRestore(name string) bool {
+	return state.IsMembershipScope(name) || name == counterRoots || name == counterProvider || name == counterSerial
 }
 
-// stays is like staysIndex, for one of Consul's objects. These have the CA that Consul shares with this cluster, a token that
-// its servers use among themselves, and Lictor's notes.
-func stays(k *state.ConsulObject) bool {
+// objectSurvivesRestore reports whether a restore leaves k unchanged. That is true for the CA that Consul shares with this cluster, for
+// the token that Consul servers use among themselves, and for Lictor's notes.
+func objectSurvivesRestore(k *state.ConsulObject) bool {
 	switch k.MetadataKey() {
-	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey, state.RestoredKey:
+	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey,
+		state.RestoredKey, state.IdentityKey, state.LeftBehindKey:
 		return true
 	}
 	return k.Kind == state.KindCARoot || k.Kind == state.KindCAKey || k.Kind == state.KindCAConfig
 }
 
-// merging is the work of Merge.
+// merging holds the state of one call of Merge.
 type merging struct {
 	out        writer
 	now, saved mergeSide
 
-	// These are about the present cluster.
-	linked    map[string]bool // datacenters with a network area
-	cas       map[string]bool // IDs of the CAs
-	revoked   map[string]bool // nodes with a revocation, in lower case
-	metadata  []any           // that stays. In a snapshot, it comes after the nodes
-	hasPlan   bool
-	mayGoBack bool // it may go back to Consul, and so gets no data that only Lictor has
-	finished  bool // it has ended a takeover
-	marked    bool // it has state.RestoredKey
+	// These fields describe the present cluster.
+	areaPeers      map[string]bool // datacenters with a network area
+	cas            map[string]bool // IDs of the CAs
+	revoked        map[string]bool // nodes with a revocation, in lower case
+	joinTokens     map[string]bool // IDs of the join tokens
+	metadata       []any           // metadata to keep; written late, because it follows the nodes in a snapshot
+	hasPlan        bool
+	mayGoBack      bool // the cluster may go back to Consul, so it gets no data that only Lictor has
+	finished       bool // the cluster has finished a takeover
+	markedRestored bool // the cluster has state.RestoredKey
 
-	// These are about the saved snapshot.
-	sameCA      bool  // it has one of the present CAs
-	revocations []any // of other nodes than the present ones
-	plan        *wire.SecurePlan
-	consuls     []*wire.NodeService // the instances with the name "consul"
-	founded     bool                // it says that Consul has founded its cluster
+	// These fields describe the saved snapshot.
+	lostJoinTokens  int // number of unexpired join tokens that the present cluster lacks
+	hasCA           bool
+	sameCA          bool  // the snapshot has one of the present CAs
+	revocations     []any // the saved revocations of nodes that the present cluster has not revoked
+	plan            *wire.SecurePlan
+	consulServices  []*wire.NodeService // the instances with the name "consul"
+	createdByConsul bool                // the restored state will show that Consul created the cluster
 }
 
-// mergeSide is what Merge collects of both the present cluster and the saved one.
+// mergeSide holds the facts that Merge collects twice: for the present cluster and for the saved snapshot.
 type mergeSide struct {
 	acl       []any  // the objects of access control, and their indexes
 	bootstrap uint64 // the index of state.ACLBootstrapScope
 	anonymous *wire.ACLToken
 	backups   string // state.Backups.Cluster
+	identity  wire.ClusterIdentity
 }
 
 // addACL adds an object of access control, or one of their indexes.
@@ -117,9 +141,13 @@ func (s *mergeSide) addACL(obj any) {
 	}
 }
 
-func (s *mergeSide) noteBackups(k *state.ConsulObject) {
-	if k.MetadataKey() == state.BackupsKey {
+// readNote records the ID of the cluster's backups or the cluster's identity, if k is the note that has it.
+func (s *mergeSide) readNote(k *state.ConsulObject) {
+	switch k.MetadataKey() {
+	case state.BackupsKey:
 		s.backups = cmp.Or(s.backups, state.BackupsIn(k).Cluster)
+	case state.IdentityKey:
+		s.identity = state.IdentityIn(k)
 	}
 }
 
@@ -130,13 +158,14 @@ func (m *merging) write(objects ...any) {
 	}
 }
 
-// begin writes what stays of the present state, and notes what it needs to know for the rest.
+// begin writes the parts of the present state that a restore keeps, and collects the facts that later decisions need.
 func (m *merging) begin(now *state.Snapshot) {
-	m.linked, m.cas, m.revoked = map[string]bool{}, map[string]bool{}, map[string]bool{}
+	m.areaPeers, m.cas, m.revoked = map[string]bool{}, map[string]bool{}, map[string]bool{}
+	m.joinTokens = map[string]bool{}
 	for name, idx := range now.Indexes() {
-		if staysIndex(name) {
+		if indexSurvivesRestore(name) {
 			m.write(&state.ScopeIndex{Name: name, Index: idx})
-		} else if state.SaysWhoMay(name) {
+		} else if state.IsACLScope(name) {
 			m.now.addACL(&state.ScopeIndex{Name: name, Index: idx})
 		}
 	}
@@ -147,7 +176,9 @@ func (m *merging) begin(now *state.Snapshot) {
 		m.write(obj)
 		switch o := obj.(type) {
 		case *wire.Area:
-			m.linked[o.PeerDatacenter] = true
+			m.areaPeers[o.PeerDatacenter] = true
+		case *wire.JoinToken:
+			m.joinTokens[o.ID] = true
 		case *wire.CARoot:
 			m.cas[o.ID] = true
 		case *wire.Revocation:
@@ -157,52 +188,65 @@ func (m *merging) begin(now *state.Snapshot) {
 		}
 	}
 	for k := range now.ConsulObjects() {
-		m.now.noteBackups(k)
-		m.marked = m.marked || k.MetadataKey() == state.RestoredKey
+		m.now.readNote(k)
+		m.markedRestored = m.markedRestored || k.MetadataKey() == state.RestoredKey
 		m.finished = m.finished || k.MetadataKey() == state.FinishedKey
-		m.founded = m.founded || m.mayGoBack && k.Kind == state.KindCAConfig
+		// Consul's CA configuration survives the restore, and shows that Consul has created the cluster.
+		if m.mayGoBack && k.Kind == state.KindCAConfig {
+			m.createdByConsul = true
+		}
 		switch {
-		case stays(k) && k.Kind == state.KindMetadata:
+		case k.MetadataKey() == state.IdentityKey: // not kept here, because Merge writes a new identity at its end
+		case objectSurvivesRestore(k) && k.Kind == state.KindMetadata:
 			m.metadata = append(m.metadata, k)
-		case stays(k):
+		case objectSurvivesRestore(k):
 			m.write(k)
 		}
 	}
 }
 
-// take decides about an object of the saved snapshot: it writes it, leaves it out, or keeps it until all are read.
-func (m *merging) take(obj any) error {
+// addSaved handles one object of the saved snapshot. The object is written, dropped, or held until the whole snapshot is read.
+func (m *merging) addSaved(obj any) error {
 	write := false
 	switch o := obj.(type) {
 	case *state.ScopeIndex:
-		if state.SaysWhoMay(o.Name) {
+		if state.IsACLScope(o.Name) {
 			m.saved.addACL(o)
 		} else {
-			write = o.Name != "" && !staysIndex(o.Name)
+			// The index without a name is the header of the saved snapshot. The new snapshot has its own header.
+			write = o.Name != "" && !indexSurvivesRestore(o.Name)
 		}
 	case *state.Instance:
-		if write = true; o.Service.Service == wire.ConsulService {
-			m.consuls = append(m.consuls, o.Service)
+		write = true
+		if o.Service.Service == wire.ConsulService {
+			m.consulServices = append(m.consulServices, o.Service)
 		}
 	case *wire.JoinToken:
+		if !m.joinTokens[o.ID] && o.Expires.After(time.Now()) {
+			m.lostJoinTokens++
+		}
 	case *wire.SecurePlan:
 		m.plan = o
 	case *wire.CARoot:
+		m.hasCA = true
 		m.sameCA = m.sameCA || m.cas[o.ID]
 	case *wire.Revocation:
 		if !m.revoked[wire.Fold(o.Node)] {
 			m.revocations = append(m.revocations, o)
 		}
 	case *wire.Area:
-		write = !m.linked[o.PeerDatacenter] && !m.mayGoBack
+		write = !m.areaPeers[o.PeerDatacenter] && !m.mayGoBack
 	case *state.ConsulObject:
-		m.saved.noteBackups(o)
-		m.founded = m.founded || o.Kind == state.KindFederation
-		write = !stays(o) && !(m.mayGoBack && strings.HasPrefix(o.MetadataKey(), state.LictorPrefix))
+		m.saved.readNote(o)
+		m.createdByConsul = m.createdByConsul || o.Kind == state.KindFederation
+		preventsGoingBack := m.mayGoBack && strings.HasPrefix(o.MetadataKey(), state.LictorPrefix)
+		write = !objectSurvivesRestore(o) && !preventsGoingBack
 	case *wire.ACLToken, *wire.ACLPolicy, *wire.ACLRole, *wire.ACLAuthMethod, *wire.ACLBindingRule:
 		m.saved.addACL(o)
 	case *state.ACLTokenUse:
-		if !m.mayGoBack && o.AccessorID != "" { // nobody knows the uses between the snapshot and its restore
+		// The record without an accessor ID says since when uses are tracked. It is dropped, because the uses between the snapshot
+		// and the restore are unknown.
+		if !m.mayGoBack && o.AccessorID != "" {
 			m.saved.addACL(o)
 		}
 	default:
@@ -212,47 +256,4 @@ func (m *merging) take(obj any) error {
 		return nil
 	}
 	return m.out.put(obj)
-}
-
-// fromOther reports whether the snapshot has the access control of another cluster than the present one, or
-// that has none yet. The anonymous token of each cluster was made at another time.
-func (m *merging) fromOther() bool {
-	return m.now.bootstrap == 0 || m.now.anonymous == nil || !m.now.anonymous.CreateTime.Equal(m.saved.anonymous.CreateTime)
-}
-
-// writeAccessControl writes the access control that the cluster has after a restore. A snapshot from before the
-// first management token never replaces what there is: everybody could then make that token again.
-func (m *merging) writeAccessControl(restore bool) {
-	if m.saved.bootstrap != 0 && m.saved.anonymous != nil && (restore || m.fromOther()) {
-		m.write(m.saved.acl...)
-		return
-	}
-	m.write(m.now.acl...)
-	present := map[string]bool{}
-	for _, obj := range m.now.acl {
-		if id, ok := localID(obj); ok {
-			present[id] = true
-		}
-	}
-	if m.saved.bootstrap != 0 || m.now.bootstrap != 0 || len(present) > 0 && !restore {
-		return
-	}
-	for _, obj := range m.saved.acl {
-		if id, ok := localID(obj); ok && !present[id] {
-			m.write(obj)
-		}
-	}
-}
-
-// localID returns the ID or the name of an object, and whether it is one that a secondary datacenter does not copy.
-func localID(obj any) (string, bool) {
-	switch o := obj.(type) {
-	case *wire.ACLToken:
-		return o.AccessorID, o.Local
-	case *wire.ACLAuthMethod:
-		return o.Name, true
-	case *wire.ACLBindingRule:
-		return o.ID, true
-	}
-	return "", false
 }

@@ -12,19 +12,22 @@ import (
 	"lictor/agent/server/state"
 )
 
-// In Raft's snapshots, the data that only Lictor has is system metadata, which servers of Consul keep and hand back.
-// That is wrong for a snapshot that an operator restores into Consul:
+// This file converts a Raft snapshot to the form for archives, which Consul can restore.
 //
-//   - Releases before 1.9 do not know the type. Their leader dies in the restore.
-//   - Later ones would keep a CA without its key, a plan for encryption, and the mark that a takeover has ended. If the cluster
-//     is taken over again, these would count.
+// In Raft's snapshots, the data that only Lictor has is system metadata, which Consul servers store and pass on. That
+// is wrong for a snapshot that an operator restores into Consul:
 //
-// So in an archive, these records have the type recordChunks. Every release reads such a record as "no entry is incomplete",
-// and skips the fields that it does not know. The real record of that type comes last, and replaces the others.
+//   - Releases before 1.9 do not know the record type. Their leader crashes during the restore.
+//   - Later releases would keep a CA without its key, an encryption plan, and the mark that a takeover has finished. If
+//     the cluster is taken over again, this stale data would take effect.
 //
-// A server of Consul that has restored an archive has these bytes as its Raft snapshot. It sends them to followers, and
-// leaves them to Lictor in a takeover. So only Merge takes Lictor's metadata from such records: in Raft's snapshots, they mean
-// as little to Lictor as to Consul.
+// So in an archive, these records are disguised with the type recordChunks, which normally holds the pieces of incomplete commands
+// (see chunks.go). Every release of Consul skips the unknown fields, and reads such a record as "no command is incomplete". The real
+// record of that type comes last, and replaces the earlier ones.
+//
+// A Consul server that has restored an archive uses the same bytes as its Raft snapshot. It sends them to followers,
+// and Lictor inherits them in a takeover. So only Merge reads Lictor's metadata from such records. In a Raft snapshot,
+// Lictor ignores them, as Consul does.
 
 // chunksOrMetadata is a record of the type recordChunks. If it has a key, it is Lictor's metadata.
 type chunksOrMetadata struct {
@@ -49,7 +52,7 @@ func Portable(snapshot io.Reader) (_ io.Reader, ok bool, err error) {
 // portable is the reader that Portable returns.
 type portable struct {
 	records *rawRecords
-	rest    []byte // of the current record
+	rest    []byte // unread bytes of the current record
 }
 
 func (p *portable) Read(b []byte) (n int, err error) {
@@ -77,7 +80,8 @@ func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
 	kinds := map[string]bool{}
 	for err == nil {
 		var key string
-		if _, key, err = records.next(); key != "" {
+		_, key, err = records.next()
+		if key != "" {
 			kind, _, _ := strings.Cut(strings.TrimPrefix(key, state.LictorPrefix), "/")
 			kinds[kind] = true
 		}
@@ -92,32 +96,49 @@ func LictorKinds(snapshot io.Reader) (map[string]bool, error) {
 type rawRecords struct {
 	in     *bufio.Reader
 	values *codec.Decoder
-	n      uint64
-	raw    codec.Raw // the value of the current record; the header before the first one
+	n      uint64    // the number of the current record, for errors
+	raw    []byte    // the value of the current record; the header before the first one
+	copied codec.Raw // backs raw, unless raw points into the buffer of in
 }
 
 func newRawRecords(in *bufio.Reader) (*rawRecords, error) {
 	r := &rawRecords{in: in, values: codec.NewDecoder(in, consulMsgpack.handle)}
-	if err := r.values.Decode(&r.raw); err != nil {
+	if err := r.copyValue(); err != nil {
 		return nil, corrupt(0, err)
 	}
 	return r, nil
 }
 
-// next reads a record. It returns its type, and its key if it is Lictor's metadata. After the last record it returns io.EOF.
+// copyValue reads the next value, whatever it is.
+func (r *rawRecords) copyValue() error {
+	err := r.values.Decode(&r.copied)
+	r.raw = r.copied
+	return err
+}
+
+// next reads a record. It returns the record's type, and its key if the record is Lictor's metadata. After the last
+// record it returns io.EOF.
 func (r *rawRecords) next() (kind byte, lictorKey string, err error) {
 	r.n++
 	if kind, err = r.in.ReadByte(); errors.Is(err, io.EOF) {
 		return 0, "", io.EOF
 	}
-	if err == nil {
-		err = r.values.Decode(&r.raw)
+	if err != nil {
+		return 0, "", corrupt(r.n, err)
+	}
+	// KV entries, which are most of a snapshot, take the fast path of keycodec.go.
+	_, r.raw = nextEntry(r.in, kind)
+	if r.raw != nil {
+		return kind, "", nil
+	}
+	if err := r.copyValue(); err != nil {
+		return 0, "", corrupt(r.n, err)
+	}
+	if kind != state.KindMetadata && kind != recordChunks {
+		return kind, "", nil
 	}
 	var m struct{ Key string }
-	if err == nil && (kind == state.KindMetadata || kind == recordChunks) {
-		err = decodeConsul(r.raw, &m)
-	}
-	if err != nil {
+	if err := decodeConsul(r.raw, &m); err != nil {
 		return 0, "", corrupt(r.n, err)
 	}
 	if !strings.HasPrefix(m.Key, state.LictorPrefix) {

@@ -14,15 +14,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A snapshot has Consul's format: a header, and then records. A record is a type, and a value in msgpack. Neither has a
-// length, and there is no end mark. The archive of a snapshot, and the folder where Raft keeps it, have a checksum.
+// A snapshot has Consul's format: a header, followed by records. A record is a type byte and a msgpack value. There are
+// no length prefixes and no end mark. The checksum is kept outside: in the archive, or in Raft's snapshot directory.
 
 // magic is the beginning of every snapshot: a msgpack map with the key LastIndex.
 const magic = "\x81\xa9LastIndex"
 
 type header struct{ LastIndex uint64 }
 
-// Numbers of records that are not those of a log entry.
+// Record types that have no constant among the types of log entries.
 const (
 	recordIndex         = 16
 	recordChunks        = 29
@@ -31,35 +31,35 @@ const (
 	recordPeering       = 35
 )
 
-// consulRecords has the types of the records of format 2.
+// consulRecords has the types of the records of format 2. The names are those that Consul prints, because scripts look for them.
 var consulRecords = recordTypes{
-	Register:            recordOf[wire.RegisterRequest]("Nodes"), // or a service, or a check
-	KVS:                 recordOf[wire.DirEntry]("KVs"),
-	Session:             recordOf[wire.Session]("Sessions"),
-	Tombstone:           recordOf[wire.DirEntry]("Tombstones"),
-	CoordinateBatch:     recordOf[[]*wire.Coordinate]("Coordinates"),
-	PreparedQuery:       recordOf[wire.PreparedQuery]("PreparedQueries"),
+	Register:            recordOf[wire.RegisterRequest]("Register"), // a node, a service or a check
+	KVS:                 recordOf[wire.DirEntry]("KVS"),
+	Session:             recordOf[wire.Session]("Session"),
+	Tombstone:           recordOf[wire.DirEntry]("Tombstone"),
+	CoordinateBatch:     recordOf[[]*wire.Coordinate]("CoordinateBatchUpdate"),
+	PreparedQuery:       recordOf[wire.PreparedQuery]("PreparedQuery"),
 	Autopilot:           recordOf[wire.AutopilotConfig]("Autopilot"),
-	intention:           recordOf[object]("Intentions"),
+	intention:           recordOf[object]("Intention"),
 	connectCA:           recordOf[object]("ConnectCA"),
 	state.KindCAKey:     recordOf[object]("ConnectCAProviderState"),
 	state.KindCAConfig:  recordOf[object]("ConnectCAConfig"),
-	recordIndex:         recordOf[namedIndex]("Indexes"),
-	ACLToken:            recordOf[wire.ACLToken]("ACLTokens"),
-	ACLPolicy:           recordOf[wire.ACLPolicy]("ACLPolicies"),
-	configEntry:         recordOf[[]byte]("ConfigEntries"),
-	ACLRole:             recordOf[wire.ACLRole]("ACLRoles"),
-	ACLBindingRule:      recordOf[wire.ACLBindingRule]("ACLBindingRules"),
-	ACLAuthMethod:       recordOf[wire.ACLAuthMethod]("ACLAuthMethods"),
+	recordIndex:         recordOf[namedIndex]("Index"),
+	ACLToken:            recordOf[wire.ACLToken]("ACLToken"),
+	ACLPolicy:           recordOf[wire.ACLPolicy]("ACLPolicy"),
+	configEntry:         recordOf[[]byte]("ConfigEntry"),
+	ACLRole:             recordOf[wire.ACLRole]("ACLRole"),
+	ACLBindingRule:      recordOf[wire.ACLBindingRule]("ACLBindingRule"),
+	ACLAuthMethod:       recordOf[wire.ACLAuthMethod]("ACLAuthMethod"),
 	recordChunks:        recordOf[chunksOrMetadata]("ChunkingState"),
-	federationState:     recordOf[object]("FederationStates"),
+	federationState:     recordOf[object]("FederationState"),
 	systemMetadata:      recordOf[state.Metadata]("SystemMetadata"),
-	recordVirtualIP:     recordOf[object]("ServiceVirtualIPs"),
-	recordFreeVirtualIP: recordOf[object]("FreeVirtualIPs"),
-	recordPeering:       recordOf[[]byte]("Peerings"), // this and the rest are protobuf messages
-	38:                  recordOf[[]byte]("PeeringTrustBundles"),
-	40:                  recordOf[[]byte]("PeeringSecrets"),
-	42:                  recordOf[[]byte]("Resources"),
+	recordVirtualIP:     recordOf[object]("ServiceVirtualIP"),
+	recordFreeVirtualIP: recordOf[object]("FreeVirtualIP"),
+	recordPeering:       recordOf[[]byte]("Peering"), // this and the rest are protobuf messages
+	38:                  recordOf[[]byte]("PeeringTrustBundle"),
+	40:                  recordOf[[]byte]("PeeringSecret"),
+	42:                  recordOf[[]byte]("Resource"),
 }
 
 // recordTypes has the types of the records of one format, by number.
@@ -75,7 +75,7 @@ func recordOf[T any](name string) *recordType {
 	return &recordType{name, func() any { return new(T) }, func(obj any) bool { _, ok := obj.(*T); return ok }}
 }
 
-// numberOf returns the lowest number of records whose value is like obj.
+// numberOf returns the lowest record type whose values have the Go type of obj.
 func (all recordTypes) numberOf(obj any) (byte, bool) {
 	i := slices.IndexFunc(all, func(t *recordType) bool { return t != nil && t.holds(obj) })
 	return byte(i), i >= 0
@@ -91,20 +91,21 @@ func (all recordTypes) newRecord(n uint64, kind byte) (Record, bool) {
 
 // Record is one record of a snapshot.
 type Record struct {
-	Type  string // "Nodes", "KVs", ...
+	Type  string // "Register", "KVS", ...
 	Size  int    // bytes in the snapshot, with its type
-	n     uint64 // its place in the snapshot
+	n     uint64 // position in the snapshot
 	kind  byte
 	value any
 
-	format1  bool // the value is an object as it is
+	format1  bool // value is an object of the store, and needs no conversion
 	portable bool // it is Lictor's metadata in the form for archives (see Portable)
-	// undated says that it has a node without indexes, as Consul 1.7 writes them. They are then that of the snapshot, as in Consul.
+	// undated is true if the record has a node without Raft indexes, as Consul 1.7 writes it. The node then gets the
+	// index of the snapshot, as in Consul.
 	undated bool
 }
 
-// namedIndex is an index by name. All servers need that of the first management token: without it,
-// anybody can make one.
+// namedIndex is the value of an index record. Every server needs the index of the ACL bootstrap: without it, anyone
+// could bootstrap again and get a management token.
 type namedIndex struct {
 	Key   string
 	Value uint64
@@ -124,18 +125,19 @@ type recordWriter struct {
 	err   error
 	nodes map[string]*wire.RegisterRequest // the records of services and checks repeat their node
 
-	// The rest is written at the end.
+	// The fields below are collected by put, and written by end.
 	indexes []namedIndex
-	// tombstones is the highest index of a tombstone. The store has no index for all of them.
-	tombstones uint64
-	pieces     raftchunking.State
-	lictors    *state.Store   // the objects that only Lictor has, which become system metadata
-	collecting *state.Restore // of lictors
+	// tombstones is the highest index of a tombstone. end uses it for the index record "tombstones", because the store does not
+	// raise that index when it adds a tombstone.
+	tombstones    uint64
+	pieces        raftchunking.State
+	lictorObjects *state.Store   // the objects that only Lictor has, which become system metadata
+	collecting    *state.Restore // fills lictorObjects
 }
 
 func newRecordWriter(out *bufio.Writer, last uint64) *recordWriter {
-	w := &recordWriter{out: out, nodes: map[string]*wire.RegisterRequest{}, lictors: state.New()}
-	w.collecting, w.pieces.ChunkMap = w.lictors.Restore(), raftchunking.ChunkMap{}
+	w := &recordWriter{out: out, nodes: map[string]*wire.RegisterRequest{}, lictorObjects: state.New()}
+	w.collecting, w.pieces.ChunkMap = w.lictorObjects.Restore(), raftchunking.ChunkMap{}
 	w.write(nil, header{last})
 	return w
 }
@@ -143,7 +145,7 @@ func newRecordWriter(out *bufio.Writer, last uint64) *recordWriter {
 // write writes some bytes, and a value after them.
 func (w *recordWriter) write(before []byte, v any) {
 	if w.err == nil {
-		w.buf, w.err = consulMsgpack.encode(append(w.buf[:0], before...), v)
+		w.buf, w.err = encodeConsul(append(w.buf[:0], before...), v)
 	}
 	if w.err == nil {
 		_, w.err = w.out.Write(w.buf)
@@ -152,6 +154,8 @@ func (w *recordWriter) write(before []byte, v any) {
 
 func (w *recordWriter) record(t MessageType, v any) { w.write([]byte{byte(t)}, v) }
 
+// put implements writer. Most objects become a record at once, in the form that Consul expects. Indexes, pieces of commands, and
+// the objects that only Lictor has are collected for end.
 func (w *recordWriter) put(obj any) error {
 	if w.err != nil {
 		return w.err
@@ -169,9 +173,9 @@ func (w *recordWriter) put(obj any) error {
 		w.nodes[wire.Fold(o.Node)] = r
 		w.record(Register, r)
 	case *state.Instance:
-		w.onNode(o.Node, o.Service, nil)
+		w.writeOnNode(o.Node, o.Service, nil)
 	case *wire.HealthCheck:
-		w.onNode(o.Node, nil, o)
+		w.writeOnNode(o.Node, nil, o)
 	case *state.Tombstone:
 		w.tombstones = max(w.tombstones, o.Index)
 		w.record(Tombstone, &wire.DirEntry{Key: o.Name, RaftIndex: wire.RaftIndex{ModifyIndex: o.Index}})
@@ -186,6 +190,7 @@ func (w *recordWriter) put(obj any) error {
 			w.pieces = *o
 		}
 	default:
+		// The object either has a record type that stores it as it is, or only Lictor has such objects.
 		if t, ok := consulRecords.numberOf(obj); ok {
 			w.record(MessageType(t), obj)
 		} else {
@@ -195,9 +200,9 @@ func (w *recordWriter) put(obj any) error {
 	return w.err
 }
 
-// onNode writes the record of a service or a check.
-func (w *recordWriter) onNode(node string, svc *wire.NodeService, c *wire.HealthCheck) {
-	n := w.nodes[wire.Fold(node)] // services and checks may spell it in another case
+// writeOnNode writes the record of a service or a check.
+func (w *recordWriter) writeOnNode(node string, svc *wire.NodeService, c *wire.HealthCheck) {
+	n := w.nodes[wire.Fold(node)] // a service or a check may spell the name of its node in another case
 	if n == nil {
 		w.err = fmt.Errorf("nothing is known about the node %.64q of a service or check", node)
 		return
@@ -214,7 +219,7 @@ func (w *recordWriter) end() error {
 	if err := w.collecting.Commit(); err != nil {
 		return err
 	}
-	metadata, err := w.lictors.Snapshot().Metadata()
+	metadata, err := w.lictorObjects.Snapshot().Metadata()
 	if err != nil {
 		return err
 	}
@@ -227,13 +232,14 @@ func (w *recordWriter) end() error {
 		}
 		w.record(recordIndex, i)
 	}
-	if w.record(recordChunks, w.pieces); w.err != nil {
+	w.record(recordChunks, w.pieces)
+	if w.err != nil {
 		return w.err
 	}
 	return w.out.Flush()
 }
 
-// readFormat2 reads a snapshot and calls see for each record. The header counts as an index without a name.
+// readFormat2 reads a snapshot and calls see for each record. The header is passed as an index record with an empty name.
 func readFormat2(in *bufio.Reader, see func(Record) error) error {
 	if b, err := in.Peek(len(magic)); err != nil || string(b) != magic {
 		return errNoSnapshot
@@ -245,11 +251,12 @@ func readFormat2(in *bufio.Reader, see func(Record) error) error {
 	}
 	r, _ := consulRecords.newRecord(0, recordIndex)
 	r.value, r.Size = &namedIndex{"", head.LastIndex}, values.NumBytesRead()
+	// Each round passes on the record of the round before, which is the header at first, and then reads the next record.
 	for {
 		if err := see(r); err != nil {
 			return err
 		}
-		n, before := r.n+1, values.NumBytesRead()
+		n, startOffset := r.n+1, values.NumBytesRead()
 		kind, err := in.ReadByte()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -261,30 +268,32 @@ func readFormat2(in *bufio.Reader, see func(Record) error) error {
 		if r, known = consulRecords.newRecord(n, kind); !known {
 			return corrupt(n, unknown(MessageType(kind)))
 		}
+		if e, encoded := nextEntry(in, kind); encoded != nil { // the fast path for KV entries
+			*r.value.(*wire.DirEntry), r.Size = e.decoded(), 1+len(encoded)
+			continue
+		}
 		if err := values.Decode(r.value); err != nil {
 			return corrupt(n, err)
 		}
-		r.Size = 1 + values.NumBytesRead() - before
+		r.Size = 1 + values.NumBytesRead() - startOffset
 		r.complete(head.LastIndex)
 	}
 }
 
-// complete sets the fields that depend on the value. last is the index of the snapshot.
+// complete finishes a record whose value has been decoded. It finds out whether a record of the type recordChunks is disguised
+// metadata (see portable.go), and gives a node without Raft indexes the index last, which is that of the snapshot.
 func (r *Record) complete(last uint64) {
 	switch v := r.value.(type) {
 	case *chunksOrMetadata:
 		r.value = &raftchunking.State{ChunkMap: v.ChunkMap}
-		if r.portable = v.Key != ""; r.portable {
+		r.portable = v.Key != ""
+		if r.portable {
 			r.Type, r.value = consulRecords[systemMetadata].name, &v.Metadata
 		}
 	case *wire.RegisterRequest:
-		if r.undated = v.ModifyIndex == 0; r.undated {
+		r.undated = v.ModifyIndex == 0
+		if r.undated {
 			v.RaftIndex = wire.RaftIndex{CreateIndex: last, ModifyIndex: last}
-		}
-		if v.Service != nil {
-			r.Type = "Services"
-		} else if v.Check != nil {
-			r.Type = "Checks"
 		}
 	}
 }
@@ -297,6 +306,7 @@ func (r Record) putObjects(put func(obj any) error) error {
 	return corrupt(r.n, r.convert(put))
 }
 
+// convert turns a record of format 2 into objects of the store, and calls put for each. It is the inverse of recordWriter.put.
 func (r Record) convert(put func(obj any) error) (err error) {
 	switch v := r.value.(type) {
 	case *wire.RegisterRequest:

@@ -8,9 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// While a cluster may go back, its log has to mean the same to the release of Consul that was there. That release skips fields
-// that it does not know. This file has the requests for which that is not enough: its servers would come to another state,
-// or give a token other rights.
+// While a cluster may go back to Consul, its log must mean the same to the release of Consul that it ran before. That
+// release skips unknown fields, which is usually harmless. This file refuses the requests for which it does harm: the
+// Consul servers would reach a different state, or give a token different rights.
 
 // checkRelease returns an error if the cluster may go back to a release that does not understand a request.
 func checkRelease(s *state.Store, msg any) error {
@@ -22,8 +22,8 @@ func checkRelease(s *state.Store, msg any) error {
 	return nil
 }
 
-// featuresOf returns what a request uses that Consul 1.7 does not have. Copies from the primary datacenter do not count: Consul
-// would make them, too.
+// featuresOf returns the features that a request uses and that Consul 1.7 does not have. Objects that are replicated
+// from the primary datacenter are exempt, because Consul would replicate them too.
 func featuresOf(msg any) []wire.NewerFeature {
 	switch m := msg.(type) {
 	case *wire.TxnRequest:
@@ -33,7 +33,7 @@ func featuresOf(msg any) []wire.NewerFeature {
 	case *state.ACLTokenSetRequest:
 		return featuresIn(m.Tokens, m.FromReplication)
 	case *state.ACLRoleSetRequest:
-		return featuresIn(m.Roles, m.AllowMissingLinks)
+		return featuresIn(m.Roles, m.AllowMissingLinks) // for roles, only replication sets AllowMissingLinks
 	case *state.ACLAuthMethodSetRequest:
 		return featuresIn(m.AuthMethods, false)
 	case *state.ACLBindingRuleSetRequest:
@@ -42,9 +42,10 @@ func featuresOf(msg any) []wire.NewerFeature {
 	return nil
 }
 
-func featuresIn[T any](objects []*T, copies bool) (list []wire.NewerFeature) {
+// featuresIn returns the newer features that the objects use, or none if the objects are replicated.
+func featuresIn[T any](objects []*T, replicated bool) (list []wire.NewerFeature) {
 	for _, o := range objects {
-		if o != nil && !copies {
+		if o != nil && !replicated {
 			list = append(list, wire.NewerFeatures(o)...)
 		}
 	}

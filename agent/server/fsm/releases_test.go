@@ -99,7 +99,7 @@ func TestServiceConsulOfAUser(t *testing.T) {
 	}
 	now := theirs.State().Snapshot()
 	defer now.Close()
-	if err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, ours)), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
+	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, ours)), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
 		t.Errorf("a restore that would close the way back: %v", err)
 	}
 }
@@ -109,7 +109,7 @@ func TestRestoreAndTheWayBack(t *testing.T) {
 	t.Parallel()
 	now := ofRelease(t, "1.7.3").State().Snapshot()
 	defer now.Close()
-	if err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, newFSM(t))), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
+	if _, err := fsm.Merge(io.Discard, bytes.NewReader(snapshot(t, newFSM(t))), now, true, false, 10); !errors.Is(err, wire.ErrMayGoBack) {
 		t.Errorf("the snapshot of a cluster of Lictor: %v", err)
 	}
 	finished := ofRelease(t, "1.21.4")

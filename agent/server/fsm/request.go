@@ -8,6 +8,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file prepares the body of a request for the log. The log is stored on the disk of every server, so the body must contain
+// neither the caller's token nor fields that the operation does not need.
+
 // TombstoneRequest removes the tombstones with an index up to and including ReapIndex.
 type TombstoneRequest struct{ ReapIndex uint64 }
 
@@ -16,6 +19,9 @@ type JoinTokenRequest struct {
 	Create *wire.JoinToken
 	Revoke *JoinTokenRevocation
 	Use    *state.JoinAttempt
+	// Uses is like Use, for several agents. The result is an []error with one element for each agent. A log of format 1
+	// must not contain this field.
+	Uses []*state.JoinAttempt `codec:",omitempty" json:",omitempty"`
 }
 
 // JoinTokenRevocation revokes the join token ID.
@@ -24,7 +30,7 @@ type JoinTokenRevocation struct {
 	Time time.Time
 }
 
-// bodyOf returns a pointer to a copy of a request, without what must not or need not go into the log.
+// bodyOf returns a pointer to a copy of a request, without the caller's token and without fields that the log does not need.
 func bodyOf(t MessageType, msg any) (any, error) {
 	row := entryTypes[t]
 	if row == nil || row.source == noRequest {
@@ -36,7 +42,7 @@ func bodyOf(t MessageType, msg any) (any, error) {
 		*r.Caller() = ""
 	}
 	switch m := body.(type) {
-	case nil:
+	case nil: // msg does not have the Go type that belongs to t
 		return nil, fmt.Errorf("fsm: a %T in a log entry of type %d", msg, t)
 	case *wire.KVSRequest:
 		if !state.ChangesKeys(m.Op) {
@@ -56,6 +62,7 @@ func bodyOf(t MessageType, msg any) (any, error) {
 		if m.Op == wire.QueryDelete {
 			m.Query = wire.PreparedQuery{ID: m.Query.ID}
 		}
+		// A query normally refers to its token by the accessor ID, so the secret stays out of the log.
 		if m.Query.Token != "" && !m.KeepToken {
 			m.Query.Token = wire.HiddenToken
 		}
@@ -65,11 +72,11 @@ func bodyOf(t MessageType, msg any) (any, error) {
 	return body, nil
 }
 
-// Requests that delete or read something can have all fields of the object. Only those that name it go into
-// the log. So what a delete needs there does not depend on the caller, and deletes still fit when the disk is
+// A request that deletes or reads an object may carry all fields of the object. Only the fields that identify the
+// object go into the log. So the caller cannot inflate the entry of a delete, and deletes still fit when the disk is
 // nearly full.
 
-// keyTarget returns the fields of an entry that count for an operation.
+// keyTarget returns e with only the fields that op needs.
 func keyTarget(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
 	switch op {
 	case wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock:
@@ -78,7 +85,7 @@ func keyTarget(op wire.KVOp, e wire.DirEntry) wire.DirEntry {
 	return wire.DirEntry{Key: e.Key, Session: e.Session, RaftIndex: wire.RaftIndex{ModifyIndex: e.ModifyIndex}}
 }
 
-// txnTargets returns the operations of a transaction, each with the fields that count.
+// txnTargets returns the operations of a transaction, each with only the fields that it needs.
 func txnTargets(ops []*wire.TxnOp) []*wire.TxnOp {
 	out := make([]*wire.TxnOp, len(ops))
 	for i, op := range ops {
@@ -89,21 +96,23 @@ func txnTargets(ops []*wire.TxnOp) []*wire.TxnOp {
 
 func txnTarget(op *wire.TxnOp) *wire.TxnOp {
 	writes := func(verb string) bool { return verb == wire.VerbSet || verb == wire.VerbCAS }
-	at := func(i wire.RaftIndex) wire.RaftIndex { return wire.RaftIndex{ModifyIndex: i.ModifyIndex} }
+	onlyModifyIndex := func(i wire.RaftIndex) wire.RaftIndex { return wire.RaftIndex{ModifyIndex: i.ModifyIndex} }
 	switch {
 	case op == nil:
 	case op.KV != nil:
 		return &wire.TxnOp{KV: &wire.TxnKVOp{Verb: op.KV.Verb, DirEnt: keyTarget(op.KV.Verb, op.KV.DirEnt)}}
 	case op.Node != nil && !writes(op.Node.Verb):
 		n := &op.Node.Node
-		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: op.Node.Verb, Node: wire.Node{ID: n.ID, Node: n.Node, RaftIndex: at(n.RaftIndex)}}}
+		return &wire.TxnOp{Node: &wire.TxnNodeOp{Verb: op.Node.Verb,
+			Node: wire.Node{ID: n.ID, Node: n.Node, RaftIndex: onlyModifyIndex(n.RaftIndex)}}}
 	case op.Service != nil && !writes(op.Service.Verb):
 		s := &op.Service.Service
 		return &wire.TxnOp{Service: &wire.TxnServiceOp{Verb: op.Service.Verb, Node: op.Service.Node,
-			Service: wire.NodeService{ID: s.IDOrName(), RaftIndex: at(s.RaftIndex)}}}
+			Service: wire.NodeService{ID: s.IDOrName(), RaftIndex: onlyModifyIndex(s.RaftIndex)}}}
 	case op.Check != nil && !writes(op.Check.Verb):
 		c := &op.Check.Check
-		return &wire.TxnOp{Check: &wire.TxnCheckOp{Verb: op.Check.Verb, Check: wire.HealthCheck{Node: c.Node, CheckID: c.IDOrName(), RaftIndex: at(c.RaftIndex)}}}
+		return &wire.TxnOp{Check: &wire.TxnCheckOp{Verb: op.Check.Verb,
+			Check: wire.HealthCheck{Node: c.Node, CheckID: c.IDOrName(), RaftIndex: onlyModifyIndex(c.RaftIndex)}}}
 	case op.Session != nil:
 		return &wire.TxnOp{Session: &wire.TxnSessionOp{Verb: op.Session.Verb, Session: wire.Session{ID: op.Session.Session.ID}}}
 	}

@@ -179,7 +179,7 @@ func TestRestoreKeepsTheLostServers(t *testing.T) {
 	}
 	for _, test := range []struct{ now, saved []string }{{now: []string{"s3"}}, {saved: []string{"s2"}}, {[]string{"s3"}, []string{"s2"}}} {
 		var merged bytes.Buffer
-		if err := fsm.Merge(&merged, bytes.NewReader(snapshotOf(t, with(test.saved...))), with(test.now...).State().Snapshot(), false, false, 9); err != nil {
+		if _, err := fsm.Merge(&merged, bytes.NewReader(snapshotOf(t, with(test.saved...))), with(test.now...).State().Snapshot(), false, false, 9); err != nil {
 			t.Fatal(err)
 		}
 		f := newFSM(t)
@@ -212,7 +212,7 @@ func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 	} {
 		now := test.now.State().Snapshot()
 		var merged bytes.Buffer
-		if err := fsm.Merge(&merged, bytes.NewReader(test.saved), now, false, false, 9); err != nil {
+		if _, err := fsm.Merge(&merged, bytes.NewReader(test.saved), now, false, false, 9); err != nil {
 			t.Fatal(err)
 		}
 		now.Close()

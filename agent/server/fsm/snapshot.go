@@ -30,8 +30,8 @@ var (
 
 const bufferSize = 64 << 10
 
-// writer writes the objects of a snapshot. Nodes must come before their services and checks. After an error it writes no
-// more, and all later calls return that error. The caller calls end after the last object.
+// writer writes the objects of a snapshot. Nodes must come before their services and checks. After an error, nothing
+// more is written, and all later calls return that error. The caller calls end after the last object.
 type writer interface {
 	put(obj any) error
 	end() error
@@ -67,7 +67,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	w := newWriter(sink, s.format1, max(s.last, s.s.LastIndex()))
 	for obj := range s.s.All() {
 		if w.put(obj) != nil {
-			break
+			break // w.end returns the error
 		}
 	}
 	w.put(&s.pieces)
@@ -88,12 +88,20 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	defer f.mu.Unlock()
 	old := f.State()
 	next := old.Successor()
-	format, pieces, err := fill(next, src, true)
+	const keepValues = true
+	rest, err := fill(next, src, keepValues)
 	if err != nil {
 		return fmt.Errorf("fsm: restore: %w", err)
 	}
-	f.pieces.restore(pieces)
-	f.format.Store(format)
+	f.pieces.restore(rest.pieces)
+	f.format.Store(rest.format)
+	// RestoredAt tells clients that the indexes which they have seen may belong to the replaced state. A position of 0 means that
+	// the server is starting, and no client has seen an index yet.
+	if f.position > 0 {
+		next.RestoredAt = max(f.position, rest.index)
+	}
+	f.position = rest.index
+	f.dropHistoryLocked(f.history)
 	f.state.Store(next)
 	old.Abandon()
 	return nil
@@ -102,39 +110,51 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 // CheckState returns an error if Restore would refuse a snapshot. It takes less memory than
 // Restore, because it does not keep the values of keys.
 func CheckState(src io.Reader) error {
-	_, _, err := fill(state.New(), src, false)
+	const keepValues = false
+	_, err := fill(state.New(), src, keepValues)
 	return err
 }
 
-// fill restores a snapshot into an empty store, with or without the values of keys. It returns what else is in the snapshot.
-func fill(s *state.Store, src io.Reader, values bool) (format int32, pieces raftchunking.State, err error) {
+// outsideStore is what a snapshot has besides the objects of the store.
+type outsideStore struct {
+	format int32
+	index  uint64 // the index in the snapshot's header; 0 in format 1, which has no such header
+	pieces raftchunking.State
+}
+
+// fill restores a snapshot into an empty store, with or without the values of keys.
+func fill(s *state.Store, src io.Reader, keepValues bool) (rest outsideStore, err error) {
 	to := s.Restore()
 	defer to.Abort()
 	put := func(obj any) error {
 		switch o := obj.(type) {
 		case *raftchunking.State:
-			pieces = *o
+			rest.pieces = *o
 			return nil
+		case *state.ScopeIndex:
+			if o.Name == "" {
+				rest.index = o.Index
+			}
 		case *wire.DirEntry:
-			if !values {
+			if !keepValues {
 				o.Value = nil
 			}
 		}
 		return to.Put(obj)
 	}
-	format, err = readRecords(src, func(r Record) error {
-		if r.portable { // it counts only if an operator restores the archive
+	rest.format, err = readRecords(src, func(r Record) error {
+		if r.portable { // Lictor's metadata in the form for archives counts only in an operator's restore: see Portable
 			return nil
 		}
 		return r.putObjects(put)
 	})
 	if err != nil {
-		return 0, pieces, err
+		return rest, err
 	}
 	if err := to.Commit(); err != nil {
-		return 0, pieces, fmt.Errorf("%w: %w", ErrSnapshotCorrupt, err)
+		return rest, fmt.Errorf("%w: %w", ErrSnapshotCorrupt, err)
 	}
-	return format, pieces, nil
+	return rest, nil
 }
 
 // readRecords calls see for each record of a snapshot, and returns its format.

@@ -17,57 +17,39 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
 func raftID(id string) raft.ServerID { return raft.ServerID(id) }
 
-// pilot connects the autopilot library with this server.
+// pilot connects the library raft-autopilot with this server. Autopilot checks the health of the servers, promotes
+// stable ones to voters, and removes failed ones. For the health check it polls each server (FetchServerStats). Other
+// duties use the results of these polls too.
 type pilot struct {
 	l     *Leader
-	heard atomic.Pointer[map[raft.ServerID]hearing] // of the servers that FetchServerStats has last asked; may be nil
+	polls atomic.Pointer[map[raft.ServerID]pollResult] // for the servers of the last call of FetchServerStats; may be nil
 }
 
-// hearing is what has come of asking a server for its state, while this server leads.
-type hearing struct {
-	stats  *autopilot.ServerStats // its last answer; nil if it has given none
-	at     time.Time              // of that answer
-	missed int                    // questions since then
+// pollResult is the result of polling one server with Status.RaftStats, since this server became the leader.
+type pollResult struct {
+	stats      *autopilot.ServerStats // the last answer; nil if the server has given none
+	answeredAt time.Time              // when that answer arrived
+	missed     int                    // number of unanswered polls since then
+
+	// These fields are from the last answer.
+	problems wire.Problems
+	reach    wire.GossipReach
 }
 
-// silent reports whether the server has not answered three questions in a row. A single answer can be late. Time
-// alone says nothing, because the leader may have been held up.
-func (h hearing) silent() bool { return h.missed >= 3 }
+// silent reports whether the server has missed three polls in a row. A single answer can be late. Polls are counted
+// instead of time, because the leader itself may have been stalled.
+func (p pollResult) silent() bool { return p.missed >= 3 }
 
 var _ autopilot.ApplicationIntegration = (*pilot)(nil)
 
-// pilotRaft is Raft for autopilot.
-type pilotRaft struct{ *raft.Raft }
-
-// AddVoter gives a vote to a server that is in the cluster. Autopilot decides on what it knew
-// some seconds ago. Without this check it could bring back a server that an operator has
-// removed since.
-func (r pilotRaft) AddVoter(id raft.ServerID, addr raft.ServerAddress, _ uint64, timeout time.Duration) raft.IndexFuture {
-	f := r.GetConfiguration()
-	if err := f.Error(); err != nil {
-		return failedChange{err}
-	}
-	if !slices.ContainsFunc(f.Configuration().Servers, func(s raft.Server) bool { return s.ID == id }) {
-		return failedChange{errRemoved}
-	}
-	return r.Raft.AddVoter(id, addr, f.Index(), timeout) // only if the servers are still the same
-}
-
-var errRemoved = errors.New("the server has been removed from the cluster")
-
-// failedChange is the future of a change that was not made.
-type failedChange struct{ err error }
-
-func (c failedChange) Error() error { return c.err }
-func (failedChange) Index() uint64  { return 0 }
-
-// seedAutopilot writes the settings from the configuration file if the cluster has none.
-// After that, only the API changes them.
+// seedAutopilot writes autopilot's settings from the configuration file to the state, if the state has none. After
+// that, only the API changes them.
 func (l *Leader) seedAutopilot(ctx context.Context) error {
 	if _, c := l.state().AutopilotConfig(); c != nil {
 		return nil
@@ -80,7 +62,7 @@ func (l *Leader) runAutopilot(ctx context.Context) {
 	l.autopilot.Start(ctx)
 	<-ctx.Done()
 	<-l.autopilot.Stop()
-	l.pilot.heard.Store(nil)
+	l.pilot.polls.Store(nil)
 }
 
 // AutopilotConfig implements autopilot.ApplicationIntegration.
@@ -103,7 +85,8 @@ func (p *pilot) NotifyState(s *autopilot.State) {
 	}
 	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(s.FailureTolerance))
 	metrics.SetGauge([]string{"autopilot", "healthy"}, healthy)
-	p.l.rooms.judge(raftID(p.l.cfg.NodeID), s.Servers)
+	p.l.rooms.recompute(raftID(p.l.cfg.NodeID), s.Servers)
+	signal(p.l.healthChecked)
 }
 
 // pilotServer converts a member into autopilot's description of a server.
@@ -125,27 +108,37 @@ func pilotServer(s members.Member, leads bool) *autopilot.Server {
 	}
 }
 
-// KnownServers implements autopilot.ApplicationIntegration. A server of the cluster that is
-// not in gossip counts as alive while it answers. It also counts as alive in the first
-// minutes of a leader, because the server may not have joined gossip yet, unless another one has come for it.
+// KnownServers implements autopilot.ApplicationIntegration. It returns the servers in gossip, and the servers of the
+// Raft configuration that are missing from gossip but presumed alive.
 func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 	_, leader := p.l.cfg.Raft.Leader()
 	out := map[raft.ServerID]*autopilot.Server{}
-	for _, s := range members.Servers(p.l.cfg.LAN.Members()) {
+	for _, s := range p.l.gossipServers() {
 		if s.ID == "" || s.Datacenter != p.l.cfg.Datacenter {
 			continue
 		}
-		if other := out[raft.ServerID(s.ID)]; other != nil && (other.NodeStatus == autopilot.NodeAlive || s.Status == serf.StatusLeft) {
-			continue // this is an old name of the same server
+		// Skip a server that is not in the Raft configuration and may belong to another cluster. If autopilot knew that server,
+		// autopilot would force it out of gossip when it fails.
+		if _, listed := p.l.cfg.Raft.Server(s.ID); !listed && p.l.mayBeForeign(s) {
+			continue
+		}
+		if sameID := out[raft.ServerID(s.ID)]; sameID != nil {
+			// A renamed server is in gossip under both names, with one ID. s has the old name if the entry that was found before
+			// (sameID) is alive, or if s has left. Otherwise s replaces that entry.
+			isOldName := sameID.NodeStatus == autopilot.NodeAlive || s.Status == serf.StatusLeft
+			if isOldName {
+				continue
+			}
 		}
 		out[raft.ServerID(s.ID)] = pilotServer(s, s.ID == leader)
 	}
-	since := p.l.since.Load()
+	since := p.l.leadingSince.Load()
 	if since == nil {
 		return out
 	}
+	// Add the servers of the Raft configuration that gossip does not have. Only a leader judges whether they are alive.
 	for _, s := range p.l.cfg.Raft.Servers() {
-		if out[s.ID] == nil && (time.Since(*since) < p.l.cfg.Times.Forget && !p.isReplaced(s.ID, out) || p.answers(s.ID)) {
+		if out[s.ID] == nil && p.isPresumedAlive(s.ID, *since, out) {
 			out[s.ID] = &autopilot.Server{
 				ID: s.ID, Name: string(s.ID), Address: s.Address, NodeStatus: autopilot.NodeAlive,
 				IsLeader: string(s.ID) == leader, NodeType: autopilot.NodeVoter,
@@ -155,16 +148,29 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 	return out
 }
 
-// isReplaced reports whether a server that is not in gossip is silent, and one of the known servers has come for it: that
-// one has its name, or is new since it was lost.
+// isPresumedAlive reports whether a server that is not in gossip counts as alive. The server counts as alive while it answers
+// polls. In the first minutes of a leadership, a server that does not answer also counts as alive, because it may not have
+// joined gossip yet. That grace period does not apply to a server that was replaced.
+func (p *pilot) isPresumedAlive(id raft.ServerID, leadingSince time.Time, known map[raft.ServerID]*autopilot.Server) bool {
+	mayStillJoin := time.Since(leadingSince) < p.l.cfg.Times.Forget && !p.isReplaced(id, known)
+	return mayStillJoin || p.answers(id)
+}
+
+// isReplaced reports whether a server that is not in gossip is silent, and has a replacement: another machine has
+// taken its name, or one of the known servers has joined since it was lost.
 func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.Server) bool {
-	if !p.hearing(id).silent() {
+	if !p.lastPoll(id).silent() {
 		return false
 	}
 	lost := p.l.state().Lost()
 	if !hasLost(lost.Servers, string(id)) {
-		return p.l.cfg.FSM.TakesNotes() && p.l.state().NodeByID(nil, string(id)) == nil // the catalog has given its name away
+		// The server is not in the record of lost servers (see lost.go). If the catalog has no node with this ID either, then
+		// another machine has taken the server's name. This conclusion is valid only while the leader may write the record,
+		// which TakesNotes reports: not while the log has format 1, and not while Consul servers may come back.
+		return p.l.cfg.FSM.TakesNotes() && p.l.state().NodeByID(nil, string(id)) == nil
 	}
+	// lost.Voters has the servers that were voters at the time of the loss, and those that have replaced a lost server since. Any
+	// other server that is alive and answers is a replacement.
 	for _, s := range known {
 		if s.NodeStatus == autopilot.NodeAlive && !slices.Contains(lost.Voters, string(s.ID)) && p.answers(s.ID) {
 			return true
@@ -175,51 +181,62 @@ func (p *pilot) isReplaced(id raft.ServerID, known map[raft.ServerID]*autopilot.
 
 // answers reports whether a server has recently answered FetchServerStats.
 func (p *pilot) answers(id raft.ServerID) bool {
-	h := p.hearing(id)
-	return h.stats != nil && time.Since(h.at) < 10*p.l.cfg.Times.AutopilotHealth
+	poll := p.lastPoll(id)
+	return poll.stats != nil && time.Since(poll.answeredAt) < 10*p.l.cfg.Times.AutopilotHealth
 }
 
-func (p *pilot) hearing(id raft.ServerID) hearing {
-	if heard := p.heard.Load(); heard != nil {
-		return (*heard)[id]
+func (p *pilot) lastPoll(id raft.ServerID) pollResult {
+	if polls := p.polls.Load(); polls != nil {
+		return (*polls)[id]
 	}
-	return hearing{}
+	return pollResult{}
 }
 
-// never is the last contact of a server that has not heard from a leader, as text.
-const never = "never"
+// Special values of wire.RaftStats.LastContact: for a server that has not heard from a leader, and for the leader
+// itself.
+const (
+	lastContactNever  = "never"
+	lastContactLeader = "0"
+)
 
-// FetchServerStats implements autopilot.ApplicationIntegration. It asks all servers at the
-// same time, and returns the answers that arrive before ctx ends. Autopilot goes on with the last answer of the
-// others. So that a silent server does not count as healthy, the last contact in that answer grows old.
-func (p *pilot) FetchServerStats(ctx context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
-	out, heard := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]hearing{}
-	var mu sync.Mutex // guards out and heard
+// FetchServerStats implements autopilot.ApplicationIntegration. It polls all servers at the same time, and returns the
+// answers that arrive before ctx ends. For a server that does not answer, autopilot keeps the last answer, and would
+// count the server as healthy for ever. So for a silent server, FetchServerStats returns the last answer with a
+// LastContact that grows.
+func (p *pilot) FetchServerStats(
+	ctx context.Context, servers map[raft.ServerID]*autopilot.Server,
+) map[raft.ServerID]*autopilot.ServerStats {
+	out, polls := map[raft.ServerID]*autopilot.ServerStats{}, map[raft.ServerID]pollResult{}
+	var mu sync.Mutex // guards out and polls
 	var calls sync.WaitGroup
 	for id, s := range servers {
 		calls.Go(func() {
-			h, stats := p.hearing(id), p.askStats(ctx, s)
-			switch h.missed++; {
+			poll := p.lastPoll(id)
+			stats, answer := p.askStats(ctx, s)
+			poll.missed++
+			switch {
 			case stats != nil:
-				h = hearing{stats: stats, at: time.Now()}
-			case h.stats != nil && h.silent():
-				stats = new(*h.stats)
-				stats.LastContact = time.Since(h.at)
+				poll = pollResult{stats: stats, answeredAt: time.Now(), problems: answer.Problems, reach: answer.Reach}
+			case poll.stats != nil && poll.silent():
+				stats = new(*poll.stats)
+				stats.LastContact = time.Since(poll.answeredAt)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if heard[id] = h; stats != nil {
+			polls[id] = poll
+			if stats != nil {
 				out[id] = stats
 			}
 		})
 	}
 	calls.Wait()
-	p.heard.Store(&heard)
+	p.polls.Store(&polls)
 	return out
 }
 
-// askStats asks a server for the state of its log and disk. It returns nil if there is no answer.
-func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.ServerStats {
+// askStats asks a server for the state of its log and disk. The first result is the part that autopilot needs, or nil if the server
+// does not answer. The second result is the whole answer.
+func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) (*autopilot.ServerStats, wire.RaftStats) {
 	var stats wire.RaftStats
 	if string(s.ID) == p.l.cfg.NodeID {
 		stats = raftStats(p.l.cfg.Raft)
@@ -227,20 +244,21 @@ func (p *pilot) askStats(ctx context.Context, s *autopilot.Server) *autopilot.Se
 		if ctx.Err() == nil {
 			p.l.log.Debug("could not get the status of a server", "server", s.Name, "error", err)
 		}
-		return nil
+		return nil, wire.RaftStats{}
 	}
 	p.l.rooms.note(s.ID, stats.Room)
 	contact, err := time.ParseDuration(stats.LastContact)
-	if err != nil { // it is never
+	if err != nil { // the text is lastContactNever; a negative duration stands for "never"
 		contact = -1
 	}
-	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}
+	return &autopilot.ServerStats{LastContact: contact, LastTerm: stats.LastTerm, LastIndex: stats.LastIndex}, stats
 }
 
-// RemoveFailedServer implements autopilot.ApplicationIntegration. A server that still answers stays.
+// RemoveFailedServer implements autopilot.ApplicationIntegration. A server that still answers RPCs is not removed,
+// whatever gossip says.
 func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 	go func() {
-		if p.l.place(context.Background(), string(s.ID)) != placeGone {
+		if p.l.askIntent(context.Background(), string(s.ID)) != intentGone {
 			p.l.log.Info("not removing a server that has failed as gossip says: it answers", "server", s.Name, "id", s.ID)
 			return
 		}
@@ -253,7 +271,7 @@ func (p *pilot) RemoveFailedServer(s *autopilot.Server) {
 // errNoAutopilot means that autopilot has not checked the servers yet.
 var errNoAutopilot = errors.New("autopilot has no state yet: this server has just become leader")
 
-// How long a request waits for the first check of a new leader, and how often it looks.
+// How long a request waits for autopilot's first check on a new leader, and how often it polls for the result.
 const (
 	firstCheckWait = 5 * time.Second
 	firstCheckPoll = 20 * time.Millisecond
@@ -267,19 +285,23 @@ func (l *Leader) pilotState(ctx context.Context) (*autopilot.State, error) {
 		if s := l.autopilot.GetState(); s != nil && len(s.Servers) > 0 {
 			return s, nil
 		}
-		if !pause(ctx, firstCheckPoll) {
+		if !sleep.For(ctx, firstCheckPoll) {
 			return nil, errNoAutopilot
 		}
 	}
 }
 
-// pilotLog is the logger of autopilot, which logs an error if the leadership ends while it works.
+// pilotLog is the logger of autopilot. It drops the error that autopilot logs when the leadership ends during its work.
 type pilotLog struct{ hclog.Logger }
 
 func (l pilotLog) Named(name string) hclog.Logger { return pilotLog{l.Logger.Named(name)} }
 
 func (l pilotLog) Error(msg string, args ...any) {
-	if !slices.ContainsFunc(args, func(arg any) bool { err, _ := arg.(error); return errors.Is(err, context.Canceled) }) {
+	isCanceled := func(arg any) bool {
+		err, _ := arg.(error)
+		return errors.Is(err, context.Canceled)
+	}
+	if !slices.ContainsFunc(args, isCanceled) {
 		l.Logger.Error(msg, args...)
 	}
 }

@@ -1,44 +1,61 @@
 package leader_test
 
 import (
+	"slices"
+	"sync"
 	"testing"
-	"time"
+	"testing/synctest"
+
+	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/leader"
-
-	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
+	"lictor/agent/server/servertest"
+	"lictor/rpc/wire"
 )
 
-// Autopilot promotes the servers that it saw some seconds ago. It must not bring back one that
-// an operator has removed since: without an answer from it, the cluster would have no leader.
+// Autopilot promotes the servers that it saw some seconds ago. It must not bring back one that was removed since, or whose removal
+// waits for Raft: without an answer from that server, the cluster would have no leader.
 func TestAutopilotDoesNotBringServersBack(t *testing.T) {
 	t.Parallel()
-	conf := raft.DefaultConfig()
-	conf.LocalID, conf.Logger = "s1", hclog.NewNullLogger()
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	store, snapshots := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
-	addr, transport := raft.NewInmemTransport("")
-	if err := raft.BootstrapCluster(conf, store, store, snapshots, transport, raft.Configuration{Servers: []raft.Server{{ID: "s1", Address: addr}}}); err != nil {
-		t.Fatal(err)
-	}
-	r, err := raft.NewRaft(conf, &raft.MockFSM{}, store, store, snapshots, transport)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { r.Shutdown().Error() }()
-	for !<-r.LeaderCh() {
-	}
-	if err := r.AddNonvoter("s2", "nowhere", 0, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.RemoveServer("s2", 0, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	if err := leader.Promote(r, "s2", "nowhere"); err == nil {
-		t.Error("a server that was removed has a vote")
-	}
-	if err := leader.Promote(r, "s1", addr); err != nil {
-		t.Errorf("a server of the cluster: %v", err)
+	for name, remove := range map[string]func(*testing.T, *leader.Leader) error{
+		"by an operator": func(t *testing.T, l *leader.Leader) error {
+			return leader.NewOperator(l).RaftRemovePeerByID(t.Context(), &wire.RaftRemovePeerRequest{ID: "gone"}, nil)
+		},
+		"by the leader": func(_ *testing.T, l *leader.Leader) error { return l.PilotRaft().RemoveServer("gone", 0, 0).Error() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := servertest.NewRaftCluster(t)
+				lead := c.First(nil)
+				r, pilot := lead.Raft(), lead.Duties.PilotRaft()
+				if err := r.AddNonvoter("gone", "127.0.0.1:1", 0, 0).Error(); err != nil {
+					t.Fatal(err)
+				}
+				// Raft calls observers in its main loop, so this one keeps later changes waiting.
+				busy := make(chan struct{})
+				r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+					if _, ok := o.Data.(raft.PeerObservation); ok {
+						<-busy
+					}
+					return false
+				}))
+				r.AddNonvoter("other", "127.0.0.1:2", 0, 0)
+
+				var changes sync.WaitGroup
+				var removed, promoted error
+				changes.Go(func() { removed = remove(t, lead.Duties) })
+				synctest.Wait()
+				changes.Go(func() { promoted = pilot.AddVoter("gone", "127.0.0.1:1", 0, 0).Error() })
+				synctest.Wait()
+				close(busy)
+				changes.Wait()
+				if ids := c.IDs(lead, false); removed != nil || promoted == nil || slices.Contains(ids, "gone") {
+					t.Fatalf("the servers are %s; removal: %v; promotion: %v", ids, removed, promoted)
+				}
+				if err := pilot.AddVoter("a", raft.ServerAddress(lead.Addr), 0, 0).Error(); err != nil {
+					t.Errorf("a server of the cluster: %v", err)
+				}
+			})
+		})
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/leader"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"

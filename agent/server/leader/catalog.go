@@ -18,7 +18,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file writes one member into the catalog: as alive, as failed or as gone. members.go says when.
+// This file writes one gossip member into the catalog: as alive, as failed or as gone. members.go decides when.
 
 // Texts of the check serfHealth. Existing tools match them.
 const (
@@ -27,11 +27,23 @@ const (
 	serfName   = "Serf Health Status"
 )
 
-// The notes of a failed member's check say since when it has failed. If the member has its own reconnect timeout, that follows.
+// markFailed writes the time of a member's failure into the field Notes of its check serfHealth. If the member has its own
+// reconnect timeout, that timeout follows:
+//
+//	since 2026-01-02T15:04:05Z, is forgotten after 1h0m0s
+//
+// The text is in the catalog, so a later leader can read it, even if gossip has forgotten the member.
 const (
 	failedSince = "since "
 	failedFor   = ", is forgotten after "
 )
+
+// splitFailureNotes returns the time and the reconnect timeout in the Notes of a failed member's check, both as text. timeout
+// is "" if the member has no timeout of its own. If the Notes have another text, failedAt is not a valid time.
+func splitFailureNotes(notes string) (failedAt, timeout string) {
+	failedAt, timeout, _ = strings.Cut(strings.TrimPrefix(notes, failedSince), failedFor)
+	return failedAt, timeout
+}
 
 // versionMeta is the key in a node's metadata that has the version of its agent.
 const versionMeta = "consul-version"
@@ -47,7 +59,8 @@ type catalogEntry struct {
 // catalogEntryOf returns what the catalog has about the node with this name.
 func (m *memberSync) catalogEntryOf(name string) (e catalogEntry) {
 	s := m.state()
-	if _, e.node = s.Node(nil, name); e.node == nil {
+	_, e.node = s.Node(nil, name)
+	if e.node == nil {
 		return e
 	}
 	if found := s.ChecksWithID(name, wire.SerfHealth); len(found) > 0 {
@@ -59,19 +72,19 @@ func (m *memberSync) catalogEntryOf(name string) (e catalogEntry) {
 	return e
 }
 
-// isOf reports whether the node, which has the name of the member, is the node of its machine. If
-// not, another machine has taken over the name, or somebody has registered the node by hand.
-func (e catalogEntry) isOf(member members.Member) bool {
-	return wire.SameName(e.node.ID, member.ID) || e.node.ID == "" && e.health != nil
+// belongsTo reports whether the catalog's node, which has the member's name, is the same machine as the member. If not,
+// another machine has taken over the name, or somebody has registered the node by hand.
+func (e catalogEntry) belongsTo(member members.Member) bool {
+	isMemberWithoutID := e.node.ID == "" && e.health != nil // only a member has the check serfHealth
+	return wire.SameName(e.node.ID, member.ID) || isMemberWithoutID
 }
 
-// A machine keeps its node ID when it is renamed. Gossip has the old name beside the new one,
-// alive for some seconds and then failed for days. The catalog has one node for each ID, so
-// a registration of the old name would delete the new one with its services.
+// A machine keeps its node ID when it is renamed. Gossip then has both names: the old one is alive for some seconds,
+// and then failed for days. The catalog has one node for each ID, so registering the old name would delete the node
+// with the new name, and its services.
 
-// renamed returns the name under which the catalog has the machine of a member, if that is
-// another one than the member's.
-func (m *memberSync) renamed(member members.Member) (name string, is bool) {
+// renamed returns the name that the catalog has for the member's node ID, if that name differs from the member's.
+func (m *memberSync) renamed(member members.Member) (name string, isRenamed bool) {
 	n := m.state().NodeByID(nil, member.ID)
 	if n == nil || wire.SameName(n.Node, member.Name) {
 		return "", false
@@ -79,14 +92,14 @@ func (m *memberSync) renamed(member members.Member) (name string, is bool) {
 	return n.Node, true
 }
 
-// errUnclear means that gossip does not say yet which of two members is right. They are
-// checked again soon.
+// errUnclear means that two members claim one node, and gossip does not show yet which is right. The check is repeated
+// soon.
 var errUnclear = errors.New("gossip has two members for one node")
 
 // isAlive reports whether a member with this name and ID is alive.
 func (m *memberSync) isAlive(name, id string) bool {
-	return slices.ContainsFunc(m.cfg.LAN.Members(), func(other serf.Member) bool {
-		return other.Status == serf.StatusAlive && wire.SameName(other.Name, name) && wire.SameName(other.Tags["id"], id)
+	return slices.ContainsFunc(m.cfg.LAN.MembersNamed(name), func(other serf.Member) bool {
+		return other.Status == serf.StatusAlive && wire.SameName(other.Tags["id"], id)
 	})
 }
 
@@ -111,31 +124,42 @@ func (m *memberSync) registration(member members.Member, e catalogEntry, status,
 	if req.NodeMeta == nil {
 		req.NodeMeta = map[string]string{}
 	}
-	if _, has := req.NodeMeta[versionMeta]; has || !m.state().MayGoBack() { // old releases of Consul do not write it
+	// Old releases of Consul do not write the version, so it is not added while the cluster may roll back.
+	if _, hasVersion := req.NodeMeta[versionMeta]; hasVersion || !m.state().MayGoBack() {
 		req.NodeMeta[versionMeta] = member.Release()
 	}
 	if e.node == nil || e.node.Address != addr {
 		if req.TaggedAddresses == nil {
 			req.TaggedAddresses = map[string]string{}
 		}
-		maps.Copy(req.TaggedAddresses, m.tagged(member))
+		maps.Copy(req.TaggedAddresses, m.taggedAddresses(member))
 	}
-	// The agent of a new node may register the node at the same time, with more details. Do
-	// not overwrite them.
+	// An existing node is updated only if it is out of date. A new node is created, but not updated: its agent may register it
+	// at the same time with more details, which this request must not overwrite.
 	req.SkipNodeUpdate = e.node == nil || m.sameNode(member, e.node)
 	return req
 }
 
-// sameNode reports whether the catalog's node is up to date with the member. It compares
-// the version only if the node has one. Some of Consul's agents register their node
-// without it, and would undo the change each time.
+// sameNode reports whether the catalog's node is up to date with the member. It compares the version only if the node
+// has one. Some of Consul's agents register their node without a version, and would remove it again each time.
 func (m *memberSync) sameNode(member members.Member, n *wire.Node) bool {
-	version, has := n.Meta[versionMeta]
-	return wire.SameName(n.ID, member.ID) && n.Address == memberAddr(member.Member) && (!has || version == member.Release())
+	version, hasVersion := n.Meta[versionMeta]
+	if !wire.SameName(n.ID, member.ID) || n.Address != memberAddr(member.Member) {
+		return false
+	}
+	return !hasVersion || version == member.Release()
 }
 
 func sameCheck(c *wire.HealthCheck, status, output string) bool {
 	return c != nil && c.Status == status && c.Output == output && c.Name == serfName
+}
+
+// hasService reports whether the entry has the service svc, with the same port and metadata. It is true if svc is nil.
+func (e catalogEntry) hasService(svc *wire.NodeService) bool {
+	if svc == nil {
+		return true
+	}
+	return e.service != nil && e.service.Port == svc.Port && maps.Equal(e.service.Meta, svc.Meta)
 }
 
 func memberAddr(member serf.Member) string {
@@ -146,14 +170,15 @@ func memberAddr(member serf.Member) string {
 	return addr.Unmap().String()
 }
 
-// tagged returns the tagged addresses that the leader knows. The node's agent adds others.
-func (m *memberSync) tagged(member members.Member) map[string]string {
+// taggedAddresses returns the tagged addresses that the leader knows from gossip. The node's agent may add more.
+func (m *memberSync) taggedAddresses(member members.Member) map[string]string {
 	lan := memberAddr(member.Member)
 	wan := lan
 	if member.Role == members.RoleServer {
 		for _, pool := range m.cfg.Remote() {
-			for _, w := range pool.Members() {
-				if w.Name == member.Name+"."+m.cfg.Datacenter {
+			name := member.Name + "." + m.cfg.Datacenter
+			for _, w := range pool.MembersNamed(name) {
+				if w.Name == name {
 					wan = memberAddr(w)
 				}
 			}
@@ -187,18 +212,22 @@ func consulService(s members.Member) *wire.NodeService {
 	}
 }
 
-// serviceOf returns the service "consul" to register for a server. While the cluster may go back, the metadata stays as
-// Consul writes it: it says which release was there, and a leader of that release would not correct it.
+// serviceOf returns the service "consul" to register for a server.
+//
+// While the cluster may roll back to Consul, the metadata of the service stays as Consul has written it. The metadata records
+// which release of Consul ran here, and after a rollback a leader of that release would not correct it. So a Lictor server gets
+// the metadata of the server with the oldest release. A Consul server keeps its own metadata if it has any, and only its
+// version is updated.
 func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.NodeService {
 	svc, s := consulService(server), m.state()
-	like := s.OldestServer()
-	if like == nil || !s.MayGoBack() {
+	metaSource := s.OldestServer()
+	if metaSource == nil || !s.MayGoBack() {
 		return svc
 	}
 	if !server.IsLictor() && e.service != nil {
-		like = e.service
+		metaSource = e.service
 	}
-	svc.Meta = maps.Clone(like.Meta)
+	svc.Meta = maps.Clone(metaSource.Meta)
 	if !server.IsLictor() && svc.Meta != nil {
 		svc.Meta["version"] = server.Release()
 	}
@@ -218,11 +247,11 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if err := m.removeService(ctx, member, e); err != nil {
 		return err
 	}
-	if e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) &&
-		(svc == nil || e.service != nil && e.service.Port == svc.Port && maps.Equal(e.service.Meta, svc.Meta)) {
+	isUpToDate := e.node != nil && m.sameNode(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) && e.hasService(svc)
+	if isUpToDate {
 		return nil
 	}
-	if name, is := m.renamed(member); is && m.isAlive(name, member.ID) {
+	if name, isRenamed := m.renamed(member); isRenamed && m.isAlive(name, member.ID) {
 		return errUnclear // the agent registers its new name itself
 	}
 	if err := m.failReplaced(ctx, member, e); err != nil {
@@ -234,8 +263,8 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	return m.apply(ctx, fsm.Register, req)
 }
 
-// removeService removes the service "consul" from the node of a client agent that was a server. Agents leave this
-// service to the leader.
+// removeService removes the service "consul" from the node of a client agent that used to be a server. The agent does
+// not do that itself, because only the leader manages this service.
 func (m *memberSync) removeService(ctx context.Context, member members.Member, e catalogEntry) error {
 	if member.Role != members.RoleClient || e.service == nil || e.service.Meta[state.RaftVersionMeta] == "" {
 		return nil
@@ -246,11 +275,15 @@ func (m *memberSync) removeService(ctx context.Context, member members.Member, e
 	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
 }
 
-// failReplaced marks the node with the name of a member as critical, if it is the node of another
-// machine that gossip does not know any more. The catalog has such a node after a restore from a
-// backup, for example. The state store gives its name to the member's machine only then.
+// failReplaced handles a node that has the member's name, but belongs to another machine that is not alive in gossip.
+// The catalog has such a node after a restore from a backup, for example. failReplaced marks the node as critical,
+// because only then does the state store let the member's machine take the name.
 func (m *memberSync) failReplaced(ctx context.Context, member members.Member, e catalogEntry) error {
-	if e.health == nil || e.health.Status == wire.HealthCritical || member.ID == "" || e.isOf(member) || m.isAlive(e.node.Node, e.node.ID) {
+	if e.health == nil || e.health.Status == wire.HealthCritical {
+		return nil
+	}
+	isOtherMachine := member.ID != "" && !e.belongsTo(member)
+	if !isOtherMachine || m.isAlive(e.node.Node, e.node.ID) {
 		return nil
 	}
 	m.log.Info("another machine has the name of a node, marking health critical", "member", member.Name, "was", e.node.ID, "is", member.ID)
@@ -263,13 +296,17 @@ func (m *memberSync) inCluster(s members.Member) bool {
 	return listed && string(peer.Address) == s.RPCAddr.String()
 }
 
-// markFailed marks a member that cannot be reached as critical. Its node and its services stay.
+// markFailed marks a member that cannot be reached as critical. Its node and its services stay. If the member's machine has
+// been renamed, markFailed instead removes the node with the old name.
+//
+// It writes nothing while the gossip of this server is in doubt (see reach.go), or while the failure is still being tested (see
+// failuretests.go). In both cases the member is checked again later.
 func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
-	if e.node != nil && !e.isOf(member) {
+	if e.node != nil && !e.belongsTo(member) {
 		return m.failReplaced(ctx, member, e)
 	}
-	if name, is := m.renamed(member); is {
+	if name, isRenamed := m.renamed(member); isRenamed { // the name that has failed is the machine's old name
 		if e.node == nil {
 			return nil
 		}
@@ -278,9 +315,16 @@ func (m *memberSync) markFailed(ctx context.Context, member members.Member) erro
 	if e.node != nil && sameCheck(e.health, wire.HealthCritical, serfFailed) {
 		return nil
 	}
+	if err := m.checkOwnGossip(); err != nil {
+		return err
+	}
+	if e.node != nil && !m.failureTests.confirm(ctx, member.Member) {
+		return nil
+	}
 	m.log.Info("member failed, marking health critical", "member", member.Name)
 	req := m.registration(member, e, wire.HealthCritical, serfFailed)
-	req.ID = "" // its machine may register a new name at this moment
+	// The machine may register under a new name at this moment. If this request had the node ID, it would undo that renaming.
+	req.ID = ""
 	req.Check.Notes = failedSince + time.Now().UTC().Format(time.RFC3339)
 	if member.ReconnectTimeout > 0 {
 		req.Check.Notes += failedFor + member.ReconnectTimeout.String()
@@ -300,7 +344,7 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 		return err
 	}
 	switch e := m.catalogEntryOf(member.Name); {
-	case e.node != nil && e.isOf(member):
+	case e.node != nil && e.belongsTo(member): // the member's own node is deregistered at once
 	case e.health == nil:
 		return nil // there is no such node, or it was never a member
 	case !m.leftLongAgo(member.Name):
@@ -317,6 +361,7 @@ func (l *Leader) deregister(ctx context.Context, node, why string) error {
 	return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: node})
 }
 
+// markMissing sets the check serfHealth to critical, for a node whose machine is not in gossip.
 func (m *memberSync) markMissing(ctx context.Context, c *wire.HealthCheck) error {
 	_, n := m.state().Node(nil, c.Node)
 	if n == nil {
@@ -324,7 +369,8 @@ func (m *memberSync) markMissing(ctx context.Context, c *wire.HealthCheck) error
 	}
 	check := *c
 	check.Status, check.Output = wire.HealthCritical, serfFailed
-	// Without an ID, the request takes the node from nobody if the machine has been renamed just now.
+	// The request has no ID. If the machine has just been renamed, a request with its ID would delete the node with the
+	// new name.
 	return m.apply(ctx, fsm.Register, &wire.RegisterRequest{
 		Datacenter: m.cfg.Datacenter, Node: n.Node, Address: n.Address, Check: &check, SkipNodeUpdate: true,
 	})

@@ -1,6 +1,9 @@
 package leader
 
-import "github.com/hashicorp/raft"
+import autopilot "github.com/hashicorp/raft-autopilot"
+
+// PingsAtOnce exports pingsAtOnce.
+const PingsAtOnce = pingsAtOnce
 
 // Majority exports majority.
 var Majority = majority
@@ -17,7 +20,5 @@ func (l *Leader) TakeSessionSlots() (free func()) {
 	}
 }
 
-// Promote gives a server a vote as autopilot does.
-func Promote(r *raft.Raft, id raft.ServerID, addr raft.ServerAddress) error {
-	return pilotRaft{r}.AddVoter(id, addr, 0, 0).Error()
-}
+// PilotRaft returns Raft as autopilot sees it.
+func (l *Leader) PilotRaft() autopilot.Raft { return l.pilotRaft }

@@ -7,45 +7,52 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 )
 
-// formatRetry is how often the leader looks whether all servers read format 2.
+// formatRetry is how often the leader checks whether all servers can read format 2 of the log. Format 2 is Consul's own format,
+// and format 1 is that of Lictor's first release.
 const formatRetry = 5 * time.Second
 
-// endFormat1 lets the cluster write format 2 from now on, as soon as every server in the Raft
-// configuration has announced that it reads it. That includes servers that are off: an older program could not
-// start again. It returns when that is done.
+// endFormat1 switches the log from format 1 to format 2, as soon as every server in the Raft configuration has
+// announced that it can read format 2. That includes servers that are down, because an older release could not start
+// again after the switch. endFormat1 returns when the switch is done, or ctx ends.
 func (l *Leader) endFormat1(ctx context.Context) {
-	waiting := false
+	loggedWait := false
 	for l.cfg.FSM.Format1() {
-		old := l.needFormat1()
-		if len(old) == 0 {
+		oldServers := l.needFormat1()
+		if len(oldServers) == 0 {
 			_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.BeginFormat2())
 			if err == nil {
+				l.ensureIdentity(ctx)
 				return
 			}
 			l.log.Warn("could not change the format of the log, will try again", "error", err)
-		} else if !waiting {
-			waiting = true
-			l.log.Info("the log keeps its old format until all servers run this version", "others", old)
+		} else if !loggedWait {
+			loggedWait = true
+			l.log.Info("the log keeps its old format until all servers run this version", "others", oldServers)
 		}
-		if !pause(ctx, formatRetry) {
+		if !sleep.For(ctx, formatRetry) {
 			return
 		}
 	}
 }
 
-// needFormat1 returns the servers that have not announced that they read format 2.
+// needFormat1 returns the addresses of the servers that have not announced that they can read format 2. A server that is known to
+// run Consul is not among them: it announces no format, but format 2 is Consul's own format.
 func (l *Leader) needFormat1() (old []string) {
-	known := members.Servers(l.cfg.LAN.Members())
+	known := l.gossipServers()
 	for _, s := range l.cfg.Raft.Servers() {
 		if string(s.ID) == l.cfg.NodeID {
 			continue
 		}
-		reads := slices.ContainsFunc(known, func(m members.Member) bool {
-			return m.ID == string(s.ID) && (m.LogFormat >= members.LogFormat || !m.IsLictor())
+		readsFormat2 := slices.ContainsFunc(known, func(m members.Member) bool {
+			if m.ID != string(s.ID) {
+				return false
+			}
+			return m.LogFormat >= members.LogFormat || !m.IsLictor()
 		})
-		if !reads {
+		if !readsFormat2 {
 			old = append(old, string(s.Address))
 		}
 	}

@@ -12,9 +12,8 @@ import (
 // server goes on leading meanwhile, so clients do not notice.
 const successorTimeout = time.Second
 
-// HandOver makes another server the leader, if this one is the leader now. It returns when
-// this server knows the new leader, or when ctx ends. HandOver does nothing if the other
-// servers that answer are too few to elect a leader without this one.
+// HandOver makes another server the leader, if this server leads. It returns when this server knows the new leader, or
+// when ctx ends. HandOver does nothing if the other servers that answer are not a quorum without this server.
 func (l *Leader) HandOver(ctx context.Context) error {
 	if !l.cfg.Raft.IsLeader() {
 		return nil
@@ -34,13 +33,12 @@ func (l *Leader) HandOver(ctx context.Context) error {
 	return nil
 }
 
-// successor returns the id of the best new leader among the other servers that answer: the
-// one with the most room on its disk, and among equals the one with the longest log. It
-// returns "" if too few of them answer to elect a leader.
+// successor returns the id of the best new leader among the other voters that answer: the voter with the most room on
+// its disk, and among equals the voter with the longest log. It returns "" if the voters that answer are not a quorum.
 func (l *Leader) successor(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
-	p := &pilot{l: l} // a new one, which has no old answers
+	p := &pilot{l: l} // a new pilot, which has no results of earlier polls
 	known, voters := p.KnownServers(), 0
 	others := map[raft.ServerID]*autopilot.Server{}
 	for _, s := range l.cfg.Raft.Servers() {
@@ -53,14 +51,16 @@ func (l *Leader) successor(ctx context.Context) string {
 		}
 	}
 	var next raft.ServerID
-	var last uint64
+	var bestIndex uint64
 	answers := p.FetchServerStats(ctx, others)
 	if len(answers) < voters/2+1 {
 		return ""
 	}
 	for id, stats := range answers {
-		if next == "" || l.rooms.get(id) < l.rooms.get(next) || l.rooms.get(id) == l.rooms.get(next) && stats.LastIndex > last {
-			next, last = id, stats.LastIndex
+		room, bestRoom := l.rooms.get(id), l.rooms.get(next) // a lower value means more room
+		winsTie := room == bestRoom && stats.LastIndex > bestIndex
+		if next == "" || room < bestRoom || winsTie {
+			next, bestIndex = id, stats.LastIndex
 		}
 	}
 	return string(next)

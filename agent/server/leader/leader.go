@@ -1,6 +1,3 @@
-// Package leader writes what gossip says about members into the catalog and the Raft configuration, which only the
-// leader of a datacenter may do. It also ends sessions, deletes what is dead, and decides about the votes of the servers.
-// Package gossip finds out who is alive, and package members reads their tags.
 package leader
 
 import (
@@ -14,7 +11,9 @@ import (
 	"github.com/hashicorp/go-metrics"
 	autopilot "github.com/hashicorp/raft-autopilot"
 	"github.com/hashicorp/serf/serf"
+	"golang.org/x/sync/semaphore"
 
+	"lictor/agent/members"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
@@ -24,7 +23,7 @@ import (
 
 // Gossip is the part of a gossip pool that the leader needs. *gossip.Pool implements it.
 type Gossip interface {
-	Members() []serf.Member
+	members.Lookup
 	ForceLeave(node string, prune bool) error
 	UserEvent(name string, payload []byte, coalesce bool) error
 }
@@ -35,15 +34,17 @@ type Config struct {
 	Node       string // this server's name
 	NodeID     string
 	Datacenter string
-	// Bootstrap means that this server was started with "bootstrap", to found a cluster
-	// alone.
+	// Bootstrap means that this server was started with "bootstrap", to create a cluster alone.
 	Bootstrap bool
 	LAN       Gossip
+	// Contacts pings single members of the LAN pool. If it is nil, the leader trusts every failure that gossip reports,
+	// and this server does not try to reconnect with missing servers.
+	Contacts Contacts
 	// Remote returns the pools that also have servers of other datacenters: the WAN pool and those of
 	// network areas. It may be nil.
 	Remote func() []Gossip
-	// Events subscribes to the events of the LAN pool. Events may be lost, because the
-	// leader also checks all members from time to time.
+	// Events subscribes to the events of the LAN pool. Events may be lost while the channel
+	// is full. The leader then checks all members.
 	Events func() (events <-chan serf.Event, stop func())
 
 	Raft *consensus.Node
@@ -56,11 +57,17 @@ type Config struct {
 	// CARoot creates the CA of a cluster that has none. If it is nil, the cluster gets no
 	// CA.
 	CARoot func() (*wire.CARoot, error)
-	// Duties are those of other packages. Each runs until ctx ends with the leadership, or with a restore.
+	// Duties are the leader's duties that other packages implement. Each runs until its ctx ends: at the end of the
+	// leadership, or after a restore.
 	Duties []func(ctx context.Context)
+	// Announced returns the identity of the cluster that this server announces. It may be nil.
+	Announced func() wire.ClusterIdentity
 	// Ended is called when all duties have returned. It may be nil.
 	Ended func()
-	Log   hclog.Logger
+	// Problems returns the problems that other parts of the agent have found on this server. It must not block, and may be
+	// nil.
+	Problems func() wire.Problems
+	Log      hclog.Logger
 
 	Times Times
 }
@@ -71,7 +78,7 @@ type Times struct {
 	Reconcile       time.Duration // between two checks of all members; 60s
 	Retry           time.Duration // before the next check if one has failed; 3s
 	Forget          time.Duration // before a node that is not in gossip is deleted; 5m
-	Reconnect       time.Duration // before gossip forgets a failed member; 72h
+	Reconnect       time.Duration // before gossip forgets a failed member (the reconnect timeout); 72h
 	TombstoneTTL    time.Duration // before a tombstone is deleted; 15m
 	TombstoneGrain  time.Duration // to which TombstoneTTL is rounded up; 30s
 	CoordinateFlush time.Duration // between two writes of coordinates; 5s
@@ -102,30 +109,35 @@ func PoolEvents(p *gossip.Pool) func() (<-chan serf.Event, func()) {
 	}
 }
 
-// memberEvents is how many events can wait for the leader before events are lost.
-const memberEvents = 256
+// memberEvents is the size of the buffer for gossip events. While it is full, events are lost.
+const memberEvents = 1024
 
 // Leader does the work that only one server may do, while this server is the leader. It
 // registers gossip members in the catalog, ends expired sessions, deletes tombstones, writes
 // coordinates, and runs autopilot. Any goroutine may call its methods. While this server is
 // not the leader, they do nothing.
 type Leader struct {
-	cfg        Config
-	log        hclog.Logger
-	sessions   *sessionTimers
-	tombstones *tombstones
-	coords     *coordinates
-	rooms      *rooms
-	pilot      *pilot
-	autopilot  *autopilot.Autopilot
-	size       stateSize         // belongs to Measure
-	gone       map[string]string // the lost servers that have a gauge; belongs to Measure
-	restart    chan struct{}     // has a value after the state was replaced
-	gaveWay    []time.Time       // belongs to giveWay
+	cfg           Config
+	log           hclog.Logger
+	sessions      *sessionTimers
+	tombstones    *tombstones
+	coords        *coordinates
+	rooms         *rooms
+	pilot         *pilot
+	pilotRaft     pilotRaft
+	autopilot     *autopilot.Autopilot
+	size          stateSize         // used only by Measure
+	lostGauges    map[string]string // the result of the last measureLost: the time of the loss, by server name
+	restart       chan struct{}     // has a value after the state was replaced; see Restored
+	healthChecked chan struct{}     // has a value after autopilot has checked the health of the servers
+	reach         reachTests
+	yieldTimes    []time.Time // when this server has given the leadership to Consul; used only by yieldToConsul
 
-	added  sync.Map                  // when this leader has added a server to the cluster, by ID
-	noting sync.Mutex                // held while the note about lost servers is changed, or a server in it is removed
-	since  atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
+	addedAt      sync.Map                  // time.Time by server ID: when this leader added the server to the cluster
+	lostMu       sync.Mutex                // held while the record of lost servers is changed, or a lost server is removed
+	leadingSince atomic.Pointer[time.Time] // when the duties began; nil while this server does not lead
+
+	behindSince atomic.Pointer[time.Time] // see staysBehind
 }
 
 // New returns a Leader. It does nothing until Run is called.
@@ -134,15 +146,26 @@ func New(cfg Config) *Leader {
 	if cfg.Ended == nil {
 		cfg.Ended = func() {}
 	}
+	if cfg.Problems == nil {
+		cfg.Problems = func() wire.Problems { return nil }
+	}
+	if cfg.Announced == nil {
+		cfg.Announced = func() wire.ClusterIdentity { return wire.NoCluster }
+	}
 	if cfg.Remote == nil {
 		cfg.Remote = func() []Gossip { return nil }
 	}
-	l := &Leader{cfg: cfg, log: cfg.Log.Named("leader"), restart: make(chan struct{}, 1), rooms: newRooms()}
+	l := &Leader{
+		cfg: cfg, log: cfg.Log.Named("leader"), rooms: newRooms(),
+		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1),
+	}
+	l.reach.running = make(chan struct{}, 1)
 	l.sessions = &sessionTimers{l: l, slots: make(chan struct{}, sessionWriters), ending: map[string]bool{}}
 	l.tombstones = &tombstones{l: l, wake: make(chan struct{}, 1)}
 	l.coords = &coordinates{l: l}
 	l.pilot = &pilot{l: l}
-	l.autopilot = autopilot.New(pilotRaft{cfg.Raft.Raft()}, l.pilot,
+	l.pilotRaft = pilotRaft{cfg.Raft.Raft(), semaphore.NewWeighted(1)}
+	l.autopilot = autopilot.New(l.pilotRaft, l.pilot,
 		autopilot.WithLogger(pilotLog{cfg.Log}),
 		autopilot.WithReconcileInterval(cfg.Times.AutopilotLoop),
 		autopilot.WithUpdateInterval(cfg.Times.AutopilotHealth))
@@ -152,11 +175,13 @@ func New(cfg Config) *Leader {
 // Run does the leader's duties whenever this server is the leader. It returns when ctx has
 // ended and the duties have stopped.
 func (l *Leader) Run(ctx context.Context) error {
-	var follower sync.WaitGroup
-	defer follower.Wait()
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	follower.Go(func() { l.followConsul(ctx) })
+	// These two tasks run on every server, whether it leads or not.
+	watchers.Go(func() { l.watchConsulLeader(ctx) })
+	watchers.Go(func() { l.watchGossip(ctx) })
 	l.cfg.Raft.Lead(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {
 			l.lead(ctx)
@@ -167,40 +192,37 @@ func (l *Leader) Run(ctx context.Context) error {
 
 // Restored restarts the duties. Call it after a snapshot was restored, because the duties
 // depend on the state.
-func (l *Leader) Restored() {
-	select {
-	case l.restart <- struct{}{}:
-	default:
-	}
-}
+func (l *Leader) Restored() { signal(l.restart) }
 
 // lead does the duties until ctx ends or Restored is called.
 func (l *Leader) lead(ctx context.Context) {
-	if l.giveWay(ctx) {
-		<-ctx.Done()
+	if l.yieldToConsul(ctx) {
+		<-ctx.Done() // a Consul server takes the leadership, so no duty starts here
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	l.log.Info("this server leads now", "node", l.cfg.Node)
-	l.since.Store(new(time.Now()))
-	defer l.since.Store(nil)
-	defer l.added.Clear()
+	l.leadingSince.Store(new(time.Now()))
+	defer l.leadingSince.Store(nil)
+	defer l.addedAt.Clear()
 	metrics.SetGauge([]string{"server", "isLeader"}, 1)
 	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(l.cfg.Node), false); err != nil {
 		l.log.Warn("could not tell the members who leads", "error", err)
 	}
+	// If a server runs Lictor's first release, a new cluster must write its log in the format of that release: see format.go.
 	if len(l.needFormat1()) > 0 {
 		l.cfg.FSM.BeginFormat1()
 	}
+	l.ensureIdentity(ctx)
 	if err := l.seedAutopilot(ctx); err != nil && ctx.Err() == nil {
 		l.log.Error("could not write autopilot's first configuration", "error", err)
 	}
 	duties := append([]func(context.Context){
 		l.seedCA, l.endFormat1, l.reconcileMembers, l.sessions.run, l.tombstones.run, l.coords.run,
-		l.leaveFullDisk, l.nameSilentVoters, l.watchLost, l.runAutopilot,
+		l.leaveFullDisk, l.markSilentVoters, l.watchLost, l.runAutopilot, l.promoteWhenStable,
 	}, l.cfg.Duties...)
-	if l.state().MayGoBack() { // before the duties look
+	if l.state().MayGoBack() { // checked before the duties start, so that no duty can miss the end of the takeover
 		duties = append(duties, l.awaitTakeover)
 	}
 	var tasks sync.WaitGroup
@@ -220,6 +242,9 @@ func (l *Leader) lead(ctx context.Context) {
 // state returns the current store. A restore replaces it.
 func (l *Leader) state() *state.Store { return l.cfg.FSM.State() }
 
+// gossipServers returns the servers in the LAN pool, whatever their status.
+func (l *Leader) gossipServers() []members.Member { return members.Servers(l.cfg.LAN.ServerMembers()) }
+
 func (l *Leader) apply(ctx context.Context, t fsm.MessageType, msg any) error {
 	_, err := l.cfg.Raft.Apply(ctx, t, msg)
 	return err
@@ -228,12 +253,12 @@ func (l *Leader) apply(ctx context.Context, t fsm.MessageType, msg any) error {
 // seedRetryMax is the longest pause between two attempts to make the CA.
 const seedRetryMax = 5 * time.Minute
 
-// seedCA creates the cluster's CA when there is none, and nobody can go back to Consul any more. It returns when the cluster has
-// one, or when ctx ends.
+// seedCA creates the cluster's CA if there is none, as soon as the cluster cannot roll back to Consul. It returns when
+// the cluster has a CA, or when ctx ends.
 func (l *Leader) seedCA(ctx context.Context) {
 	for pause := l.cfg.Times.Retry; l.cfg.CARoot != nil && ctx.Err() == nil; pause = min(2*pause, seedRetryMax) {
 		ws := state.NewWatchSet()
-		_, roots := l.state().CARoots(ws) // without a CA, the end of a takeover wakes ws, too
+		_, roots := l.state().CARoots(ws) // if there is no CA, ws also fires at the end of a takeover
 		if len(roots) > 0 {
 			return
 		}

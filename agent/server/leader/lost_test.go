@@ -1,8 +1,10 @@
 package leader_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +15,8 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -270,4 +274,40 @@ func TestACrashedClientOutlastsGossip(t *testing.T) {
 		}
 		expect.Eventually(t, "its time is over", func() bool { return c.Node(c.lead, "web") == nil })
 	})
+}
+
+// interruptedGossip calls a function whenever the servers are read.
+type interruptedGossip struct {
+	leader.Gossip
+	before func()
+}
+
+func (g interruptedGossip) ServerMembers() []serf.Member {
+	g.before()
+	return g.Gossip.ServerMembers()
+}
+
+// If the leadership ends after the node is removed, a repetition would say that there is no such node.
+func TestForceLeaveIsInterrupted(t *testing.T) {
+	t.Parallel()
+	var interrupt atomic.Pointer[func()]
+	interrupt.Store(new(func() {}))
+	c := newLosing(t, func(_ *consensus.Config, lc *leader.Config) {
+		lc.LAN = interruptedGossip{lc.LAN, func() { (*interrupt.Load())() }}
+	})
+	c.lead.Must(t, fsm.Register, &wire.RegisterRequest{Node: "ghost", Address: "10.0.0.9"})
+	var note state.Lost
+	note.Servers = []wire.LostServer{{ID: "id-of-ghost", Node: "ghost", Since: time.Now().Format(time.RFC3339)}}
+	interrupt.Store(new(func() {
+		if c.Node(c.lead, "ghost") != nil { // a duty of the leader would drop the note, but not while ForceLeave runs
+			c.lead.ApplyEntry(t.Context(), fsm.MetadataEntry(note.Change()))
+		}
+		for c.Node(c.lead, "ghost") == nil && c.lead.IsLeader() && t.Context().Err() == nil {
+			c.lead.TransferLeadership(t.Context(), "")
+		}
+	}))
+	err := leader.NewOperator(c.lead.Duties).ForceLeave(t.Context(), &wire.ForceLeaveRequest{Node: "ghost"}, new(bool))
+	if rpc.Retryable(err) || !errors.Is(err, consensus.ErrLeadershipLost) {
+		t.Errorf("the node is removed, and the error is: %v", err)
+	}
 }

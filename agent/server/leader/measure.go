@@ -2,8 +2,8 @@ package leader
 
 import (
 	"cmp"
+	"context"
 	"math"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -28,11 +29,11 @@ func (l *Leader) Measure() {
 	setGauge(float32(l.cfg.Raft.LastIndex()), "raft", "last_index")
 	setGauge(float32(l.cfg.Raft.OldestEntryAge().Milliseconds()), "raft", "leader", "oldestLogAge")
 
-	here := []metrics.Label{{Name: "datacenter", Value: l.cfg.Datacenter}}
-	setCount := func(n int, key ...string) { metrics.SetGaugeWithLabels(key, float32(n), here) }
+	datacenterLabel := []metrics.Label{{Name: "datacenter", Value: l.cfg.Datacenter}}
+	setCount := func(n int, key ...string) { metrics.SetGaugeWithLabels(key, float32(n), datacenterLabel) }
 	servers, clients := 0, 0
 	for _, m := range l.cfg.LAN.Members() {
-		switch role := members.ParseTags(m.Tags).Role; {
+		switch role := m.Tags["role"]; {
 		case m.Status != serf.StatusAlive:
 		case role == members.RoleServer:
 			servers++
@@ -54,43 +55,82 @@ func (l *Leader) Measure() {
 	setCount(l.size.keys, "state", "kv_entries")
 }
 
-// measureLost sets the gauge of each lost server, and returns how many servers and clients are gone without having left.
+// measureLost returns how many servers and clients are lost, and sets a gauge for each lost server: the seconds since its loss.
+//
+// An agent is lost if it has failed without leaving. The catalog shows that as a check serfHealth that does not pass. But
+// autopilot soon removes a failed server from the catalog, so the servers in the record of lost servers (see lost.go) count, too.
 func (l *Leader) measureLost() (servers, clients int) {
-	s, gone := l.state(), map[string]string{} // since when, by name
+	s := l.state()
+	lostSince := map[string]string{} // the time of the loss in RFC 3339, by the name of the server
 	_, checks := s.FailingChecks(nil)
 	for _, c := range checks {
 		switch {
-		case c.CheckID != wire.SerfHealth:
-		case len(s.ServicesWithID(c.Node, wire.ConsulService)) > 0:
-			gone[c.Node] = cmp.Or(c.Since, strings.TrimPrefix(c.Notes, failedSince))
+		case c.CheckID != wire.SerfHealth: // other checks say nothing about the agent
+		case len(s.ServicesWithID(c.Node, wire.ConsulService)) > 0: // the node is a server
+			// The state store leaves Since empty if it has not seen the check fail. Then use the time that markFailed has
+			// written into Notes.
+			failedAt, _ := splitFailureNotes(c.Notes)
+			lostSince[c.Node] = cmp.Or(c.Since, failedAt)
 		default:
 			clients++
 		}
 	}
 	lost := s.Lost()
 	for _, server := range lost.Servers {
-		gone[server.Node] = server.Since
+		lostSince[server.Node] = server.Since
 	}
-	set := func(name string, seconds float64) {
-		metrics.SetGaugeWithLabels([]string{"members", "server_lost_seconds"}, float32(seconds), []metrics.Label{{Name: "server", Value: name}})
+	setSecondsLost := func(name string, seconds float64) {
+		labels := []metrics.Label{{Name: "server", Value: name}}
+		metrics.SetGaugeWithLabels([]string{"members", "server_lost_seconds"}, float32(seconds), labels)
 	}
-	for name := range l.gone {
-		if _, still := gone[name]; !still {
-			set(name, 0)
+	// The value 0 means that a server is no longer lost. So the gauge of a lost server is at least 1.
+	for name := range l.lostGauges {
+		if _, stillLost := lostSince[name]; !stillLost {
+			setSecondsLost(name, 0)
 		}
 	}
-	for name, text := range gone {
+	for name, text := range lostSince {
 		if since, err := time.Parse(time.RFC3339, text); err == nil {
-			set(name, max(1, time.Since(since).Seconds()))
+			setSecondsLost(name, max(1, time.Since(since).Seconds()))
 		}
 	}
-	l.gone = gone
-	return len(gone), clients
+	l.lostGauges = lostSince
+	return len(lostSince), clients
 }
 
-// stateSize is how much is in the state. It is counted again only after a change.
+// MeasureProblems sets the gauges for the result of Diagnose, at an interval, until ctx ends. It is separate from
+// Measure, because Measure reads the log, and so blocks while the disk hangs.
+func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
+	type series struct{ kind, server string }
+	values := map[series]float32{}
+	for sleep.For(ctx, interval) {
+		problems := l.Diagnose(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		for _, p := range problems {
+			values[series{string(p.Kind), cmp.Or(p.Node, l.cfg.Node)}] = 1
+		}
+		for s, value := range values {
+			labels := []metrics.Label{{Name: "kind", Value: s.kind}, {Name: "server", Value: s.server}}
+			metrics.SetGaugeWithLabels([]string{"server", "problem"}, value, labels)
+			// Unless the next round finds the problem again, it reports 0 once, and then forgets the series.
+			values[s] = 0
+			if value == 0 {
+				delete(values, s)
+			}
+		}
+		writesFail := float32(0)
+		if problems.StopWrites() {
+			writesFail = 1
+		}
+		metrics.SetGauge([]string{"server", "writes_fail"}, writesFail)
+	}
+}
+
+// stateSize caches the numbers of nodes, services and keys in the state. They are counted again only after a change.
 type stateSize struct {
-	of                *state.Store
+	store             *state.Store
 	catalogAt, keysAt uint64 // indexes of the last changes
 	usage             wire.ServiceUsage
 	keys              int
@@ -98,11 +138,11 @@ type stateSize struct {
 
 func (c *stateSize) update(s *state.Store) {
 	catalog, keys := s.LastChanges()
-	if s != c.of || catalog != c.catalogAt {
-		_, c.usage = s.Usage()
+	if s != c.store || catalog != c.catalogAt {
+		_, c.usage = s.Usage(nil)
 	}
-	if s != c.of || keys != c.keysAt {
+	if s != c.store || keys != c.keysAt {
 		c.keys = s.KVSCount("", math.MaxInt)
 	}
-	c.of, c.catalogAt, c.keysAt = s, catalog, keys
+	c.store, c.catalogAt, c.keysAt = s, catalog, keys
 }

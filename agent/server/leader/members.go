@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,72 +13,91 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// memberSync keeps the catalog in line with the members of the LAN pool, while this
-// server is the leader.
+// memberSync reconciles the catalog and the Raft configuration with the members of the LAN pool, while this server is
+// the leader.
 type memberSync struct {
 	*Leader
-	// unknown has the nodes of the catalog that were members once and are now missing from
-	// gossip, by name in lower case, and since when. Only the goroutine of reconcileMembers uses it.
-	unknown map[string]time.Time
+	// missingSince has the nodes of the catalog that were members once and are missing from gossip, by name in lower case.
+	// Only the goroutine of reconcileMembers uses it.
+	missingSince map[string]time.Time
+	// seen has the members that were in gossip at their last check, by name. Only the goroutine of reconcileMembers uses
+	// it.
+	seen map[string]serf.Member
 
-	changing sync.Mutex // held while a server is added to the cluster or removed
+	changes      *changes
+	failureTests *failureTests
+
+	raftConfigMu sync.Mutex // held while a server is added to the cluster or removed
 
 	mu sync.Mutex // guards the fields below
-	// refused has, by name, why a server is not added to the cluster or not removed. It
-	// keeps the same reason from being logged again and again.
+	// refused has, by name, the reason why a server is not added to the cluster, or not removed. It keeps the same reason
+	// from being logged again and again.
 	refused map[string]string
-	// gone has, by name, since when gossip has said that a server has left. It is for
-	// servers that cannot answer whether they leave.
-	gone map[string]time.Time
+	// leftSince has, by name, when the leader first saw in gossip that a member has left. See leftLongAgo.
+	leftSince map[string]time.Time
 }
 
-// reconcileMembers updates the catalog until ctx ends. It checks all members from time to
+// The writes of a round may wake the blocking queries of all agents. So each round is followed by a pause that grows
+// with the number of members, and the events during the pause share the next round. After a quiet time, a round begins
+// at once.
+const (
+	pausePerMember = 50 * time.Microsecond
+	maxRoundPause  = time.Second
+)
+
+// reconcileMembers updates the catalog in rounds, until ctx ends. It checks all members from time to
 // time, and single members when there is an event about them.
 func (l *Leader) reconcileMembers(ctx context.Context) {
 	events, stop := l.cfg.Events()
 	defer stop()
-	m := &memberSync{Leader: l, unknown: map[string]time.Time{}, refused: map[string]string{}, gone: map[string]time.Time{}}
+	m := &memberSync{
+		Leader: l, changes: newChanges(), failureTests: newFailureTests(l.cfg.Contacts),
+		missingSince: map[string]time.Time{}, seen: map[string]serf.Member{},
+		refused: map[string]string{}, leftSince: map[string]time.Time{},
+	}
+	var collector sync.WaitGroup
+	defer collector.Wait()
+	collector.Go(func() { m.changes.collect(ctx, events, m.notePresent) })
 	full := time.NewTicker(l.cfg.Times.Reconcile)
 	defer full.Stop()
 	var retry <-chan time.Time
-	pause := l.cfg.Times.Retry // doubles while checks fail: one server that cannot be added must not cost more than all others
-	all := func() {
+	// The backoff doubles while checks fail, so that one server that cannot be added does not cause full rounds all the
+	// time.
+	backoff := l.cfg.Times.Retry
+	fullRound := func() {
 		if m.checkAll(ctx) {
-			pause = l.cfg.Times.Retry
+			backoff = l.cfg.Times.Retry
 			return
 		}
 		if retry == nil {
-			retry = time.After(pause)
+			retry = time.After(backoff)
 		}
-		pause = min(2*pause, l.cfg.Times.Reconcile)
+		backoff = min(2*backoff, l.cfg.Times.Reconcile)
 	}
-	all()
-	for {
+	eventRound := func() {
+		if !m.checkChanged(ctx) {
+			// Reset the backoff: the retry for a new event must not wait because another check fails all the time.
+			backoff = l.cfg.Times.Retry
+			retry = time.After(backoff)
+		}
+	}
+	fullRound()
+	for sleep.For(ctx, min(time.Duration(len(m.seen))*pausePerMember, maxRoundPause)) {
 		select {
 		case <-ctx.Done():
-			return
 		case <-full.C:
-			all()
+			fullRound()
 		case <-retry:
 			retry = nil
-			all()
-		case ev, ok := <-events:
-			if !ok {
-				events = nil // the pool has stopped
-				continue
-			}
-			if e, is := ev.(serf.MemberEvent); is {
-				if e.Type == serf.EventMemberJoin {
-					m.notePresent(e.Members)
-				}
-				if !m.checkChanged(ctx, e.Members) { // this is news, so it does not wait for what fails all the time
-					pause = l.cfg.Times.Retry
-					retry = time.After(pause)
-				}
-			}
+			fullRound()
+		case <-m.failureTests.ready:
+			eventRound()
+		case <-m.changes.ready:
+			eventRound()
 		}
 	}
 }
@@ -88,160 +106,216 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 // It returns false if a check must be repeated.
 func (m *memberSync) checkAll(ctx context.Context) bool {
 	defer metrics.MeasureSince([]string{"leader", "reconcile"}, time.Now())
+	ok := m.removeClients(ctx) // first, while the catalog still has the old node IDs of these servers
 	list := m.cfg.LAN.Members()
-	known := map[string]bool{}
 	for _, member := range list {
-		known[wire.Fold(member.Name)] = true
+		m.seen[member.Name] = member
 	}
-	ok := m.removeClients(ctx, list) // before the catalog forgets who they were
-	ok = m.checkEach(ctx, list, aliveNames(list)) && ok
-	return m.checkMissing(ctx, known) && ok
+	ok = m.checkEach(ctx, list) && ok
+	return m.checkMissing(ctx) && ok
 }
 
-// checkChanged checks the members of an event. It uses their current status in the pool,
-// because events can arrive late and in the wrong order.
-func (m *memberSync) checkChanged(ctx context.Context, changed []serf.Member) bool {
-	now, list := map[string]serf.Member{}, m.cfg.LAN.Members()
-	for _, member := range list {
-		now[member.Name] = member
+// checkChanged checks the members that events have named, and the members whose failure test has ended. It uses their
+// current status in the pool, because events can arrive late and in the wrong order. It returns false if a check must
+// be repeated.
+func (m *memberSync) checkChanged(ctx context.Context) bool {
+	failed := m.failureTests.collect()
+	defer m.failureTests.forgetConfirmed(failed)
+	changed, eventsLost := m.changes.take()
+	if len(changed)+len(failed) == 0 && !eventsLost {
+		return true
 	}
-	changed = slices.Clone(changed)
-	for i, member := range changed {
-		current, is := now[member.Name]
-		if !is {
-			current = member
-			current.Status = serf.StatusLeft // gossip has removed the member
-		}
-		changed[i] = current
+	// Some members must be checked although no event names them: those whose test has ended and, if events were lost, all
+	// members.
+	withoutEvent := failed
+	if eventsLost {
+		withoutEvent = slices.Concat(failed, slices.Collect(maps.Values(m.seen)), m.cfg.LAN.Members())
 	}
-	ok := m.removeClients(ctx, list)
-	return m.checkEach(ctx, changed, aliveNames(list)) && ok
-}
-
-// aliveNames returns the names of the members that are alive, in lower case.
-func aliveNames(list []serf.Member) map[string]bool {
-	names := map[string]bool{}
-	for _, member := range list {
-		if member.Status == serf.StatusAlive {
-			names[wire.Fold(member.Name)] = true
+	for _, member := range withoutEvent {
+		if _, hasEvent := changed[member.Name]; !hasEvent {
+			member.Status = serf.StatusFailed // used only if gossip has removed the member, and no event says why
+			changed[member.Name] = member
 		}
 	}
-	return names
+	ok := m.removeClients(ctx)
+	list := make([]serf.Member, 0, len(changed))
+	for name, member := range changed {
+		named := m.cfg.LAN.MembersNamed(name)
+		if i := slices.IndexFunc(named, func(current serf.Member) bool { return current.Name == name }); i >= 0 {
+			list, m.seen[name] = append(list, named[i]), named[i]
+			continue
+		}
+		delete(m.seen, name) // gossip has removed the member
+		if member.Status == serf.StatusFailed && m.checkOwnGossip() != nil {
+			continue // this server's gossip is in doubt; checkMissing handles the node later
+		}
+		// Treat the removed member as one that has left, so that its node is deregistered.
+		member.Status = serf.StatusLeft
+		list = append(list, member)
+	}
+	return m.checkEach(ctx, list) && ok
 }
 
-// askedAtOnce is how many servers are checked at the same time.
-const askedAtOnce = 128
+// checksAtOnce is how many clients, and how many servers, are checked at the same time. Raft stores and sends the
+// entries of concurrent checks in batches. A user's write waits behind two such batches at most.
+const checksAtOnce = 128
 
-// checkEach checks members. It may have to call a server, which can take until a timeout.
-// It therefore checks the servers at the same time. Otherwise, anybody with the gossip
-// key could delay the checks with many invented servers that never answer.
-//
-// alive is the result of aliveNames. The catalog does not distinguish upper and lower case,
-// and gossip does. After "WEB" was renamed to "web", only the member that is alive counts.
-func (m *memberSync) checkEach(ctx context.Context, list []serf.Member, alive map[string]bool) bool {
-	var servers sync.WaitGroup
+// checkEach checks members concurrently, and returns false if a check must be repeated. The check of a server may have to call
+// that server, which can take until a timeout. So the checks of clients do not wait for those of servers. Otherwise, anybody
+// with the gossip key could delay them by announcing many fake servers that never answer.
+func (m *memberSync) checkEach(ctx context.Context, list []serf.Member) bool {
+	var servers, clients []serf.Member
+	// Clients with the same name or ID as an earlier member. They are checked one by one, so that each check sees what the
+	// previous one has written.
+	var duplicates []serf.Member
+	names, ids := map[string]bool{}, map[string]bool{}
+	for _, member := range list {
+		name, id := wire.Fold(member.Name), wire.Fold(member.Tags["id"])
+		delete(m.missingSince, name)
+		switch {
+		case member.Status != serf.StatusAlive && len(members.Live(m.cfg.LAN.MembersNamed(name))) > 0:
+			// Gossip distinguishes upper and lower case, and the catalog does not. After "WEB" was renamed to "web", both
+			// members belong to one node, and only the member that is alive counts.
+			continue
+		case member.Tags["role"] == members.RoleServer:
+			servers = append(servers, member)
+		case names[name], ids[id]:
+			duplicates = append(duplicates, member)
+		default:
+			clients = append(clients, member)
+		}
+		names[name], ids[id] = true, id != "" // members without an ID are no duplicates of each other
+	}
+	check := func(member serf.Member) bool { return m.checkOne(ctx, members.Parse(member)) }
+	serversOK := make(chan bool)
+	go func() { serversOK <- checkConcurrently(servers, checksAtOnce, check) }()
+	ok := checkConcurrently(clients, checksAtOnce, check)
+	ok = checkConcurrently(duplicates, 1, check) && ok
+	return <-serversOK && ok
+}
+
+// checkConcurrently calls check for each element of a list, in at most limit goroutines. It reports whether all calls returned true.
+func checkConcurrently[T any](list []T, limit int, check func(T) bool) bool {
+	var workers sync.WaitGroup
+	var taken atomic.Int64
 	var failed atomic.Bool
-	places := make(chan struct{}, askedAtOnce)
-	for _, member := range list {
-		name := wire.Fold(member.Name)
-		delete(m.unknown, name)
-		if member.Status != serf.StatusAlive && alive[name] {
-			continue
-		}
-		member := members.Parse(member)
-		check := func() {
-			if !m.checkOne(ctx, member) {
-				failed.Store(true)
+	for range min(limit, len(list)) {
+		workers.Go(func() {
+			for n := taken.Add(1); n <= int64(len(list)); n = taken.Add(1) {
+				if !check(list[n-1]) {
+					failed.Store(true)
+				}
 			}
-		}
-		if member.Role != members.RoleServer {
-			check()
-			continue
-		}
-		servers.Go(func() {
-			places <- struct{}{}
-			defer func() { <-places }()
-			check()
 		})
 	}
-	servers.Wait()
+	workers.Wait()
 	return !failed.Load()
 }
 
-// checkOne checks one member. It returns false if the check must be repeated.
+// checkOne brings the catalog and the Raft configuration up to date with one member. It ignores members that are not agents of
+// this datacenter, and does not register members of another cluster. It returns false if the check must be repeated.
 func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	defer metrics.MeasureSince([]string{"leader", "reconcileMember"}, time.Now())
 	if ctx.Err() != nil {
 		return true
 	}
-	if member.Role != members.RoleServer && member.Role != members.RoleClient || member.Datacenter != m.cfg.Datacenter {
+	isAgent := member.Role == members.RoleServer || member.Role == members.RoleClient
+	if !isAgent || member.Datacenter != m.cfg.Datacenter {
+		return true
+	}
+	if member.Alive() && m.isForeign(member) {
+		if member.Role == members.RoleServer {
+			m.refuseForeign(member, errOtherCluster)
+		}
 		return true
 	}
 	var err error
 	switch member.Status {
 	case serf.StatusAlive:
-		// If a known server fails addServer, its entry in the catalog stays as it is. Gossip
-		// alone must not change it.
-		if err = m.addServer(ctx, member); err == nil || m.catalogEntryOf(member.Name).node == nil {
+		m.notePresent(member.Member)
+		err = m.addServer(ctx, member)
+		if errors.Is(err, errOtherCluster) {
+			m.refuseForeign(member, err)
+			return true
+		}
+		// If addServer fails for a server that is in the catalog, the catalog entry stays as it is. Gossip alone must not
+		// change it, because gossip can be forged.
+		if err == nil || m.catalogEntryOf(member.Name).node == nil {
 			err = errors.Join(err, m.registerAlive(ctx, member))
 		}
 	case serf.StatusFailed:
+		if m.isForeign(member) && m.catalogEntryOf(member.Name).node == nil {
+			return true
+		}
 		if member.Role == members.RoleServer {
-			err = m.noteLost(ctx, nil) // before markFailed, so that lictor health never shows a failed server without counting it as lost
+			// Before markFailed, so that "lictor health" never shows a failed server without counting it as lost.
+			err = m.noteLost(ctx, nil)
 		}
 		err = errors.Join(err, m.markFailed(ctx, member))
 	case serf.StatusLeft:
 		err = m.removeLeft(ctx, member)
 	}
-	if err != nil && !errors.Is(err, errStays) && !errors.Is(err, errUnclear) && ctx.Err() == nil {
+	expected := errors.Is(err, errStays) || errors.Is(err, errUnclear) || errors.Is(err, errGossipInDoubt)
+	if err != nil && !expected && ctx.Err() == nil {
 		m.log.Warn("could not bring a member into the catalog, will try again", "member", member.Name, "error", err)
 	}
 	return err == nil
 }
 
-// checkMissing checks the nodes of the catalog that were members once and are no longer in
-// gossip. Either gossip removed them while there was no leader, or this server has just
-// started and has not heard of them yet. At the second check they are marked as failed.
-// They are deleted after Times.Forget, but a client that had crashed stays as long as gossip would have kept it.
-func (m *memberSync) checkMissing(ctx context.Context, known map[string]bool) bool {
+// checkMissing checks the nodes of the catalog that were members once and are missing from gossip. Either gossip
+// removed them while there was no leader, or this server has just started and has not heard of them yet. A node that is
+// still missing at the second check is marked as failed. It is deleted after Times.Forget, except that a crashed client
+// stays as long as gossip would have kept it. checkMissing returns false if it must be repeated.
+func (m *memberSync) checkMissing(ctx context.Context) bool {
 	_, checks := m.state().ChecksInState(nil, wire.HealthAny, nil)
-	ok := true
-	seen := map[string]bool{}
+	var due []*wire.HealthCheck // the checks of the nodes that must be deleted, or marked as failed
+	missing, toDelete := map[string]bool{}, map[*wire.HealthCheck]bool{}
 	for _, c := range checks {
+		if !wire.SameName(c.CheckID, wire.SerfHealth) || wire.SameName(c.Node, m.cfg.Node) || ctx.Err() != nil {
+			continue
+		}
+		if len(m.cfg.LAN.MembersNamed(c.Node)) > 0 {
+			continue
+		}
 		name := wire.Fold(c.Node)
-		if !wire.SameName(c.CheckID, wire.SerfHealth) || known[name] || wire.SameName(c.Node, m.cfg.Node) || ctx.Err() != nil {
-			continue
-		}
-		seen[name] = true
-		var err error
-		since, before := m.unknown[name]
+		missing[name] = true
+		since, wasMissing := m.missingSince[name]
+		mustDelete := wasMissing && time.Since(since) >= m.cfg.Times.Forget && !m.mayReconnect(c)
 		switch {
-		case !before:
-			m.unknown[name] = time.Now()
-			continue
-		case time.Since(since) >= m.cfg.Times.Forget && !m.isAwaited(c):
-			err = m.deregister(ctx, c.Node, "it is not a member any more")
-		case !sameCheck(c, wire.HealthCritical, serfFailed):
-			err = m.markMissing(ctx, c)
+		case !wasMissing:
+			m.missingSince[name] = time.Now()
+		case !mustDelete && sameCheck(c, wire.HealthCritical, serfFailed): // it is marked as failed already
+		case m.checkOwnGossip() != nil:
+			m.missingSince[name] = time.Now() // the time in which this server's gossip is in doubt does not count
 		default:
-			continue
-		}
-		if err != nil && ctx.Err() == nil {
-			m.log.Warn("could not update a node that is not a member any more", "node", c.Node, "error", err)
-			ok = false
+			due, toDelete[c] = append(due, c), mustDelete
 		}
 	}
-	maps.DeleteFunc(m.unknown, func(node string, _ time.Time) bool { return !seen[node] })
-	return ok
+	maps.DeleteFunc(m.missingSince, func(node string, _ time.Time) bool { return !missing[node] })
+	return checkConcurrently(due, checksAtOnce, func(c *wire.HealthCheck) bool {
+		var err error
+		switch {
+		case ctx.Err() != nil:
+		case toDelete[c]:
+			err = m.deregister(ctx, c.Node, "it is not a member any more")
+		default:
+			err = m.markMissing(ctx, c)
+		}
+		if err == nil || ctx.Err() != nil {
+			return true
+		}
+		m.log.Warn("could not update a node that is not a member any more", "node", c.Node, "error", err)
+		return false
+	})
 }
 
-// isAwaited reports whether c is the check of a client that has failed, and whose reconnect timeout is not over.
-func (m *memberSync) isAwaited(c *wire.HealthCheck) bool {
-	at, written, _ := strings.Cut(strings.TrimPrefix(c.Notes, failedSince), failedFor)
-	timeout, err := time.ParseDuration(written)
+// mayReconnect reports whether c is the check of a client that has failed, and whose reconnect timeout has not expired.
+func (m *memberSync) mayReconnect(c *wire.HealthCheck) bool {
+	failedAt, ownTimeout := splitFailureNotes(c.Notes)
+	timeout, err := time.ParseDuration(ownTimeout)
 	if err != nil {
 		timeout = m.cfg.Times.Reconnect
 	}
-	since, err := time.Parse(time.RFC3339, at)
+	since, err := time.Parse(time.RFC3339, failedAt)
 	return err == nil && time.Since(since) < timeout && len(m.state().ServicesWithID(c.Node, wire.ConsulService)) == 0
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -19,9 +20,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Operator answers questions of operators and other servers about Raft and autopilot. It
-// does not forward calls. If only the leader can answer, call it only on the leader;
-// other servers return an error or a wrong answer. Any goroutine may call its methods.
+// Operator has the RPC methods about Raft and autopilot, for operators and for other servers. It does not forward
+// calls. If only the leader can answer a method, call the method only on the leader; other servers return an error or a
+// wrong answer. Any goroutine may call its methods.
 type Operator struct {
 	l    *Leader
 	raft *consensus.Node
@@ -31,11 +32,11 @@ type Operator struct {
 func NewOperator(l *Leader) *Operator { return &Operator{l: l, raft: l.cfg.Raft} }
 
 func raftStats(n *consensus.Node) wire.RaftStats {
-	s := wire.RaftStats{LastContact: never, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.Room())}
+	s := wire.RaftStats{LastContact: lastContactNever, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.Room())}
 	switch d := n.LastContact(); {
 	case n.IsLeader():
-		s.LastContact = "0"
-	case d < 1<<62:
+		s.LastContact = lastContactLeader
+	case d < 1<<62: // LastContact returns math.MaxInt64 for "never"
 		s.LastContact = d.String()
 	}
 	return s
@@ -47,19 +48,24 @@ func (c *Operator) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]
 	return nil
 }
 
-// RaftStats returns the state of this server's log and disk.
+// RaftStats returns the state of this server's log and disk, and the problems that it knows.
 func (c *Operator) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftStats) error {
 	*reply = raftStats(c.raft)
+	reply.Problems = c.l.Problems()
+	reply.Reach = c.l.reachWithoutLeader()
 	return nil
 }
+
+// Diagnose returns the problems of the cluster, as this server sees them.
+func (c *Operator) Diagnose(ctx context.Context) wire.Problems { return c.l.Diagnose(ctx) }
 
 // RaftGetConfiguration returns the servers in the cluster. On the leader, each LastIndex
 // is that of autopilot's last check. On other servers, only their own LastIndex is set.
 // The field Index of the reply is always 0, because the Raft library does not tell it.
 func (c *Operator) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error {
 	byID := map[string]members.Member{}
-	for _, m := range members.Servers(c.l.cfg.LAN.Members()) {
-		if !byID[m.ID].Alive() {
+	for _, m := range c.l.gossipServers() {
+		if !byID[m.ID].Alive() { // a renamed server is in gossip twice: prefer the name that is alive
 			byID[m.ID] = m
 		}
 	}
@@ -101,7 +107,7 @@ func (c *Operator) RaftRemovePeerByID(ctx context.Context, req *wire.RaftRemoveP
 }
 
 func (c *Operator) remove(ctx context.Context, id string) error {
-	err := c.raft.RemoveServer(ctx, id)
+	err := c.l.pilotRaft.exclusively(ctx, func() error { return c.raft.RemoveServer(ctx, id) })
 	if errors.Is(err, consensus.ErrUnknownServer) {
 		return fmt.Errorf("id %q was not found in the Raft configuration", id)
 	}
@@ -142,8 +148,8 @@ func (c *Operator) AutopilotSetConfiguration(ctx context.Context, req *wire.Auto
 	if err != nil {
 		return err
 	}
-	done, ok := answer.(bool)
-	*reply = done || !ok
+	casSucceeded, hasCASResult := answer.(bool)
+	*reply = casSucceeded || !hasCASResult
 	return nil
 }
 
@@ -189,11 +195,15 @@ func (c *Operator) AutopilotState(ctx context.Context, _ *wire.DCSpecificRequest
 		reply.Voters = append(reply.Voters, string(id))
 	}
 	for id, s := range state.Servers {
+		meta := map[string]string{}
+		if _, node := c.l.state().Node(nil, s.Server.Name); node != nil {
+			maps.Copy(meta, node.Meta)
+		}
 		reply.Servers[string(id)] = &wire.AutopilotServerState{
 			ID: string(id), Name: s.Server.Name, Address: string(s.Server.Address), NodeStatus: string(s.Server.NodeStatus),
 			Version: s.Server.Version, LastContact: max(s.Stats.LastContact, 0), LastTerm: s.Stats.LastTerm, LastIndex: s.Stats.LastIndex,
 			Healthy: s.Health.Healthy, StableSince: s.Health.StableSince.UTC().Truncate(time.Second),
-			Status: string(s.State), Meta: s.Server.Meta, NodeType: string(s.Server.NodeType),
+			Status: string(s.State), Meta: meta, NodeType: string(s.Server.NodeType),
 		}
 	}
 	return nil

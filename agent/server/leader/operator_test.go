@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
@@ -153,8 +154,9 @@ func TestAServerOfAnotherClusterIsNotAdded(t *testing.T) {
 		if got := strings.Count(n.Log.String(), "not adding a server"); got != 1 {
 			t.Errorf("it is said %d times", got)
 		}
-		// The server is still registered in the catalog, because it is alive.
-		expect.Eventually(t, "it is in the catalog", func() bool { return c.Node(n, "node-z") != nil })
+		if c.Node(n, "node-z") != nil {
+			t.Error("it is in the catalog")
+		}
 	})
 }
 
@@ -246,13 +248,15 @@ func TestOperatorAnswers(t *testing.T) {
 			t.Errorf("peers: %q, %v", peers, err)
 		}
 		for _, n := range nodes {
-			var stats wire.RaftStats
-			if err := leader.NewOperator(n.Duties).RaftStats(ctx, nil, &stats); err != nil {
-				t.Error(err)
-			}
-			if d, err := time.ParseDuration(stats.LastContact); err != nil || (d == 0) != (n == lead) || stats.LastTerm == 0 {
-				t.Errorf("%s: %+v, %v", n.ID, stats, err)
-			}
+			// A follower shows 0s, too, at the instant of a heartbeat.
+			expect.Eventually(t, n.ID+" says when it last heard of the leader", func() bool {
+				var stats wire.RaftStats
+				if err := leader.NewOperator(n.Duties).RaftStats(ctx, nil, &stats); err != nil {
+					t.Error(err)
+				}
+				d, err := time.ParseDuration(stats.LastContact)
+				return err == nil && (d == 0) == (n == lead) && stats.LastTerm > 0
+			})
 		}
 
 		var health wire.AutopilotHealth
@@ -265,6 +269,14 @@ func TestOperatorAnswers(t *testing.T) {
 		}
 		if st.Leader != lead.ID || len(st.Voters) != 3 || st.Servers[lead.ID].Status != "leader" || st.Servers[lead.ID].NodeType != "voter" || st.Servers[lead.ID].NodeStatus != "alive" {
 			t.Errorf("state: %+v %+v", st, st.Servers[lead.ID])
+		}
+		expect.Eventually(t, "the leader is in the catalog", func() bool { return c.Node(lead, "node-"+lead.ID) != nil })
+		node := c.Node(lead, "node-"+lead.ID)
+		lead.Must(t, fsm.Register, &wire.RegisterRequest{
+			ID: node.ID, Node: node.Node, Address: node.Address, NodeMeta: map[string]string{"rack": "7"},
+		})
+		if err := op.AutopilotState(ctx, nil, &st); err != nil || st.Servers[lead.ID].Meta["rack"] != "7" {
+			t.Errorf("the leader lacks the metadata of its node: %+v, %v", st.Servers[lead.ID], err)
 		}
 
 		var ap wire.AutopilotConfig

@@ -16,51 +16,52 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file adds servers to the Raft cluster and removes them. Gossip tells the leader which
-// servers have joined, left or moved. Anybody with the gossip key can forge this. The leader
-// therefore asks a server itself before it adds, changes or removes it.
+// This file adds servers to the Raft configuration and removes them. Gossip tells the leader which servers have joined,
+// left or moved, but anybody with the gossip key can forge such a message. So before the leader adds, changes or
+// removes a server, it asks that server over RPC.
 
-// askTimeout limits each question to a server.
+// askTimeout limits each RPC to a server.
 const askTimeout = 2 * time.Second
 
-// ask asks the server at an address for its status. See isRemote for its errors.
-func (l *Leader) ask(ctx context.Context, addr string) (s wire.NodeStatus, err error) {
+// askStatus asks the server at addr for its status. A server of Consul returns an error: see lacksStatusMethod.
+func (l *Leader) askStatus(ctx context.Context, addr string) (s wire.NodeStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	err = l.cfg.Call(ctx, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: l.cfg.Datacenter}, &s)
 	return s, err
 }
 
-// isRemote reports whether an error of ask means that the server answers but does not know the method, as Consul does.
-func isRemote(err error) bool {
+// lacksStatusMethod reports whether an error of askStatus comes from the server itself. That is taken to mean that the
+// server is running but does not know the method, as with Consul.
+func lacksStatusMethod(err error) bool {
 	_, is := errors.AsType[rpc.RemoteError](err)
 	return is
 }
 
-// place says whether a server wants to stay in the cluster.
-type place uint8
+// intent says whether a server wants to stay in the cluster.
+type intent uint8
 
 const (
-	placeGone   place = iota // the server leaves, or does not answer at its address in the cluster
-	placeStays               // the server answers that it stays
-	placeUnsaid              // the server answers but cannot say: it is older, or Consul's
+	intentGone    intent = iota // the server is leaving, or does not answer at its address in the Raft configuration
+	intentStays                 // the server answers that it stays
+	intentUnknown               // the server answers, but runs Consul or an older release, and cannot say
 )
 
-// place asks the server with this id whether it stays in the cluster.
-func (l *Leader) place(ctx context.Context, id string) place {
+// askIntent asks the server with this id whether it wants to stay in the cluster.
+func (l *Leader) askIntent(ctx context.Context, id string) intent {
 	peer, ok := l.cfg.Raft.Server(id)
 	if !ok {
-		return placeGone
+		return intentGone
 	}
-	switch s, err := l.ask(ctx, string(peer.Address)); {
-	case isRemote(err):
-		return placeUnsaid
+	switch s, err := l.askStatus(ctx, string(peer.Address)); {
+	case lacksStatusMethod(err):
+		return intentUnknown
 	case err != nil || s.ID != id || s.Place == wire.PlaceLeaves:
-		return placeGone
+		return intentGone
 	case s.Place == wire.PlaceStays:
-		return placeStays
+		return intentStays
 	}
-	return placeUnsaid
+	return intentUnknown
 }
 
 // errOtherCluster means that a server is in another cluster.
@@ -72,55 +73,77 @@ var errStays = errors.New("it answers, and does not say that it leaves")
 // addServer adds a server that is alive to the cluster, or updates its address there.
 // Autopilot gives it a vote when it is stable. addServer does nothing for members that
 // are not servers.
+//
+// It refuses a server that is incompatible, whose certificate was just revoked, or that does not confirm its ID over RPC. A
+// server that is new to the cluster is also refused if it has less access control than the others, or belongs to another
+// cluster. For an incompatible server and for missing access control, addServer logs the reason once and returns nil, because a
+// retry would not help.
 func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() {
 		return nil
 	}
-	if why := m.unfit(s); why != "" {
-		if m.refuses(s.Name, why) {
+	if why := m.incompatibility(s); why != "" {
+		if m.noteRefusal(s.Name, why) {
 			m.log.Error("not adding a server to the cluster", "member", s.Name, "reason", why)
 		}
 		return nil
 	}
 	if m.inCluster(s) {
-		m.accepts(s.Name)
+		m.clearRefusal(s.Name)
+		m.noteUnnamed(ctx, s)
 		return nil
 	}
 	_, listed := m.cfg.Raft.Server(s.ID)
-	since := time.Now().Add(-revocationSettles)
-	if m.revokedAfter(s, since) {
+	revocationCutoff := time.Now().Add(-revocationSettles)
+	if m.revokedAfter(s, revocationCutoff) {
 		return errRevokedServer
 	}
-	if err := m.identify(ctx, s); err != nil {
+	status, err := m.identify(ctx, s)
+	if err != nil {
 		return err
 	}
 	if !listed {
-		switch err := m.otherCluster(ctx, s); {
-		case errors.Is(err, errOtherCluster):
-			if m.refuses(s.Name, err.Error()) {
-				m.log.Error("not adding a server to the cluster, which would take its data from it: two clusters have joined each other's gossip. "+
-					"If it is to become part of this one, stop it and move its data directory away", "member", s.Name, "reason", err)
+		if missing := m.missingProtections(s, status); missing != 0 {
+			lines := strings.Join(missing.Lines(), ", ")
+			if m.noteRefusal(s.Name, lines) {
+				m.log.Error("not adding a server to the cluster, because it has less access control than the others",
+					"member", s.Name, "lacks", lines)
 			}
 			return nil
+		}
+		switch err := m.otherCluster(ctx, s); {
+		case errors.Is(err, errOtherCluster):
+			return err
 		case err != nil:
 			return fmt.Errorf("ask server %s whether it is in a cluster: %w", s.Name, err)
 		}
 	}
-	m.accepts(s.Name)
+	m.clearRefusal(s.Name)
 	m.log.Info("adding a server to the cluster", "member", s.Name, "id", s.ID, "addr", s.RPCAddr)
-	m.changing.Lock()
-	defer m.changing.Unlock()
+	m.raftConfigMu.Lock()
+	defer m.raftConfigMu.Unlock()
 	before := m.cfg.Raft.Servers()
 	if err := m.autopilot.AddServer(pilotServer(s, false)); err != nil {
 		return err
 	}
-	if m.revokedAfter(s, since) { // and it was not in the cluster then, so nobody has removed it
+	m.noteUnnamed(ctx, s)
+	if m.revokedAfter(s, revocationCutoff) {
+		// The certificate was revoked while the server was being added. The server was not in the cluster at that moment, so
+		// the revocation has not removed it.
 		return cmp.Or(m.autopilot.RemoveServer(raftID(s.ID)), errRevokedServer)
 	}
 	if !listed {
-		return m.welcome(ctx, s, before)
+		return m.noteNewServer(ctx, s, before)
 	}
 	return nil
+}
+
+// refuseForeign logs once that a server is not added because it belongs to another cluster.
+func (m *memberSync) refuseForeign(s members.Member, reason error) {
+	if m.noteRefusal(s.Name, reason.Error()) {
+		m.log.Error("not adding a server to the cluster, which would take its data from it: two clusters have joined each other's gossip. "+
+			"If it is to become part of this one, stop it and move its data directory away", "member", s.Name, "reason", reason)
+	}
 }
 
 // revocationSettles is how long the connections of a server may still be open after its
@@ -129,14 +152,15 @@ const revocationSettles = 10 * time.Second
 
 var errRevokedServer = errors.New("its certificate was revoked a moment ago")
 
+// revokedAfter reports whether the server's certificate was revoked after the time t.
 func (m *memberSync) revokedAfter(s members.Member, t time.Time) bool {
 	r := m.state().Revocation(s.Name)
 	return r != nil && r.Time.After(t)
 }
 
-// refuses records why a server is not added or removed. It returns false if the reason is
-// the same as before.
-func (m *memberSync) refuses(name, why string) bool {
+// noteRefusal records why a server is not added or not removed. It reports whether the reason is new, and so should be
+// logged.
+func (m *memberSync) noteRefusal(name, why string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	was := m.refused[name]
@@ -144,36 +168,59 @@ func (m *memberSync) refuses(name, why string) bool {
 	return was != why
 }
 
-// accepts deletes the reason that refuses has recorded.
-func (m *memberSync) accepts(name string) {
+// clearRefusal deletes the reason that noteRefusal has recorded.
+func (m *memberSync) clearRefusal(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.refused, name)
 }
 
-// identify checks that the server at the address in gossip has the node id in gossip.
-func (m *memberSync) identify(ctx context.Context, s members.Member) error {
-	who, err := m.ask(ctx, s.RPCAddr.String())
-	if isRemote(err) {
-		return nil
+// identify checks that the server at the address from gossip really has the node id from gossip, and returns its
+// status. A server of Consul cannot be checked, and gets an empty status.
+func (m *memberSync) identify(ctx context.Context, s members.Member) (wire.NodeStatus, error) {
+	status, err := m.askStatus(ctx, s.RPCAddr.String())
+	switch {
+	case lacksStatusMethod(err):
+		return wire.NodeStatus{}, nil
+	case err != nil:
+		return status, fmt.Errorf("ask server %s at %s who it is: %w", s.Name, s.RPCAddr, err)
+	case status.ID != s.ID:
+		return status, fmt.Errorf("server %s has the node id %q in gossip, and says at %s that it has %q",
+			s.Name, s.ID, s.RPCAddr, status.ID)
 	}
-	if err != nil {
-		return fmt.Errorf("ask server %s at %s who it is: %w", s.Name, s.RPCAddr, err)
-	}
-	if who.ID != s.ID {
-		return fmt.Errorf("server %s has the node id %q in gossip, and says at %s that it has %q", s.Name, s.ID, s.RPCAddr, who.ID)
-	}
-	return nil
+	return status, nil
 }
 
-// unfit returns why a server cannot be in this cluster, or "" if it can.
-func (m *memberSync) unfit(s members.Member) string {
+// missingProtections returns the protections that a server lacks, and that all live servers of the cluster have. A protection
+// is a setting of access control that guards a server's data: see members.Protections. A server of Lictor also checks this
+// itself (see package admission), but a server of Consul does not. A protection does not count as missing if the operator has
+// turned it off on a server that was in the cluster before.
+func (m *memberSync) missingProtections(s members.Member, status wire.NodeStatus) members.Protections {
+	missing := s.Lacks()
+	if status.Access != nil {
+		missing &^= members.ParseProtections(status.Access.Lowered)
+	}
+	compared := false
+	for _, other := range m.gossipServers() {
+		if _, listed := m.cfg.Raft.Server(other.ID); listed && other.Alive() {
+			missing, compared = missing&other.Has(), true
+		}
+	}
+	if !compared {
+		return 0
+	}
+	return missing
+}
+
+// incompatibility returns why a server cannot be in this cluster, or "" if it can.
+func (m *memberSync) incompatibility(s members.Member) string {
 	switch {
 	case s.ID == "":
 		return "it has no node id"
 	case s.ID == m.cfg.NodeID && s.Name != m.cfg.Node:
 		return "it has the node id of this server"
-	case s.Bootstrap && m.cfg.Bootstrap && s.ID != m.cfg.NodeID:
+	case s.Bootstrap && m.cfg.Bootstrap && s.ID != m.cfg.NodeID && s.Cluster.ID == "":
+		// A server that announces a cluster identity is harmless: it looks for an existing cluster before it bootstraps.
 		return "both this server and it are in bootstrap mode; only one server may be"
 	case s.RaftProtocol != "" && s.RaftProtocol != members.RaftProtocol:
 		return "its Raft protocol is " + s.RaftProtocol + ", and ours is " + members.RaftProtocol
@@ -181,94 +228,127 @@ func (m *memberSync) unfit(s members.Member) string {
 	return ""
 }
 
-// otherCluster returns errOtherCluster if a server is in a cluster that has none of our servers.
-// Such a server must not be added, because it would lose its data.
+// otherCluster returns errOtherCluster if a server is in another cluster, judging by its Raft peers. Such a server must
+// not be added, because it would lose its data.
 func (m *memberSync) otherCluster(ctx context.Context, s members.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var peers []string
-	if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: m.cfg.Datacenter}, &peers); err != nil {
+	req := &wire.DCSpecificRequest{Datacenter: m.cfg.Datacenter}
+	if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusPeers, req, &peers); err != nil {
 		return err
 	}
-	ours := m.cfg.Raft.Peers()
-	if len(peers) == 0 || slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ours, p) }) {
-		return nil // the server is new, or was in this cluster before
+	// The server's own address proves nothing: it may have taken over the address of a server that this cluster still
+	// lists.
+	ours := slices.DeleteFunc(m.cfg.Raft.Peers(), func(p string) bool { return p == s.RPCAddr.String() })
+	if len(peers) == 0 {
+		return nil // the server is new
+	}
+	wasOurs := slices.ContainsFunc(peers, func(p string) bool { return slices.Contains(ours, p) })
+	// A common peer suggests that this cluster has removed the server earlier. If the server does not announce this cluster's
+	// identity, more evidence is needed: its log must not be ahead of ours, and its peers must fit a removal.
+	if wasOurs && m.mayBeForeign(s) {
+		var stats wire.RaftStats
+		if err := m.cfg.Call(ctx, s.RPCAddr.String(), wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
+			return err
+		}
+		wasOurs = stats.LastIndex <= m.cfg.Raft.LastIndex() && couldBeRemoved(s.RPCAddr.String(), peers, ours)
+	}
+	if wasOurs {
+		return nil
 	}
 	return fmt.Errorf("%w: %s", errOtherCluster, strings.Join(peers, ", "))
 }
 
-// leftLongAgo reports whether gossip has said for a while that a server has left. If that is
-// false, the server has had the time to contradict it.
+// couldBeRemoved reports whether the server at addr could be a former server of this cluster. peers are the addresses
+// in its Raft configuration, and ours those in this cluster's, without addr. One common address is not enough: this
+// cluster may be a second one, created at an address that the first cluster still lists.
+func couldBeRemoved(addr string, peers, ours []string) bool {
+	hasUnknownPeer := slices.ContainsFunc(peers, func(p string) bool { return p != addr && !slices.Contains(ours, p) })
+	hasLeft := !slices.Contains(peers, addr)
+	hadQuorum := hasLeft || len(ours) > 1 // of two servers, one alone has no quorum to remove the other
+	return !hasUnknownPeer && hadQuorum
+}
+
+// leftLongAgo reports whether gossip has said for at least Times.Retry that a member has left. The first call for a member
+// starts that time. If the message was wrong, the member has had the time to refute it.
 func (m *memberSync) leftLongAgo(name string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	since, ok := m.gone[name]
+	since, ok := m.leftSince[name]
 	if !ok {
 		since = time.Now()
-		m.gone[name] = since
+		m.leftSince[name] = since
 	}
 	return time.Since(since) >= m.cfg.Times.Retry
 }
 
-// notePresent records that members have not left.
-func (m *memberSync) notePresent(list []serf.Member) {
+// notePresent records that members have neither left nor failed.
+func (m *memberSync) notePresent(list ...serf.Member) {
+	m.failureTests.forget(list...)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, member := range list {
-		delete(m.gone, member.Name)
+		delete(m.leftSince, member.Name)
 	}
 }
 
-// removeServer removes a server that has left from the cluster. It returns errStays if the
-// server still answers and does not say that it leaves.
+// removeServer removes from the cluster a server that has left gossip. It returns errStays if the server answers that it stays.
+// A server that answers, but cannot say whether it stays (such as one of Consul), gets errStays only until leftLongAgo is true.
 func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	if !s.RPCAddr.IsValid() || s.ID == "" || s.ID == m.cfg.NodeID {
 		return nil
 	}
 	name, renamed := m.renamed(s)
-	for _, other := range members.Servers(m.cfg.LAN.Members()) {
-		now := other.Alive() || renamed && other.Status != serf.StatusLeft && wire.SameName(other.Name, name)
-		if other.ID == s.ID && other.Name != s.Name && now {
-			return nil // the server has another name now
+	for _, other := range m.gossipServers() {
+		hasCatalogName := renamed && other.Status != serf.StatusLeft && wire.SameName(other.Name, name)
+		isCurrent := other.Alive() || hasCatalogName
+		if other.ID == s.ID && other.Name != s.Name && isCurrent {
+			return nil // the server was renamed, and only its old name has left
 		}
 	}
-	switch m.place(ctx, s.ID) {
-	case placeUnsaid:
+	switch m.askIntent(ctx, s.ID) {
+	case intentUnknown:
 		if !m.leftLongAgo(s.Name) {
 			return errStays
 		}
-	case placeStays:
-		if m.refuses(s.Name, errStays.Error()) {
-			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. To take it out, stop it, or run: lictor operator raft remove-peer -id="+wire.ShellWord(s.ID), "member", s.Name)
+	case intentStays:
+		if m.noteRefusal(s.Name, errStays.Error()) {
+			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. "+
+				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+wire.ShellWord(s.ID), "member", s.Name)
 		}
 		return errStays
 	}
-	m.accepts(s.Name)
-	m.changing.Lock()
-	defer m.changing.Unlock()
+	m.clearRefusal(s.Name)
+	m.raftConfigMu.Lock()
+	defer m.raftConfigMu.Unlock()
 	return m.autopilot.RemoveServer(raftID(s.ID))
 }
 
-// removeClients removes the servers from the cluster whose machines are client agents now. Gossip never says
-// that such a server has failed or left. A machine is known by its node ID or, if it was set up anew, by the
-// name that the catalog still has for that ID. removeClients returns false if it must be repeated.
-func (m *memberSync) removeClients(ctx context.Context, list []serf.Member) bool {
-	servers, ok := members.Servers(list), true
+// removeClients removes from the cluster the servers whose machines have come back as client agents. Gossip never says
+// that such a server has failed or left. A machine is recognized by its node ID or, if it was reinstalled, by the name
+// that the catalog still has for the old ID. removeClients returns false if it must be repeated.
+func (m *memberSync) removeClients(ctx context.Context) bool {
+	servers, ok := m.gossipServers(), true
 	for _, peer := range m.cfg.Raft.Servers() {
 		id := string(peer.ID)
-		if id == m.cfg.NodeID || slices.ContainsFunc(servers, func(s members.Member) bool { return s.ID == id && s.Answers() }) {
+		isRunningServer := func(s members.Member) bool { return s.ID == id && s.Answers() }
+		if id == m.cfg.NodeID || slices.ContainsFunc(servers, isRunningServer) {
 			continue
 		}
-		node := m.state().NodeByID(nil, id)
+		node, list := m.state().NodeByID(nil, id), m.cfg.LAN.Members()
 		i := slices.IndexFunc(list, func(c serf.Member) bool {
-			return c.Status == serf.StatusAlive && c.Tags["role"] == members.RoleClient &&
-				(wire.SameName(c.Tags["id"], id) || node != nil && wire.SameName(c.Name, node.Node))
+			if !isLiveClient(c) {
+				return false
+			}
+			hasServerName := node != nil && wire.SameName(c.Name, node.Node)
+			return wire.SameName(c.Tags["id"], id) || hasServerName
 		})
 		if i < 0 {
 			continue
 		}
-		if m.place(ctx, id) != placeGone {
-			ok = false // it is about to stop, or gossip is wrong
+		if m.askIntent(ctx, id) != intentGone {
+			ok = false // the server still answers: it is about to stop, or gossip is wrong
 			continue
 		}
 		m.log.Info("removing a server that is a client agent now", "member", list[i].Name, "id", id)
@@ -282,7 +362,11 @@ func (m *memberSync) removeClients(ctx context.Context, list []serf.Member) bool
 	return ok
 }
 
-// leaveRemote tells the servers of other datacenters that a server of this one will not come back.
+func isLiveClient(m serf.Member) bool {
+	return m.Status == serf.StatusAlive && m.Tags["role"] == members.RoleClient
+}
+
+// leaveRemote tells the servers of other datacenters that a server of this datacenter will not come back.
 func (l *Leader) leaveRemote(name string) {
 	for _, pool := range l.cfg.Remote() {
 		if err := pool.ForceLeave(name+"."+l.cfg.Datacenter, false); err != nil {

@@ -8,14 +8,15 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// sessionTimers ends sessions that were not renewed for twice their TTL. Only the leader has
-// timers. A new leader starts them all anew.
+// sessionTimers ends sessions that were not renewed for twice their TTL. Only the leader has timers. A new leader
+// restarts the timers of all sessions.
 type sessionTimers struct {
 	l     *Leader
-	slots chan struct{} // limits the writes at the same time; has a value for each
+	slots chan struct{} // limits the concurrent writes; has one value for each running write
 
 	mu     sync.Mutex             // guards the fields below
 	ctx    context.Context        // ends with the leadership; nil while this server does not lead
@@ -24,8 +25,8 @@ type sessionTimers struct {
 	tasks  *sync.WaitGroup        // goroutines that end sessions
 }
 
-// sessionWriters is how many sessions are ended at the same time.
-const sessionWriters = 16
+// sessionWriters is how many sessions are ended at the same time. That many entries fill one batch of Raft.
+const sessionWriters = 64
 
 // sessionRetryMax is the longest pause between two attempts to end a session. The pauses double until then.
 const sessionRetryMax = 5 * time.Minute
@@ -70,7 +71,7 @@ func (l *Leader) RenewSession(id string, ttl time.Duration) bool {
 	if _, sess := l.state().SessionGet(nil, id); sess == nil || s.ending[id] {
 		return false
 	}
-	s.resetLocked(id, ttl) // without ctx, the next run starts all timers anew
+	s.resetLocked(id, ttl) // does nothing between two leaderships; the next run restarts all timers
 	return true
 }
 
@@ -93,8 +94,9 @@ func (s *sessionTimers) resetLocked(id string, ttl time.Duration) {
 	s.timers[id] = t
 }
 
-// expire ends a session, unless it is renewed before there is a slot for the write. t points to the timer
-// that has fired. resetLocked sets *t while it holds the lock, so expire must hold it to read *t.
+// expire ends a session, unless it is renewed before there is a slot for the write. If the write fails, expire retries until
+// the leadership ends. t points to the timer that has fired. resetLocked sets *t while it holds the lock, so expire must hold
+// it to read *t.
 func (s *sessionTimers) expire(id string, t **time.Timer) {
 	s.mu.Lock()
 	ctx, tasks := s.ctx, s.tasks
@@ -122,13 +124,14 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	// If ctx ends, the next leader ends the session.
 	for wait := s.l.cfg.Times.SessionRetry; err != nil && ctx.Err() == nil; wait = min(2*wait, sessionRetryMax) {
 		s.l.log.Warn("could not end a session whose time is over", "session", id, "error", err)
-		if pause(ctx, wait) {
+		if sleep.For(ctx, wait) {
 			err = s.end(ctx, id)
 		}
 	}
 }
 
-// beginEnd closes a session to renewals. It returns false if the session has another timer than t, or none.
+// beginEnd makes RenewSession refuse a session from now on. It returns false if t is not the session's current timer,
+// because the session was renewed or has ended.
 func (s *sessionTimers) beginEnd(id string, t *time.Timer) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

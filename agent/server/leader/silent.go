@@ -7,23 +7,24 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// A server can be alive in gossip and still be of no use to the cluster, for example behind a firewall that has
-// closed its RPC port. While a voter does not answer the leader, its service "consul" has a critical check. So all
-// that shows health names it, and DNS leaves it out. The other services of its node do not change.
+// A server can be alive in gossip and still be useless to the cluster, for example if a firewall blocks its RPC port.
+// While a voter does not answer the leader's polls, the leader adds a critical check to the voter's service "consul".
+// So every view of health shows the voter, and DNS leaves it out. The other services of its node are not affected.
 
-// nameSilentVoters adds and removes these checks until ctx ends.
-func (l *Leader) nameSilentVoters(ctx context.Context) {
-	for pause(ctx, l.cfg.Times.AutopilotHealth) {
+// markSilentVoters adds and removes these checks until ctx ends.
+func (l *Leader) markSilentVoters(ctx context.Context) {
+	for sleep.For(ctx, l.cfg.Times.AutopilotHealth) {
 		if l.state().MayGoBack() {
 			continue // a leader of Consul would never remove the check
 		}
 		_, servers := l.state().CheckServiceNodes(nil, wire.ConsulService, nil, nil)
 		var err error
 		for i := 0; err == nil && i < len(servers); i++ {
-			err = l.judgeVoter(ctx, servers[i])
+			err = l.updateVoterCheck(ctx, servers[i])
 		}
 		if err != nil && ctx.Err() == nil {
 			l.log.Warn("could not note which servers do not answer, will try again", "error", err)
@@ -31,14 +32,16 @@ func (l *Leader) nameSilentVoters(ctx context.Context) {
 	}
 }
 
-// judgeVoter adds or removes the check of one server.
-func (l *Leader) judgeVoter(ctx context.Context, s wire.CheckServiceNode) error {
+// updateVoterCheck adds or removes the check of one server.
+func (l *Leader) updateVoterCheck(ctx context.Context, s wire.CheckServiceNode) error {
 	peer, listed := l.cfg.Raft.Server(s.Node.ID)
 	votes := listed && peer.Suffrage == raft.Voter
-	named := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
-	h := l.pilot.hearing(raftID(s.Node.ID))
-	switch silent := votes && h.silent(); {
-	case silent && !named:
+	hasCheck := slices.ContainsFunc(s.Checks, func(c *wire.HealthCheck) bool { return c.CheckID == wire.VoterHealth })
+	poll := l.pilot.lastPoll(raftID(s.Node.ID))
+	silent := votes && poll.silent()
+	mayClear := !votes || poll.stats != nil // a new leader keeps a voter's check until the voter has answered
+	switch {
+	case silent && !hasCheck:
 		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peer.Address)
 		return l.apply(ctx, fsm.Register, &wire.RegisterRequest{
 			Datacenter: l.cfg.Datacenter, Node: s.Node.Node, Address: s.Node.Address, SkipNodeUpdate: true,
@@ -47,8 +50,10 @@ func (l *Leader) judgeVoter(ctx context.Context, s wire.CheckServiceNode) error 
 				Output: "the server does not answer the leader at " + string(peer.Address),
 			},
 		})
-	case !silent && named && (!votes || h.stats != nil): // a new leader keeps the check until it has an answer
-		return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: l.cfg.Datacenter, Node: s.Node.Node, CheckID: wire.VoterHealth})
+	case !silent && hasCheck && mayClear:
+		return l.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{
+			Datacenter: l.cfg.Datacenter, Node: s.Node.Node, CheckID: wire.VoterHealth,
+		})
 	}
 	return nil
 }

@@ -8,21 +8,50 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/serf/serf"
-
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
+// This file asks the agents how they encrypt, for changes of the CA: which agents trust a CA, have its private key, or still
+// need an old CA.
+
 // keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
 const keyCopiesWait = 20 * time.Second
 
-// awaitKeyCopies waits until all live servers have the private key of the CA that signs new certificates. It
-// returns an error with the names of those that do not get it. Only servers in Raft count: somebody with the gossip
-// key can invent others.
+// reportsShare is the pause between two queries to all agents, per agent. Each query costs the servers one call from every agent.
+const reportsShare = 600 * time.Microsecond
+
+// maxListed is how many agents an error or a log line names.
+const maxListed = 20
+
+// listOf joins the first maxListed entries of a list, and adds the number of the remaining entries.
+func listOf(list []string) string {
+	if len(list) > maxListed {
+		return strings.Join(list[:maxListed], ", ") + " and " + plural.Count(len(list)-maxListed, "other")
+	}
+	return strings.Join(list, ", ")
+}
+
+// withAway adds the agents that are away to rows. The row of such an agent comes from its gossip tag, which may not show its
+// certificate yet, so withAway corrects CertIssued.
+func (e *Enforcer) withAway(rows []wire.EncryptionRow) []wire.EncryptionRow {
+	away, catchesUp := e.Plan.Away(), map[string]bool{}
+	for _, a := range away {
+		catchesUp[a.Node] = a.CatchesUp
+	}
+	rows = wire.WithAway(rows, away)
+	for i := range rows {
+		rows[i].CertIssued = rows[i].CertIssued || catchesUp[rows[i].Node]
+	}
+	return rows
+}
+
+// awaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the
+// servers that lack the key. Only servers in Raft count, because an attacker with the gossip key can invent servers.
 func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
-	if err != nil || !e.calls.HasCertificate() { // nobody gives it the key
+	if err != nil || !e.calls.HasCertificate() { // servers without certificates do not exchange the key
 		return err
 	}
 	ca, err := tlsutil.CAFingerprint([]byte(root.RootCert))
@@ -33,7 +62,7 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
+	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait+e.Plan.PerAgent(3*reportsShare))
 	defer cancel()
 	missing, _, err := e.awaitAgents(ctx, "", func(r *wire.EncryptionRow) string {
 		if !slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID }) {
@@ -45,14 +74,15 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 		err = errors.New(strings.Join(missing, ", "))
 	}
 	if err != nil {
-		return fmt.Errorf("the new CA signs certificates now, but perhaps not all servers have its private key. They go on trying to get it. "+
+		return fmt.Errorf("the new CA signs certificates now, but perhaps not all servers have its private key. "+
+			"They go on trying to get it. "+
 			"If %s is lost before that, run lictor authority rotate again: %w", e.cfg.LAN.LocalMember().Name, err)
 	}
 	return nil
 }
 
-// agentsFor returns what is needed to ask who trusts a CA, or has its key: its fingerprint, and how the
-// agents encrypt.
+// agentsFor returns the fingerprint of a CA and the encryption reports of all agents. Together they show which agents trust the
+// CA or have its key.
 func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
 	if fingerprint, err = tlsutil.CAFingerprint(ca); err == nil {
 		agents, err = e.cfg.Encryption(ctx)
@@ -60,13 +90,14 @@ func (e *Enforcer) agentsFor(ctx context.Context, ca []byte) (fingerprint string
 	return fingerprint, agents, err
 }
 
-// refusedRemotely returns the servers of other datacenters that would refuse those of this one if it had no CA but active, each
-// with the reason.
-func (e *Enforcer) refusedRemotely(ctx context.Context, active *wire.CARoot) (list []string, err error) {
+// remoteRefusers returns the servers of other datacenters that would refuse the servers of this datacenter if active were its
+// only CA, each with the reason. To find that out, it sends the CAs of this datacenter to the other datacenters.
+func (e *Enforcer) remoteRefusers(ctx context.Context, active *wire.CARoot) (list []string, err error) {
 	if !e.planned() {
 		ca, agents, err := e.agentsFor(ctx, []byte(active.RootCert))
-		if err != nil || !slices.ContainsFunc(agents, func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }) {
-			return nil, err // the servers have other certificates
+		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == ca }
+		if err != nil || !slices.ContainsFunc(agents, isServerWithCA) {
+			return nil, err // no server has a certificate from the active CA
 		}
 	}
 	for _, w := range e.Keys.TellCAs(ctx, active.RootCert) {
@@ -79,15 +110,16 @@ func (e *Enforcer) refusedRemotely(ctx context.Context, active *wire.CARoot) (li
 	return list, nil
 }
 
-// planned reports whether this datacenter follows a plan for its encryption. If not, operators have told its agents whom to trust.
+// planned reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
+// the agents trust.
 func (e *Enforcer) planned() bool {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	return plan.Decides()
 }
 
-// refuseCA returns the servers of this datacenter that refuse agents with a certificate from a CA. Those that do not say whom
-// they trust are not among them.
-func (e *Enforcer) refuseCA(ctx context.Context, ca []byte) (names []string, err error) {
+// serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not
+// report which CAs they trust.
+func (e *Enforcer) serversRefusingCA(ctx context.Context, ca []byte) (names []string, err error) {
 	fingerprint, agents, err := e.agentsFor(ctx, ca)
 	for i := range agents {
 		a := &agents[i]
@@ -99,11 +131,19 @@ func (e *Enforcer) refuseCA(ctx context.Context, ca []byte) (names []string, err
 	return names, err
 }
 
-// needOldCAs returns the agents that need another CA than active, each with the reason.
-func (e *Enforcer) needOldCAs(ctx context.Context, active *wire.CARoot) ([]string, error) {
+// agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. expired means that all certificates which
+// the cluster has issued from old CAs are too old to be renewed. Agents that are away with such a certificate then do not count.
+func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, active *wire.CARoot, expired bool) ([]string, error) {
 	ca, rows, err := e.agentsFor(ctx, []byte(active.RootCert))
 	if err != nil {
 		return nil, err
+	}
+	rows = e.withAway(rows)
+	switch {
+	case len(e.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
+		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() })
+	case expired:
+		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() && r.CertIssued })
 	}
 	var need, old []string
 	for _, r := range e.Certificates.OlderCAs() {
@@ -121,15 +161,16 @@ func (e *Enforcer) needOldCAs(ctx context.Context, active *wire.CARoot) ([]strin
 	return need, nil
 }
 
-// awaitAgents waits until missing returns "" for all live agents except node, or until ctx ends. It returns
-// the others, each with the reason: those that are alive, and those that are off.
+// awaitAgents waits until missing returns "" for all live agents except node, or until ctx ends. It returns the agents for
+// which missing still gives a reason, with that reason: live has the live agents, and off the agents that are away. The end of ctx is
+// no error, unless no query has succeeded.
 func (e *Enforcer) awaitAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
 	for {
 		nowLive, nowOff, err := e.askAgents(ctx, node, missing)
 		switch {
 		case err == nil:
 			if !slices.Equal(live, nowLive) {
-				e.log.Info("a change of the CA waits for agents", "missing", strings.Join(nowLive, ", "))
+				e.log.Info("a change of the CA waits for agents", "missing", listOf(nowLive))
 			}
 			live, off = nowLive, nowOff
 		case ctx.Err() == nil:
@@ -140,28 +181,33 @@ func (e *Enforcer) awaitAgents(ctx context.Context, node string, missing func(*w
 		}
 		select {
 		case <-ctx.Done():
-			if len(live) == 0 { // the agents were never asked with success
+			if len(live) == 0 { // no query has succeeded
 				return nil, nil, err
 			}
 			return live, off, nil
-		case <-time.After(oldCARetry):
+		case <-time.After(max(oldCARetry, e.Plan.PerAgent(reportsShare))):
 		}
 	}
 }
 
+// askAgents is one attempt of awaitAgents.
 func (e *Enforcer) askAgents(ctx context.Context, node string, missing func(*wire.EncryptionRow) string) (live, off []string, err error) {
 	rows, err := e.cfg.Encryption(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	rows = e.withAway(rows)
 	for i := range rows {
 		reason := missing(&rows[i])
 		if reason == "" || wire.SameName(rows[i].Node, node) {
 			continue
 		}
 		text := fmt.Sprintf("%s (%s)", rows[i].Node, reason)
-		if rows[i].Status == serf.StatusFailed.String() {
+		if rows[i].IsAway() {
 			off = append(off, text)
 		} else {
 			live = append(live, text)
 		}
 	}
-	return live, off, err
+	return live, off, nil
 }

@@ -16,8 +16,8 @@ import (
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/introtoken/tokentest"
 	tokenissuer "lictor/agent/acl/issuer"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
 	"lictor/rpc"
@@ -194,7 +194,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 		"a certificate for another node":   {"web1", clientNamed("web2"), nil, "is for another node than the token"},
 		"a certificate for a service":      {"web1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web1"}}, nil, "not for a client agent"},
 		"the certificate of a server":      {"web1", with("server.dc1.consul"), nil, "no client agent can have the name"},
-		"the name of a member":             {"web1", with("alive.example.com"), nil, "belongs to the live member alive"},
+		"the name of a member":             {"web1", with("alive.example.com"), nil, ""},
 		"a live member's name":             {"alive", clientNamed("alive"), nil, "belongs to the live member at 10.0.0.2"},
 		"the name of a revoked node":       {"stolen", clientNamed("stolen"), nil, "were revoked"},
 		"another datacenter":               {"web1", clientNamed("web1"), func(r *request) { r.Datacenter = "dc2" }, "mismatched datacenter"},
@@ -210,6 +210,9 @@ func TestAutoConfigRefuses(t *testing.T) {
 			}
 			if err != nil && (len(reply.Config.GossipKeys) > 0 || reply.Certificate.CertPEM != "") {
 				t.Errorf("%s: got %+v", name, reply)
+			}
+			if err == nil && isValidFor(t, &tlsutil.Pair{Cert: []byte(reply.Certificate.CertPEM)}, "alive.example.com") {
+				t.Errorf("%s: the certificate is valid for another member", name)
 			}
 			// Otherwise a stranger could make the server check thousands of signatures in a second.
 			if strings.Contains(row.want, "because") && time.Since(start) < time.Second {

@@ -128,7 +128,7 @@ func TestRotateCANamesServersWithoutKey(t *testing.T) {
 	})
 	a.leader.Raft.Operators.Servers = []*wire.RaftServer{{ID: "id-of-s2"}, {ID: "id-of-off"}}
 	rotate := func(ctx context.Context) error {
-		return a.leader.Call(ctx, "Authority.RotateCA", &wire.RotateCARequest{}, &wire.Empty{})
+		return a.leader.Call(ctx, "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{})
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	asked = cancel // it would wait for 20 seconds
@@ -139,5 +139,37 @@ func TestRotateCANamesServersWithoutKey(t *testing.T) {
 	asked = func() { ca = a.leader.Security.Certificates.HeldCA() }
 	if err := rotate(servertest.Context(t)); err != nil {
 		t.Errorf("when s2 has the key: %v", err)
+	}
+}
+
+// During the eviction of a server, a follower keeps the key of the new CA on standby for as long as it trusts the old CA.
+func TestStandbyKeyIsUnusedWhileTheOldCAIsTrusted(t *testing.T) {
+	t.Parallel()
+	agents := func() []wire.EncryptionRow { // an agent that keeps the old CA in the cluster
+		return []wire.EncryptionRow{{Node: "slow", Status: serf.StatusAlive.String()}}
+	}
+	a := startAuthority(t, openPool(t, gossip.LAN), agents)
+	servertest.AnswerTo[wire.CAChangeReply](t, a.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	follower := a.follower.Security.Certificates
+	if len(follower.OlderCAs()) != 1 {
+		t.Fatal("the cluster does not have the old CA")
+	}
+	guard := &a.leader.Security.Certificates.Guard
+	guard.Begin([]serf.Member{servertest.ServerMember("b", "b", "127.0.0.1:8300")}, "evicted")
+	defer guard.End()
+
+	fetching, stop := context.WithCancel(t.Context())
+	fetched := make(chan error, 1)
+	go func() { fetched <- follower.FetchCAKey(fetching) }()
+	defer func() { stop(); <-fetched }()
+	usesKey := func() bool {
+		return a.leader.Pool.Call(servertest.Context(t), a.follower.Target, wire.MethodAuthorityKey, wire.Empty{}, nil) == nil
+	}
+	expect.Eventually(t, "the follower has the key, and has decided what to do with it", func() bool {
+		hasAskedAgain := strings.Count(a.log.String(), "gave the private key of the CA") >= 2
+		return hasAskedAgain || usesKey()
+	})
+	if follower.HeldCA() == "" || usesKey() {
+		t.Errorf("the key is not on standby: the follower holds %q", follower.HeldCA())
 	}
 }

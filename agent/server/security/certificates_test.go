@@ -14,10 +14,11 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
@@ -43,7 +44,7 @@ func startIssuer(t *testing.T, allow bool, members ...serf.Member) *issuer {
 }
 
 // startIssuerWith is like startIssuer. The function change changes the settings.
-func startIssuerWith(t *testing.T, change func(*server.Config), members ...serf.Member) *issuer {
+func startIssuerWith(t *testing.T, change func(*server.Config), known ...serf.Member) *issuer {
 	t.Helper()
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
@@ -66,7 +67,7 @@ func startIssuerWith(t *testing.T, change func(*server.Config), members ...serf.
 	}
 	cfg := server.Config{
 		AgentParts: server.AgentParts{
-			NodeID: "s1", TLS: i.tls, Members: func() []serf.Member { return append([]serf.Member{}, members...) },
+			NodeID: "s1", TLS: i.tls, Lookup: members.List(func() []serf.Member { return known }),
 			Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
 		},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
@@ -191,6 +192,62 @@ func TestAutoEncrypt(t *testing.T) {
 	}
 }
 
+func isValidFor(t *testing.T, cert *tlsutil.Pair, name string) bool {
+	t.Helper()
+	chain, err := tlsutil.ParseCertificates(cert.Cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return chain[0].VerifyHostname(name) == nil
+}
+
+// Behind NAT, a renewal may come from an address that gossip does not know. The old certificate then says who asks. A server that
+// forwards a request, as those of Consul do, cannot get a client the name of a server.
+func TestAutoEncryptFromOtherAddresses(t *testing.T) {
+	t.Parallel()
+	i := startIssuer(t, true, member("web1", "10.0.0.2"))
+	r := clientNamed("web1")
+	r.DNSNames = []string{"web1.node.consul"}
+	_, request, err := tlsutil.NewNamedRequest("unknown", r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, cert := range map[string]*tlsutil.Pair{
+		"its own":      i.certificate(t, tlsutil.RoleClient, "web1"),
+		"another node": i.certificate(t, tlsutil.RoleClient, "web2"),
+		"another CA":   (&issuer{manual: other}).certificate(t, tlsutil.RoleClient, "web1"),
+	} {
+		conf, err := i.configurator(t, cert, false).OutgoingRPC("dc1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		args := &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}
+		err = rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", args, &wire.AutoEncryptReply{})
+		if (err == nil) != (name == "its own") {
+			t.Errorf("with the certificate of %s: %v", name, err)
+		}
+	}
+
+	r.DNSNames = append(r.DNSNames, "server.dc1.consul")
+	if _, request, err = tlsutil.NewNamedRequest("unknown", r); err != nil {
+		t.Fatal(err)
+	}
+	pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleServer, "s2"), false)})
+	defer pool.Close()
+	var issued wire.IssuedCert
+	args := &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}
+	if err := pool.Call(servertest.Context(t), rpc.Target{Addr: i.addr, Datacenter: "dc1"}, "ConnectCA.Sign", args, &issued); err != nil {
+		t.Fatal(err)
+	}
+	if cert := (&tlsutil.Pair{Cert: []byte(issued.CertPEM)}); isValidFor(t, cert, "server.dc1.consul") || !isValidFor(t, cert, "web1.node.consul") {
+		t.Error("the certificate for a forwarded request has the wrong names")
+	}
+}
+
 // Everybody who reaches the server can ask. Nobody gets the name of somebody else.
 func TestAutoEncryptRefuses(t *testing.T) {
 	t.Parallel()
@@ -208,21 +265,21 @@ func TestAutoEncryptRefuses(t *testing.T) {
 		r    tlsutil.NamedRequest
 		want string // "" means that it gets the certificate
 	}{
-		"a live member's name":        {"dc1", clientNamed("web1"), "belongs to the live member at 10.0.0.2"},
-		"the same in capitals":        {"dc1", clientNamed("WEB1"), "belongs to the live member at 10.0.0.2"},
-		"a server's node name":        {"dc1", clientNamed("s1"), "belongs to the live member at 10.0.0.1"},
-		"its own name":                {"dc1", clientNamed("web3"), ""},
-		"another datacenter":          {"dc2", clientNamed("web2"), "mismatched datacenter"},
-		"a name in another one":       {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc2", Node: "web2"}}, "is for datacenter dc2"},
-		"a service":                   {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}}, "not for a client agent"},
-		"a server of Consul":          {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Server: true}}, "not for a client agent"},
-		"the name of servers":         {"dc1", with([]string{"server.dc1.consul"}), "no client agent can have the name"},
-		"the same in capitals, too":   {"dc1", with([]string{"SERVER.DC1.CONSUL"}), "no client agent can have the name"},
-		"an operator's name":          {"dc1", with([]string{"cli.dc1.consul"}), "no client agent can have the name"},
-		"the name of a service":       {"dc1", with([]string{"web.service.consul"}), "no client agent can have the name"},
-		"a wildcard":                  {"dc1", with([]string{"*.example.com"}), "no client agent can have the name"},
-		"the host name of a member":   {"dc1", with([]string{"s1.example.com"}), "belongs to the live member s1"},
-		"the address of a member":     {"dc1", with(nil, "10.0.0.1"), "belongs to the live member s1"},
+		"a live member's name":      {"dc1", clientNamed("web1"), "belongs to the live member at 10.0.0.2"},
+		"the same in capitals":      {"dc1", clientNamed("WEB1"), "belongs to the live member at 10.0.0.2"},
+		"a server's node name":      {"dc1", clientNamed("s1"), "belongs to the live member at 10.0.0.1"},
+		"its own name":              {"dc1", clientNamed("web3"), ""},
+		"another datacenter":        {"dc2", clientNamed("web2"), "mismatched datacenter"},
+		"a name in another one":     {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc2", Node: "web2"}}, "is for datacenter dc2"},
+		"a service":                 {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}}, "not for a client agent"},
+		"a server of Consul":        {"dc1", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Server: true}}, "not for a client agent"},
+		"the name of servers":       {"dc1", with([]string{"server.dc1.consul"}), "no client agent can have the name"},
+		"the same in capitals, too": {"dc1", with([]string{"SERVER.DC1.CONSUL"}), "no client agent can have the name"},
+		"an operator's name":        {"dc1", with([]string{"cli.dc1.consul"}), "no client agent can have the name"},
+		// The certificate lacks these names: see the tests of package certificates.
+		"a wildcard":                  {"dc1", with([]string{"*.example.com"}), ""},
+		"the host name of a member":   {"dc1", with([]string{"s1.example.com"}), ""},
+		"the address of a member":     {"dc1", with(nil, "10.0.0.1"), ""},
 		"names that belong to nobody": {"dc1", with([]string{"web2.example.com", "localhost", "client.dc1.consul"}, "10.0.0.9"), ""},
 	} {
 		_, cert, err := i.autoEncrypt(t, row.dc, row.r)
@@ -235,6 +292,9 @@ func TestAutoEncryptRefuses(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
+		}
+		if isValidFor(t, cert, "s1.example.com") || isValidFor(t, cert, "10.0.0.1") {
+			t.Errorf("%s: the certificate is valid for another member", name)
 		}
 		conf, err := i.configurator(t, cert, false).OutgoingRPC("dc1")
 		if err != nil || conf == nil {

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -206,7 +206,9 @@ func TestRotateFirstCA(t *testing.T) {
 		defer pool.Close()
 		e := servertest.New(raft, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own})
 		done := make(chan error, 1)
-		go func() { done <- e.Call(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.Empty{}) }()
+		go func() {
+			done <- e.Call(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{})
+		}()
 		synctest.Wait()
 		if _, err := raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}}); err != nil {
 			t.Fatal(err)
@@ -273,7 +275,7 @@ func TestRotateCA(t *testing.T) {
 	}
 	before := a.leader.Security.Certificates.MemberTrust()
 
-	servertest.AnswerTo[wire.Empty](t, a.follower.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, a.follower.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	roots := servertest.AnswerTo[wire.IndexedCARoots](t, a.leader.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
 	if len(roots.Roots) != 2 || roots.ActiveRootID == a.root.ID || roots.TrustDomain != authority.TrustDomain(a.root.ExternalTrustDomain) {
 		t.Fatalf("after the change: %+v", roots)
@@ -314,7 +316,7 @@ func TestRotateCA(t *testing.T) {
 	}
 
 	drop := func(force bool) error {
-		return a.leader.Call(t.Context(), "Authority.DropOldCAs", &wire.DropOldCAsRequest{Force: force}, &wire.Empty{})
+		return a.leader.Call(t.Context(), "Authority.DropOldCAs", &wire.DropOldCAsRequest{Force: force}, &wire.CAChangeReply{})
 	}
 	report := &wire.EncryptionReport{}
 	for reason, row := range map[string]wire.EncryptionRow{
@@ -382,13 +384,13 @@ func caCount(t *testing.T, n *servertest.Node) int {
 func TestNewCAIsLost(t *testing.T) {
 	t.Parallel()
 	c, first, second := twins(t, servertest.Options{})
-	servertest.AnswerTo[wire.Empty](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	first.Stop()
 	c.Lead(second.Raft)
 	if err := second.Call(t.Context(), "Authority.CreateToken", &wire.CreateJoinTokenRequest{}, &wire.CreateJoinTokenReply{}); err != nil {
 		t.Errorf("a join token meanwhile: %v", err)
 	}
-	servertest.AnswerTo[wire.Empty](t, second.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, second.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	if n := caCount(t, second); n != 3 {
 		t.Errorf("the cluster has %d CAs, want 3", n)
 	}
@@ -398,7 +400,7 @@ func TestNewCAIsLost(t *testing.T) {
 func TestOldCAGoesByItself(t *testing.T) {
 	t.Parallel()
 	_, first, _ := twins(t, servertest.Options{TTL: time.Nanosecond})
-	servertest.AnswerTo[wire.Empty](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- first.Security.ExpireCAs(ctx) }()
@@ -488,7 +490,7 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 		}
 	}
 	drop := func() error {
-		return n.Call(t.Context(), "Authority.DropOldCAs", &wire.DropOldCAsRequest{}, &wire.Empty{})
+		return n.Call(t.Context(), "Authority.DropOldCAs", &wire.DropOldCAsRequest{}, &wire.CAChangeReply{})
 	}
 	agents.Store(rows(old.RootCert))
 	if err := drop(); !errors.Is(err, wire.ErrOldCANeeded) || !strings.HasSuffix(err.Error(), ": c1 (its certificate is from another CA)") {
@@ -500,5 +502,41 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 	}
 	if caCount(t, n) != 1 || store().SharedCAKey(old) != "" {
 		t.Error("the private key of the old CA is still in the state")
+	}
+}
+
+// The CA that the operator has given to Consul stays after the takeover, because programs trust it. Its private key leaves the state.
+func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
+	t.Parallel()
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	own, c := authority.NewWith("", authority.Options{Cert: ca.Cert, Key: ca.Key}), &servertest.Cluster{}
+	n := servertest.StartNode(t, c, "a", servertest.Options{Authority: own, AutoEncrypt: true})
+	store := n.Raft.FSM.State
+	own.Share(func(id string) string { return certificates.SharedCA(store(), id) })
+	w := store().Begin()
+	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"RootCert": string(ca.Cert), "Active": true, "ExternalTrustDomain": "id"})
+	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": string(ca.Cert), "PrivateKey": string(ca.Key)})
+	w.Commit()
+	c.Lead(n.Raft)
+	ctx, cancel := context.WithCancel(t.Context())
+	var leading sync.WaitGroup
+	leading.Go(func() { n.Security.Lead(ctx) })
+	defer leading.Wait()
+	defer cancel()
+
+	servertest.AnswerTo[wire.Empty](t, n.Methods, "Takeover.Finish", &wire.FinishTakeoverRequest{})
+	var roots wire.IndexedCARoots
+	expect.Eventually(t, "Consul's record of the CA is gone", func() bool {
+		roots = servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
+		return roots.ActiveRootID != "sha1"
+	})
+	if len(roots.Roots) != 1 || roots.Roots[0].RootCert != string(ca.Cert) || roots.TrustDomain != "id.consul" {
+		t.Fatalf("%+v", roots)
+	}
+	if store().SharedCAKey(roots.Roots[0]) != "" || !own.Has(roots.ActiveRootID) {
+		t.Error("the private key is still in the state, or the server has lost it")
 	}
 }

@@ -121,7 +121,7 @@ func TestOldCAStaysForOtherDatacenter(t *testing.T) {
 	})
 	other.Lead(far.Raft)
 	n := a.leader
-	servertest.AnswerTo[wire.Empty](t, n.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+	servertest.AnswerTo[wire.CAChangeReply](t, n.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	active, err := n.Security.Certificates.Signer()
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +132,7 @@ func TestOldCAStaysForOtherDatacenter(t *testing.T) {
 	}
 	trust(fingerprint(a.root))
 	drop := func() error {
-		return n.Call(servertest.Context(t), "Authority.DropOldCAs", &wire.DropOldCAsRequest{}, &wire.Empty{})
+		return n.Call(servertest.Context(t), "Authority.DropOldCAs", &wire.DropOldCAsRequest{}, &wire.CAChangeReply{})
 	}
 	refuses := func(why string) {
 		t.Helper()

@@ -4,28 +4,26 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
-	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// evictMethod returns the method that shuts out a machine. If that is the leader, it makes another server
-// the leader first.
+// This file evicts a stolen machine (lictor evict): it revokes the machine's certificates, replaces the CA if the machine was a
+// server, and changes the gossip key. forget.go then removes the machine from the member list and the catalog.
+
+// evictMethod returns the method that evicts a machine. If the machine is the leader, another server becomes the leader first.
 func (e *Enforcer) evictMethod() call.Method {
-	name := wire.MethodSecureEvict
 	run := func(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 		if err := certificates.CheckMemberName(req.Node); err != nil {
 			return err
@@ -36,34 +34,62 @@ func (e *Enforcer) evictMethod() call.Method {
 		if err := e.leadWithout(ctx, req.Node, req.WriteRequest); err != nil {
 			return err
 		}
-		err := e.calls.AtLeader(ctx, call.LeaderCall{Method: name, Args: req, Reply: reply}, func(ctx context.Context) error {
-			// The connection of the caller may end with the old CA. Then it asks again.
-			done, err := e.evictions.Do(ctx, wire.Fold(req.Node), false, func() (*wire.EvictReply, error) {
-				lead, cancel, err := e.term.whileLeading(ctx)
-				if err != nil {
-					return nil, err
-				}
-				defer cancel()
-				done, err := e.evict(lead, req)
-				if err != nil && ctx.Err() == nil && (lead.Err() != nil || !e.cfg.Consensus.IsLeader()) {
-					return nil, wire.ErrNoLeader // AtLeader begins again at the next leader
-				}
-				return done, err
-			})
-			if err == nil {
-				*reply = *done
-			}
-			return err
-		})
-		if err != nil {
+		if err := e.evictAtLeader(ctx, req, reply); err != nil {
 			return err
 		}
 		return e.awaitRevocation(ctx, req.Node)
 	}
-	return call.WithCertificate(call.ToLeader(e.calls, name, call.Needs(mayEvict), run))
+	return call.WithCertificate(call.ToLeader(e.calls, wire.MethodSecureEvict, call.Needs(mayEvict), run))
 }
 
-// mayEvict also asks for keyring:write, because the cluster gets a new gossip key.
+// evictAttempts is how often an eviction is sent to the leader if connections end without an answer, or leaders step down.
+const evictAttempts = 3
+
+// evictAtLeader sends an eviction to the leader. Dropping the old CA may close the connection to the leader, long after the
+// hold timeout within which AtLeader retries. evictAtLeader then calls again, and the new call waits for the same eviction.
+func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+evictRest) // a call without a deadline ends after rpc_client_timeout
+	defer cancel()
+	c := call.LeaderCall{Method: wire.MethodSecureEvict, Args: req, Reply: reply}
+	for attempt := 1; ; attempt++ {
+		answered := false // true if the result came from a leader, or says that there is none; false if the connection was lost
+		err := e.calls.AtLeader(ctx, c, func(ctx context.Context) error {
+			answered = true
+			return e.evictHere(ctx, req, reply)
+		})
+		_, remote := errors.AsType[rpc.RemoteError](err)
+		answered = answered || remote || errors.Is(err, wire.ErrNoLeader)
+		wasInterrupted := errors.Is(err, wire.ErrOutcomeUnknown) // the leader has stepped down, and the next one can finish
+		isFinal := answered && !wasInterrupted
+		if err == nil || isFinal || ctx.Err() != nil || attempt == evictAttempts {
+			return err
+		}
+	}
+}
+
+// evictHere runs an eviction on the leader. The eviction continues if the caller disconnects.
+func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
+	done, err := e.evictions.Do(ctx, wire.Fold(req.Node), false, func() (*wire.EvictReply, error) {
+		lead, cancel, err := e.term.whileLeading(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer cancel()
+		done, err := e.evict(lead, req)
+		unfinished := err != nil || done.Keys.Phase != wire.KeysSettled
+		deposed := lead.Err() != nil || !e.cfg.Consensus.IsLeader()
+		if unfinished && deposed && ctx.Err() == nil {
+			return nil, wire.ErrNoLeader // AtLeader begins again at the next leader
+		}
+		return done, err
+	})
+	if err == nil {
+		*reply = *done
+	}
+	return err
+}
+
+// mayEvict requires operator:write. It also requires keyring:write, because the cluster gets a new gossip key.
 func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
 	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
 		return err
@@ -71,8 +97,8 @@ func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
 	return a.Require(acl.Keyring, "", acl.Write)
 }
 
-// awaitRevocation waits until this server knows that the certificates of a node are revoked. If the machine that
-// is to be shut out is the leader after all, it may only say so.
+// awaitRevocation waits until the revocation of a node is in this server's state. If the stolen machine is still the leader,
+// its reply to the eviction may be a lie.
 func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
@@ -81,19 +107,20 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 		return s.Revocation(node) != nil
 	}
 	if !state.Await(ctx, e.cfg.State, revoked) {
-		return fmt.Errorf("the leader says that %s is shut out, but this server has not heard of that: stop that machine, and run the command again", node)
+		return fmt.Errorf("the leader says that %s is shut out, but this server has not heard of that: "+
+			"stop that machine, and run the command again", node)
 	}
 	return nil
 }
 
 var errEvictSelf = errors.New("a server cannot shut itself out: run the command on another server")
 
-// leadWithout waits until another server than node is the leader. If node leads, it must hand that over. If it has
-// just died, the others need some time to notice that, and to elect a leader.
+// leadWithout waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
+// node has just died, the other servers need time to notice that and to elect a leader.
 func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.WriteRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
-	var failed error // why node has not handed it over
+	var failed error // the error of the leadership transfer
 	for asked := false; ; {
 		addr, id := e.cfg.Consensus.Leader()
 		switch {
@@ -103,11 +130,13 @@ func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.Wri
 		case !asked:
 			asked = true
 			e.log.Info("the leader is to be shut out, so another server becomes the leader", "node", node)
-			call, stop := e.calls.WhileLeader(ctx, id, leaderCheck) // the next leader must not hand over
-			failed = e.calls.Call(call, wire.MethodOperatorTransferLeader, &wire.TransferLeaderRequest{WriteRequest: caller}, &wire.TransferLeaderResponse{})
+			transferCtx, stop := e.calls.WhileLeader(ctx, id, leaderCheck) // the request must not reach the next leader
+			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
+			failed = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
 			stop()
-			if refuses(failed) {
-				return fmt.Errorf("%s is the leader, and does not hand that over: stop it, or block its port 8300, and run the command again: %w", node, failed)
+			if isLeaderRefusal(failed) {
+				return fmt.Errorf("%s is the leader, and does not hand that over: "+
+					"stop it, or block its port 8300, and run the command again: %w", node, failed)
 			}
 			continue
 		}
@@ -116,33 +145,37 @@ func (e *Enforcer) leadWithout(ctx context.Context, node string, caller wire.Wri
 			if addr == "" {
 				return fmt.Errorf("nobody can be shut out without a leader: %w", wire.ErrNoLeader)
 			}
-			return fmt.Errorf("%s is the leader, and no other server has taken its place in %s: stop it, or block its port 8300, and run the command again: %w",
-				node, handOverWait, errors.Join(failed, ctx.Err()))
+			return fmt.Errorf("%s is the leader, and no other server has taken its place in %s: "+
+				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(failed, ctx.Err()))
 		case <-time.After(leaderCheck):
 		}
 	}
 }
 
-// refuses reports whether an error of a call is the answer of a leader. Otherwise there is no leader, or it is dead.
-func refuses(err error) bool {
+// isLeaderRefusal reports whether err is a leader's answer to a call. Other errors mean that there is no leader, or that the
+// leader is dead.
+func isLeaderRefusal(err error) bool {
+	if errors.Is(err, wire.ErrPermissionDenied) {
+		return true
+	}
 	_, remote := errors.AsType[rpc.RemoteError](err)
-	return errors.Is(err, wire.ErrPermissionDenied) || remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
+	return remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
 }
 
-// maybeLeads reports whether a node is the leader. It says in gossip where its RPC port is and which ID it has,
-// and it may lie. So its address alone is enough, unless that also belongs to another server, which leads.
+// maybeLeads reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So a
+// matching IP address is enough, unless gossip shows that another server is the leader.
 func (e *Enforcer) maybeLeads(node string) bool {
 	addr, id := e.cfg.Consensus.Leader()
-	m := members.Named(e.cfg.Members(), node)
+	m := members.Named(e.cfg.MembersNamed(node), node)
 	if addr == "" || m == nil {
 		return false
 	}
-	for _, s := range members.Servers(e.cfg.Members()) {
+	for _, s := range members.Servers(e.cfg.ServerMembers()) {
 		if s.RPCAddr.String() == addr && s.ID == id && s.Alive() {
 			return wire.SameName(s.Name, node)
 		}
 	}
-	return isAt(m, addr)
+	return hasHost(m, addr)
 }
 
 // Times of evict.
@@ -151,20 +184,27 @@ const (
 	leaderCheck  = 20 * time.Millisecond
 	lastCalls    = 500 * time.Millisecond // for clients to choose another server, and for their last calls
 	oldCAWait    = 90 * time.Second       // for all agents to get a certificate from the new CA
+	oldCAShare   = 20 * time.Millisecond  // added for each agent; older releases spread their renewals over half of that
 	oldCARetry   = 250 * time.Millisecond
+	evictRest    = 3 * time.Minute // for all that an eviction does besides waiting for renewals
 )
 
-// evict shuts out a machine that was stolen or broken into. It assumes that somebody has all files of
-// the machine, and the machine itself on the network. The order matters: the machine must not be able
-// to use what it still has to get what is new.
+// renewalsWait returns how long an eviction waits until all agents have renewed their certificates.
+func (e *Enforcer) renewalsWait() time.Duration { return oldCAWait + e.Plan.PerAgent(oldCAShare) }
+
+// evict shuts out a machine that was stolen or broken into. It assumes that an attacker has all files of the machine, and runs
+// the machine on the network. The order of the steps matters: the attacker must not be able to exchange an old secret for a new
+// secret. So evict first revokes the machine's certificates and deletes its tokens. If the machine was a server, it then replaces the
+// CA. It changes the gossip key last, because the agents fetch the new key with their certificates.
 func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.EvictReply, error) {
 	reply := &wire.EvictReply{Keys: &wire.RotateKeysReply{}}
-	reply.Known, reply.Server = members.Named(e.cfg.Members(), req.Node) != nil, e.wasServer(ctx, req.Node)
-	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), false); err != nil { // other agents hear of it later
+	reply.Server = e.wasServer(ctx, req.Node)
+	// Without the event, the other agents learn of the eviction later.
+	if err := e.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(req.Node), false); err != nil {
 		e.log.Warn("could not tell the members who is shut out", "error", err)
 	}
-	if reply.Server { // calls that it has begun to forward would fail
-		if !call.Sleep(ctx, lastCalls) {
+	if reply.Server { // let the calls finish that the server is forwarding
+		if !sleep.For(ctx, lastCalls) {
 			return nil, ctx.Err()
 		}
 	}
@@ -172,20 +212,23 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	if err := e.revoke(ctx, &wire.RevokeRequest{Node: req.Node}, &revoked); err != nil {
 		return nil, err
 	}
-	reply.Known = reply.Known || revoked.Known
+	reply.Known = revoked.Known
 	var err error
-	if reply.Tokens, reply.TokensLeft, err = e.cfg.Access.EndTokens(ctx, req.Node); err != nil {
+	reply.Tokens, reply.TokensLeft, err = e.cfg.Access.EndTokens(ctx, req.Node)
+	if err != nil {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but its tokens were not deleted: %w", req.Node, err)
 	}
-	reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
-	if why := e.cannotEvict(req); why != "" {
+	reply.KnowsAll = reply.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
+	if why := e.cannotEvict(ctx, req); why != "" {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but the machine is not shut out: %s", req.Node, why)
 	}
 	if reply.Server { // it has the private key of the CA
 		if err := e.replaceCA(ctx, req.Node, req.Force, reply); err != nil {
-			return nil, fmt.Errorf("the certificates of %s are revoked, but the cluster still has the CA whose key the machine knows: %w", req.Node, err)
+			return nil, fmt.Errorf("the certificates of %s are revoked, "+
+				"but the cluster still has the CA whose key the machine knows: %w", req.Node, err)
 		}
 	}
+	// ByHand warns the operator that the machine may also have a hand-made certificate.
 	reply.ByHand = !reply.Server && e.Certificates.AcceptsHandMade()
 	if err := e.Keys.Replace(ctx, []string{req.Node}, req.Force, reply.Keys); err != nil {
 		return nil, fmt.Errorf("the certificates of %s are revoked, but the gossip key was not changed: %w", req.Node, err)
@@ -198,25 +241,28 @@ func (e *Enforcer) evict(ctx context.Context, req *wire.EvictRequest) (*wire.Evi
 	return reply, nil
 }
 
-// cannotEvict says why a machine could still use the cluster after its certificates were revoked, or why
-// others could not follow. It returns "" if neither is so.
-func (e *Enforcer) cannotEvict(req *wire.EvictRequest) string {
+// cannotEvict says why a machine could still use the cluster after its certificates are revoked, or why other agents could not
+// get the new gossip key. It returns "" if the eviction can continue.
+func (e *Enforcer) cannotEvict(ctx context.Context, req *wire.EvictRequest) string {
 	switch {
 	case !e.refusesPlaintext():
 		return "the servers accept callers without a certificate, or gossip without a key. Run lictor secure first"
 	case e.cfg.AutoEncrypt:
-		return "everybody who reaches a server gets the certificate of a client. Set auto_encrypt.allow_tls = false on all servers, restart one after the other, and run the command again"
+		return "everybody who reaches a server gets the certificate of a client. " +
+			"Set auto_encrypt.allow_tls = false on all servers, restart one after the other, and run the command again"
 	case req.Force:
 		return ""
 	}
-	if why := e.Keys.NeedGossip(req.Node); why != "" {
-		return why + ", so it would not get the new gossip key. Run lictor secure first. If you do not know that agent, or can do without it, run this command with -force"
+	if why := e.Keys.NeedGossip(ctx, req.Node); why != "" {
+		return why + ", so it would not get the new gossip key. Run lictor secure first. " +
+			"If you do not know that agent, or can do without it, run this command with -force"
 	}
 	return ""
 }
 
-// replaceCA gives the cluster a new CA, and drops the old one when no live agent needs it. If some still do
-// after a while, it drops the CA only with force. Otherwise it returns an error.
+// replaceCA gives the cluster a new CA, and drops the old CA when no live agent needs it. If agents still need the old CA after
+// renewalsWait, replaceCA drops it anyway if force is set, and otherwise returns an error. The same holds if other datacenters do not
+// know the new CA. At the end, it waits until the agents no longer trust the old CA, and revokes all join tokens.
 func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply *wire.EvictReply) error {
 	old, err := e.Certificates.Signer()
 	if err != nil {
@@ -224,6 +270,9 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	}
 	e.Certificates.Guard.Begin(members.Live(e.cfg.Members()), node)
 	defer e.Certificates.Guard.End()
+	if err := e.makeRoomForCA(ctx); err != nil {
+		return err
+	}
 	if err := e.rotateCA(ctx); err != nil {
 		return err
 	}
@@ -231,7 +280,8 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	if err != nil {
 		return err
 	}
-	wait, cancel := context.WithTimeout(ctx, oldCAWait)
+	timeout := e.renewalsWait()
+	wait, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	ca, err := tlsutil.CAFingerprint([]byte(active.RootCert))
 	if err != nil {
@@ -241,122 +291,46 @@ func (e *Enforcer) replaceCA(ctx context.Context, node string, force bool, reply
 	switch {
 	case err != nil:
 		return err
-	case len(live) > 0 && !force: // with the old CA, somebody could get a certificate from the new one
-		return fmt.Errorf("these agents are not ready for the new CA after %s: %s. If a certificate was made by hand, let that agent join with a join token, and run this command again. If you can do without these agents, run it with -force",
-			oldCAWait, strings.Join(live, ", "))
+	case len(live) > 0 && !force:
+		// The old CA must stay for these agents. So the eviction has failed: the attacker can still forge a certificate with the old
+		// CA, and exchange it for a new one.
+		return fmt.Errorf("these agents are not ready for the new CA after %s: %s. "+
+			"If a certificate was made by hand, let that agent join with a join token, and run this command again. "+
+			"If you can do without these agents, run it with -force", timeout.Round(time.Second), listOf(live))
 	}
 	reply.Rejoin = append(live, off...)
-	refusing, err := e.refusedRemotely(ctx, active)
+	refusing, err := e.remoteRefusers(ctx, active)
 	switch {
 	case force:
 	case err != nil:
 		return err
-	case len(refusing) > 0 && e.planned(): // otherwise only their operators can change that, and the old CA must go now
-		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. If you can do without them, run the command with -force", strings.Join(refusing, ", "))
+	case len(refusing) > 0 && e.planned():
+		// With a plan, the other datacenters learn the new CA by themselves, so the operator can try again. Without a plan, only their
+		// operators can add the CA. The eviction does not wait for that, and lists those datacenters in the reply.
+		return fmt.Errorf("other datacenters do not know the new CA, and would refuse the servers of this one: %s. "+
+			"If you can do without them, run the command with -force", strings.Join(refusing, ", "))
+	}
+	// The stolen server may have added the attacker's key to the clients left behind. The other servers would adopt that client
+	// as soon as they use the new CA.
+	everyone := func(state.LeftClient) bool { return true }
+	if err := e.Plan.DropLeftBehind(ctx, everyone); err != nil {
+		return err
 	}
 	if err := e.keepOnly(ctx, active); err != nil {
 		return err
 	}
-	if ca, err = tlsutil.CAFingerprint([]byte(old.RootCert)); err != nil {
+	oldCA, err := tlsutil.CAFingerprint([]byte(old.RootCert))
+	if err != nil {
 		return err
 	}
-	last, cancel := context.WithTimeout(ctx, oldCAWait) // with force, the first wait may have taken all its time
+	last, cancel := context.WithTimeout(ctx, timeout) // with force, the first wait may have taken all its time
 	defer cancel()
 	reply.OldCAs, _, err = e.awaitAgents(last, node, func(r *wire.EncryptionRow) string {
-		if trusts := r.TrustsCA(ca); trusts == nil || *trusts {
+		if trusts := r.TrustsCA(oldCA); trusts == nil || *trusts {
 			return "it still accepts the old CA"
 		}
 		return ""
 	})
 	reply.OldCAs = append(reply.OldCAs, refusing...)
-	return errors.Join(err, e.Certificates.RevokeTokens(ctx))
-}
-
-// Times for removing a machine from the member list.
-const (
-	forgetWait  = 20 * time.Second // for which evict waits until the machine is gone
-	forgetEvery = time.Second
-	forgetFor   = time.Hour // after a revocation; a machine that fails later is only switched off
-)
-
-// awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
-// whether the node is gone.
-func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
-	ctx, cancel := context.WithTimeout(ctx, forgetWait)
-	defer cancel()
-	for {
-		_, n := e.cfg.State().Node(nil, node)
-		if n == nil && members.Named(e.cfg.Members(), node) == nil {
-			return true
-		}
-		select {
-		case <-ctx.Done():
-			return false
-		case <-time.After(forgetEvery / 4):
-		}
-	}
-}
-
-// announceLeave tells the servers of all datacenters that a server leaves. Gossip between datacenters is slow, and
-// they would take it for a live member for half a minute. The machine cannot contradict without the new gossip key.
-func (e *Enforcer) announceLeave(node string) {
-	for _, p := range e.cfg.Remote() {
-		m := members.Named(p.Members(), node+"."+e.cfg.Datacenter)
-		if m == nil || m.Status != serf.StatusAlive {
-			continue
-		}
-		if err := p.ForceLeave(m.Name, false); err != nil {
-			e.log.Debug("could not tell others that a machine was shut out", "member", m.Name, "error", err)
-		}
-	}
-}
-
-// forgetRevoked removes machines whose certificates were revoked from the gossip pools and from the
-// catalog, as soon as the others have noticed that they are gone. It returns when ctx ends.
-func (e *Enforcer) forgetRevoked(ctx context.Context) {
-	for ctx.Err() == nil {
-		ws := state.NewWatchSet()
-		_, revoked := e.cfg.State().Revocations(ws)
-		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.isBack(r) })
-		if len(recent) == 0 {
-			ws.WatchCtx(ctx)
-			continue
-		}
-		for _, r := range recent {
-			e.forgetNode(ctx, r.Node)
-		}
-		ws.WatchFor(ctx, forgetEvery)
-	}
-}
-
-// isBack reports whether a machine has joined again with a join token since its certificates were revoked.
-func (e *Enforcer) isBack(r *wire.Revocation) bool {
-	_, tokens := e.cfg.State().JoinTokens(nil)
-	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
-		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time) })
-	})
-}
-
-func (e *Enforcer) forgetNode(ctx context.Context, node string) {
-	prune := func(pool *gossip.Pool, name string) {
-		m := members.Named(pool.Members(), name)
-		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member contradicts
-			return
-		}
-		if err := pool.ForceLeave(m.Name, true); err != nil && ctx.Err() == nil {
-			e.log.Warn("could not remove a machine from the member list", "member", m.Name, "error", err)
-		}
-	}
-	prune(e.cfg.LAN, node)
-	for _, p := range e.cfg.Remote() {
-		prune(p, node+"."+e.cfg.Datacenter)
-	}
-	_, n := e.cfg.State().Node(nil, node)
-	if n == nil || members.Named(e.cfg.Members(), node) != nil {
-		return
-	}
-	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}, nil)
-	if err != nil && ctx.Err() == nil {
-		e.log.Warn("could not remove a machine from the catalog", "node", n.Node, "error", err)
-	}
+	return errors.Join(err, e.Certificates.RevokeTokens(ctx), e.Plan.DropLeftBehind(ctx, everyone))
 }

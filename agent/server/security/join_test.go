@@ -16,14 +16,15 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
 	"lictor/rpc"
@@ -367,7 +368,7 @@ func TestRenewalJustAfterAStart(t *testing.T) {
 	}
 
 	started.Raft.Locked(func() {
-		started.Raft.Early, started.Raft.Behind = true, true
+		started.Raft.Early, started.Raft.Deaf = true, true
 		started.Raft.Operators.Servers = []*wire.RaftServer{{ID: "id-of-s2", Address: "127.0.0.2:8300"}}
 	})
 	servertest.AnswerTo[wire.RevokeReply](t, a.leader.Methods, "Authority.Revoke", &wire.RevokeRequest{Node: "web"})
@@ -554,6 +555,39 @@ func BenchmarkEnrol(b *testing.B) {
 	for b.Loop() {
 		if _, err := a.leader.Security.Certificates.Enroll(b.Context(), req); err != nil {
 			b.Fatal(err)
+		}
+	}
+}
+
+// Agents that join at the same time share writes. The token still admits exactly as many as it has uses.
+func TestManyJoinWithOneToken(t *testing.T) {
+	t.Parallel()
+	const agents, uses = 40, 25
+	a := startAuthority(t, nil, nil)
+	token := a.token(wire.CreateJoinTokenRequest{Uses: uses})
+	results := make([]error, agents)
+	var joining sync.WaitGroup
+	for i := range agents {
+		_, request, err := tlsutil.NewRequest()
+		if err != nil {
+			t.Fatal(err)
+		}
+		req := &wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: fmt.Sprint("web-", i), Request: request}
+		joining.Go(func() { _, results[i] = a.leader.Security.Certificates.Enroll(servertest.Context(t), req) })
+	}
+	joining.Wait()
+	_, tokens := a.leader.Raft.FSM.State().JoinTokens(nil)
+	if n := len(tokens[0].UsedBy); n != uses {
+		t.Fatalf("the token has %d uses, want %d", n, uses)
+	}
+	for i, err := range results {
+		recorded := slices.ContainsFunc(tokens[0].UsedBy, func(u wire.JoinTokenUse) bool { return u.Node == fmt.Sprint("web-", i) })
+		want := error(wire.ErrTokenUsed)
+		if recorded {
+			want = nil
+		}
+		if !errors.Is(err, want) {
+			t.Errorf("agent %d got %v, want %v", i, err, want)
 		}
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"lictor/agent/server"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -56,11 +55,22 @@ func openPoolWith(t *testing.T, kind gossip.Kind, keyring gossip.KeyringConfig) 
 	return p
 }
 
+// Monitoring lists the keys with local-only, and must not depend on other datacenters.
+func TestKeyringLocalOnly(t *testing.T) {
+	t.Parallel()
+	e, _ := servertest.AloneWith(t, servertest.Options{Datacenter: "dc1", LAN: openPool(t, gossip.LAN), WAN: openPool(t, gossip.WAN)})
+	var r wire.KeyringResponses
+	err := e.Call(t.Context(), wire.MethodInternalKeyringOperation, &wire.KeyringRequest{Operation: wire.KeyringList, LocalOnly: true}, &r)
+	if err != nil || len(r.Responses) != 1 || r.Responses[0].WAN {
+		t.Errorf("%+v, %v", r.Responses, err)
+	}
+}
+
 // If one pool still encrypts with a key, the key is removed from no pool. Otherwise some
 // pools would have removed a key that others need.
 func TestKeyringRemovesEverywhereOrNowhere(t *testing.T) {
 	lan, wan := openPool(t, gossip.LAN), openPool(t, gossip.WAN)
-	e := servertest.Build(server.Config{Datacenter: "dc1", AgentParts: server.AgentParts{LAN: lan, WAN: wan}})
+	e, _ := servertest.AloneWith(t, servertest.Options{Datacenter: "dc1", LAN: lan, WAN: wan})
 	a, b := base64.StdEncoding.EncodeToString(keyA), base64.StdEncoding.EncodeToString(keyB)
 	run := func(op, key string) *wire.KeyringResponses {
 		t.Helper()

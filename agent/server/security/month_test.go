@@ -7,9 +7,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/agent/membership/enroll"
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"

@@ -23,86 +23,112 @@ func (e *Enforcer) revokeMethod() call.Method {
 
 func checkRevoke(req *wire.RevokeRequest) error { return certificates.CheckMemberName(req.Node) }
 
-// revoke revokes all certificates that a node has now.
+// revoke revokes all certificates that a node has now. If the node is a server, revoke removes it from the Raft configuration first.
 func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
 	until, err := e.Certificates.CertificatesEnd()
 	if err != nil {
 		return err
 	}
 	server := e.wasServer(ctx, req.Node) // before the node is removed
+	reply.Known = server || e.knows(req.Node)
 	if err := e.removeServer(ctx, req.Node); err != nil {
 		return err
 	}
-	r := &wire.Revocation{Node: req.Node, Time: time.Now().UTC(), Until: until, Server: server}
+	r := &wire.Revocation{Node: req.Node, Time: time.Now().UTC(), Until: until, Server: server, Known: reply.Known}
 	if _, err := e.calls.WriteAs(ctx, fsm.Revocation, r, "revoke certificates"); err != nil {
 		return err
 	}
-	// The leader adds servers that it sees in gossip, so this one may be back. From now on, it
-	// does not (see addServer in package leader).
+	// The leader adds servers that it sees in gossip, so the server may be back in Raft. After the revocation, the leader no
+	// longer adds it (see addServer in package leader).
 	if err := e.removeServer(ctx, req.Node); err != nil {
 		return err
 	}
-	_, node := e.cfg.State().Node(nil, req.Node)
-	reply.Known = node != nil
 	e.log.Info("revoked the certificates of a node", "node", req.Node)
 	return nil
 }
 
-// wasServer reports whether a node is or was a server, as far as this datacenter knows. Gossip alone does not
-// count: a machine can leave it, and can say there that it is a client.
+// knows reports whether the cluster has a node with this name, or had one when it revoked its certificates.
+func (e *Enforcer) knows(node string) bool {
+	s := e.cfg.State()
+	if r := s.Revocation(node); r != nil && r.Known {
+		return true
+	}
+	_, inCatalog := s.Node(nil, node)
+	return inCatalog != nil || len(e.cfg.MembersNamed(node)) > 0
+}
+
+// wasServer reports whether a node is or was a server, as far as this datacenter knows. Gossip alone is not enough: a stolen
+// server can leave gossip, or claim to be a client.
 func (e *Enforcer) wasServer(ctx context.Context, node string) bool {
 	s := e.cfg.State()
 	if r := s.Revocation(node); r != nil && r.Server {
 		return true
 	}
-	is := func(name string) bool { return wire.SameName(name, node) }
-	if _, plan := s.SecurePlan(nil); plan != nil && slices.ContainsFunc(plan.Servers, is) {
+	isNode := func(name string) bool { return wire.SameName(name, node) }
+	if _, plan := s.SecurePlan(nil); plan != nil && slices.ContainsFunc(plan.Servers, isNode) {
 		return true
 	}
 	_, tokens := s.JoinTokens(nil)
 	if slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
-		return t.Server && slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return is(u.Node) })
+		return t.Server && slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return isNode(u.Node) })
 	}) {
 		return true
 	}
-	m := members.Named(e.cfg.Members(), node)
+	if slices.ContainsFunc(s.Lost().Servers, func(l wire.LostServer) bool { return isNode(l.Node) }) {
+		return true
+	}
+	m := members.Named(e.cfg.MembersNamed(node), node)
 	if m == nil || m.Tags["role"] == members.RoleServer {
 		return m != nil
 	}
+	// The member claims to be a client. It is a server nevertheless if it is in the Raft configuration.
 	servers, err := e.raftServers(ctx)
-	return err == nil && slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || hides(m, s) })
+	isMember := func(s *wire.RaftServer) bool { return s.ID == m.Tags["id"] || isDisguisedServer(m, s) }
+	return err == nil && slices.ContainsFunc(servers, isMember)
 }
 
-// hides reports whether a member, which may be nil, is a server of the Raft cluster that nobody has in gossip. It
-// then says there that it is a client, or has another ID.
-func hides(m *serf.Member, s *wire.RaftServer) bool {
-	return m != nil && s.Node == wire.UnknownServer && (s.ID == m.Tags["id"] || isAt(m, s.Address))
+// isDisguisedServer reports whether the member m, which may be nil, is the Raft server s, although gossip has no server for s.
+// The member then claims to be a client, or announces another ID.
+func isDisguisedServer(m *serf.Member, s *wire.RaftServer) bool {
+	if m == nil || s.Node != wire.UnknownServer {
+		return false
+	}
+	return s.ID == m.Tags["id"] || hasHost(m, s.Address)
 }
 
-// isAt reports whether a member has the host of an address with a port.
-func isAt(m *serf.Member, addr string) bool {
+// hasHost reports whether a member's IP address is the host in addr, which has the form host:port.
+func hasHost(m *serf.Member, addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	return err == nil && m.Addr.Equal(net.ParseIP(host))
 }
 
-// removeServer removes a server from the Raft cluster, if there is one with this name.
-// Otherwise it would still count when the servers need a majority.
+// removeServer removes the server with this name, if any, from the Raft configuration, so that it does not count for the quorum.
 func (e *Enforcer) removeServer(ctx context.Context, node string) error {
 	servers, err := e.raftServers(ctx)
 	if err != nil {
 		return err
 	}
-	m := members.Named(e.cfg.Members(), node)
+	m := members.Named(e.cfg.MembersNamed(node), node)
 	for _, s := range servers {
 		switch {
-		case !wire.SameName(s.Node, node) && !hides(m, s):
+		case !wire.SameName(s.Node, node) && !isDisguisedServer(m, s):
 		case s.Leader:
-			return errors.New("this server is the leader, and would shut itself out: transfer the leadership first (lictor operator raft transfer-leader)")
+			return errors.New("this server is the leader, and would shut itself out: " +
+				"transfer the leadership first (lictor operator raft transfer-leader)")
 		default:
-			if err := e.cfg.Raft.RaftRemovePeerByID(ctx, &wire.RaftRemovePeerRequest{ID: s.ID}, &wire.Empty{}); err != nil {
+			err := e.cfg.Raft.RaftRemovePeerByID(ctx, &wire.RaftRemovePeerRequest{ID: s.ID}, &wire.Empty{})
+			// The leader's own loop also removes revoked and dead servers, and may have been faster.
+			if err != nil && !e.isOutOfRaft(ctx, s.ID) {
 				return err
 			}
+			call.NoteWrite(ctx) // from here on, no error may tell the caller that nothing was done
 		}
 	}
 	return nil
+}
+
+// isOutOfRaft reports whether the Raft configuration is known to have no server with this ID.
+func (e *Enforcer) isOutOfRaft(ctx context.Context, id string) bool {
+	servers, err := e.raftServers(ctx)
+	return err == nil && !slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == id })
 }

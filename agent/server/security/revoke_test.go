@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/server/security/authority"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -90,6 +90,27 @@ func TestRevokedCertificate(t *testing.T) {
 	}
 	if err := a.leader.Call(servertest.Context(t), "Authority.Revoke", &wire.RevokeRequest{Node: "a b"}, nil); err == nil {
 		t.Error("revoked a node that cannot exist")
+	}
+}
+
+// The leader's own duties may remove a server while its revocation is about to. Only a server that stays is an error.
+func TestRevokedServerIsRemovedByAnother(t *testing.T) {
+	t.Parallel()
+	for _, stays := range []bool{false, true} {
+		a := startAuthority(t, nil, nil)
+		raft := &a.leader.Raft.Operators
+		raft.Servers = []*wire.RaftServer{{ID: "id-of-s2", Node: "s2"}}
+		raft.Removing = func() error {
+			if stays {
+				return errors.New("the disk is full")
+			}
+			raft.Servers = nil
+			return nil
+		}
+		err := a.leader.Call(servertest.Context(t), wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: "s2"}, &wire.RevokeReply{})
+		if failed := err != nil; failed != stays {
+			t.Errorf("the server stays in Raft: %t; the revocation returns %v", stays, err)
+		}
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/encryption"
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
@@ -22,18 +23,13 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has the methods for "lictor secure": an operator sets the target, and the agents follow
-// the plan. See secure_lead.go for the leader, which takes the steps.
+// This file has the RPC methods for "lictor secure": an operator sets the target, and the agents fetch the plan and confirm its
+// steps. The leader advances the plan in secure_lead.go.
 
 func (e *Enforcer) secureMethods() []call.Method {
 	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
 	set.Handle = call.WithPeer(e.secureSetFor)
-	confirm := call.Permitted(call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), func(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
-		if !e.speaksFor(peer, req.Node) {
-			return fmt.Errorf("an agent confirms steps only for itself, and the caller is not %s", call.Printable(req.Node))
-		}
-		return nil
-	})
+	confirm := call.Permitted(call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), e.permitConfirmation)
 	return []call.Method{
 		set, confirm,
 		// Agents follow the plan, and get the gossip key, with their certificates.
@@ -44,25 +40,34 @@ func (e *Enforcer) secureMethods() []call.Method {
 	}
 }
 
-// secureSetFor is secureSet for a caller on the network.
+// secureSetFor checks that a peer may set the target, and then calls secureSet on the leader.
 func (e *Enforcer) secureSetFor(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
 	_, plan := e.cfg.State().SecurePlan(nil)
+	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 	reply := &wire.SecureSetReply{}
 	switch {
-	// A stolen client, or another datacenter, must not make this one send plaintext.
-	case req.Lower && peer.Classes()&(wire.AllowServer|wire.AllowCLI) == 0:
+	// A stolen client, or another datacenter, must not make this datacenter send plaintext.
+	case req.Lower && !isServerOrOperator:
 		return nil, errLowering
 	// A stolen client must not make the cluster give out certificates again.
 	case peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
 		return nil, errNotFromClient
-	// Nor must another datacenter keep this one changing: nobody can be shut out meanwhile.
+	// Another datacenter must not restart a finished change, because no machine can be evicted during a change.
 	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req):
 		return reply, nil
 	}
 	return reply, e.calls.Call(e.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
 }
 
-// speaksFor reports whether a peer is the agent node, or a server that forwards its call.
+// permitConfirmation lets an agent confirm steps only for itself.
+func (e *Enforcer) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
+	if !e.speaksFor(peer, req.Node) {
+		return fmt.Errorf("an agent confirms steps only for itself, and the caller is not %s", call.Printable(req.Node))
+	}
+	return nil
+}
+
+// speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call.
 func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
@@ -70,11 +75,14 @@ func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
 	if e.Certificates.HasName(peer, node) {
 		return true
 	}
-	m := members.Named(members.Live(e.cfg.Members()), node)
+	m := members.Named(members.Live(e.cfg.MembersNamed(node)), node)
 	return m != nil && members.CallsFrom(m, peer.IP())
 }
 
-func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecurePlanRequest, reply *wire.SecurePlanReply) (idx uint64, err error) {
+// securePlan returns what agents watch with a blocking query: the plan, the CAs and the revocations.
+func (e *Enforcer) securePlan(
+	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
+) (idx uint64, err error) {
 	revoked, list := s.Revocations(ws)
 	cas, roots := s.CARoots(ws)
 	idx, reply.Plan = s.SecurePlan(ws)
@@ -82,8 +90,28 @@ func (e *Enforcer) securePlan(s *state.Store, ws state.WatchSet, _ *wire.SecureP
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
 	}
-	reply.Revoked = list
+	// The list of revocations is left out if the agent has it already.
+	reply.Revoked, reply.SameRevoked = list, req.KnownRevoked == e.revokedFingerprint(list)
+	if reply.SameRevoked {
+		reply.Revoked = nil
+	}
 	return max(idx, revoked, cas), err
+}
+
+// revokedList is a list of revocations with its fingerprint.
+type revokedList struct {
+	list        []*wire.Revocation
+	fingerprint string
+}
+
+// revokedFingerprint returns the fingerprint of a list of revocations. It caches the result, because every agent asks.
+func (e *Enforcer) revokedFingerprint(list []*wire.Revocation) string {
+	known := e.lastRevoked.Load()
+	if known == nil || !slices.Equal(known.list, list) {
+		known = &revokedList{list, authority.RevocationsFingerprint(list)}
+		e.lastRevoked.Store(known)
+	}
+	return known.fingerprint
 }
 
 var errNotFromClient = errors.New("the cluster encrypts already, so only a server can change how: run the command on one")
@@ -104,27 +132,36 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 	return fmt.Errorf("the target must be %s, %s, %s or %s", wire.SecurePlain, wire.SecureReady, wire.SecureSending, wire.SecureStrict)
 }
 
-// encryptingCA returns the CA for a change of the encryption, or why nobody can change it now.
+// encryptingCA returns the CA that issues the certificates for "lictor secure". An error says why the command cannot run now.
 func (e *Enforcer) encryptingCA() (*wire.CARoot, error) {
 	if err := e.calls.AfterTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
 	root, err := e.Certificates.Signer()
 	if errors.Is(err, certificates.ErrNoAuthority) {
-		err = errors.New("the servers have no CA, because connect.enabled is false: remove that setting on all servers, and restart them one after the other")
+		err = errors.New("the servers have no CA, because connect.enabled is false: " +
+			"remove that setting on all servers, and restart them one after the other")
 	}
 	return root, err
 }
 
-// secureSet changes the target of this datacenter. If the request comes from an operator, it also
-// sets that of all others.
+// secureSet changes the target of this datacenter. It also sends the target to all other datacenters, unless the request is
+// from another datacenter or may lower the encryption. With req.Hold, the current step becomes the target.
 func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
+	everywhere := !req.Forwarded && !req.Lower
+	if everywhere {
+		if err := e.cfg.Access.RequireIn(ctx, e.Plan.Datacenters(), req.Token, acl.Operator, acl.Write); err != nil {
+			return err
+		}
+	}
 	e.Certificates.AwaitCA(ctx)
 	root, err := e.encryptingCA()
 	if err != nil {
 		return err
 	}
 	if !req.Lower && !req.Hold {
+		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
+		// Consul, whose private key is in the Raft log.
 		if err := e.agentsTrust(ctx, root); err != nil {
 			return err
 		}
@@ -136,68 +173,117 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if err != nil {
 		return err
 	}
-	// While the gossip key changes, no step is taken, and while steps are taken, nobody can be shut out.
+	first, err := e.firstStep(ctx, req)
+	if err != nil {
+		return err
+	}
+	// A key change and a change of the encryption exclude each other: no step is taken during a key change, and no machine can
+	// be evicted during the steps.
 	if !req.Hold {
 		if err := e.Keys.AwaitEnd(ctx); err != nil {
 			return err
 		}
 	}
 	err = e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		if req.Hold && p.Step == wire.SecureUnknown {
-			return errors.New("the cluster does not change its encryption")
-		}
 		if req.Hold {
-			p.Target = p.Step
-			return nil
+			return holdStep(p)
 		}
-		if e.Keys.Leads(p) {
-			return errors.New("the gossip key changes now: try again")
-		}
-		if p.Step == wire.SecureUnknown {
-			p.Step, p.Target = encryption.CommonStep(members.Live(e.cfg.Members())), wire.SecurePlain
-		}
-		if req.Target < p.Step && !req.Lower {
-			return errLowering
-		}
-		p.Lowering = req.Target < p.Step || req.Target == p.Step && p.Lowering
-		p.Target, p.Except, p.Settled = req.Target, slices.Clone(req.Except), false
-		if req.API != nil && *req.API < p.API && !req.Lower {
-			return errLowering
-		}
-		if req.API != nil {
-			p.API = *req.API
-		}
-		p.Servers = nil
-		for _, s := range servers { // everybody in the gossip pool can say that he is a server
-			p.Servers = append(p.Servers, s.Node)
-		}
-		if p.Origin = req.Origin; !req.Forwarded {
-			p.Origin = e.cfg.Datacenter
-		}
-		return nil
+		return e.setTarget(p, req, first, servers)
 	})
 	if err != nil {
 		return err
 	}
-	e.log.Info("an operator changes the encryption of the cluster", "target", req.Target, "except", call.Printable(strings.Join(req.Except, " ")))
-	if req.Forwarded || req.Lower {
+	e.log.Info("an operator changes the encryption of the cluster",
+		"target", req.Target, "except", call.Printable(strings.Join(req.Except, " ")))
+	if !everywhere {
 		return nil
 	}
 	for _, dc := range e.Plan.Datacenters() {
 		if err := e.Plan.SetTarget(ctx, dc, req); err != nil {
-			reply.Unreachable = append(reply.Unreachable, wire.SecureWaiting{Datacenter: dc, Why: "it could not be asked, and gets the target later: " + err.Error()})
+			why := "it could not be asked, and gets the target later: " + err.Error()
+			reply.Unreachable = append(reply.Unreachable, wire.SecureWaiting{Datacenter: dc, Why: why})
 		}
 	}
 	return nil
 }
 
-// agentsTrust returns an error if an agent would refuse the certificates that the others are going to get.
+// holdStep makes the current step the target of the plan.
+func holdStep(p *wire.SecurePlan) error {
+	if p.Step == wire.SecureUnknown {
+		return errors.New("the cluster does not change its encryption")
+	}
+	p.Target = p.Step
+	return nil
+}
+
+// setTarget applies an operator's request to the plan. A new plan begins at the step first. servers are the servers in the Raft
+// configuration.
+func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, first wire.SecureStep, servers []*wire.RaftServer) error {
+	if e.Keys.Leads(p) {
+		return errors.New("the gossip key changes now: try again")
+	}
+	if p.Step == wire.SecureUnknown {
+		p.Step, p.Target = first, wire.SecurePlain
+	}
+	lowersStep := req.Target < p.Step
+	if lowersStep && !req.Lower {
+		return errLowering
+	}
+	finishesLowering := req.Target == p.Step && p.Lowering
+	p.Lowering = lowersStep || finishesLowering
+	p.Target, p.Except, p.Settled = req.Target, slices.Clone(req.Except), false
+	lowersAPI := req.API != nil && *req.API < p.API
+	if lowersAPI && !req.Lower {
+		return errLowering
+	}
+	if req.API != nil {
+		p.API = *req.API
+	}
+	// Only servers in Raft may get a server's certificate. In gossip, any member can claim to be a server, or take the name of
+	// a lost server.
+	p.Servers = nil
+	for _, s := range servers {
+		p.Servers = append(p.Servers, s.Node)
+	}
+	p.Origin = req.Origin
+	if !req.Forwarded {
+		p.Origin = e.cfg.Datacenter
+	}
+	return nil
+}
+
+// firstStep returns the step at which a new plan begins. Outdated gossip tags show too low a step. That is safe when the
+// encryption is raised. When it is lowered, agents would skip steps, so the client agents of a large pool must report how they
+// encrypt.
+func (e *Enforcer) firstStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
+	announced := encryption.CommonStep(members.Live(e.cfg.Members()))
+	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
+	if e.planned() || req.Hold || !tagsMayLag || announced == wire.SecureStrict {
+		return announced, nil
+	}
+	if announced == encryption.CommonStep(members.Live(e.cfg.ServerMembers())) {
+		return announced, nil // no client shows a lower step than the servers, whose tags are always up to date
+	}
+	rows, err := e.cfg.Encryption(ctx)
+	if err != nil {
+		return wire.SecureUnknown, err
+	}
+	step, silent := encryption.ReportedStep(rows)
+	if req.Lower && silent != "" {
+		return wire.SecureUnknown, fmt.Errorf("%s has not said how it encrypts, and could be cut off on the way down: "+
+			"see its log, and run the command again", call.Printable(silent))
+	}
+	return step, nil
+}
+
+// agentsTrust returns an error if an agent with a hand-made certificate would refuse certificates from root.
 func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
 		return enc.Role != "" && !enc.Issued
 	}
-	if !slices.ContainsFunc(members.Live(e.cfg.Members()), madeByHand) {
+	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
+	if !tagsMayLag && !slices.ContainsFunc(members.Live(e.cfg.Members()), madeByHand) {
 		return nil
 	}
 	ca, agents, err := e.agentsFor(ctx, []byte(root.RootCert))
@@ -207,21 +293,26 @@ func (e *Enforcer) agentsTrust(ctx context.Context, root *wire.CARoot) error {
 	for i := range agents {
 		if a := &agents[i]; a.Certificate != "" && !a.CertIssued {
 			if trusts := a.TrustsCA(ca); trusts != nil && !*trusts {
-				return fmt.Errorf("%s has a certificate that was made by hand, and does not trust the CA of the cluster. Give the cluster the CA of your certificates first: lictor authority import CA.pem CA-key.pem", a.Node)
+				return fmt.Errorf("%s has a certificate that was made by hand, and does not trust the CA of the cluster. "+
+					"Give the cluster the CA of your certificates first: lictor authority import CA.pem CA-key.pem", a.Node)
 			}
 		}
 	}
 	return nil
 }
 
-// secureConfirm notes on the leader what an agent says about its step. It also compares the clocks: with a
-// wrong one, the next step can work, and the agent is cut off hours later, when certificates are renewed.
+// secureConfirm records an agent's confirmation of a step or a key phase on the leader. It also compares the clocks. With a
+// wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
 func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
 	if off := tlsutil.DescribeClock(req.Clock, time.Now()); off != "" && !req.Clock.IsZero() {
+		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
 		noted := *req
-		noted.Ahead = append(slices.Clone(req.Ahead), fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: set the clock that is wrong, or leave it out (-except=%s)", off, wire.ShellWord(req.Node)))
+		problem := fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: "+
+			"set the clock that is wrong, or leave it out (-except=%s)", off, wire.ShellWord(req.Node))
+		noted.Ahead = append(slices.Clone(req.Ahead), problem)
 		req, reply.Again = &noted, true
 	}
+	// The confirmation is either for a step or for a phase of a key change. Each kind has its own record.
 	msg, note := "an agent could not take a step of the encryption", e.term.confirmed.Note
 	if req.Keys != wire.KeysSettled {
 		msg, note = "an agent could not take part in the change of the gossip key", e.Keys.Confirmed.Note
@@ -229,18 +320,19 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 	if req.Error != "" && e.logLimit.Allow("secure", req.Node) {
 		e.log.Warn(msg, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
+	e.Plan.NoteCertificate(req)
 	note(req)
-	e.Plan.Announce()
 	return nil
 }
 
-// secureStatus says how far this datacenter is. Unless the request is only about this one, it also asks the
-// others how far they are.
+// secureStatus reports the progress of this datacenter. Unless the request is local or comes from another datacenter, it also
+// asks the other datacenters for their progress.
 func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	var local wire.SecureProgress
 	if plan != nil {
-		local = e.standing(plan)
+		local = e.stepProgress(plan).SecureProgress
+		local.Waiting = wire.FewWaiting(local.Waiting)
 		if plan.Settled {
 			local.Taken, local.Waiting = local.Agents, nil
 		} else if len(local.Waiting) == 0 {
@@ -249,6 +341,8 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 		local.Outdated = e.term.outdated()
 	}
 	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
+	local.Away = e.Plan.Away()
+	e.markAdoptions(plan, local.Away)
 	if _, err := e.encryptingCA(); err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
 		local.Refused = err.Error()
 	}
@@ -260,7 +354,13 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 	answers := make([]wire.SecureProgress, len(others))
 	var asked sync.WaitGroup
 	for i, dc := range others {
-		asked.Go(func() { answers[i] = *e.Plan.Progress(ctx, dc) })
+		asked.Go(func() {
+			if err := e.cfg.Access.RequireIn(ctx, []string{dc}, req.Token, acl.Operator, acl.Read); err != nil {
+				answers[i] = wire.SecureProgress{Datacenter: dc, Error: err.Error()}
+				return
+			}
+			answers[i] = *e.Plan.Progress(ctx, dc)
+		})
 	}
 	asked.Wait()
 	reply.Datacenters = append(reply.Datacenters, answers...)

@@ -22,24 +22,28 @@ import (
 // "lictor secure" runs.
 
 var (
-	errNotAdopting = errors.New("the cluster gives certificates without a join token only while lictor secure runs: run it again, or use a join token (lictor join-token create)")
-	errNotHere     = errors.New("another server gives certificates now: ask again")
-	errNotMember   = errors.New("no live member with this name is at the address that asks")
-	errNotSeen     = errors.New("this server was not in the cluster when lictor secure began: run lictor secure again, and check the list of servers")
-	errHasOne      = errors.New("gossip still says that this server has a certificate: ask again")
-	errNotVerified = errors.New("only an agent whose certificate the servers verify can ask for one with a role in this way")
-	errHasRole     = errors.New("the agent has a certificate with a role already")
-	errOtherKey    = errors.New("somebody at the same address has got the certificate for this name already. If that was not this agent, the machine has another user who must not have it: run lictor evict with the name")
+	errNotAdopting = errors.New("the cluster gives certificates without a join token only while lictor secure runs: " +
+		"run it again, or use a join token (lictor join-token create)")
+	errNotIssuer      = errors.New("another server gives certificates now: ask again")
+	errNotMember      = errors.New("no live member with this name is at the address that asks")
+	errUnlistedServer = errors.New("this server was not in the cluster when lictor secure began: " +
+		"run lictor secure again, and check the list of servers")
+	errAlreadyIssued = errors.New("gossip still says that this server has a certificate: ask again")
+	errNotVerified   = errors.New("only an agent whose certificate the servers verify can ask for one with a role in this way")
+	errHasRole       = errors.New("the agent has a certificate with a role already")
+	errOtherKey      = errors.New("somebody at the same address has got the certificate for this name already. " +
+		"If that was not this agent, the machine has another user who must not have it: run lictor evict with the name")
 )
 
-// adopt gives an agent of a cluster without encryption what it needs to encrypt. Such an agent has
-// no token and no certificate. It is recognized by its address in gossip, as in all its calls until
-// now. So this is possible only for as long as the cluster changes its encryption.
+// adopt gives an agent of a plaintext cluster its certificate and the gossip key. The agent has no token and no certificate, so
+// only its address in gossip identifies it, as in all its earlier calls. Adoption is therefore possible only while the cluster
+// changes its encryption. For an agent that was down, see adoptLate.
 //
-// An agent whose certificate names no role calls over TLS like any other method. The certificate proves that it may
-// take part, and the address who it is.
+// Such an agent uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent whose hand-made
+// certificate names no role calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster, and its address says
+// which agent it is.
 func (e *Enforcer) adopt(_ context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	reply, err := e.adopted(peer, req)
+	reply, err := e.issueFirstCertificate(peer, req)
 	if err != nil {
 		e.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
 		return nil, err
@@ -56,26 +60,41 @@ func (e *Enforcer) GivesCertificates(plan *wire.SecurePlan) bool {
 	return e.cfg.Consensus.IsLeader()
 }
 
-func (e *Enforcer) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	_, plan := e.cfg.State().SecurePlan(nil)
-	m := members.Named(members.Live(e.cfg.Members()), req.Node)
+// refuseAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
+func (e *Enforcer) refuseAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
+	adoptionIsOpen := plan.Changes() && !plan.Lowering && plan.Step >= wire.SecureServers
 	switch {
-	case !peer.Joining && peer.Identity.Serial == "": // it shows nothing, and the answer would be in plaintext
-		return nil, errNotVerified
+	case !peer.Joining && peer.Identity.Serial == "": // the caller shows no certificate, and the reply could be in plaintext
+		return errNotVerified
 	case !peer.Joining && peer.Identity.Role != tlsutil.RoleNone:
-		return nil, errHasRole
-	case peer.Joining && e.refusesPlaintext(): // an agent without a certificate could not have been here
-		return nil, errNotAdopting
-	case !plan.Changes() || plan.Lowering || plan.Step < wire.SecureServers:
-		return nil, errNotAdopting
+		return errHasRole
+	case peer.Joining && e.refusesPlaintext(): // a strict cluster has no members without a certificate
+		return errNotAdopting
+	case !adoptionIsOpen:
+		return errNotAdopting
 	case !e.GivesCertificates(plan):
-		return nil, errNotHere
-	case m == nil || !adoptsFrom(m, peer.IP()) || (m.Tags["role"] == members.RoleServer) != req.Server:
-		return nil, errNotMember
+		return errNotIssuer
+	case m == nil || !adoptsFrom(m, peer.IP()):
+		return errNotMember
+	case (m.Tags["role"] == members.RoleServer) != req.Server: // the member has another role than the request says
+		return errNotMember
 	case req.Server && !slices.Contains(plan.Servers, m.Name):
-		return nil, errNotSeen
-	case !req.Server && plan.Step < wire.SecureReady:
-		return nil, errNotHere
+		return errUnlistedServer
+	case !req.Server && plan.Step < wire.SecureReady: // clients get their certificates after the servers
+		return errNotIssuer
+	}
+	return nil
+}
+
+// issueFirstCertificate is adopt without the logging.
+func (e *Enforcer) issueFirstCertificate(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+	_, plan := e.cfg.State().SecurePlan(nil)
+	if reply, err := e.adoptLate(plan, peer, req); reply != nil || err != nil {
+		return reply, err
+	}
+	m := members.Named(members.Live(e.cfg.MembersNamed(req.Node)), req.Node)
+	if err := e.refuseAdoption(plan, peer, req, m); err != nil {
+		return nil, err
 	}
 	if peer.Joining {
 		if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
@@ -92,8 +111,9 @@ func (e *Enforcer) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptRe
 		return nil, err
 	case !e.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
-	case req.Server && members.ParseTags(m.Tags).Encryption.Issued: // an earlier leader knew for which key
-		return nil, errHasOne
+	case req.Server && members.ParseTags(m.Tags).Encryption.Issued:
+		// The server has its certificate already. The next case may not notice that, because a new leader starts without bindings.
+		return nil, errAlreadyIssued
 	case !e.term.bind(m.Name, key):
 		return nil, errOtherKey
 	}
@@ -113,12 +133,14 @@ func (e *Enforcer) adopted(peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptRe
 	return reply, err
 }
 
-// adoptsFrom reports whether the agent at ip can be the member m, and get its first certificate. A client
-// agent may announce another address than the one that it advertises. For a server that is not enough: it
-// gets the CA, and in a cluster without encryption, others can change what a member announces. They cannot
-// change the address of one that is alive.
+// adoptsFrom reports whether a caller at ip may get the first certificate of the member m. A client agent may announce in a tag
+// that it calls from another address than it advertises. For a server, only the advertised address counts, because a server
+// gets the CA's key. In a plaintext cluster, an attacker can change a member's tags, but not the address of a live member.
 func adoptsFrom(m *serf.Member, ip netip.Addr) bool {
-	return members.HasAddr(m, ip) || m.Tags["role"] == members.RoleClient && members.CallsFrom(m, ip)
+	if members.HasAddr(m, ip) {
+		return true
+	}
+	return m.Tags["role"] == members.RoleClient && members.CallsFrom(m, ip)
 }
 
 // giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the
@@ -131,8 +153,9 @@ func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) 
 	for _, dc := range plan.Datacenters {
 		if slices.Contains(e.Plan.GossipDatacenters(), dc.Name) && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
 			reply := &wire.WANKeysReply{}
-			if reply.Keys, reply.Since = e.cfg.LAN.Keys(); len(reply.Keys) == 0 {
-				return nil, errNotHere
+			reply.Keys, reply.Since = e.cfg.LAN.Keys()
+			if len(reply.Keys) == 0 {
+				return nil, errNotIssuer // this server has no key yet, and this error tells the caller to ask again
 			}
 			e.log.Info("gave the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
 			return reply, nil

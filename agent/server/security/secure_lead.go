@@ -9,26 +9,31 @@ import (
 	"time"
 
 	"github.com/hashicorp/serf/serf"
+	"golang.org/x/sync/errgroup"
 
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// This file takes the steps of a plan. The leader writes a step into Raft, all agents follow it and
-// confirm, and then comes the next one. Wherever that stops, all agents can still talk to each other.
+// This file advances the plan. The leader writes a step into Raft, all agents apply and confirm the step, and then the leader
+// writes the next step. If the change stops at any point, all agents can still talk to each other.
 
-// Times of Lead.
+// Intervals of Lead.
 const (
-	secureRetry   = time.Second            // between two looks at members, while some have not confirmed
-	othersEvery   = 200 * time.Millisecond // between two questions to the other datacenters, while they are awaited
-	othersRefresh = 5 * time.Minute        // the same, when there is nothing to do; their CAs may change
+	secureRetry   = time.Second            // between two passes over the members of a small cluster, while confirmations are missing
+	remotePoll    = 200 * time.Millisecond // between two polls of the other datacenters, while the next step waits for them
+	remoteRefresh = 5 * time.Minute        // between two polls while the plan is settled; their CAs may change
 )
 
-// Lead does the leader's part in keeping the cluster private: it takes the steps of the plan, changes the gossip key, and
-// removes machines that were shut out. It returns when ctx ends.
+// Lead runs the leader's security duties: it advances the plan, changes the gossip key, and removes evicted machines. It
+// returns when ctx ends.
+//
+// Each pass of the loop reads the plan. A change of the gossip key comes first. Otherwise the pass checks which agents have taken the
+// current step, polls the other datacenters, does at most one thing to the plan, and then waits.
 func (e *Enforcer) Lead(ctx context.Context) {
 	e.Keys.Reset()
 	e.Plan.Reset()
@@ -37,61 +42,77 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	defer tasks.Wait()
 	tasks.Go(func() { e.forgetRevoked(ctx) })
 	tasks.Go(func() { e.followTakeover(ctx) })
-	if _, plan := e.cfg.State().SecurePlan(nil); plan.Changes() || plan != nil && plan.Keys.Phase != wire.KeysSettled {
-		// The agents have confirmed to an earlier leader. A new version of the plan makes them
-		// confirm again.
-		for !e.logSecure(ctx, e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })) {
-			call.Sleep(ctx, secureRetry)
-		}
-	}
-	var asked time.Time // when the other datacenters were asked
+	tasks.Go(func() { e.forgetLeftBehind(ctx) })
+	e.requestConfirmations(ctx)
+	var polled time.Time // when the other datacenters were last polled
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, plan := e.cfg.State().SecurePlan(ws)
 		if e.Keys.Leads(plan) {
 			if !e.logSecure(ctx, e.Keys.Lead(ctx, plan)) {
-				call.Sleep(ctx, secureRetry)
+				sleep.For(ctx, secureRetry)
 			}
 			continue
 		}
-		if !plan.Decides() {
+		if !plan.Decides() { // nobody has run "lictor secure", so only scheduled key rotations remain
 			e.Keys.Await(ctx, ws)
 			continue
 		}
 		e.probeUnmanaged(ctx, plan)
-		ws.Add(e.Plan.News())
-		ready := plan.Settled || len(e.standing(plan).Waiting) == 0
-		every := secureRetry
+		var progress stepProgress
+		answers := e.term.confirmed.Count()
+		if !plan.Settled {
+			progress = e.stepProgress(plan)
+		}
+		agentsReady := len(progress.Waiting) == 0
+		if !agentsReady {
+			// Wake up as soon as enough confirmations have arrived that no agent may be missing any more.
+			ws.Add(e.term.confirmed.Reaches(answers + len(progress.Waiting)))
+		}
+		pollInterval := secureRetry
 		switch {
 		case plan.Settled:
-			every = othersRefresh
-		case ready:
-			every = othersEvery
+			pollInterval = remoteRefresh
+		case agentsReady:
+			pollInterval = remotePoll
 		}
-		if time.Since(asked) > every {
+		if time.Since(polled) > pollInterval {
 			e.Plan.Ask(ctx, plan)
-			asked = time.Now()
+			polled = time.Now()
 		}
-		wait := secureRetry
+		wait := e.Plan.BetweenPasses(secureRetry)
 		switch {
 		case e.Plan.DatacentersChanged(plan):
 			e.logSecure(ctx, e.Plan.UpdateDatacenters(ctx))
 		case plan.Settled:
-			wait = othersRefresh
-		case ready && len(e.blockedBy(plan)) > 0:
-			wait = othersEvery
-		case ready:
-			e.logSecure(ctx, e.takeStep(ctx, plan))
-		case plan.Step == wire.SecureServers:
+			wait = remoteRefresh
+		case agentsReady && len(e.blockedBy(plan)) > 0:
+			wait = e.Plan.BetweenPasses(remotePoll)
+		case agentsReady:
+			e.logSecure(ctx, e.takeStep(ctx, plan, progress.leftBehind))
+		case plan.Step == wire.SecureServers: // the servers may be waiting for an issuer that is gone
 			e.logSecure(ctx, e.replaceIssuer(ctx, plan))
 		}
 		pause, cancel := context.WithTimeout(ctx, wait)
-		e.Keys.Await(pause, ws)
+		e.Keys.Await(pause, ws) // also starts a scheduled key rotation
 		cancel()
 	}
 }
 
-// logSecure logs an error, and reports whether there was none. It is true, too, if this server no longer leads.
+// requestConfirmations makes the agents confirm an unfinished step or key phase again, because they have confirmed it to an
+// earlier leader. It writes the plan unchanged: agents confirm each new index.
+func (e *Enforcer) requestConfirmations(ctx context.Context) {
+	_, plan := e.cfg.State().SecurePlan(nil)
+	keyChanges := plan != nil && plan.Keys.Phase != wire.KeysSettled
+	if !plan.Changes() && !keyChanges {
+		return
+	}
+	for !e.logSecure(ctx, e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })) {
+		sleep.For(ctx, secureRetry)
+	}
+}
+
+// logSecure logs err and returns false if the caller should retry. It returns true if err is nil, or if this server no longer leads.
 func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
 	if err == nil || ctx.Err() != nil {
 		return true
@@ -100,9 +121,21 @@ func (e *Enforcer) logSecure(ctx context.Context, err error) bool {
 	return false
 }
 
-// takeStep writes the next step into the plan, or that it is done.
-func (e *Enforcer) takeStep(ctx context.Context, now *wire.SecurePlan) error {
-	next := now.Step.Towards(now.Target)
+// takeStep writes the next step into the plan, or marks the plan as settled. First it records the client agents that are left
+// behind (see leftbehind.go). At the step SecureServers, this server becomes the issuer, so it first needs the private key of the CA.
+func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, leftBehind []state.LeftClient) error {
+	if err := e.Plan.LeaveBehind(ctx, leftBehind); err != nil {
+		return err
+	}
+	if len(leftBehind) > 0 {
+		var names []string
+		for _, c := range leftBehind {
+			names = append(names, call.Printable(c.Node))
+		}
+		e.log.Info("the cluster goes on without client agents that are down; each gets its certificate when it is back",
+			"nodes", listOf(names), "until", leftBehind[0].Until.Format(time.RFC3339))
+	}
+	next := plan.Step.Towards(plan.Target)
 	if next == wire.SecureServers {
 		if err := e.holdCAKey(ctx); err != nil {
 			return err
@@ -110,12 +143,13 @@ func (e *Enforcer) takeStep(ctx context.Context, now *wire.SecurePlan) error {
 		e.term.keys.Clear() // the agents have lost their keys if the cluster went back to plaintext
 	}
 	err := e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		if p.ModifyIndex != now.ModifyIndex {
+		if p.ModifyIndex != plan.ModifyIndex {
 			return errors.New("the plan has changed meanwhile")
 		}
 		p.Datacenters = e.Plan.ForPlan(p)
-		p.Settled = now.Step == now.Target
-		if p.Step = next; next == wire.SecureServers {
+		p.Settled = plan.Step == plan.Target
+		p.Step = next
+		if next == wire.SecureServers {
 			p.Issuer = e.cfg.NodeID
 		}
 		return nil
@@ -123,34 +157,35 @@ func (e *Enforcer) takeStep(ctx context.Context, now *wire.SecurePlan) error {
 	switch {
 	case err != nil:
 		return err
-	case now.Step == now.Target:
-		e.log.Info("the cluster has reached the target for its encryption", "step", now.Step)
+	case plan.Step == plan.Target:
+		e.log.Info("the cluster has reached the target for its encryption", "step", plan.Step)
 	default:
-		e.log.Info("the cluster takes a step of its encryption", "from", now.Step, "to", next)
+		e.log.Info("the cluster takes a step of its encryption", "from", plan.Step, "to", next)
 	}
 	return nil
 }
 
-// replaceIssuer lets another server give certificates to the servers if the one that does so is gone for
-// good: the operator has left it out or removed it.
+// replaceIssuer chooses a new plan.Issuer, the server that gives the other servers their certificates. It does so only if the
+// issuer is gone for good: the operator has excepted or removed it. The new issuer is a server that has taken the step. If no server
+// has taken it and all have answered, the new issuer is this server.
 func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
-	next, unknown := "", false
-	for _, s := range members.Servers(e.cfg.Members()) {
-		left := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed || plan.Excepts(s.Name)
+	next, someUnconfirmed := "", false
+	for _, s := range members.Servers(e.cfg.ServerMembers()) {
+		removed := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed
 		c := e.term.confirmed.Of(s.Name)
 		switch {
-		case left:
+		case removed || plan.Excepts(s.Name):
 		case s.ID == plan.Issuer:
-			return nil // it comes back
+			return nil // the issuer is alive, or may come back
 		case c == nil || c.Step != plan.Step:
-			unknown = true
+			someUnconfirmed = true
 		case c.Error == "" && s.Alive():
-			next = s.ID // it has the CA
+			next = s.ID // it has taken the step, so it has the CA's key
 		}
 	}
 	switch {
-	case next == "" && unknown:
-		return nil // perhaps one of them has the CA
+	case next == "" && someUnconfirmed:
+		return nil // a server that has not confirmed yet may have the CA's key
 	case next == "":
 		if err := e.holdCAKey(ctx); err != nil {
 			return err
@@ -166,10 +201,18 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	})
 }
 
-// standing returns how many agents have to take the step of the plan, how many have taken it, and for which the
-// cluster waits: they have not taken it, or are not ready for the next one.
-func (e *Enforcer) standing(plan *wire.SecurePlan) (p wire.SecureProgress) {
-	for _, m := range e.cfg.Members() {
+// stepProgress is the progress of this datacenter's agents with a step.
+type stepProgress struct {
+	wire.SecureProgress
+	leftBehind []state.LeftClient // client agents that have to be noted before the next step
+}
+
+// stepProgress counts the agents that must take the plan's step, and the agents that have taken it. It lists the agents for
+// which the cluster waits, because they have not taken the step or are not ready for the next step.
+func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
+	away := e.Plan.Outlook()
+	room := e.roomToLeaveBehind(plan, away)
+	for _, m := range e.Plan.Members() {
 		member := members.Parse(m)
 		if plan.Excepts(m.Name) || !e.term.counts(&member, plan.Lowering) {
 			continue
@@ -179,9 +222,19 @@ func (e *Enforcer) standing(plan *wire.SecurePlan) (p wire.SecureProgress) {
 			continue
 		}
 		p.Agents++
-		took, why := encryption.JudgeStep(plan, encryption.StepFacts{
-			Member: member, Confirmed: e.term.confirmed.Of(m.Name), Gossip: e.term.probeOf(m.Name).gossip,
-		})
+		facts := encryption.StepFacts{Member: member, Confirmed: e.term.confirmed.Of(m.Name), Gossip: e.term.probeOf(m.Name).gossip}
+		// The cluster need not wait for a member that is down if the member can follow later: it has a certificate from the cluster,
+		// or it is left behind and can still get one.
+		switch {
+		case member.Alive():
+		case away.IsCertified(&member), away.Adopts(&member):
+			facts.FollowsLater = true
+		case len(p.leftBehind) < room && e.canLeaveBehind(plan, away, &member):
+			facts.FollowsLater, p.leftBehind = true, append(p.leftBehind, leftClient(&member))
+		default:
+			facts.FollowsLater = plan.Step == wire.SecureStrict && away.MustBeCertified(&member)
+		}
+		took, why := encryption.JudgeStep(plan, facts)
 		if took {
 			p.Taken++
 		}
@@ -193,8 +246,7 @@ func (e *Enforcer) standing(plan *wire.SecurePlan) (p wire.SecureProgress) {
 	return p
 }
 
-// blockedBy returns the datacenters that would be cut off by the next step, or that this one needs
-// for it.
+// blockedBy returns the datacenters that the next step would cut off, or that must act before the step.
 func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
 	sharing := e.Plan.GossipDatacenters()
 	for _, dc := range e.Plan.Known(plan) {
@@ -216,21 +268,28 @@ func (e *Enforcer) blockedBy(plan *wire.SecurePlan) (waiting []wire.SecureWaitin
 // probeEvery is how often an unmanaged agent is probed while the cluster waits for it.
 const probeEvery = 5 * time.Second
 
-// probeUnmanaged tests with gossip pings how far the agents encrypt that cannot be told what to do, if the next step depends
-// on them. They run Consul, or a version that does not know the plan. The cluster waits until an operator has configured them.
+// maxProbes is how many unmanaged agents are probed at a time.
+const maxProbes = 256
+
+// probeUnmanaged uses gossip pings to find out how unmanaged agents encrypt, if the next step depends on that. An unmanaged
+// agent runs Consul, or a version that does not follow the plan. The cluster waits until an operator has configured such
+// agents.
 func (e *Enforcer) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
 	if max(plan.Step, plan.Step.Towards(plan.Target)) < wire.SecureSending {
 		return
 	}
-	var probes sync.WaitGroup
+	var probes errgroup.Group
+	probes.SetLimit(maxProbes)
 	for _, m := range members.Live(e.cfg.Members()) {
-		if members.ParseTags(m.Tags).Encryption.Known() || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
+		managed := members.ParseTags(m.Tags).Encryption.Known()
+		if managed || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
 			continue
 		}
-		probes.Go(func() {
+		probes.Go(func() error {
 			posture := encryption.ProbedPosture(e.cfg.LAN.Probe(ctx, m))
 			e.term.probes.Store(wire.Fold(m.Name), probe{posture, time.Now()})
+			return nil
 		})
 	}
-	probes.Wait()
+	_ = probes.Wait() // no probe returns an error
 }

@@ -1,10 +1,14 @@
 package security_test
 
 import (
+	"net/netip"
+	"strings"
 	"testing"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -29,6 +33,75 @@ func TestPlanNamesTheCA(t *testing.T) {
 		if got := testing.AllocsPerRun(100, func() { a.leader.Security.Certificates.SignerHash(state) }); got >= parse {
 			t.Errorf("the hash takes %.0f allocations, and parsing the certificate takes %.0f", got, parse)
 		}
-		servertest.AnswerTo[wire.Empty](t, a.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+		servertest.AnswerTo[wire.CAChangeReply](t, a.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	}
+}
+
+// The plan has the list of revocations, unless the agent has that list already.
+func TestPlanSendsRevocationsThatTheAgentLacks(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	planFor := func(known []*wire.Revocation) wire.SecurePlanReply {
+		req := &wire.SecurePlanRequest{KnownRevoked: authority.RevocationsFingerprint(known)}
+		return servertest.AnswerTo[wire.SecurePlanReply](t, a.leader.Methods, wire.MethodSecurePlan, req)
+	}
+	var known []*wire.Revocation
+	for i, node := range []string{"web", "db"} {
+		a.revoke(node)
+		reply := planFor(known)
+		if reply.SameRevoked || len(reply.Revoked) != i+1 {
+			t.Fatalf("after the revocation of %s: %+v", node, reply)
+		}
+		known = reply.Revoked
+		if reply := planFor(known); !reply.SameRevoked || len(reply.Revoked) != 0 {
+			t.Errorf("for an agent that knows of the revocation of %s: %+v", node, reply)
+		}
+	}
+}
+
+// A client confirms steps for the node in its certificate, or for a live member at its address, and for no other node.
+func TestClientConfirmsOnlyForItself(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil, strict(servertest.Client("here", "127.0.0.1")), strict(servertest.Client("elsewhere", "192.0.2.7")))
+	agent := newNewcomer(t)
+	joined, err := a.join(agent, a.leader, a.token(wire.CreateJoinTokenRequest{Uses: 1}), "web", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", InternalRPC: tlsutil.Stanza{
+		CAPEM: a.ca.Cert, CertPEM: []byte(joined.Certificate), KeyPEM: agent.key, VerifyOutgoing: true, VerifyServerHostname: true,
+	}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := rpc.NewPool(rpc.PoolConfig{TLS: conf, LocalAddr: netip.MustParseAddr("127.0.0.1")})
+	defer client.Close()
+	confirm := func(node string) error {
+		req := &wire.SecureConfirmation{Node: node}
+		return client.Call(servertest.Context(t), a.leader.Target, wire.MethodSecureConfirm, req, &wire.SecureConfirmReply{})
+	}
+	for _, node := range []string{"web", "here"} {
+		if err := confirm(node); err != nil {
+			t.Errorf("for %s: %v", node, err)
+		}
+	}
+	for _, node := range []string{"elsewhere", "unknown"} {
+		if err := confirm(node); err == nil || !strings.Contains(err.Error(), "only for itself") {
+			t.Errorf("for %s: %v", node, err)
+		}
+	}
+}
+
+// If the plan changes between reading and writing it, the later change fails and overwrites nothing.
+func TestChangeOfAnOutdatedPlanFails(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	err := a.leader.Security.Plan.Change(t.Context(), func(p *wire.SecurePlan) error {
+		a.decide(wire.SecurePlan{Target: wire.SecureStrict})
+		p.Target = wire.SecureReady
+		return nil
+	})
+	if err == nil || a.plan().Target != wire.SecureStrict {
+		t.Errorf("the target is %v, and the error is %v", a.plan().Target, err)
 	}
 }

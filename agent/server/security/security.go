@@ -1,15 +1,21 @@
-// Package security has the RPC methods and the leader's work that keep a cluster private: the steps from plaintext to
-// strict, changes of the CA, and machines that are shut out. Its parts are packages:
+// Package security has the RPC methods and the leader's duties that keep a cluster private: the steps from plaintext to strict
+// ("lictor secure"), changes of the CA, revocations, and evictions of stolen machines. It has three subpackages:
 //
-//   - authority has the private key of the CA, and makes certificates.
-//   - certificates decides who gets one. It has the methods with which agents join and renew (Authority.Join, ConnectCA.Sign).
+//   - certificates decides who gets a certificate. Agents join and renew through its methods (Authority.Join, ConnectCA.Sign).
 //   - gossipkeys lists and changes the gossip keys (Internal.KeyringOperation, Secure.RotateKeys).
-//   - secureplan keeps the plan that the steps follow, and knows how far the other datacenters are.
+//   - secureplan keeps the plan that the steps follow, and tracks the progress of the other datacenters.
+//
+// Package identity/authority has the private key of the CA, and makes the certificates.
+//
+// The plan (wire.SecurePlan) is the record in Raft of a datacenter's current step and of its target. To adopt an agent is to give it
+// its first certificate without a join token, during "lictor secure". An agent is away if it is down, but expected back. A hand-made
+// certificate is one that an operator has made, and that the servers have not issued.
 package security
 
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -21,12 +27,12 @@ import (
 	"lictor/agent/server/security/gossipkeys"
 	"lictor/agent/server/security/secureplan"
 	"lictor/gossip"
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
 
-// RaftOperator tells which servers form the cluster, and changes that. Only the leader can change it.
+// RaftOperator reads and changes the Raft configuration. Only the leader can change it.
 type RaftOperator interface {
 	RaftGetConfiguration(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error
 	RaftRemovePeerByID(ctx context.Context, req *wire.RaftRemovePeerRequest, reply *wire.Empty) error
@@ -41,11 +47,13 @@ type Config struct {
 	Remote func() []*gossip.Pool
 	Raft   RaftOperator
 	Access *access.Control
+	// TakesNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
+	TakesNotes func() bool
 
 	Settings
 }
 
-// Settings has what this server is told about security. Encryption is required on servers of a cluster; tests may leave it out.
+// Settings are this server's security settings. Encryption is required on servers of a cluster; tests may leave it out.
 type Settings struct {
 	certificates.Settings
 	Datacenters secureplan.Memory
@@ -63,7 +71,7 @@ type Settings struct {
 	VerifyEncryption func(context.Context) ([]byte, error)
 }
 
-// Enforcer has the methods that use all the parts. It is safe for concurrent use.
+// Enforcer has the methods that need several of the subpackages. It is safe for concurrent use.
 type Enforcer struct {
 	cfg      Config
 	log      hclog.Logger
@@ -80,19 +88,26 @@ type Enforcer struct {
 	statements *encryption.Collector
 
 	replacingCA sync.Mutex // held while Consul's CA is replaced
-	// evictions has the machines that are being shut out, by name in lower case.
+	// evictions has the running evictions, by node name in lower case.
 	evictions flight.Group[string, *wire.EvictReply]
 	term      term
+
+	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
 }
 
 // New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Enforcer {
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
-	e.Certificates = certificates.New(certificates.Config{Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Settings: cfg.Settings.Settings}, calls)
-	e.Plan = secureplan.New(secureplan.Config{Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters}, calls)
+	e.Certificates = certificates.New(certificates.Config{
+		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, TakesNotes: cfg.TakesNotes,
+		Settings: cfg.Settings.Settings,
+	}, calls)
+	e.Plan = secureplan.New(secureplan.Config{
+		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, TakesNotes: cfg.TakesNotes, Memory: cfg.Datacenters,
+	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
-		RefusesPlaintext: e.refusesPlaintext, RefuseCA: e.refuseCA, RotateEvery: cfg.RotateKeysEvery,
+		RefusesPlaintext: e.refusesPlaintext, RefuseCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
 	}, calls)
 	e.statements = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
 	for _, kind := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
@@ -105,8 +120,11 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 // refusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a
 // certificate.
 func (e *Enforcer) refusesPlaintext() bool {
-	gossip, _ := e.cfg.LAN.Verifies()
-	return gossip && e.cfg.TLS.RPC().VerifyIncoming
+	if e.cfg.LAN == nil { // only in tests
+		return false
+	}
+	verifiesIncomingGossip, _ := e.cfg.LAN.Verifies()
+	return verifiesIncomingGossip && e.cfg.TLS.RPC().VerifyIncoming
 }
 
 // raftServers returns the servers in the Raft configuration.

@@ -16,20 +16,24 @@ import (
 	"lictor/tlsutil"
 )
 
+// This file has the RPC methods that report and verify how the agents encrypt.
+
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),
-		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements), // client agents have told their servers
+		// No token is needed: the reply has only what the client agents have told their servers.
+		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements),
 		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
-		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.stateEncryption)), // agents answer servers with it
+		// Client agents send their statements with this method.
+		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.stateEncryption)),
 	}
 }
 
-// encryptionTimeout limits the time for the answer of one other datacenter. It must be
-// enough for a gossip query there and for the way there and back.
+// encryptionTimeout limits the wait for another datacenter's reply. It must cover a gossip query in that datacenter and the round trip.
 const encryptionTimeout = 10 * time.Second
 
-// mayReadEncryption lets everybody ask this server about itself, because agents test each other.
+// mayReadEncryption requires operator:read. A question about this server alone needs no token, because other agents ask it when they
+// verify the cluster's encryption.
 func mayReadEncryption(a *call.Asker, req *wire.EncryptionRequest) error {
 	if req.Self {
 		return nil
@@ -79,7 +83,8 @@ func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wir
 	defer cancel()
 	req := &wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: wire.WriteRequest{Token: token}}
 	var reply wire.EncryptionStatus
-	if err := e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true}); err != nil {
+	options := rpc.CallOptions{Datacenter: dc, FailFast: true}
+	if err := e.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, req, &reply, options); err != nil {
 		return encryption.Unreachable(dc, e.Plan.RemoteMembers(), err)
 	}
 	// Ignore rows about any datacenter but the one that answered.
@@ -110,7 +115,7 @@ func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptio
 // a statement can.
 func (e *Enforcer) stateEncryption(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
 	switch peer.Identity.Role {
-	case tlsutil.RoleServer:
+	case tlsutil.RoleServer: // the forwarding server has set s.Certificate
 	case tlsutil.RoleClient:
 		s.Certificate = peer.Identity.Serial
 	default:
@@ -120,11 +125,13 @@ func (e *Enforcer) stateEncryption(ctx context.Context, peer rpc.Peer, s *wire.E
 		e.statements.Take(*s) // a statement that comes too late is no error of the caller
 		return &wire.Empty{}, nil
 	}
+	// Another server has asked for the statement. It is forwarded only once, so that it cannot loop.
 	if !s.Passed && e.cfg.LAN != nil {
 		s.Passed = true
-		for _, o := range members.Servers(e.cfg.LAN.Members()) {
+		for _, o := range members.Servers(e.cfg.LAN.ServerMembers()) {
 			if o.ID == s.Server && o.Alive() {
-				if err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil); err != nil {
+				err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, o.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil)
+				if err != nil {
 					return nil, call.Hop(err)
 				}
 				return &wire.Empty{}, nil

@@ -17,23 +17,23 @@ import (
 	"lictor/tlsutil"
 )
 
-// term is what a server has learned since it became the leader. The agents tell it again after each election. The zero
-// value is ready, and safe for concurrent use.
+// term holds what a server has learned since it became the leader. After each election, the agents report to the new leader
+// again. The zero value is ready, and safe for concurrent use.
 type term struct {
-	leading   atomic.Pointer[context.Context] // that of Lead; nil if this server has never led
-	confirmed secureplan.Confirmations        // of steps
-	keys      sync.Map                        // hash of the public key in a certificate from adopt, by node name in lower case
+	leading   atomic.Pointer[context.Context] // the context of Lead; nil if this server has never led
+	confirmed secureplan.Confirmations        // the agents' confirmations of steps
+	keys      sync.Map                        // hash of the public key that adopt has certified, by node name in lower case
 	probes    sync.Map                        // the last probe of each unmanaged agent, by node name in lower case
-	present   sync.Map                        // has the names of the nodes that were in the cluster while it changed
+	present   sync.Map                        // the last status of each member that was alive or failed during a change, by name
 }
 
-// probe is how far an agent encrypted its gossip when it was probed.
+// probe is the gossip posture that a probe of an agent has found.
 type probe struct {
 	gossip tlsutil.Posture
 	at     time.Time
 }
 
-// begin forgets the term before. ctx ends when this server no longer leads.
+// begin clears the state of the previous term. ctx ends when this server no longer leads.
 func (t *term) begin(ctx context.Context) {
 	t.confirmed.Reset()
 	t.keys.Clear()
@@ -42,8 +42,9 @@ func (t *term) begin(ctx context.Context) {
 	t.leading.Store(&ctx)
 }
 
-// whileLeading returns a context for work that goes on when the caller has gone. It ends when this server no
-// longer leads. cancel releases it. The error is wire.ErrNoLeader if Lead has ended, and has not begun again.
+// whileLeading returns a context for work that continues after the caller has disconnected. The context ends when this server
+// no longer leads, and cancel releases it. The error is wire.ErrNoLeader if Lead has ended, and has not begun again. If Lead has
+// never run on this server, the context ends with ctx.
 func (t *term) whileLeading(ctx context.Context) (_ context.Context, cancel func(), err error) {
 	leading := t.leading.Load()
 	if leading == nil {
@@ -58,8 +59,8 @@ func (t *term) whileLeading(ctx context.Context) (_ context.Context, cancel func
 	return ctx, func() { stop(); end() }, nil
 }
 
-// bind reports whether node may have a certificate for the key. It gets certificates for one key
-// only: a second one is asked for by somebody else at the same address.
+// bind ties a node name to the first key that asks for it, and reports whether key is that key. A request with a second key
+// comes from another user at the same address.
 func (t *term) bind(node string, key [sha256.Size]byte) bool {
 	bound, _ := t.keys.LoadOrStore(wire.Fold(node), key)
 	return bound == key
@@ -72,19 +73,28 @@ func (t *term) probeOf(node string) probe {
 	return last
 }
 
-// counts reports whether the cluster has to care about a member. One that has left does not count,
-// unless that was during the change: perhaps it only restarts. Without a certificate, it could not
-// come back to a cluster that encrypts, and with one not to a cluster that does not.
+// counts reports whether the steps must wait for a member. It also records the status of each member that is alive or failed, and
+// such a member always counts.
+//
+// A member that has left counts only if it left during the change, because it may just be restarting, and only if it could not come
+// back. While the encryption is lowered, that is true of every member. While it is raised, that is true of a member without a
+// certificate from the cluster. The exception is a client with an adoption key (see leftbehind.go) that went from failed to left:
+// only an operator causes that change, so the client was removed on purpose.
 func (t *term) counts(m *members.Member, lowering bool) bool {
 	if m.Status == serf.StatusAlive || m.Status == serf.StatusFailed {
-		t.present.Store(m.Name, true)
+		t.present.Store(m.Name, m.Status)
 		return true
 	}
-	_, present := t.present.Load(m.Name)
-	return m.Status == serf.StatusLeft && present && (lowering || !m.Encryption.Issued)
+	last, present := t.present.Load(m.Name)
+	if m.Status != serf.StatusLeft || !present {
+		return false
+	}
+	removedByOperator := last == serf.StatusFailed && m.AdoptionKey != ""
+	mayLackCertificate := !m.Encryption.Issued && !removedByOperator
+	return lowering || mayLackCertificate
 }
 
-// outdated returns the agents whose configuration says less than the cluster has decided.
+// outdated returns the agents whose configuration files have weaker settings than the plan.
 func (t *term) outdated() (list []wire.SecureOutdated) {
 	for _, c := range t.confirmed.All() {
 		if len(c.Outdated) > 0 {

@@ -27,6 +27,7 @@ func Refused(t *testing.T, e *server.Methods, method string, args any, want stri
 	}
 }
 
+// CreateQuery stores a prepared query, and returns its ID.
 func CreateQuery(t testing.TB, e *server.Methods, q wire.PreparedQuery) string {
 	t.Helper()
 	return AnswerTo[string](t, e, "PreparedQuery.Apply", &wire.PreparedQueryRequest{Op: wire.QueryCreate, Query: q})
@@ -109,6 +110,7 @@ func Bootstrapped(t testing.TB) (*server.Methods, *FakeRaft) {
 	return e, r
 }
 
+// ApplyKey calls KVS.Apply, and returns its result.
 func ApplyKey(t testing.TB, e *server.Methods, op wire.KVOp, entry wire.DirEntry) bool {
 	t.Helper()
 	return AnswerTo[bool](t, e, "KVS.Apply", &wire.KVSRequest{Op: op, DirEnt: entry})
@@ -133,7 +135,7 @@ func JoinTarget(t *testing.T, ca []byte) *tls.Config {
 	return conf
 }
 
-// GiveToken makes a token with these rules and returns its secret.
+// GiveToken makes a token with these rules and returns its secret. It writes directly to the state of r, not to the log.
 func GiveToken(t testing.TB, r *FakeRaft, name, rules string, change ...func(*wire.ACLToken)) string {
 	t.Helper()
 	s := r.FSM.State()
@@ -142,7 +144,9 @@ func GiveToken(t testing.TB, r *FakeRaft, name, rules string, change ...func(*wi
 	for _, c := range change {
 		c(token)
 	}
-	if err := errors.Join(s.ACLPolicySet(1000, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{policy}}), s.ACLTokenSet(1001, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}})); err != nil {
+	policyErr := s.ACLPolicySet(1000, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{policy}})
+	tokenErr := s.ACLTokenSet(1001, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}})
+	if err := errors.Join(policyErr, tokenErr); err != nil {
 		t.Fatal(err)
 	}
 	return token.SecretID

@@ -13,9 +13,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"github.com/hashicorp/serf/serf"
 	"google.golang.org/grpc/test/bufconn"
 
+	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
@@ -26,23 +28,44 @@ import (
 	"lictor/test/harness/expect"
 )
 
+// This file has RaftCluster, for tests of the leader's duties. Its servers run real Raft over connections in memory, and share
+// one simulated gossip pool.
+
 // GossipPool is a simulated gossip pool. The test sets its members.
 type GossipPool struct {
+	members.List
+
 	Mu      sync.Mutex
 	members map[string]serf.Member
 	events  []chan serf.Event
-	Fired   []string
-	looked  int // number of calls of Members
-	Forced  []string
+	Fired   []string // the user events that were sent, each as name=payload
+	looked  int      // how often the members were read
+	Forced  []string // the nodes for which ForceLeave was called
 }
 
-func NewGossipPool() *GossipPool { return &GossipPool{members: map[string]serf.Member{}} }
+func NewGossipPool() *GossipPool {
+	p := &GossipPool{members: map[string]serf.Member{}}
+	p.List = p.list
+	return p
+}
 
-func (p *GossipPool) Members() []serf.Member {
+func (p *GossipPool) list() []serf.Member {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	p.looked++
 	return slices.Collect(maps.Values(p.members))
+}
+
+// MembersNamed does not count for Passes, because one pass calls it for each member.
+func (p *GossipPool) MembersNamed(name string) (found []serf.Member) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	for other := range p.members {
+		if wire.SameName(other, name) {
+			found = append(found, p.members[other])
+		}
+	}
+	return found
 }
 
 func (p *GossipPool) ForceLeave(node string, _ bool) error {
@@ -77,12 +100,18 @@ func (p *GossipPool) Subscribe() (<-chan serf.Event, func()) {
 // change m afterwards.
 func (p *GossipPool) Set(m serf.Member, e serf.EventType) {
 	m.Tags = maps.Clone(m.Tags)
-	p.Mu.Lock()
-	p.members[m.Name] = m
-	p.Mu.Unlock()
+	p.Know(m)
 	p.Tell(m, e)
 }
 
+// Know adds or replaces a member without an event.
+func (p *GossipPool) Know(m serf.Member) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	p.members[m.Name] = m
+}
+
+// Tell sends an event about m to the subscribers, without changing the members. A full subscriber loses the event.
 func (p *GossipPool) Tell(m serf.Member, e serf.EventType) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
@@ -101,11 +130,13 @@ func (p *GossipPool) Forget(name string) {
 	delete(p.members, name)
 }
 
+// Reap removes a member with an event, as gossip does after the reconnect timeout.
 func (p *GossipPool) Reap(m serf.Member) {
 	p.Forget(m.Name)
 	p.Tell(m, serf.EventMemberReap)
 }
 
+// Passes returns how often the list of all members was read.
 func (p *GossipPool) Passes() int {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
@@ -122,8 +153,8 @@ type RaftServer struct {
 	Addr   string
 	Log    *expect.Log
 
-	Leaving    atomic.Bool // whether it answers that it leaves
-	RunsConsul atomic.Bool // whether it does not know the question
+	Leaving    atomic.Bool // whether it answers Internal.AgentInfo with wire.PlaceLeaves
+	RunsConsul atomic.Bool // whether it lacks the method Internal.AgentInfo, as Consul does
 }
 
 func (n *RaftServer) State() *state.Store { return n.FSM.State() }
@@ -207,12 +238,12 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	if change != nil {
 		change(&cc, &lc)
 	}
-	raftLog, err := server.NewLog(cc, false, log)
+	raftLog, err := server.NewLog(cc, server.LogSettings{}, log)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	s, err := server.New(server.Config{
-		AgentParts: server.AgentParts{NodeID: id, Log: log, Members: lc.LAN.Members, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
+		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
 		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
 	})
 	if err != nil {
@@ -246,15 +277,18 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	return n
 }
 
+// Stop makes a server unreachable, and shuts its Raft down. The pool does not notice.
 func (c *RaftCluster) Stop(n *RaftServer) {
 	c.Mu.Lock()
 	delete(c.Nodes, n.Addr)
 	c.Mu.Unlock()
 	n.ln.Close()
-	time.Sleep(time.Millisecond) // Raft takes the commands that it has got. It would never answer them after its end.
+	// Let Raft handle the commands that it has received. After Shutdown it would never answer them.
+	time.Sleep(time.Millisecond)
 	n.Shutdown()
 }
 
+// FoundsAlone is an argument for Start. It makes the server create a cluster of its own.
 func FoundsAlone(cc *consensus.Config, lc *leader.Config) { cc.Bootstrap.Alone = true }
 
 // First starts a server that founds a cluster, and adds it to the pool.
@@ -272,16 +306,19 @@ func (c *RaftCluster) First(change func(*consensus.Config, *leader.Config)) *Raf
 	return n
 }
 
+// Join adds a server to the pool, under the name "node-" and its ID.
 func (c *RaftCluster) Join(n *RaftServer) {
 	c.LAN.Set(ServerMember("node-"+n.ID, n.ID, n.Addr), serf.EventMemberJoin)
 }
 
+// Node returns the node with this name in the catalog of n, or nil.
 func (c *RaftCluster) Node(n *RaftServer, name string) *wire.Node {
 	c.t.Helper()
 	_, out := n.State().Node(nil, name)
 	return out
 }
 
+// Health returns the check serfHealth of a node in the catalog of n. Both results are "" if there is no such check.
 func (c *RaftCluster) Health(n *RaftServer, name string) (status, output string) {
 	c.t.Helper()
 	_, checks := n.State().NodeChecks(nil, name)
@@ -293,6 +330,7 @@ func (c *RaftCluster) Health(n *RaftServer, name string) (status, output string)
 	return "", ""
 }
 
+// Must commits a log entry and returns its result. An error fails the test.
 func (n *RaftServer) Must(t *testing.T, typ fsm.MessageType, msg any) any {
 	t.Helper()
 	answer, err := n.Apply(t.Context(), typ, msg)
@@ -302,10 +340,11 @@ func (n *RaftServer) Must(t *testing.T, typ fsm.MessageType, msg any) any {
 	return answer
 }
 
-func (c *RaftCluster) IDs(n *RaftServer, voters bool) []string {
+// IDs returns the sorted IDs in the Raft configuration of n: those of all servers, or only those of the voters.
+func (c *RaftCluster) IDs(n *RaftServer, onlyVoters bool) []string {
 	out := []string{}
 	for _, s := range n.Servers() {
-		if !voters || s.Suffrage == 0 {
+		if !onlyVoters || s.Suffrage == raft.Voter {
 			out = append(out, string(s.ID))
 		}
 	}
@@ -329,6 +368,7 @@ func (c *RaftCluster) Three(change func(*consensus.Config, *leader.Config)) []*R
 	return out
 }
 
+// Leader waits until one of the nodes leads and is ready, and returns it.
 func (c *RaftCluster) Leader(nodes ...*RaftServer) *RaftServer {
 	c.t.Helper()
 	var lead *RaftServer
@@ -343,6 +383,7 @@ func (c *RaftCluster) Leader(nodes ...*RaftServer) *RaftServer {
 	return lead
 }
 
+// Session creates a session on the node of the first server.
 func (n *RaftServer) Session(t *testing.T, id, ttl string) {
 	t.Helper()
 	n.Must(t, fsm.Session, &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{ID: id, Node: "node-a", TTL: ttl}})

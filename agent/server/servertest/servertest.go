@@ -22,17 +22,20 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
+	"lictor/agent/server/cluster/verification"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/rpc"
+	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -47,6 +50,8 @@ type Cluster struct {
 	index  uint64
 	Leader *FakeRaft // nil if there is none
 	nodes  []*FakeRaft
+	// changed is closed by Lead. It is nil if nobody has asked for it.
+	changed chan struct{}
 }
 
 // FakeRaft is a server's view of the cluster. It is a call.Consensus and a
@@ -58,32 +63,39 @@ type FakeRaft struct {
 	Addr    string
 
 	// All are guarded by Cluster.mu.
-	NotReady    bool
-	Early       bool  // this server has not caught up since its start
-	Crashed     bool  // before that start, so it does not know which entries are committed
-	Behind      bool  // this server receives no entries
-	Refuse      error // result of VerifyLeader
-	Hangs       bool  // VerifyLeader does not return
-	Verified    int
-	Applies     int
-	Contact     time.Duration
-	BeforeApply func() // called when Apply begins, without the lock
-	AfterApply  func() // called before Apply returns, without the lock
-	Sessions    map[string]time.Duration
+	NotReady    bool                     // ReadyForConsistentReads returns false
+	NoLease     bool                     // no majority has answered this leader lately
+	Early       bool                     // this server has not caught up since its start
+	Crashed     bool                     // this server has crashed, so it does not know which entries are committed
+	Deaf        bool                     // this server receives no entries
+	CutOff      bool                     // this server knows no leader, whoever leads
+	Lags        bool                     // this server is behind, if another one leads
+	Refuse      error                    // result of VerifyLeader
+	Hangs       bool                     // VerifyLeader does not return
+	Verified    int                      // number of calls of VerifyLeader
+	Applies     int                      // number of entries that were committed through this server
+	Applied     uint64                   // index of the last entry that this server has applied
+	Contact     time.Duration            // result of Age on a follower
+	BeforeApply func()                   // called when Apply begins, without the lock
+	AfterApply  func()                   // called before Apply returns, without the lock
+	Sessions    map[string]time.Duration // the TTLs of the sessions that have a timer, by ID
 	Coordinates []*wire.CoordinateUpdateRequest
-	Space       consensus.Room
-	members     []serf.Member // that this server sees in gossip
+	Space       consensus.Room // result of Room
+	members     []serf.Member  // the members that this server sees in gossip
 	Operators   Operators
 }
 
+// NewFakeRaft adds a server with an empty state to c.
 func NewFakeRaft(t testing.TB, c *Cluster, id string) *FakeRaft {
 	t.Helper()
 	f := fsm.New(hclog.NewNullLogger())
 	n := &FakeRaft{Cluster: c, FSM: f, ID: id, Sessions: map[string]time.Duration{}}
+	n.Operators.raft = n
 	c.nodes = append(c.nodes, n)
 	return n
 }
 
+// Locked calls fn with Cluster.mu held, so that fn may use the fields of n.
 func (n *FakeRaft) Locked(fn func()) {
 	n.Cluster.mu.Lock()
 	defer n.Cluster.mu.Unlock()
@@ -102,20 +114,35 @@ func (n *FakeRaft) IsLeader() bool {
 func (n *FakeRaft) Leader() (addr, id string) {
 	n.Cluster.mu.Lock()
 	defer n.Cluster.mu.Unlock()
-	if n.Cluster.Leader == nil {
+	if n.Cluster.Leader == nil || n.CutOff {
 		return "", ""
 	}
 	return n.Cluster.Leader.Addr, n.Cluster.Leader.ID
 }
 
+func (n *FakeRaft) LeaderChanged() <-chan struct{} {
+	n.Cluster.mu.Lock()
+	defer n.Cluster.mu.Unlock()
+	if n.Cluster.changed == nil {
+		n.Cluster.changed = make(chan struct{})
+	}
+	return n.Cluster.changed
+}
+
+// Apply encodes a request into log entries, and applies them. A request may need no entry, or several. If the leadership ends
+// after the first entry, the request may have taken effect in part, and the error is consensus.ErrLeadershipLost.
 func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, error) {
 	p, err := n.FSM.Encode(t, msg)
 	if err != nil || len(p.Entries) == 0 {
 		return p.Answer, err
 	}
 	var result any
-	for _, data := range p.Entries {
-		if result, err = n.ApplyEntry(ctx, data); err != nil {
+	for done, data := range p.Entries {
+		result, err = n.ApplyEntry(ctx, data)
+		if done > 0 && errors.Is(err, wire.ErrNoLeader) {
+			return nil, consensus.ErrLeadershipLost
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -140,10 +167,11 @@ func (n *FakeRaft) ApplyEntry(_ context.Context, data []byte) (any, error) {
 	n.Applies++
 	var result any
 	for _, other := range n.Cluster.nodes {
-		if other.Behind && other != n {
+		if other.Deaf && other != n {
 			continue
 		}
 		r := other.FSM.Apply(&raft.Log{Index: n.Cluster.index, Type: raft.LogCommand, Data: data})
+		other.Applied = n.Cluster.index
 		if other == n {
 			result = r
 		}
@@ -176,10 +204,17 @@ func (n *FakeRaft) ReadyForConsistentReads() bool {
 	return !n.NotReady
 }
 
-func (n *FakeRaft) LastContact() time.Duration {
+func (n *FakeRaft) HoldsLease() bool {
+	n.Cluster.mu.Lock()
+	expired := n.NoLease
+	n.Cluster.mu.Unlock()
+	return !expired && n.IsLeader()
+}
+
+func (n *FakeRaft) Behind() bool {
 	n.Cluster.mu.Lock()
 	defer n.Cluster.mu.Unlock()
-	return n.Contact
+	return n.Lags && n.Cluster.Leader != nil && n.Cluster.Leader != n
 }
 
 func (n *FakeRaft) Age() time.Duration {
@@ -192,6 +227,11 @@ func (n *FakeRaft) Age() time.Duration {
 		return math.MaxInt64
 	}
 	return n.Contact
+}
+
+func (n *FakeRaft) AppliedIndex() (index uint64) {
+	n.Locked(func() { index = n.Applied })
+	return index
 }
 
 func (n *FakeRaft) CaughtUp() bool {
@@ -224,13 +264,19 @@ func (n *FakeRaft) UpdateCoordinate(req *wire.CoordinateUpdateRequest) {
 	n.Locked(func() { n.Coordinates = append(n.Coordinates, req) })
 }
 
-// Operators is a cluster.Operator whose answers say which method was called.
+// Operators is a cluster.Operator with fixed answers, by which a test can recognize the method that was called.
 type Operators struct {
+	raft     *FakeRaft
 	last     string
 	Servers  []*wire.RaftServer
 	Removed  []string // IDs of servers
 	KeepLead error    // result of TransferLeader
 	HandOver func(id string)
+	Problems wire.Problems // result of Diagnose
+	// Diagnosing, if it is not nil, runs during Diagnose.
+	Diagnosing func(context.Context)
+	// Removing, if it is not nil, runs at the beginning of RaftRemovePeerByID, and can make that fail.
+	Removing func() error
 }
 
 func (o *Operators) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[]string) error {
@@ -239,7 +285,16 @@ func (o *Operators) Peers(_ context.Context, _ *wire.DCSpecificRequest, reply *[
 }
 func (o *Operators) RaftStats(_ context.Context, _ *wire.Empty, reply *wire.RaftStats) error {
 	reply.LastIndex = 7
+	if o.raft.IsLeader() {
+		reply.LastContact = "0"
+	}
 	return nil
+}
+func (o *Operators) Diagnose(ctx context.Context) wire.Problems {
+	if o.Diagnosing != nil {
+		o.Diagnosing(ctx)
+	}
+	return o.Problems
 }
 func (o *Operators) RaftGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.RaftConfiguration) error {
 	reply.Index, reply.Servers = 9, o.Servers
@@ -250,6 +305,11 @@ func (o *Operators) RaftRemovePeerByAddress(context.Context, *wire.RaftRemovePee
 	return nil
 }
 func (o *Operators) RaftRemovePeerByID(_ context.Context, req *wire.RaftRemovePeerRequest, _ *wire.Empty) error {
+	if o.Removing != nil {
+		if err := o.Removing(); err != nil {
+			return err
+		}
+	}
 	if !slices.ContainsFunc(o.Servers, func(s *wire.RaftServer) bool { return s.ID == req.ID }) {
 		return errors.New("id \"" + req.ID + "\" was not found in the Raft configuration")
 	}
@@ -266,7 +326,7 @@ func (o *Operators) TransferLeader(_ context.Context, req *wire.TransferLeaderRe
 	return o.KeepLead
 }
 func (o *Operators) AutopilotGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error {
-	reply.MaxTrailingLogs = 250
+	reply.MaxTrailingLogs, reply.UpgradeVersionTag = 250, o.raft.ID
 	return nil
 }
 func (o *Operators) AutopilotSetConfiguration(_ context.Context, _ *wire.AutopilotSetConfigRequest, reply *bool) error {
@@ -292,9 +352,11 @@ type Node struct {
 	TLS      *tlsutil.Configurator
 	Target   rpc.Target
 	Listener *cuttable
+	ViewFor  func(secret string) server.View
 	Stop     func() // stops the server, and returns when all its goroutines have ended
 }
 
+// Options configures a server for a test.
 type Options struct {
 	Datacenter string
 	Stanza     tlsutil.Stanza
@@ -307,15 +369,19 @@ type Options struct {
 	Members   []serf.Member
 	Agents    func() []wire.EncryptionRow // how the agents encrypt; may be nil
 	ACL       access.Settings
-	TTL       time.Duration // of certificates, and how long they can be renewed after that; 0 means the default
-	Hold      time.Duration // for which calls wait for a leader; 0 means some seconds
+	TTL       time.Duration // the lifetime of certificates, and the time for renewing expired ones; 0 means the default
+	Hold      time.Duration // how long calls wait for a leader; 0 means two seconds
 	Reads     *atomic.Int64 // counts how often the state is read; may be nil
-	// Failover is how long a prepared query waits for a datacenter before it asks the next one, too. 0 means for
-	// hours: none is passed over because this machine is busy.
+	// Failover is how long a prepared query waits for a datacenter before it asks the next one, too. 0 means one hour, so that
+	// a busy test machine does not cause a failover.
 	Failover time.Duration
 	// AutoEncrypt lets the server issue certificates to client agents with auto_encrypt.
 	AutoEncrypt bool
 	Datacenters secureplan.Memory
+	VerifyEvery time.Duration // raft_logstore.verification.interval; 0 turns the comparison off
+	// NoMonitor is for tests that call Observe themselves.
+	NoMonitor bool
+	Subscribe func(ctx context.Context, attempt int, req *subscribe.Request) (*subscribe.Stream, error) // may be nil
 }
 
 // StartNode runs a server on a free port until the test ends. Without certificates, every
@@ -342,13 +408,18 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	n.Pool = rpc.NewPool(rpc.PoolConfig{TLS: tls})
 	n.Router = rpc.NewRouter(o.Datacenter, n.Pool, rpc.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
 	s := newServer(n.Raft, n.Router, tls, o)
-	n.Methods, n.Server = s.Methods, s.RPC
+	n.Methods, n.Server, n.ViewFor = s.Methods, s.RPC, s.ViewFor
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Server.Serve(ctx, n.Listener) }()
+	var monitor sync.WaitGroup
+	if !o.NoMonitor {
+		monitor.Go(func() { n.Monitor(ctx) })
+	}
 	n.Stop = sync.OnceFunc(func() {
 		n.Pool.Close()
 		cancel()
+		monitor.Wait()
 		select {
 		case err := <-done:
 			if err != nil {
@@ -371,6 +442,9 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 	if o.Authority == nil {
 		o.Authority = authority.New("", "")
 	}
+	if router == nil {
+		router = rpc.NewRouter(o.Datacenter, nil, rpc.RouterOptions{})
+	}
 	r.See(o.Members...)
 	store := func() *state.Store {
 		if o.Reads != nil {
@@ -380,20 +454,24 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 	}
 	return Build(server.Config{
 		AgentParts: server.AgentParts{
-			NodeID: r.ID, Log: o.Log, TLS: tls, Router: router, LAN: o.LAN, WAN: o.WAN,
-			Members: func() (list []serf.Member) {
+			NodeID: r.ID, Log: o.Log, TLS: tls, Router: router, LAN: o.LAN, WAN: o.WAN, Subscribe: o.Subscribe,
+			Lookup: members.List(func() (list []serf.Member) {
 				r.Locked(func() { list = slices.Clone(r.members) })
 				return list
-			},
+			}),
 			Info: func() wire.NodeStatus { return wire.NodeStatus{Node: r.ID} },
 		},
 		Datacenter:   o.Datacenter,
-		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators},
+		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators, FSM: r.FSM, AppliedIndex: r.AppliedIndex},
+		Verification: verification.Settings{Enabled: o.VerifyEvery > 0, Interval: o.VerifyEvery},
 		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
 		Security: security.Settings{
 			Datacenters: o.Datacenters,
-			Settings:    certificates.Settings{Authority: o.Authority, CertificateTTL: o.TTL, RenewExpiredFor: o.TTL, Domain: "consul", AutoEncrypt: o.AutoEncrypt, TLS: tls},
+			Settings: certificates.Settings{
+				Authority: o.Authority, CertificateTTL: o.TTL, RenewExpiredFor: o.TTL,
+				Domain: "consul", AutoEncrypt: o.AutoEncrypt, TLS: tls,
+			},
 			Encryption: func(context.Context) ([]wire.EncryptionRow, error) {
 				if o.Agents == nil {
 					return nil, nil
@@ -455,6 +533,10 @@ func (c *Cluster) Lead(n *FakeRaft) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.Leader = n
+	if c.changed != nil {
+		close(c.changed)
+		c.changed = nil
+	}
 }
 
 // cuttable is a listener whose connections a test can cut.
@@ -489,6 +571,7 @@ func Alone(t testing.TB) (*server.Methods, *FakeRaft) {
 	return AloneWith(t, Options{Datacenter: "dc1"})
 }
 
+// AloneWith is Alone with options.
 func AloneWith(t testing.TB, o Options) (*server.Methods, *FakeRaft) {
 	t.Helper()
 	r, router := OnlyLeader(t)
@@ -521,6 +604,7 @@ func AnswerTo[Reply any](t testing.TB, e *server.Methods, method string, args an
 	return reply
 }
 
+// Context returns a context that ends with the test.
 func Context(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // some tests have fake time
 	t.Cleanup(cancel)
@@ -566,20 +650,24 @@ func WithDeadline(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }
 
+// Client returns a live client agent of dc1, as a member of the LAN pool.
 func Client(name, ip string) serf.Member {
 	return serf.Member{Name: name, Addr: net.ParseIP(ip), Status: serf.StatusAlive, Tags: map[string]string{
 		"role": "node", "dc": "dc1", "id": "id-of-" + name, "vsn": "2", "build": "1.2.3:abcd",
 	}}
 }
 
+// ServerMember returns a live Lictor server of dc1, as a member of the LAN pool. addr is the address of its RPC port.
 func ServerMember(name, id, addr string) serf.Member {
 	ap := netip.MustParseAddrPort(addr)
 	m := Client(name, ap.Addr().String())
-	m.Tags["role"], m.Tags["id"], m.Tags["port"], m.Tags["raft_vsn"], m.Tags["build"] = "consul", id, strconv.Itoa(int(ap.Port())), "3", "1.2.3:lictor-0.1.0"
+	m.Tags["role"], m.Tags["id"], m.Tags["port"] = "consul", id, strconv.Itoa(int(ap.Port()))
+	m.Tags["raft_vsn"], m.Tags["build"] = "3", "1.2.3:lictor-0.1.0"
 	m.ProtocolMin, m.ProtocolMax, m.ProtocolCur = 1, 5, 2
 	return m
 }
 
+// ErrNoRoom is the result of FakeRaft.NoRoom.
 var ErrNoRoom = errors.New("no room")
 
 // Consul returns a server of Consul with the ID of n, as a member of the LAN.
@@ -587,4 +675,11 @@ func Consul(n *Node) serf.Member {
 	m := ServerMember(n.Raft.ID, n.Raft.ID, n.Raft.Addr)
 	m.Tags["build"] = "1.21.4:deadbeef"
 	return m
+}
+
+// SkipTo makes later entries follow an index. It is for stores that a test has filled without the log.
+func (c *Cluster) SkipTo(index uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.index = index
 }

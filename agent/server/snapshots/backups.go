@@ -10,12 +10,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// newBackups gives the backups what they need of this server.
+// newBackups creates the backups, and connects them to this server.
 func (s *Snapshots) newBackups() *backup.Backups {
 	return backup.New(backup.Config{
-		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState, State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"),
+		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState,
+		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"),
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
-			resp, saved, err := s.save(ctx, false)
+			const stale = false
+			resp, saved, err := s.save(ctx, stale)
 			if err != nil {
 				return 0, nil, err
 			}
@@ -25,6 +27,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 			_, err := s.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(note.Change()))
 			return err
 		},
+		CAKey:   s.cfg.CAKey,
 		MayNote: s.cfg.FSM.TakesNotes,
 		Others:  s.otherServers,
 		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
@@ -51,8 +54,8 @@ func (s *Snapshots) otherServers() (others []backup.Server) {
 	return others
 }
 
-// aboutBackups reports whether a request is for the list of backups, or for one of them.
-func aboutBackups(req *wire.SnapshotRequest) bool {
+// isBackupRequest reports whether a request is for the list of backups, or for one of them.
+func isBackupRequest(req *wire.SnapshotRequest) bool {
 	return req.Op == wire.SnapshotList || req.Op == wire.SnapshotFetch
 }
 

@@ -37,7 +37,7 @@ func makeRestoreFolder(dataDir string) (string, error) {
 
 // restore checks an archive, and then replaces the state of the cluster by the one in it.
 // The check includes a trial restore of the state, because Raft cannot undo a restore
-// that fails. Tokens and policies stay as they are unless withACL is true (see fsm.Merge).
+// that fails. fsm.Merge says what happens to tokens and policies, and what withACL means.
 func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ *wire.SnapshotResponse, err error) {
 	if !s.restoring.TryLock() {
 		return nil, errRestoring
@@ -66,24 +66,35 @@ func (s *Snapshots) restore(ctx context.Context, in io.Reader, withACL bool) (_ 
 		return nil, err
 	}
 	defer merged.Close()
-	if err := s.cfg.Raft.Restore(ctx, &a.Meta, func() (io.Reader, int64, error) {
-		size, err := s.merge(merged, a, withACL)
+	// Raft does not restore the archive itself, but a file in which the archive is merged with parts of the current state.
+	var report *wire.RestoreReport
+	writeMerged := func() (_ io.Reader, size int64, err error) {
+		report, err = s.merge(merged, a, withACL)
+		if err == nil {
+			size, err = rewind(merged)
+		}
 		return merged, size, err
-	}, s.cfg.Restored); err != nil {
+	}
+	if err := s.cfg.Raft.Restore(ctx, &a.Meta, writeMerged, s.cfg.Restored); err != nil {
 		return nil, fmt.Errorf("restore the snapshot: %w", err)
 	}
-	return &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: s.cfg.Raft.LastIndex(), KnownLeader: true}}, nil
+	if len(report.LeftOut) > 0 {
+		s.log.Warn("the restore has left out a part of the snapshot", "left_out", report.LeftOut)
+	}
+	return &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: s.cfg.Raft.LastIndex(), KnownLeader: true}, Restored: report}, nil
 }
 
 // merge writes the snapshot that replaces the present state to file: the data of the archive,
-// and the join tokens, CA certificates and revocations that the cluster has now. It returns the size.
-func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (int64, error) {
+// and the join tokens, CA certificates and revocations that the cluster has now.
+func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (*wire.RestoreReport, error) {
 	now := s.cfg.FSM.State().Snapshot()
 	defer now.Close()
 	last := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	if err := fsm.Merge(file, a.State(), now, withACL, s.cfg.FSM.Format1(), last); err != nil {
-		return 0, err
-	}
+	return fsm.Merge(file, a.State(), now, withACL, s.cfg.FSM.Format1(), last)
+}
+
+// rewind goes back to the start of a file that has just been written, and returns its size.
+func rewind(file *os.File) (int64, error) {
 	size, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {
 		return 0, err
@@ -96,17 +107,18 @@ func (s *Snapshots) merge(file *os.File, a *archive.Archive, withACL bool) (int6
 // enough memory to restore the state.
 func (s *Snapshots) open(in io.Reader, dir string) (*archive.Archive, error) {
 	limit := s.cfg.MaxState
-	size, err := memory.Read()
-	if err != nil { // the operating system does not tell
+	mem, err := memory.Read()
+	if err != nil { // the operating system does not report its free memory
 		return archive.Open(in, dir, limit)
 	}
-	room := int64(size.Free / stateMemory)
-	if room >= limit {
+	fitsInMemory := int64(mem.Free / stateMemory)
+	if fitsInMemory >= limit {
 		return archive.Open(in, dir, limit)
 	}
-	a, err := archive.Open(in, dir, room)
+	a, err := archive.Open(in, dir, fitsInMemory)
 	if errors.Is(err, archive.ErrTooLarge) {
-		err = fmt.Errorf("%w (a restore needs %d times the size of the state, and this server has %d MiB of memory left)", err, stateMemory, size.Free>>20)
+		err = fmt.Errorf("%w (a restore needs %d times the size of the state, and this server has %d MiB of memory left)",
+			err, stateMemory, mem.Free>>20)
 	}
 	return a, err
 }

@@ -16,30 +16,28 @@ const maxSaves = 8
 // errSlowSave means that a save was ended to make room for another one.
 var errSlowSave = errors.New("this save was the slowest of all, and another one needed its place: try again")
 
-// saves tracks the snapshots that are being saved, and limits their number. If a new save
-// has to wait too long for a place, the slowest of the others is ended. So slow readers
-// cannot prevent backups.
+// saves tracks the snapshots that are being saved, and limits their number. If a new save waits too long for a free
+// slot, the slowest running save is aborted. So slow readers cannot prevent backups.
 type saves struct {
-	places chan struct{} // has a value for each save
+	slots chan struct{} // semaphore with one slot for each save
 
 	mu   sync.Mutex // guards open
-	open map[*saved]struct{}
+	open map[*saveReader]struct{}
 }
 
 func newSaves() *saves {
-	return &saves{places: make(chan struct{}, maxSaves), open: map[*saved]struct{}{}}
+	return &saves{slots: make(chan struct{}, maxSaves), open: map[*saveReader]struct{}{}}
 }
 
-// enter waits for a place, which leave gives back. Each time it has waited for patience,
-// it ends the slowest other save.
-func (s *saves) enter(ctx context.Context, patience time.Duration) (leave func(), err error) {
+// enter waits for a free slot, which leave releases. While it waits, it regularly aborts the slowest running save.
+func (s *saves) enter(ctx context.Context, abortEvery time.Duration) (leave func(), err error) {
 	for {
 		select {
-		case s.places <- struct{}{}:
-			return func() { <-s.places }, nil
+		case s.slots <- struct{}{}:
+			return func() { <-s.slots }, nil
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-time.After(patience):
+		case <-time.After(abortEvery):
 			s.endSlowest()
 		}
 	}
@@ -49,7 +47,7 @@ func (s *saves) enter(ctx context.Context, patience time.Duration) (leave func()
 func (s *saves) endSlowest() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var slowest *saved
+	var slowest *saveReader
 	for save := range s.open {
 		if slowest == nil || save.speed() < slowest.speed() {
 			slowest = save
@@ -61,11 +59,11 @@ func (s *saves) endSlowest() {
 	}
 }
 
-// send starts write in a goroutine, and returns a reader of what it writes. It calls done
-// when the reader has received everything, or when the save has ended in another way.
+// send runs write in a goroutine, and returns a reader of its output. It calls done when the reader has received
+// everything, or when the save has ended in another way.
 func (s *saves) send(ctx context.Context, write func(io.Writer) error, done func()) io.ReadCloser {
 	r, w := io.Pipe()
-	save := &saved{PipeReader: r, w: w, since: time.Now()}
+	save := &saveReader{PipeReader: r, w: w, since: time.Now()}
 	save.stop = context.AfterFunc(ctx, func() { r.CloseWithError(ctx.Err()) })
 	s.mu.Lock()
 	s.open[save] = struct{}{}
@@ -80,24 +78,26 @@ func (s *saves) send(ctx context.Context, write func(io.Writer) error, done func
 	return save
 }
 
-// saved is the reader of one save.
-type saved struct {
+// saveReader is the reader of one save.
+type saveReader struct {
 	*io.PipeReader
-	w     *io.PipeWriter
-	stop  func() bool
-	since time.Time
-	taken atomic.Int64 // bytes that were read
+	w         *io.PipeWriter
+	stop      func() bool
+	since     time.Time
+	bytesRead atomic.Int64 // bytes that were read
 }
 
-func (s *saved) Read(p []byte) (int, error) {
+func (s *saveReader) Read(p []byte) (int, error) {
 	n, err := s.PipeReader.Read(p)
-	s.taken.Add(int64(n))
+	s.bytesRead.Add(int64(n))
 	return n, err
 }
 
-func (s *saved) speed() float64 { return float64(s.taken.Load()) / time.Since(s.since).Seconds() }
+func (s *saveReader) speed() float64 {
+	return float64(s.bytesRead.Load()) / time.Since(s.since).Seconds()
+}
 
-func (s *saved) Close() error {
+func (s *saveReader) Close() error {
 	s.stop()
 	return s.PipeReader.Close()
 }

@@ -1,5 +1,5 @@
-// Package snapshots saves the state of a datacenter to an archive, and restores it. Other agents ask a server for that over
-// a connection of its own.
+// Package snapshots saves the state of a datacenter to an archive, and restores it. Other agents send such a request to
+// a server over a dedicated connection.
 package snapshots
 
 import (
@@ -26,6 +26,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -46,6 +47,10 @@ type Config struct {
 	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
 	// RemoteToken is access.Control.RemoteToken. The default sends all tokens to other datacenters.
 	RemoteToken func(ctx context.Context, secret string) (token string, withheld bool, err error)
+	// Relay is call.Methods.Relay. It may be nil.
+	Relay func() (addr string, valid context.Context)
+	// CAKey is that of backup.Config. No snapshot has the key.
+	CAKey func() (backup.CAKey, error)
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
 	DataDir string
@@ -57,9 +62,9 @@ type Config struct {
 	Log         hclog.Logger
 }
 
-// Snapshots saves and restores snapshots. Other agents ask for that over a connection
-// whose first byte is 5. This is called an exchange: a request, the archive of a restore,
-// an answer, and the archive of a save. This process can call Do instead.
+// Snapshots saves and restores snapshots. Code in this process calls Do. Other agents open a connection to the server port with
+// the first byte 5 (rpc.ByteSnapshot), which carries one exchange. An exchange is a request and its answer. For a restore, the
+// archive follows the request. For a save, the archive follows the answer.
 type Snapshots struct {
 	// Backups are the snapshots that the leader saves by itself.
 	Backups *backup.Backups
@@ -98,11 +103,11 @@ func (s *Snapshots) Close() {
 
 // Times and sizes of an exchange.
 const (
-	snapshotRequestTime = 10 * time.Second       // for the request to arrive
-	snapshotStall       = time.Minute            // for each read or write after that
-	snapshotHeader      = 64 << 10               // largest request or answer, in bytes
-	snapshotLinger      = 2 * time.Second        // see linger
-	snapshotPause       = 100 * time.Millisecond // between two attempts to find the leader
+	requestTimeout = 10 * time.Second       // for the request to arrive
+	stallTimeout   = time.Minute            // for each read or write after that
+	maxHeader      = 64 << 10               // largest request or answer, in bytes
+	lingerTime     = 2 * time.Second        // see linger
+	leaderRetry    = 100 * time.Millisecond // between two attempts to find the leader
 )
 
 // snapshotAccess says who may save and restore snapshots: agents, for the users of their
@@ -125,15 +130,15 @@ func (s *Snapshots) Serve(conn net.Conn, peer rpc.Peer) {
 }
 
 func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
-	conn.SetDeadline(time.Now().Add(snapshotRequestTime))
-	p := &patient{Conn: conn}
+	conn.SetDeadline(time.Now().Add(requestTimeout))
+	p := &deadlineConn{Conn: conn}
 	in := bufio.NewReader(p)
 	var req wire.SnapshotRequest
-	if err := rpc.ReadObject(in, snapshotHeader, &req); err != nil {
+	if err := rpc.ReadObject(in, maxHeader, &req); err != nil {
 		return fmt.Errorf("read the request: %w", err)
 	}
 	conn.SetDeadline(time.Time{})
-	p.timed = true
+	p.limitReads = true
 	if err := s.admit(peer, &req); err != nil {
 		return refuse(conn, err)
 	}
@@ -154,7 +159,7 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 	if _, err := io.Copy(p, out); err != nil {
 		return err
 	}
-	if !errors.Is(rpc.CloseWrite(conn), errors.ErrUnsupported) { // otherwise, only closing ends the archive
+	if !errors.Is(rpc.CloseWrite(conn), errors.ErrUnsupported) { // without a half-close, only Close ends the archive
 		linger(conn)
 	}
 	return nil
@@ -162,12 +167,14 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 
 // admit returns an error if a peer may not make a request.
 func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
-	switch is := peer.Classes(); {
-	case is&snapshotAccess == 0:
-		return fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s", wire.ErrPermissionDenied, snapshotAccess, is)
-	case req.Local && is&wire.AllowServer == 0: // it has no token
-		return fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s", wire.ErrPermissionDenied, wire.AllowServer, is)
-	case !s.isHere(req) && is&snapshotAccess == wire.AllowRemoteServer:
+	switch classes := peer.Classes(); {
+	case classes&snapshotAccess == 0:
+		return fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s",
+			wire.ErrPermissionDenied, snapshotAccess, classes)
+	case req.Local && classes&wire.AllowServer == 0:
+		return fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s",
+			wire.ErrPermissionDenied, wire.AllowServer, classes)
+	case !s.isForThisDatacenter(req) && classes&snapshotAccess == wire.AllowRemoteServer:
 		return call.ErrSecondHop
 	}
 	return nil
@@ -176,36 +183,36 @@ func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
 // refuse answers with an error, and returns it.
 func refuse(conn net.Conn, cause error) error {
 	if b, err := rpc.AppendObject(nil, &wire.SnapshotResponse{Error: cause.Error()}); err == nil {
-		if _, err := (&patient{Conn: conn}).Write(b); err == nil {
+		if _, err := (&deadlineConn{Conn: conn}).Write(b); err == nil {
 			linger(conn)
 		}
 	}
 	return cause
 }
 
-// linger reads what the peer still sends, such as the alert with which TLS ends. Closing a connection with
-// unread bytes resets it, and the peer loses the end of the answer.
+// linger reads and discards the bytes that the peer still sends, such as the closing alert of TLS. Closing a connection
+// with unread bytes resets it, and the peer would lose the end of the answer.
 func linger(conn net.Conn) {
-	conn.SetReadDeadline(time.Now().Add(snapshotLinger))
+	conn.SetReadDeadline(time.Now().Add(lingerTime))
 	io.Copy(io.Discard, conn)
 }
 
-// patient is a connection that sets a new deadline for each write and, if timed is set,
+// deadlineConn is a connection that sets a new deadline for each write and, if limitReads is set,
 // for each read.
-type patient struct {
+type deadlineConn struct {
 	net.Conn
-	timed bool
+	limitReads bool
 }
 
-func (c *patient) Read(b []byte) (int, error) {
-	if c.timed {
-		c.SetReadDeadline(time.Now().Add(snapshotStall))
+func (c *deadlineConn) Read(b []byte) (int, error) {
+	if c.limitReads {
+		c.SetReadDeadline(time.Now().Add(stallTimeout))
 	}
 	return c.Conn.Read(b)
 }
 
-func (c *patient) Write(b []byte) (int, error) {
-	c.SetWriteDeadline(time.Now().Add(snapshotStall))
+func (c *deadlineConn) Write(b []byte) (int, error) {
+	c.SetWriteDeadline(time.Now().Add(stallTimeout))
 	return c.Conn.Write(b)
 }
 
@@ -214,7 +221,9 @@ func (c *patient) Write(b []byte) (int, error) {
 // closes it in the end. in is the archive of a restore, or nil for a save. The caller
 // reads the returned archive of a save to its end, and closes it. If the server answers
 // with an error, Call returns it as an rpc.RemoteError.
-func Call(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
+func Call(
+	ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.Reader,
+) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer func() {
 		if err != nil {
@@ -222,6 +231,9 @@ func Call(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.R
 			conn.Close()
 			if ctx.Err() != nil {
 				err = ctx.Err()
+			}
+			if in != nil && rpc.Lost(err) {
+				err = fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
 			}
 		}
 	}()
@@ -232,41 +244,43 @@ func Call(ctx context.Context, conn net.Conn, req *wire.SnapshotRequest, in io.R
 	if _, err := conn.Write(b); err != nil {
 		return nil, nil, fmt.Errorf("send the snapshot request: %w", err)
 	}
-	var sent error
+	var sendErr error
 	if in != nil {
 		// If the server refuses the archive, it answers before it has read everything,
 		// and the write fails. Read the answer anyway: it says more than the error of the
 		// write.
-		if _, sent = io.Copy(conn, in); sent == nil {
-			if sent = rpc.CloseWrite(conn); errors.Is(sent, errors.ErrUnsupported) {
+		_, sendErr = io.Copy(conn, in)
+		if sendErr == nil {
+			sendErr = rpc.CloseWrite(conn)
+			if errors.Is(sendErr, errors.ErrUnsupported) {
 				return nil, nil, errors.New("this connection cannot tell the end of an archive")
 			}
 		}
 	} else {
-		rpc.CloseWrite(conn) // a server of Consul ends its archive only after that; a failure shows in the answer
+		rpc.CloseWrite(conn) // a Consul server ends its archive only after this half-close; a failure shows in the answer
 	}
 	out := bufio.NewReader(conn)
 	resp := &wire.SnapshotResponse{}
-	if err := rpc.ReadObject(out, snapshotHeader, resp); err != nil {
-		return nil, nil, fmt.Errorf("read the answer to the snapshot request: %w", errors.Join(sent, err))
+	if err := rpc.ReadObject(out, maxHeader, resp); err != nil {
+		return nil, nil, fmt.Errorf("read the answer to the snapshot request: %w", errors.Join(sendErr, err))
 	}
 	if resp.Error != "" {
 		return nil, nil, rpc.RemoteError(resp.Error)
 	}
-	if sent != nil {
-		return nil, nil, fmt.Errorf("send the snapshot: %w", sent)
+	if sendErr != nil {
+		return nil, nil, fmt.Errorf("send the snapshot: %w", sendErr)
 	}
-	return resp, &exchanged{Reader: out, conn: conn, stop: stop}, nil
+	return resp, &archiveReader{Reader: out, conn: conn, stop: stop}, nil
 }
 
-// exchanged reads the archive that follows the answer.
-type exchanged struct {
+// archiveReader reads the archive that follows the answer.
+type archiveReader struct {
 	io.Reader
 	conn net.Conn
 	stop func() bool
 }
 
-func (e *exchanged) Close() error {
+func (e *archiveReader) Close() error {
 	e.stop()
 	return e.conn.Close()
 }
@@ -276,11 +290,15 @@ func (e *exchanged) Close() error {
 // archive of a restore, which Do reads to its end. A save returns its archive, which the
 // caller closes. If the archive is incomplete, reading it ends with an error other than
 // io.EOF.
+//
+// Do also answers the requests for the list of backups, and for one backup.
 func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	switch {
-	case aboutBackups(req) && req.Local:
+	case req.Op == wire.SnapshotList && req.Local && req.Summary: // the leader asks on its own behalf, and has no token
 		return s.answerAboutBackups(ctx, req)
-	case aboutBackups(req):
+	case isBackupRequest(req) && req.Local: // another server asks for this server's own backups
+		return s.doHere(ctx, req, nil)
+	case isBackupRequest(req):
 		in = nil
 	case req.Op != wire.SnapshotSave && req.Op != wire.SnapshotRestore:
 		return nil, nil, fmt.Errorf("unknown snapshot operation %d", req.Op)
@@ -289,71 +307,82 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, in io.Rea
 	case in == nil:
 		return nil, nil, errors.New("a restore needs an archive")
 	}
-	if req.Datacenter == "" { // the leader may be Consul's, which needs the name
+	if req.Datacenter == "" { // the leader may be a Consul server, which needs the name of the datacenter
 		named := *req
 		named.Datacenter = s.cfg.Datacenter
 		req = &named
 	}
-	if !s.isHere(req) {
-		return s.elsewhere(ctx, req, in)
+	if !s.isForThisDatacenter(req) {
+		return s.forwardToDatacenter(ctx, req, in)
 	}
-	end := time.Now().Add(s.cfg.HoldTimeout)
+	// Retry until the deadline while there is no leader, or if the connection of a request that only reads is lost.
+	deadline := time.Now().Add(s.cfg.HoldTimeout)
 	for {
-		conn, err := s.place(ctx, req)
+		conn, err := s.chooseServer(ctx, req)
 		switch {
 		case err == nil && conn == nil:
-			return s.here(ctx, req, in)
-		case err == nil:
-			return oneHop(Call(ctx, conn, req, in))
+			return s.doHere(ctx, req, in)
+		case err == nil: // conn leads to the server that must handle the request
+			resp, out, err := withForwardingPrefix(Call(ctx, conn, req, in))
+			if !mayRepeat(in, err) || time.Now().After(deadline) {
+				return resp, out, err
+			}
 		case !errors.Is(err, wire.ErrNoLeader):
 			return nil, nil, err
-		case time.Now().After(end) && anyServer(req):
-			if s.cfg.Raft.Age() == math.MaxInt64 {
+		case time.Now().After(deadline) && allowsFollower(req):
+			// There is still no leader. A stale save uses the state of this server, although the server has not caught up.
+			neverHeardFromLeader := s.cfg.Raft.Age() == math.MaxInt64
+			if neverHeardFromLeader {
 				return nil, nil, errUnknownState
 			}
-			return s.here(ctx, req, in)
-		case time.Now().After(end):
+			return s.doHere(ctx, req, in)
+		case time.Now().After(deadline):
 			return nil, nil, err
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, leaderRetry) {
 			return nil, nil, ctx.Err()
-		case <-time.After(snapshotPause):
 		}
 	}
 }
 
-// anyServer reports whether a request may be handled by a server that is not the leader.
-func anyServer(req *wire.SnapshotRequest) bool { return req.AllowStale && req.Op == wire.SnapshotSave }
+// mayRepeat reports whether a request may be retried: it only reads, and the connection to its server was lost.
+func mayRepeat(in io.Reader, err error) bool { return in == nil && rpc.Lost(err) }
 
-// errUnknownState means that the state of this server may lack acknowledged writes, and that nobody can
-// say which.
+// allowsFollower reports whether a request may be handled by a server that is not the leader.
+func allowsFollower(req *wire.SnapshotRequest) bool {
+	return req.AllowStale && req.Op == wire.SnapshotSave
+}
+
+// errUnknownState means that the state of this server may lack acknowledged writes, and that it cannot tell which.
 var errUnknownState = errors.New("this server has heard from no leader since its start, and does not know which entries of its log are committed. A snapshot could lack acknowledged writes. " +
 	"Start the other servers. If they are lost for good, do what the file raft/peers.info in data_dir says, and save the snapshot then")
 
-// isHere reports whether a request is for this server's datacenter.
-func (s *Snapshots) isHere(req *wire.SnapshotRequest) bool {
+// isForThisDatacenter reports whether a request is for this server's datacenter.
+func (s *Snapshots) isForThisDatacenter(req *wire.SnapshotRequest) bool {
 	return req.Datacenter == "" || wire.SameName(req.Datacenter, s.cfg.Datacenter)
 }
 
-// oneHop adds the prefix of a forwarded call to an error. Clients expect this prefix.
-func oneHop(resp *wire.SnapshotResponse, out io.ReadCloser, err error) (*wire.SnapshotResponse, io.ReadCloser, error) {
+// withForwardingPrefix adds the prefix of a forwarded call to an error. Clients expect this prefix.
+func withForwardingPrefix(resp *wire.SnapshotResponse, out io.ReadCloser, err error) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	if err != nil {
 		err = fmt.Errorf("rpc error making call: %w", err)
 	}
 	return resp, out, err
 }
 
-// place returns a connection to the leader if the leader must handle the request. It
-// returns nil if this server can do it. A server that has just started may lack writes.
-func (s *Snapshots) place(ctx context.Context, req *wire.SnapshotRequest) (net.Conn, error) {
+// chooseServer decides where a request is handled. It returns a connection to the leader, or nil if this server can handle the
+// request. A server that has just started may lack writes, so it is not chosen until it has caught up.
+func (s *Snapshots) chooseServer(ctx context.Context, req *wire.SnapshotRequest) (net.Conn, error) {
 	if s.cfg.Raft.IsLeader() {
 		if !s.cfg.Raft.ReadyForConsistentReads() {
 			return nil, wire.ErrNoLeader
 		}
 		return nil, nil
 	}
-	if anyServer(req) && s.cfg.Raft.CaughtUp() {
+	if conn := s.dialIfBehind(ctx); conn != nil {
+		return conn, nil
+	}
+	if allowsFollower(req) && s.cfg.Raft.CaughtUp() {
 		return nil, nil
 	}
 	addr, id := s.cfg.Raft.Leader()
@@ -367,8 +396,27 @@ func (s *Snapshots) place(ctx context.Context, req *wire.SnapshotRequest) (net.C
 	return conn, nil
 }
 
-// elsewhere forwards a request to another datacenter.
-func (s *Snapshots) elsewhere(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+// dialIfBehind returns a connection to the leader if this server is behind it and can reach it, and otherwise nil.
+func (s *Snapshots) dialIfBehind(ctx context.Context) net.Conn {
+	if s.cfg.Relay == nil {
+		return nil
+	}
+	leader, _ := s.cfg.Relay()
+	if leader == "" {
+		return nil
+	}
+	conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, leader)
+	if err != nil {
+		return nil
+	}
+	return conn
+}
+
+// forwardToDatacenter forwards a request to another datacenter. It tries the servers there in order. A token that is local to
+// this datacenter is withheld: the request is sent without it.
+func (s *Snapshots) forwardToDatacenter(
+	ctx context.Context, req *wire.SnapshotRequest, in io.Reader,
+) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	dc, withheld := wire.Fold(req.Datacenter), false
 	if s.cfg.RemoteToken != nil {
 		sent := *req
@@ -382,19 +430,24 @@ func (s *Snapshots) elsewhere(ctx context.Context, req *wire.SnapshotRequest, in
 	for _, addr := range s.cfg.Servers(dc) {
 		var conn net.Conn
 		if conn, err = s.cfg.Dial(ctx, dc, addr); err == nil {
-			resp, out, err := oneHop(Call(ctx, conn, req, in))
+			var resp *wire.SnapshotResponse
+			var out io.ReadCloser
+			resp, out, err = withForwardingPrefix(Call(ctx, conn, req, in))
 			if withheld && errors.Is(err, wire.ErrPermissionDenied) {
 				err = access.ErrOnlyHere(err, s.cfg.Datacenter, dc)
 			}
-			return resp, out, err
+			if !mayRepeat(in, err) {
+				return resp, out, err
+			}
 		}
 		err = fmt.Errorf("%w: %w", wire.ErrRemoteDCUnreachable, err)
 	}
 	return nil, nil, err
 }
 
-func (s *Snapshots) here(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
-	// A snapshot has the secrets of all tokens.
+// doHere checks the token of a request, and handles the request on this server.
+func (s *Snapshots) doHere(ctx context.Context, req *wire.SnapshotRequest, in io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
+	// Every request needs acl:write, because a snapshot has the secrets of all tokens.
 	if s.cfg.Authorize != nil {
 		caller, err := s.cfg.Authorize(ctx, req.Token)
 		if err == nil {
@@ -407,7 +460,7 @@ func (s *Snapshots) here(ctx context.Context, req *wire.SnapshotRequest, in io.R
 			return nil, nil, err
 		}
 	}
-	if aboutBackups(req) {
+	if isBackupRequest(req) {
 		return s.answerAboutBackups(ctx, req)
 	}
 	if req.Op == wire.SnapshotRestore {
@@ -417,8 +470,8 @@ func (s *Snapshots) here(ctx context.Context, req *wire.SnapshotRequest, in io.R
 	return s.save(ctx, req.AllowStale)
 }
 
-// save takes a snapshot and returns its archive. The archive is written while the caller
-// reads it.
+// save takes a snapshot and returns its archive. The archive is written while the caller reads it. Unless stale is true, a
+// quorum must first confirm that this server is the leader.
 func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
 	leave, err := s.saves.enter(ctx, s.cfg.HoldTimeout)
 	if err != nil {
@@ -445,12 +498,13 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 	if err != nil {
 		return nil, nil, fmt.Errorf("take a snapshot: %w", err)
 	}
-	portable, shared, err := fsm.Portable(state)
+	portable, consulCanRestore, err := fsm.Portable(state)
 	if err != nil {
 		state.Close()
 		return nil, nil, fmt.Errorf("read the snapshot: %w", err)
 	}
-	archived := s.saves.send(ctx, func(w io.Writer) error { return archive.Write(w, meta, portable, shared) }, func() { state.Close(); leave() })
+	archived := s.saves.send(ctx, func(w io.Writer) error { return archive.Write(w, meta, portable, consulCanRestore) },
+		func() { state.Close(); leave() })
 	addr, _ := node.Leader()
 	resp := &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: meta.Index, LastContact: node.Age(), KnownLeader: addr != ""}}
 	return resp, archived, nil

@@ -12,17 +12,20 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/snapshots"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/agent/server/snapshots/backup"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -34,6 +37,8 @@ type exchange struct {
 	*snapshots.Snapshots
 	addr string
 	temp string
+	// relay is the address of the leader, if the server is behind it.
+	relay atomic.Pointer[string]
 }
 
 var asServer = rpc.Peer{Identity: tlsutil.Identity{Role: tlsutil.RoleServer}}
@@ -42,9 +47,11 @@ var asServer = rpc.Peer{Identity: tlsutil.Identity{Role: tlsutil.RoleServer}}
 func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpc.Peer, dial func(ctx context.Context, dc, addr string) (net.Conn, error), ln net.Listener) *exchange {
 	t.Helper()
 	e := &exchange{temp: t.TempDir()}
+	e.relay.Store(new(""))
 	e.Snapshots = snapshots.New(snapshots.Config{
 		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, FSM: n.FSM, Dial: dial, Restored: n.Duties.Restored, DataDir: e.temp, MaxState: 256 << 20,
 		HoldTimeout: 100 * time.Millisecond, Log: hclog.NewNullLogger(),
+		Relay: func() (string, context.Context) { return *e.relay.Load(), t.Context() },
 		Servers: func(dc string) []string {
 			if dc == "dc2" {
 				return []string{"gone", "there"}
@@ -263,7 +270,7 @@ func TestRubbishInsteadOfASnapshotRequest(t *testing.T) {
 	}
 }
 
-// A follower forwards a request to the leader, but handles a stale save itself.
+// A follower forwards a request to the leader, but handles a stale save itself, unless it is behind.
 func TestAFollowerPassesSnapshotRequestsOn(t *testing.T) {
 	t.Parallel()
 	c := servertest.NewRaftCluster(t)
@@ -303,6 +310,13 @@ func TestAFollowerPassesSnapshotRequestsOn(t *testing.T) {
 	dialed = 0
 	if _, _, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotSave, AllowStale: true}, nil); err != nil || dialed != 0 {
 		t.Errorf("a stale save: %v, dialed %d times", err, dialed)
+	}
+	for relay, wantOwn := range map[string]bool{lead.Addr: false, "gone": true} {
+		e.relay.Store(&relay)
+		_, resp, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotSave, AllowStale: true}, nil)
+		if err != nil || (resp.LastContact > 0) != wantOwn {
+			t.Errorf("a stale save behind the leader at %s: %+v, %v", relay, resp, err)
+		}
 	}
 	if _, _, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotSave, Datacenter: "dc9"}, nil); err == nil || !strings.Contains(err.Error(), "No path to datacenter") {
 		t.Errorf("an unknown datacenter: %v", err)
@@ -435,5 +449,46 @@ func TestCloseEndsExchanges(t *testing.T) {
 	conn.SetDeadline(time.Now().Add(20 * time.Second))
 	if got, err := io.ReadAll(conn); len(got) > 0 {
 		t.Errorf("answered %q, %v", got, err)
+	}
+}
+
+// Without verify_incoming, each user of a server's machine counts as a server. So a server's request for backups needs a token, too.
+func TestServerNeedsATokenForBackups(t *testing.T) {
+	t.Parallel()
+	n := servertest.NewRaftCluster(t).First(nil)
+	s := snapshots.New(snapshots.Config{
+		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, FSM: n.FSM, Log: hclog.NewNullLogger(),
+		Authorize: func(_ context.Context, token string) (*acl.Caller, error) {
+			if token != "root" {
+				return acl.NewCaller("weak", acl.Merge(acl.Write)), nil
+			}
+			return acl.Unrestricted(), nil
+		},
+	})
+	defer s.Close()
+	folder, name := t.TempDir(), "lictor-dc1-20270301T020000Z-5f1c09ab37de-48211.snap"
+	if err := os.WriteFile(filepath.Join(folder, name), []byte("all tokens"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Backups.Use(backup.Settings{Path: folder})
+	for _, op := range []int{wire.SnapshotList, wire.SnapshotFetch} {
+		for _, summary := range []bool{false, true} {
+			for _, token := range []string{"", "weak", "root"} {
+				var answer []byte
+				_, out, err := s.Do(t.Context(), &wire.SnapshotRequest{Op: op, Name: name, Local: true, Summary: summary, Token: token}, nil)
+				if err == nil {
+					answer, err = io.ReadAll(out)
+					out.Close()
+				}
+				isSummary := summary && op == wire.SnapshotList
+				if denied := errors.Is(err, wire.ErrPermissionDenied); denied != (token != "root" && !isSummary) {
+					t.Errorf("operation %d, summary %v, token %q: %v", op, summary, token, err)
+				}
+				tells := strings.Contains(string(answer), name) || strings.Contains(string(answer), folder) || string(answer) == "all tokens"
+				if tells != (token == "root" && !isSummary) {
+					t.Errorf("operation %d, summary %v, token %q: %s", op, summary, token, answer)
+				}
+			}
+		}
 	}
 }

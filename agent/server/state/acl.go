@@ -11,20 +11,18 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Tokens and roles refer to policies and roles by ID. The objects that reads return have links
-// without names, and a link may be to an object that was deleted. ACLTokenWithNames and
-// ACLRoleWithNames return them as people see them.
+// Tokens and roles refer to policies and roles by ID. In the objects that reads return, these links have no names, and
+// may point to deleted objects. ACLTokenWithNames and ACLRoleWithNames return the form that is shown to users.
 //
-// A token that has expired does not exist for readers, although it stays in the store until the
-// leader deletes it.
+// Readers do not see an expired token, although it stays in the store until the leader deletes it.
 
-// ACLBootstrapScope has the index at which the first management token was made.
-// It must be in every snapshot: without it, anybody can make one.
+// ACLBootstrapScope holds the index of the ACL bootstrap, which creates the first management token. It must be in every
+// snapshot: without it, anyone could bootstrap again.
 const ACLBootstrapScope = "acl-token-bootstrap"
 
-// named is find for the name of a policy or a role. Upper and lower case count only if that is needed to tell two objects apart:
-// stored names can differ in nothing else.
-func (t table[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
+// findByName is like find, for the name of a policy or a role. The lookup ignores case, unless several stored names differ
+// only in case. Then the name must match exactly.
+func (t table[T]) findByName(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
 	all := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
 	if len(all) == 1 {
 		return indexesOf(all[0]).ModifyIndex, all[0]
@@ -32,8 +30,8 @@ func (t table[T]) named(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
 	return t.find(tx, nil, byName, name)
 }
 
-// secretKey is the key of a token in the index bySecret. It is a hash, so that the time of a
-// lookup says nothing about the secrets in the store.
+// secretKey is the key of a token in the index bySecret. It is a hash, so that the duration of a lookup reveals nothing
+// about the stored secrets.
 func secretKey(parts ...string) []byte {
 	sum := sha256.Sum256([]byte(parts[0]))
 	return sum[:]
@@ -44,10 +42,11 @@ func expiryKey(t *wire.ACLToken) []byte {
 	if t.ExpirationTime == nil || t.ExpirationTime.IsZero() {
 		return nil
 	}
+	// Flipping the sign bit makes the bytes of a signed number sort like the number.
 	return binary.BigEndian.AppendUint64(nil, uint64(t.ExpirationTime.Unix())^1<<63)
 }
 
-// liveToken is find for a token. It returns nil for one that has expired.
+// liveToken is like find, for a token. It returns nil if the token has expired.
 func liveToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
 	idx, t := tableTokens.find(tx, ws, index, arg)
 	if t != nil && t.Expired(time.Now()) {
@@ -75,7 +74,7 @@ func (s *Store) ACLPolicy(ws WatchSet, id string) (uint64, *wire.ACLPolicy) {
 
 // ACLPolicyByName returns the policy with a name, or nil if there is none.
 func (s *Store) ACLPolicyByName(ws WatchSet, name string) (uint64, *wire.ACLPolicy) {
-	return tablePolicies.named(s.read(ws), ws, name)
+	return tablePolicies.findByName(s.read(ws), ws, name)
 }
 
 // ACLRole returns the role with an ID, or nil if there is none. It returns the same pointer until
@@ -86,7 +85,7 @@ func (s *Store) ACLRole(ws WatchSet, id string) (uint64, *wire.ACLRole) {
 
 // ACLRoleByName returns the role with a name, or nil if there is none.
 func (s *Store) ACLRoleByName(ws WatchSet, name string) (uint64, *wire.ACLRole) {
-	return tableRoles.named(s.read(ws), ws, name)
+	return tableRoles.findByName(s.read(ws), ws, name)
 }
 
 // ACLAuthMethod returns the auth method with a name, or nil if there is none.
@@ -105,22 +104,33 @@ func (s *Store) ACLTokens(ws WatchSet, r *wire.ACLListRequest) (uint64, []*wire.
 	idx := lastIndex(tx, ws, string(tableTokens), string(tablePolicies), string(tableRoles))
 	now, tokens := time.Now(), []*wire.ACLToken{}
 	for t := range tableTokens.list(tx, byID) {
-		if t.Expired(now) || r.GlobalOnly && t.Local ||
-			r.Policy != "" && !linked(t.Policies, r.Policy) || r.Role != "" && !linked(t.Roles, r.Role) ||
-			r.AuthMethod != "" && t.AuthMethod != r.AuthMethod || r.ServiceName != "" && !forService(&t.ACLIdentities, r.ServiceName) {
-			continue
+		if !t.Expired(now) && selectsToken(r, t) {
+			tokens = append(tokens, tokenWithNames(tx, t))
 		}
-		tokens = append(tokens, tokenWithNames(tx, t))
 	}
 	return idx, tokens
 }
 
-func linked(links []wire.ACLLink, id string) bool {
+// selectsToken reports whether a token meets all conditions of a request.
+func selectsToken(r *wire.ACLListRequest, t *wire.ACLToken) bool {
+	switch {
+	case r.GlobalOnly && t.Local,
+		r.LocalOnly && !t.Local,
+		r.Policy != "" && !hasLink(t.Policies, r.Policy),
+		r.Role != "" && !hasLink(t.Roles, r.Role),
+		r.AuthMethod != "" && t.AuthMethod != r.AuthMethod,
+		r.ServiceName != "" && !hasServiceIdentity(&t.ACLIdentities, r.ServiceName):
+		return false
+	}
+	return true
+}
+
+func hasLink(links []wire.ACLLink, id string) bool {
 	return slices.ContainsFunc(links, func(l wire.ACLLink) bool { return fold(l.ID) == fold(id) })
 }
 
-// forService reports whether one of the identities is that of a service.
-func forService(i *wire.ACLIdentities, name string) bool {
+// hasServiceIdentity reports whether one of the identities is that of a service.
+func hasServiceIdentity(i *wire.ACLIdentities, name string) bool {
 	return slices.ContainsFunc(i.ServiceIdentities, func(s *wire.ACLServiceIdentity) bool { return fold(s.ServiceName) == fold(name) })
 }
 
@@ -135,7 +145,7 @@ func (s *Store) ACLRoles(ws WatchSet, policy string) (uint64, []*wire.ACLRole) {
 	idx := lastIndex(tx, ws, string(tableRoles), string(tablePolicies))
 	roles := []*wire.ACLRole{}
 	for r := range tableRoles.list(tx, byName) {
-		if policy == "" || linked(r.Policies, policy) {
+		if policy == "" || hasLink(r.Policies, policy) {
 			roles = append(roles, roleWithNames(tx, r))
 		}
 	}
@@ -155,8 +165,8 @@ func (s *Store) ACLBindingRules(ws WatchSet, method string) (uint64, []*wire.ACL
 	return tableRules.all(s, ws, byMethod, method)
 }
 
-// ACLTokenWithNames returns a copy of a token whose links have names. It leaves out links to
-// objects that do not exist. Nobody is woken when a name changes.
+// ACLTokenWithNames returns a copy of t whose links have names. It leaves out links to objects that do not exist. It
+// sets no watch on the names.
 func (s *Store) ACLTokenWithNames(t *wire.ACLToken) *wire.ACLToken {
 	return tokenWithNames(s.read(nil), t)
 }
@@ -179,7 +189,7 @@ func roleWithNames(tx *memdb.Txn, r *wire.ACLRole) *wire.ACLRole {
 
 func policyName(p *wire.ACLPolicy) string { return p.Name }
 
-// withNames returns those of the links whose objects are in the table, with their names.
+// withNames returns the links whose objects exist in the table, with the names of those objects.
 func (t table[T]) withNames(tx *memdb.Txn, links []wire.ACLLink, nameOf func(*T) string) (named []wire.ACLLink) {
 	for _, l := range links {
 		if obj := t.get(tx, byID, fold(l.ID)); obj != nil {
@@ -189,12 +199,12 @@ func (t table[T]) withNames(tx *memdb.Txn, links []wire.ACLLink, nameOf func(*T)
 	return named
 }
 
-// ACLBootstrapIndex returns the index at which the first management token was made, or 0 if that
-// has not happened. Whoever resets the bootstrap must know this number.
+// ACLBootstrapIndex returns the index of the ACL bootstrap, or 0 if there has been none. An operator needs this number
+// to reset the bootstrap.
 func (s *Store) ACLBootstrapIndex() uint64 { return lastIndex(s.read(nil), nil, ACLBootstrapScope) }
 
-// ACLExpiredTokens returns up to limit tokens that have expired, and when the next one expires.
-// This time is zero if no other token does.
+// ACLExpiredTokens returns the accessor IDs of up to limit tokens that have expired. next is the expiration time of the first
+// token that is not returned, so it is in the past if the limit was reached. It is zero if no other token expires.
 func (s *Store) ACLExpiredTokens(ws WatchSet, now time.Time, limit int) (accessors []string, next time.Time) {
 	for t := range tableTokens.watchList(s.read(ws), ws, byExpiry) {
 		if !t.Expired(now) || len(accessors) == limit {

@@ -7,8 +7,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Consul up to release 1.10 writes legacy tokens by their secrets. Its leader gives such a token an accessor ID with a later
-// entry. Until then the token has a provisional one here, which stays if no such entry comes.
+// Consul up to release 1.10 writes legacy tokens that have a secret but no accessor ID. Its leader assigns the accessor
+// ID in a later entry. Until then, the token has a provisional accessor ID with this prefix, and keeps it if no such
+// entry comes.
 
 const provisionalPrefix = "00000000-0000-0000-0001-"
 
@@ -28,7 +29,8 @@ func (w *Write) provisionalToken(secret string) *wire.ACLToken {
 	return nil
 }
 
-// ACLLegacySet writes a legacy token. t has no accessor ID.
+// ACLLegacySet writes a legacy token. t has no accessor ID: it gets that of the stored token with the same secret, or a
+// provisional one.
 func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
 	t.AccessorID = provisionalAccessor(t.SecretID, idx)
 	if old := tableTokens.get(w.Txn, bySecret, t.SecretID); old != nil {

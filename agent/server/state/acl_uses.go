@@ -7,20 +7,20 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The store knows when each token was last used, to about an hour. These times are not part of the
-// tokens, whose format is Consul's. They have no index: nobody waits for them, and a use of a token
-// must not wake those who wait for changes of tokens.
+// The store records when each token was last used, to about an hour. These times are not part of the tokens, whose
+// format is Consul's. They raise no index: no blocking query waits for them, and the use of a token must not wake the
+// queries that watch tokens.
 
-// ACLTokenUse is the last known use of a token. The one with the AccessorID "" does not belong to a
-// token: its time is that since which uses are known.
+// ACLTokenUse is the last known use of a token. The record with an empty AccessorID belongs to no token: it holds the
+// time at which the tracking of uses began.
 type ACLTokenUse struct {
 	AccessorID     string
 	Time           time.Time
 	wire.RaftIndex `json:"-" codec:"-"`
 }
 
-// ACLTokenUses records that tokens are in use at a time. Tokens that do not exist are left out. The
-// first call begins the records, also if it names no token.
+// ACLTokenUses records that tokens were in use at a time. It skips tokens that do not exist. The first call starts the
+// tracking, even if it names no token.
 func (w *Write) ACLTokenUses(at time.Time, accessors []string) {
 	if tableUses.get(w.Txn, byID, usesSince) == nil {
 		tableUses.insert(w, &ACLTokenUse{Time: at})
@@ -32,17 +32,18 @@ func (w *Write) ACLTokenUses(at time.Time, accessors []string) {
 	}
 }
 
-// ACLTokenUsesEnd records that uses are not known from now on, until the next call of ACLTokenUses.
+// ACLTokenUsesEnd records that uses are not tracked from now on, until the next call of ACLTokenUses.
 func (w *Write) ACLTokenUsesEnd() { w.removeUse("") }
 
+// removeUse deletes the last use of a token. If accessor is "", it deletes the time at which the tracking began.
 func (w *Write) removeUse(accessor string) {
 	if use := tableUses.get(w.Txn, byID, usesKey(accessor)); use != nil {
 		tableUses.remove(w, use)
 	}
 }
 
-// ACLTokenLastUse returns the last known use of a token, or the zero time. It returns the time since
-// which uses are known if accessor is "".
+// ACLTokenLastUse returns the last known use of a token, or the zero time. If accessor is "", it returns the time at
+// which the tracking began.
 func (s *Store) ACLTokenLastUse(accessor string) time.Time {
 	if use := tableUses.get(s.read(nil), byID, usesKey(accessor)); use != nil {
 		return use.Time
@@ -50,12 +51,17 @@ func (s *Store) ACLTokenLastUse(accessor string) time.Time {
 	return time.Time{}
 }
 
-// usesSince is the key and the bucket of the time since which uses are known.
+// usesSince stands in for the accessor ID in the record with the time at which the tracking began: see usesKey and usesBucket.
 const usesSince = "since"
 
+// UsesSinceKey is the key of the system metadata with the time at which the tracking of token uses began.
+const UsesSinceKey = LictorPrefix + "token-uses/" + usesSince
+
+// usesKey returns the key of a token's use in tableUses.
 func usesKey(accessor string) string { return cmp.Or(fold(accessor), usesSince) }
 
-// usesBucket returns the last part of the key of the system metadata that has the use of a token.
+// usesBucket returns the last part of the key of the system metadata that has the use of a token. The uses of all tokens whose
+// accessor IDs begin with the same two characters are stored together, in one bucket.
 func usesBucket(accessor string) string {
 	if k := usesKey(accessor); k != usesSince {
 		return k[:min(2, len(k))]

@@ -10,11 +10,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Each of these writes is a transaction of its own. It writes all objects that it got, or none.
-// The caller has checked what the objects say: if the store did that, servers that run different
-// versions could disagree.
+// Each write in this file is a transaction of its own: it writes all of its objects or none. The caller validates the
+// contents of the objects. If the store did that, servers that run different versions could disagree.
 
-// The requests for these writes. They are log entries, with the keys that Consul gives to them.
+// The requests for these writes. They are the bodies of log entries, so their field names must match Consul's.
 type (
 	ACLBootstrapRequest struct {
 		Token      wire.ACLToken
@@ -74,11 +73,11 @@ func writeEach[T any](s *Store, objects []T, put func(*Write, T) error) error {
 // BuiltinACL reports whether an ID is reserved for built-in objects.
 func BuiltinACL(id string) bool { return strings.HasPrefix(id, wire.ACLReservedPrefix) }
 
-// ACLBootstrap writes the first management token. After that it works again only if ResetIndex is what
-// ACLBootstrapIndex returns.
+// ACLBootstrap writes the first management token. A second call succeeds only if ResetIndex equals ACLBootstrapIndex.
 func (s *Store) ACLBootstrap(idx uint64, req *ACLBootstrapRequest) error {
 	return s.Write(func(w *Write) error {
-		if done := lastIndex(w.Txn, nil, ACLBootstrapScope); done != 0 && done != req.ResetIndex {
+		bootstrappedAt := lastIndex(w.Txn, nil, ACLBootstrapScope)
+		if bootstrappedAt != 0 && bootstrappedAt != req.ResetIndex {
 			return ErrBootstrapped
 		}
 		w.touch(idx, ACLBootstrapScope)
@@ -91,12 +90,14 @@ func (s *Store) ACLTokenSet(idx uint64, req *ACLTokenSetRequest) error {
 	return writeEach(s, req.Tokens, func(w *Write, t *wire.ACLToken) error { return w.putACLToken(idx, t, req.ACLTokenOptions) })
 }
 
+// putACLToken creates or replaces a token. With o.CAS, it skips a token whose ModifyIndex is out of date, and returns no error.
 func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) error {
 	if t == nil || t.AccessorID == "" || t.SecretID == "" {
 		return errors.New("a token needs an AccessorID and a SecretID")
 	}
 	old := tableTokens.get(w.Txn, byID, fold(t.AccessorID))
 	if old == nil {
+		// The entry may give a legacy token of Consul its real accessor ID (see acl_legacy.go).
 		old = w.provisionalToken(t.SecretID)
 	}
 	switch {
@@ -114,18 +115,19 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 	n := *t
 	n.ExpirationTTL, n.ACLIdentities = 0, withoutNil(t.ACLIdentities)
 	n.Policies, n.Roles = storedLinks(t.Policies), storedLinks(t.Roles)
-	policies, errPolicies := tablePolicies.checkLinks(w, "policy", n.Policies)
-	roles, errRoles := tableRoles.checkLinks(w, "role", n.Roles)
+	existingPolicies, errPolicies := tablePolicies.checkLinks(w, "policy", n.Policies)
+	existingRoles, errRoles := tableRoles.checkLinks(w, "role", n.Roles)
 	if err := errors.Join(errPolicies, errRoles); err != nil && !o.AllowMissingLinks {
 		return err
 	}
-	if o.ProhibitUnprivileged && policies+roles+len(n.ServiceIdentities)+len(n.NodeIdentities)+len(n.TemplatedPolicies) == 0 {
+	grants := existingPolicies + existingRoles + len(n.ServiceIdentities) + len(n.NodeIdentities) + len(n.TemplatedPolicies)
+	if o.ProhibitUnprivileged && grants == 0 {
 		return wire.ErrPermissionDenied
 	}
 	if len(n.Hash) == 0 {
 		n.Hash = acl.HashToken(&n)
 	}
-	if old != nil && fold(old.AccessorID) != fold(n.AccessorID) {
+	if old != nil && fold(old.AccessorID) != fold(n.AccessorID) { // old is the legacy token, under its provisional accessor ID
 		w.deleteACLToken(idx, old.AccessorID)
 	}
 	tableTokens.put(w, idx, old, &n)
@@ -136,7 +138,7 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, o ACLTokenOptions) err
 func storedLinks(links []wire.ACLLink) []wire.ACLLink {
 	var stored []wire.ACLLink
 	for _, l := range links {
-		if !linked(stored, l.ID) {
+		if !hasLink(stored, l.ID) {
 			stored = append(stored, wire.ACLLink{ID: l.ID})
 		}
 	}
@@ -146,7 +148,8 @@ func storedLinks(links []wire.ACLLink) []wire.ACLLink {
 // withoutNil removes nil pointers, which a request can contain. Readers would crash on them.
 func withoutNil(i wire.ACLIdentities) wire.ACLIdentities {
 	return wire.ACLIdentities{
-		ServiceIdentities: notNil(i.ServiceIdentities), NodeIdentities: notNil(i.NodeIdentities), TemplatedPolicies: notNil(i.TemplatedPolicies),
+		ServiceIdentities: notNil(i.ServiceIdentities), NodeIdentities: notNil(i.NodeIdentities),
+		TemplatedPolicies: notNil(i.TemplatedPolicies),
 	}
 }
 
@@ -154,7 +157,8 @@ func notNil[T any](list []*T) []*T {
 	return slices.DeleteFunc(slices.Clone(list), func(v *T) bool { return v == nil })
 }
 
-// checkLinks returns how many of the linked objects exist, and an error if one does not. kind names them.
+// checkLinks returns the number of linked objects that exist, and an error if one is missing. kind is the name of the
+// objects in that error.
 func (t table[T]) checkLinks(w *Write, kind string, links []wire.ACLLink) (existing int, err error) {
 	for _, l := range links {
 		if t.get(w.Txn, byID, fold(l.ID)) != nil {
@@ -166,7 +170,7 @@ func (t table[T]) checkLinks(w *Write, kind string, links []wire.ACLLink) (exist
 	return existing, err
 }
 
-// ACLTokenDelete deletes tokens. Those that do not exist are no error.
+// ACLTokenDelete deletes tokens. It is not an error if a token does not exist.
 func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
 	return writeEach(s, req.TokenIDs, func(w *Write, id string) error {
 		if fold(id) == wire.ACLAnonymousAccessor {
@@ -255,8 +259,8 @@ func (s *Store) ACLAuthMethodSet(idx uint64, req *ACLAuthMethodSetRequest) error
 	})
 }
 
-// ACLAuthMethodDelete deletes auth methods, with their binding rules and the tokens that people
-// got by them. The global tokens of a method with the same name in the primary datacenter stay.
+// ACLAuthMethodDelete deletes auth methods, with their binding rules and the tokens that their logins created. Global
+// tokens from a method of the same name in the primary datacenter are not deleted.
 func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest) error {
 	return writeEach(s, req.AuthMethodNames, func(w *Write, name string) error {
 		m := tableMethods.get(w.Txn, byID, name)
@@ -266,8 +270,8 @@ func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest)
 		for r := range tableRules.list(w.Txn, byMethod, name) {
 			tableRules.delete(w, idx, r)
 		}
-		for t := range tableTokens.list(w.Txn, byID) {
-			if t.AuthMethod == name && (t.Local || m.TokenLocality == "global") {
+		for t := range tableTokens.list(w.Txn, byMethod, name) {
+			if t.Local || m.TokenLocality == "global" {
 				w.deleteACLToken(idx, t.AccessorID)
 			}
 		}

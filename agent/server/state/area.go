@@ -13,8 +13,8 @@ func (s *Store) Areas(ws WatchSet) (uint64, []*wire.Area) { return tableAreas.al
 // ErrAreaChanged means that somebody else has changed a network area since it was read.
 var ErrAreaChanged = errors.New("somebody else has changed the network area at the same time: try again")
 
-// AreaSet creates a network area. If a has a ModifyIndex, AreaSet replaces the area that has this ID and index. There is
-// one area for each datacenter.
+// AreaSet creates a network area. If a has a ModifyIndex, AreaSet replaces the area that has this ID and index. There can be
+// only one area for each peer datacenter.
 func (w *Write) AreaSet(idx uint64, a *wire.Area) error {
 	n := *a
 	n.PeerDatacenter = fold(a.PeerDatacenter)

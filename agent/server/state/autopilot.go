@@ -8,8 +8,8 @@ func (s *Store) AutopilotConfig() (uint64, *wire.AutopilotConfig) {
 	return indexesOf(c).ModifyIndex, c
 }
 
-// AutopilotSetConfig replaces autopilot's configuration, and reports whether it did. With cas, it does so only if c has the
-// ModifyIndex of the present one, or 0 if there is none.
+// AutopilotSetConfig replaces autopilot's configuration, and reports whether it did. With cas, c.ModifyIndex must match
+// the stored configuration, or be 0 if there is none.
 func (w *Write) AutopilotSetConfig(idx uint64, c wire.AutopilotConfig, cas bool) bool {
 	cur := indexesOf(tableAutopilot.get(w.Txn, byID, ""))
 	if cas && cur.ModifyIndex != c.ModifyIndex {

@@ -9,6 +9,9 @@ import (
 	"lictor/rpc/wire"
 )
 
+// The CA certificates of a cluster have two possible sources. Lictor stores its own in tableCARoots. A cluster that was taken over
+// from Consul has Consul's certificates among the ConsulObjects, and uses those as long as tableCARoots is empty.
+
 // CARoots returns the CA certificates that the cluster trusts, ordered by ID.
 func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot) {
 	tx := s.read(ws)
@@ -30,7 +33,7 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 			continue
 		}
 		text := func(field string) string { return Text(o, field) }
-		at := func(field string) (t time.Time) {
+		timeIn := func(field string) (t time.Time) {
 			if t.UnmarshalBinary([]byte(text(field))) != nil {
 				return time.Time{}
 			}
@@ -39,11 +42,13 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 		active, _ := o["Active"].(bool)
 		root := &wire.CARoot{
 			ID: k.Key, Name: text("Name"), SerialNumber: Number(o, "SerialNumber"), SigningKeyID: text("SigningKeyID"),
-			ExternalTrustDomain: text("ExternalTrustDomain"), NotBefore: at("NotBefore"), NotAfter: at("NotAfter"), RootCert: text("RootCert"),
-			Active: active, PrivateKeyType: text("PrivateKeyType"), PrivateKeyBits: int(Number(o, "PrivateKeyBits")), RaftIndex: k.RaftIndex,
+			ExternalTrustDomain: text("ExternalTrustDomain"), NotBefore: timeIn("NotBefore"),
+			NotAfter: timeIn("NotAfter"), RootCert: text("RootCert"),
+			Active: active, PrivateKeyType: text("PrivateKeyType"), PrivateKeyBits: int(Number(o, "PrivateKeyBits")),
+			RaftIndex: k.RaftIndex,
 		}
 		if !active {
-			root.Replaced = at("RotatedOutAt")
+			root.Replaced = timeIn("RotatedOutAt")
 		}
 		if certs, ok := o["IntermediateCerts"].([]any); ok {
 			for _, c := range certs {
@@ -68,21 +73,21 @@ func (s *Store) SharedCAKey(root *wire.CARoot) string {
 	return ""
 }
 
-// CARootsCAS replaces all CA certificates if cidx is the highest ModifyIndex among them,
-// and reports whether it did. If there are no certificates yet, cidx must be 0.
-func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
+// CARootsCAS replaces all CA certificates if expectedIndex is the highest ModifyIndex among them,
+// and reports whether it did. If there are no certificates yet, expectedIndex must be 0.
+func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool {
 	old := collect(tableCARoots.list(w.Txn, byID))
-	created := map[string]uint64{}
-	var have uint64
+	created := map[string]uint64{} // by ID; a certificate that stays keeps its CreateIndex
+	var currentIndex uint64
 	for _, r := range old {
-		created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
+		created[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
 	}
 	if len(old) == 0 {
 		for _, r := range w.rules.inheritedRoots() {
-			created[r.ID], have = r.CreateIndex, max(have, r.ModifyIndex)
+			created[r.ID], currentIndex = r.CreateIndex, max(currentIndex, r.ModifyIndex)
 		}
 	}
-	if have != cidx {
+	if currentIndex != expectedIndex {
 		return false
 	}
 	for _, r := range old {
@@ -97,16 +102,15 @@ func (w *Write) CARootsCAS(idx, cidx uint64, roots []*wire.CARoot) bool {
 	return true
 }
 
-// inheritedRoots returns the CA certificates that count for CARootsCAS while Lictor has written none.
+// inheritedRoots returns Consul's CA certificates. CARootsCAS compares with these until Lictor has written its own.
 func (w format2) inheritedRoots() []*wire.CARoot { return consulRoots(w.ConsulObjects(KindCARoot)) }
 
-// dropConsulCA removes the CA that Consul has left, with its private key, when the cluster no longer
-// trusts it.
+// dropConsulCA removes the CA that Consul has left, with its private key, once the cluster has stopped trusting that CA.
 func (w *Write) dropConsulCA(idx uint64) {
 	roots := collect(tableCARoots.list(w.Txn, byID))
 	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {
 		if len(roots) == 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.ID == old.ID }) {
-			return
+			return // the cluster still trusts a certificate of Consul's CA
 		}
 	}
 	for _, kind := range [...]byte{KindCARoot, KindCAKey, KindCAConfig} {

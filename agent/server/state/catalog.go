@@ -11,15 +11,19 @@ import (
 	"lictor/rpc/wire"
 )
 
-// EnsureRegistration registers a node, and optionally a service and checks on it. Both the
-// name and the ID identify a node. If the ID is known under another name, the node is
-// renamed, and everything that was registered under the old name is deleted. A node that is alive
-// keeps its name: ErrNameTaken.
+// This file writes the catalog: nodes, services and checks. Each write touches the scopes of the blocking queries whose answers it
+// may change (write.go lists the scopes). The methods of the type format2 are the normal rules, which are Consul's. They are
+// called through w.rules, because log entries of Lictor's old format follow the rules in format1.go instead.
+
+// EnsureRegistration registers a node, and optionally a service and checks on it. Both the name and the ID identify a
+// node. If the ID is known under another name, the node is renamed, and everything that was registered under the old
+// name is deleted. If the name belongs to another node that is alive, EnsureRegistration returns ErrNameTaken.
 func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 	node, svc := r.Node, r.Service
 	if node == "" {
 		return errors.New("Must provide node")
 	}
+	// First validate the whole request, and fill in the defaults on copies of its service and its checks.
 	if svc != nil {
 		svc = new(*svc)
 		if err := w.rules.completeService(svc); err != nil {
@@ -41,7 +45,8 @@ func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 		if err := completeCheck(checks[i]); err != nil {
 			return err
 		}
-		if id := c.ServiceID; id != "" && (svc == nil || !w.rules.sameID(svc.ID, id)) && w.service(node, id) == nil {
+		serviceInRequest := svc != nil && w.rules.sameID(svc.ID, c.ServiceID)
+		if c.ServiceID != "" && !serviceInRequest && w.service(node, c.ServiceID) == nil {
 			return wire.ErrMissingService
 		}
 	}
@@ -65,8 +70,8 @@ func (w *Write) EnsureRegistration(idx uint64, r *wire.RegisterRequest) error {
 	return nil
 }
 
-// nameService gives a service without an ID its name as the ID.
-func nameService(svc *wire.NodeService) error {
+// completeServiceID gives a service without an ID its name as the ID.
+func completeServiceID(svc *wire.NodeService) error {
 	if svc.Service == "" {
 		return errors.New("Must provide service name (Service.Service) when service ID is provided")
 	}
@@ -74,9 +79,9 @@ func nameService(svc *wire.NodeService) error {
 	return nil
 }
 
-// completeService sets the default values of optional fields.
+// completeService sets the default values of optional fields. While the cluster may go back to Consul, it also checks the metadata.
 func (w format2) completeService(svc *wire.NodeService) error {
-	if err := nameService(svc); err != nil {
+	if err := completeServiceID(svc); err != nil {
 		return err
 	}
 	if svc.Weights == nil || svc.Weights.Passing < 1 || svc.Weights.Warning < 0 {
@@ -89,14 +94,15 @@ func (w format2) completeService(svc *wire.NodeService) error {
 	return nil
 }
 
-// checkMeta refuses metadata that Consul's servers refuse: they would have another state otherwise.
+// checkMeta refuses the metadata that Consul servers refuse. Otherwise the servers of a mixed cluster would reach
+// different states.
 func checkMeta(meta map[string]string) error {
 	if len(meta) > 64 {
 		return errors.New("the metadata of a service can have at most 64 pairs")
 	}
 	for k, v := range meta {
 		switch {
-		case k == "" || len(k) > 128 || strings.IndexFunc(k, notInMeta) >= 0:
+		case k == "" || len(k) > 128 || strings.IndexFunc(k, invalidInMetaKey) >= 0:
 			return fmt.Errorf("the key %.128q in the metadata of a service must have 1 to 128 of the characters a-z, A-Z, 0-9, _ and -", k)
 		case strings.HasPrefix(k, "consul-"):
 			return fmt.Errorf("the key %q in the metadata of a service begins with consul-, which is reserved", k)
@@ -107,8 +113,12 @@ func checkMeta(meta map[string]string) error {
 	return nil
 }
 
-func notInMeta(r rune) bool {
-	return r != '_' && r != '-' && (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z')
+func invalidInMetaKey(r rune) bool {
+	switch {
+	case r == '_', r == '-', '0' <= r && r <= '9', 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z':
+		return false
+	}
+	return true
 }
 
 func completeCheck(c *wire.HealthCheck) error {
@@ -125,7 +135,8 @@ func (format2) sameID(a, b string) bool { return a == b || fold(a) == fold(b) }
 func (w *Write) node(name string) *wire.Node   { return tableNodes.get(w.Txn, byID, fold(name)) }
 func (w *Write) nodeByID(id string) *wire.Node { return tableNodes.get(w.Txn, byUUID, fold(id)) }
 
-// service returns a service of a node, or nil. If several IDs differ in case only, the rules say which one is meant.
+// service returns a service of a node, or nil. The first lookup ignores the case of the ID. Under the rules of format 1, IDs are
+// case-sensitive, so a second lookup with the exact ID may be needed.
 func (w *Write) service(node, id string) *wire.NodeService {
 	i := tableServices.get(w.Txn, byPrefix, fold(node), fold(id))
 	if i != nil && !w.rules.sameID(i.Service.ID, id) {
@@ -149,7 +160,8 @@ func (w *Write) check(node, id string) *wire.HealthCheck {
 // ErrNameTaken means that a node cannot have a name because another node has it, and is alive.
 var ErrNameTaken = errors.New("another node has this name, and is alive")
 
-// nameIsFree returns an error if a node with this ID cannot take the name of cur, which may be nil.
+// nameIsFree returns an error if a node with this ID cannot take the name of cur, which may be nil. The name is taken only if the
+// two nodes have different IDs, and cur is alive: it has a serfHealth check that is not critical.
 func (w format2) nameIsFree(cur *wire.Node, id string) error {
 	if cur == nil || id == "" || cur.ID == "" || fold(cur.ID) == fold(id) {
 		return nil
@@ -160,8 +172,8 @@ func (w format2) nameIsFree(cur *wire.Node, id string) error {
 	return fmt.Errorf("%w: %s (ID %.64s, address %s)", ErrNameTaken, cur.Node, cur.ID, cur.Address)
 }
 
-// ensureNode writes n and returns the node that is in the store afterwards. A node that gets another name
-// keeps its CreateIndex. The caller has asked nameIsFree. The store takes ownership of n.
+// ensureNode writes n and returns the node that is in the store afterwards. A renamed node keeps its CreateIndex. The
+// caller must have checked nameIsFree. The store takes ownership of n.
 func (w format2) ensureNode(idx uint64, n *wire.Node) *wire.Node {
 	created := w.deleteOldName(idx, n)
 	cur := w.node(n.Node)
@@ -199,8 +211,8 @@ func (w *Write) touchServicesOf(idx uint64, node string, scopes ...string) {
 	}
 }
 
-// ensureService writes svc and returns the service that is in the store afterwards. The
-// store takes ownership of svc. Its checks keep the name and the tags that the service had.
+// ensureService writes svc and returns the service that is in the store afterwards. The store takes ownership of svc.
+// The checks of the service are not updated: they keep its previous name and tags.
 func (w format2) ensureService(idx uint64, node *wire.Node, svc *wire.NodeService) *wire.NodeService {
 	cur := w.service(node.Node, svc.ID)
 	if cur != nil && sameService(cur, svc) {
@@ -212,7 +224,7 @@ func (w format2) ensureService(idx uint64, node *wire.Node, svc *wire.NodeServic
 
 // putService replaces cur, which is nil for a new service, by svc.
 func (w *Write) putService(idx uint64, node *wire.Node, cur, svc *wire.NodeService) {
-	if cur != nil && cur.ID != svc.ID { // the case of its letters is new
+	if cur != nil && cur.ID != svc.ID { // the IDs differ only in case
 		tableServices.remove(w, &Instance{node.Node, cur})
 	}
 	stamp(&svc.RaftIndex, indexesOf(cur).CreateIndex, idx)
@@ -233,6 +245,7 @@ func (w *Write) instanceGone(idx uint64, service string) {
 		w.touch(idx, scopeCatalog+name, scopeHealth+name)
 		return
 	}
+	// That was the last instance, so the scopes of the service are deleted. The scope of its checks may have to stay.
 	w.forget(scopeCatalog+name, scopeHealth+name)
 	w.touch(idx, scopeServicesGone)
 	if !w.rules.tracksOldNames() || !w.hasChecks(name) {
@@ -240,11 +253,12 @@ func (w *Write) instanceGone(idx uint64, service string) {
 	}
 }
 
-// tracksOldNames reports whether a name that only checks still have keeps the index of these checks.
+// tracksOldNames reports whether the scope of a service's checks is kept while checks still carry the service's name,
+// although no instance has that name.
 func (format2) tracksOldNames() bool { return true }
 
-// hasChecks reports whether a check has the name of a service. After a service got another name, its checks
-// have the old one until they are written again.
+// hasChecks reports whether any check carries this service name. After a service is renamed, its checks keep the old
+// name until they are written again.
 func (w *Write) hasChecks(service string) bool {
 	return tableChecks.get(w.Txn, byName, service) != nil
 }
@@ -259,6 +273,7 @@ func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 		c.Since = w.failingSince(cur, c)
 		return w.putCheck(idx, cur, c)
 	}
+	// The check is unchanged. Sessions can depend on it although it is critical, if it is a session check (see session.go).
 	if c.Status == wire.HealthCritical {
 		w.endSessionsOf(idx, cur)
 	}
@@ -276,7 +291,7 @@ func (w *Write) attachCheck(node *wire.Node, c *wire.HealthCheck) {
 
 // putCheck replaces cur, which is nil for a new check, by c.
 func (w *Write) putCheck(idx uint64, cur, c *wire.HealthCheck) *wire.HealthCheck {
-	if cur != nil && cur.CheckID != c.CheckID { // the case of its letters is new
+	if cur != nil && cur.CheckID != c.CheckID { // the IDs differ only in case
 		tableChecks.remove(w, cur)
 	}
 	tableChecks.put(w, idx, cur, c)
@@ -290,7 +305,8 @@ func (w *Write) putCheck(idx uint64, cur, c *wire.HealthCheck) *wire.HealthCheck
 	return c
 }
 
-// failingSince returns the field Since of c, which replaces cur. cur may be nil.
+// failingSince returns the value for the field Since of c: the time at which the check got its current status, or "" if the check
+// passes or the log entry has no time. c replaces cur, which may be nil.
 func (w *Write) failingSince(cur, c *wire.HealthCheck) string {
 	switch {
 	case c.Status == wire.HealthPassing || w.store.now.IsZero():
@@ -305,19 +321,20 @@ func (w *Write) failingSince(cur, c *wire.HealthCheck) string {
 func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	node := fold(c.Node)
 	w.touch(idx, scopeChecks, scopeNodeChecks+node)
-	if hasScope(c.Status) {
+	if statusHasScope(c.Status) {
 		w.touch(idx, scopeStatus+c.Status)
 	}
-	if c.ServiceID == "" {
+	if c.ServiceID == "" { // a check of the node counts for the health of all its services
 		w.touchServicesOf(idx, node, scopeHealth)
 		return
 	}
-	// If the service was renamed, its old name may have no instance left.
+	// If the service was renamed, c may carry the old name, which may have no instance left. The scope for the checks of that name
+	// then exists as long as any check carries the name.
 	name := fold(c.ServiceName)
 	switch {
 	case tableServices.get(w.Txn, byName, name) != nil:
 		w.touch(idx, scopeSvcChecks+name, scopeHealth+name)
-	case !w.rules.tracksOldNames():
+	case !w.rules.tracksOldNames(): // in format 1, the scope was deleted with the last instance
 	case w.hasChecks(name):
 		w.touch(idx, scopeSvcChecks+name)
 	default:
@@ -326,9 +343,9 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	}
 }
 
-// hasScope reports whether there is a scope for the checks with this status. Only the
+// statusHasScope reports whether there is a scope for the checks with this status. Only the
 // known values have one, so that a client cannot fill the store with scopes.
-func hasScope(status string) bool {
+func statusHasScope(status string) bool {
 	switch status {
 	case wire.HealthPassing, wire.HealthWarning, wire.HealthCritical, wire.HealthMaint:
 		return true
@@ -339,16 +356,19 @@ func hasScope(status string) bool {
 // Deregister deletes a service with its checks, a check, or a node with its services, checks and coordinates. The sessions
 // that depend on them end. Deregister does nothing if there is no such thing.
 func (w *Write) Deregister(idx uint64, r *wire.DeregisterRequest) {
-	if r.ServiceID != "" {
+	switch {
+	case r.ServiceID != "":
 		if svc := w.service(r.Node, r.ServiceID); svc != nil {
 			w.deleteService(idx, r.Node, svc)
 		}
-	} else if r.CheckID != "" {
+	case r.CheckID != "":
 		if c := w.check(r.Node, r.CheckID); c != nil {
 			w.deleteCheck(idx, c)
 		}
-	} else if n := w.node(r.Node); n != nil {
-		w.deleteNode(idx, n)
+	default:
+		if n := w.node(r.Node); n != nil {
+			w.deleteNode(idx, n)
+		}
 	}
 }
 

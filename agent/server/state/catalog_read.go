@@ -27,7 +27,7 @@ func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 	return n.ModifyIndex, n
 }
 
-// NodesBelow returns the names of the nodes that end in a dot and name, as DNS names below it do.
+// NodesBelow returns the names of the nodes that are below name in DNS: those that end in a dot followed by name.
 func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for n := range tableNodes.list(s.read(nil), byEnd+"_prefix", reversed("."+fold(name))) {
@@ -75,14 +75,16 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[s
 	return sc.Index, maps.Clone(all)
 }
 
+// services computes the result of Store.Services. The tags of each name are sorted, and have no duplicates.
 func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 	out := map[string][]string{}
-	node, fits := "", true // the instances of a node follow each other
+	// The instances of one node are adjacent, so the metadata of each node is compared only once.
+	node, nodeMatches := "", true
 	for i := range tableServices.list(tx, byID) {
 		if len(nodeMeta) > 0 && i.Node != node {
-			node, fits = i.Node, wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
+			node, nodeMatches = i.Node, wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
 		}
-		if !fits {
+		if !nodeMatches {
 			continue
 		}
 		tags := out[i.Service.Service]
@@ -99,9 +101,8 @@ func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 	return out
 }
 
-// viewOf returns the result of compute, and keeps it in sc for later reads. Compute must
-// read from the transaction in which sc was found. Concurrent readers wait for the one that
-// computes the first result: many may be woken by the same change.
+// viewOf returns the result of compute, and caches it in sc for later reads. compute must read from the transaction in
+// which sc was found. One change may wake many readers, so only one of them computes the result, and the rest wait.
 func viewOf[T any](sc *scope, compute func() T) T {
 	if v, ok := sc.view.Load().(T); ok {
 		return v
@@ -161,7 +162,8 @@ func ServiceNode(n *wire.Node, svc *wire.NodeService) *wire.ServiceNode {
 	}
 }
 
-// noMeta is the metadata of all instances that have none. Client agents of Consul would show nil as null. Nobody changes it.
+// noMeta is the metadata of all instances that have none, because Consul's client agents would show nil as null. It
+// must not be modified.
 var noMeta = map[string]string{}
 
 // NodeByID returns the node with an ID, or nil if there is none.
@@ -169,8 +171,8 @@ func (s *Store) NodeByID(ws WatchSet, id string) *wire.Node {
 	return tableNodes.watch(s.read(ws), ws, byUUID, fold(id))
 }
 
-// ServicesWithID returns the services of a node that an ID means. There are two if a cluster of format 1 has
-// registered them with IDs that differ in case only.
+// ServicesWithID returns the services of a node whose ID equals id, ignoring case. There can be several if a cluster of
+// format 1 has registered IDs that differ only in case.
 func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
 	for i := range tableServices.list(s.read(nil), byPrefix, fold(node), fold(id)) {
 		found = append(found, i.Service)
@@ -226,7 +228,8 @@ func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
 	info := &wire.NodeInfo{
 		ID: n.ID, Node: n.Node, Partition: n.Partition, PeerName: n.PeerName, Address: n.Address,
-		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{}, Checks: checksOf(tx, nil, byPrefix, fold(n.Node)),
+		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{},
+		Checks: checksOf(tx, nil, byPrefix, fold(n.Node)),
 	}
 	for i := range tableServices.list(tx, byPrefix, fold(n.Node)) {
 		info.Services = append(info.Services, i.Service)
@@ -245,8 +248,8 @@ func (s *Store) LastChanges() (catalog, keys uint64) {
 }
 
 // Usage counts nodes and services.
-func (s *Store) Usage() (uint64, wire.ServiceUsage) {
-	tx := s.read(nil)
+func (s *Store) Usage(ws WatchSet) (uint64, wire.ServiceUsage) {
+	tx := s.read(ws)
 	u := wire.ServiceUsage{ConnectServiceInstances: map[string]int{}}
 	for _, k := range meshKinds {
 		u.ConnectServiceInstances[k] = 0
@@ -254,7 +257,7 @@ func (s *Store) Usage() (uint64, wire.ServiceUsage) {
 	for range tableNodes.list(tx, byID) {
 		u.Nodes++
 	}
-	prev := ""
+	prev := "" // the instances come ordered by service, so each change of the name is a new service
 	for i := range tableServices.list(tx, byName) {
 		if name := fold(i.Service.Service); u.ServiceInstances == 0 || name != prev {
 			u.Services++
@@ -270,5 +273,5 @@ func (s *Store) Usage() (uint64, wire.ServiceUsage) {
 			u.BillableServiceInstances++
 		}
 	}
-	return lastIndex(tx, nil, scopeNodes, scopeServices), u
+	return lastIndex(tx, ws, scopeNodes, scopeServices), u
 }

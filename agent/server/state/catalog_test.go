@@ -191,7 +191,7 @@ func TestServiceFilters(t *testing.T) {
 	if w := o.Services[1]; w != (wire.HealthSummary{Name: "web", Total: 2, Passing: 1, Warning: 1}) {
 		t.Errorf("web %+v", w)
 	}
-	if _, u := s.Usage(); u.Nodes != 2 || u.Services != 2 || u.ServiceInstances != 3 || u.BillableServiceInstances != 3 {
+	if _, u := s.Usage(nil); u.Nodes != 2 || u.Services != 2 || u.ServiceInstances != 3 || u.BillableServiceInstances != 3 {
 		t.Errorf("usage %+v", u)
 	}
 }

@@ -8,25 +8,25 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ConsulObject is an object for which Lictor has no type, such as an intention. Lictor stores it, changes it as Consul does,
-// and hands it back in snapshots.
+// ConsulObject is an object for which Lictor has no type, such as an intention. Lictor stores it, changes it as Consul
+// does, and writes it to snapshots.
 type ConsulObject struct {
-	Kind byte   // number of its records in a snapshot
+	Kind byte   // its record type in a snapshot
 	Key  string // unique among those of its kind
 	// Body is what a snapshot has, without the indexes: a map, or the bytes of a protobuf message.
 	Body any
 	wire.RaftIndex
 }
 
-// Kinds of Consul's objects. In a cluster that Consul has founded, the private key of the CA is in the state. Lictor goes on
-// with that CA until the cluster gets another one.
+// Kinds of Consul's objects. In a cluster that Consul has created, the private key of the CA is in the state. Lictor
+// keeps using that CA until the cluster gets another one.
 const (
-	KindIntention   byte = 12 // of Consul before 1.9
+	KindIntention   byte = 12 // an intention of Consul before 1.9
 	KindCARoot      byte = 13
 	KindCAKey       byte = 14
 	KindCAConfig    byte = 15
 	KindConfigEntry byte = 22 // config entries, which include intentions
-	KindFederation  byte = 30 // Consul writes one at each first election
+	KindFederation  byte = 30 // a federation state, which a Consul leader writes from release 1.8 on
 	KindMetadata    byte = 31 // system metadata: a text under a key
 )
 
@@ -82,7 +82,7 @@ func (w *Write) DeleteConsulObject(idx uint64, kind byte, id string) {
 	}
 }
 
-// touchLost wakes the readers of FailingChecks if k has the lost servers.
+// touchLost wakes the readers of FailingChecks if k is the note about lost servers (see Store.Lost).
 func (w *Write) touchLost(idx uint64, k *ConsulObject) {
 	if k.MetadataKey() == LostKey {
 		w.touch(idx, scopeStatus+wire.HealthCritical)
@@ -102,9 +102,10 @@ func (s *Store) ConsulObjects(ws WatchSet, kind byte) (uint64, []*ConsulObject) 
 	return tableConsul.all(s, ws, byPrefix, string(kind))
 }
 
-// Text and Number return a field of the body of an object, or the zero value if it has another type.
+// Text returns a field of the body of an object, or "" if the field is not a string.
 func Text(o map[string]any, field string) string { s, _ := o[field].(string); return s }
 
+// Number returns a field of the body of an object, or 0 if the field is not a positive integer.
 func Number(o map[string]any, field string) uint64 {
 	switch v := o[field].(type) {
 	case uint64:

@@ -12,7 +12,7 @@ import (
 const dimensions = 8
 
 // CoordinateBatchUpdate writes coordinates of nodes. It skips invalid coordinates and those
-// of unknown nodes.
+// of unknown nodes. A coordinate that is unchanged is not written, and wakes no reader.
 func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) {
 	for _, u := range updates {
 		if u == nil || u.Coord == nil || len(u.Coord.Vec) != dimensions || !u.Coord.IsValid() {
@@ -23,7 +23,8 @@ func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) {
 			continue
 		}
 		cur := tableCoordinates.get(w.Txn, byID, fold(u.Node), u.Segment)
-		if cur != nil && cur.Coordinate.Node == node.Node && cur.Coordinate.Partition == u.Partition && sameCoordinate(cur.Coordinate.Coord, u.Coord) {
+		if cur != nil && cur.Coordinate.Node == node.Node && cur.Coordinate.Partition == u.Partition &&
+			sameCoordinate(cur.Coordinate.Coord, u.Coord) {
 			continue
 		}
 		n := *u

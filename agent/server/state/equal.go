@@ -7,12 +7,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// The functions in this file compare two objects without their Raft indexes. A write of an equal object changes nothing and
-// wakes nobody. Like Consul, they leave some fields out, and tell a nil map or slice from an empty one. The functions
-// similar... do not, and are the part that format 1 has, too.
+// The functions in this file compare two objects without their Raft indexes. A write of an equal object changes nothing
+// and wakes no reader.
+//
+// The same... functions follow Consul: they ignore some fields, and distinguish a nil map or slice from an empty one.
+// The similar... functions treat nil and empty as equal. They are the part of the comparison that format 1 shares.
 
 func samePtr[T comparable](a, b *T) bool {
-	return a == b || a != nil && b != nil && *a == *b
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a == b || *a == *b
 }
 
 func sameNode(a, b *wire.Node) bool {
@@ -25,8 +30,9 @@ func similarNode(a, b *wire.Node) bool {
 		maps.Equal(a.TaggedAddresses, b.TaggedAddresses) && maps.Equal(a.Meta, b.Meta)
 }
 
+// sameService normalizes the mesh settings first, because format 1 has stored empty settings where format 2 stores none.
 func sameService(a, b *wire.NodeService) bool {
-	return similarService(a, b) && a.MeshSettings.Normal().Equal(b.MeshSettings.Normal()) && // format 1 stored settings without content
+	return similarService(a, b) && a.MeshSettings.Normal().Equal(b.MeshSettings.Normal()) &&
 		(a.Tags == nil) == (b.Tags == nil) && (a.TaggedAddresses == nil) == (b.TaggedAddresses == nil) && (a.Meta == nil) == (b.Meta == nil)
 }
 

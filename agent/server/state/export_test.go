@@ -4,7 +4,7 @@ package state
 // and by nothing else.
 func Waits(w WatchSet) {
 	all, _ := w.join()
-	w.exact, w.wanted = all, nil
+	w.exact, w.byPath = all, nil
 }
 
 // LastTombstone returns the highest index of all tombstones, or 0 if there are none.
@@ -29,4 +29,12 @@ func (s *Store) TombstoneDepth() int {
 		return 1 + max(depth(t.before), depth(t.after))
 	}
 	return depth(tombstones(s.read(nil)))
+}
+
+// TableNames returns the names of all tables of the schema.
+func TableNames() (names []string) {
+	for name := range schema().Tables {
+		names = append(names, name)
+	}
+	return names
 }

@@ -7,10 +7,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A log entry has the same effect at each replay, whichever release applies it. So entries of format 1 follow the rules of the
-// release that wrote them. This file has all of these that differ from Consul's rules. They must never change.
+// Format 1 is the log format of Lictor's first release. Format 2, the current one, is Consul's.
+//
+// A log entry must have the same effect at each replay, whichever release applies it. So entries of format 1 follow the
+// rules of the release that wrote them. This file has the rules of format 1 that differ from Consul's. They must never
+// change.
 
-// rules are the parts of a write in which the formats of the log differ. The methods of format2 say what each one does.
+// rules has the operations that differ between the formats of the log. They are documented at the methods of format2.
+// The comments on the methods of format1 state only the difference.
 type rules interface {
 	sameID(a, b string) bool
 	completeService(svc *wire.NodeService) error
@@ -27,11 +31,11 @@ type rules interface {
 }
 
 type (
-	format1 struct{ *Write }
+	format1 struct{ *Write } // the rules of Lictor's first release
 	format2 struct{ *Write } // Consul's rules
 )
 
-// UseFormat1 says whether the next operations follow the rules of format 1.
+// UseFormat1 sets whether the next operations follow the rules of format 1.
 func (w *Write) UseFormat1(yes bool) {
 	w.rules = format2{w}
 	if yes {
@@ -46,17 +50,18 @@ func (s *Store) TxnFormat1(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []
 	return w.commitOps(idx, ops)
 }
 
-// The case of an ID counts.
+// IDs are case-sensitive.
 func (format1) sameID(a, b string) bool { return a == b }
 
 // A service gets no default weights, and may have any metadata.
-func (format1) completeService(svc *wire.NodeService) error { return nameService(svc) }
+func (format1) completeService(svc *wire.NodeService) error { return completeServiceID(svc) }
 
-// A node can take the name of one that is alive.
+// A node can take the name of another node that is alive.
 func (format1) nameIsFree(*wire.Node, string) error { return nil }
 
-// A node that is written without an ID keeps its ID. A renamed node that replaces another one gets the CreateIndex of that
-// one. Here and below, every field counts for whether an object has changed, and a nil map or slice equals an empty one.
+// A node that is written without an ID keeps its ID. A renamed node that replaces another node gets the CreateIndex of
+// the replaced node. Here and below, all fields are compared to detect a change, and a nil map or slice equals an empty
+// one.
 func (w format1) ensureNode(idx uint64, n *wire.Node) *wire.Node {
 	created := w.deleteOldName(idx, n)
 	if cur := w.node(n.Node); cur != nil {
@@ -76,7 +81,10 @@ func (w format1) ensureService(idx uint64, node *wire.Node, svc *wire.NodeServic
 		return cur
 	}
 	w.putService(idx, node, cur, svc)
-	if cur != nil && (cur.Service != svc.Service || !slices.Equal(cur.Tags, svc.Tags)) {
+	if cur == nil {
+		return svc
+	}
+	if cur.Service != svc.Service || !slices.Equal(cur.Tags, svc.Tags) { // checks have copies of these fields
 		for _, c := range w.checksOf(node.Node, svc.ID) {
 			w.ensureCheck(idx, node, new(*c))
 		}
@@ -84,7 +92,7 @@ func (w format1) ensureService(idx uint64, node *wire.Node, svc *wire.NodeServic
 	return svc
 }
 
-// A check gets the type of its definition, and does not say since when it fails. If it does not change, no session ends.
+// A check without a type gets the type of its definition, and Since stays empty. Writing an unchanged check ends no session.
 func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *wire.HealthCheck {
 	w.attachCheck(node, c)
 	c.Type, c.Since = cmp.Or(c.Type, c.Definition.Kind()), ""
@@ -96,10 +104,10 @@ func (w format1) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck) *
 	return w.putCheck(idx, cur, c)
 }
 
-// The index of a service's checks ends with its last instance, even if a restored check still has its name.
+// The scope of a service's checks is deleted with the last instance, even if a restored check still has the service's name.
 func (format1) tracksOldNames() bool { return false }
 
-// Checks of the type "session" are like all others.
+// Checks of the type "session" get no special treatment.
 func (format1) isSessionCheck(*wire.HealthCheck) bool { return false }
 
 // A transaction that deletes a session also releases its keys.
@@ -110,19 +118,21 @@ func (w format1) dropSession(idx uint64, sess *wire.Session) { w.endSession(idx,
 func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, done bool, err error) {
 	cur := w.entry(e.Key)
 	e = new(*e)
-	if e.LockIndex = 0; cur != nil {
+	e.LockIndex = 0
+	if cur != nil {
 		e.LockIndex = cur.LockIndex
 	}
 	switch {
 	case op == wire.KVCAS:
-		if written, err = w.nextEntry(op, cur, e); written != nil {
-			tableKVS.put(w.Write, idx, cur, written)
+		written, err = w.nextEntry(op, cur, e)
+		if written != nil {
+			w.writeEntry(idx, cur, written)
 		}
 		return written, written != nil, err
 	case op == wire.KVDeleteCAS && cur == nil:
 		return nil, false, nil
 	case op == wire.KVDeleteTree:
-		for below := range tableKVS.list(w.Txn, byPrefix, e.Key) {
+		for _, below := range slices.Collect(w.keys().below(e.Key)) {
 			w.deleteEntry(idx, below)
 		}
 		return nil, true, nil
@@ -130,10 +140,10 @@ func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written 
 	return format2(w).changeKey(idx, op, e)
 }
 
-// The CA certificates that Consul has left do not count.
+// The CA certificates that Consul has left are ignored.
 func (format1) inheritedRoots() []*wire.CARoot { return nil }
 
-// The tombstones have an index of their own.
+// Reaping tombstones raises the index of scopeTombstones.
 func (w format1) reapTombstones(idx, upTo uint64) bool {
 	reaped := format2(w).reapTombstones(idx, upTo)
 	if reaped {

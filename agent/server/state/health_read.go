@@ -39,9 +39,9 @@ func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]str
 	switch {
 	case state == wire.HealthAny:
 		idx, checks = lastIndex(tx, ws, scopeChecks), checksOf(tx, nodeMeta, byID)
-	case hasScope(state):
+	case statusHasScope(state):
 		idx, checks = lastIndex(tx, ws, scopeStatus+state), checksOf(tx, nodeMeta, byStatus, state)
-	default:
+	default: // an unknown status has no scope, so a change of any check wakes the reader
 		idx, checks = lastIndex(tx, ws, scopeChecks), checksOf(tx, nodeMeta, byStatus, state)
 	}
 	if len(nodeMeta) > 0 {
@@ -57,6 +57,7 @@ func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 		append(checksOf(tx, nil, byStatus, wire.HealthCritical), checksOf(tx, nil, byStatus, wire.HealthWarning)...)
 }
 
+// checksOf returns the checks that a lookup in an index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
 func checksOf(tx *memdb.Txn, nodeMeta map[string]string, index string, args ...any) []*wire.HealthCheck {
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {
@@ -80,7 +81,9 @@ func (s *Store) HealthIndex(ws WatchSet, service string) uint64 {
 // checks of the node, and then its own checks.
 //
 // The store keeps the unfiltered answer until it changes.
-func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, nodeMeta map[string]string) (uint64, []wire.CheckServiceNode) {
+func (s *Store) CheckServiceNodes(
+	ws WatchSet, service string, tags []string, nodeMeta map[string]string,
+) (uint64, []wire.CheckServiceNode) {
 	tx := s.read(ws)
 	name := fold(service)
 	sc, idx := lastIndexOr(tx, ws, scopeHealth+name, scopeServicesGone)
@@ -105,6 +108,7 @@ func (s *Store) CheckServiceNodes(ws WatchSet, service string, tags []string, no
 	return idx, out
 }
 
+// withChecks returns an instance with its node, the checks of the node (whose service ID is ""), and its own checks.
 func withChecks(tx *memdb.Txn, i *Instance) wire.CheckServiceNode {
 	node := fold(i.Node)
 	n := wire.CheckServiceNode{Node: tableNodes.get(tx, byID, node), Service: i.Service}
@@ -131,6 +135,7 @@ func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []w
 func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
+	// All nodes are counted together under the name "". That summary is returned even if there are no nodes.
 	nodes, services, checks := summaries{"": {}}, summaries{}, summaries{}
 	for n := range tableNodes.list(tx, byID) {
 		nodes.count("", checksOf(tx, nil, byService, fold(n.Node), "")...)

@@ -14,8 +14,8 @@ import (
 // maxJoinTokens is how many join tokens there can be.
 const maxJoinTokens = 1000
 
-// endedTokenKept is how long a join token is kept after its end. An agent that comes too
-// late then learns what is wrong with its token.
+// endedTokenKept is how long a join token is kept after it has expired or was revoked. An agent that comes too late
+// then learns what is wrong with its token.
 const endedTokenKept = 24 * time.Hour
 
 // JoinAttempt is what a new agent presents to join the cluster.
@@ -26,10 +26,10 @@ type JoinAttempt struct {
 	Use     wire.JoinTokenUse
 }
 
-// check returns one of the errors wire.ErrToken... if the agent may not join with the token t,
-// which is nil if there is none with that ID. again means that the agent has used the token
-// before, under the same name. That is always permitted, because the answer may have been
-// lost. If a has no key yet, check does not look at the earlier uses.
+// check returns one of the errors wire.ErrToken... if the agent may not join with the token t. t is nil if no token has
+// the ID. again is true if the agent has used the token before, with the same name and key. Such a retry does not count
+// against the limit of uses, because the first answer may have been lost. If a has no key yet, check ignores the
+// earlier uses.
 func (a *JoinAttempt) check(t *wire.JoinToken) (again bool, err error) {
 	switch {
 	case t == nil || subtle.ConstantTimeCompare(t.Hash, a.Hash) != 1:
@@ -60,13 +60,21 @@ func (s *Store) CheckJoin(a *JoinAttempt) (again bool, err error) {
 	return a.check(tableJoinTokens.get(s.read(nil), byID, a.TokenID))
 }
 
+// JoinTokenUses returns how many agents have used a join token.
+func (s *Store) JoinTokenUses(id string) int {
+	if t := tableJoinTokens.get(s.read(nil), byID, id); t != nil {
+		return len(t.UsedBy)
+	}
+	return 0
+}
+
 // JoinTokens returns all join tokens, ordered by ID.
 func (s *Store) JoinTokens(ws WatchSet) (uint64, []*wire.JoinToken) {
 	return tableJoinTokens.all(s, ws, byID)
 }
 
-// JoinTokenCreate adds a join token. It removes tokens that ended more than a day ago, or all
-// that have ended if there are too many. The time is that of t.Created.
+// JoinTokenCreate adds a join token. It removes the tokens that expired more than a day before t.Created, or all
+// expired tokens if there are too many.
 func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if t.ID == "" || len(t.Hash) == 0 {
 		return errors.New("a join token needs an ID and the hash of its secret")
@@ -74,11 +82,12 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if w.joinToken(t.ID) != nil {
 		return fmt.Errorf("there is already a join token %.64q", t.ID)
 	}
-	all, kept := collect(tableJoinTokens.list(w.Txn, byID)), endedTokenKept
+	all := collect(tableJoinTokens.list(w.Txn, byID))
+	retention := endedTokenKept
 	if len(all) >= maxJoinTokens {
-		kept = 0
+		retention = 0
 	}
-	ended := slices.DeleteFunc(slices.Clone(all), func(old *wire.JoinToken) bool { return !old.Expires.Add(kept).Before(t.Created) })
+	ended := slices.DeleteFunc(slices.Clone(all), func(old *wire.JoinToken) bool { return !old.Expires.Add(retention).Before(t.Created) })
 	if len(all)-len(ended) >= maxJoinTokens {
 		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(all))
 	}
@@ -89,11 +98,11 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	return nil
 }
 
-// JoinTokenRevoke makes a join token useless from the time at on.
+// JoinTokenRevoke revokes a join token, and makes it expire at the time at if it would expire later.
 func (w *Write) JoinTokenRevoke(idx uint64, id string, at time.Time) error {
 	old := w.joinToken(id)
 	if old == nil {
-		return fmt.Errorf("there is no join token %.64q (see lictor join-token list)", id)
+		return fmt.Errorf("%w %.64q (see lictor join-token list)", wire.ErrNoJoinToken, id)
 	}
 	n := *old
 	n.Revoked = true
@@ -107,17 +116,40 @@ func (w *Write) JoinTokenRevoke(idx uint64, id string, at time.Time) error {
 // JoinTokenUse records that an agent joins with a join token. It returns one of the errors
 // wire.ErrToken... if the agent may not.
 func (w *Write) JoinTokenUse(idx uint64, a *JoinAttempt) error {
-	if len(a.Use.Key) == 0 {
-		return errors.New("only an agent with a key can use a join token")
+	return w.JoinTokenUseAll(idx, []*JoinAttempt{a})[0]
+}
+
+// JoinTokenUseAll is JoinTokenUse for several agents, in order. It returns one result for each attempt, and copies each
+// token only once.
+func (w *Write) JoinTokenUseAll(idx uint64, attempts []*JoinAttempt) []error {
+	results := make([]error, len(attempts))
+	var changed []*wire.JoinToken // copies of the tokens that have been used, with the uses of the earlier attempts
+	for i, a := range attempts {
+		if len(a.Use.Key) == 0 {
+			results[i] = errors.New("only an agent with a key can use a join token")
+			continue
+		}
+		t := w.joinToken(a.TokenID)
+		copyIndex := slices.IndexFunc(changed, func(t *wire.JoinToken) bool { return t.ID == a.TokenID })
+		if copyIndex >= 0 {
+			t = changed[copyIndex]
+		}
+		again, err := a.check(t)
+		results[i] = err
+		if again || err != nil {
+			continue
+		}
+		if copyIndex < 0 {
+			t = new(*t)
+			t.UsedBy = slices.Clip(t.UsedBy) // append must not write into the array of the stored token
+			changed = append(changed, t)
+		}
+		t.UsedBy = append(t.UsedBy, a.Use)
 	}
-	old := w.joinToken(a.TokenID)
-	if again, err := a.check(old); again || err != nil {
-		return err
+	for _, t := range changed {
+		tableJoinTokens.put(w, idx, w.joinToken(t.ID), t)
 	}
-	n := *old
-	n.UsedBy = append(slices.Clip(n.UsedBy), a.Use)
-	tableJoinTokens.put(w, idx, old, &n)
-	return nil
+	return results
 }
 
 func (w *Write) joinToken(id string) *wire.JoinToken {

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-memdb"
@@ -10,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ChangesKeys reports whether KVS knows an operation.
+// ChangesKeys reports whether op is a write operation, which Write.KVS accepts.
 func ChangesKeys(op wire.KVOp) bool {
 	switch op {
 	case wire.KVSet, wire.KVCAS, wire.KVLock, wire.KVUnlock, wire.KVDelete, wire.KVDeleteCAS, wire.KVDeleteTree:
@@ -64,8 +65,8 @@ func isCurrent[T any](obj *T, expected uint64) bool {
 	return (obj == nil) == (expected == 0) && indexesOf(obj).ModifyIndex == expected
 }
 
-// nextEntry returns what an operation that writes e makes of cur, which is nil for a new key. It returns nil if the condition
-// of the operation does not hold.
+// nextEntry returns the entry that results from writing e with op. cur is the stored entry, or nil for a new key.
+// nextEntry returns nil if the condition of the operation does not hold.
 func (w *Write) nextEntry(op wire.KVOp, cur, e *wire.DirEntry) (*wire.DirEntry, error) {
 	var old wire.DirEntry
 	if cur != nil {
@@ -85,19 +86,20 @@ func (w *Write) nextEntry(op wire.KVOp, cur, e *wire.DirEntry) (*wire.DirEntry, 
 		if old.Session != e.Session {
 			return nil, nil
 		}
-	case w.session(e.Session) == nil: // this and the rest is "lock"
+		// n has no session, so writing it releases the lock.
+	case w.session(e.Session) == nil: // from here on, op is "lock"
 		return nil, fmt.Errorf("%w %q", ErrInvalidSession, e.Session)
 	case old.Session == "":
 		n.Session, n.LockIndex = e.Session, old.LockIndex+1
 	case old.Session == e.Session:
 		n.Session = e.Session
-	default:
+	default: // another session holds the lock
 		return nil, nil
 	}
 	return n, nil
 }
 
-func (w *Write) entry(key string) *wire.DirEntry { return tableKVS.get(w.Txn, byID, key) }
+func (w *Write) entry(key string) *wire.DirEntry { return w.keys().get(key) }
 
 // putEntry replaces cur by n unless they are equal. It returns the entry that is in the
 // store afterwards.
@@ -105,31 +107,30 @@ func (w *Write) putEntry(idx uint64, cur, n *wire.DirEntry) *wire.DirEntry {
 	if cur != nil && cur.Flags == n.Flags && cur.Session == n.Session && cur.LockIndex == n.LockIndex && bytes.Equal(cur.Value, n.Value) {
 		return cur
 	}
-	tableKVS.put(w, idx, cur, n)
+	w.writeEntry(idx, cur, n)
 	return n
 }
 
 // deleteEntry deletes e and leaves a tombstone, so that the index of a prefix does not fall
 // when its newest key is deleted.
 func (w *Write) deleteEntry(idx uint64, e *wire.DirEntry) {
-	tableKVS.delete(w, idx, e)
-	w.bury(idx, e.Key)
+	w.removeEntry(idx, e)
+	w.addTombstone(idx, e.Key)
 }
 
 // deleteTree deletes all keys that begin with prefix, and leaves one tombstone for them.
 func (w *Write) deleteTree(idx uint64, prefix string) {
-	deleted := false
-	for e := range tableKVS.list(w.Txn, byPrefix, prefix) {
-		tableKVS.delete(w, idx, e)
-		deleted = true
+	deleted := slices.Collect(w.keys().below(prefix))
+	for _, e := range deleted {
+		w.removeEntry(idx, e)
 	}
-	if deleted && prefix != "" { // without a prefix, the index of all keys is enough
-		w.bury(idx, prefix)
+	if len(deleted) > 0 && prefix != "" { // a list of all keys has the index of scopeKVS, and needs no tombstone
+		w.addTombstone(idx, prefix)
 	}
 }
 
-// bury leaves a tombstone for a key, or for all keys that begin with it.
-func (w *Write) bury(idx uint64, key string) {
+// addTombstone leaves a tombstone for a key, or for all keys that begin with it.
+func (w *Write) addTombstone(idx uint64, key string) {
 	w.setTombstones(w.allTombstones().put(key, idx))
 	w.lastTombstone = idx
 }
@@ -138,7 +139,11 @@ func (w *Write) bury(idx uint64, key string) {
 // last write to any key.
 func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 	tx := s.read(ws)
-	e := tableKVS.watch(tx, ws, byID, key)
+	keys, anyChange := watchKeysIn(tx)
+	e := keys.get(key)
+	if ws != nil {
+		ws.addKeyPath(keyPath(key), anyChange, func() bool { return keysIn(s.read(nil)).get(key) == e })
+	}
 	if e == nil {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil
 	}
@@ -149,54 +154,68 @@ func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 // that of the last write or deletion among them; deletions count until their tombstones are
 // reaped. For an empty list it is the index of the last write to any key.
 func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry) {
-	tx := s.read(ws)
-	var idx uint64
 	out := []*wire.DirEntry{}
-	for e := range tableKVS.watchList(tx, ws, byPrefix, prefix) {
-		idx = max(idx, e.ModifyIndex)
-		out = append(out, e)
-	}
-	return treeIndex(tx, prefix, idx), out
+	version := s.readTree(ws, prefix, func(e *wire.DirEntry) { out = append(out, e) })
+	return version.index, out
 }
 
-// KVSCount returns the number of keys that begin with prefix. It stops above most.
-func (s *Store) KVSCount(prefix string, most int) (n int) {
-	for range tableKVS.list(s.read(nil), byPrefix, prefix) {
-		if n++; n > most {
-			break
-		}
-	}
-	return n
+// treeVersion detects changes of the keys with a prefix. A write raises the index. A deletion raises the index only
+// until its tombstone is reaped, so the count of keys is compared too.
+type treeVersion struct {
+	count int
+	index uint64 // the index that KVSList returns
 }
+
+// readTree calls see for each entry whose key begins with prefix, and adds the prefix to ws.
+func (s *Store) readTree(ws WatchSet, prefix string, see func(*wire.DirEntry)) treeVersion {
+	tx := s.read(ws)
+	keys, anyChange := watchKeysIn(tx)
+	var count int
+	var newest uint64
+	for e := range keys.below(prefix) {
+		count, newest = count+1, max(newest, e.ModifyIndex)
+		see(e)
+	}
+	read := treeVersion{count, treeIndex(tx, prefix, newest)}
+	if ws != nil {
+		ws.addKeyPath(prefixPath(prefix), anyChange, func() bool {
+			now := s.readTree(nil, prefix, func(*wire.DirEntry) {})
+			// An empty list has the index of the last write to any key, so a change of that index does not count.
+			stillEmpty := read.count == 0 && now.count == 0
+			return now == read || stillEmpty
+		})
+	}
+	return read
+}
+
+// KVSCount returns the number of keys that begin with prefix. It may stop counting once the number exceeds most.
+func (s *Store) KVSCount(prefix string, most int) int { return keysIn(s.read(nil)).count(prefix, most) }
 
 // KVSListKeys is like KVSList, but returns only the keys that keep permits, or all if keep is
 // nil. If separator is not empty, each key is cut after the first separator that follows the
 // prefix, and equal results are listed once.
 func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key string) bool) (uint64, []string) {
-	tx := s.read(ws)
-	var idx uint64
 	out := []string{}
-	for e := range tableKVS.watchList(tx, ws, byPrefix, prefix) {
-		idx = max(idx, e.ModifyIndex)
+	version := s.readTree(ws, prefix, func(e *wire.DirEntry) {
 		k := e.Key
 		if keep != nil && !keep(k) {
-			continue
+			return
 		}
 		if separator != "" {
 			if i := strings.Index(k[len(prefix):], separator); i >= 0 {
 				k = k[:len(prefix)+i+len(separator)]
 				if n := len(out); n > 0 && out[n-1] == k {
-					continue
+					return
 				}
 			}
 		}
 		out = append(out, k)
-	}
-	return treeIndex(tx, prefix, idx), out
+	})
+	return version.index, out
 }
 
-// treeIndex returns the index of all keys that begin with prefix. Idx is the highest
-// ModifyIndex among them, or 0 if there are none.
+// treeIndex returns the index of the last write or deletion among the keys that begin with prefix. idx is the highest ModifyIndex
+// among these keys. If there are none, idx is 0, and the result is the index of the last change of any key.
 func treeIndex(tx *memdb.Txn, prefix string, idx uint64) uint64 {
 	if idx == 0 {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones)
@@ -213,7 +232,7 @@ func (w *Write) ReapTombstones(idx, upTo uint64) { w.rules.reapTombstones(idx, u
 // reapTombstones is ReapTombstones. It reports whether there were any.
 func (w format2) reapTombstones(_, upTo uint64) bool {
 	old := w.allTombstones()
-	left := old.since(upTo)
+	left := old.newerThan(upTo)
 	if left != old {
 		w.setTombstones(left)
 	}

@@ -14,9 +14,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// What only Lictor knows (join tokens, revocations and the like) is system metadata in the log and in snapshots: a text under
-// a key. Consul's servers store it, and hand it back. The key is "lictor/KIND/ID", and the text is JSON. In the store, each
-// kind has a table, apart from the notes.
+// The data that only Lictor has (join tokens, revocations and the like) is stored in the log and in snapshots as system
+// metadata: a string under a key. Consul servers keep such metadata without interpreting it. The key is
+// "lictor/KIND/ID", and the value is JSON. In the store, each kind has a table of its own, apart from the notes (see
+// notes.go).
 
 // LictorPrefix begins the keys of Lictor's system metadata.
 const LictorPrefix = "lictor/"
@@ -24,25 +25,26 @@ const LictorPrefix = "lictor/"
 // metadataKind says how the objects of a table become system metadata.
 type metadataKind struct {
 	table string
-	// id returns the last part of the key of an object. It is the beginning of the object's key in the table, unless oneID is set.
+	// id returns the ID in an object's metadata key "lictor/KIND/ID". Unless oneID is set, the object's primary key in the table
+	// begins with that ID, so a prefix lookup finds the objects that are stored under it.
 	id    func(obj any) string
 	oneID bool // all objects have the same id
-	many  bool // the text is a list of all objects with the id; otherwise it is one object
-	// decode returns the objects in a text.
+	many  bool // the JSON value is a list of all objects with the id; otherwise it is one object
+	// decode returns the objects in a JSON value.
 	decode func(text []byte) ([]any, error)
 }
 
-// eachAlone is the kind of a table whose objects are stored one by one.
-func eachAlone[T any](t table[T], id func(*T) string) metadataKind {
+// storedSingly is the kind of a table whose objects are stored one by one.
+func storedSingly[T any](t table[T], id func(*T) string) metadataKind {
 	return metadataKind{table: string(t), id: func(obj any) string { return id(obj.(*T)) }, decode: func(text []byte) ([]any, error) {
 		obj := new(T)
 		return []any{obj}, json.Unmarshal(text, obj)
 	}}
 }
 
-// inLists is the kind of a table whose objects are stored together if they have the same id.
-func inLists[T any](t table[T], id func(*T) string) metadataKind {
-	k := eachAlone(t, id)
+// storedInLists is the kind of a table whose objects are stored together if they have the same id.
+func storedInLists[T any](t table[T], id func(*T) string) metadataKind {
+	k := storedSingly(t, id)
 	k.many = true
 	k.decode = func(text []byte) (objects []any, err error) {
 		var list []T
@@ -55,28 +57,29 @@ func inLists[T any](t table[T], id func(*T) string) metadataKind {
 	return k
 }
 
+// underOneID marks a kind whose id is a constant, which is not a part of the primary keys in its table.
 func (k metadataKind) underOneID() metadataKind {
 	k.oneID = true
 	return k
 }
 
 var metadataKinds = map[string]metadataKind{
-	"join-token": eachAlone(tableJoinTokens, func(t *wire.JoinToken) string { return t.ID }),
-	"revocation": eachAlone(tableRevocations, func(r *wire.Revocation) string { return fold(r.Node) }),
-	"area":       eachAlone(tableAreas, func(a *wire.Area) string { return a.ID }),
-	"secure":     eachAlone(tableSecurePlan, func(*wire.SecurePlan) string { return "plan" }).underOneID(),
+	"join-token": storedSingly(tableJoinTokens, func(t *wire.JoinToken) string { return t.ID }),
+	"revocation": storedSingly(tableRevocations, func(r *wire.Revocation) string { return fold(r.Node) }),
+	"area":       storedSingly(tableAreas, func(a *wire.Area) string { return a.ID }),
+	"secure":     storedSingly(tableSecurePlan, func(*wire.SecurePlan) string { return "plan" }).underOneID(),
 	// The CA certificates are replaced together: exactly one of them is active at any time.
-	"ca": inLists(tableCARoots, func(*wire.CARoot) string { return "roots" }).underOneID(),
-	// Many tokens are used within an hour. Those with the same beginning are written together.
-	"token-uses": inLists(tableUses, func(u *ACLTokenUse) string { return usesBucket(u.AccessorID) }),
+	"ca": storedInLists(tableCARoots, func(*wire.CARoot) string { return "roots" }).underOneID(),
+	// Many tokens are used within an hour. The uses of tokens whose accessor IDs share a prefix are written together.
+	"token-uses": storedInLists(tableUses, func(u *ACLTokenUse) string { return usesBucket(u.AccessorID) }),
 }
 
 // kindOf returns the kind of a key and its last part. ok is false if the key does not stand for objects in a table.
 func kindOf(key string) (kind metadataKind, id string, ok bool) {
-	rest, lictors := strings.CutPrefix(key, LictorPrefix)
+	rest, isLictorKey := strings.CutPrefix(key, LictorPrefix)
 	name, id, _ := strings.Cut(rest, "/")
 	kind, ok = metadataKinds[name]
-	return kind, id, ok && lictors
+	return kind, id, ok && isLictorKey
 }
 
 // grouped returns the objects that a lookup finds, by their id.
@@ -89,7 +92,7 @@ func (k metadataKind) grouped(tx *memdb.Txn, index string, args ...any) map[stri
 	return out
 }
 
-// objects returns those with an id.
+// objects returns the objects that are stored under an id.
 func (k metadataKind) objects(tx *memdb.Txn, id string) []any {
 	if k.oneID {
 		return k.grouped(tx, byID)[id]
@@ -129,11 +132,11 @@ type MetadataChange struct {
 	Value []byte
 }
 
-// MetadataChanges returns what the operations of w have changed as system metadata, in the order of the first
-// change of each key. If they have changed anything else, it returns an error.
+// MetadataChanges returns the changes of w as system metadata, in the order of the first change of each key. It returns
+// an error if w has changed a table that is not stored as metadata.
 //
-// The leader runs an operation, takes its changes, and aborts it. Only the result is written to the log, so
-// that Consul's servers, which cannot decide about the operation, have the same data.
+// The leader runs an operation, collects its changes, and aborts the write. Only the changes go into the log. So Consul
+// servers, which cannot run the operation, get the same data.
 func (w *Write) MetadataChanges() ([]MetadataChange, error) {
 	names := map[string]string{} // by table
 	for name, kind := range metadataKinds {
@@ -159,7 +162,8 @@ func (w *Write) MetadataChanges() ([]MetadataChange, error) {
 	return out, nil
 }
 
-// ChangeMetadata applies a change of the system metadata: to the objects that its key stands for, or else to Consul's objects.
+// ChangeMetadata applies a change of the system metadata. If the key belongs to one of Lictor's tables, the objects in
+// that table are replaced. Any other key is stored among Consul's objects.
 func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	kind, id, ok := kindOf(c.Key)
 	if !ok {
@@ -170,13 +174,15 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 		}
 		return nil
 	}
+	// Remove the objects that are stored under the key. The new objects inherit the CreateIndex of the first one.
 	var at wire.RaftIndex
 	for i, old := range kind.objects(w.Txn, id) {
-		if w.remove(kind.table, old); i == 0 {
+		w.remove(kind.table, old)
+		if i == 0 {
 			at = *old.(indexed).Indexes()
 		}
 	}
-	if kind.table != string(tableUses) { // which has no scope
+	if kind.table != string(tableUses) { // tableUses has no scope
 		w.touch(idx, kind.table)
 	}
 	if c.Value == nil {
@@ -190,7 +196,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	for _, obj := range objects {
 		w.insert(kind.table, obj)
 	}
-	if kind.table == scopeCARoots {
+	if kind.table == scopeCARoots { // the new certificates may have replaced the CA that Consul has left
 		w.dropConsulCA(idx)
 	}
 	return nil
@@ -213,7 +219,8 @@ func (s *Snapshot) Metadata() ([]*Metadata, error) {
 			if err != nil {
 				return nil, err
 			}
-			at := groups[id][0].(indexed).Indexes() // format 1 has stored some objects without an index
+			// A group gets the indexes of its first object. They are at least 1, because format 1 has stored some objects without any.
+			at := groups[id][0].(indexed).Indexes()
 			out = append(out, &Metadata{max(at.CreateIndex, 1), max(at.ModifyIndex, 1), LictorPrefix + name + "/" + id, string(text)})
 		}
 	}

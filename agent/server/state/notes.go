@@ -2,19 +2,23 @@ package state
 
 import (
 	"encoding/json"
+	"net/netip"
 	"time"
 
 	"lictor/rpc/wire"
 )
 
-// Notes are system metadata that has no table: it stays among Consul's objects. Every release that reads format 2 keeps such
-// keys, so a new note needs no new format. Only the leader's duty writes BackupsKey, and only a restore writes RestoredKey, so
-// neither can undo what the other has written.
+// A note is Lictor's system metadata that has no table, and is stored among Consul's objects. Every release that reads
+// format 2 keeps such keys, so a new note needs no new format. Only the leader's backup duty writes BackupsKey, and
+// only a restore writes RestoredKey, so neither can overwrite the other.
 const (
-	FinishedKey = LictorPrefix + "only" // an operator has said that the cluster stays with Lictor
-	LostKey     = LictorPrefix + "lost/servers"
-	BackupsKey  = LictorPrefix + "backups/status"
+	FinishedKey = LictorPrefix + "only"             // an operator has finished the takeover
+	LostKey     = LictorPrefix + "lost/servers"     // see Lost
+	BackupsKey  = LictorPrefix + "backups/status"   // see Backups
+	IdentityKey = LictorPrefix + "cluster/identity" // see Store.Identity
 	RestoredKey = LictorPrefix + "backups/restored" // see WasRestored
+
+	LeftBehindKey = LictorPrefix + "left-behind/clients" // see LeftClient
 )
 
 // readNote decodes the note in k. The result is empty if k is nil or cannot be read: the next note then replaces it.
@@ -34,12 +38,13 @@ func noteChange(key string, note any) MetadataChange {
 // Lost is what the leader has noted about lost servers.
 type Lost struct {
 	wire.Losses
-	// Voters has the IDs of the servers that cannot take the place of a lost one: they had a vote at the time of the loss,
-	// or have taken a place since.
+	// Voters has the IDs of the servers that do not count as the replacement of a lost server: they were voters at the
+	// time of the loss, or have replaced a lost server since.
 	Voters []string
 }
 
-// Lost returns the lost servers, which the caller may change. A change of them also changes the index of FailingChecks.
+// Lost returns the note about lost servers. The caller may modify the result. A change of the note also raises the
+// index of FailingChecks.
 func (s *Store) Lost() Lost { return readNote[Lost](metadata(s.read(nil), nil, LostKey)) }
 
 // Change returns the change that stores l.
@@ -50,21 +55,43 @@ func (l Lost) Change() MetadataChange {
 	return noteChange(LostKey, l)
 }
 
-// Backups is what the leader has noted about backups, so that the next leader can go on.
+// LeftClient is a client agent that was down when "lictor secure" continued without it. It may have no certificate.
+type LeftClient struct {
+	Node    string
+	Key     string     // fingerprint of the only key for which it gets a certificate: see members.AdoptionKeyOf
+	Addr    netip.Addr // its last address in gossip
+	Until   time.Time  // after this time, the agent needs a join token
+	HasLeft bool       `json:",omitempty"` // it left gossip gracefully, as during a restart
+}
+
+// LeftBehind returns the client agents that the leader has noted, which the caller may change.
+func (s *Store) LeftBehind(ws WatchSet) []LeftClient {
+	return readNote[[]LeftClient](metadata(s.read(ws), ws, LeftBehindKey))
+}
+
+// LeftBehindChange returns the change that stores a list of client agents.
+func LeftBehindChange(list []LeftClient) MetadataChange {
+	if len(list) == 0 {
+		return MetadataChange{Key: LeftBehindKey}
+	}
+	return noteChange(LeftBehindKey, list)
+}
+
+// Backups is the leader's note about backups, from which the next leader continues.
 type Backups struct {
 	Cluster  string        // a random ID, which is in the name of each backup of this cluster
 	Interval time.Duration // 0 if backups are off
-	Since    time.Time     // when they were turned on
+	Since    time.Time     // when backups were turned on
 
-	LastGood time.Time
-	Newest   string // the name of the last good backup
-	Target   string // where it went, and to which key it is encrypted
+	LastGood time.Time // when the last good backup was made
+	Newest   string    // the name of the last good backup
+	Target   string    // where that backup is stored, and to which key it is encrypted
 
-	Error string // of the last attempt
+	Error string // the error of the last attempt, or ""
 	Held  bool   // the last attempt has found the backups of another cluster
 }
 
-// Backups returns the leader's note. If it is empty, the leader begins anew, and deletes no backup from before.
+// Backups returns the leader's note. If the note is empty, the leader starts anew, and deletes no earlier backup.
 func (s *Store) Backups() Backups { return BackupsIn(metadata(s.read(nil), nil, BackupsKey)) }
 
 // BackupsIn returns the note in the metadata with the key BackupsKey.
@@ -73,5 +100,17 @@ func BackupsIn(k *ConsulObject) Backups { return readNote[Backups](k) }
 // Change returns the change that stores b.
 func (b Backups) Change() MetadataChange { return noteChange(BackupsKey, b) }
 
-// WasRestored reports whether this cluster has got the data of another one, while one of the two made backups.
+// WasRestored reports whether this cluster was restored from the snapshot of another cluster, and at least one of the
+// two made backups.
 func (s *Store) WasRestored() bool { return metadata(s.read(nil), nil, RestoredKey) != nil }
+
+// Identity returns the identity of the cluster, which is zero until a leader has written it.
+func (s *Store) Identity(ws WatchSet) wire.ClusterIdentity {
+	return IdentityIn(metadata(s.read(ws), ws, IdentityKey))
+}
+
+// IdentityIn returns the note in the metadata with the key IdentityKey.
+func IdentityIn(k *ConsulObject) wire.ClusterIdentity { return readNote[wire.ClusterIdentity](k) }
+
+// IdentityChange returns the change that stores an identity.
+func IdentityChange(c wire.ClusterIdentity) MetadataChange { return noteChange(IdentityKey, c) }

@@ -49,29 +49,37 @@ func errQueryName(q *wire.PreparedQuery) error {
 	return fmt.Errorf("name '%.200s' aliases an existing query name", q.Name)
 }
 
-// otherQuery reports whether another query has the name of q in an index.
-func otherQuery(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
+// otherQueryHasName reports whether another query has the name of q in an index.
+func otherQueryHasName(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
 	other := tableQueries.get(tx, index, fold(q.Name))
 	return other != nil && fold(other.ID) != fold(q.ID)
 }
 
 // nameTaken reports whether another query or template has the name of q.
 func nameTaken(tx *memdb.Txn, q *wire.PreparedQuery) bool {
-	return q.Name != "" && (otherQuery(tx, byName, q) || otherQuery(tx, byPattern, q))
+	if q.Name == "" {
+		return false
+	}
+	return otherQueryHasName(tx, byName, q) || otherQueryHasName(tx, byPattern, q)
 }
 
 // CheckQueryName returns an error if a query would get a name that another query or template has.
 func (s *Store) CheckQueryName(q *wire.PreparedQuery) error {
 	tx := s.read(nil)
 	old := tableQueries.get(tx, byID, fold(q.ID))
-	if (old == nil || !wire.SameName(old.Name, q.Name)) && nameTaken(tx, q) {
+	nameIsNew := old == nil || !wire.SameName(old.Name, q.Name)
+	if nameIsNew && nameTaken(tx, q) {
 		return errQueryName(q)
 	}
 	return nil
 }
 
-// putQuery writes a query. It returns an error if the name is taken. The log of a cluster that never ran Consul may have a
-// template with the name of an ordinary query. The ordinary one then wins.
+// putQuery writes a query. It returns an error if the name is the ID of a query, or if another query of the same sort has the
+// name. The two sorts are templates and ordinary queries.
+//
+// A clash between the two sorts is refused here only while the cluster may go back to Consul. Otherwise CheckQueryName keeps it
+// out of new log entries, but the log of a cluster that never ran Consul may already have a template with the name of an ordinary
+// query. A lookup of that name then finds the ordinary query.
 func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	n := *q
 	if n.Name != "" && w.query(n.Name) != nil {
@@ -81,7 +89,11 @@ func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 	if n.Template.Type != "" {
 		index = byPattern
 	}
-	if (n.Name != "" || index == byPattern) && otherQuery(w.Txn, index, q) || nameTaken(w.Txn, q) && mayGoBack(w.Txn) {
+	hasName := n.Name != "" || index == byPattern // for a template, "" is a name too
+	if hasName && otherQueryHasName(w.Txn, index, q) {
+		return errQueryName(q)
+	}
+	if nameTaken(w.Txn, q) && mayGoBack(w.Txn) {
 		return errQueryName(q)
 	}
 	if n.Session != "" && w.session(n.Session) == nil {

@@ -16,14 +16,15 @@ func (s *Store) Revocation(node string) *wire.Revocation {
 	return tableRevocations.get(s.read(nil), byID, fold(node))
 }
 
-// Revoke revokes the certificates of a node, and the join tokens that the node has used:
-// whoever has the machine may have the tokens, too. It removes revocations whose certificates
-// are useless anyway by now. The time is that of r.Time.
+// Revoke revokes the certificates of a node, and the join tokens that the node has used: an attacker who has the
+// machine may have the tokens too. It also removes the revocations that have expired at r.Time, because their
+// certificates are useless by then.
 func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 	if r.Node == "" || r.Time.IsZero() {
 		return errors.New("a revocation needs a node and a time")
 	}
 	n := *r
+	// Revoke the join tokens that the node has used. The revocation must not be dated before any of these uses.
 	for t := range tableJoinTokens.list(w.Txn, byID) {
 		used := false
 		for _, u := range t.UsedBy {
@@ -41,6 +42,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 			}
 		}
 	}
+	// Merge an earlier revocation of the same node into n, keeping the later times, and remove the expired ones of other nodes.
 	for old := range tableRevocations.list(w.Txn, byID) {
 		switch {
 		case fold(old.Node) == fold(r.Node):

@@ -18,8 +18,8 @@ const (
 	tableNodes       table[wire.Node]            = scopeNodes
 	tableServices    table[Instance]             = scopeServices
 	tableChecks      table[wire.HealthCheck]     = scopeChecks
-	tableKVS         table[wire.DirEntry]        = scopeKVS
-	tableTombstones  table[tombstone]            = scopeTombstones // the root of their tree
+	tableKVS         table[keyTree]              = scopeKVS        // at most one object: the tree of all entries
+	tableTombstones  table[tombstone]            = scopeTombstones // at most one object: the root of the tree of tombstones
 	tableSessions    table[wire.Session]         = scopeSessions
 	tableCoordinates table[NodeCoordinate]       = scopeCoordinates
 	tableAutopilot   table[wire.AutopilotConfig] = "autopilot" // one at most
@@ -39,8 +39,8 @@ const (
 	tableIndex       table[scope]                = "index"
 )
 
-// Names of the indexes. The primary keys of services and checks have their ID twice: without regard to
-// case, and as it is. Clusters of format 1 may have two that differ in case only.
+// Names of the indexes. The primary keys of services and checks contain the ID twice: in lower case, and unchanged.
+// Clusters of format 1 may have two IDs that differ only in case.
 const (
 	byID      = "id"
 	byPrefix  = "id_prefix"
@@ -57,12 +57,12 @@ const (
 	bySecret  = "secret"  // SHA-256 of the secret
 	byExpiry  = "expiry"
 	byMethod  = "method"
-	byFolded  = "folded" // the name in lower case, and as it is
+	byFolded  = "folded" // the name in lower case, followed by the unchanged name
 )
 
 // Instance is one service of one node.
 type Instance struct {
-	Node    string // in the node's own upper and lower case
+	Node    string // spelled as the node was registered
 	Service *wire.NodeService
 }
 
@@ -72,13 +72,13 @@ type NodeCoordinate struct {
 	Index      uint64
 }
 
-// scope is a part of the store that has an index of its own: a table, a node or a service,
-// say. Each change in the part replaces the scope object. A result that is kept in view is
-// therefore valid for as long as the object is in the table.
+// scope is a part of the store that has its own Raft index for blocking queries: a table, a node or a service, for
+// example. Each change in that part replaces the scope object. A result that is cached in the field view is therefore
+// valid for as long as the object is in the table.
 type scope struct {
 	Key   string
 	Index uint64       // of the last change
-	view  atomic.Value // result that viewOf keeps
+	view  atomic.Value // result that viewOf caches
 
 	computing sync.Mutex // held by the reader that computes view
 }
@@ -132,7 +132,7 @@ func reversed(s string) string {
 // indexer makes the keys of one index of a table of T.
 type indexer[T any] struct {
 	keyOf  func(T) []byte         // key of an object; nil if the object is not in the index
-	argKey func(...string) []byte // key of the arguments of a lookup; the function key if nil
+	argKey func(...string) []byte // key of the arguments of a lookup; if argKey is nil, the function key is used
 }
 
 func (x indexer[T]) FromObject(raw any) (bool, []byte, error) {
@@ -168,7 +168,7 @@ func joinArgs(join func(...string) []byte, args []any) ([]byte, error) {
 // prefix of the string.
 func rawKey(parts ...string) []byte { return []byte(parts[0]) }
 
-// keyIf is the key of an index that has only the objects with a condition.
+// keyIf returns the key for a partial index: nil, which leaves the object out of the index, unless condition is true.
 func keyIf(condition bool, part string) []byte {
 	if !condition {
 		return nil
@@ -185,7 +185,7 @@ func (checkIndexer) FromObject(raw any) (bool, [][]byte, error) {
 		return false, nil, fmt.Errorf("a %T in the table of sessions", raw)
 	}
 	var keys [][]byte
-	for _, id := range sessionChecks(s) {
+	for _, id := range requiredCheckIDs(s) {
 		keys = append(keys, key(fold(s.Node), fold(id)))
 	}
 	return len(keys) > 0, keys, nil
@@ -193,11 +193,12 @@ func (checkIndexer) FromObject(raw any) (bool, [][]byte, error) {
 
 func (checkIndexer) FromArgs(args ...any) ([]byte, error) { return joinArgs(nil, args) }
 
-// unique and many return an index whose keys keyOf makes.
+// unique returns an index in which each key belongs to one object. keyOf returns the key of an object.
 func unique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
 	return uniqueWith(name, nil, keyOf)
 }
 
+// many is like unique, for an index in which several objects may have the same key.
 func many[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
 	return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: indexer[T]{keyOf: keyOf}}
 }
@@ -216,6 +217,7 @@ func (t table[T]) define(s *memdb.DBSchema, indexes ...*memdb.IndexSchema) {
 	s.Tables[string(t)] = &memdb.TableSchema{Name: string(t), Indexes: byName}
 }
 
+// schema defines all tables and their indexes. A table that holds at most one object gives it the constant key "".
 func schema() *memdb.DBSchema {
 	s := &memdb.DBSchema{Tables: map[string]*memdb.TableSchema{}}
 	tableNodes.define(s,
@@ -234,9 +236,7 @@ func schema() *memdb.DBSchema {
 		many(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
 		many(byName, func(c *wire.HealthCheck) []byte { return keyIf(c.ServiceID != "", fold(c.ServiceName)) }),
 		many(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
-	tableKVS.define(s,
-		uniqueWith(byID, rawKey, func(e *wire.DirEntry) []byte { return []byte(e.Key) }),
-		many(bySession, func(e *wire.DirEntry) []byte { return keyIf(e.Session != "", fold(e.Session)) }))
+	tableKVS.define(s, unique(byID, func(*keyTree) []byte { return key("") }))
 	tableTombstones.define(s, unique(byID, func(*tombstone) []byte { return key("") }))
 	tableSessions.define(s,
 		unique(byID, func(s *wire.Session) []byte { return key(fold(s.ID)) }),
@@ -262,6 +262,7 @@ func schema() *memdb.DBSchema {
 	tableTokens.define(s,
 		unique(byID, func(t *wire.ACLToken) []byte { return key(fold(t.AccessorID)) }),
 		uniqueWith(bySecret, secretKey, func(t *wire.ACLToken) []byte { return secretKey(t.SecretID) }),
+		many(byMethod, func(t *wire.ACLToken) []byte { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
 		many(byExpiry, expiryKey))
 	tablePolicies.define(s,
 		unique(byID, func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }),

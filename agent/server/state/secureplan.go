@@ -2,8 +2,7 @@ package state
 
 import "lictor/rpc/wire"
 
-// SecurePlan returns what the datacenter has decided about its encryption, or nil if it has
-// decided nothing.
+// SecurePlan returns the datacenter's encryption plan, or nil if there is none.
 func (s *Store) SecurePlan(ws WatchSet) (uint64, *wire.SecurePlan) {
 	tx := s.read(ws)
 	return lastIndex(tx, ws, SecurePlanScope), tableSecurePlan.get(tx, byID, "")

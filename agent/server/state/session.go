@@ -8,8 +8,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// SessionCreate adds a session. The session must have an ID, its node and its checks must
-// exist, and none of the checks may be critical.
+// This file has the operations on sessions. They exist under two sets of rules, and w.rules is the set for the log entry that is
+// being applied. The methods of the type format2 are the normal rules, which are Consul's. format1.go has the differences for
+// entries in Lictor's old format.
+//
+// Sessions and health checks are related in two ways. A session depends on the checks that it lists, and ends when one of them
+// becomes critical. In the other direction, a "session check" is a check of the type "session": it names a session, and shows
+// whether that session exists (see updateSessionChecks).
+
+// SessionCreate adds a session. The session must have an ID, and its node and its checks must exist. None of the checks may be
+// critical, except for session checks: such a check is critical until its session is created, so a session could otherwise never
+// depend on its own session check.
 func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	n := *sess
 	if n.ID == "" {
@@ -36,7 +45,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 		}
 	}
 	n.Checks = nil
-	for _, id := range sessionChecks(&n) {
+	for _, id := range requiredCheckIDs(&n) {
 		switch c := w.check(n.Node, id); {
 		case c == nil:
 			return fmt.Errorf("Missing check '%s' registration", id)
@@ -46,11 +55,11 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	}
 	tableSessions.put(w, idx, nil, &n)
 	w.touch(idx, scopeNodeSessions+fold(n.Node))
-	w.reportSession(idx, &n, wire.HealthPassing, "in force")
+	w.updateSessionChecks(idx, &n, wire.HealthPassing, "in force")
 	return nil
 }
 
-// session returns the session with an ID, or nil.
+// session returns the session with an ID, or nil. The index ignores the case of the ID, but the rules of format 1 do not.
 func (w *Write) session(id string) *wire.Session {
 	sess := tableSessions.get(w.Txn, byID, fold(id))
 	if sess != nil && !w.rules.sameID(sess.ID, id) {
@@ -59,8 +68,8 @@ func (w *Write) session(id string) *wire.Session {
 	return sess
 }
 
-// sessionChecks returns the IDs of the checks that a session depends on.
-func sessionChecks(s *wire.Session) []string {
+// requiredCheckIDs returns the IDs of the checks that a session depends on.
+func requiredCheckIDs(s *wire.Session) []string {
 	ids := slices.Clip(s.NodeChecks)
 	for _, c := range s.ServiceChecks {
 		ids = append(ids, c.ID)
@@ -77,17 +86,23 @@ func (w *Write) SessionDestroy(idx uint64, id string) {
 	}
 }
 
-// dropSession is what a transaction does to delete a session. The keys that it holds stay as they are.
-func (w format2) dropSession(idx uint64, sess *wire.Session) {
-	tableSessions.delete(w.Write, idx, sess)
+// dropSession is the verb "delete" for a session in a transaction. It removes only the session itself. Unlike with SessionDestroy,
+// the keys of the session stay locked, and its prepared queries and session checks stay as they are. This belongs to Consul's
+// rules, which every server of a mixed cluster must follow to reach the same state.
+func (w format2) dropSession(idx uint64, sess *wire.Session) { w.removeSession(idx, sess) }
+
+// removeSession removes a session from its table, and changes nothing that refers to the session.
+func (w *Write) removeSession(idx uint64, sess *wire.Session) {
+	tableSessions.delete(w, idx, sess)
 	w.touch(idx, scopeNodeSessions+fold(sess.Node))
 }
 
+// endSession removes a session with all the consequences that SessionDestroy describes, and makes its session checks critical.
 func (w *Write) endSession(idx uint64, sess *wire.Session) {
-	format2{w}.dropSession(idx, sess)
-	var keys []string
-	for e := range tableKVS.list(w.Txn, bySession, fold(sess.ID)) {
-		keys = append(keys, e.Key)
+	w.removeSession(idx, sess)
+	keys := w.keys().heldBy(sess.ID)
+	for _, key := range keys {
+		e := w.entry(key)
 		if sess.Behavior == wire.SessionDelete {
 			w.deleteEntry(idx, e)
 			continue
@@ -99,17 +114,22 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	for q := range tableQueries.list(w.Txn, bySession, fold(sess.ID)) {
 		tableQueries.delete(w, idx, q)
 	}
-	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.replays() {
+	// Commit starts the lock delay. A server that replays an old log entry starts none, because that delay has ended long ago.
+	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.isReplaying() {
 		w.delays = append(w.delays, heldKeys{keys, sess.LockDelay})
 	}
-	w.reportSession(idx, sess, wire.HealthCritical, "is invalid")
+	w.updateSessionChecks(idx, sess, wire.HealthCritical, "is invalid")
 }
 
-// isSessionCheck reports whether a check says if there is a session with a certain name.
+// isSessionCheck reports whether c is a session check, which passes while a session with a certain name exists.
 func (format2) isSessionCheck(c *wire.HealthCheck) bool { return c.Type == "session" }
 
-// reportSession sets the checks of this type that are for a session. Their ModifyIndex stays.
-func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what string) {
+// updateSessionChecks sets the status of the session checks on the node of sess that have its name in SessionName. outputSuffix
+// ends their output. Their ModifyIndex does not change.
+//
+// Names of sessions are not unique, and the last event wins: if two sessions of a node have the same name, the end of either one
+// makes the check critical. The sessions that depend on the check are not ended here.
+func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, outputSuffix string) {
 	if sess.Name == "" {
 		return
 	}
@@ -117,9 +137,10 @@ func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what strin
 		if !w.rules.isSessionCheck(c) || c.Definition.SessionName != sess.Name {
 			continue
 		}
-		w.touchCheck(idx, c) // also the scope of its old status
+		// The check is touched before and after the change, to wake the queries for its old status and those for its new one.
+		w.touchCheck(idx, c)
 		n := *c
-		n.Status, n.Output = status, fmt.Sprintf("Session '%s' %s", sess.ID, what)
+		n.Status, n.Output = status, fmt.Sprintf("Session '%s' %s", sess.ID, outputSuffix)
 		n.Since = w.failingSince(c, &n)
 		tableChecks.insert(w, &n)
 		w.touchCheck(idx, &n)
@@ -129,7 +150,8 @@ func (w *Write) reportSession(idx uint64, sess *wire.Session, status, what strin
 // endSessionsOf ends the sessions that depend on c.
 func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
 	for sess := range tableSessions.list(w.Txn, byCheck, fold(c.Node), fold(c.CheckID)) {
-		if slices.ContainsFunc(sessionChecks(sess), func(id string) bool { return w.rules.sameID(id, c.CheckID) }) {
+		// The index ignores the case of check IDs, so compare them again under the rules of this log entry.
+		if slices.ContainsFunc(requiredCheckIDs(sess), func(id string) bool { return w.rules.sameID(id, c.CheckID) }) {
 			w.endSession(idx, sess)
 		}
 	}

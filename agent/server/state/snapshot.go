@@ -30,9 +30,9 @@ func (s *Snapshot) LastIndex() (idx uint64) {
 	return idx
 }
 
-// ScopeIndex is the index of a scope: of a table, a node or a service, say. With the Name "", it is that of the last change of
-// anything. Restored scopes without an index of their own get this one: it may be too high, which costs a waiting client one
-// more look, but never too low.
+// ScopeIndex is the Raft index of a scope: of a table, a node or a service, for example. If Name is empty, Index is
+// that of the last change in the whole store. A restore gives this index to the scopes that have none in the snapshot.
+// It may be too high, which costs a blocking query one needless wake-up, but it is never too low.
 type ScopeIndex struct {
 	Name  string
 	Index uint64
@@ -43,21 +43,25 @@ type Tombstone ScopeIndex
 
 // Groups of tables, each in the order of a snapshot.
 var (
-	dataTables       = []string{string(tableIndex), scopeNodes, scopeServices, scopeChecks, scopeKVS, scopeTombstones, scopeSessions, scopeQueries}
+	dataTables = []string{
+		string(tableIndex), scopeNodes, scopeServices, scopeChecks, scopeKVS, scopeTombstones, scopeSessions, scopeQueries,
+	}
 	membershipTables = []string{scopeAreas, scopeCARoots, scopeJoinTokens, scopeRevocations, SecurePlanScope}
-	aclTables        = []string{string(tableTokens), string(tablePolicies), string(tableRoles), string(tableMethods), string(tableRules), string(tableUses)}
-	otherTables      = []string{scopeCoordinates, string(tableAutopilot), scopeConsul}
+	aclTables        = []string{
+		string(tableTokens), string(tablePolicies), string(tableRoles), string(tableMethods), string(tableRules), string(tableUses),
+	}
+	otherTables = []string{scopeCoordinates, string(tableAutopilot), scopeConsul}
 )
 
-// SaysWhoBelongs reports whether a scope is that of the CA certificates, the join tokens, the
-// revocations or the plan for encryption. These say who belongs to the cluster, and how its members
-// recognize each other.
-func SaysWhoBelongs(scope string) bool {
+// IsMembershipScope reports whether a scope is that of the CA certificates, the join tokens, the revocations or the plan
+// for encryption. These decide which agents belong to the cluster, and how its members recognize each other.
+// The network areas are in membershipTables too, but their scope does not count, because a restore may add areas.
+func IsMembershipScope(scope string) bool {
 	return scope != scopeAreas && slices.Contains(membershipTables, scope)
 }
 
-// SaysWhoMay reports whether a scope is one of access control.
-func SaysWhoMay(scope string) bool {
+// IsACLScope reports whether a scope is one of access control.
+func IsACLScope(scope string) bool {
 	return scope == ACLBootstrapScope || slices.Contains(aclTables, scope)
 }
 
@@ -66,12 +70,14 @@ func (s *Snapshot) All() iter.Seq[any] {
 	return s.objects(slices.Concat(dataTables, membershipTables, aclTables, otherTables))
 }
 
-// Membership returns the objects that say who belongs to the cluster, and the network areas.
+// Membership returns the objects that decide which agents belong to the cluster, and the network areas.
 func (s *Snapshot) Membership() iter.Seq[any] { return s.objects(membershipTables) }
 
 // AccessControl returns the objects of access control.
 func (s *Snapshot) AccessControl() iter.Seq[any] { return s.objects(aclTables) }
 
+// objects returns the objects of these tables, in the form for a snapshot. The trees of KV entries and of tombstones, which are
+// one object each in their tables, are returned element by element.
 func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 	return func(yield func(any) bool) {
 		more := true
@@ -81,6 +87,12 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 				switch o := obj.(type) {
 				case *scope:
 					more = yield(&ScopeIndex{o.Key, o.Index})
+				case *keyTree:
+					for e := range o.below("") {
+						if !yield(e) {
+							return
+						}
+					}
 				case *tombstone:
 					more = o.each(func(t *tombstone) bool { return yield(&Tombstone{t.Key, t.Index}) })
 				case *wire.PreparedQuery:
@@ -93,8 +105,8 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 	}
 }
 
-// withSecret returns a query that has the secret of its token in place of the token's public name. Consul knows only that form.
-// A snapshot has the secrets of all tokens anyway.
+// withSecret returns q with the secret of its token in place of the accessor ID. Consul knows only that form. A
+// snapshot contains the secrets of all tokens anyway.
 func (s *Snapshot) withSecret(q *wire.PreparedQuery) *wire.PreparedQuery {
 	t := tableTokens.get(s.tx, byID, fold(q.TokenAccessor))
 	if t == nil {
@@ -122,7 +134,7 @@ func (s *Snapshot) Services() iter.Seq[*Instance] { return tableServices.list(s.
 func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] { return tableChecks.list(s.tx, byID) }
 
 // Entries returns all entries of the key-value store.
-func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return tableKVS.list(s.tx, byID) }
+func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return keysIn(s.tx).below("") }
 
 // Sessions returns all sessions.
 func (s *Snapshot) Sessions() iter.Seq[*wire.Session] { return tableSessions.list(s.tx, byID) }
@@ -144,15 +156,17 @@ func (s *Snapshot) ConsulObjects() iter.Seq[*ConsulObject] { return tableConsul.
 // Restore fills an empty store with the objects of a Snapshot, in any order. Readers see
 // nothing of it before Commit.
 type Restore struct {
-	tx   *memdb.Txn
-	hook *tombstoneHook
-	last uint64 // index of the last tombstone
-	all  uint64 // of the ScopeIndex without a name
+	tx            *memdb.Txn
+	hook          *tombstoneHook
+	keys          *keyTree // the restored KV entries, which Commit writes
+	lastTombstone uint64   // index of the last tombstone
+	lastIndex     uint64   // the index of the last change in the whole snapshot, from the ScopeIndex without a name
 }
 
-// Restore begins to fill s, for whose changes nobody may wait yet. The caller ends it with Commit or
-// Abort.
-func (s *Store) Restore() *Restore { return &Restore{tx: s.db.Txn(true), hook: s.hook} }
+// Restore begins to fill s, which must not have watchers yet. The caller ends the restore with Commit or Abort.
+func (s *Store) Restore() *Restore {
+	return &Restore{tx: s.db.Txn(true), hook: s.hook, keys: noKeys.writable()}
+}
 
 // Abort discards everything that was restored. After Commit it does nothing.
 func (r *Restore) Abort() { r.tx.Abort() }
@@ -162,7 +176,7 @@ func (r *Restore) Put(obj any) error {
 	switch o := obj.(type) {
 	case *ScopeIndex:
 		if o.Name == "" {
-			r.all = o.Index
+			r.lastIndex = o.Index
 			return nil
 		}
 		return tableIndex.restore(r, &scope{Key: o.Name, Index: o.Index})
@@ -173,9 +187,13 @@ func (r *Restore) Put(obj any) error {
 	case *wire.HealthCheck:
 		return tableChecks.restoreIf(r, o, o.CheckID != "", "a check without an ID")
 	case *wire.DirEntry:
-		return tableKVS.restoreIf(r, o, o.Key != "", "an entry without a key")
+		if o.Key == "" {
+			return errors.New("an entry without a key")
+		}
+		r.keys.put(o)
+		return nil
 	case *Tombstone:
-		r.last = max(r.last, o.Index)
+		r.lastTombstone = max(r.lastTombstone, o.Index)
 		return tableTombstones.restoreIf(r, tombstones(r.tx).put(o.Name, o.Index), o.Name != "", "a tombstone without a key")
 	case *wire.Session:
 		return tableSessions.restoreIf(r, o, o.ID != "", "a session without an ID")
@@ -192,7 +210,7 @@ func (r *Restore) Put(obj any) error {
 	case *wire.SecurePlan:
 		return tableSecurePlan.restore(r, o)
 	case *wire.ACLToken:
-		if o.AccessorID == "" && o.Type != "" {
+		if o.AccessorID == "" && o.Type != "" { // a legacy token of Consul (see acl_legacy.go)
 			o.AccessorID = provisionalAccessor(o.SecretID, o.CreateIndex)
 		}
 		o.ACLIdentities = withoutNil(o.ACLIdentities)
@@ -209,7 +227,7 @@ func (r *Restore) Put(obj any) error {
 	case *ACLTokenUse:
 		return tableUses.restoreIf(r, o, !o.Time.IsZero(), "a use of a token without a time")
 	case *NodeCoordinate:
-		o.Index = max(o.Index, r.all)
+		o.Index = max(o.Index, r.lastIndex) // a snapshot of format 2 has no index for a coordinate
 		return tableCoordinates.restoreIf(r, o, o.Coordinate != nil && o.Coordinate.Coord != nil, "a coordinate that is none")
 	case *wire.AutopilotConfig:
 		return tableAutopilot.restore(r, o)
@@ -253,28 +271,31 @@ func (r *Restore) Commit() error {
 	if err := r.fillScopes(); err != nil {
 		return err
 	}
+	if err := tableKVS.restore(r, r.keys); err != nil {
+		return err
+	}
 	r.tx.Commit()
-	if r.last > 0 {
-		r.hook.call(r.last)
+	if r.lastTombstone > 0 {
+		r.hook.call(r.lastTombstone)
 	}
 	return nil
 }
 
-// fillScopes gives each scope that has no index the one of the last change.
+// fillScopes gives the index of the last change to each scope that the snapshot does not have.
 func (r *Restore) fillScopes() (err error) {
-	if r.all == 0 {
+	if r.lastIndex == 0 {
 		return nil
 	}
 	seen := map[string]bool{}
 	fill := func(names ...string) {
 		for _, name := range names {
 			if err == nil && !seen[name] && tableIndex.get(r.tx, byID, name) == nil {
-				err = tableIndex.restore(r, &scope{Key: name, Index: r.all})
+				err = tableIndex.restore(r, &scope{Key: name, Index: r.lastIndex})
 			}
 			seen[name] = true
 		}
 	}
-	// Those of keys, sessions, queries and access control are in every snapshot in which they ever changed.
+	// The scopes of keys, sessions, queries and ACLs are not filled: a snapshot has them if they ever changed.
 	fill(scopeNodes, scopeServices, scopeChecks, scopeNames, scopeNodesGone, scopeServicesGone, scopeConsul)
 	fill(membershipTables...)
 	for n := range tableNodes.list(r.tx, byID) {
@@ -289,7 +310,7 @@ func (r *Restore) fillScopes() (err error) {
 		if c.ServiceID != "" {
 			fill(scopeSvcChecks + fold(c.ServiceName))
 		}
-		if hasScope(c.Status) {
+		if statusHasScope(c.Status) {
 			fill(scopeStatus + c.Status)
 		}
 	}

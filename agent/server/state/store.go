@@ -1,26 +1,30 @@
-// Package state is the state store of a server. It keeps in memory what the servers share
-// through Raft.
+// Package state is the state store of a server. It keeps in memory the data that the servers replicate through Raft.
 //
-// Only the Raft state machine writes to the store, from one goroutine. Each write has the
-// index of its log entry. Its result depends only on the store and its arguments, so all
-// servers reach the same state. Only lock delays, and whether a token has expired, depend on the clock.
-// Each process keeps its own lock delays, and they are never stored. A write that returns an error has
-// changed nothing.
+// Only the Raft state machine writes to the store, from one goroutine. Each write has the index of its log entry. Its
+// result depends only on the store and its arguments, so all servers reach the same state. Only lock delays and the
+// expiry of tokens depend on the clock. Each process keeps its own lock delays, and they are never stored. A write that
+// returns an error has changed nothing.
 //
-// Any goroutine may read. A read sees the store as it was between two writes, and returns
-// the index that a blocking query compares. This index grows whenever the answer changes.
-// While the object that was asked for exists, other changes do not raise the index. If the
-// object does not exist, the index is at least that of its deletion. If nothing was ever
-// written, the index is 0. A read that gets a WatchSet adds what it has read. Whoever waits
-// with the set is woken when that changes, or when the store is abandoned, and by no other
-// write.
+// Any goroutine may read. A read sees the store as it was between two writes, and returns the index that a blocking
+// query compares. This index grows whenever the answer changes. While the requested object exists, other changes do not
+// raise the index. If the object does not exist, the index is at least that of its deletion. If nothing was ever
+// written, the index is 0. A read that gets a WatchSet adds watches for the data that it has read. A goroutine that
+// waits on the set is woken when that data changes, or when the store is abandoned, and by no other write.
 //
-// Objects are shared, not copied. Callers must not change an object that a read returned.
-// The maps and slices inside an object that a write received belong to the store. The
-// outermost slice or map that a read returns belongs to the caller.
+// Objects are shared, not copied. Callers must not change an object that a read returned. The maps and slices inside an
+// object that a write received belong to the store. The outermost slice or map that a read returns belongs to the
+// caller.
 //
 // The names of nodes and services are compared without regard to case, and so are the IDs of services, checks and
 // sessions. Log entries of format 1 follow other rules, which are all in format1.go.
+//
+// These terms are used in all files of the package:
+//
+//   - A scope is a part of the store that has its own Raft index for blocking queries, such as a table, a node or a service. To
+//     touch a scope is to raise its index, which wakes the queries that watch it. write.go lists the scopes.
+//   - Format 2 is the normal format of the log, which is Consul's. Format 1 is that of Lictor's first release. An operation that
+//     differs between them is a method of the types format2 and format1, and is called through Write.rules.
+//   - To fold a name is to convert it to lower case.
 package state
 
 import (
@@ -38,11 +42,14 @@ type Store struct {
 	id        uint64
 	db        *memdb.MemDB
 	waiters   *waiters
-	abandoned chan struct{}
+	abandoned chan struct{} // closed when a restore has replaced this store
 	abandon   sync.Once
 	delays    *lockDelays
 	hook      *tombstoneHook
-	now       time.Time // see At; only for the goroutine that writes
+	now       time.Time // the time of the log entry that is being applied (see At); only for the goroutine that writes
+
+	// RestoredAt is wire.QueryMeta.RestoredAt. It is set before the store has readers.
+	RestoredAt uint64
 }
 
 // New returns an empty store.
@@ -52,7 +59,10 @@ func New() *Store {
 	if err != nil {
 		panic("state: the schema is wrong: " + err.Error())
 	}
-	return &Store{id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}), delays: new(lockDelays), hook: new(tombstoneHook)}
+	return &Store{
+		id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}),
+		delays: new(lockDelays), hook: new(tombstoneHook),
+	}
 }
 
 // Successor returns an empty store that can replace s after a restore. It shares the lock
@@ -67,8 +77,8 @@ func (s *Store) Successor() *Store {
 // may mean different things in different stores.
 func (s *Store) ID() uint64 { return s.id }
 
-// At sets the time of the writes that follow: when the leader made their log entry. It is the same on all
-// servers. The goroutine that writes calls it.
+// At sets the time of the writes that follow. t is when the leader appended their log entry, so it is the same on all
+// servers. Only the writing goroutine may call At.
 func (s *Store) At(t time.Time) { s.now = t }
 
 // AbandonCh returns a channel that is closed by Abandon. Reads add it to their watch sets.
@@ -102,9 +112,9 @@ type lockDelays struct {
 	sweep time.Time // when add next removes expired entries, at the earliest
 }
 
-// replays reports whether the current write repeats one of long ago, as when a server that starts
-// applies its log again. Lock delays that it began have ended. The allowance is for clocks that differ.
-func (s *Store) replays() bool {
+// isReplaying reports whether the current write replays an old log entry, as when a server applies its log at start. The
+// lock delays of such an entry have already ended. The factor 2 allows for clock skew.
+func (s *Store) isReplaying() bool {
 	return !s.now.IsZero() && time.Since(s.now) > 2*maxLockDelay
 }
 

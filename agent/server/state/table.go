@@ -10,8 +10,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// table is the name of a table whose objects are of the type *T. If the table as a whole has an index, that is in the scope
-// with the same name. The methods panic if the schema is wrong; nothing else can fail.
+// table is the name of a table whose objects are of the type *T. If the table as a whole has a Raft index, that index
+// is in the scope with the same name. The methods panic if the schema is wrong; nothing else can fail.
 type table[T any] string
 
 // get returns the first object in the index with these arguments, or nil.
@@ -21,16 +21,23 @@ func (t table[T]) get(tx *memdb.Txn, index string, args ...any) *T {
 
 // watch is like get, and adds the object to ws, whether it exists or not. The index must be unique.
 func (t table[T]) watch(tx *memdb.Txn, ws WatchSet, index string, args ...any) *T {
+	obj, ch := t.first(tx, index, args...)
+	if obj == nil {
+		ws.addPath(ch, string(t), index, args)
+		return nil
+	}
+	ws.Add(ch)
+	return obj
+}
+
+// first is like get. It also returns the channel that go-memdb has for the object.
+func (t table[T]) first(tx *memdb.Txn, index string, args ...any) (*T, <-chan struct{}) {
 	ch, raw, err := tx.FirstWatch(string(t), index, args...)
 	if err != nil {
 		panic(fmt.Sprintf("state: read %s by %s: %v", t, index, err))
 	}
-	if raw == nil {
-		ws.want(ch, string(t), index, args)
-		return nil
-	}
-	ws.Add(ch)
-	return raw.(*T)
+	obj, _ := raw.(*T)
+	return obj, ch
 }
 
 // find is like watch, and also returns the index of a blocking query: that of the object or, if there is none, of the table.
@@ -52,9 +59,9 @@ func (t table[T]) list(tx *memdb.Txn, index string, args ...any) iter.Seq[*T] {
 func (t table[T]) watchList(tx *memdb.Txn, ws WatchSet, index string, args ...any) iter.Seq[*T] {
 	it := lookUp(tx, string(t), index, args...)
 	if len(args) == 0 {
-		ws.Add(it.WatchCh()) // that of the whole index
+		ws.Add(it.WatchCh()) // without arguments, the channel covers exactly the whole index
 	} else {
-		ws.want(it.WatchCh(), string(t), index, args)
+		ws.addPath(it.WatchCh(), string(t), index, args)
 	}
 	return func(yield func(*T) bool) {
 		for raw := it.Next(); raw != nil; raw = it.Next() {
@@ -73,7 +80,7 @@ func lookUp(tx *memdb.Txn, table, index string, args ...any) memdb.ResultIterato
 	return it
 }
 
-// all is a read of the objects that list finds. It returns the index of the table, and adds the table to ws.
+// all returns the Raft index of the table and the objects that list finds. It adds a watch for the whole table to ws.
 func (t table[T]) all(s *Store, ws WatchSet, index string, args ...any) (uint64, []*T) {
 	tx := s.read(ws)
 	return lastIndex(tx, ws, string(t)), collect(t.list(tx, index, args...))
@@ -82,7 +89,7 @@ func (t table[T]) all(s *Store, ws WatchSet, index string, args ...any) (uint64,
 // collect is like slices.Collect, but never returns nil.
 func collect[T any](seq iter.Seq[*T]) []*T { return slices.AppendSeq([]*T{}, seq) }
 
-// insert and remove change neither the indexes of an object, nor a scope.
+// insert and remove are the plain forms of put and delete: they neither set the Raft indexes of the object, nor touch a scope.
 func (t table[T]) insert(w *Write, obj *T) { w.insert(string(t), obj) }
 func (t table[T]) remove(w *Write, obj *T) { w.remove(string(t), obj) }
 

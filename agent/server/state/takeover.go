@@ -9,8 +9,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-// MayGoBack reports whether Consul has founded the cluster, and nobody has said yet that the cluster stays with Lictor.
-// Until then, only what Consul knows may be written: its servers may come back.
+// This file finds out from the state whether the cluster is being taken over from Consul, and from which release. Consul writes no
+// mark for that, so the answer comes from data that only Consul's leaders write, and from the metadata of the service "consul",
+// under which a leader registers the servers.
+
+// MayGoBack reports whether Consul has created the cluster, and no operator has finished the takeover yet. Until then,
+// Consul servers may come back, so only data that Consul understands may be written.
 func (s *Store) MayGoBack() bool { return mayGoBack(s.read(nil)) }
 
 // MayGoBack is like Store.MayGoBack.
@@ -20,12 +24,14 @@ func mayGoBack(tx *memdb.Txn) bool {
 	return metadata(tx, nil, FinishedKey) == nil && foundedByConsul(tx)
 }
 
-// foundedByConsul reports whether the state has what only a leader of Consul writes. From release 1.8 on, that is the
-// state of the federation. Consul 1.7 without a CA leaves nothing but the form in which it registers its servers.
+// foundedByConsul reports whether the state has data that only a Consul leader writes: a federation state (from release
+// 1.8 on) or a CA configuration. Consul 1.7 without a CA can be recognized only by the metadata with which it registers
+// its servers.
 func foundedByConsul(tx *memdb.Txn) bool {
 	if tableConsul.get(tx, byPrefix, string(KindFederation)) != nil || tableConsul.get(tx, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
+	// Only Lictor writes tableCARoots, and not while the cluster may go back to Consul.
 	return tableCARoots.get(tx, byID) == nil && RegisteredByOldConsul(consulServices(tx))
 }
 
@@ -38,10 +44,11 @@ const (
 // RegisteredByOldConsul reports whether a leader of Consul before 1.9 has registered a server. services are all
 // instances with the name "consul".
 func RegisteredByOldConsul(services []*wire.NodeService) bool {
-	return slices.ContainsFunc(ofServers(services), hasOldForm)
+	return slices.ContainsFunc(serverInstances(services), lacksReadReplicaMeta)
 }
 
-func hasOldForm(server *wire.NodeService) bool { return server.Meta[ReadReplicaMeta] == "" }
+// lacksReadReplicaMeta reports whether a server was registered by a leader of Consul before 1.9.
+func lacksReadReplicaMeta(server *wire.NodeService) bool { return server.Meta[ReadReplicaMeta] == "" }
 
 // consulServices returns all instances with the name "consul".
 func consulServices(tx *memdb.Txn) (all []*wire.NodeService) {
@@ -51,50 +58,55 @@ func consulServices(tx *memdb.Txn) (all []*wire.NodeService) {
 	return all
 }
 
-// ofServers returns the instances that stand for servers. Users may register others, which lack the metadata of a leader.
-func ofServers(services []*wire.NodeService) []*wire.NodeService {
+// serverInstances returns the instances that represent servers. Users may register other instances named "consul", but those
+// lack the metadata that a leader writes. If no instance has that metadata, a very old Consul has registered them, and all count.
+func serverInstances(services []*wire.NodeService) []*wire.NodeService {
 	all := slices.DeleteFunc(slices.Clone(services), func(svc *wire.NodeService) bool {
 		return svc.ID != wire.ConsulService || svc.Service != wire.ConsulService
 	})
-	return preferring(all, func(svc *wire.NodeService) bool { return svc.Meta[RaftVersionMeta] != "" })
+	return filterIfAny(all, func(svc *wire.NodeService) bool { return svc.Meta[RaftVersionMeta] != "" })
 }
 
-// preferring returns the instances that fit, or all if none does. It changes all.
-func preferring(all []*wire.NodeService, fits func(*wire.NodeService) bool) []*wire.NodeService {
+// filterIfAny returns the instances for which fits is true, or all instances if there is no such instance. It modifies
+// the slice all.
+func filterIfAny(all []*wire.NodeService, fits func(*wire.NodeService) bool) []*wire.NodeService {
 	if !slices.ContainsFunc(all, fits) {
 		return all
 	}
 	return slices.DeleteFunc(all, func(svc *wire.NodeService) bool { return !fits(svc) })
 }
 
-// OldestServer returns the service "consul" that names the oldest release, or nil if the catalog has no server. While
-// the cluster may go back, that is the release of Consul to which it would go: the leader leaves these services as they are.
+// OldestServer returns the "consul" service instance with the oldest release, or nil if the catalog has no server.
+// During a takeover the leader does not update these instances, so the result names the release of Consul to which the
+// cluster would go back.
 func (s *Store) OldestServer() *wire.NodeService {
-	all := preferring(ofServers(consulServices(s.read(nil))), hasOldForm)
+	// The servers that a leader of Consul before 1.9 has registered are preferred, if there are any.
+	all := filterIfAny(serverInstances(consulServices(s.read(nil))), lacksReadReplicaMeta)
 	if len(all) == 0 {
 		return nil
 	}
 	return slices.MinFunc(all, func(a, b *wire.NodeService) int { return semver.Compare(releaseOf(a), releaseOf(b)) })
 }
 
-// FromBefore reports whether the cluster may go back to a release of Consul that is older than one such as "1.10".
+// FromBefore reports whether the cluster may go back to a release of Consul that is older than release, such as "1.10".
 func (s *Store) FromBefore(release string) bool {
 	oldest := s.OldestServer()
 	return oldest != nil && semver.Compare(releaseOf(oldest), "v"+release) < 0 && s.MayGoBack()
 }
 
-// releaseOf returns the release of a server for package semver. Very old ones have none, which sorts first.
+// releaseOf returns the release of a server in the form of package semver. Very old servers register no release, which
+// sorts first.
 func releaseOf(server *wire.NodeService) string { return "v" + server.Meta["version"] }
 
 // ManagementToken is the key of the metadata with the secret that Consul's servers use among themselves.
 const ManagementToken = "server-management-token"
 
-// ServersToken returns that secret, or "" if there is none. It counts only while the cluster may go back. expired
-// reports whether there is one that does not count any more.
+// ServersToken returns the secret under ManagementToken, or "" if there is none. The secret is valid only while the
+// cluster may go back to Consul. expired reports whether a secret is stored but has lost its validity.
 func (s *Store) ServersToken(ws WatchSet) (secret string, expired bool) {
 	tx := s.read(ws)
 	k := metadata(tx, ws, ManagementToken)
-	metadata(tx, ws, FinishedKey)
+	metadata(tx, ws, FinishedKey) // only adds a watch, so that the end of the takeover wakes the caller
 	if k == nil || !mayGoBack(tx) {
 		return "", k != nil
 	}

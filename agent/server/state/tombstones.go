@@ -7,49 +7,52 @@ import (
 	"github.com/hashicorp/go-memdb"
 )
 
-// tombstone remembers the index at which a key was deleted. Tombstones are a binary tree in the order of
-// their keys. Each also knows the lowest and the highest index in the part of the tree that begins with
-// it, so that nobody has to look at all of them to find the last deletion below a prefix.
+// tombstone records the index at which a key was deleted. Tombstones form a binary search tree, ordered by key. Each
+// node also holds the lowest and the highest index in its subtree, so the last deletion below a prefix can be found
+// without a full scan.
 //
-// A tombstone does not change. A new tree shares with the old one what is the same.
+// Nodes are immutable. A new tree shares its unchanged nodes with the old tree.
 type tombstone struct {
 	Key           string
 	Index         uint64
 	before, after *tombstone // the tombstones with lower and with higher keys; may be nil
-	first, last   uint64     // lowest and highest index of this one, before and after
+	first, last   uint64     // lowest and highest index in this subtree
 	// rank is random, and at least that of before and after. This keeps the tree balanced (a treap).
 	rank uint32
 }
 
-// put returns the tree with a tombstone for k. It replaces an older one.
+// put returns the tree with a tombstone for k. It replaces an older one. If the changed child gets a higher rank than its parent,
+// put rotates the child to the top.
 func (t *tombstone) put(k string, idx uint64) *tombstone {
 	if t == nil {
-		return (&tombstone{Key: k, Index: idx, rank: rand.Uint32()}).summed()
+		return (&tombstone{Key: k, Index: idx, rank: rand.Uint32()}).updateIndexRange()
 	}
 	n := *t
 	switch {
 	case k == t.Key:
 		n.Index = idx
 	case k < t.Key:
-		if n.before = t.before.put(k, idx); n.before.rank > n.rank {
-			top := n.before // made by put, so nobody else has it yet
+		n.before = t.before.put(k, idx)
+		if n.before.rank > n.rank {
+			top := n.before // a new node from put, so it is not shared yet
 			n.before, top.after = top.after, &n
-			n.summed()
-			return top.summed()
+			n.updateIndexRange()
+			return top.updateIndexRange()
 		}
 	default:
-		if n.after = t.after.put(k, idx); n.after.rank > n.rank {
+		n.after = t.after.put(k, idx)
+		if n.after.rank > n.rank {
 			top := n.after
 			n.after, top.before = top.before, &n
-			n.summed()
-			return top.summed()
+			n.updateIndexRange()
+			return top.updateIndexRange()
 		}
 	}
-	return n.summed()
+	return n.updateIndexRange()
 }
 
-// summed sets first and last from the tombstones around t.
-func (t *tombstone) summed() *tombstone {
+// updateIndexRange recomputes first and last from t and its children, and returns t.
+func (t *tombstone) updateIndexRange() *tombstone {
 	t.first, t.last = t.Index, t.Index
 	for _, part := range [...]*tombstone{t.before, t.after} {
 		if part != nil {
@@ -59,8 +62,8 @@ func (t *tombstone) summed() *tombstone {
 	return t
 }
 
-// since returns the tree without the tombstones with an index up to and including upTo.
-func (t *tombstone) since(upTo uint64) *tombstone {
+// newerThan returns the tree without the tombstones with an index up to and including upTo.
+func (t *tombstone) newerThan(upTo uint64) *tombstone {
 	switch {
 	case t == nil || t.first > upTo:
 		return t
@@ -68,15 +71,15 @@ func (t *tombstone) since(upTo uint64) *tombstone {
 		return nil
 	}
 	n := *t
-	n.before, n.after = t.before.since(upTo), t.after.since(upTo)
+	n.before, n.after = t.before.newerThan(upTo), t.after.newerThan(upTo)
 	if n.Index <= upTo {
-		return joined(n.before, n.after)
+		return mergeTombstones(n.before, n.after)
 	}
-	return n.summed()
+	return n.updateIndexRange()
 }
 
-// joined returns a tree of two trees. All keys of the second one are higher.
-func joined(a, b *tombstone) *tombstone {
+// mergeTombstones merges two trees. All keys of b must be higher than those of a.
+func mergeTombstones(a, b *tombstone) *tombstone {
 	switch {
 	case a == nil:
 		return b
@@ -84,16 +87,17 @@ func joined(a, b *tombstone) *tombstone {
 		return a
 	case a.rank > b.rank:
 		n := *a
-		n.after = joined(a.after, b)
-		return n.summed()
+		n.after = mergeTombstones(a.after, b)
+		return n.updateIndexRange()
 	}
 	n := *b
-	n.before = joined(a, b.before)
-	return n.summed()
+	n.before = mergeTombstones(a, b.before)
+	return n.updateIndexRange()
 }
 
-// lastBelow returns the highest index of the keys that begin with prefix, or 0. noneBefore means that no
-// key of t is lower than all keys with the prefix, and noneAfter that none is higher.
+// lastBelow returns the highest index of the keys that begin with prefix, or 0. The two flags serve the recursion, and other
+// callers pass false. noneBefore means that no key of t sorts before the range of keys with the prefix, and noneAfter that no key
+// sorts after it. If both are true, the whole subtree has the prefix, and t.last is the answer.
 func (t *tombstone) lastBelow(prefix string, noneBefore, noneAfter bool) uint64 {
 	switch {
 	case t == nil:
@@ -110,25 +114,29 @@ func (t *tombstone) lastBelow(prefix string, noneBefore, noneAfter bool) uint64 
 
 // each calls yield for all tombstones in the order of their keys. It stops and returns false when yield does.
 func (t *tombstone) each(yield func(*tombstone) bool) bool {
-	return t == nil || t.before.each(yield) && yield(t) && t.after.each(yield)
+	if t == nil {
+		return true
+	}
+	return t.before.each(yield) && yield(t) && t.after.each(yield)
 }
 
 // tombstones returns the tree of all tombstones, or nil.
 func tombstones(tx *memdb.Txn) *tombstone { return tableTombstones.get(tx, byID) }
 
-// allTombstones returns the tombstones as w leaves them.
+// allTombstones returns the tombstones with the uncommitted changes of w.
 func (w *Write) allTombstones() *tombstone {
-	if w.buried {
+	if w.tombstonesChanged {
 		return w.tombstones
 	}
 	return tombstones(w.Txn)
 }
 
-func (w *Write) setTombstones(t *tombstone) { w.tombstones, w.buried = t, true }
+func (w *Write) setTombstones(t *tombstone) { w.tombstones, w.tombstonesChanged = t, true }
 
-// writeTombstones writes what setTombstones was given last. One write can delete very many keys.
+// writeTombstones stores the tree from the last call of setTombstones. It runs once, at Commit, because one write can
+// delete very many keys.
 func (w *Write) writeTombstones() {
-	if !w.buried {
+	if !w.tombstonesChanged {
 		return
 	}
 	if w.tombstones != nil {

@@ -33,8 +33,8 @@ func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.Txn
 	return idx, results, errs
 }
 
-// TxnIdle runs a transaction that changes nothing: it only reads, or deletes what is not there. It returns false if an
-// operation would change something.
+// TxnIdle runs a transaction that changes nothing: each operation only reads, or deletes an object that does not exist.
+// idle is false if an operation would change something.
 func (s *Store) TxnIdle(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*wire.TxnError, idle bool) {
 	w := s.beginWith(s.read(nil))
 	for _, op := range ops {
@@ -46,13 +46,13 @@ func (s *Store) TxnIdle(ops []*wire.TxnOp) (results []*wire.TxnResult, errs []*w
 	return results, errs, true
 }
 
-// deletesNothing reports whether an operation deletes what is not there.
+// deletesNothing reports whether op deletes an object that does not exist.
 func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	switch {
 	case op.KV != nil && op.KV.Verb == wire.KVDelete:
 		return w.entry(op.KV.DirEnt.Key) == nil
 	case op.KV != nil && op.KV.Verb == wire.KVDeleteTree:
-		return tableKVS.get(w.Txn, byPrefix, op.KV.DirEnt.Key) == nil
+		return w.keys().count(op.KV.DirEnt.Key, 0) == 0
 	case op.Node != nil && op.Node.Verb == wire.VerbDelete:
 		return w.nodeOf(&op.Node.Node) == nil
 	case op.Service != nil && op.Service.Verb == wire.VerbDelete:
@@ -65,24 +65,28 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	return false
 }
 
-// overlap is how many keys a transaction may list a second time.
-const overlap = 1 << 16
+// maxRelistedKeys is how many more keys than the store has a transaction may list. It can exceed the store's size because several
+// get-tree operations may list the same keys.
+const maxRelistedKeys = 1 << 16
 
-// TooLong returns the index of the first operation with which a transaction would list more keys than there
-// are, and overlap more. It returns -1 if there is none. The leader asks this before it collects results, or
-// writes the transaction to the log, where every server would collect them.
+// TooLong returns the index of the first operation at which a transaction would have listed more keys than the store
+// has, plus maxRelistedKeys. It returns -1 if there is no such operation. The leader calls TooLong before it collects
+// the results, or writes the transaction to the log, where every server would collect them.
 func (s *Store) TooLong(ops []*wire.TxnOp) int {
-	left, counted := overlap, false
+	left := maxRelistedKeys // how many keys the remaining operations may still list
+	addedStoreSize := false // the number of keys in the store is added to left only once left proves too small
 	for i, op := range ops {
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVGetTree {
 			continue
 		}
 		n := s.KVSCount(op.KV.DirEnt.Key, left)
-		if n > left && !counted {
-			left, counted = left+s.KVSCount("", math.MaxInt), true
+		if n > left && !addedStoreSize {
+			left += s.KVSCount("", math.MaxInt)
+			addedStoreSize = true
 			n = s.KVSCount(op.KV.DirEnt.Key, left)
 		}
-		if left -= n; left < 0 {
+		left -= n
+		if left < 0 {
 			return i
 		}
 	}
@@ -103,7 +107,7 @@ func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.Tx
 	var errs []*wire.TxnError
 	for i, op := range ops {
 		var got []*wire.TxnResult
-		err := errReadOnly
+		err := errReadOnly // stays the result if the operation is not run
 		if !readOnly || OnlyReads(op) {
 			got, err = w.runOp(idx, op)
 		}
@@ -140,7 +144,7 @@ func OnlyReads(op *wire.TxnOp) bool {
 	case op.Check != nil:
 		return op.Check.Verb == wire.VerbGet
 	}
-	return op.Session == nil
+	return op.Session == nil // a session can only be deleted; an empty operation changes nothing
 }
 
 func (w *Write) runOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
@@ -167,7 +171,7 @@ func (w *Write) runOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
 	default:
 		return nil, errors.New("no operation given")
 	}
-	if r == (wire.TxnResult{}) {
+	if r == (wire.TxnResult{}) { // the operation has failed, or is a deletion, which has no result
 		return nil, err
 	}
 	return []*wire.TxnResult{&r}, nil
@@ -208,7 +212,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	switch op.Verb {
 	case wire.KVGetTree:
 		results := []*wire.TxnResult{}
-		for e := range tableKVS.list(w.Txn, byPrefix, e.Key) {
+		for e := range w.keys().below(e.Key) {
 			results = append(results, &wire.TxnResult{KV: e})
 		}
 		return results, nil
@@ -222,7 +226,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 			return nil, fmt.Errorf("key %q exists", e.Key)
 		}
 		return nil, nil
-	case wire.KVGet, wire.KVCheckSession, wire.KVCheckIndex:
+	case wire.KVGet, wire.KVCheckSession, wire.KVCheckIndex: // these need an existing key, and are handled below
 	default:
 		return nil, fmt.Errorf("unknown KV verb %q", op.Verb)
 	}
@@ -257,8 +261,9 @@ func objectName(op *wire.TxnOp) string {
 	return fmt.Sprintf("check %q on node %q", op.Check.Check.IDOrName(), op.Check.Check.Node)
 }
 
-// runVerb does what the verb of an operation says with a node, a service or a check. cur is the one in the store, or nil. The
-// verbs cas and delete-cas compare want with its index. runVerb returns the object that is the result, if the verb has one.
+// runVerb applies the verb of an operation to a node, a service or a check. cur is the stored object, or nil. The verbs
+// cas and delete-cas compare want with the ModifyIndex of cur. runVerb returns the resulting object, if the verb has a
+// result.
 func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func() (*T, error), remove func()) (*T, error) {
 	switch verb {
 	case wire.VerbGet:
@@ -272,7 +277,8 @@ func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func()
 		}
 		return set()
 	case wire.VerbDelete, wire.VerbDeleteCAS:
-		if verb == wire.VerbDeleteCAS && (want == 0 || !isCurrent(cur, want)) {
+		indexIsStale := want == 0 || !isCurrent(cur, want)
+		if verb == wire.VerbDeleteCAS && indexIsStale {
 			return nil, fmt.Errorf("failed to delete %s, index is stale", objectName(op))
 		}
 		if cur != nil {
@@ -283,7 +289,7 @@ func runVerb[T any](op *wire.TxnOp, verb string, cur *T, want uint64, set func()
 	return nil, fmt.Errorf("unknown verb %q for %s", verb, objectName(op))
 }
 
-// nodeOf returns the node that an operation means, by its ID or its name, or nil.
+// nodeOf returns the node that an operation means, or nil. It looks for the ID first, and then for the name.
 func (w *Write) nodeOf(n *wire.Node) *wire.Node {
 	if n.ID != "" {
 		if known := w.nodeByID(n.ID); known != nil || n.Node == "" {

@@ -11,28 +11,51 @@ import (
 
 	"github.com/armon/go-radix"
 	"github.com/hashicorp/go-memdb"
+
+	"lictor/rpc/wire"
 )
 
-// WatchSet collects what reads depend on, so that the reader can wait until that changes. Reads
-// with a nil WatchSet collect nothing. Only one goroutine may use a WatchSet.
+// WatchSet collects watches for the data that reads have used, so that the reader can wait until that data changes.
+// Reads with a nil WatchSet collect nothing. Only one goroutine may use a WatchSet.
 type WatchSet = *watchSet
 
-// watchSet waits for two kinds of things. go-memdb closes the channel of an object when the object
-// changes. But an object that does not exist has no channel, and a prefix has none either. For them,
-// go-memdb gives the channel of the nearest part of its tree, which is also closed by each change
-// beside them. That channel tells whether something may have changed since the read. To be woken by
-// the change alone, the reader joins the waiters of the store.
+// watchSet has two kinds of watches.
+//
+// An object that exists has an exact watch: go-memdb closes the object's channel when the object changes.
+//
+// A missing object or a prefix has no channel of its own. go-memdb returns the channel of the nearest node of its radix
+// tree, which changes of neighboring objects close too. That channel only tells whether something may have changed
+// since the read. To be woken by relevant changes alone, the reader registers with the store's waiters. All readers of
+// KV entries do the same, because a keyTree has one channel for all its entries.
 type watchSet struct {
-	exact  memdb.WatchSet // channels that are closed by the change alone
-	wanted []wanted
-	from   *waiters // of the store that is read at present
+	exact  memdb.WatchSet // channels that only a relevant change closes
+	byPath []pathWatch
+	from   *waiters // the waiters of the store that is being read; Store.read sets it
 }
 
-// wanted is an object that does not exist, or all objects whose keys have a prefix.
-type wanted struct {
-	from   *waiters
-	path   string          // see waitPath
-	nearby <-chan struct{} // closed by a change of what is wanted, or of something beside it
+// pathWatch is a watch for an object that has no channel, or for all objects whose keys have a prefix.
+type pathWatch struct {
+	from       *waiters
+	path       string          // see waitPath
+	nearby     <-chan struct{} // closed when the watched data or a neighbor changes
+	sameResult func() bool     // reads again, and reports whether the result is the same; may be nil
+}
+
+// changed reports whether the watched data may have changed since it was read.
+func (w pathWatch) changed() bool {
+	if !isClosed(w.nearby) {
+		return false
+	}
+	return w.sameResult == nil || !w.sameResult()
+}
+
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
 }
 
 // NewWatchSet returns an empty set.
@@ -49,42 +72,39 @@ func (w *watchSet) Add(ch <-chan struct{}) {
 func (w *watchSet) AddAll(other WatchSet) {
 	if w != nil {
 		maps.Copy(w.exact, other.exact)
-		w.wanted = append(w.wanted, other.wanted...)
+		w.byPath = append(w.byPath, other.byPath...)
 	}
 }
 
-// want adds an object that does not exist, or a prefix if index ends in "_prefix". nearby is the
+// addPath adds an object that does not exist, or a prefix if index ends in "_prefix". nearby is the
 // channel that go-memdb gives for it.
-func (w *watchSet) want(nearby <-chan struct{}, table, index string, args []any) {
+func (w *watchSet) addPath(nearby <-chan struct{}, table, index string, args []any) {
 	if w != nil {
-		w.wanted = append(w.wanted, wanted{w.from, w.from.pathOf(table, index, args), nearby})
+		w.byPath = append(w.byPath, pathWatch{from: w.from, path: w.from.pathOf(table, index, args), nearby: nearby})
 	}
+}
+
+// addKeyPath adds a key or a prefix of the key-value store. A write to any key closes anyChange, so the function sameResult
+// must tell whether the reader's result has changed.
+func (w *watchSet) addKeyPath(path string, anyChange <-chan struct{}, sameResult func() bool) {
+	w.byPath = append(w.byPath, pathWatch{from: w.from, path: path, nearby: anyChange, sameResult: sameResult})
 }
 
 // Channels returns channels of which one is closed when something may have changed since it was read.
 func (w *watchSet) Channels() []<-chan struct{} {
-	all := make([]<-chan struct{}, 0, len(w.exact)+len(w.wanted))
+	all := make([]<-chan struct{}, 0, len(w.exact)+len(w.byPath))
 	for ch := range w.exact {
 		all = append(all, ch)
 	}
-	for _, want := range w.wanted {
-		all = append(all, want.nearby)
+	for _, watch := range w.byPath {
+		all = append(all, watch.nearby)
 	}
 	return all
 }
 
-// Changed reports whether something may have changed since it was read. If it does not exist, or is a
-// prefix, that is also true after changes beside it.
-func (w *watchSet) Changed() bool {
-	return slices.ContainsFunc(w.Channels(), func(ch <-chan struct{}) bool {
-		select {
-		case <-ch:
-			return true
-		default:
-			return false
-		}
-	})
-}
+// Changed reports whether the watched data may have changed since it was read. For data without a channel of its own, a
+// change of a neighbor also counts.
+func (w *watchSet) Changed() bool { return slices.ContainsFunc(w.Channels(), isClosed) }
 
 // WatchCtx waits until something has changed since it was read. It returns an error if ctx ends first.
 func (w *watchSet) WatchCtx(ctx context.Context) error {
@@ -93,8 +113,8 @@ func (w *watchSet) WatchCtx(ctx context.Context) error {
 	return all.WatchCtx(ctx)
 }
 
-// Await calls done with the current store, and again after each change of what it has read, until it returns true. It returns
-// false if ctx ends before.
+// Await calls done with the current store, and again whenever the data that done has read changes, until done returns
+// true. Await returns false if ctx ends first.
 func Await(ctx context.Context, current func() *Store, done func(*Store, WatchSet) bool) bool {
 	for {
 		ws := NewWatchSet()
@@ -114,36 +134,34 @@ func (w *watchSet) WatchFor(ctx context.Context, d time.Duration) error {
 	return w.WatchCtx(ctx)
 }
 
-// join returns channels of which one is closed when something has changed since it was read. The
-// caller calls leave when it has stopped waiting.
+// join registers with the store's waiters, and returns a set of channels. One of them is closed when the watched data
+// has changed since it was read. The caller calls leave when it has stopped waiting.
 //
-// No change is lost: Write.Commit closes the channels nearby before it wakes the waiters. If join
-// finds such a channel open, the change is yet to come, and will find the waiter that join has added
-// before it looked.
+// No change is lost, because Write.Commit closes the nearby channels before it wakes the waiters, and join registers
+// its waiter before it checks for a change. If join finds the nearby channel open, or reads the same result again, then
+// the change is still to come, and will find the waiter.
 func (w *watchSet) join() (all memdb.WatchSet, leave func()) {
-	if len(w.wanted) == 0 {
+	if len(w.byPath) == 0 {
 		return w.exact, func() {}
 	}
 	all = maps.Clone(w.exact)
-	joined := make([]*waiter, len(w.wanted))
-	for i, want := range w.wanted {
-		joined[i] = want.from.join(want.path)
+	joined := make([]*waiter, len(w.byPath))
+	for i, watch := range w.byPath {
+		joined[i] = watch.from.join(watch.path)
 		all.Add(joined[i].changed)
-		select {
-		case <-want.nearby:
-			all.Add(want.nearby)
-		default:
+		if watch.changed() {
+			all.Add(watch.nearby) // this channel is closed already, so the wait ends at once
 		}
 	}
 	return all, func() {
-		for i, want := range w.wanted {
-			want.from.leave(want.path, joined[i])
+		for i, watch := range w.byPath {
+			watch.from.leave(watch.path, joined[i])
 		}
 	}
 }
 
-// waiters has the readers that wait for objects that do not exist, and for prefixes. It has nothing
-// about those for which nobody waits.
+// waiters is the registry of readers that wait for objects without a channel, or for prefixes. It has entries only for
+// paths on which a reader is waiting.
 type waiters struct {
 	tables map[string]*memdb.TableSchema
 
@@ -151,7 +169,7 @@ type waiters struct {
 	byPath *radix.Tree // of *waiter
 }
 
-// waiter is shared by all readers that wait for the same.
+// waiter is shared by all readers that wait on the same path.
 type waiter struct {
 	changed chan struct{}
 	readers int // guarded by waiters.mu
@@ -159,8 +177,15 @@ type waiter struct {
 
 func newWaiters(s *memdb.DBSchema) *waiters { return &waiters{tables: s.Tables, byPath: radix.New()} }
 
-// waitPath returns the path of an object. It is never the beginning of another object's path.
+// waitPath returns the path of an object: the key under which readers wait for it in waiters.byPath. It consists of the table, the
+// index and the object's key k in that index. It is never the beginning of another object's path.
 func waitPath(table, index string, k []byte) string { return string(key(table, index, string(k))) }
+
+// keyPath returns the path of an entry of the key-value store.
+func keyPath(k string) string { return string(key(scopeKVS, "entry", k)) }
+
+// prefixPath returns the beginning of the paths of all entries whose keys have a prefix.
+func prefixPath(prefix string) string { return strings.TrimSuffix(keyPath(prefix), endOfPart) }
 
 // pathOf returns the path of an object that does not exist. For a prefix, it returns the beginning of
 // the paths of all objects that have it.
@@ -168,7 +193,7 @@ func (w *waiters) pathOf(table, index string, args []any) string {
 	index, prefix := strings.CutSuffix(index, "_prefix")
 	k, err := w.tables[table].Indexes[index].Indexer.FromArgs(args...)
 	if err != nil {
-		panic(fmt.Sprintf("state: wait for %s by %s: %v", table, index, err)) // the lookup has worked
+		panic(fmt.Sprintf("state: wait for %s by %s: %v", table, index, err)) // the lookup succeeded with the same arguments
 	}
 	path := waitPath(table, index, k)
 	if prefix {
@@ -185,21 +210,21 @@ func (w *waiters) join(path string) *waiter {
 		known = &waiter{changed: make(chan struct{})}
 		w.byPath.Insert(path, known)
 	}
-	one := known.(*waiter)
-	one.readers++
-	return one
+	shared := known.(*waiter)
+	shared.readers++
+	return shared
 }
 
-func (w *waiters) leave(path string, one *waiter) {
+func (w *waiters) leave(path string, shared *waiter) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	one.readers--
-	if now, _ := w.byPath.Get(path); one.readers == 0 && now == one { // otherwise wake has removed it
+	shared.readers--
+	if current, _ := w.byPath.Get(path); shared.readers == 0 && current == shared { // wake may have removed the waiter already
 		w.byPath.Delete(path)
 	}
 }
 
-// wake wakes those who wait for an object, or for a prefix of its keys.
+// wake wakes the readers that wait for obj, or for a prefix of one of its keys.
 func (w *waiters) wake(table string, obj any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -207,21 +232,37 @@ func (w *waiters) wake(table string, obj any) {
 		return
 	}
 	for name, index := range w.tables[table].Indexes {
-		if !index.Unique { // nobody looks for a single object in these
+		if !index.Unique { // only unique indexes have waiters
 			continue
 		}
 		ok, k, err := index.Indexer.(memdb.SingleIndexer).FromObject(obj)
 		if !ok || err != nil {
 			continue
 		}
-		var woken []string
-		w.byPath.WalkPath(waitPath(table, name, k), func(path string, one any) bool {
-			close(one.(*waiter).changed)
-			woken = append(woken, path)
-			return false
-		})
-		for _, path := range woken {
-			w.byPath.Delete(path)
+		w.wakeLocked(waitPath(table, name, k))
+	}
+}
+
+// wakeKeys wakes the readers that wait for one of these entries, or for a prefix of its key.
+func (w *waiters) wakeKeys(entries []*wire.DirEntry) {
+	for _, e := range entries {
+		w.mu.Lock() // for each entry, so that readers need not wait for the deletion of a large tree
+		if w.byPath.Len() > 0 {
+			w.wakeLocked(keyPath(e.Key))
 		}
+		w.mu.Unlock()
+	}
+}
+
+// wakeLocked wakes the readers that wait on the path changed, or on a prefix of that path.
+func (w *waiters) wakeLocked(changed string) {
+	var woken []string
+	w.byPath.WalkPath(changed, func(path string, shared any) bool {
+		close(shared.(*waiter).changed)
+		woken = append(woken, path)
+		return false
+	})
+	for _, path := range woken {
+		w.byPath.Delete(path)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-memdb"
+
+	"lictor/rpc/wire"
 )
 
 // Errors of writes. Clients match the texts, so they must not change.
@@ -38,14 +40,14 @@ const (
 	scopeConsul       = "consul-objects"
 	scopeQueries      = "prepared-queries"
 	scopeNames        = "names"         // names and tags of services
-	scopeNodesGone    = "nodes.gone"    // deletions of nodes, and changes of their IDs
+	scopeNodesGone    = "nodes.gone"    // deletions of nodes, also of the old name of a renamed node
 	scopeServicesGone = "services.gone" // deletions of the last instance of a service
 
 	scopeNode         = "node/"        // a node and its services
 	scopeNodeChecks   = "node-checks/" // all checks of a node
 	scopeNodeSessions = "node-sessions/"
 	scopeCatalog      = "catalog/" // instances of a service and their nodes
-	scopeHealth       = "health/"  // the same, and the checks of both
+	scopeHealth       = "health/"  // instances of a service, their nodes, and the checks of both
 	scopeSvcChecks    = "service-checks/"
 	scopeStatus       = "status/" // checks that have, or had, a status
 )
@@ -61,13 +63,16 @@ type Write struct {
 	*memdb.Txn
 	store   *Store
 	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
-	delays  []heldKeys
-	changes []change
-	rules   rules // of the format of the log entry
+	delays  []heldKeys        // the lock delays that Commit starts
+	changes []change          // the objects whose watchers Commit wakes
+	rules   rules             // format2, or format1 for a log entry of the old format
 
-	lastTombstone uint64     // index of the last tombstone of this write, or 0
-	tombstones    *tombstone // all of them, for Commit to write
-	buried        bool       // tombstones is set
+	changedKeys    *keyTree         // this write's copy of the key-value store, or nil until it changes a key
+	changedEntries []*wire.DirEntry // the KV entries that were written or deleted
+
+	lastTombstone     uint64     // index of the last tombstone of this write, or 0
+	tombstones        *tombstone // the new tree of all tombstones, for Commit to write
+	tombstonesChanged bool       // the field tombstones is valid, even if it is nil
 }
 
 // change is an object that was written or deleted.
@@ -85,7 +90,7 @@ type heldKeys struct {
 // Begin starts a write. The caller ends it with Commit or Abort.
 func (s *Store) Begin() *Write { return s.beginWith(s.db.Txn(true)) }
 
-// beginWith is like Begin. If tx only reads, so does the Write, and it needs no end.
+// beginWith is like Begin, with a given transaction. If tx is read-only, so is the Write, and it needs neither Commit nor Abort.
 func (s *Store) beginWith(tx *memdb.Txn) *Write {
 	w := &Write{Txn: tx, store: s, touched: map[string]uint64{}}
 	w.rules = format2{w}
@@ -109,6 +114,7 @@ func (w *Write) Commit() {
 	for _, c := range w.changes {
 		w.store.waiters.wake(c.table, c.obj)
 	}
+	w.store.waiters.wakeKeys(w.changedEntries)
 	if w.lastTombstone > 0 {
 		w.store.hook.call(w.lastTombstone)
 	}
@@ -173,9 +179,9 @@ func lastIndex(tx *memdb.Txn, ws WatchSet, scopes ...string) (idx uint64) {
 	return idx
 }
 
-// lastIndexOr returns the scope k and its index, and adds k to ws. If there is no such scope, it
-// returns nil and the index of the scope gone. It does not add gone to ws: only the creation of k
-// changes the answer.
+// lastIndexOr returns the scope k and its index, and adds k to ws. If there is no such scope, it returns nil and the
+// index of the scope that the argument gone names. That scope is not added to ws: only the creation of k changes the
+// answer.
 func lastIndexOr(tx *memdb.Txn, ws WatchSet, k, gone string) (*scope, uint64) {
 	if sc := tableIndex.watch(tx, ws, byID, k); sc != nil {
 		return sc, sc.Index

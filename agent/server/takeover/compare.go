@@ -12,51 +12,55 @@ import (
 	"strconv"
 	"time"
 
-	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// A server that has just taken over the data of Consul compares its state with that of the other
-// servers. If it came to another state from the same log, it must not lead, and must not be trusted with a vote
-// for long: the operator gives it back.
+// A server that has just taken over Consul's data compares its state with that of the other servers. If it has reached
+// a different state from the same log, it must not become the leader, and should not remain a voter for long: the
+// operator returns it to Consul.
 
 const (
-	compareEvery = time.Second            // or longer, if it takes long
+	compareEvery = time.Second            // or longer, if a comparison is slow
 	compareSoon  = 200 * time.Millisecond // while this server still catches up
-	// compareRounds is how often in a row a difference must be seen. While others write, a server is always a
-	// little behind.
+	// compareRounds is the number of consecutive rounds in which a difference must be seen. While clients write, one
+	// server is always a little behind.
 	compareRounds = 12
 )
 
-// errNoACLs stops a server.
+// errNoACLs stops a server that has access control turned off, although the data that it has taken over has access control.
 var errNoACLs = errors.New("this cluster has access control, and acl.enabled is not true here: everybody could read everything from this server. Set acl.enabled = true, as on the other servers")
 
-// difference is an object that two servers know differently.
+// difference names an object that differs between two servers.
 type difference struct {
 	name string
-	// lacks is the index of the object if one of the servers does not have it, or 0. Others may create and delete a
-	// key all the time, and one server is always a little behind: each time, that is another difference.
-	lacks uint64
+	// missingAt is the modify index of the object if one of the servers does not have it, and 0 otherwise. Clients may create
+	// and delete the same key all the time, and one server is always a little behind. With the index, each new version of the
+	// key is a separate difference, so the key does not look like one difference that persists.
+	missingAt uint64
 }
 
-// suspects counts in how many rounds in a row a difference was seen.
+// suspects counts, for each difference, the consecutive rounds in which it was seen.
 type suspects map[difference]int
 
-// round takes the differences of one more round. It returns the names of the objects that differ for good, and whether
-// nothing that differed before does so now. Then both servers have come to the same state, although others write.
+// round records the differences of one round. bad names the objects that have differed for compareRounds rounds. same
+// is true if there is no difference, or if all differences of the previous round have gone. In that case the servers
+// agree, and any new difference comes from concurrent writes.
 func (s suspects) round(seen []difference) (bad []string, same bool) {
-	same = len(seen) == 0 || len(s) > 0
-	now := map[difference]bool{}
+	hadSuspects := len(s) > 0
+	seenNow := map[difference]bool{}
 	for _, d := range seen {
-		now[d] = true
+		seenNow[d] = true
 	}
-	maps.DeleteFunc(s, func(d difference, _ int) bool { return !now[d] })
-	same = same && len(s) == 0
-	for d := range now {
-		if s[d]++; s[d] >= compareRounds {
+	maps.DeleteFunc(s, func(d difference, _ int) bool { return !seenNow[d] })
+	earlierOnesAreGone := hadSuspects && len(s) == 0
+	same = len(seen) == 0 || earlierOnesAreGone
+	for d := range seenNow {
+		s[d]++
+		if s[d] >= compareRounds {
 			bad = append(bad, d.name)
 		}
 	}
@@ -64,28 +68,36 @@ func (s suspects) round(seen []difference) (bad []string, same bool) {
 	return bad, same
 }
 
-// CompareState compares the state of this server with that of each other one, until they are the same, or differ for
-// good. It tells announce. It does nothing if the cluster was not taken over, or if that has ended.
+// CompareState compares the state of this server with that of each other server, until the states are the same or a difference
+// persists. It passes the result to announce. It does nothing unless a takeover is in progress.
+//
+// It announces wire.StateNotCompared if there is no token to read the other servers' state, or if the state is too large for
+// one reply. After any result but a difference, it waits for the end of the takeover, and then withdraws the result. Its only
+// error is errNoACLs.
 func (e *Manager) CompareState(ctx context.Context, announce func(result string)) error {
 	for !e.cfg.Consensus.CaughtUp() {
-		if !call.Sleep(ctx, compareSoon) {
+		if !sleep.For(ctx, compareSoon) {
 			return nil
 		}
 	}
 	if !e.cfg.State().MayGoBack() {
 		return nil
 	}
-	if some := e.notServed(); len(some) > 0 { // registered since this server was exchanged
-		e.log.Warn("this server does not serve some services, and would refuse this data if Consul had used it since", "services", len(some), "for_example", some[:min(len(some), 20)])
+	// Lictor refuses to take over data with such services. So these services were registered after Lictor replaced Consul on
+	// this server.
+	if unserved := e.notServed(); len(unserved) > 0 {
+		e.log.Warn("this server does not serve some services, and would refuse this data if Consul had used it since",
+			"services", len(unserved), "for_example", unserved[:min(len(unserved), 20)])
 	}
 	if e.cfg.Access && e.managementToken() == "" {
 		e.log.Warn("cannot compare the state of this server with that of the others: the cluster has no management token")
 		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
-	} else if !e.cfg.Access && e.cfg.State().ACLBootstrapIndex() != 0 {
+	}
+	if !e.cfg.Access && e.cfg.State().ACLBootstrapIndex() != 0 { // the cluster has bootstrapped its ACLs
 		return errNoACLs
 	}
-	if what := e.tooLarge(); what != "" {
+	if what := e.oversizedPart(); what != "" {
 		e.log.Warn("cannot compare the state of this server with that of the others: they cannot send so much in one answer", "what", what)
 		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
@@ -103,40 +115,42 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 			return nil
 		} else if len(bad) > 0 {
 			e.log.Error("this server has another state than the others. Give it back to Consul: stop it, remove it from Raft (operator raft remove-peer), "+
-				"delete the folder raft in its data_dir, and start Consul there", "objects", len(bad), "for_example", bad[:min(len(bad), 20)])
+				"delete the folder raft in its data_dir, and start Consul there",
+				"objects", len(bad), "for_example", bad[:min(len(bad), 20)])
 			announce(wire.StateDiffers + strconv.Itoa(len(bad)))
 			return nil
 		}
-		call.Sleep(ctx, max(compareEvery, 5*time.Since(begun)))
+		sleep.For(ctx, max(compareEvery, 5*time.Since(begun)))
 	}
 	return nil
 }
 
-// maxCompared is the most that another server is asked for at once, in bytes. An answer can have 64 MiB. Consul's are a little longer
-// than ours.
+// maxCompared is the largest reply that is requested from another server, in bytes. The limit for a reply is 64 MiB,
+// and Consul's replies are a little longer than Lictor's.
 const maxCompared = 48 << 20
 
-// tooLarge says what in the state of this server takes more than maxCompared in an answer, or returns "". The other servers have as much.
-func (e *Manager) tooLarge() (what string) {
+// oversizedPart names the part of this server's state whose reply would exceed maxCompared, or returns "". The other servers
+// have the same amount of data.
+func (e *Manager) oversizedPart() (what string) {
 	s := e.cfg.State().Snapshot()
 	defer s.Close()
-	if sum(s.Entries()) > maxCompared {
+	if encodedSize(s.Entries()) > maxCompared {
 		return "keys"
 	}
 	services := func(yield func(*wire.NodeService) bool) {
 		s.Services()(func(i *state.Instance) bool { return yield(i.Service) })
 	}
-	if sum(services)+sum(s.Checks()) > maxCompared {
+	if encodedSize(services)+encodedSize(s.Checks()) > maxCompared {
 		return "services and checks"
 	}
 	return ""
 }
 
-// sum returns how many bytes these objects take in an answer.
-func sum[T any](objects iter.Seq[T]) (bytes int) {
+// encodedSize returns how many bytes these objects take in an answer.
+func encodedSize[T any](objects iter.Seq[T]) (bytes int) {
 	var b []byte
 	for o := range objects {
-		b, _ = rpc.AppendObject(b[:0], o) // what cannot be encoded cannot be stored, either
+		b, _ = rpc.AppendObject(b[:0], o) // stored objects always encode
 		bytes += len(b)
 	}
 	return bytes
@@ -154,11 +168,11 @@ func (e *Manager) notServed() (list []string) {
 	return list
 }
 
-// announceUntilFinish announces a result, and takes it back when the takeover has ended.
+// announceUntilFinish announces a result, and withdraws it when the takeover has finished.
 func (e *Manager) announceUntilFinish(ctx context.Context, announce func(result string), result string) {
 	announce(result)
 	for e.cfg.State().MayGoBack() {
-		if !call.Sleep(ctx, compareEvery) {
+		if !sleep.For(ctx, compareEvery) {
 			return
 		}
 	}
@@ -168,8 +182,8 @@ func (e *Manager) announceUntilFinish(ctx context.Context, announce func(result 
 // errNotAsked means that no other server could be asked.
 var errNotAsked = errors.New("no other server of the Raft configuration is in gossip at its address")
 
-// compareOnce compares the state with that of each other server. Each request has a management token. Anybody can claim in
-// gossip to be a server, so only the addresses in the Raft configuration are asked.
+// compareOnce compares the state with that of each other server. Each request carries a management token. Anyone can
+// claim in gossip to be a server, so only the addresses in the Raft configuration are asked.
 func (e *Manager) compareOnce(ctx context.Context) (different []difference, err error) {
 	var raft wire.RaftConfiguration
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
@@ -185,19 +199,22 @@ func (e *Manager) compareOnce(ctx context.Context) (different []difference, err 
 		c := &comparison{Manager: e, call: func(method string, req, reply any) error {
 			return e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, s.Addr, method, req, reply)
 		}}
-		if c.run(); c.err != nil {
+		c.run()
+		if c.err != nil {
 			return nil, fmt.Errorf("%s: %w", s.Name, c.err)
 		}
 		different = append(different, c.different...)
 	}
-	slices.SortFunc(different, func(a, b difference) int { return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.lacks, b.lacks)) })
-	return slices.Compact(different), nil // two servers may have the same one
+	slices.SortFunc(different, func(a, b difference) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.missingAt, b.missingAt))
+	})
+	return slices.Compact(different), nil // two servers may report the same difference
 }
 
 // comparison compares the state of this server with that of another one. It does nothing after an error.
 type comparison struct {
 	*Manager
-	call      func(method string, req, reply any) error // of the other server
+	call      func(method string, req, reply any) error // calls the other server
 	different []difference
 	err       error
 }
@@ -214,16 +231,16 @@ func ask[Reply any](c *comparison, method string, req any) *Reply {
 // run compares one kind of objects after the other.
 func (c *comparison) run() {
 	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: c.managementToken()}
-	all, inCatalog := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}, c.catalogSum()
+	all, summarizeCatalog := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}, c.catalogSummarizer()
 
 	keys := ask[wire.IndexedDirEntries](c, wire.MethodKVSList, &wire.KeyRequest{Datacenter: dc, QueryOptions: options})
-	compare(c, keys.Index, keys.Entries, (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, stateObject) {
-		return "key " + k.Key, summed(k.RaftIndex, k.Value, k.Flags, k.Session, k.LockIndex)
+	compare(c, keys.Index, keys.Entries, (*state.Snapshot).Entries, func(k *wire.DirEntry) (string, objectSummary) {
+		return "key " + k.Key, summarize(k.RaftIndex, k.Value, k.Flags, k.Session, k.LockIndex)
 	})
 
 	nodes := ask[wire.IndexedNodes](c, wire.MethodCatalogListNodes, all)
-	compare(c, nodes.Index, nodes.Nodes, (*state.Snapshot).Nodes, func(n *wire.Node) (string, stateObject) {
-		return "node " + n.Node, inCatalog(n.RaftIndex, n.ID, n.Address)
+	compare(c, nodes.Index, nodes.Nodes, (*state.Snapshot).Nodes, func(n *wire.Node) (string, objectSummary) {
+		return "node " + n.Node, summarizeCatalog(n.RaftIndex, n.ID, n.Address)
 	})
 
 	dump := ask[wire.IndexedNodeDump](c, wire.MethodInternalNodeDump, all)
@@ -235,22 +252,22 @@ func (c *comparison) run() {
 		}
 		checks = append(checks, n.Checks...)
 	}
-	compare(c, dump.Index, services, (*state.Snapshot).Services, func(i *state.Instance) (string, stateObject) {
+	compare(c, dump.Index, services, (*state.Snapshot).Services, func(i *state.Instance) (string, objectSummary) {
 		s := i.Service
-		return "service " + s.ID + " on " + i.Node, inCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
+		return "service " + s.ID + " on " + i.Node, summarizeCatalog(s.RaftIndex, s.Service, s.Port, s.Address, s.Tags)
 	})
-	compare(c, dump.Index, checks, (*state.Snapshot).Checks, func(h *wire.HealthCheck) (string, stateObject) {
-		return "check " + h.CheckID + " on " + h.Node, inCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceName)
+	compare(c, dump.Index, checks, (*state.Snapshot).Checks, func(h *wire.HealthCheck) (string, objectSummary) {
+		return "check " + h.CheckID + " on " + h.Node, summarizeCatalog(h.RaftIndex, h.Name, h.Status, h.ServiceName)
 	})
 
 	sessions := ask[wire.IndexedSessions](c, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: dc, QueryOptions: options})
-	compare(c, sessions.Index, sessions.Sessions, (*state.Snapshot).Sessions, func(s *wire.Session) (string, stateObject) {
-		return "session " + s.ID, summed(s.RaftIndex, s.Node, s.Name, s.TTL, s.Behavior)
+	compare(c, sessions.Index, sessions.Sessions, (*state.Snapshot).Sessions, func(s *wire.Session) (string, objectSummary) {
+		return "session " + s.ID, summarize(s.RaftIndex, s.Node, s.Name, s.TTL, s.Behavior)
 	})
 
 	queries := ask[wire.IndexedPreparedQueries](c, wire.MethodPreparedQueryList, all)
-	compare(c, queries.Index, queries.Queries, (*state.Snapshot).PreparedQueries, func(q *wire.PreparedQuery) (string, stateObject) {
-		return "query " + q.ID, summed(q.RaftIndex, q.Name, q.Service.Service)
+	compare(c, queries.Index, queries.Queries, (*state.Snapshot).PreparedQueries, func(q *wire.PreparedQuery) (string, objectSummary) {
+		return "query " + q.ID, summarize(q.RaftIndex, q.Name, q.Service.Service)
 	})
 
 	if c.cfg.Access {
@@ -269,8 +286,11 @@ type listedObject struct {
 	wire.RaftIndex
 }
 
-// compareACL compares the tokens or the policies.
-func compareACL[T any](c *comparison, method string, o wire.QueryOptions, ours func(*state.Snapshot) iter.Seq[T], listed func(T) listedObject) {
+// compareACL compares the tokens or the policies. The other server may run Consul or Lictor, so the request and the reply are
+// declared here, with the fields of both programs. Tokens that expire about now are left out: see expiringTokens.
+func compareACL[T any](
+	c *comparison, method string, o wire.QueryOptions, ours func(*state.Snapshot) iter.Seq[T], listed func(T) listedObject,
+) {
 	r := ask[struct {
 		Tokens, Policies, Objects []listedObject
 		wire.QueryMeta
@@ -281,25 +301,25 @@ func compareACL[T any](c *comparison, method string, o wire.QueryOptions, ours f
 	}{true, true, c.cfg.Datacenter, o})
 	theirs := slices.Concat(r.Tokens, r.Policies, r.Objects)
 	if len(theirs) == 0 {
-		return // there are always some: this server has another form of the list
+		return // a cluster always has tokens and policies, so the reply has an unknown format
 	}
 	expiring := c.expiringTokens()
 	theirs = slices.DeleteFunc(theirs, func(o listedObject) bool { return expiring[o.AccessorID] })
-	lasting := func(s *state.Snapshot) iter.Seq[listedObject] {
+	oursWithoutExpiring := func(s *state.Snapshot) iter.Seq[listedObject] {
 		return func(yield func(listedObject) bool) {
 			ours(s)(func(o T) bool { return expiring[listed(o).AccessorID] || yield(listed(o)) })
 		}
 	}
-	compare(c, r.Index, theirs, lasting, func(o listedObject) (string, stateObject) {
-		return "token or policy " + o.AccessorID + o.ID, summed(o.RaftIndex)
+	compare(c, r.Index, theirs, oursWithoutExpiring, func(o listedObject) (string, objectSummary) {
+		return "token or policy " + o.AccessorID + o.ID, summarize(o.RaftIndex)
 	})
 }
 
 // maxSkew is how different the clocks of two servers may be.
 const maxSkew = time.Minute
 
-// expiringTokens returns the accessor IDs of the tokens that have expired, or will have in maxSkew. A server leaves them out of its
-// list as soon as they have expired by its own clock.
+// expiringTokens returns the accessor IDs of the tokens that have expired, or expire within maxSkew. A server omits a
+// token from its list as soon as the token has expired by that server's clock.
 func (e *Manager) expiringTokens() map[string]bool {
 	expiring, s := map[string]bool{}, e.cfg.State().Snapshot()
 	defer s.Close()
@@ -311,8 +331,9 @@ func (e *Manager) expiringTokens() map[string]bool {
 	return expiring
 }
 
-// managementToken returns a secret that may read everything, or "". Old releases of Consul have none for their servers. Then it
-// is that of the oldest token with the policy global-management and nothing else: every server has it in its state.
+// managementToken returns the secret of a token that may read everything, or "". It prefers the servers' own token,
+// which old releases of Consul do not have. The fallback is the oldest token whose only policy is global-management:
+// every server has that token in its state.
 func (e *Manager) managementToken() string {
 	if secret, _ := e.cfg.State().ServersToken(nil); secret != "" {
 		return secret
@@ -321,8 +342,11 @@ func (e *Manager) managementToken() string {
 	defer s.Close()
 	var oldest *wire.ACLToken
 	for t := range s.ACLTokens() {
-		all := len(t.Policies) == 1 && t.Policies[0].ID == wire.ACLManagementPolicy && len(t.Roles) == 0
-		if all && !t.Expired(time.Now().Add(maxSkew)) && (oldest == nil || t.CreateIndex < oldest.CreateIndex) {
+		onlyManagement := len(t.Policies) == 1 && t.Policies[0].ID == wire.ACLManagementPolicy && len(t.Roles) == 0
+		if !onlyManagement || t.Expired(time.Now().Add(maxSkew)) {
+			continue
+		}
+		if oldest == nil || t.CreateIndex < oldest.CreateIndex {
 			oldest = t
 		}
 	}
@@ -332,51 +356,55 @@ func (e *Manager) managementToken() string {
 	return oldest.SecretID
 }
 
-// stateObject is one object of the state.
-type stateObject struct {
+// objectSummary is the summary by which one object of the state is compared.
+type objectSummary struct {
 	modified uint64 // the index of its last change
-	sum      uint64 // of everything that must be the same on all servers
+	sum      uint64 // hash of the fields that must be the same on all servers
 }
 
-// catalogSum returns the function that describes nodes, services and checks. A server of Consul before 1.10 gives them new indexes when
-// it starts from a snapshot, so the indexes differ even among those servers.
-func (e *Manager) catalogSum() func(wire.RaftIndex, ...any) stateObject {
+// catalogSummarizer returns the function that summarizes nodes, services and checks. A Consul server before 1.10 gives them
+// new indexes when it starts from a snapshot. So the indexes differ even among those servers, and are left out of the
+// hash.
+func (e *Manager) catalogSummarizer() func(wire.RaftIndex, ...any) objectSummary {
 	if !e.cfg.State().FromBefore("1.10") {
-		return summed
+		return summarize
 	}
-	return func(at wire.RaftIndex, parts ...any) stateObject {
-		return stateObject{at.ModifyIndex, summed(wire.RaftIndex{}, parts...).sum}
+	return func(at wire.RaftIndex, parts ...any) objectSummary {
+		return objectSummary{at.ModifyIndex, summarize(wire.RaftIndex{}, parts...).sum}
 	}
 }
 
-// compare compares the objects of one kind. The other server has sent theirs, with the index of their last change.
-// Objects that have changed since are left out.
-func compare[T any](c *comparison, index uint64, theirs []T, ours func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o stateObject)) {
+// compare compares the objects of one kind. theirs and index are from the other server's reply. Objects that have
+// changed after the lower of the two servers' indexes are skipped.
+func compare[T any](
+	c *comparison, index uint64, theirs []T, ours func(*state.Snapshot) iter.Seq[T], describe func(T) (name string, o objectSummary),
+) {
 	if c.err != nil {
 		return
 	}
-	known := map[string]stateObject{}
+	theirsByName := map[string]objectSummary{}
 	for _, o := range theirs {
 		name, obj := describe(o)
-		known[name], index = obj, max(index, obj.modified)
+		theirsByName[name], index = obj, max(index, obj.modified)
 	}
 	s := c.cfg.State().Snapshot()
 	defer s.Close()
-	both := min(index, s.LastIndex())
+	commonIndex := min(index, s.LastIndex())
 	for o := range ours(s) {
 		name, mine := describe(o)
-		other, there := known[name]
+		other, found := theirsByName[name]
 		switch {
-		case mine.modified > both:
-		case !there:
+		case mine.modified > commonIndex: // the other server may not have this change yet
+		case !found:
 			c.different = append(c.different, difference{name, mine.modified})
-		case other.modified <= both && other.sum != mine.sum:
+		case other.modified <= commonIndex && other.sum != mine.sum:
 			c.different = append(c.different, difference{name, 0})
 		}
-		delete(known, name)
+		delete(theirsByName, name)
 	}
-	for name, other := range known {
-		if other.modified <= both {
+	// The remaining objects are those that only the other server has.
+	for name, other := range theirsByName {
+		if other.modified <= commonIndex {
 			c.different = append(c.different, difference{name, other.modified})
 		}
 	}
@@ -384,8 +412,8 @@ func compare[T any](c *comparison, index uint64, theirs []T, ours func(*state.Sn
 
 var sumSeed = maphash.MakeSeed()
 
-// summed describes an object with these indexes and contents.
-func summed(at wire.RaftIndex, parts ...any) stateObject {
+// summarize returns the summary of an object with these indexes and contents.
+func summarize(at wire.RaftIndex, parts ...any) objectSummary {
 	var h maphash.Hash
 	h.SetSeed(sumSeed)
 	maphash.WriteComparable(&h, at)
@@ -397,5 +425,5 @@ func summed(at wire.RaftIndex, parts ...any) stateObject {
 		maphash.WriteComparable(&h, len(b))
 		h.Write(b)
 	}
-	return stateObject{at.ModifyIndex, h.Sum64()}
+	return objectSummary{at.ModifyIndex, h.Sum64()}
 }

@@ -25,7 +25,7 @@ func TestCompareOnce(t *testing.T) {
 	servertest.CreateQuery(t, a.Methods, wire.PreparedQuery{Name: "q", Service: wire.ServiceQuery{Service: "web"}})
 	servertest.AnswerTo[string](t, a.Methods, "Session.Apply", &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1"}})
 	servertest.Set(t, a.Methods, "both", "1")
-	behind := func(n *servertest.Node, behind bool) { n.Raft.Locked(func() { n.Raft.Behind = behind }) }
+	behind := func(n *servertest.Node, behind bool) { n.Raft.Locked(func() { n.Raft.Deaf = behind }) }
 	expect := func(when string, n *servertest.Node, want ...string) {
 		t.Helper()
 		if got, err := takeover.CompareOnce(t.Context(), n.Takeover); err != nil || !slices.Equal(got, want) {

@@ -3,6 +3,7 @@ package takeover
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,11 +16,12 @@ import (
 	"lictor/rpc/wire/filter"
 )
 
-// This file shows the config entries that Consul has left, and the settings of its CA.
+// This file has the read-only methods for the config entries and the CA configuration that Consul has left in the state. Lictor
+// has no service mesh and does not act on this data, but operators and Consul's agents can still read it.
 
-// kindOf says for each kind of config entries which right the name of an entry needs. The name of an entry with acl.Mesh is
-// not that of a service.
-var kindOf = map[string]acl.Resource{
+// resourceOfKind maps each kind of config entry to the ACL resource that guards it. For the kinds with acl.Mesh, the name of an
+// entry is not the name of a service.
+var resourceOfKind = map[string]acl.Resource{
 	"service-defaults": acl.Service, "service-resolver": acl.Service, "service-router": acl.Service, "service-splitter": acl.Service,
 	"ingress-gateway": acl.Service, "terminating-gateway": acl.Service, "api-gateway": acl.Service, "bound-api-gateway": acl.Service,
 	wire.ServiceIntentions: acl.Intention,
@@ -28,13 +30,14 @@ var kindOf = map[string]acl.Resource{
 	"control-plane-request-limit": acl.Mesh, "rate-limit": acl.Mesh,
 }
 
-// kindsOfOldReleases are the kinds that ConfigEntry.ListAll means if it names none, as up to Consul 1.8.
+// kindsOfOldReleases are the kinds that ConfigEntry.ListAll returns if the request names none, as in Consul up to 1.8.
 var kindsOfOldReleases = []string{
-	"service-defaults", wire.ProxyDefaults, "service-resolver", "service-router", "service-splitter", "ingress-gateway", "terminating-gateway",
+	"service-defaults", wire.ProxyDefaults, "service-resolver", "service-router", "service-splitter",
+	"ingress-gateway", "terminating-gateway",
 }
 
 func checkKind(req *wire.ConfigEntryQuery) error {
-	if kindOf[req.Kind] == 0 {
+	if resourceOfKind[req.Kind] == 0 {
 		return fmt.Errorf("invalid config entry kind: %.64s", req.Kind)
 	}
 	return nil
@@ -43,11 +46,13 @@ func checkKind(req *wire.ConfigEntryQuery) error {
 // seesMesh reports whether the caller may read all data of the service mesh.
 func seesMesh(a *call.Asker) bool { return a.Rules().Allow(acl.Operator, "", acl.Read) }
 
-// requireEntry returns an error if the caller may not read an entry. Those with the settings for all services are for
-// everybody who may read a service.
+// requireEntry returns an error if the caller may not read a config entry. An entry that is named after a service needs the
+// right for that name, and any other entry needs mesh:read. There are two exceptions: operator:read permits all entries, and
+// the entries that apply to all services are readable by any caller who may read some service.
 func requireEntry(a *call.Asker, kind, name string) error {
-	switch res := kindOf[kind]; {
-	case seesMesh(a), (kind == wire.ProxyDefaults || kind == "mesh") && a.SeesSome(acl.Service):
+	appliesToAllServices := kind == wire.ProxyDefaults || kind == "mesh"
+	switch res := resourceOfKind[kind]; {
+	case seesMesh(a), appliesToAllServices && a.SeesSome(acl.Service):
 		return nil
 	case res.Named():
 		return a.Require(res, name, acl.Read)
@@ -129,9 +134,10 @@ func listEntries(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, 
 
 func getEntry(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, reply *wire.ConfigEntryReply) (uint64, error) {
 	idx, all := publicEntries(s, ws, req.Kind)
-	// The only entry of the kind "mesh" has that name in requests, and none of its own.
+	// The only entry of the kind "mesh" is stored without a name. Requests use the kind as its name.
 	i := slices.IndexFunc(all, func(e wire.ConfigEntry) bool {
-		return wire.SameName(e.Name, req.Name) || e.Name == "" && req.Name == e.Kind
+		namedByKind := e.Name == "" && req.Name == e.Kind
+		return wire.SameName(e.Name, req.Name) || namedByKind
 	})
 	if i < 0 {
 		return idx, call.ErrNothing
@@ -140,8 +146,8 @@ func getEntry(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, rep
 	return idx, nil
 }
 
-// listAllEntries is for the servers of a secondary datacenter, which replace their entries by these. So it hides no secrets,
-// and only servers may call it.
+// listAllEntries serves replication: the servers of a secondary datacenter replace their entries by the result. So it
+// hides no secrets, and only servers may call it.
 func listAllEntries(s *state.Store, ws state.WatchSet, req *wire.ConfigEntryQuery, reply *wire.AllConfigEntries) (idx uint64, _ error) {
 	kinds := req.Kinds
 	if len(kinds) == 0 {
@@ -171,13 +177,16 @@ func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {
 	return a.Require(acl.Operator, "", acl.Read)
 }
 
-// meshDataAsJSON answers agents that do not know Consul's calls: see wire.MeshDataRequest.
+// meshDataAsJSON answers agents that do not know Consul's calls: see wire.MeshDataRequest. req.What selects the CA
+// configuration, the intentions, or a kind of config entry. For a kind, the reply has the entry req.Name, or all entries if
+// there is no name.
 func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest, reply *wire.EncodedAnswer) (idx uint64, err error) {
 	var answer any
 	switch query := (&wire.ConfigEntryQuery{Kind: req.What, Name: req.Name}); {
 	case req.What == wire.MeshDataCA:
 		var c wire.CAConfiguration
-		if idx, err = readCAConfiguration(s, ws, &c); err == wire.ErrNoCAConfiguration {
+		idx, err = readCAConfiguration(s, ws, &c)
+		if errors.Is(err, wire.ErrNoCAConfiguration) {
 			err = call.ErrNothing
 		}
 		answer = c
@@ -189,7 +198,8 @@ func meshDataAsJSON(s *state.Store, ws state.WatchSet, req *wire.MeshDataRequest
 		answer = append([]wire.ConfigEntry{}, list...)
 	default:
 		var one wire.ConfigEntryReply
-		if idx, err = getEntry(s, ws, query, &one); err == nil {
+		idx, err = getEntry(s, ws, query, &one)
+		if err == nil {
 			answer = one.Entries[0]
 		}
 	}

@@ -13,17 +13,19 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file shows the intentions that Consul has left. Since its release 1.9, they are the sources in config entries of the
-// kind service-intentions. Before, each was an object of its own.
+// This file has the read-only methods for the intentions that Consul has left. Since Consul 1.9, intentions are the sources in
+// config entries of the kind service-intentions. In earlier releases, each intention is an object of its own, which is called a
+// legacy intention.
 
-// fromSource says which field of a source is which field of an intention.
+// fromSource maps the field names of a source to the field names of an intention.
 var fromSource = map[string]string{
 	"LegacyID": "ID", "LegacyMeta": "Meta", "LegacyCreateTime": "CreatedAt", "LegacyUpdateTime": "UpdatedAt",
 	"Name": "SourceName", "Peer": "SourcePeer", "SamenessGroup": "SourceSamenessGroup", "Type": "SourceType",
 	"Description": "Description", "Action": "Action", "Permissions": "Permissions", "Precedence": "Precedence",
 }
 
-// intentions returns all intentions, or only those that are objects of their own. If two match a call, the first one counts.
+// intentions returns all intentions, or with onlyLegacy those that are objects of their own. The list is sorted by
+// precedence: if several intentions match a connection, the first one applies.
 func intentions(s *state.Store, ws state.WatchSet, onlyLegacy bool) (uint64, []*wire.Intention, error) {
 	var all []wire.Fields
 	idx, legacy := s.ConsulObjects(ws, state.KindIntention)
@@ -83,6 +85,8 @@ var intentionList = call.Lists(
 	func(a *call.Asker, i *wire.Intention) bool { return seesIntention(a, i.SourceName, i.DestinationName) },
 )
 
+// listIntentions replies with all intentions, or only with the legacy ones if the request asks for that. DataOrigin says in
+// which form the cluster stores its intentions.
 func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (idx uint64, err error) {
 	reply.DataOrigin = "legacy"
 	if _, legacy := s.ConsulObjects(nil, state.KindIntention); len(legacy) == 0 && !req.Legacy {
@@ -92,8 +96,11 @@ func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery,
 	return idx, err
 }
 
-// getIntention does not find an ID that the caller may not see.
-func getIntention(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions) (uint64, error) {
+// getIntention returns one intention: the one between the source and the destination in req.Exact, or else the one with
+// req.IntentionID. A request by ID for an intention that the caller may not see finds nothing.
+func getIntention(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IndexedIntentions,
+) (uint64, error) {
 	ends := req.Exact
 	if ends != nil && !seesIntention(a, ends.SourceName, ends.DestinationName) {
 		return 0, a.Deny(acl.Intention, ends.DestinationName, acl.Read)
@@ -101,7 +108,7 @@ func getIntention(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.In
 	idx, all, err := intentions(s, ws, false)
 	i := slices.IndexFunc(all, func(i *wire.Intention) bool {
 		if ends != nil {
-			return i.SourceName == ends.SourceName && i.SourcePeer == ends.SourcePeer && i.DestinationName == ends.DestinationName
+			return i.SourceName == ends.SourceName && fromSameCluster(i, ends) && i.DestinationName == ends.DestinationName
 		}
 		return i.ID != "" && wire.SameName(i.ID, req.IntentionID) && seesIntention(a, i.SourceName, i.DestinationName)
 	})
@@ -112,12 +119,17 @@ func getIntention(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.In
 	return idx, nil
 }
 
-// fits reports whether the name in an intention stands for a service.
-func fits(name, service string) bool { return name == "*" || name == service }
+// fromSameCluster reports whether an intention and a request name the same peer and sameness group as the source.
+func fromSameCluster(i *wire.Intention, ends *wire.IntentionEnds) bool {
+	return i.SourcePeer == ends.SourcePeer && i.SourceSamenessGroup == ends.SourceSamenessGroup
+}
 
-// fitsSource is like fits, for a service of this cluster that calls.
-func fitsSource(i *wire.Intention, service string) bool {
-	return i.SourcePeer == "" && i.SourceSamenessGroup == "" && fits(i.SourceName, service)
+// matchesName reports whether the name in an intention matches a service.
+func matchesName(name, service string) bool { return name == "*" || name == service }
+
+// matchesSource reports whether the source of i matches a service of this cluster.
+func matchesSource(i *wire.Intention, service string) bool {
+	return i.SourcePeer == "" && i.SourceSamenessGroup == "" && matchesName(i.SourceName, service)
 }
 
 // maxMatches limits the number of services in one request. Each has its own list in the reply.
@@ -125,7 +137,7 @@ const maxMatches = 128
 
 func checkMatch(req *wire.IntentionQuery) error {
 	switch m := req.Match; {
-	case m == nil || m.Type != wire.BySource && m.Type != wire.ByDestination:
+	case m == nil, m.Type != wire.BySource && m.Type != wire.ByDestination:
 		return errors.New("Match.Type must be 'source' or 'destination'")
 	case len(m.Entries) > maxMatches:
 		return fmt.Errorf("the request names %d services, and at most %d are allowed", len(m.Entries), maxMatches)
@@ -147,7 +159,9 @@ func matchIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery
 	reply.Matches = make([][]*wire.Intention, len(req.Match.Entries))
 	for n, service := range req.Match.Entries {
 		for _, i := range all {
-			if req.Match.Type == wire.BySource && fitsSource(i, service.Name) || req.Match.Type == wire.ByDestination && fits(i.DestinationName, service.Name) {
+			bySource := req.Match.Type == wire.BySource && matchesSource(i, service.Name)
+			byDestination := req.Match.Type == wire.ByDestination && matchesName(i.DestinationName, service.Name)
+			if bySource || byDestination {
 				reply.Matches[n] = append(reply.Matches[n], i)
 			}
 		}
@@ -157,6 +171,7 @@ func matchIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery
 
 var errNoCheck = errors.New("Check must be specified on args")
 
+// mayCheck requires the same right as reading the service-defaults of the destination, which is service:read.
 func mayCheck(a *call.Asker, req *wire.IntentionQuery) error {
 	if req.Check == nil {
 		return errNoCheck
@@ -170,12 +185,17 @@ func (e *Manager) checkIntention(_ context.Context, req *wire.IntentionQuery, re
 	if req.Check == nil {
 		return errNoCheck
 	}
+	if t := req.Check.SourceType; t != "" && t != "consul" {
+		return fmt.Errorf("unsupported SourceType: %.64q", t)
+	}
 	_, all, err := intentions(e.cfg.State(), nil, false)
 	reply.Allowed = e.cfg.AllowsByDefault
-	if i := slices.IndexFunc(all, func(i *wire.Intention) bool {
-		return fitsSource(i, req.Check.SourceName) && fits(i.DestinationName, req.Check.DestinationName)
-	}); i >= 0 {
-		reply.Allowed = all[i].Action == "allow"
+	first := slices.IndexFunc(all, func(i *wire.Intention) bool {
+		return fromSameCluster(i, req.Check) && matchesName(i.SourceName, req.Check.SourceName) &&
+			matchesName(i.DestinationName, req.Check.DestinationName)
+	})
+	if first >= 0 {
+		reply.Allowed = all[first].Action == "allow"
 	}
 	return err
 }

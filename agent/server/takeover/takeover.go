@@ -1,7 +1,8 @@
-// Package takeover has what a server does while its cluster goes over from Consul to Lictor.
+// Package takeover has the code that a server runs while its cluster migrates from Consul to Lictor.
 //
-// The cluster is taken over server by server: each gets Lictor, with its configuration and its data. Until an operator
-// says that the cluster stays with Lictor, the way back is open, and only what Consul knows is written.
+// The cluster is taken over server by server: on each, Lictor replaces Consul and uses the same configuration and data.
+// Until an operator finishes the takeover, the cluster can roll back to Consul, and only data that Consul understands
+// is written.
 package takeover
 
 import (
@@ -54,15 +55,17 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 		call.Routed(calls, wire.MethodTakeoverFinish, call.To(acl.Operator, acl.Write), nil, e.finishTakeover),
 
 		call.Read(calls, wire.MethodConfigEntryGet, call.Needs(mayReadEntry), checkKind, getEntry),
-		call.Read(calls, wire.MethodConfigEntryList, call.OnlyIf(seesEntries, call.Shows(hideList).And(call.Filters(filterEntries))), checkKind, listEntries),
+		call.Read(calls, wire.MethodConfigEntryList, call.OnlyIf(seesEntries, call.Shows(hideList).And(call.Filters(filterEntries))),
+			checkKind, listEntries),
 		call.Read(calls, wire.MethodConfigEntryListAll, call.OnlyIf(seesEntries, call.Shows(hideAll)), nil, listAllEntries),
 		call.Read(calls, wire.MethodIntentionList, call.OnlyIf(seesIntentions, intentionList), nil, listIntentions),
 		call.OrError[wire.IntentionQuery](
-			call.ReadAs(calls, wire.MethodIntentionGet, call.InHandler, nil, getIntention), // the right is for the services of what it finds
+			// The handler checks the right, because it depends on the services of the intention that is found.
+			call.ReadAs(calls, wire.MethodIntentionGet, call.InHandler, nil, getIntention),
 			func(r *wire.IndexedIntentions) bool { return len(r.Intentions) > 0 }, wire.ErrNoIntention),
 		call.Read(calls, wire.MethodIntentionMatch, call.Needs(mayMatch), checkMatch, matchIntentions),
 		call.ReadOnce(calls, wire.MethodIntentionCheck, call.Needs(mayCheck), calls.MayAnswer, e.checkIntention),
-		// These settings say how the CA reaches its keys.
+		// The CA configuration says how the CA reaches its keys, so reading it needs the right to write.
 		call.ReadOnce(calls, wire.MethodConnectCAConfigurationGet, call.To(acl.Operator, acl.Write), calls.MayAnswer, e.caConfiguration),
 		call.Read(calls, wire.MethodTakeoverMeshData, call.Needs(mayReadMeshData), nil, meshDataAsJSON),
 
@@ -73,10 +76,10 @@ func (e *Manager) methods(calls *call.Methods) []call.Method {
 	}
 }
 
-// errOthers means that a takeover cannot end yet.
-var errOthers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")
+// errConsulServers means that a takeover cannot finish, because some servers still run Consul.
+var errConsulServers = errors.New("these servers still run Consul: replace them first, or remove them (lictor operator raft remove-peer)")
 
-// finishTakeover lets the cluster use what only Lictor has. Nothing can go back to Consul then.
+// finishTakeover enables the features that only Lictor has. After that, the cluster cannot go back to Consul.
 func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequest, _ *wire.Empty) error {
 	if !e.cfg.State().MayGoBack() {
 		return nil
@@ -85,7 +88,7 @@ func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequ
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return err
 	}
-	known := members.Servers(e.cfg.Members())
+	known := members.Servers(e.cfg.ServerMembers())
 	var others []string
 	for _, s := range raft.Servers {
 		if !slices.ContainsFunc(known, func(m members.Member) bool { return m.ID == s.ID && m.IsLictor() }) {
@@ -93,7 +96,7 @@ func (e *Manager) finishTakeover(ctx context.Context, _ *wire.FinishTakeoverRequ
 		}
 	}
 	if len(others) > 0 {
-		return fmt.Errorf("%w: %s", errOthers, strings.Join(others, ", "))
+		return fmt.Errorf("%w: %s", errConsulServers, strings.Join(others, ", "))
 	}
 	if _, err := e.cfg.Consensus.ApplyEntry(ctx, fsm.FinishTakeover()); err != nil {
 		return err

@@ -10,13 +10,17 @@ import (
 	"time"
 
 	"lictor/agent/services/script"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
 const (
-	aliasWait     = 10 * time.Minute // of one blocking query
-	aliasRetry    = time.Second      // after the first failure, doubled after each one, up to
+	aliasWait     = 10 * time.Minute // the wait time of one blocking query
+	aliasRetry    = time.Second      // the first backoff; it doubles up to aliasRetryMax
 	aliasRetryMax = time.Minute
+	// aliasPatience is how long a check keeps its status while no server answers. The server may be restarting, and an
+	// agent that has just started knows no servers yet.
+	aliasPatience = 30 * time.Second
 )
 
 // alias copies the worst status among the checks of a service or a node. It reads the
@@ -35,14 +39,18 @@ func (c *alias) Run(ctx context.Context) {
 	}
 }
 
+// runLocal follows checks of this agent. After a restart, it reports nothing until these checks have their first status.
 func (c *alias) runLocal(ctx context.Context) {
-	var before [2]string
+	var reported result
 	for {
 		changed := c.opts.Registry.Changed(c.service) // taken first, so that no change is missed
-		status, output := c.judge(c.opts.Registry.ChecksOf(c.service), c.opts.Registry.HasService)
-		if now := [2]string{status, output}; now != before { // UpdateCheck below can cause a change, too
-			before = now
-			c.opts.Notify.UpdateCheck(c.id, status, output)
+		if c.opts.AwaitsTarget == nil || !c.opts.AwaitsTarget() {
+			status, output := c.judge(c.opts.Registry.ChecksOf(c.service), c.opts.Registry.HasService)
+			// Report only a new result, because the UpdateCheck below can itself wake this loop.
+			if current := (result{status, output}); current != reported {
+				reported = current
+				c.opts.Notify.UpdateCheck(c.id, status, output)
+			}
 		}
 		select {
 		case <-ctx.Done():
@@ -52,34 +60,51 @@ func (c *alias) runLocal(ctx context.Context) {
 	}
 }
 
+// runRemote follows checks of another node, with blocking queries. If the servers return an error, the check becomes critical
+// at once. If no server answers, it keeps its status for aliasPatience.
 func (c *alias) runRemote(ctx context.Context) {
 	index, wait := uint64(0), aliasRetry
+	var failingSince time.Time // zero while the servers answer
 	for {
-		list, next, err := c.fetchChecks(ctx, index)
+		status, output, next, err := c.judgeRemote(ctx, index)
 		if ctx.Err() != nil {
 			return
 		}
 		if err == nil {
-			status, output := c.judge(list, func(id string) bool { return c.remoteHasService(ctx, id) })
-			if ctx.Err() != nil {
-				return
-			}
+			failingSince = time.Time{}
 			c.opts.Notify.UpdateCheck(c.id, status, output)
-			if next >= max(index, 1) { // otherwise the servers have another state, and the check begins anew
+			if next >= max(index, 1) { // otherwise the index went back or is 0: back off and restart from index 0
 				index, wait = next, aliasRetry
 				continue
 			}
 		} else {
-			c.opts.Notify.UpdateCheck(c.id, wire.HealthCritical, script.Clip("cannot read the checks of node "+c.node+" from the servers: "+err.Error(), c.opts.MaxOutput))
+			failingSince = cmp.Or(failingSince, time.Now())
+			if !c.unanswered(err) || time.Since(failingSince) >= aliasPatience {
+				output := "cannot read the checks of node " + c.node + " from the servers: " + err.Error()
+				c.opts.Notify.UpdateCheck(c.id, wire.HealthCritical, script.Clip(output, c.opts.MaxOutput))
+			}
 		}
 		index = 0
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, wait+rand.N(wait)) {
 			return
-		case <-time.After(wait + rand.N(wait)):
 		}
 		wait = min(2*wait, aliasRetryMax)
 	}
+}
+
+func (c *alias) unanswered(err error) bool { return c.opts.Unanswered != nil && c.opts.Unanswered(err) }
+
+// judgeRemote waits until the checks of the other node have changed after index, and returns the result with their new index.
+func (c *alias) judgeRemote(ctx context.Context, index uint64) (status, output string, next uint64, err error) {
+	list, next, err := c.fetchChecks(ctx, index)
+	if err != nil {
+		return "", "", 0, err
+	}
+	status, output = c.judge(list, func(id string) (has bool) {
+		has, err = c.remoteHasService(ctx, id)
+		return has
+	})
+	return status, output, next, err
 }
 
 func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCheck, uint64, error) {
@@ -92,36 +117,38 @@ func (c *alias) fetchChecks(ctx context.Context, index uint64) ([]*wire.HealthCh
 	return reply.HealthChecks, reply.Index, err
 }
 
-// remoteHasService reports whether the other node has the service. It returns false if
-// the servers do not answer.
-func (c *alias) remoteHasService(ctx context.Context, id string) bool {
+// remoteHasService reports whether the other node has the service.
+func (c *alias) remoteHasService(ctx context.Context, id string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
 	req := wire.NodeSpecificRequest{Datacenter: c.opts.Datacenter, Node: c.node}
 	req.AllowStale, req.Token = true, c.token
 	var reply wire.IndexedNodeServices
 	if err := c.opts.RPC.Call(ctx, wire.MethodCatalogNodeServices, &req, &reply); err != nil || reply.NodeServices == nil {
-		return false
+		return false, err
 	}
 	for other := range reply.NodeServices.Services {
 		if wire.SameName(other, id) {
-			return true
+			return true, nil
 		}
 	}
-	return false
+	return false, nil
 }
 
-// judge returns the worst status among the checks of the node itself and those of the service,
-// if one is named.
+// judge returns the worst status among the node-level checks and, if a service is named, the checks of that service.
 //
-// It ignores itself, and all aliases that do not belong to the service. Otherwise two
-// aliases that watch each other would stay critical for ever.
+// If the service has no checks, judge calls hasService, and a service that does not exist is critical.
+//
+// It ignores this check itself, and all alias checks that do not belong to the service. Otherwise two aliases that
+// watch each other would stay critical forever.
 func (c *alias) judge(list []*wire.HealthCheck, hasService func(id string) bool) (status, output string) {
-	status, found := wire.HealthPassing, false
+	status, found := wire.HealthPassing, false // found: the aliased service or node has a check
 	ofService := func(hc *wire.HealthCheck) bool { return c.service != "" && wire.SameName(hc.ServiceID, c.service) }
 	list = slices.DeleteFunc(slices.Clone(list), func(hc *wire.HealthCheck) bool {
-		other := !ofService(hc)
-		return wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id || other && (hc.ServiceID != "" || hc.Type == KindAlias)
+		isThisCheck := wire.SameName(hc.Node, c.opts.Node) && hc.CheckID == c.id
+		judgesNode := hc.ServiceID == "" && hc.Type != KindAlias
+		counts := ofService(hc) || judgesNode
+		return isThisCheck || !counts
 	})
 	slices.SortFunc(list, func(a, b *wire.HealthCheck) int { return strings.Compare(a.CheckID, b.CheckID) })
 	for _, hc := range list {

@@ -2,12 +2,11 @@
 // the result to a Notifier. Each kind of check that runs at an interval has a row in the
 // table probes.
 //
-// A check connects to any address and runs any program that its author chose, with the
-// rights of the agent. So whoever may register checks decides what the agent can be made
-// to reach. The answer of a target is limited in time and in size, and appears only as
-// the output of the check. With a redirect, the target of an HTTP check can make the agent
-// send its request to another address, unless the check forbids that. Such a request has no
-// secret headers, and the body of its answer is not shown (CVE-2022-29153).
+// A check connects to any address and runs any program that its author chose, with the privileges of the agent. So the
+// permission to register checks is also the permission to reach whatever the agent can reach. The response of a target
+// is limited in time and size, and appears only as the output of the check. The target of an HTTP check can redirect
+// the agent to another address, unless the check forbids redirects. The redirected request has no body and only
+// publicHeaders, and its response body is not shown (CVE-2022-29153).
 package checks
 
 import (
@@ -50,9 +49,9 @@ type Reporter interface {
 // Registry has the checks and services of the agent, which alias checks follow. Results
 // must not be changed.
 type Registry interface {
-	ChecksOf(serviceID string) []*wire.HealthCheck // with those of the node
+	ChecksOf(serviceID string) []*wire.HealthCheck // includes the node-level checks
 	HasService(id string) bool
-	Changed(serviceID string) <-chan struct{} // closed when one of the other results changes
+	Changed(serviceID string) <-chan struct{} // closed when the result of ChecksOf or HasService changes
 }
 
 // RPC calls methods of the servers.
@@ -78,7 +77,17 @@ type Options struct {
 	// MayRead returns whether the author of the check may read another check. If it
 	// is nil, the author may read all.
 	MayRead func(*wire.HealthCheck) bool
+	// Unanswered returns whether an error of RPC means that no server has handled the call. It may be nil.
+	Unanswered func(error) bool
+	// AwaitsTarget reports whether a local check that the alias follows is still waiting for its first status after the
+	// agent started. Registry.Changed signals when the wait ends. AwaitsTarget may be nil.
+	AwaitsTarget func() bool
 
+	// LastStatus is the status of the check before the agent restarted, or "". If it is set, the status changes only
+	// after as many consecutive results as the thresholds of the definition require.
+	LastStatus string
+	// ProbeAtOnce skips the pause before the first probe.
+	ProbeAtOnce bool
 	// FirstTTL is how long a TTL check waits for its first report. 0 means its TTL.
 	FirstTTL time.Duration
 }
@@ -156,10 +165,10 @@ type periodic struct {
 	opts              Options
 	probe             probe
 	interval, timeout time.Duration
-	public            *publicText // hides the secrets of the definition in outputs
+	filter            *secretFilter // hides the secrets of the definition in outputs
 
 	// Only the goroutine of Run uses these.
-	passes, failures int         // in a row
+	passes, failures int         // consecutive results
 	running          chan result // receives the result of the probe that runs; nil if none does
 }
 
@@ -167,17 +176,30 @@ func newPeriodic(d *Definition, o Options, timeout time.Duration, p probe) *peri
 	if d.Interval < minInterval {
 		o.Log.Warn("raising the interval of a check to the minimum", "interval", d.Interval, "minimum", minInterval)
 	}
-	return &periodic{
-		def: d, opts: o, probe: p, interval: max(d.Interval, minInterval), timeout: cmp.Or(max(d.Timeout, 0), timeout), public: d.publicOutput(),
-		// The first result counts at once, so that a restart of the agent does not delay it.
-		passes: d.SuccessBeforePassing, failures: d.FailuresBeforeCritical,
+	c := &periodic{
+		def: d, opts: o, probe: p, interval: max(d.Interval, minInterval),
+		timeout: cmp.Or(max(d.Timeout, 0), timeout), filter: d.newSecretFilter(),
 	}
+	// Set the counters as if the last status had just been confirmed, so that only a change needs consecutive results.
+	switch o.LastStatus {
+	case "": // there is no last status, so the first result counts at once
+		c.passes, c.failures = d.SuccessBeforePassing, d.FailuresBeforeCritical
+	case wire.HealthPassing:
+		c.passes = d.SuccessBeforePassing
+	case wire.HealthCritical:
+		c.failures = d.FailuresBeforeCritical
+	}
+	return c
 }
 
 // Run waits a random part of the interval before the first probe, so that the checks of
 // many agents do not all run at the same moment.
 func (c *periodic) Run(ctx context.Context) {
-	for pause := rand.N(c.interval); ; pause = c.interval {
+	pause := rand.N(c.interval)
+	if c.opts.ProbeAtOnce {
+		pause = 0
+	}
+	for ; ; pause = c.interval {
 		select {
 		case <-ctx.Done():
 			return
@@ -190,7 +212,7 @@ func (c *periodic) Run(ctx context.Context) {
 func (c *periodic) runOnce(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	found := c.ask(limited)
+	found := c.awaitProbe(limited)
 	if ctx.Err() != nil {
 		return // the check was stopped, so the result means nothing
 	}
@@ -199,12 +221,13 @@ func (c *periodic) runOnce(ctx context.Context) {
 		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", found.status)
 		return
 	}
-	c.opts.Notify.UpdateCheck(c.def.ID, status, c.public.Replace(found.output))
+	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(found.output))
 }
 
-// ask returns the result of a probe. A program that hangs in the kernel, or belongs to another user,
-// cannot be killed. ask does not wait for it, and the next call starts no second one.
-func (c *periodic) ask(ctx context.Context) result {
+// awaitProbe runs a probe and returns its result. A program that hangs in the kernel, or belongs to another user, cannot be
+// killed. awaitProbe gives up on such a probe stopTimeout after ctx has ended, and later calls start no new probe until it has
+// ended.
+func (c *periodic) awaitProbe(ctx context.Context) result {
 	if c.running == nil {
 		running := make(chan result, 1)
 		c.running = running
@@ -219,6 +242,7 @@ func (c *periodic) ask(ctx context.Context) result {
 		return r
 	case <-ctx.Done():
 	}
+	// The time is over, and the probe is being stopped. Wait a little longer for its own result.
 	select {
 	case r := <-c.running:
 		c.running = nil

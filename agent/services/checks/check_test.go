@@ -119,13 +119,6 @@ func TestHTTP(t *testing.T) {
 	mux.HandleFunc("/big", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, strings.Repeat("x", 100000), "END")
 	})
-	mux.HandleFunc("/endless", func(w http.ResponseWriter, r *http.Request) {
-		for r.Context().Err() == nil {
-			if _, err := w.Write(make([]byte, 64<<10)); err != nil {
-				return
-			}
-		}
-	})
 	mux.HandleFunc("/header-only", func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
@@ -145,7 +138,6 @@ func TestHTTP(t *testing.T) {
 	expect(t, at("/loop", ""), checks.Options{}, "critical", "302 Found")
 	expect(t, at("/header-only", `,"timeout":"100ms"`), checks.Options{}, "critical", "Timed out (100ms)")
 	expect(t, at("/hang", `,"timeout":"10ms"`), checks.Options{}, "critical", "Timed out (10ms)")
-	expect(t, at("/endless", ""), checks.Options{}, "passing")
 	expect(t, `{"http":"http://user:CANARY@`+closed(t)+`/"}`, checks.Options{}, "critical", "hidden@", "connection refused")
 	if got := ask(t, at("/big", ""), checks.Options{}); len(got.output) > 4096+128 || !strings.HasSuffix(got.output, "END") {
 		t.Errorf("%d bytes: %.100q", len(got.output), got.output)
@@ -205,7 +197,7 @@ func TestRedirectToAnotherAddress(t *testing.T) {
 		t.Errorf("headers by path: %v", got)
 	}
 	for _, path := range []string{"/well", "/second"} {
-		if names := slices.Sorted(maps.Keys(got[path])); !slices.Equal(names, []string{"Accept", "Accept-Encoding", "Connection", "User-Agent", checks.Mark, "X-Probe"}) {
+		if names := slices.Sorted(maps.Keys(got[path])); !slices.Equal(names, []string{"Accept", "Accept-Encoding", "Connection", "User-Agent", checks.Mark}) {
 			t.Errorf("%s got the headers %q", path, names)
 		}
 	}

@@ -20,8 +20,8 @@ func (c *periodic) tlsConfig() *tls.Config {
 	return c.opts.TLS(c.def.TLSServerName, c.def.TLSSkipVerify)
 }
 
-// dial connects to a target by TCP. The deadline of ctx also applies to the connection. With TLS, it
-// offers the protocols.
+// dial connects to a target over TCP. The deadline of ctx also applies to the connection. With TLS, it offers protocols
+// in ALPN.
 func (c *periodic) dial(ctx context.Context, addr string, useTLS bool, protocols ...string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
@@ -48,8 +48,9 @@ func (c *periodic) dial(ctx context.Context, addr string, useTLS bool, protocols
 
 // failure returns the status and output of a probe that failed.
 func (c *periodic) failure(ctx context.Context, what string, err error) (string, string) {
-	var timeout net.Error // a connection can notice the end of its time before ctx does
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout() {
+	var netErr net.Error
+	connTimedOut := errors.As(err, &netErr) && netErr.Timeout() // the connection's deadline can expire just before ctx does
+	if connTimedOut || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return wire.HealthCritical, what + ": " + c.timedOut()
 	}
 	return wire.HealthCritical, fmt.Sprintf("%s: %.256s", what, err)
@@ -77,13 +78,13 @@ func (c *periodic) probeUDP(ctx context.Context) (status, output string) {
 		return c.failure(ctx, what, err)
 	}
 	defer conn.Close()
+	// A deadline in the past interrupts the Read below when ctx ends.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if _, err := conn.Write(nil); err != nil {
 		return c.failure(ctx, what, err)
 	}
-	var answer [1]byte
-	_, err = conn.Read(answer[:])
+	_, err = conn.Read(make([]byte, 64<<10)) // Windows reports an error if the datagram does not fit
 	switch {
 	case err == nil:
 		return wire.HealthPassing, what + ": Success"

@@ -20,3 +20,9 @@ func NewProbe(d *Definition, o Options, timeout time.Duration, p func(context.Co
 	}
 	return newPeriodic(d, o, timeout, func(_ *periodic, ctx context.Context) (string, string) { return p(ctx) })
 }
+
+// Probe returns the result of one probe, for which the end of ctx is the timeout.
+func Probe(ctx context.Context, c Check) (status, output string) {
+	p := c.(*periodic)
+	return p.probe(p, ctx)
+}

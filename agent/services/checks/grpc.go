@@ -21,8 +21,8 @@ import (
 // https://github.com/grpc/grpc/blob/master/doc/health-checking.md
 const (
 	grpcMethod    = "/grpc.health.v1.Health/Check"
-	grpcHeader    = 5 // bytes before a message: a compression flag and the length
-	grpcMaxAnswer = 4 << 10
+	grpcHeader    = 5       // bytes before a message: a compression flag and the length
+	grpcMaxAnswer = 4 << 20 // the default limit of gRPC clients
 	grpcServing   = 1
 )
 
@@ -40,7 +40,7 @@ func (c *periodic) probeGRPC(ctx context.Context) (status, output string) {
 		protocols.SetUnencryptedHTTP2(true)
 	}
 	what := "gRPC check " + c.def.GRPC
-	tr := &http.Transport{Protocols: protocols, TLSClientConfig: c.tlsConfig(), MaxResponseHeaderBytes: maxBody}
+	tr := &http.Transport{Protocols: protocols, TLSClientConfig: c.tlsConfig(), MaxResponseHeaderBytes: maxHeader}
 	defer tr.CloseIdleConnections()
 	state, err := grpcHealth(ctx, tr, target.String(), service)
 	switch {
@@ -75,12 +75,15 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 	if resp.StatusCode != http.StatusOK {
 		return 0, fmt.Errorf("the target answered %.256s", resp.Status)
 	}
-	body, err := io.ReadAll(io.LimitReader(resp.Body, grpcMaxAnswer))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, grpcHeader+grpcMaxAnswer+1))
 	if err != nil {
 		return 0, err
 	}
+	if len(body) > grpcHeader+grpcMaxAnswer {
+		return 0, fmt.Errorf("the answer is larger than %d MiB", grpcMaxAnswer>>20)
+	}
 	code, text := resp.Trailer.Get("Grpc-Status"), resp.Trailer.Get("Grpc-Message")
-	if code == "" { // an answer without a message has them in its header
+	if code == "" { // a response without a message has the status in its header
 		code, text = resp.Header.Get("Grpc-Status"), resp.Header.Get("Grpc-Message")
 	}
 	switch {
@@ -98,6 +101,7 @@ func grpcHealth(ctx context.Context, tr http.RoundTripper, target, service strin
 // grpcState returns field 1 of the message in the answer, or 0 if it is missing.
 func grpcState(body []byte) (uint64, error) {
 	bad := errors.New("the answer is not a valid gRPC health message")
+	// The body must be exactly one message that is not compressed.
 	if len(body) < grpcHeader || body[0] != 0 || uint64(binary.BigEndian.Uint32(body[1:])) != uint64(len(body)-grpcHeader) {
 		return 0, bad
 	}

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"lictor/agent/services/script"
@@ -18,9 +19,13 @@ import (
 )
 
 const (
-	// maxBody is how many bytes of an answer are read. The status comes before them, and
-	// only the last bytes are kept.
-	maxBody      = 1 << 20
+	// maxBody is how many bytes of a page are read; only the last ones are kept. A page is read to its end, because
+	// closing the connection earlier resets it, and many programs log that as an error.
+	maxBody = 1 << 30
+	// largePage tells a large page from a target that hangs. If the timeout expires after this many bytes were read,
+	// the status code decides the result. If it expires earlier, the check is critical.
+	largePage    = 1 << 20
+	maxHeader    = 10 << 20
 	maxRedirects = 10
 	userAgent    = "Consul Health Check"
 )
@@ -39,17 +44,18 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 		Proxy:                  http.ProxyFromEnvironment,
 		DisableKeepAlives:      true, // the check includes opening a connection
 		TLSClientConfig:        c.tlsConfig(),
-		MaxResponseHeaderBytes: maxBody,
+		MaxResponseHeaderBytes: maxHeader,
 	}
 	defer tr.CloseIdleConnections()
-	away := "" // the last host, if a redirect has led away from the target
+	// redirectedTo is "" while the requests go to the target. Once a redirect has led away, it is the latest host and port.
+	redirectedTo := ""
 	client := &http.Client{Transport: tr, CheckRedirect: func(req *http.Request, via []*http.Request) error {
 		if c.def.DisableRedirects || len(via) >= maxRedirects {
 			return http.ErrUseLastResponse
 		}
-		if away != "" || !sameTarget(via[0].URL, req.URL) {
-			away = net.JoinHostPort(req.URL.Hostname(), portOf(req.URL))
-			maps.DeleteFunc(req.Header, isSecretHeader)
+		if redirectedTo != "" || !sameTarget(via[len(via)-1].URL, req.URL) {
+			redirectedTo = net.JoinHostPort(req.URL.Hostname(), portOf(req.URL))
+			stripRequest(req)
 		}
 		return nil
 	}}
@@ -59,20 +65,24 @@ func (c *periodic) probeHTTP(ctx context.Context) (status, output string) {
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		if err = unwrapURL(err); away != "" && mayQuoteAnswer(err) {
-			err = fmt.Errorf("no valid answer from %s after a redirect", away)
+		if err = unwrapURL(err); redirectedTo != "" && mayQuoteAnswer(err) {
+			err = fmt.Errorf("no valid answer from %s after a redirect", redirectedTo)
 		}
 		return c.failure(ctx, what, err)
 	}
 	defer resp.Body.Close()
 	text := fmt.Sprintf("%s: %.256s Output: ", what, resp.Status)
 	out := script.NewOutput(c.opts.MaxOutput)
-	// A page that never ends comes from a program that hangs. After other errors, the status decides.
-	if _, err := io.Copy(out, io.LimitReader(resp.Body, maxBody)); err != nil && ctx.Err() != nil {
+	size, err := io.Copy(out, io.LimitReader(resp.Body, maxBody))
+	// A timeout while the body is read makes the check critical, unless the page is large. After any other error in the body,
+	// the status code decides.
+	hangs := err != nil && ctx.Err() != nil && size < largePage
+	if hangs {
 		return wire.HealthCritical, fmt.Sprintf("%s: %s: the status was %.256s, but the page did not end", what, c.timedOut(), resp.Status)
 	}
-	if away != "" { // the target has chosen this address, which perhaps only the agent can reach
-		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", away)
+	// Do not show the body after such a redirect: the target has chosen the address, and perhaps only the agent can reach it.
+	if redirectedTo != "" {
+		text += fmt.Sprintf("(not shown after a redirect to another host or port; the answer is from %.256s)", redirectedTo)
 	} else {
 		text += out.String()
 	}
@@ -113,9 +123,18 @@ func (d *Definition) request(ctx context.Context, method string) (*http.Request,
 	return req, nil
 }
 
-// sameTarget reports whether a redirect stays with the target: it has the same host and
-// port, or it goes from http to https on the same host, with the same port or both on
-// their default ports.
+// publicHeaders are the only headers that a check sends after a redirect has led away from its target.
+var publicHeaders = []string{"Accept", "Accept-Encoding", "Accept-Language", "User-Agent", Mark}
+
+// stripRequest removes everything that is meant for the target of the check alone.
+func stripRequest(req *http.Request) {
+	maps.DeleteFunc(req.Header, func(name string, _ []string) bool { return !slices.Contains(publicHeaders, name) })
+	req.Host, req.URL.User = "", nil
+	req.Body, req.GetBody, req.ContentLength = nil, nil, 0
+}
+
+// sameTarget reports whether a redirect stays on the same target. That is the case if host, scheme and port are the
+// same, or if it upgrades from http to https on the same host, either on the same port or from port 80 to 443.
 func sameTarget(target, to *url.URL) bool {
 	if !strings.EqualFold(target.Hostname(), to.Hostname()) {
 		return false
@@ -124,7 +143,11 @@ func sameTarget(target, to *url.URL) bool {
 	if target.Scheme == to.Scheme {
 		return from == next
 	}
-	return target.Scheme == "http" && to.Scheme == "https" && (from == next || from == "80" && next == "443")
+	if target.Scheme != "http" || to.Scheme != "https" {
+		return false
+	}
+	defaultPorts := from == "80" && next == "443"
+	return from == next || defaultPorts
 }
 
 func portOf(u *url.URL) string {
@@ -137,7 +160,8 @@ func portOf(u *url.URL) string {
 	return "80"
 }
 
-// mayQuoteAnswer reports whether the error of a request may have a part of the answer, as those about its form do.
+// mayQuoteAnswer reports whether the error of a request may quote a part of the response, as an error about a malformed
+// response does.
 func mayQuoteAnswer(err error) bool {
 	return !errors.As(err, new(net.Error)) && !errors.As(err, new(*tls.CertificateVerificationError))
 }

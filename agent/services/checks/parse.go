@@ -15,21 +15,23 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Body is a definition as it is written in files and requests.
+// Body is a definition as it is written in files and requests. Its own fields shadow or complement those of Definition, for
+// keys whose written form differs. Parsed converts them.
 type Body struct {
 	Definition
 	CheckID      string
-	H2PingUseTLS *bool // true unless it is set
+	H2PingUseTLS *bool // nil means true
 
 	// Consul accepts negative times, which mean the same as 0.
 	TTL, Interval, Timeout, DeregisterCriticalServiceAfter decode.Signed
 }
 
-// Parsed returns the definition. Only its keys and types were checked; Validate checks the values.
+// Parsed returns the definition. Only its keys and types have been checked; Validate checks the values.
 func (b *Body) Parsed() *Definition {
 	d := b.Definition
 	d.ID = cmp.Or(b.CheckID, d.ID)
-	d.H2PingUseTLS = d.H2Ping != "" && (b.H2PingUseTLS == nil || *b.H2PingUseTLS)
+	tlsTurnedOff := b.H2PingUseTLS != nil && !*b.H2PingUseTLS
+	d.H2PingUseTLS = d.H2Ping != "" && !tlsTurnedOff
 	d.TTL, d.Interval = time.Duration(max(b.TTL, 0)), time.Duration(max(b.Interval, 0))
 	d.Timeout, d.DeregisterCriticalAfter = time.Duration(max(b.Timeout, 0)), time.Duration(max(b.DeregisterCriticalServiceAfter, 0))
 	return &d
@@ -99,9 +101,9 @@ func ValidStatus(s string) bool {
 	return s == wire.HealthPassing || s == wire.HealthWarning || s == wire.HealthCritical
 }
 
-// Validate returns an error if d cannot be registered. It refuses only what Consul refuses, too, and
-// accepts a definition that has its Fault already. It does not check the name, the ID and the
-// first status, because the rules for them depend on the caller.
+// Validate returns an error if d cannot be registered. It refuses only definitions that Consul also refuses, and
+// accepts a definition whose Fault is set. It does not check the name, the ID and the initial status, because their
+// rules depend on the caller.
 func (d *Definition) Validate() error {
 	kinds := d.Kinds()
 	switch kind := d.Kind(); {
@@ -112,8 +114,10 @@ func (d *Definition) Validate() error {
 	case kind == "" && d.Shell != "":
 		return errors.New("shell can only be used for docker checks, with args and docker_container_id")
 	case kind == "":
-		return errors.New("TTL must be > 0 for TTL checks, and other checks need one of args, http, tcp, udp, grpc, h2ping, alias_service and os_service")
-	case len(kinds) > 1 && (d.TTL > 0 || slices.Contains(kinds, KindAlias)):
+		return errors.New(
+			"TTL must be > 0 for TTL checks, and other checks need one of args, http, tcp, udp, grpc, h2ping, alias_service and os_service")
+	// As in Consul, other combinations of kinds are accepted, and only the first kind runs.
+	case len(kinds) > 1 && d.TTL > 0, len(kinds) > 1 && slices.Contains(kinds, KindAlias):
 		return fmt.Errorf("a check can have only one kind, and this one has several: %s", strings.Join(kinds, " and "))
 	case kind == KindTTL && d.Interval > 0:
 		return errors.New("interval and ttl cannot be used together")
@@ -131,8 +135,9 @@ func (d *Definition) Validate() error {
 // with its service. It also checks name, ID and first status. Its errors have the texts
 // of Consul's API. In a file, an ID is enough, and the name may be missing.
 func (d *Definition) ValidateAlone() error {
+	idSuffices := d.ID != "" && d.Source == SourceLocal
 	switch {
-	case d.Name == "" && (d.ID == "" || d.Source != SourceLocal):
+	case d.Name == "" && !idSuffices:
 		return errors.New("Missing check name")
 	case d.Status != "" && !ValidStatus(d.Status):
 		return errors.New("Bad check status")
@@ -157,7 +162,7 @@ func ValidateID(id string) error {
 	return nil
 }
 
-// UsableID returns the ID of a check, or one in its place if it belongs to the servers or has a control character.
+// UsableID returns id, or a substitute if id is reserved for the servers or has a control character.
 func UsableID(id string) string { return usable(id, wire.SerfHealth) }
 
 // UsableServiceID is like UsableID, for a service.
@@ -186,14 +191,15 @@ func (d *Definition) ValidateTarget() error {
 		}
 	case KindHTTP:
 		u, err := url.Parse(d.HTTP)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+		if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" {
 			return errors.New("http must be a URL that begins with http:// or https://")
 		}
 		if _, err := http.NewRequest(d.Method, d.HTTP, nil); err != nil {
 			return errors.New("method is not an HTTP method")
 		}
 		for name, values := range d.Header {
-			if name == "" || strings.ContainsAny(name, " :\r\n\x00") || slices.ContainsFunc(values, func(v string) bool { return strings.ContainsAny(v, "\r\n\x00") }) {
+			if name == "" || strings.ContainsAny(name, " :\r\n\x00") ||
+				slices.ContainsFunc(values, func(v string) bool { return strings.ContainsAny(v, "\r\n\x00") }) {
 				return errors.New("header has a name or a value that HTTP does not allow")
 			}
 		}

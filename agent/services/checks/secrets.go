@@ -11,21 +11,23 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file removes the secrets of a check's definition from the output of the check. The author of the check knows
+// these secrets, but everyone who may read the service sees the output. A secret can reach the output through the name
+// of the target, through an error, or because the target or the program echoes it.
+
 const (
 	hidden = "hidden"
-	// minSecret is the length of the shortest password that is hidden wherever it appears. A shorter one is
-	// often a part of ordinary words.
+	// minSecret is the length of the shortest password that is hidden wherever it appears. A shorter password often
+	// occurs inside ordinary words.
 	minSecret = 6
 )
 
-// replacement is a text that must not appear in outputs, and what appears in its place.
+// replacement pairs a secret with the text that replaces it in outputs.
 type replacement struct{ secret, public string }
 
-// publicOutput returns what hides the secrets of a definition in the outputs of its check: the users and queries
-// of URLs, and passwords and tokens in them, in headers and in arguments. The author of the check knows them, but
-// everybody who may read the service sees the output. They get there with the name of the target, with errors,
-// and if the target or the program repeats them.
-func (d *Definition) publicOutput() *publicText {
+// newSecretFilter returns a filter that hides the secrets of d: the user information and the query of URLs, and passwords
+// and tokens in URLs, headers and arguments.
+func (d *Definition) newSecretFilter() *secretFilter {
 	var all secrets
 	for _, target := range []string{d.HTTP, d.GRPC, d.TCP, d.UDP, d.H2Ping} {
 		all.inTarget(target)
@@ -39,37 +41,29 @@ func (d *Definition) publicOutput() *publicText {
 		}
 	}
 	all.inWords(strings.Join(d.Args, " "))
-	// The first text that fits is replaced. One can be the beginning of another.
+	// The replacer uses the first secret that matches, and one secret can be a prefix of another. So the longest comes
+	// first.
 	slices.SortStableFunc(all, func(a, b replacement) int { return cmp.Compare(len(b.secret), len(a.secret)) })
 	var pairs []string
 	for _, r := range all {
 		pairs = append(pairs, r.secret, r.public)
 	}
-	return &publicText{all, strings.NewReplacer(pairs...)}
+	return &secretFilter{all, strings.NewReplacer(pairs...)}
 }
 
-// isSecretHeader reports whether a header is meant for the target of a check alone. Referer has the URL of the target with
-// its query.
-func isSecretHeader(name string, values []string) bool {
-	var found secrets
-	found.inWords(strings.Join(values, " "))
-	name = strings.ToLower(name)
-	return len(found) > 0 || wire.IsSecretName(name) || name == "referer" || strings.Contains(name, "auth") || strings.HasSuffix(name, "key")
-}
-
-// publicText hides secrets in outputs.
-type publicText struct {
+// secretFilter hides secrets in outputs.
+type secretFilter struct {
 	secrets secrets
 	whole   *strings.Replacer
 }
 
-// minRest is the length of the shortest end of a secret that is hidden where an output was cut.
+// minRest is the length of the shortest suffix of a secret that is hidden at the start of a truncated output.
 const minRest = 3
 
 // Replace returns an output without the secrets.
-func (p *publicText) Replace(output string) string {
+func (p *secretFilter) Replace(output string) string {
 	if begin := script.CutAt(output); begin > 0 {
-		for _, r := range p.secrets { // the output may begin in the middle of one
+		for _, r := range p.secrets { // a truncated output may begin in the middle of a secret
 			for i := 1; i <= len(r.secret)-minRest; i++ {
 				if rest, ok := strings.CutPrefix(output[begin:], r.secret[i:]); ok {
 					return output[:begin] + hidden + p.whole.Replace(rest)
@@ -100,12 +94,12 @@ func (s *secrets) inTarget(target string) {
 		user := host[:at]
 		*s = append(*s, replacement{user + "@", hidden + "@"})
 		name, password, ok := strings.Cut(user, ":")
-		s.addEscaped(cmp.Or(password, name))
+		s.addEscaped(cmp.Or(password, name)) // without a password, the user name may be a token
 		if !ok {
 			user += ":"
 		}
 		if plain, err := url.PathUnescape(user); err == nil {
-			s.add(base64.StdEncoding.EncodeToString([]byte(plain))) // as the header Authorization has it
+			s.add(base64.StdEncoding.EncodeToString([]byte(plain))) // the encoding in the Authorization header
 		}
 	}
 	if query == "" {
@@ -119,7 +113,7 @@ func (s *secrets) inTarget(target string) {
 	}
 }
 
-// addEscaped adds a part of a URL, as it is written there and as it is meant.
+// addEscaped adds a part of a URL, in both its escaped and its unescaped form.
 func (s *secrets) addEscaped(part string) {
 	s.add(part)
 	if plain, err := url.QueryUnescape(part); err == nil && plain != part {
@@ -130,28 +124,28 @@ func (s *secrets) addEscaped(part string) {
 // inWords finds the secrets in a header or a command line: URLs, --password=X, --password X, X-Api-Key: X, and
 // Authorization: Bearer X.
 func (s *secrets) inWords(line string) {
-	next := false // the next word is a secret
+	nextIsSecret := false
 	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t\r\n'\"", r) }) {
 		if strings.Contains(word, "://") {
 			s.inTarget(word)
 			continue
 		}
 		if strings.EqualFold(word, "bearer") || strings.EqualFold(word, "basic") {
-			next = true
+			nextIsSecret = true
 			continue
 		}
-		if next {
+		if nextIsSecret {
 			s.add(word)
 		}
 		name, value := word, ""
 		if i := strings.IndexAny(word, "=:"); i >= 0 {
 			name, value = word[:i], word[i+1:]
 		}
-		named := len(name) < len(word) || strings.HasPrefix(name, "-")
-		secret := !next && named && wire.IsSecretName(name)
-		if secret {
+		isFlagOrPair := len(name) < len(word) || strings.HasPrefix(name, "-")
+		namesSecret := !nextIsSecret && isFlagOrPair && wire.IsSecretName(name)
+		if namesSecret {
 			s.add(value)
 		}
-		next = secret && value == ""
+		nextIsSecret = namesSecret && value == ""
 	}
 }

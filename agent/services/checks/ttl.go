@@ -57,7 +57,7 @@ func (c *ttl) Run(ctx context.Context) {
 	}
 }
 
-// expire makes the check critical if its time is over. Otherwise it returns how much time is left.
+// expire makes the check critical if its TTL has expired. Otherwise it returns how much time is left.
 func (c *ttl) expire() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

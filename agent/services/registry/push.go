@@ -15,8 +15,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// refusal records that the servers refused to register or to remove an item: a service, a
-// check or the node. The item is sent again by itself, so that others do not wait for it.
+// This file is the sending half of anti-entropy: it sends the local changes to the catalog. sync.go finds the
+// differences.
+
+// refusal records that the servers refused to register or to remove an item: a service, a check or the node. The item
+// is retried with its own backoff, so that it does not delay other items.
 type refusal struct {
 	version any           // what was sent; a newer version is sent at once
 	reason  string        // error of the servers, as it was logged
@@ -27,11 +30,12 @@ type refusal struct {
 // round is one attempt to send everything that is not in sync.
 type round struct {
 	log        hclog.Logger
-	blocked    int // log lines about refusals because of tokens
+	blocked    int // number of ACL refusals logged in this round
 	unanswered func(error) bool
+	maxPause   time.Duration       // limits the backoff; grows with the cluster, as all agents may lack a token
 	last       map[string]refusal  // refusals of the previous round, by item
 	refused    map[string]refusal  // refusals of this round, by item
-	news       map[string][]string // refused items by reason, for reasons that were not logged yet
+	toLog      map[string][]string // refused items by reason, for reasons that were not logged yet
 	err        error               // set if no server answers, which ends the round
 }
 
@@ -39,12 +43,15 @@ type round struct {
 // service before its checks. last has the refusals of the previous round. It returns the
 // remaining refusals, and an error if no server answers.
 func (reg *Registry) push(ctx context.Context, last map[string]refusal) (map[string]refusal, error) {
-	r := &round{log: reg.log, unanswered: reg.cfg.Unanswered, last: last, refused: map[string]refusal{}, news: map[string][]string{}}
+	r := &round{
+		log: reg.log, unanswered: reg.cfg.Unanswered, maxPause: max(syncRetry, spread(reg.cfg.Nodes())),
+		last: last, refused: map[string]refusal{}, toLog: map[string][]string{},
+	}
 	reg.pushNode(ctx, r)
 	reg.pushRemovals(ctx, r)
 	reg.pushServices(ctx, r)
 	reg.pushChecks(ctx, r)
-	for reason, items := range r.news {
+	for reason, items := range r.toLog {
 		reg.log.Warn("the servers refused registrations of this agent, will retry",
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
 	}
@@ -61,8 +68,9 @@ func (reg *Registry) push(ctx context.Context, last map[string]refusal) (map[str
 // maxNamed is how many refused items are named in one log line.
 const maxNamed = 5
 
-// sendEach sends the pending items of one kind, in the order of their IDs. pending has
-// the version of each item by ID. Items that were refused a short time ago are left out.
+// sendEach sends the pending items of one kind, in the order of their IDs. pending has the version of each item by ID: a value
+// that is replaced whenever the item changes. sendEach skips a refused item until its backoff expires or its version changes.
+// It records new refusals in r. If no server answers, it sets r.err, and nothing more is sent in this round.
 func sendEach[V any](r *round, kind string, pending map[string]V, send func(id string) error) {
 	for _, id := range slices.Sorted(maps.Keys(pending)) {
 		if r.err != nil {
@@ -85,17 +93,17 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 		if old.version != version {
 			old.pause = 0
 		}
-		next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause)}
+		next := refusal{version: version, reason: err.Error(), pause: backoff(old.pause, r.maxPause)}
 		next.until = time.Now().Add(jitter(next.pause))
 		r.refused[item] = next
 		var b *blockedError
 		switch {
-		case next.reason == old.reason:
+		case next.reason == old.reason: // it was logged in an earlier round
 		case errors.As(err, &b) && r.blocked < maxNamed:
 			r.blocked++
 			r.log.Warn(b.text, b.key, b.id, "accessorID", b.accessor, "error", b.error)
 		default:
-			r.news[next.reason] = append(r.news[next.reason], item)
+			r.toLog[next.reason] = append(r.toLog[next.reason], item)
 		}
 	}
 }
@@ -106,12 +114,12 @@ func nextRetry(refused map[string]refusal) time.Time {
 	return first.until
 }
 
-// pushRemovals removes services and checks from the catalog. While the node there is that of another
-// agent, its services are, too, and stay.
+// pushRemovals removes services and checks from the catalog. It removes nothing while the node in the catalog belongs
+// to another agent with the same name, because the services on that node belong to the other agent too.
 func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	services, checks, taken := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeTaken
-	if len(services)+len(checks) == 0 { // a pass over a map takes as long as for its largest size
+	if len(services)+len(checks) == 0 { // iterating over a map costs as much as its peak size, so replace the empty maps
 		reg.removedServices, reg.removedChecks = map[key]removal{}, map[key]removal{}
 	}
 	reg.mu.Unlock()
@@ -119,8 +127,8 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 		return
 	}
 	checksOf := map[key][]string{}
-	for id, g := range checks {
-		checksOf[g.service] = append(checksOf[g.service], id)
+	for id, gone := range checks {
+		checksOf[gone.service] = append(checksOf[gone.service], id)
 	}
 	sendEach(r, "removal of service", services, func(id string) error {
 		if err := reg.deregisterRemote(ctx, services[id].token, id, ""); err != nil {
@@ -151,8 +159,8 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 
 func byID(removed map[key]removal) map[string]removal {
 	out := make(map[string]removal, len(removed))
-	for _, g := range removed {
-		out[g.id] = g
+	for _, gone := range removed {
+		out[gone.id] = gone
 	}
 	return out
 }
@@ -166,8 +174,8 @@ func (reg *Registry) write(ctx context.Context, method string, req any) error {
 	return err
 }
 
-// deregisterRemote removes a service or a check from the catalog. The agent's token is tried first,
-// because that of the service may be gone. token is that of the service or the check.
+// deregisterRemote removes a service or a check from the catalog. It tries the agent's token first, and then token, which
+// belongs to that service or check and may have been deleted.
 func (reg *Registry) deregisterRemote(ctx context.Context, token, service, check string) error {
 	send := func(token string) error {
 		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
@@ -190,15 +198,19 @@ func (reg *Registry) deregisterRemote(ctx context.Context, token, service, check
 	return err
 }
 
-// registrationLocked returns a request that registers something on this node. It does not
-// change the node's own entry in the catalog, which is sent separately: the servers may
-// refuse it and accept services. But if the entry belongs to another agent with the same
-// name, the request replaces it or is refused.
+// registrationLocked returns a request that registers a service or a check on this node.
+//
+// The request leaves the node's own entry alone (SkipNodeUpdate) if the catalog has that entry, or if ACLs forbid the agent to
+// write it. pushNode sends the entry separately, because the servers may refuse it and still accept services.
+//
+// If the entry belongs to another agent with the same name, the request does not skip it. The servers then either replace the
+// entry or refuse the request, so no service is added to the other agent's node.
 func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
+	onlyNodeBlocked := reg.nodeBlocked && !reg.nodeTaken
 	req := &wire.RegisterRequest{
 		Datacenter: reg.node.Datacenter, ID: reg.node.ID, Node: reg.node.Node, Address: reg.node.Address,
 		TaggedAddresses: reg.node.TaggedAddresses, NodeMeta: reg.node.Meta, Locality: reg.node.Locality,
-		SkipNodeUpdate: reg.nodeInCatalog || reg.nodeBlocked && !reg.nodeTaken,
+		SkipNodeUpdate: reg.nodeInCatalog || onlyNodeBlocked,
 	}
 	req.Token = token
 	return req
@@ -279,7 +291,8 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
 		attempt.Service, attempt.Token = &ns, token
 		return reg.registerRemote(ctx, &attempt, func() {
-			if e.inCatalog = true; e.ns == sent {
+			e.inCatalog = true
+			if e.ns == sent { // the service has not changed since it was sent
 				reg.unsentServices.put(e, false)
 			}
 			for c, hc := range sentChecks {
@@ -302,8 +315,8 @@ func (c *check) sentLocked(hc *wire.HealthCheck) {
 	}
 }
 
-// pushChecks registers checks. It leaves out those of services that are not in the
-// catalog yet, because the servers would refuse them.
+// pushChecks registers checks. It skips checks whose service is not in the catalog yet, because the servers would
+// refuse them.
 func (reg *Registry) pushChecks(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	pending := map[string]*wire.HealthCheck{}

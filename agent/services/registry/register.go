@@ -11,10 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// RegisterService adds or replaces a service with its checks. A check whose definition
-// has not changed continues to run. One whose definition has changed keeps its status.
-// With replaceChecks, checks of the service that are not in svc are removed. If the
-// registration cannot be saved to disk, nothing changes.
+// RegisterService adds or replaces a service with its checks. A check whose definition has not changed continues to
+// run. A check whose definition has changed keeps its status. With replaceChecks, checks of the service that are not in
+// svc are removed. If the registration cannot be saved to disk, nothing changes.
 func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
 	ready, err := reg.checkService(svc)
 	if err != nil {
@@ -30,15 +29,16 @@ func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
 	return reg.register(ready, ready.Checks, replaceChecks)
 }
 
-// checkService returns a copy of svc with all defaults set, or an error if it is invalid.
-// Of several checks with one ID, the last one counts.
+// checkService returns a copy of svc with all defaults set, or an error if it is invalid. If several checks have the
+// same ID, the last one wins.
 func (reg *Registry) checkService(svc *Service) (*Service, error) {
 	if err := svc.Validate(); err != nil {
 		return nil, invalid("%s", err)
 	}
 	ready := svc.withIDs()
 	if len(ready.Ignored) > 0 {
-		reg.log.Warn("a service was registered with keys that this agent ignores", "service", ready.ID, "keys", strings.Join(ready.Ignored, ", "))
+		reg.log.Warn("a service was registered with keys that this agent ignores",
+			"service", ready.ID, "keys", strings.Join(ready.Ignored, ", "))
 	}
 	ready.Source = cmp.Or(ready.Source, checks.SourceRemote)
 	last := map[key]*checks.Definition{}
@@ -53,8 +53,8 @@ func (reg *Registry) checkService(svc *Service) (*Service, error) {
 	return ready, nil
 }
 
-// logReplaced logs that a service or a check has taken the place of another one, if their IDs differ in case.
-// Whoever has registered the other one may not expect that.
+// logReplaced logs a warning if a service or a check replaces another whose ID differs only in case. The owner of the
+// old registration may not expect that.
 func (reg *Registry) logReplaced(kind, old, id string) {
 	if old != id {
 		reg.log.Warn("upper and lower case do not count in IDs, so this "+kind+" replaces another one", kind, id, "replaced", old)
@@ -70,11 +70,14 @@ func (reg *Registry) checkScriptsAllowed(d *checks.Definition) error {
 	case reg.cfg.AllowLocalScripts:
 		return nil
 	}
-	return kindError{"Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or 'enable_local_script_checks' to true", ErrScriptsDisabled}
+	return kindError{"Scripts are disabled on this agent; to enable, " +
+		"configure 'enable_script_checks' or 'enable_local_script_checks' to true",
+		ErrScriptsDisabled}
 }
 
-// RegisterCheck adds or replaces a check. If the definition has a status, the check gets
-// it at once. Only an alias check that is registered again keeps the status of its target.
+// RegisterCheck adds or replaces a check. If the definition has a status, the check gets that status at once, even if the same
+// definition is already registered. There are two exceptions: an alias check that is registered again keeps the status of its
+// target, and a check that cannot run stays critical.
 func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	d, err := checkDefinition(def)
 	if err == nil {
@@ -125,8 +128,8 @@ func (reg *Registry) serviceEntry(id string) (*service, bool) {
 	return e, ok
 }
 
-// register writes the files and then changes the registry. svc is nil if only checks are
-// registered. The caller holds reg.registering.
+// register writes the files and then changes the registry. svc is nil if only checks are registered. With replaceChecks, the
+// other checks of svc are removed, except its maintenance check. The caller holds reg.registering.
 func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceChecks bool) error {
 	entries := make([]*check, len(defs))
 	for i, d := range defs {
@@ -140,7 +143,8 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 		}
 		drop = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool { return stay[keyOf(id)] || isMaintenance(keyOf(id)) })
 	}
-	oldService, oldChecks := reg.inAnotherCase(svc, entries)
+	oldService, oldChecks := reg.replacedIDsInOtherCase(svc, entries)
+	// Files of checks are about to be removed. Keep reports to TTL checks from writing them again.
 	if len(drop)+len(oldChecks) > 0 {
 		reg.reporting.Lock()
 		defer reg.reporting.Unlock()
@@ -152,14 +156,16 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	reg.settling.add() // first, so that a round that counts this registration also sends it
+	// This comes before applyLocked requests a push, so that the round of sync that sends the registration also wakes its
+	// waiting readers.
+	reg.settling.add()
 	reg.applyLocked(svc, entries, drop)
 	return nil
 }
 
-// inAnotherCase returns the IDs of the service and the checks that a registration replaces, if they are
-// written in another case. service is "" if there is none.
-func (reg *Registry) inAnotherCase(svc *Service, entries []*check) (service string, checks []string) {
+// replacedIDsInOtherCase returns the IDs of the existing service and checks that a registration replaces, if these IDs differ
+// in case from the new IDs. Their files have other names, and must be removed. service is "" if there is no such service.
+func (reg *Registry) replacedIDsInOtherCase(svc *Service, entries []*check) (service string, checks []string) {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	if svc != nil {
@@ -200,8 +206,9 @@ func (reg *Registry) checkIDsOf(service key) []string {
 	return out
 }
 
-// applyLocked changes the registry: it adds or replaces a service and checks, and removes
-// the checks in drop. svc may be nil.
+// applyLocked changes the registry: it adds or replaces a service and checks, and removes the checks in drop. svc may be nil.
+// A check with an unchanged definition keeps running. A changed check keeps its status, unless the new definition has one; an
+// alias check keeps it even then.
 func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) {
 	for _, id := range drop {
 		reg.dropCheckLocked(id)
@@ -216,8 +223,9 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 		}
 		if old != nil {
 			reg.logReplaced("check", old.id, e.id)
-			aliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
-			if !e.unusable && !old.unusable && (e.def.Status == "" || aliases) {
+			bothAreAliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
+			keepsStatus := e.def.Status == "" || bothAreAliases
+			if !e.unusable && !old.unusable && keepsStatus {
 				hc := *e.hc
 				hc.Status, hc.Output = old.hc.Status, old.hc.Output
 				e.hc, e.hadOutput, e.criticalSince = &hc, old.hadOutput, old.criticalSince
@@ -226,7 +234,7 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, drop []string) 
 		if e.unusable {
 			reg.log.Warn("a check cannot run, and stays critical", "check", e.id, "reason", e.hc.Output)
 			if reg.discardOutput {
-				e.hc.Output = "" // nobody else has e yet
+				e.hc.Output = "" // safe in place, because e is not shared yet
 			}
 		}
 		reg.putCheckLocked(e)
@@ -243,15 +251,17 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 		e = &service{}
 		reg.services[k] = e
 		delete(reg.removedServices, k)
-		reg.changedLocked(anyNew)
+		reg.changedLocked(anyUnregistered)
 	} else {
 		reg.logReplaced("service", e.id, svc.ID)
 		if e.ns.EnableTagOverride && ns.EnableTagOverride && slices.Equal(e.svc.Tags, svc.Tags) {
-			ns.Tags = e.ns.Tags // others may have changed them in the catalog
+			ns.Tags = e.ns.Tags // the tags may have been changed in the catalog
 		}
 	}
 	e.id, e.svc = svc.ID, svc
-	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) { // one that was refused may have a new token
+	// An unchanged service that is still unsent gets a new entry too. That ends its backoff, because the registration may have
+	// a new token.
+	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) {
 		reg.unsentServices.put(e, true)
 		reg.setServiceLocked(e, ns)
 	}
@@ -262,7 +272,7 @@ func (reg *Registry) setServiceLocked(e *service, ns *wire.NodeService) {
 	k := keyOf(e.id)
 	e.ns = ns
 	for _, c := range reg.checksOf[k] {
-		reg.nameServiceLocked(c)
+		reg.copyServiceFieldsLocked(c)
 	}
 	reg.changedLocked(k)
 }
@@ -278,7 +288,7 @@ func (reg *Registry) putCheckLocked(e *check) {
 	reg.checks[e.key], reg.checksOf[e.service][e.key] = e, e
 	reg.unsentChecks.put(e, true)
 	delete(reg.removedChecks, e.key)
-	reg.nameServiceLocked(e)
+	reg.copyServiceFieldsLocked(e)
 	reg.changedLocked(e.service)
 	e.startLocked()
 }
@@ -287,17 +297,21 @@ func (reg *Registry) putCheckLocked(e *check) {
 func (reg *Registry) forgetCheckLocked(e *check) {
 	e.stopLocked()
 	delete(reg.checks, e.key)
-	if delete(reg.checksOf[e.service], e.key); len(reg.checksOf[e.service]) == 0 {
+	delete(reg.checksOf[e.service], e.key)
+	if len(reg.checksOf[e.service]) == 0 {
 		delete(reg.checksOf, e.service)
 	}
 	reg.unsentChecks.put(e, false)
 	reg.changedLocked(e.service)
 }
 
-// nameServiceLocked copies the ID, the name and the tags of a service to its check e.
-func (reg *Registry) nameServiceLocked(e *check) {
+// copyServiceFieldsLocked copies the ID, the name and the tags of a service to its check e.
+func (reg *Registry) copyServiceFieldsLocked(e *check) {
 	svc := reg.services[e.service]
-	if svc == nil || e.hc.ServiceID == svc.id && e.hc.ServiceName == svc.ns.Service && slices.Equal(e.hc.ServiceTags, svc.ns.Tags) {
+	if svc == nil {
+		return
+	}
+	if e.hc.ServiceID == svc.id && e.hc.ServiceName == svc.ns.Service && slices.Equal(e.hc.ServiceTags, svc.ns.Tags) {
 		return
 	}
 	hc := *e.hc
@@ -318,7 +332,8 @@ func (reg *Registry) DeregisterService(id string) error {
 func (reg *Registry) deregister(id string) error {
 	svc, ok := reg.serviceEntry(id)
 	if !ok {
-		return kindError{fmt.Sprintf("Unknown service ID %q. Ensure that the service ID is passed, not the service name.", id), ErrUnknownService}
+		return kindError{fmt.Sprintf("Unknown service ID %q. Ensure that the service ID is passed, not the service name.", id),
+			ErrUnknownService}
 	}
 	id, k := svc.id, keyOf(id)
 	drop := reg.checkIDsOf(k)
@@ -382,6 +397,7 @@ func (reg *Registry) checkEntry(id string) (*check, error) {
 	return nil, kindError{fmt.Sprintf("Unknown check ID %q. Ensure that the check ID is passed, not the check name.", id), ErrUnknownCheck}
 }
 
+// dropCheckLocked removes a check from the registry, and notes that it must be removed from the catalog.
 func (reg *Registry) dropCheckLocked(id string) {
 	e := reg.checks[keyOf(id)]
 	if e == nil {

@@ -3,9 +3,9 @@
 // from the API in the data directory, and keeps the catalog of the servers up to date
 // (anti-entropy).
 //
-// The agent decides what is registered on its own node. It removes from the catalog all
-// other services and checks of the node, except for those that the servers create
-// themselves: the service consul and the check serfHealth.
+// The agent is the source of truth for its own node. It removes all other services and checks of the node from the
+// catalog, except those that the servers create themselves: the service consul, and the checks wire.SerfHealth
+// and wire.VoterHealth.
 //
 // Files have mode 0600. They are written to a temporary name and then renamed. A file
 // that cannot be read is logged, ignored and kept, because it may be all that is left of
@@ -41,7 +41,8 @@ var (
 	ErrInvalid = errors.New("invalid")
 	// ErrScriptsDisabled means that the check runs a program, and that the agent is not
 	// configured to allow it.
-	ErrScriptsDisabled = errors.New("Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true")
+	ErrScriptsDisabled = errors.New(
+		"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true")
 )
 
 // kindError is one of the errors above with another text.
@@ -63,12 +64,13 @@ type Config struct {
 	Node    wire.Node // entry of this agent in the catalog, without indexes
 	DataDir string    // "" means that registrations are not saved
 	RPC     checks.RPC
-	// Unanswered reports whether an error of RPC means that no server has handled the
-	// call, so that more calls would fail in the same way. nil means that no error does.
+	// Unanswered reports whether an RPC error means that no server handled the call, so that further calls would fail
+	// in the same way. If it is nil, no error is treated that way.
 	Unanswered func(error) bool
 	Tokens     Tokens
-	// MayRead returns whether the holder of a token may read a check. Alias checks show others only
-	// then. nil means that everybody may read all. It may block, and is called without locks.
+	// MayRead reports whether a token may read a check. An alias check shows the name and output of another check only
+	// if its token may read that check. If MayRead is nil, every check is readable. It may block, and is called without
+	// locks.
 	MayRead func(token string, c *wire.HealthCheck) bool
 	Log     hclog.Logger
 	// Nodes returns the size of the cluster. In a big cluster the catalog is compared less
@@ -84,7 +86,7 @@ type Config struct {
 
 	MaxOutput     int           // check_output_max_size, bytes
 	DiscardOutput bool          // discard_check_output
-	UpdateDelay   time.Duration // check_update_interval: how long a new output may wait if the status stays the same; 0 means that it does not wait
+	UpdateDelay   time.Duration // check_update_interval: delay of an output-only update; 0 means none
 
 	Services []*Service           // from files
 	Checks   []*checks.Definition // from files
@@ -93,14 +95,15 @@ type Config struct {
 // Registry has the services and checks that are registered with this agent. It is safe for
 // concurrent use.
 type Registry struct {
-	cfg              Config
-	log              hclog.Logger
-	files            *store        // nil if registrations are not saved
-	pushRequested    chan struct{} // capacity 1; signals that there are changes to send
-	compareRequested chan struct{} // capacity 1; signals that everything should be compared soon
-	sending          chan struct{} // capacity 1; full while sync talks to the servers
-	left             atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
-	tasks            sync.WaitGroup
+	cfg                     Config
+	log                     hclog.Logger
+	files                   *store        // nil if registrations are not saved
+	pushRequested           chan struct{} // capacity 1; signals that there are changes to send
+	compareRequested        chan struct{} // capacity 1; signals that everything should be compared soon
+	clusterCompareRequested chan struct{} // capacity 1; like compareRequested, for an event that all agents see
+	sending                 chan struct{} // capacity 1; full while sync talks to the servers
+	left                    atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
+	tasks                   sync.WaitGroup
 
 	settling settling // has its own mutex
 
@@ -116,14 +119,14 @@ type Registry struct {
 	node            *wire.Node      // immutable, but can be replaced
 	nodeInSync      bool
 	nodeInCatalog   bool      // the catalog has this node with its ID, maybe in an older version
-	nodeTaken       bool      // the catalog has the node of another agent with the same name
-	nodeBlocked     bool      // the agent's token does not permit to change the node's entry
+	nodeTaken       bool      // the catalog's node of this name belongs to another agent
+	nodeBlocked     bool      // the agent's token may not change the node's entry
 	lastWrite       time.Time // when a change was last sent to the servers
 	discardOutput   bool
 	services        map[key]*service
 	checks          map[key]*check
-	checksOf        map[key]map[key]*check // the checks by their service; "" has those of the node
-	unsentServices  set[*service]          // the catalog does not have them as they are
+	checksOf        map[key]map[key]*check // checks by service; "" has the node-level checks
+	unsentServices  set[*service]          // missing from the catalog, or outdated there
 	unsentChecks    set[*check]
 	removedServices map[key]removal
 	removedChecks   map[key]removal
@@ -131,23 +134,28 @@ type Registry struct {
 	waiting         map[key]chan struct{} // by service; see Changed
 }
 
-// set is a set that is large for a moment, and small most of the time.
+// set is a set that is briefly large, and small most of the time.
 type set[T comparable] map[T]bool
 
-// put adds or removes v. A pass over a map takes as long as for its largest size, so an empty one is dropped.
+// put adds or removes v. It drops the map when it becomes empty, because iterating over a map costs as much as its peak
+// size.
 func (s *set[T]) put(v T, in bool) {
 	if in {
 		if *s == nil {
 			*s = set[T]{}
 		}
 		(*s)[v] = true
-	} else if delete(*s, v); len(*s) == 0 {
-		*s = nil
+	} else {
+		delete(*s, v)
+		if len(*s) == 0 {
+			*s = nil
+		}
 	}
 }
 
-// key is an ID in the form in which the servers compare it. Two services or checks with the same key
-// are one in the catalog, so they are one here, too: otherwise a caller could change those of others there.
+// key is a case-folded ID, as the servers compare IDs. The catalog treats two IDs with the same key as one entry, so
+// the registry must do the same. Otherwise a caller could overwrite another caller's catalog entry by changing the case
+// of the ID.
 type key string
 
 func keyOf(id string) key { return key(wire.Fold(id)) }
@@ -155,10 +163,10 @@ func keyOf(id string) key { return key(wire.Fold(id)) }
 // service is a registered service. svc and ns are immutable, but can be replaced. A goroutine that holds
 // Registry.registering may read id and svc without Registry.mu.
 type service struct {
-	id        string   // as it was registered
-	svc       *Service // the registration, with all IDs set
-	ns        *wire.NodeService
-	inCatalog bool // the catalog has the service, maybe in an older version
+	id        string            // as it was registered
+	svc       *Service          // the registration, with all IDs set
+	ns        *wire.NodeService // the entry that the catalog should have
+	inCatalog bool              // the catalog has the service, maybe in an older version
 }
 
 // check is a registered check with its status. def and hc are immutable, but hc can be
@@ -169,25 +177,25 @@ type check struct {
 	key      key
 	service  key // "" if it is a check of the node
 	def      *checks.Definition
-	hc       *wire.HealthCheck // its ServiceID is written as the service has it
+	hc       *wire.HealthCheck // the entry that the catalog should have; its ServiceID has the same case as the service's ID
 
-	runner        checks.Check // nil if nothing runs: for maintenance, and if it is unusable
-	unusable      bool         // it cannot run, and is critical with the reason as its output
+	runner        checks.Check // nil for maintenance checks and unusable checks
+	unusable      bool         // the check cannot run; it is critical, with the reason as its output
 	cancel        context.CancelFunc
 	outputTimer   *time.Timer // sends a new output to the servers; nil if there is none to send
 	hadOutput     bool        // the check has reported an output before
-	resumes       bool        // it was there when the agent started, and may take its status from the catalog
-	criticalSince time.Time   // time of the first critical result in a row; zero if the last result was another or there is none
+	undecided     bool        // loaded at startup and without a result yet; may take its status from the catalog
+	criticalSince time.Time   // start of the current run of critical results; zero if there is none
 }
 
 // removal is a service or a check that the servers still have to remove.
 type removal struct {
 	id, token string
-	service   key // of a check
+	service   key // the service of a removed check
 }
 
-// New returns a registry with the services and checks of cfg and those saved in the data
-// directory. It logs those that are invalid, and goes on without them.
+// New returns a registry with the services and checks of cfg and of the data directory. It logs and skips invalid
+// registrations.
 func New(cfg Config) (*Registry, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
@@ -203,7 +211,7 @@ func New(cfg Config) (*Registry, error) {
 	}
 	reg := &Registry{
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,
-		pushRequested: make(chan struct{}, 1), compareRequested: make(chan struct{}, 1),
+		pushRequested: make(chan struct{}, 1), compareRequested: make(chan struct{}, 1), clusterCompareRequested: make(chan struct{}, 1),
 		sending: make(chan struct{}, 1), waiting: map[key]chan struct{}{},
 		services: map[key]*service{}, checks: map[key]*check{}, checksOf: map[key]map[key]*check{},
 		removedServices: map[key]removal{}, removedChecks: map[key]removal{}, deadTokens: map[key]string{},
@@ -230,7 +238,7 @@ func (reg *Registry) Services() map[string]*wire.NodeService {
 	return out
 }
 
-// Service returns the service with this ID, in any case. The caller must not change it.
+// Service returns the service with this ID, ignoring case. The caller must not change it.
 func (reg *Registry) Service(id string) (*wire.NodeService, bool) {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
@@ -258,7 +266,7 @@ func (reg *Registry) Checks() map[string]*wire.HealthCheck {
 	return out
 }
 
-// Check returns the check with this ID, in any case. The caller must not change it.
+// Check returns the check with this ID, ignoring case. The caller must not change it.
 func (reg *Registry) Check(id string) (*wire.HealthCheck, bool) {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
@@ -283,9 +291,9 @@ func (reg *Registry) ChecksOf(serviceID string) []*wire.HealthCheck {
 	return out
 }
 
-// anyNew stands in Registry.waiting for all services that are not registered, so that callers cannot fill the
-// map with IDs of their choice. No ID has a control character.
-const anyNew key = "\x00"
+// anyUnregistered is the key in Registry.waiting for all services that are not registered, so that callers cannot fill the map
+// with arbitrary IDs. It cannot collide with an ID, because IDs have no control characters.
+const anyUnregistered key = "\x00"
 
 // Changed returns a channel that is closed at the next change of a service, or of the checks that ChecksOf
 // returns for it. It may also be closed without such a change.
@@ -294,7 +302,7 @@ func (reg *Registry) Changed(serviceID string) <-chan struct{} {
 	defer reg.mu.Unlock()
 	k := keyOf(serviceID)
 	if k != "" && reg.services[k] == nil {
-		k = anyNew
+		k = anyUnregistered
 	}
 	if reg.waiting[k] == nil {
 		reg.waiting[k] = make(chan struct{})
@@ -302,7 +310,8 @@ func (reg *Registry) Changed(serviceID string) <-chan struct{} {
 	return reg.waiting[k]
 }
 
-// changedLocked wakes those who wait for a service. A change of the node, whose key is "", wakes all.
+// changedLocked wakes the callers of Changed for a service. A change of a node-level check, whose key is "", wakes all
+// callers.
 func (reg *Registry) changedLocked(service key) {
 	if service == "" {
 		for _, changed := range reg.waiting {
@@ -318,9 +327,13 @@ func (reg *Registry) changedLocked(service key) {
 // requestPush makes sync send everything that is not in sync, at once.
 func (reg *Registry) requestPush() { signal(reg.pushRequested) }
 
-// SyncNow makes sync compare everything with the servers within some seconds. The agent
-// calls it when a server has joined.
+// SyncNow makes sync compare everything with the servers within three seconds. Use it after an event that affects only
+// this agent, such as a new token.
 func (reg *Registry) SyncNow() { signal(reg.compareRequested) }
+
+// SyncSoon is like SyncNow, for an event that all agents see, such as a server joining. The delay grows with the
+// cluster.
+func (reg *Registry) SyncSoon() { signal(reg.clusterCompareRequested) }
 
 func signal(c chan struct{}) {
 	select {

@@ -13,7 +13,7 @@ import (
 // definitions has the services and checks from configuration files, by ID.
 type definitions struct {
 	services map[key]*Service
-	checks   map[key]*checks.Definition // with those of services
+	checks   map[key]*checks.Definition // includes the checks of services
 }
 
 // Replacement has services and checks from configuration files that have been checked, but
@@ -23,8 +23,8 @@ type Replacement struct {
 	old, next definitions
 }
 
-// Prepare checks the services and checks that are to replace those from configuration
-// files. It changes nothing.
+// Prepare checks the services and checks that are to replace those from configuration files. It changes nothing. The service
+// of each check must be in the files, or be registered through the API.
 func (reg *Registry) Prepare(services []*Service, defs []*checks.Definition) (*Replacement, error) {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
@@ -36,8 +36,10 @@ func (reg *Registry) Prepare(services []*Service, defs []*checks.Definition) (*R
 		d := next.checks[k]
 		e, ok := reg.serviceEntry(d.ServiceID)
 		_, runs := reg.Check(d.ID)
-		already := reg.fromFiles.checks[k] != nil && !runs // the agent has left it out before
-		if d.ServiceID != "" && next.services[keyOf(d.ServiceID)] == nil && (!ok || e.svc.Source == checks.SourceLocal) && !already {
+		// The agent already runs without this check, so the check does not make the reload fail.
+		skippedEarlier := reg.fromFiles.checks[k] != nil && !runs
+		serviceFromAPI := ok && e.svc.Source != checks.SourceLocal
+		if d.ServiceID != "" && next.services[keyOf(d.ServiceID)] == nil && !serviceFromAPI && !skippedEarlier {
 			return nil, noService(d)
 		}
 	}
@@ -48,8 +50,7 @@ func noService(d *checks.Definition) error {
 	return fmt.Errorf("check %q: service %q does not exist", d.ID, d.ServiceID)
 }
 
-// logLeftOut logs which services and checks in the configuration files were not registered. err has
-// a line for each.
+// logLeftOut logs the services and checks from configuration files that were not registered. err has a line for each.
 func (reg *Registry) logLeftOut(err error) {
 	if err == nil {
 		return
@@ -84,9 +85,8 @@ func (reg *Registry) replace(next definitions) error {
 	return nil
 }
 
-// define returns services and checks from configuration files by ID. If an ID appears
-// several times, the last one counts, as in Consul. A service that appears several times has the
-// checks of all.
+// define returns services and checks from configuration files by ID. If an ID appears several times, the last
+// definition wins, as in Consul. A service that appears several times gets the checks of all its definitions.
 func (reg *Registry) define(services []*Service, defs []*checks.Definition) (definitions, error) {
 	out := definitions{map[key]*Service{}, map[key]*checks.Definition{}}
 	addCheck := func(d *checks.Definition) {
@@ -140,7 +140,8 @@ func (reg *Registry) registerFiles(f definitions) error {
 			others = append(others, d)
 		}
 	}
-	for _, k := range slices.Sorted(maps.Keys(f.services)) { // with its checks, so that it is never healthy without them
+	// Register each service together with its checks, so that it never looks healthy without them.
+	for _, k := range slices.Sorted(maps.Keys(f.services)) {
 		errs = append(errs, reg.register(f.services[k], checksOf[k], false))
 	}
 	for _, d := range others {

@@ -28,36 +28,53 @@ func (reg *Registry) Run(ctx context.Context) error {
 	reg.tasks.Go(func() { reg.reap(ctx) })
 	reg.sync(ctx)
 
+	reg.StopChecks()
+	reg.tasks.Wait()
+	if reg.files != nil && !reg.left.Load() { // after a leave, the next start begins without saved statuses
+		reg.saveStatuses()
+	}
+	return nil
+}
+
+// StopChecks stops all checks, which keep their status. The agent calls it before it closes its ports, because some
+// checks probe these ports and would fail.
+func (reg *Registry) StopChecks() {
 	reg.mu.Lock()
+	defer reg.mu.Unlock()
 	reg.checksCtx = nil
 	for _, e := range reg.checks {
 		e.stopLocked()
 	}
-	reg.mu.Unlock()
-	reg.tasks.Wait()
-	return nil
 }
 
-// newCheck returns the entry of a check. The check runs after startLocked. One that cannot run, or may not, is
-// critical: without it, its service would count as healthy.
-func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) *check {
+// newCheck returns the entry of a check. The check runs after startLocked. A check that cannot run, or is not allowed
+// to, stays registered as critical, because its service would count as healthy without it. last is nil unless the check
+// resumes after a restart.
+func (reg *Registry) newCheck(d *checks.Definition, last *lastResult) *check {
 	e := &check{registry: reg, id: d.ID, key: keyOf(d.ID), service: keyOf(d.ServiceID), def: d}
 	hc := &wire.HealthCheck{
-		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: cmp.Or(d.Status, wire.HealthCritical), Notes: d.Notes, ServiceID: d.ServiceID,
+		Node: reg.cfg.Node.Node, CheckID: d.ID, Name: d.Name, Status: cmp.Or(d.Status, wire.HealthCritical),
+		Notes: d.Notes, ServiceID: d.ServiceID,
 		ServiceTags: []string{}, Type: d.Kind(), Interval: durationText(d.Interval), Timeout: durationText(d.Timeout),
 	}
 	e.hc = hc
 	o := checks.Options{
 		Notify: e, Log: reg.log, MaxOutput: reg.cfg.MaxOutput, TLS: reg.cfg.TLS,
 		Node: reg.cfg.Node.Node, Datacenter: reg.cfg.Node.Datacenter, Registry: reg, RPC: reg.cfg.RPC,
+		Unanswered: reg.cfg.Unanswered, AwaitsTarget: e.awaitsTarget,
 	}
+	// A check from a configuration file may read all other checks, because the operator has written it.
 	if may := reg.cfg.MayRead; may != nil && d.Source != checks.SourceLocal {
 		o.MayRead = func(other *wire.HealthCheck) bool { return may(reg.tokenOf(d.Token, d.Source), other) }
 	}
-	if report != nil {
-		hc.Status, hc.Output, o.FirstTTL = report.Status, report.Output, min(time.Until(time.Unix(report.Expires, 0)), d.TTL)
-		e.hadOutput = hc.Output != ""
+	if last != nil {
+		hc.Status, hc.Output, e.hadOutput = last.Status, last.Output, last.Output != ""
+		o.FirstTTL, o.ProbeAtOnce = last.ttlLeft, last.doubtful
+		if !last.doubtful {
+			o.LastStatus = last.Status
+		}
 	}
+	// A maintenance check has nothing to run. It is critical for as long as it is registered.
 	if isMaintenance(e.key) && d.Kind() == "" {
 		hc.Type = kindMaintenance
 		return e
@@ -71,7 +88,8 @@ func (reg *Registry) newCheck(d *checks.Definition, report *storedReport) *check
 	}
 	if err != nil {
 		e.unusable, hc.Status, hc.Output = true, wire.HealthCritical, "This check cannot run: "+err.Error()
-		// A wrong target fails in Consul, too. For other reasons no service is removed: it may be well.
+		// Start the timer for deregister_critical_service_after only for an invalid target, which fails in Consul too.
+		// With any other error the service may be healthy, and must not be removed.
 		if d.ValidateTarget() != nil {
 			e.criticalSince = time.Now()
 		}
@@ -112,9 +130,8 @@ func (e *check) stopOutputTimerLocked() {
 	}
 }
 
-// UpdateCheck implements checks.Notifier. It ignores checks that were replaced or
-// removed. The status of a TTL check is also saved. That does not wait for the disk, because
-// programs report to many such checks all the time.
+// UpdateCheck implements checks.Notifier. It ignores checks that were replaced or removed. It also saves the status of
+// a TTL check, but without fsync, because programs report to many TTL checks all the time.
 func (e *check) UpdateCheck(_, status, output string) {
 	reg := e.registry
 	if reg.files == nil || e.def.Kind() != checks.KindTTL {
@@ -133,7 +150,8 @@ func (e *check) UpdateCheck(_, status, output string) {
 	}
 }
 
-// update sets the status of a check and returns the check, or nil if it was replaced or removed.
+// update sets the status of a check and returns the check, or nil if it was replaced or removed. A new status and the first
+// output are sent to the servers at once. A change of only the output is sent later.
 func (e *check) update(status, output string) *wire.HealthCheck {
 	reg := e.registry
 	reg.mu.Lock()
@@ -141,7 +159,7 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 	if reg.checks[e.key] != e {
 		return nil
 	}
-	e.resumes = false
+	e.decideLocked()
 	if reg.discardOutput {
 		output = ""
 	}
@@ -155,13 +173,14 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 		return e.hc
 	}
 	hc := *e.hc
-	before, first := hc.Status, !e.hadOutput && output != ""
-	e.hadOutput = e.hadOutput || first
+	before, isFirstOutput := hc.Status, !e.hadOutput && output != ""
+	e.hadOutput = e.hadOutput || isFirstOutput
 	hc.Status, hc.Output = status, output
 	e.hc = &hc
 	reg.changedLocked(e.service)
-	if before == status && !first && !reg.unsentChecks[e] && reg.cfg.UpdateDelay > 0 {
-		e.tellLaterLocked()
+	canWait := before == status && !isFirstOutput && !reg.unsentChecks[e]
+	if canWait && reg.cfg.UpdateDelay > 0 {
+		e.sendOutputLaterLocked()
 		return e.hc
 	}
 	if before != status {
@@ -172,10 +191,9 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 	return e.hc
 }
 
-// tellLaterLocked sends a new output to the servers after half to one and a half of
-// check_update_interval. Otherwise outputs that always change, such as the time of day,
-// would keep the servers busy.
-func (e *check) tellLaterLocked() {
+// sendOutputLaterLocked sends a new output to the servers after 0.5 to 1.5 times check_update_interval. Without the delay,
+// outputs that always change, such as the time of day, would keep the servers busy.
+func (e *check) sendOutputLaterLocked() {
 	reg := e.registry
 	if e.outputTimer != nil || reg.checksCtx == nil {
 		return
@@ -235,7 +253,8 @@ func (reg *Registry) reap(ctx context.Context) {
 				reg.log.Error("cannot remove a service that was critical for too long", "service", id, "error", err)
 				continue
 			}
-			reg.log.Info("removed a service that was critical for longer than deregister_critical_service_after", "service", id, "check", check)
+			reg.log.Info("removed a service that was critical for longer than deregister_critical_service_after",
+				"service", id, "check", check)
 		}
 	}
 }
@@ -248,7 +267,8 @@ func (reg *Registry) overdue() map[string]string {
 	out := map[string]string{}
 	for _, e := range reg.checks {
 		after := e.def.DeregisterCriticalAfter
-		if after > 0 && e.def.ServiceID != "" && !e.criticalSince.IsZero() && time.Since(e.criticalSince) > max(after, checks.MinDeregister) {
+		if after > 0 && e.def.ServiceID != "" && !e.criticalSince.IsZero() &&
+			time.Since(e.criticalSince) > max(after, checks.MinDeregister) {
 			out[e.hc.ServiceID] = e.id
 		}
 	}
@@ -266,10 +286,12 @@ func (reg *Registry) ServiceMaintenance(id string, enable bool, reason, token st
 	defer reg.registering.Unlock()
 	e, ok := reg.serviceEntry(id)
 	if !ok {
-		return kindError{"Unknown service ID \"" + id + "\". Ensure that the service ID is passed, not the service name.", ErrUnknownService}
+		return kindError{"Unknown service ID \"" + id + "\". Ensure that the service ID is passed, not the service name.",
+			ErrUnknownService}
 	}
 	return reg.maintenance(&checks.Definition{
-		ID: wire.ServiceMaintPrefix + e.id, Name: "Service Maintenance Mode", Notes: reason, ServiceID: e.id, Token: cmp.Or(token, e.svc.Token),
+		ID: wire.ServiceMaintPrefix + e.id, Name: "Service Maintenance Mode", Notes: reason, ServiceID: e.id,
+		Token: cmp.Or(token, e.svc.Token),
 	}, enable, "service")
 }
 
@@ -278,7 +300,8 @@ func (reg *Registry) ServiceMaintenance(id string, enable bool, reason, token st
 func (reg *Registry) NodeMaintenance(enable bool, reason, token string) error {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
-	return reg.maintenance(&checks.Definition{ID: wire.NodeMaint, Name: "Node Maintenance Mode", Notes: reason, Token: token}, enable, "node")
+	return reg.maintenance(
+		&checks.Definition{ID: wire.NodeMaint, Name: "Node Maintenance Mode", Notes: reason, Token: token}, enable, "node")
 }
 
 // maintenance registers or removes the check d. The caller holds reg.registering.

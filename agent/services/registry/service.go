@@ -38,13 +38,13 @@ type body struct {
 	Meta              map[string]string
 	Token             string
 	EnableTagOverride bool
-	Weights           *struct{ Passing, Warning *int } // 1 unless they are set
+	Weights           *struct{ Passing, Warning *int } // a weight that is not set is 1
 	Locality          *wire.Locality
 	Check             *checks.Body
 	Checks            []checks.Body
 
 	wire.MeshSettings
-	Connect *struct { // hides that of MeshSettings
+	Connect *struct { // shadows MeshSettings.Connect
 		wire.ConnectSettings
 		SidecarService any // would be a service of its own, which the agent does not create
 	} `keys:"any"`
@@ -63,12 +63,13 @@ func ParseService(raw map[string]any) (*Service, error) {
 	}
 	s := &Service{Token: b.Token, NodeService: wire.NodeService{
 		ID: b.ID, Service: b.Name, Kind: b.Kind, Tags: b.Tags, Address: b.Address, Port: b.Port, SocketPath: b.SocketPath,
-		TaggedAddresses: b.TaggedAddresses, Meta: b.Meta, EnableTagOverride: b.EnableTagOverride, Locality: b.Locality, MeshSettings: b.MeshSettings,
+		TaggedAddresses: b.TaggedAddresses, Meta: b.Meta, EnableTagOverride: b.EnableTagOverride, Locality: b.Locality,
+		MeshSettings: b.MeshSettings,
 	}}
 	if w := b.Weights; w != nil {
 		s.Weights = &wire.Weights{Passing: *cmp.Or(w.Passing, new(1)), Warning: *cmp.Or(w.Warning, new(1))}
 	}
-	// Clients send an empty Check for none. The order decides the default IDs.
+	// Clients send an empty Check to mean no check. The order of the checks decides their default IDs.
 	if b.Check != nil && !reflect.ValueOf(*b.Check.Parsed()).IsZero() {
 		s.Checks = append(s.Checks, b.Check.Parsed())
 	}
@@ -83,12 +84,6 @@ func ParseService(raw map[string]any) (*Service, error) {
 	}
 	return s, nil
 }
-
-const (
-	maxMeta      = 64
-	maxMetaKey   = 128
-	maxMetaValue = 512
-)
 
 var metaKey = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 
@@ -107,7 +102,8 @@ func (s *Service) Validate() error {
 	if ip := net.ParseIP(s.Address); ip != nil && ip.IsUnspecified() {
 		return errors.New("Invalid service address")
 	}
-	if s.SocketPath != "" && (s.Address != "" || s.Port != 0) {
+	hasNetworkAddress := s.Address != "" || s.Port != 0
+	if s.SocketPath != "" && hasNetworkAddress {
 		return errors.New("Invalid service address: socket_path cannot be used together with address or port")
 	}
 	if w := s.Weights; w != nil {
@@ -136,20 +132,15 @@ func (s *Service) Validate() error {
 }
 
 func validMeta(meta map[string]string) error {
-	if len(meta) > maxMeta {
-		return fmt.Errorf("%d pairs, at most %d are allowed", len(meta), maxMeta)
-	}
-	for k, v := range meta {
+	for k := range meta {
 		switch {
-		case len(k) > maxMetaKey || !metaKey.MatchString(k):
-			return fmt.Errorf("names must be 1 to %d of A-Z, a-z, 0-9, - and _", maxMetaKey)
-		case strings.HasPrefix(k, "consul-"):
+		case len(k) > wire.MaxMetaName || !metaKey.MatchString(k):
+			return fmt.Errorf("names must be 1 to %d of A-Z, a-z, 0-9, - and _", wire.MaxMetaName)
+		case strings.HasPrefix(k, wire.ReservedMeta):
 			return errors.New(`names that begin with "consul-" are reserved`)
-		case len(v) > maxMetaValue:
-			return fmt.Errorf("the value of %q is longer than %d bytes", k, maxMetaValue)
 		}
 	}
-	return nil
+	return wire.CheckServiceMeta(meta)
 }
 
 // IDs returns the IDs that the service and its checks will have.

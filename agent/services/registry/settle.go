@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// settleTimeout is the longest time that a read waits for registrations. Sending one
-// usually takes some milliseconds. If the servers are slower, the read does not wait for
-// it.
+// settleTimeout is the longest time that a read waits for registrations to be sent. Sending usually takes a few
+// milliseconds. If the servers are slower, the read proceeds without the registration.
 const settleTimeout = time.Second
 
 // settling lets a read wait for earlier registrations of this agent, so that a program
@@ -16,7 +15,7 @@ const settleTimeout = time.Second
 type settling struct {
 	mu      sync.Mutex    // guards the fields below
 	pending bool          // there are registrations or removals that no round of sync has begun to send
-	sent    chan struct{} // closed after the round that has the latest of them; nil if that is over
+	sent    chan struct{} // closed when the round with the latest change ends; nil after that
 }
 
 // add notes a registration or a removal.
@@ -28,14 +27,15 @@ func (s *settling) add() {
 	}
 }
 
-func (s *settling) state() (pending bool, sent <-chan struct{}) {
+// awaited returns a channel that is closed when the latest change has been sent, or nil if there is nothing to wait for.
+func (s *settling) awaited() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.pending, s.sent
+	return s.sent
 }
 
-// begin is called before a round of sync. end wakes those who wait for the registrations so far. The
-// round also calls it if no server answers: then there is nothing to wait for.
+// begin is called before a round of sync. The round calls end to wake the readers that wait for the registrations made
+// before begin. It also calls end if no server answers, because waiting longer would not help.
 func (s *settling) begin() (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,7 +57,7 @@ func (s *settling) begin() (end func()) {
 // Settle waits until everything that was registered before the call has been sent to the
 // servers. It returns early if no server answers, after one second, or when ctx ends.
 func (reg *Registry) Settle(ctx context.Context) {
-	_, sent := reg.settling.state()
+	sent := reg.settling.awaited()
 	if sent == nil {
 		return
 	}

@@ -81,7 +81,7 @@ func TestSettleWhenAServerHasJustJoined(t *testing.T) {
 					}
 				})
 			}
-			s.SyncNow()
+			s.SyncSoon()
 			defer start(t, s)()
 			synctest.Wait()
 			reads("first")
@@ -89,7 +89,7 @@ func TestSettleWhenAServerHasJustJoined(t *testing.T) {
 			must(t, s.RegisterService(service("unsent"), false))
 			synctest.Wait()
 			c.with(func() { c.fail = nil })
-			s.SyncNow()
+			s.SyncSoon()
 			synctest.Wait()
 			reads("second")
 		})

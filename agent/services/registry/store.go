@@ -21,7 +21,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/services/checks"
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +34,7 @@ const maxStoredSize = 4 << 20
 // Registry.reporting.
 type store struct {
 	services, checks, reports string // directories
-	md5                       bool   // an old release of Consul has named files here
+	md5                       bool   // the directory has MD5 file names from an old release of Consul
 	log                       hclog.Logger
 }
 
@@ -101,7 +101,7 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 		}
 	}
 	for _, dir := range []string{f.services, f.checks} {
-		entries, _ := os.ReadDir(dir) // each reports the error
+		entries, _ := os.ReadDir(dir) // readEachFile reports this error later
 		f.md5 = f.md5 || slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
 			sum, err := hex.DecodeString(e.Name())
 			return err == nil && len(sum) == md5.Size
@@ -110,15 +110,16 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 	return f, nil
 }
 
-// path returns the file for an ID. Old releases of Consul name files by MD5. They read files with any name, but remove only those
-// with their own. So new files get such names in a directory to which they may come back.
+// path returns the file for an ID. Old releases of Consul name files by the MD5 of the ID. They read files with any
+// name, but remove only files with MD5 names. So in a directory that such a release has used, new files also get MD5
+// names, which keeps a rollback possible.
 func (f *store) path(dir, id string) string {
 	current := fileName(dir, id)
 	if !f.md5 {
 		return current
 	}
 	var sum [md5.Size]byte
-	fips140.WithoutEnforcement(func() { sum = md5.Sum([]byte(id)) }) // a name, which protects nothing
+	fips140.WithoutEnforcement(func() { sum = md5.Sum([]byte(id)) }) // only a file name; not used for security
 	old := filepath.Join(dir, hex.EncodeToString(sum[:]))
 	if !exists(old) && exists(current) {
 		return current
@@ -131,9 +132,10 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// counts reports whether the file at path is the one for an ID. If an old release of Consul has stored the ID again
-// under its MD5 name, counts removes the file at path.
-func (f *store) counts(path, id string) (bool, error) {
+// isCurrentFile reports whether path is the current file for an ID. If an old release of Consul has stored the same ID again
+// under its MD5 name, isCurrentFile removes the outdated file at path. It returns errOtherName if path is not a name for that
+// ID at all.
+func (f *store) isCurrentFile(path, id string) (bool, error) {
 	switch dir := filepath.Dir(path); path {
 	case f.path(dir, id):
 		return true, nil
@@ -150,9 +152,9 @@ func fileName(dir, id string) string {
 	return filepath.Join(dir, hex.EncodeToString(sum[:]))
 }
 
-// register saves registrations from the API. It removes the files of those that are in
-// configuration files now, of the service oldService unless that is "", and of the checks in drop. After
-// an error it restores all files.
+// register saves registrations from the API. If a service or a check comes from a configuration file, register instead removes
+// the saved registration with the same ID. It also removes the files of the service oldService (unless that is "") and of the
+// checks in drop. After an error it restores all files.
 func (f *store) register(svc *Service, defs []*checks.Definition, oldService string, drop []string) error {
 	var undo []func()
 	fail := func(err error) error {
@@ -161,6 +163,7 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 		}
 		return fmt.Errorf("save a registration in the data directory: %w", err)
 	}
+	// put writes v to a file, or removes the file if v is nil. It first records how to undo that.
 	put := func(path string, v any) error {
 		before, err := os.ReadFile(path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -180,9 +183,9 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 		}
 		switch v.(type) {
 		case storedService:
-			b = serviceOver(before, b)
+			b = mergeServiceFile(before, b)
 		case storedCheck:
-			b = checkOver(before, b)
+			b = mergeCheckFile(before, b)
 		}
 		if bytes.Equal(b, before) {
 			return nil
@@ -220,11 +223,11 @@ func (f *store) register(svc *Service, defs []*checks.Definition, oldService str
 	return nil
 }
 
-// Consul may have written a file, and may use it again. A registration that has not changed leaves
-// the file as it is.
+// Consul may have written a file, and may read it again after a rollback. So the functions below preserve the fields
+// that only Consul reads, and leave the file as it is if the registration has not changed.
 
-// serviceOver returns the new content of a service's file: next, with what only Consul reads in old.
-func serviceOver(old, next []byte) []byte {
+// mergeServiceFile returns the new content of a service's file: next, plus the fields of old that only Consul reads.
+func mergeServiceFile(old, next []byte) []byte {
 	var k storedService
 	if json.Unmarshal(old, &k) != nil {
 		return next
@@ -236,9 +239,9 @@ func serviceOver(old, next []byte) []byte {
 	return addUnread(old, read, next)
 }
 
-// checkOver is like serviceOver. What only Consul reads in the file of a check follows from the rest, so it is
-// kept only if nothing has changed.
-func checkOver(old, next []byte) []byte {
+// mergeCheckFile is like mergeServiceFile, for a check. The fields that only Consul reads are derived from the other fields,
+// so they are kept only if the check has not changed.
+func mergeCheckFile(old, next []byte) []byte {
 	var k storedCheck
 	if json.Unmarshal(old, &k) != nil || k.Check == nil {
 		return next
@@ -249,7 +252,8 @@ func checkOver(old, next []byte) []byte {
 	return next
 }
 
-// addUnread adds to next what old has and read lacks. read is what is left of old after it was read.
+// addUnread adds to next the fields that old has and read lacks. read is old after decoding and encoding it again, so
+// it lacks the fields that this agent does not know.
 func addUnread(old, read, next json.RawMessage) json.RawMessage {
 	if bytes.Equal(read, next) {
 		return old
@@ -275,7 +279,7 @@ func addUnread(old, read, next json.RawMessage) json.RawMessage {
 	return b
 }
 
-// fieldsOf returns the fields of a JSON object, or nil if b is none.
+// fieldsOf returns the fields of a JSON object, or nil if b is not an object.
 func fieldsOf(b json.RawMessage) (fields map[string]json.RawMessage) {
 	_ = json.Unmarshal(b, &fields)
 	return fields
@@ -316,28 +320,29 @@ func (f *store) saveReport(k storedReport) error {
 	return atomicfile.WriteUnsynced(f.path(f.reports, k.CheckID), b, 0o600)
 }
 
-// report returns the last report to a TTL check, or nil if there is none or it has
-// expired. If the check was critical, that still counts then: the TTL may have expired while
-// the agent was running.
+// report returns the last report to a TTL check, or nil if there is none or it expired more than shortRestart ago. A
+// critical report is returned regardless of its age, because the TTL may have expired while the agent was running.
 func (f *store) report(id string) *storedReport {
 	path := f.path(f.reports, id)
-	if info, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode().IsRegular() && info.Size() == 0 {
+	info, statErr := os.Lstat(path)
+	isEmpty := statErr == nil && info.Mode().IsRegular() && info.Size() == 0
+	if isEmpty || errors.Is(statErr, fs.ErrNotExist) {
 		return nil // an empty file is left if the machine crashes soon after a report
 	}
 	var k storedReport
-	if err := readFile(path, &k); err != nil || k.CheckID != id || !checks.ValidStatus(k.Status) {
+	if err := readFile(path, maxStoredSize, &k); err != nil || k.CheckID != id || !checks.ValidStatus(k.Status) {
 		f.damaged(path, err)
 		return nil
 	}
-	if k.Status != wire.HealthCritical && !time.Now().Before(time.Unix(k.Expires, 0)) {
+	if k.Status != wire.HealthCritical && time.Since(time.Unix(k.Expires, 0)) > shortRestart {
 		return nil
 	}
 	return &k
 }
 
-// each reads all files of a directory, the newest one last, and calls fn with their contents. Files that
-// cannot be read, or for which fn returns an error, are logged and kept.
-func each[T any](f *store, dir string, fn func(path string, v *T) error) {
+// readEachFile reads all files of a directory, the newest one last, and calls fn with their contents. Files that cannot be
+// read, or for which fn returns an error, are logged and kept.
+func readEachFile[T any](f *store, dir string, fn func(path string, v *T) error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		f.log.Error("cannot read the saved registrations", "dir", dir, "error", err)
@@ -351,11 +356,11 @@ func each[T any](f *store, dir string, fn func(path string, v *T) error) {
 	slices.SortStableFunc(entries, func(a, b fs.DirEntry) int { return written[a.Name()].Compare(written[b.Name()]) })
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		if e.IsDir() || strings.HasPrefix(e.Name(), ".") { // left by a write that was interrupted
+		if e.IsDir() || strings.HasPrefix(e.Name(), ".") { // a file with a leading dot is left by an interrupted write
 			continue
 		}
 		v := new(T)
-		err := readFile(path, v)
+		err := readFile(path, maxStoredSize, v)
 		if err == nil {
 			err = fn(path, v)
 		}
@@ -365,6 +370,7 @@ func each[T any](f *store, dir string, fn func(path string, v *T) error) {
 	}
 }
 
+// damaged logs that a file is ignored. A nil err means that the file could be read, but its content does not fit its name.
 func (f *store) damaged(path string, err error) {
 	if err == nil {
 		err = errOtherName
@@ -372,8 +378,8 @@ func (f *store) damaged(path string, err error) {
 	f.log.Error("ignoring a saved registration that is damaged, repair or remove its file", "file", path, "error", err)
 }
 
-// readFile decodes a regular file. Errors never contain any of its contents.
-func readFile(path string, v any) error {
+// readFile decodes a regular file of at most limit bytes. Errors never contain any of its contents.
+func readFile(path string, limit int, v any) error {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
@@ -386,12 +392,12 @@ func readFile(path string, v any) error {
 		return err
 	}
 	defer file.Close()
-	b, err := io.ReadAll(io.LimitReader(file, maxStoredSize+1))
+	b, err := io.ReadAll(io.LimitReader(file, int64(limit)+1))
 	if err != nil {
 		return err
 	}
-	if len(b) > maxStoredSize {
-		return fmt.Errorf("larger than %d bytes", maxStoredSize)
+	if len(b) > limit {
+		return fmt.Errorf("larger than %d bytes", limit)
 	}
 	if json.Unmarshal(b, v) != nil {
 		return errors.New("not valid JSON of this kind")
@@ -399,42 +405,45 @@ func readFile(path string, v any) error {
 	return nil
 }
 
-// restore fills the registry with the services and checks from configuration files, and
-// with those saved in the data directory. It adds services before their checks. If an ID
-// is in both, the configuration file counts and the saved registration is removed. Earlier releases have
-// saved IDs that differ only in case. Of these, the newest one counts. It logs what cannot be
-// registered, and goes on without it.
+// restore fills the registry with the services and checks from configuration files and from the data directory. It adds
+// services before their checks. If an ID is in both places, the configuration file wins and the saved registration is
+// removed. If saved IDs differ only in case, which earlier releases allowed, the newest wins. It logs and skips
+// registrations that fail.
 func (reg *Registry) restore(services []*Service, defs []*checks.Definition) {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
 	defined, err := reg.define(services, defs)
 	if reg.files != nil {
-		each(reg.files, reg.files.services, reg.restoreService)
+		readEachFile(reg.files, reg.files.services, reg.restoreService)
 	}
 	reg.logLeftOut(errors.Join(err, reg.registerFiles(defined)))
 	if reg.files != nil {
-		each(reg.files, reg.files.checks, reg.restoreCheck)
-		reg.restoreReports()
+		readEachFile(reg.files, reg.files.checks, reg.restoreCheck)
 	}
 	reg.mu.Lock()
-	defer reg.mu.Unlock()
 	for _, e := range reg.checks {
-		e.resumes = e.def.Status == "" && e.runner != nil && e.def.Kind() != checks.KindTTL
+		e.undecided = e.runsByItself()
+	}
+	reg.mu.Unlock()
+	if reg.files != nil {
+		reg.resumeFromDisk()
 	}
 }
 
+// restoreService registers a saved service, without writing its file again. If the service replaces one whose ID differs in
+// case, the file of that one is removed.
 func (reg *Registry) restoreService(path string, k *storedService) error {
 	if k.Service == nil {
 		return errOtherName
 	}
-	if ok, err := reg.files.counts(path, k.Service.ID); !ok {
+	if ok, err := reg.files.isCurrentFile(path, k.Service.ID); !ok {
 		return err
 	}
 	svc := &Service{NodeService: *k.Service, Token: k.Token, Source: checks.SourceRemote}
 	if err := svc.Validate(); err != nil {
 		return err
 	}
-	if reg.HasService(svc.ID) { // its ID is written in another case
+	if reg.HasService(svc.ID) { // already registered with an ID that differs in case
 		return reg.register(svc, nil, false)
 	}
 	reg.mu.Lock()
@@ -443,11 +452,13 @@ func (reg *Registry) restoreService(path string, k *storedService) error {
 	return nil
 }
 
+// restoreCheck registers a saved check. If a configuration file has a check with the same ID, restoreCheck removes the saved
+// check instead.
 func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 	if k.Check == nil || k.Check.CheckID == "" {
 		return errOtherName
 	}
-	if ok, err := reg.files.counts(path, k.Check.CheckID); !ok {
+	if ok, err := reg.files.isCurrentFile(path, k.Check.CheckID); !ok {
 		return err
 	}
 	d := k.definition()
@@ -455,7 +466,7 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 	if _, ok := reg.serviceEntry(d.ServiceID); d.ServiceID != "" && !ok {
 		return errors.New("its service is not registered")
 	}
-	if old, err := reg.checkEntry(d.ID); err == nil { // its ID is written in another case
+	if old, err := reg.checkEntry(d.ID); err == nil { // already registered, perhaps with an ID that differs in case
 		if old.def.Source == checks.SourceLocal {
 			reg.logReplaced("check", d.ID, old.id)
 			return reg.files.removeChecks([]string{d.ID})
@@ -467,17 +478,4 @@ func (reg *Registry) restoreCheck(path string, k *storedCheck) error {
 	defer reg.mu.Unlock()
 	reg.applyLocked(nil, []*check{e}, nil)
 	return nil
-}
-
-// restoreReports gives TTL checks their last report, unless it has expired.
-func (reg *Registry) restoreReports() {
-	for _, id := range reg.checkIDs(func(e *check) bool { return e.def.Kind() == checks.KindTTL && !e.unusable }) {
-		report := reg.files.report(id)
-		if report == nil {
-			continue
-		}
-		reg.mu.Lock()
-		reg.putCheckLocked(reg.newCheck(reg.checks[keyOf(id)].def, report))
-		reg.mu.Unlock()
-	}
 }

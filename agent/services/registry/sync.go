@@ -4,89 +4,72 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
 
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 	"lictor/rpc/wire"
 )
 
-// Timings of anti-entropy.
+// This file has the loop of anti-entropy, and its comparing half: it reads this node's entries from the catalog, and marks
+// those that differ. push.go sends them, and schedule.go decides when to compare.
+
+// Timing of the anti-entropy calls.
 const (
-	syncInterval  = time.Minute // minimum time between two comparisons with the servers
-	syncFirst     = time.Second // pause before the first retry; doubles up to syncRetry
-	syncRetry     = 15 * time.Second
-	syncJoined    = 3 * time.Second // maximum delay of the comparison after a server has joined
-	syncStale     = 2 * time.Second // maximum age of stale reads, and how long after a write reads go to the leader
-	syncTimeout   = time.Minute     // timeout of one call
-	syncThreshold = 128             // number of nodes above which the interval grows
+	syncStale   = 2 * time.Second // maximum age of stale reads, and how long after a write reads go to the leader
+	syncTimeout = time.Minute     // timeout of one call
 )
-
-// intervalFactor returns how many times longer the interval is in a cluster of n nodes.
-func intervalFactor(n int) int {
-	if n <= syncThreshold {
-		return 1
-	}
-	return int(math.Ceil(math.Log2(float64(n))-math.Log2(syncThreshold))) + 1
-}
-
-// jitter returns a random duration between d and 2d.
-func jitter(d time.Duration) time.Duration { return d + rand.N(d) }
-
-// backoff returns the next pause between attempts, which is twice the last one, within
-// limits.
-func backoff(pause time.Duration) time.Duration { return min(max(2*pause, syncFirst), syncRetry) }
 
 // sync keeps the catalog of the servers up to date until ctx ends. It sends each change
 // at once, and compares everything at an interval. While no server answers, changes wait
 // for the next comparison.
 func (reg *Registry) sync(ctx context.Context) {
-	comparison, retry := time.NewTimer(0), time.NewTimer(0)
-	comparison.Stop()
+	next, retry := newSchedule(reg.cfg.Nodes), time.NewTimer(0) // retry fires when a refused item is due again
 	retry.Stop()
 	var (
 		refused  map[string]refusal
-		compared bool          // everything was compared since the servers last became reachable
-		soon     bool          // a comparison is already planned because a server joined
-		pause    time.Duration // pause before the last attempt to reach a server; 0 if they answer
-		logged   string        // level and reason of the last line about servers that do not answer
+		compared bool   // everything was compared since the servers last became reachable
+		logged   string // level and error of the last log line about unreachable servers
 		failing  loglimit.Streak
 	)
-	for compare := true; ; compare = false { // at first at once, even if a server has just joined
+	// Each round waits for an event, compares if that is due, and then sends the changes. The first round does not wait, and
+	// always compares.
+	for compare := true; ; compare = false {
 		if !compare {
 			select {
 			case <-ctx.Done():
 				return
 			case <-reg.compareRequested:
-				if !soon {
-					soon = true
-					comparison.Reset(rand.N(syncJoined))
-				}
+				next.requestedHere()
+				continue
+			case <-reg.clusterCompareRequested:
+				next.requestedEverywhere()
 				continue
 			case <-reg.pushRequested:
-				pending, _ := reg.settling.state()
-				compare = soon && !compared && pending // a program reads in a moment what it has just registered
+				next.changed()
+				// Normally a change is sent without a comparison. But after an outage, a requested comparison means that the
+				// servers are probably back. Run it now, so that the change need not wait.
+				compare = next.requested && !compared
 			case <-retry.C:
-			case <-comparison.C:
+			case <-next.timer.C:
 				compare = true
 			}
 		}
-		soon = soon && !compare
+		next.requested = next.requested && !compare // this comparison fulfills the request
 		var err error
-		reg.sending <- struct{}{}
+		reg.sending <- struct{}{} // makes Leave wait for this round
 		left := reg.left.Load()
 		if compare && !left {
 			if err = reg.compare(ctx); err == nil {
 				compared = true
-				comparison.Reset(jitter(syncInterval * time.Duration(intervalFactor(reg.cfg.Nodes()))))
+				next.compared()
 			}
 		}
 		settled := reg.settling.begin()
 		if err == nil && compared && !left {
 			refused, err = reg.push(ctx, refused)
+			next.unsent = err != nil
 		}
 		settled()
 		<-reg.sending
@@ -94,8 +77,8 @@ func (reg *Registry) sync(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			compared, pause = false, backoff(pause)
-			comparison.Reset(jitter(pause))
+			compared = false
+			next.failed()
 			level := failing.Failed()
 			if line := level.String() + err.Error(); line != logged {
 				logged = line
@@ -105,18 +88,20 @@ func (reg *Registry) sync(ctx context.Context) {
 			if logged != "" {
 				reg.log.Info("registering with the servers works again")
 			}
-			pause, logged = 0, ""
+			logged = ""
+			next.succeeded()
 			failing.End()
 			if len(refused) > 0 {
-				retry.Reset(max(time.Until(nextRetry(refused)), syncFirst)) // each round passes over all that were refused
+				// Wait at least syncFirst, because each round visits all refused items.
+				retry.Reset(max(time.Until(nextRetry(refused)), syncFirst))
 			}
 		}
 	}
 }
 
-// Leave ends all updates of the catalog, for an agent that is about to leave gossip. The servers
-// then remove its node from the catalog, and an update would bring the node back. Leave waits for an
-// update that is on its way, until ctx ends.
+// Leave stops all updates of the catalog, for an agent that is about to leave gossip. The servers then remove its node
+// from the catalog, and a later update would bring the node back. Leave waits for an update in progress, or until ctx
+// ends.
 func (reg *Registry) Leave(ctx context.Context) {
 	reg.left.Store(true)
 	select {
@@ -148,7 +133,7 @@ func (reg *Registry) compare(ctx context.Context) error {
 	reg.nodeInCatalog = node != nil && wire.SameName(node.ID, reg.node.ID)
 	reg.nodeInSync = reg.nodeInCatalog && sameNode(node, reg.node)
 	reg.nodeTaken = node != nil && node.ID != "" && !reg.nodeInCatalog
-	hidden = hidden || node == nil // the servers do not tell who may not see the node whether it exists
+	hidden = hidden || node == nil // a missing node looks the same as a node that ACLs hide
 	reg.compareServicesLocked(services, hidden)
 	reg.compareChecksLocked(reply.HealthChecks, hidden || reply.ResultsFilteredByACLs)
 	return nil
@@ -167,9 +152,8 @@ func (reg *Registry) readRequest() *wire.NodeSpecificRequest {
 	return req
 }
 
-// remoteServices returns the node and its services as they are in the catalog. The node
-// is nil if the servers do not know it. hidden is true if the agent's token does not permit to
-// see all of this. Servers of older versions need another method.
+// remoteServices returns the node and its services as they are in the catalog. The node is nil if the servers do not
+// know it. hidden is true if ACLs filtered the result. With older servers it falls back to Catalog.NodeServices.
 func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, services []*wire.NodeService, hidden bool, err error) {
 	var list wire.IndexedNodeServiceList
 	err = reg.read(ctx, wire.MethodCatalogNodeServiceList, &list)
@@ -189,13 +173,15 @@ func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, servi
 	return old.NodeServices.Node, slices.Collect(maps.Values(old.NodeServices.Services)), old.ResultsFilteredByACLs, nil
 }
 
-// compareServicesLocked compares the services with those in the catalog. hidden means that remote
-// may not have all of them.
+// compareServicesLocked compares the local services with the services in the catalog. It marks those that must be sent, and
+// those that must be removed from the catalog. With EnableTagOverride, the tags in the catalog replace the local ones.
+//
+// hidden means that ACLs may have filtered remote. A pending removal is then kept even if remote lacks its service.
 func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bool) {
-	there := map[key]bool{}
+	inCatalog := map[key]bool{}
 	for _, r := range remote {
 		k := keyOf(r.ID)
-		there[k] = true
+		inCatalog[k] = true
 		e := reg.services[k]
 		if e == nil {
 			if _, known := reg.removedServices[k]; !known && !wire.SameName(r.ID, wire.ConsulService) {
@@ -211,71 +197,45 @@ func (reg *Registry) compareServicesLocked(remote []*wire.NodeService, hidden bo
 		reg.unsentServices.put(e, !sameService(e.ns, r))
 	}
 	for k, e := range reg.services {
-		if e.inCatalog = there[k]; !e.inCatalog {
+		if e.inCatalog = inCatalog[k]; !e.inCatalog {
 			reg.unsentServices.put(e, true)
 		}
 	}
 	for k := range reg.removedServices {
-		if !there[k] && !hidden {
+		if !inCatalog[k] && !hidden {
 			delete(reg.removedServices, k)
 		}
 	}
 }
 
+// compareChecksLocked is like compareServicesLocked, for checks. It leaves the checks alone that the servers maintain.
 func (reg *Registry) compareChecksLocked(remote []*wire.HealthCheck, hidden bool) {
-	reg.resumeChecksLocked(remote)
-	there := map[key]bool{}
+	reg.resumeFromCatalogLocked(remote)
+	inCatalog := map[key]bool{}
 	for _, r := range remote {
 		k := keyOf(r.CheckID)
-		there[k] = true
+		inCatalog[k] = true
 		e := reg.checks[k]
 		if e == nil {
-			if _, known := reg.removedChecks[k]; !known && !wire.SameName(r.CheckID, wire.SerfHealth) && r.CheckID != wire.VoterHealth {
+			belongsToServers := wire.SameName(r.CheckID, wire.SerfHealth) || r.CheckID == wire.VoterHealth
+			if _, known := reg.removedChecks[k]; !known && !belongsToServers {
 				reg.removedChecks[k] = removal{id: r.CheckID, service: keyOf(r.ServiceID)}
 			}
 			continue
 		}
-		// An output that is sent later does not count as a difference.
-		reg.unsentChecks.put(e, !sameCheck(e.hc, r) || e.hc.Output != r.Output && e.outputTimer == nil)
+		// A different output is ignored if outputTimer will send it later.
+		outputDue := e.hc.Output != r.Output && e.outputTimer == nil
+		reg.unsentChecks.put(e, !sameCheck(e.hc, r) || outputDue)
 	}
 	for k, e := range reg.checks {
-		if !there[k] {
+		if !inCatalog[k] {
 			reg.unsentChecks.put(e, true)
 		}
 	}
 	for k := range reg.removedChecks {
-		if !there[k] && !hidden {
+		if !inCatalog[k] && !hidden {
 			delete(reg.removedChecks, k)
 		}
-	}
-}
-
-// resumeChecksLocked gives checks without a result the status that they had before the agent was
-// restarted. Otherwise each restart would take healthy services out of use until their next probe.
-// If gossip lost the machine since the last change of a check, its services may have stopped, too,
-// and the check stays critical until its first result.
-func (reg *Registry) resumeChecksLocked(remote []*wire.HealthCheck) {
-	returned := uint64(math.MaxUint64) // index at which gossip found this machine
-	for _, r := range remote {
-		if r.CheckID == wire.SerfHealth && r.Status == wire.HealthPassing && reg.nodeInCatalog {
-			returned = r.ModifyIndex
-		}
-	}
-	for _, r := range remote {
-		e := reg.checks[keyOf(r.CheckID)]
-		if e == nil || !e.resumes || r.ModifyIndex < returned {
-			continue
-		}
-		hc := *e.hc
-		hc.Status = r.Status
-		if !reg.discardOutput {
-			hc.Output = r.Output
-		}
-		e.hc, e.hadOutput = &hc, hc.Output != ""
-		reg.changedLocked(e.service)
-	}
-	for _, e := range reg.checks {
-		e.resumes = false // a later comparison finds what this agent has sent
 	}
 }
 
@@ -296,8 +256,9 @@ func normalized(ns *wire.NodeService) *wire.NodeService {
 	return &c
 }
 
-// tagAddresses adds the address of a service also by its kind, as lan_ipv4 and wan_ipv4 or lan_ipv6 and
-// wan_ipv6. Clients look for it there.
+// tagAddresses adds the address of a service to its tagged addresses, as lan_ipv4 and wan_ipv4 or as lan_ipv6 and wan_ipv6.
+// Clients look for it there. If the service has a tagged address lan or wan, that is used in its place. Tagged addresses that
+// the service already has are not replaced.
 func tagAddresses(ns *wire.NodeService) {
 	if ns.Address == "" {
 		return
@@ -321,7 +282,10 @@ func tagAddresses(ns *wire.NodeService) {
 }
 
 func sameLocality(a, b *wire.Locality) bool {
-	return a == b || a != nil && b != nil && *a == *b
+	if a == nil || b == nil {
+		return a == b
+	}
+	return *a == *b
 }
 
 func sameNode(a, b *wire.Node) bool {
@@ -332,13 +296,16 @@ func sameNode(a, b *wire.Node) bool {
 func sameService(a, b *wire.NodeService) bool {
 	a, b = normalized(a), normalized(b)
 	return a.Kind == b.Kind && a.ID == b.ID && a.Service == b.Service && slices.Equal(a.Tags, b.Tags) && a.Address == b.Address &&
-		a.Port == b.Port && a.SocketPath == b.SocketPath && maps.Equal(a.TaggedAddresses, b.TaggedAddresses) && maps.Equal(a.Meta, b.Meta) &&
-		*a.Weights == *b.Weights && a.EnableTagOverride == b.EnableTagOverride && sameLocality(a.Locality, b.Locality) && a.MeshSettings.Equal(b.MeshSettings)
+		a.Port == b.Port && a.SocketPath == b.SocketPath && maps.Equal(a.TaggedAddresses, b.TaggedAddresses) &&
+		maps.Equal(a.Meta, b.Meta) &&
+		*a.Weights == *b.Weights && a.EnableTagOverride == b.EnableTagOverride && sameLocality(a.Locality, b.Locality) &&
+		a.MeshSettings.Equal(b.MeshSettings)
 }
 
 // sameCheck does not compare the output. It does not compare the tags either, because the
 // servers take them from the service.
 func sameCheck(a, b *wire.HealthCheck) bool {
-	return a.CheckID == b.CheckID && a.Name == b.Name && a.Status == b.Status && a.Notes == b.Notes && a.ServiceID == b.ServiceID && a.ServiceName == b.ServiceName &&
+	return a.CheckID == b.CheckID && a.Name == b.Name && a.Status == b.Status && a.Notes == b.Notes &&
+		a.ServiceID == b.ServiceID && a.ServiceName == b.ServiceName &&
 		a.Type == b.Type && a.Interval == b.Interval && a.Timeout == b.Timeout
 }

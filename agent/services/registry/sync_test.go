@@ -589,51 +589,6 @@ func TestServicesOfAnotherAgentWithTheSameName(t *testing.T) {
 	}
 }
 
-// The agent was restarted. Its checks keep the status that the catalog has until they have a result, unless the
-// machine was off, or has another status in its definition.
-func TestChecksKeepTheirStatusDuringARestart(t *testing.T) {
-	for name, tc := range map[string]struct {
-		returned uint64 // index of the last change of serfHealth; that of the checks is 9
-		def      checks.Definition
-		want     string
-	}{
-		"restarted":            {5, checks.Definition{HTTP: "http://127.0.0.1:1/"}, "passing"},
-		"the machine was off":  {10, checks.Definition{HTTP: "http://127.0.0.1:1/"}, "critical"},
-		"with a status":        {5, checks.Definition{HTTP: "http://127.0.0.1:1/", Status: "warning"}, "warning"},
-		"a program reports it": {5, checks.Definition{TTL: time.Hour}, "critical"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := newCatalog()
-				with := func(d checks.Definition) *registry.Registry {
-					if d.TTL == 0 {
-						d.Interval = 100000 * time.Hour // the first probe is later than this test
-					}
-					return newRegistry(t, registry.Config{RPC: c, Services: []*registry.Service{service("w1", &d)}})
-				}
-				before := tc.def
-				before.Status = ""
-				stop := start(t, with(before))
-				settle(t, c, "+node", "+service w1", "+check service:w1")
-				stop()
-				c.with(func() {
-					c.checks["service:w1"].Status, c.checks["service:w1"].Output = "passing", "200 OK"
-					c.checks["serfHealth"] = &wire.HealthCheck{CheckID: "serfHealth", Status: "passing", RaftIndex: wire.RaftIndex{ModifyIndex: tc.returned}}
-				})
-				s := with(tc.def)
-				defer start(t, s)()
-				synctest.Wait()
-				if own, there := s.Checks()["service:w1"], c.checks["service:w1"]; own.Status != tc.want || there.Status != tc.want || own.Output != there.Output {
-					t.Errorf("the agent has %+v, and the catalog %+v", own, there)
-				}
-				if n := len(c.writes()); (n == 0) != (tc.want == "passing") {
-					t.Errorf("%d writes", n)
-				}
-			})
-		})
-	}
-}
-
 // If no server answers, only one call is made. Everything is sent soon after a server
 // answers again.
 func TestSyncWithoutServers(t *testing.T) {

@@ -12,14 +12,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Tokens has the tokens for what the agent tells the servers. All of them may be "", which means
-// the anonymous token. Its methods may be called from any goroutine.
+// Tokens provides the ACL tokens for the registry's calls to the servers. Any token may be "", which means the
+// anonymous token. The methods may be called from any goroutine.
 type Tokens interface {
-	// ForNode returns the token for the node's own entry in the catalog, to read what the catalog
-	// has of this node, and to remove services and checks.
+	// ForNode returns the agent's token. It is used to write the node's own entry in the catalog, to read the node's
+	// services and checks there, and to remove them.
 	ForNode() string
-	// ForService returns the token for services and checks without one of their own. fromFile
-	// means that the service or check is in a configuration file.
+	// ForService returns the token for services and checks that have no token of their own. fromFile means that the
+	// service or check is in a configuration file.
 	ForService(fromFile bool) string
 	// Accessor returns the public name of a token, for the log.
 	Accessor(ctx context.Context, token string) string
@@ -31,8 +31,7 @@ func (noTokens) ForNode() string                         { return "" }
 func (noTokens) ForService(bool) string                  { return "" }
 func (noTokens) Accessor(context.Context, string) string { return "" }
 
-// tokenOf returns the token with which a service or a check is registered. given is the one in its
-// definition.
+// tokenOf returns the token with which a service or a check is registered. given is the token in its definition.
 func (reg *Registry) tokenOf(given, source string) string {
 	if given != "" {
 		return given
@@ -40,8 +39,7 @@ func (reg *Registry) tokenOf(given, source string) string {
 	return reg.cfg.Tokens.ForService(source == checks.SourceLocal)
 }
 
-// blockedError is a refusal because of a token. People have alerts on its text in the log, which is
-// that of Consul.
+// blockedError is an ACL refusal. Its log text is the same as Consul's, because operators have alerts on it.
 type blockedError struct {
 	error
 	text     string // "Service registration blocked by ACLs"
@@ -51,7 +49,7 @@ type blockedError struct {
 
 func (e *blockedError) Unwrap() error { return e.error }
 
-// blocked returns err, with what the log says about it if a token is the reason.
+// blocked wraps an ACL refusal in a blockedError and counts it. It returns other errors unchanged.
 func (reg *Registry) blocked(ctx context.Context, err error, text, key, id, token string) error {
 	if !wire.RefusedByACLs(err) {
 		return err
@@ -60,9 +58,9 @@ func (reg *Registry) blocked(ctx context.Context, err error, text, key, id, toke
 	return &blockedError{err, text, key, id, reg.cfg.Tokens.Accessor(ctx, token)}
 }
 
-// withToken calls send with the token of a service or a check. If the servers do not know the token
-// any more, the agent's own token is tried: otherwise a deleted token would leave an entry in the
-// catalog that nobody updates. The agent has checked the token when the service was registered.
+// withToken calls send with the token of a service or a check. If the servers no longer know that token, it retries
+// with the agent's own token. Otherwise a deleted token would leave a catalog entry that is never updated. The retry is
+// safe because the agent authorized the token when the service was registered.
 func (reg *Registry) withToken(item, token string, send func(token string) error) error {
 	err := send(token)
 	dead := token != "" && errors.Is(err, wire.ErrACLNotFound)
@@ -88,8 +86,8 @@ func (reg *Registry) DeadTokens() []string {
 	return slices.Sorted(maps.Values(reg.deadTokens))
 }
 
-// read reads what the catalog has of this node. If the servers do not know the agent's token,
-// everybody's rights count: what cannot be seen is registered again, which does no harm.
+// read reads the catalog data of this node. If the servers do not know the agent's token, it retries with the anonymous
+// token. Entries that this token cannot see are registered again, which is harmless.
 func (reg *Registry) read(ctx context.Context, method string, reply any) error {
 	req := reg.readRequest()
 	req.Token = reg.cfg.Tokens.ForNode()

@@ -59,7 +59,7 @@ func (c Command) Run(ctx context.Context) (Result, error) {
 	}
 	var exit *exec.ExitError
 	switch {
-	case ctx.Err() != nil && r.Code != 0:
+	case ctx.Err() != nil && r.Code != 0: // a program that has succeeded just in time keeps its result
 		return r, ctx.Err()
 	case errors.As(err, &exit), errors.Is(err, exec.ErrWaitDelay):
 		return r, nil
@@ -92,10 +92,10 @@ func (o *Output) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// afterCut stands between the line that says that bytes are missing, and the part that was kept.
+// afterCut separates the truncation notice from the part of the output that was kept.
 const afterCut = "\n...\n"
 
-// CutAt returns where the kept part of an output begins from which bytes are missing, and 0 for other outputs.
+// CutAt returns the offset at which the kept part of a truncated output begins, or 0 if the output is not truncated.
 func CutAt(output string) int {
 	first, _, cut := strings.Cut(output, afterCut)
 	if !cut || !strings.HasPrefix(first, "Captured ") || strings.Contains(first, "\n") {

@@ -11,18 +11,17 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/consul/api/watch"
-
 	"lictor/agent/config/decode"
 	"lictor/agent/services/script"
 )
 
 // Definition describes one watch. It is immutable.
 type Definition struct {
-	Type   string
-	Params map[string]any // what to watch; may contain a token
-	Args   []string       // program and arguments of a script handler
-	HTTP   *HTTPHandler   // nil for a script handler
+	Query      Query
+	Datacenter string
+	Token      string       // a secret
+	Args       []string     // program and arguments of a script handler
+	HTTP       *HTTPHandler // nil for a script handler
 }
 
 // HTTPHandler describes the request that sends the data.
@@ -35,9 +34,6 @@ type HTTPHandler struct {
 }
 
 const defaultTimeout = 10 * time.Second
-
-// types are the supported values of Definition.Type.
-var types = []string{"agent_service", "checks", "connect_roots", "event", "key", "keyprefix", "nodes", "service", "services"}
 
 // body is a watch as it is written in a file.
 type body struct {
@@ -60,27 +56,37 @@ func Parse(raw map[string]any) (*Definition, error) {
 	if err := decode.Into(raw, &b); err != nil {
 		return nil, err
 	}
-	if !slices.Contains(types, b.Type) {
-		return nil, fmt.Errorf("type must be one of %s", strings.Join(types, ", "))
+	if _, ok := Kinds[b.Type]; !ok {
+		return nil, fmt.Errorf("type must be one of %s", strings.Join(slices.Sorted(maps.Keys(Kinds)), ", "))
 	}
-	d := &Definition{Type: b.Type, Args: b.Args, Params: map[string]any{
-		"key": b.Key, "prefix": b.Prefix, "service": b.Service, "service_id": b.ServiceID, "state": b.State, "name": b.Name,
-		"filter": b.Filter, "datacenter": b.Datacenter, "token": b.Token, "stale": b.Stale, "passingonly": b.PassingOnly,
-	}}
-	maps.DeleteFunc(d.Params, func(_ string, value any) bool { return value == "" || value == false }) // these are not set
-	if b.Tag != nil {
-		tags := []string{}
-		if tag, ok := b.Tag.(string); ok {
-			tags = []string{tag}
-		} else if decode.Into(b.Tag, &tags) != nil {
-			return nil, errors.New(`key "tag" wants a string or a list of strings`)
-		}
-		d.Params["tag"] = tags
-	}
-	if _, err := d.plan(); err != nil {
+	tags, err := parseTags(b.Tag)
+	if err != nil {
 		return nil, err
 	}
+	query := Query{
+		Type: b.Type, Key: b.Key, Prefix: b.Prefix, Service: b.Service, ServiceID: b.ServiceID, Tags: tags,
+		PassingOnly: b.PassingOnly, State: b.State, Name: b.Name, Filter: b.Filter, Stale: b.Stale,
+	}
+	if err := query.check(); err != nil {
+		return nil, err
+	}
+	d := &Definition{Query: query, Datacenter: b.Datacenter, Token: b.Token, Args: b.Args}
 	return d, d.parseHandler(&b)
+}
+
+// parseTags reads the value of the key "tag". It returns nil only if the key is not given.
+func parseTags(value any) ([]string, error) {
+	if value == nil {
+		return nil, nil
+	}
+	if tag, ok := value.(string); ok {
+		return []string{tag}, nil
+	}
+	tags := []string{}
+	if decode.Into(value, &tags) != nil {
+		return nil, errors.New(`key "tag" wants a string or a list of strings`)
+	}
+	return tags, nil
 }
 
 func (d *Definition) parseHandler(b *body) error {
@@ -115,23 +121,11 @@ func (h *HTTPHandler) check() error {
 	h.Method = cmp.Or(h.Method, http.MethodPost)
 	h.Timeout = cmp.Or(h.Timeout, defaultTimeout)
 	u, err := url.Parse(h.Path)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" {
+	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Hostname() == "" {
 		return errors.New("http_handler_config: path must be a URL that begins with http:// or https://")
 	}
 	if _, err := http.NewRequest(h.Method, h.Path, nil); err != nil {
 		return errors.New("http_handler_config: method is not an HTTP method")
 	}
 	return nil
-}
-
-// plan returns the watch for the client library, which removes entries from the map that
-// it gets. So it gets a copy.
-func (d *Definition) plan() (*watch.Plan, error) {
-	params := maps.Clone(d.Params)
-	params["type"] = d.Type
-	plan, err := watch.Parse(params)
-	if err != nil {
-		return nil, errors.New(strings.ToLower(err.Error()[:1]) + err.Error()[1:])
-	}
-	return plan, nil
 }

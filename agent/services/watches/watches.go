@@ -1,17 +1,18 @@
 // Package watches runs a handler when something in the cluster changes. The handler is a
 // program that gets the new data as JSON on its standard input, or an HTTP request with
 // that JSON as its body. A watch reads the data from the HTTP API of this agent, with
-// blocking queries of Consul's client library.
+// blocking queries. The handler runs once at the start, and then only if the data has changed, also after a query has failed.
 //
-// The data can contain anything that others put into the cluster. So it is only passed as
-// input, and never as a part of the command line. A handler may run for any time; the
-// next change waits until it has ended. If the watch is stopped, its handler is killed.
+// Set runs the watches of an agent. The command "watch" uses the same types of watches (Kinds, Query) and the same Loop.
+//
+// The data is untrusted, because other users write it to the cluster. So it is passed only as input, and never on the
+// command line. A handler has no time limit; the next change waits until the handler has ended. If the watch is
+// stopped, its handler is killed.
 package watches
 
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,7 +24,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/consul/api/watch"
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/services/script"
@@ -68,8 +68,8 @@ func New(cfg Config) *Set {
 	return &Set{cfg: cfg}
 }
 
-// Replace replaces the watches. A watch that is also among the old ones continues. A new
-// one runs its handler with the current data first.
+// Replace replaces the watches. An unchanged watch keeps running. A new watch first runs its handler with the current
+// data.
 func (s *Set) Replace(defs []*Definition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,41 +126,37 @@ func (s *Set) updateLocked() {
 
 // watch runs one watch until ctx ends.
 func (s *Set) watch(ctx context.Context, def *Definition) {
-	log := s.cfg.Log.With("type", def.Type)
-	plan, err := def.plan()
-	if err != nil {
-		log.Error("cannot start a watch", "error", err)
-		return
-	}
+	log := s.cfg.Log.With("type", def.Query.Type)
 	client, err := api.NewClient(&api.Config{
-		Address: "127.0.0.1", Scheme: "http", HttpClient: &http.Client{Transport: s.cfg.API}, Datacenter: plan.Datacenter, Token: plan.Token,
+		Address: "127.0.0.1", Scheme: "http", HttpClient: &http.Client{Transport: s.cfg.API},
+		Datacenter: def.Datacenter, Token: def.Token,
 	})
 	if err != nil {
 		log.Error("cannot start a watch", "error", err)
 		return
 	}
-	plan.HybridHandler = func(at watch.BlockingParamVal, view any) {
-		body, err := json.Marshal(view)
-		if err == nil {
-			err = def.handle(ctx, fmt.Sprint(at), append(body, '\n'), log)
-		}
+	loop := NewLoop(def.Query, client, func(err error, wait time.Duration) {
+		log.Named("watch").Error("Watch errored", "error", err, "retry", wait)
+	})
+	err = loop.Run(ctx, func(version Version, data []byte) error {
+		err := def.handle(ctx, version.String(), data, log)
 		if err != nil && ctx.Err() == nil {
 			log.Error("the handler of a watch failed", "error", err)
 		}
-	}
-	stop := context.AfterFunc(ctx, plan.Stop)
-	defer stop()
-	if err := plan.RunWithClientAndHclog(client, log); err != nil {
+		return nil // the watch continues
+	})
+	if err != nil {
 		log.Error("a watch stopped and will not run again", "error", err)
 	}
 }
 
 // handle runs the handler with the new data and its index.
-func (d *Definition) handle(ctx context.Context, index string, view []byte, log hclog.Logger) error {
+func (d *Definition) handle(ctx context.Context, index string, data []byte, log hclog.Logger) error {
 	if d.HTTP != nil {
-		return d.HTTP.send(ctx, index, view, log)
+		return d.HTTP.send(ctx, index, data, log)
 	}
-	r, err := script.Command{Args: d.Args, Stdin: bytes.NewReader(view), Env: []string{"CONSUL_INDEX=" + index}, MaxOutput: maxOutput}.Run(ctx)
+	r, err := script.Command{Args: d.Args, Stdin: bytes.NewReader(data),
+		Env: []string{"CONSUL_INDEX=" + index}, MaxOutput: maxOutput}.Run(ctx)
 	if err != nil {
 		return err
 	}
@@ -173,10 +169,10 @@ func (d *Definition) handle(ctx context.Context, index string, view []byte, log 
 
 // send makes the request. It follows no redirects, so that the data goes only where the
 // configuration says.
-func (h *HTTPHandler) send(ctx context.Context, index string, view []byte, log hclog.Logger) error {
+func (h *HTTPHandler) send(ctx context.Context, index string, data []byte, log hclog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, h.Timeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, h.Method, h.Path, bytes.NewReader(view))
+	req, err := http.NewRequestWithContext(ctx, h.Method, h.Path, bytes.NewReader(data))
 	if err != nil {
 		return errors.New("cannot create the request")
 	}
@@ -190,10 +186,11 @@ func (h *HTTPHandler) send(ctx context.Context, index string, view []byte, log h
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("X-Consul-Index", index)
-	tr := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: tlsutil.CheckConfig(nil, "", h.TLSSkipVerify)}
+	tr := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true,
+		TLSClientConfig: tlsutil.CheckConfig(nil, "", h.TLSSkipVerify)}
 	client := &http.Client{Transport: tr, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	resp, err := client.Do(req)
-	if target := new(url.Error); errors.As(err, &target) { // it has the whole URL, whose query may be a secret
+	if target := new(url.Error); errors.As(err, &target) { // a url.Error quotes the whole URL, whose query may be secret
 		err = fmt.Errorf("%s %s: %w", req.Method, req.URL.Host, target.Err)
 	}
 	if err != nil {

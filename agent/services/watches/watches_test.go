@@ -165,6 +165,28 @@ func start(t *testing.T, s *watches.Set) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
+func TestHTTPHandlerFollowsNoRedirect(t *testing.T) {
+	paths := make(chan string, 10)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		paths <- r.URL.Path
+		http.Redirect(w, r, "/elsewhere", http.StatusTemporaryRedirect)
+	}))
+	defer srv.Close()
+	d, err := parse(t, `{"type":"key","key":"a","token":"t","handler_type":"http","http_handler_config":{"path":"`+srv.URL+`/handler"}}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	k := newKV()
+	s := watches.New(watches.Config{API: inprocess.RoundTripper(k)})
+	s.Replace([]*watches.Definition{d})
+	defer start(t, s)()
+	first := <-paths
+	k.put("x")
+	if second := <-paths; first != "/handler" || second != "/handler" {
+		t.Errorf("the requests are for %s and %s", first, second)
+	}
+}
+
 func TestHTTPHandler(t *testing.T) {
 	got := make(chan string)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

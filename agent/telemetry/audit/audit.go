@@ -1,11 +1,12 @@
 // Package audit writes the audit log: one line of JSON when a request begins, and one when it ends.
 // The lines have the form that Consul documents, and some more fields.
 //
-// Callers keep secrets out of a Request. The secret of its token is the exception: the log has only
-// whose token it is.
+// Callers keep the secrets that they can recognize out of a Request. The log identifies the request's token, but never
+// has its secret. In other texts, anything that looks like a secret is replaced by its fingerprint (wire.Redact). Many
+// IDs look like secrets too, so the last line of a successful request has the names of its objects unredacted.
 //
-// The log does not protect against those who may write its files, and it has only the requests that
-// this agent receives from programs and people.
+// The log does not protect against users who can write its files. It has only the requests that this agent receives
+// from programs and people, not calls between agents.
 package audit
 
 import (
@@ -13,8 +14,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -31,7 +35,7 @@ type Sink struct {
 	Enforced bool        // a request runs only after its first line is on the disk
 }
 
-// Token says whose a token is. It is empty without access control.
+// Token identifies an ACL token without its secret. It is empty if access control is off.
 type Token struct {
 	Accessor, Description string
 	Created               time.Time
@@ -43,16 +47,24 @@ var Anonymous = Token{Accessor: wire.ACLAnonymousAccessor, Description: "Anonymo
 // Config configures a Log.
 type Config struct {
 	Sinks []Sink
-	// Identify returns the token with a secret, and false if it is not known. With wait, it may ask the
-	// servers, for a short time.
+	// Identify returns the token that has this secret, or false if the token is unknown. If wait is true, it may block
+	// briefly to ask the servers.
 	Identify func(ctx context.Context, secret string, wait bool) (Token, bool)
-	Log      hclog.Logger
+	// IsSecret reports whether a text is the secret of a token. It must not wait. It may be nil.
+	IsSecret func(text string) bool
+	// Changed is called when Begin starts to refuse requests, and when it admits them again. It must not block. It may
+	// be nil.
+	Changed func()
+	Log     hclog.Logger
 }
 
 // Log is the audit log of an agent. It is safe for concurrent use.
 type Log struct {
 	sinks    []sink
 	identify func(ctx context.Context, secret string, wait bool) (Token, bool)
+	isSecret func(text string) bool
+	changed  func()
+	refusing atomic.Bool // Begin has refused the last request
 }
 
 type sink struct {
@@ -65,7 +77,10 @@ func Open(cfg Config) (*Log, error) {
 	if len(cfg.Sinks) == 0 {
 		return nil, nil
 	}
-	l := &Log{identify: cfg.Identify}
+	l := &Log{identify: cfg.Identify, isSecret: cfg.IsSecret, changed: cfg.Changed}
+	if l.isSecret == nil {
+		l.isSecret = func(string) bool { return false }
+	}
 	for _, s := range cfg.Sinks {
 		name := "audit.sink." + s.Name
 		records, err := logs.OpenRecords(name, logs.RecordOptions{FileOptions: s.File, Mode: s.Mode, Sync: s.Enforced}, cfg.Log)
@@ -101,13 +116,21 @@ type Request struct {
 	Type                        string
 	Operation, Endpoint         string
 	RemoteAddr, UserAgent, Host string
-	Params                      []Param // each name once
+	Params                      []Param     // each name once
+	Header                      http.Header // only ForwardingHeaders are written
+
+	Name        string // the rest of the endpoint, which the caller has chosen
+	NamesObject bool   // if the request succeeds, Name is the name of an object and not a secret
 
 	Secret      string // of the token; never written
-	AgentToken  string // the slot of the agent that has the token, if the caller has sent none
+	AgentToken  string // the slot of the agent's token that is used, if the caller sent none
 	User        string // who the caller is on this machine
 	Certificate string // the subject of the caller's verified certificate
 }
+
+// ForwardingHeaders are the headers in which proxies name the original client. Any caller can set them, so they never
+// replace RemoteAddr.
+var ForwardingHeaders = []string{"Forwarded", "Via", "X-Forwarded-For"}
 
 // Param is a parameter of a request.
 type Param struct{ Name, Value string }
@@ -116,18 +139,19 @@ type Param struct{ Name, Value string }
 type Entry struct {
 	kind     string
 	id       [idLength]byte // of the line that is written
-	request  []byte         // what follows auth, up to the closing brace of the object "request"
-	objects  []byte         // items of the list "objects"
-	writes   bool           // the operation is not GET
+	request  []byte         // the JSON after Entry.auth, up to the closing brace of the object "request"
+	success  []byte         // replaces request if the request succeeds; nil if it is the same
+	objects  []object
+	writes   bool // the operation is not GET
 	rejected bool
 	admitted bool // Begin has returned no error
 	line     []byte
 
-	// The next request that gets this Entry from the pool may use these again.
+	// The fields below stay valid in the pool, so the next request with the same token can reuse them.
 	log        *Log
 	secret     string
-	auth       []byte // what the object "auth" says about the token
-	known      bool   // the result of Config.Identify
+	auth       []byte // the JSON fields about the token, for the object "auth"
+	known      bool   // Config.Identify knows the token
 	valid      bool   // the token has an accessor
 	identified time.Time
 	clock      clock
@@ -135,34 +159,43 @@ type Entry struct {
 
 var entries = sync.Pool{New: func() any { return new(Entry) }}
 
-// authLife is how long reads with the same token use one answer of Config.Identify.
+// authLife is how long reads with the same token reuse one result of Config.Identify.
 const authLife = time.Second
 
 func (e *Entry) identify(ctx context.Context, wait bool) {
 	token, known := e.log.identify(ctx, e.secret, wait)
-	if e.known, e.valid = known, known && token.Accessor != ""; known {
+	e.known, e.valid = known, known && token.Accessor != ""
+	if known {
 		e.auth = appendToken(e.auth[:0], token)
 	} else {
 		e.auth = appendUnknown(e.auth[:0], e.secret)
 	}
 }
 
-// Begin writes the first line of a request. If it returns an error, an enforced sink does not have the
-// line, and the caller must refuse the request with that text. In both cases, the caller must call End.
+// Begin writes the first line of a request. If it returns an error, an enforced sink could not write the line, and the
+// caller must refuse the request with the text of that error. In both cases, the caller must call End.
 func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	e := entries.Get().(*Entry)
 	now := time.Now()
 	e.writes, e.rejected, e.admitted = r.Operation != "GET", false, false
-	if e.writes || e.log != l || e.secret != r.Secret || !e.known || now.Sub(e.identified) > authLife {
+	// A pooled entry may still describe the same token. A read reuses that, and a write always identifies its token again.
+	hasFreshToken := e.log == l && e.secret == r.Secret && e.known && now.Sub(e.identified) <= authLife
+	if e.writes || !hasFreshToken {
 		e.log, e.secret, e.identified = l, r.Secret, now
 		e.identify(ctx, true)
 		now = time.Now()
 	}
 	newID(&e.id)
 	e.kind, e.objects = r.Type, e.objects[:0]
-	e.request = appendRequest(e.request[:0], r, &e.id, e.valid)
+	name := clip(r.Name, MaxName)
+	redacted := wire.Redact(name)
+	e.request, e.success = e.appendRequest(e.request[:0], r, redacted), nil
+	if r.NamesObject && redacted != name {
+		e.success = e.appendRequest(nil, r, e.objectName(name))
+	}
 	e.line = append(e.appendEvent(e.line[:0], now), `},"stage":"OperationStart"}}`+"\n"...)
 
+	// Queue the line for all sinks first, so that they write it in parallel. Then wait for the enforced ones.
 	positions := make([]uint64, 0, 4)
 	for _, s := range l.sinks {
 		positions = append(positions, s.Add(e.line, false))
@@ -172,25 +205,60 @@ func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 			continue
 		}
 		if err := s.Await(ctx, positions[i]); err != nil {
-			if inFile := (*fs.PathError)(nil); errors.As(err, &inFile) { // the caller may be a stranger
+			if inFile := (*fs.PathError)(nil); errors.As(err, &inFile) { // hide the path: the caller may be unauthenticated
 				err = inFile.Err
 			}
-			return e, fmt.Errorf("the request was refused, because the agent cannot write its audit log (sink %q, delivery_guarantee is enforced): %w", s.Name, err)
+			l.setRefusing(true)
+			return e, fmt.Errorf("the request was refused, because the agent cannot write its audit log (sink %q, delivery_guarantee is enforced): %w",
+				s.Name, err)
 		}
 	}
+	l.setRefusing(false)
 	e.admitted = true
 	return e, nil
 }
 
-// Object adds to the last line an object that the request changes, and that its endpoint does not name.
-// verb may be "".
-func (e *Entry) Object(kind, name, verb string) {
-	if e != nil && name != "" {
-		e.objects = appendObject(e.objects, kind, name, verb)
+func (l *Log) setRefusing(refusing bool) {
+	if l.refusing.Load() != refusing && l.changed != nil {
+		l.refusing.Store(refusing)
+		l.changed()
 	}
 }
 
-// Reject notes that the request has changed nothing in spite of its status, as a check-and-set that fails.
+// FailingSink returns the name of an enforced sink that cannot write, or false if there is none. l may be nil.
+func (l *Log) FailingSink() (string, bool) {
+	if l == nil {
+		return "", false
+	}
+	for _, s := range l.sinks {
+		if s.Enforced && s.Failing() {
+			return s.Name, true
+		}
+	}
+	return "", false
+}
+
+type object struct{ node, kind, name, verb string }
+
+// Object adds to the last line an object that the request changes, and that its endpoint does not name.
+// verb may be "".
+func (e *Entry) Object(kind, name, verb string) { e.ObjectOn("", kind, name, verb) }
+
+// ObjectOn is like Object, for a service or a check whose name is unique only on its node.
+func (e *Entry) ObjectOn(node, kind, name, verb string) {
+	if e != nil && name != "" {
+		e.objects = append(e.objects, object{clip(node, MaxName), kind, clip(name, MaxName), verb})
+	}
+}
+
+// objectName returns the name of an object for the last line of a successful request. It still redacts token secrets
+// and join tokens, because success does not prove that name is an object: deleting an object that does not exist also
+// succeeds.
+func (e *Entry) objectName(name string) string {
+	return wire.RedactIf(name, func(part string) bool { return strings.HasPrefix(part, wire.JoinTokenPrefix) || e.log.isSecret(part) })
+}
+
+// Reject records that the request changed nothing despite its status, as when a check-and-set fails.
 func (e *Entry) Reject() {
 	if e != nil {
 		e.rejected = true
@@ -202,20 +270,28 @@ func (e *Entry) End(status int) {
 	if e == nil {
 		return
 	}
-	if !e.known && status < 400 { // the servers were slow, and a change must have its author
+	// The request has succeeded, but Begin could not identify its token in time. Try again. Only a write waits for the
+	// servers, because the log must name the author of a change.
+	if !e.known && status < 400 {
 		e.identify(context.Background(), e.writes)
 	}
+	succeeded := status == http.StatusOK && !e.rejected
+	if succeeded && e.success != nil {
+		e.request = e.success
+	}
 	e.id[0] = nextDigit(e.id[0]) // each line has its own ID
-	e.line = e.appendEnd(e.appendEvent(e.line[:0], time.Now()), status)
+	e.line = e.appendEnd(e.appendEvent(e.line[:0], time.Now()), status, succeeded)
 	for _, s := range e.log.sinks {
-		s.Add(e.line, s.Enforced && e.admitted)
+		evenIfFull := s.Enforced && e.admitted // an enforced sink must not lose the end of a request that has run
+		s.Add(e.line, evenIfFull)
 	}
 	if cap(e.line) <= maxPooled {
+		clear(e.objects) // the names may be parts of a large body
 		entries.Put(e)
 	}
 }
 
-// maxPooled is the size of the longest line whose memory is used again.
+// maxPooled is the capacity of the largest line buffer that is returned to the pool.
 const maxPooled = 8 << 10
 
 // Shrink frees the memory that a request does not need while it waits for a long time.

@@ -134,6 +134,9 @@ func TestEnforcedRefusesAndRecovers(t *testing.T) {
 		t.Errorf("without a folder: %v", err)
 	}
 	e.End(503)
+	if name, fails := l.FailingSink(); !fails || name != "disk" {
+		t.Errorf("the failing sink is %q, %v", name, fails)
+	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -147,6 +150,9 @@ func TestEnforcedRefusesAndRecovers(t *testing.T) {
 		t.Errorf("before the request runs, the file has %+v", got)
 	}
 	e.End(200)
+	if name, fails := l.FailingSink(); fails {
+		t.Errorf("%q still fails", name)
+	}
 }
 
 func BenchmarkRequest(b *testing.B) {

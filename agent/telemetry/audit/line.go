@@ -1,10 +1,10 @@
 package audit
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"math/rand/v2"
+	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -13,13 +13,19 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-// This file puts the lines together. encoding/json would cost several times as much as the log may.
+// This file builds the JSON lines by hand, because encoding/json would be several times too slow.
 
 // Longer texts are cut, so that one request cannot fill a queue.
 const (
-	maxName = 4 << 10 // endpoints and names of objects
+	MaxName = 4 << 10 // endpoints and names of objects
 	maxText = 256     // all others
 )
+
+// clip cuts a text to one byte more than the limit, so that appendText marks it as cut.
+func clip(text string, limit int) string { return text[:min(len(text), limit+1)] }
+
+// redact clips a text that the caller chose, and redacts anything in it that looks like a secret.
+func redact(text string) string { return wire.Redact(clip(text, maxText)) }
 
 // appendText appends prefix, and value as a string of JSON.
 func appendText(b []byte, prefix, value string, limit int) []byte {
@@ -52,7 +58,7 @@ func newID(id *[idLength]byte) {
 	id[8], id[13], id[18], id[23] = '-', '-', '-', '-'
 }
 
-// nextDigit returns another hexadecimal digit than d.
+// nextDigit returns the hexadecimal digit after d, wrapping from f to 0.
 func nextDigit(d byte) byte {
 	const digits = "0123456789abcdef0"
 	return digits[strings.IndexByte(digits, d)+1]
@@ -71,6 +77,7 @@ func (c *clock) append(b []byte, t time.Time) []byte {
 		c.second = second
 		copy(c.text[:], t.UTC().Format(timeLayout))
 	}
+	// Write the nanoseconds into the cached text, from the last digit back to the dot.
 	for i, n := len(c.text)-2, t.Nanosecond(); c.text[i] != '.'; i, n = i-1, n/10 {
 		c.text[i] = '0' + byte(n%10)
 	}
@@ -83,34 +90,39 @@ func appendToken(b []byte, t Token) []byte {
 	return append(t.Created.AppendFormat(append(b, `,"create_time":"`...), time.RFC3339Nano), '"')
 }
 
-// appendUnknown describes a token that no server has named. Whoever has a token can tell by the
-// fingerprint whether it was that one.
+// appendUnknown describes a token that no server has identified. A reader who has a token can compare its fingerprint
+// with the one in the log.
 func appendUnknown(b []byte, secret string) []byte {
-	sum := sha256.Sum256([]byte(secret))
-	return appendIfSet(appendToken(b, Token{Description: "unknown token"}), `,"fingerprint":`, hex.EncodeToString(sum[:6]))
+	return appendIfSet(appendToken(b, Token{Description: "unknown token"}), `,"fingerprint":`, wire.SecretFingerprint(secret))
 }
 
-// minSecret is the length of the shortest secret that is looked for in other texts. A short one may be a word.
+// minSecret is the length of the shortest secret that is searched for in other texts. A shorter secret may be an
+// ordinary word.
 const minSecret = 16
 
-// appendRequest appends Entry.request. If the token is valid, it hides its secret in all texts. It does not
-// for other tokens, because a caller could then hide any text by sending it as his token.
-func appendRequest(b []byte, r *Request, id *[idLength]byte, valid bool) []byte {
-	public := func(text string) string {
-		if valid && len(r.Secret) >= minSecret && len(text) >= len(r.Secret) {
-			return strings.ReplaceAll(text, r.Secret, wire.HiddenToken)
-		}
-		return text
+// hideOwnSecret hides the secret of the request's token in text, even if it does not look like a secret. It does so
+// only for a valid token. Otherwise a caller could hide any text from the log by sending that text as the token.
+func (e *Entry) hideOwnSecret(text string) string {
+	if e.valid && len(e.secret) >= minSecret && len(text) >= len(e.secret) {
+		return strings.ReplaceAll(text, e.secret, wire.HiddenToken)
 	}
+	return text
+}
+
+// appendRequest appends the text for Entry.request: the last fields of the object "auth", and the object "request" without its
+// closing brace. It writes name in place of r.Name.
+func (e *Entry) appendRequest(b []byte, r *Request, name string) []byte {
+	public := func(text string) string { return redact(e.hideOwnSecret(text)) }
 	b = appendIfSet(b, `,"agent_token":`, r.AgentToken)
 	b = appendIfSet(b, `,"user":`, r.User)
 	b = appendIfSet(b, `,"certificate":`, r.Certificate)
-	b = append(append(b, `},"request":{"id":"`...), id[:]...)
-	b = appendText(b, `","operation":`, r.Operation, maxText)
-	b = appendText(b, `,"endpoint":`, public(r.Endpoint), maxName)
+	b = append(append(b, `},"request":{"id":"`...), e.id[:]...)
+	b = appendText(b, `","operation":`, public(r.Operation), maxText)
+	b = appendText(b, `,"endpoint":`, e.hideOwnSecret(r.Endpoint+name), MaxName)
 	b = appendText(b, `,"remote_addr":`, r.RemoteAddr, maxText)
 	b = appendText(b, `,"user_agent":`, public(r.UserAgent), maxText)
 	b = appendText(b, `,"host":`, public(r.Host), maxText)
+	b = e.appendHeaders(b, r.Header)
 	prefix := `,"query_params":{`
 	for _, p := range r.Params {
 		b = appendText(appendText(b, prefix, public(p.Name), maxText), ":", public(p.Value), maxText)
@@ -122,15 +134,47 @@ func appendRequest(b []byte, r *Request, id *[idLength]byte, valid bool) []byte 
 	return b
 }
 
-func appendObject(b []byte, kind, name, verb string) []byte {
-	if len(b) > 0 {
-		b = append(b, ',')
+// appendHeaders appends the object "headers", unless it is empty. A long value is cut at the beginning, because each
+// proxy appends to the end, and the caller must not be able to push those entries out.
+func (e *Entry) appendHeaders(b []byte, h http.Header) []byte {
+	start, prefix := len(b), `,"headers":{`
+	for _, name := range ForwardingHeaders {
+		if len(h[name]) == 0 {
+			continue
+		}
+		value := wire.Redact(e.hideOwnSecret(strings.Join(h[name], ", ")))
+		if len(value) > maxText {
+			value = "..." + value[len(value)-maxText:]
+		}
+		b = answers.AppendField(answers.AppendField(b, prefix, name), ":", value)
+		prefix = ","
 	}
-	b = appendText(appendText(b, `{"kind":`, kind, maxText), `,"name":`, name, maxName)
-	return append(appendIfSet(b, `,"verb":`, verb), '}')
+	if len(b) > start {
+		b = append(b, '}')
+	}
+	return b
 }
 
-// appendEvent appends what both lines of a request begin with.
+// appendObjects appends the list "objects", unless it is empty.
+func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
+	if len(e.objects) == 0 {
+		return b
+	}
+	public := wire.Redact
+	if succeeded {
+		public = e.objectName
+	}
+	prefix := `,"objects":[{"kind":`
+	for _, o := range e.objects {
+		b = appendText(appendText(b, prefix, o.kind, maxText), `,"name":`, public(e.hideOwnSecret(o.name)), MaxName)
+		b = appendIfSet(b, `,"node":`, public(e.hideOwnSecret(o.node)))
+		b = append(appendIfSet(b, `,"verb":`, redact(o.verb)), '}')
+		prefix = `,{"kind":`
+	}
+	return append(b, ']')
+}
+
+// appendEvent appends the part that the first and the last line of a request have in common.
 func (e *Entry) appendEvent(b []byte, at time.Time) []byte {
 	b = append(b, `{"created_at":"`...)
 	start := len(b)
@@ -143,10 +187,8 @@ func (e *Entry) appendEvent(b []byte, at time.Time) []byte {
 }
 
 // appendEnd appends the rest of the last line.
-func (e *Entry) appendEnd(b []byte, status int) []byte {
-	if len(e.objects) > 0 {
-		b = append(append(append(b, `,"objects":[`...), e.objects...), ']')
-	}
+func (e *Entry) appendEnd(b []byte, status int, succeeded bool) []byte {
+	b = e.appendObjects(b, succeeded)
 	b = append(strconv.AppendInt(append(b, `},"response":{"status":"`...), int64(status), 10), '"')
 	if e.rejected {
 		b = append(b, `,"applied":false`...)

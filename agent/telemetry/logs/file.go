@@ -21,14 +21,13 @@ type FileOptions struct {
 	MaxFiles int           // number of rotated files to keep; 0 means all, -1 means none
 }
 
-// file is a log file that rotates itself: it renames the old file to <base>-<unix
-// nanoseconds><ext> and opens a new one. It also opens a new one if another program, such as
-// logrotate, has renamed or removed the file. Only the goroutine
-// of its queue uses it.
+// file is a log file that rotates itself: it renames the old file to <base>-<unix nanoseconds><ext> and opens a new
+// file. It also opens a new file if another program, such as logrotate, has renamed or removed the old one. Only the
+// goroutine of its queue uses it.
 type file struct {
 	opts  FileOptions
 	log   hclog.Logger
-	name  string      // of its setting
+	name  string      // the name of its setting, for log messages
 	flags int         // for os.OpenFile, besides the usual ones
 	mode  os.FileMode // of new files
 	chmod bool        // every file gets mode, whatever the umask is
@@ -36,7 +35,7 @@ type file struct {
 	f           *os.File    // nil while no file is open
 	info        os.FileInfo // of f
 	opened      time.Time
-	rotateFails bool // the log has said that the last rotation failed
+	rotateFails bool // the last rotation failed, and that was logged
 }
 
 func newFile(o FileOptions, program string, log hclog.Logger) *file {
@@ -49,8 +48,16 @@ func newFile(o FileOptions, program string, log hclog.Logger) *file {
 	return &file{opts: o, log: log, name: "log_file", mode: 0o640} // as in Consul
 }
 
-// nameIn returns the name for the log files in a folder. In one that only Consul has written to, it stays that of
-// Consul, because log shippers look for it.
+// makeFolder creates the folder of the file if it is missing. Users who may read the file may also enter the folder.
+// Call it only at startup: a folder that disappears later may have been on an unmounted volume, and the log must not
+// fill the disk below it.
+func (l *file) makeFolder() error {
+	readers := l.mode & 0o044
+	return os.MkdirAll(filepath.Dir(l.opts.Path), 0o700|readers|readers>>2) // the shift turns each read bit into an execute bit
+}
+
+// nameIn returns the base name for the log files in a folder. If only Consul has written logs there, the name stays
+// "consul", because log shippers look for it.
 func nameIn(dir, program string) string {
 	entries, _ := os.ReadDir(dir) // opening the file reports the error
 	name := program
@@ -70,24 +77,24 @@ var consulsLog = regexp.MustCompile(`^consul(-\d{19})?\.log$`)
 // Write appends p, after rotating the file if that is due. If the rotation fails, it
 // writes to the old file, so that no line is lost.
 func (l *file) Write(p []byte) (int, error) {
-	if err := l.follow(); err != nil {
+	if err := l.ensureOpen(); err != nil {
 		return 0, err
 	}
-	if l.due(len(p)) {
+	if l.rotationDue(len(p)) {
 		err := l.rotate()
 		if err != nil && !l.rotateFails {
 			l.log.Error("cannot rotate "+l.name, "error", err)
 		}
 		l.rotateFails = err != nil
-		if err := l.follow(); err != nil {
+		if err := l.ensureOpen(); err != nil {
 			return 0, err
 		}
 	}
 	return l.f.Write(p)
 }
 
-// follow makes sure that the open file is the one that the path names, and updates l.info.
-func (l *file) follow() error {
+// ensureOpen makes sure that the open file is the one that the path names, and updates l.info.
+func (l *file) ensureOpen() error {
 	info, err := os.Lstat(l.opts.Path)
 	if err == nil && l.f != nil && os.SameFile(info, l.info) {
 		l.info = info
@@ -108,20 +115,24 @@ func (l *file) follow() error {
 		f.Close()
 		return err
 	}
-	if l.info == nil || !os.SameFile(info, l.info) || info.Size() == 0 { // not after a rotation that failed
+	// The age starts again only for a new or empty file. If a rotation has failed, the same file is opened again, and keeps
+	// its age.
+	if l.info == nil || !os.SameFile(info, l.info) || info.Size() == 0 {
 		l.opened = time.Now()
 	}
 	l.f, l.info = f, info
 	return nil
 }
 
-func (l *file) due(next int) bool {
+// rotationDue reports whether the file must be rotated before next more bytes are written.
+func (l *file) rotationDue(next int) bool {
 	size := l.info.Size()
 	if size == 0 || !l.info.Mode().IsRegular() {
 		return false
 	}
-	return l.opts.Bytes > 0 && size+int64(next) > int64(l.opts.Bytes) ||
-		l.opts.Duration > 0 && time.Since(l.opened) >= l.opts.Duration
+	tooLarge := l.opts.Bytes > 0 && size+int64(next) > int64(l.opts.Bytes)
+	tooOld := l.opts.Duration > 0 && time.Since(l.opened) >= l.opts.Duration
+	return tooLarge || tooOld
 }
 
 func (l *file) rotate() error {

@@ -97,12 +97,14 @@ func TestFileFollowsLogrotate(t *testing.T) {
 	}
 }
 
-// The folder appears after the start, and the file gets all lines and the reason of a failed start.
+// The folder cannot be created, and appears after the start, and the file gets all lines and the reason of a failed start.
 func TestFileThatComesLater(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
+	check(t, os.WriteFile(dir, nil, 0o600))
 	l := open(t, Options{Output: &reader{}, File: FileOptions{Path: dir + "/"}})
 	l.Info("early")
 	l.queues[0].Flush()
+	check(t, os.Remove(dir))
 	check(t, os.Mkdir(dir, 0o700))
 	l.CloseFailed(errors.New("boom"))
 	if got := content(filepath.Join(dir, "lictor.log")); !strings.Contains(got, "early") || !strings.Contains(got, "could not start: error=boom") {

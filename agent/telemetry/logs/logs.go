@@ -29,15 +29,15 @@ type Log struct {
 	hclog.InterceptLogger
 	json    bool
 	outputs []io.Writer // set by New, never changed
-	queues  []*Queue    // those of outputs that Close closes
+	queues  []*Queue    // the outputs that this Log owns; Close closes them
 }
 
 // Options describe where the logger writes, besides the monitors.
 type Options struct {
 	Level string // as in ParseLevel
 	JSON  bool
-	// Output gets each line at once, so it must not block. For the standard output it is a Queue,
-	// which stays the caller's. The log reports the failures of that queue.
+	// Output is written synchronously, so it must not block. For the standard output it is a Queue, which the caller
+	// still owns. The log reports the failures of that queue.
 	Output  io.Writer
 	File    FileOptions // no file if Path is ""
 	Syslog  string      // the facility; "" means no syslog
@@ -58,9 +58,8 @@ func ParseLevel(name string) (hclog.Level, error) {
 	return hclog.NoLevel, fmt.Errorf("Unknown log level: %.32s", name)
 }
 
-// New returns the logger of the agent. The caller must close it after everything that
-// logs has stopped. If a file or syslog cannot be opened, the other outputs say so, and the log
-// tries again.
+// New returns the logger of the agent. The caller must close it after everything that logs has stopped. If the file or
+// syslog cannot be opened, the error is logged to the other outputs, and the open is retried.
 func New(o Options) (*Log, error) {
 	level, err := ParseLevel(o.Level)
 	if err != nil {
@@ -70,7 +69,11 @@ func New(o Options) (*Log, error) {
 	l.InterceptLogger = hclog.NewInterceptLogger(format((*fanout)(l), level, o.JSON))
 	program := cmp.Or(o.Program, "lictor")
 	if o.File.Path != "" {
-		l.add("log_file", newFile(o.File, program, l))
+		f := newFile(o.File, program, l)
+		if err := f.makeFolder(); err != nil {
+			l.Error("cannot create the folder of log_file", "error", err)
+		}
+		l.add("log_file", f)
 	}
 	if o.Syslog != "" {
 		if w, err := newSyslog(o.Syslog, program); err != nil {
@@ -83,7 +86,7 @@ func New(o Options) (*Log, error) {
 		q.reportTo(l)
 	}
 	for _, q := range l.queues {
-		_, _ = q.Write(nil) // opens the output, also if the level lets no line through
+		_, _ = q.Write(nil) // opens the output, even if the log level lets no line through
 	}
 	return l, nil
 }
@@ -110,11 +113,12 @@ func (f *fanout) LevelWrite(level hclog.Level, p []byte) (int, error) {
 func (l *Log) Close() {
 	var closing sync.WaitGroup
 	for _, q := range l.queues {
-		closing.Go(q.Flush) // before any is closed: each may have to report to the other
+		closing.Go(q.Flush) // flush all before closing any: each may log the other's failure
 	}
 	closing.Wait()
 	for _, q := range l.queues {
-		if q.Close(); q.idle() { // otherwise its goroutine may still use the output
+		q.Close()
+		if q.idle() { // otherwise its goroutine may still use the output
 			q.out.(io.Closer).Close()
 		}
 	}
@@ -139,14 +143,15 @@ type Stream struct {
 	json    bool
 }
 
-// Gap returns a line that says how many lines were lost since the last such line, because C was
-// not read fast enough. It returns "" if none were, and until the reader has caught up.
+// Gap returns a line that says how many lines were dropped since the last such line, because C was not read fast
+// enough. It returns "" if no lines were dropped, or if the reader has not caught up yet.
 func (s *Stream) Gap() string {
 	if len(s.C) > 0 || s.dropped.Load() == 0 {
 		return ""
 	}
 	var line strings.Builder
-	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly", "lines", s.dropped.Swap(0))
+	hclog.New(format(&line, hclog.Warn, s.json)).Warn("log lines were dropped, because the monitor reads too slowly",
+		"lines", s.dropped.Swap(0))
 	return strings.TrimSuffix(line.String(), "\n")
 }
 
@@ -164,7 +169,7 @@ func (l *Log) Monitor(level string, json bool) (*Stream, error) {
 	s := &Stream{C: lines, lines: lines, json: json}
 	sink := hclog.NewSinkAdapter(format((*streamWriter)(s), lv, json))
 	s.stop = sync.OnceFunc(func() {
-		l.DeregisterSink(sink) // it waits for a line that is being written, and no other follows
+		l.DeregisterSink(sink) // waits for a write in progress; no write follows
 		close(lines)
 	})
 	l.RegisterSink(sink)

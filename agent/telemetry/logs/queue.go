@@ -14,55 +14,55 @@ import (
 const (
 	// queueBytes is the size of the lines that may wait for one output.
 	queueBytes = 4 << 20
-	// batchBytes is the most that a queue with batches writes at once, unless one line is longer.
+	// batchBytes is the largest batch that a queue writes at once, unless a single line is longer.
 	batchBytes = 256 << 10
 	// retryPause is the time between attempts to write to an output that fails.
 	retryPause = time.Second
-	// Flush gives up on an output that takes no line for flushStall, and on a slow one after
-	// flushTimeout.
+	// Flush gives up if the output accepts no line for flushStall, or after flushTimeout in total.
 	flushStall   = 2 * time.Second
 	flushTimeout = 10 * time.Second
 )
 
-// Queue is a writer that never waits. A goroutine writes its lines to an output, in order. If
-// the output is stuck or fails, up to queueBytes of lines wait for it, and later ones are dropped
-// and counted. It is safe for concurrent use.
+// Queue is a writer that never blocks. A goroutine writes its lines to an output, in order. If the output is stuck or
+// fails, up to queueBytes of lines are queued, and further lines are dropped and counted. It is safe for concurrent
+// use.
 type Queue struct {
 	name  string
 	out   io.Writer     // an hclog.LevelWriter also gets the level of each line
-	retry chan struct{} // has a value if a failed write is to be repeated at once
+	retry chan struct{} // signaled to retry a failed write at once
 
 	// These are set before the first line.
-	limit  int           // of size
+	limit  int           // the queue is full when size reaches this
 	batch  int           // lines are joined up to this size; 0 if each is written by itself
 	linger time.Duration // how long a batch waits for more lines
 
 	mu       sync.Mutex   // guards the fields below; never held while the queue writes or logs
-	log      hclog.Logger // hears about failures and dropped lines
-	lines    []line       // unless held, the goroutine runs while there are any, and removes each after writing it
-	size     int          // of lines
-	dropped  int          // lines since the queue became full; 0 if it takes lines
+	log      hclog.Logger // receives reports of failures and dropped lines
+	lines    []line       // drain runs while there are lines, unless held is set; it removes each line after writing it
+	size     int          // total bytes in lines
+	dropped  int          // lines dropped since the queue became full; 0 while it accepts lines
 	written  uint64       // bytes since the beginning
 	failure  error        // of the last write
-	givenUp  bool         // Flush has waited in vain, and nothing was written since
+	givenUp  bool         // Flush timed out, and nothing has been written since
 	held     bool         // see Hold
 	closed   bool
 	progress chan struct{} // nil, or closed after the next write
 }
 
+// line is one write to the output: a single line, or a batch of lines if the queue joins them.
 type line struct {
 	level hclog.Level
 	text  []byte
 	open  bool              // a batch that takes more lines
-	room  *[batchBytes]byte // from batches; nil if text is elsewhere
+	room  *[batchBytes]byte // the pooled buffer that holds text; nil if text is not pooled
 }
 
 var batches = sync.Pool{New: func() any { return new([batchBytes]byte) }}
 
 const linesDropped = "log lines were dropped, because an output did not take them"
 
-// NewQueue returns a queue for out. The log and the metrics call the output by name. The caller
-// must close the queue, which does not close out.
+// NewQueue returns a queue for out. name identifies the output in the log and in metrics. The caller must close the
+// queue, which does not close out.
 func NewQueue(name string, out io.Writer) *Queue {
 	return &Queue{name: name, out: out, limit: queueBytes, retry: make(chan struct{}, 1), log: hclog.NewNullLogger()}
 }
@@ -70,7 +70,7 @@ func NewQueue(name string, out io.Writer) *Queue {
 func (q *Queue) reportTo(log hclog.Logger) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.log, q.failure = log.With("output", q.name), nil // log has not heard of an earlier failure
+	q.log, q.failure = log.With("output", q.name), nil // so that an earlier failure is reported to the new log
 }
 
 // Write queues one line. It never fails.
@@ -82,58 +82,61 @@ func (q *Queue) LevelWrite(level hclog.Level, p []byte) (int, error) {
 	return len(p), nil
 }
 
-// add queues one line, with always also if the queue is full. It returns what q.written is once the line
-// is written, or 0 if it was dropped.
+// add queues one line. If always is true, it does so even if the queue is full. It returns the value that q.written
+// will have once the line is written, or 0 if the line was dropped.
 func (q *Queue) add(level hclog.Level, p []byte, always bool) uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	last := len(q.lines) - 1
+	full := q.dropped > 0 || q.size >= q.limit // after a drop, the queue counts as full until it is half empty
 	switch {
 	case q.closed:
 		return 0
-	case !always && (q.dropped > 0 || q.size >= q.limit):
+	case full && !always:
 		countDropped(q.name)
-		if q.dropped++; q.dropped == 1 {
-			// The caller holds the lock of the logger.
+		q.dropped++
+		if q.dropped == 1 {
+			// Log from a goroutine, because the caller holds the lock of the logger.
 			go q.log.Error("an output of the log does not take its lines, so new ones are dropped: check its reader or its disk")
 		}
 		return 0
-	case last >= 0 && q.lines[last].open && len(q.lines[last].text)+len(p) <= q.batch:
+	case last >= 0 && q.lines[last].open && len(q.lines[last].text)+len(p) <= q.batch: // the line fits into the last batch
 		q.lines[last].text = append(q.lines[last].text, p...)
-	case q.batch == batchBytes && len(p) < batchBytes:
+	case q.batch == batchBytes && len(p) < batchBytes: // start a batch in a pooled buffer
 		room := batches.Get().(*[batchBytes]byte)
 		q.lines = append(q.lines, line{text: append(room[:0], p...), open: true, room: room})
 	default:
 		q.lines = append(q.lines, line{level: level, text: bytes.Clone(p), open: q.batch > 0})
 	}
 	q.size += len(p)
-	if last < 0 && !q.held {
+	if last < 0 && !q.held { // the queue was empty, so no goroutine drains it
 		go q.drain()
 	}
 	return q.written + uint64(q.size)
 }
 
-// Hold keeps lines in the queue until Release or Flush. It first flushes those that are there.
+// Hold flushes the queue, and then keeps new lines in it until Release or Flush.
 func (q *Queue) Hold() {
 	q.Flush()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.held = len(q.lines) == 0 // the goroutine cannot be stopped if it is stuck
+	// If lines are left, drain is stuck and cannot be stopped, so the queue is not held.
+	q.held = len(q.lines) == 0
 }
 
-// Release ends a Hold, and writes first before the lines that were held. Without a Hold, first is
-// queued behind all others.
+// Release ends a Hold. The text in first is written before the lines that were held. Without a Hold, that text goes to the end
+// of the queue.
 func (q *Queue) Release(first string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	start, at := q.held || len(q.lines) == 0, len(q.lines)
+	noDrainRuns, at := q.held || len(q.lines) == 0, len(q.lines)
 	if q.held {
 		q.held, at = false, 0
 	}
 	if first != "" && !q.closed {
 		q.lines, q.size = slices.Insert(q.lines, at, line{level: hclog.Info, text: []byte(first)}), q.size+len(first)
 	}
-	if start && len(q.lines) > 0 {
+	if noDrainRuns && len(q.lines) > 0 {
 		go q.drain()
 	}
 }
@@ -178,9 +181,9 @@ func writeLevel(w io.Writer, level hclog.Level, p []byte) (int, error) {
 	return w.Write(p)
 }
 
-// account takes n written bytes from the first line, and logs if the output has begun to fail or
-// works again. A full queue takes lines again when it is half empty, so that the log has one gap,
-// and the number of dropped lines stands there.
+// account removes n written bytes from the first line, and logs if the output has begun to fail or works again. A full
+// queue accepts lines again only when it is half empty, so that the log has a single gap, marked with the number of
+// dropped lines.
 func (q *Queue) account(n int, err error) {
 	q.mu.Lock()
 	log, failed, dropped := q.log, q.failure != nil, 0
@@ -219,15 +222,16 @@ func (q *Queue) advance(err error) bool {
 	return len(q.lines) > 0
 }
 
-// Flush waits until all lines are written. It gives up if the output fails once more, is stuck
-// or is too slow. After that it does not wait again until the output has taken a line.
+// Flush waits until all lines are written. It gives up if the output fails again, is stuck or is too slow. After a
+// timeout, later calls do not wait until the output has accepted another line.
 func (q *Queue) Flush() {
 	q.Release("")
 	timeout := time.After(flushTimeout)
-	for progress := q.awaited(false); progress != nil; {
+	const firstWait, laterWait = false, true
+	for progress := q.awaited(firstWait); progress != nil; {
 		select {
 		case <-progress:
-			progress = q.awaited(true)
+			progress = q.awaited(laterWait)
 			continue
 		case <-time.After(flushStall):
 		case <-timeout:
@@ -244,7 +248,8 @@ func (q *Queue) Flush() {
 func (q *Queue) awaited(tried bool) <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.lines) == 0 || q.givenUp || q.closed || q.failure != nil && tried {
+	failedAgain := q.failure != nil && tried
+	if len(q.lines) == 0 || q.givenUp || q.closed || failedAgain {
 		return nil
 	}
 	return q.nextWriteLocked()

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -18,7 +19,7 @@ import (
 const (
 	// recordBytes is the size of the records that may wait for one file.
 	recordBytes = 32 << 20
-	// recordLinger is how long records wait for others, so that one write takes many.
+	// recordLinger is how long a batch waits for more records before it is written.
 	recordLinger = 25 * time.Millisecond
 	// awaitTimeout is how long Await waits for a file that is stuck.
 	awaitTimeout = 5 * time.Second
@@ -27,29 +28,35 @@ const (
 // RecordOptions describe a file for OpenRecords.
 type RecordOptions struct {
 	FileOptions             // Path is used as it is. It may be /dev/stdout or /dev/stderr
-	Mode        fs.FileMode // 0 means 0600 for new files, and no change for others
+	Mode        fs.FileMode // 0 means 0600 for new files, and no change for existing files
 	Sync        bool        // write at once, and through to the disk
 }
 
-// Records is a queue for a file whose lines are read by programs. It writes many lines at once,
-// and leaves no half line in a file. It is safe for concurrent use.
+// Records is a queue for a file whose lines are read by programs. It writes lines in batches, and never leaves a
+// partial line in a file. It is safe for concurrent use.
 type Records struct {
-	q    *Queue
-	file *file // nil for a standard stream
+	q       *Queue
+	file    *file         // nil for a standard stream
+	overdue atomic.Uint64 // the position of the last line for which Await timed out
 }
 
-// OpenRecords opens a file, and returns an error if it cannot. The log and the metrics call the
-// file by name. The caller must close the result.
+// OpenRecords opens a file, and creates its folder if needed. name identifies the file in the log and in metrics. The
+// caller must close the result.
 func OpenRecords(name string, o RecordOptions, log hclog.Logger) (*Records, error) {
 	r := &Records{}
 	if stream := standardStream(o.Path); stream != nil {
 		r.q = NewQueue(name, stream)
 	} else {
-		r.file = &file{opts: o.FileOptions, log: log, name: name, flags: syscall.O_NONBLOCK, mode: cmp.Or(o.Mode, 0o600), chmod: o.Mode != 0}
+		// With O_NONBLOCK, opening a named pipe without a reader fails instead of blocking.
+		r.file = &file{opts: o.FileOptions, log: log, name: name, flags: syscall.O_NONBLOCK,
+			mode: cmp.Or(o.Mode, 0o600), chmod: o.Mode != 0}
 		if o.Sync {
 			r.file.flags |= os.O_SYNC
 		}
-		if err := r.file.follow(); err != nil {
+		if err := r.file.makeFolder(); err != nil {
+			return nil, err
+		}
+		if err := r.file.ensureOpen(); err != nil {
 			return nil, err
 		}
 		r.q = NewQueue(name, wholeLines{r.file})
@@ -62,7 +69,8 @@ func OpenRecords(name string, o RecordOptions, log hclog.Logger) (*Records, erro
 		r.q.linger = recordLinger
 	}
 	r.q.reportTo(log)
-	if r.file != nil && endsInMidLine(o.Path, r.file.info) { // after a crash of the machine
+	// A crash of the machine may have left a partial line. End it, so that the next record has a line of its own.
+	if r.file != nil && endsInMidLine(o.Path, r.file.info) {
 		r.Add([]byte("\n"), true)
 	}
 	return r, nil
@@ -80,7 +88,7 @@ func standardStream(path string) *os.File {
 	return nil
 }
 
-// CheckRecords returns an error if OpenRecords would. It leaves no file behind.
+// CheckRecords returns an error if OpenRecords would, or if the folder is missing. It leaves no file behind.
 func CheckRecords(path string) error {
 	info, err := os.Lstat(path)
 	switch {
@@ -95,12 +103,12 @@ func CheckRecords(path string) error {
 		return os.Remove(f.Name())
 	case err != nil:
 		return err
-	case info.Mode()&fs.ModeNamedPipe != 0: // its reader would take a trial for the end
+	case info.Mode()&fs.ModeNamedPipe != 0: // a test open and close would look like EOF to its reader
 		return nil
 	}
 	f := &file{opts: FileOptions{Path: path}}
 	defer f.Close()
-	return f.follow()
+	return f.ensureOpen()
 }
 
 func endsInMidLine(path string, info fs.FileInfo) bool {
@@ -117,8 +125,8 @@ func endsInMidLine(path string, info fs.FileInfo) bool {
 	return err == nil && last[0] != '\n'
 }
 
-// wholeLines takes back the part of a line that a full disk has accepted. Otherwise the rest could
-// begin another file, because people remove files to make room.
+// wholeLines truncates the partial line that a write to a full disk leaves. Otherwise the rest of the line could end up
+// at the start of a new file, because operators remove files to free space.
 type wholeLines struct{ *file }
 
 func (w wholeLines) Write(p []byte) (int, error) {
@@ -133,13 +141,13 @@ func (w wholeLines) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Add queues one line, and never waits. It returns the position of the line for Await, or 0 if the
-// line was dropped. With always, a full queue takes the line, too.
+// Add queues one line, and never blocks. It returns the position of the line for Await, or 0 if the line was dropped.
+// If always is true, the line is queued even if the queue is full.
 func (r *Records) Add(line []byte, always bool) uint64 { return r.q.add(hclog.Info, line, always) }
 
 // Await waits until the line at a position is written. After an error, the line stays in the queue.
 func (r *Records) Await(ctx context.Context, position uint64) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, awaitTimeout, fmt.Errorf("the file has not taken the line within %s", awaitTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, awaitTimeout, errStuck)
 	defer cancel()
 	for tried := false; ; tried = true {
 		progress, err := r.reached(position, tried)
@@ -149,18 +157,33 @@ func (r *Records) Await(ctx context.Context, position uint64) error {
 		select {
 		case <-progress:
 		case <-ctx.Done():
+			if errors.Is(context.Cause(ctx), errStuck) {
+				r.overdue.Store(position)
+			}
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// reached returns the result for Await, or a channel that is closed after the next write.
+var errStuck = fmt.Errorf("the file has not taken the line within %s", awaitTimeout)
+
+// Failing reports whether the file fails, is stuck, or is so slow that lines are dropped.
+func (r *Records) Failing() bool {
+	q := r.q
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.failure != nil || q.dropped > 0 || q.written < r.overdue.Load()
+}
+
+// reached returns a nil channel and the result for Await, if the line at position is written or has failed. Otherwise it
+// returns a channel that is closed after the next write. tried says whether Await has already waited for a write: an older
+// failure does not count until the write has been tried again.
 func (r *Records) reached(position uint64, tried bool) (<-chan struct{}, error) {
 	q := r.q
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch {
-	case position == 0:
+	case position == 0: // Add has dropped the line
 		q.retryNow()
 		return nil, cmp.Or(q.failure, errors.New("too many lines wait for the file"))
 	case q.written >= position:

@@ -40,6 +40,9 @@ func TestStuckRecords(t *testing.T) {
 		if err := r.Await(t.Context(), r.Add(line, false)); err == nil || !strings.Contains(err.Error(), "within 5s") {
 			t.Errorf("a stuck file: %v", err)
 		}
+		if !r.Failing() {
+			t.Error("a stuck file does not count as failing")
+		}
 		for range 11 {
 			r.Add(line, false)
 		}
@@ -51,6 +54,9 @@ func TestStuckRecords(t *testing.T) {
 		go func() { b, _ := io.ReadAll(disk); written <- b }()
 		if err := r.Await(t.Context(), last); err != nil {
 			t.Errorf("after the file works again: %v", err)
+		}
+		if r.Failing() {
+			t.Error("a file that works again counts as failing")
 		}
 		r.Close()
 		out.Close()

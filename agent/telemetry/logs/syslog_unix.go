@@ -49,7 +49,7 @@ func (s *syslogWriter) LevelWrite(level hclog.Level, p []byte) (_ int, err error
 			return 0, fmt.Errorf("no syslog daemon listens on this machine: %w", err)
 		}
 	}
-	send := s.w.Notice // as in Consul: syslog daemons often drop what is less
+	send := s.w.Notice // as in Consul: syslog daemons often drop lower severities
 	switch level {
 	case hclog.Error:
 		send = s.w.Err
@@ -58,7 +58,7 @@ func (s *syslogWriter) LevelWrite(level hclog.Level, p []byte) (_ int, err error
 	case hclog.Debug, hclog.Trace:
 		send = s.w.Debug
 	}
-	// A line that is too long for the socket is cut: it would hold up all others for ever.
+	// Truncate a line that is too long for the socket. Otherwise it would block all later lines forever.
 	for text := string(p); text != ""; text = text[:len(text)/2] {
 		if err = send(text); !errors.Is(err, syscall.EMSGSIZE) {
 			break

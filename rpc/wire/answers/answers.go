@@ -23,7 +23,7 @@ import (
 // appendString appends s as a JSON string, with the same escapes as encoding/json.
 func appendString(b []byte, s string) []byte {
 	for i := range len(s) {
-		if !literal[s[i]] {
+		if !needsNoEscape[s[i]] {
 			return appendEscaped(b, s)
 		}
 	}
@@ -32,8 +32,8 @@ func appendString(b []byte, s string) []byte {
 	return append(b, '"')
 }
 
-// literal has the bytes that encoding/json writes as they are.
-var literal = func() (set [256]bool) {
+// needsNoEscape has the bytes that encoding/json writes as they are.
+var needsNoEscape = func() (set [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		set[c] = !strings.ContainsRune(`"\<>&`, c)
 	}
@@ -86,10 +86,10 @@ func AppendList[T any](b []byte, list []T, item func([]byte, T) []byte) []byte {
 // AppendStrings appends a list of strings.
 func AppendStrings(b []byte, list []string) []byte { return AppendList(b, list, appendString) }
 
-// AppendMap appends a map with sorted keys. A nil map becomes the text none.
-func AppendMap[T any](b []byte, m map[string]T, none string, item func([]byte, T) []byte) []byte {
+// AppendMap appends a map with sorted keys. For a nil map it appends the JSON text ifNil.
+func AppendMap[T any](b []byte, m map[string]T, ifNil string, item func([]byte, T) []byte) []byte {
 	if m == nil {
-		return append(b, none...)
+		return append(b, ifNil...)
 	}
 	b = append(b, '{')
 	var room [16]string
@@ -108,8 +108,8 @@ func AppendMap[T any](b []byte, m map[string]T, none string, item func([]byte, T
 	return append(b, '}')
 }
 
-func appendStringMap(b []byte, m map[string]string, none string) []byte {
-	return AppendMap(b, m, none, appendString)
+func appendStringMap(b []byte, m map[string]string, ifNil string) []byte {
+	return AppendMap(b, m, ifNil, appendString)
 }
 
 // AppendDirEntry appends an entry of the key-value store.
@@ -163,6 +163,7 @@ func appendWeights(b []byte, w wire.Weights) []byte {
 	return append(AppendInt(b, `,"Warning":`, w.Warning), '}')
 }
 
+// noMesh is the Proxy of a service that has no proxy settings.
 const noMesh = `{"Mode":"","MeshGateway":{},"Expose":{}}`
 
 // appendMesh appends the service mesh settings of a service. prefix is added to the names
@@ -272,6 +273,7 @@ func AppendCheck(b []byte, c *wire.HealthCheck) []byte { return appendCheck(b, c
 // tags has null instead of an empty list.
 func AppendTxnCheck(b []byte, c *wire.HealthCheck) []byte { return appendCheck(b, c, `null`) }
 
+// appendCheck appends a check. noTags is the JSON text for an empty ServiceTags.
 func appendCheck(b []byte, c *wire.HealthCheck, noTags string) []byte {
 	b = AppendField(b, `{"Node":`, c.Node)
 	b = AppendField(b, `,"CheckID":`, c.CheckID)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +17,9 @@ import (
 	"github.com/hashicorp/go-bexpr"
 	"github.com/hashicorp/go-bexpr/grammar"
 	"github.com/mitchellh/pointerstructure"
+
+	"lictor/rpc/wire"
+	"lictor/rpc/wire/parselimit"
 )
 
 // Limits of a filter expression. They are needed because the cost of an expression can be
@@ -23,7 +27,7 @@ import (
 // inside each other multiply.
 const (
 	MaxLength      = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
-	maxFilterSteps = 500_000  // steps of the parser; enough for about ten levels of nested parentheses
+	maxFilterSteps = 500_000  // steps of the parser; enough for six levels of parentheses in any arrangement
 	stepsPerByte   = 32       // more steps, so that a long list of comparisons can be read
 	filterDepth    = 1        // maximum nesting of collection expressions (any, all)
 )
@@ -59,9 +63,75 @@ func quotePaths(expr string) string {
 	})
 }
 
+// Check returns an error if an expression is too long or nested too deeply. It is cheap, and does not parse the expression.
+func Check(expr string) error {
+	if len(expr) > MaxLength {
+		return fmt.Errorf(`%w: the expression has %d bytes, at most %d are allowed; "matches" with a regular expression may be shorter`,
+			wire.ErrOverLimit, len(expr), MaxLength)
+	}
+	if err := parselimit.Filter(expr); err != nil {
+		return fmt.Errorf("%w: %w", wire.ErrOverLimit, err)
+	}
+	return nil
+}
+
 // Parse parses an expression for callers that apply it to single values.
 func Parse(expr string) (*bexpr.Evaluator, error) {
-	return bexpr.CreateEvaluator(quotePaths(expr), bexpr.WithMaxExpressions(maxSteps(expr)))
+	eval, _, err := ParseTree(expr)
+	return eval, err
+}
+
+// ParseTree is like Parse, and also returns the syntax tree. Every expression is parsed here, so the limits hold for all.
+func ParseTree(expr string) (*bexpr.Evaluator, grammar.Expression, error) {
+	if err := Check(expr); err != nil {
+		return nil, nil, err
+	}
+	defer awaitParser(expr)()
+	text := quotePaths(expr)
+	ast, err := grammar.Parse("", []byte(text), grammar.MaxExpressions(maxSteps(expr)))
+	if err != nil {
+		return nil, nil, err
+	}
+	tree, ok := ast.(grammar.Expression)
+	if !ok {
+		return nil, nil, errors.New("not an expression")
+	}
+	if err := parselimit.Regexps(appendRegexps(nil, tree)...); err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", wire.ErrOverLimit, err)
+	}
+	eval, err := bexpr.CreateEvaluator(text, bexpr.WithMaxExpressions(maxSteps(expr)))
+	return eval, tree, err
+}
+
+// parsers is a semaphore, with a slot for each long expression that is being parsed. Parsing such an expression takes megabytes, and
+// a caller may send hundreds at once. Parsing more expressions than there are processors would not be faster.
+var parsers = make(chan struct{}, runtime.GOMAXPROCS(0))
+
+// awaitParser waits until an expression may be parsed. A short expression does not wait. The caller calls done after parsing.
+func awaitParser(expr string) (done func()) {
+	if len(expr) <= maxRecentLength {
+		return func() {}
+	}
+	parsers <- struct{}{}
+	return func() { <-parsers }
+}
+
+// appendRegexps appends the regular expressions in e to list.
+func appendRegexps(list []string, e grammar.Expression) []string {
+	switch e := e.(type) {
+	case *grammar.UnaryExpression:
+		return appendRegexps(list, e.Operand)
+	case *grammar.BinaryExpression:
+		return appendRegexps(appendRegexps(list, e.Left), e.Right)
+	case *grammar.CollectionExpression:
+		return appendRegexps(list, e.Inner)
+	case *grammar.MatchExpression:
+		isRegexp := e.Operator == grammar.MatchMatches || e.Operator == grammar.MatchNotMatches
+		if isRegexp && e.Value != nil {
+			return append(list, e.Value.Raw)
+		}
+	}
+	return list
 }
 
 // List returns a new list with the elements that match the expression. Without an
@@ -124,13 +194,14 @@ func Matcher[T any](expr string) (func(T) (bool, error), error) {
 	return func(v T) (bool, error) { return f.matches(v) }, nil
 }
 
+// evaluator applies an expression to the elements of one answer.
 type evaluator struct {
 	*expression
 	end time.Time // deadline for evaluating elements
 }
 
 func newEvaluator(expr string, t reflect.Type) (*evaluator, error) {
-	e, err := find(use{expr, t})
+	e, err := parseCached(typedText{expr, t})
 	if err != nil {
 		return nil, filterError(err)
 	}
@@ -138,41 +209,32 @@ func newEvaluator(expr string, t reflect.Type) (*evaluator, error) {
 }
 
 // parse parses an expression, and checks that it fits the elements.
-func parse(u use) (*expression, error) {
-	if len(u.text) > MaxLength {
-		return nil, fmt.Errorf("expression has %d bytes, at most %d are allowed; \"matches\" with a regular expression may be shorter", len(u.text), MaxLength)
-	}
-	ast, err := grammar.Parse("", []byte(quotePaths(u.text)), grammar.MaxExpressions(maxSteps(u.text)))
+func parse(u typedText) (*expression, error) {
+	eval, tree, err := ParseTree(u.text)
 	if err != nil {
 		return nil, err
-	}
-	tree, ok := ast.(grammar.Expression)
-	if !ok {
-		return nil, errors.New("not an expression")
 	}
 	if err := checkFilter(tree, filterScope{element: u.element}); err != nil {
 		return nil, err
 	}
-	eval, err := Parse(u.text)
-	if err != nil {
-		return nil, err
-	}
 	return &expression{eval, sync.OnceValues(func() (*bexpr.Evaluator, error) {
+		defer awaitParser(u.text)()
 		return bexpr.CreateEvaluator(eval.Expression(), bexpr.WithMaxExpressions(maxSteps(u.text)), bexpr.WithUnknownValue(""))
 	})}, nil
 }
 
+// matches reports whether the element v matches the expression. A missing map entry counts as an empty value.
 func (f *evaluator) matches(v any) (bool, error) {
 	if time.Now().After(f.end) {
 		return false, errFilterTime
 	}
 	ok, err := f.eval.Evaluate(v)
 	if errors.Is(err, pointerstructure.ErrNotFound) {
-		missing, parseErr := f.missing()
+		lenient, parseErr := f.withMissingAsEmpty()
 		if parseErr != nil {
 			return false, filterError(parseErr)
 		}
-		ok, err = missing.Evaluate(v)
+		ok, err = lenient.Evaluate(v)
 	}
 	if errors.Is(err, pointerstructure.ErrInvalidKind) || errors.Is(err, pointerstructure.ErrOutOfRange) {
 		return false, nil // a nil pointer, or an index beyond the end of a list
@@ -197,7 +259,10 @@ func checkFilter(e grammar.Expression, s filterScope) error {
 	case *grammar.UnaryExpression:
 		return checkFilter(e.Operand, s)
 	case *grammar.BinaryExpression:
-		return errors.Join(checkFilter(e.Left, s), checkFilter(e.Right, s))
+		if err := checkFilter(e.Left, s); err != nil {
+			return err
+		}
+		return checkFilter(e.Right, s)
 	case *grammar.MatchExpression:
 		t, err := s.resolve(e.Selector)
 		if err != nil {
@@ -227,7 +292,8 @@ func checkCollection(e *grammar.CollectionExpression, s filterScope) error {
 	default:
 		return fmt.Errorf("%s has no elements", e.Selector)
 	}
-	single := value // type of the name if the expression defines only one
+	// An expression such as "any Tags as t" defines only one name. That name is the element of a list, or the key of a map.
+	single := value
 	if t.Kind() == reflect.Map {
 		single = key
 	}
@@ -258,7 +324,8 @@ func (s filterScope) resolve(sel grammar.Selector) (reflect.Type, error) {
 		switch t.Kind() {
 		case reflect.Struct:
 			f, ok := t.FieldByName(part)
-			if !ok || len(f.Index) != 1 {
+			isPromoted := len(f.Index) != 1 // the field belongs to an embedded struct
+			if !ok || isPromoted {
 				return nil, fmt.Errorf("Selector %q is not valid", sel)
 			}
 			t = f.Type
@@ -303,6 +370,8 @@ func checkMatch(e *grammar.MatchExpression, t reflect.Type) error {
 	return unfit
 }
 
+// checkValue returns an error if the value in e cannot be converted to the type t. It returns unfit if values of that type cannot be
+// compared.
 func checkValue(e *grammar.MatchExpression, t reflect.Type, unfit error) (err error) {
 	if e.Value == nil {
 		return unfit

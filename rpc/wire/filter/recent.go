@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-bexpr"
 )
 
-// Limits of recent. A longer expression is parsed for each answer.
+// Limits of the cache recent. An expression that is longer than maxRecentLength is parsed for each answer.
 const (
 	maxRecent       = 256
 	maxRecentLength = 1 << 10 // bytes; what is kept takes about 25 times as much memory
@@ -18,11 +18,11 @@ const (
 // query applies its filter again after each change.
 var recent struct {
 	mu    sync.Mutex // guards known
-	known map[use]*expression
+	known map[typedText]*expression
 }
 
-// use is an expression for elements of a type.
-type use struct {
+// typedText is the text of an expression, with the type of the elements that it filters.
+type typedText struct {
 	text    string
 	element reflect.Type
 }
@@ -31,13 +31,15 @@ type use struct {
 // go-bexpr compiles that when it is first used.
 type expression struct {
 	eval *bexpr.Evaluator
-	// missing is for elements that lack a map entry in the middle of a path, such as "wan" in
+	// withMissingAsEmpty is for elements that lack a map entry in the middle of a path, such as "wan" in
 	// TaggedAddresses.wan.Port. It treats the missing value as empty.
-	missing func() (*bexpr.Evaluator, error)
+	withMissingAsEmpty func() (*bexpr.Evaluator, error)
 }
 
-func find(u use) (*expression, error) {
-	if len(u.text) > maxRecentLength || strings.Contains(u.text, "matches") {
+// parseCached is like parse, but uses and fills the cache recent. It does not cache an expression that is long, or that may have a
+// regular expression and so cannot be shared. When the cache is full, it is emptied.
+func parseCached(u typedText) (*expression, error) {
+	if len(u.text) > maxRecentLength || strings.Contains(u.text, "matches") { // "matches" is the operator for regular expressions
 		return parse(u)
 	}
 	recent.mu.Lock()
@@ -56,7 +58,7 @@ func find(u use) (*expression, error) {
 		clear(recent.known)
 	}
 	if recent.known == nil {
-		recent.known = map[use]*expression{}
+		recent.known = map[typedText]*expression{}
 	}
 	recent.known[u] = e
 	return e, nil

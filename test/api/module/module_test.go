@@ -145,7 +145,8 @@ func runModule(t *testing.T, dir, races, parallel, which string) map[string]*res
 		which, ".", "./watch")
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PATH="+programDir(t)+string(os.PathListSeparator)+os.Getenv("PATH"),
-		"GOFLAGS=", "GOWORK=off", "GORACE=atexit_sleep_ms=20 log_path="+filepath.Join(races, "race"), "TMPDIR="+t.TempDir())
+		"GOFLAGS=-trimpath", "CGO_ENABLED=0", // as in the Makefile, so that the standard library is compiled already
+		"GOWORK=off", "GORACE=atexit_sleep_ms=20 log_path="+filepath.Join(races, "race"), "TMPDIR="+t.TempDir())
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	stdout, err := cmd.StdoutPipe()

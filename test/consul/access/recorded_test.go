@@ -89,7 +89,7 @@ func TestRecordedHashes(t *testing.T) {
 
 // recordedReasons say why answers of Lictor differ from the recorded ones.
 var recordedReasons = []consul.Reason{
-	{Where: `reply\.(Use|Uses|AgentACLDefaultPolicy|ConsistencyLevel)`, Consul: consul.Absent, Why: "agents of Lictor use these fields, and those of Consul do not"},
+	{Where: `reply\.(Use|Uses|AgentACLDefaultPolicy|DefaultPolicyOf|ConsistencyLevel|Rights)`, Consul: consul.Absent, Why: "agents of Lictor use these fields, and those of Consul do not"},
 	{Request: `ACL\.TokenList .*`, Where: `reply\.Redacted`, Why: "the reply has the form of that to ACL.TokenBatchRead"},
 	{Request: `.*(ID:notauuid|Policy:nope|TokenID:clone).*`, Where: "status", Consul: `"error"`, Why: "an ID that is no UUID is one that does not exist"},
 	{Request: `ACL\.Login .*`, Where: "status", Consul: `"error"`, Lictor: `"Permission denied"`, Why: "a bad credential is the caller's fault"},

@@ -42,10 +42,13 @@ func TestCurves(t *testing.T) {
 			if lictorServes { // it knows its connections, too
 				want = "Agents whose RPC has no post-quantum key exchange: 2 (client, server)."
 			}
-			r, err := ours.CLI(ours.Dir, "encryption", "status")
-			if err != nil || !strings.Contains(r.Stdout, want) {
-				t.Errorf("%v\n%s%s\nwant %s", err, r.Stdout, r.Stderr, want)
-			}
+			harness.Must(t, harness.Poll("the status", func() error { // on a busy machine, an agent may report too late
+				r, err := ours.CLI(ours.Dir, "encryption", "status")
+				if err != nil || !strings.Contains(r.Stdout, want) {
+					return fmt.Errorf("%v\n%s%s\nwant %s", err, r.Stdout, r.Stderr, want)
+				}
+				return nil
+			}))
 		})
 	}
 }

@@ -342,6 +342,10 @@ var checkReasons = []consul.Reason{
 		Why: "Lictor sends the method in capital letters, in which servers know it",
 	},
 	{
+		Request: `.*/redirect/.*to=http.*X-Probe%3D1.*`, Where: "result", Consul: `"\{passing .*`, Lictor: `"\{critical .*another host or port.*`,
+		Why: "after a redirect to another host or port, Lictor sends only standard headers",
+	},
+	{
 		Request: `\{"AliasNode":"[^"]*"\}`, Where: "result", Consul: `"\{critical Service  could not be found .*`, Lictor: `"\{passing No checks found.\}"`,
 		Why: "for the alias of a node without checks, Consul 1.8 misses a service that has no name",
 	},

@@ -266,4 +266,8 @@ var targetReasons = []consul.Reason{
 		Request: `.*-http-hangs-after-header`, Consul: `"passing"`, Lictor: `"critical"`,
 		Why: "Consul does not notice that a program hangs after the header of its page",
 	},
+	{
+		Request: `.*-http-moved-with-body`, Consul: `"passing"`, Lictor: `"critical"`,
+		Why: "after a redirect to another host or port, Lictor does not send the body",
+	},
 }

@@ -4,9 +4,11 @@ package rehearsal_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"testing"
 
 	"lictor/test/harness"
@@ -50,7 +52,7 @@ func startServer(t *testing.T, c *harness.Cluster, name, program string, setting
 	return s
 }
 
-// awaitServer waits until a server leads, and has registered itself.
+// awaitServer waits until a server leads, has registered itself, and has its access control ready.
 func awaitServer(t *testing.T, s *harness.Agent) {
 	t.Helper()
 	must(t, harness.Poll(s.Name+" to lead", func() error {
@@ -59,6 +61,18 @@ func awaitServer(t *testing.T, s *harness.Agent) {
 			return err
 		}
 		return fmt.Errorf("%s is not in the catalog", s.Name)
+	}))
+	// Old releases of Consul begin with legacy ACLs after each start. They leave them, and give tokens an accessor ID, in the background.
+	must(t, harness.Poll(s.Name+" to know its management token", func() error {
+		var token struct{ AccessorID string }
+		err := s.GetJSON("/v1/acl/token/self", &token)
+		switch {
+		case err != nil && strings.Contains(err.Error(), "ACL support disabled"):
+			return nil
+		case err == nil && token.AccessorID == "":
+			return errors.New("it has no accessor ID")
+		}
+		return err
 	}))
 }
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/command/rehearsal"
+	"lictor/command/takeover/rehearsal"
 	"lictor/test/consul"
 	"lictor/test/harness"
 )
@@ -139,6 +139,10 @@ func TestRehearsalSaysWhatDiffersAndWhatIsInTheWay(t *testing.T) {
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet {
 			t.Errorf("%s %s may change the cluster", r.Method, r.URL)
+		}
+		if r.Header.Get("X-Consul-Token") == "" || strings.HasPrefix(r.URL.Path, "/v1/kv/lictor-") {
+			http.Error(w, "Permission denied", http.StatusForbidden)
+			return
 		}
 		body, err := s.Get(r.URL.RequestURI())
 		if err != nil {

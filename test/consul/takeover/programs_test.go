@@ -13,41 +13,39 @@ import (
 	"time"
 
 	"lictor/test/harness"
+	"lictor/test/harness/load"
 )
 
-// programs is what programs do with a client agent all the time, and what they know of the result.
+// programs is the load on a client agent. It has more programs than that of other tests: they compete for a counter and a lock, and
+// change a service, because two programs with different rules take turns as the leader.
 type programs struct {
 	m       *cluster
-	stop    func() // ends all of them
+	load    *load.Load
+	end     func() // ends the workers
 	done    chan struct{}
 	workers sync.WaitGroup
-	quiet   sync.RWMutex  // held by pause
-	sending chan struct{} // has a value for each request that begins, if somebody waits for it
-	crashed atomic.Bool   // a server was killed and is not back yet, so requests may fail
-	stops   atomic.Bool   // a server of Consul that gets writes is being stopped, so one that it has begun may get no answer
-	holders atomic.Int32  // programs that hold the lock
+	quiet   sync.RWMutex              // held by pause
+	sending chan struct{}             // has a value for each request that begins, if somebody waits for it
+	crashed atomic.Bool               // a server was killed and is not back yet, so requests may fail
+	stops   atomic.Bool               // a server of Consul that gets writes is being stopped, so one that it has begun may get no answer
+	outage  atomic.Pointer[time.Time] // requests that began before this time may fail, because all servers were stopped
+	holders atomic.Int32              // programs that hold the lock
 
-	mu           sync.Mutex          // guards the fields below
-	values       map[string][]string // what each key may be: the last acknowledged value, and one whose write has failed
-	counted      [2]int              // increments that were acknowledged, and those whose write has failed
-	tag          string              // of the service
-	sent, failed int                 // requests
-	longest      time.Duration       // that a request has taken
-}
-
-func newPrograms(m *cluster) *programs {
-	p := &programs{m: m, done: make(chan struct{}), sending: make(chan struct{}), values: map[string][]string{}}
-	p.stop = sync.OnceFunc(func() { close(p.done); p.workers.Wait() })
-	m.Cleanup(p.stop)
-	return p
+	mu           sync.Mutex    // guards the fields below
+	counted      [2]int        // increments that were acknowledged, and those whose write has failed
+	tag          string        // of the service
+	sent, failed int           // requests
+	longest      time.Duration // that a request has taken
 }
 
 func startPrograms(m *cluster) *programs {
 	m.Helper()
-	p := newPrograms(m)
+	p := &programs{m: m, done: make(chan struct{}), sending: make(chan struct{})}
+	p.end = sync.OnceFunc(func() { close(p.done); p.workers.Wait() })
+	m.Cleanup(p.end)
+	p.outage.Store(new(time.Time))
+	p.load = load.StartWith(m, load.Options{NoDNS: m.secured != nil, WithConsul: true, Excused: p.excused}, m.client)
 	m.write(m.client, http.MethodPut, "/v1/kv/"+counter, "0")
-	p.repeat(p.writer("a"))
-	p.repeat(p.writer("b"))
 	p.repeat(p.count)
 	p.repeat(p.count)
 	p.repeat(p.locker("a"))
@@ -55,6 +53,26 @@ func startPrograms(m *cluster) *programs {
 	p.repeat(p.register)
 	p.repeat(p.fleeting)
 	return p
+}
+
+func (p *programs) stop() {
+	p.end()
+	p.load.Stop()
+}
+
+// excused reports whether a request may fail: while a server has crashed, or if it is a write that a server of Consul takes along.
+func (p *programs) excused(method string, begun time.Time, err error) bool {
+	unanswered := method != http.MethodGet && p.stops.Load() && unknownEnd.MatchString(err.Error())
+	return unanswered || p.crashed.Load() || begun.Before(*p.outage.Load())
+}
+
+// withoutServers is pause, for a function that stops all servers.
+func (p *programs) withoutServers(use func()) {
+	p.pause(func() {
+		p.outage.Store(new(time.Now().Add(time.Hour)))
+		use()
+		p.outage.Store(new(time.Now()))
+	})
 }
 
 // repeat runs a program that repeats a step until the end.
@@ -77,7 +95,7 @@ func (p *programs) repeat(step func(n int)) {
 func (p *programs) pause(use func()) {
 	p.quiet.Lock()
 	defer p.quiet.Unlock()
-	use()
+	p.load.Pause(use)
 }
 
 // await returns when the programs begin their nth request from now.
@@ -87,13 +105,13 @@ func (p *programs) await(n int) {
 	}
 }
 
-// do sends a request. It may fail only while a server has crashed, or if it is a write that a server of Consul takes along.
+// do sends a request. It may fail only if it is excused.
 func (p *programs) do(method, path, body string) (string, error) {
 	select {
 	case p.sending <- struct{}{}:
 	default:
 	}
-	begin, crashed := time.Now(), p.crashed.Load()
+	begin := time.Now()
 	b, err := p.m.client.Do(method, path, []byte(body))
 	p.mu.Lock()
 	if p.sent++; err != nil {
@@ -101,8 +119,7 @@ func (p *programs) do(method, path, body string) (string, error) {
 	}
 	p.longest = max(p.longest, time.Since(begin))
 	p.mu.Unlock()
-	unanswered := err != nil && method != http.MethodGet && p.stops.Load() && unknownEnd.MatchString(err.Error())
-	if err != nil && !unanswered && !crashed && !p.crashed.Load() && !harness.Busy(begin) {
+	if err != nil && !p.excused(method, begin, err) && !harness.Busy(begin) {
 		p.m.Errorf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
 	} else if err != nil {
 		p.m.Logf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
@@ -118,31 +135,6 @@ func (p *programs) String() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return fmt.Sprintf("%d of %d requests have failed, and the slowest took %s", p.failed, p.sent, p.longest.Round(100*time.Millisecond))
-}
-
-// writer writes numbers to a key, and reads each one back. After a failure nobody knows whether the number will be
-// written, or when: it goes on with another key.
-func (p *programs) writer(name string) func(int) {
-	key, last := "exchange/"+name, ""
-	return func(n int) {
-		value := strconv.Itoa(n)
-		_, err := p.do(http.MethodPut, "/v1/kv/"+key, value)
-		p.mu.Lock()
-		if err != nil {
-			p.values[key] = []string{last, value}
-		} else {
-			p.values[key] = []string{value}
-		}
-		p.mu.Unlock()
-		if err != nil {
-			key, last = fmt.Sprintf("exchange/%s-%d", name, n), ""
-			return
-		}
-		last = value
-		if got, err := p.do(http.MethodGet, "/v1/kv/"+key+"?raw", ""); err == nil && got != value {
-			p.m.Errorf("%s is %s after the write of %s", key, got, value)
-		}
-	}
 }
 
 const counter = "exchange/count"
@@ -192,7 +184,8 @@ func (p *programs) locker(name string) func(int) {
 		if p.holders.Add(1) != 1 {
 			p.m.Error("two programs hold the lock")
 		}
-		if got, err := p.do(http.MethodGet, key+"?raw", ""); err == nil && got != name {
+		// A new leader of Consul answers a read that is not consistent before it has applied the last writes.
+		if got, err := p.do(http.MethodGet, key+"?raw&consistent", ""); err == nil && got != name {
 			p.m.Errorf("%s holds the lock, and its value is of %s", name, got)
 		}
 		p.holders.Add(-1)
@@ -243,7 +236,6 @@ func (p *programs) fleeting(int) {
 func (p *programs) check() {
 	m := p.m
 	m.Helper()
-	p.checkValues()
 	_, value, err := p.read(counter)
 	must(m, err)
 	if n, _ := strconv.Atoi(value); n < p.counted[0] || n > p.counted[0]+p.counted[1] || n == 0 {
@@ -256,19 +248,5 @@ func (p *programs) check() {
 		}
 		return nil
 	})
-	m.Logf("%d keys, %d increments", len(p.values), p.counted[0])
-}
-
-// checkValues compares what writer has written with what is there.
-func (p *programs) checkValues() {
-	p.m.Helper()
-	for key, may := range p.values {
-		got, err := p.m.client.Get("/v1/kv/" + key + "?raw")
-		if may[0] == "" && err != nil {
-			continue // the first write has failed
-		}
-		if err != nil || !slices.Contains(may, string(got)) {
-			p.m.Errorf("%s is %q, %v; acknowledged was %q", key, got, err, may)
-		}
-	}
+	m.Logf("%d increments", p.counted[0])
 }

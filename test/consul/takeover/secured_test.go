@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"lictor/test/consul"
@@ -72,7 +73,24 @@ func (m *secured) makeTokens() {
 			put("/v1/acl/update", `{"ID": %q, "Type": "client", "Rules": %q}`, legacyToken, `key "`+prefix+`" { policy = "read" }`)
 		}
 		m.readers = append(m.readers, legacyToken)
+		m.awaitAccessorIDs()
 	}
+}
+
+// awaitAccessorIDs waits until all tokens have an accessor ID. The leader of Consul gives one to a legacy token in the background.
+func (m *secured) awaitAccessorIDs() {
+	m.Helper()
+	poll(m, "the accessor IDs of all tokens", func() error {
+		type token struct{ AccessorID string }
+		var tokens []token
+		if err := m.servers[0].GetJSON("/v1/acl/tokens?consistent", &tokens); err != nil {
+			return err
+		}
+		if slices.Contains(tokens, token{}) {
+			return fmt.Errorf("the tokens are %v", tokens)
+		}
+		return nil
+	})
 }
 
 // enforces checks the access control of an agent that has just started. Until it has a server or the state, it may refuse

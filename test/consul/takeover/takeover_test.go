@@ -53,7 +53,7 @@ func thereAndBack(m *cluster) {
 	}
 
 	// The servers know that the way back is open also if none has ever seen one of Consul. A new client of Consul gets in.
-	p.pause(func() {
+	p.withoutServers(func() {
 		m.exchange(lictor, m.servers...)
 		m.write(m.client, http.MethodPut, "/v1/kv/restarted", "")
 	})
@@ -139,6 +139,7 @@ func TestInterruptions(t *testing.T) {
 	g = m.guide(m.client, "-servers-first")
 	first := g.next()
 	g.interrupt()
+	g.await(`(?s)Interrupted.*set-config -cleanup-dead-servers=true`, 1)
 	if m.cleanup() {
 		t.Error("autopilot would remove a server that is stopped")
 	}
@@ -196,6 +197,14 @@ func TestStay(t *testing.T) {
 	m.guide(s, "-yes").end(0, "The takeover has ended")
 	if !m.cleanup() {
 		t.Error("autopilot's cleanup is off after the end")
+	}
+	for _, s := range m.servers {
+		poll(t, "the log of "+s.Name+" to leave raft.db", func() error {
+			if _, err := os.Stat(filepath.Join(s.DataDir(), "raft", "raft.db")); !os.IsNotExist(err) {
+				return fmt.Errorf("the file is there: %v", err)
+			}
+			return nil
+		})
 	}
 	poll(t, "the second built-in policy", func() error { _, err := s.Get("/v1/acl/policy/00000000-0000-0000-0000-000000000002"); return err })
 

@@ -70,3 +70,21 @@ func Sign(t testing.TB, alg jose.SignatureAlgorithm, key any, c Claims) string {
 	}
 	return text
 }
+
+// UnreadableKeys are entries of a key set, in JSON, with which no signature can be verified.
+var UnreadableKeys = map[string]string{
+	"an unknown type":          `{"kty":"NEW","kid":"x"}`,
+	"no type":                  `{"kid":"x"}`,
+	"Ed448":                    `{"kty":"OKP","crv":"Ed448","x":"AQAB"}`,
+	"X25519":                   `{"kty":"OKP","crv":"X25519","use":"enc","x":"AQAB"}`,
+	"secp256k1":                `{"kty":"EC","crv":"secp256k1","alg":"ES256K","x":"AQAB","y":"AQAB"}`,
+	"a short point":            `{"kty":"EC","crv":"P-256","alg":"ES256","x":"AQAB","y":"AQAB"}`,
+	"ML-DSA":                   `{"kty":"AKP","alg":"ML-DSA-44","pub":"AQAB"}`,
+	"RSA without a modulus":    `{"kty":"RSA","alg":"RS256","e":"AQAB"}`,
+	"wrong base64":             `{"kty":"RSA","n":"+/==","e":"AQAB"}`,
+	"a damaged certificate":    `{"kty":"RSA","n":"AQAB","e":"AQAB","x5c":["AQAB"]}`,
+	"a damaged thumbprint":     `{"kty":"RSA","n":"AQAB","e":"AQAB","x5t":"AQAB"}`,
+	"a number as ID":           `{"kty":"RSA","n":"AQAB","e":"AQAB","kid":1}`,
+	"null":                     `null`,
+	"a text in place of a key": `"key"`,
+}

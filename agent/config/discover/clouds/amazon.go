@@ -2,7 +2,6 @@ package clouds
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"net/url"
@@ -10,7 +9,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
 // amazon finds machines of Amazon EC2. It has the same settings as the provider of
@@ -33,9 +32,6 @@ type reservations struct {
 
 // Addrs implements provider.
 func (amazon) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
-	if s := args["service"]; s != "" && s != "ec2" {
-		return nil, errors.New("service must be ec2, no other service of AWS is supported")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	options := []func(*config.LoadOptions) error{config.WithEC2IMDSRegion()}

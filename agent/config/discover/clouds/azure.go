@@ -15,7 +15,7 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/runtime"
 	"github.com/Azure/azure-sdk-for-go/sdk/azidentity"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
 // azure finds machines of Microsoft Azure. It has the same settings as the provider of
@@ -69,7 +69,8 @@ func (a azure) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 		}
 		for _, nic := range page.Value {
 			for _, ip := range nic.Properties.IPConfigurations {
-				if addr := ip.Properties.PrivateIPAddress; addr != "" && (tag == "" || nic.Tags[tag] == value) {
+				selected := tag == "" || nic.Tags[tag] == value // without a tag, the list has only the scale set
+				if addr := ip.Properties.PrivateIPAddress; addr != "" && selected {
 					addrs = append(addrs, addr)
 				}
 			}
@@ -94,7 +95,8 @@ func (a azure) client(args map[string]string) (_ *arm.Client, err error) {
 	tenant, id := argOrEnv(args, "tenant_id", "ARM_TENANT_ID"), argOrEnv(args, "client_id", "ARM_CLIENT_ID")
 	var credential azcore.TokenCredential
 	if secret := argOrEnv(args, "secret_access_key", "ARM_CLIENT_SECRET"); tenant != "" && id != "" && secret != "" {
-		credential, err = azidentity.NewClientSecretCredential(tenant, id, secret, &azidentity.ClientSecretCredentialOptions{ClientOptions: options})
+		credential, err = azidentity.NewClientSecretCredential(tenant, id, secret,
+			&azidentity.ClientSecretCredentialOptions{ClientOptions: options})
 	} else {
 		credential, err = azidentity.NewDefaultAzureCredential(&azidentity.DefaultAzureCredentialOptions{ClientOptions: options})
 	}

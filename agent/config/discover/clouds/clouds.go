@@ -78,6 +78,7 @@ func (f *Finder) Addrs(ctx context.Context) ([]string, error) {
 	}
 }
 
+// search asks the provider once. addrs is a []string; singleflight needs the type any.
 func (f *Finder) search() (addrs any, err error) {
 	defer func() {
 		// With fips140=only, libraries panic for credentials that need SHA-1, and for short secrets.
@@ -111,7 +112,7 @@ func (w writer) Write(b []byte) (int, error) {
 }
 
 // Find returns a function that asks all clouds for addresses to join. If only some
-// clouds fail, the function returns the addresses of the others with the error.
+// clouds fail or have no machine, the function returns the addresses of the others with the error.
 func Find(queries []*discover.Query, log hclog.Logger) func(context.Context) ([]string, error) {
 	var finders []*Finder
 	for _, q := range queries {
@@ -120,6 +121,9 @@ func Find(queries []*discover.Query, log hclog.Logger) func(context.Context) ([]
 	return func(ctx context.Context) (found []string, err error) {
 		for _, f := range finders {
 			addrs, failed := f.Addrs(ctx)
+			if failed == nil && len(addrs) == 0 {
+				failed = fmt.Errorf("%s: no running machine matches, or none has an address of that type", f.query)
+			}
 			found, err = append(found, addrs...), errors.Join(err, failed)
 		}
 		return found, err

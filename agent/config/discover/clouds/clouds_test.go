@@ -2,7 +2,9 @@ package clouds
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/fips140"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -16,6 +18,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -83,7 +86,7 @@ func TestAmazon(t *testing.T) {
 func TestGoogle(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		machine := func(ip, tag string) string {
-			return `{"networkInterfaces":[{"networkIP":"` + ip + `"}],"tags":{"items":["x","` + tag + `"]}}`
+			return `{"networkInterfaces":[{"networkIP":"` + ip + `"}],"tags":{"items":["x","` + tag + `"]},"labels":{"role":"` + tag + `"}}`
 		}
 		switch {
 		case r.URL.Path == "/token":
@@ -93,10 +96,12 @@ func TestGoogle(t *testing.T) {
 			fmt.Fprint(w, "my-project")
 		case r.URL.Path != "/compute/v1/projects/my-project/aggregated/instances" || r.Header.Get("Authorization") != "Bearer T" || r.FormValue("filter") != "status = RUNNING":
 			w.WriteHeader(http.StatusForbidden)
+		case r.FormValue("returnPartialSuccess") != "true": // a zone is down
+			w.WriteHeader(http.StatusServiceUnavailable)
 		case r.FormValue("pageToken") == "":
 			fmt.Fprint(w, `{"nextPageToken":"2","items":{"zones/a-1":{"instances":[`+machine("10.0.0.1", "consul")+`,`+machine("10.0.0.9", "web")+`]},"zones/b-1":{"instances":[`+machine("10.0.0.8", "consul")+`]}}}`)
 		default:
-			fmt.Fprint(w, `{"items":{"zones/a-2":{"instances":[`+machine("10.0.0.2", "consul")+`]},"zones/c":{"warning":{}}}}`)
+			fmt.Fprint(w, `{"items":{"zones/a-2":{"instances":[`+machine("10.0.0.2", "consul")+`]},"zones/c":{"warning":{"code":"UNREACHABLE"}}}}`)
 		}
 	}))
 	t.Cleanup(api.Close)
@@ -115,17 +120,58 @@ func TestGoogle(t *testing.T) {
 	if err := os.WriteFile(file, credentials, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	f, _ := finder(t, "provider=gce tag_value=consul zone_pattern=a-.* credentials_file="+file)
 	t.Setenv(googleMetadataVariable, api.Listener.Addr().String())
-	f.ask = &google{compute: api.URL}
-	addrs, err := f.Addrs(t.Context())
-	if err != nil || !slices.Equal(addrs, []string{"10.0.0.1", "10.0.0.2"}) {
-		t.Errorf("%v %v", addrs, err)
+	for _, row := range []struct{ query, want, err string }{
+		{query: "tag_value=consul zone_pattern=a-.*", want: "10.0.0.1 10.0.0.2"},
+		{query: "tag_value=consul", want: "10.0.0.1 10.0.0.2 10.0.0.8"},
+		{query: "label_key=role label_value=web", want: "10.0.0.9"},
+		{query: "tag_value=x label_key=role label_value=consul zone_pattern=b-1", want: "10.0.0.8"},
+		{query: "tag_value=web label_key=role label_value=consul zone_pattern=a-.*"},
+		{query: "label_key=other zone_pattern=a-.*"},
+		{query: "tag_value=consul zone_pattern=c", err: "Google cannot reach zones/c"},
+		{query: "tag_value=consul project_name=other", err: `list the machines of project "other": the answer was 403`},
+	} {
+		f, _ := finder(t, "provider=gce credentials_file="+file+" "+row.query)
+		f.ask = &google{compute: api.URL}
+		addrs, err := f.Addrs(t.Context())
+		if strings.Join(addrs, " ") != row.want || (err == nil) != (row.err == "") || !strings.Contains(fmt.Sprint(err), row.err) {
+			t.Errorf("%s: %v, %v", row.query, addrs, err)
+		}
 	}
-	f, _ = finder(t, "provider=gce project_name=other tag_value=consul credentials_file="+file)
-	f.ask = &google{compute: api.URL}
-	if _, err := f.Addrs(t.Context()); err == nil || !strings.Contains(err.Error(), `list the machines of project "other": the answer was 403`) {
+}
+
+func TestFindingNothingIsReported(t *testing.T) {
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "<DescribeInstancesResponse/>") }))
+	t.Cleanup(api.Close)
+	f, _ := finder(t, "provider=aws region=eu-west-1 tag_key=a tag_value=b access_key_id=id secret_access_key=SECRET-CANARY endpoint="+api.URL)
+	if _, err := Find([]*discover.Query{f.query}, f.log)(t.Context()); err == nil || !strings.Contains(err.Error(), "no running machine matches") {
 		t.Error(err)
+	}
+}
+
+// A key that a new version of go-discover documents must not get the warning that it has no effect.
+func TestKeysOfTheLibraryAreKnown(t *testing.T) {
+	documented := regexp.MustCompile(`(?m)^\s+([a-z0-9_]+): `)
+	for name, p := range providers {
+		help, ok := p.(interface{ Help() string })
+		if !ok {
+			continue // it is not from the library
+		}
+		args := map[string]string{}
+		for _, m := range documented.FindAllStringSubmatch(help.Help(), -1) {
+			args[m[1]] = cmp.Or(map[string]string{"provider": name, "address_type": "public_v4", "timeout": "1s"}[m[1]], "true")
+		}
+		var text string
+		for key, value := range args {
+			text += key + "=" + value + " "
+		}
+		if name == "aliyun" && fips140.Enabled() {
+			continue
+		}
+		f, _ := finder(t, text)
+		if warnings, err := f.query.Check(); err != nil || len(warnings) > 0 || len(args) < 4 {
+			t.Errorf("%s: %q, %v", text, warnings, err)
+		}
 	}
 }
 

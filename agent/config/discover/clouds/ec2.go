@@ -14,23 +14,28 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/sts"
+
+	"lictor/agent/config/awsapi"
 )
 
-// ec2 is a client of Amazon EC2. The settings of Amazon's own tools, such as AWS_MAX_ATTEMPTS and
-// AWS_CA_BUNDLE, also apply to it. It takes them from a client of STS, another service of Amazon,
-// whose package is needed for the credentials anyway.
+// This file is a minimal client of Amazon EC2, for the one request that cloud auto-join needs. The EC2 client of the AWS SDK
+// is not used because of its size: compiling it takes a minute and more than a gigabyte of memory, and the linker would keep
+// its hundreds of calls in the program.
+
+// ec2 is a client of Amazon EC2. The settings of the AWS tools, such as AWS_MAX_ATTEMPTS and AWS_CA_BUNDLE, also apply to it.
+// It borrows these settings from the SDK's client of another service, STS (Security Token Service). The program has the
+// package of STS anyway, because the SDK needs it to get credentials.
 type ec2 struct {
 	sts.Options
 	url string
 }
 
-// newEC2 returns a client of the API at a URL. "" means the one that belongs to the settings.
+// newEC2 returns a client of the API at url. If url is "", the endpoint is derived from the settings.
 func newEC2(ctx context.Context, cfg aws.Config, url string) (*ec2, error) {
 	c := &ec2{Options: sts.NewFromConfig(cfg).Options(), url: url}
 	if c.url == "" {
-		c.url = configuredURL(ctx, cfg)
+		c.url = awsapi.ConfiguredURL(ctx, cfg, "EC2")
 	}
 	if c.url != "" {
 		return c, nil
@@ -38,7 +43,8 @@ func newEC2(ctx context.Context, cfg aws.Config, url string) (*ec2, error) {
 	if c.Region == "" {
 		return nil, errors.New("the region is not known: set region=")
 	}
-	// The host names of both services follow the same rules, and differ in the first word.
+	// The host names of STS and EC2 follow the same rules, and differ only in the first word. So ask the resolver of STS, and
+	// replace "sts" with "ec2".
 	at, err := c.EndpointResolverV2.ResolveEndpoint(ctx, sts.EndpointParameters{
 		Region:       &c.Region,
 		UseFIPS:      aws.Bool(c.EndpointOptions.UseFIPSEndpoint == aws.FIPSEndpointStateEnabled),
@@ -51,27 +57,7 @@ func newEC2(ctx context.Context, cfg aws.Config, url string) (*ec2, error) {
 	return c, nil
 }
 
-// configuredURL returns the URL in AWS_ENDPOINT_URL_EC2, in AWS_ENDPOINT_URL, or in the same
-// settings of Amazon's configuration file. It returns "" if there is none.
-func configuredURL(ctx context.Context, cfg aws.Config) string {
-	if ignored, found, err := config.GetIgnoreConfiguredEndpoints(ctx, cfg.ConfigSources); ignored && found && err == nil {
-		return ""
-	}
-	for _, source := range cfg.ConfigSources {
-		s, ok := source.(interface {
-			GetServiceBaseEndpoint(ctx context.Context, service string) (string, bool, error)
-		})
-		if !ok {
-			continue
-		}
-		if url, found, err := s.GetServiceBaseEndpoint(ctx, "EC2"); found && err == nil {
-			return url
-		}
-	}
-	return aws.ToString(cfg.BaseEndpoint)
-}
-
-// ec2Error is an answer that is an error. Its methods tell Amazon's library whether to try again.
+// ec2Error is an error response of EC2. Its methods tell the AWS SDK whether to retry.
 type ec2Error struct {
 	status        int
 	code, message string
@@ -83,24 +69,14 @@ func (e *ec2Error) Error() string {
 func (e *ec2Error) HTTPStatusCode() int { return e.status }
 func (e *ec2Error) ErrorCode() string   { return e.code }
 
-// describe returns one page of machines. If the API is busy, or limits the rate of requests, it
-// waits and tries again.
-func (c *ec2) describe(ctx context.Context, form string) (*reservations, error) {
-	for attempt := 1; ; attempt++ {
-		found, err := c.send(ctx, form)
-		if err == nil || attempt >= c.Retryer.MaxAttempts() || !c.Retryer.IsErrorRetryable(err) {
-			return found, err
-		}
-		delay, delayErr := c.Retryer.RetryDelay(attempt, err)
-		if delayErr != nil {
-			return nil, err
-		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return nil, err
-		}
-	}
+// describe returns one page of machines. form is the encoded DescribeInstances request. If the API is busy, or limits the rate
+// of requests, describe waits and tries again.
+func (c *ec2) describe(ctx context.Context, form string) (found *reservations, err error) {
+	err = awsapi.Retry(ctx, c.Retryer, func() (err error) {
+		found, err = c.send(ctx, form)
+		return err
+	})
+	return found, err
 }
 
 // send sends a signed request and returns the answer.

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/oauth2"
 	oauth "golang.org/x/oauth2/google"
 
-	"lictor/plural"
+	"lictor/internal/plural"
 )
 
 // google finds machines of Google Cloud. It has the same settings as the provider of
@@ -41,16 +41,29 @@ const (
 // machines is one page of the machines of a project, by zone.
 type machines struct {
 	Items map[string]struct {
-		Instances []struct {
-			NetworkInterfaces []struct {
-				NetworkIP string `json:"networkIP"`
-			} `json:"networkInterfaces"`
-			Tags struct {
-				Items []string `json:"items"`
-			} `json:"tags"`
-		} `json:"instances"`
-	} `json:"items"`
-	NextPageToken string `json:"nextPageToken"`
+		Instances []machine
+		Warning   struct{ Code string }
+	}
+	Unreachables  []string
+	NextPageToken string
+}
+
+type machine struct {
+	NetworkInterfaces []struct{ NetworkIP string }
+	Tags              struct{ Items []string }
+	Labels            map[string]string
+}
+
+// matches reports whether the machine has the tag and the label that a query asks for.
+func (m *machine) matches(args map[string]string) bool {
+	if tag := args["tag_value"]; tag != "" && !slices.Contains(m.Tags.Items, tag) {
+		return false
+	}
+	if args["label_key"] == "" {
+		return true
+	}
+	value, ok := m.Labels[args["label_key"]]
+	return ok && value == args["label_value"]
 }
 
 // Addrs implements provider.
@@ -71,9 +84,10 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	var addrs []string
+	var addrs, unreachable []string
 	for page := ""; ; {
-		q := url.Values{"filter": {"status = RUNNING"}, "maxResults": {"500"}}
+		// Without returnPartialSuccess, the outage of any zone in the world fails the request.
+		q := url.Values{"filter": {"status = RUNNING"}, "maxResults": {"500"}, "returnPartialSuccess": {"true"}}
 		if page != "" {
 			q.Set("pageToken", page)
 		}
@@ -87,15 +101,24 @@ func (g *google) Addrs(args map[string]string, l *log.Logger) ([]string, error) 
 			if args["zone_pattern"] != "" && !zone.MatchString(strings.TrimPrefix(name, "zones/")) {
 				continue
 			}
+			if items.Warning.Code == "UNREACHABLE" {
+				unreachable = append(unreachable, name)
+			}
 			for _, m := range items.Instances {
-				if slices.Contains(m.Tags.Items, args["tag_value"]) && len(m.NetworkInterfaces) > 0 && m.NetworkInterfaces[0].NetworkIP != "" {
+				if m.matches(args) && len(m.NetworkInterfaces) > 0 && m.NetworkInterfaces[0].NetworkIP != "" {
 					addrs = append(addrs, m.NetworkInterfaces[0].NetworkIP)
 				}
 			}
 		}
+		unreachable = append(unreachable, found.Unreachables...)
 		if page = found.NextPageToken; page == "" {
 			break
 		}
+	}
+	if len(addrs) == 0 && len(unreachable) > 0 {
+		slices.Sort(unreachable)
+		return nil, fmt.Errorf("no machine of project %q matches, but Google cannot reach %s",
+			project, plural.List(slices.Compact(unreachable)))
 	}
 	slices.Sort(addrs)
 	l.Printf("found %s of project %q", plural.Count(len(addrs), "machine"), project)
@@ -121,7 +144,8 @@ func googleClient(ctx context.Context, file string) (*http.Client, error) {
 
 // project returns the project that this machine belongs to.
 func (g *google) project(ctx context.Context) (string, error) {
-	b, err := get(ctx, http.DefaultClient, "http://"+cmp.Or(os.Getenv(googleMetadataVariable), googleMetadata)+"/computeMetadata/v1/project/project-id")
+	b, err := get(ctx, http.DefaultClient,
+		"http://"+cmp.Or(os.Getenv(googleMetadataVariable), googleMetadata)+"/computeMetadata/v1/project/project-id")
 	return strings.TrimSpace(string(b)), err
 }
 

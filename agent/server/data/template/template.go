@@ -25,6 +25,7 @@ import (
 	"strings"
 
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/parselimit"
 )
 
 // Limits. The time of a match is proportional to the length of the name and the size of the
@@ -41,19 +42,25 @@ func Check(q *wire.PreparedQuery) error {
 	if len(q.Template.Regexp) > maxRegexp {
 		return fmt.Errorf("%w: Template.Regexp has %d bytes, at most %d are allowed", wire.ErrTooLarge, len(q.Template.Regexp), maxRegexp)
 	}
+	if q.Template.Type == "" { // the query is no template, so nothing is compiled or replaced
+		return nil
+	}
+	if err := parselimit.Regexps(q.Template.Regexp); err != nil {
+		return fmt.Errorf("Template.Regexp is too complex: %w", err)
+	}
 	tree, err := syntax.Parse(q.Template.Regexp, syntax.Perl)
 	if err != nil {
 		return fmt.Errorf("Template.Regexp: %w", err)
 	}
-	if steps(tree) > len(q.Template.Regexp)+maxSteps { // found without writing them out, which takes a second at worst
+	if steps(tree) > len(q.Template.Regexp)+maxSteps { // estimated without compiling, which can take a second
 		return errors.New("Template.Regexp is too complex: use smaller numbers in {}")
 	}
 	_, err = Generate(q, q.Name, "")
 	return err
 }
 
-// steps estimates the number of instructions in the compiled expression. It stops counting
-// above what any expression may have.
+// steps estimates the number of instructions in the compiled expression. The result is capped just above the largest
+// number that Check accepts.
 func steps(re *syntax.Regexp) int {
 	n := 0
 	for _, sub := range re.Sub {
@@ -87,7 +94,7 @@ func Generate(q *wire.PreparedQuery, name, segment string) (*wire.PreparedQuery,
 		return nil, err
 	}
 	if q.Template.RemoveEmptyTags {
-		// The list is the result's own: see variables.list.
+		// Tags is a copy, so q is not changed: see variables.list.
 		out.Service.Tags = slices.DeleteFunc(out.Service.Tags, func(tag string) bool { return tag == "" })
 	}
 	return &out, nil
@@ -101,6 +108,8 @@ type variables struct {
 	err                   error
 }
 
+// service expands the variables in all texts of s. It replaces the lists and maps of s by copies, because s shares them with
+// the template.
 func (v *variables) service(s *wire.ServiceQuery) error {
 	for _, text := range []*string{&s.Service, &s.SamenessGroup, &s.Near, &s.Peer} {
 		*text = v.expand("Service", *text)
@@ -162,7 +171,8 @@ func (v *variables) expand(field, text string) string {
 		case !closed:
 			v.err = fmt.Errorf("%s: \"${\" without \"}\"; write \"$${\" for the text itself", field)
 		case !known:
-			v.err = fmt.Errorf("%s: unknown variable ${%.64s}; there are ${name.full}, ${name.prefix}, ${name.suffix}, ${match(N)} and ${agent.segment}", field, name)
+			v.err = fmt.Errorf("%s: unknown variable ${%.64s}; there are ${name.full}, ${name.prefix}, ${name.suffix}, ${match(N)} and ${agent.segment}",
+				field, name)
 		}
 		v.write(&out, value)
 		text = after

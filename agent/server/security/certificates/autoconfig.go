@@ -6,35 +6,37 @@ import (
 	"fmt"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/acl/issuer"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
-	"lictor/agent/server/security/authority"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file answers client agents with auto_config. It is like joining with a join token, but a
-// third party makes the tokens. This server verifies the token itself and sends it to nobody.
+// This file answers client agents with auto_config. It is like joining with a join token, but a third party makes the token, a JWT
+// that is called the intro token. This server verifies the token itself and sends it to nobody.
 
 var (
-	errNoAutoConfig = errors.New("this server gives no configuration to agents with auto_config: set auto_config.authorization.enabled = true on all servers")
-	errNoSegments   = errors.New("this cluster has no segments and partitions: remove them from the agent's configuration")
+	errNoAutoConfig = errors.New("this server gives no configuration to agents with auto_config: " +
+		"set auto_config.authorization.enabled = true on all servers")
+	errNoSegments = errors.New("this cluster has no segments and partitions: remove them from the agent's configuration")
 )
 
-// badTokenPause is how long an agent waits for the answer if its token is not accepted. Strangers
-// can therefore not make a server check many signatures.
+// badTokenPause delays the reply to an invalid token, so that unauthenticated peers cannot make a server verify many signatures.
 const badTokenPause = time.Second
 
-// introduced is when agents with auto_config became members: before any revocation. A revocation
-// therefore counts for all their certificates, even if the clock of the server that has issued one
-// was ahead, or that server did not know the revocation yet.
-var introduced = time.Unix(0, 0)
+// autoConfigJoinTime is the join time in the certificates of agents with auto_config. It is before any revocation. So a
+// revocation applies to all their certificates, even if the issuing server's clock was ahead, or that server did not know the
+// revocation yet.
+var autoConfigJoinTime = time.Unix(0, 0)
 
 // initialConfiguration answers a client agent that has no certificate yet.
 func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
 	reply, err := iss.introduce(ctx, peer, req)
-	if keys, is := errors.AsType[*issuer.KeysError](err); is {
+	if keys, is := errors.AsType[*issuer.KeysError](err); is { // the fault is not the agent's, so it is not logged as a refusal
 		if iss.logLimit.Allow("keys of intro tokens", "") {
 			iss.log.Error("could not get the keys that verify the tokens of agents (auto_config)", "error", keys.Err)
 		}
@@ -43,7 +45,7 @@ func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req 
 	if err != nil {
 		iss.refusals.Log("join with auto_config", peer.IP().String(), err, "node", call.Printable(req.Node))
 		if errors.Is(err, wire.ErrIntroToken) {
-			call.Sleep(ctx, badTokenPause)
+			sleep.For(ctx, badTokenPause)
 		}
 		return nil, err
 	}
@@ -51,16 +53,18 @@ func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req 
 	return reply, nil
 }
 
-// introduce verifies the token before everything that costs more or tells more.
+// introduce verifies an agent's intro token, and returns its certificate and configuration. It verifies the token before any
+// step that is expensive or reveals information.
 func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
+	isDefaultPartition := req.Partition == "" || req.Partition == "default"
 	switch {
 	case iss.cfg.AutoConfig == nil:
 		return nil, errNoAutoConfig
 	case !peer.TLS:
 		return nil, errPlaintext
 	case !iss.calls.Here(req.Datacenter):
-		return nil, fmt.Errorf("mismatched datacenter: this server is in %s, and the client agent in %.64q", iss.cfg.Datacenter, req.Datacenter)
-	case req.Segment != "" || req.Partition != "" && req.Partition != "default":
+		return nil, iss.datacenterMismatch(req.Datacenter)
+	case req.Segment != "" || !isDefaultPartition:
 		return nil, errNoSegments
 	}
 	if err := iss.cfg.AutoConfig.Verify(ctx, req.JWT, req.Node); err != nil {
@@ -81,12 +85,23 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 	if err != nil {
 		return nil, err
 	}
-	m, err := iss.Membership(root, r.Key, authority.Member{
-		Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node,
-		Since: introduced, DNSNames: iss.additionalNames(r), IPs: withoutLoopback(r.IPs),
-	})
+	// The agent has no ACL token yet, so the anonymous token decides about its additional names. If that token cannot be resolved,
+	// rights stays nil, which permits nothing.
+	var rights *acl.Caller
+	if anonymous, err := iss.calls.Asker(ctx, &wire.WriteRequest{}); err == nil {
+		rights = anonymous.Caller
+	}
+	member := authority.Member{
+		Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node, Since: autoConfigJoinTime,
+	}
+	iss.addNames(&member, applicant{r.Node, peer.IP(), rights}, r.DNSNames, r.IPs)
+	m, err := iss.Membership(root, r.Key, member)
 	if err != nil {
 		return nil, err
+	}
+	m.AgentToken, err = iss.cfg.Access.AgentToken(ctx, r.Node)
+	if err != nil {
+		return nil, fmt.Errorf("make a token for the node: %w", err)
 	}
 	cert, err := authority.Describe([]byte(m.Certificate), r.Subject)
 	if err != nil {
@@ -94,7 +109,7 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 	}
 	reply := &wire.AutoConfigReply{Certificate: *cert, ExtraCACertificates: []string{m.Roots}}
 	_, err = caRoots(iss.cfg.State(), nil, nil, &reply.CARoots)
-	m.Certificate, m.Roots = "", ""
+	m.Certificate, m.Roots = "", "" // the reply has both in fields of their own
 	reply.Config = *m
 	return reply, err
 }

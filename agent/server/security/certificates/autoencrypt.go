@@ -2,6 +2,7 @@ package certificates
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 
@@ -15,8 +16,8 @@ import (
 
 // This file answers client agents with auto_encrypt.
 //
-// Everybody who reaches a server with auto_encrypt.allow_tls gets the certificate of a client
-// agent. That is how auto_encrypt works. Join tokens do not have this weakness.
+// With access control, the agent's token needs node:write for its node. Without it, everybody who reaches a server with
+// auto_encrypt.allow_tls gets the certificate of a client agent. Join tokens do not have this weakness.
 
 // errNoAutoEncrypt has a fixed text, which client agents match.
 var errNoAutoEncrypt = errors.New("AutoEncrypt.AllowTLS must be enabled in order to use this endpoint")
@@ -27,14 +28,20 @@ func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.Sig
 		return nil, errNoAutoEncrypt
 	}
 	if !iss.calls.Here(req.Datacenter) {
-		return nil, fmt.Errorf("mismatched datacenter: this server is in %s, and the client agent in %.64q", iss.cfg.Datacenter, req.Datacenter)
+		return nil, iss.datacenterMismatch(req.Datacenter)
 	}
 	r, err := iss.checkNewcomer(peer, req)
 	if err != nil {
 		return nil, iss.refuseCertificate(peer, err)
 	}
 	reply := wire.AutoEncryptReply{VerifyServerHostname: iss.cfg.TLS.RPC().VerifyServerHostname}
-	if err := iss.calls.Call(ctx, wire.MethodConnectCASign, req, &reply.IssuedCert); err != nil {
+	signCtx := iss.calls.ForItself(withApplicantAddr(ctx, peer.IP()), peer, req)
+	err = iss.calls.Call(signCtx, wire.MethodConnectCASign, req, &reply.IssuedCert)
+	if wire.RefusedByACLs(err) {
+		err = fmt.Errorf("%w; set acl.tokens.agent on that agent to a token that may write its node", err)
+		return nil, iss.refuseCertificate(peer, err)
+	}
+	if err != nil {
 		return nil, err
 	}
 	roots := wire.DCSpecificRequest{}
@@ -49,8 +56,12 @@ func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.Sig
 	return &reply, nil
 }
 
-// logNewcomer logs who got a certificate. An agent can ask for one again and again, and could fill
-// the log.
+// datacenterMismatch returns the error for a client agent of another datacenter.
+func (iss *Issuer) datacenterMismatch(dc string) error {
+	return fmt.Errorf("mismatched datacenter: this server is in %s, and the client agent in %.64q", iss.cfg.Datacenter, dc)
+}
+
+// logNewcomer logs that an agent got a certificate. Repeated requests are logged at debug level, so that an agent cannot fill the log.
 func (iss *Issuer) logNewcomer(text, node string, peer rpc.Peer, cert *wire.IssuedCert) {
 	level := hclog.Info
 	if !iss.logLimit.Allow(text, node+" at "+peer.IP().String()) {
@@ -59,8 +70,8 @@ func (iss *Issuer) logNewcomer(text, node string, peer rpc.Peer, cert *wire.Issu
 	iss.log.Log(level, text, "node", node, "from", peer.IP(), "serial", cert.SerialNumber)
 }
 
-// checkNewcomer returns an error if a client agent without a certificate cannot have the one that
-// it asks for.
+// checkNewcomer parses the request of a client agent without a certificate. It returns an error if the agent may not have the
+// requested certificate.
 func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil.NamedRequest, error) {
 	r, err := iss.parseRequest(req)
 	if err != nil {
@@ -72,9 +83,17 @@ func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil
 	if r.Node == "" {
 		return nil, errors.New("the certificate request is not for a client agent")
 	}
-	live := members.Live(iss.cfg.Members())
-	if m := members.Named(live, r.Node); m != nil && !members.CallsFrom(m, peer.IP()) {
-		return nil, fmt.Errorf("the node name %q belongs to the live member at %s: choose another node_name, or wait until that agent has stopped", m.Name, m.Addr)
+	m := iss.liveMember(r.Node)
+	if m != nil && !members.CallsFrom(m, peer.IP()) && !iss.presentsName(peer, r.Node) {
+		return nil, fmt.Errorf("the node name %q belongs to the live member at %s: "+
+			"choose another node_name, or wait until that agent has stopped", m.Name, m.Addr)
 	}
-	return r, iss.checkNames(live, peer, r)
+	return r, iss.refuseRoleNames(r)
+}
+
+// presentsName reports whether a joining peer has shown a valid certificate of the client agent named node. Such an agent is
+// renewing its certificate. Behind NAT, the call may come from another address than its earlier calls.
+func (iss *Issuer) presentsName(peer rpc.Peer, node string) bool {
+	id := iss.cfg.TLS.Identify(&tls.ConnectionState{PeerCertificates: peer.Presented})
+	return id.Role == tlsutil.RoleClient && iss.HasName(rpc.Peer{Identity: id}, node)
 }

@@ -10,23 +10,23 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file gives the private key of the cluster's CA to all servers, so that no server is the only one that can
-// issue certificates. A change of the CA is complete when all live servers have the new key.
+// This file copies the private key of the cluster's CA to all servers, so that every server can issue certificates. A change of
+// the CA is complete when all live servers have the new key.
 //
-// While a server is shut out, the others get the new key before the old CA is dropped. Until then, the thief can
-// make the certificate of any server from the old CA. So the others have the key only on standby, and the leader alone uses it.
+// While a server is evicted, the other servers get the new key before the old CA is dropped. Until then, the attacker can forge
+// any server's certificate with the old CA. So the followers keep the new key on standby, and only the leader uses it.
 
-// giveCAKey answers with the private key of the cluster's CA. Only another server gets it,
-// and only if a certificate proves that it is one.
+// giveCAKey returns the private key of the cluster's CA. The caller must prove with a certificate that it is a server of this datacenter.
 func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
 	if peer.Identity.Role != tlsutil.RoleServer {
 		if iss.logLimit.Allow("CA key", peer.IP().String()) {
@@ -54,7 +54,11 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 // key may be on standby.
 func (iss *Issuer) HeldCA() string {
 	root, err := iss.Signer()
-	if err != nil || !iss.cfg.Authority.Has(root.ID) && !iss.cfg.Authority.HasStandby(root.ID) {
+	if err != nil {
+		return ""
+	}
+	holdsKey := iss.cfg.Authority.Has(root.ID) || iss.cfg.Authority.HasStandby(root.ID)
+	if !holdsKey {
 		return ""
 	}
 	ca, err := tlsutil.CAFingerprint([]byte(root.RootCert))
@@ -72,12 +76,14 @@ const (
 )
 
 // FetchCAKey gets the private key of the cluster's CA from another server whenever this one
-// does not have it. It returns when ctx ends.
+// does not have it. A key that arrives during an eviction stays on standby until this server no
+// longer trusts the older CAs. FetchCAKey returns when ctx ends, or at once if the cluster has no CA.
 func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 	pause := keyRetryFirst
-	var older []*wire.CARoot // CAs that must be gone before this server uses its standby key
-	// A server that starts passes through the old CAs in its log, and may not know the other servers yet.
-	var missing loglimit.Streak
+	var older []*wire.CARoot  // CAs that must be gone before this server uses its standby key
+	var previous *wire.CARoot // the last active CA whose key this server has had
+	// Early failures are normal: a starting server replays the old CAs in its log, and may not know the other servers yet.
+	var failures loglimit.Streak
 	warned := false
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
@@ -86,11 +92,14 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 		case iss.cfg.Authority == nil:
 			return nil
 		case root == nil || iss.cfg.Authority.Has(root.ID):
+			// There is nothing to fetch. Wait until the CAs change.
 			pause, warned = keyRetryFirst, false
-			missing.End()
+			failures.End()
+			iss.storeConfiguredCA(root, previous)
+			previous = root
 			ws.WatchCtx(ctx)
 			continue
-		case !iss.calls.HasCertificate(): // the others would refuse; a reload may change that
+		case !iss.calls.HasCertificate(): // the other servers would refuse; a reload may bring a certificate
 			pause = keyRetryMax
 		case iss.cfg.Authority.HasStandby(root.ID) && !iss.trustsAny(older):
 			if err := iss.useStandbyKey(ctx); err != nil {
@@ -102,24 +111,43 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 				iss.log.Info("got the private key of the cluster's CA from another server")
 				continue
 			}
-			if err == nil {
+			if err == nil { // the key has arrived, but is on standby
 				older = iss.OlderCAs()
 				break
 			}
-			_, local := iss.cfg.Authority.Export(root.ID)
-			damaged := local != nil && !errors.Is(local, authority.ErrNoKey)
+			// No server has given the key. If this server has a file with the key that it cannot use, the warning says that, too.
+			_, localErr := iss.cfg.Authority.Export(root.ID)
+			damaged := localErr != nil && !errors.Is(localErr, authority.ErrNoKey)
 			if damaged {
-				err = fmt.Errorf("%w; %w", local, err)
+				err = fmt.Errorf("%w; %w", localErr, err)
 			}
-			if (missing.Failed() == hclog.Warn || damaged) && !warned && ctx.Err() == nil {
+			deservesWarning := failures.Failed() == hclog.Warn || damaged
+			if deservesWarning && !warned && ctx.Err() == nil {
 				warned = true
-				iss.log.Warn("no other server gives this one the private key of the cluster's CA; it cannot issue certificates yet, and goes on trying. If the server that had the key is lost, run lictor authority rotate", "error", err)
+				iss.log.Warn("no other server gives this one the private key of the cluster's CA; "+
+					"it cannot issue certificates yet, and goes on trying. "+
+					"If the server that had the key is lost, run lictor authority rotate", "error", err)
 			}
 		}
 		ws.WatchFor(ctx, pause/2+rand.N(pause/2))
 		pause = min(2*pause, keyRetryMax)
 	}
 	return nil
+}
+
+// storeConfiguredCA updates the CA's file on a server that has the key in its configuration, and so never fetches it.
+// previous is the CA that was active before, which the state drops at once if no agent needs it. active and previous may be nil.
+func (iss *Issuer) storeConfiguredCA(active, previous *wire.CARoot) {
+	if active == nil {
+		return
+	}
+	replaced := iss.OlderCAs()
+	if previous != nil {
+		replaced = append(replaced, previous)
+	}
+	if err := iss.cfg.Authority.StoreConfigured(active, replaced); err != nil {
+		iss.log.Warn("could not store the CA of connect.ca_config in data_dir", "error", err)
+	}
 }
 
 // OlderCAs returns the CAs that the active one replaces.
@@ -132,10 +160,10 @@ func (iss *Issuer) trustsAny(roots []*wire.CARoot) bool {
 	return slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return iss.cfg.TLS.Trusts(r.Bundle()) })
 }
 
-// useStandbyKey begins to use the key that this server has had on standby while another server was shut out. This server
-// refuses certificates from the old CA now, but a call that began before that may not have ended.
+// useStandbyKey starts to use the key that was on standby during the eviction of another server. It waits first: this server
+// refuses certificates from the old CA now, but a call that began earlier may still be running.
 func (iss *Issuer) useStandbyKey(ctx context.Context) error {
-	if !call.Sleep(ctx, keyRetryFirst) {
+	if !sleep.For(ctx, keyRetryFirst) {
 		return nil
 	}
 	if err := iss.cfg.Authority.UseStandby(); err != nil {
@@ -176,7 +204,7 @@ func (iss *Issuer) fetchCAKey(ctx context.Context, root *wire.CARoot) error {
 	return errors.Join(all...)
 }
 
-// AdoptCA keeps the CA that another server has given to this one.
+// AdoptCA stores the active CA with its private key, which another server has given to this one.
 func (iss *Issuer) AdoptCA(ca []byte) error {
 	root, err := iss.Signer()
 	if err != nil {

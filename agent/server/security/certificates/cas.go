@@ -8,19 +8,23 @@ import (
 	"slices"
 	"time"
 
-	"lictor/agent/server/security/authority"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// This file reads the cluster's CAs from the state: which CA signs new certificates, and which CAs members must trust.
 
 // Errors of the methods that need the cluster's CA.
 var (
 	// ErrNoAuthority has a fixed text, which clients match.
 	ErrNoAuthority = errors.New("Connect must be enabled in order to use this endpoint")
 	ErrNoCA        = errors.New("the cluster has no CA yet: try again in a few seconds")
-	errNotTrusted  = errors.New("the servers do not trust the cluster's own CA. Give the cluster the CA of your certificates: lictor authority import CA.pem CA-key.pem. " +
-		"If you do not have its key, run lictor authority create, add the certificate that it writes to the file in tls.internal_rpc.ca_file of every agent, and reload the agents")
+	errNotTrusted  = errors.New("the servers do not trust the cluster's own CA. " +
+		"Give the cluster the CA of your certificates: lictor authority import CA.pem CA-key.pem. " +
+		"If you do not have its key, run lictor authority create, " +
+		"add the certificate that it writes to the file in tls.internal_rpc.ca_file of every agent, and reload the agents")
 	errPlaintext = errors.New("the servers call each other without TLS, so secrets would cross the network in plaintext: " +
 		"run lictor secure, or set tls.internal_rpc.verify_outgoing = true on all servers and reload them")
 )
@@ -78,20 +82,21 @@ func (iss *Issuer) MemberSigner() (*wire.CARoot, error) {
 	return root, nil
 }
 
-// memberCAs returns the CAs that the members of the cluster must trust, in PEM. signer is the CA of
-// their own certificate; it is nil for other agents.
+// memberCAs returns the CAs that members must trust, in PEM. signer is the CA that signs the member's certificate, and is
+// always included. It may be nil.
 func (iss *Issuer) memberCAs(signer *wire.CARoot) ([]byte, error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	bundles := [][]byte{iss.cfg.ManualCAs()}
 	for _, r := range roots {
-		if iss.cfg.TLS.Trusts(r.Bundle()) || signer != nil && r.ID == signer.ID {
+		isSigner := signer != nil && r.ID == signer.ID
+		if iss.cfg.TLS.Trusts(r.Bundle()) || isSigner {
 			bundles = append(bundles, []byte(r.RootCert))
 		}
 	}
 	return tlsutil.MergeCAs(bundles...)
 }
 
-// MemberTrust returns the fingerprint of what a member of the cluster trusts after it has joined or
+// MemberTrust returns the fingerprint of the CAs and revocations that a member has after it has joined or
 // renewed its certificate: see authority.Trust. It is "" if the cluster has no CA.
 func (iss *Issuer) MemberTrust() string {
 	root, err := iss.Signer()
@@ -124,17 +129,23 @@ func SharedCA(s *state.Store, id string) string {
 	return ""
 }
 
-// signerFor returns the CA that signs the certificates of agents with this role. Servers that
-// issue certificates to client agents (auto_config, auto_encrypt) accept these agents although
-// their ca_file has another CA.
+// signerFor returns the CA that signs the certificates of agents with this role. It is like MemberSigner, with one exception. A
+// server that issues certificates to client agents (auto_config, auto_encrypt) accepts client agents with a certificate from the
+// cluster's CA, even if the server's own ca_file has only another CA.
 func (iss *Issuer) signerFor(role tlsutil.Role) (*wire.CARoot, error) {
-	if root, err := iss.Signer(); err != nil || role == tlsutil.RoleClient && iss.cfg.TLS.AcceptsClients([]byte(root.RootCert)) {
-		return root, err
+	root, err := iss.Signer()
+	if err != nil {
+		return nil, err
+	}
+	acceptedAsClient := role == tlsutil.RoleClient && iss.cfg.TLS.AcceptsClients([]byte(root.RootCert))
+	if acceptedAsClient {
+		return root, nil
 	}
 	return iss.MemberSigner()
 }
 
-// AcceptsHandMade reports whether certificates that were made by hand are valid here.
+// AcceptsHandMade reports whether this server may accept certificates that an operator has issued without the cluster, with the
+// key of a CA. That is so if the server's configuration names CAs of its own, or if a CA of the cluster was imported.
 func (iss *Issuer) AcceptsHandMade() bool {
 	_, roots := iss.cfg.State().CARoots(nil)
 	return len(iss.cfg.ManualCAs()) > 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return !authority.MadeHere(r) })
@@ -150,8 +161,8 @@ func (iss *Issuer) AwaitCA(ctx context.Context) {
 	})
 }
 
-// CertificatesEnd returns when the last certificate that exists now becomes useless. None is
-// valid for longer than its CA, and an agent can renew it for some time after that.
+// CertificatesEnd returns the time after which no existing certificate can be used or renewed. No certificate is valid for
+// longer than its CA, and an agent can renew an expired certificate for RenewExpiredFor.
 func (iss *Issuer) CertificatesEnd() (end time.Time, err error) {
 	bundle, err := iss.memberCAs(nil)
 	if err != nil {
@@ -180,8 +191,9 @@ type hashedCA struct {
 	hash [sha256.Size]byte
 }
 
-// SignerHash returns the PublicKeyHash of the CA that signs new certificates. It computes the hash once for each CA:
-// every agent asks for it with the plan, and parsing the certificate would be most of the work for an answer.
+// SignerHash returns the PublicKeyHash of the CA that signs new certificates. The hash is in each reply to the RPC Secure.Plan,
+// with which every agent watches the datacenter's encryption settings (wire.SecurePlan). Parsing the certificate would be most of
+// the work for a reply, so SignerHash computes the hash once for each CA.
 func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error) {
 	root := ActiveRoot(s, nil)
 	if root == nil {
@@ -190,7 +202,8 @@ func (iss *Issuer) SignerHash(s *state.Store) (hash [sha256.Size]byte, err error
 	if known := iss.lastSigner.Load(); known != nil && known.cert == root.RootCert {
 		return known.hash, nil
 	}
-	if hash, err = keyHash(root); err == nil {
+	hash, err = keyHash(root)
+	if err == nil {
 		iss.lastSigner.Store(&hashedCA{root.RootCert, hash})
 	}
 	return hash, err

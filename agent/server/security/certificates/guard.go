@@ -10,30 +10,31 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
-	"lictor/agent/server/security/authority"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// Guard protects the new CA while it replaces one whose key somebody else has. With the old key, he can
-// make a certificate for any agent, and exchange it for one from the new CA. So agents then renew their
-// certificates only from the addresses that they had in gossip before, and nobody else gets any. It does
-// not protect what the thief could do before, such as writing data.
+// Guard protects the new CA while it replaces a CA whose key was stolen. With the old key, an attacker can forge the
+// certificate of any agent, and exchange it for a certificate from the new CA. So while Guard is active, an agent can renew its
+// certificate only from the address that it had in gossip before, and no other certificates are issued. Guard does not prevent
+// what the attacker could do before, such as writing data.
 type Guard struct {
 	evicting sync.Mutex // held while the CA is replaced
 
 	mu     sync.Mutex            // guards agents
-	agents map[string]netip.Addr // by role and node name; nil if there is nothing to protect
+	agents map[string]netip.Addr // the gossip address of each agent, by guardKey; nil while Guard is not active
 }
 
 var errCAReplaced = errors.New("a server is being shut out, and its CA is replaced: ask again")
 
+// guardKey returns the key of an agent in Guard.agents: its role, and then its node name.
 func guardKey(server bool, node string) string { return fmt.Sprint(server, " ", wire.Fold(node)) }
 
-// Begin starts the protection. The node without is the one that is shut out; live are all agents. If another one is
-// being shut out, Begin waits for its End.
+// Begin starts the protection. live are all live agents, and without is the name of the evicted node. If another eviction is
+// running, Begin waits for its End.
 func (g *Guard) Begin(live []serf.Member, without string) {
 	g.evicting.Lock()
 	g.mu.Lock()
@@ -58,19 +59,24 @@ func (g *Guard) End() {
 func (g *Guard) permits(peer *rpc.Peer, m *authority.Member) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.agents == nil || peer.Local || g.agents[guardKey(m.Role == tlsutil.RoleServer, m.Node)] == peer.IP() {
+	if g.agents == nil || peer.Local {
 		return nil
 	}
-	return errCAReplaced
+	callsFromKnownAddress := g.agents[guardKey(m.Role == tlsutil.RoleServer, m.Node)] == peer.IP()
+	if !callsFromKnownAddress {
+		return errCAReplaced
+	}
+	return nil
 }
 
-// permitsKey returns an error if a server at this address cannot have the private key of the CA now. replacing
-// means that it can have the key, but must not use it yet.
+// permitsKey returns an error if a server at this address may not get the private key of the CA now. replacing means that the
+// server gets the key, but must keep it on standby.
 func (g *Guard) permitsKey(addr netip.Addr) (replacing bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	serverPrefix := guardKey(true, "")
 	for key, known := range g.agents {
-		if known == addr && strings.HasPrefix(key, guardKey(true, "")) {
+		if known == addr && strings.HasPrefix(key, serverPrefix) {
 			return true, nil
 		}
 	}
@@ -86,25 +92,36 @@ func (g *Guard) active() bool {
 	return g.agents != nil
 }
 
-// guarded are the methods that give away a certificate, or a secret that leads to one. Nobody on the network can call
-// them while Guard is active. Authority.Key and Authority.Renew ask it themselves.
+// guarded lists the methods that hand out a certificate, or a secret that leads to a certificate. They refuse all remote
+// callers while Guard is active. Authority.Key and Authority.Renew are not listed, because they ask Guard themselves.
 var guarded = []string{
-	wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
-	wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt, wire.MethodSecureSet, wire.MethodSecureEvict,
+	wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken,
+	wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
+	wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign,
+	wire.MethodSecureAdopt, wire.MethodSecureSet, wire.MethodSecureEvict,
 }
 
-// GuardMethods makes the guarded methods ask Guard. They also refuse a connection that was opened with a certificate from a
-// CA that this server no longer trusts.
+// refusalOf returns the error of a guarded method. The caller of an eviction may have lost its connection during that same
+// eviction, so it gets an error that makes it retry.
+func refusalOf(method string) error {
+	if method == wire.MethodSecureEvict {
+		return fmt.Errorf("%w: %w", wire.ErrNotReady, errCAReplaced)
+	}
+	return errCAReplaced
+}
+
+// GuardMethods makes the guarded methods ask Guard. These methods and Authority.Key also refuse a connection that was opened with a
+// certificate from a CA that this server no longer trusts.
 //
 // All guarded methods must have been added before.
 func (iss *Issuer) GuardMethods() {
-	key := wire.MethodAuthorityKey
-	for _, name := range append([]string{key}, guarded...) {
+	keyMethod := wire.MethodAuthorityKey
+	for _, name := range append([]string{keyMethod}, guarded...) {
 		iss.calls.Change(name, func(next rpc.Handler) rpc.Handler {
 			return func(ctx context.Context, c *rpc.Call) error {
 				if !c.Peer.Local {
-					if name != key && iss.Guard.active() {
-						return errCAReplaced
+					if name != keyMethod && iss.Guard.active() {
+						return refusalOf(name)
 					}
 					if err := c.StillAccepted(); err != nil {
 						return err

@@ -13,10 +13,10 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
-	"lictor/agent/server/security/authority"
 	"lictor/gossip"
-	"lictor/loglimit"
+	"lictor/internal/loglimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -27,15 +27,26 @@ type Config struct {
 	LAN *gossip.Pool
 	// RaftServers returns the servers in the Raft configuration.
 	RaftServers func(context.Context) ([]*wire.RaftServer, error)
+	Access      Access
+	// TakesNotes reports whether the log has format 2, and so can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
+	TakesNotes func() bool
 
 	Settings
 }
 
-// Settings has what this server is told about certificates. Domain and TLS are required.
+// Access gives new client agents their ACL settings and tokens. *access.Control implements it.
+type Access interface {
+	ForClients() *wire.MemberACL
+	AgentToken(ctx context.Context, node string) (string, error)
+}
+
+// Settings are this server's settings for certificates. Domain and TLS are required.
 type Settings struct {
-	// Domain and TLS are those of this agent. New members get certificates for them.
+	// Domain is this agent's domain. New members get certificates for that domain.
 	Domain string
-	TLS    *tlsutil.Configurator
+	// AltDomain is another domain under which DNS finds the services and nodes of the cluster, or "".
+	AltDomain string
+	TLS       *tlsutil.Configurator
 	// Authority has the private key of the cluster's CA. It is nil if the cluster has no CA
 	// (connect.enabled = false).
 	Authority *authority.Authority
@@ -45,7 +56,7 @@ type Settings struct {
 	// CertificateTTL is how long an issued certificate is valid; the default is 72h. An agent
 	// can renew it for RenewExpiredFor after that; the default is 720h.
 	CertificateTTL, RenewExpiredFor time.Duration
-	// AutoEncrypt is auto_encrypt.allow_tls: every client agent that asks gets a certificate.
+	// AutoEncrypt is auto_encrypt.allow_tls: client agents get certificates without a join token.
 	AutoEncrypt bool
 	// AutoConfig verifies the tokens of client agents with auto_config. It is nil if this server
 	// gives them no configuration.
@@ -65,8 +76,9 @@ type Issuer struct {
 	logLimit   loglimit.Limiter // limits log lines that callers can cause
 	refusals   *call.Refusals
 	calls      *call.Methods
-	lastSigner atomic.Pointer[hashedCA] // what SignerHash has found
-	// Guard says who can get a certificate while a server is shut out.
+	lastSigner atomic.Pointer[hashedCA] // cache of SignerHash
+	joins      joinQueue
+	// Guard restricts who gets a certificate while a server is evicted.
 	Guard Guard
 }
 
@@ -78,17 +90,21 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
 	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	iss.joins.turn = make(chan struct{}, 1)
+	createToken := call.Routed(calls, wire.MethodAuthorityCreateToken,
+		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)
+	revokeToken := call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)
 	calls.Add(
 		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, caRoots),
 		iss.signMethod(),
-		// The callers of these prove in the request who they are, and have no token yet.
+		// The callers of the next methods have no ACL token yet. The request or the connection proves their identity.
 		call.Raw(wire.MethodAutoEncryptSign, call.Free, calls.AfterLog(call.WithPeer(iss.autoEncrypt))),
 		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(call.WithPeer(iss.initialConfiguration))),
 		call.Raw(wire.MethodAuthorityJoin, call.Free, call.WithPeer(iss.join)),
 		call.Raw(wire.MethodAuthorityRenew, call.Free, call.WithPeer(iss.renew)),
 		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(call.WithPeer(iss.giveCAKey))), // only for servers
-		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityCreateToken, call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)),
-		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)),
+		call.WithCertificate(createToken),
+		call.WithCertificate(revokeToken),
 		call.Read(calls, wire.MethodAuthorityListTokens, call.To(acl.Operator, acl.Read), nil, listTokens),
 	)
 	return iss

@@ -7,20 +7,18 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/agent/members"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
-	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// join answers an agent that wants to join with a join token. Any server takes the request
-// and forwards it to the leader. The leader logs who tried, and the agent learns the reason
-// if it is refused.
+// join answers an agent that wants to join with a join token. Any server takes the request and forwards it to the leader. The
+// leader logs the attempt, and a refused agent learns the reason.
 func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinRequest) (*wire.Membership, error) {
+	// req.From is the address of the joining agent. Only a server that forwards the request may state it.
 	forwarded := peer.Local || peer.Identity.Role == tlsutil.RoleServer
 	if _, err := netip.ParseAddr(req.From); err != nil || !forwarded {
 		req.From = peer.IP().String()
@@ -29,7 +27,7 @@ func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinReques
 		iss.refusals.Log("join", req.From, err, "node", call.Printable(req.Node), "token", call.Printable(req.TokenID))
 		return err
 	}
-	if !peer.TLS || !iss.cfg.TLS.RPC().VerifyOutgoing { // another server would forward the secret, or this one
+	if !peer.TLS || !iss.cfg.TLS.RPC().VerifyOutgoing { // the secret has arrived in plaintext, or would be forwarded in plaintext
 		return nil, errPlaintext
 	}
 	if !forwarded { // the server that forwards a request has checked it
@@ -38,7 +36,8 @@ func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinReques
 		}
 	}
 	reply := &wire.Membership{}
-	err := iss.calls.AtLeader(ctx, call.LeaderCall{Method: wire.MethodAuthorityJoin, Args: req, Reply: reply}, func(ctx context.Context) error {
+	leaderCall := call.LeaderCall{Method: wire.MethodAuthorityJoin, Args: req, Reply: reply}
+	err := iss.calls.AtLeader(ctx, leaderCall, func(ctx context.Context) error {
 		m, err := iss.Enroll(ctx, req)
 		if err != nil {
 			return refuse(err)
@@ -47,14 +46,13 @@ func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinReques
 		return nil
 	})
 	if remote, is := errors.AsType[rpc.RemoteError](err); is {
-		return nil, remote // the agent needs the reason, and not the way that it took
+		return nil, remote // only the leader's reason, without the prefix about forwarding
 	}
 	return reply, err
 }
 
-// Enroll lets an agent join. The cheap checks come first. It does not verify the request for
-// a certificate before the token is known to be good, and does not count the token as used
-// before it is sure that the agent can get a certificate.
+// Enroll checks a join token, and issues the agent's certificate. The cheap checks come first: the certificate request is
+// verified only after the token. The token counts as used only when it is certain that the agent can get a certificate.
 func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Membership, error) {
 	if err := CheckMemberName(req.Node); err != nil {
 		return nil, err
@@ -76,22 +74,23 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 		return nil, err
 	}
 	attempt.Use.Key = key[:]
-	again, err := s.CheckJoin(attempt)
+	// With the key, the second check also tells whether this agent repeats a join that is recorded already.
+	isRepeat, err := s.CheckJoin(attempt)
 	switch {
 	case err != nil:
 		return nil, err
-	case !again && members.Named(members.Live(iss.cfg.Members()), req.Node) != nil: // not those in the catalog, to which every agent can write
+	case !isRepeat && iss.liveMember(req.Node) != nil: // gossip decides, because every agent can write to the catalog
 		return nil, wire.ErrNodeTaken
 	case !iss.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	}
-	if _, err := iss.calls.Write(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Use: attempt}); err != nil {
+	if err := iss.recordUse(ctx, attempt); err != nil {
 		return nil, err
 	}
 	out, err := iss.Membership(root, pub, m)
 	if err == nil {
 		level := hclog.Info
-		if again {
+		if isRepeat {
 			level = hclog.Debug // the holder of a token could fill the log
 		}
 		iss.log.Log(level, "an agent joins with a join token", "node", req.Node, "role", m.Role, "from", req.From, "token", req.TokenID)

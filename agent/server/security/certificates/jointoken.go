@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security/authority"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
-// mayCreateJoinToken also asks for keyring:read, because the new agent gets the gossip key. If the token is
-// for a server, it asks for more: a server can read and change everything, including the tokens of others.
+// mayCreateJoinToken requires operator:write. It also requires keyring:read, because the new agent gets the gossip key. A join token
+// for a server needs acl:write too, because a server can read and change everything, including all ACL tokens.
 func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
 		return err
@@ -29,7 +29,7 @@ func mayCreateJoinToken(a *call.Asker, req *wire.CreateJoinTokenRequest) error {
 	return a.Require(acl.ACL, "", acl.Write)
 }
 
-// RevokeTokens revokes all join tokens. A server can make tokens, and keep them for later.
+// RevokeTokens revokes all join tokens, because a stolen server may have made tokens for later use.
 func (iss *Issuer) RevokeTokens(ctx context.Context) (err error) {
 	_, tokens := iss.cfg.State().JoinTokens(nil)
 	for _, t := range tokens {
@@ -85,19 +85,22 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 	if _, err := iss.calls.WriteAs(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Create: t}, "make a join token"); err != nil {
 		return err
 	}
-	iss.log.Info("made a join token", "token", t.ID, "server", t.Server, "node", t.Node, "uses", t.Uses, "expires", t.Expires.Format(time.RFC3339))
+	iss.log.Info("made a join token",
+		"token", t.ID, "server", t.Server, "node", t.Node, "uses", t.Uses, "expires", t.Expires.Format(time.RFC3339))
 	*reply = wire.CreateJoinTokenReply{ID: t.ID, Token: text, Expires: t.Expires}
 	return nil
 }
 
 // oldestCA returns the PublicKeyHash of the CA that verifies the certificates of all servers.
-// While the CA changes, that is the oldest one, because it has signed the others.
+// While the CA changes, that is the oldest one, because it has signed the others. Otherwise it is the CA that
+// has signed this server's own certificate.
 func (iss *Issuer) oldestCA() (hash [sha256.Size]byte, err error) {
 	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
-	signed := slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.Active && len(r.IntermediateCerts) > 0 })
+	activeIsCrossSigned := slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.Active && len(r.IntermediateCerts) > 0 })
 	for _, r := range roots {
-		if signed && !r.Active && (oldest == nil || r.Replaced.Before(oldest.Replaced)) {
+		isOldestSoFar := oldest == nil || r.Replaced.Before(oldest.Replaced)
+		if activeIsCrossSigned && !r.Active && isOldestSoFar {
 			oldest = r
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"lictor/agent/server/security/authority"
+	"lictor/agent/identity/authority"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -30,21 +30,27 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 		Revoked:    revoked,
 		Datacenter: m.Datacenter, Domain: m.Domain, Certificate: string(cert), Roots: string(cas), Time: time.Now(),
 		Settings: wire.MemberSettings{
-			VerifyIncoming: internal.VerifyIncoming, VerifyOutgoing: internal.VerifyOutgoing, VerifyServerHostname: internal.VerifyServerHostname,
+			VerifyIncoming: internal.VerifyIncoming, VerifyOutgoing: internal.VerifyOutgoing,
+			VerifyServerHostname: internal.VerifyServerHostname,
 		},
+	}
+	if m.Role == tlsutil.RoleClient {
+		out.ACL = iss.cfg.Access.ForClients()
 	}
 	if iss.cfg.LAN != nil {
 		out.GossipKeys, out.GossipKeysSince = iss.cfg.LAN.Keys()
 		out.Settings.GossipVerifyIncoming, out.Settings.GossipVerifyOutgoing = iss.cfg.LAN.Verifies()
 	}
-	// This server may not have taken the step yet. If it has just started, its plan may be an old one.
+	// The plan (wire.SecurePlan) is what the datacenter has decided about its encryption with "lictor secure". Its settings
+	// replace this server's own, because this server may not have applied the plan's current step yet. But the plan is ignored if
+	// nothing was decided, or if this server has not caught up with the log and may have an old plan.
 	if _, plan := iss.cfg.State().SecurePlan(nil); plan.Decides() && iss.cfg.Consensus.CaughtUp() {
 		out.Step, out.Settings = plan.Step, plan.Settings()
 	}
 	return out, nil
 }
 
-// NewMember returns an agent that becomes a member now.
+// NewMember returns the identity of an agent that joins now. Its join time is after any revocation of its name.
 func (iss *Issuer) NewMember(node string, server bool) authority.Member {
 	since := time.Now().UTC()
 	if r := iss.cfg.State().Revocation(node); r != nil && !since.After(r.Time) { // the clock of an earlier leader was ahead
@@ -57,8 +63,8 @@ func (iss *Issuer) NewMember(node string, server bool) authority.Member {
 	return m
 }
 
-// AdoptSelf gives this server its first certificate, if it is the one that gives them to the others.
-// request is a certificate request in DER. The result has no gossip key if there is none yet.
+// AdoptSelf gives this server its first certificate, if this server gives certificates to the others during "lictor secure"
+// (wire.SecurePlan.Issuer). request is a certificate request in DER. The result has no gossip key if the cluster has none yet.
 func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, error) {
 	pub, err := tlsutil.RequestedKey(request)
 	if err != nil {
@@ -73,7 +79,8 @@ func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, err
 
 // KeyAndHash returns the public key in a certificate request, and its PublicKeyHash.
 func KeyAndHash(request []byte) (pub crypto.PublicKey, hash [sha256.Size]byte, err error) {
-	if pub, err = tlsutil.RequestedKey(request); err == nil {
+	pub, err = tlsutil.RequestedKey(request)
+	if err == nil {
 		hash, err = tlsutil.PublicKeyHash(pub)
 	}
 	return pub, hash, err

@@ -8,46 +8,59 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
+	"time"
 
+	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
-	"lictor/agent/server/security/authority"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// keepNames gives a renewed certificate the additional names of the one before, unless they
-// belong to others by now.
-func (iss *Issuer) keepNames(m *authority.Member, peer rpc.Peer) {
-	old := peer.Presented[0]
-	r := &tlsutil.NamedRequest{Subject: tlsutil.Subject{Node: m.Node}, IPs: old.IPAddresses}
-	for _, name := range old.DNSNames {
-		if !strings.EqualFold(name, m.Node+"."+iss.clientName()) {
-			r.DNSNames = append(r.DNSNames, name)
-		}
-	}
-	if iss.checkNames(members.Live(iss.cfg.Members()), peer, r) == nil {
-		m.DNSNames, m.IPs = iss.additionalNames(r), withoutLoopback(r.IPs)
-	}
-}
-
-// renew answers an agent that wants a new certificate in place of the one that it presents.
-// That one may have expired. The answer also has the gossip key, for an agent that was off
-// while the key changed.
+// renew replaces the certificate that an agent presents, which may have expired. The reply also has the gossip key, for an
+// agent that was down while the key changed.
 //
-// If there is no leader, this server never applies its log, and may lack a revocation. But servers whose
-// certificates have expired elect no leader. So those in the Raft configuration get new ones all the same: a
-// revocation removes a server from there first.
+// Normally renew waits until this server has caught up with the log, so that it knows all revocations. Servers in the Raft
+// configuration are an exception, and get a new certificate even if that wait fails. Without the exception, servers whose
+// certificates have all expired could never elect the leader that they need to catch up.
+//
+// The exception is safe for two reasons. A revocation first removes the server from the Raft configuration. And if this server is
+// cut off and has missed that removal, the new certificate keeps the node name and the join time of the old one, so every server
+// that knows the revocation refuses the new certificate, too.
 func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
 	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isInRaft(ctx, peer) {
 		return nil, err
 	}
-	reply, err := iss.renewed(peer, req)
+	reply, err := iss.reissue(peer, req)
 	if err != nil {
 		iss.refusals.Log("renew its certificate", peer.IP().String(), err)
+		return nil, err
 	}
-	return reply, err
+	if req.WantsToken {
+		reply.AgentToken = iss.lateAgentToken(ctx, peer.Presented[0])
+	}
+	return reply, nil
+}
+
+// lateTokenTimeout limits how long a renewal waits for the leader to make a token.
+const lateTokenTimeout = 2 * time.Second
+
+// lateAgentToken returns an ACL token for an agent that joined with auto_config and got no token then, or "". cert is the
+// agent's verified certificate. A renewal does not fail for lack of a token: the agent asks again at its next renewal.
+func (iss *Issuer) lateAgentToken(ctx context.Context, cert *x509.Certificate) string {
+	node := authority.IssuedName(cert, tlsutil.RoleClient, iss.cfg.Datacenter, iss.cfg.Domain)
+	joinedWithAutoConfig := tlsutil.MemberSince(cert).Equal(autoConfigJoinTime)
+	if node == "" || !joinedWithAutoConfig {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, lateTokenTimeout)
+	defer cancel()
+	secret, err := iss.cfg.Access.AgentToken(ctx, node)
+	if err != nil && iss.logLimit.Allow("agent token", "") {
+		iss.log.Warn("could not make a token for an agent with auto_config", "node", node, "error", err)
+	}
+	return secret
 }
 
 // isInRaft reports whether an agent that connects to renew its certificate is a server in the Raft configuration. Raft
@@ -67,14 +80,16 @@ func (iss *Issuer) isInRaft(ctx context.Context, peer rpc.Peer) bool {
 // RenewSelf gives this server a new certificate in place of its own, which is certs[0]. request
 // is a certificate request in DER. RenewSelf returns wire.ErrNoCAKey if another server must do it.
 func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.Membership, error) {
-	return iss.renewed(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
+	return iss.reissue(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
 }
 
-// errByHand protects the gossip key. Who has a certificate that was made by hand is perhaps no
-// agent, and has not got the key with it.
-var errByHand = errors.New("the servers have not issued this certificate, and do not renew it: make a new one in the same way, or join with a join token")
+// errByHand refuses to renew a certificate that an operator has made by hand. A renewal also hands out the gossip key, and the
+// holder of such a certificate may not be an agent, and may never have had that key.
+var errByHand = errors.New("the servers have not issued this certificate, and do not renew it: " +
+	"make a new one in the same way, or join with a join token")
 
-func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+// reissue verifies the certificate that a peer presents, and issues a new certificate with the same identity.
+func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
 	id, err := iss.cfg.TLS.IdentifyMember(peer.Presented, iss.cfg.RenewExpiredFor)
 	if err != nil {
 		return nil, err
@@ -84,15 +99,20 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 		return nil, err
 	}
 	if id.Role != tlsutil.RoleServer && id.Role != tlsutil.RoleClient {
-		return nil, fmt.Errorf("only the certificate of an agent of datacenter %s can be renewed, and this one has %s", iss.cfg.Datacenter, id)
+		return nil, fmt.Errorf("only the certificate of an agent of datacenter %s can be renewed, and this one has %s",
+			iss.cfg.Datacenter, id)
 	}
 	pub, err := tlsutil.RequestedKey(req.Request)
 	if err != nil {
 		return nil, err
 	}
-	m := authority.Member{Role: id.Role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Since: tlsutil.MemberSince(peer.Presented[0])}
-	if m.Node = authority.IssuedName(peer.Presented[0], m.Role, m.Datacenter, m.Domain); m.Node == "" && peer.Local {
-		m.Node = iss.cfg.LAN.LocalMember().Name // RenewSelf: an earlier release may have left out the name
+	m := authority.Member{
+		Role: id.Role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Since: tlsutil.MemberSince(peer.Presented[0]),
+	}
+	m.Node = authority.IssuedName(peer.Presented[0], m.Role, m.Datacenter, m.Domain)
+	if m.Node == "" && peer.Local {
+		// This server renews its own certificate (RenewSelf). An earlier release may have issued it without the node name.
+		m.Node = iss.cfg.LAN.LocalMember().Name
 	}
 	if m.Node == "" {
 		return nil, errByHand
@@ -101,7 +121,10 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 		return nil, err
 	}
 	if m.Role == tlsutil.RoleClient {
-		iss.keepNames(&m, peer)
+		// The agent keeps its additional names, except those that belong to other members by now. A renewal has no ACL token, and
+		// the names come from the verified old certificate, not from the request. So the check of the token's rights is skipped.
+		old := peer.Presented[0]
+		iss.addNames(&m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, old.DNSNames, old.IPAddresses)
 	}
 	if ip := iss.gossipAddress(peer, m.Node); ip != nil && !slices.ContainsFunc(m.IPs, ip.Equal) {
 		m.IPs = append(m.IPs, ip)
@@ -113,15 +136,18 @@ func (iss *Issuer) renewed(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	return out, err
 }
 
-// gossipAddress returns the address of a node in gossip, if the peer calls from there. The certificate is
-// then good for it, so that programs can verify the HTTPS API at the agent's address. gossipAddress returns
-// nil if the peer calls from somewhere else.
+// gossipAddress returns a node's address in gossip if the peer calls from that address, and otherwise nil. The address goes
+// into the certificate, so that programs can verify the agent's HTTPS API by IP address.
 func (iss *Issuer) gossipAddress(peer rpc.Peer, node string) net.IP {
-	if iss.cfg.Members == nil {
+	if iss.cfg.Lookup == nil {
 		return nil
 	}
-	m := members.Named(members.Live(iss.cfg.Members()), node)
-	if m == nil || !peer.Local && !members.HasAddr(m, peer.IP()) || m.Addr.IsLoopback() {
+	m := iss.liveMember(node)
+	if m == nil {
+		return nil
+	}
+	callsFromThere := peer.Local || members.HasAddr(m, peer.IP())
+	if !callsFromThere || m.Addr.IsLoopback() {
 		return nil
 	}
 	return m.Addr

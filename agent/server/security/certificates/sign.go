@@ -9,27 +9,31 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
-	"lictor/agent/server/security/authority"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// errNodeRevoked means that a client agent with auto_encrypt or auto_config has the name of a node whose
-// certificates were revoked. Nothing tells the new agent from the old one.
-var errNodeRevoked = errors.New("the certificates of this node were revoked (lictor authority revoke): if the machine is yours, let its agent join with a join token, or give it another node_name")
+// This file answers ConnectCA.Sign, which issues certificates to services, to clients with auto_encrypt, and to servers of
+// Consul. maySign checks the peer, and mayCertify checks the token.
 
-// Errors for requests of Consul's servers. During a takeover, each of them asks for a certificate from the cluster's CA
-// when it starts, and goes on asking until it gets one.
+// errNodeRevoked means that a client agent with auto_encrypt or auto_config has the name of a revoked node. The servers cannot
+// tell a new agent with that name from the revoked agent.
+var errNodeRevoked = errors.New("the certificates of this node were revoked (lictor authority revoke): " +
+	"if the machine is yours, let its agent join with a join token, or give it another node_name")
+
+// Errors for requests of Consul's servers. During a takeover, each Consul server requests a certificate from the cluster's CA
+// when it starts, and retries until it succeeds.
 var (
 	errNotServer   = errors.New("only a server of this datacenter can have the certificate of one")
 	errNotConsulCA = errors.New("only servers of Consul need this certificate, and the cluster's CA is not that of Consul")
 )
 
 // signMethod returns the method with which services and existing programs get certificates. A service needs
-// service:write. The certificate of an agent permits to renew it.
+// service:write, and an agent node:write.
 func (iss *Issuer) signMethod() call.Method {
 	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.InHandler, nil, iss.signAnywhere)
 	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
@@ -37,10 +41,11 @@ func (iss *Issuer) signMethod() call.Method {
 			return nil, iss.refuseCertificate(peer, err)
 		}
 		reply := &wire.IssuedCert{}
-		if peer.Classes()&wire.AllowServer != 0 { // it has no key, and asks all others itself
-			return reply, iss.sign(req, reply)
+		if peer.Classes()&wire.AllowServer != 0 {
+			// A server forwards a request because it lacks the CA's key. It tries the other servers itself (see signAnywhere).
+			return reply, iss.signHere(ctx, req, reply)
 		}
-		return reply, iss.signAnywhere(ctx, req, reply)
+		return reply, iss.signAnywhere(withApplicantAddr(ctx, peer.IP()), req, reply)
 	}))
 	return m
 }
@@ -68,9 +73,9 @@ func (iss *Issuer) parseRequest(req *wire.SignRequest) (*tlsutil.NamedRequest, e
 	return r, nil
 }
 
-// maySign returns an error if the peer may not have the certificate. Every agent may get
-// certificates for services, if the token permits it (see mayCertify). A client agent may renew its own certificate. A server has
-// checked what it forwards. Only a server may get the certificate of one.
+// maySign returns an error if the peer may not have the certificate. Every agent may get certificates for services, if the
+// token permits it (see mayCertify). A client agent may renew its own certificate. A server has checked the requests that it
+// forwards. Only a server may get a server's certificate.
 func (iss *Issuer) maySign(peer rpc.Peer, req *wire.SignRequest) error {
 	r, err := iss.parseRequest(req)
 	if err != nil || r.Service != "" || peer.Classes()&wire.AllowServer != 0 {
@@ -79,43 +84,54 @@ func (iss *Issuer) maySign(peer rpc.Peer, req *wire.SignRequest) error {
 	if r.Server {
 		return errNotServer
 	}
-	live := members.Live(iss.cfg.Members())
-	m := members.Named(live, r.Node)
+	m := iss.liveMember(r.Node)
 	suffix := "." + iss.clientName()
-	// The address counts only for an agent whose certificate has no node name. Another one could put a member
-	// with any name at its address, and keep that certificate when its own one is revoked.
-	otherName := slices.ContainsFunc(peer.Identity.Names, func(name string) bool { return strings.HasSuffix(strings.ToLower(name), suffix) })
-	if !iss.HasName(peer, r.Node) && (otherName || m == nil || !members.CallsFrom(m, peer.IP())) {
+	// The address identifies only an agent whose certificate has no node name. An agent with a named certificate could invent a
+	// member at its own address, and keep that member's certificate after its own is revoked.
+	hasNodeName := slices.ContainsFunc(peer.Identity.Names, func(name string) bool {
+		return strings.HasSuffix(strings.ToLower(name), suffix)
+	})
+	identifiedByAddress := !hasNodeName && m != nil && members.CallsFrom(m, peer.IP())
+	if !iss.HasName(peer, r.Node) && !identifiedByAddress {
 		return fmt.Errorf("a client agent can renew only its own certificate, and this one is for the node %q", r.Node)
 	}
-	return iss.checkNames(live, peer, r)
+	return iss.refuseRoleNames(r)
 }
 
-// mayCertify returns an error if the token of a request does not permit the certificate. Whoever has the
-// certificate of a service can pass for it, so that needs service:write. Client agents check this for their
-// users, too, but a stolen one does not.
-func (iss *Issuer) mayCertify(ctx context.Context, req *wire.SignRequest) error {
+// mayCertify returns the rights of the request's token, or an error if they do not permit the certificate. The holder of a
+// certificate can impersonate its service or node, so the token needs service:write or node:write. Client agents also check
+// this for their users, but a stolen client does not.
+func (iss *Issuer) mayCertify(ctx context.Context, req *wire.SignRequest) (*acl.Caller, error) {
 	r, err := iss.parseRequest(req)
-	if err != nil || r.Service == "" {
-		return err
+	if err != nil || r.Server { // a server's certificate needs no token: maySign has checked that the peer is a server
+		return nil, err
 	}
 	a, err := iss.calls.Asker(ctx, req)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return a.Require(acl.Service, r.Service, acl.Write)
+	if r.Service != "" {
+		return a.Caller, a.Require(acl.Service, r.Service, acl.Write)
+	}
+	return a.Caller, a.Require(acl.Node, r.Node, acl.Write)
 }
 
-// signAnywhere issues a certificate, or asks the other servers if this one does not have the
-// private key of the CA. Servers that call each other in plaintext do not hand it out.
+// signHere issues a certificate with the key of this server, if the token of the request permits it.
+func (iss *Issuer) signHere(ctx context.Context, req *wire.SignRequest, reply *wire.IssuedCert) error {
+	rights, err := iss.mayCertify(ctx, req)
+	if err != nil {
+		return err
+	}
+	return iss.sign(ctx, rights, req, reply)
+}
+
+// signAnywhere issues a certificate, or asks the other servers if this server lacks the private key of the CA. Servers that
+// call each other in plaintext do not exchange the key.
 func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, reply *wire.IssuedCert) error {
 	if err := iss.calls.AwaitLog(ctx); err != nil {
 		return err
 	}
-	if err := iss.mayCertify(ctx, req); err != nil {
-		return err
-	}
-	err := iss.sign(req, reply)
+	err := iss.signHere(ctx, req, reply)
 	if !errors.Is(err, wire.ErrNoCAKey) {
 		return err
 	}
@@ -128,7 +144,7 @@ func (iss *Issuer) signAnywhere(ctx context.Context, req *wire.SignRequest, repl
 }
 
 // sign issues a certificate with the key of this server.
-func (iss *Issuer) sign(req *wire.SignRequest, reply *wire.IssuedCert) error {
+func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignRequest, reply *wire.IssuedCert) error {
 	root, err := iss.Signer()
 	if err != nil {
 		return err
@@ -141,13 +157,12 @@ func (iss *Issuer) sign(req *wire.SignRequest, reply *wire.IssuedCert) error {
 		return errNotConsulCA
 	}
 	var cert []byte
-	if r.Node == "" {
+	if r.Node == "" { // the certificate is for a service, or for a server of Consul
 		cert, err = iss.cfg.Authority.IssueForSubject(root, r.Key, r.Subject, iss.cfg.Domain, iss.cfg.CertificateTTL)
-	} else {
-		cert, err = iss.cfg.Authority.Issue(root, r.Key, authority.Member{
-			Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node,
-			Open: true, DNSNames: iss.additionalNames(r), IPs: withoutLoopback(r.IPs),
-		}, iss.cfg.CertificateTTL)
+	} else { // it is for a client agent with auto_encrypt
+		m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node, Open: true}
+		iss.addNames(&m, applicant{r.Node, applicantAddr(ctx), rights}, r.DNSNames, r.IPs)
+		cert, err = iss.cfg.Authority.Issue(root, r.Key, m, iss.cfg.CertificateTTL)
 	}
 	if errors.Is(err, authority.ErrNoKey) {
 		return wire.ErrNoCAKey

@@ -1,6 +1,9 @@
-// Package gossipkeys manages the gossip keys of all datacenters. It lists and changes them as operators ask (the keyring
-// command), and replaces them by a new one that the agents get over TLS. So a machine that has the old key, but no valid
-// certificate, does not learn the new one.
+// Package gossipkeys manages the gossip keys of all datacenters. It lists and changes keys for the keyring command. It also
+// rotates the key: the agents fetch the new key over TLS, so a machine that has the old key but no valid certificate does not
+// learn the new key.
+//
+// A rotation is recorded in the plan as a key change (wire.KeyChange). The origin of a change is the datacenter that has made the new
+// key, and that leads the change in all datacenters.
 package gossipkeys
 
 import (
@@ -15,8 +18,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
 	"lictor/gossip"
-	"lictor/loglimit"
-	"lictor/rpc"
+	"lictor/internal/loglimit"
 	"lictor/rpc/wire"
 )
 
@@ -25,13 +27,15 @@ type Config struct {
 	call.Server
 	LAN, WAN *gossip.Pool
 	Access   *access.Control
-	Plan     *secureplan.Keeper // a change of the key is in the plan
+	Plan     *secureplan.Keeper // the plan records the key change in progress
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool
-	// RefuseCA returns the servers of this datacenter that refuse agents with a certificate from a CA in PEM.
+	// RefuseCA returns the servers of this datacenter that do not trust ca, which is in PEM.
 	RefuseCA func(ctx context.Context, ca []byte) ([]string, error)
 	// RotateEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateEvery func() time.Duration
+	// Encryption asks the agents of this datacenter how they encrypt.
+	Encryption func(context.Context) ([]wire.EncryptionRow, error)
 }
 
 // Manager manages the gossip keys. It is safe for concurrent use.
@@ -42,34 +46,24 @@ type Manager struct {
 	refusals *call.Refusals
 	calls    *call.Methods
 
-	made      atomic.Pointer[[]byte]             // the new key, if this server has made it
-	lastPhase atomic.Pointer[wire.KeyPhaseReply] // who has done the last phase that was tried
+	generatedKey atomic.Pointer[[]byte]             // the new key, if this server generated it
+	lastPhase    atomic.Pointer[wire.KeyPhaseReply] // the outcome of the last attempt at a phase
 
-	askedOrigin time.Time // when endForgotten has asked another datacenter; only the leader's loop uses it
+	askedOrigin time.Time // when endForgotten last asked the origin of a change; only the leader's loop uses it
 
-	Confirmed secureplan.Confirmations // what agents say about their part in a change of the key
+	Confirmed secureplan.Confirmations // the agents' confirmations of key phases
 }
 
 // New returns a Manager, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Manager {
 	k := &Manager{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	keyPhase := call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase)
+	rotateKeys := call.Routed(calls, wire.MethodSecureRotateKeys, call.To(acl.Keyring, acl.Write), nil, k.rotateKeys)
 	calls.Add(
 		k.keyringMethod(),
-		call.Raw(wire.MethodSecureGossipKey, call.Free, call.WithPeer(k.giveGossipKey)),
-		call.Permitted(call.Routed(calls, wire.MethodSecureKeyPhase, call.Free, nil, k.keyPhase), func(_ context.Context, peer rpc.Peer, req *wire.KeyPhaseRequest) error {
-			err := k.mayLeadKeys(peer, req)
-			if err != nil {
-				k.refusals.Log("lead a change of the gossip key", peer.IP().String(), err)
-			}
-			return err
-		}),
-		call.Permitted(call.Routed(calls, wire.MethodSecureRotateKeys, call.To(acl.Keyring, acl.Write), nil, k.rotateKeys), func(_ context.Context, peer rpc.Peer, req *wire.RotateKeysRequest) error {
-			if peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0 || k.cfg.LAN.Proves(req.Claim(), req.Proof) {
-				return nil
-			}
-			k.refusals.Log("change the gossip key", peer.IP().String(), errNoProof)
-			return errNoProof
-		}),
+		call.Raw(wire.MethodSecureGossipKey, call.Free, calls.UnlessBehind(call.WithPeer(k.giveGossipKey))),
+		call.Permitted(keyPhase, k.permitKeyPhase),
+		call.Permitted(rotateKeys, k.permitRotation),
 	)
 	return k
 }

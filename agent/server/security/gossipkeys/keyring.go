@@ -14,29 +14,30 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/gossip"
-	"lictor/plural"
+	"lictor/internal/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// keyringTimeout limits the time for the answer of one other datacenter to a keyring
-// operation. It must be enough for a gossip query there and for the way there and back.
+// keyringTimeout limits the wait for another datacenter's reply to a keyring operation. It must cover a gossip query in that
+// datacenter and the round trip.
 const keyringTimeout = 30 * time.Second
 
-// keyringMethod returns the method that lists and changes the gossip keys. Servers of
-// this datacenter and operators see the keys and may change them. Any other caller may be
-// a thief who has only the certificate of a client, or of a server of another datacenter.
-// Such a caller sees fingerprints, from which its agent recognizes the keys that it has.
-// It may change keys only if it proves that it has one of them. So a machine that a key
-// rotation has locked out cannot come back with its certificate alone. Agents of Consul
-// send no proof and know no fingerprints: see consulWithKey.
+// keyringMethod returns the method that lists and changes the gossip keys.
+//
+// Servers of this datacenter and operators see the keys and may change them. Any other caller may be an attacker who has only
+// the certificate of a client, or of a server of another datacenter. Such a caller sees fingerprints, from which an agent
+// recognizes its own keys. It may change keys only if it proves that it has a current key. So a machine that a key rotation has
+// locked out cannot come back with its certificate alone.
+//
+// Agents of Consul send no proof and know no fingerprints: see consulWithKey.
 func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
 	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 		trusted := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 		pool := k.sharedPool(peer)
-		member := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, peer)
-		if !trusted && !member {
+		isConsulMember := !trusted && len(req.Proof) == 0 && consulWithKey(ctx, pool, peer)
+		if !trusted && !isConsulMember {
 			if err := k.mayChangeKeys(peer, pool, req); err != nil {
 				return nil, err
 			}
@@ -45,10 +46,10 @@ func (k *Manager) keyringMethod() call.Method {
 		if err := k.calls.Call(ctx, m.Name, req, reply); err != nil {
 			return nil, err
 		}
-		if !trusted {
+		if !trusted { // replace the keys by their fingerprints
 			reply.RenameKeys(gossip.KeyName)
 		}
-		if member { // it could ask any member for the keys of this pool
+		if isConsulMember { // put the keys of the shared pool back: the member can list those by gossip anyway
 			reply.RenameKeys(gossip.KeyFinder("", pool))
 		}
 		return reply, nil
@@ -77,17 +78,15 @@ func (k *Manager) sharedPool(peer rpc.Peer) *gossip.Pool {
 	return k.cfg.LAN
 }
 
-// consulWithKey reports whether an agent of Consul at the address of a peer is a member of a pool, and has its present key.
+// consulWithKey reports whether the pool has a live Consul agent at the peer's address, and that agent has the current key.
 // That is as good as a proof, because such a member can list and change the keys of the pool by gossip.
 func consulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
 	if pool == nil {
 		return false
 	}
-	all := pool.Members()
-	i := slices.IndexFunc(all, func(m serf.Member) bool {
-		return m.Status == serf.StatusAlive && members.HasAddr(&m, peer.IP()) && !members.Parse(m).IsLictor()
-	})
-	return i >= 0 && pool.HasKey(ctx, all[i])
+	there := pool.MembersAt(peer.IP())
+	i := slices.IndexFunc(there, func(m serf.Member) bool { return m.Status == serf.StatusAlive && !members.Parse(m).IsLictor() })
+	return i >= 0 && pool.HasKey(ctx, there[i])
 }
 
 func changesKeys(req *wire.KeyringRequest) bool {
@@ -105,7 +104,8 @@ func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.Keyr
 		return nil
 	}
 	if k.logLimit.Allow("keyring", peer.IP().String()) {
-		k.log.Warn("refused to change the gossip keys", "operation", req.Operation, "from", peer.String(), "reason", "no proof that it has one of them")
+		k.log.Warn("refused to change the gossip keys",
+			"operation", req.Operation, "from", peer.String(), "reason", "no proof that it has one of them")
 	}
 	return errNoProof
 }
@@ -121,12 +121,22 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 	case req.Operation != wire.KeyringList && req.LocalOnly:
 		return errors.New("argument 'local-only' can only be used for list requests")
 	}
+	if changesKeys(req) && !req.Forwarded {
+		if err := k.mayChangeEverywhere(ctx, req.Token); err != nil {
+			return err
+		}
+	}
 	*reply = wire.KeyringResponses{Responses: k.run(ctx, req)}
 	return nil
 }
 
-// run is keyring for a valid request. Before it removes a key, it checks that no node of any pool still encrypts with it.
-// Otherwise some pools would remove a key that others still need.
+// mayChangeEverywhere returns an error if a datacenter that shares the gossip keys does not permit the token to change them.
+func (k *Manager) mayChangeEverywhere(ctx context.Context, token string) error {
+	return k.cfg.Access.RequireIn(ctx, k.otherDatacenters(&wire.KeyringRequest{}), token, acl.Keyring, acl.Write)
+}
+
+// run executes a valid keyring request. Before it removes a key, it checks that no node of any pool still encrypts with the
+// key. Otherwise one pool could remove a key that another pool still needs.
 func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
 	if req.Operation != wire.KeyringRemove || req.Forwarded {
 		return k.everywhere(ctx, req)
@@ -138,7 +148,8 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 		if n := r.PrimaryKeys[req.Key]; r.Error != "" {
 			r.Error = "nothing was removed, because it is not known whether every node has stopped using the key: " + r.Error
 		} else if n > 0 {
-			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it", n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
+			r.Error = fmt.Sprintf("Removing the primary key is not allowed: %d of %s %s with it",
+				n, plural.Count(r.NumNodes, "node"), plural.Pick(n, "encrypts", "encrypt"))
 		}
 		r.Keys, r.PrimaryKeys = nil, nil
 		refused = refused || r.Error != ""
@@ -152,22 +163,30 @@ func (k *Manager) run(ctx context.Context, req *wire.KeyringRequest) []*wire.Key
 // everywhere runs an operation on all pools at the same time.
 func (k *Manager) everywhere(ctx context.Context, req *wire.KeyringRequest) []*wire.KeyringResponse {
 	others := k.otherDatacenters(req)
-	results := make([][]*wire.KeyringResponse, 2+len(others))
+	results := make([][]*wire.KeyringResponse, 2+len(others)) // the WAN pool, the LAN pool, and then the other datacenters
 	var ops sync.WaitGroup
-	if !req.Forwarded && k.cfg.WAN != nil {
-		ops.Go(func() { results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, true, req)) })
+	if k.leavesLAN(req) {
+		ops.Go(func() {
+			results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, true, req, k.awayDatacenters(others)))
+		})
 	}
-	ops.Go(func() { results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, false, req)) })
+	ops.Go(func() { results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, false, req, k.cfg.Plan.Away())) })
 	for i, dc := range others {
 		ops.Go(func() { results[2+i] = k.remoteKeyring(ctx, dc, req) })
 	}
 	ops.Wait()
-	return slices.DeleteFunc(slices.Concat(results...), func(r *wire.KeyringResponse) bool { return r == nil }) // another datacenter can send nil
+	// The reply of another datacenter may have nil entries.
+	return slices.DeleteFunc(slices.Concat(results...), func(r *wire.KeyringResponse) bool { return r == nil })
+}
+
+// leavesLAN reports whether a request is also for the WAN pool and the other datacenters.
+func (k *Manager) leavesLAN(req *wire.KeyringRequest) bool {
+	return k.cfg.WAN != nil && !req.Forwarded && !req.LocalOnly
 }
 
 // otherDatacenters returns the datacenters to which a request is forwarded, sorted by name.
 func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
-	if req.Forwarded || req.LocalOnly || k.cfg.WAN == nil {
+	if !k.leavesLAN(req) {
 		return nil
 	}
 	var dcs []string
@@ -180,9 +199,20 @@ func (k *Manager) otherDatacenters(req *wire.KeyringRequest) []string {
 	return slices.Compact(dcs)
 }
 
-func (k *Manager) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRequest) *wire.KeyringResponse {
+// awayDatacenters returns the datacenters that share the gossip keys, but are not in asked.
+func (k *Manager) awayDatacenters(asked []string) (away []wire.AwayAgent) {
+	for _, dc := range k.cfg.Plan.GossipDatacenters() {
+		if !slices.Contains(asked, dc) {
+			away = append(away, wire.AwayAgent{Datacenter: dc, Server: true})
+		}
+	}
+	return away
+}
+
+// poolKeyring runs an operation on one pool of this server. wan says whether that is the WAN pool, and away goes into the response.
+func (k *Manager) poolKeyring(pool *gossip.Pool, wan bool, req *wire.KeyringRequest, away []wire.AwayAgent) *wire.KeyringResponse {
 	r, err := pool.Keyring(req.Operation, req.Key, req.RelayFactor)
-	resp := &wire.KeyringResponse{WAN: wan, Datacenter: k.cfg.Datacenter}
+	resp := &wire.KeyringResponse{WAN: wan, Datacenter: k.cfg.Datacenter, Away: away}
 	if r != nil {
 		resp.Messages, resp.Keys, resp.PrimaryKeys, resp.NumNodes = r.Messages, r.Keys, r.PrimaryKeys, r.NumNodes
 	}
@@ -198,9 +228,11 @@ func (k *Manager) remoteKeyring(ctx context.Context, dc string, req *wire.Keyrin
 	fwd := *req
 	fwd.Datacenter, fwd.Forwarded, fwd.Proof = dc, true, k.cfg.WAN.Prove(req.Claim())
 	var reply wire.KeyringResponses
-	if err := k.cfg.Access.CallRemote(ctx, wire.MethodInternalKeyringOperation, &fwd, &reply, rpc.CallOptions{Datacenter: dc}); err != nil {
+	options := rpc.CallOptions{Datacenter: dc}
+	if err := k.cfg.Access.CallRemote(ctx, wire.MethodInternalKeyringOperation, &fwd, &reply, options); err != nil {
 		return []*wire.KeyringResponse{{Datacenter: dc, Error: err.Error()}}
 	}
+	// The other datacenter has sent fingerprints. Replace them by the keys that this server knows.
 	reply.RenameKeys(gossip.KeyFinder(req.Key, k.cfg.LAN, k.cfg.WAN))
 	return reply.Responses
 }

@@ -14,27 +14,29 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file gives the new gossip key to agents while it changes. See rotate.go for the change.
+// This file hands out the new gossip key during a key change. An agent asks a server, a follower asks its leader, and a leader
+// asks the datacenter that made the key. See rotate.go for how a change starts.
 
 // errNoKeyProof means that a caller did not prove that it belongs to the gossip pool.
 var errNoKeyProof = errors.New("the new gossip key is only for agents that have a certificate and the present key")
 
-// errNoNewKey means that the caller or this server does not know the last change of the gossip key yet.
+// errNoNewKey means that the caller or this server does not know the latest key change yet.
 var errNoNewKey = errors.New("this server does not have the new gossip key: ask again")
 
-// errShutOut means that an operator has shut out the machine that asks.
+// errShutOut means that an operator has evicted the caller's machine.
 var errShutOut = errors.New("this machine was shut out (lictor evict): if it is yours, let its agent join again with a new join token")
 
-// giveGossipKey gives the new gossip key to an agent.
+// giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current key.
 func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.GossipKeyRequest) (*wire.GossipKeyReply, error) {
 	pool, id := k.cfg.LAN, &peer.Identity
 	if id.Role == tlsutil.RoleRemoteServer {
 		pool = k.cfg.WAN
 	}
 	_, plan := k.cfg.State().SecurePlan(nil)
+	hasAgentCertificate := peer.TLS && id.Role != tlsutil.RoleNone && id.Role != tlsutil.RoleCLI
 	var err error
 	switch {
-	case !peer.TLS || id.Role == tlsutil.RoleNone || id.Role == tlsutil.RoleCLI || pool == nil || !pool.Proves(req.Claim(), req.Proof):
+	case !hasAgentCertificate || pool == nil || !pool.Proves(req.Claim(), req.Proof):
 		err = errNoKeyProof
 	case plan != nil && k.isLeftOut(id, &plan.Keys):
 		err = errShutOut
@@ -43,44 +45,51 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 		k.refusals.Log("get the new gossip key", peer.IP().String(), err)
 		return nil, err
 	}
-	if plan == nil || plan.Keys.Key != req.Key { // then isLeftOut was about another key
+	// Only the key of the change in the plan is handed out, because isLeftOut has checked the caller only against that change.
+	if plan == nil || plan.Keys.Key != req.Key {
 		return nil, errNoNewKey
 	}
 	key, err := k.fetchKey(ctx, plan, req.Key, id.Role == tlsutil.RoleServer)
 	return &wire.GossipKeyReply{Key: key}, err
 }
 
-// isLeftOut reports whether an identity is that of a machine that does not get the new key. Its certificate
-// is revoked, too. But this server may not have closed its connections yet, and other datacenters do not
-// know revocations.
+// isLeftOut reports whether a change withholds the new key from the machine with this identity. The machine's certificate is
+// also revoked, but that is not enough: this server may not have closed the machine's connections yet, and other datacenters do
+// not know the revocations.
 func (k *Manager) isLeftOut(id *tlsutil.Identity, change *wire.KeyChange) bool {
 	return id.Datacenter == change.Origin && slices.ContainsFunc(change.Without, func(node string) bool {
 		return slices.ContainsFunc(id.Names, func(name string) bool {
 			rest, ok := strings.CutPrefix(strings.ToLower(name), strings.ToLower(node)+".")
-			return ok && (strings.HasPrefix(rest, "client.") || strings.HasPrefix(rest, "server."))
+			hasAgentRole := strings.HasPrefix(rest, "client.") || strings.HasPrefix(rest, "server.")
+			return ok && hasAgentRole
 		})
 	})
 }
 
-// FetchKey returns the new gossip key with this fingerprint, from this server or from the one that
-// leads the change.
+// FetchKey returns the new gossip key with this fingerprint. If this server does not have the key, it asks another server.
 func (k *Manager) FetchKey(ctx context.Context, fingerprint string) ([]byte, error) {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	return k.fetchKey(ctx, plan, fingerprint, false)
+	const forServer = false
+	return k.fetchKey(ctx, plan, fingerprint, forServer)
 }
 
-// fetchKey returns the new gossip key with this fingerprint. If this server does not have it, it asks its
-// leader, and a leader asks the datacenter that leads the change. forServer means that another server of this
-// datacenter asks: then a server that does not lead asks nobody, so that a question does not go in circles.
+// fetchKey returns the new gossip key with this fingerprint. If this server does not have the key, a follower asks its leader,
+// and a leader asks the origin of the change. forServer means that a server of this datacenter is the caller. A follower does
+// not forward such a request, so that requests cannot loop.
 func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, forServer bool) ([]byte, error) {
-	if key := k.made.Load(); key != nil && gossip.Fingerprint(*key) == fingerprint {
+	if key := k.generatedKey.Load(); key != nil && gossip.Fingerprint(*key) == fingerprint {
 		return slices.Clone(*key), nil
 	}
 	if text := k.cfg.LAN.KeysByFingerprint()[fingerprint]; text != "" {
 		return base64.StdEncoding.DecodeString(text)
 	}
 	leads := k.cfg.Consensus.IsLeader()
-	if plan == nil || plan.Keys.Key != fingerprint || leads && plan.Keys.Origin == k.cfg.Datacenter || forServer && !leads {
+	if plan == nil || plan.Keys.Key != fingerprint {
+		return nil, errNoNewKey
+	}
+	leadsChange := leads && plan.Keys.Origin == k.cfg.Datacenter // there is no other server to ask
+	couldLoop := forServer && !leads
+	if leadsChange || couldLoop {
 		return nil, errNoNewKey
 	}
 	req, reply := &wire.GossipKeyRequest{Key: fingerprint}, &wire.GossipKeyReply{}

@@ -9,20 +9,41 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
+// This file starts a rotation of the gossip key, for an operator or for an eviction, and waits for the result. The leader then
+// runs the phases (see phases.go). If some agents cannot fetch a key over TLS, rotateOverGossip uses the keyring operations
+// instead.
+
 var errKeysChange = errors.New("the gossip key is being changed already: wait until that is done (lictor encryption status)")
 
-// startRotation makes a new gossip key, and begins to give it to all agents except some. An eviction
-// takes the place of a change that is not finished. It then leaves out those that the other has left out.
+var errDeposed = errors.New("the leader has changed while the gossip key changes. " +
+	"The next one goes on by itself: see lictor keyring -list")
+
+// permitRotation lets servers and operators rotate the key. Any other caller must prove that it has a current gossip key.
+func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.RotateKeysRequest) error {
+	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
+	if isServerOrOperator || k.cfg.LAN.Proves(req.Claim(), req.Proof) {
+		return nil
+	}
+	k.refusals.Log("change the gossip key", peer.IP().String(), errNoProof)
+	return errNoProof
+}
+
+// startRotation generates a gossip key, and starts a change that gives it to all agents except the nodes in without. If without
+// is not empty, the change is an eviction. An eviction replaces an unfinished change of this datacenter, and also excludes the
+// nodes which that change excluded. With force, the change does not wait for agents that do not answer, and an eviction also replaces
+// the change of another datacenter. Otherwise startRotation returns errKeysChange while another change runs.
 func (k *Manager) startRotation(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
@@ -31,29 +52,36 @@ func (k *Manager) startRotation(ctx context.Context, without []string, force boo
 	if plan.Changes() {
 		return nil, errors.New("the cluster changes its encryption now: finish that first (lictor secure)")
 	}
-	running := plan != nil && plan.Keys.Phase != wire.KeysSettled && (len(without) == 0 || plan.Keys.Origin != k.cfg.Datacenter)
-	if running && !(force && len(without) > 0) && !k.isForgotten(ctx, &plan.Keys) { // a datacenter that was taken over may never end its change
+	running := plan != nil && plan.Keys.Phase != wire.KeysSettled
+	evicts := len(without) > 0
+	replacesLocalChange := running && evicts && plan.Keys.Origin == k.cfg.Datacenter
+	replacesAnyChange := evicts && force // a datacenter that an attacker controls may never end its change
+	if running && !replacesLocalChange && !replacesAnyChange && !k.isForgotten(ctx, &plan.Keys) {
 		return nil, errKeysChange
 	}
 	return k.beginChange(ctx, plan, without, force)
 }
 
-// beginChange replaces the change in the plan, which may be nil, by one with a new key.
+// beginChange writes a change with a new key into the plan. It replaces only the change that the caller has seen in plan, which
+// may be nil.
 func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, without []string, force bool) (*wire.KeyChange, error) {
 	key := gossip.NewKey()
-	change := wire.KeyChange{Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: without, Force: force}
+	change := wire.KeyChange{
+		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: without, Force: force,
+	}
 	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		if plan != nil && p.Keys.Key != plan.Keys.Key && p.Keys.Phase != wire.KeysSettled {
+		anotherChangeBegan := plan != nil && p.Keys.Key != plan.Keys.Key && p.Keys.Phase != wire.KeysSettled
+		if anotherChangeBegan {
 			return errKeysChange
 		}
-		if p.Keys.Origin == change.Origin {
+		if p.Keys.Origin == change.Origin { // the nodes that the replaced change has excluded stay excluded
 			for _, node := range p.Keys.Without {
 				if !change.Lacks(change.Origin, node) {
 					change.Without = append(slices.Clip(change.Without), node)
 				}
 			}
 		}
-		k.made.Store(&key) // before an agent can ask for it
+		k.generatedKey.Store(&key) // before an agent can ask for it
 		p.Keys = change
 		return nil
 	})
@@ -63,8 +91,8 @@ func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, withou
 	return &change, err
 }
 
-// isForgotten reports whether the datacenter that leads a change does not know it any more. Then the
-// message was lost that tells this one that it is over.
+// isForgotten reports whether the origin of a change is gone, or no longer has the change in its plan. In the second case, this
+// datacenter has missed the message that ended the change.
 func (k *Manager) isForgotten(ctx context.Context, change *wire.KeyChange) bool {
 	if change.Origin == k.cfg.Datacenter {
 		return false
@@ -73,40 +101,61 @@ func (k *Manager) isForgotten(ctx context.Context, change *wire.KeyChange) bool 
 		return true
 	}
 	p := k.cfg.Plan.Progress(ctx, change.Origin)
-	return p.Error == "" && (p.Plan == nil || p.Plan.Keys.Key != change.Key)
+	if p.Error != "" {
+		return false
+	}
+	return p.Plan == nil || p.Plan.Keys.Key != change.Key
 }
 
-// rotationWait limits how long an operator waits for the answer.
-const rotationWait = 20 * time.Second
+// A call waits for a rotation for rotationWait, plus rotationShare for each agent. maxRotationWait is below the default of
+// rpc_client_timeout.
+const (
+	rotationWait    = 20 * time.Second
+	rotationShare   = 6 * time.Millisecond
+	maxRotationWait = 50 * time.Second
+)
 
-// rotateKeys changes the gossip key, and waits until that is done. If agents are missing, it answers
-// after some time, and the change goes on.
-func (k *Manager) rotateKeys(ctx context.Context, _ *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
-	why := k.NeedGossip("")
-	if why == "" {
+// rotationTimeout returns how long a call waits for a key change to finish.
+func (k *Manager) rotationTimeout() time.Duration {
+	return min(rotationWait+k.cfg.Plan.PerAgent(rotationShare), maxRotationWait)
+}
+
+// rotateKeys rotates the gossip key, and waits until the change is done. If some agents do not confirm, it replies after
+// rotationTimeout, and the change continues. If an agent cannot fetch the key over TLS, rotateKeys sends the key by gossip instead,
+// unless the cluster is strict.
+func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
+	if err := k.mayChangeEverywhere(ctx, req.Token); err != nil {
+		return err
+	}
+	why := k.NeedGossip(ctx, "")
+	if allUseTLS := why == ""; allUseTLS {
 		err := k.Replace(ctx, nil, false, reply)
-		if errors.Is(err, errKeysChange) {
-			err = k.busy()
+		switch {
+		case errors.Is(err, errKeysChange):
+			return k.busyError()
+		case err == nil && reply.Phase != wire.KeysSettled && !k.cfg.Consensus.IsLeader():
+			return errDeposed // only the leader knows which agents are missing
 		}
 		return err
 	}
-	// In a strict cluster, everybody with the old key could join like this, and get the new one.
+	// In a strict cluster, an attacker with the old key could join as an agent without TLS, and so get the new key by gossip.
 	if k.cfg.RefusesPlaintext() {
-		return fmt.Errorf("%s, so it would get the new key encrypted only with the old one. If you know that agent, change the key by hand: lictor keyring -install, -use and -remove", why)
+		return fmt.Errorf("%s, so it would get the new key encrypted only with the old one. "+
+			"If you know that agent, change the key by hand: lictor keyring -install, -use and -remove", why)
 	}
 	return k.rotateOverGossip(ctx, reply)
 }
 
-// AwaitEnd waits until this datacenter leads no change of the gossip key. If that takes long, the error says for whom the change waits.
+// AwaitEnd waits until this datacenter leads no key change. After a timeout, the error names an agent for which the change waits.
 func (k *Manager) AwaitEnd(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, rotationWait)
+	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())
 	defer cancel()
 	ended := func(s *state.Store, ws state.WatchSet) bool {
 		_, plan := s.SecurePlan(ws)
 		return !k.Leads(plan)
 	}
 	if !state.Await(ctx, k.cfg.State, ended) {
-		return k.busy()
+		return k.busyError()
 	}
 	return nil
 }
@@ -116,8 +165,8 @@ func (k *Manager) Leads(plan *wire.SecurePlan) bool {
 	return plan != nil && plan.Keys.Phase != wire.KeysSettled && plan.Keys.Origin == k.cfg.Datacenter
 }
 
-// busy says that the gossip key changes, and for whom that waits.
-func (k *Manager) busy() error {
+// busyError returns errKeysChange, with the first agent or datacenter for which the change waits.
+func (k *Manager) busyError() error {
 	waiting := k.result().Waiting
 	if len(waiting) == 0 {
 		return errKeysChange
@@ -125,10 +174,10 @@ func (k *Manager) busy() error {
 	return fmt.Errorf("%w. It waits for %s: %s", errKeysChange, cmp.Or(waiting[0].Node, waiting[0].Datacenter), waiting[0].Why)
 }
 
-// Replace is rotateKeys for agents that get the key over TLS. The arguments are those of
-// startRotation.
+// Replace rotates the gossip key over TLS, and waits until the change is done or rotationTimeout has passed. See startRotation
+// for without and force.
 func (k *Manager) Replace(ctx context.Context, without []string, force bool, reply *wire.RotateKeysReply) error {
-	ctx, cancel := context.WithTimeout(ctx, rotationWait)
+	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())
 	defer cancel()
 	change, err := k.awaitTurn(ctx, without, force)
 	if err != nil {
@@ -137,57 +186,81 @@ func (k *Manager) Replace(ctx context.Context, without []string, force bool, rep
 	for {
 		ws := state.NewWatchSet()
 		_, plan := k.cfg.State().SecurePlan(ws)
-		ws.Add(k.cfg.Plan.News())
-		now, result := plan.Keys, k.result()
+		current, result := plan.Keys, k.result()
 		primary, _ := k.cfg.LAN.Fingerprints()
 		switch {
-		case now.Phase == wire.KeysSettled && primary == change.Key:
-			*reply = wire.RotateKeysReply{Key: change.Key, Agents: result.Agents, Left: result.Left}
+		case current.Phase == wire.KeysSettled && primary == change.Key: // the change is done
+			*reply = wire.RotateKeysReply{Key: change.Key, Agents: result.Agents, Left: result.Left, Away: result.Away}
 			return nil
-		case now.Phase != wire.KeysSettled && now.Key != change.Key && now.Covers(change):
-			change = &now // another change has taken the place of this one
+		case current.Phase != wire.KeysSettled && current.Key != change.Key && current.Covers(change):
+			change = &current // another change has replaced ours, and excludes the same nodes: wait for that change
 			continue
-		case now.Key != change.Key: // so has this one, but it gives the new key to a machine that must not have it
+		case current.Key != change.Key: // ours was replaced by a change that may give the key to an excluded node: start again
 			if change, err = k.awaitTurn(ctx, without, force); err != nil {
 				return err
 			}
 			continue
 		}
 		if ws.WatchCtx(ctx) != nil {
-			result = k.result() // it does not wake ws
-			*reply = wire.RotateKeysReply{Key: change.Key, Agents: result.Agents, Phase: now.Phase, Waiting: result.Waiting, Left: result.Left}
+			// The time is over, and the change continues. Read the result again, because a new result does not wake ws.
+			result = k.result()
+			*reply = wire.RotateKeysReply{
+				Key: change.Key, Agents: result.Agents, Phase: current.Phase, Waiting: result.Waiting, Left: result.Left, Away: result.Away,
+			}
 			return nil
 		}
 	}
 }
 
-// awaitTurn is startRotation. An eviction waits until a change that another datacenter leads is over.
+// awaitTurn calls startRotation. For an eviction, it retries until the change that another datacenter leads is over.
 func (k *Manager) awaitTurn(ctx context.Context, without []string, force bool) (*wire.KeyChange, error) {
 	for {
 		ws := state.NewWatchSet()
-		k.cfg.State().SecurePlan(ws)
+		k.cfg.State().SecurePlan(ws) // only to watch the plan
 		change, err := k.startRotation(ctx, without, force)
-		if !errors.Is(err, errKeysChange) || len(without) == 0 || ws.WatchCtx(ctx) != nil {
+		evicts := len(without) > 0
+		if !errors.Is(err, errKeysChange) || !evicts || ws.WatchCtx(ctx) != nil {
 			return change, err
 		}
 	}
 }
 
-// NeedGossip says why agents other than the node without cannot get a new key over TLS. It returns "" if all can.
-func (k *Manager) NeedGossip(without string) string {
+// NeedGossip names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It ignores
+// the node without.
+func (k *Manager) NeedGossip(ctx context.Context, without string) string {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	followed := plan.Decides() && plan.Settled && plan.Step >= wire.SecureSending // gossip tells it some seconds later
+	planRequiresTLS := plan.Decides() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
+	poolSize := k.cfg.Plan.PoolSize()
+	reported := sync.OnceValue(func() map[string]bool { return k.reportedTLS(ctx) })
 	for _, m := range members.Live(k.cfg.Members()) {
 		t := members.ParseTags(m.Tags)
-		if t.Encryption.RPC < tlsutil.Sending && !(followed && t.Encryption.Known()) && !wire.SameName(m.Name, without) {
+		// The member can fetch the key if its tag, the plan, or its own report says that it uses TLS.
+		switch {
+		case t.Encryption.RPC >= tlsutil.Sending, wire.SameName(m.Name, without):
+		case t.Encryption.Known() && planRequiresTLS:
+		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reported()[m.Name]:
+		default:
 			return m.Name + " does not call the servers over TLS"
 		}
 	}
 	return ""
 }
 
-// rotateOverGossip changes the key with the operations of the keyring command. They work for agents
-// of Consul, too, but send the new key under the old one.
+// reportedTLS asks all agents whether they call the servers over TLS, and returns the answers by node name.
+func (k *Manager) reportedTLS(ctx context.Context) map[string]bool {
+	rows, err := k.cfg.Encryption(ctx)
+	if err != nil && ctx.Err() == nil {
+		k.log.Warn("could not ask the agents whether they call the servers over TLS", "error", err)
+	}
+	names := map[string]bool{}
+	for i := range rows {
+		names[rows[i].Node] = rows[i].RPC == tlsutil.Sending.String() || rows[i].RPC == tlsutil.Strict.String()
+	}
+	return names
+}
+
+// rotateOverGossip rotates the key with the operations of the keyring command. These operations also work for agents of Consul,
+// but they send the new key encrypted with the old key.
 func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysReply) error {
 	raw, _ := k.cfg.LAN.Keys()
 	if raw == nil {
@@ -198,26 +271,51 @@ func (k *Manager) rotateOverGossip(ctx context.Context, reply *wire.RotateKeysRe
 		op  string
 		key []byte
 	}
-	// The first step finds agents that cannot take part. After a failed install, the others would keep the new key.
+	// The list operation finds agents that cannot take part. Without it, a failed install would leave the new key on the other agents.
 	steps := []step{{wire.KeyringList, nil}, {wire.KeyringInstall, key}, {wire.KeyringUse, key}}
 	for _, old := range raw {
 		steps = append(steps, step{wire.KeyringRemove, old})
 	}
 	for _, s := range steps {
-		reply.Agents = 0
+		reply.Agents, reply.Away = 0, nil
 		for _, r := range k.run(ctx, &wire.KeyringRequest{Operation: s.op, Key: base64.StdEncoding.EncodeToString(s.key)}) {
 			if r.Error != "" {
 				if s.op == wire.KeyringList {
 					return fmt.Errorf("the gossip key was not changed, because not every agent can take part: %s", keyringProblem(r))
 				}
-				return fmt.Errorf("could not %s a key: %s. Every agent has all keys that it needs; run the command again when that is mended", s.op, keyringProblem(r))
+				return fmt.Errorf("could not %s a key: %s. Every agent has all keys that it needs; "+
+					"run the command again when that is mended", s.op, keyringProblem(r))
 			}
 			if !r.WAN {
 				reply.Agents += r.NumNodes
 			}
+			reply.Away = append(reply.Away, r.Away...)
+		}
+		if s.op == wire.KeyringList {
+			if err := refuseToShutOut(reply.Away); err != nil {
+				return err
+			}
 		}
 	}
 	reply.Key = gossip.Fingerprint(key)
+	return nil
+}
+
+// refuseToShutOut returns an error if a server is away that could not get a new gossip key when it is back. An entry without a node
+// name stands for a whole datacenter.
+func refuseToShutOut(away []wire.AwayAgent) error {
+	const byHand = "To go on without it: lictor keyring -install, -use and -remove"
+	for _, a := range away {
+		switch {
+		case a.Node == "":
+			return fmt.Errorf("the gossip key was not changed, because no server of datacenter %s answers, and it would be shut out. %s",
+				a.Datacenter, byHand)
+		case a.Server && !a.CatchesUp:
+			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is away, and would be shut out: "+
+				"start it, or remove it (lictor force-leave %s). %s",
+				call.Printable(a.Node), a.Datacenter, wire.ShellArgument(a.Node), byHand)
+		}
+	}
 	return nil
 }
 

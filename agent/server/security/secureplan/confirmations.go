@@ -8,10 +8,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Confirmations has the last answer of each agent about its part in a change. It is empty at first, and safe for concurrent use.
+// Confirmations holds the latest answer of each agent about a step or a key phase. The zero value is empty, and is safe for
+// concurrent use.
 type Confirmations struct {
-	mu     sync.Mutex                          // guards byNode
-	byNode map[string]*wire.SecureConfirmation // by node name in lower case
+	mu      sync.Mutex                          // guards the fields below
+	byNode  map[string]*wire.SecureConfirmation // by node name in lower case
+	count   int                                 // number of all answers so far
+	awaited map[int]chan struct{}               // each is closed when count reaches its key
 }
 
 // Reset forgets all answers.
@@ -21,7 +24,7 @@ func (c *Confirmations) Reset() {
 	clear(c.byNode)
 }
 
-// Note keeps an answer in place of the one before.
+// Note stores an agent's answer, and replaces its previous answer.
 func (c *Confirmations) Note(answer *wire.SecureConfirmation) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -29,6 +32,38 @@ func (c *Confirmations) Note(answer *wire.SecureConfirmation) {
 		c.byNode = map[string]*wire.SecureConfirmation{}
 	}
 	c.byNode[wire.Fold(answer.Node)] = answer
+	c.count++
+	if reached := c.awaited[c.count]; reached != nil {
+		close(reached)
+		delete(c.awaited, c.count)
+	}
+}
+
+// Count returns how many answers have come so far, repeated ones included.
+func (c *Confirmations) Count() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.count
+}
+
+// Reaches returns a channel that is closed when Count reaches count. It saves the leader a pass over all members after each
+// answer: if a pass has found n agents missing, at least n more answers must arrive before the next pass can succeed.
+func (c *Confirmations) Reaches(count int) <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.awaited[count] != nil {
+		return c.awaited[count]
+	}
+	reached := make(chan struct{})
+	if count <= c.count {
+		close(reached)
+		return reached
+	}
+	if c.awaited == nil {
+		c.awaited = map[int]chan struct{}{}
+	}
+	c.awaited[count] = reached
+	return reached
 }
 
 // Of returns the answer of a node, or nil.

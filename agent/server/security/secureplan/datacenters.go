@@ -14,22 +14,26 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file is about the other datacenters: which exist, which step they have reached, and which CAs they have. The leader
+// polls them with Ask, caches their answers, and copies the result into the plan.
+
 // Datacenters returns the names of all other known datacenters, even if none of their servers is alive.
 func (k *Keeper) Datacenters() []string {
-	_, all := k.look()
+	_, all := k.refreshDatacenters()
 	return all
 }
 
-// GossipDatacenters returns those of Datacenters that are in the WAN pool. They have the same
-// gossip keys as this one. Network areas have none.
+// GossipDatacenters returns the other datacenters in the WAN pool, which have the same gossip keys as this datacenter. A
+// datacenter that is linked only by a network area shares no keys.
 func (k *Keeper) GossipDatacenters() []string {
-	inWAN, _ := k.look()
+	inWAN, _ := k.refreshDatacenters()
 	return inWAN
 }
 
-func (k *Keeper) look() (inWAN, all []string) {
+// refreshDatacenters updates the known datacenters from gossip, and returns their names.
+func (k *Keeper) refreshDatacenters() (inWAN, all []string) {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	return k.seen.look(func() (wan, areas []serf.Member) {
+	poolMembers := func() (wan, areas []serf.Member) {
 		for _, p := range k.cfg.Remote() {
 			if p == k.cfg.WAN {
 				wan = p.Members()
@@ -38,17 +42,20 @@ func (k *Keeper) look() (inWAN, all []string) {
 			}
 		}
 		return wan, areas
-	}, func(dc string) bool { return plan != nil && plan.Excepts(dc) }, time.Now())
+	}
+	excepted := func(dc string) bool { return plan != nil && plan.Excepts(dc) }
+	return k.seen.refresh(poolMembers, excepted, time.Now())
 }
 
-// NoteDatacenters notes on the disk which other datacenters there are. Every server calls it regularly.
+// NoteDatacenters saves the names of the other datacenters to disk. Every server calls it regularly.
 func (k *Keeper) NoteDatacenters() {
-	k.look()
+	k.refreshDatacenters()
 	err := k.seen.save()
-	if err != nil && !k.unnoted {
-		k.log.Warn("could not note which other datacenters there are. After a restart, changes of the gossip key and of the CA may not wait for them; will try again", "error", err)
+	if err != nil && !k.saveFailed {
+		k.log.Warn("could not note which other datacenters there are. "+
+			"After a restart, changes of the gossip key and of the CA may not wait for them; will try again", "error", err)
 	}
-	k.unnoted = err != nil
+	k.saveFailed = err != nil
 }
 
 // NoAnswer says why another datacenter could not be asked.
@@ -67,16 +74,17 @@ func (k *Keeper) NoAnswer(dc string, err error) string {
 // RemoteTimeout limits the time for the answer of another datacenter.
 const RemoteTimeout = 5 * time.Second
 
-// SetTarget gives another datacenter the target in req.
+// SetTarget sends the target in req to another datacenter.
 func (k *Keeper) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	forward := *req
 	forward.Datacenter, forward.Forwarded, forward.Origin = dc, true, k.cfg.Datacenter
-	return k.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	options := rpc.CallOptions{Datacenter: dc, FailFast: true}
+	return k.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
 }
 
-// DatacentersChanged reports whether another datacenter has other CAs than the plan says.
+// DatacentersChanged reports whether the CAs of another datacenter differ from its CAs in the plan.
 func (k *Keeper) DatacentersChanged(plan *wire.SecurePlan) bool {
 	for _, dc := range k.Known(plan) {
 		same := func(d wire.SecureDatacenter) bool { return d.Name == dc.Name && d.CAs == dc.CAs }
@@ -87,7 +95,7 @@ func (k *Keeper) DatacentersChanged(plan *wire.SecurePlan) bool {
 	return false
 }
 
-// UpdateDatacenters writes what is known of the other datacenters into the plan.
+// UpdateDatacenters writes the latest known state of the other datacenters into the plan.
 func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
 	return k.Change(ctx, func(p *wire.SecurePlan) error {
 		p.Datacenters = k.ForPlan(p)
@@ -95,9 +103,9 @@ func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
 	})
 }
 
-// ForPlan returns what the plan should say about the other datacenters: those of Known, and those that nobody waits for, because
-// they have left or are away for too long. Without their CAs in the plan, their servers could not come back. An operator who
-// excepts such a datacenter takes its CAs away.
+// ForPlan returns the new value for plan.Datacenters: the result of Known, plus the datacenters in the plan that have left or
+// have been away for too long. These stay because their servers could not come back without their CAs in the plan. To remove
+// such a datacenter and its CAs, an operator excepts it.
 func (k *Keeper) ForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	list := k.Known(plan)
 	for _, dc := range plan.Datacenters {
@@ -123,7 +131,7 @@ func (k *Keeper) Forget(dc string) {
 	delete(k.answers, dc)
 }
 
-// Known returns the other datacenters, each with the last that is known of it.
+// Known returns the other datacenters, each with the state from its latest answer, or else from the plan.
 func (k *Keeper) Known(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	var list []wire.SecureDatacenter
 	for _, name := range k.Datacenters() {
@@ -140,8 +148,9 @@ func (k *Keeper) Known(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	return list
 }
 
-// Ask asks the other datacenters how far they are. One that does not have the target yet gets
-// it again: it may have been unreachable before.
+// Ask polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
+// lacks it, because that datacenter may have been unreachable before. Only the datacenter in which the change began does that, and
+// only while the encryption is raised.
 func (k *Keeper) Ask(ctx context.Context, plan *wire.SecurePlan) {
 	var asked sync.WaitGroup
 	for _, dc := range k.Datacenters() {
@@ -150,31 +159,39 @@ func (k *Keeper) Ask(ctx context.Context, plan *wire.SecurePlan) {
 			k.mu.Lock()
 			k.answers[dc] = p
 			k.mu.Unlock()
-			if p.Error != "" || plan.Lowering || plan.Origin != k.cfg.Datacenter || p.Plan != nil && p.Plan.Target >= plan.Target {
+			isOrigin := plan.Origin == k.cfg.Datacenter
+			hasTarget := p.Plan != nil && p.Plan.Target >= plan.Target
+			if p.Error != "" || plan.Lowering || !isOrigin || hasTarget {
 				return
 			}
 			err := k.SetTarget(ctx, dc, &wire.SecureSetRequest{Target: plan.Target, Except: plan.Except})
 			if err != nil && ctx.Err() == nil {
-				k.log.Warn("could not give the target of the encryption to another datacenter; will try again", "datacenter", dc, "error", err)
+				k.log.Warn("could not give the target of the encryption to another datacenter; will try again",
+					"datacenter", dc, "error", err)
 			}
 		})
 	}
 	asked.Wait()
 }
 
-// Progress asks another datacenter how far it is.
+// Progress asks another datacenter for its progress. A failure is in the Error field of the result.
 func (k *Keeper) Progress(ctx context.Context, dc string) *wire.SecureProgress {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	var reply wire.SecureStatus
-	err := k.cfg.Router.Call(ctx, wire.MethodSecureStatus, &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
-	if err == nil && (len(reply.Datacenters) != 1 || reply.Datacenters[0].Datacenter != dc) {
+	req := &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}
+	err := k.cfg.Router.Call(ctx, wire.MethodSecureStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	if err == nil && !isOnlyAbout(&reply, dc) {
 		err = errors.New("another datacenter answers in its place")
 	}
 	if err != nil {
 		return &wire.SecureProgress{Datacenter: dc, Error: err.Error()}
 	}
 	return &reply.Datacenters[0]
+}
+
+func isOnlyAbout(status *wire.SecureStatus, dc string) bool {
+	return len(status.Datacenters) == 1 && status.Datacenters[0].Datacenter == dc
 }
 
 // LocalCAs returns the CAs of this datacenter, in PEM.

@@ -1,5 +1,5 @@
-// Package secureplan keeps the plan by which a datacenter encrypts (wire.SecurePlan). It writes changes of the plan, and
-// knows how far the other datacenters are. What the plan leads to is done by package security, and by package gossipkeys.
+// Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks
+// the progress of the other datacenters and the agents that are away. Packages security and gossipkeys carry out the plan.
 package secureplan
 
 import (
@@ -24,12 +24,14 @@ type Config struct {
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
 	Access *access.Control
+	// TakesNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.TakesNotes.
+	TakesNotes func() bool
 	Memory
 }
 
-// Memory says how a server remembers other datacenters when it restarts.
+// Memory configures how a server remembers other datacenters across a restart.
 type Memory struct {
-	File        string        // "" remembers nothing
+	File        string        // if it is "", nothing is saved
 	ForgetAfter time.Duration // how long gossip keeps servers of other datacenters that have failed
 }
 
@@ -38,52 +40,39 @@ type Keeper struct {
 	cfg     Config
 	log     hclog.Logger
 	calls   *call.Methods
-	writing sync.Mutex // held while the plan is changed
+	writing sync.Mutex // held while the plan or the list of clients left behind is changed
 
-	seen    sightings
-	unnoted bool // the last NoteDatacenters has failed; only that uses it
+	seen       knownDatacenters
+	saveFailed bool // the last NoteDatacenters has failed; only NoteDatacenters uses the field
 
 	mu      sync.Mutex                      // guards the fields below
-	answers map[string]*wire.SecureProgress // the last ones of other datacenters
-	news    chan struct{}                   // closed and replaced by Announce
+	answers map[string]*wire.SecureProgress // the latest answer of each other datacenter
+	// certified has the agents that have confirmed a certificate from the cluster to this leader, by name in lower case.
+	certified map[string]bool
 }
 
 // New returns a Keeper. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Keeper {
 	k := &Keeper{
-		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, news: make(chan struct{}),
-		seen: sightings{local: cfg.Datacenter, path: cfg.File, forget: cfg.ForgetAfter},
+		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, certified: map[string]bool{},
+		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forget: cfg.ForgetAfter},
 	}
 	if err := k.seen.open(cfg.WAN != nil); err != nil {
-		k.log.Warn("could not read which other datacenters there are; changes of the gossip key and of the CA may not wait for those that are off", "error", err)
+		k.log.Warn("could not read which other datacenters there are; "+
+			"changes of the gossip key and of the CA may not wait for those that are off", "error", err)
 	}
 	return k
 }
 
-// Reset forgets what other datacenters have answered. A server calls it when it becomes the leader.
+// Reset forgets what agents and other datacenters have answered. A server calls it when it becomes the leader.
 func (k *Keeper) Reset() {
 	k.mu.Lock()
+	defer k.mu.Unlock()
 	clear(k.answers)
-	k.mu.Unlock()
-	k.Announce()
+	clear(k.certified)
 }
 
-// News returns a channel that is closed by the next Announce.
-func (k *Keeper) News() <-chan struct{} {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.news
-}
-
-// Announce wakes those who wait for something that is not in the state, such as an agent that has taken its step.
-func (k *Keeper) Announce() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	close(k.news)
-	k.news = make(chan struct{})
-}
-
-// Change replaces the plan by what change makes of it. Only the leader may call it.
+// Change calls change with a shallow copy of the plan, and writes the result to Raft. Only the leader may call it.
 func (k *Keeper) Change(ctx context.Context, change func(*wire.SecurePlan) error) error {
 	k.writing.Lock()
 	defer k.writing.Unlock()

@@ -1,16 +1,16 @@
-// Package archive reads and writes snapshot archives, the files that "snapshot save" makes.
-// An archive is a gzip-compressed tar of three files, in this order. The file meta.json
-// describes the snapshot as Raft does. The file state.bin is the snapshot of the state
-// machine. The file SHA256SUMS has the checksums of the other two, as sha256sum(1) writes
-// them.
+// Package archive reads and writes snapshot archives, the files that "snapshot save" makes. An archive is a
+// gzip-compressed tar of three files, in this order:
 //
-// Consul does not look at the state before it replaces its own, and a state that it cannot read
-// stops its leader for good. So if the state is not in the form that fsm.Portable gives it, the Version in meta.json is a
-// number that Consul refuses.
+//   - meta.json describes the snapshot as Raft does.
+//   - state.bin is the snapshot of the state machine.
+//   - SHA256SUMS has the checksums of the other two, as sha256sum(1) writes them.
 //
-// Open does not trust the archive. It checks every size before it writes anything, and the
-// checksums before anybody reads the state. A file that is missing, comes twice or follows
-// the end is an error. The checksums detect damage. They do not prove who made the archive.
+// Consul does not check a state before it restores it, and a state that it cannot read stops its leader permanently. So
+// if the state is not in the form of fsm.Portable, the Version in meta.json is a number that Consul refuses.
+//
+// Open does not trust the archive. It checks every size before it writes anything, and the checksums before the caller
+// can read the state. A file that is missing, comes twice or follows the end is an error. The checksums detect damage.
+// They do not prove who made the archive.
 package archive
 
 import (
@@ -52,9 +52,8 @@ const (
 	MaxState int64 = 4 << 30
 )
 
-// An archive may unpack to maxRatio times its size. It may always unpack to freeSize. A
-// state with many nearly equal records can reach a ratio of about 200. An archive that
-// was made to fill a disk reaches 1,000.
+// Limits against decompression bombs. An archive may unpack to maxRatio times its size, and always to freeSize. A state
+// with many nearly equal records can reach a ratio of about 200. An archive that was made to fill a disk reaches 1,000.
 const (
 	maxRatio = 250
 	freeSize = 64 << 20
@@ -68,14 +67,16 @@ var (
 	ErrTooLarge = errors.New("snapshot archive too large")
 )
 
-// Write writes an archive to w. The state must have exactly meta.Size bytes. shared says that Consul
-// can restore it, too.
-func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, shared bool) error {
-	z := gzip.NewWriter(w)
+// Write writes an archive to w. The state must have exactly meta.Size bytes. consulCanRestore says whether the state is in a
+// form that Consul can restore, too.
+func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, consulCanRestore bool) error {
+	out := bufio.NewWriterSize(w, 64<<10) // gzip writes a few hundred bytes at a time
+	// The default level takes more than twice as long, for an archive that is about a tenth smaller.
+	z, _ := gzip.NewWriterLevel(out, gzip.BestSpeed) // the level is valid
 	t := tar.NewWriter(z)
 	written := *meta
 	written.Version = metaVersion
-	if shared {
+	if consulCanRestore {
 		written.Version = raft.SnapshotVersionMax
 	}
 	head, err := json.Marshal(&written)
@@ -107,7 +108,7 @@ func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, shared bool) e
 	if _, err := add(sumsName, int64(len(sums)), strings.NewReader(sums)); err != nil {
 		return err
 	}
-	if err := errors.Join(t.Close(), z.Close()); err != nil {
+	if err := errors.Join(t.Close(), z.Close(), out.Flush()); err != nil {
 		return fmt.Errorf("archive: %w", err)
 	}
 	return nil
@@ -117,10 +118,10 @@ func Write(w io.Writer, meta *raft.SnapshotMeta, state io.Reader, shared bool) e
 // goroutine may use it. The caller closes it.
 type Archive struct {
 	Meta raft.SnapshotMeta
-	// Shared says that Consul can restore it, too.
+	// Shared says that Consul can restore the archive, too.
 	Shared bool
 	file   *os.File
-	named  bool // the file could not be removed while it is open
+	named  bool // the file still has a name, because the system cannot remove an open file
 }
 
 // Open reads a whole archive and checks it. It writes the state, of at most limit bytes, to
@@ -189,6 +190,7 @@ func (a *Archive) read(r io.Reader, limit int64, use func(state io.Reader) error
 	if err := compare(sums.String(), map[string][]byte{metaName: metaSum.Sum(nil), stateName: stateSum.Sum(nil)}); err != nil {
 		return err
 	}
+	// Nothing may follow the three files: not in the tar, not in the gzip stream, and not after it.
 	switch _, err := t.Next(); {
 	case err == nil:
 		return fmt.Errorf("there is more than %s, %s and %s in it", metaName, stateName, sumsName)
@@ -294,7 +296,8 @@ func (a *Archive) readMeta(b []byte, limit int64) error {
 	}
 	switch {
 	case m.Version != raft.SnapshotVersionMax:
-		return fmt.Errorf("%s is of version %d, and this program reads %d and %d: %w", metaName, m.Version, raft.SnapshotVersionMax, metaVersion, ErrVersion)
+		return fmt.Errorf("%s is of version %d, and this program reads %d and %d: %w",
+			metaName, m.Version, raft.SnapshotVersionMax, metaVersion, ErrVersion)
 	case m.Index == 0 || m.Term == 0 || m.Size <= 0:
 		return fmt.Errorf("%s describes no snapshot", metaName)
 	case m.Size > limit:

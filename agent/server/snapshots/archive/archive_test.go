@@ -315,7 +315,7 @@ func TestInspectCountsWhatIsInside(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := count(rep.Stats); got["KVs"] != 5 || got["Nodes"] != 1 || rep.StatsKV != nil || rep.TotalSize < 50 || rep.TotalSize > state.Len() {
+	if got := count(rep.Stats); got["KVS"] != 5 || got["Register"] != 1 || rep.StatsKV != nil || rep.TotalSize < 50 || rep.TotalSize > state.Len() {
 		t.Errorf("counted %v of %d bytes", got, rep.TotalSize)
 	}
 	rep, err = inspect(a, &archive.KVDetails{Depth: 2, Filter: "a"})

@@ -49,7 +49,7 @@ func InspectState(state io.Reader, kv *KVDetails) (*Report, error) {
 	err := fsm.Inspect(state, func(r fsm.Record) error {
 		rep.TotalSize += r.Size
 		add(types, r.Type, r.Size)
-		if r.Type == "KVs" && kv != nil && strings.HasPrefix(r.Key(), kv.Filter) {
+		if r.Type == "KVS" && kv != nil && strings.HasPrefix(r.Key(), kv.Filter) {
 			rep.TotalSizeKV += r.Size
 			add(keys, prefix(r.Key(), max(kv.Depth, 1)), r.Size)
 		}

@@ -1,14 +1,15 @@
 // Package backup makes the leader save a snapshot at each interval, to a folder or to a bucket.
 //
-// A backup is written under a name that does not count, read back from there, and checked. Only then it gets its name, the
-// leader notes it in Raft, and old ones are deleted. The note lets the next leader go on with the schedule.
+// A backup is checked before it gets its final name, and is read back from its destination. Only then does the leader
+// record it in a note in Raft (state.Backups), and delete old backups. The note lets the next leader continue the
+// schedule.
 //
-// Each name has an ID of the cluster, which a restore does not change. A cluster deletes only files with its own ID. A new
-// cluster that finds the backups of another one makes none until it is restored: its empty state must not become the latest.
+// Each file name contains an ID of the cluster, which a restore does not change. A cluster deletes only files with its
+// own ID. A new cluster that finds the backups of another cluster makes no backups until it is restored: its empty
+// state must not become the latest backup.
 package backup
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -29,11 +30,14 @@ import (
 type Settings struct {
 	Interval  time.Duration
 	Keep      int
-	EncryptTo string // a public key of age, or ""
+	EncryptTo string // public keys of age, one on each line, or ""
 
 	Path string // either this is set, or Bucket
 
 	Bucket, Endpoint, Region, Prefix string
+	AddressingStyle                  string // "path" or "virtual"; "" lets the bucket decide
+	// These go with each upload, because the policy of a bucket may demand them.
+	ServerSideEncryption, KMSKeyID, ACL string
 }
 
 func (s Settings) on() bool { return s.Path != "" || s.Bucket != "" }
@@ -46,8 +50,11 @@ func (s Settings) place() string {
 	return s.Path
 }
 
-// target changes if the last backup says nothing about the next one.
-func (s Settings) target() string { return s.Endpoint + " " + s.place() + " " + s.EncryptTo }
+// target identifies the destination, the recipients and the CA of a backup. If it differs from that of the last backup,
+// a new backup is due at once.
+func (s Settings) target(ca CAKey) string {
+	return s.Endpoint + " " + s.place() + " " + s.EncryptTo + ca.ID
+}
 
 // Server is a server of this datacenter.
 type Server struct{ Name, Addr string }
@@ -60,7 +67,10 @@ type Config struct {
 	State            func() *state.Store
 	// Save takes a snapshot on the leader, and returns its index and its archive.
 	Save func(ctx context.Context) (uint64, io.ReadCloser, error)
-	// Note writes the note to Raft. MayNote is false while some server could not read it.
+	// CAKey returns the CA for an encrypted backup, or the zero value if the cluster needs none. It may be nil.
+	CAKey func() (CAKey, error)
+	// Note writes the leader's note to Raft. The note is the record about backups in the state: the schedule, the last good
+	// backup and the last error. MayNote returns false while some server would be unable to read the note.
 	Note    func(ctx context.Context, note state.Backups) error
 	MayNote func() bool
 	// Others returns the other servers. Ask sends a request with Local set to one of them.
@@ -84,8 +94,8 @@ type Backups struct {
 
 	mu       sync.Mutex // guards the fields below
 	settings Settings
-	since    time.Time          // when this server got them
-	restart  context.CancelFunc // ends what the leader does with them; nil before it has led
+	since    time.Time          // when these settings took effect
+	restart  context.CancelFunc // cancels the current round of Lead; nil until Lead has run
 }
 
 // New returns Backups that are off. It starts no goroutine.
@@ -100,7 +110,7 @@ func New(cfg Config) *Backups {
 	return b
 }
 
-// Use replaces the settings. If they differ, a backup that is being written is given up.
+// Use replaces the settings. If they have changed, a running backup is canceled.
 func (b *Backups) Use(s Settings) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -139,7 +149,8 @@ func (b *Backups) Lead(ctx context.Context) {
 
 var errNoNote = errors.New("backups begin when all servers run this release and the takeover from Consul has ended. Until then, use: lictor snapshot save")
 
-// step makes a backup if one is due, and returns how long to wait for the next step.
+// step makes a backup if one is due, and returns how long to wait for the next step. A backup is due if the last good one is
+// older than the interval, if the last attempt has failed, or if the target (see Settings.target) has changed.
 func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	if !s.on() {
 		b.standBy(ctx)
@@ -150,6 +161,7 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 		b.cfg.Log.Warn(errNoNote.Error())
 		return retry
 	}
+	// Record the schedule. The first time, this also creates the ID of the cluster for the file names.
 	err := b.note(ctx, func(n *state.Backups) {
 		if n.Cluster == "" {
 			n.Cluster = newClusterID()
@@ -161,11 +173,19 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	})
 	if err == nil {
 		n := b.cfg.State().Backups()
-		// The age is negative if the clock of the last leader was ahead.
-		if age := time.Since(n.LastGood); n.Target == s.target() && n.Error == "" && age > -retry && age < s.Interval {
-			return s.Interval - age
+		ca, caErr := b.caKey(s)
+		// The age is negative if the clock of the last leader was ahead. A backup that is far in the future does not count.
+		age := time.Since(n.LastGood)
+		isRecent := age > -retry && age < s.Interval
+		if n.Target == s.target(ca) && n.Error == "" && isRecent {
+			// No backup is due. Look again within retryPause, so that a new CA does not wait for the end of the interval.
+			return min(s.Interval-age, retryPause)
 		}
-		err = b.attempt(ctx, s, n)
+		if caErr != nil {
+			b.cfg.Log.Warn("the backup will lack the private key of the CA: copy data_dir/authority/ca-key.pem from another server",
+				"error", caErr)
+		}
+		err = b.attempt(ctx, s, n, ca)
 	}
 	if err == nil || ctx.Err() != nil {
 		return 0
@@ -175,13 +195,21 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	return retry
 }
 
+// caKey returns the CA that goes into a backup. Only encrypted backups contain the CA.
+func (b *Backups) caKey(s Settings) (CAKey, error) {
+	if s.EncryptTo == "" || b.cfg.CAKey == nil {
+		return CAKey{}, nil
+	}
+	return b.cfg.CAKey()
+}
+
 func newClusterID() string {
 	var id [6]byte
 	rand.Read(id[:])
 	return hex.EncodeToString(id[:])
 }
 
-// note changes the note in Raft, if edit changes something.
+// note applies edit to the leader's note, and writes the note to Raft if it has changed.
 func (b *Backups) note(ctx context.Context, edit func(*state.Backups)) error {
 	before := b.cfg.State().Backups()
 	n := before
@@ -203,30 +231,32 @@ func (b *Backups) standBy(ctx context.Context) {
 	if b.cfg.State().Backups().Interval == 0 {
 		return
 	}
-	switch list, err := b.list(ctx, Settings{}); {
-	case err != nil:
-	case list.Place != "":
+	switch list, err := b.list(ctx, Settings{}, forLeader); {
+	case err != nil: // the next step tries again
+	case list.Place != "": // another server has a backup block
 		err := fmt.Errorf("the leader, %s, has no backup block: give all servers the same one", b.cfg.Node)
 		b.cfg.Log.Error("no backup was made", "error", err)
 		b.noteFailure(ctx, err)
-	case len(list.Missing) == 0:
+	case len(list.Missing) == 0: // all servers have answered, and none has a backup block
 		if b.note(ctx, func(n *state.Backups) { n.Interval, n.Error, n.Held = 0, "", false }) == nil {
 			b.cfg.Log.Info("backups are off")
 		}
 	}
 }
 
+// errHeld means that backups are held back on purpose, because a new cluster has found the backups of another cluster.
 var errHeld = errors.New("this cluster is new, and makes no backups beside those of another one")
 
 // attempt makes one backup, and then deletes old ones.
-func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups) error {
+func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups, ca CAKey) error {
 	limit := max(attemptTime, s.Interval)
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not taken the backup within %s", s.place(), limit))
 	defer cancel()
 	made := wire.Backup{Time: time.Now().UTC(), Cluster: n.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
 	var to store
 	err := b.detach(ctx, func() (err error) {
-		if n.Newest == "" && !made.Restored {
+		isFirstOfNewCluster := n.Newest == "" && !made.Restored
+		if isFirstOfNewCluster {
 			if err := b.mayBegin(ctx, s, n); err != nil {
 				return err
 			}
@@ -234,14 +264,14 @@ func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups) erro
 		if to, err = b.open(ctx, s); err != nil {
 			return err
 		}
-		return b.write(ctx, to, s.EncryptTo, &made)
+		return b.write(ctx, to, s.EncryptTo, ca.PEM, &made)
 	})
 	if err != nil {
 		return err
 	}
-	// This also proves that the server still leads, before it deletes anything.
+	// Writing the note also proves that this server is still the leader, before it deletes anything.
 	if err := b.note(ctx, func(n *state.Backups) {
-		n.LastGood, n.Newest, n.Target, n.Error, n.Held = made.Time, made.Name, s.target(), "", false
+		n.LastGood, n.Newest, n.Target, n.Error, n.Held = made.Time, made.Name, s.target(ca), "", false
 	}); err != nil {
 		return err
 	}
@@ -252,8 +282,8 @@ func (b *Backups) attempt(ctx context.Context, s Settings, n state.Backups) erro
 	return nil
 }
 
-// detach calls work, and returns when that or ctx has ended: nothing can interrupt a call to a disk that hangs. The next work
-// waits for this one, so that they do not pile up.
+// detach runs work in a goroutine, and returns when work returns or ctx ends. This is needed because a call to a disk
+// that hangs cannot be interrupted. Only one work function runs at a time, so that hung goroutines do not pile up.
 func (b *Backups) detach(ctx context.Context, work func() error) error {
 	select {
 	case b.busy <- struct{}{}:
@@ -273,37 +303,20 @@ func (b *Backups) detach(ctx context.Context, work func() error) error {
 	}
 }
 
-// mayBegin returns an error if the backups of another cluster are where the first one of this cluster would go.
+// mayBegin returns an error if this cluster must not write its first backup yet, because the destination has, or may
+// have, the backups of another cluster.
 func (b *Backups) mayBegin(ctx context.Context, s Settings, n state.Backups) error {
-	list, err := b.list(ctx, s)
+	list, err := b.list(ctx, s, forLeader)
 	if err != nil {
 		return err
 	}
 	if slices.ContainsFunc(list.Backups, func(x wire.Backup) bool { return x.Cluster != n.Cluster }) {
-		return fmt.Errorf("%w in %s. To go on with their data: lictor snapshot restore latest. Otherwise, set another backup.path or backup.s3.prefix", errHeld, s.place())
+		return fmt.Errorf("%w in %s. To go on with their data: lictor snapshot restore latest. Otherwise, set another backup.path or backup.s3.prefix",
+			errHeld, s.place())
 	}
-	if len(list.Missing) > 0 && time.Since(n.Since) < retryPause { // a server that stays away must not prevent all backups
+	// Wait only for a while: an unreachable server must not prevent all backups.
+	if len(list.Missing) > 0 && time.Since(n.Since) < retryPause {
 		return fmt.Errorf("the first backup waits for the list of %s", list.Missing[0])
-	}
-	return nil
-}
-
-// prune deletes the backups of this cluster from before made, except for so many that keep are left. The index gives their
-// order, because the clocks of the servers may differ.
-func (b *Backups) prune(ctx context.Context, from store, made wire.Backup, keep int) error {
-	all, _, err := b.files(ctx, from)
-	if err != nil {
-		return err
-	}
-	if !slices.ContainsFunc(all, func(x wire.Backup) bool { return x.Name == made.Name && x.Size == made.Size }) {
-		return fmt.Errorf("the list lacks the new one, %s", made.Name)
-	}
-	old := slices.DeleteFunc(all, func(x wire.Backup) bool { return x.Cluster != made.Cluster || x.Index >= made.Index })
-	slices.SortFunc(old, func(x, y wire.Backup) int { return cmp.Compare(y.Index, x.Index) })
-	for _, x := range old[min(keep-1, len(old)):] {
-		if err := cmp.Or(ctx.Err(), from.remove(ctx, x.Name)); err != nil {
-			return err
-		}
 	}
 	return nil
 }

@@ -93,7 +93,8 @@ func (c *cluster) archived(data []byte) (uint64, io.ReadCloser, error) {
 
 func (c *cluster) restore(saved []byte) {
 	var merged bytes.Buffer
-	must(c.t, fsm.Merge(&merged, bytes.NewReader(saved), c.machine.State().Snapshot(), false, false, c.index.Load()))
+	_, err := fsm.Merge(&merged, bytes.NewReader(saved), c.machine.State().Snapshot(), false, false, c.index.Load())
+	must(c.t, err)
 	must(c.t, c.machine.Restore(io.NopCloser(&merged)))
 }
 
@@ -105,7 +106,7 @@ func (c *cluster) backUp(ctx context.Context) state.Backups {
 }
 
 func (c *cluster) latest() string {
-	list, err := c.list(c.t.Context(), c.s)
+	list, err := c.list(c.t.Context(), c.s, &wire.SnapshotRequest{})
 	must(c.t, err)
 	name, _ := latest(list, c.machine.State().Backups())
 	return name
@@ -156,15 +157,23 @@ func (c *cluster) writeTo(f faulty) {
 
 const accessKey, secretKey = "AKIATESTACCESSKEY123", "the-secret-key-of-the-test"
 
-// useBucket sends the backups to a stand-in, and leaves Amazon's library no other place to look for anything.
-func (c *cluster) useBucket(handler http.HandlerFunc) *httptest.Server {
+const sessionToken = "IQoJb3JpZ2luX2VjEXAMPLE/the+session+token+of+the+test/0123456789abcdef=="
+
+// useTestCredentials leaves Amazon's library no other place to look for anything.
+func (c *cluster) useTestCredentials() {
 	none := filepath.Join(c.t.TempDir(), "none")
 	for name, value := range map[string]string{
 		"AWS_ACCESS_KEY_ID": accessKey, "AWS_SECRET_ACCESS_KEY": secretKey, "AWS_EC2_METADATA_DISABLED": "true", "AWS_MAX_ATTEMPTS": "1",
-		"AWS_CONFIG_FILE": none, "AWS_SHARED_CREDENTIALS_FILE": none, "AWS_PROFILE": "",
+		"AWS_CONFIG_FILE": none, "AWS_SHARED_CREDENTIALS_FILE": none, "AWS_PROFILE": "", "AWS_SESSION_TOKEN": sessionToken,
+		"AWS_CA_BUNDLE": "", "AWS_ENDPOINT_URL": "", "AWS_ENDPOINT_URL_S3": "",
 	} {
 		c.t.Setenv(name, value)
 	}
+}
+
+// useBucket sends the backups to a handler.
+func (c *cluster) useBucket(handler http.HandlerFunc) *httptest.Server {
+	c.useTestCredentials()
 	server := httptest.NewServer(handler)
 	c.t.Cleanup(server.Close)
 	c.s = Settings{Interval: time.Hour, Keep: 1, Bucket: "b", Endpoint: server.URL, Region: "r"}
@@ -337,16 +346,26 @@ func TestEncryptedBackups(t *testing.T) {
 	must(t, err)
 	hybrid, err := age.GenerateHybridIdentity()
 	must(t, err)
-	for public, private := range map[string]age.Identity{classic.Recipient().String(): classic, hybrid.Recipient().String(): hybrid} {
+	second, err := age.GenerateX25519Identity()
+	must(t, err)
+	for public, privates := range map[string][]age.Identity{
+		classic.Recipient().String():                                      {classic},
+		hybrid.Recipient().String():                                       {hybrid},
+		classic.Recipient().String() + "\n" + second.Recipient().String(): {classic, second},
+	} {
 		c := newCluster(t, filepath.Join(t.TempDir(), "new"))
 		c.s.EncryptTo = public
 		file, err := os.Open(filepath.Join(c.s.Path, c.backUp(t.Context()).Newest))
 		must(t, err)
 		defer file.Close()
-		plain, err := age.Decrypt(file, private)
-		must(t, err)
-		_, err = archive.Check(plain, archive.MaxState)
-		must(t, err)
+		for _, private := range privates {
+			_, err = file.Seek(0, io.SeekStart)
+			must(t, err)
+			plain, err := age.Decrypt(file, private)
+			must(t, err)
+			_, err = archive.Check(plain, archive.MaxState)
+			must(t, err)
+		}
 		if info, err := file.Stat(); err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("the file is %v, %v", info, err)
 		}

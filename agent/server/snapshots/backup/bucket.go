@@ -3,6 +3,9 @@ package backup
 import (
 	"context"
 	"crypto/fips140"
+	"crypto/md5"
+	"crypto/sha256"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -10,172 +13,223 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
-	"github.com/aws/aws-sdk-go-v2/service/s3/types"
-	"github.com/aws/smithy-go"
-	"github.com/aws/smithy-go/logging"
-
-	"lictor/plural"
 )
 
-// answerTime is how long a bucket may take to begin its answer.
-const answerTime = time.Minute
-
-// minFIPSSecret makes the key of a signature, which is "AWS4" and the secret, 112 bits long. With fips140=only, a shorter one panics.
-const minFIPSSecret = 10
-
-// bucket is a store with the protocol of Amazon S3.
+// bucket is a store with the protocol of Amazon S3. Only one goroutine may use it at a time.
 type bucket struct {
-	client       *s3.Client
-	name, prefix string
-	tempDir      string
+	settings Settings
+	tempDir  string
+
+	client      aws.HTTPClient
+	retryer     aws.Retryer
+	endpoint    s3.EndpointParameters
+	source      aws.CredentialsProvider
+	credentials aws.Credentials // the last ones that source has given
+	secrets     []string        // all credentials that were used, which no error may show
+
+	// The fields below are learned from the store's responses.
+	pathStyle      bool          // the name of the bucket is in the path of a request, and not in its host name
+	hasVersions    bool          // a deletion only hides an object
+	hasGenerations bool          // the store is Google's, which names versions in its own way
+	skew           time.Duration // how far the store's clock is ahead; set when it refuses a request for clock skew
 }
 
-// openBucket looks for the credentials as Amazon's tools do. Each backup calls it, so new credentials need no reload.
-func openBucket(ctx context.Context, s Settings, tempDir string) (store, error) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
-	defer cancel()
-	options := []func(*config.LoadOptions) error{
-		config.WithRegion(s.Region),
-		config.WithLogger(logging.Nop{}),
-		config.WithHTTPClient(awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-			t.ResponseHeaderTimeout, t.DisableKeepAlives = answerTime, true
-		})),
-	}
-	if s.Endpoint == "" {
-		options = append(options, config.WithEC2IMDSRegion())
-	} else {
-		options = append(options, config.WithDefaultRegion("us-east-1")) // a signature needs one
-	}
-	cfg, err := config.LoadDefaultConfig(ctx, options...)
-	if err != nil {
-		return nil, fmt.Errorf("find the region and the credentials for S3: %w", err)
-	}
-	// The cause is left out: it can quote the output of a credential_process.
-	credentials, err := cfg.Credentials.Retrieve(ctx)
-	if err != nil {
-		return nil, errors.New("found no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write ~/.aws/credentials, or give the machine a role")
-	}
-	if fips140.Enforced() && len(credentials.SecretAccessKey) < minFIPSSecret {
-		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %s", plural.Count(minFIPSSecret, "character"))
-	}
-	source := cfg.Credentials
-	cfg.Credentials = aws.CredentialsProviderFunc(func(ctx context.Context) (aws.Credentials, error) {
-		if renewed, err := source.Retrieve(ctx); err == nil {
-			return renewed, nil
-		}
-		return credentials, nil // the bucket says if they have expired
-	})
-	client := s3.NewFromConfig(cfg, func(o *s3.Options) {
-		if s.Endpoint != "" {
-			o.BaseEndpoint, o.UsePathStyle = &s.Endpoint, true
-		}
-		// Not all servers know the newer checksums, and each backup is read back anyway.
-		o.RequestChecksumCalculation, o.ResponseChecksumValidation = aws.RequestChecksumCalculationWhenRequired, aws.ResponseChecksumValidationWhenRequired
-	})
-	return &bucket{client, s.Bucket, s.Prefix, tempDir}, nil
-}
+// generationHeader has the generation of an object, which is Google's version number.
+const generationHeader = "X-Goog-Generation"
 
-func (b *bucket) key(name string) *string { return aws.String(b.prefix + name) }
+func (b *bucket) key(name string) string { return b.settings.Prefix + name }
+
+func (b *bucket) name(key string) string { return strings.TrimPrefix(key, b.settings.Prefix) }
+
+// objectPage is an answer to ListObjects.
+type objectPage struct {
+	Contents []struct {
+		Key  string
+		Size int64
+	}
+	IsTruncated           bool
+	NextContinuationToken string
+}
 
 func (b *bucket) list(ctx context.Context, prefix string) (map[string]int64, error) {
 	sizes := map[string]int64{}
-	for pages := s3.NewListObjectsV2Paginator(b.client, &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: b.key(prefix)}); pages.HasMorePages(); {
-		page, err := pages.NextPage(ctx)
-		if err != nil {
-			return nil, b.explain(err)
+	query := url.Values{"list-type": {"2"}, "prefix": {b.key(prefix)}}
+	for {
+		var page objectPage
+		if _, err := b.call(ctx, request{permission: "s3:ListBucket", method: http.MethodGet, query: query, into: &page}); err != nil {
+			return nil, err
 		}
+		known := len(sizes)
 		for _, o := range page.Contents {
-			sizes[strings.TrimPrefix(aws.ToString(o.Key), b.prefix)] = aws.ToInt64(o.Size)
+			sizes[b.name(o.Key)] = o.Size
+		}
+		switch token := page.NextContinuationToken; {
+		case !page.IsTruncated:
+			return sizes, nil
+		case token != "" && token != query.Get("continuation-token"):
+			query.Set("continuation-token", token)
+		case token == "" && len(sizes) > known: // the store supports only version 1 of ListObjects
+			query.Set("marker", page.Contents[len(page.Contents)-1].Key)
+		default:
+			return nil, fmt.Errorf("the bucket %s gives only the beginning of its list: lower backup.keep", b.settings.Bucket)
 		}
 	}
-	return sizes, nil
 }
 
-// put writes to a temporary file first, because a request must begin with its size and its hash. Except on Windows, the file has no
-// name, so that it is also gone if the process is killed.
+// put writes to a temporary file first, because the request headers need the size and the checksum of the body. Except
+// on Windows, the file is unlinked at once, so that it is gone even if the process is killed. If write fails, nothing
+// is sent.
 func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) error) error {
 	file, err := os.CreateTemp(b.tempDir, "backup-*.tmp")
 	if err != nil {
 		return err
 	}
-	if os.Remove(file.Name()) != nil {
+	if os.Remove(file.Name()) != nil { // Windows cannot remove an open file
 		defer os.Remove(file.Name())
 	}
 	defer file.Close()
-	if err := write(file); err != nil {
+	// Object Lock demands a checksum, and MD5 is the only one that all stores support. It detects damage, and is no
+	// security measure.
+	checksum, checksumHeader := md5.New(), "Content-Md5"
+	if fips140.Enforced() {
+		checksum, checksumHeader = sha256.New(), "X-Amz-Checksum-Sha256"
+	}
+	signedHash := sha256.New()
+	var size counter
+	if err := write(io.MultiWriter(file, checksum, signedHash, &size)); err != nil {
 		return err
 	}
-	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	_, err = b.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &b.name, Key: b.key(name), Body: file})
-	return b.explain(err)
-}
-
-func (b *bucket) get(ctx context.Context, name string) (io.ReadCloser, error) {
-	o, err := b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: b.key(name)})
-	if _, ok := errors.AsType[*types.NoSuchKey](err); ok {
-		return nil, fs.ErrNotExist
-	}
+	header := b.uploadHeader()
+	header.Set(checksumHeader, base64.StdEncoding.EncodeToString(checksum.Sum(nil)))
+	answer, err := b.call(ctx, request{
+		permission: "s3:PutObject", method: http.MethodPut, key: b.key(name), header: header,
+		upload: &upload{data: file, size: int64(size), sha256: signedHash.Sum(nil)},
+	})
 	if err != nil {
-		return nil, b.explain(err)
+		return err
 	}
-	return o.Body, nil
-}
-
-func (b *bucket) rename(ctx context.Context, from, to string) error {
-	source := strings.ReplaceAll((&url.URL{Path: b.name + "/" + b.prefix + from}).EscapedPath(), "+", "%2B")
-	if _, err := b.client.CopyObject(ctx, &s3.CopyObjectInput{Bucket: &b.name, Key: b.key(to), CopySource: &source}); err != nil {
-		return b.explain(err)
-	}
-	b.remove(ctx, from) // if it stays, the next backup tries again
+	b.hasVersions = b.hasVersions || answer.Header.Get("X-Amz-Version-Id") != ""
+	b.hasGenerations = answer.Header.Get(generationHeader) != ""
 	return nil
 }
 
-func (b *bucket) remove(ctx context.Context, name string) error {
-	_, err := b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: b.key(name)})
-	return b.explain(err)
+// uploadHeader returns the headers that the settings ask for.
+func (b *bucket) uploadHeader() http.Header {
+	header := http.Header{"Content-Type": {"application/octet-stream"}}
+	for name, value := range map[string]string{
+		"X-Amz-Server-Side-Encryption":                b.settings.ServerSideEncryption,
+		"X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id": b.settings.KMSKeyID,
+		"X-Amz-Acl": b.settings.ACL,
+	} {
+		if value != "" {
+			header.Set(name, value)
+		}
+	}
+	return header
 }
 
-// errorCode matches codes such as NoSuchBucket.
-var errorCode = regexp.MustCompile(`^([A-Z]+[a-z]+){1,8}$`)
+func (b *bucket) get(ctx context.Context, name string) (io.ReadCloser, error) {
+	answer, err := b.call(ctx, request{permission: "s3:GetObject", method: http.MethodGet, key: b.key(name), download: true})
+	if refused, ok := errors.AsType[*bucketError](err); ok && refused.code == "NoSuchKey" {
+		return nil, fs.ErrNotExist
+	}
+	if err != nil {
+		return nil, err
+	}
+	return answer.Body, nil
+}
 
-// explain returns an error with the status and the code of an answer, and without its text: servers quote the access key and
-// the session token there.
-func (b *bucket) explain(err error) error {
-	var answer *awshttp.ResponseError
-	var refusal smithy.APIError
-	var unsent *url.Error
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("the bucket %s has not answered in time", b.name)
-	case errors.As(err, &unsent):
-		return fmt.Errorf("the bucket %s cannot be reached: %w", b.name, unsent.Err)
-	case !errors.As(err, &answer) || answer.HTTPStatusCode() == 0:
+func (b *bucket) remove(ctx context.Context, name string) error {
+	query := url.Values{}
+	if b.hasGenerations { // without its generation, Google would keep the object as an old version
+		answer, err := b.call(ctx, request{permission: "s3:GetObject", method: http.MethodHead, key: b.key(name)})
+		if err != nil {
+			return err
+		}
+		if generation := answer.Header.Get(generationHeader); generation != "" {
+			query.Set("generation", generation)
+		}
+	}
+	answer, err := b.call(ctx, request{permission: "s3:DeleteObject", method: http.MethodDelete, key: b.key(name), query: query})
+	if err != nil {
 		return err
 	}
-	status := answer.HTTPStatusCode()
-	text := fmt.Sprintf("the bucket %s answers %d %s", b.name, status, http.StatusText(status))
-	if errors.As(err, &refusal) && errorCode.MatchString(refusal.ErrorCode()) {
-		text += " (" + refusal.ErrorCode() + ")"
+	if strings.EqualFold(answer.Header.Get("X-Amz-Delete-Marker"), "true") { // the only sign of suspended versioning
+		b.hasVersions = true
 	}
-	switch status {
-	case http.StatusOK:
-		text += ", and not as S3 does: check backup.s3.endpoint"
-	case http.StatusForbidden:
-		text += ": check the credentials, and that they may list, read, write and delete"
-	case http.StatusMovedPermanently:
-		text += ": check backup.s3.region"
+	return nil
+}
+
+// versionPage is an answer to ListObjectVersions.
+type versionPage struct {
+	Versions            []listedVersion `xml:"Version"`
+	DeleteMarkers       []listedVersion `xml:"DeleteMarker"`
+	IsTruncated         bool
+	NextKeyMarker       string
+	NextVersionIDMarker string `xml:"NextVersionIdMarker"`
+}
+
+type listedVersion struct {
+	Key      string
+	ID       string `xml:"VersionId"`
+	IsLatest bool
+}
+
+// hidden lists the deleted files whose names begin with prefix. A bucket with versioning only hides such a file behind a delete
+// marker, and keeps its versions. The result has the version IDs by file name. Delete markers come last in each list: if a
+// marker were removed first, its file would reappear.
+func (b *bucket) hidden(ctx context.Context, prefix string) (map[string][]string, error) {
+	if !b.hasVersions || b.hasGenerations { // with generations, remove has deleted the file permanently
+		return nil, nil
 	}
-	return errors.New(text)
+	versions, markers, deleted := map[string][]string{}, map[string][]string{}, map[string][]string{}
+	query := url.Values{"versions": {""}, "prefix": {b.key(prefix)}}
+	for more := true; more; {
+		var page versionPage
+		_, err := b.call(ctx, request{permission: "s3:ListBucketVersions", method: http.MethodGet, query: query, into: &page})
+		if refused, ok := errors.AsType[*bucketError](err); ok && refused.status == http.StatusNotImplemented {
+			return nil, nil // Cloudflare R2 sends version IDs, and keeps no versions
+		}
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range page.Versions {
+			versions[b.name(v.Key)] = append(versions[b.name(v.Key)], v.ID)
+		}
+		for _, m := range page.DeleteMarkers {
+			markers[b.name(m.Key)] = append(markers[b.name(m.Key)], m.ID)
+			if m.IsLatest {
+				deleted[b.name(m.Key)] = nil
+			}
+		}
+		advances := page.NextKeyMarker != query.Get("key-marker") || page.NextVersionIDMarker != query.Get("version-id-marker")
+		more = page.IsTruncated && page.NextKeyMarker != "" && advances
+		query.Set("key-marker", page.NextKeyMarker)
+		query.Del("version-id-marker")
+		if page.NextVersionIDMarker != "" { // Amazon refuses an empty one
+			query.Set("version-id-marker", page.NextVersionIDMarker)
+		}
+	}
+	for name := range deleted {
+		deleted[name] = append(versions[name], markers[name]...)
+	}
+	return deleted, nil
+}
+
+// removeVersions permanently deletes the versions ids, in order. It stops at the first error.
+func (b *bucket) removeVersions(ctx context.Context, name string, ids []string) error {
+	for _, id := range ids {
+		_, err := b.call(ctx, request{
+			permission: "s3:DeleteObjectVersion", method: http.MethodDelete, key: b.key(name), query: url.Values{"versionId": {id}},
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -17,30 +17,36 @@ import (
 	"lictor/rpc/wire"
 )
 
+// This file lists backups, and reads them for a restore. All servers see the same bucket. But a folder is on the machine of one
+// server, and each leader has written to its own folder. So with folders, a server asks all other servers, too, with requests
+// that have Local set.
+
 // maxList is the largest list that another server may send, in bytes.
 const maxList = 64 << 20
 
 var (
-	errOff    = errors.New(wire.NoBackups)
-	errNoSuch = errors.New(wire.NoSuchBackup)
+	errOff    error = wire.ErrNoBackups
+	errNoSuch error = wire.ErrNoSuchBackup
 )
 
 // Answer returns a wire.BackupList as JSON, or the bytes of a backup. The caller has checked the rights, and closes the result.
 func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.ReadCloser, error) {
 	s, _ := b.current()
 	if req.Op == wire.SnapshotFetch {
-		return b.fetch(ctx, s, req.Name, req.Local)
+		return b.fetch(ctx, s, req)
 	}
-	read := b.list
+	var list *wire.BackupList
+	var err error
 	if req.Local {
-		read = b.listHere
+		list, err = b.listHere(ctx, s)
+	} else {
+		list, err = b.list(ctx, s, req)
 	}
-	list, err := read(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	if !req.Local {
-		if list.Place == "" && len(list.Missing) == 0 {
+		if list.Place == "" && len(list.Missing) == 0 { // all servers have answered, and none has a backup block
 			return nil, errOff
 		}
 		n := b.cfg.State().Backups()
@@ -48,6 +54,9 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 		if list.Latest, err = latest(list, n); err != nil {
 			list.NoLatest = err.Error()
 		}
+	}
+	if req.Summary {
+		list = summary(list)
 	}
 	text, err := json.Marshal(list)
 	return io.NopCloser(bytes.NewReader(text)), err
@@ -57,7 +66,7 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 func (b *Backups) files(ctx context.Context, in store) (good, unfinished []wire.Backup, err error) {
 	ctx, cancel := context.WithTimeout(ctx, listTime)
 	defer cancel()
-	sizes, err := in.list(ctx, "lictor-"+b.cfg.Datacenter+"-")
+	sizes, err := in.list(ctx, b.namePrefix())
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the backups: %w", err)
 	}
@@ -94,21 +103,45 @@ func (b *Backups) listHere(ctx context.Context, s Settings) (*wire.BackupList, e
 	return list, err
 }
 
-// list returns the backups in the bucket, or those in the folders of all servers.
-func (b *Backups) list(ctx context.Context, s Settings) (*wire.BackupList, error) {
+// list returns the backups in the bucket, or those in the folders of all servers. The newest comes first.
+func (b *Backups) list(ctx context.Context, s Settings, asked *wire.SnapshotRequest) (*wire.BackupList, error) {
 	list, err := b.listHere(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	if s.Bucket == "" {
-		b.addOthers(ctx, list)
+		b.addOthers(ctx, list, asked)
 	}
 	slices.SortFunc(list.Backups, func(x, y wire.Backup) int { return cmp.Or(y.Time.Compare(x.Time), cmp.Compare(y.Index, x.Index)) })
 	return list, nil
 }
 
-// addOthers adds what the other servers have. They may share one folder.
-func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList) {
+// forLeader takes the place of a user's request when the leader needs a list for its own duty.
+var forLeader = &wire.SnapshotRequest{Summary: true}
+
+// summary returns what a caller without a token may learn of a list: whether the server makes backups, and one entry for each
+// cluster that has backups there. See wire.SnapshotRequest.Summary.
+func summary(list *wire.BackupList) *wire.BackupList {
+	short := &wire.BackupList{}
+	if list.Place != "" {
+		short.Place = "the place of another server"
+	}
+	for _, x := range list.Backups {
+		if !slices.ContainsFunc(short.Backups, func(known wire.Backup) bool { return known.Cluster == x.Cluster }) {
+			short.Backups = append(short.Backups, wire.Backup{Name: x.Cluster, Cluster: x.Cluster})
+		}
+	}
+	return short
+}
+
+// forOneServer returns the request with which another server is asked for its own backups, with the token of the user.
+func forOneServer(asked *wire.SnapshotRequest, op int) *wire.SnapshotRequest {
+	return &wire.SnapshotRequest{Op: op, Name: asked.Name, Local: true, Summary: asked.Summary, Token: asked.Token, From: asked.From}
+}
+
+// addOthers adds the backups of the other servers to list. Several servers may share one folder, so a backup can be
+// listed by more than one.
+func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList, asked *wire.SnapshotRequest) {
 	ctx, cancel := context.WithTimeout(ctx, listTime)
 	defer cancel()
 	others := b.cfg.Others()
@@ -117,7 +150,7 @@ func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList) {
 	for i, server := range others {
 		asking.Go(func() {
 			var answer io.ReadCloser
-			if answer, errs[i] = b.cfg.Ask(ctx, server.Addr, &wire.SnapshotRequest{Op: wire.SnapshotList, Local: true}); errs[i] == nil {
+			if answer, errs[i] = b.cfg.Ask(ctx, server.Addr, forOneServer(asked, wire.SnapshotList)); errs[i] == nil {
 				defer answer.Close()
 				errs[i] = json.NewDecoder(io.LimitReader(answer, maxList)).Decode(&lists[i])
 			}
@@ -145,41 +178,46 @@ func (b *Backups) addOthers(ctx context.Context, list *wire.BackupList) {
 	}
 }
 
-// latest returns the newest backup of this cluster, or if it has none, of the cluster that has made the last one. If the operator
-// may well mean another one, it returns an error.
+// latest returns the name of the newest backup of this cluster. If this cluster has none, it chooses among the backups
+// of the cluster that made the most recent one. It returns an error if the choice is ambiguous.
 func latest(list *wire.BackupList, n state.Backups) (string, error) {
-	has := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
-	if len(list.Missing) > 0 && !has(func(x wire.Backup) bool { return x.Name == n.Newest }) {
+	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
+	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == n.Newest }) {
 		return "", errors.New("a server whose folder could not be read may have the newest backup")
 	}
 	if len(list.Backups) == 0 {
 		return "", errors.New("there is no backup of this datacenter in " + list.Place)
 	}
 	cluster := list.Backups[0].Cluster
-	if has(func(x wire.Backup) bool { return x.Cluster == n.Cluster }) {
+	if hasBackup(func(x wire.Backup) bool { return x.Cluster == n.Cluster }) {
 		cluster = n.Cluster
 	}
-	series := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
+	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
 	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
-	first, last := slices.MinFunc(series, byIndex), slices.MaxFunc(series, byIndex)
+	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
+	// The backups of a second cluster make the choice ambiguous if that cluster may have the data that the operator wants. The
+	// danger is a chosen cluster that was started empty after the loss of the second one, and was never restored.
 	for _, x := range list.Backups {
-		var rival bool
+		var isAmbiguous bool
 		switch {
 		case x.Cluster == cluster:
-		case cluster == n.Cluster: // this cluster may be the empty successor of one whose files have come late
-			rival = !last.Restored && x.Time.Before(n.Since)
-		default: // the same, or both have run at the same time
-			rival = !last.Restored || x.Time.After(first.Time)
+		case cluster == n.Cluster:
+			// This cluster was chosen. x is older than its backups, and may have appeared only after mayBegin had looked.
+			isAmbiguous = !last.Restored && x.Time.Before(n.Since)
+		default:
+			// Another cluster was chosen. It must have been restored, and must not have run at the same time as the cluster of x.
+			isAmbiguous = !last.Restored || x.Time.After(first.Time)
 		}
-		if rival {
+		if isAmbiguous {
 			return "", fmt.Errorf("%s has the backups of several clusters: %s and %s", list.Place, last.Name, x.Name)
 		}
 	}
 	return last.Name, nil
 }
 
-// fetch opens a backup. Unless local is true, it may be in the folder of another server.
-func (b *Backups) fetch(ctx context.Context, s Settings, name string, local bool) (io.ReadCloser, error) {
+// fetch opens a backup. Unless the request is Local, it may be in the folder of another server.
+func (b *Backups) fetch(ctx context.Context, s Settings, asked *wire.SnapshotRequest) (io.ReadCloser, error) {
+	name := asked.Name
 	if _, ok := parseName(b.cfg.Datacenter, name); !ok {
 		return nil, errNoSuch
 	}
@@ -194,16 +232,19 @@ func (b *Backups) fetch(ctx context.Context, s Settings, name string, local bool
 			return file, nil
 		}
 	}
-	if !local && s.Bucket == "" {
+	// This server does not have the backup. Find the servers that list it, and try each of them.
+	if !asked.Local && s.Bucket == "" {
 		others := &wire.BackupList{}
-		b.addOthers(ctx, others)
+		b.addOthers(ctx, others, asked)
 		i := slices.IndexFunc(others.Backups, func(x wire.Backup) bool { return x.Name == name })
 		for _, server := range b.cfg.Others() {
-			if i >= 0 && (len(others.Backups[i].Servers) == 0 || slices.Contains(others.Backups[i].Servers, server.Name)) {
-				var file io.ReadCloser
-				if file, err = b.cfg.Ask(ctx, server.Addr, &wire.SnapshotRequest{Op: wire.SnapshotFetch, Name: name, Local: true}); err == nil {
-					return file, nil
-				}
+			if i < 0 || !mayHave(server, others.Backups[i]) {
+				continue
+			}
+			var file io.ReadCloser
+			file, err = b.cfg.Ask(ctx, server.Addr, forOneServer(asked, wire.SnapshotFetch))
+			if err == nil {
+				return file, nil
 			}
 		}
 	}
@@ -211,4 +252,9 @@ func (b *Backups) fetch(ctx context.Context, s Settings, name string, local bool
 		return nil, errNoSuch
 	}
 	return nil, err
+}
+
+// mayHave reports whether a server may have a backup: the list names that server for the backup, or names none.
+func mayHave(server Server, backup wire.Backup) bool {
+	return len(backup.Servers) == 0 || slices.Contains(backup.Servers, server.Name)
 }

@@ -18,7 +18,7 @@ var namePattern = regexp.MustCompile(`^lictor-([^/\\]+)-(\d{8}T\d{6}Z)-([0-9a-f]
 
 const (
 	timeInName = "20060102T150405Z"
-	partial    = ".partial" // follows the name until the backup has been read back
+	partial    = ".partial" // follows the name in a folder until the backup has been read back
 )
 
 func nameOf(dc string, x wire.Backup) string {
@@ -32,6 +32,9 @@ func nameOf(dc string, x wire.Backup) string {
 	return name + ".snap"
 }
 
+// namePrefix begins the names of this datacenter's backups.
+func (b *Backups) namePrefix() string { return "lictor-" + b.cfg.Datacenter + "-" }
+
 // parseName returns false if name is not that of a backup of this datacenter.
 func parseName(dc, name string) (wire.Backup, bool) {
 	m := namePattern.FindStringSubmatch(name)
@@ -40,7 +43,9 @@ func parseName(dc, name string) (wire.Backup, bool) {
 	}
 	at, badTime := time.Parse(timeInName, m[2])
 	index, badIndex := strconv.ParseUint(m[4], 10, 64)
-	return wire.Backup{Name: name, Time: at, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != ""}, badTime == nil && badIndex == nil
+	return wire.Backup{
+		Name: name, Time: at, Cluster: m[3], Index: index, Restored: m[5] != "", Encrypted: m[6] != "",
+	}, badTime == nil && badIndex == nil
 }
 
 // IsName reports whether name is that of a backup.

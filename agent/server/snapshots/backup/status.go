@@ -11,12 +11,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// status returns the leader's note, and for how long there has been no good backup. If the leader has noted nothing and this
-// server has a backup block, the time counts from when it got the block.
+// status returns the leader's note (the record about backups in Raft), and the time since the last good backup. If backups were
+// turned on later than that, the time counts from then. If the note has no schedule and this server's configuration has a backup
+// block, the time counts from when that block took effect.
 func (b *Backups) status() (n state.Backups, age time.Duration) {
 	n = b.cfg.State().Backups()
 	if s, since := b.current(); n.Interval == 0 && s.on() {
 		n.Interval, n.Since = s.Interval, since
+		// The leader must not write the note while the log has format 1, or while Consul servers may come back. Without the note
+		// it makes no backups. Held means that backups are on, but that the leader deliberately makes none.
 		if !b.cfg.MayNote() {
 			n.Error, n.Held = errNoNote.Error(), true
 		}
@@ -27,10 +30,13 @@ func (b *Backups) status() (n state.Backups, age time.Duration) {
 	return n, min(time.Since(n.LastGood), time.Since(n.Since))
 }
 
-// Trouble returns nil if backups are off, or if the last good one is not older than two intervals.
+// Trouble returns nil if backups are off, or if the last good one is not older than two intervals. But if backups are held, it
+// reports that at once, whatever their age. They are held if the leader must not write its note yet (errNoNote), or if a new
+// cluster has found the backups of another cluster (errHeld).
 func (b *Backups) Trouble() *wire.BackupTrouble {
 	n, age := b.status()
-	if !n.Held && age/2 <= n.Interval {
+	withinTwoIntervals := age/2 <= n.Interval
+	if !n.Held && withinTwoIntervals {
 		return nil
 	}
 	t := &wire.BackupTrouble{Interval: n.Interval.String(), Error: n.Error}
@@ -40,7 +46,7 @@ func (b *Backups) Trouble() *wire.BackupTrouble {
 	return t
 }
 
-// Inventory says how backups go to their bucket. It returns nil if this server has none.
+// Inventory describes how backups are protected on their way to the bucket. It returns nil if this server has no bucket.
 func (b *Backups) Inventory() *wire.BucketInventory {
 	s, _ := b.current()
 	if s.Bucket == "" {

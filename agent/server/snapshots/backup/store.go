@@ -9,18 +9,23 @@ import (
 	"path/filepath"
 	"strings"
 
-	"lictor/atomicfile"
+	"lictor/internal/atomicfile"
 )
 
 // store is a place for backups: a folder or a bucket.
 type store interface {
 	// list returns the sizes of the files whose names begin with prefix, by name.
 	list(ctx context.Context, prefix string) (map[string]int64, error)
-	// put makes a file of what write writes. After an error, a part of it may be there.
+	// put creates a file with the bytes that write produces. After an error, a partial file may remain.
 	put(ctx context.Context, name string, write func(io.Writer) error) error
 	get(ctx context.Context, name string) (io.ReadCloser, error)
-	rename(ctx context.Context, from, to string) error
 	remove(ctx context.Context, name string) error
+}
+
+// renamer is a store in which a file can be incomplete, and can be renamed. A bucket is not a renamer: it has only
+// complete files, and could rename only by copying. With versioning or Object Lock, it would then keep both copies.
+type renamer interface {
+	rename(ctx context.Context, from, to string) error
 }
 
 // folder is a store on this machine.

@@ -12,8 +12,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// write saves a snapshot and reads it back. Only a good file gets its final name. write sets made.Index, made.Name and made.Size.
-func (b *Backups) write(ctx context.Context, to store, encryptTo string, made *wire.Backup) (err error) {
+// write saves a snapshot and reads it back. Only a good archive gets its final name. write sets made.Index, made.Name and made.Size.
+//
+// A folder gets the file under a temporary name, and the file is renamed after it was read back. A bucket cannot rename, so the
+// archive is checked before the upload, which uses the final name. After an error, write removes the file.
+func (b *Backups) write(ctx context.Context, to store, encryptTo string, caKey []byte, made *wire.Backup) (err error) {
 	_, unfinished, err := b.files(ctx, to)
 	if err != nil {
 		return err
@@ -23,36 +26,55 @@ func (b *Backups) write(ctx context.Context, to store, encryptTo string, made *w
 		return err
 	}
 	defer saved.Close()
-	for _, x := range unfinished { // of a leader that has died. If one stays, it only takes room
+	for _, x := range unfinished { // left by a leader that crashed; a failed removal only wastes space
 		if x.Cluster == made.Cluster && x.Index < made.Index {
 			to.remove(ctx, x.Name+partial)
 		}
 	}
 	made.Name = nameOf(b.cfg.Datacenter, *made)
-	temporary := made.Name + partial
+	name, copyArchive := made.Name, b.copyChecked
+	renamer, canRename := to.(renamer)
+	if canRename {
+		name, copyArchive = made.Name+partial, io.Copy
+	}
+	key := fileKey{caKey: caKey}
+	mayExist := canRename // a failed put can leave a file in a folder, but not in a bucket
 	defer func() {
-		if err != nil {
-			to.remove(ctx, temporary)
+		if err != nil && mayExist {
+			to.remove(ctx, name)
 		}
 	}()
-	var key fileKey
-	err = to.put(ctx, temporary, func(w io.Writer) error {
-		if encryptTo != "" {
-			return key.encrypt(w, saved, encryptTo)
+	err = to.put(ctx, name, func(w io.Writer) error {
+		sealed, err := key.encrypt(w, encryptTo)
+		if err != nil {
+			return err
 		}
-		_, err := io.Copy(w, saved)
-		return err
+		if _, err := copyArchive(sealed, saved); err != nil {
+			return err
+		}
+		return sealed.Close()
 	})
 	if err != nil {
 		return fmt.Errorf("write the backup: %w", err)
 	}
-	if made.Size, err = b.readBack(ctx, to, temporary, key.bytes, made.Index); err != nil {
+	mayExist = true
+	if made.Size, err = b.readBack(ctx, to, name, key.bytes, made.Index); err != nil {
 		return fmt.Errorf("read the backup back: %w", err)
 	}
-	if err := to.rename(ctx, temporary, made.Name); err != nil {
+	if !canRename {
+		return nil
+	}
+	if err := renamer.rename(ctx, name, made.Name); err != nil {
 		return fmt.Errorf("give the backup its name: %w", err)
 	}
 	return nil
+}
+
+// copyChecked is like io.Copy, but fails if a restore would refuse the archive.
+func (b *Backups) copyChecked(w io.Writer, saved io.Reader) (int64, error) {
+	var size counter
+	_, err := archive.Check(io.TeeReader(saved, io.MultiWriter(w, &size)), b.cfg.MaxState)
+	return int64(size), err
 }
 
 // readBack checks that a file has the snapshot with this index, and returns its size. key is nil if it is not encrypted.
@@ -87,31 +109,44 @@ func (c *counter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// fileKey remembers the random key with which age encrypts one file. With it, the leader can read that file back, and no
-// other. The file itself has the key only in a form that the operator's private key opens.
+// fileKey is an age recipient that remembers the random key with which age encrypts one file. With that key, the leader
+// can read this file back, and no other. The file itself holds the key only encrypted to the operator's keys.
 type fileKey struct {
-	to    age.Recipient
+	to    []age.Recipient
+	caKey []byte // goes into the header, unless it is nil
 	bytes []byte
 }
 
 // Wrap implements age.Recipient.
 func (k *fileKey) Wrap(key []byte) ([]*age.Stanza, error) {
 	k.bytes = append([]byte(nil), key...)
-	return k.to.Wrap(key)
+	var all []*age.Stanza
+	for _, recipient := range k.to {
+		stanzas, err := recipient.Wrap(key)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, stanzas...)
+	}
+	if k.caKey == nil {
+		return all, nil
+	}
+	stanza, err := sealCAKey(k.caKey, k.to)
+	return append(all, stanza), err
 }
 
-func (k *fileKey) encrypt(w io.Writer, r io.Reader, publicKey string) error {
-	recipients, err := age.ParseRecipients(strings.NewReader(publicKey))
-	if err != nil {
-		return err
+// encrypt returns a writer that encrypts to w for each of the public keys, which are one on each line. Without keys, it
+// does not encrypt. The caller closes the writer, which leaves w open.
+func (k *fileKey) encrypt(w io.Writer, publicKeys string) (_ io.WriteCloser, err error) {
+	if publicKeys == "" {
+		return nopCloser{w}, nil
 	}
-	k.to = recipients[0]
-	sealed, err := age.Encrypt(w, k)
-	if err != nil {
-		return err
+	if k.to, err = age.ParseRecipients(strings.NewReader(publicKeys)); err != nil {
+		return nil, err
 	}
-	if _, err := io.Copy(sealed, r); err != nil {
-		return err
-	}
-	return sealed.Close()
+	return age.Encrypt(w, k)
 }
+
+type nopCloser struct{ io.Writer }
+
+func (nopCloser) Close() error { return nil }

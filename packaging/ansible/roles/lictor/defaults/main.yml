@@ -4,7 +4,7 @@
 # The folder with the packages on the machine that runs Ansible. "make dist" fills it.
 lictor_packages: "{{ playbook_dir }}/../../dist"
 
-# Whether the first server founds a new cluster, if it is not a member of one.
+# Whether the first server creates a new cluster, if it is not a member of one.
 lictor_found: false
 
 # The addresses of the servers.

@@ -1,0 +1,44 @@
+package issuer
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/cap/jwt"
+)
+
+// If a token has no start time or no expiry, the JWT library derives the missing time from the other one and a leeway, as in
+// Consul. The library may then report that the token is not valid yet or has expired, although no clock is wrong. This file
+// gives the operator a better message for that case.
+
+// explainMissingTime returns a better error than invalid if the library has refused a token because the token lacks a time. The
+// library checks times only after the signature, so the token is authentic.
+func (v *Verifier) explainMissingTime(token string, invalid *InvalidError) *InvalidError {
+	if invalid.Reason != NotYetValid && invalid.Reason != Expired {
+		return invalid
+	}
+	var claims struct{ Exp, Iat, Nbf any }
+	text, err := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1]) // checkForm has counted the parts
+	if err != nil || json.Unmarshal(text, &claims) != nil {
+		return invalid
+	}
+	hasStart := claims.Iat != nil || claims.Nbf != nil
+	switch c := &v.cfg; {
+	case invalid.Reason == NotYetValid && !hasStart:
+		return &InvalidError{NoTime, fmt.Sprintf("it has neither iat nor nbf, so it counts only for the last %s before it expires: "+
+			"let the issuer add iat, or set %s to the lifetime of its tokens", leeway(c.NotBeforeLeeway), c.Names.NotBeforeLeeway)}
+	case invalid.Reason == Expired && claims.Exp == nil:
+		return &InvalidError{Expired, fmt.Sprintf("it has no exp, so it counts only for its first %s: "+
+			"get a new token, let the issuer add exp, or raise %s", leeway(c.ExpirationLeeway), c.Names.ExpirationLeeway)}
+	}
+	return invalid
+}
+
+// leeway returns the time that a setting for a leeway stands for.
+func leeway(setting time.Duration) time.Duration {
+	return max(cmp.Or(setting, jwt.DefaultLeewaySeconds*time.Second), 0)
+}

@@ -1,0 +1,87 @@
+package acl
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// A cached answer must not outlive the rights with which it was made. So each answer has a stamp, which is a hash of these rights.
+// All code that caches an answer, or waits for the next one, compares that stamp with the current stamp. The stamp travels between
+// agents in wire.QueryMeta.Rights, because only the answering server knows which rights it has applied.
+
+// Stamp identifies the caller's rights: the rules, the default policy and the mode. It is the same on all agents that
+// decide alike, and is never 0. It takes the same time for any number of rules.
+func (c *Caller) Stamp() uint64 {
+	const always, reportMode = 1, 2
+	stamp := uint64(always)
+	if c.rules != nil {
+		stamp |= c.rules.digest << 2
+	}
+	if c.Observe != nil {
+		stamp |= reportMode
+	}
+	return stamp
+}
+
+// RecheckEvery is the shortest pause between two lookups of a waiting caller's rights.
+const RecheckEvery = time.Second
+
+// AwaitChange calls lookup every RecheckEvery. It returns true as soon as the token is refused, or its rights have another
+// stamp. It returns false if ctx ends first.
+func AwaitChange(ctx context.Context, stamp uint64, lookup func(context.Context) (*Caller, error)) bool {
+	tick := time.NewTicker(RecheckEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-tick.C:
+		}
+		if c, err := lookup(ctx); Changed(stamp, c, err) {
+			return true
+		}
+	}
+}
+
+// Changed reports whether the result of a lookup shows that a token's rights differ from stamp. A refusal of the token counts as a
+// change, and any other error does not.
+func Changed(stamp uint64, now *Caller, err error) bool {
+	if err != nil {
+		return wire.RefusedByACLs(err)
+	}
+	return now.Stamp() != stamp
+}
+
+// digestOfRules returns a hash of what the rules permit. The names of their policies do not count.
+func digestOfRules(rules []Rule) uint64 {
+	var b []byte
+	for _, r := range rules {
+		kind := byte(0)
+		if r.Prefix {
+			kind = 1
+		}
+		b = append(b, byte(r.Resource), kind, byte(r.Level))
+		b = append(binary.AppendUvarint(b, uint64(len(r.Name))), r.Name...)
+	}
+	return digest(b)
+}
+
+// digestOfSets returns a hash of the sets and of the default policy.
+func (m *Rules) digestOfSets() uint64 {
+	b := []byte{byte(m.fallback)}
+	for _, s := range m.of {
+		if s != nil {
+			b = binary.LittleEndian.AppendUint64(b, s.digest)
+		}
+	}
+	return digest(b)
+}
+
+func digest(b []byte) uint64 {
+	sum := sha256.Sum256(b)
+	return binary.LittleEndian.Uint64(sum[:])
+}

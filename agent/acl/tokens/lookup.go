@@ -1,0 +1,174 @@
+package tokens
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file runs the lookups of tokens at the servers, and detects that the servers are down. All callers with the same token
+// share one lookup. A lookup continues when its callers have given up, so that an outage is detected even if all callers have
+// short deadlines.
+
+const (
+	// askTimeout is how long the servers may take to answer. After that, they count as down.
+	askTimeout = 7 * time.Second
+	// retryInterval is the pause within a lookup after an attempt that failed at once. An agent that has just started may not know
+	// the servers yet.
+	retryInterval = 500 * time.Millisecond
+	// outagePause is how long no lookup starts after a lookup without an answer.
+	outagePause = 5 * time.Second
+	// otherDatacenterTimeout is how long the next datacenter may take if the first does not know a token.
+	otherDatacenterTimeout = 1500 * time.Millisecond
+	// minWaitDivisor sets how long a caller waits for a new lookup while the servers seem to be down: its usual wait, divided by
+	// this number. The servers may be back, and the token may have changed.
+	minWaitDivisor = 6
+)
+
+// lookup is a running request for the rights of a token.
+type lookup struct {
+	begun time.Time
+	done  chan struct{} // closed when the fields below are set
+
+	answered bool // caller and err are from the servers
+	caller   *acl.Caller
+	err      error
+}
+
+// lookups has the running lookups of a Resolver, and what their results say about the servers.
+type lookups struct {
+	base    context.Context // ends with Run
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	open        map[string]*lookup // by secret
+	silentSince time.Time          // start of the first lookup since the last answer; zero if there is none
+	pausedUntil time.Time          // no lookup starts before this time; zero while the servers answer
+}
+
+// Run cancels all lookups when ctx ends, and returns when they have ended.
+func (r *Resolver) Run(ctx context.Context) error {
+	<-ctx.Done()
+	r.mu.Lock()
+	r.lookups.cancel()
+	r.mu.Unlock()
+	r.lookups.running.Wait()
+	return nil
+}
+
+// startLookup returns the running lookup of a token, or starts one. It returns nil if no lookup may start, because the servers did
+// not answer a moment ago. The errors are those of acl.Guesses. old is the cache entry of the token, or nil.
+func (r *Resolver) startLookup(secret string, old *cacheEntry) (*lookup, error) {
+	recovery := r.IsRecovery(secret)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all, now := &r.lookups, time.Now()
+	if l := all.open[secret]; l != nil {
+		return l, nil
+	}
+	if now.Before(all.pausedUntil) || all.base.Err() != nil {
+		return nil, nil
+	}
+	// A token that is not in the cache may be a guess. The rate of such lookups is limited: see acl.Guesses.
+	guess := old == nil && !recovery && secret != wire.ACLAnonymousSecret
+	if guess {
+		if len(secret) > maxSecret {
+			return nil, wire.ErrACLNotFound
+		}
+		if err := r.guesses.Begin(secret, now); err != nil {
+			return nil, err
+		}
+	}
+	if !all.pausedUntil.IsZero() {
+		all.pausedUntil = now.Add(outagePause) // one lookup is enough to find out whether the servers are back
+	}
+	if all.silentSince.IsZero() {
+		all.silentSince = now
+	}
+	l := &lookup{begun: now, done: make(chan struct{})}
+	all.open[secret] = l
+	from := ""
+	if old != nil {
+		from = old.from
+	}
+	all.running.Go(func() {
+		ctx, cancel := context.WithTimeout(all.base, askTimeout)
+		defer cancel()
+		l.caller, l.err = r.ask(ctx, secret, from, recovery)
+		l.answered = r.isAnswer(ctx, l.err)
+		r.finishLookup(l, secret, guess)
+	})
+	return l, nil
+}
+
+// finishLookup wakes the callers of a lookup, and records whether the servers have answered.
+func (r *Resolver) finishLookup(l *lookup, secret string, guess bool) {
+	foundOrUnanswered := l.err == nil || !l.answered
+	if guess && foundOrUnanswered {
+		r.guesses.TakeBack(secret)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	defer close(l.done)
+	all := &r.lookups
+	delete(all.open, secret)
+	switch {
+	case all.base.Err() != nil, errors.Is(l.err, wire.ErrRateLimited): // a shutdown or a rate limit is no sign of an outage
+		if all.silentSince.Equal(l.begun) {
+			all.silentSince = time.Time{}
+		}
+	case l.answered:
+		if !all.pausedUntil.IsZero() {
+			r.cfg.Log.Info("the servers answer questions about tokens again")
+		}
+		all.silentSince, all.pausedUntil = time.Time{}, time.Time{}
+	case !all.silentSince.IsZero() && !all.silentSince.After(l.begun): // no other lookup was answered meanwhile
+		if all.pausedUntil.IsZero() {
+			r.cfg.Log.Warn("no server answers questions about tokens; acl.down_policy counts", "policy", r.cfg.DownPolicy, "error", l.err)
+		}
+		all.pausedUntil = time.Now().Add(outagePause)
+	}
+}
+
+// silence returns for how long lookups have been without an answer.
+func (r *Resolver) silence() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.lookups.silentSince.IsZero() {
+		return 0
+	}
+	return time.Since(r.lookups.silentSince)
+}
+
+// retryUntilAnswered calls fn until a server has answered or ctx ends. If the servers already count as down, it calls fn only
+// once.
+func (r *Resolver) retryUntilAnswered(ctx context.Context, fn func() error) error {
+	for {
+		err := fn()
+		if !r.unanswered(err) || r.silence() >= askTimeout {
+			return err
+		}
+		if !sleep.For(ctx, retryInterval) {
+			return err
+		}
+	}
+}
+
+// isAnswer reports whether err, the result of a lookup, is an answer of the servers. ctx is the context of the lookup.
+func (r *Resolver) isAnswer(ctx context.Context, err error) bool {
+	if err == nil || errors.Is(err, wire.ErrACLNotFound) {
+		return true
+	}
+	return ctx.Err() == nil && !r.unanswered(err)
+}
+
+// unanswered reports whether err means that no server has answered. A rate limit does not count: otherwise a caller could trigger
+// the down policy by sending many requests.
+func (r *Resolver) unanswered(err error) bool {
+	return err != nil && !errors.Is(err, wire.ErrRateLimited) && r.cfg.Unanswered(err)
+}

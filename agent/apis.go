@@ -1,0 +1,123 @@
+package agent
+
+import (
+	"context"
+	"net/http"
+	"os"
+
+	"lictor/agent/acl"
+	"lictor/agent/acl/tokens"
+	"lictor/agent/config"
+	"lictor/agent/httpapi"
+	"lictor/agent/localrpc"
+	"lictor/agent/ui"
+	"lictor/rpc/memory"
+	"lictor/rpc/wire"
+	"lictor/version"
+)
+
+func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
+	return httpapi.Config{
+		Backend:            a,
+		Log:                a.log.Named("http"),
+		Audit:              a.audit,
+		TLS:                a.tls,
+		MaxConnsPerClient:  cfg.Limits.HTTPMaxConnsPerClient,
+		MaxConns:           cfg.Limits.HTTPMaxConns,
+		HandshakeTimeout:   cfg.Limits.HTTPSHandshakeTimeout,
+		HeaderTimeout:      cfg.HTTP.ReadHeaderTimeout,
+		IdleTimeout:        cfg.HTTP.IdleTimeout,
+		MaxBodyBytes:       int64(cfg.Limits.HTTPMaxBodySize),
+		MaxHeaderBytes:     cfg.HTTP.MaxHeaderBytes,
+		MaxMemory:          memory.ForRequests(),
+		BlockEndpoints:     cfg.HTTP.BlockEndpoints,
+		ResponseHeaders:    cfg.HTTP.ResponseHeaders,
+		AllowWriteHTTPFrom: cfg.HTTP.AllowWriteHTTPFrom,
+		Hosts:              httpapi.Hosts{Own: ownHosts(cfg), Allowed: cfg.HTTP.AllowedHosts},
+		DisablePathFilter:  cfg.HTTP.DisablePathFilter,
+		EnableDebug:        cfg.HTTP.EnableDebug,
+		Pretty:             cfg.Node.Dev,
+		Metrics:            a.metrics.Memory,
+		Proofs:             &a.proofs,
+		Prometheus:         a.metrics.Gatherer(),
+		Data: httpapi.Data{
+			Datacenter:        cfg.Node.Datacenter,
+			Node:              cfg.Node.Name,
+			DefaultQueryTime:  cfg.Limits.DefaultQueryTime,
+			MaxQueryTime:      cfg.Limits.MaxQueryTime,
+			HoldTimeout:       cfg.Limits.RPCHoldTimeout,
+			KVMaxValueSize:    int64(cfg.Limits.KVMaxValueSize),
+			TxnMaxReqLen:      int64(cfg.Limits.TxnMaxReqLen),
+			MaxCheckOutput:    cfg.Health.OutputMaxSize,
+			CheckKeys:         cfg.HTTP.CheckKeys,
+			ConfirmAfter:      rightsTTL(cfg),
+			NoCache:           !cfg.HTTP.UseCache,
+			CacheRate:         cfg.HTTP.CacheFetchRate,
+			CacheBurst:        cfg.HTTP.CacheFetchBurst,
+			NoCoordinates:     cfg.HTTP.DisableCoordinates,
+			TranslateWAN:      cfg.HTTP.TranslateWAN,
+			DiscoveryMaxStale: cfg.HTTP.DiscoveryMaxStale,
+		},
+	}
+}
+
+// ownHosts returns the names of this agent and its machine, in lower case.
+func ownHosts(cfg *config.Config) []string {
+	machine, _ := os.Hostname() // on an error the name is empty
+	names := []string{machine, cfg.Node.Name, "*." + cfg.Node.Domain, "*." + cfg.Node.AltDomain}
+	for i, name := range names {
+		names[i] = wire.Fold(name)
+	}
+	return names
+}
+
+// newAPIs creates the servers for programs on this machine: the HTTP API with the web UI, and the local RPC.
+func (a *Agent) newAPIs(cfg *config.Config) (err error) {
+	ac := a.apiConfig(cfg)
+	if a.views != nil { // an interface with a nil pointer would not be nil
+		ac.Views = a.views
+	}
+	if ac.PagesPath = cfg.HTTP.UIPath; ac.PagesPath != "" {
+		pages := ui.New(ui.Config{
+			// The pages are a part of the API, and call it.
+			API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
+			Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"),
+			Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,
+			Version: version.String(), Program: "lictor",
+			LeftAt: a.lan.LeftAt, Reports: a.gatherer.Latest,
+		})
+		ac.Pages, ac.PageToken = pages, pages.Token
+	}
+	if a.api, err = httpapi.New(ac); err != nil {
+		return err
+	}
+	var permits func(context.Context, string, acl.Permission) error
+	if cfg.ACL.Enabled {
+		permits = localBackend{a}.permits
+	}
+	a.localRPC, err = localrpc.New(localrpc.Config{
+		Backend: localBackend{a},
+		Permits: permits,
+		AuthKey: cfg.HTTP.RPCAuthKey.Bytes(),
+		Log:     a.log.Named("local_rpc"),
+		Audit:   a.audit,
+		DefaultToken: func() (string, string) {
+			secret, slot := a.TokenFor(tokens.Default)
+			if secret == "" {
+				return "", ""
+			}
+			return secret, string(slot)
+		},
+	})
+	return err
+}
+
+// serveAPIs serves the HTTP API and the local RPC.
+func (a *Agent) serveAPIs() {
+	for _, ln := range a.listeners.ofKind(apiKinds...) {
+		a.serveAPI(ln)
+	}
+	for _, ln := range a.listeners.ofKind(listenLocalRPC) {
+		a.life.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
+	}
+}

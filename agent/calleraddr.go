@@ -1,0 +1,186 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/internal/sleep"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// A server identifies a caller by its certificate or, failing that, by looking up the caller's source address in
+// gossip. Gossip has the address that an agent advertises. Behind NAT or a proxy, or on a machine with several
+// addresses, the source address is a different one. Only the called server sees it, and each server may see a different
+// address.
+//
+// So the agent asks servers for its source address and announces the answers in its gossip tags. It asks one server of
+// its datacenter periodically, and also any server that refuses a call from an unknown caller.
+
+const (
+	// callerAddrEvery is how often the agent asks for its source address. A NAT address can change, and the old address
+	// may then belong to another machine.
+	callerAddrEvery = 5 * time.Minute
+	// callerAddrRetry is the delay before a retry if no server answered.
+	callerAddrRetry = time.Second
+	// maxCallerAddrs is how many addresses the agent announces in a pool. A new one replaces the oldest.
+	maxCallerAddrs = 6
+
+	// introduction is how long gossip may need to bring a new address to all servers. During that time, a refused call
+	// is retried after introductionPause.
+	introduction      = 5 * time.Second
+	introductionPause = 50 * time.Millisecond
+)
+
+// callerAddr is a source address of this agent's calls that differs from its advertised address.
+type callerAddr struct {
+	addr   netip.Addr
+	seenBy rpc.Target // the server that reported addr; Addr is empty for the periodic query
+	remote bool       // seenBy is in another datacenter
+	since  time.Time  // when the agent began to announce it
+}
+
+// callerAddrs tracks the source addresses of this agent's calls. It implements rpc.Introducer.
+type callerAddrs struct {
+	a       *Agent
+	started time.Time
+
+	mu   sync.Mutex   // guards list
+	list []callerAddr // the oldest comes first
+}
+
+// announced returns the addresses for the LAN pool or, with remote, for the pools that have other datacenters. The newest comes first.
+func (c *callerAddrs) announced(remote bool) (addrs []netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, known := range slices.Backward(c.list) {
+		if known.remote == remote {
+			addrs = append(addrs, known.addr)
+		}
+	}
+	return addrs
+}
+
+// Introduce implements rpc.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
+// source address that this server sees, and reports whether the call should be retried.
+func (c *callerAddrs) Introduce(ctx context.Context, server rpc.Target) bool {
+	since, err := c.ask(ctx, server)
+	return err == nil && awaitIntroduction(ctx, since)
+}
+
+// starting reports whether to retry a refused call because the agent has just started and the servers may not know it
+// yet. It pauses before it returns true.
+func (c *callerAddrs) starting(ctx context.Context) bool { return awaitIntroduction(ctx, c.started) }
+
+// awaitIntroduction reports whether an announcement made at the time since may still be spreading through gossip. If
+// so, it pauses for introductionPause first. It returns false if ctx ends.
+func awaitIntroduction(ctx context.Context, since time.Time) bool {
+	if time.Since(since) > introduction {
+		return false
+	}
+	return sleep.For(ctx, introductionPause)
+}
+
+// follow keeps the addresses up to date. It returns when ctx ends.
+func (c *callerAddrs) follow(ctx context.Context) error {
+	checked := time.Now()
+	for ctx.Err() == nil {
+		pause := callerAddrEvery
+		// Servers of Consul and of older releases lack the method, so a quick retry would not help.
+		if _, err := c.ask(ctx, rpc.Target{}); err != nil && !errors.Is(err, wire.ErrNoMethod) {
+			pause = callerAddrRetry
+		}
+		if time.Since(checked) >= callerAddrEvery {
+			c.confirm(ctx)
+			checked = time.Now()
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		}
+	}
+	return nil
+}
+
+// confirm asks again each server that reported an address after refusing a call. If a server does not answer, confirm
+// forgets its address. If another server needs that address, its next refusal restores it.
+func (c *callerAddrs) confirm(ctx context.Context) {
+	c.mu.Lock()
+	list := slices.Clone(c.list)
+	c.mu.Unlock()
+	for _, known := range list {
+		if known.seenBy.Addr == "" { // this address is from the periodic query, which follow repeats
+			continue
+		}
+		if _, err := c.ask(ctx, known.seenBy); err != nil {
+			c.record(callerAddr{seenBy: known.seenBy})
+		}
+	}
+}
+
+// ask asks a server for the source address of this agent's calls, and records the answer. The zero Target means any
+// server of this datacenter. ask returns the time at which the agent began to announce that address, or the zero time
+// if it is the advertised address.
+func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (since time.Time, err error) {
+	var text string
+	if server.Addr == "" {
+		err = c.a.servers.askCallerAddr(ctx, &text)
+	} else {
+		err = c.a.conns.Call(ctx, server, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
+	}
+	if err != nil {
+		return since, err
+	}
+	addr, err := netip.ParseAddr(text)
+	if err != nil {
+		return since, err
+	}
+	cfg := c.a.cfg.Load()
+	seen := callerAddr{addr: addr.Unmap().WithZone(""), seenBy: server, since: time.Now()}
+	advertised := cfg.Network.AdvertiseLAN
+	if seen.remote = server.Addr != "" && server.Datacenter != cfg.Node.Datacenter; seen.remote {
+		advertised = cfg.Network.AdvertiseWAN
+	}
+	if seen.addr == advertised.Unmap() {
+		seen.addr = netip.Addr{}
+	}
+	return c.record(seen), nil
+}
+
+// record replaces the address that the server seen.seenBy reported earlier, and updates the gossip tags. seen.addr is
+// zero if there is nothing to announce for that server. record returns the time at which the agent began to announce
+// the address, or the zero time.
+func (c *callerAddrs) record(seen callerAddr) (since time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	before := len(c.list)
+	c.list = slices.DeleteFunc(c.list, func(known callerAddr) bool { return known.seenBy == seen.seenBy && known.addr != seen.addr })
+	if len(c.list) < before {
+		c.a.announcer.soon()
+	}
+	if !seen.addr.IsValid() {
+		return time.Time{}
+	}
+	var samePool []int
+	for i, known := range c.list {
+		if known.remote != seen.remote {
+			continue
+		}
+		if known.addr == seen.addr {
+			return known.since
+		}
+		samePool = append(samePool, i)
+	}
+	if len(samePool) == maxCallerAddrs {
+		c.list = slices.Delete(c.list, samePool[0], samePool[0]+1)
+	}
+	c.list = append(c.list, seen)
+	c.a.log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both",
+		"address", seen.addr, "other_datacenter", seen.remote)
+	c.a.announcer.soon()
+	return seen.since
+}

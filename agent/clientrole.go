@@ -1,0 +1,98 @@
+package agent
+
+import (
+	"context"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/encryption"
+	"lictor/agent/members"
+	"lictor/agent/server"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// clientRole is the role of a client agent.
+type clientRole struct{ a *Agent }
+
+const (
+	// sendUsesEvery is how often a client agent in ACL report mode sends its observations to the servers.
+	sendUsesEvery = 10 * time.Second
+	maxUsesSent   = 1024 // in one request
+)
+
+func (r clientRole) run() {
+	r.a.life.Every(sendUsesEvery, nil, r.sendUses)
+	r.a.followHomeCluster()
+}
+
+// sendUses sends this agent's observations in ACL report mode to the servers. Each observation is a use of a token: a request
+// that the agent has permitted, or would have refused. After an error, the unsent observations are kept for the next call.
+func (r clientRole) sendUses() {
+	unsent := r.a.access.report.Take()
+	for len(unsent) > 0 {
+		batch := unsent[:min(len(unsent), maxUsesSent)]
+		if err := r.a.servers.Call(r.a.life.run, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: batch}, &wire.Empty{}); err != nil {
+			r.a.log.Debug("could not send the report about tokens to the servers, will retry", "error", err)
+			r.a.access.report.Add(unsent...)
+			return
+		}
+		unsent = unsent[len(batch):]
+	}
+}
+
+// statementTimeout limits the time for sending an encryption report.
+const statementTimeout = 5 * time.Second
+
+// Notice sends this agent's encryption report to a server, if ev is a gossip query that asks for it. Only client agents need
+// this, because a server is asked for its report over RPC.
+func (r clientRole) Notice(ev serf.Event) {
+	query, ok := ev.(*serf.Query)
+	if !ok {
+		return
+	}
+	statement, ok := r.a.gatherer.Statement(query.Name, query.Payload)
+	if !ok {
+		return
+	}
+	r.a.life.tasks.Go(func() {
+		err := r.a.gatherer.Deliver(r.a.life.run, statement.Round, func() error {
+			ctx, cancel := context.WithTimeout(r.a.life.run, statementTimeout)
+			defer cancel()
+			statement.Report.Inventory = r.a.inventory()
+			return r.a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{})
+		})
+		if err != nil {
+			r.a.log.Debug("could not send this agent's encryption report to a server", "error", err)
+		}
+	})
+}
+
+// A client agent has no RPC port and no Raft, so the other methods have nothing to do.
+
+func (clientRole) Reload(server.Reloadable) error                        { return nil }
+func (clientRole) WouldRefuse(*tlsutil.Configurator) (_, _ []netip.Addr) { return nil, nil }
+func (clientRole) Recheck()                                              {}
+func (clientRole) RenewConns()                                           {}
+func (clientRole) HandOver(context.Context)                              {}
+func (clientRole) Leave(context.Context)                                 {}
+func (clientRole) Drain(context.Context) error                           { return nil }
+func (clientRole) Finish(context.Context)                                {}
+func (clientRole) Stop()                                                 {}
+
+// clientReports implements roleReports for a client agent.
+type clientReports struct{ a *Agent }
+
+func (r clientReports) AddStats(stats map[string]map[string]string) {
+	stats["consul"] = map[string]string{"known_servers": strconv.Itoa(len(members.Servers(r.a.lan.ServerMembers()))), "server": "false"}
+}
+
+func (r clientReports) WasRevoked(node string) bool { return r.a.identity.WasRevoked(node) }
+
+func (clientReports) AddTags(*members.Tags)                  {}
+func (clientReports) AddEncryption(*encryption.Parts)        {}
+func (clientReports) AddInventory(*wire.EncryptionInventory) {}

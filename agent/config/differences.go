@@ -1,0 +1,283 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/mod/semver"
+
+	"lictor/agent/config/discover"
+)
+
+// This file lists the settings that mean something different in Lictor than in Consul. "lictor takeover -rehearse", "lictor
+// takeover" and the first start of a server on Consul's data all check them, with Differences or DifferencesFrom.
+// docs/reference/differences.md explains each key. "Programs" are the applications that use the cluster, for example through its
+// HTTP API or DNS.
+
+// Difference is a setting for which Lictor behaves differently from the Consul agent that it replaces.
+type Difference struct {
+	Key string
+	// Effect says what programs would notice, and Advice says what to configure. Both are "" if programs are not
+	// affected.
+	Effect, Advice string
+}
+
+// Stops reports whether programs would notice the difference, so that it stops a takeover.
+func (d Difference) Stops() bool { return d.Effect != "" }
+
+func (d Difference) String() string { return d.Effect + ". " + d.Advice }
+
+// knownDifference is a row of knownDifferences. It has consulDefault, or applies, or both.
+type knownDifference struct {
+	key, effect, advice string // of the Difference
+	// consulDefault is Consul's default for the key, if Lictor has a different default. Setting the key explicitly
+	// removes the difference.
+	consulDefault string
+	// applies reports whether an agent of Consul with these settings has the difference.
+	applies func(InForce) bool
+}
+
+func (k knownDifference) difference() Difference { return Difference{k.key, k.effect, k.advice} }
+
+func knownDifferences() []knownDifference {
+	return []knownDifference{
+		// Programs would notice these.
+		{
+			key: aclDefaultPolicy, consulDefault: "allow", applies: on(aclEnabled),
+			effect: "Without acl.default_policy, Consul permits what no rule denies, and Lictor denies it: " +
+				"programs without a token would get 403, and DNS would know no names",
+			advice: "To keep Consul's behavior, add: " + lineFor(aclDefaultPolicy, "allow"),
+		},
+		{
+			key: "acl_enforce_version_8", applies: skipsNodeRules,
+			effect: "With acl_enforce_version_8 = false, Consul 1.7 asks for no rights for nodes, sessions and agents, and Lictor does",
+			advice: "Give your tokens these rights, then write: " + lineFor("acl_enforce_version_8", "true"),
+		},
+		{
+			key: "auto_encrypt.tls", applies: enrollsWithoutCA,
+			effect: "With auto_encrypt.tls and without a CA, Consul trusts everybody who answers, and Lictor does not start",
+			advice: "Add the CA of the servers: " + lineFor("ca_file", "consul-agent-ca.pem"),
+		},
+		{
+			key: "retry_join", applies: onlyUnknownClouds("retry_join"),
+			effect: "Lictor cannot ask the cloud provider in retry_join, so the agent would not find its cluster",
+			advice: "Add addresses, or a DNS name that has them: " + lineFor("retry_join", "servers.example.com"),
+		},
+		{
+			key: "retry_join_wan", applies: onlyUnknownClouds("retry_join_wan"),
+			effect: "Lictor cannot ask the cloud provider in retry_join_wan, so the server would not find the other datacenters",
+			advice: "Add addresses, or a DNS name that has them: " + lineFor("retry_join_wan", "servers.dc2.example.com"),
+		},
+		{
+			key: "recursors", applies: anyValue("recursors", isHostName),
+			effect: "Lictor leaves out recursors that have a host name, so DNS would not pass questions on to them",
+			advice: "Write their addresses in place of the names, such as: " + lineFor("recursors", "192.0.2.53"),
+		},
+		{
+			key: "http_config.block_endpoints", applies: anyValue("http_config.block_endpoints", blocksNothing),
+			effect: "An entry of http_config.block_endpoints blocks nothing, and Lictor does not start with it",
+			advice: "Remove it, or write the beginning of one path, such as: " + lineFor("http_config.block_endpoints", "/v1/kv"),
+		},
+		{
+			key: "node_name", applies: anyValue("node_name", func(name string) bool { return !isNodeName(strings.TrimSpace(name)) }),
+			effect: "Lictor does not start with a node_name that has spaces, slashes or more than 128 characters",
+			advice: "Rename the node, such as: " + lineFor("node_name", "web-1"),
+		},
+		{
+			key: DockerKey, applies: on(DockerKey),
+			effect: "Lictor does not run checks with docker_container_id, so they would be critical, " +
+				"and their services would get no traffic",
+			advice: `In place of that key, write: args = ["docker", "exec", "CONTAINER", "PROGRAM"]`,
+		},
+		{
+			key: "disable_remote_exec", applies: equals("disable_remote_exec", "false"),
+			effect: "Lictor has no remote execution, so consul exec would not reach the agent",
+			advice: "When nothing needs it any more, write: " + lineFor("disable_remote_exec", "true"),
+		},
+		{
+			key: "telemetry.circonus_submission_url", applies: on("telemetry.circonus_submission_url", "telemetry.circonus_api_app"),
+			effect: "Lictor sends no metrics to Circonus",
+			advice: "Remove the keys telemetry.circonus_*, and use another receiver, such as: " +
+				lineFor("telemetry.statsd_address", "127.0.0.1:8125"),
+		},
+
+		// These do not break programs.
+		{key: "acl.enable_token_persistence", consulDefault: "false", applies: on(aclEnabled)},
+		{key: "acl.role_ttl", consulDefault: "0s", applies: on(aclEnabled)},
+		{key: "connect.enabled", consulDefault: "false", applies: on("server")},
+		{key: "performance.raft_multiplier", consulDefault: "5", applies: on("server")},
+		{key: "disable_kv_key_validation", consulDefault: "false"},
+		{key: "ui_config.enabled", consulDefault: "false"},
+		{key: "unix_sockets.mode", applies: hasSocketWithoutMode},
+		{key: "dns_config.udp_answer_limit", applies: equals("dns_config.udp_answer_limit", "0")},
+		{key: "telemetry.disable_hostname", applies: showsHostToPrometheus},
+		{key: "telemetry.enable_host_metrics", applies: on("telemetry.enable_host_metrics")},
+		{key: "enable_syslog", applies: on("enable_syslog")},
+		{key: "auto_config.enabled", applies: on("auto_config.enabled")},
+		{key: "ui_config.dir", applies: on("ui_config.dir")},
+		{key: "ports.grpc", applies: on("ports.grpc")},
+		{key: "server_name", applies: on("server_name")},
+		{key: "read_replica", applies: on("read_replica")},
+		{key: "locality.region", applies: on("locality.region")},
+	}
+}
+
+// on returns a condition that holds if one of the keys turns something on.
+func on(keys ...string) func(InForce) bool {
+	return func(s InForce) bool { return slices.ContainsFunc(keys, s.isOn) }
+}
+
+func equals(key, value string) func(InForce) bool {
+	return func(s InForce) bool { return s.is(key, value) }
+}
+
+func anyValue(key string, fits func(string) bool) func(InForce) bool {
+	return func(s InForce) bool { return slices.ContainsFunc(s[key], fits) }
+}
+
+// skipsNodeRules reports whether acl_enforce_version_8 = false has an effect. Consul ignores the key from release 1.8 on.
+func skipsNodeRules(s InForce) bool {
+	isOld := semver.Compare("v"+s.text(ReleaseKey), "v1.8") < 0
+	return isOld && s.isOn(aclEnabled) && s.is("acl_enforce_version_8", "false")
+}
+
+func enrollsWithoutCA(s InForce) bool {
+	return s.isOn("auto_encrypt.tls") && !s.isOn("tls.internal_rpc.ca_file") && !s.isOn("tls.internal_rpc.ca_path")
+}
+
+// onlyUnknownClouds returns a condition that holds if every entry of a list is a cloud query that Lictor cannot run.
+func onlyUnknownClouds(key string) func(InForce) bool {
+	isUsable := func(entry string) bool {
+		q, err := discover.Parse(entry)
+		if err == nil {
+			_, err = q.Check()
+		}
+		return !discover.IsQuery(entry) || err == nil
+	}
+	return func(s InForce) bool { return len(s[key]) > 0 && !slices.ContainsFunc(s[key], isUsable) }
+}
+
+// isHostName reports whether an entry of recursors is neither a template nor a list of addresses.
+func isHostName(entry string) bool {
+	return !strings.Contains(entry, "{{") && slices.ContainsFunc(strings.Fields(entry), func(word string) bool {
+		_, err := parseRecursor(word)
+		return err != nil
+	})
+}
+
+func blocksNothing(path string) bool {
+	isRelative := path != "" && path[0] != '/'
+	return isRelative || notPlainPath.MatchString(path)
+}
+
+func hasSocketWithoutMode(s InForce) bool {
+	return strings.Contains(s.text("addresses.http"), "unix://") && !s.isOn("unix_sockets.mode")
+}
+
+func showsHostToPrometheus(s InForce) bool {
+	return s.isOn("telemetry.prometheus_retention_time") && !s.isOn("telemetry.disable_hostname")
+}
+
+// KnownDifferences returns all settings that mean something else in Lictor than in Consul.
+func KnownDifferences() (all []Difference) {
+	for _, row := range knownDifferences() {
+		all = append(all, row.difference())
+	}
+	return all
+}
+
+// Differences returns what would change if Lictor replaced a Consul agent with the settings in running. next is the
+// configuration that Lictor would get. If next is nil, a value that equals Consul's default is treated as not set,
+// because Consul does not report where a value comes from.
+//
+// With next, the result leaves out the known differences that the settings of next resolve. It also has the keys for which
+// next has another value than the running agent.
+func Differences(running InForce, next *Config) (found []Difference) {
+	var written InForce
+	if next != nil {
+		written = next.asConsulReads(running.text(ReleaseKey))
+	}
+	for _, row := range knownDifferences() {
+		isResolved := next != nil && !row.appliesToWritten(written)
+		if row.appliesToRunning(running) && !isResolved {
+			found = append(found, row.difference())
+		}
+	}
+	if next == nil {
+		return found
+	}
+	for _, d := range changedValues(running, next.InForce()) {
+		if !slices.ContainsFunc(found, func(known Difference) bool { return known.Key == d.Key }) {
+			found = append(found, d)
+		}
+	}
+	return found
+}
+
+// DifferencesFrom returns the differences from a release of Consul that ran with the files and flags of c.
+func (c *Config) DifferencesFrom(release string) (found []Difference) {
+	written := c.asConsulReads(release)
+	for _, row := range knownDifferences() {
+		if row.appliesToWritten(written) {
+			found = append(found, row.difference())
+		}
+	}
+	return found
+}
+
+// asConsulReads returns the written settings, with the release of Consul that reads them.
+func (c *Config) asConsulReads(release string) InForce {
+	written := c.written()
+	written[ReleaseKey] = []string{release}
+	return written
+}
+
+// appliesToRunning reports whether the difference may apply to a Consul agent with the settings in running.
+func (k knownDifference) appliesToRunning(running InForce) bool {
+	if k.consulDefault != "" && !running.is(k.key, k.consulDefault) {
+		return false
+	}
+	return k.applies == nil || k.applies(running)
+}
+
+// appliesToWritten reports whether the difference still applies with the settings that the user has written.
+func (k knownDifference) appliesToWritten(written InForce) bool {
+	if k.consulDefault != "" && written.text(k.key) != "" {
+		return false
+	}
+	return k.applies == nil || k.applies(written)
+}
+
+// changedValues returns the settings for which Lictor would have a different value than Consul has. That happens if the
+// files have changed since Consul read them, or if Consul has flags that Lictor would not get.
+func changedValues(consul, lictor InForce) (found []Difference) {
+	for _, s := range consulSettings {
+		_, isShown := consul[s.key]
+		isUnusedACLSetting := strings.HasPrefix(s.key, "acl.") && s.key != aclEnabled && !consul.isOn(aclEnabled)
+		// Skip a setting if programs that use the cluster would not notice another value (see consulSetting.noticed), if Consul
+		// does not report it, if it is an ACL setting while ACLs are disabled, or if both values mean the same.
+		if !s.noticed || !isShown || isUnusedACLSetting || consul.Same(lictor, s.key) || hasOtherZero(s.key, consul, lictor) {
+			continue
+		}
+		found = append(found, Difference{
+			Key: s.key,
+			Effect: fmt.Sprintf("Consul runs with %s = %.100q, and with these files Lictor would have %.100q",
+				s.key, consul.text(s.key), lictor.text(s.key)),
+			Advice: "To keep Consul's value, write: " + lineFor(s.key, consul[s.key]...),
+		})
+	}
+	return found
+}
+
+// hasOtherZero reports whether two different values of a key mean the same, because Consul reports the value before it applies
+// its default. For example, Consul reports session_ttl_min = "0s" but uses 10 seconds, and Lictor reports "10s".
+func hasOtherZero(key string, consul, lictor InForce) bool {
+	switch key {
+	case "session_ttl_min":
+		return !consul.isOn(key) && lictor.is(key, sessionTTLMin.String())
+	case "limits.txn_max_req_len":
+		return lictor.is(key, consul.text("limits.kv_max_value_size")) // a transaction may be as large as a value
+	}
+	return false
+}

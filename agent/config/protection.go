@@ -1,0 +1,163 @@
+package config
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"lictor/internal/spelling"
+)
+
+// This file decides whether an unknown key is a misspelled or misplaced security setting. Such a key is an error,
+// because the operator relies on a protection that the agent would not have. The protecting keys are those with the
+// flag P in schemaTable.
+
+// protectingKeys has the protecting keys by name. For each name, the keys nearest to the root of the schema come first.
+var protectingKeys = sync.OnceValue(func() map[string][]*field {
+	byName := map[string][]*field{}
+	for level := []*field{schema()}; len(level) > 0; {
+		var below []*field
+		for _, f := range level {
+			if f.protects && !f.hasNoEffect() {
+				byName[f.name()] = append(byName[f.name()], f)
+			}
+			for _, name := range slices.Sorted(maps.Keys(f.children)) {
+				below = append(below, f.children[name])
+			}
+		}
+		level = below
+	}
+	return byName
+})
+
+// ReloadableProtections returns the keys that protect something and that a reload applies. A reload without one of them
+// must keep the protection, or be refused.
+func ReloadableProtections() (keys []string) {
+	schema().walk(func(f *field) {
+		if f.protects && f.reload && !f.hasNoEffect() {
+			keys = append(keys, f.path)
+		}
+	})
+	slices.Sort(keys)
+	return keys
+}
+
+func isProtectingName(name string) bool { return len(protectingKeys()[strings.ToLower(name)]) > 0 }
+
+// hasDistinctiveName reports whether the name of f identifies the setting, wherever it is written. A one-word name, such as
+// enabled or mode, does so only for a top-level key.
+func (f *field) hasDistinctiveName() bool {
+	return f.parent.parent == nil || strings.Contains(f.name(), "_")
+}
+
+// fits reports whether n has the kind of value that f wants.
+func (f *field) fits(n *treeNode) bool {
+	if n.kind == kinds[f.kind].node {
+		return true
+	}
+	return f.isBlock() && n.isListOrObject()
+}
+
+// isTurnedOff reports whether f is in a block that the settings explicitly disable. A mistake in such a block removes
+// no protection.
+func isTurnedOff(f *field, settings *treeNode) bool {
+	switch {
+	case isBelow(f.path, []string{"audit"}):
+		return settings.get("audit.enabled") != nil && !settings.isTrue("audit.enabled")
+	case isBelow(f.path, []string{"limits.request_limits"}):
+		return slices.Contains([]string{RequestsDisabled, RequestsPermissive}, settings.stringAt(requestLimitsMode))
+	}
+	return false
+}
+
+// misplaced returns the protecting key that the user has written in the wrong place, or nil if there is none. That key is the
+// unknown key u itself, or a key inside its value. user has the settings of all sources.
+func (u unknown) misplaced(user *treeNode) *field {
+	isSet := func(f *field) bool { return user.get(f.path) != nil }
+	// f is a protecting key with the same name as a key that the user has written, with this value, in this block.
+	return findKey(u.parent.name(), u.key, u.value, func(f *field, block string, value *treeNode) bool {
+		switch {
+		// In a service, a check or a watch, the key counts only if no protecting key of that name is set in its right place.
+		case u.parent.inDefinition():
+			return f.hasDistinctiveName() && !f.quiet && f.fits(value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
+		case f.hasDistinctiveName():
+			return true
+		case isSet(f) || !f.fits(value) || isTurnedOff(f, user):
+			return false
+		// The key is inside the value of u. It counts if the block around it has the name of the right block, or nearly that
+		// name.
+		case value != u.value:
+			return block == f.parent.name() || spelling.LacksWord(f.parent.name(), block)
+		}
+		// The key has a common name. It counts as misplaced if the user has set its block, or if it is written below
+		// the same top-level key.
+		top, _, _ := strings.Cut(f.path, ".")
+		return isSet(f.parent) || isBelow(u.parent.path, []string{top})
+	})
+}
+
+// findKey returns the first protecting key that match accepts, and that has the same name as key or as a key inside
+// value. block is the name of the object that contains key.
+func findKey(block, key string, value *treeNode, match func(f *field, block string, value *treeNode) bool) *field {
+	name := lastName(key)
+	for _, f := range protectingKeys()[name] {
+		if match(f, block, value) {
+			return f
+		}
+	}
+	for _, object := range value.items() {
+		for _, inner := range object.keys {
+			if f := findKey(name, inner, object.obj[inner], match); f != nil {
+				return f
+			}
+		}
+	}
+	return nil
+}
+
+// lastName returns a key in lower case. If it is written as a path, lastName returns the last part.
+func lastName(key string) string { return strings.ToLower(key[strings.LastIndexByte(key, '.')+1:]) }
+
+// mayProtect reports whether u is in a protected block, or has a name that resembles a protecting key. It returns false for
+// the keys of services, checks and watches.
+func (u unknown) mayProtect() bool {
+	if u.parent.inDefinition() {
+		return false
+	}
+	return schema().hasProtectedPath(u.path) || u.resemblesProtection() || soundsProtecting(u.key, u.value)
+}
+
+// resemblesProtection reports whether u is similar to a protecting key, as audit_log is to audit.
+func (u unknown) resemblesProtection() bool {
+	for name, f := range u.parent.children {
+		if f.protects && spelling.LacksWord(name, u.key) {
+			return true
+		}
+	}
+	switch {
+	case u.meant.path == "", u.meant.namesake:
+		return false
+	case u.meant.sibling:
+		// Consul adds limits whose names differ from the others in one word.
+		return u.parent.path != "limits" && u.parent.children[u.meant.path].protects
+	}
+	return schema().lookup(u.meant.path).isProtected()
+}
+
+// soundsProtecting reports whether key, or a key inside value, has a prefix that is typical of security settings. A
+// later release of Consul may have such a key.
+func soundsProtecting(key string, value *treeNode) bool {
+	key = lastName(key)
+	begins := func(start string) bool { return strings.HasPrefix(key, start) }
+	decidedByCluster := slices.Contains([]string{stepKey, apiKey, certificateKey}, key)
+	if decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, begins) {
+		return true
+	}
+	for _, block := range value.items() {
+		if slices.ContainsFunc(block.keys, func(inner string) bool { return soundsProtecting(inner, block.obj[inner]) }) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,95 @@
+package encryption
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lictor/internal/plural"
+)
+
+// A finding about one agent often names other agents, such as all that refuse its gossip. Building that list for each agent would
+// take quadratic time. So the rules build each list once, and a finding uses only its length and its first names.
+
+// named is an agent, a member or a label.
+type named interface{ name() string }
+
+// label makes a string implement named.
+type label string
+
+func (l label) name() string { return string(l) }
+
+// maxListed is the largest group whose names all appear in a text.
+const maxListed = 4
+
+// group represents a list of any length by its first elements and its length.
+type group[A named] struct {
+	first []A // at least maxListed elements, or the whole list
+	size  int
+}
+
+func groupOf[A named](list []A) group[A] { return group[A]{list, len(list)} }
+
+// names returns the names as a phrase. It shortens long lists.
+func (g group[A]) names() string {
+	listed := g.size
+	if listed > maxListed {
+		listed = maxListed - 1
+	}
+	var out []string
+	for _, a := range g.first[:listed] {
+		out = append(out, a.name())
+	}
+	if listed < g.size {
+		out = append(out, fmt.Sprintf("%d more", g.size-listed))
+	}
+	if len(out) < 2 {
+		return strings.Join(out, "")
+	}
+	return strings.Join(out[:len(out)-1], ", ") + " and " + out[len(out)-1]
+}
+
+// subject returns the names, followed by the form of a verb that agrees with them.
+func (g group[A]) subject(one, many string) string {
+	return g.names() + " " + plural.Pick(g.size, one, many)
+}
+
+func agentNames[A named](list []A) string { return groupOf(list).names() }
+
+func subject[A named](list []A, one, many string) string { return groupOf(list).subject(one, many) }
+
+// without returns the members of list except m. list is sorted by agent.index. To avoid copying a long list, the result has only
+// enough of the first members for a group.
+func without(list []*member, m *member) group[*member] {
+	at, found := slices.BinarySearchFunc(list, m.index, func(o *member, index int) int { return cmp.Compare(o.index, index) })
+	switch {
+	case !found:
+		return groupOf(list)
+	case at >= maxListed:
+		return group[*member]{list[:at], len(list) - 1}
+	}
+	return group[*member]{slices.Concat(list[:at], list[at+1:min(len(list), maxListed+1)]), len(list) - 1}
+}
+
+// firstMatches returns the first members of list that match, as many as a group needs.
+func firstMatches(list []*member, match func(*member) bool) (first []*member) {
+	for _, m := range list {
+		if len(first) == maxListed {
+			break
+		}
+		if match(m) {
+			first = append(first, m)
+		}
+	}
+	return first
+}
+
+// hosts has the agents at each address. Behind NAT, several agents may have one.
+type hosts map[string][]*agent
+
+func (h hosts) add(a *agent) {
+	if a.Node != "" {
+		h[a.host()] = append(h[a.host()], a)
+	}
+}

@@ -1,0 +1,81 @@
+package proof
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/gossip"
+)
+
+// This file decides how many members are probed at the same time, and which members are probed again.
+
+// The probes of one member mostly wait, for about a second, and need up to six sockets. So a large cluster is probed in a fixed number
+// of batches, until maxParallel limits the sockets.
+const (
+	minParallel = 16
+	maxParallel = 512
+	batches     = 4
+)
+
+// parallel returns how many members are probed at the same time.
+func parallel(members int) int { return min(max(members/batches, minParallel), maxParallel) }
+
+// A job is the test of one member in one pool.
+type job struct {
+	pool   Pool // nil for a member of a network area, whose gossip has no port
+	member gossip.Member
+	m      Member // the result
+	// inconclusive means that the member has not answered a ping with our key, and that no probe has shown a weakness.
+	inconclusive bool
+}
+
+// probeAll probes the live members among jobs, until ctx ends.
+//
+// Hundreds of probes at once can overload this agent or its network, and pings to healthy members then time out. So members with an
+// inconclusive result are probed again, at most half as many at a time. That ends at minParallel, or when fewer than a quarter of the
+// members in a pass have answered: the others are then probably unreachable.
+func (cfg Config) probeAll(ctx context.Context, jobs []*job) {
+	pending := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.member.Status != serf.StatusAlive })
+	for width := parallel(len(pending)); ; {
+		cfg.probePass(ctx, pending, width)
+		probed := len(pending)
+		pending = slices.DeleteFunc(pending, func(j *job) bool { return !j.inconclusive })
+		fewHaveAnswered := probed-len(pending) < probed/4
+		if len(pending) == 0 || width == minParallel || fewHaveAnswered {
+			return
+		}
+		width = max(min(parallel(len(pending)), width/2), minParallel)
+	}
+}
+
+// probePass probes each member once, width of them at a time. The result replaces that of an earlier pass.
+func (cfg Config) probePass(ctx context.Context, jobs []*job, width int) {
+	slots := make(chan struct{}, width)
+	var running sync.WaitGroup
+	defer running.Wait()
+	for _, j := range jobs {
+		select {
+		case slots <- struct{}{}:
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		running.Go(func() {
+			defer func() { <-slots }()
+			seen := cfg.probe(ctx, j.pool, j.member, j.m)
+			j.m.Checks, j.m.Why = nil, nil
+			j.m.judge(seen)
+			j.inconclusive = seen.missesKeyedAnswer() && !slices.ContainsFunc(j.m.Checks, Check.Disproves)
+		})
+	}
+}
+
+// missesKeyedAnswer reports whether a ping with this agent's key got no reaction, over UDP or over TCP.
+func (s evidence) missesKeyedAnswer() bool {
+	isSilent := func(o gossip.Outcome) bool { return o == gossip.Ignored || o == gossip.Unreachable }
+	return s.gossip != nil && slices.ContainsFunc([]gossip.Outcome{s.gossip.UDP.Key, s.gossip.TCP.Key}, isSilent)
+}

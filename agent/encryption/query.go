@@ -1,0 +1,239 @@
+package encryption
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/rpc/wire"
+)
+
+// This file has both ends of the gossip query for reports. Gossip works even if RPC is broken, but each answer is one UDP packet to
+// the asking agent, and may be lost. So the agents of a large pool spread their answers over some time, and the query is repeated
+// for missing answers.
+
+// QueryName is the name of the gossip query that agents answer with their report.
+const QueryName = "lictor:encryption"
+
+// Limits on the cost of asking and answering.
+const (
+	answerTimeout = 5 * time.Second // how long to wait for answers
+	answerRate    = 5               // answers that this agent gives per second
+	answerBurst   = 10
+	repeats       = 4 // how often the agents that have not answered are asked again
+)
+
+// Up to maxAtOnce agents answer at the same moment. In a larger pool, each agent answers at a random time within a period, the
+// spread. The spread is spreadPerAgent for each agent: two seconds for 5,000 agents.
+const (
+	maxAtOnce      = 128
+	spreadPerAgent = 400 * time.Microsecond
+	maxSpread      = 3 * time.Second
+	afterSpread    = 3 * time.Second // minimum time for repeated queries after the spread
+)
+
+// spreadFor returns the time over which so many agents spread their answers.
+func spreadFor(agents int) time.Duration {
+	if agents <= maxAtOnce {
+		return 0
+	}
+	return min(time.Duration(agents)*spreadPerAgent, maxSpread)
+}
+
+// question is the payload of a query: the spread in milliseconds as two bytes, and then the filter. An empty payload asks all
+// agents to answer at once. Older agents ignore the payload.
+type question struct {
+	spread time.Duration
+	only   nameFilter
+}
+
+const spreadBytes = 2
+
+func (q question) encode() []byte {
+	if q.spread == 0 && len(q.only) == 0 {
+		return nil
+	}
+	return append(binary.BigEndian.AppendUint16(nil, uint16(q.spread.Milliseconds())), q.only...)
+}
+
+func parseQuestion(payload []byte) question {
+	if len(payload) < spreadBytes {
+		return question{}
+	}
+	spread := time.Duration(binary.BigEndian.Uint16(payload)) * time.Millisecond
+	return question{min(spread, maxSpread), payload[spreadBytes:]}
+}
+
+// nameFilter is a Bloom filter of the names of agents, because a query has room for only a few dozen names. It matches the names that
+// it was made of, and a few others. An empty filter matches all names.
+type nameFilter []byte
+
+const (
+	filterHashes       = 4
+	filterBytesPerName = 2 // about 1 of 400 other names then matches
+	maxFilterBytes     = 512
+	maxNameBytes       = 400 // up to this size, a query lists the names and needs no filter
+)
+
+func newNameFilter(names []string) nameFilter {
+	f := make(nameFilter, min(len(names)*filterBytesPerName, maxFilterBytes))
+	for _, name := range names {
+		for _, bit := range f.bitsOf(name) {
+			f[bit/8] |= 1 << (bit % 8)
+		}
+	}
+	return f
+}
+
+func (f nameFilter) bitsOf(name string) (bits [filterHashes]uint32) {
+	sum := sha256.Sum256([]byte(name))
+	for i := range bits {
+		bits[i] = binary.BigEndian.Uint32(sum[4*i:]) % uint32(8*len(f))
+	}
+	return bits
+}
+
+func (f nameFilter) matches(name string) bool {
+	if len(f) == 0 {
+		return true
+	}
+	bits := f.bitsOf(name)
+	return !slices.ContainsFunc(bits[:], func(bit uint32) bool { return f[bit/8]&(1<<(bit%8)) == 0 })
+}
+
+// Answer handles a gossip query. It returns false if the query is not for a Gatherer. It calls respond with this agent's report,
+// unless the query is for other agents, or queries come more often than answerRate. It does not block: if the query asks for a
+// later answer, respond is called from another goroutine, within maxSpread.
+func (g *Gatherer) Answer(name string, payload []byte, respond func([]byte) error) bool {
+	if name != QueryName {
+		return false
+	}
+	q := parseQuestion(payload)
+	if !q.only.matches(g.cfg.Node) || !g.limit.Allow() {
+		return true
+	}
+	b, err := Encode(g.cfg.Self()) // now, so that all reports are from nearly the same moment
+	send := func() {
+		if err == nil {
+			err = respond(b)
+		}
+		if err != nil {
+			g.cfg.Log.Debug("could not answer a query for this agent's encryption report", "error", err)
+		}
+	}
+	if q.spread > 0 {
+		time.AfterFunc(rand.N(q.spread), send)
+	} else {
+		send()
+	}
+	return true
+}
+
+// sendQuery sends a query for reports. answers is closed after params.Timeout, or by stop.
+type sendQuery func(payload []byte, params *serf.QueryParam) (answers <-chan serf.NodeResponse, stop func(), err error)
+
+func (g *Gatherer) queryLAN(payload []byte, params *serf.QueryParam) (<-chan serf.NodeResponse, func(), error) {
+	r, err := g.cfg.LAN.Query(QueryName, payload, params)
+	if err != nil {
+		return nil, nil, err
+	}
+	return r.ResponseCh(), r.Close, nil
+}
+
+// answer is the response to a query. isLate is true if the query was a repeat.
+type answer struct {
+	serf.NodeResponse
+	isLate bool
+}
+
+// collect asks the agents, and fills their rows with their reports. It returns when all have answered, after some seconds, or when ctx
+// ends. tookTime is true if the reports may be from different moments.
+func (g *Gatherer) collect(ctx context.Context, asked map[string]*wire.EncryptionRow) (tookTime bool) {
+	var forwarders sync.WaitGroup
+	defer forwarders.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	start, spread := time.Now(), spreadFor(len(asked))
+	limit := min(g.cfg.LAN.DefaultQueryParams().Timeout, answerTimeout)
+	if spread > 0 {
+		limit, tookTime = max(limit, spread+afterSpread), true
+	}
+	missing, answers := maps.Clone(asked), make(chan answer)
+	// The first query goes to all agents, and each repeat to those that are still missing. Earlier queries stay open, and all of them
+	// forward their responses to answers.
+	for try := 0; try <= repeats && len(missing) > 0; try++ {
+		q, params := question{spread: spread}, g.cfg.LAN.DefaultQueryParams()
+		params.Timeout = limit
+		if try > 0 {
+			q, params.FilterNodes = repeatFor(slices.Sorted(maps.Keys(missing)))
+		}
+		responses, stop, err := g.send(q.encode(), params)
+		if err != nil {
+			g.cfg.Log.Warn("could not ask the agents for their encryption", "error", err)
+			return tookTime
+		}
+		context.AfterFunc(ctx, stop)
+		forwarders.Go(func() {
+			for r := range responses {
+				select {
+				case answers <- answer{r, try > 0}:
+				case <-ctx.Done():
+				}
+			}
+		})
+		// The repeats are evenly spaced over the time that remains after the spread.
+		next := start.Add(spread + (limit-spread)*time.Duration(try+1)/(repeats+1))
+		if receive(ctx, answers, missing, next) {
+			tookTime = true
+		}
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return tookTime
+}
+
+// repeatFor returns the query for the agents that have not answered. It lists their names if those fit, because older agents ignore
+// the Bloom filter.
+func repeatFor(missing []string) (q question, names []string) {
+	if len(strings.Join(missing, " ")) <= maxNameBytes {
+		return question{}, missing
+	}
+	return question{spreadFor(len(missing)), newNameFilter(missing)}, nil
+}
+
+// receive puts each arriving report into its row, and deletes the row from missing. It returns when missing is empty, at the
+// deadline until, or when ctx ends. late is true if it has used an answer to a repeated query.
+func receive(ctx context.Context, answers <-chan answer, missing map[string]*wire.EncryptionRow, until time.Time) (late bool) {
+	timeout := time.After(time.Until(until))
+	for len(missing) > 0 {
+		select {
+		case <-ctx.Done():
+			return late
+		case <-timeout:
+			return late
+		case a := <-answers:
+			row := missing[a.From]
+			if row == nil {
+				continue
+			}
+			report, err := Decode(a.Payload)
+			if err != nil {
+				continue // its row keeps the note that the agent did not answer
+			}
+			fill(row, report)
+			delete(missing, a.From)
+			late = late || a.isLate
+		}
+	}
+	return late
+}

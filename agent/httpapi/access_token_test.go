@@ -1,0 +1,98 @@
+package httpapi
+
+import (
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"lictor/agent/acl"
+	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/listener"
+	"lictor/agent/services/checks"
+)
+
+// A caller who is no operator may use each route for operators if he sends a token with the right, and in no other case.
+func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
+	f := controlled(t, 1)
+	a, _ := serve(t, Config{Backend: f}, false)
+	without, _ := serve(t, Config{}, false)
+	stranger := listener.WithConn(t.Context(), &listener.Conn{Conn: struct{ net.Conn }{}}) // its user is unknown
+	resources := map[string]acl.Resource{
+		"/v1/agent/join/": acl.Agent, "/v1/agent/leave": acl.Agent, "/v1/agent/reload": acl.Agent, "/v1/agent/monitor": acl.Agent,
+		"/v1/operator/keyring": acl.Keyring, "/v1/operator/keyring/rotate": acl.Keyring, "/v1/snapshot": acl.ACL,
+		"/v1/authority/import": acl.ACL, "/v1/agent/connect/ca/leaf/": acl.Service,
+	}
+	everything := acl.Merge(acl.Write, []acl.Rule{{Resource: acl.ACL, Level: acl.Write}})
+	observe := func(*acl.Caller, acl.Permission, bool) {}
+	for secret, change := range map[string]func(*acl.Caller){
+		"anonymous": func(c *acl.Caller) { c.Anonymous = true },
+		"unknown":   func(c *acl.Caller) { c.Unknown = true },
+		"nameless":  func(c *acl.Caller) { c.Accessor = "" },
+		"default":   func(*acl.Caller) {},
+		"reported":  func(c *acl.Caller) { c.Observe = observe },
+	} {
+		f.callers[secret] = acl.NewCaller(secret, everything)
+		change(f.callers[secret])
+	}
+	f.holder("reported without rights")
+	f.callers["reported without rights"].Observe = observe
+
+	tried := 0
+	for _, row := range a.table() {
+		for _, method := range row.methods {
+			open := row.access == operatorWrites && method == http.MethodGet
+			if row.access == anyone || open {
+				continue
+			}
+			tried++
+			rule := acl.Rule{Resource: acl.Operator, Level: acl.Write}
+			if res, ok := resources[row.path]; ok {
+				rule.Resource = res
+			}
+			rule.Name = map[acl.Resource]string{acl.Agent: "node-0", acl.Service: "web"}[rule.Resource]
+			if method == http.MethodGet && rule.Resource != acl.Service {
+				rule.Level = acl.Read
+			}
+			f.holder("right", rule)
+			rule.Level = map[acl.Level]acl.Level{acl.Write: acl.Read, acl.Read: acl.Deny}[rule.Level]
+			f.holder("less", rule)
+
+			path := row.path
+			if strings.HasSuffix(path, "/") {
+				path += "web"
+			}
+			r := httptest.NewRequestWithContext(stranger, method, path, nil)
+			if row.access == local { // for every user of this machine
+				if err := a.acceptToken(r, a.compile(row), credential{secret: "right"}, errCheck); err != nil {
+					t.Errorf("%s from another machine: %v", path, err)
+				}
+				if a.acceptToken(r, a.compile(row), credential{secret: "less"}, errCheck) == nil {
+					t.Errorf("%s from another machine is open without the right", path)
+				}
+				continue
+			}
+			for sent, permitted := range map[credential]bool{
+				{secret: "right"}: true, {secret: "reported"}: true,
+				{}: false, {secret: "less"}: false, {secret: "anonymous"}: false, {secret: "unknown"}: false, {secret: "nameless"}: false,
+				{secret: "no such token"}: false, {secret: "reported without rights"}: false, {secret: "default", slot: tokens.Default}: false,
+			} {
+				err := a.permit(r, a.compile(row), sent)
+				if forbidden := err != nil && statusOf(err) == http.StatusForbidden; (err == nil) != permitted || forbidden == permitted {
+					t.Errorf("%s %s with %+v: %v", method, path, sent, err)
+				}
+			}
+			if without.permit(r, a.compile(row), credential{secret: "right"}) == nil {
+				t.Errorf("%s %s is open without access control", method, path)
+			}
+			r.Header.Set(checks.Mark, "1")
+			if a.permit(r, a.compile(row), credential{secret: "right"}) == nil {
+				t.Errorf("%s %s is open to a health check", method, path)
+			}
+		}
+	}
+	if tried < 30 {
+		t.Errorf("only %d routes and methods", tried)
+	}
+}

@@ -1,0 +1,61 @@
+package httpapi
+
+import (
+	"lictor/agent/config/decode"
+	"lictor/rpc/wire"
+)
+
+// Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid request.
+
+// ignored is a field of a body that has no effect: a field that the client has read in an answer, or a Token, which counts only in
+// a header or a parameter.
+type ignored = decode.Ignored
+
+// forget removes fields from a body.
+func forget(body map[string]any, fields ...string) {
+	for _, field := range fields {
+		delete(body, field)
+	}
+}
+
+// serviceAsDefined turns a service that the client has read into its definition.
+func serviceAsDefined(body map[string]any) map[string]any {
+	name, ok := body["Service"].(string)
+	hasOtherName := body["Name"] != nil && body["Name"] != name
+	if ok && !hasOtherName {
+		body["Name"] = name
+		forget(body, "Service", "ContentHash", "Datacenter", "PeerName")
+	}
+	forget(body, "CreateIndex", "ModifyIndex")
+	return body
+}
+
+// checkAsDefined turns a check that the client has read from this agent into its definition. node is the agent's name. The client must
+// add the target, such as HTTP or TTL, because answers do not contain it.
+func checkAsDefined(body map[string]any, node string) map[string]any {
+	if body["Node"] == node {
+		forget(body, "Node", "Output", "ServiceName", "ServiceTags", "Type", "ExposedPort", "Since", "PeerName")
+		if definition, ok := body["Definition"].(map[string]any); ok && len(definition) == 0 {
+			forget(body, "Definition")
+		}
+	}
+	forget(body, "CreateIndex", "ModifyIndex")
+	return body
+}
+
+// serviceBody is a service in a registration or a transaction. It also accepts the fields that clients have read, and that have no
+// effect.
+type serviceBody struct {
+	wire.NodeService
+	Datacenter, ContentHash string
+	AI                      any
+}
+
+// service returns the service. It ignores weights that are both zero, because clients that do not
+// know weights send zeros.
+func (b *serviceBody) service() *wire.NodeService {
+	if w := b.Weights; w != nil && *w == (wire.Weights{}) {
+		b.Weights = nil
+	}
+	return &b.NodeService
+}

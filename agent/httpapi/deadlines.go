@@ -1,0 +1,95 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"time"
+
+	"lictor/agent/telemetry/audit"
+)
+
+// This file keeps slow clients from holding a request forever.
+
+// withDeadlines sets deadlines where net/http would wait forever: for the body, which net/http reads to its end even if no handler
+// does, and for a client that does not read its answer. The deadline of the body applies until readBody has read it all, or the
+// request ends.
+func (a *API) withDeadlines(w http.ResponseWriter, r *http.Request) *timedWriter {
+	t := &timedWriter{
+		ResponseWriter: w, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout, stream: r.ProtoMajor > 1, stopping: a.stopping,
+	}
+	if r.ContentLength != 0 {
+		t.rc.SetReadDeadline(time.Now().Add(t.timeout))
+	}
+	return t
+}
+
+// timedWriter sets a deadline for each part of a write, and one for the rest of the answer after
+// the handler has returned. There is no limit between writes, because an answer may wait
+// for a change.
+type timedWriter struct {
+	http.ResponseWriter
+	rc      *http.ResponseController
+	timeout time.Duration
+	// stream is true for HTTP/2. There, a deadline that passes between writes ends the
+	// stream, so each is removed after its write.
+	stream   bool
+	stopping context.Context // ends when the agent begins to stop
+
+	status int          // the HTTP status of the answer; 0 until the answer begins
+	audit  *audit.Entry // nil without an audit log, and after the request was parked
+	sent   parsed       // the request's parameters and token, once API.parse has read them
+}
+
+// WriteHeader records the status, and sends the header.
+func (w *timedWriter) WriteHeader(code int) {
+	w.status = cmp.Or(w.status, code)
+	w.closeIfStopping()
+	w.ResponseWriter.WriteHeader(code)
+}
+
+// closeIfStopping tells the client not to use this connection again if the agent is stopping.
+func (w *timedWriter) closeIfStopping() {
+	if w.stopping.Err() != nil {
+		w.Header().Set("Connection", "close") // has no effect after the header was sent
+	}
+}
+
+func (w *timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// finish sets the deadline for the buffered rest of the answer. It is called when the
+// handler has returned.
+func (w *timedWriter) finish() { w.rc.SetWriteDeadline(time.Now().Add(w.timeout)) }
+
+// timed runs one write with a deadline.
+func (w *timedWriter) timed(write func()) {
+	w.rc.SetWriteDeadline(time.Now().Add(w.timeout))
+	write()
+	if w.stream {
+		w.rc.SetWriteDeadline(time.Time{})
+	}
+}
+
+// timedPart is how many bytes a client must accept within the deadline of a write. A client that
+// reads slowly has not stalled.
+const timedPart = 64 << 10
+
+func (w *timedWriter) Write(b []byte) (n int, err error) {
+	w.status = cmp.Or(w.status, http.StatusOK)
+	w.closeIfStopping()
+	for {
+		part := b[n:min(n+timedPart, len(b))]
+		var written int
+		w.timed(func() { written, err = w.ResponseWriter.Write(part) })
+		n += written
+		if err != nil || n == len(b) {
+			return n, err
+		}
+	}
+}
+
+// FlushError is called by http.ResponseController.
+func (w *timedWriter) FlushError() (err error) {
+	w.timed(func() { err = w.rc.Flush() })
+	return err
+}

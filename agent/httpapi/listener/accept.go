@@ -1,0 +1,147 @@
+package listener
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"lictor/internal/accept"
+)
+
+// socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.
+type socket struct {
+	net.Listener
+	open       context.Context // ends with Close
+	markClosed context.CancelFunc
+}
+
+func newSocket(ln net.Listener) *socket {
+	s := &socket{Listener: ln}
+	s.open, s.markClosed = context.WithCancel(context.Background())
+	return s
+}
+
+func (s *socket) Close() error {
+	s.markClosed()
+	return s.Listener.Close()
+}
+
+// limitListener accepts connections within the limits, and closes the excess connections. Over plain HTTP, it first answers them
+// with status 429. For HTTPS, each handshake has its own goroutine and a deadline, so that a silent client delays nobody.
+type limitListener struct {
+	*socket
+	group  *Group
+	secure bool
+	// retired is closed when the listener is retired. Accept then waits for running
+	// handshakes before it fails.
+	retired <-chan struct{}
+	sockets context.Context // when it ends, the sockets of HTTPS connections are closed
+
+	parking    parking         // parked requests of a plain HTTP listener
+	ready      chan accepted   // connections and errors on their way to Accept
+	running    context.Context // ends with stop
+	quit       context.CancelFunc
+	pending    sync.WaitGroup // all goroutines of this listener
+	handshakes sync.WaitGroup // the goroutines in pending that run TLS handshakes
+}
+
+// limit begins to accept connections. The caller must call stop.
+func (l *Listener) limit(sockets context.Context) *limitListener {
+	limited := &limitListener{
+		socket: l.ln, group: l.group, secure: l.secure, retired: l.retired, sockets: sockets, ready: make(chan accepted),
+		parking: parking{conns: map[*Conn]struct{}{}, turns: make(chan struct{}, maxTurns)},
+	}
+	limited.running, limited.quit = context.WithCancel(context.Background())
+	limited.pending.Go(limited.accept)
+	return limited
+}
+
+type accepted struct {
+	conn net.Conn
+	err  error
+}
+
+const tooMany = "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n" +
+	"Connection: close\r\nContent-Length: 98\r\n\r\n" +
+	"Too many connections from this address: the limit is limits.http_max_conns_per_client on the agent"
+
+func (l *limitListener) Accept() (net.Conn, error) {
+	select {
+	case a := <-l.ready:
+		return a.conn, a.err
+	case <-l.running.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *limitListener) stop() {
+	l.socket.Close()
+	l.quit()
+	l.pending.Wait()
+}
+
+// deliver hands a connection or an error to Accept. If the listener has stopped, it closes the connection.
+func (l *limitListener) deliver(a accepted) {
+	select {
+	case l.ready <- a:
+	case <-l.running.Done():
+		if a.conn != nil {
+			a.conn.Close()
+		}
+	}
+}
+
+// accept takes connections until the socket is closed. It logs other failures, such as a lack of file descriptors, and tries again.
+func (l *limitListener) accept() {
+	logFailure := func(err error) {
+		if l.group.logLimit.Allow("accept", "") {
+			l.group.cfg.Log.Warn("cannot accept a connection, will retry", "address", l.Addr().String(), "error", err)
+		}
+	}
+	for {
+		c, err := accept.Next(l.socket.open, l.socket, logFailure)
+		if err != nil {
+			// The socket is closed. The error ends the HTTP server's Serve, so first give the server the connections that it still
+			// has to answer: those in a handshake, if the listener is retired, and the parked ones.
+			select {
+			case <-l.retired:
+				l.handshakes.Wait()
+			default:
+			}
+			l.parking.close()
+			l.deliver(accepted{err: err})
+			return
+		}
+		done, ok := l.group.conns.admitConn(c)
+		if !ok {
+			c.SetWriteDeadline(time.Now().Add(time.Second))
+			if !l.secure {
+				c.Write([]byte(tooMany))
+			}
+			c.Close()
+			continue
+		}
+		if !l.secure {
+			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(c), listener: l}})
+			continue
+		}
+		// For HTTPS, run the handshake in the background. The socket is closed early if l.sockets ends, or if the listener stops during
+		// the handshake.
+		raw := c
+		forget := context.AfterFunc(l.sockets, func() { raw.Close() })
+		c = &Conn{Conn: raw, done: func() { forget(); done() }, headers: l.group.newHeaderMeter(raw)}
+		l.handshakes.Add(1)
+		l.pending.Go(func() {
+			defer l.handshakes.Done()
+			stop := context.AfterFunc(l.running, func() { c.Close() })
+			t, err := l.group.startTLS(c)
+			stop()
+			if err != nil {
+				c.Close()
+				return
+			}
+			l.deliver(accepted{conn: t})
+		})
+	}
+}

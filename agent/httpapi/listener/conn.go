@@ -1,0 +1,97 @@
+package listener
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+
+	"lictor/agent/telemetry/audit"
+	"lictor/internal/peercred"
+)
+
+// StatusHungUp is the status in the audit log if the client has left before the answer. nginx has the same.
+const StatusHungUp = 499
+
+// Conn is an accepted connection, below TLS. It counts against the connection limits until it is closed.
+type Conn struct {
+	net.Conn
+	done    func() // frees the place of the connection in the limits
+	headers *headerMeter
+
+	// The following fields are for a request that is parked, and that the HTTP server later reads again: see parked.go.
+	listener *limitListener // the listener that can park this connection; nil if it cannot be parked
+	unread   []byte         // the text of the parked request, which Read returns before new bytes
+	taken    func()         // called when the server has read unread or closes the connection; may be nil
+	resumed  Resumed        // state of the request in unread
+
+	audit    atomic.Pointer[audit.Entry] // the open audit entry of the parked request; may be nil
+	identify sync.Once                   // sets userName
+	userName string
+}
+
+func (c *Conn) Read(p []byte) (int, error) {
+	if len(c.unread) > 0 {
+		n := copy(p, c.unread)
+		c.unread = c.unread[n:]
+		if len(c.unread) == 0 {
+			c.unread = nil
+			c.taken()
+		}
+		return n, nil
+	}
+	n, err := c.Conn.Read(p)
+	if noMemory := c.headers.add(n); noMemory != nil {
+		return 0, noMemory
+	}
+	return n, err
+}
+
+func (c *Conn) Close() error {
+	if c.taken != nil {
+		c.taken()
+	}
+	c.audit.Swap(nil).End(StatusHungUp)
+	defer c.done()
+	c.headers.handling(0) // releases the memory of an unfinished header
+	return c.Conn.Close()
+}
+
+// connKey finds the connection of a request in its context: a *Conn, or for HTTPS a *tls.Conn over one.
+type connKey struct{}
+
+// ConnOf returns the connection of a request, below TLS. It returns nil for a caller in this process.
+func ConnOf(r *http.Request) *Conn {
+	conn := r.Context().Value(connKey{})
+	if t, ok := conn.(*tls.Conn); ok {
+		conn = t.NetConn()
+	}
+	c, _ := conn.(*Conn)
+	return c
+}
+
+// PlainConn returns the connection of a request over plain HTTP. It returns false for HTTPS, and for a caller in this process.
+func PlainConn(r *http.Request) (*Conn, bool) {
+	c, ok := r.Context().Value(connKey{}).(*Conn)
+	return c, ok
+}
+
+// WithConn returns the context for the requests of a connection.
+func WithConn(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// TakeAudit returns the audit entry of a request that was parked, or nil. The caller must end the entry.
+func (c *Conn) TakeAudit() *audit.Entry { return c.audit.Swap(nil) }
+
+// User returns who has opened the connection on this machine, or "" if that is not known.
+func (c *Conn) User() string {
+	c.identify.Do(func() {
+		if u := peercred.Identify(c.Conn); u.Unknown == nil {
+			c.userName = u.Name
+		}
+	})
+	return c.userName
+}

@@ -1,0 +1,207 @@
+package listener
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"sync"
+	"time"
+
+	"lictor/agent/telemetry/audit"
+)
+
+// While a request waits in a handler, net/http keeps two goroutines, buffers and the parsed
+// header for it: some 30 KiB. Thousands of callers may wait for one service, so their
+// requests are parked: the handler takes the connection from the HTTP server and returns.
+// What stays is the text of the request and one small goroutine, which notices when the
+// client hangs up. When the service has changed, or the wait is over, the listener hands
+// the connection to the HTTP server again, which reads the same request a second time.
+
+// parking holds the connections of one listener whose requests are parked.
+type parking struct {
+	mu     sync.Mutex // guards the fields below
+	closed bool
+	conns  map[*Conn]struct{}
+	tasks  sync.WaitGroup
+
+	turns chan struct{} // a semaphore for resumed connections that the server has not read yet
+}
+
+// maxTurns is the maximum number of connections that the server gets back at once. If
+// thousands of requests wait for the same change, this keeps them from using memory all
+// at the same time.
+const maxTurns = 32
+
+// turn waits until the server can take one more connection. The caller must call done
+// when the server has read from it.
+func (p *parking) turn() (done func()) {
+	p.turns <- struct{}{}
+	return sync.OnceFunc(func() { <-p.turns })
+}
+
+// maxParked is the maximum size of a parked request, in bytes. The text that is kept can
+// be longer than what the client sent. So a request near the limit for headers could
+// exceed it when the server reads it again.
+const maxParked = 8 << 10
+
+// pastTime is a deadline that ends a read at once.
+var pastTime = time.Unix(1, 0)
+
+// enter registers a connection. It returns false if the listener has closed.
+func (p *parking) enter(c *Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return false
+	}
+	p.conns[c] = struct{}{}
+	p.tasks.Add(1)
+	return true
+}
+
+// arm sets the read deadline of a parked connection to end, or to now if the listener has
+// closed since enter.
+func (p *parking) arm(c *Conn, end time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		end = pastTime
+	}
+	c.SetReadDeadline(end)
+}
+
+// wake ends the wait of a connection, if it is still parked.
+func (p *parking) wake(c *Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, parked := p.conns[c]; parked {
+		c.SetReadDeadline(pastTime)
+	}
+}
+
+func (p *parking) leave(c *Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.conns, c)
+}
+
+// close ends all waits. It returns when the server has got back all connections.
+func (p *parking) close() {
+	p.mu.Lock()
+	p.closed = true
+	for c := range p.conns {
+		c.SetReadDeadline(pastTime)
+	}
+	p.mu.Unlock()
+	p.tasks.Wait()
+}
+
+// Resumed is the state of a request that was parked.
+type Resumed struct {
+	End       time.Time // end of the wait
+	AnswerNow bool      // the servers' state was replaced, or the request has other rights: answer regardless of the index
+	Stay      bool      // the client has already sent more: do not park the request again
+}
+
+// TakeResumed returns the state of a request that was parked, and clears that state in the connection. It returns the zero value if the
+// request was not parked.
+func TakeResumed(r *http.Request) Resumed {
+	c, ok := PlainConn(r)
+	if !ok || c.resumed.End.IsZero() {
+		return Resumed{}
+	}
+	defer func() { c.resumed = Resumed{} }() // the state does not apply to the next request on this connection
+	return c.resumed
+}
+
+// Parkable is a request that can be parked. To park it, the handler calls Hijack and then Wait, and returns without an answer.
+type Parkable struct {
+	conn *Conn
+	text []byte // the request, as the HTTP server will read it again
+}
+
+// CanPark returns a request as a Parkable. It returns false unless the request is small, has no body, and has come over plain HTTP/1.
+func CanPark(r *http.Request) (Parkable, bool) {
+	c, ok := PlainConn(r)
+	if !ok || c.listener == nil || r.ProtoMajor != 1 || r.ContentLength != 0 || r.URL.Host != "" {
+		return Parkable{}, false
+	}
+	var text bytes.Buffer
+	text.WriteString(r.Method + " " + r.RequestURI + " " + r.Proto + "\r\nHost: " + r.Host + "\r\n")
+	r.Header.Write(&text) // cannot fail: it writes to memory
+	text.WriteString("\r\n")
+	return Parkable{c, text.Bytes()}, text.Len() <= maxParked
+}
+
+// Hijack takes the connection from the HTTP server, until end at the latest. If it returns false, the handler keeps the request.
+func (p Parkable) Hijack(w http.ResponseWriter, end time.Time) bool {
+	c, parking := p.conn, &p.conn.listener.parking
+	if !parking.enter(c) {
+		return false
+	}
+	_, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		parking.leave(c)
+		parking.tasks.Done()
+		return false
+	}
+	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
+	c.unread = append(p.text, more...)
+	c.resumed = Resumed{End: end, Stay: len(more) > 0}
+	parking.arm(c, end)
+	return true
+}
+
+// KeepAudit stores the audit entry of the request for Conn.TakeAudit. If the client hangs up, the connection ends the entry.
+func (p Parkable) KeepAudit(e *audit.Entry) { p.conn.audit.Store(e) }
+
+// Change is the event for which a parked request waits.
+type Change interface {
+	// Notify calls wake when the event has happened.
+	Notify(wake func())
+	// Leave ends the wait. It reports whether the request must be answered regardless of its index.
+	Leave() (answerNow bool)
+}
+
+// Pause delays a parked request before the request waits for its Change.
+type Pause interface {
+	AwaitTurn(ctx context.Context)
+	Leave()
+}
+
+// Wait starts a goroutine that waits for the end of the pause. It then waits for the change, the end of the wait time, or the end of
+// the context credential, which ends when the request would get another token.
+//
+// The goroutine calls Leave of the change and of the pause. It gives the connection back to the HTTP server, unless the client has hung
+// up.
+func (p Parkable) Wait(credential context.Context, change Change, pause Pause) {
+	go p.conn.wait(credential, change, pause)
+}
+
+func (c *Conn) wait(credential context.Context, change Change, pause Pause) {
+	defer c.listener.parking.tasks.Done()
+	defer pause.Leave()
+	pause.AwaitTurn(c.listener.group.cfg.Finishing)
+	// Every reason to end the wait ends the Read below: the wait time is its deadline, the other events move the deadline into the
+	// past, and a client that hangs up causes another error.
+	change.Notify(func() { c.SetReadDeadline(pastTime) })
+	stop := context.AfterFunc(credential, func() { c.listener.parking.wake(c) })
+	var next [1]byte
+	n, err := c.Conn.Read(next[:])
+	stop()
+	c.resumed.AnswerNow = change.Leave() || credential.Err() != nil
+	c.listener.parking.leave(c) // from now on, no other goroutine sets the deadline
+	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
+		c.Close() // the client has disconnected
+		return
+	}
+	if n > 0 { // the client has sent its next request before the answer
+		c.unread = append(c.unread, next[0])
+		c.resumed.Stay = true
+	}
+	c.SetReadDeadline(time.Time{})
+	c.taken = c.listener.parking.turn()
+	c.listener.deliver(accepted{conn: c})
+}

@@ -1,0 +1,52 @@
+package reads
+
+import (
+	"sync"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// Answer is an encoded answer. Many requests may share it, so Meta, Body and Err are immutable.
+type Answer struct {
+	Meta wire.QueryMeta
+	Body []byte
+	Err  error // to answer with in place of a body
+
+	compress sync.Once // sets gzip
+	gzip     []byte
+
+	mu      sync.Mutex      // guards the fields below
+	readers int             // requests that are sending Body
+	held    rpc.Reservation // the memory of Body, while there are readers
+}
+
+// Compressed returns the compressed Body. Only the first call runs compress.
+func (got *Answer) Compressed(compress func([]byte) []byte) []byte {
+	got.compress.Do(func() { got.gzip = compress(got.Body) })
+	return got.gzip
+}
+
+// Hold counts a request that sends Body. For the first such request, it calls reserve, which must reserve the memory of Body. If
+// Hold succeeds, the caller must call Release.
+func (got *Answer) Hold(reserve func(*rpc.Reservation) error) error {
+	got.mu.Lock()
+	defer got.mu.Unlock()
+	if got.readers == 0 {
+		if err := reserve(&got.held); err != nil {
+			return err
+		}
+	}
+	got.readers++
+	return nil
+}
+
+// Release ends a Hold. The last call releases the memory.
+func (got *Answer) Release() {
+	got.mu.Lock()
+	defer got.mu.Unlock()
+	got.readers--
+	if got.readers == 0 {
+		got.held.Release()
+	}
+}

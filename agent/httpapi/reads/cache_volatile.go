@@ -1,0 +1,99 @@
+package reads
+
+import (
+	"context"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// This file has the cache entries that are not refreshed in the background, because their answers have no index.
+
+// confirmTimeout is how long requests wait for the servers to confirm an answer. After that, they get the unconfirmed answer,
+// because the cache must also work while the servers are down.
+const confirmTimeout = 2 * time.Second
+
+// unrefreshed answers a read whose entry is not refreshed in the background. Its results are those of Get. The request says how old the
+// answer may be, and confirmAfter says how old the check of its rights may be.
+//
+// If the stored answer is too old, unrefreshed asks the servers. If that fails, stale-if-error may still permit the old answer.
+func (c *Cache) unrefreshed(ctx context.Context, e *cacheEntry, read Read,
+	confirmAfter time.Duration) (*Answer, time.Duration, bool, error) {
+	o := read.Req.Options()
+	old, age := c.last(e)
+	if old != nil && youngEnough(o, age) {
+		if read.SameForAll || confirmAfter == 0 {
+			return old, age, true, nil
+		}
+		if err := c.confirm(ctx, e, read, confirmAfter); err != nil {
+			return nil, 0, false, err
+		}
+		got, age := c.last(e)
+		return got, age, got == old, nil
+	}
+	got, err := read.fetchCounted(ctx)
+	staleIfError := old != nil && o.StaleIfError > 0 && age <= o.MaxAge+o.StaleIfError
+	switch {
+	case err == nil:
+		c.put(e, got)
+	case staleIfError && !accessWithdrawn(err):
+		return old, age, true, nil
+	default:
+		c.failed(e, err)
+	}
+	return got, 0, false, err
+}
+
+// youngEnough reports whether a request accepts an answer of this age.
+func youngEnough(o *wire.QueryOptions, age time.Duration) bool {
+	if o.MaxAge > 0 {
+		return age <= o.MaxAge
+	}
+	return !o.MustRevalidate && age <= CacheTTL
+}
+
+// confirm asks the servers whether the rights behind the entry's answer still hold, unless they were asked less than interval ago. This
+// agent cannot check that itself: a prepared query may have a token of its own, and may run in another datacenter. confirm waits for at
+// most confirmTimeout, and returns an error if the servers refuse the request.
+func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval time.Duration) error {
+	c.mu.Lock()
+	if e.confirming == nil && e.element != nil && time.Since(e.confirmed) >= interval {
+		e.confirming, e.confirmed = make(chan struct{}), time.Now()
+		whileInUse, clone := c.ctx, read.clone()
+		c.refreshers.Go(func() { c.askAgain(whileInUse, e, clone) })
+	}
+	done, begun := e.confirming, e.confirmed
+	c.mu.Unlock()
+	if done != nil {
+		select {
+		case <-done:
+		case <-time.After(confirmTimeout - time.Since(begun)):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if accessWithdrawn(e.err) {
+		return e.err
+	}
+	return nil
+}
+
+// askAgain repeats the read of an entry. The entry keeps its answer if the new one was made with the same rights, or if
+// no server answers.
+func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) {
+	o := read.Req.Options()
+	o.AllowStale, o.MaxStaleDuration = true, 0
+	got, err := read.fetchCounted(ctx)
+	switch old, _ := c.last(e); {
+	case err != nil:
+		c.failed(e, err)
+	case got.Meta.Rights == 0 || got.Meta.Rights != old.Meta.Rights: // 0: the server does not tell which rights it has applied
+		c.put(e, got)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	close(e.confirming)
+	e.confirming, e.confirmed = nil, time.Now()
+}

@@ -1,0 +1,146 @@
+package reads
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// This file paces blocking queries. If many callers watch something that changes all the time, each caller sends its next query as
+// soon as it has an answer, and that query returns at once. However cheap an answer is, these queries take all processors and
+// delay writes.
+//
+// So the queries for one path form a group. If the group is large, new queries are held for a pause, and then continue together.
+// They get the latest state, and can share one answer. Queries that are already waiting for a change are answered at once.
+
+const (
+	SmallGroup     = 32                     // a group of up to this many callers is never held
+	PausePerCaller = 500 * time.Microsecond // several times the cost of a small answer
+	MaxPause       = time.Second
+	// If answers are large or the machine is busy, the pause is longer: restFactor times as long as the last round of answers
+	// took. Answers belong to one round unless there is a gap of roundGap between them.
+	restFactor = 4
+	roundGap   = 100 * time.Millisecond
+)
+
+// Pacer has the group of blocking queries for each path. The zero value is ready to use, and is safe for concurrent use.
+type Pacer struct {
+	// AfterFunc starts the timer of a pause. If it is nil, time.AfterFunc does. Tests set it to choose when a pause ends.
+	AfterFunc func(time.Duration, func())
+
+	mu     sync.Mutex // guards byPath, and the fields of its values
+	byPath map[string]*queryGroup
+}
+
+// queryGroup counts the blocking queries for one path.
+type queryGroup struct {
+	callers int
+	peak    int           // most callers at one time since the last pause
+	pause   chan struct{} // closed at the end of the pause; nil if there is none
+	// first and last are when the latest round of answers began and ended. The end of a pause resets them.
+	first, last time.Time
+}
+
+// PacingSlot is the membership of one request in a group. The methods of a nil slot do nothing.
+type PacingSlot struct {
+	pacer *Pacer
+	path  string
+	turn  <-chan struct{} // closed when the request may go on; nil if it is not held
+}
+
+// Enter adds a caller to the group of a path. The caller must call Leave on the result.
+func (pc *Pacer) Enter(path string) *PacingSlot {
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	c := pc.byPath[path]
+	if c == nil {
+		if pc.byPath == nil {
+			pc.byPath = map[string]*queryGroup{}
+		}
+		c = &queryGroup{}
+		pc.byPath[path] = c
+	}
+	c.callers++
+	c.peak = max(c.peak, c.callers)
+	pc.pauseLocked(path, c)
+	return &PacingSlot{pc, path, c.pause}
+}
+
+// Callers returns the size of the group of a path, and whether the Pacer has such a group.
+func (pc *Pacer) Callers(path string) (n int, ok bool) {
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	if group := pc.byPath[path]; group != nil {
+		return group.callers, true
+	}
+	return 0, false
+}
+
+func (pc *Pacer) afterFunc(d time.Duration, f func()) {
+	if pc.AfterFunc != nil {
+		pc.AfterFunc(d, f)
+		return
+	}
+	time.AfterFunc(d, f)
+}
+
+// pauseLocked begins a pause if the group is large and is not paused. It removes a small group whose callers have all left.
+func (pc *Pacer) pauseLocked(path string, c *queryGroup) {
+	switch {
+	case c.pause != nil: // the group is paused already
+	case c.peak > SmallGroup:
+		c.pause = make(chan struct{})
+		limit := time.Now().Add(MaxPause)
+		pc.afterFunc(min(time.Duration(c.peak)*PausePerCaller, MaxPause), func() { pc.endPause(path, c, limit) })
+	case c.callers == 0:
+		delete(pc.byPath, path)
+	}
+}
+
+// endPause ends the pause of a group. If the last round of answers was slow, it postpones the end, but not beyond limit.
+func (pc *Pacer) endPause(path string, c *queryGroup, limit time.Time) {
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	rested := c.first.Add(restFactor * c.last.Sub(c.first))
+	if rest := min(time.Until(rested), time.Until(limit)); rest > 0 {
+		pc.afterFunc(rest, func() { pc.endPause(path, c, limit) })
+		return
+	}
+	close(c.pause)
+	*c = queryGroup{callers: c.callers, peak: c.callers}
+	if c.callers == 0 {
+		delete(pc.byPath, path)
+	}
+}
+
+// Leave removes the request from its group.
+func (p *PacingSlot) Leave() {
+	if p == nil {
+		return
+	}
+	p.pacer.mu.Lock()
+	defer p.pacer.mu.Unlock()
+	c, now := p.pacer.byPath[p.path], time.Now()
+	if now.Sub(c.last) >= roundGap {
+		c.first = now
+	}
+	c.last = now
+	c.callers--
+	if c.callers == 0 {
+		p.pacer.pauseLocked(p.path, c) // a large group stays for one more pause, because its callers may be back in a moment
+	}
+}
+
+// IsPaced reports whether the request arrived during a pause of its group.
+func (p *PacingSlot) IsPaced() bool { return p != nil && p.turn != nil }
+
+// AwaitTurn returns when the request may go on, or when ctx ends.
+func (p *PacingSlot) AwaitTurn(ctx context.Context) {
+	if !p.IsPaced() {
+		return
+	}
+	select {
+	case <-p.turn:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,83 @@
+// Package reads has the ways to answer a read of the HTTP API with less work than one call to the servers for each request. It
+// knows neither HTTP nor the methods of the servers: a Read brings the function that fetches its Answer.
+//
+//   - Cache keeps answers for requests with ?cached, and keeps them fresh.
+//   - Sharer lets identical reads at the same time share one call.
+//   - Pacer holds large groups of blocking queries for a moment, so that they can share an answer.
+//   - Encoders limits how many large answers are encoded at the same time.
+//
+// Two reads share an answer only if their requests are equal, including the token.
+package reads
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"math/rand/v2"
+	"time"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/rpc/wire"
+)
+
+// Read describes a read from the servers. The options of Req are set.
+type Read struct {
+	Name string // names the RPC method, and also the format of the answer if the method has several
+	Req  wire.ReadRequest
+	// Volatile means that the answer has no index that tells whether it has changed. So it is neither shared nor kept fresh.
+	Volatile bool
+	// SameForAll means that the answer is the same for all tokens.
+	SameForAll bool
+	Fetch      FetchFunc
+}
+
+// FetchFunc asks the servers, and returns the encoded answer.
+type FetchFunc func(context.Context, wire.ReadRequest) (*Answer, error)
+
+// exactForm writes strings byte for byte, follows pointers, and sorts the keys of maps.
+var exactForm = func() *codec.MsgpackHandle {
+	h := &codec.MsgpackHandle{}
+	h.Canonical = true
+	return h
+}()
+
+// key returns a string with everything that the answer depends on, except for the options that ignore clears. This includes
+// the token, because different tokens may see different data.
+func (rd Read) key(ignore func(*wire.QueryOptions)) (string, error) {
+	o := rd.Req.Options()
+	saved := *o
+	defer func() { *o = saved }()
+	ignore(o)
+	b, err := json.Marshal(rd.Req)
+	// JSON writes the same escape for every byte that is not UTF-8, so two different requests could get the same key.
+	if bytes.Contains(b, []byte(`\ufffd`)) {
+		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.Req)
+	}
+	return rd.Name + " " + o.From + " " + string(b), err
+}
+
+// clone returns the read with a copy of its request, whose options may be changed.
+func (rd Read) clone() Read {
+	rd.Req = wire.CopyRead(rd.Req)
+	return rd
+}
+
+// anyAge clears the options that are not part of a cache key.
+func anyAge(o *wire.QueryOptions) {
+	o.MinQueryIndex, o.MaxQueryTime, o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, 0, 0, false, 0
+	o.AllowStale, o.MaxStaleDuration, o.From, o.KnownRights = false, 0, "", 0
+}
+
+// CacheKey returns a string that is equal for all reads that may share a stored answer.
+func (rd Read) CacheKey() (string, error) { return rd.key(anyAge) }
+
+// WaitUntil shortens the wait time of a blocking query, so that it ends at end.
+func WaitUntil(o *wire.QueryOptions, end time.Time) {
+	if o.MinQueryIndex > 0 {
+		o.MaxQueryTime = max(time.Until(end), time.Millisecond)
+	}
+}
+
+// WithJitter adds up to a sixteenth to a wait, as the servers do, so that callers do not all come back at once.
+func WithJitter(wait time.Duration) time.Duration { return wait + rand.N(wait/16+1) }

@@ -1,0 +1,163 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+
+	"lictor/agent/acl"
+	"lictor/agent/acl/tokens"
+	"lictor/rpc/wire"
+)
+
+// This file ends a blocking query or a stream when its rights change in a way that the servers cannot see. There are two such
+// cases: this agent authorizes the request itself, or this agent gets another default token. In all other cases, the servers end
+// the wait. See acl.Caller.Stamp.
+
+// errNewRights cancels the context of a request whose rights have changed. The request is then authorized again.
+var errNewRights = errors.New("the rights of the request have changed")
+
+// defaultToken notifies requests without a token when the agent's default token changes. The zero value is ready to use, and is
+// safe for concurrent use.
+type defaultToken struct {
+	mu       sync.Mutex // guards the fields below
+	secret   string
+	lasts    context.Context // ends when secret is replaced
+	replaced context.CancelFunc
+}
+
+// TokensChanged ends the waits of requests without a token, if the agent's default token has changed. whileDefault does that as a side
+// effect.
+func (a *API) TokensChanged() { a.whileDefault("") }
+
+// whileDefault returns a context that ends when secret is not the agent's default token any more. If the default token has changed
+// since the last call, whileDefault first ends the context of the old token.
+func (a *API) whileDefault(secret string) context.Context {
+	d := &a.defaultToken
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	current, _ := a.cfg.Backend.TokenFor(tokens.Default)
+	if d.lasts == nil || current != d.secret {
+		if d.lasts != nil {
+			d.replaced()
+		}
+		d.secret = current
+		d.lasts, d.replaced = context.WithCancel(context.Background())
+	}
+	if secret == d.secret {
+		return d.lasts
+	}
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ended
+}
+
+// whileCredential returns a context that ends when the request would get another token. That happens only to a request that uses the
+// agent's default token.
+func (a *API) whileCredential(r *request) context.Context {
+	if r.sentToken() != "" {
+		return context.Background()
+	}
+	return a.whileDefault(r.token())
+}
+
+// serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
+// the new rights, and a stream ends unless the token still permits it.
+func (a *API) serveWaiting(w *timedWriter, r *request) error {
+	original := r.Request
+	ctx, end := context.WithCancelCause(original.Context())
+	var watching sync.WaitGroup
+	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
+	stop := context.AfterFunc(a.whileCredential(r), func() { end(errNewRights) })
+	if a.decidesItself(r) {
+		c, err := a.caller(r)
+		if err != nil {
+			stop()
+			end(nil)
+			return a.explainRefusal(r, err)
+		}
+		watched := *r // a copy for the goroutine, because the handler changes r
+		watched.Request = original.WithContext(ctx)
+		watching.Go(func() {
+			if a.awaitNewRights(&watched, c.Stamp()) {
+				end(errNewRights)
+			}
+		})
+	}
+	r.Request, r.waits = original.WithContext(ctx), true
+	err := a.authorized(w, r)
+	stop()
+	end(nil)
+	watching.Wait()
+	r.Request, r.waits = original, false
+	outdated := errors.Is(err, errNewRights) || errors.Is(context.Cause(ctx), errNewRights)
+	answerHasBegun := w.status != 0
+	if err == nil || !outdated || answerHasBegun {
+		return err
+	}
+	return a.decideAgain(w, r)
+}
+
+// decideAgain answers a request at once, with its current rights. It bypasses the cache, which may learn of the new rights a
+// moment later.
+func (a *API) decideAgain(w http.ResponseWriter, r *request) error {
+	if r.sentToken() == "" {
+		now := a.agentCredential()
+		r.secret, r.slot = now.secret, now.slot
+	}
+	// Remove the headers that the first attempt may have set.
+	for _, name := range []string{seesNothing, filteredHeader, "X-Cache", "Age"} {
+		w.Header().Del(name)
+	}
+	r.q = r.q.without("index", "hash", "cached")
+	return a.authorized(w, r)
+}
+
+// decidesItself reports whether this agent authorizes a request, and not the servers.
+func (a *API) decidesItself(r *request) bool {
+	by := r.row.right.by
+	byAgent := by == agentDecides || by == handlerDecides
+	return a.cfg.Backend.AccessControl().Enabled && byAgent
+}
+
+// awaitNewRights returns true when the rights of the request's token differ from stamp. For a stream, it returns true only if the
+// new rights do not permit the stream. It returns false when the context of the request ends.
+func (a *API) awaitNewRights(r *request, stamp uint64) bool {
+	lookup := func(context.Context) (*acl.Caller, error) { return a.caller(r) }
+	for acl.AwaitChange(r.Context(), stamp, lookup) {
+		c, err := a.caller(r)
+		if !r.row.stream || wire.RefusedByACLs(a.authorize(r)) {
+			return true
+		}
+		if err == nil {
+			stamp = c.Stamp()
+		}
+	}
+	return false
+}
+
+// checkRightsUnchanged returns errNewRights if a request has waited, and its answer may have been made with rights that the token
+// has lost since. It must be called before such an answer is written.
+func (a *API) checkRightsUnchanged(r *request) error {
+	switch {
+	case !r.waits:
+		return nil
+	case errors.Is(context.Cause(r.Context()), errNewRights):
+		return errNewRights
+	case r.rightsStamp == 0: // this agent has not looked at the token: only the servers have decided
+		return nil
+	}
+	// The agent also answers waiting requests when it stops, and their contexts have ended by then.
+	c, err := a.cfg.Backend.Authorize(context.WithoutCancel(r.Context()), r.token())
+	if err != nil || c.Stamp() != r.rightsStamp {
+		return errNewRights
+	}
+	return nil
+}
+
+// mayWait reports whether a request is a blocking query or a stream.
+func (r *request) mayWait() bool { return r.row.stream || r.q.has("index") || r.q.has("hash") }
+
+// isRead reports whether a request changes nothing, so that its handler may run twice.
+func (r *request) isRead() bool { return r.Method == http.MethodGet }

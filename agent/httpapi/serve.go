@@ -1,0 +1,274 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/pprof"
+	"net/netip"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/agent/httpapi/listener"
+	"lictor/rpc/wire"
+)
+
+// This file takes a request to its handler, in these steps:
+//
+//   - serveHTTP sets the deadlines and begins the audit entry.
+//   - dispatch makes the checks that need no route (admit), and finds the route.
+//   - serve checks the method, and who the caller is (access.go).
+//   - run checks the parameters, applies the limits, and prepares a request that waits for a change.
+//   - authorized checks the token (rights.go), and calls the handler.
+
+// serveHTTP answers every request. It sets the deadlines, and writes the debug log and the audit log.
+func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
+	w := a.withDeadlines(unbounded, r)
+	defer w.endAudit(r)
+	defer a.logPanic(w, r)
+	defer w.finish()
+	h := w.Header()
+	h["Vary"] = varyEncoding
+	h["X-Content-Type-Options"] = noSniff
+	for k, v := range a.cfg.ResponseHeaders {
+		h.Set(k, v)
+	}
+	if a.log.IsDebug() {
+		start := time.Now()
+		defer func() {
+			a.log.Debug("request", "method", loggedMethod(r), "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
+		}()
+	}
+	if a.cfg.Audit != nil {
+		if err := a.beginAudit(w, r); err != nil {
+			writeError(w, err)
+			return
+		}
+	}
+	if r.ProtoMajor > 1 { // one HTTP/2 connection carries many requests, so each request counts like a connection
+		done, ok := a.listeners.AdmitStream(r)
+		if !ok {
+			writeError(w, failure(http.StatusTooManyRequests, "Too many requests at once from this address: "+
+				"the limit is %d times limits.http_max_conns_per_client on the agent", listener.StreamsPerConn))
+			return
+		}
+		defer done()
+	}
+	if err := a.dispatch(w, r); err != nil {
+		writeText(w, statusOf(err), a.publicError(w, r, err))
+	}
+}
+
+// dispatch hands a request to its route, to the profiles or to the web pages.
+func (a *API) dispatch(w *timedWriter, r *http.Request) error {
+	path := r.URL.Path
+	if err := a.admit(r, path); err != nil {
+		return err
+	}
+	if to := a.meantPath(r.URL); to != nil {
+		return a.redirect(w, r, to)
+	}
+	switch row := a.router.find(path); {
+	case row != nil:
+		return a.serve(w, r, row)
+	case a.isProfile(path):
+		a.serveProfile(w, r)
+	case strings.HasPrefix(path, "/v1/"):
+		writeText(w, http.StatusNotFound, unknownEndpoint)
+	case a.isPage(path):
+		return a.servePage(w, r)
+	case a.cfg.Pages != nil && a.leadsToPages(r):
+		http.Redirect(w, r, a.cfg.PagesPath, http.StatusFound)
+	case path == "/":
+		writeText(w, http.StatusOK, rootText)
+	default:
+		writeText(w, http.StatusNotFound, unknownPath)
+	}
+	return nil
+}
+
+// leadsToPages reports whether a request is for the path of the web pages without its final slash, or is a browser's request for
+// "/".
+func (a *API) leadsToPages(r *http.Request) bool {
+	browserAtRoot := r.URL.Path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html")
+	return r.URL.Path+"/" == a.cfg.PagesPath || browserAtRoot
+}
+
+// serveProfile serves the handlers of net/http/pprof to a token with operator:read. It leaves out cmdline, because the command line may
+// contain a gossip key. It uses no http.ServeMux, because a ServeMux resolves ".." in names.
+func (a *API) serveProfile(w *timedWriter, r *http.Request) {
+	sent := a.parse(w, r)
+	mayProfile := sent.badToken == nil && a.require(&request{Request: r, credential: sent.credential}, acl.Operator, "", acl.Read) == nil
+	if !mayProfile {
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
+	switch r.URL.Path {
+	case debugPath + "profile":
+		pprof.Profile(w, r)
+	case debugPath + "symbol":
+		pprof.Symbol(w, r)
+	case debugPath + "trace":
+		pprof.Trace(w, r)
+	default:
+		pprof.Index(w, r)
+	}
+}
+
+// logPanic logs the panic of a handler, and aborts the request. net/http would log it only for
+// debugging, and callers in this process not at all.
+func (a *API) logPanic(w *timedWriter, r *http.Request) {
+	p := recover()
+	if p == nil {
+		return
+	}
+	w.status = http.StatusInternalServerError
+	if p != http.ErrAbortHandler {
+		a.log.Error("panic in the HTTP API", "method", loggedMethod(r), "url", a.loggedURL(r.URL),
+			"panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+	}
+	panic(http.ErrAbortHandler)
+}
+
+// admit makes the checks that need no route. It checks the Host header and the path of every request. For a method that may write, it
+// also applies allow_write_http_from, and refuses requests that a web page of another site has sent.
+func (a *API) admit(r *http.Request, path string) error {
+	if err := a.checkHost(r); err != nil {
+		return err
+	}
+	if !a.cfg.DisablePathFilter && !wire.PlainName(path) {
+		return failure(http.StatusBadRequest, "The path must have no control characters (disable_http_unprintable_char_filter)")
+	}
+	if err := a.refuseBlocked(path); err != nil {
+		return err
+	}
+	switch r.Method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions:
+		return nil
+	}
+	containsClient := func(p netip.Prefix) bool { return p.Contains(remoteAddr(r)) }
+	if allowed := a.cfg.AllowWriteHTTPFrom; len(allowed) > 0 && !a.isLogin(path) && !slices.ContainsFunc(allowed, containsClient) {
+		return failure(http.StatusForbidden, "Access is restricted")
+	}
+	if a.isCrossSite(r) && !a.siteMayWrite(r) {
+		return errOtherSite
+	}
+	return nil
+}
+
+// refuseBlocked returns an error if http_config.block_endpoints has the path.
+func (a *API) refuseBlocked(path string) error {
+	for _, prefix := range a.cfg.BlockEndpoints {
+		if strings.HasPrefix(path, prefix) {
+			return failure(http.StatusForbidden, "Endpoint is blocked by agent configuration")
+		}
+	}
+	return nil
+}
+
+// serve checks the method and the caller of a request for a route, and measures the answer.
+func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
+	h := w.Header()
+	h["X-Consul-Default-Acl-Policy"] = a.defaultPolicy()
+	// Handlers treat HEAD as GET, and net/http drops the body. Streams and snapshots are excluded, because net/http would wait for
+	// their end.
+	hasLongAnswer := row.stream || row.path == snapshotPath || row.path == backupPath
+	head := r.Method == http.MethodHead && slices.Contains(row.methods, http.MethodGet) && !hasLongAnswer
+	if head {
+		r = r.WithContext(r.Context()) // a copy
+		r.Method = http.MethodGet
+	}
+	switch {
+	case r.Method == http.MethodOptions:
+		h["Allow"] = row.allow
+		return empty(w, nil)
+	case !slices.Contains(row.methods, r.Method):
+		h["Allow"] = row.allow
+		return notAllowed(r.Method)
+	}
+	if err := a.permit(r, row, a.parse(w, r).credential); err != nil {
+		return err
+	}
+	if a.cfg.Data.TranslateWAN {
+		h["X-Consul-Translate-Addresses"] = valueTrue
+	}
+	begun := time.Now()
+	err := a.run(w, r, row, head)
+	a.measure(row, r.Method, begun, err)
+	return err
+}
+
+// run refuses invalid parameters, limits the body, and calls the handler of the route. head is true if the client has sent HEAD.
+//
+// Two kinds of requests need more. A request that may wait, which is a blocking query or a stream, reserves memory for the time of its
+// wait, and ends early if the agent stops. A read whose answer finds no free memory waits for memory, and then runs a second time.
+func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool) error {
+	sent := a.parse(w, r)
+	if sent.badQuery != nil {
+		return failure(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
+	}
+	q, credential := sent.q, sent.credential
+	if err := cmp.Or(refuseUnsupported(q, r.Header), sent.badToken); err != nil {
+		return err
+	}
+	if a.cfg.Backend.AccessControl().Report {
+		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
+		credential.from = remoteAddr(r).String()
+	}
+	req := &request{Request: r, credential: credential, row: row, q: q, head: head, memory: a.newRequestMemory(r), audit: w.audit}
+	defer req.memory.release()
+	if err := a.limitBody(w, req); err != nil {
+		return err
+	}
+	if req.mayWait() {
+		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
+		// request brings the state of its first pass.
+		req.resumed = listener.TakeResumed(r)
+		if err := req.reserveForHeader(); err != nil {
+			return err
+		}
+		// The handler may add the request to a group of blocking queries, and sets req.pacing then (see joinPacing).
+		defer func() { req.pacing.Leave() }()
+		// Cancel the request when the agent begins to stop, so that the handler ends its wait.
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		defer context.AfterFunc(a.stopping, cancel)()
+		req.Request = r.WithContext(ctx)
+	}
+	var err error
+	if req.mayWait() && req.isRead() {
+		err = a.serveWaiting(w, req)
+	} else {
+		err = a.authorized(w, req)
+	}
+	if req.memory.noRoomForAnswer == nil {
+		return err
+	}
+	// The handler has written nothing, because there was no memory for its answer (see reserveForAnswer). err only repeats that.
+	if !req.isRead() { // a request that may have changed something must not run twice
+		return req.memory.noRoomForAnswer
+	}
+	return a.serveWhenMemoryIsFree(w, req)
+}
+
+// authorized calls the handler of a route if the token of the request permits that.
+func (a *API) authorized(w http.ResponseWriter, r *request) error {
+	err := a.authorize(r)
+	if err == nil {
+		err = r.row.serve(w, r)
+	}
+	return a.explainRefusal(r, err)
+}
+
+// allow returns the value of the Allow header for a route.
+func allow(row route) string { return "OPTIONS," + strings.Join(row.methods, ",") }
+
+// notAllowed returns the error for a method that a route does not have. The text may quote the method, because net/http has checked its
+// characters.
+func notAllowed(method string) error {
+	return failure(http.StatusMethodNotAllowed, "method %.32s not allowed", wire.Redact(clip(method, maxLoggedValue)))
+}

@@ -1,0 +1,134 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"lictor/agent/identity/enroll"
+	"lictor/agent/members"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file gets the first certificate and the gossip key of an agent whose running cluster begins to encrypt.
+
+// adoptee returns the enroll.Agent that asks for a first certificate. It records the agent's own settings, which the adoption must
+// not weaken.
+func (k *Keeper) adoptee(cfg *Settings) enroll.Agent {
+	self, own := cfg.Self, k.cfg.TLS.RPC()
+	self.GossipVerifyIncoming, self.GossipVerifyOutgoing = k.cfg.LAN.Verifies()
+	self.Unnamed = own.HasCert && own.CertRole == tlsutil.RoleNone
+	return self
+}
+
+// adopt gets this agent's first certificate from the cluster, and the gossip key. There are three ways. The issuing server issues its
+// own certificate. An agent that already verifies the servers, and whose certificate names no role, asks over its ordinary RPC
+// connection. Every other agent opens a new connection, and trusts the CA that r names.
+func (k *Keeper) adopt(ctx context.Context, r *wire.SecurePlanReply) error {
+	cfg, plan := k.cfg.Settings(), r.Plan
+	self, ownTLS := k.adoptee(cfg), k.cfg.TLS.RPC()
+	if k.cfg.Server != nil && k.cfg.Server.GivesCertificates(plan) {
+		return self.AdoptSelf(
+			func(request []byte) (*wire.Membership, error) {
+				return k.cfg.Server.AdoptSelf(self.Node, request)
+			},
+			func(member []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, member) },
+			k.joinAddrs(),
+		)
+	}
+	addr, err := k.issuingServer(ctx, plan)
+	if err != nil {
+		return err
+	}
+	keepCA := func([]byte) error { return nil } // a client agent does not get the CA's key
+	if k.cfg.Server != nil {
+		keepCA = k.cfg.Server.AdoptCA
+	}
+	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
+	if self.Unnamed && ownTLS.VerifyOutgoing {
+		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
+			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
+		}
+		if err := self.AdoptVerified(ask, k.joinAddrs(), keepCA); err != nil {
+			return fmt.Errorf("get a certificate with a role from the server at %s: %w", addr, err)
+		}
+		return nil
+	}
+	if err := self.Adopt(ctx, cfg.Source, addr, r.CA, k.joinAddrs(), keepCA); err != nil {
+		return fmt.Errorf("get a certificate from the server at %s: %w", addr, err)
+	}
+	return nil
+}
+
+// issuingServer returns the RPC address of the server that issues first certificates: the plan's issuer during the step "servers",
+// and the leader afterwards.
+func (k *Keeper) issuingServer(ctx context.Context, plan *wire.SecurePlan) (string, error) {
+	if plan.Step > wire.SecureServers {
+		var leader string
+		err := k.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
+		if err == nil && leader == "" {
+			err = wire.ErrNoLeader
+		}
+		return leader, err
+	}
+	for _, s := range k.servers() {
+		if s.ID == plan.Issuer {
+			return s.RPCAddr.String(), nil
+		}
+	}
+	return "", errors.New("the server that gives certificates now is not known here")
+}
+
+// sharesGossip reports whether dc is another datacenter in the same WAN pool, so that both need the same gossip keys. A datacenter
+// that is connected only by a network area has its own keys.
+func (k *Keeper) sharesGossip(dc string) bool {
+	if k.cfg.WAN == nil || dc == k.cfg.Settings().Self.Datacenter {
+		return false
+	}
+	return slices.ContainsFunc(members.Servers(k.cfg.WAN.Members()), func(s members.Member) bool { return s.Datacenter == dc })
+}
+
+// firstGossipKeys returns the gossip keys for a datacenter that has none. All datacenters of a WAN pool need the same keys, so it
+// fetches them from the datacenter where the change began. Without such a datacenter, it generates a key. member is this server's
+// new certificate with its private key, in PEM.
+func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, member []byte) ([][]byte, error) {
+	cfg := k.cfg.Settings()
+	if !k.sharesGossip(plan.Origin) {
+		return [][]byte{gossip.NewKey()}, nil
+	}
+	i := slices.IndexFunc(plan.Datacenters, func(dc wire.SecureDatacenter) bool { return dc.Name == plan.Origin })
+	if i < 0 {
+		return nil, fmt.Errorf("the datacenter %s, which has the gossip key, is not known here", plan.Origin)
+	}
+	cas, err := tlsutil.ParseCertificates([]byte(plan.Datacenters[i].CAs))
+	if err != nil {
+		return nil, fmt.Errorf("the CA of datacenter %s: %w", plan.Origin, err)
+	}
+	// Try each CA of that datacenter with each of its servers. The error below remains if no server is known.
+	err = error(wire.ErrRemoteDCUnreachable)
+	for _, ca := range cas {
+		hash, hashErr := tlsutil.PublicKeyHash(ca.PublicKey)
+		if hashErr != nil {
+			return nil, hashErr
+		}
+		origin := tlsutil.JoinTarget{
+			CAHash: hash, Datacenter: plan.Origin, Domain: cfg.Self.Domain, KeyExchanges: cfg.Self.KeyExchanges,
+		}
+		conf, confErr := origin.Config(member)
+		if confErr != nil {
+			return nil, confErr
+		}
+		for _, addr := range k.serverAddrs(plan.Origin) {
+			var reply wire.WANKeysReply
+			err = rpc.CallJoining(ctx, cfg.Source, addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
+			if err == nil {
+				return reply.Keys, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("get the gossip key from datacenter %s: %w", plan.Origin, err)
+}

@@ -1,0 +1,335 @@
+// Package authority is the cluster's own certificate authority. It makes the CA, keeps its
+// private key, and issues certificates to agents.
+//
+// The CA's certificate goes to all servers through Raft. Its key stays in a file on each
+// server that only the agent's user may read. Servers hand it to each other, and put it into
+// encrypted backups. It is in no log entry, snapshot, log line, or answer to anybody else. Only the CA of a cluster that
+// was taken over from Consul is an exception: Consul keeps its key in the state (see Share).
+package authority
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ecdsa"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/hashicorp/go-uuid"
+
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// validDays is how long a new CA is valid: ten years.
+const validDays = 3650
+
+// trustDomain is the suffix of the trust domain in the CA's SPIFFE ID. It does not follow the domain setting, which may change later.
+const trustDomain = "consul"
+
+// TrustDomain returns the host of the SPIFFE IDs of a cluster.
+func TrustDomain(clusterID string) string { return clusterID + "." + trustDomain }
+
+// ClusterID returns the ID of the cluster whose CA is root. If the first CA of a cluster was imported, it has no ID. All
+// servers then derive the same ID from its certificate.
+func ClusterID(root *wire.CARoot) string {
+	if root.ExternalTrustDomain != "" {
+		return root.ExternalTrustDomain
+	}
+	sum := sha256.Sum256([]byte(strings.TrimSpace(root.RootCert)))
+	return fmt.Sprintf("%x-%x-%x-%x-%x", sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16])
+}
+
+// Authority holds the CA of this server. Its methods may be called from any goroutine.
+type Authority struct {
+	file    string // certificate and key; "" keeps them in memory
+	options Options
+	// configured is the CA in options, or nil. If that CA is invalid, configuredErr says why.
+	configured    *ca
+	configuredErr error
+	// shared returns the certificate and private key of a CA that Consul has left in the cluster's state, or "". All servers
+	// have that key.
+	shared func(id string) string
+
+	mu      sync.Mutex // guards the fields below
+	ca      *ca        // the current CA; nil until it is loaded or created
+	next    []*ca      // the prepared CAs (see Prepare), if the authority has no file
+	standby *ca        // see SetStandby
+}
+
+// ca is a CA with its private key.
+type ca struct {
+	pem  []byte // certificate and key
+	root *wire.CARoot
+}
+
+// New returns the authority that keeps its key below dataDir, or in memory if dataDir is
+// "". A new CA is for the cluster clusterID; "" gives it a random one. New reads and
+// makes nothing.
+func New(dataDir, clusterID string) *Authority {
+	a := &Authority{options: Options{ClusterID: clusterID}}
+	if dataDir != "" {
+		a.file = filepath.Join(dataDir, "authority", "ca-key.pem")
+	}
+	return a
+}
+
+// Share sets a function that returns a CA whose private key all servers know: its certificate and key in PEM,
+// or "". Call it before all other methods.
+func (a *Authority) Share(find func(id string) string) { a.shared = find }
+
+// Root returns the certificate of this server's CA. It makes the CA if there is none.
+func (a *Authority) Root() (*wire.CARoot, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	err := a.loadLocked()
+	if errors.Is(err, fs.ErrNotExist) {
+		err = a.createLocked()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	root := *a.ca.root
+	root.ExternalTrustDomain = cmp.Or(root.ExternalTrustDomain, a.options.ClusterID)
+	return &root, nil
+}
+
+// ErrNoKey means that this server does not have the private key of the CA in question.
+var ErrNoKey = errors.New("authority: this server does not have the private key of the cluster's CA")
+
+// keyPair returns the certificate and private key, in PEM, of the CA with this wire.CARoot ID. It returns ErrNoKey if this
+// server does not have that CA.
+//
+// It looks in this order: the CAs that Consul has left in the state, the configured CA, the current CA, and the prepared CAs. Two
+// cases have a side effect: a configured CA is stored if this server has no CA yet, and a prepared CA becomes the current CA.
+func (a *Authority) keyPair(id string) ([]byte, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.shared != nil {
+		if ca := a.shared(id); ca != "" {
+			return []byte(ca), nil
+		}
+	}
+	err := a.loadLocked()
+	configured := a.configured != nil && a.configured.root.ID == id
+	switch {
+	case configured && errors.Is(err, fs.ErrNotExist):
+		// Store a copy, so that the operator can remove the key from the configuration.
+		return a.configured.pem, a.useLocked(a.configured)
+	case configured:
+		// Do not overwrite the file: it may have the successor of the configured CA.
+		return a.configured.pem, nil
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("authority: %w", err)
+	case err == nil && a.ca.root.ID == id:
+		return a.ca.pem, nil
+	}
+	switch used, err := a.useNextLocked(id); {
+	case err != nil:
+		return nil, fmt.Errorf("authority: %w", err)
+	case !used:
+		return nil, ErrNoKey
+	}
+	return a.ca.pem, nil
+}
+
+// Has reports whether this server has the private key of the CA with this ID. If the ID is that of a prepared CA, that CA
+// replaces the current CA (see Prepare); Export and Issue do the same. So the ID must come from the cluster's state.
+func (a *Authority) Has(id string) bool {
+	_, err := a.keyPair(id)
+	return err == nil
+}
+
+// Export returns the certificate and the private key of the CA with this ID, for another
+// server or an encrypted backup. The caller must make sure that nobody else gets it.
+func (a *Authority) Export(id string) ([]byte, error) {
+	b, err := a.keyPair(id)
+	return slices.Clone(b), err
+}
+
+// Adopt takes over a CA from another server: its certificate and private key in PEM. It
+// returns an error, and changes nothing, if the CA's certificate does not have this ID.
+func (a *Authority) Adopt(id string, b []byte) error {
+	adopted, err := parseReceived(id, b)
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.useLocked(adopted)
+}
+
+// SetStandby is like Adopt, but holds the CA only in memory, as the standby CA. Until UseStandby is called, this server neither issues
+// certificates with the standby CA nor exports it.
+func (a *Authority) SetStandby(id string, b []byte) error {
+	standby, err := parseReceived(id, b)
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.standby = standby
+	return nil
+}
+
+// HasStandby reports whether the CA of SetStandby has this ID.
+func (a *Authority) HasStandby(id string) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.standby != nil && a.standby.root.ID == id
+}
+
+// UseStandby puts the CA of SetStandby in the place of the present one.
+func (a *Authority) UseStandby() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.standby == nil {
+		return ErrNoKey
+	}
+	return a.useLocked(a.standby)
+}
+
+// parseReceived parses a CA that another server has sent. Its certificate must have this ID.
+func parseReceived(id string, b []byte) (*ca, error) {
+	root, err := describe(b)
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	if root.ID != id {
+		return nil, fmt.Errorf("authority: another server has sent the CA %s, and not %s", root.ID, id)
+	}
+	return &ca{slices.Clone(b), root}, nil
+}
+
+// useLocked stores c as the current CA, and forgets the standby CA.
+func (a *Authority) useLocked(c *ca) error {
+	if err := a.storeLocked(c); err != nil {
+		return fmt.Errorf("authority: %w", err)
+	}
+	a.standby = nil
+	return nil
+}
+
+// loadLocked reads the current CA from the file, unless it is in memory already. The error is fs.ErrNotExist if there is no CA.
+func (a *Authority) loadLocked() (err error) {
+	switch {
+	case a.ca != nil: // loaded already
+	case a.file == "":
+		err = fs.ErrNotExist
+	default:
+		a.ca, err = load(a.file)
+	}
+	return err
+}
+
+func load(file string) (*ca, error) {
+	b, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	root, err := describe(b)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w; put an intact copy in its place, or remove it so that another server sends its copy",
+			file, err)
+	}
+	return &ca{b, root}, nil
+}
+
+func (a *Authority) createLocked() error {
+	c, err := a.firstCA()
+	if err != nil {
+		return err
+	}
+	return a.storeLocked(c)
+}
+
+// newCA makes a CA for a cluster, and returns its certificate and private key. An empty clusterID means a random one. nameSuffix is
+// appended to the CA's name. key is the private key in PEM, or nil for a new one.
+func (a *Authority) newCA(clusterID, nameSuffix string, key []byte) ([]byte, error) {
+	if clusterID == "" {
+		var err error
+		if clusterID, err = uuid.GenerateUUID(); err != nil {
+			return nil, err
+		}
+	}
+	p, err := tlsutil.CreateCA(tlsutil.CARequest{
+		Domain: trustDomain, CommonName: namePrefix + clusterID + nameSuffix, Days: a.options.days(), ClusterID: clusterID,
+		Key: key, KeyType: a.options.KeyType, KeyBits: a.options.KeyBits,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(p.Cert, p.Key), nil
+}
+
+// storeLocked makes c the present CA, if it can be stored.
+func (a *Authority) storeLocked(c *ca) error {
+	if a.file != "" {
+		if err := store(a.file, c.pem); err != nil {
+			return err
+		}
+	}
+	a.ca = c
+	return nil
+}
+
+// describe returns the public facts about a CA: its certificate, and values that are read
+// from it.
+func describe(ca []byte) (*wire.CARoot, error) {
+	cert, err := tlsutil.ParseCA(ca)
+	if err != nil {
+		return nil, err
+	}
+	id := sha256.Sum256(cert.Raw)
+	root := &wire.CARoot{
+		ID: colons(id[:]), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
+		SigningKeyID: colons(cert.SubjectKeyId), NotBefore: cert.NotBefore, NotAfter: cert.NotAfter,
+		RootCert: certPEM(cert),
+		Active:   true, PrivateKeyType: "ec", PrivateKeyBits: 256,
+	}
+	switch key := cert.PublicKey.(type) {
+	case *rsa.PublicKey:
+		root.PrivateKeyType, root.PrivateKeyBits = "rsa", key.N.BitLen()
+	case *ecdsa.PublicKey:
+		root.PrivateKeyBits = key.Params().BitSize
+	}
+	certs, err := tlsutil.ParseCertificates(ca)
+	if err != nil {
+		return nil, err
+	}
+	// The chain has every certificate that is not self-signed, the CA's own first. So an intermediate CA is a part of its own chain,
+	// because peers may trust only the root above it.
+	for _, c := range slices.Concat([]*x509.Certificate{cert}, slices.DeleteFunc(certs, cert.Equal)) {
+		if !bytes.Equal(c.RawIssuer, c.RawSubject) {
+			root.IntermediateCerts = append(root.IntermediateCerts, certPEM(c))
+		}
+	}
+	if len(cert.URIs) == 1 {
+		root.ExternalTrustDomain = strings.TrimSuffix(cert.URIs[0].Host, "."+trustDomain)
+	}
+	return root, nil
+}
+
+func certPEM(c *x509.Certificate) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
+}
+
+// colons formats bytes in the usual form of fingerprints: "1f:a0:...".
+func colons(b []byte) string { return strings.ReplaceAll(fmt.Sprintf("% x", b), " ", ":") }
+
+// namePrefix starts the name of each CA that a cluster has made for itself.
+const namePrefix = "Lictor CA "
+
+// MadeHere reports whether the cluster has made the CA for itself. Any other CA was imported, and the operator may have issued
+// certificates with it.
+func MadeHere(root *wire.CARoot) bool { return strings.HasPrefix(root.Name, namePrefix) }

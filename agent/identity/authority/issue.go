@@ -1,0 +1,130 @@
+package authority
+
+import (
+	"cmp"
+	"crypto"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/url"
+	"strings"
+	"time"
+
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Member is an agent that gets a certificate.
+type Member struct {
+	Role       tlsutil.Role // RoleServer or RoleClient
+	Datacenter string
+	Domain     string
+	Node       string // "" if it is not known
+	// For Open, Since, DNSNames and IPs, see tlsutil.CertRequest.
+	Open     bool
+	Since    time.Time
+	DNSNames []string
+	IPs      []net.IP
+}
+
+// Issue returns a certificate in PEM for an agent with the public key pub, followed by the
+// IntermediateCerts of root. It is signed by the CA root, and expires no later than that. All
+// names in it come from m. Issue returns ErrNoKey if this server does not have the private key of
+// root.
+func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lifetime time.Duration) ([]byte, error) {
+	b, err := a.keyPair(root.ID)
+	if err != nil {
+		return nil, err
+	}
+	r := tlsutil.CertRequest{
+		Kind: m.Role, Datacenter: m.Datacenter, Domain: m.Domain, Lifetime: lifetime,
+		Open: m.Open, Since: m.Since, DNSNames: m.DNSNames, IPs: m.IPs,
+	}
+	if tlsutil.IsDNSName(m.Node) {
+		r.Node = m.Node
+	}
+	if m.Node != "" {
+		r.URI = m.uri(ClusterID(root))
+	}
+	cert, err := tlsutil.IssueForKey(&tlsutil.Pair{Cert: b, Key: b}, pub, r)
+	return withChain(cert, root), err
+}
+
+// IssueForSubject is like Issue, for a service or a server of Consul.
+func (a *Authority) IssueForSubject(
+	root *wire.CARoot, pub crypto.PublicKey, s tlsutil.Subject, domain string, lifetime time.Duration,
+) ([]byte, error) {
+	b, err := a.keyPair(root.ID)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := tlsutil.IssueForSubject(&tlsutil.Pair{Cert: b, Key: b}, pub, s, TrustDomain(ClusterID(root)), domain, lifetime)
+	return withChain(cert, root), err
+}
+
+// Describe returns an issued certificate in the format of the RPC methods that sign. s is
+// its owner.
+func Describe(cert []byte, s tlsutil.Subject) (*wire.IssuedCert, error) {
+	certs, err := tlsutil.ParseCertificates(cert)
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	leaf := certs[0]
+	out := &wire.IssuedCert{
+		SerialNumber: colons(leaf.SerialNumber.Bytes()), CertPEM: string(cert),
+		ValidAfter: leaf.NotBefore.UTC(), ValidBefore: leaf.NotAfter.UTC(),
+	}
+	uri := ""
+	if len(leaf.URIs) == 1 {
+		uri = leaf.URIs[0].String()
+	}
+	if s.Service != "" {
+		out.Service, out.ServiceURI = s.Service, uri
+	} else {
+		out.Agent, out.AgentURI = s.Node, uri
+	}
+	return out, nil
+}
+
+// withChain appends the intermediate certificates of root to cert. Agents that trust only an older CA need them to verify cert.
+func withChain(cert []byte, root *wire.CARoot) []byte {
+	return append(cert, strings.Join(root.IntermediateCerts, "")...)
+}
+
+// uri returns the SPIFFE ID of the agent. Any node name can be in it.
+func (m Member) uri(clusterID string) *url.URL {
+	prefix := "/agent/" + m.Role.String() + "/dc/" + m.Datacenter + "/id/"
+	return &url.URL{Scheme: "spiffe", Host: TrustDomain(clusterID), Path: prefix + m.Node, RawPath: prefix + url.PathEscape(m.Node)}
+}
+
+// IssuedName returns the node name in the verified certificate of an agent with this role, or ""
+// if Issue did not make the certificate.
+func IssuedName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) string {
+	for _, u := range cert.URIs {
+		id, ok := strings.CutPrefix(u.EscapedPath(), "/agent/"+role.String()+"/dc/"+dc+"/id/")
+		if name, err := url.PathUnescape(id); u.Scheme == "spiffe" && ok && err == nil {
+			return name
+		}
+	}
+	// With an imported CA, an earlier release issued certificates without a SPIFFE ID. Their node name is only in a DNS name.
+	if len(cert.URIs) == 0 && tlsutil.IssuedOnJoining(cert) {
+		return nameInDNS(cert, role, dc, domain)
+	}
+	return ""
+}
+
+// NodeName is like IssuedName, but it also knows certificates that were made by hand.
+func NodeName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) string {
+	return cmp.Or(IssuedName(cert, role, dc, domain), nameInDNS(cert, role, dc, domain))
+}
+
+// nameInDNS returns the node name that is a part of a DNS name, or "".
+func nameInDNS(cert *x509.Certificate, role tlsutil.Role, dc, domain string) string {
+	suffix := "." + role.String() + "." + dc + "." + domain
+	for _, name := range cert.DNSNames {
+		if node, ok := strings.CutSuffix(strings.ToLower(name), strings.ToLower(suffix)); ok {
+			return node
+		}
+	}
+	return ""
+}

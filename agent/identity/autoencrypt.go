@@ -1,0 +1,220 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/identity/enroll"
+	"lictor/internal/sleep"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file implements Consul's auto_encrypt: a client agent asks the servers for a certificate at each start, and keeps it only in
+// memory. That certificate does not make the agent a member.
+
+// AutoEncrypt holds the certificate that the servers have issued to a client agent with auto_encrypt.tls. On other agents, it holds
+// none. It writes nothing to disk.
+type AutoEncrypt struct {
+	tls    *tlsutil.Configurator
+	update func() error // see Config.UpdateTLS
+	token  func() string
+	log    hclog.Logger
+	issued atomic.Pointer[issued]
+}
+
+// NewAutoEncrypt returns an AutoEncrypt without a certificate. update must activate a new certificate by calling Apply. token
+// returns the agent's ACL token, which servers with access control require.
+func NewAutoEncrypt(conf *tlsutil.Configurator, update func() error, token func() string, log hclog.Logger) *AutoEncrypt {
+	return &AutoEncrypt{tls: conf, update: update, token: token, log: log}
+}
+
+// VerifyIncoming has the configured values of verify_incoming. They can take effect only when the agent has its certificate.
+type VerifyIncoming struct{ RPC, HTTPS bool }
+
+// Apply adds the certificate to TLS settings, if there is one. e may be nil.
+func (e *AutoEncrypt) Apply(tc *tlsutil.Config, verify VerifyIncoming) {
+	if e == nil {
+		return
+	}
+	if i := e.issued.Load(); i != nil {
+		i.apply(tc, verify)
+	}
+}
+
+// issued is the certificate and the CAs that the servers have sent to this client agent.
+type issued struct {
+	cert, key          []byte // PEM
+	roots              []byte // PEM; CAs that the servers trust, besides those in ca_file
+	issuers            []byte // PEM; CAs of the cluster, of which one has signed cert
+	verifyName         bool   // the servers have verify_server_hostname
+	notBefore, expires time.Time
+	trustDomain        string
+}
+
+// apply adds the certificate to tc: always for RPC, and for HTTPS if that has no certificate file of its own.
+func (i *issued) apply(tc *tlsutil.Config, verify VerifyIncoming) {
+	rpc, https := &tc.InternalRPC, &tc.HTTPS
+	rpc.CertPEM, rpc.KeyPEM, rpc.Issued, rpc.MoreCAs, rpc.Issuers = i.cert, i.key, true, i.roots, i.issuers
+	rpc.VerifyIncoming = verify.RPC
+	rpc.VerifyServerHostname = rpc.VerifyServerHostname || i.verifyName
+	if https.CertFile == "" {
+		https.CertPEM, https.KeyPEM, https.VerifyIncoming = i.cert, i.key, verify.HTTPS
+	}
+}
+
+// First gets the first certificate. It retries until a server issues one or ctx ends. Before each pause it calls onWait, which may
+// be nil.
+func (e *AutoEncrypt) First(ctx context.Context, cfg *Settings, onWait func()) error {
+	find := retryJoinServers(cfg, nil).Find
+	for pause := time.Second; ; pause = min(2*pause, cfg.RetryInterval) {
+		next, err := e.askForCertificate(ctx, cfg, find)
+		if err == nil {
+			return e.use(cfg, next)
+		}
+		if ctx.Err() == nil {
+			if onWait != nil {
+				onWait()
+			}
+			e.log.Warn("no server has issued a certificate, will try again", "in", pause, "error", err)
+		}
+		if !sleep.For(ctx, pause) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// use activates a certificate. If that fails, the previous certificate stays active.
+func (e *AutoEncrypt) use(cfg *Settings, next *issued) error {
+	previous := e.issued.Swap(next)
+	if err := e.update(); err != nil {
+		e.issued.Store(previous)
+		return fmt.Errorf("use the certificate from the servers (auto_encrypt): %w", err)
+	}
+	e.log.Info("got a certificate from the servers (auto_encrypt)", "expires", next.expires.UTC().Format(time.RFC3339))
+	if missing := missingNames(next.cert, cfg.AutoEncryptNames.DNS, cfg.AutoEncryptNames.IPs); missing != "" {
+		e.log.Warn("the certificate lacks names of auto_encrypt.dns_san or ip_san: "+whyMissing, "names", missing)
+	}
+	return nil
+}
+
+// whyMissing explains why the servers leave additional names out of a certificate.
+const whyMissing = "the servers give no wildcards, and no names that belong to other agents or need another token. Their log has the reason"
+
+// missingNames lists the names and addresses that a certificate in PEM is not valid for. It returns "" if there are none.
+func missingNames(cert []byte, names []string, ips []net.IP) string {
+	chain, err := tlsutil.ParseCertificates(cert)
+	if err != nil {
+		return "" // loading the certificate reports this error
+	}
+	wanted := slices.Clone(names)
+	for _, ip := range ips {
+		wanted = append(wanted, ip.String())
+	}
+	return strings.Join(slices.DeleteFunc(wanted, func(name string) bool { return chain[0].VerifyHostname(name) == nil }), ", ")
+}
+
+// askForCertificate asks one server after the other until one issues a certificate.
+func (e *AutoEncrypt) askForCertificate(
+	ctx context.Context, cfg *Settings, find func(context.Context) ([]enroll.Server, error),
+) (*issued, error) {
+	list, err := find(ctx)
+	asked := map[string]bool{} // retry_join may name a server twice
+	for _, s := range list {
+		if asked[s.Addr] {
+			continue
+		}
+		asked[s.Addr] = true
+		next, refused := e.certificateFrom(ctx, cfg, s)
+		if refused == nil {
+			return next, nil
+		}
+		err = errors.Join(err, fmt.Errorf("%s: %w", s.Addr, refused))
+	}
+	if err == nil {
+		err = errors.New("there is no server to ask: see retry_join")
+	}
+	return nil, err
+}
+
+// certificateFrom makes a new private key, and asks the server s to issue a certificate for it.
+func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enroll.Server) (*issued, error) {
+	trustDomain := "unknown" // a placeholder: the agent learns the trust domain from the first answer
+	if previous := e.issued.Load(); previous != nil {
+		trustDomain = previous.trustDomain
+	}
+	key, request, err := cfg.Self.NamedRequest(trustDomain, cfg.AutoEncryptNames.DNS, cfg.AutoEncryptNames.IPs)
+	if err != nil {
+		return nil, err
+	}
+	conf, err := e.tls.OutgoingRPC(cfg.Self.Datacenter)
+	if err != nil {
+		return nil, err
+	}
+	var reply wire.AutoEncryptReply
+	args := &wire.SignRequest{Datacenter: cfg.Self.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: e.token()}}
+	if err := rpc.CallJoining(ctx, cfg.Source, s.Addr, conf, wire.MethodAutoEncryptSign, args, &reply); err != nil {
+		return nil, err
+	}
+	cert := reply.IssuedCert
+	var issuers strings.Builder
+	for _, ca := range reply.ConnectCARoots.Roots {
+		issuers.WriteString(ca.RootCert)
+	}
+	return &issued{
+		cert: []byte(cert.CertPEM), key: key, roots: []byte(strings.Join(reply.ManualCARoots, "\n")),
+		issuers: []byte(issuers.String()), verifyName: reply.VerifyServerHostname,
+		notBefore: cert.ValidAfter, expires: cert.ValidBefore, trustDomain: reply.ConnectCARoots.TrustDomain,
+	}, nil
+}
+
+// renewAutoEncrypt returns a function that renews the certificate of auto_encrypt if it is due, or if the cluster's CAs have changed.
+// The function must be called regularly. It does nothing on an agent without such a certificate.
+func (k *Keeper) renewAutoEncrypt() func(context.Context) {
+	e := k.cfg.AutoEncrypt
+	if e.issued.Load() == nil {
+		return func(context.Context) {}
+	}
+	schedule := func() time.Time {
+		i := e.issued.Load()
+		return enroll.RenewAt(i.notBefore, i.expires, time.Now(), rand.Float64())
+	}
+	due, cas := schedule(), &trustWatch{k: k}
+	return func(ctx context.Context) {
+		if cas.changed() {
+			due = k.spreadRenewalTime()
+		}
+		// On a member, mustRenew is meant for the member's certificate, so it is left for renewCertificate.
+		if !k.isMember() && k.mustRenew.Swap(false) {
+			due = time.Now()
+		}
+		if time.Now().Before(due) {
+			return
+		}
+		cfg := k.cfg.Settings()
+		next, err := e.askForCertificate(ctx, cfg, k.anyServer(cfg).Find)
+		if err == nil {
+			err = k.cfg.ReplaceTLS(func() error { return e.use(k.cfg.Settings(), next) })
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil {
+			due = time.Now().Add(minRenewalPause + rand.N(maxRenewalPause))
+			k.log.Warn("could not renew the certificate of this agent, will try again",
+				"at", due.UTC().Format(time.RFC3339), "error", err)
+			return
+		}
+		due = schedule()
+	}
+}

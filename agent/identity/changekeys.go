@@ -1,0 +1,95 @@
+package identity
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// This file makes the agent take part in a change of the gossip key (lictor keyring -rotate, lictor
+// evict). The change has three phases: install the new key, use it, and remove all other keys. The leader begins the next phase
+// when all agents have confirmed the current one.
+
+// followKeys performs the current phase of a change of the gossip key, and confirms it to the leader. It reports whether the caller
+// has to retry.
+// It does nothing if no change is in progress, if the change withholds the new key from this node, or if gossip is not encrypted.
+func (f *secureFollower) followKeys(ctx context.Context, change *wire.KeyChange) (again bool) {
+	k := f.k
+	self := k.cfg.Settings().Self
+	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !k.cfg.LAN.Encrypted() {
+		return false
+	}
+	err := k.changeKeys(ctx, change)
+	c := &wire.SecureConfirmation{Node: self.Node, Keys: change.Phase, Key: change.Key, Member: hasCertificate(k.cfg.Settings())}
+	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
+		k.log.Debug("could not take part in a change of the gossip key at once; will try again", "key", change.Key, "error", err)
+		return true
+	}
+	if err != nil {
+		k.log.Warn("could not take part in a change of the gossip key; will try again", "key", change.Key, "error", err)
+		c.Error = err.Error()
+	}
+	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &wire.SecureConfirmReply{})
+	if confirmErr != nil && ctx.Err() == nil {
+		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
+	}
+	failed := err != nil || confirmErr != nil
+	return ctx.Err() == nil && failed
+}
+
+// changeKeys applies the phase of the change to each encrypted gossip pool.
+// In the last phase, a member also writes the new key into member.json, so that it can start even without its keyring file.
+func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
+	key, err := k.newGossipKey(ctx, change.Key)
+	if err != nil {
+		return fmt.Errorf("get the new gossip key: %w", err)
+	}
+	apply := map[wire.KeyPhase]func(*gossip.Pool) error{
+		wire.KeysInstall: func(p *gossip.Pool) error { return p.InstallKey(key) },
+		wire.KeysUse:     func(p *gossip.Pool) error { return p.UseKey(key) },
+		wire.KeysRemove:  func(p *gossip.Pool) error { return p.OnlyKey(key) },
+	}[change.Phase]
+	if apply == nil {
+		return fmt.Errorf("this version does not know the phase %d", change.Phase)
+	}
+	for kind, pool := range k.cfg.Pools() {
+		if !pool.Encrypted() {
+			continue
+		}
+		if err := apply(pool); err != nil {
+			return fmt.Errorf("%s pool: %w", kind, err)
+		}
+	}
+	if change.Phase != wire.KeysRemove || !k.cfg.Settings().Enrolled {
+		return nil
+	}
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	return k.cfg.Settings().Self.TakeKey(key)
+}
+
+// newGossipKey returns the gossip key with this fingerprint: from this agent, or from a server.
+func (k *Keeper) newGossipKey(ctx context.Context, fingerprint string) ([]byte, error) {
+	keys, _ := k.cfg.LAN.Keys()
+	if i := slices.IndexFunc(keys, func(key []byte) bool { return gossip.Fingerprint(key) == fingerprint }); i >= 0 {
+		return keys[i], nil
+	}
+	if k.cfg.Server != nil {
+		return k.cfg.Server.GossipKey(ctx, fingerprint)
+	}
+	req := &wire.GossipKeyRequest{Key: fingerprint}
+	// The agent proves to the server that it has a gossip key of the pool.
+	req.Proof = k.cfg.LAN.Prove(req.Claim())
+	var reply wire.GossipKeyReply
+	if err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpc.CallOptions{}); err != nil {
+		return nil, err
+	}
+	if gossip.Fingerprint(reply.Key) != fingerprint {
+		return nil, fmt.Errorf("the server has sent another key than %s", fingerprint)
+	}
+	return reply.Key, nil
+}

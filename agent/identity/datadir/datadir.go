@@ -1,0 +1,131 @@
+// Package datadir opens the directory in which an agent keeps its identity and its state. It makes sure that only one agent uses
+// the directory, and that the agent's files are not symlinks. It does not check the content of the files.
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// lockName is the file in data_dir that a running agent locks. The lock ends with the
+// process, even if the process is killed. The file stays.
+const lockName = "lictor.lock"
+
+// lockWait is how long to wait for the lock, because an agent that was just killed may
+// still hold it. lockPoll is the time between attempts.
+const lockWait, lockPoll = 3 * time.Second, 50 * time.Millisecond
+
+var (
+	// errLocked means that another process has locked the file.
+	errLocked = errors.New("locked by another process")
+	// errNoLocks means that the file system does not support locks, like some network
+	// file systems.
+	errNoLocks = errors.New("the file system has no locks")
+)
+
+// agentFiles are the files and directories that servers and clients keep in data_dir. An
+// agent ignores all others.
+var agentFiles = []string{"authority", "checks", lockName, "node-id", "raft", "serf", "server_metadata.json", "services"}
+
+// refuseLinks returns an error if one of agentFiles is, or contains, a symlink or
+// anything else that is neither a file nor a directory. Otherwise, somebody who can write
+// to data_dir could make an agent that runs as root change any file of the machine.
+func refuseLinks(dir string) error {
+	for _, name := range agentFiles {
+		err := filepath.WalkDir(filepath.Join(dir, name), func(path string, d fs.DirEntry, err error) error {
+			switch {
+			case errors.Is(err, fs.ErrNotExist):
+				return nil
+			case err != nil:
+				return err
+			case d.Type()&fs.ModeSymlink != 0:
+				return fmt.Errorf("%s is a symlink, and the agent does not follow symlinks: "+
+					"replace it with a file or a folder (another disk can be mounted on the folder)", path)
+			case !d.IsDir() && !d.Type().IsRegular():
+				return fmt.Errorf("%s is not a plain file: remove it", path)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Dir is the data_dir of a running agent.
+type Dir struct {
+	path    string
+	lock    *os.File // nil if nothing is kept on disk
+	lockErr error    // not nil if the file system has no locks
+}
+
+// Open creates data_dir and locks it, so that no second agent uses the same identity and state. It also succeeds on a file
+// system without locks. dir is "" for an agent that keeps nothing on disk.
+func Open(dir string) (*Dir, error) {
+	f, err := open(dir, lockFile)
+	if err != nil && !errors.Is(err, errNoLocks) {
+		return nil, err
+	}
+	return &Dir{path: dir, lock: f, lockErr: err}, nil
+}
+
+// Close releases the lock.
+func (d *Dir) Close() { d.lock.Close() }
+
+// WarnOfRisks logs a warning if the directory is not locked, or if other users can write to it.
+func (d *Dir) WarnOfRisks(log hclog.Logger) {
+	if d.lockErr != nil {
+		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.lockErr)
+	}
+	if who := otherWriters(d.path); d.lock != nil && who != "" {
+		log.Warn("other users can write to data_dir, and could make the agent change other files: give the folder to the agent's user, "+
+			"with mode 0700", "dir", d.path, "who", who)
+	}
+}
+
+// open implements Open. lock locks the file, and closing the file releases the lock. The file is nil if the agent keeps nothing on
+// disk. If the error is errNoLocks, the file is valid, and the caller may go on without a lock.
+func open(dir string, lock func(*os.File) error) (*os.File, error) {
+	if dir == "" {
+		return nil, nil
+	}
+	if err := checkOwner(dir, os.Geteuid()); err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	if err := refuseLinks(dir); err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	path := filepath.Join(dir, lockName)
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|noFollow, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	for end := time.Now().Add(lockWait); ; time.Sleep(lockPoll) {
+		err = lock(f)
+		if !errors.Is(err, errLocked) || time.Now().After(end) {
+			break
+		}
+	}
+	switch {
+	case errors.Is(err, errNoLocks):
+		return f, fmt.Errorf("data_dir: %s cannot be locked: %w", dir, err)
+	case errors.Is(err, errLocked):
+		err = fmt.Errorf("data_dir: another agent is running in %s: stop it first, or give this one a data_dir of its own", dir)
+	case err != nil:
+		err = fmt.Errorf("data_dir: lock %s: %w", path, err)
+	default:
+		return f, nil
+	}
+	f.Close()
+	return nil, err
+}

@@ -1,0 +1,57 @@
+package identity
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+
+	"lictor/agent/identity/authority"
+	"lictor/gossip"
+	"lictor/tlsutil"
+)
+
+// Dev holds the keys and certificates of a -dev agent. They are created at the start and
+// exist only in memory.
+type Dev struct {
+	GossipKey              []byte
+	caPEM, certPEM, keyPEM []byte
+	CA                     *authority.Authority // issues the certificates of agents that join the -dev agent
+}
+
+// NewDev creates the keys and certificates. addrs are the addresses at which the agent is reached.
+func NewDev(datacenter, domain string, addrs []netip.Addr, ca authority.Options) (*Dev, error) {
+	d := &Dev{GossipKey: gossip.NewKey(), CA: authority.NewWith("", ca)}
+	ips := []net.IP{net.IPv6loopback} // localhost and 127.0.0.1 are in every certificate
+	for _, a := range addrs {
+		ip := net.IP(a.AsSlice())
+		if a.IsValid() && !a.IsUnspecified() && !ip.Equal(net.IPv4(127, 0, 0, 1)) && !slices.ContainsFunc(ips, ip.Equal) {
+			ips = append(ips, ip)
+		}
+	}
+	root, err := d.CA.Root()
+	if err != nil {
+		return nil, err
+	}
+	if d.caPEM, d.certPEM, d.keyPEM, err = tlsutil.MakeDev(datacenter, domain, ips); err != nil {
+		return nil, err
+	}
+	d.caPEM = append(d.caPEM, root.RootCert...)
+	return d, nil
+}
+
+// Apply uses the generated certificates for each protocol that has none in the configuration. If it does so for RPC, it also turns
+// verification on. That locks no peer out: the other end of every connection is this agent, or one that has joined it with a token.
+func (d *Dev) Apply(tc *tlsutil.Config) {
+	fill := func(s *tlsutil.Stanza) {
+		if s.CAFile == "" && s.CAPath == "" && s.CertFile == "" && s.KeyFile == "" {
+			s.CAPEM, s.CertPEM, s.KeyPEM = d.caPEM, d.certPEM, d.keyPEM
+		}
+	}
+	fill(&tc.InternalRPC)
+	fill(&tc.HTTPS)
+	if tc.InternalRPC.CertPEM != nil {
+		tc.InternalRPC.VerifyIncoming = true
+		tc.InternalRPC.VerifyOutgoing = true
+		tc.InternalRPC.VerifyServerHostname = true
+	}
+}

@@ -1,0 +1,206 @@
+package enroll
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+
+	"lictor/internal/atomicfile"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file implements adoption: when a running cluster begins to encrypt (lictor secure), its agents get their certificates
+// without a token. From then on, they follow the cluster's steps.
+
+// Trusts reports whether the agent is a member of a cluster whose CA has this PublicKeyHash.
+func (a Agent) Trusts(ca [sha256.Size]byte) bool {
+	if s, err := a.settings(); err != nil || s.TLS.Defaults.CertFile == "" {
+		return false
+	}
+	targets, err := a.targets()
+	return err == nil && slices.ContainsFunc(targets, func(t tlsutil.JoinTarget) bool { return t.CAHash == ca })
+}
+
+// Adopt makes the agent a member of the cluster in which it already runs.
+//
+// server is the RPC address of the issuing server, and from is the source address of the call. ca is the PublicKeyHash of the
+// cluster's CA. The agent has received that hash in plaintext, so an attacker on the network could have changed it. At its next
+// start, the agent joins through the addresses in retryJoin. Adopt calls keepCA before the agent becomes a member. keepCA gets the
+// CA with its private key on a server, and nil on a client.
+func (a Agent) Adopt(
+	ctx context.Context, from netip.Addr, server string, ca [sha256.Size]byte, retryJoin []string, keepCA func([]byte) error,
+) error {
+	target := tlsutil.JoinTarget{CAHash: ca, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}
+	return a.adoptAt(ctx, from, server, target, retryJoin, keepCA)
+}
+
+// AdoptionKey returns the PublicKeyHash of the key for which the agent will ask for its first certificate. It makes the key if there is
+// none yet.
+func (a Agent) AdoptionKey() (hash [sha256.Size]byte, err error) {
+	_, request, err := a.request(adoptionName)
+	if err != nil {
+		return hash, err
+	}
+	pub, err := tlsutil.RequestedKey(request)
+	if err != nil {
+		return hash, err
+	}
+	return tlsutil.PublicKeyHash(pub)
+}
+
+// AdoptLate is like Adopt, for a client agent that was down while the others got their certificates. cas are the CAs that it trusts, in
+// PEM: the server's certificate must be from one of them. If there are none, the agent accepts any server, as it does in plaintext.
+func (a Agent) AdoptLate(ctx context.Context, from netip.Addr, server string, cas []byte, retryJoin []string) error {
+	targets := []tlsutil.JoinTarget{{AnyCA: true, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges}}
+	if len(cas) > 0 {
+		certs, err := tlsutil.ParseCertificates(cas)
+		if err != nil {
+			return err
+		}
+		if targets, err = a.targetsOf(certs); err != nil {
+			return err
+		}
+	}
+	noCA := func([]byte) error { return nil }
+	// Try the next CA only as long as the server's certificate is from another CA.
+	err := tlsutil.ErrOtherCluster
+	for _, target := range targets {
+		if errors.Is(err, tlsutil.ErrOtherCluster) {
+			err = a.adoptAt(ctx, from, server, target, retryJoin, noCA)
+		}
+	}
+	return err
+}
+
+// adoptAt asks the server for the first certificate over a new TLS connection. The server's certificate must match target.
+func (a Agent) adoptAt(ctx context.Context, from netip.Addr, server string, target tlsutil.JoinTarget, retryJoin []string,
+	keepCA func([]byte) error,
+) error {
+	key, request, proof, err := a.provenRequest(adoptionName)
+	if err != nil {
+		return err
+	}
+	conf, err := target.Config(proof)
+	if err != nil {
+		return err
+	}
+	ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
+		return rpc.CallJoining(ctx, from, server, conf, wire.MethodSecureAdopt, req, reply)
+	}
+	return a.adopt(key, request, ask, retryJoin, keepCA)
+}
+
+// AdoptVerified is like Adopt, for an agent whose certificate names no role. It calls the server over TLS, and
+// both ends verify each other with the CA that they have. ask sends the request.
+func (a Agent) AdoptVerified(ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, keepCA func([]byte) error) error {
+	key, request, err := a.request(adoptionName)
+	if err != nil {
+		return fmt.Errorf("make a key: %w", err)
+	}
+	return a.adopt(key, request, ask, retryJoin, keepCA)
+}
+
+// adopt sends the certificate request with ask, and stores the answer.
+func (a Agent) adopt(
+	key, request []byte, ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, keepCA func([]byte) error,
+) error {
+	reply := &wire.AdoptReply{}
+	if err := ask(&wire.AdoptRequest{Node: a.Node, Server: a.Server, Request: request}, reply); err != nil {
+		return err
+	}
+	if err := keepCA(reply.CA); err != nil {
+		return err
+	}
+	return a.adopted(&reply.Membership, key, retryJoin)
+}
+
+// AdoptSelf is like Adopt, for the issuing server, which issues its own certificate. issue gets a certificate request in DER. If the
+// result has no gossip keys, AdoptSelf calls keys with the new certificate and its private key, in PEM, to get the cluster's keys.
+func (a Agent) AdoptSelf(
+	issue func(request []byte) (*wire.Membership, error), keys func(member []byte) ([][]byte, error), retryJoin []string,
+) error {
+	key, request, err := a.request(adoptionName)
+	if err != nil {
+		return fmt.Errorf("make a key: %w", err)
+	}
+	m, err := issue(request)
+	if err != nil {
+		return err
+	}
+	if len(m.GossipKeys) == 0 {
+		if m.GossipKeys, err = keys(slices.Concat([]byte(m.Certificate), key)); err != nil {
+			return err
+		}
+	}
+	return a.adopted(m, key, retryJoin)
+}
+
+// adopted stores the membership, without weakening the agent's gossip settings, and deletes the adoption key's file.
+func (a Agent) adopted(m *wire.Membership, key []byte, retryJoin []string) error {
+	m.Settings.GossipVerifyIncoming = m.Settings.GossipVerifyIncoming || a.GossipVerifyIncoming
+	m.Settings.GossipVerifyOutgoing = m.Settings.GossipVerifyOutgoing || a.GossipVerifyOutgoing
+	access, err := a.access() // the agent may have been a member before the cluster went back to plaintext
+	if err != nil {
+		return err
+	}
+	if err := a.save(m, key, &settings{NodeName: a.ChosenNode, RetryJoin: retryJoin, ReplacesCert: a.Unnamed, Access: access}); err != nil {
+		return err
+	}
+	return os.Remove(a.path(adoptionName))
+}
+
+// TakeStep writes the settings of the plan's step into member.json. At SecurePlain, the agent stops being a member: the settings
+// lose the certificate and the gossip key.
+func (a Agent) TakeStep(plan *wire.SecurePlan) error {
+	return a.change(func(s *settings) {
+		next := plan.Settings()
+		if !plan.Lowering { // keep each setting in which this agent is stricter than the step
+			rpc := s.TLS.InternalRPC
+			next.VerifyIncoming = next.VerifyIncoming || rpc.VerifyIncoming
+			next.VerifyOutgoing = next.VerifyOutgoing || rpc.VerifyOutgoing
+			next.VerifyServerHostname = next.VerifyServerHostname || rpc.VerifyServerHostname
+			next.GossipVerifyIncoming = next.GossipVerifyIncoming || s.EncryptVerifyIncoming
+			next.GossipVerifyOutgoing = next.GossipVerifyOutgoing || s.EncryptVerifyOutgoing
+		}
+		s.setEncryption(next, plan.Step)
+		if plan.Step == wire.SecurePlain {
+			s.Encrypt, s.AllowPlaintext = nil, true
+			s.TLS.Defaults.CAFile, s.TLS.Defaults.CertFile, s.TLS.Defaults.KeyFile = "", "", ""
+		}
+	})
+}
+
+// TakeKey writes another gossip key into the agent's settings.
+func (a Agent) TakeKey(key []byte) error { return a.change(func(s *settings) { s.Encrypt = key }) }
+
+// change applies edit to member.json. It creates the file if necessary.
+func (a Agent) change(edit func(*settings)) error {
+	s, err := a.settings()
+	if errors.Is(err, fs.ErrNotExist) {
+		s, err = &settings{Datacenter: a.Datacenter, Domain: a.Domain}, nil
+	}
+	if err != nil {
+		return err
+	}
+	before, err := s.text()
+	if err != nil {
+		return err
+	}
+	edit(s)
+	text, err := s.text()
+	if err != nil || bytes.Equal(text, before) {
+		return err
+	}
+	if err := os.MkdirAll(a.path(""), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.Write(a.path(settingsName), text, tlsutil.KeyMode)
+}

@@ -1,0 +1,60 @@
+package enroll
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Introduction is what an agent with auto_config sends to the servers.
+type Introduction struct {
+	Token    string
+	TLS      *tls.Config // verifies a server before it gets the token
+	DNSNames []string    // additional names for the certificate
+	IPs      []net.IP
+}
+
+// Introduce makes the agent a member of the cluster whose servers accept the token. It returns
+// the answer of the cluster. If it fails, it can be called again with the same token.
+func (a Agent) Introduce(ctx context.Context, servers Servers, in Introduction) (*wire.Membership, error) {
+	if err := os.MkdirAll(filepath.Dir(a.path(settingsName)), 0o700); err != nil {
+		return nil, err
+	}
+	// The agent does not know the cluster's trust domain yet, so the request has a placeholder.
+	key, request, err := a.NamedRequest("unknown", in.DNSNames, in.IPs)
+	if err != nil {
+		return nil, fmt.Errorf("make a certificate request: %w", err)
+	}
+	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: in.Token, CSR: string(request)}
+	m, server, err := servers.each(ctx, func(addr string) (*wire.Membership, error) {
+		var reply wire.AutoConfigReply
+		if err := rpc.CallJoining(ctx, servers.From, addr, in.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply); err != nil {
+			return nil, err
+		}
+		m := &reply.Config // the same answer as an agent with a join token gets
+		m.Certificate, m.Roots = reply.Certificate.CertPEM, strings.Join(reply.ExtraCACertificates, "\n")
+		return m, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m, a.save(m, key, a.newcomerSettings(m, server))
+}
+
+// NamedRequest returns a new key, and a certificate request as auto_config and auto_encrypt send it. The request has
+// the names of the loopback interface, and the given ones.
+func (a Agent) NamedRequest(trustDomain string, names []string, ips []net.IP) (key, request []byte, err error) {
+	return tlsutil.NewNamedRequest(trustDomain, tlsutil.NamedRequest{
+		Subject:  tlsutil.Subject{Datacenter: a.Datacenter, Node: a.Node},
+		DNSNames: append([]string{"localhost"}, names...),
+		IPs:      append([]net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, ips...),
+	})
+}

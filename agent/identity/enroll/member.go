@@ -1,0 +1,218 @@
+package enroll
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/internal/atomicfile"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Certificate describes the certificate of a member.
+func (a Agent) Certificate() (*tlsutil.Report, error) {
+	b, err := os.ReadFile(a.CertFile())
+	if err != nil {
+		return nil, err
+	}
+	r, err := tlsutil.Inspect(b, nil, a.Datacenter, a.Domain, time.Now())
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
+	}
+	return r, nil
+}
+
+// KeySince returns when the cluster began to use the gossip key that the agent got with its membership, or the zero time.
+func (a Agent) KeySince() time.Time {
+	b, _ := os.ReadFile(a.path(keySinceName))
+	since, err := time.Parse(time.RFC3339, strings.TrimSpace(string(b)))
+	if err != nil { // an older version has written the membership
+		return time.Time{}
+	}
+	return since
+}
+
+// KeepRevoked keeps revocations for the next start of the agent.
+func (a Agent) KeepRevoked(list []*wire.Revocation) error {
+	text, err := json.Marshal(list)
+	if err != nil {
+		return err
+	}
+	return a.update(revokedName, text)
+}
+
+// Revoked returns the stored revocations.
+func (a Agent) Revoked() (list []*wire.Revocation, err error) {
+	b, err := os.ReadFile(a.path(revokedName))
+	if errors.Is(err, fs.ErrNotExist) { // an older version has written the membership
+		return nil, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &list)
+	}
+	return list, err
+}
+
+// RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime. If that time has passed, for example after a power
+// failure, it returns a time within the first tenth of the remaining lifetime, so that the agents do not all renew at once. jitter is
+// a random number from 0 to 1.
+func RenewAt(notBefore, notAfter, now time.Time, jitter float64) time.Time {
+	life := notAfter.Sub(notBefore)
+	due := notBefore.Add(life/2 + time.Duration(jitter*float64(life/10)))
+	if due.After(now) {
+		return due
+	}
+	return now.Add(time.Duration(jitter * float64(max(0, notAfter.Sub(now))/10)))
+}
+
+// IssueSelf renews the certificate of a server that does not run yet and has the key of the CA. It returns false if the agent must ask
+// a server instead: it is a client, has no such key, or has the key of a CA that it no longer trusts.
+func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
+	if _, err := os.Stat(a.path(caName)); errors.Is(err, fs.ErrNotExist) || !a.Server {
+		return false, nil
+	}
+	trusted, err := a.roots()
+	if err != nil {
+		return false, err
+	}
+	ca := authority.New(a.DataDir, "")
+	root, err := ca.Root()
+	if err != nil {
+		return false, err
+	}
+	own, err := tlsutil.ParseCertificates([]byte(root.RootCert))
+	if err != nil || !slices.ContainsFunc(trusted, own[0].Equal) {
+		return false, err // the cluster uses another CA
+	}
+	key, cert, err := a.issue(ca, root, lifetime)
+	if err != nil {
+		return false, err
+	}
+	return true, atomicfile.Write(a.CertFile(), slices.Concat(cert, key), tlsutil.KeyMode)
+}
+
+// Renew gets a new certificate from a server. It stores the certificate, and the CAs, revocations and settings that come with it.
+// The old certificate may have expired. At its next start, the agent joins through the addresses in retryJoin. If retryJoin is
+// empty, the stored addresses stay.
+func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (*wire.Membership, error) {
+	targets, err := a.targets()
+	if err != nil {
+		return nil, err
+	}
+	return a.renew(retryJoin, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
+		m, _, err := servers.ask(ctx, targets, member, wire.MethodAuthorityRenew, req)
+		return m, err
+	})
+}
+
+// RenewWith is like Renew, for a server that issues its certificate itself. issue gets the
+// certificate to replace, and a certificate request in DER.
+func (a Agent) RenewWith(issue func(own []*x509.Certificate, request []byte) (*wire.Membership, error)) (*wire.Membership, error) {
+	return a.renew(nil, func(member []byte, req *wire.RenewRequest) (*wire.Membership, error) {
+		own, err := tlsutil.ParseCertificates(member)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
+		}
+		return issue(own, req.Request)
+	})
+}
+
+// renew generates a key, gets its certificate from issue, and stores both. member is the old certificate with its key, in PEM.
+func (a Agent) renew(
+	retryJoin []string, issue func(member []byte, req *wire.RenewRequest) (*wire.Membership, error),
+) (*wire.Membership, error) {
+	member, err := os.ReadFile(a.CertFile())
+	if err != nil {
+		return nil, err
+	}
+	s, err := a.settings()
+	if err != nil {
+		return nil, err
+	}
+	if s.Access, err = a.access(); err != nil {
+		return nil, err
+	}
+	key, request, err := tlsutil.NewRequest()
+	if err != nil {
+		return nil, err
+	}
+	m, err := issue(member, &wire.RenewRequest{Request: request, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
+	if err != nil {
+		return nil, err
+	}
+	// An agent that has joined with a token follows the servers' ACL settings only if it has got such settings before.
+	if a.AutoConfig || s.Access.ACL.Enabled {
+		s.Access.copyFrom(m)
+	}
+	if len(retryJoin) > 0 {
+		s.RetryJoin = retryJoin
+	}
+	// A renewal never lowers the step, because the answering server may lag. Only TakeStep lowers it. So if the answer has a lower
+	// step, the agent's own step replaces it in m. The decision about the HTTP API still comes from the answer, if the server knows
+	// it.
+	if own := wire.ParseSecureStep(s.ClusterStep); own > m.Step {
+		api := m.Settings.API
+		if m.Step == wire.SecureUnknown { // the server has just started, and does not know the step
+			api, _ = wire.ParseSecureAPI(s.ClusterAPI)
+		}
+		m.Step, m.Settings = own, own.Settings()
+		m.Settings.API = api
+	}
+	return m, a.save(m, key, s)
+}
+
+// settings reads member.json.
+func (a Agent) settings() (*settings, error) {
+	text, err := os.ReadFile(a.path(settingsName))
+	if err != nil {
+		return nil, err
+	}
+	s := &settings{}
+	if err := json.Unmarshal(text, s); err != nil {
+		return nil, fmt.Errorf("%s is damaged", a.path(settingsName)) // the JSON error is left out, because it may quote the gossip key
+	}
+	return s, nil
+}
+
+// roots returns the CAs that the agent trusts.
+func (a Agent) roots() ([]*x509.Certificate, error) {
+	text, err := os.ReadFile(a.path(rootsName))
+	if err != nil {
+		return nil, err
+	}
+	certs, err := tlsutil.ParseCertificates(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", a.path(rootsName), err)
+	}
+	return certs, nil
+}
+
+// targets returns a JoinTarget for each CA that the agent trusts. There are several while the CA changes.
+func (a Agent) targets() ([]tlsutil.JoinTarget, error) {
+	certs, err := a.roots()
+	if err != nil {
+		return nil, err
+	}
+	return a.targetsOf(certs)
+}
+
+func (a Agent) targetsOf(certs []*x509.Certificate) ([]tlsutil.JoinTarget, error) {
+	var list []tlsutil.JoinTarget
+	for _, ca := range certs {
+		hash, err := tlsutil.PublicKeyHash(ca.PublicKey)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, tlsutil.JoinTarget{CAHash: hash, Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges})
+	}
+	return list, nil
+}

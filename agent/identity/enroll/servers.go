@@ -1,0 +1,158 @@
+package enroll
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"lictor/internal/plural"
+	"lictor/internal/sleep"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Server has the addresses of a server that the agent can ask for a certificate.
+type Server struct {
+	Addr string // for RPC: "host:port"
+	Join string // for gossip, as in retry_join
+}
+
+// ServerAt returns the server at join, an address as in retry_join: "host", "host:port" or "name/host:port". A port in join is the
+// gossip port. The argument port is the RPC port.
+func ServerAt(join string, port int) Server {
+	host := join
+	if _, after, ok := strings.Cut(host, "/"); ok {
+		host = after
+	}
+	if h, _, err := net.SplitHostPort(host); err == nil {
+		host = h
+	}
+	return Server{Addr: net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(port)), Join: join}
+}
+
+// Servers says how to reach the servers of the cluster.
+type Servers struct {
+	Find     func(context.Context) ([]Server, error) // called before each round
+	From     netip.Addr                              // source address; the zero address means any
+	Interval time.Duration                           // between rounds; the first ones are shorter
+	Max      int                                     // rounds that may fail; 0 means no limit
+	Say      func(string)                            // gets a line of text for each step
+}
+
+// RefusedError means that the cluster has refused the agent. Trying again does not help.
+type RefusedError struct {
+	Addr string // of the server that refused
+	Err  error
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("the server at %s refused: %s", e.Addr, e.Err)
+}
+func (e *RefusedError) Unwrap() error { return e.Err }
+
+// refusals are the permanent errors: a retry would get the same answer.
+var refusals = []error{
+	wire.ErrTokenUnknown, wire.ErrTokenExpired, wire.ErrTokenRevoked, wire.ErrTokenUsed, wire.ErrTokenRole, wire.ErrTokenNode,
+	wire.ErrIntroToken, wire.ErrTooLate, wire.ErrRevoked,
+}
+
+func refused(err error) bool {
+	return slices.ContainsFunc(refusals, func(r error) bool { return errors.Is(err, r) })
+}
+
+// ask calls a method on one server after the other until one answers, and returns the answer and that server. A server's
+// certificate must match one of the targets. member is what the agent presents in the handshake, in PEM: its certificate with
+// its key, the proof from provenRequest, or nil.
+func (s Servers) ask(
+	ctx context.Context, targets []tlsutil.JoinTarget, member []byte, method string, args any,
+) (*wire.Membership, Server, error) {
+	return s.each(ctx, func(addr string) (*wire.Membership, error) { return s.call(ctx, addr, targets, member, method, args) })
+}
+
+// each calls fn with the address of one server after the other until fn succeeds. It repeats that in rounds, and gives up at a
+// permanent refusal, if all servers belong to another cluster, or after s.Max rounds.
+func (s Servers) each(ctx context.Context, fn func(addr string) (*wire.Membership, error)) (*wire.Membership, Server, error) {
+	none := Server{}
+	for round := 1; ; round++ {
+		list, lastErr := s.Find(ctx)
+		if lastErr != nil && ctx.Err() == nil {
+			s.Say(fmt.Sprintf("Could not look for servers: %s", lastErr))
+		}
+		inOtherCluster := 0
+		var otherCluster error // preferred in the final error, because it explains more than a failed dial
+		for _, server := range list {
+			if round == 1 {
+				s.Say(fmt.Sprintf("Asking the server at %s", server.Addr))
+			}
+			m, err := fn(server.Addr)
+			switch {
+			case err == nil:
+				return m, server, nil
+			case ctx.Err() != nil:
+				return nil, none, context.Cause(ctx)
+			case refused(err):
+				return nil, none, &RefusedError{server.Addr, err}
+			case errors.Is(err, tlsutil.ErrOtherCluster):
+				inOtherCluster, otherCluster = inOtherCluster+1, err
+			}
+			lastErr = err
+			s.Say(fmt.Sprintf("Asking the server at %s failed: %s", server.Addr, err))
+		}
+		switch {
+		case ctx.Err() != nil:
+			return nil, none, context.Cause(ctx)
+		case inOtherCluster > 0 && inOtherCluster == len(list):
+			return nil, none, lastErr
+		case lastErr == nil:
+			lastErr = errors.New("there is no address to ask")
+		}
+		if s.Max > 0 && round >= s.Max {
+			return nil, none, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherCluster, lastErr))
+		}
+		pause := s.pause(round)
+		pause += time.Duration((rand.Float64() - 0.5) * float64(pause)) // agents that have failed together must not try again together
+		s.Say(fmt.Sprintf("Trying again in %s", pause.Round(100*time.Millisecond)))
+		if !sleep.For(ctx, pause) {
+			return nil, none, context.Cause(ctx)
+		}
+	}
+}
+
+// call calls a method on one server, whose certificate must match one of the targets.
+func (s Servers) call(
+	ctx context.Context, addr string, targets []tlsutil.JoinTarget, member []byte, method string, args any,
+) (*wire.Membership, error) {
+	err := errors.New("there is no CA to trust")
+	for _, t := range targets {
+		conf, confErr := t.Config(member)
+		if confErr != nil {
+			return nil, confErr
+		}
+		m := &wire.Membership{}
+		if err = rpc.CallJoining(ctx, s.From, addr, conf, method, args, m); err == nil {
+			return m, nil
+		}
+		if !errors.Is(err, tlsutil.ErrOtherCluster) {
+			break
+		}
+	}
+	return nil, err
+}
+
+// pause returns how long to wait after a failed round. As with retry_join, the first pauses are short and double up to s.Interval. If
+// the number of rounds is limited, every pause is s.Interval.
+func (s Servers) pause(round int) time.Duration {
+	if s.Max > 0 || round > 6 {
+		return s.Interval
+	}
+	return min(s.Interval, time.Second<<(round-1))
+}

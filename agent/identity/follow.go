@@ -1,0 +1,313 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lictor/agent/members"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file makes the agent follow the steps of "lictor secure". The agent watches the plan with a blocking query, applies each new
+// step like a reload, and confirms the step to the leader. The same query brings changes of the gossip key, of the CAs and of the
+// revocations.
+
+// Times of followSecure.
+const (
+	secureWait      = 10 * time.Minute       // how long a blocking query for the plan may wait
+	secureReconfirm = time.Minute            // replaces secureWait while the agent has outdated settings, which a new leader must learn
+	secureRetry     = 200 * time.Millisecond // first pause after a failure; each further one is longer
+	secureRetryMax  = 5 * time.Second
+	secureStale     = 10 * time.Second // how stale the answer of a server may be
+	secureNoMethod  = 5 * time.Minute  // pause if the servers do not know the method
+	secureCatchUp   = 3 * time.Second  // without an answer for this long, the agent suspects that the servers refuse it
+)
+
+// followSecure asks for the plan of the datacenter, and takes each of its steps. It returns when ctx
+// ends.
+func (k *Keeper) followSecure(ctx context.Context) {
+	f := &secureFollower{k: k}
+	for ctx.Err() == nil {
+		if pause := f.round(ctx); pause > 0 {
+			sleep.For(ctx, pause)
+		}
+	}
+}
+
+// secureFollower is the state of followSecure. Only that goroutine uses it.
+type secureFollower struct {
+	k                *Keeper
+	index            uint64    // index for the next blocking query; 0 makes the query return at once
+	newestPlanIndex  uint64    // ModifyIndex of the newest plan that this agent has seen
+	olderPlansSince  time.Time // since when the servers have answered with older plans than that; otherwise zero
+	attempts         pacer     // limits the renewals that unanswered starts
+	failures         int       // consecutive rounds that had to be repeated
+	reportedOutdated bool      // the last confirmation listed local settings that are weaker than the plan
+	caIDs            []string  // IDs of the CAs that the cluster had when the agent last asked
+	// rehearsed identifies the certificates and servers of the last successful rehearsal. rehearsedAt is its time.
+	rehearsed   string
+	rehearsedAt time.Time
+}
+
+// noticeCAs schedules a renewal if the cluster's CAs have changed. The renewal also tells the agent which CAs to stop trusting. The
+// first answer has no earlier list to compare with, so the agent then checks whether the cluster's signing CA is the issuer
+// of its certificate.
+func (f *secureFollower) noticeCAs(r *wire.SecurePlanReply) {
+	changed := len(f.caIDs) > 0 && !slices.Equal(f.caIDs, r.Roots)
+	if len(f.caIDs) == 0 {
+		issuer, err := f.k.cfg.TLS.IssuerHash()
+		changed = err == nil && issuer != r.CA
+	}
+	if changed {
+		f.k.trust.noteLearnedByRPC()
+		f.k.scheduleSpreadRenewal()
+	}
+	f.caIDs = r.Roots
+}
+
+// round asks for the plan once, and follows it. It returns how long to wait before the next round.
+func (f *secureFollower) round(ctx context.Context) time.Duration {
+	k := f.k
+	if k.hasConsulServer() {
+		return jitter(secureRetryMax) // Consul's servers do not know the method, and the cluster has no plan yet
+	}
+	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{
+		MinQueryIndex: f.index, MaxQueryTime: f.queryWait(), AllowStale: true, MaxStaleDuration: secureStale,
+	}}
+	req.KnownRevoked = k.revoked.fingerprint()
+	var reply wire.SecurePlanReply
+	// A server may add up to a sixteenth to the wait of a blocking query, as jitter.
+	call, cancel := context.WithTimeout(ctx, secureWait+secureWait/16+k.cfg.Router.HoldTimeout())
+	err := k.cfg.Call(call, wire.MethodSecurePlan, req, &reply)
+	cancel()
+	switch {
+	case ctx.Err() != nil:
+		return 0
+	case errors.Is(err, wire.ErrNoMethod), errors.Is(err, wire.ErrNoService):
+		if k.hasConsulServer() { // an agent that has just started did not know the servers before the call
+			return jitter(secureRetryMax)
+		}
+		return jitter(secureNoMethod)
+	case err != nil:
+		return f.unanswered()
+	}
+	if k.unansweredSince.Swap(nil) != nil {
+		f.failures = 0 // the servers answer again after an outage
+	}
+	if reply.Index < f.index { // the state of the servers was replaced, for example by a restored backup
+		f.index = 0
+	}
+	k.revoked.refuse(k, &reply)
+	f.noticeCAs(&reply)
+	nothingNew := reply.Index == f.index && !f.reportedOutdated && !k.unconfirmed.Load()
+	if nothingNew || reply.Plan == nil {
+		f.index = reply.Index
+		return 0
+	}
+	return f.followPlan(ctx, &reply)
+}
+
+// queryWait returns how long the next blocking query for the plan may wait.
+func (f *secureFollower) queryWait() time.Duration {
+	k, wait := f.k, secureWait
+	if f.reportedOutdated {
+		wait = secureReconfirm
+	}
+	if k.missedAdoption.Load() { // once the agent has its certificate, it must confirm that to the leader soon
+		wait = secureStale
+	}
+	// A server queries its own state. During a partition that state does not change, so a long query would hide the partition.
+	if k.cfg.Server != nil && k.mayMissSteps() {
+		wait = secureStale / 2
+	}
+	return wait
+}
+
+// followPlan applies the plan in reply: first the change of the gossip key, then the step. It returns how long to wait before
+// the next round.
+//
+// A plan that is older than one that the agent has seen is ignored for a while. The step is skipped if the plan has none, or if the
+// plan lists this node as an exception.
+func (f *secureFollower) followPlan(ctx context.Context, reply *wire.SecurePlanReply) time.Duration {
+	k := f.k
+	if reply.Plan.ModifyIndex >= f.newestPlanIndex {
+		f.olderPlansSince = time.Time{}
+	} else if f.olderPlansSince.IsZero() {
+		f.olderPlansSince = time.Now()
+	}
+	// An older plan may come from a server that lags, but not for long. If older plans keep coming, the state of the servers
+	// was replaced, for example by a restored backup, and the agent accepts the older plan.
+	serverMayLag := !f.olderPlansSince.IsZero() && time.Since(f.olderPlansSince) < 3*secureStale
+	if serverMayLag {
+		return f.retry(reconnectShare)
+	}
+	cfg := k.cfg.Settings()
+	// All agents get a new plan at the same moment. So each first waits for a random time, which grows with its share of the servers'
+	// work: see spread.go.
+	share := shareOf(reply.Plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
+	planChanged := reply.Plan.ModifyIndex != f.newestPlanIndex
+	if planChanged && !f.awaitTurn(ctx, share) {
+		return 0
+	}
+	retryShare := max(widened(share, f.failures+1), reconnectShare)
+	f.newestPlanIndex, f.olderPlansSince = reply.Plan.ModifyIndex, time.Time{}
+	if again := f.followKeys(ctx, &reply.Plan.Keys); again {
+		f.index = 0
+		return f.retry(retryShare)
+	}
+	if !reply.Plan.Decides() || reply.Plan.Excepts(k.cfg.Settings().Self.Node) {
+		f.index, f.failures = reply.Index, 0
+		return 0
+	}
+	again, err := f.follow(ctx, reply)
+	if ctx.Err() != nil {
+		return 0
+	}
+	if err != nil || again {
+		f.index = 0
+		return f.retry(retryShare)
+	}
+	f.index, f.failures = reply.Index, 0
+	return 0
+}
+
+// awaitTurn waits for a random time before the agent follows a new version of the plan: see spread.go. It returns false if ctx ends
+// first.
+func (f *secureFollower) awaitTurn(ctx context.Context, share time.Duration) bool {
+	wait := f.k.spread(share)
+	return wait == 0 || sleep.For(ctx, wait)
+}
+
+// hasConsulServer reports whether a live server of this datacenter runs Consul.
+func (k *Keeper) hasConsulServer() bool {
+	return slices.ContainsFunc(k.servers(), func(m members.Member) bool { return m.Answers() && !m.IsLictor() })
+}
+
+// retry counts a failure, and returns how long to wait after it. share is the time that the servers need for this agent's next
+// attempt: see spread.go.
+func (f *secureFollower) retry(share time.Duration) time.Duration {
+	f.failures++
+	return jitter(min(secureRetry*time.Duration(1+f.failures/4), secureRetryMax)) + f.k.spread(share)
+}
+
+// unanswered records a failed query for the plan, and returns how long to wait. The servers may refuse the agent because the
+// cluster took steps without it: stepSeeker handles that case.
+func (f *secureFollower) unanswered() time.Duration {
+	k, now := f.k, time.Now()
+	k.unansweredSince.CompareAndSwap(nil, &now)
+	// With auto_encrypt, the cause may be that the servers have dropped the CA of the agent's certificate. A renewal helps then,
+	// because auto_encrypt needs no valid certificate.
+	usesAutoEncrypt := k.cfg.AutoEncrypt.issued.Load() != nil
+	if usesAutoEncrypt && now.Sub(*k.unansweredSince.Load()) > secureCatchUp && f.attempts.allow(now) {
+		k.RenewSoon()
+	}
+	return f.retry(reconnectShare)
+}
+
+// follow takes the step of the plan and confirms it to the leader. again is true if the caller has to retry: the step or its
+// confirmation failed, the rehearsal of the next step failed, or the leader asks for another confirmation.
+func (f *secureFollower) follow(ctx context.Context, r *wire.SecurePlanReply) (again bool, err error) {
+	k, plan := f.k, r.Plan
+	self := k.cfg.Settings().Self
+	if waitsForServers(plan) && !self.Server {
+		return false, nil // client agents begin with the next step
+	}
+	err = k.takeStep(ctx, r)
+	cfg := k.cfg.Settings()
+	c := &wire.SecureConfirmation{
+		Node: self.Node, Step: plan.Step, Index: plan.ModifyIndex, Outdated: cfg.Outdated, Member: hasCertificate(cfg),
+	}
+	k.noteMissedAdoption(plan, c.Member)
+	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just lost them, or has taken a
+	// step that it has not confirmed yet.
+	hasNews := len(c.Outdated) > 0 || f.reportedOutdated || k.unconfirmed.Load()
+	if err == nil && plan.Settled && !hasNews {
+		return false, nil
+	}
+	if err != nil && f.failures == 0 { // the servers may not be ready yet, so the first failure is not reported
+		k.log.Info("could not take a step of the cluster's encryption at once; will try again", "step", plan.Step, "error", err)
+		return true, nil
+	}
+	if err != nil {
+		k.log.Warn("could not take a step of the cluster's encryption; will try again", "step", plan.Step, "error", err)
+		c.Error = err.Error()
+	} else if next := plan.Step.Towards(plan.Target); next > plan.Step && next >= wire.SecureSending {
+		// The next step depends on TLS. The confirmation tells the leader which handshakes would fail, and the time on this machine.
+		c.Ahead, c.Clock = f.rehearse(ctx), time.Now()
+	}
+	var reply wire.SecureConfirmReply
+	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, c, &reply); confirmErr != nil {
+		return true, confirmErr
+	}
+	f.reportedOutdated = len(c.Outdated) > 0
+	if c.Member == hasCertificate(k.cfg.Settings()) { // otherwise a certificate has arrived meanwhile, and needs a confirmation too
+		k.unconfirmed.Store(false)
+	}
+	return len(c.Ahead) > 0 || reply.Again, err
+}
+
+// takeStep brings this agent to the step of the plan, if it is not there yet.
+// An agent without a certificate from this cluster is adopted instead, unless the plan is settled or lowers the encryption. takeStep
+// returns an error if the step would reduce the agent's encryption and the operator has not asked for that.
+func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	cfg, plan := k.cfg.Settings(), r.Plan
+	self := cfg.Self
+	api, _ := wire.ParseSecureAPI(cfg.API)
+	ownStep := wire.ParseSecureStep(cfg.Step)
+	switch {
+	case plan.Step == wire.SecurePlain && !plan.Lowering:
+		return nil // there is nothing to do yet
+	case plan.Step != wire.SecurePlain && !self.Trusts(r.CA): // the agent has no certificate from this cluster
+		if plan.Lowering || plan.Settled {
+			// If the plan lowers the encryption, this agent has nothing from the cluster to undo. If the plan is settled, the agent
+			// needs a join token or a late adoption (see leftbehind.go).
+			return nil
+		}
+		if err := k.adopt(ctx, r); err != nil {
+			return err
+		}
+	case cfg.Step == plan.Step.String() && api == plan.Settings().API:
+		return nil // the agent has taken this step already
+	case plan.Passed(ownStep):
+		return nil // the agent has learned of a later step from another server
+	case ownStep > plan.Step && !plan.Lowering:
+		return fmt.Errorf("the cluster is at the step %q and does not go beyond %q, but this agent is at %q already, "+
+			"and does not lower its encryption without a command: run lictor secure -to=%s",
+			plan.Step, plan.Target, cfg.Step, cfg.Step)
+	default:
+		if err := self.TakeStep(plan); err != nil {
+			return err
+		}
+	}
+	return k.useMembership(plan.Lowering)
+}
+
+// useMembership applies the settings that the cluster has decided, as a reload does. If lower is true, it may reduce the
+// encryption.
+func (k *Keeper) useMembership(lower bool) error {
+	if err := k.cfg.FollowCluster(lower); err != nil {
+		return err
+	}
+	cfg := k.cfg.Settings()
+	for _, line := range cfg.Outdated {
+		k.log.Warn("this setting says less than the cluster has decided, and has no effect", "where", line)
+	}
+	k.log.Info("this agent follows the cluster's encryption",
+		"step", cfg.Step, "gossip", k.cfg.LAN.Posture(), "rpc", k.cfg.TLS.RPC().Posture())
+	k.unconfirmed.Store(true)
+	k.CheckRenewal() // the agent may have its first certificate
+	return nil
+}
+
+// isMember reports whether this agent uses a certificate from the cluster for RPC. It returns false after the cluster has gone back
+// to plaintext.
+func (k *Keeper) isMember() bool {
+	cfg := k.cfg.Settings()
+	return cfg.Enrolled && cfg.usesClusterCertificate()
+}

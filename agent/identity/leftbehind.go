@@ -1,0 +1,163 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/identity/enroll"
+	"lictor/agent/members"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file handles a client agent that is "left behind": it was down while its cluster began to encrypt, so it has no certificate.
+// Every client agent without a certificate keeps a private key, the adoption key, and announces its fingerprint in gossip. The
+// leader records the fingerprints of agents that are down. When such an agent is back, it proves that it has the key, and gets its
+// certificate.
+
+// hasCertificate reports whether the cluster has issued a certificate to the agent. The agent may still use a certificate from its
+// own configuration instead.
+func hasCertificate(cfg *Settings) bool {
+	return cfg.Enrolled && cfg.Step != wire.SecurePlain.String()
+}
+
+// canBeLeftBehind reports whether the agent is a client without a certificate from its cluster, and has a data directory for an
+// adoption key.
+func canBeLeftBehind(cfg *Settings) bool {
+	return !cfg.Self.Server && cfg.stateDir() != "" && !hasCertificate(cfg)
+}
+
+// AdoptionKey provides the value of members.Tags.AdoptionKey. The zero value is ready to use. It is safe for concurrent use.
+type AdoptionKey struct {
+	mu           sync.Mutex // guards the fields below
+	fingerprint  string
+	stillWaiting bool // the agent has got no certificate since fingerprint was read
+}
+
+// Fingerprint returns the fingerprint that the agent announces. It generates the key if there is none. The result does not change
+// when the agent gets its certificate, because thousands of agents would otherwise gossip new tags.
+func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	needed := canBeLeftBehind(cfg)
+	// Read the key at the first call, and again if the agent has had a certificate and has lost it, because an adoption deletes the
+	// key's file.
+	if needed && !a.stillWaiting {
+		a.fingerprint = ""
+		if hash, err := cfg.Self.AdoptionKey(); err != nil {
+			log.Warn("could not keep a key for a later certificate, so lictor secure will wait for this agent if it is down",
+				"error", err)
+		} else {
+			a.fingerprint = members.AdoptionKeyOf(hash)
+		}
+	}
+	a.stillWaiting = needed
+	return a.fingerprint
+}
+
+// noteMissedAdoption records whether the cluster has finished a change without issuing a certificate to this agent, although the
+// servers still answer the agent. adoptWhenBack then asks for one. An agent whose own certificate has a role needs no other.
+func (k *Keeper) noteMissedAdoption(plan *wire.SecurePlan, isMember bool) {
+	hasRole := k.cfg.TLS.RPC().CertRole != tlsutil.RoleNone
+	k.missedAdoption.Store(plan.Settled && plan.Step >= wire.SecureReady && !isMember && !hasRole)
+}
+
+// mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. Failed queries alone are not enough,
+// because the agents of a plaintext cluster must not ask for certificates in every outage. There must also be a sign of encryption:
+// a server that announces that it refuses plaintext RPC, or gossip of this agent that a peer has refused. Incoming packets that
+// this agent has refused do not count, because anybody can send them.
+func (k *Keeper) mayBeLeftBehind() bool {
+	if !canBeLeftBehind(k.cfg.Settings()) || k.cfg.LAN.Leaving() {
+		return false
+	}
+	if k.missedAdoption.Load() {
+		return true
+	}
+	if k.unansweredSince.Load() == nil {
+		return false
+	}
+	refusesRPC := func(s members.Member) bool { return s.Alive() && s.Encryption.RefusesRPC }
+	// This agent began the exchange, the failure may be about encryption, and it is not resolved yet.
+	refusesGossip := func(t gossip.Trouble) bool { return t.Began && !t.Unfit && !t.Over }
+	return slices.ContainsFunc(k.servers(), refusesRPC) || slices.ContainsFunc(k.cfg.LAN.Troubles(), refusesGossip)
+}
+
+// adoptWhenBack returns a function that asks for the first certificate if the agent may have been left behind. The function must be
+// called regularly.
+func (k *Keeper) adoptWhenBack() func(context.Context) {
+	var attempts pacer
+	return func(ctx context.Context) {
+		if !k.mayBeLeftBehind() || !attempts.allow(time.Now()) {
+			return
+		}
+		if err := k.adoptLate(ctx); err != nil && ctx.Err() == nil {
+			k.log.Info("the cluster may have begun to encrypt while this agent was away, but no server has given it a certificate",
+				"error", err)
+		}
+	}
+}
+
+// adoptLate asks one server after the other for the agent's first certificate, and then joins the gossip of the cluster.
+// If all servers refuse for good, it clears missedAdoption, so that this flag causes no more attempts.
+func (k *Keeper) adoptLate(ctx context.Context) error {
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	cfg := k.cfg.Settings()
+	if hasCertificate(cfg) { // takeStep has got the certificate meanwhile
+		return nil
+	}
+	list, err := k.adoptionServers(ctx)
+	if len(list) == 0 {
+		return errors.Join(err, errors.New("it knows no server: name one in retry_join, or start the agent with a join token"))
+	}
+	refusals := 0
+	for _, server := range list {
+		retryJoin := k.joinAddrs()
+		if len(retryJoin) == 0 && server.Join != "" {
+			retryJoin = []string{server.Join}
+		}
+		err = k.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, k.cfg.TLS.Roots(), retryJoin)
+		if err == nil {
+			k.log.Info("the cluster has begun to encrypt while this agent was away, and has given it its certificate now")
+			k.missedAdoption.Store(false)
+			if err := k.useMembership(false); err != nil {
+				return err
+			}
+			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
+			return nil
+		}
+		_, answered := errors.AsType[rpc.RemoteError](err)
+		temporary := rpc.Retryable(err) || errors.Is(err, wire.ErrNoCAKey)
+		if answered && !temporary {
+			refusals++
+		}
+	}
+	if refusals == len(list) {
+		k.missedAdoption.Store(false)
+	}
+	return err
+}
+
+// adoptionServers returns the servers that the agent may ask for its certificate. An agent without a CA cannot verify a server,
+// so it asks only servers that could also send it a plan. If its gossip refuses plaintext, these are the live servers in gossip,
+// and not any machine at an address of retry_join.
+func (k *Keeper) adoptionServers(ctx context.Context) (list []enroll.Server, err error) {
+	refusesPlaintext, _ := k.cfg.LAN.Verifies()
+	canVerifyServers := k.cfg.TLS.RPC().HasCA
+	if canVerifyServers || !refusesPlaintext {
+		return k.otherServers(ctx)
+	}
+	for _, s := range k.servers() {
+		if s.Alive() {
+			list = append(list, enroll.Server{Addr: s.RPCAddr.String()})
+		}
+	}
+	return list, nil
+}

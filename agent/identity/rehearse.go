@@ -1,0 +1,62 @@
+package identity
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+)
+
+// This file tests, before a step makes TLS mandatory, whether the handshakes of this agent with the servers would succeed.
+
+const (
+	rehearsalTimeout  = 5 * time.Second
+	rehearsalValidity = 5 * time.Minute // a client agent does not repeat a successful rehearsal within this time
+)
+
+// rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
+// servers. The steps sending and strict need the same handshakes, and repeating them would be a third of the servers' load.
+func (f *secureFollower) rehearse(ctx context.Context) []string {
+	k := f.k
+	servers := k.serverAddrs(k.cfg.Settings().Self.Datacenter)
+	slices.Sort(servers)
+	certsAndServers := fmt.Sprint(k.cfg.TLS.RPC().Material, servers)
+	if k.cfg.Server == nil && certsAndServers == f.rehearsed && time.Since(f.rehearsedAt) < rehearsalValidity {
+		return nil
+	}
+	failed := k.rehearse(ctx)
+	if len(failed) == 0 {
+		f.rehearsed, f.rehearsedAt = certsAndServers, time.Now()
+	}
+	return failed
+}
+
+// rehearse tries the TLS handshakes that this agent will need once it verifies the servers, and returns the errors. An unreachable
+// server is not an error here, because encryption is not the cause.
+// A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
+func (k *Keeper) rehearse(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	defer cancel()
+	dcs := []string{k.cfg.Settings().Self.Datacenter}
+	if k.cfg.Server != nil {
+		dcs = k.cfg.Router.Datacenters()
+	}
+	var mu sync.Mutex // guards failed
+	var failed []string
+	var tried sync.WaitGroup
+	for _, dc := range dcs {
+		for _, target := range k.cfg.Router.Servers(dc) {
+			tried.Go(func() {
+				if err := k.cfg.Conns.Rehearse(ctx, target); err != nil {
+					mu.Lock()
+					defer mu.Unlock()
+					failed = append(failed, err.Error())
+				}
+			})
+		}
+	}
+	tried.Wait()
+	slices.Sort(failed)
+	return failed
+}

@@ -1,0 +1,206 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"time"
+
+	"lictor/agent/identity/enroll"
+	"lictor/rpc/wire"
+)
+
+// This file renews the certificate that a member has from its cluster. A renewal is due after about half of the certificate's
+// lifetime, and also when the cluster's CAs or revocations change (see trust.go).
+
+const (
+	// renewalCheck is how often the agent checks whether its certificate is due. It reads the clock each time, because a timer
+	// stops while the machine is suspended.
+	renewalCheck = 10 * time.Second
+	// maxRenewalPause limits a member's backoff after failed renewals. An agent with auto_encrypt has no backoff: it waits for
+	// minRenewalPause plus a random part of maxRenewalPause.
+	minRenewalPause, maxRenewalPause = time.Minute, 10 * time.Minute
+	// firstRenewalPause is the backoff after a member's first failed renewal. It is short, because an eviction may wait for this
+	// agent.
+	firstRenewalPause = 4 * time.Second
+)
+
+// renewal renews the certificate that the cluster has issued to this agent.
+type renewal struct {
+	k      *Keeper
+	due    time.Time
+	failed int // consecutive failures
+	// staleRenewals counts the consecutive renewals after which this server still had old CAs or revocations, because the issuing
+	// server lagged.
+	staleRenewals int
+	staleRetry    *time.Timer // starts the next renewal after a stale one; nil before the first stale renewal
+	// gossipRenewals limits the renewals that gossip causes, because any holder of the gossip key can announce other CAs.
+	gossipRenewals pacer
+}
+
+// renewCertificate returns a function that renews the certificate if it is due. The function must be called regularly.
+func (k *Keeper) renewCertificate() func(context.Context) {
+	var r *renewal
+	cas := &trustWatch{k: k}
+	return func(ctx context.Context) {
+		if !k.isMember() {
+			return
+		}
+		if r == nil {
+			r = &renewal{k: k}
+			r.schedule()
+		}
+		now := time.Now()
+		if k.mustRenew.Swap(false) {
+			r.due = now
+		}
+		if r.gossipCallsForRenewal(cas, now) && now.Before(r.due) {
+			// A timer starts this renewal on time. If r.due were changed instead, Run would notice that up to renewalCheck late.
+			k.scheduleSpreadRenewal()
+		}
+		if time.Now().Before(r.due) {
+			return
+		}
+		r.run(ctx)
+		// A server can compare the CAs and revocations that it has just received with its own Raft state. If they differ, the issuing
+		// server has lagged, and this server renews again, with exponential backoff.
+		issuerLagged := k.cfg.Server != nil && hasClusterCAs(k.cfg.Settings()) && r.failed == 0 && !k.hasCurrentTrust()
+		if !issuerLagged {
+			r.staleRenewals = 0
+			return
+		}
+		if r.staleRetry != nil {
+			r.staleRetry.Stop() // keep only one timer, even if this renewal had another cause
+		}
+		r.staleRetry = time.AfterFunc(serverLag<<min(r.staleRenewals, 8), k.RenewSoon)
+		r.staleRenewals++
+	}
+}
+
+// gossipCallsForRenewal reports whether the trust fingerprints that the servers announce in gossip call for a renewal.
+func (r *renewal) gossipCallsForRenewal(cas *trustWatch, now time.Time) bool {
+	k := r.k
+	if !hasClusterCAs(k.cfg.Settings()) { // an operator's CAs never match the fingerprint, so only a change counts
+		return cas.changed()
+	}
+	// The agent has just learned of the change by RPC, so a different fingerprint in gossip may simply be old.
+	if k.cfg.Server == nil && k.trust.isAheadOfGossip() {
+		return false
+	}
+	// A holder of the gossip key could keep announcing the old fingerprint. So the agent also renews when a second fingerprint
+	// appears, even if one of them matches its own.
+	firstLook := cas.known == nil
+	changed := cas.changed() || firstLook
+	serversDisagree := len(cas.known) > 1
+	if changed && serversDisagree {
+		return true
+	}
+	return !k.hasCurrentTrust() && r.gossipRenewals.allow(now)
+}
+
+// schedule sets the time of the next renewal.
+func (r *renewal) schedule() {
+	cert, err := r.k.cfg.Settings().Self.Certificate()
+	if err != nil {
+		r.k.log.Error("could not read the certificate of this agent", "error", err)
+		r.retry()
+		return
+	}
+	r.failed = 0
+	r.due = enroll.RenewAt(cert.NotBefore, cert.NotAfter, time.Now(), rand.Float64())
+	r.k.log.Info("this agent renews its certificate by itself",
+		"expires", cert.NotAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
+}
+
+// retry schedules the next attempt, with exponential backoff. The jitter spreads the agents after an outage of the servers.
+func (r *renewal) retry() {
+	pause := jitter(min(firstRenewalPause<<min(r.failed, 8), maxRenewalPause))
+	r.failed++
+	pause += r.k.spread(widened(renewalShare, r.failed))
+	r.due = time.Now().Add(pause)
+	time.AfterFunc(pause, r.k.CheckRenewal)
+}
+
+// run makes one attempt to renew the certificate, and schedules the next. A server that has the CA's key issues its own
+// certificate.
+func (r *renewal) run(ctx context.Context) {
+	k := r.k
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	cfg := k.cfg.Settings()
+	self := cfg.Self
+	var m *wire.Membership
+	// A client agent has no key of the CA, so it asks the servers, as a server without that key does.
+	err := error(wire.ErrNoCAKey)
+	if k.cfg.Server != nil {
+		m, err = self.RenewWith(k.cfg.Server.RenewSelf)
+	}
+	if errors.Is(err, wire.ErrNoCAKey) {
+		m, err = self.Renew(ctx, k.anyServer(cfg), k.joinAddrs())
+	}
+	if err == nil {
+		err = k.useRenewed(m)
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	if err != nil {
+		r.retry()
+		k.log.Warn("could not renew the certificate of this agent, will try again",
+			"at", r.due.UTC().Format(time.RFC3339), "error", err)
+		return
+	}
+	r.schedule()
+}
+
+// maxJoinAddrs is how many servers an agent remembers for its next start.
+const maxJoinAddrs = 8
+
+// joinAddrs returns the gossip addresses of the other live servers. The agent stores them, so that it finds the cluster after a
+// restart even if the server through which it first joined is gone.
+func (k *Keeper) joinAddrs() []string {
+	var addrs []string
+	for _, s := range k.servers() {
+		if s.Alive() && s.Name != k.cfg.Settings().Self.Node && len(addrs) < maxJoinAddrs {
+			addrs = append(addrs, net.JoinHostPort(s.Member.Addr.String(), strconv.Itoa(int(s.Port))))
+		}
+	}
+	return addrs
+}
+
+// anyServer returns the servers to ask for a renewal: those that the router knows, or those in retry_join if it knows none.
+func (k *Keeper) anyServer(cfg *Settings) enroll.Servers {
+	s := askOnce(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
+	configured := s.Find
+	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
+		for _, addr := range k.serverAddrs(cfg.Self.Datacenter) {
+			list = append(list, enroll.Server{Addr: addr})
+		}
+		if len(list) == 0 {
+			return configured(ctx)
+		}
+		return list, nil
+	}
+	return s
+}
+
+// useRenewed starts using the new certificate, which is on disk already. m is the server's answer. Usually only the TLS
+// files are loaded again. If m names another step than the agent's, all settings from the cluster are applied, as in a reload.
+func (k *Keeper) useRenewed(m *wire.Membership) error {
+	if m.Step != wire.SecureUnknown && m.Step.String() != k.cfg.Settings().Step {
+		return k.useMembership(false)
+	}
+	err := k.cfg.ReplaceTLS(func() error {
+		if err := k.cfg.UpdateTLS(); err != nil {
+			return err
+		}
+		RefuseKnown(k.cfg.Settings(), k.cfg.TLS, k.log)
+		return nil
+	})
+	if wrong := enroll.WrongClock(m.Time, time.Now()); err == nil && wrong != "" {
+		k.log.Warn(wrong)
+	}
+	return err
+}

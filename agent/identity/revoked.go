@@ -1,0 +1,149 @@
+package identity
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file makes a client agent refuse the certificates of evicted nodes. The agent gets the list of revocations in the answers to
+// its query for the plan, and a member stores the list for its next start. Servers have the list in their Raft state.
+
+// revocations is the latest list of revoked nodes that a client agent has received.
+type revocations struct {
+	mu           sync.Mutex // guards the fields below
+	known        string     // fingerprint of the list; "" before the first one
+	nodes        []string
+	lastEviction time.Time // when CheckEviction last accepted an event
+}
+
+func (r *revocations) has(node string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.nodes, func(name string) bool { return wire.SameName(name, node) })
+}
+
+func (r *revocations) fingerprint() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.known
+}
+
+// WasRevoked reports whether certificates of a node were revoked. The node may have joined again since.
+func (k *Keeper) WasRevoked(node string) bool {
+	if k.cfg.Server != nil {
+		return k.cfg.Server.WasRevoked(node)
+	}
+	return k.revoked.has(node)
+}
+
+// serverAddrs returns the RPC addresses of a datacenter's servers, the best one first.
+func (k *Keeper) serverAddrs(dc string) []string {
+	return members.Revoked(k.WasRevoked).ServerAddrs(k.cfg.Router, dc)
+}
+
+// refuse makes a client agent refuse the certificates that reply lists as revoked, and closes their connections. It does nothing on
+// a server, which has the revocations in its Raft state.
+func (r *revocations) refuse(k *Keeper, reply *wire.SecurePlanReply) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := reply.Revoked
+	self, fingerprint := k.cfg.Settings().Self, authority.RevocationsFingerprint(list)
+	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.known {
+		return
+	}
+	if r.known == "" && len(list) == 0 {
+		// The first list is empty, and RefuseKnown has applied the stored list at the start. Returning here saves a disk write in each
+		// start of an agent.
+		r.known = fingerprint
+		return
+	}
+	if r.known != "" { // the first list is not a change
+		k.trust.noteLearnedByRPC()
+	}
+	r.known, r.nodes = fingerprint, nil
+	for _, revoked := range list {
+		r.nodes = append(r.nodes, revoked.Node)
+	}
+	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
+	if k.isMember() { // other agents store nothing, and ask again after a restart
+		if err := self.KeepRevoked(list); err != nil {
+			k.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
+				"error", err)
+		}
+	}
+	k.cfg.Conns.Recheck()
+	k.cfg.CloseRefused()
+}
+
+// Times of CheckEviction.
+const (
+	evictionPause = 5 * time.Second // minimum time between two accepted events: any holder of the gossip key can send them
+	evictionWait  = 3 * time.Second // how long to wait for the revocation on one server
+)
+
+// CheckEviction handles the gossip event that announces the eviction of node. An evicted server would not report its own revocation.
+// So a client agent prefers the other servers from now on, and asks one of them for the revocations. Servers ignore the event, and so
+// does a client agent within evictionPause after the last event.
+func (k *Keeper) CheckEviction(ctx context.Context, node string) {
+	r := &k.revoked
+	r.mu.Lock()
+	tooSoon := time.Since(r.lastEviction) < evictionPause
+	if !tooSoon {
+		r.lastEviction = time.Now()
+	}
+	r.mu.Unlock()
+	if k.cfg.Server != nil || tooSoon {
+		return
+	}
+	dc := k.cfg.Settings().Self.Datacenter
+	k.cfg.Router.Avoid(dc, node)
+	if !sleep.For(ctx, k.spread(reconnectShare)) { // meanwhile, most agents get the revocation with the plan, and need no call
+		return
+	}
+	for _, s := range k.cfg.Router.Servers(dc) {
+		if !wire.SameName(s.Name, node) && k.awaitRevocation(ctx, dc, s.Addr, node) {
+			return
+		}
+	}
+}
+
+// awaitRevocation asks the server at addr for revocations until node is among them, or evictionWait has passed. It returns false if a call
+// fails.
+func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
+	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: secureStale}}
+	for end := time.Now().Add(evictionWait); time.Now().Before(end) && !k.revoked.has(node); {
+		var reply wire.SecurePlanReply
+		req.KnownRevoked = k.revoked.fingerprint()
+		if k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
+			return false
+		}
+		k.revoked.refuse(k, &reply)
+		req.MinQueryIndex, req.MaxQueryTime = reply.Index, evictionWait
+	}
+	return true
+}
+
+// RefuseKnown makes a client agent refuse the revoked certificates that are listed in its data directory. It does nothing on a
+// server, which has the revocations in its Raft state, or on an agent that uses no certificate from the cluster.
+func RefuseKnown(cfg *Settings, conf *tlsutil.Configurator, log hclog.Logger) {
+	self := cfg.Self
+	if cfg.Self.Server || !cfg.usesClusterCertificate() {
+		return
+	}
+	list, err := self.Revoked()
+	if err != nil {
+		log.Warn("could not read which certificates have been revoked; this agent asks the servers again", "error", err)
+		return
+	}
+	conf.RefuseRevoked(authority.Revoked(list, cfg.Self.Datacenter, cfg.Self.Domain))
+}

@@ -1,0 +1,94 @@
+package identity
+
+import (
+	"net"
+	"net/netip"
+	"time"
+
+	"lictor/agent/config/discover"
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+	"lictor/tlsutil"
+)
+
+// Settings is what this package needs from the configuration of a running agent. Nothing changes a Settings after it is built.
+type Settings struct {
+	Self enroll.Agent // describes this agent to package enroll, which reads and writes the files of its membership
+	Dev  bool         // the agent keeps nothing on disk
+
+	// Enrolled reports whether the agent has member.json, the file with settings from its cluster.
+	Enrolled bool
+	// Step is the step of "lictor secure" that is in force on this agent, and API is the cluster's decision about the HTTP API. Each
+	// is "" if the cluster has decided nothing.
+	Step, API string
+	// Outdated lists the lines in the operator's files that these decisions override.
+	Outdated []string
+	// CertFile and CAFile are the files that RPC uses. They may be the cluster's or the operator's.
+	CertFile, CAFile string
+
+	Source        netip.Addr // the source address of outgoing connections; the zero address means any
+	AdvertiseAddr netip.Addr
+	RPCPort       int // ports.server
+
+	RetryJoin     Addresses
+	RetryInterval time.Duration
+	RetryMax      int // 0 means no limit
+
+	AutoEncryptNames ExtraNames
+}
+
+// stateDir returns data_dir, or "" if the agent keeps nothing on disk.
+func (s *Settings) stateDir() string {
+	if s.Dev {
+		return ""
+	}
+	return s.Self.DataDir
+}
+
+// usesClusterCertificate reports whether RPC uses the certificate from the cluster, and not one from an operator.
+func (s *Settings) usesClusterCertificate() bool { return s.CertFile == s.Self.CertFile() }
+
+// Addresses says where other agents are.
+type Addresses struct {
+	Fixed  []string
+	Clouds []*discover.Query // find more addresses at cloud providers
+}
+
+func (a Addresses) isEmpty() bool { return len(a.Fixed)+len(a.Clouds) == 0 }
+
+// ExtraNames are the additional SANs that an agent requests for its certificate.
+type ExtraNames struct {
+	DNS []string
+	IPs []net.IP
+}
+
+// EnrollSettings is what Enroll needs from the configuration of an agent that is about to start.
+type EnrollSettings struct {
+	Settings
+
+	// An agent that is not enrolled yet takes the first of these three ways that applies.
+	HasJoinToken   bool
+	UsesAutoConfig bool
+	CreatesCluster bool // authority.enabled
+
+	GossipKey []byte // the key in the configuration, or nil
+
+	// For joining with a join token.
+	JoinTokenOnStdin               bool
+	ChosenDatacenter, ChosenDomain string // "" unless a file or a flag sets them
+	HTTPPort                       int
+	SetsACLEnabled                 bool // the configuration has the key acl.enabled, with any value
+	HasAgentToken                  bool
+
+	// For joining with auto_config.
+	HasIntroToken     bool
+	AutoConfigServers Addresses
+	AutoConfigNames   ExtraNames
+	TLS               tlsutil.Config
+
+	// For creating a cluster.
+	Bootstrap       bool
+	BootstrapExpect int
+	CA              authority.Options
+	CertificateTTL  time.Duration
+}

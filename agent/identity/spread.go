@@ -1,0 +1,84 @@
+package identity
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// This file prevents a thundering herd. When all client agents react to the same event, each first waits for a random part of a
+// window that grows with the number of agents. So the servers see the same rate of calls in a cluster of any size. The leader's
+// timeouts grow accordingly: see package security.
+
+// A share is the part of the window for one agent: the time that the servers get for its work. A TLS handshake costs a server about
+// half a millisecond.
+const (
+	adoptionShare  = 3 * time.Millisecond   // a certificate from the leader, and a handshake with each server
+	renewalShare   = 2 * time.Millisecond   // a certificate, and a new connection
+	reconnectShare = time.Millisecond       // a new connection
+	callShare      = 400 * time.Microsecond // one or two calls on an open connection
+)
+
+const (
+	// spreadThreshold is how many agents the servers can handle at the same moment. In a cluster up to this size, no agent waits.
+	spreadThreshold = 50
+	// maxSpread limits the window, because any holder of the gossip key can announce members that do not exist.
+	maxSpread = 2 * time.Minute
+)
+
+// spreadOver returns a random wait within the window for the given number of agents.
+func spreadOver(agents int, share time.Duration) time.Duration {
+	window := min(share*time.Duration(agents-spreadThreshold), maxSpread)
+	if window <= 0 {
+		return 0
+	}
+	return rand.N(window)
+}
+
+// spread returns how long this agent waits before work that all agents do at the same event. Servers are few, and do not wait.
+func (k *Keeper) spread(share time.Duration) time.Duration {
+	if k.cfg.Server != nil {
+		return 0
+	}
+	return spreadOver(k.cfg.LAN.NumAlive(), share)
+}
+
+// maxDoublings limits how often widened doubles a share.
+const maxDoublings = 3
+
+// widened returns the share for the attempt after some failures. Each failure doubles it. The shares are estimates, and slower servers
+// get more work than they can do before the agents time out. If the agents then came back at the same rate, the servers would never
+// catch up.
+func widened(share time.Duration, failures int) time.Duration {
+	return share << min(failures, maxDoublings)
+}
+
+// shareOf returns the share for the work that a new version of the plan causes on a client agent. own is the agent's step, and
+// outdated means that it has outdated settings to report. The result is 0 if the agent need not call a server.
+func shareOf(plan *wire.SecurePlan, own wire.SecureStep, outdated bool) time.Duration {
+	takesSteps := plan.Changes() && !waitsForServers(plan)
+	lacksCertificate := own < wire.SecureReady
+	switch {
+	case takesSteps && !plan.Lowering && lacksCertificate:
+		return adoptionShare
+	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // it rehearses the next step
+		return adoptionShare
+	case takesSteps && own != plan.Step:
+		return reconnectShare
+	case takesSteps, outdated, plan.Keys.Phase != wire.KeysSettled:
+		return callShare
+	}
+	return 0
+}
+
+// waitsForServers reports whether the plan is at a step before "ready", in which client agents have nothing to do yet.
+func waitsForServers(plan *wire.SecurePlan) bool {
+	if plan.Step == wire.SecurePlain {
+		return !plan.Lowering && plan.Target > wire.SecurePlain
+	}
+	return plan.Step == wire.SecureServers
+}
+
+// jitter returns a random time around pause, so that agents that have failed together do not try again together.
+func jitter(pause time.Duration) time.Duration { return pause/2 + rand.N(pause) }

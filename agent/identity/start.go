@@ -1,0 +1,328 @@
+package identity
+
+import (
+	"cmp"
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/config/discover/clouds"
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/datadir"
+	"lictor/agent/identity/enroll"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file has what happens before the agent starts. A new agent creates a cluster or joins one. An agent that is a member already
+// checks whether it can start with its certificate.
+
+// EnrollOptions are the options of Enroll that are not in the configuration.
+type EnrollOptions struct {
+	Token func() (string, error) // reads the join token or the token of auto_config; called only if the agent needs it
+	Say   func(string)           // gets a line of text for each step
+}
+
+// Enroll creates or joins a cluster, if cfg asks for that and the agent is not a member yet. It also renews a member's expired
+// certificate. If Enroll returns true, the agent has new settings, and the caller must load the configuration again.
+//
+// A member ignores a join token, unless the token is new and the member's certificate is of no use any more: see rejoin.
+func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
+	wantsToEnroll := cfg.HasJoinToken || cfg.UsesAutoConfig || cfg.CreatesCluster
+	if !cfg.Enrolled && !wantsToEnroll {
+		return false, nil
+	}
+	dir, err := datadir.Open(cfg.stateDir())
+	if err != nil {
+		return false, err
+	}
+	defer dir.Close()
+	self := cfg.Self
+	switch {
+	case cfg.Enrolled:
+		if cfg.HasJoinToken {
+			if changed, err := rejoin(ctx, cfg, self, o); changed || err != nil {
+				return changed, err
+			}
+		}
+		return checkMember(ctx, cfg, self, o)
+	case cfg.HasJoinToken:
+		return true, joinCluster(ctx, cfg, self, o)
+	case cfg.UsesAutoConfig:
+		return true, introduce(ctx, cfg, self, o)
+	}
+	return true, createCluster(ctx, cfg, self, o.Say)
+}
+
+// createCluster makes this server the first of a new cluster. It refuses if the server belongs to a cluster already, or seems
+// meant to join one, because two clusters are hard to merge.
+func createCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, say func(string)) error {
+	const prefix = "cannot found a new cluster (authority): "
+	switch entries, _ := os.ReadDir(filepath.Join(self.DataDir, "raft")); {
+	case len(entries) > 0:
+		return fmt.Errorf(prefix+"data_dir %s has the data of a server that belongs to a cluster already. Remove authority.enabled, "+
+			"or give this server a new data_dir", self.DataDir)
+	case cfg.CertFile != "":
+		return errors.New(prefix + "cert_file is set, but the cluster makes its certificates itself. Remove the TLS files from the configuration")
+	case cfg.BootstrapExpect > 1:
+		return fmt.Errorf(prefix+"bootstrap_expect is %d, but the first server starts alone. Remove the setting, "+
+			"and add the other servers with join tokens", cfg.BootstrapExpect)
+	case !cfg.RetryJoin.isEmpty() && !cfg.Bootstrap:
+		return errors.New(prefix + "retry_join names other agents. To join their cluster, give this server a token from one of its " +
+			"servers (lictor join-token create -server). To found a new cluster, set bootstrap_expect to 1")
+	}
+	if addr := runningServer(ctx, &cfg.Settings); addr != "" {
+		return fmt.Errorf(prefix+"a server runs at %s, which retry_join names. To join its cluster, give this server a token from there "+
+			"(lictor join-token create -server). To found another cluster, remove that address from retry_join", addr)
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	key := cfg.GossipKey
+	if key == nil {
+		key = gossip.NewKey()
+	}
+	if err := self.Found(enroll.Founding{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}); err != nil {
+		return fmt.Errorf("found the cluster: %w", err)
+	}
+	say(fmt.Sprintf("Founded a new cluster in datacenter %s. It has its own CA, and encrypts gossip and RPC", self.Datacenter))
+	say("To add an agent, make a join token for it: lictor join-token create (for a server: -server)")
+	return nil
+}
+
+// serverSearchTimeout limits the search of runningServer.
+const serverSearchTimeout = 3 * time.Second
+
+// runningServer returns an address of retry_join whose RPC port is open, or "". An open port is taken for a running server, because an
+// agent without a certificate cannot find out more. Servers that wait for a join token of the new cluster do not listen yet, so they
+// do not count.
+func runningServer(ctx context.Context, cfg *Settings) string {
+	ctx, cancel := context.WithTimeout(ctx, serverSearchTimeout)
+	defer cancel()
+	list, _ := retryJoinServers(cfg, nil).Find(ctx) // even after an error, list has the fixed addresses of retry_join
+	var dialer net.Dialer
+	if from := cfg.Source; from.IsValid() {
+		dialer.LocalAddr = &net.TCPAddr{IP: from.AsSlice()}
+	}
+	open := make([]string, len(list))
+	var dialing sync.WaitGroup
+	for i, s := range list {
+		dialing.Go(func() {
+			if conn, err := dialer.DialContext(ctx, "tcp", s.Addr); err == nil {
+				conn.Close()
+				open[i] = s.Addr
+				cancel()
+			}
+		})
+	}
+	dialing.Wait()
+	return cmp.Or(open...)
+}
+
+// joinCluster joins the cluster that the join token names.
+func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) error {
+	text, err := o.Token()
+	if err != nil {
+		return fmt.Errorf("read the join token: %w", err)
+	}
+	token, err := authority.ParseJoinToken(text)
+	if err != nil {
+		return err
+	}
+	for _, s := range []struct{ key, own, cluster string }{
+		{"datacenter", cfg.ChosenDatacenter, token.Datacenter}, {"domain", cfg.ChosenDomain, token.Domain},
+	} {
+		if s.own != "" && !strings.EqualFold(s.own, s.cluster) {
+			return fmt.Errorf("the configuration sets %s to %q, but the join token is for a cluster whose %s is %q. Remove the setting, "+
+				"or use a token of the other cluster", s.key, s.own, s.key, s.cluster)
+		}
+	}
+	for _, addr := range cfg.RetryJoin.Fixed {
+		// With the RPC or HTTP port in retry_join, the agent would get its certificate, because that call uses only the host. But
+		// it could not join the gossip afterwards.
+		if _, port, _ := net.SplitHostPort(addr); port == strconv.Itoa(cfg.RPCPort) || port == strconv.Itoa(cfg.HTTPPort) {
+			return fmt.Errorf("retry_join %s has a port that is not for gossip. Remove the port, or use the server's ports.serf_lan (8301)", addr)
+		}
+	}
+	m, err := self.Join(ctx, retryJoinServers(&cfg.Settings, o.Say), token)
+	if refused := (*enroll.RefusedError)(nil); errors.As(err, &refused) {
+		return fmt.Errorf("%w\n%s", err, adviceAfterRefusal(err, self))
+	}
+	if err != nil {
+		return fmt.Errorf("join the cluster: %w", err)
+	}
+	if err := forgetGossip(self.DataDir); err != nil {
+		return err
+	}
+	role := "client"
+	if self.Server {
+		role = "server"
+	}
+	o.Say(fmt.Sprintf("Joined datacenter %s as %s %s. The token is not needed any more", m.Datacenter, role, self.Node))
+	o.Say("Encryption of the cluster: " + describeEncryption(m))
+	tellAccessControl(cfg, m, o.Say)
+	clusterHasKey := slices.ContainsFunc(m.GossipKeys, func(key []byte) bool { return subtle.ConstantTimeCompare(key, cfg.GossipKey) == 1 })
+	// An agent that joins again gets no warning: its gossip key may come from its last membership, and not from the operator.
+	if cfg.GossipKey != nil && !clusterHasKey && !cfg.Enrolled {
+		o.Say("Warning: the configuration sets encrypt to another gossip key than that of the cluster, and takes precedence. " +
+			"Remove encrypt from the configuration")
+	}
+	tellClock(m, o.Say)
+	return nil
+}
+
+// adviceAfterRefusal returns advice for the operator after the servers have refused the join token.
+func adviceAfterRefusal(err error, self enroll.Agent) string {
+	token := "a new token on a server of the cluster: lictor join-token create"
+	if self.Server {
+		token += " -server"
+	}
+	switch {
+	case errors.Is(err, wire.ErrTokenRole) && self.Server:
+		return "The token is for a client agent, and this agent is a server. Start it without -server, or make " + token
+	case errors.Is(err, wire.ErrTokenRole):
+		return "The token is for a server, and this agent is a client. Start it with -server, or make " + token
+	case errors.Is(err, wire.ErrTokenNode):
+		return fmt.Sprintf("This node has the name %s. Start it with the name that the token is for (-node), or make %s", self.Node, token)
+	}
+	return "Make " + token
+}
+
+// tellAccessControl tells the operator if a new client agent has taken over the ACL settings of its servers.
+func tellAccessControl(cfg *EnrollSettings, m *wire.Membership, say func(string)) {
+	if m.ACL == nil || cfg.SetsACLEnabled {
+		return
+	}
+	say("The servers enforce access control, and so does this agent")
+	if m.AgentToken == "" && !cfg.HasAgentToken {
+		say("It needs a token for its node: lictor acl set-agent-token agent")
+	}
+}
+
+// tellClock warns the operator if the clock of this machine differs too much from that of the server that sent m.
+func tellClock(m *wire.Membership, say func(string)) {
+	if wrong := enroll.WrongClock(m.Time, time.Now()); wrong != "" {
+		say("Warning: " + wrong)
+	}
+}
+
+// describeEncryption returns, as text, how strictly m tells the agent to encrypt gossip and RPC.
+func describeEncryption(m *wire.Membership) string {
+	s := m.Settings
+	rpc := tlsutil.Settings{HasCert: true, VerifyIncoming: s.VerifyIncoming, VerifyOutgoing: s.VerifyOutgoing}.Posture()
+	// Gossip uses no TLS, but its postures have the same names. The gossip key takes the place of the certificate here.
+	lan := tlsutil.Settings{
+		HasCert: len(m.GossipKeys) > 0, VerifyIncoming: s.GossipVerifyIncoming, VerifyOutgoing: s.GossipVerifyOutgoing,
+	}.Posture()
+	if len(m.GossipKeys) == 0 {
+		lan = tlsutil.Plain
+	}
+	return fmt.Sprintf("gossip %s, RPC %s", lan, rpc)
+}
+
+// retryJoinServers returns the servers in retry_join, with the configured retries.
+func retryJoinServers(cfg *Settings, say func(string)) enroll.Servers {
+	find := clouds.Find(cfg.RetryJoin.Clouds, hclog.NewNullLogger())
+	return enroll.Servers{
+		Find: func(ctx context.Context) (list []enroll.Server, err error) {
+			found, err := find(ctx)
+			for _, addr := range slices.Concat(cfg.RetryJoin.Fixed, found) {
+				list = append(list, enroll.ServerAt(addr, cfg.RPCPort))
+			}
+			return list, err
+		},
+		From:     cfg.Source,
+		Interval: cfg.RetryInterval, Max: cfg.RetryMax, Say: say,
+	}
+}
+
+// askOnce is like retryJoinServers, without retries.
+func askOnce(cfg *Settings, say func(string)) enroll.Servers {
+	s := retryJoinServers(cfg, say)
+	s.Max = 1
+	return s
+}
+
+func sayNothing(string) {}
+
+// quickTimeout limits how long a call to the servers delays the start of the agent.
+const quickTimeout = 3 * time.Second
+
+// renewQuickly renews the certificate of a starting agent, if a server answers at once. It does not wait, because all servers may
+// be starting too.
+func renewQuickly(ctx context.Context, cfg *Settings, self enroll.Agent) (*wire.Membership, error) {
+	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	return self.Renew(ctx, askOnce(cfg, sayNothing), nil)
+}
+
+// catchUp renews the certificate to learn the cluster's step, if this agent may have missed a step of "lictor secure" while it was
+// off. Otherwise the agent would send plaintext to peers that refuse it. catchUp reports whether the agent has a new certificate.
+// If no server answers, that is no error: the agent starts at its old step.
+func catchUp(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
+	if cfg.Step == "" || cfg.Step == wire.SecureStrict.String() {
+		return false, nil
+	}
+	m, err := renewQuickly(ctx, &cfg.Settings, self)
+	if err != nil {
+		o.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption. Whether it is further by now is not known yet: %s",
+			cfg.Step, err))
+		return false, nil
+	}
+	if m.Step.String() != cfg.Step {
+		o.Say(fmt.Sprintf("The cluster has taken the step %q of its encryption while this agent was off. The agent follows", m.Step))
+	}
+	return true, nil
+}
+
+// checkMember makes sure that a member can start with its certificate, and reports whether it has got a new one. It returns an error
+// if the certificate is for the other role. If the certificate is still valid, it only looks for missed steps: see catchUp.
+//
+// An expired certificate is replaced in the first of these ways that applies: a server with the CA's key issues its own; the servers
+// renew it; or, if it has expired too long ago for that, the agent joins again with the token of auto_config.
+func checkMember(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o EnrollOptions) (renewed bool, err error) {
+	if !cfg.usesClusterCertificate() {
+		return false, nil // the configuration names another certificate
+	}
+	cert, err := self.Certificate()
+	if err != nil {
+		return false, err
+	}
+	certIsForServer := strings.HasPrefix(cert.Role, tlsutil.RoleServer.String()+" ")
+	switch {
+	case self.Server && !certIsForServer:
+		return false, errors.New("this agent has joined its cluster as a client, and cannot run as a server with that certificate. " +
+			"Make a token for a server (lictor join-token create -server), and start the agent with it")
+	case !self.Server && certIsForServer:
+		return false, errors.New("this agent has joined its cluster as a server: start it with -server. To make it a client, " +
+			"start it with a token for a client (lictor join-token create)")
+	case time.Now().Before(cert.NotAfter):
+		return catchUp(ctx, cfg, self, o)
+	}
+	o.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
+	if issued, err := self.IssueSelf(cfg.CertificateTTL); issued || err != nil {
+		return issued, err
+	}
+	m, err := self.Renew(ctx, retryJoinServers(&cfg.Settings, o.Say), nil)
+	if errors.Is(err, wire.ErrTooLate) && cfg.HasIntroToken {
+		o.Say("The certificate expired too long ago. Asking with the token of auto_config")
+		return true, introduce(ctx, cfg, self, o)
+	}
+	if err != nil {
+		return false, fmt.Errorf("renew the certificate: %w", err)
+	}
+	tellClock(m, o.Say)
+	return true, nil
+}

@@ -1,0 +1,139 @@
+package identity
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/tlsutil"
+)
+
+// This file makes agents renew their certificates when the cluster changes its CAs or revokes certificates. A renewal brings the
+// current CAs and revocations, which together are the agent's "trust". Each server announces a fingerprint of the current trust in
+// gossip. An agent whose own fingerprint differs renews its certificate.
+
+// announcedTrust returns the fingerprints that the live servers announce, sorted.
+func (k *Keeper) announcedTrust() (list []string) {
+	for _, s := range k.servers() {
+		if s.Alive() && s.Encryption.MemberTrust != "" {
+			list = append(list, s.Encryption.MemberTrust)
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// hasCurrentTrust reports whether this agent's CAs and revocations match a fingerprint that a server announces, or no server
+// announces one. A server compares with its own state, not with gossip.
+func (k *Keeper) hasCurrentTrust() bool {
+	var announced []string
+	if k.cfg.Server == nil {
+		announced = k.announcedTrust()
+	} else if own := k.cfg.Server.MemberTrust(); own != "" {
+		announced = []string{own}
+	}
+	if len(announced) == 0 {
+		return true
+	}
+	revoked, err := k.cfg.Settings().Self.Revoked()
+	return err == nil && slices.Contains(announced, authority.Trust(k.cfg.TLS.Trust(), revoked))
+}
+
+// trustWatch detects changes of the fingerprints that the servers announce. Unlike hasCurrentTrust, it does not look at the agent's
+// own trust. So it also works on agents whose trust never matches those fingerprints, such as agents with an operator's CAs.
+type trustWatch struct {
+	k        *Keeper
+	known    []string // the fingerprints that changed has last recorded; nil before the first ones
+	attempts pacer
+}
+
+// changed reports whether the announced fingerprints differ from w.known, and records them if so. The first fingerprints that it sees
+// are recorded, but do not count as a change. Because gossip can be forged, changes are rate-limited: a change that comes too soon is
+// reported by a later call.
+func (w *trustWatch) changed() bool {
+	announced := w.k.announcedTrust()
+	if len(announced) == 0 || slices.Equal(announced, w.known) {
+		return false
+	}
+	first := w.known == nil
+	if !first && !w.attempts.allow(time.Now()) {
+		return false
+	}
+	w.known = announced
+	return !first
+}
+
+// FollowCAs returns a function that calls outdated if the CA has changed, because the services on this machine need new
+// certificates then. The function must be called regularly.
+func (k *Keeper) FollowCAs(outdated func()) func() {
+	cas := &trustWatch{k: k}
+	return func() {
+		if cas.changed() {
+			outdated()
+		}
+	}
+}
+
+// serverLag is how much later than the other servers a server may apply a change. Until then, it issues certificates from the
+// previous CA.
+const serverLag = 300 * time.Millisecond
+
+// spreadRenewalTime returns the time for this agent's renewal after a change of the CA. For a client agent, the time is random and after
+// serverLag. A server does not wait, because it accepts certificates from a dropped CA until it has renewed.
+func (k *Keeper) spreadRenewalTime() time.Time {
+	if k.cfg.Server != nil {
+		return time.Now()
+	}
+	return time.Now().Add(serverLag + k.spread(renewalShare))
+}
+
+// tagLag is how long gossip may take to deliver the servers' new fingerprint.
+const tagLag = 10 * time.Second
+
+// trustChange makes an agent renew only once for a change, although both the query for the plan and gossip report it. The zero
+// value is ready to use, and safe for concurrent use.
+type trustChange struct {
+	mu           sync.Mutex // guards the fields below
+	learnedByRPC time.Time  // when an answer of a server last brought changed CAs or revocations
+	renewal      time.Time  // time of the last scheduled renewal
+}
+
+func (c *trustChange) noteLearnedByRPC() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.learnedByRPC = time.Now()
+}
+
+// isAheadOfGossip reports whether the agent has just learned of a change by RPC, so that the fingerprints in gossip may be old.
+func (c *trustChange) isAheadOfGossip() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Since(c.learnedByRPC) < tagLag
+}
+
+// scheduleSpreadRenewal schedules a renewal for a change that affects all agents. It does nothing if a renewal is already scheduled at
+// least serverLag from now, because that renewal covers this change too.
+func (k *Keeper) scheduleSpreadRenewal() {
+	c := &k.trust
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Until(c.renewal) < serverLag {
+		c.renewal = k.spreadRenewalTime()
+		time.AfterFunc(time.Until(c.renewal), k.RenewSoon)
+	}
+}
+
+// hasClusterCAs returns whether the agent's CAs are from the cluster, and not from an operator.
+func hasClusterCAs(cfg *Settings) bool {
+	return cfg.CAFile == cfg.Self.CAsFile()
+}
+
+// ManualCAs returns the CAs in this agent's configuration, in PEM, or nil if they are from the
+// cluster.
+func ManualCAs(cfg *Settings, conf *tlsutil.Configurator) []byte {
+	if hasClusterCAs(cfg) {
+		return nil
+	}
+	return conf.Roots()
+}

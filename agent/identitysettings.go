@@ -1,0 +1,68 @@
+package agent
+
+import (
+	"slices"
+
+	"lictor/agent/config"
+	"lictor/agent/identity"
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+)
+
+// This file selects the settings of package identity from the configuration.
+
+func identitySettings(cfg *config.Config) *identity.Settings {
+	rpc := cfg.TLS.InternalRPC
+	return &identity.Settings{
+		Self: enroll.Agent{
+			DataDir: cfg.Node.DataDir, Node: cfg.Node.Name, ChosenNode: cfg.Member.Node, Server: cfg.Node.Server,
+			Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, KeyExchanges: rpc.KeyExchanges(),
+			AutoConfig: cfg.AutoConfig.Enabled,
+		},
+		Dev:              cfg.Node.Dev,
+		Enrolled:         cfg.Member.File != "",
+		Step:             cfg.Member.Step,
+		API:              cfg.Member.API,
+		Outdated:         cfg.Outdated,
+		CertFile:         rpc.CertFile,
+		CAFile:           rpc.CAFile,
+		Source:           cfg.Network.Source(),
+		AdvertiseAddr:    cfg.Network.AdvertiseLAN,
+		RPCPort:          cfg.Ports.Server,
+		RetryJoin:        identity.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},
+		RetryInterval:    cfg.Join.RetryIntervalLAN,
+		RetryMax:         cfg.Join.RetryMaxLAN,
+		AutoEncryptNames: identity.ExtraNames{DNS: cfg.AutoEncrypt.DNSNames, IPs: cfg.AutoEncrypt.IPs},
+	}
+}
+
+func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
+	member, auto := cfg.Member, cfg.AutoConfig
+	return &identity.EnrollSettings{
+		Settings:          *identitySettings(cfg),
+		HasJoinToken:      member.HasToken(),
+		UsesAutoConfig:    member.Introduce,
+		CreatesCluster:    member.Found,
+		GossipKey:         cfg.Gossip.Encrypt.Bytes(),
+		JoinTokenOnStdin:  member.TokenFile == "-",
+		ChosenDatacenter:  member.Datacenter,
+		ChosenDomain:      member.Domain,
+		HTTPPort:          cfg.Ports.HTTP,
+		SetsACLEnabled:    cfg.IsWritten("acl.enabled"),
+		HasAgentToken:     !cfg.ACL.Tokens.Agent.Empty(),
+		HasIntroToken:     auto.HasToken(),
+		AutoConfigServers: identity.Addresses{Fixed: auto.Servers, Clouds: auto.CloudServers},
+		AutoConfigNames:   identity.ExtraNames{DNS: auto.DNSNames, IPs: auto.IPs},
+		TLS:               cfg.TLSUtil(),
+		Bootstrap:         cfg.Server.Bootstrap,
+		BootstrapExpect:   cfg.Server.BootstrapExpect,
+		CA:                authority.Options(cfg.Server.Authority.CAOptions()),
+		CertificateTTL:    cfg.Server.Authority.CertificateTTL,
+	}
+}
+
+// newDevIdentity creates the keys and certificates of a -dev agent.
+func newDevIdentity(cfg *config.Config) (*identity.Dev, error) {
+	addrs := append(slices.Clone(cfg.Network.Client), cfg.Network.AdvertiseLAN)
+	return identity.NewDev(cfg.Node.Datacenter, cfg.Node.Domain, addrs, authority.Options(cfg.Server.Authority.CAOptions()))
+}

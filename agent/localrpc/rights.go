@@ -1,0 +1,56 @@
+package localrpc
+
+import (
+	"context"
+
+	"lictor/agent/acl"
+	"lictor/rpc/wire"
+)
+
+// mayRun returns an error unless the caller may run a request. The caller's user or auth key decides first. If that
+// refuses and access control is on, the token in the request can still permit it.
+func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, body any) error {
+	refusal := c.allowed(ctx, head, need)
+	if refusal == nil || c.s.permits == nil || head.token() == "" {
+		return refusal
+	}
+	right, hasRight := rightFor(head.Command, body)
+	reads := need == read || need == readAgent
+	switch {
+	case hasRight:
+		return c.s.permits(ctx, head.token(), right)
+	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
+		return nil
+	case reads && c.caller.Socket: // for a caller over TCP, allowed has already checked the token
+		return c.s.backend.MayRead(ctx, head.token(), need == readAgent)
+	}
+	return refusal
+}
+
+// rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP
+// API. body is the body of the request. rightFor returns false for commands that only Serf has, which no token permits.
+// It also returns false for commands with the access level read or readAgent: Backend.MayRead decides about those.
+func rightFor(command string, body any) (acl.Permission, bool) {
+	switch command {
+	case cmdJoin, cmdLeave, cmdReload, cmdReloadRun:
+		return acl.Permission{Resource: acl.Agent, Level: acl.Write}, true
+	case cmdMonitor:
+		return acl.Permission{Resource: acl.Agent, Level: acl.Read}, true
+	case cmdForceLeave, cmdVerify:
+		return acl.Permission{Resource: acl.Operator, Level: acl.Write}, true
+	case cmdListKeys:
+		return acl.Permission{Resource: acl.Keyring, Level: acl.Read}, true
+	case cmdInstallKey, cmdUseKey, cmdRemoveKey:
+		return acl.Permission{Resource: acl.Keyring, Level: acl.Write}, true
+	}
+	switch req := body.(type) {
+	case *wire.KeyringRequest:
+		if req.Operation == wire.KeyringList {
+			return rightFor(cmdListKeys, nil)
+		}
+		return rightFor(cmdInstallKey, nil)
+	case *eventFireRequest:
+		return acl.Permission{Resource: acl.Event, Name: req.Event.Name, Level: acl.Write}, true
+	}
+	return acl.Permission{}, false
+}

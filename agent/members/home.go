@@ -1,0 +1,224 @@
+package members
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/rpc/wire"
+)
+
+// Home chooses the cluster whose servers an agent calls, if the gossip of a datacenter has servers of several clusters. That
+// happens when a reinstalled server bootstraps a new cluster during a partition. The agent stays with its home cluster, even while
+// all servers of that cluster are down. It switches only to a cluster that has the home cluster's data, or if the home cluster's
+// servers are permanently gone.
+//
+// The zero value knows no cluster yet. It is safe for concurrent use.
+type Home struct {
+	// remote is set if the Home is for another datacenter. A remote cluster also counts as gone once gossip has reaped its servers.
+	remote bool
+
+	mu       sync.Mutex // guards the fields below
+	memory   HomeMemory
+	chosenAt time.Time // when a cluster was last chosen from scratch; see settleTime
+}
+
+// HomeMemory is the state of a Home that has to survive a restart.
+type HomeMemory struct {
+	Cluster string       `json:",omitempty"` // ID of the home cluster; "" if it announces none
+	Servers []HomeServer `json:",omitempty"` // its servers, as of the last time one was alive; empty before a choice
+	// Before is the ID of the previous home cluster, if the agent has left it without proof that it is gone. The agent returns to
+	// that cluster if it comes back.
+	Before string `json:",omitempty"`
+}
+
+// HomeServer is a server of the cluster that an agent uses.
+type HomeServer struct{ Name, ID, Addr string }
+
+// Equal reports whether two memories are the same.
+func (m HomeMemory) Equal(o HomeMemory) bool {
+	return m.Cluster == o.Cluster && m.Before == o.Before && slices.Equal(m.Servers, o.Servers)
+}
+
+// NewHome returns a Home that continues from a stored state.
+func NewHome(m HomeMemory) *Home { return &Home{memory: m} }
+
+// Memory returns what h knows. The caller must not change it.
+func (h *Home) Memory() HomeMemory {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.memory
+}
+
+// settleTime is how long the first choice may still change, because gossip reports the members of a join one by one.
+const settleTime = time.Second
+
+// Choose takes all servers of the datacenter in gossip, updates the choice of the home cluster, and returns the servers of that
+// cluster that answer. If there is no home cluster and no server has data yet, it returns all servers that answer.
+func (h *Home) Choose(servers []Member) []Member {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	live := keep(servers, Member.Answers)
+	withData := keep(live, func(s Member) bool { return s.Cluster != wire.NoCluster })
+	m := &h.memory
+	neverChosen := len(m.Servers) == 0
+	fromScratch := neverChosen || m.follow(servers, withData, h.remote)
+	if fromScratch && len(withData) == 0 {
+		*m = HomeMemory{}
+		return live // servers without data answer that there is no leader yet
+	}
+	if fromScratch {
+		h.chosenAt = time.Now()
+	}
+	// A choice from scratch takes the largest cluster, and is repeated at each call within settleTime.
+	if time.Since(h.chosenAt) < settleTime && len(withData) > 0 {
+		*m = HomeMemory{Cluster: largest(withData)}
+	}
+	return m.remember(servers)
+}
+
+// largest returns the ID of the cluster with the most servers. In a tie, it returns the oldest.
+func largest(servers []Member) string {
+	size := map[string]int{}
+	for _, s := range servers {
+		size[s.Cluster.ID]++
+	}
+	return slices.MinFunc(servers, func(a, b Member) int {
+		return cmp.Or(size[b.Cluster.ID]-size[a.Cluster.ID], cmp.Compare(a.Cluster.ID, b.Cluster.ID))
+	}).Cluster.ID
+}
+
+// follow changes m.Cluster if the agent has to move to another cluster. all has all servers in gossip, and live those that answer
+// and have data. remote is Home.remote. follow returns true if the caller has to choose a cluster from scratch, because all servers
+// of the home cluster were replaced or, for a remote one, reaped.
+//
+// The cluster ID "" stands for servers that announce no ID: those of Consul, and those of an older release.
+func (m *HomeMemory) follow(all, live []Member, remote bool) (fromScratch bool) {
+	isUp := func(id string) bool {
+		return slices.ContainsFunc(live, func(s Member) bool { return s.Cluster.ID == id })
+	}
+	// Return to the previous home cluster if it is back.
+	if m.Before != "" && isUp(m.Before) {
+		m.Cluster, m.Before = m.Before, ""
+	}
+	// If the home cluster had no ID, and one of its servers announces the ID that it has got since, adopt that ID.
+	for _, s := range live {
+		gotClusterID := m.Cluster == "" && s.Cluster.From == wire.FromUnnamed
+		if gotClusterID && m.remembersNodeID(s) {
+			m.Cluster, m.Before = s.Cluster.ID, ""
+		}
+	}
+	if isUp(m.Cluster) {
+		return false
+	}
+
+	// No server announces the home cluster and answers. Prefer a cluster that has the home cluster's data.
+	if successors := keep(live, m.isSuccessor); len(successors) > 0 {
+		m.Cluster, m.Before = largest(successors), ""
+		return false
+	}
+	serversWithoutIDAreUp := m.Cluster != "" && isUp("")
+	isForgotten := remote && len(m.homeServers(all)) == 0
+	isGone := isForgotten || m.allServersMatch(all, m.showsGone)
+	switch {
+	case serversWithoutIDAreUp:
+		// These servers may be those of the home cluster. Use them, and return if the home cluster's ID appears again.
+		m.Cluster, m.Before = "", m.Cluster
+	case m.allServersMatch(all, m.replaces):
+		// Another cluster has taken the name or the address of every home server.
+		return true
+	case m.Cluster != "" && len(live) > 0 && isGone:
+		// The home cluster seems to be gone. Use the largest other cluster, and return if the home cluster comes back.
+		m.Cluster, m.Before = largest(live), m.Cluster
+	case remote && !slices.ContainsFunc(all, m.isHomeServer):
+		// Gossip has reaped all servers of a remote home cluster. A cluster without an ID is given up only here, and not in the
+		// case above, because Before cannot name it, and so the agent could not return to it.
+		return true
+	}
+	return false
+}
+
+// isSuccessor reports whether the cluster of s has, or may have, the data of the home cluster. That is so if its data comes from
+// the home cluster, or from a snapshot of an unknown cluster.
+func (m *HomeMemory) isSuccessor(s Member) bool {
+	return s.Cluster.From == wire.FromUnknown || s.Cluster.From == cmp.Or(m.Cluster, wire.FromUnnamed)
+}
+
+// allServersMatch reports whether, for each remembered server of the home cluster, some member of all matches.
+func (m *HomeMemory) allServersMatch(all []Member, match func(HomeServer, Member) bool) bool {
+	for _, remembered := range m.Servers {
+		if !slices.ContainsFunc(all, func(s Member) bool { return match(remembered, s) }) {
+			return false
+		}
+	}
+	return true
+}
+
+// replaces reports whether s has the name or the address of the remembered server, but belongs to another cluster.
+func (m *HomeMemory) replaces(remembered HomeServer, s Member) bool {
+	sameNameOrAddr := wire.SameName(remembered.Name, s.Name) || remembered.Addr == s.RPCAddr.String()
+	return sameNameOrAddr && !m.isHomeServer(s)
+}
+
+// showsGone reports whether s shows that the remembered server has left or was replaced.
+func (m *HomeMemory) showsGone(remembered HomeServer, s Member) bool {
+	hasLeft := remembered.ID == s.ID && s.Status == serf.StatusLeft
+	return hasLeft || m.replaces(remembered, s)
+}
+
+// remembersNodeID reports whether s has the node ID of a remembered server.
+func (m *HomeMemory) remembersNodeID(s Member) bool {
+	return slices.ContainsFunc(m.Servers, func(remembered HomeServer) bool { return remembered.ID == s.ID })
+}
+
+// isHomeServer reports whether s belongs to the home cluster: it announces the home cluster's ID, or it announces no ID and is a
+// remembered server.
+func (m *HomeMemory) isHomeServer(s Member) bool {
+	if s.Cluster.ID == m.Cluster {
+		return true
+	}
+	return s.Cluster.ID == "" && m.remembersNodeID(s)
+}
+
+// homeServers returns the servers of the home cluster that have not left.
+func (m *HomeMemory) homeServers(all []Member) []Member {
+	return keep(all, func(s Member) bool { return m.isHomeServer(s) && s.Status != serf.StatusLeft })
+}
+
+// remember stores the servers of the home cluster, unless all are down. It returns those that answer.
+func (m *HomeMemory) remember(all []Member) []Member {
+	own := m.homeServers(all)
+	live := keep(own, Member.Answers)
+	if len(live) == 0 {
+		return nil
+	}
+	m.Servers = nil
+	for _, s := range own {
+		m.Servers = append(m.Servers, HomeServer{s.Name, s.ID, s.RPCAddr.String()})
+	}
+	slices.SortFunc(m.Servers, func(a, b HomeServer) int { return cmp.Compare(a.Name, b.Name) })
+	return live
+}
+
+// keep returns the members that match, in a new list.
+func keep(list []Member, match func(Member) bool) []Member {
+	return slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return !match(m) })
+}
+
+// OtherServers returns the sorted names of the live servers that are not of the cluster own.
+func OtherServers(lan []serf.Member, own wire.ClusterIdentity) []string {
+	return otherServers(Servers(lan), own)
+}
+
+func otherServers(servers []Member, own wire.ClusterIdentity) (names []string) {
+	for _, s := range servers {
+		if s.Alive() && own.Excludes(s.Cluster) {
+			names = append(names, s.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

@@ -1,0 +1,125 @@
+package members
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/rpc/wire"
+)
+
+// Protections is a set of the access control settings that guard a server's data. Every server has all the data and can
+// become the leader, so a datacenter is only as well protected as its weakest server.
+type Protections uint8
+
+// The protections. Each of them requires AccessControl.
+const (
+	AccessControl   Protections = 1 << iota
+	Enforcing                   // the server is not in report mode
+	DenyByDefault               // what no rule permits is denied
+	KeyListPolicy               // listing keys needs a right of its own
+	NoBootstrap                 // the API makes no first management token
+	Secondary                   // tokens come from another datacenter, so nobody can make a first one here
+	ClosedWhileDown             // a secondary server does not permit everything while the primary datacenter is down
+
+	AllProtections = 1<<iota - 1
+)
+
+// protectionRows has, for each protection, its letter in gossip tags and files, and its setting.
+var protectionRows = []struct {
+	protection Protections
+	letter     byte
+	key, value string
+	isDefault  bool // acl.enabled = true turns the protection on without a further setting
+}{
+	{AccessControl, 'a', "acl.enabled", "true", false},
+	{Enforcing, 'e', "acl.mode", `"enforce"`, true},
+	{DenyByDefault, 'd', "acl.default_policy", `"deny"`, false},
+	{KeyListPolicy, 'l', "acl.enable_key_list_policy", "true", false},
+	{NoBootstrap, 'b', "acl.msp_disable_bootstrap", "true", false},
+	{Secondary, 's', "primary_datacenter", "the name of the primary datacenter", false},
+	{ClosedWhileDown, 'c', "acl.down_policy", `"extend-cache"`, true},
+}
+
+// ParseProtections reads the result of String. It ignores the letters of later releases.
+func ParseProtections(letters string) (p Protections) {
+	for _, row := range protectionRows {
+		if strings.IndexByte(letters, row.letter) >= 0 {
+			p |= row.protection
+		}
+	}
+	return p
+}
+
+// ProtectionsSetBy returns the protections for whose configuration key isSet returns true.
+func ProtectionsSetBy(isSet func(key string) bool) (p Protections) {
+	for _, row := range protectionRows {
+		if isSet(row.key) {
+			p |= row.protection
+		}
+	}
+	return p
+}
+
+// Includes reports whether p has all protections of other.
+func (p Protections) Includes(other Protections) bool { return p&other == other }
+
+// String returns one letter for each protection.
+func (p Protections) String() string {
+	var letters []byte
+	for _, row := range protectionRows {
+		if p.Includes(row.protection) {
+			letters = append(letters, row.letter)
+		}
+	}
+	return string(letters)
+}
+
+// Lines returns the settings that an operator has to write to get the protections.
+func (p Protections) Lines() (lines []string) {
+	for _, row := range protectionRows {
+		implied := row.isDefault && p.Includes(AccessControl)
+		if p.Includes(row.protection) && !implied {
+			lines = append(lines, row.key+" = "+row.value)
+		}
+	}
+	return lines
+}
+
+// Has returns the protections that a server announces.
+func (t Tags) Has() Protections {
+	if !t.ACLs {
+		return 0
+	}
+	return t.Protections | AccessControl
+}
+
+// Lacks returns the protections that a server is known not to have. A server of Consul announces only whether it has access
+// control, so its other protections are neither in Has nor in Lacks.
+func (t Tags) Lacks() Protections {
+	announcesNoDetails := t.ACLs && t.Protections == 0
+	if announcesNoDetails {
+		return 0
+	}
+	return AllProtections &^ t.Has()
+}
+
+// Unprotected returns the live servers of a datacenter that lack a protection which one of its enforcing servers has. While no
+// server enforces, access control is only being tried out, and the servers may differ.
+func Unprotected(lan []serf.Member) (list []wire.UnprotectedServer) {
+	servers := slices.DeleteFunc(Servers(lan), func(s Member) bool { return !s.Alive() })
+	var wanted Protections
+	for _, s := range servers {
+		if s.Has().Includes(Enforcing) {
+			wanted |= s.Has()
+		}
+	}
+	for _, s := range servers {
+		if missing := wanted & s.Lacks(); missing != 0 {
+			list = append(list, wire.UnprotectedServer{Node: s.Name, Lacks: missing.Lines()})
+		}
+	}
+	slices.SortFunc(list, func(a, b wire.UnprotectedServer) int { return strings.Compare(a.Node, b.Node) })
+	return list
+}

@@ -1,0 +1,324 @@
+// Package admission keeps a server out of its cluster if it has less access control than the other servers. Such a server would
+// give the data and all tokens to anybody, and as the leader it would accept anybody's writes. A "protection" is one setting of
+// access control (see members.Protections). There are three rules:
+//
+//   - A server does not start without a protection that it had before, unless its configuration turns it off explicitly.
+//   - A server without data needs each protection that any other server has.
+//   - A server with data needs each protection that a majority of its cluster has, unless its operator has turned it off.
+//     The cluster may have got the protection while this server was down.
+//
+// A server is compared with the other servers only until it is admitted. So protections can be turned on and off server by server,
+// and an admitted server is never stopped. members.Unprotected names the servers that differ meanwhile.
+//
+// The package guards against mistakes in a configuration. It does not defend against a server that lies.
+package admission
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// Raft is the part of a Raft node that a Gate needs.
+type Raft interface {
+	LastIndex() uint64
+	Servers() []raft.Server
+}
+
+// Config configures a Gate. All fields are required, except DataDir.
+type Config struct {
+	NodeID        string
+	DataDir       string              // if it is "", the Record is not stored
+	Before        Record              // the protections that this server had in its last run
+	Has           members.Protections // the protections that this server starts with
+	Raft          Raft
+	ServerMembers func() []serf.Member // returns the servers of the LAN pool
+	// Ask asks the server at addr for its status.
+	Ask func(ctx context.Context, addr string) (wire.NodeStatus, error)
+	Log hclog.Logger
+}
+
+// Gate compares the protections of this server with those of the other servers. It is safe for concurrent use.
+type Gate struct {
+	cfg      Config
+	changed  chan struct{} // holds a value if Run must compare again
+	admitted atomic.Bool   // the comparison is over
+
+	mu     sync.Mutex // guards the fields below
+	record Record
+	stored bool // record has been written to its file
+}
+
+// New returns the gate of a server whose Raft has started, and records its protections.
+func New(cfg Config) *Gate {
+	g := &Gate{cfg: cfg, changed: make(chan struct{}, 1), record: cfg.Before}
+	g.Use(cfg.Has)
+	return g
+}
+
+// Use records the protections that are in force from now on. The caller has made sure that the operator wants them.
+func (g *Gate) Use(has members.Protections) {
+	g.update(func(r Record) Record { return r.with(has) })
+}
+
+// Record returns the protections of this server.
+func (g *Gate) Record() Record {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.record
+}
+
+func (g *Gate) update(change func(Record) Record) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	next := change(g.record)
+	upToDate := g.stored && next == g.record
+	g.record = next
+	if upToDate || g.cfg.DataDir == "" {
+		return
+	}
+	err := next.write(g.cfg.DataDir)
+	g.stored = err == nil
+	if err != nil {
+		g.cfg.Log.Warn("could not note the access control of this server in data_dir, will try again", "error", err)
+	}
+}
+
+// ServersChanged tells the gate that a server has joined gossip, has gone, or has changed its tags. It does not block.
+func (g *Gate) ServersChanged() {
+	select {
+	case g.changed <- struct{}{}:
+	default:
+	}
+}
+
+// compareInterval is how often Run checks the other servers if gossip reports no change.
+const compareInterval = 10 * time.Second
+
+// Run returns an error that names the missing settings if this server is refused. Otherwise it returns nil when ctx ends.
+func (g *Gate) Run(ctx context.Context) error {
+	tick := time.NewTicker(compareInterval)
+	defer tick.Stop()
+	for {
+		switch err := g.compare(ctx); {
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, errUnanswered):
+			g.cfg.Log.Warn("this server takes no data yet", "reason", err)
+		case err != nil:
+			return err
+		}
+		g.update(g.pruneLowered)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-g.changed:
+		case <-tick.C:
+		}
+	}
+}
+
+// MayReplicate reports whether this server may accept a Raft connection. A leader sends its log to every server in its Raft
+// configuration, also to one that has lost its data and its settings. MayReplicate can take as long as askTimeout.
+func (g *Gate) MayReplicate(ctx context.Context) bool {
+	hasNothingToCompare := g.cfg.Raft.LastIndex() == 0 && len(g.others()) == 0
+	if hasNothingToCompare {
+		return false // the leader tries again
+	}
+	err := g.compare(ctx)
+	if err != nil && !errors.Is(err, errUnanswered) {
+		g.ServersChanged() // so that Run stops the server
+	}
+	return err == nil
+}
+
+// otherServer is a server of this cluster. member is nil if gossip does not know it as alive.
+type otherServer struct {
+	id, name, addr string
+	member         *members.Member
+}
+
+// others returns the other servers: those that are alive in gossip, and those in this server's Raft configuration.
+func (g *Gate) others() (list []otherServer) {
+	for _, s := range members.Servers(g.cfg.ServerMembers()) {
+		if s.Alive() && s.ID != g.cfg.NodeID {
+			list = append(list, otherServer{s.ID, s.Name, s.RPCAddr.String(), &s})
+		}
+	}
+	for _, s := range g.cfg.Raft.Servers() {
+		id, addr := string(s.ID), string(s.Address)
+		if id != g.cfg.NodeID && !slices.ContainsFunc(list, func(o otherServer) bool { return o.id == id }) {
+			list = append(list, otherServer{id: id, name: addr, addr: addr})
+		}
+	}
+	return list
+}
+
+// askTimeout limits the wait for the answers of other servers.
+const askTimeout = 2 * time.Second
+
+// answer is the result of asking another server for its protections.
+type answer struct {
+	name  string
+	more  members.Protections // the other server has these protections, and this server lacks them
+	known bool                // false if the other server has not answered
+}
+
+// errUnanswered means that a server without data has to wait. It is not refused.
+var errUnanswered = errors.New("all other servers announce more access control than this one, and none answers its calls")
+
+// compare returns an error if this server is refused, or errUnanswered. It admits a server with data as soon as enough other
+// servers have answered.
+func (g *Gate) compare(ctx context.Context) error {
+	if g.admitted.Load() {
+		return nil
+	}
+	record, isNew := g.Record(), g.cfg.Raft.LastIndex() == 0
+	// This server is refused if quorum other servers have one of the protections in lacking. See the rules in the package comment.
+	lacking, quorum := members.AllProtections&^record.Has, 1
+	if !isNew {
+		lacking &^= record.Lowered
+		quorum = len(g.cfg.Raft.Servers())/2 + 1
+	}
+	if g.isOnlyServer() {
+		g.admitted.Store(true)
+		return nil
+	}
+
+	// The gossip tags often suffice to admit this server. They never suffice to refuse it, because anybody with the gossip key can
+	// forge them. The suspects are the servers that may have a protection that this server lacks.
+	others := g.others()
+	suspects := slices.DeleteFunc(others, func(s otherServer) bool { return s.member != nil && s.member.Has()&lacking == 0 })
+	if len(suspects) < quorum {
+		g.admit(isNew)
+		return nil
+	}
+
+	return g.askSuspects(ctx, suspects, len(others), lacking, quorum, isNew)
+}
+
+// askSuspects is the second half of compare. It asks the suspects in parallel, and returns as soon as the answers decide.
+// otherCount is the number of all other servers.
+func (g *Gate) askSuspects(ctx context.Context, suspects []otherServer, otherCount int,
+	lacking members.Protections, quorum int, isNew bool) error {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	answers := make(chan answer, len(suspects))
+	for _, s := range suspects {
+		asking.Go(func() {
+			has, known := g.protectionsOf(ctx, s)
+			answers <- answer{s.name, has & lacking, known}
+		})
+	}
+	var stronger []answer
+	remaining := len(suspects) // the suspects that are stronger, or have not answered
+	for range suspects {
+		switch a := <-answers; {
+		case a.more != 0:
+			stronger = append(stronger, a)
+		case a.known:
+			remaining--
+		}
+		if err := refusal(stronger, quorum); err != nil {
+			return err
+		}
+		if remaining < quorum {
+			g.admit(isNew)
+			return nil
+		}
+	}
+	noServerHasAnswered := remaining == otherCount
+	if isNew && noServerHasAnswered {
+		return errUnanswered
+	}
+	return nil // too few servers have answered to decide; this server runs on, and the next comparison asks again
+}
+
+// admit ends the comparison, unless this server has no data yet. A new server must also be compared with the servers that it meets
+// later.
+func (g *Gate) admit(isNew bool) {
+	if !isNew {
+		g.admitted.Store(true)
+	}
+}
+
+// isOnlyServer reports whether this server is a cluster by itself.
+func (g *Gate) isOnlyServer() bool {
+	servers := g.cfg.Raft.Servers()
+	return len(servers) == 1 && string(servers[0].ID) == g.cfg.NodeID
+}
+
+// protectionsOf asks a server for its protections. If the server answers without them, as Consul does, its gossip tags count.
+func (g *Gate) protectionsOf(ctx context.Context, s otherServer) (has members.Protections, known bool) {
+	status, err := g.cfg.Ask(ctx, s.addr)
+	_, lacksMethod := errors.AsType[rpc.RemoteError](err)
+	isExpectedServer := err == nil && status.ID == s.id
+	switch {
+	case isExpectedServer && status.Access != nil:
+		return members.ParseProtections(status.Access.Has), true
+	case isExpectedServer || lacksMethod:
+		if s.member != nil {
+			return s.member.Has(), true
+		}
+	}
+	return 0, false
+}
+
+// refusal returns an error if at least quorum servers have the same protection that this server lacks.
+func refusal(stronger []answer, quorum int) error {
+	var missing members.Protections
+	for p := members.AccessControl; p&members.AllProtections != 0; p <<= 1 {
+		count := 0
+		for _, a := range stronger {
+			if a.more.Includes(p) {
+				count++
+			}
+		}
+		if count >= quorum {
+			missing |= p
+		}
+	}
+	if missing == 0 {
+		return nil
+	}
+	var names []string
+	for _, a := range stronger {
+		names = append(names, a.name)
+	}
+	slices.Sort(names)
+	return fmt.Errorf("this server has less access control than its cluster (%s), so it gets no data and no vote. "+
+		"Its configuration lacks: %s. If the cluster is to do without that, change its running servers first",
+		strings.Join(names, ", "), strings.Join(missing.Lines(), ", "))
+}
+
+// pruneLowered removes from r.Lowered the protections that no other server has any more. If the cluster turns one of them on
+// again while this server is down, the operator's earlier decision to turn it off does not count.
+func (g *Gate) pruneLowered(r Record) Record {
+	if r.Lowered == 0 {
+		return r
+	}
+	var othersMayHave members.Protections
+	for _, s := range g.others() {
+		if s.member == nil {
+			return r // a server that is down may still have any protection
+		}
+		othersMayHave |= members.AllProtections &^ s.member.Lacks()
+	}
+	r.Lowered &= othersMayHave
+	return r
+}

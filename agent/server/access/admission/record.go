@@ -1,0 +1,93 @@
+package admission
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"lictor/agent/members"
+	"lictor/internal/atomicfile"
+)
+
+// Settings is what a server's configuration says about its protections.
+type Settings struct {
+	Has members.Protections
+	// Written has the protections whose key is in the configuration, with any value. A protection that is in Written and not in
+	// Has is turned off explicitly.
+	Written members.Protections
+}
+
+// turnsOff returns the protections that the configuration turns off explicitly.
+func (s Settings) turnsOff() members.Protections {
+	off := s.Written &^ s.Has
+	// Turning off a protection also turns off the protections that depend on it.
+	if off.Includes(members.AccessControl) {
+		return members.AllProtections
+	}
+	if off.Includes(members.Secondary) {
+		off |= members.ClosedWhileDown
+	}
+	return off
+}
+
+// Record is what a server remembers of its protections between two starts.
+type Record struct {
+	Has members.Protections
+	// Lowered has the protections that the operator has turned off here, and that other servers may still have.
+	Lowered members.Protections
+}
+
+// storedRecord is a Record in its file.
+type storedRecord struct{ Has, Lowered string }
+
+// recordFile returns the file of the record. It is in the folder of the Raft log, so that it is moved and deleted with the data.
+func recordFile(dataDir string) string { return filepath.Join(dataDir, "raft", "access-control.json") }
+
+// ReadRecord returns the record of a server's last run, and whether a readable record exists. Without a record, the server may
+// have had any protection, so each protection that the settings turn off counts as lowered by the operator.
+func ReadRecord(dataDir string, s Settings) (r Record, found bool) {
+	var stored storedRecord
+	text, err := os.ReadFile(recordFile(dataDir))
+	if err != nil || json.Unmarshal(text, &stored) != nil {
+		return Record{Lowered: s.turnsOff()}, false
+	}
+	return Record{members.ParseProtections(stored.Has), members.ParseProtections(stored.Lowered)}, true
+}
+
+func (r Record) write(dataDir string) error {
+	text, err := json.Marshal(storedRecord{r.Has.String(), r.Lowered.String()})
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(recordFile(dataDir), append(text, '\n'), 0o600)
+}
+
+// with returns the record of a server that continues with the protections in has. Each protection that the server had and
+// no longer has counts as lowered.
+func (r Record) with(has members.Protections) Record {
+	return Record{Has: has, Lowered: (r.Lowered | r.Has) &^ has}
+}
+
+// Permits returns an error if a server with this record must not start with the settings, because they omit a protection without
+// turning it off explicitly. There is one exception: a server that has not enforced access control in its last run, as in report
+// mode, may start without any acl block.
+func (r Record) Permits(s Settings) error {
+	wasEnforcing, hasNoAccessControl := r.Has.Includes(members.Enforcing), s.Has == 0
+	leavesReportMode := !wasEnforcing && hasNoAccessControl
+	missing := r.Has &^ s.Has &^ s.turnsOff()
+	if missing == 0 || leavesReportMode {
+		return nil
+	}
+	instead := "set the key to the weaker value"
+	switch {
+	case missing.Includes(members.AccessControl):
+		instead = "set acl.enabled = false"
+	case missing.Includes(members.Secondary):
+		missing &^= members.ClosedWhileDown // this protection depends on primary_datacenter
+		instead = "set primary_datacenter to the name of this server's own datacenter"
+	}
+	return fmt.Errorf("this server has protected its data with settings that its configuration lacks now: %s. Nothing was changed. "+
+		"Put them back. To turn the protection off, %s", strings.Join(missing.Lines(), ", "), instead)
+}

@@ -1,0 +1,236 @@
+package call
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lictor/agent/members"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file tracks the leader, and whether this server is up to date. Waiting queries and streams share the contexts that
+// announce a change, so none of them needs its own timer.
+//
+// A server can be in these states:
+//   - behind: it knows the leader, but does not keep up with it (see Consensus.Behind);
+//   - cut off: it has been without a leader or a quorum for longer than an election takes;
+//   - outdated: it is cut off, or its state is too old for a stream.
+//
+// A server that is behind or cut off looks for a relay: another server to which it forwards stale reads.
+
+const (
+	monitorEvery = 250 * time.Millisecond
+	// probeTimeout is how long a server may take to confirm that it leads. Stale reads wait at most this long for a leader that
+	// hangs, which leaves a DNS query enough time for the answer from this server's own state.
+	probeTimeout = 2 * time.Second
+	// OutdatedAfter is the Consensus.Age at which the state of a server is too old for a stream.
+	OutdatedAfter = 10 * time.Second
+	// cutOffAfter is the Consensus.Age at which a server without a leader counts as cut off. Most elections have ended by then.
+	cutOffAfter = 2 * time.Second
+)
+
+// period is a time during which a value stays the same.
+type period[T comparable] struct {
+	value T
+	ctx   context.Context // ends with the period
+	end   context.CancelFunc
+}
+
+// watched is a value whose next change many goroutines can wait for. It is safe for concurrent use after the first call of set.
+type watched[T comparable] struct{ atomic.Pointer[period[T]] }
+
+// set begins a new period if the value has changed. It returns the period of the value.
+func (w *watched[T]) set(value T) *period[T] {
+	for {
+		old := w.Load()
+		if old != nil && old.value == value {
+			return old
+		}
+		next := &period[T]{value: value}
+		next.ctx, next.end = context.WithCancel(context.Background())
+		if w.CompareAndSwap(old, next) {
+			if old != nil {
+				old.end()
+			}
+			return next
+		}
+	}
+}
+
+// during returns a context that ends when ctx or the period ends.
+func (p *period[T]) during(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(p.ctx, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// ended reports whether the period has ended.
+func (p *period[T]) ended() bool { return p.ctx.Err() != nil }
+
+// peer is another server of this datacenter. The zero value means none.
+type peer struct{ addr, id string }
+
+// leadership identifies the leader, as far as this server knows. The zero value means that there is no leader.
+type leadership struct {
+	self  bool
+	other peer
+}
+
+// Monitor keeps track of the leader, and of whether this server is behind the leader. It returns when ctx ends.
+func (ms *Methods) Monitor(ctx context.Context) error {
+	var following sync.WaitGroup
+	defer following.Wait()
+	following.Go(func() { ms.followLeader(ctx) })
+	for sleep.For(ctx, monitorEvery) {
+		ms.Observe(ctx)
+	}
+	return nil
+}
+
+// followLeader moves the waiting queries as soon as the leader changes, even while Observe waits for a server that hangs.
+func (ms *Methods) followLeader(ctx context.Context) {
+	for {
+		changed := ms.cfg.Consensus.LeaderChanged()
+		ms.leadership() // ends the period of the former leader, which the waiting queries watch
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Observe is one round of Monitor. It updates the states of this server, chooses the relay, and logs a change of the relay.
+func (ms *Methods) Observe(ctx context.Context) {
+	consensus := ms.cfg.Consensus
+	// MayAnswer and AwaitLog handle a server that is still catching up after its start.
+	isStarting := !consensus.CaughtUp() && time.Since(ms.started) < ms.cfg.Router.HoldTimeout()
+	behind := consensus.Behind() && !isStarting
+	cutOff := ms.cutOff.set(ms.isCutOff()).value
+	ms.outdated.set(ms.isOutdated())
+	leader := ms.leadership().value.other
+	relay, oldRelay := peer{}, ms.relay.Load().value
+	// A server that is cut off keeps a relay only while that relay has a leader.
+	othersHaveLeader := cutOff && oldRelay != peer{}
+	ms.behind.Store(behind || othersHaveLeader)
+	switch {
+	case behind && ms.confirmsLeadership(ctx, leader):
+		relay = leader
+	case cutOff && consensus.CaughtUp():
+		relay = ms.serverWithLeader(ctx, oldRelay)
+	}
+	ms.relay.set(relay)
+	switch {
+	case relay == oldRelay, ctx.Err() != nil:
+	case relay == peer{}:
+		ms.cfg.Log.Info("this server answers stale reads itself again", "age", consensus.Age().Round(time.Millisecond))
+	case relay == leader:
+		ms.cfg.Log.Warn("this server is behind the leader, and passes stale reads on to it", "leader", relay.addr)
+	default:
+		ms.cfg.Log.Warn("this server is cut off from the leader, and passes stale reads on to another server", "server", relay.addr)
+	}
+}
+
+// isCutOff reports whether this server has been without a leader, or without a majority, for longer than an election takes. It
+// cannot tell whether the other servers have a leader.
+func (ms *Methods) isCutOff() bool {
+	return ms.leadership().value.other == peer{} && ms.cfg.Consensus.Age() > cutOffAfter
+}
+
+// cutOffNow returns the current period of isCutOff. It does not wait for Monitor to notice a new leader.
+func (ms *Methods) cutOffNow() *period[bool] {
+	if cutOff := ms.cutOff.Load(); !cutOff.value {
+		return cutOff
+	}
+	return ms.cutOff.set(ms.isCutOff())
+}
+
+func (ms *Methods) isOutdated() bool { return ms.isCutOff() || ms.cfg.Consensus.Age() > OutdatedAfter }
+
+// serverWithLeader returns another server that has a leader, or the zero peer. It asks preferred first, so that relayed
+// queries stay at that server.
+func (ms *Methods) serverWithLeader(ctx context.Context, preferred peer) peer {
+	var self string
+	var others []peer
+	for _, m := range members.Servers(ms.cfg.ServerMembers()) {
+		s := peer{m.RPCAddr.String(), m.ID}
+		switch {
+		case m.ID == ms.cfg.NodeID:
+			self = s.addr
+		case s == preferred:
+			others = slices.Insert(others, 0, s)
+		case m.Answers():
+			others = append(others, s)
+		}
+	}
+	for _, s := range others {
+		if leader := ms.leaderOf(ctx, s); leader != "" && leader != self {
+			return s
+		}
+		if !ms.isCutOff() {
+			break
+		}
+	}
+	return peer{}
+}
+
+// leaderOf returns the address of the leader that another server knows, or "".
+func (ms *Methods) leaderOf(ctx context.Context, s peer) (leader string) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout/2)
+	defer cancel()
+	if ms.cfg.Router.CallServer(ctx, ms.cfg.Datacenter, s.addr, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader) != nil {
+		return ""
+	}
+	return leader
+}
+
+// leadership updates ms.leader from Raft, and returns the period of the current leader.
+func (ms *Methods) leadership() *period[leadership] {
+	var now leadership
+	addr, id := ms.cfg.Consensus.Leader()
+	switch {
+	case ms.cfg.Consensus.IsLeader():
+		now.self = true
+	case addr != "" && id != ms.cfg.NodeID: // otherwise there is no leader, or this server is about to lead
+		now.other = peer{addr, id}
+	}
+	if ms.leader.Load().value != now { // tell the router, which ends the calls that wait for a silent former leader
+		addr, _ := ms.cfg.Consensus.Leader()
+		ms.cfg.Router.SetLeaderAddr(ms.cfg.Datacenter, addr)
+	}
+	return ms.leader.set(now)
+}
+
+// confirmsLeadership asks s whether it is the leader. Only a leader, of Lictor or of Consul, reports "0" as its last contact.
+func (ms *Methods) confirmsLeadership(ctx context.Context, s peer) bool {
+	if s == (peer{}) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var stats wire.RaftStats
+	err := ms.cfg.Router.CallServer(ctx, ms.cfg.Datacenter, s.addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats)
+	return err == nil && stats.LastContact == "0"
+}
+
+// Relay returns the address of the server that answers stale reads in place of this server, or "" if there is none. That is
+// the leader if this server is behind and can reach it, or a server that has a leader if this server is cut off. While there
+// is a relay, the state of this server must not be used. The context ends when the result changes.
+func (ms *Methods) Relay() (addr string, valid context.Context) {
+	relay := ms.relay.Load()
+	return relay.value.addr, relay.ctx
+}
+
+// Outdated reports whether this server is cut off from the leader, or its state is older than OutdatedAfter. The channel is closed
+// when that changes.
+func (ms *Methods) Outdated() (bool, <-chan struct{}) {
+	outdated := ms.outdated.Load()
+	if outdated.value { // the server may have caught up since the last round of Monitor
+		outdated = ms.outdated.set(ms.isOutdated())
+	}
+	return outdated.value, outdated.ctx.Done()
+}

@@ -1,0 +1,155 @@
+package call
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// This file decides which server answers a read, and moves a blocking query when that changes. The terms "behind",
+// "cut off" and "relay" are defined in monitor.go.
+
+// errMoved means that a waiting read must be routed again, because another server should answer it now. Callers never see this error.
+var errMoved = errors.New("the read must go to another server")
+
+// If the relay fails to answer a stale blocking query, the query waits on this server for a pause, and is then relayed again.
+// The pause doubles each time.
+const (
+	firstRelayPause = time.Second
+	maxRelayPause   = 16 * time.Second
+)
+
+// hasMeta is a reply that has wire.QueryMeta.
+type hasMeta interface{ Meta() *wire.QueryMeta }
+
+// read describes a method that reads.
+type read[Req, Reply any] struct {
+	method string
+	// mayAnswer reports whether a server that is not the leader may answer.
+	mayAnswer func(*wire.QueryOptions) bool
+	// here answers from the state of this server. A blocking query returns errMoved when moved is closed.
+	here func(ctx context.Context, moved <-chan struct{}, req *Req, reply *Reply) error
+}
+
+// route answers a read on the right server. That is the leader, or this server if the read may be stale. A server that has a
+// relay forwards stale reads to the relay, and answers them itself only if the relay does not answer.
+func route[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Methods, r read[Req, Reply], req *Req, reply *Reply) error {
+	leaveAfter := P(req).Options().LeaveAfter
+	req = startWait[Req, P](ms, req)
+	for pause := firstRelayPause; ; pause = min(2*pause, maxRelayPause) {
+		attempt, stop := ms.untilCutOff(ctx, P(req).Options(), leaveAfter)
+		err := routeOnce[Req, Reply, P](attempt, ms, r, req, reply, pause)
+		if err != nil && attempt.Err() != nil && ctx.Err() == nil {
+			err = context.Cause(attempt) // untilCutOff has ended the attempt, with errMoved or wire.ErrCutOff
+		}
+		stop()
+		if err == wire.ErrCutOff && r.mayAnswer(P(req).Options()) {
+			return wire.ErrCutOffStale
+		}
+		if err != errMoved {
+			return err
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		// The query moves to another server. It takes along the stamp of the caller's rights, so that the next server notices if
+		// they have changed.
+		req = new(*req) // a copy, because the request belongs to the caller
+		if m, ok := any(reply).(hasMeta); ok {
+			o := P(req).Options()
+			o.KnownRights = cmp.Or(o.KnownRights, m.Meta().Rights)
+		}
+		*reply = *new(Reply) // the old reply shares objects with the state store, so the next answer must not be decoded into it
+	}
+}
+
+// startWait returns a copy of a blocking query with WaitEnd set, so that all attempts end at the same time. It returns other
+// reads unchanged.
+func startWait[Req any, P ReadRequest[Req]](ms *Methods, req *Req) *Req {
+	if P(req).Options().MinQueryIndex == 0 {
+		return req
+	}
+	req = new(*req)
+	o := P(req).Options()
+	o.WaitEnd = time.Now().Add(ms.waitTime(o))
+	o.LeaveAfter = 0 // meant for this server only, not for a server that the query is forwarded to
+	return req
+}
+
+// untilCutOff returns the context for one attempt of a read. It limits how long a blocking query waits at a server that is cut
+// off from the leader, if the caller has set leaveAfter or MaxStaleDuration. The context ends with the cause wire.ErrCutOff
+// after leaveAfter. It ends with errMoved when the state becomes too stale, or when isCutOff changes.
+func (ms *Methods) untilCutOff(ctx context.Context, o *wire.QueryOptions, leaveAfter time.Duration) (context.Context, func()) {
+	canStay := leaveAfter <= 0 && o.MaxStaleDuration <= 0
+	if o.MinQueryIndex == 0 || canStay {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	cutOff := ms.cutOffNow()
+	unregister := context.AfterFunc(cutOff.ctx, func() { cancel(errMoved) })
+	stop := func() { unregister(); cancel(nil) }
+	if !cutOff.value {
+		return ctx, stop
+	}
+	// This server is cut off. The attempt ends at the earlier of two times: after leaveAfter, or when the state becomes too stale.
+	limit, cause := leaveAfter, error(wire.ErrCutOff)
+	tooStaleIn := o.MaxStaleDuration - ms.cfg.Consensus.Age()
+	staleFirst := leaveAfter <= 0 || tooStaleIn < leaveAfter
+	if tooStaleIn >= 0 && staleFirst {
+		limit, cause = tooStaleIn+monitorEvery, errMoved
+	}
+	if limit <= 0 {
+		// There is no leaveAfter, and the state is too stale already. So the query waits for a leader, which the hold timeout limits.
+		return ctx, stop
+	}
+	timer := time.AfterFunc(limit, func() { cancel(cause) })
+	return ctx, func() { timer.Stop(); stop() }
+}
+
+// routeOnce is one attempt of route. If the relay does not answer, this server does. A blocking query then waits here for pause or
+// up to twice as long, and returns errMoved, so that route tries the relay again.
+func routeOnce[Req, Reply any, P ReadRequest[Req]](ctx context.Context, ms *Methods, r read[Req, Reply], req *Req, reply *Reply,
+	pause time.Duration) error {
+	o := P(req).Options()
+	c := LeaderCall{r.method, req, reply, o}
+	if !r.mayAnswer(o) {
+		if !c.blocks() && ms.mayReadUnderLease(o) {
+			return r.here(ctx, nil, req, reply)
+		}
+		leadership := ms.leadership()
+		return ms.AtLeader(ctx, c, func(ctx context.Context) error { return r.here(ctx, leadership.ctx.Done(), req, reply) })
+	}
+	relay := ms.relay.Load()
+	if relay.value == (peer{}) || ms.lacksMethod(relay.value, r.method) || ms.cfg.Consensus.IsLeader() {
+		return r.here(ctx, relay.ctx.Done(), req, reply)
+	}
+	answered, err := ms.relayRead(ctx, relay, c)
+	switch {
+	case answered, ctx.Err() != nil:
+		return err
+	case relay.ended():
+		return errMoved
+	}
+	*reply = *new(Reply)
+	untilNextRelayAttempt, cancel := context.WithTimeout(relay.ctx, pause+rand.N(pause))
+	defer cancel()
+	return r.here(ctx, untilNextRelayAttempt.Done(), req, reply)
+}
+
+// relayRead sends a stale read to the relay, and gives up when the relay changes. A final refusal of the request also counts
+// as answered.
+func (ms *Methods) relayRead(ctx context.Context, relay *period[peer], c LeaderCall) (answered bool, err error) {
+	ctx, cancel := ms.withForwardTimeout(ctx, c.Read)
+	defer cancel()
+	ctx, stop := relay.during(ctx)
+	defer stop()
+	err = ms.CallServer(ctx, relay.value.addr, c.Method, c.Args, c.Reply)
+	_, remote := errors.AsType[rpc.RemoteError](err)
+	refused := remote && !rpc.Retryable(err) && !errors.Is(err, wire.ErrLeaderBusy)
+	return err == nil || refused, Hop(err)
+}

@@ -1,0 +1,33 @@
+package call
+
+import (
+	"context"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/state"
+)
+
+// Watch waits until something in ws has changed, or until the caller's rights have changed. It returns false if ctx ends first.
+//
+// The state store announces most changes of rights through ws. It cannot announce that a token expires, or that it changes in
+// another datacenter. To notice these changes, Watch calls lookup at the time c.Until.
+func Watch(ctx context.Context, ws state.WatchSet, c *acl.Caller, lookup func(context.Context) (*acl.Caller, error)) bool {
+	stamp := c.Stamp()
+	for until := c.Until; !until.IsZero(); {
+		if ws.WatchFor(ctx, max(time.Until(until), acl.RecheckEvery)) == nil {
+			return true
+		}
+		if ctx.Err() != nil {
+			return false
+		}
+		current, err := lookup(ctx)
+		if acl.Changed(stamp, current, err) {
+			return true
+		}
+		if err == nil {
+			until = current.Until
+		}
+	}
+	return ws.WatchCtx(ctx) == nil
+}

@@ -1,0 +1,63 @@
+package cluster
+
+import (
+	"context"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/agent/server/call"
+	"lictor/rpc/wire"
+)
+
+const (
+	// remoteHeadStart is how long a server of another datacenter may take before the next one is asked, too.
+	remoteHeadStart = time.Second
+	// tokenWait limits the lookup of a token that this server does not have. The lookup asks the leader, which may hang.
+	tokenWait = 500 * time.Millisecond
+)
+
+// problemsMethod returns the method Health.Servers. The server that is called answers it, because there may be no leader.
+func (e *admin) problemsMethod() call.Method {
+	type next = call.Func[wire.DCSpecificRequest, wire.ServerProblems]
+	m := call.ToLeader(e.calls, wire.MethodHealthServers, call.InHandler, e.problems)
+	return call.Instead(m, func(ctx context.Context, in *wire.DCSpecificRequest, reply *wire.ServerProblems, answer next) error {
+		req := *in
+		req.HeadStart = remoteHeadStart
+		return answer(ctx, &req, reply)
+	})
+}
+
+// problems replies with the problems that the caller may see. While writes fail, the lookup of the token may fail too, because
+// it needs the leader. The caller is then treated as one without rights, who learns only that writes fail.
+func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.ServerProblems) error {
+	// Concurrent callers share one diagnosis. It does not depend on their rights, and it makes many calls while there
+	// is no leader.
+	const fresh = false // a diagnosis that began before this call is good enough
+	problems, err := e.diagnoses.Do(ctx, struct{}{}, fresh, func() (wire.Problems, error) {
+		found := e.cfg.Operator.Diagnose(ctx)
+		return found, ctx.Err()
+	})
+	if err != nil {
+		// The context has ended. Either this server is stopping, or the caller has gone and never sees the error.
+		return wire.ErrStopping
+	}
+	if problems.StopWrites() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, tokenWait)
+		defer cancel()
+	}
+	a, err := e.calls.Asker(ctx, req)
+	if err != nil {
+		if wire.RefusedByACLs(err) || !problems.StopWrites() {
+			return err
+		}
+		seesNoNode, isOperator := func(string) bool { return false }, false
+		reply.Problems, _ = problems.For(seesNoNode, isOperator)
+		return nil
+	}
+	sees := func(node string) bool { return a.May(acl.Node, node, acl.Read) }
+	readsOperator := len(problems) > 0 && a.May(acl.Operator, "", acl.Read) // ask only if needed: report mode records each check
+	seen, hid := problems.For(sees, readsOperator)
+	reply.Problems, reply.ResultsFilteredByACLs = seen, hid && a.SeesSome(acl.Node)
+	return nil
+}

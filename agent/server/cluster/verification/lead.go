@@ -1,0 +1,101 @@
+package verification
+
+import (
+	"context"
+	"reflect"
+	"time"
+
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+const (
+	firstRetry = time.Second // after an incomplete round or a new difference; it doubles up to the interval
+	// findingInterval is the interval while servers differ, so that the operator soon sees whether the remedy has worked.
+	findingInterval = 10 * time.Second
+	// restFactor limits the work for a large state: after computing digests, the servers rest this many times as long.
+	restFactor = 50
+)
+
+// Lead compares the servers until ctx ends. It is a duty of the leader.
+func (v *Verifier) Lead(ctx context.Context) {
+	if !v.cfg.Enabled {
+		return
+	}
+	defer v.finding.Store(nil)
+	s := schedule{interval: v.cfg.Interval}
+	for {
+		r := v.compare(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		found := r.difference()
+		// A difference is reported only if two consecutive rounds see it. A single round can run just after the leader
+		// has restored a snapshot, before Raft's applied index shows the restore.
+		unconfirmed := found != nil && !s.differed
+		if !unconfirmed {
+			v.report(r, found)
+		}
+		if !sleep.For(ctx, s.next(r, found != nil)) {
+			return
+		}
+	}
+}
+
+// schedule decides when the next round begins.
+type schedule struct {
+	interval     time.Duration
+	retry        time.Duration // the last pause if the last round was not complete, or 0
+	differed     bool          // the last round has found a difference
+	awaitsRepair bool          // a round has found a difference, and no complete round has followed without one
+}
+
+// next returns the pause after a round. It is shorter than the interval after an incomplete round, after a new difference that
+// must be confirmed, and while a difference awaits its repair. But it is always at least restFactor times as long as the
+// digests took.
+func (s *schedule) next(r round, differs bool) time.Duration {
+	pause := s.interval
+	if r.complete {
+		s.retry, s.awaitsRepair = 0, false
+	} else {
+		s.retry = min(max(2*s.retry, firstRetry), s.interval)
+		pause = s.retry
+	}
+	if differs && !s.differed {
+		pause = min(pause, firstRetry)
+	}
+	s.differed, s.awaitsRepair = differs, s.awaitsRepair || differs
+	if s.awaitsRepair {
+		pause = min(pause, findingInterval)
+	}
+	return max(pause, restFactor*r.took())
+}
+
+// report makes the result of a round known. found is nil if the compared servers have the same data.
+func (v *Verifier) report(r round, found *finding) {
+	known := v.finding.Load()
+	switch {
+	case found != nil:
+		v.finding.Store(found)
+		if reflect.DeepEqual(known, found) {
+			return
+		}
+		for _, p := range found.problems() {
+			v.cfg.Log.Error(p.Text+" "+p.Advice, "index", r.index)
+		}
+	case known != nil && r.covers(known):
+		v.finding.Store(nil)
+		v.cfg.Log.Info("the servers have the same data again")
+	case len(r.compared) > 1:
+		v.cfg.Log.Debug("the compared servers have the same data", "servers", len(r.compared), "index", r.index, "took", r.took())
+	}
+}
+
+// Problems returns a problem for each server whose data differs, or one for all if no majority agrees. It returns nil if this server
+// does not lead. It does not block.
+func (v *Verifier) Problems() wire.Problems {
+	if f := v.finding.Load(); f != nil {
+		return f.problems()
+	}
+	return nil
+}

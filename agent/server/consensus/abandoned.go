@@ -1,0 +1,116 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"lictor/internal/atomicfile"
+)
+
+// This file undoes a restore that was interrupted by a crash, or that the cluster has gone on without. The snapshot of
+// such a restore is called abandoned.
+//
+// In a restore, Raft first writes the snapshot to the leader's disk, with an index after the end of the log. Then it
+// restores the state, which can take minutes. Only then does it delete the log. If the server dies in between, it still
+// has the old log and the old snapshot, and no server has an entry after the new snapshot. The other servers may elect
+// a leader and go on without the restore. So at its next start, this server finds restoringFile and undoes the restore.
+//
+// A follower that dies while it installs the leader's snapshot leaves the same files, except for restoringFile. It
+// keeps the new snapshot: see journal.clearIfReplaced.
+//
+// If the leader loses contact with the other servers after it has deleted the log, see contradiction.go.
+
+// noteRestore creates restoringFile. It is called before a restore.
+func (st *storage) noteRestore() error {
+	if st.dir == "" {
+		return nil
+	}
+	st.restoring.Store(true)
+	return atomicfile.Write(filepath.Join(st.dir, restoringFile), nil, 0o600)
+}
+
+// forgetRestore deletes the marker files of a restore, and the abandoned snapshots. It is called when a majority has
+// the snapshot of the restore, or when this server does not use that snapshot.
+func (st *storage) forgetRestore(log hclog.Logger) {
+	if st.dir == "" {
+		return
+	}
+	st.restoring.Store(false)
+	var err error
+	for _, name := range []string{restoringFile, contradictedFile} {
+		if e := os.Remove(filepath.Join(st.dir, name)); !errors.Is(e, fs.ErrNotExist) {
+			err = errors.Join(err, e)
+		}
+	}
+	for _, folder := range st.abandoned {
+		err = errors.Join(err, os.RemoveAll(folder+unfinishedSuffix))
+	}
+	if err != nil {
+		log.Warn("could not delete what is left of a restore", "error", err)
+	}
+}
+
+// findAbandoned sets st.abandoned if the newest snapshot is abandoned. list has all snapshots, the newest first, and
+// findAbandoned returns the ones that may be used. The log has the entries from first to last.
+func (st *storage) findAbandoned(list []*raft.SnapshotMeta, first, last uint64) ([]*raft.SnapshotMeta, error) {
+	_, err := os.Stat(filepath.Join(st.dir, restoringFile))
+	st.restoring.Store(err == nil)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	contradicted, e := os.ReadFile(filepath.Join(st.dir, contradictedFile))
+	if !errors.Is(e, fs.ErrNotExist) {
+		err = errors.Join(err, e)
+	}
+	if err != nil || len(list) == 0 {
+		return list, err
+	}
+	others := slices.Clone(list) // without the newest snapshot, which may have been saved more than once
+	others = slices.DeleteFunc(others, func(m *raft.SnapshotMeta) bool { return termAndIndex(m) == termAndIndex(list[0]) })
+	previousIndex := uint64(0)
+	if len(others) > 0 {
+		previousIndex = others[0].Index
+	}
+	// This server still has the data from before the restore if its log ends before the newest snapshot, and continues the
+	// previous snapshot without a gap.
+	hasOldData := last > 0 && last < list[0].Index && first <= previousIndex+1
+	wasInterrupted := st.restoring.Load() && hasOldData
+	isContradicted := string(contradicted) == termAndIndex(list[0])
+	if !wasInterrupted && !isContradicted {
+		return list, nil
+	}
+	for _, m := range list[:len(list)-len(others)] {
+		st.abandoned = append(st.abandoned, filepath.Join(st.dir, snapshotDir, m.ID))
+	}
+	// Without the old data, the log continues the abandoned snapshot. It must go too, and a leader fills this server again.
+	if !hasOldData {
+		st.discardLog, st.previousRun = true, progress{}
+	}
+	return others, nil
+}
+
+// termAndIndex identifies the last entry of a snapshot. contradictedFile contains this text.
+func termAndIndex(m *raft.SnapshotMeta) string { return fmt.Sprintf("%d-%d", m.Term, m.Index) }
+
+// hideAbandoned renames the abandoned snapshots so that Raft ignores them. The function unhide renames them back, and may
+// be called after an error too.
+func (st *storage) hideAbandoned() (unhide func(), err error) {
+	for _, folder := range st.abandoned {
+		err = errors.Join(err, os.Rename(folder, folder+unfinishedSuffix))
+	}
+	if len(st.abandoned) > 0 {
+		err = errors.Join(err, atomicfile.SyncDir(filepath.Join(st.dir, snapshotDir)))
+	}
+	return func() {
+		for _, folder := range st.abandoned {
+			os.Rename(folder+unfinishedSuffix, folder)
+		}
+	}, err
+}

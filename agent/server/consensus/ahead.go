@@ -1,0 +1,41 @@
+package consensus
+
+import "github.com/hashicorp/raft"
+
+// If a follower's responses are lost, the follower is further ahead than its leader believes. It may already have
+// replaced by a snapshot the entries that the leader sends again. Raft refuses such entries. The leader then goes
+// further back, sends an older snapshot, and continues with the same entries, for ever. To end this loop, a follower
+// acknowledges the entries that its snapshot covers, and does not pass them to Raft.
+
+// skipCovered removes from m the entries that the newest snapshot covers.
+func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
+	snapshot := n.store.newestSnapshot()
+	if snapshot == nil || snapshot.Index > n.raft.AppliedIndex() || m.PrevLogEntry >= snapshot.Index {
+		return
+	}
+	switch last := lastIndexOf(m); {
+	case last >= snapshot.Index:
+		// m reaches the end of the snapshot. Raft compares the term of m's entry at that index with the snapshot's term.
+		covered := snapshot.Index - m.PrevLogEntry
+		m.PrevLogEntry, m.PrevLogTerm, m.Entries = snapshot.Index, m.Entries[covered-1].Term, m.Entries[covered:]
+	case last <= m.LeaderCommitIndex:
+		// All of m is inside the snapshot, so no term can be compared. Acknowledging m is safe only because its entries are
+		// committed already: the response cannot make the leader commit anything.
+		// So m becomes a heartbeat, which Raft acknowledges without a look at its log.
+		m.PrevLogEntry, m.PrevLogTerm, m.Entries, m.LeaderCommitIndex = 0, 0, nil, 0
+	}
+}
+
+// matchSnapshot lets Raft accept a message that directly follows the newest snapshot. Before the snapshot was
+// installed, the log may have ended at the same index with an entry of another term. Raft still compares the message
+// with the term of that old entry, so matchSnapshot puts that term into the message.
+func (n *Node) matchSnapshot(m *raft.AppendEntriesRequest) {
+	snapshot := n.store.newestSnapshot()
+	follows := snapshot != nil && m.PrevLogEntry == snapshot.Index && m.PrevLogTerm == snapshot.Term
+	if !follows || n.raft.AppliedIndex() != snapshot.Index {
+		return
+	}
+	if index, term := n.lastLog(); index == snapshot.Index {
+		m.PrevLogTerm = term
+	}
+}

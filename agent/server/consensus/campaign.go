@@ -1,0 +1,171 @@
+package consensus
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"lictor/internal/sleep"
+
+	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
+)
+
+// This file starts an election sooner than Raft's timers would. A server that has lost its leader (see leaderwatch.go)
+// runs a campaign: in each round it asks the voters for pre-votes, and if a majority grants them, it makes Raft start
+// an election. A voter grants a pre-vote only if it has lost the leader too. Raft runs the election itself, so nothing
+// here can produce two leaders in one term.
+
+const (
+	// stagger is the delay between the first rounds of two servers. All followers lose the leader at the same moment, and
+	// without the delay they would split the vote.
+	stagger = 150 * time.Millisecond
+	// firstPreVoteRetry is the pause before a voter that has refused is asked again. The voter may need a moment longer to
+	// notice that the leader is gone. The pause doubles with each retry.
+	firstPreVoteRetry = 20 * time.Millisecond
+	// longestRound limits the time between two rounds of a campaign, in election timeouts.
+	longestRound = 4
+	// electionWrites is the number of disk writes that an election is given time for: three on the candidate, then three
+	// on a voter, and two to spare.
+	electionWrites = 8
+)
+
+// candidacy is what a server remembers of its own campaigns, and of the candidates that it has backed. To "back" a candidate is
+// to give it time to win: the server starts no later election meanwhile. It does not mean that the server has voted for the
+// candidate.
+type candidacy struct {
+	term     atomic.Uint64             // the last term in which a campaign has made Raft start an election
+	backedAt atomic.Pointer[time.Time] // when this server last backed a candidate, which may be itself
+}
+
+// noteBacking is called when this server grants a pre-vote, is asked for its vote in a new term, or becomes a
+// candidate.
+func (c *candidacy) noteBacking() { c.backedAt.Store(new(time.Now())) }
+
+// awaitsElection reports whether the candidate that this server has backed may still win. This server must not start a
+// later term meanwhile. That would abort the running election, and with slow disks no election would ever finish.
+func (n *Node) awaitsElection(timeout time.Duration) bool {
+	at := n.candidacy.backedAt.Load()
+	if at == nil {
+		return false
+	}
+	if last := n.leaderContact.Load(); last != nil && !last.at.Before(*at) { // a leader has sent a message since, so that election is over
+		return false
+	}
+	if n.diskWatch.inFlight.Load() > 0 { // the write may be that of the term or the vote
+		return true
+	}
+	return time.Since(*at) < timeout/2+electionWrites*time.Duration(n.diskWatch.lastDuration.Load())
+}
+
+// campaign tries to make this server the leader, until it leads or hears from a leader. lost is the last message of the
+// old leader, or nil. timeout is the election timeout.
+func (n *Node) campaign(lost *contact, timeout time.Duration) {
+	ctx, cancel := context.WithCancel(n.life)
+	defer cancel()
+	n.tasks.Go(func() {
+		defer cancel()
+		n.awaitLeaderAfter(ctx, lost)
+	})
+	// round is the length of one round, and grows after each attempt. The first pause depends on this server's rank. Each later
+	// pause is a random time between half a round and a whole one.
+	round, pause := timeout, time.Duration(n.campaignRank(lost))*stagger
+	for sleep.For(ctx, pause) && n.electionTimeout() > 0 {
+		pause = round/2 + rand.N(round/2)
+		term, isFirstRound := n.raft.CurrentTerm(), round == timeout
+		mayStand := func() bool {
+			return ctx.Err() == nil && n.raft.CurrentTerm() == term && n.canLead() && !n.awaitsElection(timeout)
+		}
+		if !mayStand() {
+			continue
+		}
+		if n.winsPreVote(ctx, term, round, isFirstRound) && mayStand() {
+			n.startElectionAfter(ctx, term)
+		}
+		round = min(2*round, longestRound*timeout) // slow disks and networks need longer for an election
+	}
+}
+
+// awaitLeaderAfter waits until Raft leads on this server, a leader has sent a newer message than lost, or ctx ends.
+func (n *Node) awaitLeaderAfter(ctx context.Context, lost *contact) {
+	for {
+		changed := n.leaderChanges.next()
+		if n.leaderContact.Load() != lost || n.raft.State() == raft.Leader {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// campaignRank returns how many voters begin their campaign before this server: the voters with a lower id, except the
+// lost leader.
+func (n *Node) campaignRank(lost *contact) int {
+	voters, _ := n.otherVoters()
+	return len(slices.DeleteFunc(voters, func(s raft.Server) bool {
+		isLost := lost != nil && s.ID == lost.id
+		return isLost || string(s.ID) > n.cfg.NodeID
+	}))
+}
+
+// canLead reports whether this server has a vote, and could store a new term.
+func (n *Node) canLead() bool {
+	self, known := n.Server(n.cfg.NodeID)
+	return known && self.Suffrage == raft.Voter && n.DiskTrouble() == nil
+}
+
+// winsPreVote asks the other voters for pre-votes, and reports whether a majority would vote for this server in term+1.
+// It waits at most for limit. If retry is true, it asks each voter again until the voter agrees.
+func (n *Node) winsPreVote(ctx context.Context, term uint64, limit time.Duration, retry bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	req := &raft.RequestPreVoteRequest{RPCHeader: n.header(), Term: term + 1}
+	req.LastLogIndex, req.LastLogTerm = n.lastEntry()
+	grants := func(s raft.Server) bool {
+		var resp raft.RequestPreVoteResponse
+		return n.outgoing.RequestPreVote(s.ID, s.Address, req, &resp) == nil && resp.Granted
+	}
+	voters, needed := n.otherVoters()
+	answers := make(chan bool, len(voters))
+	for _, s := range voters {
+		n.tasks.Go(func() {
+			granted := grants(s)
+			for pause := firstPreVoteRetry; retry && !granted && sleep.For(ctx, pause); pause *= 2 {
+				granted = grants(s)
+			}
+			answers <- granted
+		})
+	}
+	for pending := len(voters); needed > 0 && pending >= needed; pending-- {
+		select {
+		case granted := <-answers:
+			if granted {
+				needed--
+			}
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return needed <= 0
+}
+
+// startElectionAfter makes Raft start an election in a later term than term.
+func (n *Node) startElectionAfter(ctx context.Context, term uint64) {
+	// If Raft is a candidate already, it would wait for the timeout of its current election. Only a message with a later
+	// term makes it a follower again.
+	if n.raft.State() == raft.Candidate {
+		term++
+		if n.deliver(noLeaderHeartbeat(term)) != nil {
+			return
+		}
+	}
+	n.candidacy.term.Store(term + 1) // transport.RequestVote recognizes the election by this term
+	// Raft increments this metric when its own timer starts an election, so a campaign does too.
+	metrics.IncrCounter([]string{"raft", "transition", "heartbeat_timeout"}, 1)
+	n.Stand(ctx)
+}

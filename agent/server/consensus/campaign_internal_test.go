@@ -1,0 +1,28 @@
+package consensus
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A server gives the candidate that it has backed half an election timeout, and longer while its own disk is writing.
+func TestAnElectionIsAwaitedWhileTheDiskWrites(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = time.Second
+		var n Node
+		n.candidacy.noteBacking()
+		if !n.awaitsElection(timeout) {
+			t.Error("the candidate gets no time")
+		}
+		time.Sleep(timeout) // of the fake clock
+		if n.awaitsElection(timeout) {
+			t.Error("the server still waits after the timeout")
+		}
+		n.diskWatch.inFlight.Add(1)
+		if !n.awaitsElection(timeout) {
+			t.Error("the server does not wait for its write")
+		}
+	})
+}

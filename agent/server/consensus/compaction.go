@@ -1,0 +1,177 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
+)
+
+// This file compacts the log by its size. Raft counts only entries, so a log of large entries could fill the disk
+// before Raft takes a snapshot.
+
+// logFile is a file of the log.
+type logFile struct {
+	first uint64 // index of its first entry
+	size  int64
+}
+
+// walFiles returns the files of the log in the folder wal, the oldest first.
+func walFiles(dir string) (files []logFile, err error) {
+	paths, err := filepath.Glob(filepath.Join(dir, walDir, "*.wal"))
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(paths) // a name begins with the index of the first entry, in a fixed width
+	for _, path := range paths {
+		first, _, _ := strings.Cut(filepath.Base(path), "-")
+		index, err := strconv.ParseUint(first, 10, 64)
+		if err != nil {
+			return nil, err
+		}
+		st, err := os.Stat(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // Raft has just deleted it
+		}
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, logFile{index, st.Size()})
+	}
+	return files, nil
+}
+
+// trailingEntries returns how many entries the log should keep after a snapshot, for followers that are behind. These
+// are the entries of the newest files that together have keep bytes; the log can delete only whole files. At least two
+// files stay, because the last one may be nearly empty.
+func (st *storage) trailingEntries(keep int64) (uint64, error) {
+	files, err := walFiles(st.dir)
+	if err != nil || len(files) == 0 {
+		return 0, err
+	}
+	oldestKept, size := len(files)-1, files[len(files)-1].size
+	for oldestKept > 0 {
+		keepsEnough := oldestKept < len(files)-1 && size >= keep
+		if keepsEnough {
+			break
+		}
+		oldestKept--
+		size += files[oldestKept].size
+	}
+	last, err := st.logs.LastIndex()
+	return last - min(files[oldestKept].first-1, last), err
+}
+
+// Intervals of manageDiskSpace.
+const (
+	roomEvery  = 2 * time.Second  // between two measurements of the disk
+	roomPause  = 10 * time.Second // the least time after a snapshot that failed
+	roomShrink = 30 * time.Second // the least time between two snapshots while the disk is full
+)
+
+// manageDiskSpace measures the disk, and takes a snapshot when the journal says that one is due. While the disk is
+// nearly full, it also takes a snapshot from time to time if anything was written: after clients have deleted data, the
+// new snapshot is smaller, and the log gets shorter.
+func (n *Node) manageDiskSpace() {
+	j := n.store.journal
+	tick := time.NewTicker(roomEvery)
+	defer tick.Stop()
+	lastRoom, earliestSnapshot := RoomEnough, time.Now()
+	for {
+		due := j.snapshotDue
+		if time.Now().Before(earliestSnapshot) {
+			due = nil // the request stays in the channel until the pause is over
+		}
+		select {
+		case <-n.life.Done():
+			return
+		case <-due:
+			begin := time.Now()
+			err := n.shortenLog()
+			switch took := time.Since(begin); {
+			case errors.Is(err, ErrShutdown):
+			case err != nil:
+				n.log.Warn("could not take a snapshot to shorten the log, trying again", "error", err)
+				earliestSnapshot = time.Now().Add(max(roomPause, 10*took))
+				j.requestSnapshot()
+			case n.Room() != RoomEnough:
+				earliestSnapshot = time.Now().Add(max(roomShrink, 10*took))
+			}
+			continue
+		case <-tick.C:
+		}
+		j.disk.measure(0) // updates the room and the free bytes; its error matters only to a write
+		room, free := n.Room(), j.disk.free.Load()
+		metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
+		if room != RoomEnough && j.unsaved.Load() > 0 {
+			j.requestSnapshot()
+		}
+		switch {
+		case room == lastRoom:
+		case room == RoomEnough:
+			n.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
+		default:
+			n.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
+				"free_mb", free>>20, "dir", j.disk.dir)
+		}
+		lastRoom = room
+	}
+}
+
+// shortenLog takes a snapshot and deletes the part of the log that is no longer needed. For this one snapshot, it lowers Raft's
+// TrailingLogs so that the log keeps about as many bytes as are written between two snapshots. That may be fewer entries than
+// raft_trailing_logs.
+func (n *Node) shortenLog() error {
+	trailing, err := n.store.trailingEntries(n.store.journal.maxUnsaved.Load())
+	if err != nil {
+		return err
+	}
+	if err := n.tune(func(t *tuning) { t.trailing = trailing }); err != nil {
+		return err
+	}
+	defer n.tune(func(t *tuning) { t.trailing = 0 })
+	err = n.waitFuture(context.Background(), n.raft.Snapshot())
+	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		n.store.journal.unsaved.Store(0)
+		return nil
+	}
+	return err
+}
+
+// tuning has the settings of Raft that can change while it runs.
+type tuning struct {
+	mu       sync.Mutex            // guards the fields below
+	wanted   raft.ReloadableConfig // what the agent's configuration asks for
+	trailing uint64                // the limit that shortenLog sets for wanted.TrailingLogs; 0 means no limit
+}
+
+// tune changes the settings, and gives them to Raft.
+func (n *Node) tune(change func(*tuning)) error {
+	t := &n.tuning
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	change(t)
+	now := t.wanted
+	if t.trailing > 0 {
+		now.TrailingLogs = min(now.TrailingLogs, t.trailing)
+	}
+	return n.raft.ReloadConfig(now)
+}
+
+// Room returns how much room this server's disk has. It is RoomEnough for a node without a
+// data directory.
+func (n *Node) Room() Room {
+	if n.store.journal == nil {
+		return RoomEnough
+	}
+	return Room(n.store.journal.disk.room.Load())
+}

@@ -1,0 +1,137 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// hangsAfter is the time after which a write counts as hanging. It is long enough for a disk that stalls for two seconds, and short
+	// enough for another server to take writes within five.
+	hangsAfter = 3 * time.Second
+	// hangGrace is the last part of hangsAfter. It has its own timer, so that a write still gets this much time after the
+	// process was paused.
+	hangGrace = 500 * time.Millisecond
+	// minDiskSpeed is the speed, in bytes per second, from which the extra time for a large write is computed.
+	minDiskSpeed = 4 << 20
+	// probeEvery is how often a server writes to its disk if Raft does not.
+	probeEvery = 5 * time.Second
+)
+
+var errDiskHangs = errors.New("a write to its disk hangs")
+
+// diskWatch detects a disk that hangs or fails. It watches the writes to the log, the term and the vote.
+type diskWatch struct {
+	onTrouble    func(error) // is called when a write hangs or fails, and must not block
+	beginsToHang signal      // raised when a write has taken longer than its limit
+
+	inFlight     atomic.Int32 // number of writes that have not ended
+	hanging      atomic.Int32 // number of writes that hang
+	lastDuration atomic.Int64 // the duration of the last write
+	written      atomic.Bool  // a write has succeeded since the last probe
+
+	mu        sync.Mutex // guards the fields below
+	failed    error      // the error of the last write, or nil
+	failedLog bool       // the failed write was one of log entries; see noteResult
+}
+
+// timed calls write, and waits for it. If write takes longer than limit, the disk counts as hanging until write
+// returns.
+func (d *diskWatch) timed(limit time.Duration, write func() error) error {
+	// The timer's goroutine counts the write as hanging until written is closed. It closes watched when it has ended, so that
+	// timed returns only after the count is correct again.
+	written, watched := make(chan struct{}), make(chan struct{})
+	timer := time.AfterFunc(limit-hangGrace, func() {
+		defer close(watched)
+		select {
+		case <-written:
+			return
+		case <-time.After(hangGrace):
+		}
+		d.hanging.Add(1)
+		defer d.hanging.Add(-1)
+		d.beginsToHang.raise()
+		d.onTrouble(errDiskHangs)
+		<-written
+	})
+	begun := time.Now()
+	d.inFlight.Add(1)
+	defer func() {
+		d.lastDuration.Store(int64(time.Since(begun)))
+		d.inFlight.Add(-1)
+		close(written)
+		if !timer.Stop() {
+			<-watched
+		}
+	}()
+	return write()
+}
+
+// noteResult records the result of a write, and returns err. toLog says whether log entries were written. After such a
+// write has failed, only another write of entries clears the failure, because entries can fail while the term and the
+// vote can still be written.
+func (d *diskWatch) noteResult(toLog bool, err error) error {
+	d.written.Store(err == nil)
+	d.mu.Lock()
+	if toLog || !d.failedLog {
+		d.failed, d.failedLog = err, toLog && err != nil
+	}
+	d.mu.Unlock()
+	if err != nil {
+		d.onTrouble(cannotWrite(err))
+	}
+	return err
+}
+
+func cannotWrite(err error) error { return fmt.Errorf("it cannot write to its disk: %w", err) }
+
+func (d *diskWatch) hangs() bool { return d.hanging.Load() > 0 }
+
+// DiskTrouble returns nil, or why this server cannot write its log: a write hangs, or the last one has failed.
+func (n *Node) DiskTrouble() error {
+	n.diskWatch.mu.Lock()
+	defer n.diskWatch.mu.Unlock()
+	switch {
+	case n.diskWatch.failed != nil:
+		return cannotWrite(n.diskWatch.failed)
+	case n.diskWatch.hangs():
+		return errDiskHangs
+	}
+	return nil
+}
+
+// probeKey is the key in the stable store that probeDisk writes. It is never read.
+var probeKey = []byte("LastProbe")
+
+// probeDisk writes to the disk while Raft does not, so that a fault is known before a client's write meets it.
+func (n *Node) probeDisk() {
+	n.await(n.life, probeEvery, func() bool {
+		if !n.diskWatch.written.Swap(false) {
+			n.diskWatch.noteResult(false, n.diskWatch.timed(n.timeLimit(hangsAfter), func() error {
+				return n.store.stable.SetUint64(probeKey, uint64(time.Now().Unix()))
+			}))
+			n.diskWatch.written.Store(false) // the probe's own write must not suppress the next probe
+		}
+		return false
+	})
+}
+
+// reportDisk logs when trouble with the disk begins and ends. It has its own goroutine, because the agent's log file
+// may be on the disk that hangs.
+func (n *Node) reportDisk() {
+	reported := false
+	n.await(n.life, time.Second, func() bool {
+		trouble := n.DiskTrouble()
+		switch {
+		case trouble != nil && !reported:
+			n.log.Error("this server cannot store writes: repair the disk of data_dir", "dir", n.cfg.DataDir, "reason", trouble)
+		case trouble == nil && reported:
+			n.log.Info("the disk of data_dir works again")
+		}
+		reported = trouble != nil
+		return false
+	})
+}

@@ -1,0 +1,70 @@
+package consensus
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"lictor/internal/atomicfile"
+)
+
+// endRecord is the content of the file end.json, which a node writes when it shuts down. If the log is shorter at the
+// next start, entries were lost. Without this file, the loss of the last entries would look like a torn write.
+type endRecord struct {
+	LastIndex uint64 `json:"last_index"`
+	progress
+}
+
+// progress says how far a server has applied its log. It is zero if that is not known. Term is the term of the entry
+// Applied, or 0 if a snapshot has replaced that entry. Contact is when the state last had all committed entries.
+type progress struct {
+	Applied uint64    `json:"applied,omitzero"`
+	Term    uint64    `json:"applied_term,omitzero"`
+	Contact time.Time `json:"last_contact,omitzero"`
+}
+
+// checkEnd returns an error if the log has become shorter than end.json says. Otherwise it sets st.previousRun from that file.
+// last and term describe the last entry of the log. The entries up to covered are in a snapshot, so they are not lost. If the last
+// entry has a later term than end.json, Consul has used the log since, and may have shortened it.
+func (st *storage) checkEnd(last, term, covered uint64) error {
+	file := filepath.Join(st.dir, endFile)
+	b, err := os.ReadFile(file)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("consensus: %w", err)
+	}
+	var e endRecord
+	if err := json.Unmarshal(b, &e); err != nil {
+		return corrupt(st.dir, file, "%v", err)
+	}
+	usedByConsulSince := e.Term != 0 && term > e.Term
+	if max(last, covered) < e.LastIndex && !usedByConsulSince {
+		log := walDir
+		if st.movable != nil {
+			log = boltFile
+		}
+		return logShortenedError(st.dir, filepath.Join(st.dir, log), last, e.LastIndex)
+	}
+	st.previousRun = e.progress
+	return nil
+}
+
+// closeCleanly closes the log and writes end.json.
+func (st *storage) closeCleanly(p progress) error {
+	if st.dir == "" {
+		return nil
+	}
+	st.verifyVote()
+	last, err := st.logs.LastIndex()
+	err = errors.Join(err, st.close())
+	if err != nil {
+		return err // write no end.json: a failed truncation may have reached the disk, and made the log shorter than last
+	}
+	b, _ := json.Marshal(endRecord{last, p})
+	return atomicfile.Write(filepath.Join(st.dir, endFile), b, 0o600)
+}

@@ -1,0 +1,24 @@
+package consensus
+
+import "github.com/hashicorp/raft"
+
+// entryCache keeps the newest entries in memory, from which the leader serves its followers. It does not keep batches
+// of large entries, because 512 of those could take hundreds of megabytes. They are read from the journal.
+type entryCache struct {
+	*raft.LogCache
+	journal *journal
+}
+
+// largeEntry is the average size of entries, in bytes, above which entryCache does not keep a batch.
+const largeEntry = 64 << 10
+
+// StoreLog implements raft.LogStore.
+func (c *entryCache) StoreLog(entry *raft.Log) error { return c.StoreLogs([]*raft.Log{entry}) }
+
+// StoreLogs implements raft.LogStore.
+func (c *entryCache) StoreLogs(entries []*raft.Log) error {
+	if sizeOf(entries) > int64(len(entries))*largeEntry {
+		return c.journal.StoreLogs(entries)
+	}
+	return c.LogCache.StoreLogs(entries)
+}

@@ -1,0 +1,258 @@
+package consensus
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/rpc/wire"
+)
+
+// followers is what a leader has learned from the responses of the other servers. Raft tracks most of this too, but
+// does not export it. The transport numbers each outgoing message and reports the result here. The lease, VerifyLeader,
+// leadership transfers and resignations all rely on it. It is reset when a new term begins.
+type followers struct {
+	changed signal // raised after each result, and when a period of leadership ends
+
+	mu    sync.Mutex // guards the fields below
+	term  uint64
+	began time.Time // when the first message of the term was sent
+	sent  uint64    // number of the last message; not reset in a new term
+	byID  map[raft.ServerID]*follower
+}
+
+// message identifies a request that was sent to a follower, and says when it was sent.
+type message struct {
+	term, number uint64
+	at           time.Time
+}
+
+// follower is what is known about one server.
+type follower struct {
+	answered    message   // the newest message that the follower has answered without reporting a later term
+	accepted    message   // the newest entries or snapshot that the follower has accepted
+	match       uint64    // up to this index, the follower's log equals the leader's
+	advancedAt  time.Time // when match last grew, or Raft last stepped back to search for it
+	installing  bool      // a snapshot is being sent
+	unreachable bool      // the last heartbeat has failed
+	fresh       freshness // when the follower last had all committed entries
+	err         error     // why the last entries or snapshot were not accepted
+
+	snapshotIndex uint64        // the last index of the last snapshot that the follower has accepted
+	snapshotPause time.Duration // before that snapshot is sent again; 0 if the follower has accepted entries since
+}
+
+var errRefused = errors.New("it refuses the entries")
+
+// noteSend numbers a message. It is called before the message is sent.
+func (fs *followers) noteSend(term uint64) message {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	now := time.Now()
+	if term > fs.term {
+		fs.term, fs.began, fs.byID = term, now, map[raft.ServerID]*follower{}
+	}
+	fs.sent++
+	return message{term, fs.sent, now}
+}
+
+// noteSendSnapshot is noteSend for a snapshot.
+func (fs *followers) noteSendSnapshot(id raft.ServerID, term uint64) message {
+	sent := fs.noteSend(term)
+	fs.update(id, sent, func(f *follower) { f.installing = true })
+	return sent
+}
+
+// update changes what is known about a server, unless sent is from an earlier term.
+func (fs *followers) update(id raft.ServerID, sent message, change func(*follower)) {
+	defer fs.changed.raise()
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	if sent.term != fs.term {
+		return
+	}
+	if fs.byID[id] == nil {
+		fs.byID[id] = &follower{fresh: freshness{upToDateAt: sent.at}}
+	}
+	change(fs.byID[id])
+}
+
+// noteAppendResult records the result of an AppendEntries request, which may be a heartbeat.
+func (fs *followers) noteAppendResult(
+	id raft.ServerID, sent message, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error,
+) {
+	fs.update(id, sent, func(f *follower) {
+		confirmsLeader := err == nil && resp.Term <= req.Term
+		if confirmsLeader && sent.number > f.answered.number {
+			f.answered = sent
+		}
+		switch {
+		case isHeartbeat(req):
+			if f.unreachable && err == nil {
+				// The follower is back. Clear the old error now: the next result may be that of a snapshot, which takes minutes.
+				f.err = nil
+			}
+			f.unreachable = err != nil
+		case err != nil:
+			f.err = err
+		case resp.Success:
+			f.accept(sent, lastIndexOf(req))
+			f.snapshotPause = 0
+			f.fresh.noteCommit(req.LeaderCommitIndex, sent.at, func(index uint64) bool { return f.match >= index })
+		case resp.NoRetryBackoff: // the follower's log differs, and Raft tries earlier entries
+			f.match, f.advancedAt, f.err = min(f.match, resp.LastLog), time.Now(), nil
+		default:
+			f.err = errRefused
+		}
+	})
+}
+
+// noteInstallResult records the result of an InstallSnapshot request.
+func (fs *followers) noteInstallResult(
+	id raft.ServerID, sent message, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, err error,
+) {
+	fs.update(id, sent, func(f *follower) {
+		f.installing = false
+		switch {
+		case err != nil:
+			f.err = err
+		case resp.Success:
+			f.accept(sent, req.LastLogIndex)
+			// The pause doubles each time that the same snapshot is sent again (see delayRepeatedSnapshot).
+			f.snapshotPause = min(max(2*f.pauseBeforeSnapshot(req.LastLogIndex), minSnapshotPause), maxSnapshotPause)
+			f.snapshotIndex = req.LastLogIndex
+		default:
+			f.err = errRefused
+		}
+	})
+}
+
+// Limits of the backoff for a repeated snapshot. The upper one is about that of Raft's backoff for refused entries.
+const (
+	minSnapshotPause = 100 * time.Millisecond
+	maxSnapshotPause = 10 * time.Second
+)
+
+// pauseBeforeSnapshot returns how long to wait before the follower gets the snapshot that ends at index.
+func (f *follower) pauseBeforeSnapshot(index uint64) time.Duration {
+	if index != f.snapshotIndex {
+		return 0
+	}
+	return f.snapshotPause
+}
+
+func (f *follower) accept(sent message, index uint64) {
+	if index > f.match {
+		f.advancedAt = time.Now()
+	}
+	f.accepted, f.match, f.err = sent, index, nil
+}
+
+// lastSent returns the number of the last message. A message with a higher number is sent, and answered, after this
+// call.
+func (fs *followers) lastSent() uint64 {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	return fs.sent
+}
+
+// get returns what is known about a server in a term. A server of which nothing is known counts as up to date as of the beginning
+// of the term, so that its lag is measured from then.
+func (fs *followers) get(id raft.ServerID, term uint64) follower {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	switch f := fs.byID[id]; {
+	case term != fs.term:
+		return follower{fresh: freshness{upToDateAt: time.Now()}}
+	case f == nil:
+		return follower{fresh: freshness{upToDateAt: fs.began}}
+	default:
+		return *f
+	}
+}
+
+// otherVoters returns the voters except this server, and how many of them this server needs for a quorum.
+func (n *Node) otherVoters() (others []raft.Server, needed int) {
+	voters := 0
+	for _, s := range n.Servers() {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		if string(s.ID) != n.cfg.NodeID {
+			others = append(others, s)
+		}
+	}
+	ownVote := voters - len(others) // 1 if this server is a voter, and otherwise 0
+	return others, voters/2 + 1 - ownVote
+}
+
+// quorumConfirmed returns the newest message of this term such that a quorum has answered that message or a later one.
+// When that message was sent, no other leader had been elected. If there is no such message, the result is the zero
+// value. If this server is a quorum by itself, the result stands for a message that is sent right now.
+func (n *Node) quorumConfirmed(term uint64) message {
+	others, needed := n.otherVoters()
+	if needed == 0 {
+		return message{term, n.followers.lastSent() + 1, time.Now()}
+	}
+	answered := make([]message, max(len(others), needed))
+	for i, s := range others {
+		answered[i] = n.followers.get(s.ID, term).answered
+	}
+	slices.SortFunc(answered, func(a, b message) int { return cmp.Compare(b.number, a.number) })
+	return answered[needed-1]
+}
+
+// awaitFollowers waits until done returns true. It calls done at once, and after each result of a message to a
+// follower. It returns wire.ErrNoLeader if this server stops leading in this term.
+func (n *Node) awaitFollowers(ctx context.Context, term uint64, done func() bool) error {
+	for {
+		changed := n.followers.changed.next()
+		switch {
+		case !n.leadsIn(term):
+			return wire.ErrNoLeader
+		case done():
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-n.life.Done():
+			return ErrShutdown
+		}
+	}
+}
+
+// Follower is another server as its leader sees it.
+type Follower struct {
+	ID     string
+	Voter  bool
+	Behind time.Duration // time since the follower last had all committed entries
+	Silent time.Duration // time since the follower last answered any message
+	Err    error         // why the follower has not accepted the last entries, or nil
+}
+
+// Followers returns the other servers, or nil if this server does not lead. Behind and Silent are never longer than the
+// time since the election.
+func (n *Node) Followers() (list []Follower) {
+	term := n.raft.CurrentTerm()
+	if !n.leadsIn(term) {
+		return nil
+	}
+	for _, s := range n.Servers() {
+		if string(s.ID) == n.cfg.NodeID {
+			continue
+		}
+		f := n.followers.get(s.ID, term)
+		behind := time.Since(f.fresh.upToDateAt)
+		silent := min(time.Since(f.answered.at), behind)
+		list = append(list, Follower{ID: string(s.ID), Voter: s.Suffrage == raft.Voter, Behind: behind, Silent: silent, Err: f.err})
+	}
+	return list
+}

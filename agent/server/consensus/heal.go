@@ -1,0 +1,224 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
+)
+
+// This file replaces data that is damaged on the disk while the server runs.
+//
+// Everything that is read from the disk is verified first (see walfiles.go, walmeta.go, boltcheck.go and
+// knownsnapshot.go). The state in memory is still correct, so a new snapshot can replace a damaged snapshot, or a
+// damaged part of the log that is already applied. A damaged entry that is not applied yet cannot be replaced, and
+// halts the node.
+
+// A part is something on the disk that is healed as a whole.
+type part string
+
+const (
+	partLog      part = "log"
+	partSnapshot part = "snapshot"
+	partVote     part = "term and vote"
+)
+
+// damage has the parts that wait to be healed. Any goroutine may call its methods.
+type damage struct {
+	log   hclog.Logger
+	found chan struct{} // has one value if a part has been added
+
+	mu    sync.Mutex // guards parts
+	parts map[part]bool
+}
+
+func newDamage(log hclog.Logger) *damage {
+	return &damage{log: log, found: make(chan struct{}, 1), parts: map[part]bool{}}
+}
+
+// note records that a part is damaged, and wakes Node.heal. It logs and counts the damage only once until the part is healed.
+func (d *damage) note(p part, err error) {
+	d.mu.Lock()
+	known := d.parts[p]
+	d.parts[p] = true
+	d.mu.Unlock()
+	if known {
+		return
+	}
+	metrics.IncrCounter([]string{"raft", "damage_found"}, 1)
+	d.log.Error("found damaged data in data_dir, which is not used and will be replaced: check the disk and the memory of this machine",
+		"part", string(p), "error", err)
+	select {
+	case d.found <- struct{}{}:
+	default:
+	}
+}
+
+func (d *damage) has(p part) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.parts[p]
+}
+
+func (d *damage) healed(p part) {
+	d.mu.Lock()
+	delete(d.parts, p)
+	d.mu.Unlock()
+	d.log.Info("replaced the damaged data in data_dir", "part", string(p))
+}
+
+// entryError means that an entry of the log is damaged, or that the disk cannot read it.
+type entryError struct {
+	index uint64
+	err   error
+}
+
+func (e *entryError) Error() string { return fmt.Sprintf("read log entry %d: %v", e.index, e.err) }
+func (e *entryError) Unwrap() error { return e.err }
+
+// readEntry reads an entry, and tries once more after a failure. Its error is raft.ErrLogNotFound or an entryError.
+func readEntry(log raft.LogStore, index uint64, entry *raft.Log) (err error) {
+	for range 2 {
+		err = log.GetLog(index, entry)
+		if err == nil || err == raft.ErrLogNotFound {
+			return err
+		}
+	}
+	return &entryError{index, err}
+}
+
+// raftReads is the log store that Raft reads from. It decides what happens when an entry cannot be read. Only Raft's
+// goroutines may use it, because GetLog may end the calling goroutine.
+type raftReads struct {
+	*raftWrites
+}
+
+// GetLog implements raft.LogStore.
+func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
+	err := r.LogStore.GetLog(index, entry)
+	running := r.n.running.Load()
+	if err == nil || err == raft.ErrLogNotFound || running == nil {
+		return err
+	}
+	// The entry cannot be read. If it is not applied yet, no snapshot can replace it.
+	if index > running.AppliedIndex() {
+		mayRetry := index > running.CommitIndex() && !errors.Is(err, ErrCorrupt)
+		if mayRetry {
+			return err // Raft is not applying the entry yet, and will read it again
+		}
+		r.n.haltAt(err)
+		runtime.Goexit() // Raft panics if it cannot read an entry that it has to apply
+	}
+	// The entry is applied, so a leader is reading it for a follower. If the entry is not found, Raft sends the newest
+	// snapshot instead. That snapshot must cover the entry, or it would roll the follower back.
+	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && snapshot.Index >= index {
+		return raft.ErrLogNotFound
+	}
+	return errHealing
+}
+
+// errHealing makes Raft try again later.
+var errHealing = errors.New("the entry is damaged, and the snapshot that replaces it is not complete yet")
+
+// haltAt halts the node because it cannot read an entry that it has not applied.
+func (n *Node) haltAt(err error) {
+	n.machine.haltWith(fmt.Errorf("consensus: this server stops, because it needs an entry that it cannot read: %w; check the disk, and "+
+		"start the agent again. If the log is still damaged and other servers have the data, move %s away and start this server empty: "+
+		"the leader fills it again", err, n.store.dir))
+}
+
+// Intervals of heal.
+const (
+	verifyVoteEvery = 5 * time.Second
+	healRetry       = time.Second // after the first failure; it doubles with each one
+	healRetryMax    = time.Minute
+)
+
+// heal replaces what is found damaged, until the node stops.
+func (n *Node) heal() {
+	tick := time.NewTicker(verifyVoteEvery)
+	defer tick.Stop()
+	var retry <-chan time.Time
+	for pause := healRetry; ; {
+		select {
+		case <-n.life.Done():
+			return
+		case <-tick.C:
+			n.store.verifyVote()
+			continue
+		case <-n.store.damage.found:
+		case <-retry:
+		}
+		begin := time.Now()
+		err := n.replaceDamaged()
+		if err == nil || n.stopped() {
+			retry, pause = nil, healRetry
+			continue
+		}
+		n.log.Warn("could not replace the damaged data yet, trying again", "error", err)
+		retry, pause = time.After(max(pause, 2*time.Since(begin))), min(2*pause, healRetryMax)
+	}
+}
+
+// verifyVote rewrites the term and the vote if the values on the disk have changed. The next start would trust the
+// wrong values.
+func (st *storage) verifyVote() {
+	damageFound, err := st.files.verifyVote()
+	if damageFound != nil {
+		st.damage.note(partVote, damageFound)
+	}
+	if err == nil && st.damage.has(partVote) {
+		st.damage.healed(partVote)
+	}
+}
+
+// replaceDamaged takes a snapshot, and deletes the damaged snapshot or the log up to the new one.
+func (n *Node) replaceDamaged() error {
+	damage := n.store.damage
+	if !damage.has(partLog) && !damage.has(partSnapshot) {
+		return nil
+	}
+	// A snapshot ends with the last entry that the state machine has received. The state machine does not receive the
+	// no-op entry with which a leader begins its term, so a barrier lets the snapshot cover that entry too.
+	if n.IsLeader() {
+		_ = n.Barrier(n.life) // if the barrier fails, the snapshot may still be enough
+	}
+	err := n.waitFuture(n.life, n.raft.Snapshot())
+	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		err = nil
+	}
+	for p, drop := range map[part]func() error{partLog: n.dropDamagedLog, partSnapshot: n.store.snaps.dropDamaged} {
+		if err != nil || !damage.has(p) {
+			continue
+		}
+		err = drop()
+		if err == nil {
+			damage.healed(p)
+		}
+	}
+	return err
+}
+
+// dropDamagedLog keeps only the entries after the newest snapshot. A disk that has damaged one entry may have damaged
+// more, and the next start would refuse any file with a damaged entry.
+func (n *Node) dropDamagedLog() error {
+	covered := uint64(0)
+	if snapshot := n.store.newestSnapshot(); snapshot != nil {
+		covered = min(snapshot.Index, n.raft.AppliedIndex())
+	}
+	err := n.store.files.keepFrom(covered + 1)
+	var unread *entryError
+	lostUnappliedEntry := errors.As(err, &unread) && errors.Is(err, ErrCorrupt) && unread.index > n.raft.AppliedIndex()
+	if lostUnappliedEntry {
+		n.haltAt(err)
+	}
+	if err != nil {
+		return err
+	}
+	return n.store.logs.DeleteRange(1, 0) // this empty range deletes nothing, but makes entryCache forget the deleted entries
+}

@@ -1,0 +1,162 @@
+package consensus
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash"
+	"hash/crc64"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+// knownSnapshot is a copy in memory of the newest snapshot's meta.json, read when the snapshot was written or the
+// server started. That file has the Raft configuration and no checksum, so only this copy can show that the file has
+// changed.
+type knownSnapshot struct {
+	raft.SnapshotMeta
+	CRC []byte // CRC-64 of state.bin
+
+	dir     string      // the folder of the snapshot
+	json    []byte      // the content of meta.json
+	damaged atomic.Bool // a read has found damage, and the snapshot waits to be replaced
+}
+
+const snapshotMetaFile = "meta.json"
+
+// verifyState returns an error unless file has the checksum of this snapshot.
+func (k *knownSnapshot) verifyState(file string) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
+	if _, err := io.Copy(sum, f); err != nil {
+		return err
+	}
+	if !bytes.Equal(sum.Sum(nil), k.CRC) {
+		return errors.New("it has a wrong checksum")
+	}
+	return nil
+}
+
+// remember reads the meta.json of a complete snapshot, and keeps it if the snapshot is the newest.
+func (s *snapshots) remember(id string) (err error) {
+	k := &knownSnapshot{dir: filepath.Join(s.dir, snapshotDir, id)}
+	k.json, err = os.ReadFile(filepath.Join(k.dir, snapshotMetaFile))
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(k.json, k); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.known == nil || k.Index >= s.known.Index {
+		s.known = k
+	}
+	return nil
+}
+
+func (s *snapshots) newest() *knownSnapshot {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.known
+}
+
+// List implements raft.SnapshotStore. It puts the known snapshot first. If that snapshot's meta.json is damaged, the
+// library would skip the snapshot or sort it wrongly.
+func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
+	list, err := s.SnapshotStore.List()
+	k := s.newest()
+	if err != nil || k == nil {
+		return list, err
+	}
+	meta := k.SnapshotMeta
+	others := slices.DeleteFunc(list, func(m *raft.SnapshotMeta) bool { return m.ID == k.ID })
+	return append([]*raft.SnapshotMeta{&meta}, others...), nil
+}
+
+// openVerified opens a snapshot while the server runs. The newest snapshot is verified against knownSnapshot.
+func (s *snapshots) openVerified(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	k := s.newest()
+	if k == nil || k.ID != id {
+		return s.SnapshotStore.Open(id)
+	}
+	file := filepath.Join(k.dir, snapshotMetaFile)
+	b, err := os.ReadFile(file)
+	if err == nil && !bytes.Equal(b, k.json) {
+		err = fmt.Errorf("%s is %w: it has changed", file, ErrCorrupt)
+	}
+	if err != nil {
+		return nil, nil, s.noteDamage(k, err)
+	}
+	_, r, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		return nil, nil, s.noteDamage(k, fmt.Errorf("%s: %w", k.dir, err))
+	}
+	meta := k.SnapshotMeta
+	return &meta, &snapshotReader{ReadCloser: r, store: s, known: k, sum: crc64.New(crc64.MakeTable(crc64.ECMA))}, nil
+}
+
+// noteDamage asks for a snapshot that replaces k, and returns err.
+func (s *snapshots) noteDamage(k *knownSnapshot, err error) error {
+	s.mu.Lock()
+	// If a newer snapshot has replaced k, the library may have deleted k. The error is then no sign of damage.
+	isNewest := s.known == k
+	if isNewest && !k.damaged.Swap(true) {
+		s.damaged = append(s.damaged, k.dir)
+	}
+	s.mu.Unlock()
+	if isNewest {
+		s.journal.damage.note(partSnapshot, err)
+	}
+	return err
+}
+
+// dropDamaged deletes the damaged snapshots. It fails unless an intact snapshot has replaced them.
+func (s *snapshots) dropDamaged() error {
+	s.mu.Lock()
+	if s.known.damaged.Load() {
+		s.mu.Unlock()
+		return errors.New("the state machine has nothing newer than the damaged snapshot")
+	}
+	folders := s.damaged
+	s.damaged = nil
+	s.mu.Unlock()
+	var err error
+	for _, folder := range folders {
+		err = errors.Join(err, os.RemoveAll(folder))
+	}
+	return err
+}
+
+// snapshotReader withholds the last bytes of a snapshot unless the checksum is right. The library verifies the file
+// only when it opens it, and then reads it a second time without a check. The follower that receives the snapshot
+// verifies nothing.
+type snapshotReader struct {
+	io.ReadCloser
+	store *snapshots
+	known *knownSnapshot
+	sum   hash.Hash64
+	size  int64 // bytes so far
+}
+
+// Read implements io.Reader.
+func (r *snapshotReader) Read(b []byte) (int, error) {
+	n, err := r.ReadCloser.Read(b)
+	r.sum.Write(b[:n])
+	r.size += int64(n)
+	complete := r.size >= r.known.Size || err == io.EOF
+	if complete && !bytes.Equal(r.sum.Sum(nil), r.known.CRC) {
+		return 0, r.store.noteDamage(r.known, fmt.Errorf("%s is %w: its state has a wrong checksum", r.known.dir, ErrCorrupt))
+	}
+	return n, err
+}

@@ -1,0 +1,58 @@
+package consensus_test
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"lictor/agent/server/consensus"
+)
+
+func TestASnapshotChangesWhileItIsRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		s := leader(t, newNetwork(t).start("a", dir, alone))
+		s.put(t, marked)
+		meta, r, err := s.Snapshot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		flipAt(t, dir, "state.bin", marked, 18)
+		if b, err := io.ReadAll(r); !errors.Is(err, consensus.ErrCorrupt) || int64(len(b)) >= meta.Size {
+			t.Errorf("read %d of %d bytes: %v", len(b), meta.Size, err)
+		}
+	})
+}
+
+// Raft would start with the older snapshot, and take it for a later one.
+func TestAnOlderSnapshotClaimsToBeTheNewest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir, nw := t.TempDir(), newNetwork(t)
+		s := leader(t, nw.start("a", dir, alone))
+		for range 2 {
+			s.put(t, "entry")
+			if err := s.Raft().Snapshot().Error(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		nw.stop(s)
+		folder := filepath.Join(dir, "raft", "snapshots")
+		both, err := os.ReadDir(folder)
+		if err != nil {
+			t.Fatal(err)
+		}
+		edit(t, filepath.Join(folder, both[0].Name(), "meta.json"), func(b []byte) []byte {
+			return []byte(strings.Replace(string(b), `"Term":2`, `"Term":3`, 1))
+		})
+		if _, err := nw.open("a", dir, nil); !errors.Is(err, consensus.ErrCorrupt) {
+			t.Errorf("the error is %v", err)
+		}
+	})
+}

@@ -1,0 +1,52 @@
+package consensus
+
+import (
+	"io"
+
+	"github.com/hashicorp/raft"
+)
+
+// Raft installs every snapshot that the current leader sends, even one that was delayed while the leader sent later
+// entries. That would roll back the state. It would also lose the configuration changes that came after the snapshot,
+// because Raft reads such a change only once, when it stores the entry. This file keeps delayed snapshots away from
+// Raft.
+
+// deliverSnapshot gives a snapshot to Raft. If this server already has all entries that the snapshot covers,
+// deliverSnapshot discards it and reports success to the leader.
+func (n *Node) deliverSnapshot(rpc raft.RPC, m *raft.InstallSnapshotRequest) error {
+	// This heartbeat is a barrier: when Raft's main loop takes it, the loop has finished all earlier messages. One of
+	// those may be a newer snapshot.
+	heartbeat := &raft.AppendEntriesRequest{RPCHeader: m.RPCHeader, Term: m.Term}
+	_, addr := sender(m)
+	heartbeat.Addr = []byte(addr) // the header of an old release of Consul lacks the address
+	if err := n.deliver(oneWayRPC(heartbeat)); err != nil {
+		return err
+	}
+	if m.Term != n.raft.CurrentTerm() || !n.hasSnapshot(m) {
+		return n.deliver(rpc)
+	}
+	n.tasks.Go(func() {
+		_, err := io.Copy(io.Discard, rpc.Reader) // the leader reads the answer only after it has sent everything
+		rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: n.header(), Term: m.Term, Success: err == nil}, err)
+	})
+	return nil
+}
+
+// hasSnapshot reports whether this server is sure to have all entries that the snapshot m covers. A higher index of its
+// own snapshot does not prove that: the snapshot may come from a restore that the other servers never got.
+func (n *Node) hasSnapshot(m *raft.InstallSnapshotRequest) bool {
+	own, applied := n.store.newestSnapshot(), n.raft.AppliedIndex()
+	// If the last applied entry came from the log and not from a snapshot, all applied entries are committed.
+	appliedFromLog := own == nil || applied > own.Index
+	switch {
+	case appliedFromLog && applied >= m.LastLogIndex:
+		// This case does not read the disk, whose errors may be the reason why the leader has sent a snapshot.
+		return true
+	case own != nil && own.Index > applied: // the state machine has failed to restore this server's own snapshot
+		return false
+	case own != nil && own.Index > m.LastLogIndex:
+		return m.LastLogTerm <= own.Term // otherwise m contradicts this server's snapshot
+	}
+	var last raft.Log
+	return n.store.logs.GetLog(m.LastLogIndex, &last) == nil && last.Term == m.LastLogTerm
+}

@@ -1,0 +1,114 @@
+package consensus
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"lictor/internal/sleep"
+
+	"github.com/hashicorp/raft"
+)
+
+// This file implements the leader's lease.
+//
+// After a message from its leader, a follower helps no other candidate to win for one election timeout. So once a majority has
+// answered a message, no other leader can be elected for a known time, counted from when the message was sent. That time is the
+// lease. Without its lease, a leader accepts no writes and answers no reads on its own. It does not step down yet, because the
+// responses may only be late. It steps down when Raft's own, longer lease expires too.
+
+// leaseOf returns the length of the lease. The rest of the election timeout is a margin for clock drift.
+func leaseOf(electionTimeout time.Duration) time.Duration { return electionTimeout * 4 / 5 }
+
+// HoldsLease reports whether this server leads, and no other leader can have been elected.
+func (n *Node) HoldsLease() bool {
+	term := n.raft.CurrentTerm()
+	return n.leadsIn(term) && n.holdsLeaseIn(term)
+}
+
+// holdsLeaseIn reports whether a quorum has answered a message of this term that was sent less than one lease ago.
+func (n *Node) holdsLeaseIn(term uint64) bool {
+	timeout := n.ownTimeout()
+	if timeout == 0 { // this server leaves elections to Raft's timers, so Raft's own lease is enough
+		return true
+	}
+	grantsLease := func(m *message) bool { return m != nil && m.term == term && time.Since(m.at) < leaseOf(timeout) }
+	if grantsLease(n.leaseMessage.Load()) {
+		return true
+	}
+	confirmed := n.quorumConfirmed(term)
+	n.leaseMessage.Store(&confirmed)
+	return grantsLease(&confirmed)
+}
+
+// mayOweLease reports whether a leader may still hold a lease that this server renewed before its restart. The server has
+// forgotten that promise, so it refuses pre-votes for the length of a lease. With only two voters there is no need to: no
+// candidate can win without the vote of that leader. mayOweLease also returns false once a message from a leader has arrived
+// since the restart.
+func (n *Node) mayOweLease() bool {
+	if others, _ := n.otherVoters(); len(others) < 2 || n.leaderContact.Load() != nil {
+		return false
+	}
+	timeout := max(n.ownTimeout(), n.electionTimeout()) // gossip may not have brought the other servers' timeouts yet
+	return time.Since(n.created) < leaseOf(timeout)
+}
+
+// awaitLease waits until this server holds its lease. If a round trip takes longer than the lease lasts, it is enough
+// that a majority answers a message that was sent after the call began. awaitLease returns wire.ErrNoLeader if this
+// server does not lead.
+func (n *Node) awaitLease(ctx context.Context) error {
+	if n.HoldsLease() {
+		return nil
+	}
+	term, asked := n.raft.CurrentTerm(), n.followers.lastSent()
+	return n.awaitFollowers(ctx, term, func() bool { return n.holdsLeaseIn(term) || n.quorumConfirmed(term).number > asked })
+}
+
+// The lease needs frequent responses. A leader sends its commit index to each follower every 50 to 100 ms, and Raft's
+// heartbeats are ten times rarer. But while one AppendEntries request waits for a slow disk or for a lost packet, Raft
+// sends no further one to that follower. The leader fills such gaps with extra heartbeats, which use another
+// connection, and which a follower answers without its disk.
+const (
+	heartbeatsPerTimeout  = 4 // per election timeout, to a follower that answers nothing else
+	maxHeartbeatsInFlight = 3 // for each follower
+)
+
+// extraHeartbeats tracks the extra heartbeats to one follower.
+type extraHeartbeats struct {
+	lastSent time.Time
+	inFlight atomic.Int32
+}
+
+// sendExtraHeartbeats sends heartbeats to the followers that have not answered for a while, until ctx ends.
+func (n *Node) sendExtraHeartbeats(ctx context.Context) {
+	byFollower := map[raft.ServerID]*extraHeartbeats{}
+	for n.ownTimeout() > 0 && sleep.For(ctx, n.ownTimeout()/heartbeatsPerTimeout/2) {
+		term, timeout := n.raft.CurrentTerm(), n.ownTimeout()
+		for _, s := range n.Servers() {
+			if string(s.ID) == n.cfg.NodeID || !n.leadsIn(term) {
+				continue
+			}
+			if byFollower[s.ID] == nil {
+				byFollower[s.ID] = &extraHeartbeats{}
+			}
+			extra, f, gap := byFollower[s.ID], n.followers.get(s.ID, term), timeout/heartbeatsPerTimeout
+			isDue := time.Since(f.answered.at) >= gap && time.Since(extra.lastSent) >= gap
+			if !isDue || extra.inFlight.Load() >= maxHeartbeatsInFlight {
+				continue
+			}
+			extra.lastSent = time.Now()
+			extra.inFlight.Add(1)
+			n.tasks.Go(func() {
+				defer extra.inFlight.Add(-1)
+				// The result can be dropped: Raft learns of a later term, and logs failures, through its own messages.
+				_ = n.outgoing.AppendEntries(s.ID, s.Address, n.heartbeat(term), &raft.AppendEntriesResponse{})
+			})
+		}
+	}
+}
+
+// heartbeat returns a heartbeat of this server. Old releases of Consul read the sender from the field Leader.
+func (n *Node) heartbeat(term uint64) *raft.AppendEntriesRequest {
+	//lint:ignore SA1019 the field of old releases
+	return &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term, Leader: []byte(n.cfg.Address)}
+}

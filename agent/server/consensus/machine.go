@@ -1,0 +1,82 @@
+package consensus
+
+import (
+	"errors"
+	"io"
+	"runtime"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/fsm"
+)
+
+// machine wraps the state machine for Raft. It tracks the applied index, and halts the node at an entry or a snapshot that the
+// state machine cannot read.
+//
+// While Raft starts, machine refuses all older snapshots once the newest one could not be restored. Raft would otherwise fall back
+// to an older snapshot, although the log may lack the entries that follow it.
+type machine struct {
+	raft.BatchingFSM
+	journal *journal    // nil if the log is in memory
+	started atomic.Bool // Raft has started
+	failed  error       // why the first snapshot could not be restored; not used after started is set
+
+	applied atomic.Uint64 // index of the last entry that was applied since the start
+	halted  chan error    // see Node.Halted; has room for one error
+}
+
+// halt is deferred by ApplyBatch. If the state machine has panicked because it cannot read an entry, halt sends the
+// error to Node.Halted and ends the goroutine that applies entries. Any other panic is raised again.
+func (m *machine) halt() {
+	p := recover()
+	if p == nil {
+		return
+	}
+	err, _ := p.(error)
+	for _, reason := range []error{fsm.ErrUnknownEntry, fsm.ErrCorruptEntry} {
+		if errors.Is(err, reason) && m.started.Load() {
+			m.halted <- err
+			runtime.Goexit()
+		}
+	}
+	panic(p)
+}
+
+// haltWith sends err to Node.Halted, unless an error is waiting there already.
+func (m *machine) haltWith(err error) {
+	select {
+	case m.halted <- err:
+	default:
+	}
+}
+
+// ApplyBatch implements raft.BatchingFSM.
+func (m *machine) ApplyBatch(entries []*raft.Log) []any {
+	defer m.halt()
+	out := m.BatchingFSM.ApplyBatch(entries)
+	if len(entries) > 0 {
+		m.applied.Store(entries[len(entries)-1].Index)
+	}
+	return out
+}
+
+// Restore implements raft.FSM. After the start, it halts the node if the snapshot is from a newer program.
+func (m *machine) Restore(r io.ReadCloser) error {
+	if m.started.Load() {
+		err := m.BatchingFSM.Restore(r)
+		if err == nil && m.journal != nil {
+			m.journal.justRestored.Store(true)
+		}
+		if errors.Is(err, fsm.ErrUnknownEntry) || errors.Is(err, fsm.ErrSnapshotVersion) {
+			m.haltWith(err)
+		}
+		return err
+	}
+	if m.failed != nil {
+		r.Close()
+		return errNewer
+	}
+	m.failed = m.BatchingFSM.Restore(r)
+	return m.failed
+}

@@ -1,0 +1,60 @@
+package consensus
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	walfs "github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/types"
+
+	"lictor/internal/atomicfile"
+)
+
+// The log and the snapshots have all tokens and every value of the key-value store, so only the agent's user may read
+// them. The libraries create world-readable files, and so does Consul. This file restricts the modes: of all existing
+// files at the start, and of each new file right after its creation. Until then, the mode of the folder keeps other
+// users out.
+//
+// Setting the umask of the process would be simpler. But it would also affect the agent's log file, which other users
+// may need to read, and the files that check scripts write.
+
+// onlyOwner removes the permissions for group and others from everything below path. That fails for files that belong
+// to another user. onlyOwner goes on with the remaining files, and returns all errors.
+func onlyOwner(path string, chmod func(string, fs.FileMode) error) error {
+	var failed error
+	err := filepath.WalkDir(path, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type()&fs.ModeSymlink == 0 {
+			var info fs.FileInfo
+			info, err = d.Info()
+			if err == nil && info.Mode().Perm()&0o077 != 0 {
+				err = chmod(path, info.Mode().Perm()&0o700)
+			}
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			failed = errors.Join(failed, err)
+		}
+		return nil
+	})
+	return errors.Join(failed, err)
+}
+
+// privateFS creates the files of the log.
+type privateFS struct{ *walfs.FS }
+
+// Create implements types.VFS.
+func (p privateFS) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	f, err := p.FS.Create(dir, name, size)
+	_ = onlyOwner(filepath.Join(dir, name), os.Chmod) // if the file system has no modes, openStorage has logged a warning
+	return f, err
+}
+
+// OpenWriter implements types.VFS. It syncs the folder, or the file could vanish in a power failure. The library does
+// that only with the first batch of a file that it has just created, and not for a file that it opens again.
+func (p privateFS) OpenWriter(dir, name string) (types.WritableFile, error) {
+	if err := atomicfile.SyncDir(dir); err != nil {
+		return nil, err
+	}
+	return p.FS.OpenWriter(dir, name)
+}

@@ -1,0 +1,119 @@
+package consensus
+
+import (
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// raftWrites is the log store and the stable store that Raft writes to. It reports each write to the diskWatch. Raft
+// does not survive the failure of three kinds of writes, so raftWrites retries them until they succeed:
+//
+//   - The term: Raft panics.
+//   - A truncation of the log, and the entries that follow it: Raft believes that it still has the deleted entries,
+//     and refuses all others.
+//   - A configuration change: a leader goes on with the new configuration, although its log does not have it.
+type raftWrites struct {
+	raft.LogStore
+	raft.StableStore
+	n *Node
+
+	truncated atomic.Bool // the end of the log was deleted, and nothing has been written since
+	voteTerm  uint64      // the term of a vote, held back until Set has stored the candidate
+}
+
+// retryWrite is the pause before a write is repeated.
+const retryWrite = 250 * time.Millisecond
+
+// retryUntilStored repeats write until it succeeds. If the node stops first, it ends the calling goroutine, which
+// belongs to Raft, so that Raft never sees the error.
+func (w *raftWrites) retryUntilStored(write func() error) error {
+	for {
+		err := write()
+		if err == nil || w.n.running.Load() == nil { // while Raft starts, an error only makes the start fail
+			return err
+		}
+		select {
+		case <-time.After(retryWrite):
+		case <-w.n.life.Done():
+			runtime.Goexit()
+		}
+	}
+}
+
+// IsMonotonic implements raft.MonotonicLogStore.
+func (w *raftWrites) IsMonotonic() bool {
+	log, ok := w.LogStore.(raft.MonotonicLogStore)
+	return ok && log.IsMonotonic()
+}
+
+// StoreLog implements raft.LogStore.
+func (w *raftWrites) StoreLog(entry *raft.Log) error { return w.StoreLogs([]*raft.Log{entry}) }
+
+// StoreLogs implements raft.LogStore.
+func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
+	disk := &w.n.diskWatch
+	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
+	store := func() error { return disk.noteResult(true, w.LogStore.StoreLogs(entries)) }
+	changesServers := slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration })
+	if w.truncated.Swap(false) || changesServers {
+		return disk.timed(limit, func() error { return w.retryUntilStored(store) })
+	}
+	return disk.timed(limit, store)
+}
+
+// DeleteRange implements raft.LogStore.
+func (w *raftWrites) DeleteRange(first, last uint64) error {
+	remove := func() error { return w.LogStore.DeleteRange(first, last) }
+	if end, err := w.LastIndex(); err == nil && last < end {
+		// This is the compaction after a snapshot. Nothing waits for it, and the next snapshot tries again.
+		return remove()
+	}
+	// The end of the log is deleted. This truncation and the next write of entries must both succeed.
+	w.truncated.Store(true)
+	disk := &w.n.diskWatch
+	return disk.timed(w.n.timeLimit(hangsAfter), func() error {
+		return w.retryUntilStored(func() error { return disk.noteResult(false, remove()) })
+	})
+}
+
+// The keys under which Raft stores a vote.
+const (
+	voteTermKey      = "LastVoteTerm"
+	voteCandidateKey = "LastVoteCand"
+)
+
+// SetUint64 implements raft.StableStore. Raft stores two numbers: the term of its vote, which is held back here until Set has
+// stored the candidate, and its current term, whose write is retried until it succeeds.
+func (w *raftWrites) SetUint64(key []byte, value uint64) error {
+	if string(key) == voteTermKey {
+		w.voteTerm = value
+		return nil
+	}
+	running := w.n.running.Load()
+	startsElection := running != nil && running.State() == raft.Candidate
+	// A candidate that stores a new term is starting its own election, and gives that election time to end (see awaitsElection).
+	if startsElection {
+		w.n.candidacy.noteBacking()
+	}
+	disk := &w.n.diskWatch
+	return disk.timed(hangsAfter, func() error {
+		return w.retryUntilStored(func() error { return disk.noteResult(false, w.StableStore.SetUint64(key, value)) })
+	})
+}
+
+// Set implements raft.StableStore. Raft stores a vote in two writes: first its term, then its candidate. After a crash
+// between the two, the vote of the new term would belong to the candidate of an earlier term, however short that
+// candidate's log is. So SetUint64 holds the term back, and Set stores it after the candidate.
+func (w *raftWrites) Set(key, value []byte) error {
+	disk := &w.n.diskWatch
+	err := disk.noteResult(false, disk.timed(hangsAfter, func() error { return w.StableStore.Set(key, value) }))
+	if err != nil || string(key) != voteCandidateKey {
+		return err
+	}
+	storeTerm := func() error { return w.StableStore.SetUint64([]byte(voteTermKey), w.voteTerm) }
+	return disk.noteResult(false, disk.timed(hangsAfter, storeTerm))
+}

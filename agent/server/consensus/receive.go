@@ -1,0 +1,250 @@
+package consensus
+
+import (
+	"errors"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
+)
+
+// This file is the path of incoming Raft messages: from the transport through receive, which inspects and corrects
+// them, into Raft's main loop.
+//
+// Heartbeats take this path too. By itself, the library would handle a heartbeat on the goroutine of its connection,
+// and change the term there while the main loop still acts on the old term. Servers can then apply different entries:
+// github.com/hashicorp/raft/issues/695.
+
+// answerHeartbeat is called on the goroutine of a connection. It normally answers without Raft's main loop, so that a
+// follower whose main loop waits for a slow disk still counts toward its leader's quorum. The response says only which
+// term this server has. The main loop must answer if the term has to change, or if Raft may be storing a vote.
+func (n *Node) answerHeartbeat(rpc raft.RPC) {
+	m, running := rpc.Command.(*raft.AppendEntriesRequest), n.running.Load()
+	if n.isForeign(m) {
+		rpc.Respond(nil, errForeign)
+		return
+	}
+	needsMainLoop := running == nil || m.Term > running.CurrentTerm() || mayBeVoting(running, m.Term)
+	if needsMainLoop {
+		select {
+		case n.heartbeats <- rpc:
+		case <-n.life.Done():
+		}
+		return
+	}
+	term := running.CurrentTerm()
+	rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: n.header(), Term: term, LastLog: running.LastIndex(), Success: m.Term == term}, nil)
+	if m.Term < term {
+		return
+	}
+	n.noteLeaderContact(m)
+	select { // Raft needs the heartbeat too, or it would start an election
+	case n.heartbeats <- oneWayRPC(m):
+	default: // another heartbeat is queued already
+	}
+}
+
+// mayBeVoting reports whether Raft may be storing a vote that replaces the leader of this term. A response to that leader's
+// heartbeat would wrongly renew its lease (see lease.go).
+//
+// When a candidate asks for a vote in a later term, Raft first forgets its leader, then writes the new term to disk, then changes
+// CurrentTerm, and then writes the vote. So during the first write, the only sign of the vote is that Raft has no leader but
+// still has the old term.
+func mayBeVoting(r *raft.Raft, term uint64) bool {
+	leader, _ := r.LeaderWithID()
+	return leader == "" && term == r.CurrentTerm()
+}
+
+// oneWayRPC wraps a message for Raft. Nobody reads Raft's response.
+func oneWayRPC(message any) raft.RPC {
+	return raft.RPC{Command: message, RespChan: make(chan raft.RPCResponse, 1)}
+}
+
+// receive passes the messages of other servers on to Raft, until the node stops.
+func (n *Node) receive() {
+	for {
+		var rpc raft.RPC
+		select {
+		case <-n.life.Done():
+			return
+		case rpc = <-n.trans.Consumer():
+		case rpc = <-n.heartbeats:
+		}
+		if _, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
+			rpc.RespChan = n.notePreVote(rpc.RespChan)
+		}
+		if err := n.dispatch(rpc); err != nil {
+			rpc.Respond(nil, err)
+		}
+	}
+}
+
+// dispatch inspects one message, and passes it to Raft or answers it. If dispatch returns an error, the caller must
+// respond with that error.
+func (n *Node) dispatch(rpc raft.RPC) error {
+	if err := n.inspect(rpc.Command); err != nil {
+		return err
+	}
+	switch m := rpc.Command.(type) {
+	case *raft.InstallSnapshotRequest:
+		return n.deliverSnapshot(rpc, m)
+	case *raft.RequestPreVoteRequest:
+		// Before its restart, this server may have promised a leader to help no other candidate while that leader's lease lasts.
+		// Until such a lease has expired, refuse the pre-vote: the response leaves Granted false.
+		if n.mayOweLease() {
+			rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: n.header(), Term: n.raft.CurrentTerm()}, nil)
+			return nil
+		}
+		if err := n.forgetSilentLeader(); err != nil {
+			return err
+		}
+	}
+	return n.deliver(rpc)
+}
+
+// notePreVote returns a channel that forwards Raft's response to a pre-vote request to next. On the way, it measures the
+// duration: Raft 1.7.3 reports pre-votes only under the metric for votes.
+//
+// If Raft has granted the pre-vote, notePreVote records that this server "backs" a candidate: the server gives that candidate
+// time to win, and starts no election of its own meanwhile (see awaitsElection).
+func (n *Node) notePreVote(next chan<- raft.RPCResponse) chan<- raft.RPCResponse {
+	answer, begun := make(chan raft.RPCResponse, 1), time.Now()
+	n.tasks.Go(func() {
+		select {
+		case response := <-answer:
+			metrics.MeasureSince([]string{"raft", "rpc", "requestPreVote"}, begun)
+			if preVote, ok := response.Response.(*raft.RequestPreVoteResponse); ok && preVote.Granted {
+				n.candidacy.noteBacking()
+			}
+			next <- response // does not block: the channel has a buffer of one
+		case <-n.life.Done():
+		}
+	})
+	return answer
+}
+
+// deliver gives a message to Raft's main loop. While the disk hangs, deliver refuses the message instead of waiting.
+// Otherwise the sender would time out and retry on one new connection after another, and each waiting request would
+// keep its entries in memory.
+func (n *Node) deliver(rpc raft.RPC) error {
+	hangs := n.diskWatch.beginsToHang.next()
+	if n.diskWatch.hangs() {
+		return n.deliverDespiteDisk(rpc)
+	}
+	select {
+	case n.received <- rpc:
+		return nil
+	case <-hangs:
+		return errDiskHangs
+	case <-n.life.Done():
+		return ErrShutdown
+	}
+}
+
+// deliverDespiteDisk is deliver while the disk hangs. It passes only heartbeats of the current term, and only if Raft's
+// main loop is free. The loop can be free because the hanging write may be that of probeDisk, and Raft would then start
+// an election if it got no heartbeats.
+func (n *Node) deliverDespiteDisk(rpc raft.RPC) error {
+	m, ok := rpc.Command.(*raft.AppendEntriesRequest)
+	if !ok || !isHeartbeat(m) || m.Term != n.raft.CurrentTerm() {
+		return errDiskHangs
+	}
+	select {
+	case n.received <- rpc:
+		return nil
+	default:
+		return errDiskHangs
+	}
+}
+
+var errLateTransfer = errors.New("the leadership was offered by a server that no longer leads")
+
+// inspect records what a message says about the cluster, and corrects the message where Raft would mishandle it. It
+// returns an error if Raft must not get the message.
+func (n *Node) inspect(message any) error {
+	if n.isForeign(message) {
+		return errForeign
+	}
+	if n.contradicts(message) {
+		n.machine.haltWith(errors.Join(errContradicted, n.store.noteContradicted()))
+		return errContradicted
+	}
+	switch m := message.(type) {
+	case *raft.AppendEntriesRequest:
+		n.inspectEntries(m)
+	case *raft.RequestPreVoteRequest:
+		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
+	case *raft.RequestVoteRequest:
+		// A new election has begun. Give the candidate time to win, whether or not Raft grants the vote (see awaitsElection).
+		if m.Term > n.raft.CurrentTerm() {
+			n.candidacy.noteBacking()
+		}
+		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
+	case *raft.TimeoutNowRequest:
+		// This message has no term. If it was delayed, it would depose the next leader, so only the current leader may send
+		// it.
+		_, leader := n.Leader()
+		fromFormerLeader := leader != "" && len(m.ID) > 0 && leader != string(m.ID)
+		if fromFormerLeader {
+			return errLateTransfer
+		}
+		// With a bad disk, this server could not store the new term. The leader can then ask another server.
+		return n.DiskTrouble()
+	}
+	return nil
+}
+
+// inspectEntries is inspect for an AppendEntries request. It records the contact with the leader and its commit index, and then
+// corrects m (see also ahead.go).
+func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
+	_, from := sender(m)
+	fromLeader := from != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
+	if fromLeader {
+		n.noteLeaderContact(m)
+	}
+	// A heartbeat carries no commit index. While the disk hangs, deliver refuses the message, so Raft does not get its entries.
+	if fromLeader && !isHeartbeat(m) && !n.diskWatch.hangs() {
+		n.noteCommitted(m.LeaderCommitIndex)
+	}
+	// Raft would apply its own log up to LeaderCommitIndex. But its log is known to match the leader's only up to the last
+	// entry of this message.
+	m.LeaderCommitIndex = min(m.LeaderCommitIndex, lastIndexOf(m))
+	n.skipCovered(m)
+	n.matchSnapshot(m)
+}
+
+// contact records the arrival of a message from a leader. Raft itself learns of the message only when its main loop is
+// free.
+type contact struct {
+	addr raft.ServerAddress
+	id   raft.ServerID
+	term uint64
+	at   time.Time
+}
+
+// noteLeaderContact records that a message from a leader has arrived.
+func (n *Node) noteLeaderContact(m *raft.AppendEntriesRequest) {
+	last := n.leaderContact.Load()
+	if last != nil && m.Term < last.term {
+		return
+	}
+	id, addr := sender(m)
+	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), m.Term, time.Now()})
+	// The result of Leader may change with the first message, with a new term, or when a leader that was given up is back.
+	if last == nil || m.Term > last.term || last == n.leaderWatch.lost.Load() {
+		n.leaderChanges.raise()
+	}
+}
+
+// recentLeaderContact returns the last message from another server that leads. It returns nil if this server has given
+// up on that leader, if a later term has begun, or if the message is older than Raft's heartbeat timeout.
+func (n *Node) recentLeaderContact() *contact {
+	last := n.leaderContact.Load()
+	if last == nil || last == n.leaderWatch.lost.Load() || last.term < n.raft.CurrentTerm() {
+		return nil
+	}
+	if time.Since(last.at) > n.raft.ReloadableConfig().HeartbeatTimeout {
+		return nil
+	}
+	return last
+}

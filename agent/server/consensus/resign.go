@@ -1,0 +1,123 @@
+package consensus
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/raft"
+)
+
+// This file makes a leader resign if it cannot commit writes.
+//
+// Raft keeps a leader as long as its heartbeats are answered, and heartbeats need no disk:
+// github.com/hashicorp/raft/issues/503. Resigning does not involve Raft's main loop, which may be blocked on the disk.
+// Instead, the transport stops sending the messages of this term, and a follower is told to start an election. Raft
+// steps down when its main loop runs again.
+
+const (
+	// stallLimit is how long entries may wait for a commit. Raft pauses for up to 10 s after a server has refused entries.
+	stallLimit = 15 * time.Second
+	// restoreLimit replaces shorter limits during a restore, in which the disks write the whole state.
+	restoreLimit = 10 * time.Minute
+	// stallCheckEvery is how often a leader checks that its commit index advances.
+	stallCheckEvery = 500 * time.Millisecond
+)
+
+// errResigned is the error that the transport gives Raft for the messages of a term in which this server has resigned.
+var errResigned = errors.New("this server has given up the leadership")
+
+// timeLimit returns limit, or restoreLimit during a restore.
+func (n *Node) timeLimit(limit time.Duration) time.Duration {
+	if n.store.restoring.Load() {
+		return restoreLimit
+	}
+	return limit
+}
+
+// resign gives up the leadership, if this server leads and is not the only voter. It does not block.
+func (n *Node) resign(reason error) {
+	if n.running.Load() == nil {
+		return
+	}
+	term := n.raft.CurrentTerm()
+	if !n.leadsIn(term) || n.isOnlyVoter() || n.resignedTerm.Swap(term) == term {
+		return
+	}
+	n.resignation.raise()
+	n.leaderChanges.raise()
+	n.followers.changed.raise()
+	go func() {
+		successor := n.nominateSuccessor(term)
+		metrics.IncrCounter([]string{"raft", "leader", "resigned"}, 1)
+		// This comes last, because the log file may be on the disk that hangs.
+		n.log.Error("this server has given up the leadership", "reason", reason, "successor", successor)
+	}()
+}
+
+// nominateSuccessor tells a follower to start an election at once. Among the voters that answer, it prefers the one
+// with the longest log. It returns the follower's address, or "none" if no follower accepts. In that case the followers
+// start an election after their timeout.
+func (n *Node) nominateSuccessor(term uint64) raft.ServerAddress {
+	voters, _ := n.otherVoters()
+	recently := n.raft.ReloadableConfig().HeartbeatTimeout / 2
+	voters = slices.DeleteFunc(voters, func(s raft.Server) bool {
+		f := n.followers.get(s.ID, term)
+		return f.err != nil || time.Since(f.answered.at) > recently
+	})
+	slices.SortFunc(voters, func(a, b raft.Server) int {
+		fa, fb := n.followers.get(a.ID, term), n.followers.get(b.ID, term)
+		return cmp.Or(cmp.Compare(fb.match, fa.match), cmp.Compare(fb.accepted.number, fa.accepted.number))
+	})
+	for _, s := range voters {
+		if !n.stopped() && n.sendTimeoutNow(s) == nil {
+			return s.Address
+		}
+	}
+	return "none"
+}
+
+// resignOnStall resigns if entries wait too long for a commit, whatever the reason is. It returns when ctx ends.
+func (n *Node) resignOnStall(ctx context.Context) {
+	defer n.stalledSince.Store(nil)
+	committed := n.raft.CommitIndex()
+	n.await(ctx, stallCheckEvery, func() bool {
+		term, now, previouslyCommitted := n.raft.CurrentTerm(), time.Now(), committed
+		if n.ReadyForConsistentReads() {
+			n.age.noteUpToDate(n.quorumConfirmed(term).at) // Age needs this once this server is a follower again
+		}
+		committed = n.raft.CommitIndex()
+		if committed > previouslyCommitted || committed >= n.raft.LastIndex() {
+			n.stalledSince.Store(nil)
+			return false
+		}
+		n.stalledSince.CompareAndSwap(nil, &now)
+		if stall := n.WriteStall(); stall > n.timeLimit(stallLimit) && !n.voterCatchesUp(term, committed) {
+			n.resign(fmt.Errorf("a majority of the servers has not stored its entries for %s", stall.Round(time.Second)))
+		}
+		return false
+	})
+}
+
+// voterCatchesUp reports whether a voter that lacks the uncommitted entries is making progress toward them. Resigning
+// would not help then: a new leader would have to start the same replication again.
+func (n *Node) voterCatchesUp(term, committed uint64) bool {
+	voters, _ := n.otherVoters()
+	return slices.ContainsFunc(voters, func(s raft.Server) bool {
+		f := n.followers.get(s.ID, term)
+		progresses := f.installing || time.Since(f.advancedAt) < stallLimit
+		return progresses && f.err == nil && f.match <= committed
+	})
+}
+
+// WriteStall returns how long this leader has had uncommitted entries without committing any. It is 0 on other servers.
+func (n *Node) WriteStall() time.Duration {
+	if since := n.stalledSince.Load(); since != nil {
+		return time.Since(*since)
+	}
+	return 0
+}

@@ -1,0 +1,254 @@
+package consensus_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+)
+
+var diskFaults = map[string]func(*badDisk){
+	"hangs":           (*badDisk).shut,
+	"fails":           (*badDisk).fail,
+	"refuses entries": func(d *badDisk) { d.failIf(func(write string) bool { return write == "entries" }) },
+}
+
+// eachDiskFault runs test for each fault, with simulated time.
+func eachDiskFault(t *testing.T, name string, test func(t *testing.T, fault func(*badDisk))) {
+	for kind, fault := range diskFaults {
+		t.Run(name+kind, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { test(t, fault) })
+		})
+	}
+}
+
+func TestALeaderWithABadDiskIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ voters, multiplier int }{{3, 5}, {3, 10}, {5, 1}} {
+		eachDiskFault(t, fmt.Sprintf("%+v ", c), func(t *testing.T, fault func(*badDisk)) {
+			old, others := frailCluster(t, c.voters, 0, c.multiplier)
+			fault(&old.disk)
+			broke := time.Now()
+			write := old.beginWrite(t, "unsure")
+			next := frailLeader(t, others...)
+			next.put(t, "second")
+			if err := <-write; err == nil || errors.Is(err, wire.ErrNoLeader) {
+				t.Errorf("the write that met the fault: %v", err)
+			}
+			if took := time.Since(broke); took > 5*time.Second {
+				t.Errorf("no write for %s", took)
+			}
+			time.Sleep(20 * time.Second)
+			if _, id := old.Leader(); id != next.cfg.NodeID || old.IsLeader() || !next.IsLeader() {
+				t.Errorf("the old leader sends its clients to %q, and not to %s", id, next.cfg.NodeID)
+			}
+			if stats := old.Stats(); stats["state"] != "Follower" || stats["last_contact"] == "0" {
+				t.Errorf("the old leader reports the state %s and the last contact %s", stats["state"], stats["last_contact"])
+			}
+			if !old.Behind() || old.Age() < 20*time.Second || old.DiskTrouble() == nil {
+				t.Errorf("the old leader: behind %v, age %s, disk %v", old.Behind(), old.Age(), old.DiskTrouble())
+			}
+			old.heal()
+			allHave(t, "second", old)
+			if err := next.TransferLeadership(t.Context(), old.cfg.NodeID); err != nil {
+				t.Fatal(err)
+			}
+			frailLeader(t, old).put(t, "third")
+		})
+	}
+}
+
+// Nobody writes, so only the probe can find the fault.
+func TestAnIdleLeaderWithABadDiskIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"hangs", "fails"} {
+		synctest.Test(t, func(t *testing.T) {
+			old, others := frailCluster(t, 3, 0, 5)
+			diskFaults[kind](&old.disk)
+			frailLeader(t, others...).put(t, "second")
+		})
+	}
+}
+
+// The only server has nobody to give the leadership to. It says what is wrong, and goes on when the disk does.
+func TestTheOnlyServerWithABadDisk(t *testing.T) {
+	t.Parallel()
+	eachDiskFault(t, "", func(t *testing.T, fault func(*badDisk)) {
+		only, _ := frailCluster(t, 1, 0, 1)
+		fault(&only.disk)
+		only.beginWrite(t, "unsure")
+		time.Sleep(20 * time.Second)
+		if only.DiskTrouble() == nil {
+			t.Error("it sees no trouble")
+		}
+		only.heal()
+		frailLeader(t, only).put(t, "second")
+		synctest.Wait()
+		if err := only.DiskTrouble(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// Its followers answer heartbeats, which is all that Raft asks for.
+func TestALeaderWhoseEntriesNobodyStoresResigns(t *testing.T) {
+	t.Parallel()
+	eachDiskFault(t, "", func(t *testing.T, fault func(*badDisk)) {
+		lead, others := frailCluster(t, 3, 0, 5)
+		for _, s := range others {
+			fault(&s.disk)
+		}
+		write := lead.beginWrite(t, "unsure")
+		time.Sleep(10 * time.Second)
+		if !lead.IsLeader() || lead.WriteStall() < 9*time.Second {
+			t.Errorf("after 10 s: leads %v, stalled for %s", lead.IsLeader(), lead.WriteStall())
+		}
+		expect.Eventually(t, "it resigns", func() bool { return !lead.IsLeader() })
+		if err := <-write; !errors.Is(err, consensus.ErrLeadershipLost) {
+			t.Errorf("the write that waited: %v", err)
+		}
+		for _, s := range others {
+			s.heal()
+		}
+		frailLeader(t, append(others, lead)...).put(t, "second")
+	})
+}
+
+func TestSlowDisksCauseNoElection(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		leader, followers bool
+		stall             time.Duration
+	}{
+		"leader": {true, false, 2 * time.Second}, "all": {true, true, 2 * time.Second}, "followers": {false, true, 8 * time.Second},
+	} {
+		for _, multiplier := range []int{1, 5} {
+			t.Run(fmt.Sprint(name, multiplier), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					lead, others := frailCluster(t, 3, 0, multiplier)
+					term := lead.Raft().CurrentTerm()
+					var slow []*frail
+					if c.leader {
+						slow = append(slow, lead)
+					}
+					if c.followers {
+						slow = append(slow, others...)
+					}
+					for range 5 {
+						for _, s := range slow {
+							s.disk.shut()
+						}
+						write := lead.beginWrite(t, "slow")
+						time.Sleep(c.stall)
+						for _, s := range slow {
+							s.disk.open()
+						}
+						if err := <-write; err != nil {
+							t.Fatal(err)
+						}
+					}
+					if !lead.IsLeader() || lead.Raft().CurrentTerm() != term {
+						t.Error("there was an election")
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestAgeOfAFollowerThatDoesNotFollow(t *testing.T) {
+	t.Parallel()
+	test := func(t *testing.T, breaks func(*frail), stores bool) {
+		lead, others := frailCluster(t, 3, 0, 5)
+		sick, well := others[0], others[1]
+		breaks(sick)
+		for range 12 {
+			lead.put(t, "missed")
+			time.Sleep(time.Second)
+		}
+		if !sick.Behind() || sick.Age() < 12*time.Second || sick.Age() > 13*time.Second {
+			t.Errorf("behind %v, age %s", sick.Behind(), sick.Age())
+		}
+		if well.Behind() || lead.Behind() || well.Age() > time.Second {
+			t.Errorf("the other follower: behind %v, age %s", well.Behind(), well.Age())
+		}
+		for _, f := range lead.Followers() {
+			want := f.ID == sick.cfg.NodeID && !stores
+			if (f.Behind > 11*time.Second) != want || (f.Err != nil) != want || f.Silent > 2*time.Second {
+				t.Errorf("the leader sees %+v", f)
+			}
+		}
+		sick.heal()
+		sick.fsm.valve.open()
+		expect.Eventually(t, "it follows again", func() bool { return !sick.Behind() && slices.Equal(sick.fsm.all(), lead.fsm.all()) })
+	}
+	eachDiskFault(t, "", func(t *testing.T, fault func(*badDisk)) { test(t, func(s *frail) { fault(&s.disk) }, false) })
+	synctest.Test(t, func(t *testing.T) { test(t, func(s *frail) { s.fsm.valve.shut() }, true) })
+}
+
+// Old servers of Consul count as a yes in a pre-vote, so among them a follower that stands for election deposes the leader.
+func TestAnIdleFollowerWhoseDiskHangsKeepsItsLeader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, others := frailCluster(t, 3, 0, 1)
+		others[0].disk.shut()
+		time.Sleep(20 * time.Second)
+		if state, trouble := others[0].Raft().State(), others[0].DiskTrouble(); state != raft.Follower || trouble == nil {
+			t.Errorf("state %s, disk %v", state, trouble)
+		}
+	})
+}
+
+// The leader needs the follower for its majority. That the follower could not be reached before says nothing about the snapshot.
+func TestALeaderWaitsForTheSnapshotOfAReturningFollower(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, others := frailCluster(t, 3, 0, 5)
+		returning, term := others[0], lead.Raft().CurrentTerm()
+		returning.fsm.restoring = func() { time.Sleep(25 * time.Second) }
+		returning.requests.shut()
+		lead.put(t, strings.Repeat("x", 1<<20)) // Raft gives a snapshot 10 s for each 256 KiB
+		lead.put(t, "missed")
+		lead.put(t, "missed too")
+		if err := lead.Reload(consensus.Settings{TrailingLogs: 1}); err != nil {
+			t.Fatal(err)
+		}
+		if err := lead.Raft().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(11 * time.Second) // the messages on their way fail
+		returning.heal()
+		others[1].disk.fail()
+		if err := <-lead.beginWrite(t, "waits"); err != nil || lead.Raft().CurrentTerm() != term {
+			t.Errorf("the write: %v; the term was %d, and is %d", err, term, lead.Raft().CurrentTerm())
+		}
+	})
+}
+
+func TestANewLeaderIsAsOldAsItsState(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, others := frailCluster(t, 3, 0, 5)
+		next := others[0]
+		next.fsm.valve.shut()
+		defer next.fsm.valve.open()
+		lead.put(t, "not applied")
+		time.Sleep(10 * time.Second)
+		next.Stand(t.Context())
+		expect.Eventually(t, "it leads", next.IsLeader)
+		if age := next.Age(); age < 10*time.Second {
+			t.Errorf("it lacks a write of 10 s ago, and has the age %s", age)
+		}
+	})
+}

@@ -1,0 +1,121 @@
+package consensus
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/internal/atomicfile"
+)
+
+// errNewer means that an older snapshot is not used because the newest one has failed.
+var errNewer = errors.New("not used: there is a newer one, which has failed")
+
+// snapshots wraps Raft's snapshot store. While Raft starts, it refuses to open an older snapshot after the newest one
+// has failed to open. Raft would otherwise fall back to the older snapshot, although the log may lack the entries that
+// follow it. After the start, it verifies the newest snapshot at each read (see knownsnapshot.go).
+type snapshots struct {
+	raft.SnapshotStore
+	dir     string      // DATA/raft
+	journal *journal    // nil if the snapshots are in memory
+	started atomic.Bool // Raft has started
+	failed  error       // why the first snapshot could not be opened; not used after started is set
+
+	mu      sync.Mutex     // guards the fields below
+	known   *knownSnapshot // the newest snapshot; nil if the snapshots are in memory, or if there is none
+	damaged []string       // folders of snapshots that wait to be replaced
+}
+
+// Create implements raft.SnapshotStore.
+func (s *snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, trans raft.Transport,
+) (raft.SnapshotSink, error) {
+	out, err := s.SnapshotStore.Create(version, index, term, servers, serversIndex, trans)
+	if err != nil || s.journal == nil {
+		return out, err
+	}
+	dir := filepath.Join(s.dir, snapshotDir, out.ID())
+	if _, err := os.Lstat(dir); err == nil {
+		// A snapshot with this name exists: the name is made of the term, the index and the millisecond. The new snapshot
+		// could not be renamed to it, and Close would then delete the existing one. Try again with a later time.
+		if err := out.Cancel(); err != nil {
+			return nil, err
+		}
+		time.Sleep(time.Millisecond)
+		return s.Create(version, index, term, servers, serversIndex, trans)
+	}
+	_ = onlyOwner(dir+unfinishedSuffix, os.Chmod) // as in privateFS.Create, openStorage has warned if modes cannot be set
+	// The library syncs the two files that it has just created, but not their folder.
+	if err := atomicfile.SyncDir(dir + unfinishedSuffix); err != nil {
+		return nil, errors.Join(err, out.Cancel())
+	}
+	covered := s.journal.unsaved.Load()
+	return &snapshotSink{SnapshotSink: out, store: s, journal: s.journal, dir: dir, covered: covered, index: index, term: term}, nil
+}
+
+// Open implements raft.SnapshotStore.
+func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if s.started.Load() {
+		return s.openVerified(id)
+	}
+	if s.failed != nil {
+		return nil, nil, errNewer
+	}
+	meta, r, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		s.failed = corrupt(s.dir, filepath.Join(s.dir, snapshotDir, id, "state.bin"), "%v", err)
+	}
+	return meta, r, err
+}
+
+// snapshotSink receives a snapshot while it is written. It returns an error before the disk is full, because a full
+// disk would stop the log as well. Raft then removes the snapshot.
+type snapshotSink struct {
+	raft.SnapshotSink
+	store   *snapshots
+	journal *journal
+	dir     string // the folder of the snapshot, when it is complete
+	covered int64  // the bytes of the log that this snapshot covers, and no earlier one did
+
+	index, term      uint64 // the last entry of the snapshot
+	size, unmeasured int64  // bytes written in all, and since the disk was measured
+	closed           bool
+}
+
+// Write implements io.Writer.
+func (s *snapshotSink) Write(b []byte) (int, error) {
+	s.size += int64(len(b))
+	s.unmeasured += int64(len(b))
+	if s.unmeasured >= measureEvery {
+		s.unmeasured = 0
+		if err := s.journal.disk.measure(0); err != nil {
+			return 0, err
+		}
+	}
+	return s.SnapshotSink.Write(b)
+}
+
+// Close implements io.Closer. It may be called more than once. After an error, Raft goes on as if the snapshot did not
+// exist. So Close deletes whatever the library has left of the snapshot, or the next start would use it.
+func (s *snapshotSink) Close() error {
+	if s.closed {
+		return nil
+	}
+	s.closed = true
+	err := s.SnapshotSink.Close()
+	if err == nil {
+		err = s.store.remember(s.ID())
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(s.dir))
+	}
+	s.journal.resetUnsaved(s.size, s.covered)
+	s.journal.setNewestSnapshot(s.index, s.term)
+	return nil
+}

@@ -1,0 +1,142 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// transport is the network as Raft sees it. Outgoing messages pass through its methods, which record the results in
+// Node.followers. Incoming messages come from receive.go.
+type transport struct {
+	*raft.NetworkTransport
+	n *Node
+}
+
+// Consumer implements raft.Transport.
+func (t *transport) Consumer() <-chan raft.RPC { return t.n.received }
+
+// SetHeartbeatHandler implements raft.Transport. It drops the handler: see Node.answerHeartbeat.
+func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
+
+// AppendEntries implements raft.Transport. Heartbeats take this way too.
+func (t *transport) AppendEntries(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	if req.Term == t.n.resignedTerm.Load() {
+		return errResigned
+	}
+	if hasPlaceholder(req.Entries) {
+		return errPlaceholder
+	}
+	sent := t.n.followers.noteSend(req.Term)
+	err := t.NetworkTransport.AppendEntries(id, addr, req, resp)
+	t.n.followers.noteAppendResult(id, sent, req, resp, err)
+	if err != nil && !isHeartbeat(req) {
+		t.n.awaitReachable(id, req.Term)
+	}
+	return err
+}
+
+// InstallSnapshot implements raft.Transport.
+func (t *transport) InstallSnapshot(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
+	t.n.delayRepeatedSnapshot(id, req)
+	if req.Term == t.n.resignedTerm.Load() {
+		return errResigned
+	}
+	sent := t.n.followers.noteSendSnapshot(id, req.Term)
+	err := t.NetworkTransport.InstallSnapshot(id, addr, req, resp, data)
+	t.n.followers.noteInstallResult(id, sent, req, resp, err)
+	if err != nil {
+		t.n.awaitReachable(id, req.Term)
+	}
+	return err
+}
+
+// followerCheckEvery is how often a leader that waits for a follower checks whether the wait is over.
+const followerCheckEvery = 100 * time.Millisecond
+
+// awaitReachable blocks while the heartbeats to a follower fail. That keeps Raft's backoff short: Raft doubles its
+// pause after each failed attempt to replicate, and would send nothing for up to 10 s after the follower is back.
+func (n *Node) awaitReachable(id raft.ServerID, term uint64) {
+	if n.running.Load() == nil {
+		return
+	}
+	_ = n.await(n.life, followerCheckEvery, func() bool {
+		return !n.replicatesTo(id, term) || !n.followers.get(id, term).unreachable
+	})
+}
+
+// delayRepeatedSnapshot blocks for a backoff if the follower has accepted this snapshot before, and no entries since.
+//
+// A follower whose disk fails refuses entries. Raft then tries earlier entries, and sends a snapshot if its log does not
+// have them. The follower accepts the snapshot, because it has that state already, and this success resets Raft's own
+// backoff. Without the delay, Raft would send the whole snapshot every 10 ms.
+func (n *Node) delayRepeatedSnapshot(id raft.ServerID, req *raft.InstallSnapshotRequest) {
+	f := n.followers.get(id, req.Term)
+	pause := f.pauseBeforeSnapshot(req.LastLogIndex)
+	if pause == 0 || n.running.Load() == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(n.life, pause)
+	defer cancel()
+	_ = n.await(ctx, followerCheckEvery, func() bool { return !n.replicatesTo(id, req.Term) })
+}
+
+// replicatesTo reports whether this server leads in term, and the server id is in the Raft configuration.
+func (n *Node) replicatesTo(id raft.ServerID, term uint64) bool {
+	_, isMember := n.Server(string(id))
+	return isMember && n.leadsIn(term)
+}
+
+// RequestPreVote implements raft.WithPreVote. Consul's servers before release 1.20 close the connection when they get a
+// pre-vote request, so no candidate could win an election among them. Such a server is not asked. Raft gets
+// errUnexpectedCommand instead, which it counts as a granted pre-vote.
+func (t *transport) RequestPreVote(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	if noPreVote := t.n.cfg.NoPreVote; noPreVote != nil && noPreVote(string(id)) {
+		return errUnexpectedCommand
+	}
+	return askForVote(t.n, resp, func(trans *raft.NetworkTransport, resp *raft.RequestPreVoteResponse) error {
+		return trans.RequestPreVote(id, addr, req, resp)
+	})
+}
+
+// RequestVote implements raft.Transport.
+func (t *transport) RequestVote(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
+	if req.Term == t.n.candidacy.term.Load() {
+		// A campaign has started this election with Stand, so Raft marks it as a leadership transfer. With that mark, even a
+		// server that still has a leader would vote.
+		ordinary := *req
+		ordinary.LeadershipTransfer = false
+		req = &ordinary
+	}
+	return askForVote(t.n, resp, func(trans *raft.NetworkTransport, resp *raft.RequestVoteResponse) error {
+		return trans.RequestVote(id, addr, req, resp)
+	})
+}
+
+// errUnexpectedCommand has the text by which Raft recognizes a server that does not support pre-votes.
+var errUnexpectedCommand = errors.New("unexpected command")
+
+// isHeartbeat reports whether a request only says who leads. Every other AppendEntries request says something about the
+// leader's log.
+func isHeartbeat(m *raft.AppendEntriesRequest) bool {
+	return m.PrevLogEntry == 0 && len(m.Entries) == 0 && m.LeaderCommitIndex == 0
+}
+
+// lastIndexOf returns the index up to which a follower that accepts m has the log of the leader.
+func lastIndexOf(m *raft.AppendEntriesRequest) uint64 { return m.PrevLogEntry + uint64(len(m.Entries)) }
+
+// header returns the header of the messages that this server sends without Raft.
+func (n *Node) header() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.cfg.NodeID), Addr: []byte(n.cfg.Address)}
+}

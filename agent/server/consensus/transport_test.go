@@ -1,0 +1,42 @@
+package consensus_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/agent/server/consensus"
+)
+
+// The follower accepts each snapshot, because it has that state already, and refuses the entries after the snapshot.
+func TestASnapshotThatDoesNotHelpIsRepeatedSlowly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const size = 16 << 10
+		lead, others := frailCluster(t, 3, 0, 5)
+		sick := others[0]
+		lead.put(t, strings.Repeat("x", size))
+		lead.put(t, "in the snapshot")
+		allHave(t, "in the snapshot", sick)
+		if err := lead.Reload(consensus.Settings{TrailingLogs: 1}); err != nil {
+			t.Fatal(err)
+		}
+		if err := lead.Raft().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		sick.disk.fail()
+		sick.received.Store(0)
+		lead.put(t, "refused")
+		time.Sleep(30 * time.Second)
+		if n := sick.received.Load() / size; n < 5 || n > 20 {
+			t.Errorf("in 30 s, the follower got as many bytes as %d snapshots have", n)
+		}
+		sick.heal()
+		healed := time.Now()
+		allHave(t, "refused", sick)
+		if took := time.Since(healed); took > 11*time.Second {
+			t.Errorf("the follower got the entry %s after its disk worked again", took)
+		}
+	})
+}

@@ -1,0 +1,89 @@
+package consensus_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus"
+)
+
+// forgotten is a connection that a firewall can forget. What is written to it then is lost, or fails.
+type forgotten struct {
+	net.Conn
+	dead func() bool
+	err  error
+}
+
+func (c forgotten) Write(b []byte) (int, error) {
+	if c.dead() {
+		return len(b), c.err
+	}
+	return c.Conn.Write(b)
+}
+
+func TestDeadConnectionsDoNotDelayAnElection(t *testing.T) {
+	t.Parallel()
+	for name, err := range map[string]error{"silent": nil, "reset": net.ErrClosed} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nw := newNetwork(t)
+				var servers []*server
+				resets := map[*server]*atomic.Int32{} // each makes the server's connections dead
+				for i := range 3 {
+					count := new(atomic.Int32)
+					s := nw.start(fmt.Sprintf("server-%d", i), "", func(c *consensus.Config) {
+						nw.expect(3)(c)
+						dial := c.Dial
+						c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+							conn, dialErr := dial(ctx, addr)
+							born := count.Load()
+							return forgotten{conn, func() bool { return count.Load() > born }, err}, dialErr
+						}
+					})
+					servers, resets[s] = append(servers, s), count
+				}
+				first := leader(t, servers...)
+				if err := first.TransferLeadership(t.Context(), ""); err != nil {
+					t.Fatal(err)
+				}
+				leader(t, slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s == first })...)
+				time.Sleep(time.Second)
+				resets[first].Add(1)
+				first.Stand(t.Context())
+				time.Sleep(time.Second) // of the fake clock: half an election timeout
+				if !first.ReadyForConsistentReads() {
+					t.Errorf("the candidate has not committed an entry; it has won: %t", first.IsLeader())
+				}
+			})
+		})
+	}
+}
+
+// The server stands after a transfer, another one wins that term, and is lost after its first message.
+func TestACandidateForgetsALeaderThatIsGone(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := scriptedLeader(t, newNetwork(t), t.TempDir())
+		l.restores(10)
+		l.adds("c", 10)
+		l.s.Stand(t.Context())
+		synctest.Wait()
+		l.term++
+		l.sends(11, 5, 0)
+		time.Sleep(time.Minute)
+		req := &raft.RequestPreVoteRequest{RPCHeader: l.header(), Term: l.term + 1, LastLogIndex: 12, LastLogTerm: l.term}
+		req.ID, req.Addr = []byte("c"), []byte("127.0.0.1:2")
+		var resp raft.RequestPreVoteResponse
+		if err := l.trans.RequestPreVote("b", raft.ServerAddress(l.s.addr), req, &resp); err != nil || !resp.Granted {
+			t.Errorf("%+v, %v", resp, err)
+		}
+	})
+}

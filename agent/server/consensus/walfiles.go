@@ -1,0 +1,295 @@
+package consensus
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"math"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft-wal/segment"
+	"github.com/hashicorp/raft-wal/types"
+)
+
+// segmentFiles gives raft-wal access to the files of the log. It keeps the offset, the size and the checksum of each
+// entry in memory, 12 bytes per entry. They come from the scan at the start, and from the writes that have succeeded.
+// With them, segmentFiles knows where the acknowledged part of a file ends, and verifies each entry that is read. The
+// library would trust the index block, the length in the frame, and the entry.
+//
+// walscan.go describes the format of a file, and the terms frame, batch and index block. A batch is "good" if it is complete and
+// its checksum is right.
+type segmentFiles struct {
+	*segment.Filer
+	dir  string // DATA/raft/wal
+	vfs  types.VFS
+	tail atomic.Pointer[segmentFile] // the file that was last opened for writing
+
+	mu    sync.Mutex              // guards files
+	files map[uint64]*segmentFile // by ID
+}
+
+// segmentFile is what is known about one file of the log.
+type segmentFile struct {
+	path string
+	base uint64 // index of the first entry
+
+	// Only the writer of the log uses these fields.
+	unsynced int64 // the good batches from this offset on may be in the page cache only; -1 if all are on the disk
+	remains  int64 // offset up to which the disk may have the remains of a failed write
+
+	mu sync.RWMutex // guards layout, which only the writer changes
+	layout
+}
+
+func newSegmentFiles(dir string, vfs types.VFS) *segmentFiles {
+	return &segmentFiles{Filer: segment.NewFiler(dir, vfs), dir: dir, vfs: vfs, files: map[uint64]*segmentFile{}}
+}
+
+// file returns what is known about a file. An unknown file is empty.
+func (s *segmentFiles) file(info types.SegmentInfo) *segmentFile {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.files[info.ID] == nil {
+		s.files[info.ID] = &segmentFile{path: filepath.Join(s.dir, segment.FileName(info)), base: info.BaseIndex, unsynced: -1}
+	}
+	return s.files[info.ID]
+}
+
+// scan reads a file that exists at the start.
+func (s *segmentFiles) scan(info types.SegmentInfo) error {
+	f, err := s.vfs.OpenReader(s.dir, segment.FileName(info))
+	if errors.Is(err, fs.ErrNotExist) && info.SealTime.IsZero() {
+		return nil // the last file is listed before it exists, and the library creates it
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	found, err := scanSegment(f, info, math.MaxInt64, acceptAny)
+	if err != nil {
+		return err
+	}
+	file := s.file(info)
+	// The process may have died before it synced its last batch, so that batch counts as not synced until trim has run.
+	file.layout, file.unsynced = found.layout, found.lastBatch
+	if file.lastIndex() < info.MaxIndex {
+		return fmt.Errorf("%w: %s lacks entries", types.ErrCorrupt, file.path)
+	}
+	return nil
+}
+
+// trim overwrites everything after the good batches of the last file with zeros, and syncs the file. Otherwise the
+// library could mistake the remains of a failed write for entries or for an index block, even after a shorter batch has
+// overwritten their beginning.
+func (s *segmentFiles) trim(info types.SegmentInfo) error {
+	file := s.file(info)
+	f, err := s.vfs.OpenWriter(s.dir, segment.FileName(info))
+	if errors.Is(err, fs.ErrNotExist) && file.end == 0 {
+		return nil // the file does not exist yet, and the library creates it
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	used, err := endOfData(f, file.end)
+	if err != nil {
+		return err
+	}
+	// After a failed sync, Linux keeps the data in the page cache and never writes it. So all bytes that may not be on the
+	// disk are written again: the good batches that are not synced, and then the zeros.
+	file.remains = max(file.remains, used)
+	from := file.end
+	if file.unsynced >= 0 {
+		from = file.unsynced
+	}
+	b := make([]byte, file.remains-from)
+	if good := b[:file.end-from]; len(good) > 0 {
+		if n, err := f.ReadAt(good, from); n < len(good) {
+			return err
+		}
+	}
+	if len(b) > 0 {
+		if _, err := f.WriteAt(b, from); err != nil {
+			return err
+		}
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	file.unsynced, file.remains = -1, 0
+	return nil
+}
+
+// Create implements types.SegmentFiler.
+func (s *segmentFiles) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
+	w, err := s.Filer.Create(info)
+	if err != nil {
+		return nil, err
+	}
+	s.forget(info.ID)
+	return s.writer(w, info)
+}
+
+// RecoverTail implements types.SegmentFiler.
+func (s *segmentFiles) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
+	w, err := s.Filer.RecoverTail(info)
+	if err != nil {
+		return nil, err
+	}
+	file := s.file(info)
+	// After trim, the file has exactly the known good batches. If the library finds another last entry, the file is damaged.
+	if trimmed := file.unsynced < 0; trimmed && w.LastIndex() != file.lastIndex() {
+		w.Close()
+		return nil, fmt.Errorf("%w: %s lacks entries", types.ErrCorrupt, file.path)
+	}
+	return s.writer(w, info)
+}
+
+func (s *segmentFiles) writer(w types.SegmentWriter, info types.SegmentInfo) (types.SegmentWriter, error) {
+	r, err := s.Open(info)
+	if err != nil {
+		w.Close()
+		return nil, err
+	}
+	file := s.file(info)
+	s.tail.Store(file)
+	return &segmentWriter{SegmentWriter: w, reader: r, file: file}, nil
+}
+
+// Open implements types.SegmentFiler.
+func (s *segmentFiles) Open(info types.SegmentInfo) (types.SegmentReader, error) {
+	f, err := s.vfs.OpenReader(s.dir, segment.FileName(info))
+	if err != nil {
+		return nil, err
+	}
+	return &segmentReader{ReadableFile: f, file: s.file(info)}, nil
+}
+
+// Delete implements types.SegmentFiler.
+func (s *segmentFiles) Delete(base, id uint64) error {
+	s.forget(id)
+	return s.Filer.Delete(base, id)
+}
+
+func (s *segmentFiles) forget(id uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.files, id)
+}
+
+// lastIndex returns the index of the last entry, or 0 if there is none.
+func (f *segmentFile) lastIndex() uint64 {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if len(f.entries) == 0 {
+		return 0
+	}
+	return f.base + uint64(len(f.entries)) - 1
+}
+
+// sealed reports whether the file has its index block, and so takes no more entries.
+func (f *segmentFile) sealed() bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.indexAt != 0
+}
+
+// addBatch records a batch that is on the disk. indexAt is the offset of its index block, or 0.
+func (f *segmentFile) addBatch(entries []types.LogEntry, indexAt uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	at := max(f.end, fileHeader)
+	for _, e := range entries {
+		size := uint32(len(e.Data))
+		crc := crc32.Update(crc32.Checksum(e.Data, castagnoli), castagnoli, zeros[:padded(size)-int64(size)])
+		f.entries = append(f.entries, entryFrame{offset: uint32(at), size: size, crc: crc})
+		at += frameHeader + padded(size)
+	}
+	if indexAt != 0 {
+		f.indexAt = int64(indexAt)
+		at = f.indexAt + padded(4*uint32(len(f.entries))) // the index block has 4 bytes for each entry
+		f.entries = slices.Clone(f.entries)               // a sealed file gets no more entries, so release the spare capacity
+	}
+	f.lastBatch, f.end = f.end, at+frameHeader // the batch ends with a commit frame, which is only a header
+}
+
+// frameOf returns where an entry is.
+func (f *segmentFile) frameOf(index uint64) (entryFrame, bool) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if index < f.base || index-f.base >= uint64(len(f.entries)) {
+		return entryFrame{}, false
+	}
+	return f.entries[index-f.base], true
+}
+
+// segmentReader reads and verifies the entries of a file.
+type segmentReader struct {
+	types.ReadableFile
+	file *segmentFile
+}
+
+// GetLog implements types.SegmentReader.
+func (r *segmentReader) GetLog(index uint64) (*types.PooledBuffer, error) {
+	want, ok := r.file.frameOf(index)
+	if !ok {
+		return nil, types.ErrNotFound
+	}
+	b := make([]byte, frameHeader+padded(want.size))
+	n, err := r.ReadAt(b, int64(want.offset))
+	switch {
+	case errors.Is(err, fs.ErrClosed): // the library has just deleted the file
+		return nil, types.ErrNotFound
+	case n < len(b) && err != io.EOF:
+		return nil, err
+	case n < len(b) || !want.matches(b):
+		return nil, fmt.Errorf("%s is %w: entry %d has a wrong checksum", r.file.path, ErrCorrupt, index)
+	}
+	return &types.PooledBuffer{Bs: b[frameHeader:][:want.size]}, nil
+}
+
+// matches reports whether b is this frame, with its header.
+func (e entryFrame) matches(b []byte) bool {
+	header := uint64(segment.FrameEntry) | uint64(e.size)<<32
+	return binary.LittleEndian.Uint64(b) == header && crc32.Checksum(b[frameHeader:], castagnoli) == e.crc
+}
+
+// segmentWriter is the library's writer of the last file. It records each batch.
+type segmentWriter struct {
+	types.SegmentWriter
+	reader types.SegmentReader
+	file   *segmentFile
+}
+
+// Append implements types.SegmentWriter.
+func (w *segmentWriter) Append(entries []types.LogEntry) error {
+	if err := w.SegmentWriter.Append(entries); err != nil {
+		return err
+	}
+	_, indexAt, err := w.Sealed()
+	w.file.addBatch(entries, indexAt)
+	return err
+}
+
+// ForceSeal implements types.SegmentWriter.
+func (w *segmentWriter) ForceSeal() (uint64, error) {
+	indexAt, err := w.SegmentWriter.ForceSeal()
+	if err == nil {
+		w.file.addBatch(nil, indexAt)
+	}
+	return indexAt, err
+}
+
+// These methods implement the rest of types.SegmentWriter.
+
+func (w *segmentWriter) GetLog(index uint64) (*types.PooledBuffer, error) {
+	return w.reader.GetLog(index)
+}
+func (w *segmentWriter) LastIndex() uint64 { return w.file.lastIndex() }
+func (w *segmentWriter) Close() error      { return errors.Join(w.SegmentWriter.Close(), w.reader.Close()) }

@@ -1,0 +1,133 @@
+package fsm
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lictor/agent/server/state"
+)
+
+// This file lets servers compare their states at the same index while they go on applying entries. First, each server
+// starts to keep its state after every entry (KeepStates), and reports the index at which it started. Every server can
+// then return its state at the highest of these indexes (StateAt). Keeping a state copies no data.
+
+// Limits for the memory that old states take if StateAt is not called.
+const (
+	maxKeptStates = 2048
+	maxKeptTime   = time.Minute
+)
+
+// ErrStateNotKept means that the state at an index is not available. The caller may begin again with KeepStates.
+var ErrStateNotKept = errors.New("the state at this index was not kept")
+
+// KeptState is the state after the log entry with the index Index.
+type KeptState struct {
+	*state.Snapshot
+	Store uint64 // see state.Store.ID
+	Index uint64
+}
+
+// history holds the states since a call of KeepStates. FSM.mu guards it.
+type history struct {
+	states  []KeptState
+	wanted  uint64        // the index that StateAt waits for, or 0
+	reached chan struct{} // closed when the history takes no more states
+	closed  bool
+}
+
+// wants reports whether the state after the entry at index must be kept. h may be nil.
+func (h *history) wants(index uint64) bool {
+	if h == nil || h.closed {
+		return false
+	}
+	return index >= h.wanted
+}
+
+// add keeps the state after the entry at index. The history ends there if it is full, or if StateAt is waiting: then only the
+// state that StateAt waits for is added (see wants).
+func (h *history) add(store *state.Store, index uint64) {
+	h.states = append(h.states, KeptState{store.Snapshot(), store.ID(), index})
+	if h.wanted != 0 || len(h.states) == maxKeptStates {
+		h.close()
+	}
+}
+
+func (h *history) close() {
+	if !h.closed {
+		h.closed = true
+		close(h.reached)
+	}
+}
+
+// KeepStates keeps the present state and those that follow, for one call of StateAt. It returns the index of the present state,
+// or 0 if that is not known. It drops the states of an earlier call.
+func (f *FSM) KeepStates() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropHistoryLocked(f.history)
+	h := &history{reached: make(chan struct{})}
+	h.add(f.State(), f.position)
+	f.history = h
+	time.AfterFunc(maxKeptTime, func() { f.dropHistory(h) })
+	return f.position
+}
+
+// StateAt returns the state after the entry at index, and drops the other kept states. It waits until that entry is
+// applied, and then calls ready, which may block too. It returns ErrStateNotKept if a snapshot was restored before
+// ready returned.
+func (f *FSM) StateAt(ctx context.Context, index uint64, ready func(context.Context) error) (KeptState, error) {
+	h := f.endHistoryAt(index)
+	if h == nil {
+		return KeptState{}, ErrStateNotKept
+	}
+	defer f.dropHistory(h)
+	select {
+	case <-h.reached:
+	case <-ctx.Done():
+		return KeptState{}, ctx.Err()
+	}
+	if err := ready(ctx); err != nil {
+		return KeptState{}, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, kept := range h.states {
+		if kept.Index == index {
+			return kept, nil
+		}
+	}
+	return KeptState{}, ErrStateNotKept
+}
+
+// endHistoryAt makes the history end at index, and returns the history. It returns nil if there is no history, or if index is 0.
+func (f *FSM) endHistoryAt(index uint64) *history {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	h := f.history
+	if h == nil || index == 0 {
+		return nil
+	}
+	h.wanted = index
+	if f.position >= index {
+		h.close()
+	}
+	return h
+}
+
+func (f *FSM) dropHistory(h *history) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropHistoryLocked(h)
+}
+
+func (f *FSM) dropHistoryLocked(h *history) {
+	if h == nil {
+		return
+	}
+	h.close()
+	h.states = nil
+	if f.history == h {
+		f.history = nil
+	}
+}

@@ -1,0 +1,220 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"lictor/agent/members"
+	"lictor/agent/server/state"
+	"lictor/internal/atomicfile"
+	"lictor/rpc/wire"
+)
+
+// This file tracks which cluster a server belongs to, and handles two clusters that meet in one gossip pool. If this
+// server has bootstrapped a second cluster alone and nothing is stored in it, the server yields: it discards its log,
+// and restarts to join the other cluster.
+
+// identity holds the identity of this server's cluster. The state store has the identity too, but after a crash a
+// server has no state until there is a leader. So a copy is kept in a file beside the log.
+type identity struct {
+	file    string // "" if the log is in memory
+	current atomic.Pointer[wire.ClusterIdentity]
+}
+
+// load reads the identity from the file. If the server has no log, it belongs to no cluster, and load deletes the file instead.
+func (i *identity) load(dataDir string, logIsEmpty bool) error {
+	i.current.Store(&wire.NoCluster)
+	if dataDir == "" {
+		return nil
+	}
+	i.file = filepath.Join(dataDir, "raft", "cluster")
+	var b []byte
+	var err error
+	if logIsEmpty {
+		err = os.Remove(i.file)
+	} else {
+		b, err = os.ReadFile(i.file)
+		i.current.Store(new(wire.ParseClusterIdentity(string(b))))
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// Cluster returns the identity of this server's cluster, or wire.NoCluster if it has no data yet.
+func (l *RaftLog) Cluster() wire.ClusterIdentity { return *l.identity.current.Load() }
+
+// pollForDataEvery is how often a server without data checks whether it has received any.
+const pollForDataEvery = 100 * time.Millisecond
+
+// followIdentity copies the identity from the state to the file and to gossip, until ctx ends.
+func (s *Server) followIdentity(ctx context.Context) error {
+	i := &s.log.identity
+	for ctx.Err() == nil {
+		store, ws := s.State(), state.NewWatchSet()
+		ws.Add(store.AbandonCh())
+		// A server that has received data must stop announcing wire.NoCluster, even if its cluster has no identity. Autopilot's
+		// configuration is the sign of data: the first leader writes it after the identity, so no identity is still on its way.
+		_, autopilot := store.AutopilotConfig()
+		announced, stored := s.log.Cluster(), store.Identity(ws)
+		gotFirstData := announced == wire.NoCluster && autopilot != nil
+		changed := stored.Named() && stored != announced
+		if changed || gotFirstData {
+			i.current.Store(&stored)
+			s.cfg.Announce()
+			s.cfg.Directory.Refresh()
+			s.serversChanged()
+			if i.file != "" {
+				if err := atomicfile.Write(i.file, []byte(stored.String()), 0o600); err != nil {
+					s.cfg.Log.Warn("could not note which cluster this server belongs to", "error", err)
+				}
+			}
+		}
+		// Autopilot's configuration cannot be watched, so a server without data polls.
+		wait, cancel := ctx, func() {}
+		if s.log.Cluster() == wire.NoCluster {
+			wait, cancel = context.WithTimeout(ctx, pollForDataEvery)
+		}
+		ws.WatchCtx(wait)
+		cancel()
+	}
+	return nil
+}
+
+// mayBeForeign reports whether the server at addr may belong to another cluster than own. That is the case if own is
+// known, and gossip shows no server at addr whose identity is compatible with own.
+func mayBeForeign(addr string, own wire.ClusterIdentity, servers []members.Member) bool {
+	mayBeOurs := func(s members.Member) bool { return s.RPCAddr.String() == addr && !own.Excludes(s.Cluster) }
+	return own.Named() && !slices.ContainsFunc(servers, mayBeOurs)
+}
+
+// serversChanged wakes meetOtherClusters.
+func (s *Server) serversChanged() {
+	select {
+	case s.serverChanges <- struct{}{}:
+	default:
+	}
+}
+
+// ErrStartAgain stops a server that gives up its empty cluster. When its agent starts again, it joins the other cluster.
+var ErrStartAgain = errors.New("this server gives up its empty cluster, and starts again to join the other one")
+
+// Times of meetOtherClusters.
+const (
+	meetEvery   = 5 * time.Second // between two attempts to find out whether this server must yield
+	meetTimeout = 2 * time.Second // for the answer of one server
+)
+
+// meetOtherClusters logs the servers of other clusters that appear in gossip. It returns ErrStartAgain if this server
+// must join one of those clusters, and nil when ctx ends.
+func (s *Server) meetOtherClusters(ctx context.Context) error {
+	loggedServers := ""
+	for {
+		var retry <-chan time.Time
+		if foreignServers := s.foreignServers(); len(foreignServers) > 0 && s.isLoneFounder() {
+			retry = time.After(meetEvery) // a server may not have answered, or this server is not the leader yet
+			if other := s.yieldsTo(ctx, foreignServers); other != "" {
+				s.cfg.Log.Warn("this server has founded a second cluster, in which nothing is stored: it joins the first one",
+					"server", other)
+				s.yieldsCluster.Store(true)
+				return ErrStartAgain
+			}
+		}
+		others := strings.Join(members.OtherServers(s.cfg.ServerMembers(), s.log.Cluster()), ", ")
+		if others != loggedServers && others != "" {
+			s.cfg.Log.Error("gossip has servers of another cluster. "+wire.TwoClustersAdvice, "servers", others)
+		}
+		loggedServers = others
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.serverChanges:
+		case <-retry:
+		}
+	}
+}
+
+// foreignServers returns the live servers that have data, and do not announce the cluster of this server.
+func (s *Server) foreignServers() []members.Member {
+	own := s.log.Cluster()
+	return slices.DeleteFunc(members.Servers(members.Live(s.cfg.ServerMembers())), func(m members.Member) bool {
+		return m.ID == s.cfg.NodeID || m.Cluster == wire.NoCluster || m.Cluster.ID == own.ID
+	})
+}
+
+// isLoneFounder reports whether this server has bootstrapped a cluster that began empty, and is its only server.
+func (s *Server) isLoneFounder() bool {
+	own := s.log.Cluster()
+	beganEmpty := own.Named() && own.From == ""
+	return beganEmpty && s.cfg.Leader.Bootstrap && s.log.dataDir != "" && len(s.Raft.Servers()) == 1
+}
+
+// mayYield reports whether this server can give up its cluster without a loss. The state shows that only when the whole log is applied.
+func (s *Server) mayYield() bool { return s.Raft.ReadyForConsistentReads() && s.isUnused() }
+
+// isUnused reports whether this server is a lone founder, and its cluster has neither client agents nor data in the state.
+func (s *Server) isUnused() bool {
+	own := s.log.Cluster()
+	// If the two identities differ, a snapshot has just been restored, and followIdentity has not seen its identity yet.
+	if !s.isLoneFounder() || s.State().Identity(nil) != own {
+		return false
+	}
+	// A client agent that announces this cluster means that the cluster is in use. The catalog nodes of all other gossip members
+	// do not count as data: a client agent of the other cluster may have registered itself here before gossip told it that this
+	// server's identity has changed.
+	agents := map[string]bool{}
+	for _, m := range s.cfg.Members() {
+		if tags := members.ParseTags(m.Tags); tags.Role == members.RoleClient && tags.Cluster.ID == own.ID {
+			return false
+		}
+		agents[wire.Fold(m.Name)] = true
+	}
+	hasAgent := func(node string) bool { return agents[wire.Fold(node)] }
+	return !s.State().HasUserData(s.cfg.ACL.InitialManagement, hasAgent)
+}
+
+// yieldsTo returns the name of a server whose cluster this server must join, or "". That cluster must be larger or
+// older than this one. Gossip can be forged, so the other server is asked directly for its peers.
+func (s *Server) yieldsTo(ctx context.Context, foreignServers []members.Member) string {
+	if !s.mayYield() {
+		return ""
+	}
+	own, ownAddrs := s.log.Cluster(), s.Raft.Peers()
+	for _, m := range foreignServers {
+		ask, cancel := context.WithTimeout(ctx, meetTimeout)
+		peers, err := s.cfg.peersOf(ask, s.cfg.Datacenter, m.RPCAddr.String())
+		cancel()
+		// The other cluster may still list this server, which does not count toward its size.
+		peers = slices.DeleteFunc(peers, func(p string) bool { return slices.Contains(ownAddrs, p) })
+		isLarger := len(peers) > 1
+		isOlder := len(peers) == 1 && m.Cluster.ID < own.ID // an ID begins with the time of its creation
+		takesPrecedence := isLarger || isOlder
+		if err == nil && takesPrecedence {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+// discardLog renames the Raft directory of a server that gives up its cluster. Raft has stopped, so no write can follow
+// the last check that the cluster is unused.
+func (s *Server) discardLog() {
+	if !s.yieldsCluster.Load() || !s.isUnused() {
+		return
+	}
+	from, to := filepath.Join(s.log.dataDir, "raft"), filepath.Join(s.log.dataDir, "raft.discarded")
+	err := os.RemoveAll(to)
+	if err == nil {
+		err = os.Rename(from, to)
+	}
+	if err != nil {
+		s.cfg.Log.Error("could not move the log of the empty cluster away", "error", err)
+	}
+}

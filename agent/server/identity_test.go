@@ -1,0 +1,90 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+)
+
+var loneCluster = wire.ClusterIdentity{ID: "lone"}
+
+// startLone starts a server with bootstrap set, without its tasks.
+func startLone(t *testing.T, dir string, gossip ...serf.Member) *Server {
+	t.Helper()
+	log := hclog.NewNullLogger()
+	l, err := NewLog(consensus.Config{
+		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir, Bootstrap: consensus.Bootstrap{Alone: true},
+		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+	}, LogSettings{}, log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := Config{Datacenter: "dc1", RaftLog: l, AgentParts: AgentParts{
+		NodeID: "a", Log: log, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}),
+		Lookup: members.List(func() []serf.Member { return gossip }),
+	}}
+	cfg.Leader.Log, cfg.Leader.Bootstrap = log, true
+	s, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Stop)
+	return s
+}
+
+// foundLone is startLone for a new cluster. It returns when that has its identity.
+func foundLone(t *testing.T, dir string, gossip ...serf.Member) *Server {
+	t.Helper()
+	s := startLone(t, dir, gossip...)
+	expect.Eventually(t, "it leads", s.Raft.ReadyForConsistentReads)
+	_, err := s.Raft.ApplyEntry(t.Context(), fsm.MetadataEntry(state.IdentityChange(loneCluster)))
+	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "raft", "cluster"), []byte(loneCluster.String()), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	s.log.identity.current.Store(&loneCluster)
+	return s
+}
+
+// The state is empty after a start, until the server has applied its log.
+func TestAServerKeepsALogThatItHasNotApplied(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := foundLone(t, dir)
+	if _, err := s.Raft.Apply(t.Context(), fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}}); err != nil {
+		t.Fatal(err)
+	}
+	s.Raft.Shutdown()
+	s = startLone(t, dir)
+	for applied := false; !applied; {
+		applied = s.Raft.ReadyForConsistentReads()
+		if s.mayYield() {
+			t.Fatal("it would give up a cluster that has a key")
+		}
+	}
+}
+
+// A cluster with client agents is in use, even if it has only their services. They must not end up in the catalog of another one.
+func TestAServerKeepsAClusterThatHasClients(t *testing.T) {
+	t.Parallel()
+	for clientOf, want := range map[string]bool{loneCluster.ID: false, "other": true, "": true} {
+		tags := members.Tags{Role: members.RoleClient, Cluster: wire.ClusterIdentity{ID: clientOf}}
+		s := foundLone(t, t.TempDir(), serf.Member{Name: "client", Status: serf.StatusAlive, Tags: tags.Map()})
+		if got := s.mayYield(); got != want {
+			t.Errorf("beside a client of %q, mayYield is %t", clientOf, got)
+		}
+	}
+}

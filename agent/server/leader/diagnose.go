@@ -1,0 +1,248 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"lictor/internal/plural"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file finds out whether a write through this server would succeed. It follows the path of a write, to the leader
+// and from there to a majority, but writes nothing. If it reaches no leader, it asks all voters, to find the reason.
+
+// Timeouts of Diagnose.
+const (
+	leaderWait  = 2 * time.Second // for a leader that is ready, so that a planned hand-over raises no alarm
+	leaderRetry = 100 * time.Millisecond
+	surveyWait  = time.Second // for the answers of all servers
+)
+
+// Diagnose returns the problems of the cluster, as this server sees them. It takes at most three seconds. While there is a leader,
+// it makes one call.
+func (l *Leader) Diagnose(ctx context.Context) wire.Problems {
+	problems, reached := l.awaitLeader(ctx)
+	if !reached {
+		problems = l.survey(ctx).problems()
+	}
+	return slices.Concat(problems, l.Problems()).Sorted()
+}
+
+// awaitLeader returns the problems that the leader knows, or false if no leader has answered.
+func (l *Leader) awaitLeader(ctx context.Context) (problems wire.Problems, reached bool) {
+	ctx, cancel := context.WithTimeout(ctx, leaderWait)
+	defer cancel()
+	notReady := func(p wire.Problem) bool { return p.Kind == wire.ProblemNotReady }
+	for {
+		problems, reached = l.askLeader(ctx)
+		settled := reached && !slices.ContainsFunc(problems, notReady)
+		if settled || !sleep.For(ctx, leaderRetry) {
+			return problems, reached
+		}
+	}
+}
+
+// askLeader is one attempt of awaitLeader.
+func (l *Leader) askLeader(ctx context.Context) (problems wire.Problems, reached bool) {
+	if l.cfg.Raft.IsLeader() {
+		// The result does not matter. Afterwards, a leader without a majority has stepped down, or its followers count as silent.
+		_ = l.cfg.Raft.VerifyLeader(ctx)
+		return l.Problems(), l.cfg.Raft.IsLeader()
+	}
+	addr, id := l.cfg.Raft.Leader()
+	if addr == "" || id == l.cfg.NodeID {
+		return nil, false
+	}
+	var stats wire.RaftStats
+	if err := l.cfg.Call(ctx, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
+		return nil, false
+	}
+	return stats.Problems, stats.LastContact == lastContactLeader
+}
+
+// survey has the answers that a server collects from the other voters when it has not reached a leader.
+type survey struct {
+	name, addr string // of this server; addr is "" if it is not in the Raft configuration
+	votes      bool
+	disk       error    // see consensus.Node.DiskTrouble
+	leader     string   // the name of the leader that this server hears from, or ""
+	answers    []answer // of the other voters, sorted by name
+	// alive is the number of servers in gossip, and expect their bootstrap_expect.
+	alive, expect int
+}
+
+// answer is the answer of one voter to Status.RaftStats.
+type answer struct {
+	name, addr string
+	inGossip   bool // gossip says that it is alive
+	stats      wire.RaftStats
+	err        error
+}
+
+// refused reports whether the server's machine has refused the connection. Then the network works, and the server is
+// probably not running. The error is matched by its text, because its number depends on the operating system.
+func (a answer) refused() bool { return a.err != nil && strings.Contains(a.err.Error(), "refused") }
+
+// survey asks all other voters for their status, at the same time.
+func (l *Leader) survey(ctx context.Context) survey {
+	ctx, cancel := context.WithTimeout(ctx, surveyWait)
+	defer cancel()
+	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	s := survey{name: l.cfg.Node, disk: l.cfg.Raft.DiskTrouble()}
+	s.alive, s.expect = view.expectedServers()
+	_, leader := l.cfg.Raft.Leader()
+	for _, p := range view.peers {
+		switch id := string(p.ID); {
+		case id == l.cfg.NodeID:
+			s.addr, s.votes = string(p.Address), p.Suffrage == raft.Voter
+		case p.Suffrage == raft.Voter:
+			s.answers = append(s.answers, answer{name: view.nameOf(p), addr: string(p.Address), inGossip: view.member(id).Alive()})
+			if id == leader {
+				s.leader = view.nameOf(p)
+			}
+		}
+	}
+	slices.SortFunc(s.answers, func(a, b answer) int { return strings.Compare(a.name, b.name) })
+	var calls sync.WaitGroup
+	for i := range s.answers {
+		a := &s.answers[i]
+		calls.Go(func() { a.err = l.cfg.Call(ctx, a.addr, wire.MethodStatusRaftStats, &wire.Empty{}, &a.stats) })
+	}
+	calls.Wait()
+	return s
+}
+
+// problems returns why writes through this server fail, and the problems that the other servers have reported.
+func (s survey) problems() wire.Problems {
+	var reported wire.Problems
+	for _, a := range s.answers {
+		if a.err != nil {
+			continue
+		}
+		if a.name == s.leader && a.stats.LastContact == lastContactLeader { // the leader has answered after all
+			return a.stats.Problems
+		}
+		reported = append(reported, a.stats.Problems...)
+	}
+	reason := s.reason()
+	reason.StopsWrites = true
+	return append(wire.Problems{reason}, reported...)
+}
+
+// reason returns why this server has not reached a leader.
+func (s survey) reason() wire.Problem {
+	var stopped, silent []string // the voters that refuse connections, and those that do not answer at all
+	surelyStopped := true        // gossip agrees that none of the stopped voters is alive
+	for _, a := range s.answers {
+		switch {
+		case a.refused():
+			stopped, surelyStopped = append(stopped, a.name), surelyStopped && !a.inGossip
+		case a.err != nil:
+			silent = append(silent, a.name)
+		case a.stats.LastContact == lastContactLeader:
+			return s.noHeartbeats(a.name)
+		}
+	}
+	voters := len(s.answers)
+	if s.votes {
+		voters++
+	}
+	up := voters - len(stopped) - len(silent)
+	switch {
+	case voters == 0:
+		return s.notBootstrapped()
+	case up >= quorum(voters):
+		return s.noElection(up, voters, slices.Concat(stopped, silent))
+	case len(silent) > 0:
+		return s.cutOff(silent, stopped)
+	}
+	// There is no quorum, and every missing voter refuses connections.
+	advice := "Start " + plural.List(stopped) + "."
+	if !surelyStopped { // gossip is late, or a firewall rejects the connections
+		advice = "Connections to " + plural.List(stopped) + " are refused. " +
+			"If a server does not run, start it. If it runs, check the firewall."
+	}
+	return wire.Problem{
+		Kind: wire.ProblemNoLeader, Others: stopped, Advice: advice,
+		Text: fmt.Sprintf("%s: %s, %d %s needed.",
+			wire.ErrNoLeader, areUp(up, voters), quorum(voters), plural.Pick(quorum(voters), "is", "are")),
+	}
+}
+
+// noHeartbeats returns the problem of a server that reaches the leader, but gets no heartbeats from it.
+func (s survey) noHeartbeats(leader string) wire.Problem {
+	if s.disk != nil { // to follow a new leader, a server must store the new term
+		return badDisk(s.name, s.disk)
+	}
+	p := wire.Problem{
+		Kind: wire.ProblemCutOff, Node: s.name, Others: []string{leader},
+		Text:   fmt.Sprintf("%s is cut off: it does not hear from the leader %s.", s.name, leader),
+		Advice: fmt.Sprintf("Check that %s can reach it at %s, and that lictor members lists it as alive there.", leader, s.addr),
+	}
+	if s.addr == "" {
+		p.Advice = "It was removed from the cluster. Make it join " + leader + " again, with lictor join."
+	}
+	return p
+}
+
+// cutOff returns the problem of a server that reaches no majority. The server cannot know whether the silent servers
+// are running.
+func (s survey) cutOff(silent, stopped []string) wire.Problem {
+	p := wire.Problem{
+		Kind: wire.ProblemCutOff, Node: s.name, Others: slices.Concat(silent, stopped),
+		Text: fmt.Sprintf("%s is cut off: it gets no answer from %s, and cannot reach a leader.", s.name, plural.List(silent)),
+		Advice: fmt.Sprintf("The cluster may work without %s: run lictor health on another server. Check the network and the firewalls, "+
+			"and that the other machines are on.", s.name),
+	}
+	if len(stopped) > 0 {
+		p.Advice += " Connections to " + plural.List(stopped) + " are refused: check that the agent runs there."
+	}
+	return p
+}
+
+// noElection returns the problem of a server that reaches a majority, but no leader. missing has the voters that do not
+// answer.
+func (s survey) noElection(up, voters int, missing []string) wire.Problem {
+	if slices.Contains(missing, s.leader) {
+		return wire.Problem{
+			Kind: wire.ProblemCutOff, Node: s.name, Others: []string{s.leader},
+			Text: fmt.Sprintf("%s gets no answer from the leader %s.", s.name, s.leader),
+			Advice: fmt.Sprintf("If %s is down, the others elect a leader soon. If this lasts, check the network between the two.",
+				s.leader),
+		}
+	}
+	p := wire.Problem{
+		Kind: wire.ProblemNoLeader, Others: missing,
+		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(up, voters)),
+		Advice: "Try again in a few seconds. If this lasts, read the logs of the servers.",
+	}
+	if len(missing) > 0 {
+		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(missing) + "."
+	}
+	return p
+}
+
+// notBootstrapped returns the problem of a server that has never been in a cluster.
+func (s survey) notBootstrapped() wire.Problem {
+	p := wire.Problem{
+		Kind: wire.ProblemNoLeader, Node: s.name,
+		Text:   fmt.Sprintf("%s: %s is in no cluster yet.", wire.ErrNoLeader, s.name),
+		Advice: "Make it join the other servers. For a new cluster, set bootstrap_expect on every server to the number of servers.",
+	}
+	if s.alive < s.expect {
+		p.Advice = areUp(s.alive, s.expect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
+	}
+	return p
+}
+
+// areUp returns a text such as "1 of 3 servers is up".
+func areUp(up, total int) string {
+	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
+}

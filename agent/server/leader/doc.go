@@ -1,0 +1,48 @@
+// Package leader has the duties that only the leader of a datacenter may do. It writes what gossip says about members
+// into the catalog and the Raft configuration, expires sessions, deletes tombstones, and decides which servers vote.
+// Package consensus elects the leader, package gossip finds out who is alive, and package members reads their tags.
+//
+// The package also has a few things that every server does: it diagnoses the cluster, reports metrics, and reconnects
+// with the other servers in gossip.
+//
+// # Map of the source files
+//
+// Begin with leader.go, which starts and stops the duties.
+//
+// From gossip to the catalog:
+//
+//	changes.go       collects gossip events
+//	members.go       checks the members in rounds
+//	catalog.go       writes one member into the catalog
+//	failuretests.go  pings a member before it is marked as failed
+//	reach.go         makes sure that the leader's own gossip works
+//	rejoin.go        reconnects with servers that are missing from gossip
+//
+// The servers of the cluster:
+//
+//	servers.go       adds servers to the Raft configuration, and removes them
+//	autopilot.go     connects the library raft-autopilot, and polls the servers
+//	pilotraft.go     keeps autopilot from bringing back a removed server
+//	promote.go       makes a stable server a voter
+//	lost.go          the record of servers that have failed and are not replaced yet
+//	silent.go        a critical check for voters that do not answer
+//	serverview.go    what Raft and gossip say about the servers
+//	identity.go      the identity of the cluster
+//	handover.go      chooses a successor, and transfers the leadership
+//	room.go          free disk space of the cluster
+//
+// Other duties:
+//
+//	sessions.go      session TTLs
+//	tombstones.go    deletes the tombstones of keys
+//	coordinates.go   writes network coordinates in batches
+//	format.go        upgrades the format of the log
+//	takeover.go      sharing a cluster with servers of Consul
+//
+// For operators:
+//
+//	operator.go      RPC methods about Raft and autopilot
+//	problems.go      the problems that a server knows of
+//	diagnose.go      whether a write would succeed, and why not
+//	measure.go       metrics
+package leader

@@ -1,0 +1,81 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+
+	"lictor/agent/members"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/state"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// This file maintains the identity of the cluster, which agents announce in gossip, so that two clusters that share a
+// gossip pool by mistake do not mix. A cluster without an identity is called unnamed.
+
+// ensureIdentity gives the cluster an identity, unless it has one or some of its servers could not read it.
+func (l *Leader) ensureIdentity(ctx context.Context) {
+	// TakesNotes is false while the log has format 1, or while Consul servers may come back.
+	if l.state().Identity(nil).Named() || !l.cfg.FSM.TakesNotes() || members.HaveConsul(members.Live(l.cfg.LAN.ServerMembers())) {
+		return
+	}
+	// Keep the announced identity, if there is one. A leader of an older release drops the identity from the state when it
+	// restores a snapshot.
+	identity := l.cfg.Announced()
+	if !identity.Named() {
+		identity = wire.ClusterIdentity{ID: wire.NewClusterID()}
+		// The first leader of a new cluster writes the identity before autopilot's configuration. So if the state has that
+		// configuration already, the cluster has existed without an identity before.
+		if _, c := l.state().AutopilotConfig(); c != nil {
+			identity.From = wire.FromUnnamed
+		}
+	}
+	l.writeIdentity(ctx, identity)
+}
+
+// noteUnnamed records that a server of the cluster announces no identity. Client agents that use such a server may then
+// use the servers with the identity, too.
+func (l *Leader) noteUnnamed(ctx context.Context, s members.Member) {
+	identity := l.state().Identity(nil)
+	isOtherUnnamedServer := s.Cluster.ID == "" && s.ID != l.cfg.NodeID
+	if isOtherUnnamedServer && identity.Named() && identity.From == "" {
+		identity.From = wire.FromUnnamed
+		l.writeIdentity(ctx, identity)
+	}
+}
+
+func (l *Leader) writeIdentity(ctx context.Context, identity wire.ClusterIdentity) {
+	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(state.IdentityChange(identity)))
+	if err != nil && ctx.Err() == nil {
+		l.log.Warn("could not write the identity of the cluster", "error", err)
+	}
+}
+
+// isForeign reports whether a member announces another cluster than this one.
+func (l *Leader) isForeign(m members.Member) bool { return l.state().Identity(nil).Excludes(m.Cluster) }
+
+// mayBeForeign is like isForeign. It is also true for a server that announces no identity, if this cluster has never
+// had such a server.
+func (l *Leader) mayBeForeign(s members.Member) bool {
+	own := l.state().Identity(nil)
+	allAreNamed := own.Named() && own.From != wire.FromUnnamed
+	lacksName := allAreNamed && s.Cluster.ID == ""
+	return lacksName || own.Excludes(s.Cluster)
+}
+
+// otherClusters returns a problem on the leader if gossip has live servers of another cluster.
+func (l *Leader) otherClusters() wire.Problems {
+	if !l.cfg.Raft.IsLeader() {
+		return nil
+	}
+	others := members.OtherServers(l.cfg.LAN.ServerMembers(), l.state().Identity(nil))
+	if len(others) == 0 {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemTwoClusters, Others: append(others, l.cfg.Node), Advice: wire.TwoClustersAdvice,
+		Text: fmt.Sprintf("There are two clusters: %s %s not in that of the leader %s.",
+			plural.List(others), plural.Pick(len(others), "is", "are"), l.cfg.Node),
+	}}
+}

@@ -1,0 +1,287 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/internal/plural"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file protects the catalog from a leader whose own gossip is broken.
+//
+// A server whose gossip port is blocked sees all other members fail. So before the leader marks a member as failed, it
+// tests its reach: it pings the other voters over gossip. If too few of them answer although Raft works, the leader
+// writes nothing, and transfers the leadership to a server with a better reach. Each transfer improves the reach, so
+// the transfers cannot go on for ever.
+
+// Contacts pings single members over gossip, and reconnects with them. *gossip.Pool implements it.
+type Contacts interface {
+	Answers(m serf.Member) bool
+	Reconnect(ctx context.Context, m serf.Member) error
+	Withdrawn() bool
+	LocalMember() serf.Member
+}
+
+// Intervals and limits of watchGossip and testReach.
+const (
+	gossipRound    = time.Second            // between two rounds of watchGossip, and two pings of a missing server
+	reachCacheTime = 500 * time.Millisecond // how long the result of a reach test is reused
+	contactLost    = 2 * time.Second        // a server without a Raft message for this long is out of contact
+	// blockedAfter is how long pings must fail before gossip counts as blocked. Ordinary packet loss stays below it.
+	blockedAfter = 3 * time.Second
+	// partialAfter is the time after which a leader that reaches only some members trusts gossip again, if no better
+	// server has taken over.
+	partialAfter = 10 * time.Second
+	// recoveryTime is how long failures are not trusted after a block has ended, so that the members can find each other
+	// again.
+	recoveryTime  = 30 * time.Second
+	handOverRetry = 10 * time.Second // between two attempts to transfer the leadership
+)
+
+// sampledMembers is how many other members are pinged if too few voters answer.
+const sampledMembers = 3
+
+// errGossipInDoubt means that a member is not marked as failed yet, because the gossip of this server may be at fault.
+var errGossipInDoubt = errors.New("the gossip of this server does not reach the other servers")
+
+// reach is the result of one reach test.
+type reach struct {
+	level  wire.GossipReach
+	silent []string // the names of the voters that have not answered; nil if a quorum has answered
+	// missesLeader means that the leader has not answered, and that gossip does not have it as alive.
+	missesLeader bool
+
+	at        time.Time
+	changedAt time.Time // when level last changed
+	lowSince  time.Time // since when level has been below ReachesQuorum while Raft worked; otherwise zero
+	blockedAt time.Time // the time of the last test at which the reach had been too low for blockedAfter
+}
+
+// lastedFor reports whether the reach had been too low for at least d, at the time of the test.
+func (r reach) lastedFor(d time.Duration) bool {
+	return !r.lowSince.IsZero() && r.at.Sub(r.lowSince) >= d
+}
+
+// reachTests has the last test of this server's reach.
+type reachTests struct {
+	running chan struct{} // full during a test
+	last    atomic.Pointer[reach]
+}
+
+func (t *reachTests) result() reach {
+	if r := t.last.Load(); r != nil {
+		return *r
+	}
+	return reach{}
+}
+
+// watchGossip runs on every server until ctx ends. It reconnects with missing servers, tests the reach, and makes a
+// leader with blocked gossip transfer the leadership. It sends nothing while all servers are alive in gossip and there
+// is a leader.
+func (l *Leader) watchGossip(ctx context.Context) {
+	if l.cfg.Contacts == nil {
+		return
+	}
+	rejoin := &reconnector{Leader: l}
+	defer rejoin.attempts.Wait()
+	var lastHandOver time.Time // when this server last tried to hand over
+	for sleep.For(ctx, gossipRound) {
+		if l.cfg.Contacts.Withdrawn() {
+			continue
+		}
+		lacksServers := rejoin.reconnectMissing(ctx)
+		// Read the followers' reach before testing our own. In the other order, the port could open in between, and a
+		// follower would only seem to have the better reach.
+		successor, successorReach := l.bestReach()
+		last := l.reach.result()
+		lastTestFailed := last.missesLeader || !last.lowSince.IsZero()
+		// Test the reach only if something suggests that gossip is broken.
+		if !lacksServers && !lastTestFailed && successor == "" {
+			continue
+		}
+		own := l.testReach()
+		if successorReach > own.level && own.lastedFor(blockedAfter) && time.Since(lastHandOver) >= handOverRetry {
+			lastHandOver = time.Now()
+			l.log.Warn("the gossip of this leader does not reach the other servers: handing over", "silent", own.silent, "to", successor)
+			if err := l.cfg.Raft.TransferLeadership(ctx, successor); err != nil && ctx.Err() == nil {
+				l.log.Warn("could not hand the leadership over", "error", err)
+			}
+		}
+	}
+}
+
+// bestReach returns the voter with the best reach, among the voters that report that their gossip does not reach this
+// leader.
+func (l *Leader) bestReach() (id string, level wire.GossipReach) {
+	for _, f := range l.cfg.Raft.Followers() {
+		poll := l.pilot.lastPoll(raftID(f.ID))
+		if f.Voter && poll.missed == 0 && poll.reach > level {
+			id, level = f.ID, poll.reach
+		}
+	}
+	return id, level
+}
+
+// checkOwnGossip returns errGossipInDoubt if this server's own gossip may be broken, so that a member that it sees as
+// failed may be healthy.
+func (l *Leader) checkOwnGossip() error {
+	if l.cfg.Contacts == nil {
+		return nil
+	}
+	switch r := l.testReach(); {
+	case r.level == wire.ReachesQuorum && time.Since(r.blockedAt) >= recoveryTime:
+		return nil // gossip works, and has not been blocked lately
+	case r.level == wire.ReachesSome && r.at.Sub(r.changedAt) >= partialAfter:
+		return nil // gossip works in part, and no server with a better reach has taken over
+	}
+	return errGossipInDoubt
+}
+
+// testReach tests how far the gossip of this server reaches. It returns the last result if that is recent.
+func (l *Leader) testReach() reach {
+	l.reach.running <- struct{}{}
+	defer func() { <-l.reach.running }()
+	last := l.reach.result()
+	if time.Since(last.at) < reachCacheTime {
+		return last
+	}
+	r := l.pingVoters()
+	if r.level != wire.ReachesQuorum && l.someMemberAnswers() {
+		r.level = wire.ReachesSome
+	}
+	r.at, r.changedAt, r.blockedAt = time.Now(), last.changedAt, last.blockedAt
+	if r.level != last.level {
+		r.changedAt = r.at
+	}
+	if r.level != wire.ReachesQuorum && l.raftWorks() {
+		r.lowSince = last.lowSince
+		if r.lowSince.IsZero() {
+			r.lowSince = r.at
+		}
+	}
+	if r.lastedFor(blockedAfter) {
+		if !last.lastedFor(blockedAfter) {
+			l.log.Warn("Raft works, but other servers do not answer on their gossip port: check the firewalls", "servers", r.silent)
+		}
+		r.blockedAt = r.at
+	}
+	l.reach.last.Store(&r)
+	return r
+}
+
+// pingVoters pings the other voters. It does not wait for answers that would not change the result.
+func (l *Leader) pingVoters() reach {
+	type answer struct {
+		voter  raft.Server
+		member members.Member
+		ok     bool
+	}
+	view := serverView{Leader: l, peers: l.cfg.Raft.Servers(), members: l.gossipServers()}
+	voters := slices.DeleteFunc(slices.Clone(view.peers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	answers := make(chan answer, len(voters))
+	for _, s := range voters {
+		m := view.member(string(s.ID))
+		go func() {
+			switch {
+			case string(s.ID) == l.cfg.NodeID:
+				answers <- answer{s, m, true}
+			case m.Status == serf.StatusNone, m.Status == serf.StatusLeft:
+				answers <- answer{s, m, false}
+			default:
+				answers <- answer{s, m, l.cfg.Contacts.Answers(m.Member)}
+			}
+		}()
+	}
+	_, leader := l.cfg.Raft.Leader()
+	// If gossip does not have the leader as alive, the leader's answer is needed for missesLeader, even after a quorum has
+	// answered.
+	awaitsLeader := leader != "" && !view.member(leader).Alive()
+	r, neededForQuorum := reach{level: wire.ReachesNobody}, quorum(len(voters))
+	for range voters {
+		a := <-answers
+		if a.ok {
+			neededForQuorum--
+		} else {
+			r.silent = append(r.silent, view.nameOf(a.voter))
+		}
+		if awaitsLeader && string(a.voter.ID) == leader {
+			awaitsLeader, r.missesLeader = false, !a.ok
+		}
+		if neededForQuorum <= 0 && !awaitsLeader {
+			break
+		}
+	}
+	slices.Sort(r.silent)
+	if neededForQuorum <= 0 {
+		r.level, r.silent = wire.ReachesQuorum, nil
+	}
+	return r
+}
+
+// someMemberAnswers pings a few random members that are alive, and reports whether any of them answers.
+func (l *Leader) someMemberAnswers() bool {
+	list := slices.DeleteFunc(members.Live(l.cfg.LAN.Members()), func(m serf.Member) bool { return m.Name == l.cfg.Node })
+	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	list = list[:min(len(list), sampledMembers)]
+	answers := make(chan bool, len(list))
+	for _, m := range list {
+		go func() { answers <- l.cfg.Contacts.Answers(m) }()
+	}
+	for range list {
+		if <-answers {
+			return true
+		}
+	}
+	return false
+}
+
+// raftWorks reports whether this server hears from a leader, or leads and hears from a majority.
+func (l *Leader) raftWorks() bool {
+	if !l.cfg.Raft.IsLeader() {
+		return l.cfg.Raft.LastContact() < contactLost
+	}
+	voters, heard := 1, 1
+	for _, f := range l.cfg.Raft.Followers() {
+		if f.Voter {
+			voters++
+		}
+		if f.Voter && f.Silent < contactLost {
+			heard++
+		}
+	}
+	return heard >= quorum(voters)
+}
+
+// reachWithoutLeader returns the reach of this server if its gossip does not reach the leader, and 0 otherwise. A follower
+// reports this value to the leader, which uses it to choose a successor: see bestReach.
+func (l *Leader) reachWithoutLeader() wire.GossipReach {
+	if r := l.reach.result(); r.missesLeader {
+		return r.level
+	}
+	return 0
+}
+
+// gossipProblems returns a problem if the gossip port of this server seems to be blocked.
+func (l *Leader) gossipProblems() wire.Problems {
+	r, name := l.reach.result(), l.cfg.Node
+	if !r.lastedFor(blockedAfter) {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemGossip, Node: name, Others: r.silent,
+		Text: fmt.Sprintf("%s is in contact with the other servers, but its gossip gets no answer from %s.", name, plural.List(r.silent)),
+		Advice: fmt.Sprintf("Check that the gossip port %d is open from and to %s, for UDP and TCP, "+
+			"and that lictor members shows no refusals there.", l.cfg.Contacts.LocalMember().Port, name),
+	}}
+}

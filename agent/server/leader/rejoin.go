@@ -1,0 +1,122 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/rpc/wire"
+)
+
+// This file reconnects a server with the other servers in gossip.
+//
+// Serf retries only one failed member every 30 s, and never a member that has left or that it has forgotten in a
+// restart. A server knows better which members it needs: the servers of its Raft configuration. Even a server that
+// autopilot has removed while it was away still has them all in its own configuration.
+
+// maxReconnectPause limits the pause between two exchanges of member lists with a server that answers pings, but is
+// still missing from gossip.
+const maxReconnectPause = 30 * time.Second
+
+// reconnector restores gossip with the servers of the Raft configuration. Only the goroutine of watchGossip uses it.
+type reconnector struct {
+	*Leader
+	attempts sync.WaitGroup
+	byID     map[raft.ServerID]*reconnectState
+}
+
+// reconnectState is the backoff of the attempts to reconnect with one server.
+type reconnectState struct {
+	running sync.Mutex // held during an attempt; guards the fields below
+	pause   time.Duration
+	next    time.Time // of the next exchange
+}
+
+// reconnectMissing starts one attempt for each server that is missing from gossip, and reports whether any is missing.
+func (f *reconnector) reconnectMissing(ctx context.Context) bool {
+	// Without a leader, even servers that seem alive are tried. Gossip is slow to tell a server that it is cut off, and
+	// may never tell it that the other members have declared it failed.
+	leaderless := !f.cfg.Raft.IsLeader() && f.cfg.Raft.LastContact() >= contactLost
+	view := serverView{Leader: f.Leader, members: f.gossipServers()}
+	lacking := map[raft.ServerID]*reconnectState{}
+	for _, peer := range f.cfg.Raft.Servers() {
+		m := view.member(string(peer.ID))
+		absent := m.Status == serf.StatusFailed || m.Status == serf.StatusNone
+		inDoubt := leaderless && m.Alive()
+		needsReconnect := absent || inDoubt
+		if !needsReconnect || string(peer.ID) == f.cfg.NodeID {
+			continue
+		}
+		s := f.byID[peer.ID]
+		if s == nil {
+			s = new(reconnectState)
+		}
+		lacking[peer.ID] = s
+		if s.running.TryLock() {
+			f.attempts.Go(func() {
+				defer s.running.Unlock()
+				f.attempt(ctx, s, peer, m.Member)
+			})
+		}
+	}
+	f.byID = lacking
+	return len(lacking) > 0
+}
+
+// attempt pings a server, and exchanges member lists with it if it answers. The size of an exchange grows with the
+// cluster, so attempt backs off while the server answers and is still missing.
+func (f *reconnector) attempt(ctx context.Context, s *reconnectState, peer raft.Server, m serf.Member) {
+	found := m.Status != serf.StatusNone
+	if !found {
+		m, found = f.locate(ctx, peer)
+	}
+	if !found || !f.cfg.Contacts.Answers(m) {
+		s.pause, s.next = 0, time.Time{}
+		return
+	}
+	if time.Now().Before(s.next) {
+		return
+	}
+	s.pause = min(max(2*s.pause, gossipRound), maxReconnectPause)
+	s.next = time.Now().Add(s.pause)
+	if err := f.cfg.Contacts.Reconnect(ctx, m); err != nil && ctx.Err() == nil {
+		f.log.Debug("could not restore gossip with a server", "addr", peer.Address, "error", err)
+	}
+}
+
+// locate asks a server that is not in gossip for its gossip port, over RPC. It returns false if the server does not
+// answer, has left, or does not belong to this cluster.
+func (f *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member, bool) {
+	rpcAddr, err := netip.ParseAddrPort(string(peer.Address))
+	if err != nil {
+		return serf.Member{}, false
+	}
+	// Servers of Consul and of older releases do not report their gossip port. Most clusters use the same port everywhere.
+	m := serf.Member{Addr: rpcAddr.Addr().AsSlice(), Port: f.cfg.Contacts.LocalMember().Port}
+	status, err := f.askStatus(ctx, string(peer.Address))
+	if errors.Is(err, wire.ErrNoMethod) {
+		if node := f.state().NodeByID(nil, string(peer.ID)); node != nil {
+			m.Name = node.Node
+		}
+		return m, true
+	}
+	if err != nil || status.ID != string(peer.ID) || status.Place == wire.PlaceLeaves {
+		return m, false
+	}
+	m.Name = status.Node
+	reported := status.Gossip
+	if reported == nil { // a server of an older release
+		return m, true
+	}
+	m.Port = reported.Port
+	own := f.state().Identity(nil)
+	if !own.Named() {
+		own = f.cfg.Announced() // after a crash, the state may be empty until there is a leader
+	}
+	return m, !reported.Withdrawn && !own.Excludes(wire.ParseClusterIdentity(reported.Cluster))
+}

@@ -1,0 +1,93 @@
+package leader
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/agent/server/fsm"
+)
+
+// tombstones deletes old tombstones. A deleted key leaves a tombstone with the index of the deletion, so that blocking queries
+// notice the change. A tombstone is due after Times.TombstoneTTL, by which time every blocking query has ended. Tombstones are
+// grouped by the time at which they are due, rounded up to Times.TombstoneGrain.
+type tombstones struct {
+	l    *Leader
+	wake chan struct{}
+
+	mu  sync.Mutex           // guards due
+	due map[time.Time]uint64 // for each time, the highest index that is due then; nil while this server does not lead
+}
+
+// hint records that the write with this index left tombstones. The state store calls it
+// during the write, so it does not block.
+func (t *tombstones) hint(index uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.due == nil {
+		return
+	}
+	grain := t.l.cfg.Times.TombstoneGrain
+	at := time.Now().Add(t.l.cfg.Times.TombstoneTTL).Truncate(grain).Add(grain)
+	t.due[at] = max(t.due[at], index)
+	signal(t.wake)
+}
+
+func (t *tombstones) setDue(due map[time.Time]uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.due = due
+}
+
+// run deletes tombstones when they are due, until ctx ends.
+func (t *tombstones) run(ctx context.Context) {
+	t.setDue(map[time.Time]uint64{})
+	defer t.setDue(nil)
+	t.l.state().OnTombstone(t.hint)
+	// The age of the existing tombstones is not known, so they are kept for a whole TTL.
+	t.hint(t.l.cfg.Raft.LastIndex())
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.wake:
+		case <-t.next():
+			t.collect(ctx)
+		}
+	}
+}
+
+// next returns a channel that gets a value when the next tombstones are due, or nil if there are none.
+func (t *tombstones) next() <-chan time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.due) == 0 {
+		return nil
+	}
+	return time.After(time.Until(slices.MinFunc(slices.Collect(maps.Keys(t.due)), time.Time.Compare)))
+}
+
+// collect deletes the tombstones that are due. If the write fails, they become due again after another TTL.
+func (t *tombstones) collect(ctx context.Context) {
+	var upTo uint64
+	t.mu.Lock()
+	for at, index := range t.due {
+		if !at.After(time.Now()) {
+			upTo = max(upTo, index)
+			delete(t.due, at)
+		}
+	}
+	t.mu.Unlock()
+	if upTo == 0 {
+		return
+	}
+	defer metrics.MeasureSince([]string{"leader", "reapTombstones"}, time.Now())
+	if err := t.l.apply(ctx, fsm.Tombstone, &fsm.TombstoneRequest{ReapIndex: upTo}); err != nil && ctx.Err() == nil {
+		t.l.log.Warn("could not collect tombstones, will try with the next ones", "up_to", upTo, "error", err)
+		t.hint(upTo)
+	}
+}

@@ -1,0 +1,58 @@
+package server
+
+import (
+	"context"
+	"net"
+	"strings"
+
+	"lictor/agent/members"
+	"lictor/agent/server/access/admission"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// This file connects a server to package admission, which keeps a server out of a cluster whose access control is
+// stricter than its own. A "protection" is one setting of access control (see members.Protections).
+
+// openGate creates the admission gate, and makes cfg.Info report this server's protections. Raft must have started.
+func (s *Server) openGate(cfg *Config) {
+	log, router, dc := cfg.RaftLog, cfg.Router, cfg.Datacenter
+	s.gate = admission.New(admission.Config{
+		NodeID: cfg.NodeID, DataDir: log.dataDir, Before: log.lastRunProtections, Has: log.configuredProtections,
+		Raft: s.Raft, ServerMembers: cfg.ServerMembers, Log: cfg.Log,
+		Ask: func(ctx context.Context, addr string) (status wire.NodeStatus, err error) {
+			err = router.CallServer(ctx, dc, addr, wire.MethodInternalAgentInfo, &wire.DCSpecificRequest{Datacenter: dc}, &status)
+			return status, err
+		},
+	})
+	agentInfo := cfg.Info
+	cfg.Info = func() wire.NodeStatus {
+		status, record := agentInfo(), s.gate.Record()
+		status.Access = &wire.ServerAccess{Has: record.Has.String()}
+		// Lowered lists the protections that the operator has turned off here on purpose, and the leader does not demand those.
+		// Only a server that has data gets this exemption: a new server needs all protections of the cluster.
+		if s.Raft.LastIndex() > 0 {
+			status.Access.Lowered = record.Lowered.String()
+		}
+		return status
+	}
+}
+
+// acceptRaft hands a connection to Raft, unless the admission gate forbids replication to this server.
+func (s *Server) acceptRaft(conn net.Conn, _ rpc.Peer) {
+	if !s.gate.MayReplicate(context.Background()) {
+		conn.Close()
+		return
+	}
+	s.Raft.Accept(conn)
+}
+
+// warnOfUnprotected logs the servers of this datacenter whose access control is weaker than that of the other servers.
+func (s *Server) warnOfUnprotected() {
+	for _, weaker := range members.Unprotected(s.cfg.ServerMembers()) {
+		if s.warnings.Allow("unprotected", weaker.Node) {
+			s.cfg.Log.Warn("a server has less access control than the others",
+				"server", weaker.Node, "lacks", strings.Join(weaker.Lacks, ", "))
+		}
+	}
+}

@@ -1,0 +1,408 @@
+package security_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/security/secureplan"
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/gossip"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
+)
+
+// absentee is an agent with the name "absentee", as the leader sees it.
+type absentee struct {
+	server bool
+	status serf.MemberStatus // StatusNone if gossip has forgotten it
+	lost   bool              // the leader has noted that
+	issued bool              // the cluster has issued its certificate
+	away   bool              // changes of the cluster must care
+}
+
+var absentees = map[string]absentee{
+	"a failed client":                        {status: serf.StatusFailed, issued: true, away: true},
+	"a failed client without a certificate":  {status: serf.StatusFailed, away: true},
+	"a failed server":                        {server: true, status: serf.StatusFailed, issued: true, away: true},
+	"a removed server":                       {server: true, status: serf.StatusLeft, lost: true, issued: true, away: true},
+	"a removed server without a certificate": {server: true, status: serf.StatusLeft, lost: true, away: true},
+	"a forgotten server":                     {server: true, status: serf.StatusNone, lost: true, issued: true, away: true},
+	"a server that has left":                 {server: true, status: serf.StatusLeft, issued: true},
+}
+
+// awayCluster is a strict cluster with an absentee. Its gossip also has the leader, the server s2 and the client web.
+type awayCluster struct {
+	*authorityCluster
+	absentee
+}
+
+func startWithAbsentee(t *testing.T, who absentee, o servertest.Options) *awayCluster {
+	t.Helper()
+	announce := func(m serf.Member, issued bool) serf.Member {
+		m.Tags[members.EncryptionTag] = members.Encryption{
+			Gossip: tlsutil.Strict, Key: gossip.Fingerprint(keyA), RPC: tlsutil.Strict, Role: "client", NotAfter: 30000, Issued: issued,
+		}.String()
+		return m
+	}
+	m := servertest.Client("absentee", "10.0.0.3")
+	if who.server {
+		m = servertest.ServerMember("absentee", "id-of-absentee", "10.0.0.3:8300")
+	}
+	if m.Status = who.status; m.Status != serf.StatusNone {
+		o.Members = append(o.Members, announce(m, who.issued))
+	}
+	o.Members = append(o.Members, announce(servertest.ServerMember("s1", "a", "10.0.0.1:8300"), true),
+		announce(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300"), true), announce(servertest.Client("web", "10.0.0.5"), true))
+	a := startAuthorityWith(t, o)
+	if who.lost {
+		note := state.Lost{Losses: wire.Losses{Servers: []wire.LostServer{{Node: "absentee", ID: "id-of-absentee", Address: "10.0.0.3:8300"}}}}
+		if _, err := a.leader.Raft.ApplyEntry(t.Context(), fsm.MetadataEntry(note.Change())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return &awayCluster{a, who}
+}
+
+// wantNamed checks that a reply has the absentee if it is away, and says the truth about it.
+func (c *awayCluster) wantNamed(got []wire.AwayAgent) {
+	c.t.Helper()
+	var want []wire.AwayAgent
+	if c.away {
+		want = []wire.AwayAgent{{Node: "absentee", Datacenter: "dc1", Server: c.server, CatchesUp: c.issued}}
+	}
+	if !slices.Equal(got, want) {
+		c.t.Errorf("away are %+v, want %+v", got, want)
+	}
+}
+
+// wantMentioned checks whether a list or an error has the name of the absentee.
+func (c *awayCluster) wantMentioned(got any, want bool) {
+	c.t.Helper()
+	if strings.Contains(fmt.Sprint(got), "absentee") != want {
+		c.t.Errorf("%v; want the absentee in it: %t", got, want)
+	}
+}
+
+func (c *awayCluster) progress() wire.SecureProgress {
+	c.t.Helper()
+	return servertest.AnswerTo[wire.SecureStatus](c.t, c.leader.Methods, wire.MethodSecureStatus, &wire.SecureStatusRequest{}).Datacenters[0]
+}
+
+func (c *awayCluster) rotateCA() wire.CAChangeReply {
+	c.t.Helper()
+	return servertest.AnswerTo[wire.CAChangeReply](c.t, c.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+}
+
+func (c *awayCluster) finishCA(force bool) (reply wire.CAChangeReply, err error) {
+	err = c.leader.Call(c.t.Context(), wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Force: force}, &reply)
+	return reply, err
+}
+
+func (a *authorityCluster) cas() int {
+	_, roots := a.leader.Raft.FSM.State().CARoots(nil)
+	return len(roots)
+}
+
+// keyPhase begins a phase of a change of the gossip key, and returns at once who is missing.
+func (c *awayCluster) keyPhase(phase wire.KeyPhase, without ...string) (reply wire.KeyPhaseReply) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+	c.leader.Raft.Locked(func() { c.leader.Raft.AfterApply = cancel })
+	change := wire.KeyChange{Phase: phase, Key: "00112233aabbccdd", Origin: "dc1", Without: without}
+	if err := c.leader.Call(ctx, wire.MethodSecureKeyPhase, &wire.KeyPhaseRequest{Change: change}, &reply); err != nil {
+		c.t.Fatal(err)
+	}
+	return reply
+}
+
+// clusterChange is a change of the whole cluster.
+type clusterChange struct {
+	method  string
+	options func(*testing.T) servertest.Options // may be nil
+	check   func(*testing.T, *awayCluster)
+}
+
+func withGossip(t *testing.T) servertest.Options {
+	return servertest.Options{LAN: openPool(t, gossip.LAN)}
+}
+
+var clusterChanges = map[string]clusterChange{
+	"secure": {wire.MethodSecureSet, nil, func(t *testing.T, c *awayCluster) {
+		c.decide(wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady, Settled: true})
+		c.wantNamed(c.progress().Away)
+		servertest.AnswerTo[wire.SecureSetReply](t, c.leader.Methods, wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict})
+		c.wantNamed(c.progress().Away)
+		c.wantMentioned(c.progress().Waiting, c.away && !c.issued)
+		c.wantMentioned(c.plan().Servers, false) // whoever takes its name in gossip would get the key of the CA
+	}},
+	"secure -except": {wire.MethodSecureSet, nil, func(t *testing.T, c *awayCluster) {
+		c.decide(wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady, Settled: true})
+		req := &wire.SecureSetRequest{Target: wire.SecureStrict, Except: []string{"absentee"}}
+		servertest.AnswerTo[wire.SecureSetReply](t, c.leader.Methods, wire.MethodSecureSet, req)
+		c.wantNamed(c.progress().Away)
+		c.wantMentioned(c.progress().Waiting, false)
+		c.wantMentioned(c.plan().Servers, false)
+	}},
+	"secure -to=plain": {wire.MethodSecureStatus, nil, func(_ *testing.T, c *awayCluster) {
+		c.decide(wire.SecurePlan{Step: wire.SecureSending, Target: wire.SecurePlain, Lowering: true})
+		c.wantNamed(c.progress().Away)
+		c.wantMentioned(c.progress().Waiting, c.away)
+	}},
+	"keyring -rotate": {wire.MethodSecureKeyPhase, nil, func(_ *testing.T, c *awayCluster) {
+		c.wantMentioned(c.keyPhase(wire.KeysUse).Waiting, false)
+		reply := c.keyPhase(wire.KeysRemove)
+		c.wantNamed(reply.Away)
+		c.wantMentioned(reply.Waiting, c.away && !c.issued)
+	}},
+	"keyring -rotate through gossip": {
+		wire.MethodSecureRotateKeys,
+		func(t *testing.T) servertest.Options {
+			lan := openPoolWith(t, gossip.LAN, gossip.KeyringConfig{Key: keyA, VerifyOutgoing: true})
+			return servertest.Options{LAN: lan, Members: []serf.Member{servertest.Client("without-tls", "10.0.0.7")}}
+		},
+		func(t *testing.T, c *awayCluster) {
+			var reply wire.RotateKeysReply
+			err := c.leader.Call(t.Context(), wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &reply)
+			switch shutsOutServer := c.server && !c.issued; {
+			case shutsOutServer:
+				c.wantMentioned(err, true)
+			case err != nil:
+				t.Error(err)
+			default:
+				c.wantNamed(reply.Away)
+			}
+		},
+	},
+	"keyring by hand": {wire.MethodInternalKeyringOperation, withGossip, func(t *testing.T, c *awayCluster) {
+		old, next := base64.StdEncoding.EncodeToString(keyA), base64.StdEncoding.EncodeToString(keyB)
+		for _, req := range []wire.KeyringRequest{
+			{Operation: wire.KeyringInstall, Key: next}, {Operation: wire.KeyringList},
+			{Operation: wire.KeyringUse, Key: next}, {Operation: wire.KeyringRemove, Key: old},
+		} {
+			reply := servertest.AnswerTo[wire.KeyringResponses](t, c.leader.Methods, wire.MethodInternalKeyringOperation, &req)
+			c.wantNamed(reply.Responses[0].Away)
+		}
+	}},
+	"authority rotate": {wire.MethodAuthorityRotateCA, nil, func(_ *testing.T, c *awayCluster) { c.wantNamed(c.rotateCA().Away) }},
+	"authority rotate -finish": {wire.MethodAuthorityDropOldCAs, nil, func(t *testing.T, c *awayCluster) {
+		c.rotateCA()
+		_, err := c.finishCA(false)
+		c.wantMentioned(err, c.away)
+		if kept := c.cas() == 2; kept != c.away || errors.Is(err, wire.ErrOldCANeeded) != c.away {
+			t.Errorf("%v; the old CA is kept: %t", err, kept)
+		}
+	}},
+	"authority rotate -finish -force": {wire.MethodAuthorityDropOldCAs, nil, func(t *testing.T, c *awayCluster) {
+		c.rotateCA()
+		reply, err := c.finishCA(true)
+		c.wantNamed(reply.Away)
+		if err != nil || c.cas() != 1 {
+			t.Errorf("%v; there are %d CAs", err, c.cas())
+		}
+		if _, err := c.finishCA(false); err != nil {
+			t.Errorf("the repetition: %v", err)
+		}
+	}},
+	"the old CA expires": {
+		wire.MethodAuthorityDropOldCAs,
+		func(*testing.T) servertest.Options { return servertest.Options{TTL: time.Nanosecond} },
+		func(t *testing.T, c *awayCluster) {
+			c.rotateCA()
+			ctx, cancel := context.WithCancel(t.Context())
+			var expiry sync.WaitGroup
+			defer expiry.Wait()
+			defer cancel()
+			expiry.Go(func() { c.leader.Security.ExpireCAs(ctx) })
+			if c.issued { // its certificate has expired, too
+				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
+				return
+			}
+			expect.Eventually(t, "the log says who needs the old CA", func() bool { return strings.Contains(c.log.Tail(60), "absentee (it is away") })
+		},
+	},
+	"evict a client": {wire.MethodSecureKeyPhase, nil, func(_ *testing.T, c *awayCluster) {
+		reply := c.keyPhase(wire.KeysRemove, "web")
+		c.wantNamed(reply.Away)
+		c.wantMentioned(reply.Waiting, false) // the thief has the old key
+	}},
+	"evict a server": {wire.MethodSecureEvict, withGossip, func(t *testing.T, c *awayCluster) {
+		reply, err := c.evict(t.Context(), "s2", false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.wantMentioned(reply.Rejoin, c.away)
+	}},
+	"evict the absentee": {wire.MethodAuthorityRevoke, nil, func(t *testing.T, c *awayCluster) {
+		reply := servertest.AnswerTo[wire.RevokeReply](t, c.leader.Methods, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: "absentee"})
+		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != c.server {
+			t.Errorf("%+v, %+v", reply, r) // the eviction of a server must replace the CA
+		}
+	}},
+}
+
+// Each change of the whole cluster names the agents that are away, and does not shut out a server by surprise.
+func TestChangesWhileAgentsAreAway(t *testing.T) {
+	t.Parallel()
+	for name, change := range clusterChanges {
+		for who, absentee := range absentees {
+			t.Run(name+" with "+who, func(t *testing.T) {
+				t.Parallel()
+				var o servertest.Options
+				if change.options != nil {
+					o = change.options(t)
+				}
+				change.check(t, startWithAbsentee(t, absentee, o))
+			})
+		}
+	}
+}
+
+// A new method of this package needs a row in clusterChanges, unless it leaves nobody out.
+func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
+	t.Parallel()
+	covered := []string{
+		wire.MethodAuthorityJoin, wire.MethodAuthorityRenew, wire.MethodAuthorityKey, wire.MethodSecurePlan, wire.MethodSecureConfirm,
+		wire.MethodSecureAdopt, wire.MethodSecureWANKeys, wire.MethodSecureGossipKey, // an agent asks for itself
+		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityListTokens,
+		wire.MethodAuthorityUseCA, // the old CA stays
+	}
+	for _, change := range clusterChanges {
+		covered = append(covered, change.method)
+	}
+	for method := range wire.Methods {
+		service, _, _ := strings.Cut(method, ".")
+		if slices.Contains([]string{"Secure", "Authority"}, service) && !slices.Contains(covered, method) {
+			t.Errorf("%s has no row", method)
+		}
+	}
+}
+
+// Through gossip, a datacenter without a live server would never get the new key.
+func TestKeyChangeThroughGossipWhileADatacenterIsAway(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "datacenters.json")
+	if err := os.WriteFile(file, fmt.Appendf(nil, `{"WAN": {"dc2": %q}}`, time.Now().Format(time.RFC3339)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	lan := openPoolWith(t, gossip.LAN, gossip.KeyringConfig{Key: keyA, VerifyOutgoing: true})
+	a := startAuthorityWith(t, servertest.Options{
+		LAN: lan, WAN: openPool(t, gossip.WAN), Members: []serf.Member{servertest.Client("without-tls", "10.0.0.7")},
+		Datacenters: secureplan.Memory{File: file, ForgetAfter: time.Hour},
+	})
+	err := a.leader.Call(t.Context(), wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &wire.RotateKeysReply{})
+	keys, _ := lan.Keys()
+	if err == nil || !strings.Contains(err.Error(), "no server of datacenter dc2 answers") || !bytes.Equal(keys[0], keyA) {
+		t.Error(err)
+	}
+}
+
+// The cluster forgets a machine that it has shut out. A repeated eviction still knows it, and never a wrong name.
+func TestRepeatedEvictionKnowsTheMachine(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, openPool(t, gossip.LAN), nil, strict(servertest.Client("web", "10.0.0.5")))
+	for node, known := range map[string]bool{"web": true, "misspelt": false} {
+		a.leader.Raft.See(strict(servertest.Client("web", "10.0.0.5")))
+		for attempt := range 3 {
+			a.decide(wire.SecurePlan{}) // the change of the gossip key is over
+			if reply, err := a.evict(t.Context(), node, false); err != nil || reply.Known != known || reply.Server {
+				t.Errorf("%s, attempt %d: %+v, %v", node, attempt, reply, err)
+			}
+			a.leader.Raft.See()
+		}
+	}
+}
+
+// Each attempt to shut out a server makes a CA. The next attempt works although the cluster has as many as it can have.
+func TestEvictionAfterSeveralAttempts(t *testing.T) {
+	t.Parallel()
+	c := startWithAbsentee(t, absentee{status: serf.StatusLeft}, withGossip(t))
+	for range 3 {
+		c.rotateCA()
+	}
+	if _, err := c.evict(t.Context(), "s2", false); err != nil || c.cas() != 1 {
+		t.Errorf("%v; there are %d CAs", err, c.cas())
+	}
+}
+
+// The leader loses the lead while the gossip key changes. The eviction does not end half done: it begins again at the next leader.
+func TestEvictionOutlastsItsLeader(t *testing.T) {
+	t.Parallel()
+	a := startAuthorityWith(t, servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Hour})
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	term, depose := context.WithCancel(ctx)
+	depose()
+	a.leader.Security.Lead(term) // the eviction waits for the next term
+	term, depose = context.WithCancel(ctx)
+	defer depose()
+	tasks.Go(func() { a.leader.Security.Lead(term) })
+	tasks.Go(func() {
+		_ = a.leader.Call(ctx, wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
+	})
+	expect.Eventually(t, "the gossip key changes", func() bool { return a.plan().Keys.Key != "" })
+	first := a.leader.Raft.FSM.State().Revocation("web").ModifyIndex
+	a.c.Lead(a.follower.Raft)
+	depose()
+	expect.Eventually(t, "the next leader repeats the eviction", func() bool {
+		return a.follower.Raft.FSM.State().Revocation("web").ModifyIndex > first
+	})
+}
+
+// The connection to the leader ends when the hold timeout is over, as it may when the old CA is dropped.
+func TestEvictionOutlastsItsConnection(t *testing.T) {
+	t.Parallel()
+	o := servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Nanosecond, AutoEncrypt: true} // the leader refuses the last steps
+	_, leader, follower := twins(t, o)
+	leader.Raft.Locked(func() { leader.Raft.AfterApply = sync.OnceFunc(leader.Listener.Cut) })
+	err := follower.Call(t.Context(), wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
+	if err == nil || !strings.Contains(err.Error(), "auto_encrypt.allow_tls") {
+		t.Errorf("%v, want the answer of the leader", err)
+	}
+}
+
+// A leader that is cut off while the gossip key changes does not claim to know for whom the change waits.
+func TestKeyChangeAtADeposedLeader(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, openPool(t, gossip.LAN), nil)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	a.leader.Raft.Locked(func() { a.leader.Raft.AfterApply = func() { a.c.Lead(nil); cancel() } })
+	err := a.leader.Call(ctx, wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &wire.RotateKeysReply{})
+	if err == nil || !strings.Contains(err.Error(), "The next one goes on by itself") {
+		t.Error(err)
+	}
+}
+
+// The caller has lost its connection, and asks again while the leader replaces the CA.
+func TestEvictionWaitsWhileTheCAIsReplaced(t *testing.T) {
+	t.Parallel()
+	o := servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Millisecond}
+	_, leader, follower := twins(t, o)
+	guard := &leader.Security.Certificates.Guard
+	guard.Begin(nil, "web")
+	defer guard.End()
+	err := follower.Call(t.Context(), wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
+	if !rpc.Retryable(err) || !strings.Contains(err.Error(), "its CA is replaced") {
+		t.Errorf("%v, want an error after which callers try again", err)
+	}
+}

@@ -1,0 +1,180 @@
+package certificates
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
+	"lictor/agent/server/call"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file decides which additional names and addresses (SANs) the certificate of a client agent gets: auto_encrypt.dns_san
+// and ip_san, auto_config.dns_sans and ip_sans. With the name of another node or service, the agent could impersonate the
+// owner, so such a name is left out. The agent still starts, because only programs that use the name need it.
+
+// refuseRoleNames returns an error if a client agent asks for the name of the servers or the operators of this datacenter.
+func (iss *Issuer) refuseRoleNames(r *tlsutil.NamedRequest) error {
+	for _, name := range r.DNSNames {
+		for _, role := range []string{"server", "cli"} {
+			if strings.HasSuffix("."+plainName(name), "."+role+"."+iss.cfg.Datacenter+"."+plainName(iss.cfg.Domain)) {
+				return fmt.Errorf("no client agent can have the name %.80q: "+
+					"remove it from auto_encrypt.dns_san or auto_config.dns_sans", name)
+			}
+		}
+	}
+	return nil
+}
+
+// plainName returns a DNS name in lower case and without a final dot.
+func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+
+// applicant is a client agent that asks for additional names.
+type applicant struct {
+	node   string
+	from   netip.Addr  // the address of its call; zero if another server has forwarded the call
+	rights *acl.Caller // of its token
+}
+
+// applicantKey is the key of applicant.from in a context.
+type applicantKey struct{}
+
+func withApplicantAddr(ctx context.Context, from netip.Addr) context.Context {
+	return context.WithValue(ctx, applicantKey{}, from)
+}
+
+func applicantAddr(ctx context.Context) netip.Addr {
+	from, _ := ctx.Value(applicantKey{}).(netip.Addr)
+	return from
+}
+
+// sharesMachineWith reports whether the applicant is the member m, or runs on the same machine.
+func (a applicant) sharesMachineWith(m *serf.Member) bool {
+	sameMachine := a.from.IsValid() && members.CallsFrom(m, a.from)
+	return sameMachine || wire.SameName(m.Name, a.node)
+}
+
+// addNames adds to m the names and addresses that the applicant may have. It logs the refused ones.
+func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ips []net.IP) {
+	leaveOut := func(name, reason string) {
+		if iss.logLimit.Allow("additional name", a.node) {
+			iss.log.Warn("the certificate of a client agent lacks a name that it has asked for",
+				"node", a.node, "name", call.Printable(name), "reason", reason)
+		}
+	}
+	// Authority.Issue puts these names and 127.0.0.1 into every certificate, so they are skipped here.
+	defaultNames := []string{"localhost", iss.clientName(), plainName(a.node) + "." + iss.clientName()}
+	for _, name := range names {
+		if slices.Contains(defaultNames, plainName(name)) {
+			continue
+		}
+		if reason := iss.nameConflict(a, name); reason != "" {
+			leaveOut(name, reason)
+			continue
+		}
+		m.DNSNames = append(m.DNSNames, plainName(name))
+	}
+	for _, ip := range ips {
+		if ip.Equal(net.IPv4(127, 0, 0, 1)) {
+			continue
+		}
+		addr, _ := netip.AddrFromSlice(ip)
+		live := members.Live(iss.cfg.MembersAt(addr.Unmap()))
+		owner := slices.IndexFunc(live, func(o serf.Member) bool { return !a.sharesMachineWith(&o) })
+		if owner >= 0 && !ip.IsLoopback() {
+			leaveOut(ip.String(), "it is the address of the live member "+live[owner].Name)
+			continue
+		}
+		m.IPs = append(m.IPs, ip)
+	}
+}
+
+// nameConflict returns why the applicant cannot have a DNS name, or "" if it can. A name that the cluster's DNS resolves to a
+// service, a prepared query or another node needs the right to write that object. A name that may mean a live member on another
+// machine is refused.
+func (iss *Issuer) nameConflict(a applicant, name string) string {
+	if strings.Contains(name, "*") {
+		return "a wildcard is also valid for the names of other agents"
+	}
+	if !tlsutil.IsDNSName(strings.TrimSuffix(name, ".")) {
+		return "it is not a DNS name"
+	}
+	name = plainName(name)
+	host, _, _ := strings.Cut(name, ".")
+	nodes := []string{name, host} // the members whose name it may be
+	if inside, ok := iss.cutDomain(name); ok {
+		labels := strings.Split(inside, ".")
+		if namesRole(labels) {
+			return "names of this form give a role in the cluster"
+		}
+		res, object, dc := lookupOf(labels)
+		switch {
+		case res == 0: // the cluster's DNS finds no object under this name
+		case dc != "" && dc != iss.cfg.Datacenter:
+			return "it is a name in another datacenter"
+		case res == acl.Node && wire.SameName(object, a.node):
+			return ""
+		case !a.rights.May(res, object, acl.Write):
+			return fmt.Sprintf("the token of the agent lacks %s:write on %q", res, object)
+		case res == acl.Node:
+			nodes = []string{object}
+		default:
+			return ""
+		}
+	}
+	for _, node := range nodes {
+		if m := iss.liveMember(node); m != nil && !a.sharesMachineWith(m) {
+			return "it is the name of the live member " + m.Name
+		}
+	}
+	return ""
+}
+
+// cutDomain returns the part of a name before the cluster's domain. If both Domain and AltDomain match, the longer domain counts.
+func (iss *Issuer) cutDomain(name string) (inside string, found bool) {
+	for _, domain := range []string{iss.cfg.Domain, iss.cfg.AltDomain} {
+		before, matches := strings.CutSuffix(name, "."+plainName(domain))
+		isLongestDomain := !found || len(before) < len(inside)
+		if matches && isLongestDomain {
+			inside, found = before, true
+		}
+	}
+	return inside, found
+}
+
+// namesRole reports whether a name has the form [<node>.]<role>.<datacenter>.<domain>, for any datacenter. labels are those
+// before the domain. Longer names that begin with "server" count, too, because servers of Consul have such names.
+func namesRole(labels []string) bool {
+	if len(labels) < 2 {
+		return false
+	}
+	return labels[0] == "server" || slices.Contains([]string{"server", "client", "cli"}, labels[len(labels)-2])
+}
+
+// lookupOf returns the node, service or prepared query that the cluster's DNS finds under a name, and the datacenter if the name
+// has one. labels are those before the domain. res is 0 if the name is not that of such an object.
+func lookupOf(labels []string) (res acl.Resource, object, dc string) {
+	for i := len(labels) - 1; i > 0; i-- {
+		if rest := labels[i+1:]; len(rest) > 0 {
+			dc = rest[0] // the datacenter follows the kind of object, as <dc> or as <dc>.dc
+		}
+		switch labels[i] {
+		case "node":
+			return acl.Node, strings.Join(labels[:i], "."), dc
+		case "query":
+			return acl.Query, strings.Join(labels[:i], "."), dc
+		case "service", "connect", "virtual", "ingress":
+			return acl.Service, labels[i-1], dc // any earlier labels are tags
+		}
+	}
+	return 0, "", ""
+}

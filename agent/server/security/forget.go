@@ -1,0 +1,108 @@
+package security
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/gossip"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file removes revoked and evicted machines from the gossip pools and from the catalog.
+
+// Times for removing a machine from the member list.
+const (
+	forgetWait  = 20 * time.Second // how long evict waits until the machine is gone
+	forgetEvery = time.Second
+	forgetFor   = time.Hour // how long after a revocation the leader removes the machine; a later failure is an ordinary outage
+)
+
+// awaitForgotten waits until the leader has removed a node from the member list and from the catalog. It reports
+// whether the node is gone.
+func (e *Enforcer) awaitForgotten(ctx context.Context, node string) bool {
+	ctx, cancel := context.WithTimeout(ctx, forgetWait)
+	defer cancel()
+	for {
+		_, n := e.cfg.State().Node(nil, node)
+		if n == nil && len(e.cfg.MembersNamed(node)) == 0 {
+			return true
+		}
+		if !sleep.For(ctx, forgetEvery/4) {
+			return false
+		}
+	}
+}
+
+// announceLeave tells the servers of all datacenters that a server has left. WAN gossip is slow, and would show the server as
+// alive for half a minute. The evicted machine cannot refute the message without the new gossip key.
+func (e *Enforcer) announceLeave(node string) {
+	for _, p := range e.cfg.Remote() {
+		m := members.Named(p.Members(), node+"."+e.cfg.Datacenter)
+		if m == nil || m.Status != serf.StatusAlive {
+			continue
+		}
+		if err := p.ForceLeave(m.Name, false); err != nil {
+			e.log.Debug("could not tell others that a machine was shut out", "member", m.Name, "error", err)
+		}
+	}
+}
+
+// forgetRevoked removes machines whose certificates were revoked from the gossip pools and from the catalog, as soon as gossip
+// shows them as failed or left. It returns when ctx ends.
+func (e *Enforcer) forgetRevoked(ctx context.Context) {
+	for ctx.Err() == nil {
+		ws := state.NewWatchSet()
+		_, revoked := e.cfg.State().Revocations(ws)
+		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.isBack(r) })
+		if len(recent) == 0 {
+			ws.WatchCtx(ctx)
+			continue
+		}
+		for _, r := range recent {
+			e.forgetNode(ctx, r.Node)
+		}
+		ws.WatchFor(ctx, forgetEvery)
+	}
+}
+
+// isBack reports whether a machine has joined again with a join token since its certificates were revoked.
+func (e *Enforcer) isBack(r *wire.Revocation) bool {
+	_, tokens := e.cfg.State().JoinTokens(nil)
+	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
+		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool {
+			return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time)
+		})
+	})
+}
+
+func (e *Enforcer) forgetNode(ctx context.Context, node string) {
+	prune := func(pool *gossip.Pool, name string) {
+		m := members.Named(pool.MembersNamed(name), name)
+		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member would refute the message
+			return
+		}
+		if err := pool.ForceLeave(m.Name, true); err != nil && ctx.Err() == nil {
+			e.log.Warn("could not remove a machine from the member list", "member", m.Name, "error", err)
+		}
+	}
+	prune(e.cfg.LAN, node)
+	for _, p := range e.cfg.Remote() {
+		prune(p, node+"."+e.cfg.Datacenter)
+	}
+	_, n := e.cfg.State().Node(nil, node)
+	if n == nil || len(e.cfg.MembersNamed(node)) > 0 {
+		return
+	}
+	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: n.Node}
+	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, req, nil)
+	if err != nil && ctx.Err() == nil {
+		e.log.Warn("could not remove a machine from the catalog", "node", n.Node, "error", err)
+	}
+}

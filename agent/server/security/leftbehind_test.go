@@ -1,0 +1,231 @@
+package security_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
+)
+
+// adoptionKey returns the fingerprint that an agent announces.
+func (n newcomer) adoptionKey(t testing.TB) string {
+	t.Helper()
+	_, hash, err := certificates.KeyAndHash(n.request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return members.AdoptionKeyOf(hash)
+}
+
+// failedInPlaintext returns a member that has failed without a certificate. It has announced key, unless that is "".
+func failedInPlaintext(m serf.Member, key string) serf.Member {
+	tags := members.ParseTags(m.Tags)
+	tags.AdoptionKey, tags.Encryption = key, members.Encryption{Gossip: tlsutil.Plain, RPC: tlsutil.Plain}
+	m.Tags, m.Status = tags.Map(), serf.StatusFailed
+	return m
+}
+
+// lead runs the leader's part of lictor secure until the test ends.
+func (a *authorityCluster) lead() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var leading sync.WaitGroup
+	leading.Go(func() { a.leader.Security.Lead(ctx) })
+	a.t.Cleanup(func() { cancel(); leading.Wait() })
+}
+
+func (a *authorityCluster) leftBehind() []state.LeftClient {
+	return a.leader.Raft.FSM.State().LeftBehind(nil)
+}
+
+func (a *authorityCluster) noteLeftBehind(clients ...state.LeftClient) {
+	a.t.Helper()
+	if _, err := a.leader.Raft.ApplyEntry(a.t.Context(), fsm.MetadataEntry(state.LeftBehindChange(clients))); err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+func (a *authorityCluster) revoke(node string) {
+	a.t.Helper()
+	servertest.AnswerTo[wire.RevokeReply](a.t, a.leader.Methods, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: node})
+}
+
+// The steps go on without a client that is down only if a live one could get a certificate, too.
+func TestWhoIsLeftBehind(t *testing.T) {
+	t.Parallel()
+	key := newNewcomer(t).adoptionKey(t)
+	client := failedInPlaintext(servertest.Client("absentee", "10.0.0.3"), key)
+	server := failedInPlaintext(servertest.ServerMember("absentee", "id", "10.0.0.3:8300"), key)
+	ready := wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady}
+	for name, row := range map[string]struct {
+		member                   serf.Member
+		plan                     wire.SecurePlan
+		refusesPlaintext, stolen bool
+		noted                    bool // otherwise the steps wait
+	}{
+		"a client":                    {member: client, plan: ready, noted: true},
+		"a client without a key":      {member: failedInPlaintext(client, ""), plan: ready},
+		"a server":                    {member: server, plan: ready},
+		"a revoked client":            {member: client, plan: ready, stolen: true},
+		"on the way down":             {member: client, plan: wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureReady, Lowering: true}},
+		"at the last step":            {member: client, plan: wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict}},
+		"servers that were strict":    {member: client, plan: ready, refusesPlaintext: true},
+		"a key with the wrong length": {member: failedInPlaintext(client, key+"a"), plan: ready},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			lan := openPoolWith(t, gossip.LAN, gossip.KeyringConfig{})
+			if row.refusesPlaintext {
+				lan = openPool(t, gossip.LAN)
+			}
+			a := startAuthority(t, lan, nil, row.member)
+			if row.stolen {
+				a.revoke("absentee")
+			}
+			row.plan.Except = []string{"alive"} // it would never confirm
+			a.decide(row.plan)
+			status := servertest.AnswerTo[wire.SecureStatus](t, a.leader.Methods, wire.MethodSecureStatus, &wire.SecureStatusRequest{})
+			progress := status.Datacenters[0]
+			waits := slices.ContainsFunc(progress.Waiting, func(w wire.SecureWaiting) bool { return w.Node == "absentee" })
+			if waits == row.noted || len(progress.Away) != 1 || progress.Away[0].Adopts != row.noted {
+				t.Fatalf("the steps wait for %+v; away are %+v", progress.Waiting, progress.Away)
+			}
+			if !row.noted {
+				return
+			}
+			a.lead()
+			expect.Eventually(t, "the step is done", func() bool { return a.plan().Settled })
+			if list := a.leftBehind(); len(list) != 1 || list[0].Node != "absentee" || list[0].Key != key {
+				t.Errorf("the leader has noted %+v", list)
+			}
+		})
+	}
+}
+
+// In a strict cluster, only the holder of a noted key gets a certificate without a join token, for a client with the noted name.
+func TestWhoIsAdoptedLate(t *testing.T) {
+	t.Parallel()
+	agent, thief := newNewcomer(t), newNewcomer(t)
+	type request struct {
+		name        string
+		server      bool
+		key, prover newcomer
+		note        state.LeftClient
+		plan        wire.SecurePlan
+		revoked     bool
+	}
+	for name, change := range map[string]func(*request){
+		"the agent":                 nil,
+		"another key":               func(r *request) { r.key, r.prover = thief, thief },
+		"a copy of the request":     func(r *request) { r.prover = thief },
+		"another name":              func(r *request) { r.name = "alive" },
+		"as a server":               func(r *request) { r.server = true },
+		"too late":                  func(r *request) { r.note.Until = time.Now().Add(-time.Second) },
+		"revoked":                   func(r *request) { r.revoked = true },
+		"left out by an operator":   func(r *request) { r.plan.Except = []string{"web"} },
+		"the cluster has gone back": func(r *request) { r.plan.Step, r.plan.Target = wire.SecurePlain, wire.SecurePlain },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := request{
+				name: "WEB", key: agent, prover: agent,
+				note: state.LeftClient{Node: "web", Key: agent.adoptionKey(t), Until: time.Now().Add(time.Hour)},
+				plan: wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true},
+			}
+			if change != nil {
+				change(&r)
+			}
+			a := startAuthority(t, openPool(t, gossip.LAN), nil)
+			a.decide(r.plan)
+			a.noteLeftBehind(r.note)
+			if r.revoked {
+				a.revoke("web")
+			}
+			reply, err := a.adopt(a.leader, "127.0.0.2", r.name, r.server, r.key, r.prover)
+			if change != nil {
+				if err == nil || reply.Membership.Certificate != "" {
+					t.Errorf("it has got a certificate; %v", err)
+				}
+				return
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			names := parse(t, reply.Membership.Certificate).DNSNames
+			if !slices.Contains(names, "web.client.dc1.consul") || len(reply.CA) > 0 {
+				t.Errorf("its certificate has %v; it has got the key of the CA: %t", names, len(reply.CA) > 0)
+			}
+
+			a.revoke("web")
+			a.enforce()
+			if _, err := a.renew(a.leader, reply.Membership.Certificate, agent, agent); err == nil {
+				t.Error("its certificate outlives a revocation")
+			}
+		})
+	}
+}
+
+// The leader drops each note that is of no use any more, and keeps the others.
+func TestNotesAboutClientsEnd(t *testing.T) {
+	t.Parallel()
+	key := newNewcomer(t).adoptionKey(t)
+	var pool []serf.Member
+	var notes []state.LeftClient
+	for name, change := range map[string]func(*serf.Member, *state.LeftClient){
+		"kept":          func(*serf.Member, *state.LeftClient) {},
+		"kept-restarts": func(m *serf.Member, c *state.LeftClient) { m.Status, c.HasLeft = serf.StatusLeft, true },
+		"kept-unknown":  func(m *serf.Member, _ *state.LeftClient) { m.Name = "another" }, // the leader has restarted
+		"expired":       func(_ *serf.Member, c *state.LeftClient) { c.Until = time.Now().Add(-time.Second) },
+		"forced-out":    func(m *serf.Member, _ *state.LeftClient) { m.Status = serf.StatusLeft },
+		"revoked":       func(*serf.Member, *state.LeftClient) {},
+		"back": func(m *serf.Member, _ *state.LeftClient) {
+			m.Tags[members.EncryptionTag] = members.Encryption{
+				Gossip: tlsutil.Strict, Key: gossip.Fingerprint(keyA), RPC: tlsutil.Strict, Role: "client", NotAfter: 30000, Issued: true,
+			}.String()
+		},
+	} {
+		m := failedInPlaintext(servertest.Client(name, "10.0.0.3"), key)
+		note := state.LeftClient{Node: name, Key: key, Until: time.Now().Add(time.Hour)}
+		change(&m, &note)
+		pool, notes = append(pool, m), append(notes, note)
+	}
+	a := startAuthority(t, openPool(t, gossip.LAN), nil, pool...)
+	a.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
+	a.noteLeftBehind(notes...)
+	a.revoke("revoked")
+	a.lead()
+	expect.Eventually(t, "the leader drops notes", func() bool { return len(a.leftBehind()) < len(notes) })
+	var kept []string
+	for _, c := range a.leftBehind() {
+		kept = append(kept, c.Node)
+	}
+	slices.Sort(kept)
+	if want := []string{"kept", "kept-restarts", "kept-unknown"}; !slices.Equal(kept, want) {
+		t.Errorf("the leader keeps %v, want %v", kept, want)
+	}
+}
+
+// The thief of a server could have noted a key of his own.
+func TestEvictionOfAServerEndsAllNotes(t *testing.T) {
+	t.Parallel()
+	c := startWithAbsentee(t, absentee{}, withGossip(t))
+	c.noteLeftBehind(state.LeftClient{Node: "invented", Key: newNewcomer(t).adoptionKey(t), Until: time.Now().Add(time.Hour)})
+	if _, err := c.evict(t.Context(), "s2", false); err != nil {
+		t.Fatal(err)
+	}
+	if list := c.leftBehind(); len(list) > 0 {
+		t.Errorf("the leader keeps %+v", list)
+	}
+}

@@ -1,0 +1,155 @@
+package secureplan
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file tells which agents are away (down, but expected back), and whether they can catch up with the steps and keys that they
+// miss. Every cluster-wide change must use these functions instead of the member list of gossip. That list is not enough: seconds
+// after a server has failed, autopilot marks it as left, and later gossip forgets it, although the server may still come back.
+
+// Members returns the members of this datacenter. The list includes each lost server (see state.Lost) as a failed member.
+func (k *Keeper) Members() []serf.Member {
+	list := k.cfg.Members()
+	for _, lost := range k.cfg.State().Lost().Servers {
+		renamed := slices.ContainsFunc(list, func(m serf.Member) bool { return m.Status == serf.StatusAlive && m.Tags["id"] == lost.ID })
+		switch m := members.Named(list, lost.Node); {
+		case renamed: // the server is alive with the same ID, perhaps under another name
+		case m == nil:
+			list = append(list, k.placeholder(lost, list))
+		case m.Status != serf.StatusAlive:
+			m.Status = serf.StatusFailed
+		}
+	}
+	return list
+}
+
+// placeholder returns a member entry for a lost server that gossip has forgotten. The server's encryption tag is lost too, so
+// the entry gets the tag of this server.
+func (k *Keeper) placeholder(lost wire.LostServer, list []serf.Member) serf.Member {
+	tags := map[string]string{"role": members.RoleServer, "dc": k.cfg.Datacenter, "id": lost.ID}
+	if self := slices.IndexFunc(list, func(m serf.Member) bool { return m.Tags["id"] == k.cfg.NodeID }); self >= 0 {
+		tags[members.EncryptionTag] = list[self].Tags[members.EncryptionTag]
+	}
+	return serf.Member{Name: lost.Node, Status: serf.StatusFailed, Tags: tags}
+}
+
+// NoteCertificate records whether an agent's confirmation says that the agent has a certificate from the cluster.
+func (k *Keeper) NoteCertificate(c *wire.SecureConfirmation) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.certified[wire.Fold(c.Node)] = c.Member
+}
+
+// HasConfirmedCertificate reports whether an agent has told this leader that it has a certificate from the cluster.
+func (k *Keeper) HasConfirmedCertificate(node string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.certified[wire.Fold(node)]
+}
+
+// Outlook predicts how agents that are down can get back into the cluster. Gossip tags alone cannot tell: in a large pool, a
+// client agent announces its certificate only hours after it got it. Use an Outlook for one pass over the members.
+type Outlook struct {
+	k        *Keeper
+	plan     *wire.SecurePlan            // may be nil
+	left     map[string]state.LeftClient // the clients left behind (see leftbehind.go), by name in lower case
+	poolSize int
+}
+
+// Outlook returns an Outlook for the current state.
+func (k *Keeper) Outlook() *Outlook {
+	_, plan := k.cfg.State().SecurePlan(nil)
+	return &Outlook{k: k, plan: plan, left: k.LeftBehind(), poolSize: k.PoolSize()}
+}
+
+// PoolSize returns the number of members in any status, as members.TagsMayLag needs it.
+func (k *Keeper) PoolSize() int { return members.PoolSize(k.cfg.Lookup) }
+
+// NumLeftBehind returns how many client agents are in the list of clients left behind.
+func (o *Outlook) NumLeftBehind() int { return len(o.left) }
+
+// IsNoted reports whether the list of clients left behind has a client agent with this name.
+func (o *Outlook) IsNoted(node string) bool {
+	_, noted := o.left[wire.Fold(node)]
+	return noted
+}
+
+// Adopts reports whether a member was left behind, and can get its certificate with the key that it announces.
+func (o *Outlook) Adopts(m *members.Member) bool {
+	noted, found := o.left[wire.Fold(m.Name)]
+	return found && noted.Key == m.AdoptionKey && m.Role == members.RoleClient
+}
+
+// IsCertified reports whether a member has said that it has a certificate from the cluster. With that certificate, the member
+// can fetch the steps that it has missed.
+func (o *Outlook) IsCertified(m *members.Member) bool {
+	return m.Encryption.Issued || o.k.HasConfirmedCertificate(m.Name)
+}
+
+// MustBeCertified reports whether the plan implies that a member has a certificate from the cluster, although the member's
+// outdated tag shows no certificate. That is so if the cluster has passed the step at which clients get certificates, and the
+// member is neither excepted nor left behind.
+func (o *Outlook) MustBeCertified(m *members.Member) bool {
+	tagIsOld := members.TagsMayLag(m.Role, o.poolSize) && m.AdoptionKey != "" && m.Encryption.Role == ""
+	allHaveCertificates := o.plan.Decides() && o.plan.Step >= wire.SecureSending
+	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsNoted(m.Name)
+}
+
+// CatchesUp reports whether a member uses a certificate from the cluster, and so can fetch a gossip key that it has missed.
+func (o *Outlook) CatchesUp(m *members.Member) bool {
+	if keepsOwnCertificate(m) {
+		return false
+	}
+	return o.IsCertified(m) || o.MustBeCertified(m)
+}
+
+// HasNoKey reports whether a member has no gossip key that it could lose. Its tag must show no key. If the tag may be outdated, the
+// member may have got a key since. Under a plan, that key came with a certificate, with which the member can fetch the next key.
+// Without a plan, an operator may have configured the key, so the result is false.
+func (o *Outlook) HasNoKey(m *members.Member) bool {
+	mayHaveConfiguredKey := members.TagsMayLag(m.Role, o.poolSize) && !o.plan.Decides()
+	return m.Encryption.Known() && m.Encryption.Key == "" && !mayHaveConfiguredKey
+}
+
+// keepsOwnCertificate reports whether a member has a hand-made certificate that names a role. The cluster does not replace such
+// a certificate.
+func keepsOwnCertificate(m *members.Member) bool {
+	hasRole := m.Encryption.Role != "" && m.Encryption.Role != tlsutil.RoleNone.String()
+	return hasRole && !m.Encryption.Issued
+}
+
+// Away returns the agents of this datacenter that are away, sorted by name. The list includes a client agent that was left
+// behind even if the client has left gossip, or if this server does not know the client after a restart.
+func (k *Keeper) Away() (away []wire.AwayAgent) {
+	outlook := k.Outlook()
+	unlisted := maps.Clone(outlook.left) // after the loop: the clients left behind that gossip does not know, or shows as left
+	for _, m := range k.Members() {
+		if len(unlisted) > 0 && m.Status != serf.StatusLeft {
+			delete(unlisted, wire.Fold(m.Name))
+		}
+		if m.Status != serf.StatusFailed {
+			continue
+		}
+		member := members.Parse(m)
+		catchesUp := outlook.CatchesUp(&member)
+		away = append(away, wire.AwayAgent{
+			Node: m.Name, Datacenter: k.cfg.Datacenter, Server: member.Role == members.RoleServer,
+			CatchesUp: catchesUp, Adopts: !catchesUp && outlook.Adopts(&member),
+		})
+	}
+	for _, c := range unlisted {
+		away = append(away, wire.AwayAgent{Node: c.Node, Datacenter: k.cfg.Datacenter, Adopts: true})
+	}
+	slices.SortFunc(away, func(a, b wire.AwayAgent) int { return strings.Compare(a.Node, b.Node) })
+	return away
+}

@@ -1,0 +1,106 @@
+package server
+
+import (
+	"time"
+
+	"lictor/agent/acl/introtoken"
+	"lictor/agent/identity/authority"
+	"lictor/agent/members"
+	"lictor/agent/server/access"
+	"lictor/agent/server/call"
+	"lictor/agent/server/cluster/verification"
+	"lictor/agent/server/consensus"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/snapshots/backup"
+	"lictor/rpc"
+	"lictor/rpc/memory"
+	"lictor/rpc/wire"
+)
+
+// The agent imports no package below this one. It fills in the settings of the parts under these names.
+type (
+	RaftConfig           = consensus.Config
+	RaftSettings         = consensus.Settings
+	BoltSettings         = consensus.BoltSettings
+	ACLSettings          = access.Settings
+	CertificateSettings  = certificates.Settings
+	BackupSettings       = backup.Settings
+	RequestLimits        = call.RequestLimits
+	VerificationSettings = verification.Settings
+)
+
+// Settings is what a server needs from the agent's configuration. The settings of the parts hold only plain values here.
+// OpenLog and Configure add the functions, and the references to other parts.
+type Settings struct {
+	Node, Datacenter string
+	DataDir          string // "" if the server keeps nothing on disk
+
+	Bootstrap       bool // this server may create a cluster alone
+	BootstrapExpect int
+	HasRetryJoin    bool
+
+	Raft         RaftConfig // without the fields NodeID, DataDir, Bootstrap and Settings
+	Autopilot    wire.AutopilotConfig
+	Verification VerificationSettings
+	ACL          ACLSettings
+	Certificates CertificateSettings
+	CA           *authority.Options // nil if the cluster gets no CA
+	IntroTokens  *introtoken.Config // auto_config.authorization; nil if this server accepts no intro tokens
+
+	ReconnectTimeoutLAN, ReconnectTimeoutWAN time.Duration
+	RPCHoldTimeout, LeaveDrainTime           time.Duration
+	DefaultQueryTime, MaxQueryTime           time.Duration
+	SessionTTLMin                            time.Duration
+	Streaming                                bool // client agents may follow services
+
+	// WrittenProtections and TakeoverBlockers are described in admission.Settings and in LogSettings.
+	WrittenProtections members.Protections
+	TakeoverBlockers   func(release string) []string
+
+	Reloadable Reloadable
+}
+
+// Reloadable holds the settings that Server.Reload can change.
+type Reloadable struct {
+	Raft        RaftSettings
+	Protections members.Protections // the settings of access control that guard the server's data
+	Backup      BackupSettings
+	Port        PortLimits
+	Requests    RequestLimits
+}
+
+// PortLimits holds the configured limits of the RPC port.
+type PortLimits struct {
+	LargestValue      int // bytes of the largest value, transaction or HTTP body that the configuration permits
+	MaxConns          int // 0 means that only the memory limits the connections
+	MaxConnsPerClient int
+	HandshakeTimeout  time.Duration
+}
+
+// Sizes for the limit of a request's body. The limit is at least minBody. If larger
+// values or transactions are allowed, it is their size plus bodyRoom for the rest of the
+// request.
+const (
+	minBody  = 1 << 20
+	bodyRoom = 256 << 10
+)
+
+// requestMemory is the lowest memory limit for one peer address, in multiples of the largest request. A request needs
+// memory both for its bytes and for its decoded form.
+const requestMemory = 4
+
+// rpcLimits combines the configured limits with those that follow from the machine's memory.
+func rpcLimits(l PortLimits) rpc.Limits {
+	body := max(minBody, l.LargestValue+bodyRoom)
+	total := memory.ForRequests()
+	perPeer := max(total/4, requestMemory*int64(body))
+	conns := memory.Conns()
+	if l.MaxConns > 0 {
+		conns = min(conns, l.MaxConns)
+	}
+	return rpc.Limits{
+		MaxConns: conns, MaxTotalStreams: memory.Streams(),
+		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient,
+		BodyBytes: body, PeerMemory: perPeer, TotalMemory: max(total, 2*perPeer),
+	}
+}

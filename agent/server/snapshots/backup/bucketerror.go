@@ -1,0 +1,145 @@
+package backup
+
+import (
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+
+	smithyhttp "github.com/aws/smithy-go/transport/http"
+)
+
+// bucketError is an error response of a bucket. It contains no secret.
+type bucketError struct {
+	bucket        string
+	permission    string // the S3 permission that the request needs
+	status        int
+	code, message string
+}
+
+// Each store has its own error codes, so these regular expressions match both the code and the message. They are
+// compiled only when a request is refused.
+const (
+	wrongStyle = `(?i)virtual.?host|path.?style|SecondLevelDomain|InvalidPathAccess`
+	retained   = `(?i)object.?lock|retention|immutable|\bWORM\b|ObjectUnderActiveHold`
+)
+
+// advice says what to do about a refusal. The first row that matches counts.
+var advice = []struct {
+	refusal string
+	text    string
+}{
+	{wrongStyle, "check backup.s3.endpoint and backup.s3.addressing_style"},
+	{`\bKMS|\bkms:`,
+		"check backup.s3.kms_key_id, that the key is enabled, and that the credentials have kms:GenerateDataKey and kms:Decrypt for it"},
+	{`^(PermanentRedirect|MovedPermanently|AuthorizationHeaderMalformed|InvalidRegion|IllegalLocation)`,
+		"check backup.s3.region"},
+	{`^(NoSuchBucket|InvalidBucketName)`, "create the bucket, or check backup.s3.bucket and backup.s3.endpoint"},
+	{`^SignatureDoesNotMatch`, "check the credentials, backup.s3.region, and that no proxy changes the requests"},
+	{`^(InvalidAccessKeyId|InvalidSecurity|InvalidToken|ExpiredToken|Unauthorized)`, "check the credentials"},
+	{`^RequestTimeTooSkewed`, "set the clock of this server"},
+	{`^AccessControlListNotSupported`, "remove backup.s3.acl"},
+	{`^InvalidObjectState`, "the backup is in an archive class: restore the object with the tools of the store"},
+	{`(?i)quota|StorageFull|cap.exceeded`, "make room in the bucket, or lower backup.keep"},
+}
+
+func (e *bucketError) matches(pattern string) bool {
+	return regexp.MustCompile(pattern).MatchString(e.code + " " + e.message)
+}
+
+// HTTPStatusCode and ErrorCode tell Amazon's library whether to try again.
+func (e *bucketError) HTTPStatusCode() int { return e.status }
+func (e *bucketError) ErrorCode() string   { return e.code }
+
+func (e *bucketError) advice() string {
+	for _, row := range advice {
+		if e.matches(row.refusal) {
+			return row.text
+		}
+	}
+	denied := "check the credentials, and that they have " + e.permission
+	switch {
+	case e.status == http.StatusOK && e.code == "":
+		return "that is not an answer of S3, so check backup.s3.endpoint"
+	case e.status == http.StatusForbidden && e.permission == "s3:PutObject":
+		return denied + ". If the bucket's policy demands headers, set backup.s3.server_side_encryption, kms_key_id or acl"
+	case e.status == http.StatusForbidden:
+		return denied
+	}
+	return ""
+}
+
+func (e *bucketError) Error() string {
+	text := fmt.Sprintf("the bucket %s answers %d %s", e.bucket, e.status, http.StatusText(e.status))
+	if e.code != "" {
+		text += " (" + e.code + ")"
+	}
+	if advice := e.advice(); advice != "" {
+		text += ": " + advice
+	}
+	if e.message != "" {
+		text += fmt.Sprintf(". Its message is %q", e.message)
+	}
+	return text
+}
+
+// isRetained reports whether a bucket has refused a deletion because the object's retention period has not ended.
+func isRetained(err error) bool {
+	refused, ok := errors.AsType[*bucketError](err)
+	return ok && refused.matches(retained)
+}
+
+// errorDocument is the body of a refusal.
+type errorDocument struct {
+	XMLName       xml.Name
+	Code, Message string
+}
+
+// refusal returns the error for a response of the bucket. A response to HEAD, or from a proxy, has only a status.
+func (b *bucket) refusal(permission string, status int, said errorDocument) *bucketError {
+	if said.Code == "" && said.Message == "" {
+		said.Code = strings.ReplaceAll(http.StatusText(status), " ", "")
+	}
+	return &bucketError{
+		bucket: b.settings.Bucket, permission: permission, status: status,
+		code: regexp.MustCompile(errorCode).FindString(b.redact(said.Code)), message: b.redact(said.Message),
+	}
+}
+
+// explain turns a connection error into a message for the operator. It returns other errors unchanged.
+func (b *bucket) explain(err error) error {
+	unsent, ok := errors.AsType[*smithyhttp.RequestSendError](err)
+	if !ok {
+		return err
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("the bucket %s has not answered in time", b.settings.Bucket)
+	}
+	cause := unsent.Err
+	if withURL, ok := errors.AsType[*url.Error](err); ok {
+		cause = withURL.Err
+	}
+	return fmt.Errorf("the bucket %s cannot be reached: %w", b.settings.Bucket, cause)
+}
+
+const (
+	// errorCode matches codes such as NoSuchBucket and KMS.DisabledException.
+	errorCode = `^[\w.-]{1,64}$`
+	// tokenLike matches a signature, or a part of a session token, also with the escapes of a URL.
+	tokenLike = `[A-Za-z0-9+/=%]{40,}`
+)
+
+// maxMessage limits the length of a store's error message, in characters. The message goes into the Raft log.
+const maxMessage = 500
+
+// redact removes the credentials from a store's error message: stores quote the access key and the session token.
+func (b *bucket) redact(text string) string {
+	for _, secret := range b.secrets {
+		text = strings.ReplaceAll(text, secret, "[hidden]")
+	}
+	return fmt.Sprintf("%.*s", maxMessage, regexp.MustCompile(tokenLike).ReplaceAllString(text, "[hidden]"))
+}

@@ -1,0 +1,129 @@
+package state
+
+import (
+	"context"
+	"crypto/sha256"
+	"maps"
+	"slices"
+	"strings"
+
+	"lictor/rpc/wire"
+)
+
+// This file computes the hashes with which servers check that they have the same state. Two correct servers can differ in details,
+// such as the indexes that a restore has assigned. Those details are removed before an object is hashed.
+
+// Digests returns a SHA-256 hash of each table, by table name. Servers of the same release that have applied the same
+// log have the same digests, whichever snapshots they have restored. Digests reads the whole state, and fails only if
+// ctx ends.
+func (s *Snapshot) Digests(ctx context.Context) (map[string][]byte, error) {
+	digests := map[string][]byte{}
+	var enc canonical
+	for table := range schema().Tables {
+		hash := sha256.New()
+		for obj := range s.objects([]string{table}) {
+			if err := ctx.Err(); err != nil {
+				return nil, err
+			}
+			hash.Write(enc.encode(s.replicatedPart(obj)))
+		}
+		digests[table] = hash.Sum(nil)
+	}
+	return digests, nil
+}
+
+// replicatedPart returns the part of an object that must be the same on all servers, or nil if there is none. The rest depends on
+// which snapshots a server has restored, and on whether Consul wrote them.
+func (s *Snapshot) replicatedPart(obj any) any {
+	switch o := obj.(type) {
+	case *ScopeIndex:
+		// Only the index of the ACL bootstrap must be equal. The other indexes only wake blocking queries, and a restore changes them.
+		if o.Name != ACLBootstrapScope {
+			return nil
+		}
+	case *wire.Node:
+		return replicatedNode(*o)
+	case *Instance:
+		return &Instance{Node: fold(o.Node), Service: replicatedService(*o.Service)}
+	case *wire.HealthCheck:
+		return replicatedCheck(*o)
+	case *NodeCoordinate:
+		c := *o.Coordinate // o.Index is left out, because snapshots do not have it
+		c.Node = fold(c.Node)
+		return &c
+	case *wire.PreparedQuery:
+		// A query holds the accessor ID of its token, but after a restore it holds the secret. Once the token is
+		// deleted, the two forms cannot be matched, so both are left out. A secret is hashed only while its token exists.
+		q := *o
+		q.TokenAccessor = ""
+		if tableTokens.get(s.tx, bySecret, q.Token) == nil {
+			q.Token = ""
+		}
+		return &q
+	case *wire.ACLToken:
+		t := *o
+		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots have the names, too
+		return &t
+	case *wire.ACLRole:
+		r := *o
+		r.Policies = storedLinks(r.Policies)
+		return &r
+	case *ConsulObject:
+		return replicatedConsulObject(o)
+	// The remaining objects are stored as system metadata, which does not preserve their indexes: in a snapshot, several objects
+	// share one pair of indexes, and those without an index get one (see Snapshot.Metadata).
+	case *wire.CARoot:
+		return withoutIndexes(*o)
+	case *wire.JoinToken:
+		return withoutIndexes(*o)
+	case *wire.Revocation:
+		r := withoutIndexes(*o)
+		r.Known = false // servers of older releases do not keep this field
+		return r
+	case *wire.SecurePlan:
+		return withoutIndexes(*o)
+	case *wire.Area:
+		return withoutIndexes(*o)
+	case *ACLTokenUse:
+		return withoutIndexes(*o)
+	}
+	return obj
+}
+
+func withoutIndexes[T any](obj T) *T {
+	*indexesOf(&obj) = wire.RaftIndex{}
+	return &obj
+}
+
+// Consul before 1.10 gives nodes, services and checks new indexes when it restores a snapshot, and a server keeps those
+// indexes after a takeover. Old releases also drop the fields that they do not know. A new registration does not bring
+// back the fields that equal.go ignores. So the functions below leave out the indexes and those fields.
+
+func replicatedNode(n wire.Node) *wire.Node {
+	n.Locality = nil
+	return withoutIndexes(n)
+}
+
+func replicatedService(svc wire.NodeService) *wire.NodeService {
+	svc.Locality, svc.SocketPath = nil, ""
+	// Consul adds virtual addresses to the services of its mesh. They are not in the log.
+	svc.TaggedAddresses = maps.Clone(svc.TaggedAddresses)
+	maps.DeleteFunc(svc.TaggedAddresses, func(tag string, _ wire.ServiceAddress) bool { return strings.HasPrefix(tag, "consul-virtual") })
+	return withoutIndexes(svc)
+}
+
+func replicatedCheck(c wire.HealthCheck) *wire.HealthCheck {
+	c.Type, c.Interval, c.Timeout, c.ExposedPort, c.Since = "", "", "", 0, ""
+	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // copies from the node and the service
+	return withoutIndexes(c)
+}
+
+// replicatedConsulObject returns the kind and key of an object, and the strings in it that Lictor uses. The rest is
+// left out, because Consul adds fields and whole objects, such as virtual addresses, that are not in the log.
+func replicatedConsulObject(k *ConsulObject) any {
+	if !slices.Contains([]byte{KindMetadata, KindCARoot, KindCAKey, KindIntention, KindConfigEntry}, k.Kind) {
+		return nil
+	}
+	body, _ := k.Body.(map[string]any)
+	return &ConsulObject{Kind: k.Kind, Key: k.Key, Body: []string{Text(body, "Value"), Text(body, "RootCert"), Text(body, "PrivateKey")}}
+}

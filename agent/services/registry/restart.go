@@ -1,0 +1,169 @@
+package registry
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"lictor/agent/services/checks"
+	"lictor/internal/atomicfile"
+	"lictor/rpc/wire"
+)
+
+// This file lets checks keep their status across a restart of the agent. Even a briefly critical check takes its
+// service out of discovery, and invalidates the sessions that are tied to it.
+//
+// A TTL check has its last report on disk. The other checks get their status from a file that the agent writes when it
+// stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
+// the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own probe.
+
+const (
+	// shortRestart is the longest downtime after which the saved statuses are still trusted. After a longer downtime
+	// the services may have stopped too. Gossip needs about as long to mark a node as failed.
+	shortRestart = 10 * time.Second
+	// reportGrace is the minimum time that a TTL check waits for a report after a start, unless its TTL is shorter.
+	reportGrace = 5 * time.Second
+	// maxStatusesSize is the maximum size in bytes of the file with storedStatuses.
+	maxStatusesSize = 256 << 20
+)
+
+// lastResult is the result of a check before the restart.
+type lastResult struct {
+	Status, Output string
+
+	ttlLeft  time.Duration // of a TTL check
+	doubtful bool          // the result may be very old, so the check probes at once, and its first result counts
+}
+
+// storedStatuses is the content of the file that the agent writes when it stops.
+type storedStatuses struct {
+	Stopped time.Time
+	Checks  map[key]lastResult
+}
+
+func (f *store) statusesPath() string { return filepath.Join(f.reports, "stopped.json") }
+
+// runsByItself reports whether the agent determines the status of the check. A TTL check gets its status from an
+// outside program.
+func (e *check) runsByItself() bool { return e.runner != nil && e.def.Kind() != checks.KindTTL }
+
+// saveStatuses writes the statuses for the next start.
+func (reg *Registry) saveStatuses() {
+	saved := storedStatuses{Stopped: time.Now(), Checks: map[key]lastResult{}}
+	reg.mu.Lock()
+	for k, e := range reg.checks {
+		if e.runsByItself() && !e.undecided {
+			saved.Checks[k] = lastResult{Status: e.hc.Status, Output: e.hc.Output}
+		}
+	}
+	none := len(reg.checks) == 0
+	reg.mu.Unlock()
+	if none {
+		return
+	}
+	b, err := json.Marshal(saved)
+	if err == nil {
+		err = atomicfile.WriteUnsynced(reg.files.statusesPath(), b, 0o600)
+	}
+	if err != nil {
+		reg.log.Warn("cannot save the statuses of the checks, the next start will take them from the servers", "error", err)
+	}
+}
+
+// takeStatuses returns the statuses that saveStatuses wrote, or nil if they are older than shortRestart. It removes the
+// file, because the next result of any check makes it stale.
+func (f *store) takeStatuses() map[key]lastResult {
+	var saved storedStatuses
+	err := readFile(f.statusesPath(), maxStatusesSize, &saved)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := errors.Join(err, remove(f.statusesPath())); err != nil {
+		f.log.Warn("cannot use the saved statuses of the checks, taking them from the servers", "file", f.statusesPath(), "error", err)
+		return nil
+	}
+	if time.Since(saved.Stopped).Abs() > shortRestart {
+		return nil
+	}
+	return saved.Checks
+}
+
+// resumeFromDisk gives the checks their results from before the restart, as far as the data directory has them.
+func (reg *Registry) resumeFromDisk() {
+	saved := reg.files.takeStatuses()
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	for k, e := range reg.checks {
+		switch {
+		case e.unusable:
+		case e.def.Kind() == checks.KindTTL:
+			if report := reg.files.report(e.id); report != nil {
+				left := time.Until(time.Unix(report.Expires, 0))
+				if saved != nil { // a short restart: the program may have tried to report while the agent was down
+					left += shortRestart
+				}
+				left = min(max(left, reportGrace), e.def.TTL)
+				reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: left})
+			}
+		case e.runsByItself() && checks.ValidStatus(saved[k].Status):
+			reg.resumeLocked(e, saved[k])
+		}
+	}
+}
+
+// resumeFromCatalogLocked gives the undecided checks their results from the catalog, if the node's serfHealth check is
+// passing. Only the first comparison has an effect, because a later comparison would read back what this agent has
+// sent.
+func (reg *Registry) resumeFromCatalogLocked(remote []*wire.HealthCheck) {
+	var alive *wire.HealthCheck
+	for _, r := range remote {
+		if r.CheckID == wire.SerfHealth && r.Status == wire.HealthPassing && reg.nodeInCatalog {
+			alive = r
+		}
+	}
+	for _, r := range remote {
+		if e := reg.checks[keyOf(r.CheckID)]; alive != nil && e != nil && e.undecided {
+			// If serfHealth changed after the check did, the node has been down since the check's last change. The
+			// indexes do not tell whether that was a moment ago or months ago.
+			doubtful := r.ModifyIndex < alive.ModifyIndex
+			reg.resumeLocked(e, lastResult{Status: r.Status, Output: r.Output, doubtful: doubtful})
+		}
+	}
+	for _, e := range reg.checks {
+		e.decideLocked()
+	}
+}
+
+// resumeLocked replaces a check with a new check that starts from the last result.
+func (reg *Registry) resumeLocked(e *check, last lastResult) {
+	if reg.discardOutput {
+		last.Output = ""
+	}
+	reg.putCheckLocked(reg.newCheck(e.def, &last))
+}
+
+// decideLocked marks the status of the check as valid, and wakes the alias checks that wait for it.
+func (e *check) decideLocked() {
+	if e.undecided {
+		e.undecided = false
+		e.registry.changedLocked(e.service)
+	}
+}
+
+// awaitsTarget reports whether the alias check e follows a check that is undecided.
+func (e *check) awaitsTarget() bool {
+	reg := e.registry
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	for _, service := range []key{"", keyOf(e.def.AliasService)} {
+		for _, target := range reg.checksOf[service] {
+			aliasOfNode := service == "" && target.def.Kind() == checks.KindAlias // alias.judge ignores such a check
+			if target.undecided && target != e && !aliasOfNode {
+				return true
+			}
+		}
+	}
+	return false
+}

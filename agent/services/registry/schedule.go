@@ -1,0 +1,126 @@
+package registry
+
+import (
+	"math"
+	"math/rand/v2"
+	"time"
+)
+
+// This file schedules the anti-entropy runs, in which the agent compares its services and checks with the catalog. The
+// servers should get a bounded rate of comparisons from a cluster of any size, and no agent should wait long to send
+// its own change.
+
+// Times of comparisons.
+const (
+	syncInterval  = time.Minute // minimum time between two regular comparisons
+	syncThreshold = 128         // number of nodes above which the interval grows
+	syncFirst     = time.Second // pause before the first retry; doubles up to syncRetry
+	syncRetry     = 15 * time.Second
+	syncSoon      = 3 * time.Second // maximum delay of a comparison that was requested, in a small cluster
+	// syncShare is the time per node over which the agents spread a cluster-wide comparison. The servers then get about
+	// 100 comparisons a second.
+	syncShare = 10 * time.Millisecond
+)
+
+// intervalFactor returns how many times longer the interval is in a cluster of n nodes.
+func intervalFactor(n int) int {
+	if n <= syncThreshold {
+		return 1
+	}
+	return int(math.Ceil(math.Log2(float64(n))-math.Log2(syncThreshold))) + 1
+}
+
+// spread returns the time window over which a cluster of n nodes spreads work that every agent must do.
+func spread(n int) time.Duration { return max(syncSoon, time.Duration(n)*syncShare) }
+
+// jitter returns a random duration between d and 2d.
+func jitter(d time.Duration) time.Duration { return d + rand.N(d) }
+
+// backoff returns the next pause between attempts, which is twice the last one, up to a limit.
+func backoff(pause, limit time.Duration) time.Duration { return min(max(2*pause, syncFirst), limit) }
+
+// schedule has the time of the next comparison. Only the goroutine of sync uses it.
+type schedule struct {
+	nodes func() int
+	timer *time.Timer
+	due   time.Time // when timer fires
+
+	requested    bool          // a comparison was requested since the last one
+	unsent       bool          // this agent has a change that the servers lack
+	failingSince time.Time     // zero while the servers answer
+	pause        time.Duration // the current backoff
+}
+
+// newSchedule returns the schedule of an agent that has just started. Its timer is stopped, because sync makes the first
+// comparison without waiting for it.
+func newSchedule(nodes func() int) *schedule {
+	s := &schedule{nodes: nodes, timer: time.NewTimer(0), unsent: true}
+	s.timer.Stop()
+	return s
+}
+
+// planAfter replaces the time of the next comparison.
+func (s *schedule) planAfter(d time.Duration) {
+	s.due = time.Now().Add(d)
+	s.timer.Reset(d)
+}
+
+// planWithin is like planAfter, but keeps a comparison that is due earlier.
+func (s *schedule) planWithin(d time.Duration) {
+	if d < time.Until(s.due) {
+		s.planAfter(d)
+	}
+}
+
+// requestedHere schedules a comparison after an event that affects only this agent.
+func (s *schedule) requestedHere() {
+	s.requested = true
+	s.planWithin(rand.N(syncSoon))
+}
+
+// requestedEverywhere schedules a comparison after an event that all agents see, at a random time within the spread
+// window. But an agent that has just started and finds its first server should not wait that long. So after failures,
+// the window is no longer than the failures have lasted: the longer the servers were unreachable, the more agents are
+// waiting for them.
+func (s *schedule) requestedEverywhere() {
+	if s.requested {
+		return
+	}
+	s.requested = true
+	window := spread(s.nodes())
+	if !s.failingSince.IsZero() {
+		window = min(window, max(syncSoon, time.Since(s.failingSince)))
+	}
+	s.planWithin(rand.N(window))
+}
+
+// changed records that this agent has a change to send. If the agent is backing off and had no change before, the next
+// attempt comes earlier.
+func (s *schedule) changed() {
+	if !s.unsent && !s.failingSince.IsZero() {
+		s.planWithin(jitter(s.pause))
+	}
+	s.unsent = true
+}
+
+// compared plans the next regular comparison.
+func (s *schedule) compared() {
+	s.planAfter(jitter(syncInterval * time.Duration(intervalFactor(s.nodes()))))
+}
+
+// succeeded notes that the servers have answered everything.
+func (s *schedule) succeeded() { s.failingSince, s.pause = time.Time{}, 0 }
+
+// failed plans the next attempt after no server has answered. In a large cluster, agents without a change wait longer.
+func (s *schedule) failed() {
+	if s.failingSince.IsZero() {
+		s.failingSince = time.Now()
+	}
+	s.pause = backoff(s.pause, syncRetry)
+	delay := jitter(s.pause)
+	if !s.unsent {
+		// In a small cluster this adds nothing. The 1 is there because rand.N panics for 0.
+		delay += rand.N(spread(s.nodes()) - syncSoon + 1)
+	}
+	s.planAfter(delay)
+}

@@ -1,0 +1,88 @@
+package watches
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/internal/sleep"
+)
+
+const (
+	firstRetry = 5 * time.Second
+	maxRetry   = 180 * time.Second
+)
+
+// backoff returns how long to wait after a number of failures in a row. The wait grows with the square of that number,
+// up to maxRetry.
+func backoff(failures int) time.Duration {
+	const enough = 1000 // far above the cap, and far below a number whose square overflows
+	n := time.Duration(min(failures, enough))
+	return min(firstRetry*n*n, maxRetry)
+}
+
+// Loop repeats a blocking query and reports changes.
+//
+// Lictor does not use the loop of the client library (package watch). That loop forgets its index after each error, so a
+// handler would run again for unchanged data, and get old events a second time. That loop's backoff also overflows during a long
+// outage.
+type Loop struct {
+	read      func(ctx context.Context, known Version) (any, Version, error) // see Query.Read
+	unordered bool                                                           // see Kind.unordered
+	failed    func(err error, wait time.Duration)
+}
+
+// NewLoop returns a Loop that reads q with c. The Loop calls failed after each failed query, before it waits and tries again.
+func NewLoop(q Query, c *api.Client, failed func(err error, wait time.Duration)) *Loop {
+	return &Loop{
+		read:      func(ctx context.Context, known Version) (any, Version, error) { return q.Read(ctx, c, known) },
+		unordered: Kinds[q.Type].unordered,
+		failed:    failed,
+	}
+}
+
+// Run calls changed with the current data as a line of JSON, and again after each change. It returns nil when ctx ends, or the
+// error of changed.
+func (l *Loop) Run(ctx context.Context, changed func(version Version, data []byte) error) error {
+	var known Version
+	var reported []byte // the data of the last call of changed; nil before the first call
+	failures := 0
+	for ctx.Err() == nil {
+		data, version, err := l.read(ctx, known)
+		if ctx.Err() != nil {
+			break
+		}
+		if err != nil {
+			failures++
+			wait := backoff(failures)
+			l.failed(err, wait)
+			sleep.For(ctx, wait) // the loop sees that ctx has ended
+			continue
+		}
+		failures = 0
+		if reported != nil && version == known {
+			continue // the server's time limit has passed without a change
+		}
+		if version.Index < known.Index && !l.unordered {
+			known = Version{} // an old snapshot was restored: start again
+		} else {
+			known = version
+		}
+		text, err := json.Marshal(data)
+		if err != nil {
+			return err
+		}
+		if bytes.Equal(text, reported) {
+			continue
+		}
+		reported = text
+		if err := changed(version, append(slices.Clip(text), '\n')); err != nil {
+			return err
+		}
+	}
+	return nil
+}

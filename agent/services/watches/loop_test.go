@@ -1,0 +1,83 @@
+package watches
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestWatchRetriesAndBeginsAnew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		type answer struct {
+			data  any
+			index uint64
+			err   error
+		}
+		answers := []answer{
+			{"a", 5, nil}, {"a", 5, nil}, {"a", 6, nil}, // the same, and the same with another index
+			{err: errors.New("1")}, {err: errors.New("2")}, {err: errors.New("3")},
+			{"b", 9, nil}, {"c", 2, nil}, {"d", 3, nil},
+		}
+		for range 7 {
+			answers = append(answers, answer{err: errors.New("again")})
+		}
+		var asked []uint64
+		var waits []time.Duration
+		var seen []string
+		ctx, cancel := context.WithCancel(t.Context())
+		w := &Loop{
+			read: func(_ context.Context, known Version) (any, Version, error) {
+				asked = append(asked, known.Index)
+				if len(answers) == 0 {
+					cancel()
+					return nil, Version{}, ctx.Err()
+				}
+				a := answers[0]
+				answers = answers[1:]
+				return a.data, Version{Index: a.index}, a.err
+			},
+			failed: func(_ error, wait time.Duration) { waits = append(waits, wait/time.Second) },
+		}
+		began := time.Now()
+		err := w.Run(ctx, func(version Version, data []byte) error {
+			seen = append(seen, fmt.Sprintf("%s %s", version, data))
+			return nil
+		})
+		if err != nil {
+			t.Error(err)
+		}
+		if want := []string{"5 \"a\"\n", "9 \"b\"\n", "2 \"c\"\n", "3 \"d\"\n"}; !slices.Equal(seen, want) {
+			t.Errorf("seen %q, want %q", seen, want)
+		}
+		if want := []uint64{0, 5, 5, 6, 6, 6, 6, 9, 0}; !slices.Equal(asked[:len(want)], want) {
+			t.Errorf("asked for %v, want %v", asked, want)
+		}
+		if want := []time.Duration{5, 20, 45, 5, 20, 45, 80, 125, 180, 180}; !slices.Equal(waits, want) {
+			t.Errorf("waited %v, want %v", waits, want)
+		}
+		if d := time.Since(began); d != 705*time.Second {
+			t.Errorf("it took %s", d)
+		}
+	})
+}
+
+func TestWatchEndsWithItsHandler(t *testing.T) {
+	w := &Loop{read: func(context.Context, Version) (any, Version, error) { return "a", Version{Index: 5}, nil }}
+	boom := errors.New("boom")
+	if err := w.Run(t.Context(), func(Version, []byte) error { return boom }); !errors.Is(err, boom) {
+		t.Error(err)
+	}
+}
+
+func TestWatchBackoffIsCapped(t *testing.T) {
+	for _, failures := range []int{6, 7, 1000, 43_000, 1 << 30, math.MaxInt} { // 5s times the square of 43,000 overflows
+		if got := backoff(failures); got != maxRetry {
+			t.Errorf("after %d failures, the wait is %s", failures, got)
+		}
+	}
+}

@@ -1,0 +1,80 @@
+package ui
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"net/http"
+	"net/url"
+)
+
+// This file protects forms against cross-site request forgery (CSRF), with a form token that is an HMAC of a cookie. SameSite is not
+// enough: a browser also sends the cookie of lictor.example.com with a form of wiki.example.com. The Origin header is not enough
+// either: behind a proxy that replaces Host, the agent cannot tell which of the names in allowed_hosts is its own.
+
+// formTokenField is the hidden field that each form with the method POST has.
+const formTokenField = "form_token"
+
+var errForeignForm = failure{http.StatusForbidden,
+	"Nothing was changed: this form is from another site, or from before you logged in. Open the page again, and repeat the change."}
+
+// FormToken returns the value of formTokenField for this visitor. Other sites can neither read nor guess it.
+func (v *visit) FormToken() string {
+	if v.LoggedIn() {
+		return v.sign(v.sessionID)
+	}
+	return v.sign(v.browserID)
+}
+
+// sign returns the form token for the value of a cookie.
+func (v *visit) sign(cookie string) string {
+	mac := hmac.New(sha256.New, v.u.formKey[:])
+	fmt.Fprint(mac, v.from(), " ", cookie)
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// browserCookie returns the name of the cookie from which the form token is derived if the visitor has not logged in.
+func (v *visit) browserCookie() string { return v.cookieName() + "_form" }
+
+// identifyBrowser sets browserCookie if the visitor needs it.
+func (v *visit) identifyBrowser(w http.ResponseWriter) {
+	if !v.LoggedIn() && v.browserID == "" {
+		v.browserID = rand.Text()
+		http.SetCookie(w, v.cookie(v.browserCookie(), v.browserID))
+	}
+}
+
+// checkForm returns an error unless the form is from a page that this agent has given to the visitor. A visitor who has logged in needs
+// the form token of the session. For other visitors, and for the login form (isLogin), the form token of the browser cookie is enough,
+// or a request that certainly has this agent's origin.
+func (v *visit) checkForm(isLogin bool) error {
+	// The login form may have been rendered without the session, because a browser that follows a link from another site
+	// does not send the session cookie.
+	usesSession := v.LoggedIn() && !isLogin
+	switch {
+	case v.LoggedIn() && v.hasFormToken(v.sessionID):
+		return nil
+	case usesSession:
+		return errForeignForm
+	case v.hasFormToken(v.browserID), v.certainlyOwnOrigin(): // the origin keeps a form valid when a restart changes formKey
+		return nil
+	}
+	return errForeignForm
+}
+
+func (v *visit) hasFormToken(cookie string) bool {
+	return cookie != "" && hmac.Equal([]byte(v.r.PostForm.Get(formTokenField)), []byte(v.sign(cookie)))
+}
+
+// certainlyOwnOrigin reports whether the request comes from a page with the same host and port, or from a program that is
+// not a browser. All browsers send Accept-Language, and no page can remove that header.
+func (v *visit) certainlyOwnOrigin() bool {
+	origin := v.r.Header.Get("Origin")
+	if origin == "" {
+		return len(v.r.Header["Accept-Language"]) == 0
+	}
+	u, err := url.Parse(origin)
+	return err == nil && u.Host == v.r.Host
+}

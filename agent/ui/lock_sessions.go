@@ -1,0 +1,43 @@
+package ui
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// This file has the sessions of the cluster, with which programs lock keys. The login sessions of visitors are in login_sessions.go.
+
+// lockSession is a session, as the API shows it.
+type lockSession struct {
+	ID, Name, Node, TTL, Behavior string
+	LockDelay                     time.Duration
+	NodeChecks, Checks            []string // older servers have only Checks
+	ServiceChecks                 []struct{ ID string }
+}
+
+// EndsWith returns the IDs of the checks whose failure ends the session.
+func (h lockSession) EndsWith() []string {
+	ids := slices.Concat(h.NodeChecks, h.Checks)
+	for _, c := range h.ServiceChecks {
+		ids = append(ids, c.ID)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// lockSessionsOn returns the sessions of a node that the visitor may see, sorted by name.
+func (v *visit) lockSessionsOn(node string) (list []lockSession, err error) {
+	err = v.get("/v1/session/node/"+node, nil, &list)
+	slices.SortFunc(list, func(a, b lockSession) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
+	return list, err
+}
+
+// lockSession returns the session with the given ID. It returns nil if the session has just ended, or if the visitor may not see it.
+func (v *visit) lockSession(id string) *lockSession {
+	var list []lockSession
+	if err := v.get("/v1/session/info/"+id, nil, &list); err != nil || len(list) == 0 {
+		return nil
+	}
+	return &list[0]
+}

@@ -1,0 +1,128 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// This file has the data that every template gets, and builds the URLs of pages.
+
+// pageData is the data of a template: the content of a page, and what the layout shows around it.
+type pageData struct {
+	*UI
+	Page    *page
+	Rest    string // the path after the page's name
+	Content any
+	Error   string // why there is no Content, or why a form had no effect
+	Denied  bool   // a token might help
+	Live    string // the URL of the live updates; "" if there are none
+	DC      string // the datacenter that was asked for; "" is the agent's own
+	Query   string // the text in the search form
+	Visitor *visit
+}
+
+// Title, Current and the others are for the templates.
+func (s pageData) Title() string   { return s.Page.Title }
+func (s pageData) Current() string { return s.Page.Name }
+func (s pageData) Config() Config  { return s.cfg }
+
+// Tab returns the title of the browser's tab, the most specific part first. Content that has a method Subject provides that part
+// itself.
+func (s pageData) Tab() string {
+	subject := cmp.Or(s.Rest, s.Query)
+	if named, ok := s.Content.(interface{ Subject() string }); ok {
+		subject = cmp.Or(named.Subject(), subject)
+	}
+	parts := []string{subject, s.Page.Title, s.PageDatacenter(), "Lictor"}
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), " · ")
+}
+
+// To returns the address of a page in the same datacenter.
+func (s pageData) To(page string) string { return s.address(page, "", s.DC) }
+
+// Link returns the URL of a named object on a page, in the same datacenter. params are added as query parameters without a
+// value. Link is for links and for the actions of forms.
+func (s pageData) Link(page, name string, params ...string) string {
+	return s.address(page, name, s.DC, params...)
+}
+
+// ToKey returns the address of a key or a folder, with more parameters.
+func (s pageData) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
+
+// ToState returns the address of a list with only the rows of one class.
+func (s pageData) ToState(page, class string) string {
+	to, query, _ := strings.Cut(s.To(page), "?")
+	return to + "?" + strings.TrimSuffix("status="+class+"&"+query, "&")
+}
+
+// ToService and ToNode return the address of a service and of a node.
+func (s pageData) ToService(name string) string    { return s.address("services", name, s.DC) }
+func (s pageData) ToNode(name string) string       { return s.address("nodes", name, s.DC) }
+func (s pageData) ToNodeIn(dc, name string) string { return s.address("nodes", name, dc) }
+
+// address returns the URL of a page or, if name is not "", of the object with that name on the page. name may have any
+// bytes. Browsers normalize "." and ".." in a path, so a name with such a segment becomes a query parameter. params are
+// added as query parameters without a value.
+func (u *UI) address(page, name, dc string, params ...string) string {
+	q := url.Values{}
+	for _, p := range params {
+		q.Set(p, "")
+	}
+	if dc != "" && dc != u.cfg.Datacenter {
+		q.Set("dc", dc)
+	}
+	to, parts := u.cfg.Path+page, strings.Split(name, "/")
+	if slices.Contains(parts, ".") || slices.Contains(parts, "..") {
+		q.Set("name", name)
+	} else if name != "" {
+		for i, part := range parts {
+			parts[i] = url.PathEscape(part)
+		}
+		to += "/" + strings.Join(parts, "/")
+	}
+	if len(q) > 0 {
+		to += "?" + q.Encode()
+	}
+	return to
+}
+
+// partData is a part of what a page shows, for templates that also need the addresses of other pages.
+type partData struct {
+	pageData
+	Of any
+}
+
+// With returns a part together with the page around it.
+func (s pageData) With(part any) partData { return partData{s, part} }
+
+// File returns the URL of a static file. The URL has a checksum of the content, so that browsers can cache the file
+// indefinitely.
+func (s pageData) File(name string) (string, error) {
+	b, err := fs.ReadFile(files, "static/"+name)
+	return fmt.Sprintf("%sstatic/%s?%08x", s.cfg.Path, name, crc32.ChecksumIEEE(b)), err
+}
+
+// States returns the states that a list can be filtered by, and Status the chosen one.
+func (s pageData) States() []struct{ Value, Text string } {
+	return []struct{ Value, Text string }{{"good", "passing"}, {"fair", "warning"}, {"bad", "critical"}, {"planned", "maintenance"}}
+}
+
+func (s pageData) Status() string { return s.Visitor.r.URL.Query().Get("status") }
+
+// Nav returns the pages, in order.
+func (s pageData) Nav() []*page { return s.pages }
+
+func (u *UI) newPageData(v *visit, p *page) pageData {
+	s := pageData{UI: u, Page: p, DC: v.dc, Visitor: v, Query: v.r.URL.Query().Get("q")}
+	if p.refresh > 0 {
+		q := v.r.URL.Query()
+		q.Set("live", "1")
+		s.Live = "?" + q.Encode()
+	}
+	return s
+}

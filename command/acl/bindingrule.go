@@ -1,0 +1,74 @@
+package acl
+
+import (
+	"cmp"
+	"flag"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/command/cli"
+)
+
+func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
+	return &aclKind[api.ACLBindingRule, *api.ACLBindingRule]{
+		word: "binding-rule", noun: "a binding rule",
+		idFlag: "id",
+		id:     func(r *api.ACLBindingRule) string { return r.ID },
+		create: (*api.ACL).BindingRuleCreate, update: (*api.ACL).BindingRuleUpdate, read: (*api.ACL).BindingRuleRead,
+		remove: (*api.ACL).BindingRuleDelete,
+		list: func(a *api.ACL, q *api.QueryOptions) ([]*api.ACLBindingRule, *api.QueryMeta, error) {
+			return a.BindingRuleList("", q)
+		},
+		define: defineBindingRule, required: []string{"method", "bind-name"},
+		bare: func(r *api.ACLBindingRule) *api.ACLBindingRule {
+			return &api.ACLBindingRule{ID: r.ID, AuthMethod: r.AuthMethod}
+		},
+		describe: describeBindingRule, heading: "ID",
+		about:   "A binding rule says which rights people and programs get that log in with an auth method.",
+		example: "-method=ci -bind-type=service -bind-name='ci-${value.project}' -selector='value.ref==main'",
+		values:  complete.Flags{"-bind-type": complete.PredictSet("service", "node", "role", "policy", "templated-policy")},
+	}
+}
+
+func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRule] {
+	method := new(string)
+	if !update {
+		method = fs.String("method", "", "`name` of the auth method.")
+	}
+	description := fs.String("description", "", "Any `text`.")
+	selector := fs.String("selector", "", "The rule is only for logins that match this `expression`, such as value.ref==main.")
+	kind := fs.String("bind-type", string(api.BindingRuleBindTypeService),
+		"What logins get: the rights of a `service` or node, a role, a policy, or a templated-policy.")
+	name := fs.String("bind-name", "", "`name` of what logins get. It may contain facts about the login, such as ${value.project}.")
+	var vars cli.ListFlag
+	fs.Var(&vars, "bind-vars", "A variable for the template, as `name:value`. The value may contain facts about the login.")
+	return func(in *cli.Invocation, r *api.ACLBindingRule) (err error) {
+		r.AuthMethod = cmp.Or(*method, r.AuthMethod)
+		// A rule without a type, such as a new one, gets the default of -bind-type.
+		if r.BindType == "" || in.Given("bind-type") {
+			r.BindType = api.BindingRuleBindType(*kind)
+		}
+		r.BindName = cmp.Or(*name, r.BindName)
+		cli.SetIfGiven(in, "description", &r.Description, *description)
+		cli.SetIfGiven(in, "selector", &r.Selector, *selector)
+		if in.Given("bind-vars") {
+			r.BindVars, err = templateVariables(vars)
+		}
+		return err
+	}
+}
+
+func describeBindingRule(d *description, r *api.ACLBindingRule) {
+	d.width = 14
+	d.row("ID", r.ID)
+	d.row("AuthMethod", r.AuthMethod)
+	d.row("Description", r.Description)
+	d.row("BindType", string(r.BindType))
+	d.row("BindName", r.BindName)
+	if r.BindVars != nil && r.BindVars.Name != "" {
+		d.row("BindVars", "name:"+r.BindVars.Name)
+	}
+	d.row("Selector", r.Selector)
+	d.metadata(nil, r.CreateIndex, r.ModifyIndex)
+}

@@ -1,0 +1,179 @@
+package acl
+
+import (
+	"cmp"
+	"flag"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+var aclBootstrapCommand = &cli.Command{
+	Name:    "acl bootstrap",
+	Args:    "[FILE]",
+	Summary: "Make the first token, which may do everything",
+	About: "Makes the first token of a cluster whose access control is on. " +
+		"It has the policy global-management, so its holder may do everything. " +
+		"This works once. If all tokens with this policy are lost, run it with -reset as root on the machine of the leader.\n" +
+		"If you give a FILE, its content becomes the secret of the token. It must be a UUID. - means standard input.",
+	Example:    "acl bootstrap -token-sink-file=management-token",
+	Reaches:    cli.TheAPI,
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.AtMost(1, "0 or 1"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		out := aclFormatFlags(fs)
+		out.registerSink(fs)
+		cli.EnterpriseFlags(fs)
+		reset := fs.Bool("reset", false,
+			"Make another such token, because all are lost. Run this as root on the machine of the leader. "+
+				"It lists the old ones, which are still valid.")
+		return func(in *cli.Invocation) int {
+			secret := ""
+			if len(in.Args) == 1 {
+				var err error
+				if secret, err = secretFile(in, in.Args[0]); err != nil {
+					return in.Fail("Error reading the secret for the token: %s", err)
+				}
+			}
+			if *reset {
+				return bootstrapAgain(in, secret, out)
+			}
+			return bootstrap(in, secret, out)
+		}
+	},
+}
+
+// secretFile returns the content of a file. The name - means standard input.
+func secretFile(in *cli.Invocation, name string) (string, error) {
+	if name == "-" {
+		return cli.SecretArgument(in, name)
+	}
+	return cli.ReadSecret(name)
+}
+
+// bootstrap makes the first management token, and prints it. If secret is "", the servers choose the secret.
+func bootstrap(in *cli.Invocation, secret string, out *aclFormat) int {
+	t, _, err := in.API().ACL().BootstrapWithToken(secret)
+	if cli.IsKind(err, wire.ErrBootstrapped) {
+		return in.Fail("Failed ACL bootstrapping: %s\nIf every management token is lost, run this command with -reset as root on the "+
+			"machine of the leader.",
+			cli.AsExplained(err))
+	}
+	if err != nil {
+		return in.Fail("Failed ACL bootstrapping: %s", err)
+	}
+	status := aclTokens().printNew(in, out, t)
+	if out.format == "pretty" && status == 0 {
+		in.UI.Error(afterBootstrap(out.sink))
+	}
+	return status
+}
+
+// bootstrapAgain makes another management token, and lists the old ones.
+func bootstrapAgain(in *cli.Invocation, secret string, out *aclFormat) int {
+	body := struct {
+		BootstrapSecret string
+		Reset           bool
+	}{secret, true}
+	var t api.ACLToken
+	if _, err := in.API().Raw().Write("/v1/acl/bootstrap", body, &t, nil); err != nil {
+		return in.Fail("Error making another management token: %s", cli.AsExplained(err))
+	}
+	status := aclTokens().printNew(in, out, &t)
+	old, _, err := in.API().ACL().TokenListFiltered(api.ACLTokenFilterOptions{Policy: wire.ACLManagementPolicy},
+		&api.QueryOptions{Token: t.SecretID})
+	if err != nil {
+		return in.Fail("Error listing the old management tokens: %s", cli.AsExplained(err))
+	}
+	rows := [][]string{}
+	for _, o := range old {
+		if o.AccessorID != t.AccessorID {
+			rows = append(rows, []string{o.AccessorID, o.CreateTime.Format(time.DateOnly), o.Description})
+		}
+	}
+	if len(rows) > 0 {
+		in.UI.Error("These tokens may do everything, too. Delete those that nobody needs (" + cli.Program +
+			" acl token delete -accessor-id=ID):\n" + cli.Table(rows))
+	}
+	return status
+}
+
+// afterBootstrap returns the text that says what to do next. The text must not contain a label of the token's output, such
+// as "SecretID", because scripts search for the labels in standard output and standard error together. sink is the file
+// that has the secret, or "".
+func afterBootstrap(sink string) string {
+	use := "1. Write the secret to a file that only you can read, and use it:\n"
+	if sink != "" {
+		use = "1. Use it:\n"
+	}
+	return "The holder of this token may do everything: keep its secret in a safe place. Next:\n" + use +
+		"\texport LICTOR_HTTP_TOKEN_FILE=" + wire.ShellWord(cmp.Or(sink, "FILE")) + "\n" +
+		"2. Make a token for each agent, and give it to the agent:\n" +
+		"\t" + cli.Program + " acl token create -node-identity=NODE:DATACENTER -token-sink-file=FILE\n" +
+		"\t" + cli.Program + " acl set-agent-token agent @FILE\n" +
+		"3. Let DNS and callers without a token find services:\n" +
+		"\t" + cli.Program + " acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns\n" +
+		"4. Make tokens for people and programs, with policies of your own:\n" +
+		"\t" + cli.Program + " acl policy create -help"
+}
+
+// agentTokens maps each type of an agent's own tokens to the API call that sets the token.
+var agentTokens = map[string]func(*api.Agent, string, *api.WriteOptions) (*api.WriteMeta, error){
+	"default":                          (*api.Agent).UpdateDefaultACLToken,
+	"agent":                            (*api.Agent).UpdateAgentACLToken,
+	"recovery":                         (*api.Agent).UpdateAgentRecoveryACLToken,
+	"replication":                      (*api.Agent).UpdateReplicationACLToken,
+	"config_file_service_registration": (*api.Agent).UpdateConfigFileRegistrationToken,
+	"dns":                              (*api.Agent).UpdateDNSToken,
+}
+
+var agentTokenTypes = slices.Sorted(maps.Keys(agentTokens))
+
+var aclSetAgentTokenCommand = &cli.Command{
+	Name:    "acl set-agent-token",
+	Args:    "TYPE TOKEN",
+	Summary: "Give an agent a token that it uses itself",
+	About: "Gives the agent a token for one purpose:\n" +
+		"  default      requests without a token, and every purpose that has no token\n" +
+		"  agent        the agent's own node in the catalog\n" +
+		"  recovery     operating this agent while no server answers\n" +
+		"  replication  copying tokens and policies from the primary datacenter\n" +
+		"  dns          answers to DNS queries\n" +
+		"  config_file_service_registration\n" +
+		"               services and checks in configuration files\n" +
+		"TOKEN is the secret of the token. Other users of this machine may see it in the process list: " +
+		"prefer @FILE, or - for standard input. An empty TOKEN removes it.",
+	Example:      "acl set-agent-token agent @agent-token",
+	Reaches:      cli.TheAPI,
+	Positional:   complete.PredictSet(agentTokenTypes...),
+	ChangesAgent: true,
+	Takes:        cli.AnyNumber,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		cli.EnterpriseFlags(fs)
+		return func(in *cli.Invocation) int {
+			if len(in.Args) != 2 {
+				return in.Misuse("Give a type and a token (expected 2 arguments, got %d)", len(in.Args))
+			}
+			name := in.Args[0]
+			set, ok := agentTokens[name]
+			if !ok {
+				return in.Misuse("Unknown token type: give one of %s", strings.Join(agentTokenTypes, ", "))
+			}
+			secret, err := cli.SecretArgument(in, in.Args[1])
+			if err != nil {
+				return in.Fail("Error reading the token: %s", err)
+			}
+			if _, err := set(in.API().Agent(), secret, nil); err != nil {
+				return in.Fail("Failed to set ACL token %q: %s", name, err)
+			}
+			return in.Printf("ACL token %q set successfully", name)
+		}
+	},
+}

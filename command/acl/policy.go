@@ -1,0 +1,134 @@
+package acl
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/agent/acl"
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/internal/textfile"
+	"lictor/rpc/wire"
+)
+
+func aclPolicies() *aclKind[api.ACLPolicy, *api.ACLPolicyListEntry] {
+	return &aclKind[api.ACLPolicy, *api.ACLPolicyListEntry]{
+		word: "policy", noun: "a policy",
+		idFlag: "id", names: map[string]string{"global-management": wire.ACLManagementPolicy},
+		id:     func(p *api.ACLPolicy) string { return p.ID },
+		create: (*api.ACL).PolicyCreate, update: (*api.ACL).PolicyUpdate,
+		read: (*api.ACL).PolicyRead, readByName: (*api.ACL).PolicyReadByName,
+		remove: (*api.ACL).PolicyDelete, list: (*api.ACL).PolicyList,
+		define: definePolicy, required: []string{"name"},
+		bare:     func(p *api.ACLPolicy) *api.ACLPolicy { return &api.ACLPolicy{ID: p.ID, Name: p.Name} },
+		describe: describePolicy, heading: "Name",
+		about:   "The rules say what the holders of the policy's tokens may do.",
+		example: `-name=kv-read -rules='key_prefix "app/" { policy = "read" }'`,
+	}
+}
+
+func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
+	name := fs.String("name", "", "`name` of the policy."+renames(update))
+	description := fs.String("description", "", "Any `text`.")
+	rules := fs.String("rules", "", "The `rules`. @FILE reads them from a file, and - from standard input.")
+	var dcs cli.ListFlag
+	fs.Var(&dcs, "valid-datacenter", "The policy counts only in this `datacenter`. May be given several times.")
+	return func(in *cli.Invocation, p *api.ACLPolicy) error {
+		p.Name = cmp.Or(*name, p.Name)
+		cli.SetIfGiven(in, "description", &p.Description, *description)
+		cli.SetIfGiven(in, "valid-datacenter", &p.Datacenters, []string(dcs))
+		if in.Given("rules") {
+			text, err := cli.DataArgument(in, *rules)
+			if err != nil {
+				return err
+			}
+			p.Rules = ""
+			// Only errors of the text itself, such as a wrong encoding, stop the command. Rules that do not parse are sent all
+			// the same: the servers judge them, and may run another version. An empty text gives a policy without rules.
+			var invalid error
+			err = textfile.Parse(cli.SourceName(*rules), text, func(text []byte) error {
+				p.Rules = string(text)
+				_, invalid = acl.Parse(p.Rules)
+				return invalid
+			})
+			if err != invalid && !errors.Is(err, textfile.ErrEmpty) {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// renames is the part of the help text of -name that only the update commands have.
+func renames(update bool) string {
+	if update {
+		return " Together with -id, it is the new name."
+	}
+	return ""
+}
+
+func describePolicy(d *description, p *api.ACLPolicy) {
+	d.width = 14
+	d.row("ID", p.ID)
+	d.row("Name", p.Name)
+	d.row("Description", p.Description)
+	d.row("Datacenters", strings.Join(p.Datacenters, ", "))
+	d.metadata(p.Hash, p.CreateIndex, p.ModifyIndex)
+	if inList := d.heading != ""; !inList { // list entries have no rules
+		d.text("Rules", p.Rules)
+	}
+}
+
+var aclPolicyValidateCommand = &cli.Command{
+	Name:    "acl policy validate",
+	Args:    "FILE...",
+	Summary: "Check the rules of a policy without an agent",
+	About: "Checks files with the rules of policies, and says what is wrong in which line. A file with the name - is standard input. " +
+		"This command does not need an agent. The exit status is 1 if a file has an error.",
+	Example:    "acl policy validate kv-read.hcl",
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.AtLeast(1, "Give at least one file"),
+	Action: func(in *cli.Invocation) int {
+		status := 0
+		for _, file := range in.Args {
+			n, err := validateRules(in, file)
+			if err != nil {
+				status = in.Fail("%s", err)
+				continue
+			}
+			in.UI.Output(cli.Escape(fmt.Sprintf("%s: valid, %s", file, plural.Count(n, "rule"))))
+		}
+		return status
+	},
+}
+
+// validateRules returns the number of rules in a file.
+func validateRules(in *cli.Invocation, file string) (int, error) {
+	arg := "@" + file
+	if file == "-" {
+		arg = file
+	}
+	text, err := cli.DataArgument(in, arg)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", file, errors.Unwrap(err))
+	}
+	n := 0
+	err = textfile.Parse(file, text, func(text []byte) error {
+		rules, err := acl.Parse(string(text))
+		if err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+		n = len(rules)
+		return nil
+	})
+	if errors.Is(err, textfile.ErrEmpty) { // a policy may have no rules
+		err = nil
+	}
+	return n, err
+}

@@ -1,0 +1,46 @@
+package acl
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lictor/agent/acl"
+	"lictor/command/clitest"
+	"lictor/rpc/wire"
+)
+
+func TestReportSaysWhichRuleIsMissing(t *testing.T) {
+	last := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
+	uses := []wire.ACLUse{
+		{Accessor: wire.ACLAnonymousAccessor, From: "10.0.0.7", Resource: "key", Name: "app/", Prefix: true, Access: "read", Count: 70, Last: last},
+		{Accessor: tokenID, Resource: "operator", Access: "read", Allowed: true, Count: 1, Last: last},
+	}
+	want := "Caller              Requests  Last                 Rule that permits it\n" +
+		"no token, 10.0.0.7  70        2026-01-02 03:04:05  key_prefix \"app/\" { policy = \"read\" }"
+	if got := reportText(uses, false); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+	if got := reportText(uses, true); !strings.Contains(got, tokenID) || !strings.Contains(got, "permitted") {
+		t.Errorf("with -all:\n%s", got)
+	}
+	if got := reportText(uses[1:], false); got != "Nothing would be refused." {
+		t.Errorf("without refusals: %s", got)
+	}
+	if got := recentUses(slices.Clone(uses), time.Hour); len(got) != 0 {
+		t.Errorf("nobody has done anything for an hour, but the report has %+v", got)
+	}
+	if got := acl.Suggest(uses); len(got) != 2 || got[0].Rules != "key_prefix \"app/\" { policy = \"read\" }\n" {
+		t.Errorf("suggestions %+v", got)
+	}
+}
+
+// The caller can be copied from the report.
+func TestSuggestForACallerOfTheReport(t *testing.T) {
+	report := `{"Uses":[{"Accessor":"` + wire.ACLAnonymousAccessor + `","From":"10.0.0.7","Resource":"key","Name":"app/","Prefix":true,"Access":"read","Count":70}]}`
+	clitest.RunAPICases(t, []clitest.APICase{{
+		Args: []string{"acl", "suggest", "-for=" + callerName(wire.ACLAnonymousAccessor, "10.0.0.7")}, Answers: map[string]string{"GET /v1/acl/report": report},
+		Out: "key_prefix \"app/\" { policy = \"read\" }\n",
+	}})
+}

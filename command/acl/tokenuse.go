@@ -1,0 +1,119 @@
+package acl
+
+import (
+	"flag"
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// The types of the API module lack the fields that say when a token was last used. Commands that show these fields send raw
+// requests, and decode the answers into the types below.
+type (
+	usedToken struct {
+		api.ACLToken
+		wire.ACLTokenUse
+	}
+	usedTokenExpanded struct {
+		api.ACLTokenExpanded
+		wire.ACLTokenUse
+	}
+	usedTokenEntry struct {
+		api.ACLTokenListEntry
+		wire.ACLTokenUse
+	}
+)
+
+// tokenPath is followed by the ID of a token, or by "self".
+const tokenPath = "/v1/acl/token/"
+
+func describeUsedToken(d *description, t *api.ACLToken, u wire.ACLTokenUse) {
+	describeTokenHead(d, t)
+	switch {
+	case !u.LastUsed.IsZero():
+		d.row("Last Used", fmt.Sprint(u.LastUsed))
+	case !u.UsesKnownSince.IsZero():
+		d.row("Last Used", fmt.Sprintf("not since %s", u.UsesKnownSince))
+	}
+	d.rights(tokenRights(t))
+}
+
+func aclTokenListCommand() *cli.Command {
+	k := aclTokens()
+	about := "Lists the tokens of the cluster. A terminal shows their secrets only if you give -show-secrets. " +
+		"With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
+		"Uses are recorded to about an hour."
+	return k.command("list", "List the tokens", about, "-unused-for=30d", func(fs *flag.FlagSet) cli.Action {
+		out := aclFormatFlags(fs)
+		out.registerShow(fs)
+		unused := cli.DurationFlag(fs, "unused-for", 0, "List only tokens that were not used for this `duration`, such as 30d or 12h.")
+		return func(in *cli.Invocation) int {
+			if in.Given("unused-for") && *unused <= 0 {
+				return in.Misuse("-unused-for: give a time such as 30d or 12h")
+			}
+			var tokens []usedTokenEntry
+			if _, err := in.API().Raw().Query("/v1/acl/tokens", &tokens, in.QueryOptions()); err != nil {
+				return in.Fail("Failed to retrieve the token list: %s", err)
+			}
+			if *unused > 0 {
+				var problems []string
+				tokens, problems = unusedTokens(tokens, time.Now().Add(-*unused))
+				for _, p := range problems {
+					in.UI.Warn(p)
+				}
+			}
+			if out.hidesSecrets(in) {
+				for i := range tokens {
+					hideSecret(&tokens[i].SecretID)
+				}
+			}
+			if out.format == "json" {
+				return in.PrintJSON(tokens, aclIndent)
+			}
+			for _, e := range tokens {
+				d := &description{meta: out.meta}
+				describeUsedToken(d, asObject[api.ACLToken](e.ACLTokenListEntry), e.ACLTokenUse)
+				in.UI.Output(d.String())
+			}
+			return 0
+		}
+	})
+}
+
+// unusedTokens returns the tokens that were not used after since. It leaves out the tokens for which the servers cannot
+// tell, and problems has warnings that say why.
+func unusedTokens(all []usedTokenEntry, since time.Time) (unused []usedTokenEntry, problems []string) {
+	unused = []usedTokenEntry{}
+	var unknown int            // tokens whose uses this datacenter does not record
+	var recordedTooBriefly int // tokens without a recorded use, whose recording began after since
+	var begun time.Time        // when that recording began
+	for _, t := range all {
+		last, isRecorded := t.UnusedSince()
+		switch {
+		case t.AccessorID == wire.ACLAnonymousAccessor: // the anonymous token cannot be deleted
+		case isRecorded && !last.After(since):
+			unused = append(unused, t)
+		case t.CreateTime.After(since) || t.LastUsed.After(since): // the token is new, or in use
+		case isRecorded:
+			recordedTooBriefly++
+			begun = t.UsesKnownSince
+		default:
+			unknown++
+		}
+	}
+	if recordedTooBriefly > 0 {
+		problems = append(problems, fmt.Sprintf("Left out, because the servers record uses only since %s: %d not used since then.",
+			cli.FormatTime(begun), recordedTooBriefly))
+	}
+	if unknown > 0 {
+		problems = append(problems,
+			fmt.Sprintf("Left out, because this datacenter does not know their uses: %d. "+
+				"If it copies its tokens from the primary datacenter, ask there, with -datacenter.",
+				unknown))
+	}
+	return unused, problems
+}

@@ -1,0 +1,45 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+
+	"lictor/agent/config"
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// makeDevDir creates a temporary data directory for a -dev agent with a join token, because such an agent stores its
+// membership in files. The caller calls remove when the agent has stopped.
+func makeDevDir(in *cli.Invocation, flags *config.Flags) (remove func(), err error) {
+	hasJoinToken := !flags.JoinToken.Empty() || in.Given("join-token-file")
+	if !flags.Dev || !hasJoinToken {
+		return func() {}, nil
+	}
+	if flags.DevDir, err = os.MkdirTemp("", "lictor-dev-"); err != nil {
+		return nil, err
+	}
+	return func() { os.RemoveAll(flags.DevDir) }, nil
+}
+
+// avoidUsedPorts gives a -dev agent other ports if the default ones are in use, and tells the user.
+func avoidUsedPorts(in *cli.Invocation, flags *config.Flags, cfg *config.Config) (*config.Config, error) {
+	cfg, moved, err := cfg.UseFreePorts()
+	if err != nil || moved == 0 {
+		return cfg, err
+	}
+	flags.DevPorts = moved
+	say := earlyPrinter(in, cfg, "agent")
+	say("The default ports are in use, so this agent has others")
+	switch l := cfg.Listeners; {
+	case len(l.RPC) > 0:
+		say("To send commands to this agent: export LICTOR_RPC_ADDR=" + wire.ShellWord(l.RPC[0]))
+	case len(l.HTTP) > 0:
+		say("To send commands to this agent: export LICTOR_HTTP_ADDR=" + wire.ShellWord(l.HTTP[0]))
+	}
+	if cfg.Node.Dev {
+		say(fmt.Sprintf("To join the first -dev agent in place of running alone: %s agent -dev -join-token=$(%s join-token create)",
+			cli.Program, cli.Program))
+	}
+	return cfg, nil
+}

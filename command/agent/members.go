@@ -1,0 +1,237 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"net"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/go-bexpr"
+	"github.com/hashicorp/serf/serf"
+	"github.com/mitchellh/pointerstructure"
+	"github.com/posener/complete"
+
+	"lictor/agent/members"
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+	"lictor/rpc/wire/filter"
+	"lictor/version"
+)
+
+var membersCommand = &cli.Command{
+	Name:    "members",
+	Summary: "List the members of the cluster",
+	Example: "members -status=failed\nmembers -detailed -wan",
+	About: "Lists the members that the agent knows, and the status of each. " +
+		"If traffic with a member fails, the reason is printed below the table. " +
+		"The exit status is 2 if no member matches.",
+	Reaches:    cli.AnAgent,
+	FlagValues: complete.Flags{"-status": complete.PredictSet("alive", "leaving", "left", "failed")},
+	Takes:      cli.AnyNumber,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		o := &membersOptions{}
+		fs.BoolVar(&o.detailed, "detailed", false, "Show all tags of each member.")
+		fs.BoolVar(&o.wan, "wan", false, "List the WAN pool: the servers of all datacenters. Only servers know this pool.")
+		fs.StringVar(&o.status, "status", ".*", "Only members whose status matches this regular `expression`.")
+		fs.StringVar(&o.segment, "segment", "", "Only members of this network `segment`, and servers.")
+		fs.StringVar(&o.filter, "filter", "", "Only members that match this filter `expression`, such as 'Tags.dc == dc1'.")
+		cli.EnterpriseFlags(fs)
+		return o.run
+	},
+}
+
+type membersOptions struct {
+	detailed, wan           bool
+	status, segment, filter string
+}
+
+func (o *membersOptions) run(in *cli.Invocation) int {
+	status, err := regexp.Compile(o.status)
+	if err != nil {
+		return in.Fail("-status=%s is not a regular expression: %s", o.status, err)
+	}
+	var matches *bexpr.Evaluator
+	if o.filter != "" {
+		if matches, err = filter.Parse(o.filter); err != nil {
+			return in.Fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
+		}
+	}
+	c := in.Agent()
+	all, err := c.Members(in.Ctx, o.wan)
+	if _, overRPC := c.(*cli.RPCClient); overRPC && cli.IsKind(err, wire.ErrPermissionDenied) {
+		// The local RPC trusts root and the user that runs the agent. To any other user of the machine it shows either all
+		// members or none. The HTTP API shows the members that the token may read.
+		if some, httpErr := in.API().Members(in.Ctx, o.wan); httpErr == nil && len(some) > 0 {
+			all, err = some, nil
+		}
+	}
+	if err != nil {
+		return in.Fail("Error retrieving members: %s", err)
+	}
+	var shown []*api.AgentMember
+	for _, m := range all {
+		if m == nil || !status.MatchString(statusName(m)) || !o.inSegment(m) {
+			continue
+		}
+		if matches != nil {
+			// A member without a tag that the expression uses does not match.
+			ok, err := matches.Evaluate(m)
+			lacksTag := errors.Is(err, pointerstructure.ErrNotFound) || errors.Is(err, pointerstructure.ErrInvalidKind)
+			if err != nil && !lacksTag {
+				return in.Fail("Error evaluating -filter: %s", err)
+			}
+			if err != nil || !ok {
+				continue
+			}
+		}
+		shown = append(shown, m)
+	}
+	if len(shown) == 0 {
+		return 2
+	}
+	slices.SortStableFunc(shown, compareMembers)
+	if o.detailed {
+		in.UI.Output(detailedMembers(shown))
+	} else {
+		in.UI.Output(standardMembers(shown))
+	}
+	for _, line := range o.troubles(in.Ctx, c, all, shown) {
+		in.UI.Error(line)
+	}
+	return 0
+}
+
+// These limits say how long the command reports failed traffic: maxTroubleAge with a live member, and maxNonMemberTroubleAge
+// with an address that belongs to no member. Failed traffic with a failed member is always reported.
+const (
+	maxTroubleAge          = time.Minute
+	maxNonMemberTroubleAge = 10 * time.Minute
+)
+
+// troubles returns a line for each listed member with which the agent's gossip or RPC has failed, and for each refused peer
+// that is not a member. The caller prints the lines to standard error, because scripts parse the table. troubles returns
+// nil if the agent does not report such failures.
+func (o *membersOptions) troubles(ctx context.Context, c cli.AgentClient, all, shown []*api.AgentMember) []string {
+	// The agent's report on its own encryption also lists the peers with which traffic has failed.
+	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, true)
+	if err != nil || status == nil || len(status.Rows) != 1 || status.Rows[0].Report == nil {
+		return nil
+	}
+	var out []string
+	for _, t := range status.Rows[0].Report.Troubles {
+		isPeer := func(m *api.AgentMember) bool { return m != nil && m.Addr == t.Peer }
+		// A failure without a time counts as old.
+		ago := maxNonMemberTroubleAge
+		if t.Last != nil && t.Last.AgoSeconds >= 0 {
+			ago = time.Duration(t.Last.AgoSeconds) * time.Second
+		}
+		name := ""
+		for _, m := range shown {
+			stillMatters := serf.MemberStatus(m.Status) == serf.StatusFailed || ago < maxTroubleAge
+			if isPeer(m) && stillMatters {
+				name = m.Name
+			}
+		}
+		// A peer that is not a member is reported only below the complete list.
+		isNonMember := name == "" && !slices.ContainsFunc(all, isPeer)
+		if isNonMember && o.showsAll() && ago < maxNonMemberTroubleAge {
+			name = t.Peer + " (not a member)"
+			if t.Node != "" {
+				name = t.Node + " (not in this list)" // a member of the WAN pool
+			}
+		}
+		if name != "" {
+			out = append(out, cli.Escape(fmt.Sprintf("%s: %s with %s failed (%s, last %s ago): %s",
+				name, t.Traffic, t.Peer, plural.Count(t.Count, "time"), ago, t.Reason)))
+		}
+	}
+	return out
+}
+
+// showsAll reports whether the command lists the whole LAN pool.
+func (o *membersOptions) showsAll() bool {
+	return o.status == ".*" && o.segment == "" && o.filter == "" && !o.wan
+}
+
+func (o *membersOptions) inSegment(m *api.AgentMember) bool {
+	return o.segment == "" || o.segment == api.AllSegments || cli.IsServer(m) || m.Tags["segment"] == o.segment
+}
+
+// segment returns the member's network segment as it is printed.
+func segment(m *api.AgentMember) string {
+	if cli.IsServer(m) {
+		return "<all>"
+	}
+	return cmp.Or(m.Tags["segment"], "<default>")
+}
+
+// compareMembers sorts servers first, then by segment and by name.
+func compareMembers(a, b *api.AgentMember) int {
+	if as, bs := cli.IsServer(a), cli.IsServer(b); as != bs {
+		if as {
+			return -1
+		}
+		return 1
+	}
+	return cmp.Or(strings.Compare(segment(a), segment(b)), strings.Compare(a.Name, b.Name))
+}
+
+// statusName returns the member's status as it is printed. It checks the range because
+// serf.MemberStatus.String panics for an unknown status.
+func statusName(m *api.AgentMember) string {
+	if s := serf.MemberStatus(m.Status); s >= serf.StatusNone && s <= serf.StatusFailed {
+		return s.String()
+	}
+	return "unknown"
+}
+
+func memberAddr(m *api.AgentMember) string {
+	return net.JoinHostPort(m.Addr, strconv.Itoa(int(m.Port)))
+}
+
+func standardMembers(list []*api.AgentMember) string {
+	rows := [][]string{{"Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment"}}
+	for _, m := range list {
+		tags, kind := members.ParseTags(m.Tags), "unknown"
+		switch tags.Role {
+		case members.RoleServer:
+			kind = "server"
+		case members.RoleClient:
+			kind = "client"
+		}
+		build := version.MemberBuild(tags.Build)
+		if cli.AsConsul { // scripts expect a bare version
+			build = tags.Release()
+		}
+		rows = append(rows, []string{
+			m.Name, memberAddr(m), statusName(m), kind,
+			cmp.Or(build, "unknown"), cmp.Or(tags.Protocol, "unknown"), cmp.Or(tags.Datacenter, "unknown"),
+			cmp.Or(tags.Partition, "default"), segment(m),
+		})
+	}
+	return cli.Table(rows)
+}
+
+func detailedMembers(list []*api.AgentMember) string {
+	rows := [][]string{{"Node", "Address", "Status", "Tags"}}
+	for _, m := range list {
+		tags := map[string]string{}
+		maps.Copy(tags, m.Tags)
+		tags["ap"] = cmp.Or(tags["ap"], "default") // Consul's tag for the admin partition
+		if _, ok := tags["segment"]; ok {
+			tags["segment"] = segment(m)
+		}
+		rows = append(rows, []string{m.Name, memberAddr(m), statusName(m), cli.JoinPairs(tags, ",")})
+	}
+	return cli.Table(rows)
+}

@@ -1,0 +1,88 @@
+package agent
+
+import (
+	"flag"
+	"strings"
+
+	"github.com/posener/complete"
+
+	"lictor/agent/config"
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+)
+
+var validateCommand = &cli.Command{
+	Name:    "validate",
+	Args:    "FILE_OR_FOLDER...",
+	Summary: "Check configuration files",
+	Example: "validate /etc/lictor.d",
+	About: "Reads configuration files and folders as the agent does. It also finds errors that would otherwise show only when the " +
+		"agent starts: " +
+		"certificates and keys that do not match, gossip keys of a wrong length, and addresses that this machine does not have.\n" +
+		"The exit status is 1 if the files have an error, and 2 if the agent needs more settings to start on this machine. " +
+		"Files that name the addresses of another machine give a warning.",
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.AnyNumber,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		quiet := fs.Bool("quiet", false, "Print nothing if the configuration is valid, not even warnings.")
+		partial := fs.Bool("partial", cli.AsConsul,
+			"Do not fail if the agent needs more settings to start here. "+
+				"Use it if flags or other files have them, or if the files are for another machine.")
+		format := fs.String("config-format", "", "Read every file as this `format`, whatever its name: hcl or json.")
+		return func(in *cli.Invocation) int {
+			if len(in.Args) == 0 {
+				return in.Fail("Must specify at least one config file or directory")
+			}
+			switch *format {
+			case "", "hcl", "json":
+			default:
+				return in.Fail("-config-format must be either 'hcl' or 'json'")
+			}
+			cfg, err := config.LoadPaths(in.Args, *format)
+			var warnings []string
+			if cfg != nil {
+				warnings = cfg.Warnings
+			}
+			if err == nil {
+				var more []string
+				more, err = config.CheckMachine(cfg)
+				warnings = append(warnings, more...)
+			}
+			if err == nil {
+				var more []string
+				more, err = httpapi.CheckBlocked(cfg.HTTP.BlockEndpoints, cfg.HTTP.UIPath)
+				warnings = append(warnings, more...)
+			}
+			if !*quiet {
+				for _, w := range warnings {
+					in.UI.Warn("==> WARNING: " + w)
+				}
+			}
+			if err != nil {
+				return in.Fail("Config validation failed: %s", err)
+			}
+			// The files have no error. They may still lack settings that an agent needs to start (cfg.Missing), or name the
+			// addresses of another machine.
+			verdict, elsewhere := "Configuration is valid!", config.ForAnotherMachine(cfg)
+			switch {
+			case cli.AsConsul && *partial: // keep Consul's verdict, because scripts search for its text
+			case elsewhere:
+				verdict = "Configuration is valid for another machine, but not for this one."
+			case len(cfg.Missing) > 0 && *partial:
+				verdict = "Configuration is valid, but not complete."
+			case len(cfg.Missing) > 0:
+				in.Fail("Config validation failed: an agent would not start on this machine: "+
+					"%s\nIf flags or other files have these settings, or if the files are for another machine, give -partial.",
+					strings.Join(cfg.Missing, "\n"))
+				return 2
+			}
+			if !*quiet {
+				for _, m := range cfg.Missing {
+					in.UI.Warn("==> WARNING: an agent would not start on this machine: " + m)
+				}
+				in.UI.Output(verdict)
+			}
+			return 0
+		}
+	},
+}

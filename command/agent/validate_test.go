@@ -1,0 +1,49 @@
+package agent
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"lictor/command/clitest"
+)
+
+func TestValidateOfServicesAlone(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "web.hcl"), []byte(`service { name = "web" }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Run(t, nil, nil, "validate", dir); got.Status != 1 || !strings.Contains(got.ErrOut, "also give a file that has data_dir") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// The last line and the exit status agree with the warnings before them.
+func TestValidateOfWhatWouldNotStart(t *testing.T) {
+	t.Parallel()
+	const incomplete = "bind_addr = \"127.0.0.1\"\njoin_token_file = \"token\""
+	for _, tt := range []struct {
+		settings, flag string
+		status         int
+		out            string
+	}{
+		{`bind_addr = "127.0.0.1"`, "", 0, "Configuration is valid!\n"},
+		{incomplete, "", 2, ""},
+		{incomplete, "-quiet", 2, ""},
+		{incomplete, "-partial", 0, "Configuration is valid, but not complete.\n"},
+		{`bind_addr = "198.51.100.77"`, "", 0, "Configuration is valid for another machine, but not for this one.\n"},
+		{`bind_addr = "{{ GetInterfaceIP \"none0\" }}"`, "", 0, "Configuration is valid for another machine, but not for this one.\n"},
+	} {
+		dir := t.TempDir()
+		file := filepath.Join(dir, "a.hcl")
+		if err := os.WriteFile(file, []byte(tt.settings+"\ndata_dir = \""+filepath.ToSlash(dir)+"\"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		got := clitest.Run(t, nil, nil, append(clitest.Words("validate "+tt.flag), file)...)
+		if got.Status != tt.status || got.Out != tt.out || strings.Contains(got.ErrOut, "would not start") == strings.HasSuffix(tt.out, "!\n") {
+			t.Errorf("%s %s: %+v", tt.settings, tt.flag, got)
+		}
+	}
+}

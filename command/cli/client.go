@@ -1,0 +1,337 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/encryption/proof"
+	"lictor/internal/textfile"
+	"lictor/rpc/wire"
+)
+
+// This file decides how a command reaches its agent: over the local RPC or the HTTP API, at which address, and with which
+// credentials. TargetFlags turns flags and environment variables into a Target, and Dial connects to it.
+
+// AgentClient is a connection to a running agent. Every method blocks until the agent has
+// answered or ctx is done. The caller must call Close.
+type AgentClient interface {
+	Members(ctx context.Context, wan bool) ([]*api.AgentMember, error)
+	// Join makes the agent join the agent at addr.
+	Join(ctx context.Context, addr string, wan bool) error
+	Leave(ctx context.Context) error
+	ForceLeave(ctx context.Context, node string, prune, wan bool) error
+	// Reload returns after the agent has reloaded. The report is nil if the agent sends none,
+	// as Consul's agents do.
+	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
+	Stats(ctx context.Context) (map[string]map[string]string, error)
+	// Keyring runs one operation. It returns an error if any node reports one.
+	Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error)
+	// Encryption returns how the agents that req selects encrypt their traffic. If self is
+	// set, it returns only the report of the connected agent.
+	Encryption(ctx context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error)
+	// VerifyEncryption makes the agent test what the ports of every live member accept. If dc is not "", a server of that
+	// datacenter runs the test.
+	VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error)
+	// FireEvent returns the event's id.
+	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
+	// Monitor calls line for each log line. It returns nil when ctx is done, and
+	// localrpc.ErrStreamEnded if the agent ends the stream.
+	Monitor(ctx context.Context, level string, json bool, line func(string)) error
+	io.Closer
+}
+
+const (
+	DefaultRPCAddr  = "127.0.0.1:8400"
+	defaultRPCPort  = "8400"
+	DefaultHTTPAddr = "127.0.0.1:8500"
+
+	// MaxSecretFile is the largest file that is read as an auth key, a token or a gossip key.
+	MaxSecretFile = 64 << 10
+)
+
+// Target says how to reach one agent: over the HTTP API if HTTP is set, else over its local
+// RPC.
+type Target struct {
+	RPCAddr string
+	RPCAuth string // a secret
+	Token   string // a secret; the token for the local RPC
+	HTTP    *HTTPTarget
+	// Fallback returns the HTTP API to use if no local RPC listens at RPCAddr, or if that local RPC and the HTTP API belong
+	// to different agents. Fallback is nil if the user chose the local RPC.
+	Fallback func() (*HTTPTarget, error)
+}
+
+// HTTPTarget is the address of an HTTP API and the credentials for it.
+type HTTPTarget struct {
+	Addr, Token, BasicAuth string // the last two are secrets
+	// Agent is the local RPC that the user chose. It is set only if the user gave no address of an HTTP API: DialHTTP then
+	// asks that agent for the address.
+	Agent      *Target
+	OnlyAgent  bool     // if Agent does not answer, fail, and do not fall back to the default address
+	TokenFrom  string   // the flag or the variable that Token comes from
+	Datacenter string   // for every request; "" is the agent's own
+	Omit       []string // query parameters to remove: the API module sets them from variables, but a flag overrides them
+	SSL        bool
+	TLS        api.TLSConfig
+}
+
+// Dial connects to the agent at t. If t has a Fallback, Dial uses that HTTP API in place of the local RPC in two cases: if the
+// two belong to different agents, and if no local RPC listens at the address.
+func Dial(ctx context.Context, t Target) (AgentClient, error) {
+	if t.HTTP != nil {
+		return DialHTTP(ctx, t.HTTP)
+	}
+	if t.Fallback != nil {
+		// Commands for data, such as kv, always use the HTTP API. If the local RPC belongs to another agent, prefer the HTTP
+		// API here too, so that all commands reach the same agent.
+		if h, err := t.Fallback(); err == nil && apiIsElsewhere(ctx, t, h) {
+			return DialHTTP(ctx, h)
+		}
+	}
+	c, err := DialRPC(ctx, t)
+	if err == nil || t.Fallback == nil || !noLocalRPC(err) {
+		return c, err
+	}
+	// The local RPC is off, or another program uses its port.
+	h, httpErr := t.Fallback()
+	if httpErr != nil {
+		return nil, errors.Join(err, httpErr)
+	}
+	client, httpErr := DialHTTP(ctx, h)
+	if httpErr != nil {
+		return nil, errors.Join(err, httpErr)
+	}
+	client.rpcTried = t.RPCAddr
+	return client, nil
+}
+
+// Addresses are the default addresses of an agent, for a user who gives none.
+type Addresses struct{ RPC, HTTP string }
+
+// TargetFlags are the flags that say how to reach the agent.
+type TargetFlags struct {
+	defaults Addresses
+	fs       *flag.FlagSet // has the flags; nil if the command has none of them
+
+	rpcAddr, httpAddr string
+}
+
+// TargetFlagNames maps the name of each flag of TargetFlags to true if it is for the HTTP API,
+// and to false if it is for the local RPC.
+var TargetFlagNames = map[string]bool{
+	"rpc-addr": false, "rpc-auth": false, "rpc-auth-file": false,
+	"http-addr": true, "token": true, "token-file": true, "ca-file": true, "ca-path": true,
+	"client-cert": true, "client-key": true, "tls-server-name": true,
+}
+
+func isTargetFlag(name string) bool { _, ok := TargetFlagNames[name]; return ok }
+
+// registerAgent registers the flags of the local RPC and of the HTTP API.
+func (f *TargetFlags) registerAgent(fs *flag.FlagSet) {
+	fs.StringVar(&f.rpcAddr, "rpc-addr", "",
+		"`address` of the agent's local RPC: host:port or unix:///path. Also LICTOR_RPC_ADDR or CONSUL_RPC_ADDR. The default is "+
+			DefaultRPCAddr+".")
+	fs.String("rpc-auth", "",
+		"auth `key` of the local RPC. Other users of this machine may see it in the process list: "+
+			"prefer -rpc-auth-file, LICTOR_RPC_AUTH or CONSUL_RPC_AUTH.")
+	fs.String("rpc-auth-file", "", "`file` that holds the auth key of the local RPC.")
+	f.registerHTTP(fs,
+		"`address` of an HTTP API to use instead of the local RPC: host:port, http://, https:// or unix://. "+
+			"Also LICTOR_HTTP_ADDR or CONSUL_HTTP_ADDR. Any other flag for the HTTP API, such as -token or -ca-file, selects the HTTP "+
+			"API too, at "+
+			DefaultHTTPAddr+" by default.")
+}
+
+// registerAPI registers the flags of the HTTP API.
+func (f *TargetFlags) registerAPI(fs *flag.FlagSet) {
+	f.registerHTTP(fs,
+		"`address` of the HTTP API: host:port, http://, https:// or unix://. Also LICTOR_HTTP_ADDR or CONSUL_HTTP_ADDR. The default is "+
+			DefaultHTTPAddr+".")
+}
+
+func (f *TargetFlags) registerHTTP(fs *flag.FlagSet, addrUsage string) {
+	f.fs = fs
+	fs.StringVar(&f.httpAddr, "http-addr", "", addrUsage)
+	fs.String("token", "",
+		"`token` that says what you may do. Other users of this machine may see it in the process list: "+
+			"prefer -token-file, LICTOR_HTTP_TOKEN or CONSUL_HTTP_TOKEN.")
+	fs.String("token-file", "", "`file` that holds the token. Also LICTOR_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN_FILE.")
+	fs.String("ca-file", "", "`file` of the CA that signed the agent's HTTPS certificate. Also LICTOR_CACERT or CONSUL_CACERT.")
+	fs.String("ca-path", "", "`folder` of CA files. Also LICTOR_CAPATH or CONSUL_CAPATH.")
+	fs.String("client-cert", "", "`file` of the certificate to present over HTTPS. Also LICTOR_CLIENT_CERT or CONSUL_CLIENT_CERT.")
+	fs.String("client-key", "", "`file` of the private key for -client-cert. Also LICTOR_CLIENT_KEY or CONSUL_CLIENT_KEY.")
+	fs.String("tls-server-name", "", "`name` to expect in the server's certificate. Also LICTOR_TLS_SERVER_NAME or CONSUL_TLS_SERVER_NAME.")
+}
+
+// resolve chooses between the local RPC and the HTTP API, and finds the address. Flags take precedence over the
+// environment, LICTOR_ variables over CONSUL_ variables, and HTTP_ADDR over RPC_ADDR with the same prefix. Both protocols
+// accept a token, but -token and -token-file select the HTTP API unless another flag selects the local RPC.
+func (f *TargetFlags) resolve(getenv func(string) string) (Target, error) {
+	var rpcFlag, httpFlag string // the name of a given flag that is only for that protocol, or ""
+	tokenFlag := false
+	f.fs.Visit(func(fl *flag.Flag) {
+		if fl.Name == "token" || fl.Name == "token-file" {
+			tokenFlag = true
+		} else if isForHTTP, ok := TargetFlagNames[fl.Name]; ok && isForHTTP {
+			httpFlag = fl.Name
+		} else if ok {
+			rpcFlag = fl.Name
+		}
+	})
+	if rpcFlag != "" && httpFlag != "" {
+		return Target{}, fmt.Errorf("-%s is for the local RPC and -%s is for the HTTP API: give only one of them", rpcFlag, httpFlag)
+	}
+	usesHTTP := httpFlag != ""
+	if rpcFlag == "" && httpFlag == "" {
+		usesHTTP = tokenFlag || httpByEnv(getenv)
+	}
+	if usesHTTP {
+		h, err := f.HTTP(getenv)
+		return Target{HTTP: h}, err
+	}
+	t, err := f.LocalRPC(getenv)
+	if err == nil && t.RPCAddr == "" {
+		t.RPCAddr = f.defaults.RPC
+		if rpcFlag == "" { // the user has chosen neither protocol
+			t.Fallback = func() (*HTTPTarget, error) { return f.HTTP(getenv) }
+		}
+	}
+	return t, err
+}
+
+// LocalRPC returns the local RPC that the flags and the environment select. RPCAddr is "" if they give no address.
+func (f *TargetFlags) LocalRPC(getenv func(string) string) (t Target, err error) {
+	s := newSources(f.fs, getenv)
+	t.RPCAddr = socketURL(s.choose(rpcAddrSetting).value)
+	if strings.HasPrefix(t.RPCAddr, "http://") || strings.HasPrefix(t.RPCAddr, "https://") {
+		return Target{}, fmt.Errorf("%s is the address of an HTTP API, not of a local RPC: use -http-addr", t.RPCAddr)
+	}
+	if t.RPCAddr != "" && !strings.Contains(t.RPCAddr, "://") {
+		if _, _, err := net.SplitHostPort(t.RPCAddr); err != nil {
+			t.RPCAddr = net.JoinHostPort(strings.Trim(t.RPCAddr, "[]"), defaultRPCPort)
+		}
+	}
+	if s.flags["rpc-auth"] != "" && s.flags["rpc-auth-file"] != "" {
+		return Target{}, errors.New("give either -rpc-auth or -rpc-auth-file, not both")
+	}
+	t.RPCAuth, _ = s.secret(rpcAuthSetting)
+	t.Token, _ = s.secret(tokenSetting)
+	return t, s.err
+}
+
+// socketURL returns the unix:// URL of an absolute path. It returns other addresses unchanged.
+func socketURL(addr string) string {
+	if strings.HasPrefix(addr, "/") {
+		return "unix://" + addr
+	}
+	return addr
+}
+
+// httpByEnv reports whether the environment selects the HTTP API.
+func httpByEnv(getenv func(string) string) bool {
+	for _, prefix := range EnvPrefixes {
+		if getenv(prefix+"HTTP_ADDR") != "" {
+			return true
+		}
+		if getenv(prefix+"RPC_ADDR") != "" {
+			return false
+		}
+	}
+	return false
+}
+
+// HTTP returns the HTTP API that the flags and the environment name. If they give only the address of a local RPC, the result
+// has that agent in its field Agent, and DialHTTP asks the agent for the address of its API.
+func (f *TargetFlags) HTTP(getenv func(string) string) (*HTTPTarget, error) {
+	s := newSources(f.fs, getenv)
+	var addr choice
+	if f.rpcAddr == "" { // with -rpc-addr, HTTP_ADDR is ignored, and that agent is asked for the address of its API
+		addr = s.choose(httpAddrSetting)
+	}
+	if addr.value != "" {
+		var err error
+		if addr.value, err = cleanHTTPAddr(addr); err != nil {
+			return nil, err
+		}
+	}
+	h := &HTTPTarget{Addr: socketURL(cmp.Or(addr.value, f.defaults.HTTP)), SSL: s.boolean("HTTP_SSL", false), TLS: chooseTLS(s)}
+	if strings.HasPrefix(strings.ToLower(s.flags["http-addr"]), "http://") {
+		h.SSL = false // the scheme in the flag overrides the variable HTTP_SSL
+	}
+	h.BasicAuth, _ = lookupEnv(getenv, "HTTP_AUTH")
+	h.Token, h.TokenFrom = s.secret(tokenSetting)
+	// The API module sets these two query parameters from environment variables. The flags have no effect of their own, but
+	// they override the variables, so the parameter is removed.
+	for _, f := range []struct{ flag, parameter string }{{"namespace", "ns"}, {"partition", "partition"}} {
+		if _, given := s.flags[f.flag]; given {
+			h.Omit = append(h.Omit, f.parameter)
+		}
+	}
+	if s.err != nil {
+		return nil, s.err
+	}
+	if addr.value == "" {
+		rpc, err := f.LocalRPC(getenv)
+		if err != nil {
+			return nil, err
+		}
+		if rpc.RPCAddr != "" {
+			h.Agent = &rpc
+		}
+	}
+	return h, nil
+}
+
+// chooseTLS returns the settings for HTTPS.
+func chooseTLS(s *sources) api.TLSConfig {
+	ca, cert, key := s.choose(caSetting), s.choose(clientCertSetting), s.choose(clientKeySetting)
+	c := api.TLSConfig{Address: s.choose(serverNameSetting).value, CertFile: cert.value, KeyFile: key.value}
+	if ca.form == "ca-path" {
+		c.CAPath = ca.value
+	} else {
+		c.CAFile = ca.value
+	}
+	// HTTP_SSL_VERIFY=false turns verification off, unless a flag names a CA: flags take precedence over variables.
+	c.InsecureSkipVerify = !s.boolean("HTTP_SSL_VERIFY", true) && !ca.isFlag
+	return c
+}
+
+// ReadSecret reads a file that contains one secret, and trims white space around it. An empty
+// file is an error.
+func ReadSecret(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	s, err := ReadSecretFrom(f)
+	if err != nil {
+		return "", fmt.Errorf("read %s: %w", path, err)
+	}
+	return s, nil
+}
+
+// ReadSecretFrom is like ReadSecret, and reads from r.
+func ReadSecretFrom(r io.Reader) (string, error) {
+	b, err := io.ReadAll(io.LimitReader(r, MaxSecretFile+1))
+	if err != nil {
+		return "", err
+	}
+	if len(b) > MaxSecretFile {
+		return "", fmt.Errorf("larger than %d bytes", MaxSecretFile)
+	}
+	s := strings.TrimSpace(string(textfile.Decode(b)))
+	if s == "" {
+		return "", errors.New("it is empty")
+	}
+	return s, nil
+}

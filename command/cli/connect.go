@@ -1,0 +1,110 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"sync"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// API returns a client of the HTTP API that the flags and the environment select. If the client cannot be created, for
+// example because a file cannot be read, API returns a client whose requests all fail. So a command only has to handle the
+// errors of its requests.
+func (in *Invocation) API() *HTTPClient {
+	if in.http == nil {
+		in.ConnectAPI(in.Ctx)
+	}
+	return in.http
+}
+
+// ConnectAPI creates a new client, which API returns from then on. The client's requests are cancelled when ctx ends.
+func (in *Invocation) ConnectAPI(ctx context.Context) *HTTPClient {
+	c, err := in.dialAPI(ctx)
+	if err != nil {
+		return in.notConnected(err)
+	}
+	c.elsewhere = elsewhereHTTP
+	return in.useHTTP(ctx, c)
+}
+
+// dialAPI returns a client of the HTTP API, and prints nothing.
+func (in *Invocation) dialAPI(ctx context.Context) (*HTTPClient, error) {
+	h, err := in.Target.HTTP(in.Env.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	h.Datacenter, h.OnlyAgent = in.datacenter, in.cmd.ChangesAgent
+	return DialHTTP(ctx, h)
+}
+
+// Agent connects to the agent that the flags and the environment name. If that fails, it returns a client whose
+// requests all fail, as API does. A command calls it once.
+func (in *Invocation) Agent() AgentClient {
+	c, t, err := in.DialAgent(in.Ctx)
+	if err != nil {
+		return in.notConnected(err)
+	}
+	in.client = c
+	switch c := c.(type) {
+	case *HTTPClient:
+		in.useHTTP(in.Ctx, c)
+	case *RPCClient:
+		c.BeforeChange = sync.OnceFunc(func() { in.nameRPC(in.Ctx, t) })
+		in.warnOfTwoAgents(in.Ctx, false)
+	}
+	return c
+}
+
+// DialAgent connects to the agent, and prints nothing. The caller closes the client.
+func (in *Invocation) DialAgent(ctx context.Context) (AgentClient, Target, error) {
+	t, err := in.Target.resolve(in.Env.Getenv)
+	if err != nil {
+		return nil, t, err
+	}
+	if t.HTTP != nil {
+		t.HTTP.OnlyAgent = in.cmd.ChangesAgent
+	}
+	c, err := in.Env.Dial(ctx, t)
+	return c, t, err
+}
+
+// useHTTP makes c the client that API returns. Before its first change, c prints which agent it goes to, where that is needed;
+// see nameAgent.
+func (in *Invocation) useHTTP(ctx context.Context, c *HTTPClient) *HTTPClient {
+	in.http = c
+	c.beforeChange = sync.OnceFunc(func() { in.nameHTTP(ctx, c) })
+	in.warnOfTwoAgents(ctx, true)
+	return c
+}
+
+// notConnected returns a client whose requests all fail with an advice that says why there is no connection.
+func (in *Invocation) notConnected(err error) *HTTPClient {
+	why := cmp.Or(adviceIn(err), &advice{happened: "Error connecting to the agent: " + err.Error(), err: err})
+	refuse := roundTripper(func(*http.Request) (*http.Response, error) { return nil, why })
+	conf := &api.Config{Address: "localhost", Token: tokenStandIn, HttpClient: &http.Client{Transport: refuse}}
+	client, _ := api.NewClient(conf) // with an address and a token, it reads no file and cannot fail
+	in.http = &HTTPClient{Client: client, Config: conf, transport: &http.Transport{}, Err: why}
+	return in.http
+}
+
+// close closes the clients, and warns if ACLs have filtered a result. It does not warn if the program was called as consul:
+// Consul prints no such warning, and scripts for Consul may read standard error together with the output.
+func (in *Invocation) close() {
+	if in.client != nil {
+		in.client.Close()
+	}
+	if in.http == nil {
+		return
+	}
+	in.http.Close()
+	if in.http.Filtered.Load() && !AsConsul {
+		in.UI.Warn("The token may not read everything, so some results are missing. To see what it may do: " + Program + " acl whoami")
+	}
+}
+
+// QueryOptions returns the options of a read request.
+func (in *Invocation) QueryOptions() *api.QueryOptions {
+	return &api.QueryOptions{AllowStale: in.Stale}
+}

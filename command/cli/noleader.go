@@ -1,0 +1,169 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// An error such as "No cluster leader" does not say what to do. This file asks the agent about the servers, and adds which of
+// them are down, and how many are needed to elect a leader.
+
+// whyNoLeader explains the errors for no leader, no server, an unknown datacenter and an unreachable leader. Where it can, it says how
+// many servers are up and how many are needed. It returns "" for other errors, and if the agent does not list its members.
+func (h *HTTPClient) whyNoLeader(err error) string {
+	if StatusCode(err) == 0 { // the error is not an answer of the agent
+		return ""
+	}
+	if IsKind(err, wire.ErrNoPath) {
+		return fmt.Sprintf("%s %s: the agent knows no server there. To list the datacenters it knows: %s catalog datacenters",
+			wire.ErrNoPath, h.Config.Datacenter, Program)
+	}
+	text := ""
+	switch {
+	case IsKind(err, errLeaderCall) && IsKind(err, errDial):
+		text = "The leader does not answer"
+	case IsKind(err, errDial):
+		return h.whyCutOff()
+	case IsKind(err, wire.ErrNoServers):
+		text = string(wire.ErrNoServers)
+	case IsKind(err, wire.ErrNoLeader):
+		text = string(wire.ErrNoLeader)
+	default:
+		return ""
+	}
+	// First check whether the agent itself is cut off. Gossip then shows servers as failed that are up, so the count below
+	// would mislead.
+	if why := h.whyCutOff(); why != "" {
+		return text + ": " + why
+	}
+	list, err := h.Agent().Members(false)
+	if err != nil {
+		return ""
+	}
+	list = slices.DeleteFunc(list, func(m *api.AgentMember) bool { return m == nil })
+	dc := h.Config.Datacenter
+	asksOtherDatacenter := dc != "" && len(list) > 0 && members.ParseTags(list[0].Tags).Datacenter != dc
+	if asksOtherDatacenter {
+		return fmt.Sprintf("%s in datacenter %s. Run the command on an agent there to see why.", text, dc)
+	}
+	// Every server knows the Raft configuration, even if there is no leader.
+	raft, err := h.Operator().RaftGetConfiguration(&api.QueryOptions{AllowStale: true})
+	if err != nil {
+		raft = &api.RaftConfiguration{}
+	}
+	return text + ": " + quorum(list, raft.Servers)
+}
+
+// whyCutOff returns what is wrong and what to do if the agent, or the server that the agent asks, cannot reach the servers.
+// Otherwise it returns "".
+func (h *HTTPClient) whyCutOff() string {
+	problems, _ := h.Problems(&api.QueryOptions{})
+	for _, p := range problems {
+		if p.Kind == wire.ProblemCutOff || p.Kind == wire.ProblemUnreachable {
+			return Escape(p.Text + " " + p.Advice)
+		}
+	}
+	return ""
+}
+
+// Problems returns the problems of the servers, and the raw answer that lists them. It returns nil if the request fails.
+func (h *HTTPClient) Problems(q *api.QueryOptions) (wire.Problems, json.RawMessage) {
+	q.Filter = `CheckID == ""` // matches no check, so the answer has only the problems
+	var body json.RawMessage
+	var f wire.Failing
+	_, err := h.Raw().Query(FailingPath, &body, WithProblems(q))
+	if err != nil || json.Unmarshal(body, &f) != nil {
+		return nil, nil
+	}
+	return f.Problems, body
+}
+
+// quorum returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do. list has
+// the gossip members, and voters the servers of the Raft configuration. If voters is empty, because that configuration is
+// unknown, quorum counts the members that are servers.
+func quorum(list []*api.AgentMember, voters []*api.RaftServer) string {
+	alive := map[string]bool{} // by node ID
+	var names, down []string
+	expect := 0
+	for _, m := range list {
+		if !IsServer(m) || serf.MemberStatus(m.Status) == serf.StatusLeft {
+			continue
+		}
+		tags := members.ParseTags(m.Tags)
+		expect = max(expect, tags.Expect)
+		names = append(names, m.Name)
+		if serf.MemberStatus(m.Status) == serf.StatusAlive {
+			alive[tags.ID] = true
+		} else {
+			down = append(down, m.Name)
+		}
+	}
+	if len(names) == 0 {
+		return "this agent knows no server. Join a cluster with " + Program +
+			" join ADDRESS, or with retry_join in the agent's configuration."
+	}
+	if len(alive) == 0 {
+		return fmt.Sprintf("no server is up. Start %s.", plural.List(down))
+	}
+	// If the Raft configuration is known, its voters replace the servers from gossip, because only voters count for the
+	// quorum.
+	total := 0
+	if len(voters) > 0 {
+		down = nil
+	}
+	for _, v := range voters {
+		if v == nil || !v.Voter {
+			continue
+		}
+		total++
+		if !alive[v.ID] {
+			down = append(down, voterName(v))
+		}
+	}
+	if total == 0 { // there are no voters, so the cluster has probably never had a leader
+		if len(alive) < expect {
+			return fmt.Sprintf("%s, and bootstrap_expect waits for all of them. Start the others, and make them join this one.",
+				isUp(len(alive), expect))
+		}
+		return "the servers have not elected a first leader. Set bootstrap_expect on every server to the number of servers."
+	}
+	need, up := total/2+1, total-len(down)
+	if up >= need {
+		return fmt.Sprintf("%s, which is enough to elect a leader. Try again in a few seconds. If the error stays, read the servers' logs.",
+			isUp(up, total))
+	}
+	return fmt.Sprintf("%s, %d %s needed. Start %s.", isUp(up, total), need, plural.Pick(need, "is", "are"), plural.List(down))
+}
+
+// voterName returns the name of a server, or its address if the server has not been seen in gossip since the agent started.
+func voterName(v *api.RaftServer) string {
+	if v.Node == wire.UnknownServer || v.Node == "" {
+		return v.Address
+	}
+	return v.Node
+}
+
+// isUp returns a text such as "1 of 3 servers is up".
+func isUp(up, total int) string {
+	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
+}
+
+// WithProblems adds the parameter "explain" to a request for FailingPath. The agent then reports the problems of the servers
+// where it would otherwise return an error.
+func WithProblems(q *api.QueryOptions) *api.QueryOptions {
+	return q.WithContext(WithParameter("explain"))
+}
+
+// FailingPath is the route that lists the failing nodes and services, and the problems of the servers.
+const FailingPath = "/v1/health/failing"
+
+// IsServer reports whether a member announces itself as a server.
+func IsServer(m *api.AgentMember) bool { return m.Tags["role"] == members.RoleServer }

@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"strconv"
+)
+
+// This file chooses each connection setting, such as the address or the token, from flags and environment variables.
+
+// form is one way to give a setting: a flag, and the name of an environment variable without its prefix. variable may be "".
+type form struct{ flag, variable string }
+
+// setting is a value that flags and variables can give, such as the token. Any of its flags takes precedence over all its
+// variables, and any LICTOR_ variable over all CONSUL_ variables. Otherwise, the earlier form takes precedence.
+type setting []form
+
+var (
+	httpAddrSetting   = setting{{"http-addr", "HTTP_ADDR"}}
+	rpcAddrSetting    = setting{{"rpc-addr", "RPC_ADDR"}}
+	caSetting         = setting{{"ca-file", "CACERT"}, {"ca-path", "CAPATH"}}
+	tokenSetting      = setting{{"token-file", "HTTP_TOKEN_FILE"}, {"token", "HTTP_TOKEN"}}
+	rpcAuthSetting    = setting{{"rpc-auth-file", ""}, {"rpc-auth", "RPC_AUTH"}}
+	clientCertSetting = setting{{"client-cert", "CLIENT_CERT"}}
+	clientKeySetting  = setting{{"client-key", "CLIENT_KEY"}}
+	serverNameSetting = setting{{"tls-server-name", "TLS_SERVER_NAME"}}
+)
+
+// choice is the value of a setting. It is zero if no flag and no variable gives one.
+type choice struct {
+	value  string
+	form   string // the flag that names the chosen form, even if the value is from the form's variable
+	from   string // the flag, with its dash, or the whole name of the variable
+	isFlag bool
+}
+
+// sources has the flags and the variables of a command.
+type sources struct {
+	flags  map[string]string // only the flags that are on the command line
+	getenv func(string) string
+	err    error // the first error from reading a file or parsing a variable
+}
+
+// newSources returns the sources of a command whose flags are parsed. fs may be nil.
+func newSources(fs *flag.FlagSet, getenv func(string) string) *sources {
+	s := &sources{flags: map[string]string{}, getenv: getenv}
+	if fs != nil {
+		fs.Visit(func(f *flag.Flag) { s.flags[f.Name] = f.Value.String() })
+	}
+	return s
+}
+
+// choose returns the value of a setting. An empty flag counts as not given, as in Consul, because scripts write
+// -token="$TOKEN" even if they have no token.
+func (s *sources) choose(of setting) choice {
+	for _, f := range of {
+		if value := s.flags[f.flag]; value != "" {
+			return choice{value: value, form: f.flag, from: "-" + f.flag, isFlag: true}
+		}
+	}
+	return s.variable(of)
+}
+
+func (s *sources) variable(of setting) choice {
+	for _, prefix := range EnvPrefixes {
+		for _, f := range of {
+			if f.variable == "" {
+				continue
+			}
+			if value := s.getenv(prefix + f.variable); value != "" {
+				return choice{value: value, form: f.flag, from: prefix + f.variable}
+			}
+		}
+	}
+	return choice{}
+}
+
+// secret returns the value of a secret setting. Such a setting has two forms: the first names a file that holds the secret,
+// and the second is the secret itself. from is the flag or the variable that was used, or "" if there is none. An error from
+// reading the file goes to s.err.
+func (s *sources) secret(of setting) (value, from string) {
+	c := s.choose(of)
+	if c.value == "" {
+		return "", ""
+	}
+	if namesFile := c.form == of[0].flag; !namesFile {
+		return c.value, c.from
+	}
+	value, err := ReadSecret(c.value)
+	if err != nil {
+		s.err = cmp.Or(s.err, fmt.Errorf("%s: %w", c.from, err))
+	}
+	return value, c.from
+}
+
+// boolean returns the value of a variable that has no flag.
+func (s *sources) boolean(name string, byDefault bool) bool {
+	value, variable := lookupEnv(s.getenv, name)
+	b, err := strconv.ParseBool(cmp.Or(value, strconv.FormatBool(byDefault)))
+	if err != nil {
+		s.err = cmp.Or(s.err, fmt.Errorf("%s must be true or false, not %q", variable, value))
+	}
+	return b
+}
+
+// EnvPrefixes are the prefixes of environment variables; the first has precedence.
+var EnvPrefixes = []string{"LICTOR_", "CONSUL_"}
+
+// lookupEnv returns the value and the full name of the variable LICTOR_name or, if that is not set, CONSUL_name. Both
+// results are "" if neither variable is set.
+func lookupEnv(getenv func(string) string, name string) (value, variable string) {
+	for _, prefix := range EnvPrefixes {
+		if v := getenv(prefix + name); v != "" {
+			return v, prefix + name
+		}
+	}
+	return "", ""
+}

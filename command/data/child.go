@@ -1,0 +1,82 @@
+package data
+
+import (
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"lictor/agent/services/script"
+	"lictor/command/cli"
+)
+
+const (
+	// childGrace is the time between SIGTERM and SIGKILL.
+	childGrace = 5 * time.Second
+	// childOutputWait is how long to wait for remaining output after the child has ended.
+	childOutputWait = time.Second
+)
+
+// child is a program that a command runs for its user.
+type child struct {
+	args  []string // the program and its arguments, or the words of a shell command
+	shell bool     // run args with the system's shell
+	stdin io.Reader
+	env   []string        // added to the environment of this process
+	kill  context.Context // when kill ends, the program gets SIGKILL without further grace; may be nil
+}
+
+// run runs the program and waits until it exits. The program writes to env's output. If ctx ends first, the program's
+// process group gets SIGTERM. Processes that still run get SIGKILL after childGrace, or as soon as c.kill ends. If the
+// program starts and then fails, the error is an *exec.ExitError.
+func (c child) run(ctx context.Context, env *cli.Environment) error {
+	args := c.args
+	if c.shell {
+		args = script.Shell(strings.Join(args, " "))
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Stdout, cmd.Stderr = cli.Unchecked(env.Stdout), env.Stderr
+	cmd.Env = append(os.Environ(), c.env...)
+	cmd.WaitDelay = childOutputWait
+	ownGroup(cmd)
+	if c.stdin != nil {
+		// The child always gets a pipe, because its process group is in the background and
+		// may not read from a terminal. Wait closes the pipe, which ends the goroutine's copy.
+		in, err := cmd.StdinPipe()
+		if err != nil {
+			return err
+		}
+		go func() {
+			_, _ = io.Copy(in, c.stdin)
+			in.Close()
+		}()
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+	}
+	// ctx has ended. Ask the process group to stop, and kill what still runs when the grace period ends.
+	grace, cancel := context.WithTimeout(context.Background(), childGrace)
+	defer cancel()
+	if c.kill != nil {
+		defer context.AfterFunc(c.kill, cancel)()
+	}
+	terminateGroup(cmd)
+	select {
+	case err := <-ended:
+		waitGroup(cmd, grace.Done())
+		killGroup(cmd) // processes that ignored SIGTERM
+		return err
+	case <-grace.Done():
+		killGroup(cmd)
+		return <-ended
+	}
+}

@@ -1,0 +1,37 @@
+//go:build unix
+
+package data
+
+import (
+	"os/exec"
+	"syscall"
+	"time"
+)
+
+// ownGroup puts the program and all processes that it starts into a new process group.
+func ownGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
+
+func terminateGroup(cmd *exec.Cmd) { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+
+func killGroup(cmd *exec.Cmd) { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+
+// waitGroup returns when all processes of the group have exited, or when limit is closed.
+func waitGroup(cmd *exec.Cmd, limit <-chan struct{}) {
+	look := time.NewTicker(20 * time.Millisecond)
+	defer look.Stop()
+	for syscall.Kill(-cmd.Process.Pid, 0) == nil {
+		select {
+		case <-look.C:
+		case <-limit:
+			return
+		}
+	}
+}
+
+// killedBy returns the signal that ended a program, or 0 if none did.
+func killedBy(exit *exec.ExitError) syscall.Signal {
+	if ws, ok := exit.Sys().(syscall.WaitStatus); ok && ws.Signaled() {
+		return ws.Signal()
+	}
+	return 0
+}

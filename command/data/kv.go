@@ -1,0 +1,105 @@
+package data
+
+import (
+	"encoding/base64"
+	"errors"
+	"path"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// The HTTP API takes a key as part of the URL path, but some keys, such as "a//b", do not survive there. The functions in this
+// file use the ordinary KV routes where they can, and send all other keys in a transaction, which carries the key in its body.
+
+// kvKey removes a leading slash, which people often type. To name a key that begins with a slash, the user types two.
+func kvKey(arg string) string { return strings.TrimPrefix(arg, "/") }
+
+// survivesInPath reports whether a key survives unchanged in the path of a URL. Agents refuse control characters in a path, the
+// API module removes a leading slash, and agents or proxies redirect a path with //, /./ or /../.
+func survivesInPath(key string) bool {
+	whole := "/" + strings.TrimSuffix(key, "/")
+	return wire.PlainName(key) && !strings.HasPrefix(key, "/") && path.Clean(whole) == whole
+}
+
+// inTransaction runs one KV operation as a transaction. Unlike a URL path, a transaction can carry any key that is valid UTF-8.
+func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pairs api.KVPairs, err error) {
+	if !utf8.ValidString(op.Key) {
+		return nil, errors.New("the key can be sent neither in a path nor in JSON, because it is not in UTF-8")
+	}
+	ok, reply, _, err := h.Txn().Txn(api.TxnOps{{KV: op}}, q)
+	if err != nil {
+		return nil, err
+	}
+	if !ok && len(reply.Errors) > 0 {
+		what := reply.Errors[0].What
+		// A transaction fails if it reads a key that does not exist. For the caller, that is an empty result.
+		readsMissingKey := op.Verb == api.KVGet && strings.HasSuffix(what, "doesn't exist")
+		if !readsMissingKey {
+			return nil, errors.New(what)
+		}
+		return nil, nil
+	}
+	for _, r := range reply.Results {
+		pairs = append(pairs, r.KV)
+	}
+	return pairs, nil
+}
+
+// readKeys returns a key or, with recurse, all keys that begin with it. A script may build a key with an extra slash. If
+// that exact key does not exist, readKeys follows the agent's redirect to the cleaned key.
+func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) (pairs api.KVPairs, err error) {
+	if !survivesInPath(key) {
+		op := &api.KVTxnOp{Verb: api.KVGet, Key: key}
+		if recurse {
+			op.Verb = api.KVGetTree
+		}
+		pairs, err = inTransaction(h, op, q)
+		// If such a key does not survive in a path, the reason is //, /./ or /../, and the agent redirects to the cleaned key.
+		agentRedirects := wire.PlainName(key) && !strings.HasPrefix(key, "/")
+		if len(pairs) > 0 || err != nil || !agentRedirects {
+			return pairs, err
+		}
+	}
+	if recurse {
+		pairs, _, err = h.KV().List(key, q)
+		return pairs, err
+	}
+	p, _, err := h.KV().Get(key, q)
+	if p == nil {
+		return nil, err
+	}
+	return api.KVPairs{p}, err
+}
+
+// writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the condition does not hold.
+func writeKey(h *cli.HTTPClient, verb api.KVOp, p *api.KVPair) (done bool, err error) {
+	switch kv := h.KV(); {
+	case !survivesInPath(p.Key):
+		_, err = inTransaction(h,
+			&api.KVTxnOp{Verb: verb, Key: p.Key, Value: p.Value, Flags: p.Flags, Index: p.ModifyIndex, Session: p.Session}, nil)
+		done = err == nil
+	case verb == api.KVCAS:
+		done, _, err = kv.CAS(p, nil)
+	case verb == api.KVLock:
+		done, _, err = kv.Acquire(p, nil)
+	case verb == api.KVUnlock:
+		done, _, err = kv.Release(p, nil)
+	default:
+		_, err = kv.Put(p, nil)
+		done = err == nil
+	}
+	return done, err
+}
+
+// kvText returns a value as it is printed: in base64 if encode is set.
+func kvText(value []byte, encode bool) string {
+	if encode {
+		return base64.StdEncoding.EncodeToString(value)
+	}
+	return string(value)
+}

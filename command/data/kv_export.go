@@ -1,0 +1,201 @@
+package data
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// kvEntry is one key in the JSON document that kv export writes and kv import reads.
+type kvEntry struct {
+	Key       string `json:"key"`
+	Flags     uint64 `json:"flags"`
+	Value     []byte `json:"value"`
+	Namespace string `json:"namespace,omitempty"`
+	Partition string `json:"partition,omitempty"`
+}
+
+var kvExportCommand = &cli.Command{
+	Name:    "kv export",
+	Args:    "[PREFIX]",
+	Summary: "Print keys and values as JSON, or write them to files",
+	About: "Prints all keys that begin with PREFIX as a JSON document for 'kv import'. Without PREFIX, prints all keys. " +
+		"Values are in base64.\n" +
+		"With -dir, writes each value to a file, unchanged. The key is the file's path below the folder. " +
+		"Keys that cannot be files are left out and named, and the exit status is then 1.",
+	Example: "kv export redis/ > redis.json\nkv export -dir=backup redis/",
+	Reaches: cli.TheServers,
+	Names:   cli.NameSources{"1": cli.KeyNames},
+	Takes:   cli.AtMost(1, "1"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		var dir cli.DestinationFlag
+		fs.Var(&dir, "dir", "Write the keys to files in this `folder`, which must be new or empty.")
+		return func(in *cli.Invocation) int {
+			pairs, err := readKeys(in.API(), kvKey(in.Flags.Arg(0)), true, in.QueryOptions())
+			if err != nil {
+				return in.Fail("Error querying agent: %s", err)
+			}
+			warnOfChangedKeys(in, pairs)
+			if dir != "" {
+				return exportFolder(in, string(dir), pairs)
+			}
+			out := make([]kvEntry, 0, len(pairs))
+			for _, p := range pairs {
+				// The append makes an empty value non-nil, so that JSON has "" for it, and not null.
+				out = append(out, kvEntry{p.Key, p.Flags, append([]byte{}, p.Value...), p.Namespace, p.Partition})
+			}
+			text, err := json.MarshalIndent(out, "", "\t")
+			if err != nil {
+				return in.Fail("Error exporting KV data: %s", err)
+			}
+			fmt.Fprintf(in.Env.Stdout, "%s\n", text)
+			return 0
+		}
+	},
+}
+
+// warnOfChangedKeys warns of keys that may not be valid UTF-8. The API answers in JSON, which replaces invalid bytes with U+FFFD.
+func warnOfChangedKeys(in *cli.Invocation, pairs api.KVPairs) {
+	var changed []string
+	for _, p := range pairs {
+		if strings.ContainsRune(p.Key, utf8.RuneError) {
+			changed = append(changed, p.Key)
+		}
+	}
+	if len(changed) > 0 {
+		in.UI.Warn(cli.EscapeText(fmt.Sprintf("These keys have %c, which stands for bytes that are not UTF-8. "+
+			"An import cannot restore those bytes, but a snapshot can: %s",
+			utf8.RuneError, in.Env.Terminal().SomeOf(changed))))
+	}
+}
+
+var kvImportCommand = &cli.Command{
+	Name:    "kv import",
+	Args:    "DATA",
+	Summary: "Store keys and values from kv export, or from files",
+	About: "Writes the keys of a document that 'kv export' printed, in their order, and replaces existing values. " +
+		"If writing a key fails, the import stops; the keys before it stay written.\n" +
+		"DATA is the document itself, @FILE, - for standard input, or @FOLDER. In a folder, each file is a key: " +
+		"its path below the folder is the key, and its content is the value.",
+	Example: "kv import @redis.json\nkv import -prefix=copy - < redis.json\nkv import -prefix=app/ @folder/",
+	Reaches: cli.TheServers,
+	Names:   cli.NameSources{"-prefix": cli.KeyNames},
+	Takes:   cli.OneOperand("Error! Missing DATA argument"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		prefix := fs.String("prefix", "", "Add this `prefix` and a slash to all keys.")
+		return func(in *cli.Invocation) int {
+			if dir, ok := folderArgument(in.Args[0]); ok {
+				return importFolder(in, dir, *prefix)
+			}
+			data, err := cli.DataArgument(in, in.Args[0])
+			if err != nil {
+				return in.Fail("Error! %s", err)
+			}
+			entries, wrong, err := readKVDocument(cli.SourceName(in.Args[0]), data, *prefix != "")
+			if err != nil {
+				// The argument may be the name of a file or folder without its @.
+				if st, statErr := os.Stat(in.Args[0]); statErr == nil && st.Mode().IsRegular() {
+					return in.Fail("%s is the name of a file. To import what is in it, write an @ before it: %s kv import %s",
+						in.Args[0], cli.Program, wire.ShellArgument("@"+in.Args[0]))
+				}
+				if isFolder(in.Args[0]) {
+					return in.Fail("%s is a folder. To import its files, write an @ before it: %s kv import %s",
+						in.Args[0], cli.Program, wire.ShellArgument("@"+in.Args[0]))
+				}
+				return in.Fail("The data is not a document of kv export: %s", err)
+			}
+			if len(wrong) > 0 {
+				return in.Fail("Error! Nothing was imported, because these entries of %s are wrong:\n\t%s",
+					cli.SourceName(in.Args[0]), strings.Join(in.Env.Terminal().First(wrong), "\n\t"))
+			}
+			if len(entries) == 0 {
+				in.UI.Warn("The document has no keys, so nothing was imported")
+			}
+			warnOfLosses(in, entries)
+			return importEntries(in, entries, *prefix)
+		}
+	},
+}
+
+// importEntries writes entries in their order, below prefix if that is set.
+func importEntries(in *cli.Invocation, entries []kvEntry, prefix string) int {
+	if err := in.API().Err; err != nil {
+		return in.Fail("%s", err)
+	}
+	pairs := make([]*api.KVPair, len(entries))
+	for i, e := range entries {
+		pairs[i] = &api.KVPair{Key: e.Key, Flags: e.Flags, Value: e.Value}
+		if prefix != "" {
+			pairs[i].Key = strings.TrimSuffix(kvKey(prefix), "/") + "/" + pairs[i].Key
+		}
+	}
+	in.API().ReuseConnections(http.DefaultMaxIdleConnsPerHost)
+	return importPairs(in, pairs)
+}
+
+// Limits of a transaction. Agents accept at least this much, unless they are configured otherwise.
+const (
+	txnOps   = 64
+	txnBytes = 384 << 10 // of JSON
+)
+
+// importPairs writes all pairs in their order, several in each transaction where possible. It stops at the first key that
+// fails.
+func importPairs(in *cli.Invocation, pairs []*api.KVPair) int {
+	for done := 0; done < len(pairs); {
+		n := transactionSize(pairs[done:])
+		if n > 1 && writeTogether(in.API(), pairs[done:done+n]) {
+			for _, p := range pairs[done : done+n] {
+				in.UI.Output("Imported: " + cli.Escape(p.Key))
+			}
+			done += n
+			continue
+		}
+		// Write the keys one by one. A key may succeed outside of the transaction, and an error names the key that has caused it.
+		for _, p := range pairs[done : done+max(n, 1)] {
+			if _, err := writeKey(in.API(), api.KVSet, p); err != nil {
+				return in.Fail("Error! Failed writing data for key %s: %s\nImported %d of %s. "+
+					"To import the others, mend the cause and run the same command again.",
+					p.Key, err, done, plural.Count(len(pairs), "key"))
+			}
+			in.UI.Output("Imported: " + cli.Escape(p.Key))
+			done++
+		}
+	}
+	return 0
+}
+
+// transactionSize returns how many of the first pairs fit into one transaction. It stops before a key that a transaction
+// cannot carry: an empty one, or one that is not UTF-8. So the result can be 0.
+func transactionSize(pairs []*api.KVPair) int {
+	size := 0
+	for i, p := range pairs[:min(len(pairs), txnOps)] {
+		// This estimates the JSON of one operation, with room for the names of its fields and for escapes in the key.
+		size += 200 + 2*len(p.Key) + base64.StdEncoding.EncodedLen(len(p.Value))
+		if size > txnBytes || p.Key == "" || !utf8.ValidString(p.Key) {
+			return i
+		}
+	}
+	return min(len(pairs), txnOps)
+}
+
+// writeTogether writes pairs in one transaction, and reports success. After a failure, either all pairs are written or none.
+func writeTogether(c *cli.HTTPClient, pairs []*api.KVPair) bool {
+	ops := make(api.TxnOps, len(pairs))
+	for i, p := range pairs {
+		ops[i] = &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVSet, Key: p.Key, Value: p.Value, Flags: p.Flags}}
+	}
+	ok, _, _, err := c.Txn().Txn(ops, nil)
+	return ok && err == nil
+}

@@ -1,0 +1,468 @@
+package operator
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// This file turns the answers of the health API into the report of "lictor health", and fits the report to a terminal.
+
+// healthReport is what lictor health shows.
+type healthReport struct {
+	alerts          []string // lines about problems of the servers, lost or unprotected servers, missing backups and failing audit logs
+	title           string
+	tables          []healthTable
+	onlyMaintenance bool // the report covers the whole datacenter, and everything that fails is in maintenance mode
+
+	unanswered bool // the catalog was not read, or not by the leader; see wire.Failing
+}
+
+type healthTable struct {
+	head []string
+	rows []healthRow // failing rows come first
+}
+
+type healthRow struct {
+	wire.Trouble          // Status is "" if everything passes
+	cells        []string // the last cell has the reason
+
+	// names fill the cell before the last one. If the list is incomplete, allNames is the full count; otherwise it is 0.
+	names    []string
+	allNames int
+}
+
+// Limits on a terminal, so that everything fits on a screen.
+const (
+	maxHealthRows = 20 // of a table
+	maxHealthList = 3  // names in one cell
+)
+
+// fails reports whether the command must exit with the status 2.
+func (r *healthReport) fails() bool {
+	if len(r.alerts) > 0 {
+		return true
+	}
+	hasFailingRow := func(t healthTable) bool { return len(t.rows) > 0 && t.rows[0].Status != "" }
+	return !r.onlyMaintenance && slices.ContainsFunc(r.tables, hasFailingRow)
+}
+
+// text returns the report for a terminal with this width. If width is 0, it shortens nothing.
+func (r *healthReport) text(width int) string {
+	var parts []string
+	if len(r.alerts) > 0 {
+		parts = append(parts, strings.Join(r.alerts, "\n"))
+	}
+	if r.title != "" {
+		parts = append(parts, cli.Escape(r.title))
+	}
+	for _, t := range r.tables {
+		if len(t.rows) > 0 {
+			parts = append(parts, t.text(width))
+		}
+	}
+	return strings.Join(parts, "\n\n")
+}
+
+// text returns the table. On a terminal, a reason that does not fit behind its row gets the next line.
+func (t healthTable) text(width int) string {
+	rows := t.rows
+	if width > 0 {
+		rows = rows[:min(len(rows), maxHealthRows)]
+	}
+	// First lay out the table with an empty last column. Then append the reason to each line, shortened to the room that is
+	// left.
+	last := len(t.head) - 1
+	cells := [][]string{append(slices.Clone(t.head[:last]), "")}
+	for _, row := range rows {
+		shown := append(slices.Clone(row.cells[:last]), "")
+		if row.names != nil {
+			shown[last-1] = firstNames(row.names, row.allNames, width)
+		}
+		cells = append(cells, shown)
+	}
+	lines := strings.Split(cli.Table(cells), "\n")
+	lines[0] += t.head[last]
+	for i, row := range rows {
+		line, why := lines[i+1], row.cells[last]
+		room := width - utf8.RuneCountInString(line)
+		switch short := shortReason(why, room); {
+		case width == 0:
+			line += cli.Escape(strings.Join(strings.Fields(why), " "))
+		case utf8.RuneCountInString(short) <= max(room, 1):
+			line += short
+		default:
+			line = strings.TrimRight(line, " ") + "\n  " + cutMiddle(shortReason(why, width-2), width-2)
+		}
+		lines[i+1] = line
+	}
+	if more := len(t.rows) - len(rows); more > 0 {
+		lines = append(lines, fmt.Sprintf("and %d more: -all shows them", more))
+	}
+	return strings.Join(lines, "\n")
+}
+
+// reasonShortcuts remove the parts of a check's output that are not the cause of the failure, the least important part first.
+var reasonShortcuts = []struct {
+	pattern *regexp.Regexp
+	with    string
+}{
+	{regexp.MustCompile(` Output: .*`), " …"},                                                     // the body of an HTTP response
+	{regexp.MustCompile(`\b(?:HTTP [A-Z]+|[A-Z][a-z]+) "?\w+://\S*: ((dial|read|write) )`), "$1"}, // the address is repeated later
+	{regexp.MustCompile(`\bdial (?:tcp|udp)[46]? (\S+): (?:connect: )?`), "$1: "},
+	{regexp.MustCompile(`\b\w+://([^/\s"]+)/[^\s"]*[^\s":]`), "$1/…"},
+}
+
+// shortReason returns the first line of why. It applies reasonShortcuts until the line fits into room characters, or none is left.
+func shortReason(why string, room int) string {
+	short, _, more := strings.Cut(why, "\n")
+	if short = cli.Escape(strings.TrimSpace(short)); more {
+		short += " …"
+	}
+	for _, s := range reasonShortcuts {
+		if utf8.RuneCountInString(short) > room {
+			short = s.pattern.ReplaceAllString(short, s.with)
+		}
+	}
+	return short
+}
+
+// cutMiddle shortens a text to width characters by removing the middle. It keeps more of the end, where an error has its cause.
+func cutMiddle(text string, width int) string {
+	letters, keep := []rune(text), max(width-1, 0)
+	if len(letters) <= width {
+		return text
+	}
+	return string(letters[:keep/3]) + "…" + string(letters[len(letters)-(keep-keep/3):])
+}
+
+// readFailing turns the answer of cli.FailingPath into the report on the whole datacenter: the alerts, a table of the failing
+// nodes, and a table of the failing services.
+func readFailing(body []byte, now time.Time) (*healthReport, error) {
+	var f wire.Failing
+	if err := json.Unmarshal(body, &f); err != nil {
+		return nil, err
+	}
+	alerts := slices.Concat(problemsText(f.Problems), lostText(f.Lost, now), backupText(f.Backup, now),
+		unprotectedText(f.Unprotected), auditText(f.AuditSinks))
+	if f.CatalogNotRead {
+		alerts = append(alerts, "The state of nodes and services is not known.")
+	}
+	// The servers also list their problems as a failing service, and lost servers as failing nodes. Drop these entries,
+	// because the alerts say the same.
+	f.Services = slices.DeleteFunc(f.Services, func(s *wire.FailingService) bool { return len(f.Problems) > 0 && s.OnlyProblems() })
+	f.Nodes = slices.DeleteFunc(f.Nodes, func(n *wire.FailingNode) bool { return f.Lost != nil && n.OnlyLost() })
+	if len(f.Nodes)+len(f.Services) == 0 {
+		if len(alerts) > 0 {
+			return &healthReport{alerts: alerts, unanswered: f.Unanswered}, nil
+		}
+		return &healthReport{title: "Everything is healthy."}, nil
+	}
+	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
+	for _, n := range f.Nodes {
+		n.Trouble = withoutMaintenance(n.Trouble, false)
+		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
+			cells: []string{n.Node, n.Status, sinceText(n.Since, now), "-", whyText(n.Trouble)}})
+	}
+	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
+	for _, s := range f.Services {
+		allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing
+		s.Trouble = withoutMaintenance(s.Trouble, allInMaintenance)
+		// If a service really fails, its instances in maintenance mode are not counted. OnNodes includes them, so it is dropped.
+		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
+			s.Failing, s.OnNodes = s.Failing-s.Maintenance, 0
+		}
+		failing := "-"
+		if s.Instances > 0 {
+			failing = fmt.Sprintf("%d of %d", s.Failing, s.Instances)
+		}
+		var on []string
+		for _, c := range s.Checks {
+			on = append(on, c.Node)
+		}
+		slices.Sort(on)
+		services.rows = append(services.rows, healthRow{
+			Trouble: s.Trouble, names: slices.Compact(on), allNames: s.OnNodes,
+			cells: []string{s.Service, s.Status, sinceText(s.Since, now), failing, "-", whyText(s.Trouble)},
+		})
+	}
+	// Sort both tables, and count for the title what fails outside of maintenance mode. If the services of some nodes were not
+	// read, more services may fail than the table has.
+	var counts []string
+	if n, _ := nodes.sort(); n > 0 {
+		counts = append(counts, plural.Count(n, "node"))
+	}
+	n, _ := services.sort()
+	anythingFails := len(counts) > 0 || n > 0
+	if f.NodesNotRead > 0 && anythingFails {
+		counts = append(counts, "at least "+plural.Count(n, "service"))
+	} else if n > 0 {
+		counts = append(counts, plural.Count(n, "service"))
+	}
+	r := &healthReport{alerts: alerts, tables: []healthTable{nodes, services}, onlyMaintenance: len(counts) == 0, unanswered: f.Unanswered}
+	switch {
+	case !r.onlyMaintenance:
+		r.title = "Not healthy: " + strings.Join(counts, " and ")
+	case len(alerts) == 0:
+		r.title = "Everything that is not in maintenance is healthy."
+	}
+	return r, nil
+}
+
+// withoutMaintenance decides whether t is shown as an outage or as maintenance. Normally it returns only the checks that fail
+// outside of maintenance mode. If there are none, or if preferMaintenance is set, it returns the checks that give the reason
+// for the maintenance, with the state HealthMaint. If t has neither kind of check, it returns t unchanged.
+func withoutMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
+	var reasons wire.Trouble
+	for _, c := range t.Checks {
+		if c.Maintenance && wire.IsMaintenance(c.CheckID) {
+			c.Status = wire.HealthMaint
+			reasons.Add(c, len(t.Checks))
+		}
+	}
+	outage := t.Outage()
+	prefersReasons := preferMaintenance || outage.Status == ""
+	switch {
+	case len(reasons.Checks) > 0 && prefersReasons:
+		return reasons
+	case outage.Status != "":
+		return outage
+	}
+	return t
+}
+
+// readLostServer reads the answer of cli.FailingPath for a node that the catalog does not have.
+func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthReport, error) {
+	var f wire.Failing
+	if err := json.Unmarshal(body, &f); err != nil {
+		return nil, err
+	}
+	if f.Lost != nil {
+		for _, s := range f.Lost.Servers {
+			if strings.EqualFold(s.Node, o.node) {
+				return &healthReport{alerts: lostText(f.Lost, now)}, nil
+			}
+		}
+	}
+	return nil, errors.New("there is no such node. To list them: " + cli.Program + " catalog nodes")
+}
+
+// readProblems reads only the problems from the answer of cli.FailingPath.
+func readProblems(body []byte, _ time.Time) (*healthReport, error) {
+	var f wire.Failing
+	err := json.Unmarshal(body, &f)
+	return &healthReport{alerts: problemsText(f.Problems), unanswered: f.Unanswered}, err
+}
+
+// problemsText returns lines that say what is wrong with the servers, and what to do.
+func problemsText(problems wire.Problems) (lines []string) {
+	if problems.StopWrites() {
+		lines = append(lines, "Writes fail.")
+	}
+	for _, p := range problems {
+		lines = append(lines, cli.Escape(p.Text))
+		if p.Detail != "" {
+			lines = append(lines, "  Why: "+cli.Escape(p.Detail))
+		}
+		if p.Advice != "" {
+			lines = append(lines, "  "+cli.Escape(p.Advice))
+		}
+	}
+	return lines
+}
+
+// lostText returns a line for each lost server, and one that says what to do.
+func lostText(l *wire.Losses, now time.Time) (lines []string) {
+	if l == nil || len(l.Servers) == 0 {
+		return nil
+	}
+	var gone []string
+	for _, s := range l.Servers {
+		if s.Back {
+			lines = append(lines, cli.Escape(s.Node)+" is back, and has no vote yet")
+			continue
+		}
+		lines = append(lines, cli.Escape(s.Node)+" is gone since "+sinceText(s.Since, now))
+		gone = append(gone, cli.Escape(wire.ShellArgument(s.Node)))
+	}
+	lines[len(lines)-1] += "; " + l.Margin() + "."
+	switch {
+	case len(gone) == 1:
+		lines = append(lines, "Start it again, or start a new server. If it is gone for good: "+cli.Program+" force-leave "+gone[0])
+	case len(gone) > 1:
+		lines = append(lines, "Start them again, or start new servers. If one is gone for good: "+cli.Program+" force-leave NAME")
+	}
+	return lines
+}
+
+// backupText returns lines that say since when there is no backup, and why.
+func backupText(b *wire.BackupTrouble, now time.Time) []string {
+	if b == nil {
+		return nil
+	}
+	line := "There is no good backup yet"
+	if b.LastGood != "" {
+		line = "The last good backup is from " + sinceText(b.LastGood, now)
+	}
+	return []string{line + "; one is due every " + cli.Escape(b.Interval) + ".",
+		"Why: " + cli.Escape(cmp.Or(b.Error, "see the log of the leader"))}
+}
+
+// unprotectedText returns a line for each server with less access control than the others.
+func unprotectedText(servers []wire.UnprotectedServer) (lines []string) {
+	for _, s := range servers {
+		lines = append(lines,
+			cli.Escape(s.Node+" permits what the other servers refuse. Its configuration lacks: "+strings.Join(s.Lacks, ", ")))
+	}
+	return lines
+}
+
+// auditText returns a line for each agent whose enforced audit sink fails.
+func auditText(sinks []wire.FailingSink) (lines []string) {
+	for _, s := range sinks {
+		text := fmt.Sprintf("%s refuses all requests, because it cannot write to its enforced audit sink %q.", s.Node, s.Sink)
+		lines = append(lines, cli.Escape(text+" Its log says why."))
+	}
+	return lines
+}
+
+// readServiceHealth returns the report on one service, with a row for each instance.
+func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
+	var instances []struct {
+		Node    struct{ Node string }
+		Service struct{ ID, Service string }
+		Checks  []wire.FailingCheck
+	}
+	if err := json.Unmarshal(body, &instances); err != nil {
+		return nil, err
+	}
+	if len(instances) == 0 {
+		return nil, errors.New("there is no such service. To list them: " + cli.Program + " catalog services")
+	}
+	t := healthTable{head: []string{"Instance", "Node", "State", "Since", "Why"}}
+	for _, i := range instances {
+		trouble := troubleOf(i.Checks)
+		t.rows = append(t.rows, healthRow{Trouble: trouble,
+			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(trouble.Status, wire.HealthPassing),
+				sinceText(trouble.Since, now), whyText(trouble)}})
+	}
+	return &healthReport{title: instances[0].Service.Service + ": " + t.summary("instance"), tables: []healthTable{t}}, nil
+}
+
+// readNodeHealth returns the report on one node, with a row for each check.
+func readNodeHealth(body []byte, now time.Time) (*healthReport, error) {
+	var n struct {
+		Node, Address string
+		Checks        []wire.FailingCheck
+	}
+	if err := json.Unmarshal(body, &n); err != nil {
+		return nil, err
+	}
+	t := healthTable{head: []string{"Check", "Service", "State", "Since", "Why"}}
+	for _, c := range n.Checks {
+		trouble := troubleOf([]wire.FailingCheck{c})
+		t.rows = append(t.rows, healthRow{Trouble: trouble,
+			cells: []string{c.Name, cmp.Or(c.ServiceID, "-"), cmp.Or(trouble.Status, c.Status),
+				sinceText(trouble.Since, now), whyText(trouble)}})
+	}
+	return &healthReport{title: n.Node + " (" + n.Address + "): " + t.summary("check"), tables: []healthTable{t}}, nil
+}
+
+// troubleOf returns what is wrong with an instance or a node that has these checks. Maintenance mode takes precedence over
+// other states.
+func troubleOf(checks []wire.FailingCheck) (t wire.Trouble) {
+	for _, c := range checks {
+		if c.Status != wire.HealthPassing {
+			c.Maintenance = wire.IsMaintenance(c.CheckID)
+			t.Add(c, len(checks))
+		}
+	}
+	return withoutMaintenance(t, true)
+}
+
+// sort puts the worst and the newest rows first. It returns how many fail, and how many are in maintenance mode.
+func (t *healthTable) sort() (failing, maintenance int) {
+	order := []string{wire.HealthCritical, wire.HealthWarning, wire.HealthMaint, ""}
+	slices.SortStableFunc(t.rows, func(a, b healthRow) int {
+		return cmp.Or(slices.Index(order, a.Status)-slices.Index(order, b.Status), strings.Compare(b.Since, a.Since))
+	})
+	for _, r := range t.rows {
+		if r.Status == wire.HealthMaint {
+			maintenance++
+		} else if r.Status != "" {
+			failing++
+		}
+	}
+	return failing, maintenance
+}
+
+// summary sorts the rows, and says how many of them fail.
+func (t *healthTable) summary(noun string) string {
+	failing, maintenance := t.sort()
+	all := plural.Count(len(t.rows), noun)
+	switch {
+	case failing > 0:
+		return fmt.Sprintf("%d of %s not healthy", failing, all)
+	case maintenance > 0:
+		return fmt.Sprintf("%d of %s in maintenance", maintenance, all)
+	}
+	return all + ", all healthy"
+}
+
+// sinceText formats a value of wire.HealthCheck.Since in the time zone of now, followed by its age.
+func sinceText(since string, now time.Time) string {
+	t, err := time.Parse(time.RFC3339, since)
+	if err != nil {
+		return "-"
+	}
+	t = t.In(now.Location())
+	layout, ago := time.TimeOnly, now.Sub(t)
+	if ago >= 20*time.Hour {
+		layout = "2006-01-02 15:04"
+	}
+	text := fmt.Sprintf("%dd", ago/(24*time.Hour))
+	switch {
+	case ago < time.Minute:
+		text = fmt.Sprintf("%ds", max(ago, 0)/time.Second)
+	case ago < time.Hour:
+		text = fmt.Sprintf("%dm", ago/time.Minute)
+	case ago < 48*time.Hour:
+		text = fmt.Sprintf("%dh", ago/time.Hour)
+	}
+	return t.Format(layout) + " (" + text + ")"
+}
+
+// whyText returns what the worst check says.
+func whyText(t wire.Trouble) string {
+	for _, c := range t.Checks {
+		if c.Status == t.Status {
+			why := strings.TrimSpace(cmp.Or(strings.TrimSpace(c.Output), c.Notes))
+			return strings.TrimSuffix(c.Name+": "+why, ": ")
+		}
+	}
+	return "-"
+}
+
+// firstNames returns the first names of a list, and how many more there are. If the list is incomplete, all is the full
+// count; otherwise all is 0. If width is 0, firstNames returns the whole list.
+func firstNames(names []string, all, width int) string {
+	shown := len(names)
+	if width > 0 {
+		shown = min(shown, maxHealthList)
+	}
+	text := strings.Join(names[:shown], ", ")
+	if more := max(len(names), all) - shown; more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return cmp.Or(text, "-")
+}

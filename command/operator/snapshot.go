@@ -1,0 +1,316 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/snapshots/archive"
+	"lictor/agent/server/snapshots/backup"
+	"lictor/command/cli"
+	"lictor/internal/atomicfile"
+)
+
+var snapshotSaveCommand = &cli.Command{
+	Name:    "snapshot save",
+	Args:    "FILE",
+	Summary: "Save the servers' state to a file",
+	About: "Saves the servers' state (nodes, services, checks, keys and sessions) to a file, and verifies the file. " +
+		"It replaces an existing FILE, but only after the new snapshot is verified. " +
+		"The snapshot contains every value of the KV store, so only the file's owner may read it. " +
+		"FILE may be a named pipe, or - for the standard output. Consul can restore the snapshot, too: " +
+		"the command names the data that only Lictor uses.",
+	Example:    "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
+	Reaches:    cli.TheServers,
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.OneOperand("Missing FILE argument"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		add := fs.String("append-filename", "",
+			"Add these `parts`, separated by commas, to the file's name before its extension: version, dc, node, status.")
+		return func(in *cli.Invocation) int {
+			to, err := snapshotOutput(in, *add)
+			if err != nil {
+				return in.Fail("Error naming the snapshot: %s", err)
+			}
+			saved := savedSnapshot{client: in.API(), query: in.QueryOptions()}
+			if to.IsStream {
+				err = in.Stream(to, saved.sendTo)
+			} else {
+				err = saved.replace(to.Path)
+			}
+			if err != nil {
+				return in.Fail("Error saving snapshot: %s", err)
+			}
+			in.UI.Output(fmt.Sprintf("Saved and verified snapshot to index %d", saved.index))
+			if saved.forConsul != "" && !cli.AsConsul {
+				in.UI.Output(saved.forConsul)
+			}
+			meta := saved.meta
+			// With -stale, warn how old the snapshot may be. If the program was called as consul, warn only if there is no
+			// leader, because scripts for Consul may read standard error together with the output.
+			staysQuiet := meta.KnownLeader && cli.AsConsul
+			if in.Stale && !staysQuiet {
+				in.UI.Warn(snapshotAge(meta))
+			}
+			return 0
+		}
+	},
+}
+
+// snapshotOutput returns where snapshot save writes. facts is the value of -append-filename.
+func snapshotOutput(in *cli.Invocation, facts string) (cli.OutputFile, error) {
+	name := in.Args[0]
+	if facts != "" {
+		if to, _ := in.FindOutput(name); to.IsStream {
+			return to, fmt.Errorf("-append-filename needs the name of a file, and %s is none", name)
+		}
+		var err error
+		if name, err = appendFacts(in.API(), name, strings.Split(facts, ",")); err != nil {
+			return cli.OutputFile{}, err
+		}
+	}
+	to, err := in.FindResultOutput(name)
+	if to.IsStdout && in.Env.OnTerminal {
+		err = errors.New("a snapshot is not for a terminal: redirect the output, or give the name of a file")
+	}
+	return to, err
+}
+
+// snapshotAge says how out of date a snapshot may be that was saved with -stale.
+func snapshotAge(m *api.QueryMeta) string {
+	if m.KnownLeader {
+		return fmt.Sprintf("The server that saved it had its last contact with the leader %s ago", m.LastContact)
+	}
+	return fmt.Sprintf("There is no leader. The server that saved it had its last contact with one %s ago: "+
+		"later writes are not in the snapshot",
+		m.LastContact)
+}
+
+// appendFacts adds facts about the agent to a file's name, before its extension.
+func appendFacts(c *cli.HTTPClient, path string, facts []string) (string, error) {
+	self, err := c.Agent().Self()
+	if err != nil {
+		return "", err
+	}
+	ext := filepath.Ext(path)
+	name := strings.TrimSuffix(path, ext)
+	for _, fact := range facts {
+		var value string
+		switch fact {
+		case "version":
+			value, _ = self["Config"]["Version"].(string)
+		case "dc":
+			value, _ = self["Config"]["Datacenter"].(string)
+		case "node":
+			value, _ = self["Config"]["NodeName"].(string)
+		case "status":
+			value = "follower"
+			if stats, ok := self["Stats"]["consul"].(map[string]any); ok && stats["leader"] == "true" {
+				value = "leader"
+			}
+		default:
+			return "", fmt.Errorf("unknown part %q: give version, dc, node or status", fact)
+		}
+		if value == "" || strings.ContainsAny(value, `/\`) {
+			return "", fmt.Errorf("the agent's %s %q cannot be part of a file's name", fact, value)
+		}
+		name += "-" + value
+	}
+	return name + ext, nil
+}
+
+// savedSnapshot is the state of one run of snapshot save.
+type savedSnapshot struct {
+	client *cli.HTTPClient
+	query  *api.QueryOptions
+
+	// receive sets these.
+	meta      *api.QueryMeta
+	index     uint64
+	forConsul string // the line that says what Consul could do with the snapshot; see inConsul
+}
+
+// receive writes a new snapshot to file, and verifies it.
+func (s *savedSnapshot) receive(file *os.File) error {
+	body, meta, err := s.client.Snapshot().Save(s.query)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	size, err := io.Copy(file, body)
+	if err != nil {
+		return fmt.Errorf("receive the snapshot: %w", err)
+	}
+	a, err := archive.Open(io.NewSectionReader(file, 0, size), filepath.Dir(file.Name()), archive.MaxState)
+	if err != nil {
+		return fmt.Errorf("verify the snapshot: %w", err)
+	}
+	s.meta, s.index = meta, a.Meta.Index
+	s.forConsul, err = inConsul(a)
+	if err := errors.Join(err, a.Close()); err != nil {
+		return fmt.Errorf("verify the snapshot: %w", err)
+	}
+	return nil
+}
+
+// replace receives the snapshot in a temporary file, and renames that to path.
+func (s *savedSnapshot) replace(path string) error {
+	dir, name := filepath.Split(path)
+	dir = cmp.Or(dir, ".")
+	file, err := os.CreateTemp(dir, name+".*.unverified")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(file.Name())
+	defer file.Close()
+	if err := s.receive(file); err != nil {
+		return err
+	}
+	if err := errors.Join(file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(file.Name(), path), atomicfile.SyncDir(dir))
+}
+
+// sendTo receives and verifies the snapshot in a temporary file, and then copies the file to w. So w never gets a part of a
+// damaged snapshot. Except on Windows, the file is unlinked at once.
+func (s *savedSnapshot) sendTo(w io.Writer) error {
+	file, err := os.CreateTemp("", "lictor-snapshot-*.tmp")
+	if err != nil {
+		return err
+	}
+	// Windows cannot remove an open file, so there it is removed at the end.
+	if os.Remove(file.Name()) != nil {
+		defer os.Remove(file.Name())
+	}
+	defer file.Close()
+	if err := s.receive(file); err != nil {
+		return err
+	}
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	_, err = io.Copy(w, file)
+	return err
+}
+
+// lictorData names the kinds of data that only Lictor uses.
+var lictorData = []struct{ kind, name string }{
+	{"ca", "the cluster's own CA"},
+	{"secure", "the settings of lictor secure"},
+	{"join-token", "join tokens"},
+	{"revocation", "revoked certificates"},
+	{"area", "network areas"},
+	{"token-uses", "when tokens were last used"},
+}
+
+// inConsul returns a line that says whether Consul can restore a snapshot, and which data Consul would not use. It returns
+// "" if Consul can use everything.
+func inConsul(a *archive.Archive) (string, error) {
+	if !a.Shared {
+		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
+	}
+	kinds, err := fsm.LictorKinds(a.State())
+	var names []string
+	for _, d := range lictorData {
+		if kinds[d.kind] {
+			names = append(names, d.name)
+		}
+	}
+	if len(names) == 0 {
+		return "", err
+	}
+	return "Consul can restore it, too, and will not use: " + strings.Join(names, ", "), nil
+}
+
+var snapshotRestoreCommand = &cli.Command{
+	Name:    "snapshot restore",
+	Args:    "FILE",
+	Summary: "Restore the servers' state from a file or a backup",
+	About: "Replaces the servers' state with the state in a snapshot. Everything that was written after the snapshot was saved is " +
+		"lost, and if the snapshot is damaged, nothing changes.\n" +
+		"A cluster that restores its own snapshot keeps its present tokens and policies, unless you give -acl. " +
+		"The snapshot of another cluster brings its own. " +
+		"The command says what it has left out.\n" +
+		"FILE may be - for the standard input. If there is no such file, it may be \"latest\" or another name from snapshot list. " +
+		"The command then gets that backup from the servers, and asks before it restores it.",
+	Example:    "snapshot restore backup.snap\nsnapshot restore -identity=backup-key.txt latest",
+	Reaches:    cli.TheServers,
+	FlagValues: complete.Flags{"-identity": complete.PredictFiles("*")},
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.OneOperand("Missing FILE argument"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		o := &restoreOptions{}
+		identityFlag(fs, &o.identity)
+		fs.BoolVar(&o.acl, "acl", false,
+			"Also restore tokens, policies, roles, auth methods and binding rules. "+
+				"Deleted tokens work again, and newer ones are lost, perhaps also yours.")
+		fs.BoolVar(&o.yes, "yes", false, "Do not ask before a backup is restored.")
+		return o.run
+	},
+}
+
+type restoreOptions struct {
+	identity string
+	yes, acl bool
+}
+
+// run restores the file that the argument names. If there is no such file and the name may be that of a backup, run downloads
+// the backup from the servers.
+func (o *restoreOptions) run(in *cli.Invocation) int {
+	name := in.Args[0]
+	var source io.ReadCloser
+	switch file, err := in.OpenInput(name); {
+	case err == nil:
+		source = file
+		defer file.Close()
+	case !errors.Is(err, os.ErrNotExist) || !namesBackup(name):
+		return in.Fail("Error opening snapshot file: %s", err)
+	}
+	if source == nil {
+		var err error
+		if source, err = o.openBackup(in, name); errors.Is(err, errDeclined) {
+			in.UI.Output("Nothing was changed.")
+			return 1
+		} else if err != nil {
+			return in.Fail("%s", err)
+		}
+		defer source.Close()
+	} else if name == latestBackup && !cli.AsConsul {
+		in.UI.Warn("Restoring the file ./latest, and not the newest backup of the servers")
+	}
+	snapshot, encrypted, err := decrypted(source, o.identity)
+	if err != nil {
+		return in.Fail("Error reading snapshot: %s", err)
+	}
+	if !encrypted && o.identity != "" {
+		in.UI.Warn("This snapshot is not encrypted, so -identity is not used")
+	}
+	ctx := context.Background()
+	if o.acl {
+		ctx = cli.WithParameter("acl")
+	}
+	var answer http.Header
+	if err := in.API().Snapshot().Restore(new(api.WriteOptions).WithContext(cli.WithResponseHeader(ctx, &answer)), snapshot); err != nil {
+		return in.Fail("Error restoring snapshot: %s", err)
+	}
+	in.UI.Output("Restored snapshot")
+	for _, note := range restoreNotes(answer) {
+		in.UI.Warn(note)
+	}
+	return 0
+}
+
+// namesBackup reports whether name has the form of a backup's name, or stands for the latest backup.
+func namesBackup(name string) bool { return name == latestBackup || backup.IsName(name) }

@@ -1,0 +1,186 @@
+package operator
+
+import (
+	"bufio"
+	"crypto/fips140"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	agefile "filippo.io/age"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// The servers can save snapshots on a schedule; these are called backups. This file lists the backups, downloads one for
+// "snapshot restore", and decrypts those that are encrypted with age (filippo.io/age). An "identity" is age's word for a
+// private key.
+
+// latestBackup is the argument of snapshot restore that means the newest backup.
+const latestBackup = "latest"
+
+var snapshotListCommand = &cli.Command{
+	Name:    "snapshot list",
+	Summary: "List the backups that the servers have made",
+	About: "Lists the backups of this datacenter in the bucket, or in the folders of all servers, the newest first. " +
+		"The servers need a backup block in their configuration.",
+	Reaches: cli.TheServers,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		asJSON := fs.Bool("json", false, "Print the answer of the HTTP API.")
+		return func(in *cli.Invocation) int {
+			list, err := listBackups(in)
+			if err != nil {
+				return in.Fail("%s", err)
+			}
+			if *asJSON {
+				return in.PrintJSON(list, 2)
+			}
+			return in.Print(backupsText(list, time.Now()))
+		}
+	},
+}
+
+// listBackups asks the leader for the backups of the datacenter. It warns if the list is incomplete.
+func listBackups(in *cli.Invocation) (list *wire.BackupList, err error) {
+	if _, err := in.API().Raw().Query("/v1/snapshot/backups", &list, nil); err != nil {
+		return nil, fmt.Errorf("Error listing the backups: %w", err)
+	}
+	for _, why := range list.Missing {
+		in.UI.Warn("The list lacks the backups of " + cli.Escape(why))
+	}
+	return list, nil
+}
+
+func backupsText(list *wire.BackupList, now time.Time) string {
+	if len(list.Backups) == 0 {
+		return "There is no backup of this datacenter in " + cli.Escape(list.Place)
+	}
+	rows := [][]string{{"Name", "Made", "Index", "Size", "By", "Where"}}
+	for _, b := range list.Backups {
+		where := list.Place
+		if len(b.Servers) > 0 {
+			where = strings.Join(b.Servers, ", ")
+		}
+		rows = append(rows, []string{
+			cli.Escape(b.Name), sinceText(b.Time.Format(time.RFC3339), now),
+			strconv.FormatUint(b.Index, 10), cli.ByteText(int(b.Size)), madeBy(list, b), cli.Escape(where),
+		})
+	}
+	if list.Latest == "" {
+		return cli.WideTable(rows) + "\n\nNone counts as the latest, because " + cli.Escape(list.NoLatest)
+	}
+	return cli.WideTable(rows) + "\n\nThe latest is " + cli.Escape(list.Latest)
+}
+
+func madeBy(list *wire.BackupList, b wire.Backup) string {
+	if b.Cluster == list.Cluster {
+		return "this cluster"
+	}
+	return "another cluster"
+}
+
+var errDeclined = errors.New("the user has said no")
+
+// openBackup asks the user whether to restore a backup, and then starts its download.
+func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadCloser, error) {
+	list, err := listBackups(in)
+	if err != nil {
+		return nil, err
+	}
+	if name == latestBackup {
+		if name = list.Latest; name == "" {
+			return nil, fmt.Errorf("No backup counts as the latest, because %s. To restore one, give its name from: %s snapshot list",
+				cli.Escape(list.NoLatest), cli.Program)
+		}
+	}
+	i := slices.IndexFunc(list.Backups, func(b wire.Backup) bool { return b.Name == name })
+	if i < 0 {
+		return nil, fmt.Errorf("There is no file and no backup with the name %s. To see the backups: %s snapshot list", name, cli.Program)
+	}
+	b := list.Backups[i]
+	if b.Encrypted && o.identity == "" {
+		return nil, fmt.Errorf("Error restoring %s: %w", cli.Escape(name), errNoIdentity)
+	}
+	in.UI.Output(fmt.Sprintf("%s was made by %s at %s.", cli.Escape(name), madeBy(list, b),
+		sinceText(b.Time.Format(time.RFC3339), time.Now())))
+	if !o.yes && !in.Confirm("Replace the servers' state with it? What was written since is lost.") {
+		return nil, errDeclined
+	}
+	query := url.Values{}
+	if dc := in.API().Config.Datacenter; dc != "" {
+		query.Set("dc", dc)
+	}
+	resp, err := in.API().RawAPI().Open(in.Ctx, "/v1/snapshot/backup/"+name, query.Encode())
+	if err != nil {
+		return nil, fmt.Errorf("Error reading the backup: %w", err)
+	}
+	return resp.Body, nil
+}
+
+func identityFlag(fs *flag.FlagSet, path *string) {
+	fs.StringVar(path, "identity", "",
+		"Decrypt an encrypted backup with the private key in this `file`, as age-keygen writes it. The key is not sent to the agent.")
+}
+
+var errNoIdentity = errors.New("it is encrypted: give the file with the private key as -identity=FILE")
+
+// ageMagic begins each file that age has encrypted.
+const ageMagic = "age-encryption.org/"
+
+// peekEncrypted reports whether age has encrypted r. The returned reader has all bytes of r.
+func peekEncrypted(r io.Reader) (io.Reader, bool) {
+	in := bufio.NewReader(r)
+	head, _ := in.Peek(len(ageMagic))
+	return in, string(head) == ageMagic
+}
+
+// decrypted returns the archive in r, and whether it was encrypted.
+func decrypted(r io.Reader, identityFile string) (_ io.Reader, encrypted bool, err error) {
+	if r, encrypted = peekEncrypted(r); !encrypted {
+		return r, false, nil
+	}
+	identities, err := readIdentities(identityFile)
+	if err != nil {
+		return nil, true, err
+	}
+	plain, err := agefile.Decrypt(r, identities...)
+	return plain, true, explainIdentity(err, identityFile)
+}
+
+// readIdentities returns the private keys for an encrypted backup.
+func readIdentities(identityFile string) ([]agefile.Identity, error) {
+	if fips140.Enabled() {
+		return nil, errors.New("it is encrypted with age, which FIPS 140-3 mode excludes: run this command with GODEBUG=fips140=off")
+	}
+	if identityFile == "" {
+		return nil, errNoIdentity
+	}
+	// Both errors omit their details, which could show a private key: one that was given in place of a file name, or a line of the
+	// file.
+	keys, err := os.Open(identityFile)
+	if err != nil {
+		return nil, fmt.Errorf("open the file of -identity: %w", errors.Unwrap(err))
+	}
+	defer keys.Close()
+	identities, err := agefile.ParseIdentities(keys)
+	if err != nil {
+		return nil, fmt.Errorf("%s is not a file with private keys of age, whose lines begin with AGE-SECRET-KEY-", identityFile)
+	}
+	return identities, nil
+}
+
+// explainIdentity names the file if err says that none of its keys fits.
+func explainIdentity(err error, identityFile string) error {
+	if _, ok := errors.AsType[*agefile.NoIdentityMatchError](err); ok {
+		return fmt.Errorf("it is encrypted to another key than those in %s", identityFile)
+	}
+	return err
+}

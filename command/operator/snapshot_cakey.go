@@ -1,0 +1,67 @@
+package operator
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+
+	"github.com/posener/complete"
+
+	"lictor/agent/server/snapshots/backup"
+	"lictor/command/cli"
+	"lictor/tlsutil"
+)
+
+var snapshotCAKeyCommand = &cli.Command{
+	Name:    "snapshot ca-key",
+	Args:    "FILE",
+	Summary: "Get the private key of the cluster's CA from an encrypted backup",
+	About: "Writes the certificate and the private key of the cluster's CA to a new file, as a server has them in " +
+		"data_dir/authority/ca-key.pem. " +
+		"Only the backups of servers with backup.encrypt_to have the key. The command needs no agent.",
+	Example:    "snapshot ca-key -identity=backup-key.txt backup.snap.age",
+	Positional: complete.PredictFiles("*"),
+	Takes:      cli.OneOperand("Missing FILE argument"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		var identity string
+		identityFlag(fs, &identity)
+		out := cli.DestinationFlag("ca-key.pem")
+		fs.Var(&out, "out", "Write the key to this `file`, which must not exist.")
+		return func(in *cli.Invocation) int {
+			file, err := in.OpenInput(in.Args[0])
+			if err != nil {
+				return in.Fail("Error opening the backup: %s", err)
+			}
+			defer file.Close()
+			key, err := caKeyIn(file, identity)
+			if err != nil {
+				return in.Fail("Error reading the backup: %s", err)
+			}
+			to, err := in.FindResultOutput(string(out))
+			if err == nil {
+				err = in.SaveNew(to, key, tlsutil.KeyMode)
+			}
+			if err != nil {
+				return in.Fail("Error writing the key: %s", err)
+			}
+			return in.Print("==> Saved " + string(out))
+		}
+	},
+}
+
+func caKeyIn(file io.Reader, identityFile string) ([]byte, error) {
+	r, encrypted := peekEncrypted(file)
+	if !encrypted {
+		return nil, errors.New("it is not encrypted, and only the backups of servers with backup.encrypt_to have the key of the CA")
+	}
+	identities, err := readIdentities(identityFile)
+	if err != nil {
+		return nil, err
+	}
+	key, err := backup.ReadCAKey(r, identities...)
+	if errors.Is(err, backup.ErrNoCAKey) {
+		return nil, fmt.Errorf("%w: its leader lacked the key, or ran an older release. Try another backup", err)
+	}
+	return key, explainIdentity(err, identityFile)
+}

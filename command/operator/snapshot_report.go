@@ -1,0 +1,56 @@
+package operator
+
+import (
+	"encoding/json"
+	"maps"
+	"net/http"
+	"slices"
+
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+// restoreNotes returns a line for each way in which the cluster differs from the restored snapshot, or in which the
+// cluster's tokens have changed. The report is in a response header. Agents of Consul and of older releases do not send it.
+func restoreNotes(answer http.Header) (notes []string) {
+	var r wire.RestoreReport
+	if json.Unmarshal([]byte(answer.Get(wire.RestoreHeader)), &r) != nil {
+		return nil
+	}
+	if len(r.LeftOut) > 0 {
+		notes = append(notes, "Not restored: "+kindsText(r.LeftOut)+". The cluster lacks them, or has another version.")
+	}
+	if len(r.Kept) > 0 {
+		notes = append(notes, "Still valid, although not in the snapshot: "+kindsText(r.Kept)+".")
+	}
+	switch {
+	case r.ACL == wire.ACLKept:
+		notes = append(notes,
+			"The cluster has kept its own tokens and policies. To replace them with those of the snapshot, restore it with -acl.")
+	case r.ACL == wire.ACLUnusable:
+		notes = append(notes, "The cluster has kept its own tokens and policies, because the snapshot has no management token.")
+	// If the program was called as consul, the remaining notes are left out. In those cases Consul behaves the same, or has no
+	// such data.
+	case cli.AsConsul:
+		return notes
+	case r.ACL == wire.ACLRestored:
+		notes = append(notes, "The tokens and policies are those of the snapshot. Use one of its tokens from now on.")
+	case r.ACL == wire.ACLLocalRestored:
+		notes = append(notes,
+			"The local tokens, auth methods and binding rules are those of the snapshot. The rest comes from the primary datacenter.")
+	}
+	if r.OtherCA {
+		notes = append(notes, "The cluster has kept its own CA, and does not trust that of the snapshot.")
+	}
+	return notes
+}
+
+// kindsText returns a text such as "1 policy and 2 tokens".
+func kindsText(counts map[string]int) string {
+	var parts []string
+	for _, kind := range slices.Sorted(maps.Keys(counts)) {
+		parts = append(parts, plural.Count(counts[kind], cli.Escape(kind)))
+	}
+	return plural.List(parts)
+}

@@ -1,0 +1,162 @@
+package security
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/posener/complete"
+
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+	"lictor/tlsutil"
+)
+
+var authorityStatusCommand = &cli.Command{
+	Name:    "authority status",
+	Summary: "Show the cluster's CA, and which agents have a certificate from it",
+	About: "Prints the CAs of the agent's datacenter and when they expire, which agents do not trust the CA that signs new certificates, " +
+		"how many agents have a certificate that the servers issued or one that was made by hand, and how many join tokens are open.",
+	Reaches: cli.TheAPI,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		format := cli.FormatFlag(fs)
+		return func(in *cli.Invocation) int {
+			var status httpapi.AuthorityStatus
+			if _, err := in.API().Raw().Query("/v1/authority", &status, nil); err != nil {
+				return in.Fail("Error asking for the cluster's authority: %s", in.Reason(err))
+			}
+			if *format == "json" {
+				return in.PrintJSON(status, 2)
+			}
+			return in.Print(authorityText(&status, in.Env.Terminal()))
+		}
+	},
+}
+
+var authorityImportCommand = &cli.Command{
+	Name:    "authority import",
+	Args:    "CA.pem CA-key.pem",
+	Summary: "Let the servers issue certificates from your own CA",
+	Example: "authority import consul-agent-ca.pem consul-agent-ca-key.pem",
+	About: "Gives the servers a CA that you have made, with its private key. From then on it signs the certificates of new agents, " +
+		"and agents with certificates that you have made by hand keep working beside them. " +
+		"Agents accept it if they trust it already, or if they trust the present CA of the cluster, which then signs the new one. " +
+		"If anything is wrong, the cluster keeps its present CA.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's " +
+		"certificate. The key is never sent in plaintext over a network.",
+	Reaches:    cli.TheAPI,
+	Positional: complete.PredictFiles("*.pem"),
+	Takes:      cli.Between(2, 2, "Give the file of the CA's certificate and the file of its private key"),
+	Action: func(in *cli.Invocation) int {
+		ca, err := readCA(in.Args[0], in.Args[1])
+		if err != nil {
+			return in.Fail("%s", err)
+		}
+		if _, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key)); err != nil {
+			return in.Fail("%s and %s are not a CA with its private key: %s", in.Args[0], in.Args[1], err)
+		}
+		if c := in.API(); c.Err == nil && !c.IsPrivate() {
+			return in.Fail("The private key would cross the network to %s in plaintext, or to somebody else. "+
+				"Run the command on a server, or give an address with https:// and verify its certificate",
+				c.Addr)
+		}
+		if _, err := in.API().Raw().Write("/v1/authority/import",
+			map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
+			return in.Fail("Error importing the CA: %s", in.Reason(err))
+		}
+		return in.Print("The servers issue certificates from this CA now. " +
+			"Keep your copy of the key in a safe place, and remove it from this machine.")
+	},
+}
+
+func authorityText(s *httpapi.AuthorityStatus, term cli.Terminal) string {
+	cas := [][]string{{"CA", "Fingerprint", "Expires", "Signs new certificates"}}
+	for _, ca := range s.CAs {
+		cas = append(cas, []string{ca.Name, ca.Fingerprint, cli.FormatTime(ca.NotAfter), yesNo(ca.Active)})
+	}
+	trust := trustText(s.Agents, term)
+	// While the CA is being changed, say which agents need the old CA. It does not matter yet which agents trust the new one:
+	// they accept its certificates even before it is among their roots.
+	if len(s.CAs) > 1 {
+		trust = oldCAText(s.Agents, term)
+	}
+	return strings.Join([]string{cli.Table(cas), cli.Table(certificateRows(s.Agents)), trust + "\n" + openTokensText(s.OpenTokens)}, "\n\n")
+}
+
+// oldCAText says which agents still need an old CA.
+func oldCAText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
+	var need []string
+	for _, a := range agents {
+		if a.NeedsOldCA != "" {
+			need = append(need, a.Node+" ("+a.NeedsOldCA+")")
+		}
+	}
+	if len(need) == 0 {
+		return "The CA is being changed, and no agent needs the old one any more. " +
+			"The servers keep it for machines that have left, and may come back. To drop it at once: " +
+			cli.Program + " authority rotate -finish"
+	}
+	return cli.EscapeText("The CA is being changed. These agents still need the old one: " + term.SomeOf(need) + ".")
+}
+
+// certificateRows counts the agents with each kind of certificate.
+func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
+	rows := [][]string{{"Certificate", "Agents", "Expires first"}}
+	for _, kind := range []string{httpapi.CertificateIssued, httpapi.CertificateByHand, httpapi.CertificateNone, ""} {
+		n, first := 0, httpapi.AuthorityAgent{}
+		for _, a := range agents {
+			if a.Certificate != kind {
+				continue
+			}
+			n++
+			expiresFirst := first.NotAfter.IsZero() || a.NotAfter.Before(first.NotAfter)
+			if !a.NotAfter.IsZero() && expiresFirst {
+				first = a
+			}
+		}
+		if n == 0 {
+			continue
+		}
+		ends := "-"
+		if !first.NotAfter.IsZero() {
+			ends = cli.FormatTime(first.NotAfter) + ", " + first.Node
+		}
+		rows = append(rows, []string{cmp.Or(kind, "unknown"), strconv.Itoa(n), ends})
+	}
+	return rows
+}
+
+// trustText says which agents do not trust the active CA.
+func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
+	var no, unknown []string
+	for _, a := range agents {
+		switch {
+		case a.TrustsCA == nil:
+			unknown = append(unknown, a.Node)
+		case !*a.TrustsCA:
+			no = append(no, a.Node)
+		}
+	}
+	text := fmt.Sprintf("Agents that trust the CA for new certificates: %d of %d.", len(agents)-len(no)-len(unknown), len(agents))
+	if len(no) > 0 {
+		text += "\nThese do not: " + term.SomeOf(no) + "."
+	}
+	if len(unknown) > 0 {
+		text += "\nThese have not said: " + term.SomeOf(unknown) + "."
+	}
+	return cli.EscapeText(text)
+}
+
+func openTokensText(n *int) string {
+	list := cli.Program + " join-token list"
+	switch {
+	case n == nil:
+		return "Only servers know the join tokens. On a server, run: " + list
+	case *n == 1:
+		return "1 join token is open. To see it: " + list
+	}
+	return fmt.Sprintf("%d join tokens are open. To see them: %s", *n, list)
+}

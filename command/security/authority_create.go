@@ -1,0 +1,75 @@
+package security
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"os"
+
+	"github.com/posener/complete"
+
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+	"lictor/tlsutil"
+)
+
+var authorityCreateCommand = &cli.Command{
+	Name:    "authority create",
+	Summary: "Let the servers of a running cluster issue certificates from a CA of their own",
+	About: "The servers keep a CA, but they issue certificates to new agents only when the agents of the cluster trust it. " +
+		"This command writes the certificate of that CA to a file, and says which agents do not trust it yet. " +
+		"Run it again when you have changed them.\n" +
+		"If you have the private key of the CA that your agents trust already, use \"" + cli.Program +
+		" authority import\" instead: no agent has to change then.",
+	Reaches:    cli.TheAPI,
+	FlagValues: complete.Flags{"-out": complete.PredictFiles("*.pem")},
+	Define: func(fs *flag.FlagSet) cli.Action {
+		out := fs.String("out", "lictor-agent-ca.pem", "File for the certificate of the CA.")
+		return func(in *cli.Invocation) int {
+			var status httpapi.AuthorityStatus
+			if _, err := in.API().Raw().Query("/v1/authority", &status, nil); err != nil {
+				return in.Fail("Error asking for the cluster's authority: %s", in.Reason(err))
+			}
+			var distrust []string
+			for _, a := range status.Agents {
+				if a.TrustsCA == nil || !*a.TrustsCA {
+					distrust = append(distrust, a.Node)
+				}
+			}
+			if len(distrust) == 0 {
+				return in.Print("All agents trust the CA of the cluster, and the servers issue certificates from it. To add an agent: " +
+					cli.Program + " join-token create")
+			}
+			roots, _, err := in.API().Connect().CARoots(nil)
+			if err != nil {
+				return in.Fail("Error reading the certificate of the CA: %s", in.Reason(err))
+			}
+			var ca []byte
+			for _, root := range roots.Roots {
+				if root.Active {
+					ca = []byte(root.RootCertPEM)
+				}
+			}
+			if err := saveCA(in, *out, ca); err != nil {
+				return in.Fail("Error writing the certificate of the CA: %s", err)
+			}
+			return in.Print(cli.EscapeText(fmt.Sprintf("The certificate of the CA is in %s. These agents do not trust it yet: %s.\n"+
+				"Add it to the file in their tls.internal_rpc.ca_file, and reload them (%s reload). "+
+				"After that, the servers issue certificates from this CA.", *out, in.Env.Terminal().SomeOf(distrust), cli.Program)))
+		}
+	},
+}
+
+// saveCA writes a CA certificate to a new file. It does nothing if the file already has the same certificate.
+func saveCA(in *cli.Invocation, name string, ca []byte) error {
+	to, err := in.FindResultOutput(name)
+	if err != nil {
+		return err
+	}
+	if !to.IsStream {
+		if old, err := os.ReadFile(to.Path); err == nil && bytes.Equal(old, ca) {
+			return nil
+		}
+	}
+	return in.SaveNew(to, ca, tlsutil.CertMode)
+}

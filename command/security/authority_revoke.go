@@ -1,0 +1,38 @@
+package security
+
+import (
+	"net/url"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+var authorityRevokeCommand = &cli.Command{
+	Name:    "authority revoke",
+	Args:    "NODE",
+	Summary: "Shut out a machine: revoke the certificates of its agent",
+	Example: "authority revoke web-1",
+	About: "Revokes all certificates that the agent with this node name has now, and the join tokens that it has used. " +
+		"The servers refuse these certificates at once, close their connections, and do not renew them. " +
+		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
+		"The machine still knows the gossip key: change that next. A certificate without a node name cannot be revoked in this way: " +
+		"change the CA. So it is with the machine of a server, which has the private key of the CA.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Names:   cli.NameSources{"1": cli.MemberNames},
+	Takes:   cli.OneName("Give the name of one node"),
+	Action: func(in *cli.Invocation) int {
+		node := in.Args[0]
+		var done wire.RevokeReply
+		if _, err := in.API().Raw().Write("/v1/authority/revoke/"+url.PathEscape(node), nil, &done, nil); err != nil {
+			return in.Fail("Error revoking the certificates of %s: %s", node, in.Reason(err))
+		}
+		in.UI.Output(cli.EscapeText("The servers refuse all certificates that " + node + " had until now.\n" +
+			"The machine still knows the gossip key, and can read and send gossip. Change the key next: " +
+			"see \"When a machine was stolen\" in the guide on key rotation."))
+		if !done.Known {
+			in.UI.Warn(cli.EscapeText("The catalog has no node with this name: check the spelling (" + cli.Program + " members)."))
+		}
+		return 0
+	},
+}

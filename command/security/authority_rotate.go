@@ -1,0 +1,52 @@
+package security
+
+import (
+	"flag"
+	"io"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+var authorityRotateCommand = &cli.Command{
+	Name:    "authority rotate",
+	Summary: "Give the cluster a new CA while it runs",
+	About: "Makes a new CA, which signs new certificates from then on. The old CA signs the new one, so no agent refuses another one. " +
+		"All agents that have their certificate from the servers renew it within minutes, and trust both CAs.\n" +
+		"The servers drop the old CA when the last certificate from it has ended, which takes about a month because of machines that " +
+		"are switched off. To drop it earlier, use -finish. " +
+		"If agents still need the old CA or are away, -finish names them and changes nothing: " +
+		"give those with certificates that were made by hand a join token, or new certificates. " +
+		"An agent that has left must then join again with a join token.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		finish := fs.Bool("finish", false, "End the change of the CA: drop the old one now.")
+		force := fs.Bool("force", false, "With -finish, drop the old CA even if agents need it. They are then shut out.")
+		return func(in *cli.Invocation) int {
+			path, successText := "/v1/authority/rotate",
+				"The cluster has a new CA, and the agents renew their certificates now. To see how far they are: "+cli.Program+
+					" authority status"
+			awayText := missesNewCA
+			switch {
+			case *force && !*finish:
+				return in.Misuse("-force needs -finish")
+			case *finish:
+				path, successText, awayText = "/v1/authority/finish", "The cluster trusts only its new CA now.", lostItsCA
+			}
+			var reply wire.CAChangeReply
+			_, err := in.API().Raw().Write(path, map[string]bool{"Force": *force}, &reply, nil)
+			switch {
+			case err == nil, err == io.EOF: // the body is empty if no agent is away
+			case cli.IsKind(err, wire.ErrOldCANeeded):
+				return in.Fail("Error changing the CA: %s\nNothing was changed. Start agents that are away, or remove them: "+
+					"%s force-leave NODE. "+
+					"With -force, all that are named are shut out, and need a join token.", in.Reason(err), cli.Program)
+			default:
+				return in.Fail("Error changing the CA: %s", in.Reason(err))
+			}
+			awayText.warn(in, reply.Away)
+			return in.Print(successText)
+		}
+	},
+}

@@ -1,0 +1,94 @@
+package security
+
+import (
+	"fmt"
+	"strings"
+
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// awayAdvice says what a change of the cluster means for agents that are away, that is, down or unreachable during the
+// change. All texts are whole sentences.
+type awayAdvice struct {
+	catchUp string // for agents with a certificate from the cluster's own CA
+	others  string // for all other agents
+	adopts  string // for clients that missed "lictor secure" and can still get a certificate; "" falls back to others
+}
+
+var adoptsLater = fmt.Sprintf("A client without a certificate gets one by itself if it is back within %.0f hours of lictor secure.",
+	wire.AdoptionPeriod.Hours())
+
+// The advice for each kind of change.
+var (
+	// missesSteps is for "lictor secure" if it raises the encryption.
+	missesSteps = awayAdvice{
+		catchUp: "An agent with a certificate from the cluster takes the steps by itself when it is back.",
+		others:  "An agent without a certificate from the cluster needs a join token if the others begin to encrypt without it.",
+		adopts:  adoptsLater + " If you do not know it, shut it out: " + cli.Program + " evict NODE.",
+	}
+	// missesLowering is for "lictor secure" if it lowers the encryption.
+	missesLowering = forAll("An agent that is left out keeps its encryption, and may not understand the others when it is back.")
+	// missesKey is for a change of the gossip key.
+	missesKey = awayAdvice{
+		catchUp: "An agent with a certificate from the cluster gets the gossip key by itself when it is back.",
+		others: "An agent without a certificate from the cluster is refused once the others use another key. " +
+			"Put that key into its encrypt.",
+		adopts: adoptsLater + " If it has an older gossip key, put the new one into its encrypt.",
+	}
+	// missesNewCA is for the beginning of a change of the CA.
+	missesNewCA = awayAdvice{
+		catchUp: "An agent with a certificate from the cluster renews it when it is back. Until then, -finish keeps the old CA.",
+		others:  "An agent without a certificate from the cluster gets none by itself. While it is away, -finish keeps the old CA.",
+		adopts:  adoptsLater + " Until then, -finish keeps the old CA.",
+	}
+	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
+	lostItsCA = forAll("An agent without a certificate from the new CA is shut out. Start it with a join token.")
+)
+
+// forAll returns an advice that is the same for all agents.
+func forAll(text string) awayAdvice { return awayAdvice{catchUp: text, others: text} }
+
+// text names the agents that are away, and gives the advice for each group. It returns "" if no agent is away.
+func (a awayAdvice) text(term cli.Terminal, away []wire.AwayAgent) string {
+	groups := map[string][]string{}              // the names of the agents, by the advice for them
+	for _, server := range []bool{true, false} { // servers first, because a terminal shows only some names
+		for _, agent := range away {
+			meaning := a.others
+			switch {
+			case agent.CatchesUp:
+				meaning = a.catchUp
+			case agent.Adopts && a.adopts != "":
+				meaning = a.adopts
+			}
+			if agent.Server == server {
+				groups[meaning] = append(groups[meaning], awayName(agent))
+			}
+		}
+	}
+	var lines []string
+	for _, meaning := range []string{a.others, a.adopts, a.catchUp} {
+		if names := groups[meaning]; len(names) > 0 {
+			lines = append(lines, "Away: "+term.SomeOf(names)+". "+meaning)
+			delete(groups, meaning) // print each group once, even if two kinds of agents get the same advice
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
+// warn prints text as a warning, if an agent is away.
+func (a awayAdvice) warn(in *cli.Invocation, away []wire.AwayAgent) {
+	if len(away) > 0 {
+		in.UI.Warn(a.text(in.Env.Terminal(), away))
+	}
+}
+
+func awayName(a wire.AwayAgent) string {
+	switch {
+	case a.Node == "":
+		return "all servers of " + a.Datacenter
+	case a.Server:
+		return fmt.Sprintf("%s (server in %s)", a.Node, a.Datacenter)
+	}
+	return fmt.Sprintf("%s (client in %s)", a.Node, a.Datacenter)
+}

@@ -1,0 +1,232 @@
+package security
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"lictor/command/cli"
+	"lictor/gossip"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// A kit is a folder with the certificates, the gossip key and the configuration that each agent needs, for operators who
+// encrypt their cluster by hand. The agents go through three postures: ready (they accept both plaintext and encryption),
+// sending (they encrypt what they send), and strict (they refuse plaintext).
+
+var encryptionKitCommand = &cli.Command{
+	Name:    "encryption kit",
+	Summary: "Write the files that each agent needs to encrypt its traffic",
+	Example: "encryption kit ./kit",
+	About: "Writes a new folder DIR. It has one folder for each agent of the running cluster, with the agent's certificate and key, " +
+		"the CA's certificate, " +
+		"and the configuration of each step from plaintext to strict. A README in DIR says where to copy the files, and when.\n" +
+		"The certificates are signed by the CA in the current folder. If gossip is encrypted already, the configuration has the key " +
+		"that is in use, otherwise a new one. " +
+		"DIR contains secrets: remove it when every agent has its files.",
+	Args:    "DIR",
+	Reaches: cli.AnAgent,
+	Takes:   cli.Between(1, 1, "encryption kit takes the name of one new folder"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		k := &kit{}
+		fs.StringVar(&k.domain, "domain", "consul", "`domain` of the agents.")
+		fs.IntVar(&k.days, "days", tlsutil.DefaultCertDays,
+			"The certificates are valid for this number of `days`, but never longer than the CA.")
+		fs.StringVar(&k.configDir, "path", "/etc/lictor.d", "`folder` of the configuration on the machines of the agents.")
+		caFlags(fs, &k.caFile, &k.keyFile)
+		return k.run
+	},
+}
+
+// kit writes the files for all agents.
+type kit struct {
+	domain, configDir string
+	days              int
+	caFile, keyFile   string
+	ca                *tlsutil.Pair
+	gossipKey         string // base64
+}
+
+// kitSteps are the postures that the agents go through, in order.
+var kitSteps = []tlsutil.Posture{tlsutil.Ready, tlsutil.Sending, tlsutil.Strict}
+
+// kitConfig is the name of the configuration file on the machines. It sorts last, because agents read the files of a folder
+// in the order of their names, and the last value of a setting wins.
+const kitConfig = "zz-encryption.json"
+
+func (k *kit) run(in *cli.Invocation) int {
+	k.domain = strings.TrimSuffix(strings.ToLower(k.domain), ".")
+	var err error
+	if k.ca, err = readCA(strings.ReplaceAll(k.caFile, domainMark, k.domain),
+		strings.ReplaceAll(k.keyFile, domainMark, k.domain)); err != nil {
+		return in.Fail("%s", err)
+	}
+	c := in.Agent()
+	status, err := c.Encryption(in.Ctx, wire.EncryptionRequest{}, false)
+	if err != nil {
+		return in.Fail("Error asking for the agents of the cluster: %s", err)
+	}
+	agents := status.Rows
+	if err := checkKitAgents(agents); err != nil {
+		return in.Fail("%s", err)
+	}
+	if k.gossipKey, err = keyInUse(in.Ctx, c, agents); err != nil {
+		return in.Fail("%s", err)
+	}
+	dir := in.Args[0]
+	if err := cli.CheckFolderName(dir); err != nil {
+		return in.Fail("%s", err)
+	}
+	if err := os.Mkdir(dir, 0o700); errors.Is(err, fs.ErrExist) {
+		return in.Fail("%s already exists: give the name of a new folder", dir)
+	} else if err != nil {
+		return in.Fail("%s", err)
+	}
+	if err := k.write(dir, agents); err != nil {
+		return in.Fail("%s", errors.Join(err, os.RemoveAll(dir)))
+	}
+	return in.Printf("==> Saved the files of %s in %s. Read %s next.",
+		plural.Count(len(agents), "agent"), dir, filepath.Join(dir, "README"))
+}
+
+// folderName matches the names that are safe as the name of a folder. Node names are untrusted, because each agent chooses its own.
+var folderName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
+
+// checkKitAgents returns an error if the agents of a datacenter are unknown, or if a name is not safe as the name of a folder.
+func checkKitAgents(rows []wire.EncryptionRow) error {
+	for _, r := range rows {
+		switch {
+		case r.Node == "":
+			return fmt.Errorf("the agents of datacenter %s are not known: %s", cli.Escape(r.Datacenter), cli.Escape(r.Note))
+		case !folderName.MatchString(r.Node) || !folderName.MatchString(r.Datacenter):
+			return fmt.Errorf("the agent %.64q in datacenter %.64q has a name that cannot be the name of a folder", r.Node, r.Datacenter)
+		}
+	}
+	return nil
+}
+
+// keyInUse returns the gossip key that the agents encrypt with, or a new one if no agent has
+// a key.
+func keyInUse(ctx context.Context, c cli.AgentClient, agents []wire.EncryptionRow) (string, error) {
+	fingerprint := ""
+	for _, a := range agents {
+		for _, f := range []string{a.Key, a.KeyWAN} {
+			if f == "" {
+				continue
+			}
+			if fingerprint != "" && f != fingerprint {
+				return "",
+					fmt.Errorf("the agents have different gossip keys (%s and %s): give them the same one first, see %s encryption status",
+						fingerprint, f, cli.Program)
+			}
+			fingerprint = f
+		}
+	}
+	if fingerprint == "" {
+		return base64.StdEncoding.EncodeToString(gossip.NewKey()), nil
+	}
+	pools, err := c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
+	if err != nil {
+		return "", fmt.Errorf("Error reading the gossip key: %w", err)
+	}
+	for _, p := range pools {
+		for key := range p.PrimaryKeys {
+			// An agent that may not show a key lists its fingerprint in its place, which is of no use here.
+			if gossip.KeyName(key) == fingerprint && key != fingerprint {
+				return key, nil
+			}
+		}
+	}
+	return "", fmt.Errorf("the agent does not show the gossip key %s: run this command on a server, as a user who may read its keys",
+		fingerprint)
+}
+
+// write writes the folders of all agents and the README.
+func (k *kit) write(dir string, agents []wire.EncryptionRow) error {
+	for i := range agents {
+		if err := k.writeAgent(filepath.Join(dir, agents[i].Datacenter, agents[i].Node), &agents[i]); err != nil {
+			return fmt.Errorf("agent %s: %w", agents[i].Node, err)
+		}
+	}
+	return tlsutil.SaveNew(filepath.Join(dir, "README"), []byte(k.readme()), tlsutil.KeyMode)
+}
+
+func (k *kit) writeAgent(dir string, a *wire.EncryptionRow) error {
+	request := tlsutil.CertRequest{Kind: tlsutil.RoleClient, Datacenter: a.Datacenter, Domain: k.domain, Node: a.Node, Days: k.days}
+	if a.Server {
+		request.Kind = tlsutil.RoleServer
+	}
+	pair, err := tlsutil.IssueCertificate(k.ca, request)
+	if err != nil {
+		return err
+	}
+	certs := filepath.Join(dir, "tls")
+	if err := os.MkdirAll(certs, 0o700); err != nil {
+		return err
+	}
+	err = errors.Join(
+		tlsutil.SaveNew(filepath.Join(certs, "ca.pem"), k.ca.Cert, tlsutil.CertMode),
+		tlsutil.SavePair(filepath.Join(certs, "cert.pem"), filepath.Join(certs, "key.pem"), pair))
+	for i, step := range kitSteps {
+		b, encodeErr := json.MarshalIndent(k.settings(a, step), "", "  ")
+		err = errors.Join(err, encodeErr,
+			tlsutil.SaveNew(filepath.Join(dir, fmt.Sprintf("%d-%s.json", i+1, step)), append(b, '\n'), tlsutil.KeyMode))
+	}
+	return err
+}
+
+// settings returns an agent's configuration for one step. It never lowers the posture that the agent's gossip or RPC already has.
+func (k *kit) settings(a *wire.EncryptionRow, step tlsutil.Posture) map[string]any {
+	gossip, rpc := max(step, tlsutil.ParsePosture(a.Gossip)), max(step, tlsutil.ParsePosture(a.RPC))
+	return map[string]any{
+		"encrypt":                 k.gossipKey,
+		"encrypt_verify_incoming": gossip >= tlsutil.Strict,
+		"encrypt_verify_outgoing": gossip >= tlsutil.Sending,
+		"ca_file":                 path.Join(k.configDir, "tls", "ca.pem"),
+		"cert_file":               path.Join(k.configDir, "tls", "cert.pem"),
+		"key_file":                path.Join(k.configDir, "tls", "key.pem"),
+		"verify_incoming":         rpc >= tlsutil.Strict,
+		"verify_outgoing":         rpc >= tlsutil.Sending,
+		"verify_server_hostname":  rpc >= tlsutil.Sending,
+	}
+}
+
+func (k *kit) readme() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, `These folders are for the agents of the cluster: <datacenter>/<node name>.
+They contain private keys and the gossip key. Copy them only over encrypted
+connections, each folder only to its own machine, and remove them at the end.
+
+The cluster takes three steps. Finish each step on ALL agents, servers and
+clients, before you begin the next one.
+
+`)
+	for i, step := range kitSteps {
+		fmt.Fprintf(&b, "Step %d, %s. On the machine of each agent:\n", i+1, step)
+		if i == 0 {
+			fmt.Fprintf(&b, "  copy the folder tls to %s\n", path.Join(k.configDir, "tls"))
+		}
+		fmt.Fprintf(&b, "  copy %d-%s.json to %s\n", i+1, step, path.Join(k.configDir, kitConfig))
+		fmt.Fprintf(&b, "  run: %s reload\n", cli.Program)
+		if i < len(kitSteps)-1 {
+			fmt.Fprintf(&b, "Then run \"%s encryption status\" until it says that the next step is safe.\n\n", cli.Program)
+		} else {
+			fmt.Fprintf(&b, "Then run \"%s encryption verify\". It proves that every agent refuses plaintext.\n\n", cli.Program)
+		}
+	}
+	fmt.Fprintf(&b, `The user of the agent must be able to read the files, and nobody else.
+If %s has other files with the same settings, remove the settings there.
+`, k.configDir)
+	return b.String()
+}

@@ -1,0 +1,105 @@
+package security
+
+import (
+	"context"
+	"flag"
+	"os"
+	"time"
+
+	"github.com/posener/complete"
+
+	"lictor/agent/encryption/proof"
+	"lictor/agent/encryption/report"
+	"lictor/command/cli"
+	"lictor/internal/textfile"
+	"lictor/rpc/wire"
+)
+
+var encryptionReportCommand = &cli.Command{
+	Name:    "encryption report",
+	Summary: "Write a document for auditors on how the cluster encrypts",
+	Example: "encryption report > report.md\nencryption report -html > report.html\nencryption report -json -since=last.json > new.json",
+	About: "Prints a dated inventory of the channels, cipher suites, keys and certificates of all datacenters, as Markdown. " +
+		"It runs the tests of encryption verify in each datacenter, and says what is in plaintext and what could not be tested. " +
+		"It has no secrets.\n" +
+		"With access control, it needs operator:read, and operator:write for the tests.\n" +
+		"The exit status is 0 if the document was written, whatever it says.",
+	Reaches:    cli.AnAgent,
+	FlagValues: complete.Flags{"-since": complete.PredictFiles("*.json")},
+	Define: func(fs *flag.FlagSet) cli.Action {
+		o := &encryptionReportOptions{}
+		fs.BoolVar(&o.json, "json", false, "Print JSON, for programs and for -since.")
+		fs.BoolVar(&o.html, "html", false, "Print one HTML file, for a browser or for printing.")
+		fs.StringVar(&o.since, "since", "", "Begin with what has changed since the report in this `file`, which -json has written.")
+		return o.run
+	},
+}
+
+type encryptionReportOptions struct {
+	json, html bool
+	since      string
+	old        *report.Report // read from since
+}
+
+func (o *encryptionReportOptions) run(in *cli.Invocation) int {
+	if o.json && o.html {
+		return in.Fail("Give either -json or -html, not both")
+	}
+	if o.since != "" {
+		b, err := os.ReadFile(o.since)
+		if err == nil {
+			o.old, err = report.Parse(textfile.Decode(b))
+		}
+		if err != nil {
+			return o.failSince(in, err)
+		}
+	}
+	return o.write(in.Ctx, in, in.Agent())
+}
+
+func (o *encryptionReportOptions) failSince(in *cli.Invocation, err error) int {
+	return in.Fail("Error comparing with %s: %s. -since takes a file that \"%s encryption report -json\" has written for this cluster",
+		o.since, err, cli.Program)
+}
+
+func (o *encryptionReportOptions) write(ctx context.Context, in *cli.Invocation, c cli.AgentClient) int {
+	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, false)
+	if err != nil {
+		return in.Fail("Error asking for the cluster's encryption: %s", err)
+	}
+	source := report.Source{Status: status, Verify: func(dc string) (*proof.Report, error) {
+		return c.VerifyEncryption(ctx, dc, false)
+	}}
+	// Name the agent from which the report is made. This request needs another permission, so its failure is ignored.
+	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, true); err == nil && len(self.Rows) == 1 {
+		source.From = self.Rows[0].Node + "." + self.Rows[0].Datacenter
+	}
+	r := report.Make(source, time.Now())
+	if ctx.Err() != nil {
+		return in.Fail("Interrupted: no report was written")
+	}
+	if o.old != nil {
+		if err := r.Compare(o.old); err != nil {
+			return o.failSince(in, err)
+		}
+	}
+	format := r.Markdown
+	if o.json {
+		format = r.JSON
+	} else if o.html {
+		format = r.HTML
+	}
+	text, err := format()
+	if err == nil {
+		_, err = in.Env.Stdout.Write(text)
+	}
+	if err != nil {
+		return in.Fail("Error writing the report: %s", err)
+	}
+	for _, d := range r.Datacenters {
+		if d.TestedFrom == "" {
+			in.UI.Warn("The members of " + cli.Escape(d.Name) + " were not tested. The report says why.")
+		}
+	}
+	return 0
+}

@@ -1,0 +1,223 @@
+package security
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+var evictCommand = &cli.Command{
+	Name:    "evict",
+	Args:    "NODE",
+	Summary: "Shut out a machine that was stolen or broken into",
+	Example: "evict web-7\nevict -dry-run web-7",
+	About: "Makes everything useless that the machine knows. Its certificates and join tokens are revoked, and its connections are " +
+		"closed. " +
+		"All other agents get a new gossip key over TLS, which the machine cannot read. " +
+		"If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
+		"Then the machine is removed from the member list and from the catalog. If the command is interrupted, run it again.\n" +
+		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Names:   cli.NameSources{"1": cli.MemberNames},
+	Takes:   cli.OneName("Give the name of one node"),
+	Define: func(fs *flag.FlagSet) cli.Action {
+		yes := fs.Bool("yes", false, "Do not ask.")
+		force := fs.Bool("force", false, "Do not wait for agents that do not answer. Somebody with the gossip key can invent some.")
+		dry := fs.Bool("dry-run", false, "Say what would be done, and do nothing.")
+		return func(in *cli.Invocation) int {
+			return evict(in, in.Args[0], *yes, *dry, *force)
+		}
+	},
+}
+
+// evict prints what it will do, asks for confirmation, and has the servers shut out the node. It returns the exit status,
+// which is 2 if the machine may still have a valid secret.
+func evict(in *cli.Invocation, node string, yes, dry, force bool) int {
+	c := in.API()
+	members, err := c.Members(in.Ctx, false)
+	if err != nil {
+		return in.Fail("Error asking for the members: %s", err)
+	}
+	known, server := false, false
+	for _, m := range members {
+		if wire.SameName(m.Name, node) {
+			node, known, server = m.Name, true, cli.IsServer(m)
+		}
+	}
+	if !known {
+		in.UI.Warn(cli.EscapeText("No member has the name " + node +
+			". Unless you have shut it out before, check the spelling: " + cli.Program + " members"))
+	}
+	self, _ := c.Identity()
+	asksClient := slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == self && !cli.IsServer(m) })
+	if asksClient {
+		return in.Fail("Only a server can shut out a machine. Run the same command on one.")
+	}
+	in.UI.Output(cli.EscapeText(evictionPlan(node, server)))
+	if dry {
+		return 0
+	}
+	if !yes && !in.Confirm("\nShut out "+cli.Escape(node)+" now?") {
+		in.UI.Output("Nothing was changed.")
+		return 1
+	}
+	done, err := awaitEviction(in, c, node, force)
+	if err != nil {
+		return in.Fail("Error shutting out %s: %s", node, in.Reason(err))
+	}
+	text, complete := evictionText(node, done)
+	in.UI.Output(cli.EscapeText(text))
+	// Warn of the agents that have missed the new gossip key. If the machine was a server, leave out those of its datacenter:
+	// they have missed the new CA too, and evictionText has already said that they need a join token.
+	needsToken := func(a wire.AwayAgent) bool { return done.Server && a.Datacenter == done.Datacenter }
+	missesKey.warn(in, slices.DeleteFunc(done.GossipKey.Away, needsToken))
+	if !complete {
+		return 2
+	}
+	return 0
+}
+
+// evictionPatience is the interval at which the command evict says that it is still waiting.
+const evictionPatience = 15 * time.Second
+
+// awaitEviction makes the cluster shut out a machine, and waits for the result.
+func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force bool) (*httpapi.Eviction, error) {
+	var done httpapi.Eviction
+	result := make(chan error, 1)
+	go func() {
+		_, err := c.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &done, nil)
+		result <- err
+	}()
+	for {
+		select {
+		case err := <-result:
+			return &done, err
+		case <-time.After(evictionPatience):
+			in.UI.Warn("Still waiting for the leader, or for agents that do not answer. " +
+				"If you interrupt this, run the same command again to finish.")
+		}
+	}
+}
+
+// evictionPlan says what the command evict does.
+func evictionPlan(node string, server bool) string {
+	lines := []string{"To shut out " + node + ":",
+		"  revoke its certificates and the join tokens that it has used, and close its connections"}
+	if server {
+		lines = append(lines, "  make a new CA, because this server has the key of the present one, and give every agent a new certificate")
+	}
+	return strings.Join(append(lines,
+		"  give all other agents a new gossip key, over TLS",
+		"  remove it from the member list and from the catalog"), "\n")
+}
+
+// evictionText says what was done. complete is false if the evicted machine may still have a valid key, certificate or token.
+func evictionText(node string, e *httpapi.Eviction) (text string, complete bool) {
+	complete = true
+	lines := []string{"", "The certificates and join tokens of " + node + " are worth nothing now."}
+	switch {
+	case len(e.NeedOldCA) > 0:
+		complete = false
+		lines = append(lines,
+			"The cluster has a new CA, but these agents still accept the old one, whose key "+node+" has:", agentLines(e.NeedOldCA))
+		lines = append(lines,
+			"An agent gives it up by itself when it renews its certificate. "+
+				"If it has a ca_file of its own, remove the old CA there, and reload it.")
+	case e.Server:
+		lines = append(lines, "The cluster has a new CA. Nobody accepts the old one.")
+	}
+	if !e.Known && !e.Server {
+		complete = false
+		lines = append(lines, "The cluster does not know "+node+
+			" any more. If it was a server, it has the key of the CA. Then change the CA, too: "+cli.Program+" authority rotate")
+	}
+	if e.ByHand {
+		complete = false
+		lines = append(lines, "The cluster accepts certificates that were made by hand. If "+node+
+			" has one without its name in it, that one still works. Then change the CA: "+cli.Program+" authority rotate")
+	}
+	if e.Tokens > 0 {
+		lines = append(lines, fmt.Sprintf("%s for this node %s deleted.",
+			plural.Count(e.Tokens, "token"), plural.Pick(e.Tokens, "is", "are")))
+	}
+	if e.TokensLeft > 0 {
+		complete = false
+		lines = append(lines,
+			fmt.Sprintf("The primary datacenter still has %s for this node. Find and delete %s there: "+
+				"%s acl token list, %s acl token delete",
+				plural.Count(e.TokensLeft, "valid token"), plural.Pick(e.TokensLeft, "it", "them"), cli.Program, cli.Program))
+	}
+	if e.KnowsAll {
+		complete = false
+		lines = append(lines,
+			node+" was a server, and knows the secrets of all tokens. Replace them, the management tokens "+
+				"first: "+cli.Program+" acl token list")
+	}
+	if len(e.Rejoin) > 0 {
+		lines = append(lines, "These agents have no certificate from the new CA. Give each of them a join token:", agentLines(e.Rejoin))
+	}
+	if e.GossipKey.Done {
+		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
+		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))
+	} else {
+		complete = false
+		lines = append(lines, rotationWaits(e.GossipKey, "Until then, "+node+
+			" can read gossip. If you do not know one of them, or can do without it: "+
+			cli.Program+" evict -force "+wire.ShellArgument(node)))
+	}
+	if len(e.GossipKey.Left) > 0 {
+		lines = append(lines,
+			"These members did not answer, and did not get the new key. "+
+				"An agent with a certificate from the cluster gets it by itself when it can ask a server:")
+		lines = append(lines, waitingLines(e.GossipKey.Left)...)
+	}
+	if e.Removed {
+		lines = append(lines, node+" is no longer in the member list, nor in the catalog.")
+	} else {
+		lines = append(lines, node+" is still in the member list, because the others have not noticed yet that it is gone. To remove it: "+
+			cli.Program+" force-leave -prune "+wire.ShellArgument(node))
+	}
+	return strings.Join(lines, "\n"), complete
+}
+
+// maxAgentLines is how many agents agentLines names.
+const maxAgentLines = 100
+
+// agentLines returns an indented line for each agent of a list, up to maxAgentLines, and a count of the rest.
+func agentLines(list []string) string {
+	if len(list) > maxAgentLines {
+		list = append(slices.Clip(list[:maxAgentLines]), "and "+plural.Count(len(list)-maxAgentLines, "other"))
+	}
+	return "  " + strings.Join(list, "\n  ")
+}
+
+// rotationWaits says for which agents a change of the gossip key waits, and what that means.
+func rotationWaits(r *httpapi.KeyRotation, consequence string) string {
+	first := fmt.Sprintf("The change to the gossip key %s waits for these agents, and goes on by itself when they answer. %s",
+		r.Key, consequence)
+	return strings.Join(append([]string{first}, waitingLines(r.Waiting)...), "\n")
+}
+
+func waitingLines(all []wire.SecureWaiting) (lines []string) {
+	for _, w := range all {
+		lines = append(lines, "  "+waitingName(w)+": "+w.Why)
+		if w.Others > 0 {
+			lines = append(lines, "  and "+plural.Count(w.Others, "other"))
+		}
+	}
+	return lines
+}
+
+func waitingName(w wire.SecureWaiting) string { return cmp.Or(w.Node, "datacenter "+w.Datacenter) }

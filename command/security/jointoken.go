@@ -1,0 +1,178 @@
+package security
+
+import (
+	"cmp"
+	"encoding/hex"
+	"flag"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"lictor/agent/httpapi"
+	"lictor/agent/identity/authority"
+	"lictor/command/cli"
+	"lictor/internal/plural"
+	"lictor/rpc/wire"
+)
+
+var joinTokenCreateCommand = &cli.Command{
+	Name:    "join-token create",
+	Summary: "Make a token with which a new agent joins the cluster",
+	Example: "join-token create\njoin-token create -server -node=server-2 -ttl=10m",
+	About: "Makes a token for a new agent. With it, the agent gets its certificate, the CA and the gossip key from the servers. " +
+		"Standard output has the token alone, so a script can use TOKEN=$(" + cli.Program + " join-token create). " +
+		"Whoever has the token can join the cluster: keep it secret. Run this command on a server, as root or as the agent's own " +
+		"user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		o := &joinTokenOptions{}
+		fs.BoolVar(&o.server, "server", false, "The new agent will be a server. Servers see and change everything.")
+		fs.StringVar(&o.node, "node", "", "Only the node with this `name` may use the token.")
+		cli.DurationVar(fs, &o.ttl, "ttl", time.Hour, "The token works for this `duration`.")
+		fs.IntVar(&o.uses, "uses", 1, "The `number` of agents that may join with the token.")
+		o.format = cli.FormatFlag(fs)
+		return o.create
+	},
+}
+
+type joinTokenOptions struct {
+	server bool
+	node   string
+	ttl    time.Duration
+	uses   int
+	format *string
+}
+
+func (o *joinTokenOptions) create(in *cli.Invocation) int {
+	switch {
+	case o.ttl <= 0:
+		return in.Fail("-ttl must be longer than 0")
+	case o.uses < 1:
+		return in.Fail("-uses must be 1 or more")
+	}
+	var token wire.CreateJoinTokenReply
+	body := map[string]any{"Server": o.server, "Node": o.node, "TTL": o.ttl.String(), "Uses": o.uses}
+	if _, err := in.API().Raw().Write("/v1/authority/join-token", body, &token, nil); err != nil {
+		return in.Fail("Error making a join token: %s", in.Reason(err))
+	}
+	if *o.format == "json" {
+		return in.PrintJSON(token, 2)
+	}
+	in.UI.Output(token.Token)
+	server := ""
+	if o.server {
+		server = " -server"
+	}
+	in.UI.Error(cli.EscapeText(fmt.Sprintf("This token is for %s, until %s. "+
+		"Write it to a file on the new machine, and run there:\n\t%s agent%s -retry-join=%s -join-token-file=FILE -data-dir=DIR\nTo "+
+		"make the token useless: %s join-token revoke %s",
+		o.holder(), cli.FormatTime(token.Expires), cli.Program, server,
+		wire.ShellWord(joinAddress(in.API())), cli.Program, wire.ShellWord(token.ID))))
+	return 0
+}
+
+// defaultGossipPort is the port that agents add to an address without one.
+const defaultGossipPort = 8301
+
+// joinAddress returns the address at which other agents can join the agent, or the placeholder "ADDRESS" if the agent does
+// not report its address.
+func joinAddress(h *cli.HTTPClient) string {
+	self, _ := h.Agent().Self()
+	addr, _ := self["Member"]["Addr"].(string)
+	port, _ := self["Member"]["Port"].(float64)
+	switch {
+	case addr == "":
+		return "ADDRESS"
+	case port == defaultGossipPort:
+		return addr
+	}
+	return net.JoinHostPort(addr, strconv.Itoa(int(port)))
+}
+
+// holder says who may use the token.
+func (o *joinTokenOptions) holder() string {
+	text := "one " + agentKind(o.server)
+	if o.uses > 1 {
+		text = plural.Count(o.uses, agentKind(o.server))
+	}
+	if o.node != "" {
+		text += " with the name " + o.node
+	}
+	return text
+}
+
+func agentKind(server bool) string {
+	if server {
+		return "server"
+	}
+	return "client agent"
+}
+
+var joinTokenListCommand = &cli.Command{
+	Name:    "join-token list",
+	Summary: "List the join tokens, and who has used them",
+	About: "Lists the join tokens of the cluster without their secrets. New agents can join only with a token whose state is open. " +
+		"Run this command on a server, or use the HTTP API of one.",
+	Reaches: cli.TheAPI,
+	Define: func(fs *flag.FlagSet) cli.Action {
+		format := cli.FormatFlag(fs)
+		return func(in *cli.Invocation) int {
+			tokens := []httpapi.JoinToken{}
+			if _, err := in.API().Raw().Query("/v1/authority/join-tokens", &tokens, nil); err != nil {
+				return in.Fail("Error listing the join tokens: %s", in.Reason(err))
+			}
+			switch {
+			case *format == "json":
+				return in.PrintJSON(tokens, 2)
+			case len(tokens) == 0:
+				in.UI.Error("There are no join tokens. To make one: " + cli.Program + " join-token create")
+			default:
+				in.UI.Output(joinTokenTable(tokens))
+			}
+			return 0
+		}
+	},
+}
+
+func joinTokenTable(tokens []httpapi.JoinToken) string {
+	rows := [][]string{{"ID", "State", "For", "Node", "Uses", "Expires", "Used by"}}
+	for _, t := range tokens {
+		var users []string
+		for _, u := range t.UsedBy {
+			users = append(users, u.Node+" ("+u.Addr+")")
+		}
+		rows = append(rows, []string{
+			t.ID, t.State, agentKind(t.Server), cmp.Or(t.Node, "any"),
+			fmt.Sprintf("%d of %d", len(t.UsedBy), t.Uses), cli.FormatTime(t.Expires), strings.Join(users, ", "),
+		})
+	}
+	return cli.Table(rows)
+}
+
+var joinTokenRevokeCommand = &cli.Command{
+	Name:    "join-token revoke",
+	Args:    "ID",
+	Summary: "Make a join token useless",
+	Example: "join-token revoke 5f0c6a1e9b3d7248",
+	About: "Makes a join token useless. Agents that have joined with it stay in the cluster. join-token list shows the IDs. " +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Takes:   cli.OneName("Give the ID of one join token"),
+	Action: func(in *cli.Invocation) int {
+		id := in.Args[0]
+		if token, err := authority.ParseJoinToken(id); err == nil {
+			id = token.ID
+		}
+		// The ID becomes part of a URL, which may be logged. So it must never be a
+		// token with its secret.
+		if _, err := hex.DecodeString(id); err != nil {
+			return in.Fail("This is not the ID of a join token. To see the IDs: %s join-token list", cli.Program)
+		}
+		if _, err := in.API().Raw().Delete("/v1/authority/join-token/"+id, nil); err != nil {
+			return in.Fail("Error revoking the join token: %s", in.Reason(err))
+		}
+		return in.Print("Revoked join token " + id)
+	},
+}

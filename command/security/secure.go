@@ -1,0 +1,346 @@
+package security
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+	"github.com/posener/complete"
+
+	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi"
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// This file has the command "secure". The command shows a plan (secure_plan.go), gives the servers the target step, and
+// follows the progress (secure_follow.go). The servers take the steps themselves. If the target is strict, the command
+// finally tests all ports.
+
+var secureCommand = &cli.Command{
+	Name:    "secure",
+	Summary: "Encrypt all traffic between the agents of a running cluster",
+	Example: "secure\nsecure -plan\nsecure -yes -wait=30m",
+	About: "Takes a running cluster from plaintext to strict encryption, step by step. No agent restarts, and no request fails. " +
+		"The servers make a CA and a gossip key, and give every agent a certificate. " +
+		"Then all agents encrypt what they send, and then they refuse plaintext. " +
+		"The cluster takes a step only when every agent has taken the one before. " +
+		"At the end, the command tests the ports of all agents.\n" +
+		"That covers gossip and RPC. The test also fails if plain HTTP is open to other machines: " +
+		"-api=only-https closes it. DNS is never encrypted.\n" +
+		"Run it on any agent. If it is interrupted, the cluster stays at a step that works, and the same command goes on from there.\n" +
+		"The exit status is 0 if the cluster has reached the target, 2 if it still waits for agents or fails the test, and 1 after " +
+		"an error.",
+	Reaches:    cli.TheAPI,
+	FlagValues: complete.Flags{"-to": complete.PredictSet(secureTargets...)},
+	Names:      cli.NameSources{"-except": cli.MemberNames},
+	Define: func(fs *flag.FlagSet) cli.Action {
+		s := &securing{}
+		fs.StringVar(&s.to, "to", wire.SecureStrict.String(),
+			"The `step` to reach: ready (agents have certificates, and accept both plaintext and encryption), sending (they encrypt "+
+				"what they send), strict (they refuse plaintext), or plain.")
+		fs.BoolVar(&s.plan, "plan", false, "Show what would happen and what is in the way. Change nothing.")
+		fs.BoolVar(&s.config, "config", false,
+			"Show which lines in the configuration of the agents say less than the cluster has decided. They have no effect.")
+		fs.BoolVar(&s.yes, "yes", false, "Do not ask.")
+		fs.BoolVar(&s.lower, "allow-lower-security", false,
+			"Let -to choose a lower step than the cluster has reached. Traffic is then less protected.")
+		fs.Var(&s.api, "api",
+			"Also serve the HTTPS API on every agent (port 8501). With -api=only-https, plain HTTP is closed to other machines: "+
+				"check first that no program needs it. With -api=own, the configuration of each agent decides again.")
+		fs.Var(&s.except, "except", "Do not wait for the agent `node`. It may be cut off. Can be given several times.")
+		cli.DurationVar(fs, &s.wait, "wait", 10*time.Minute, "Give up if no agent makes progress for this `duration`.")
+		fs.BoolVar(&s.json, "json", false, "Print only the result, as JSON. Needs -yes or -plan.")
+		return func(in *cli.Invocation) int {
+			s.target = wire.ParseSecureStep(s.to)
+			if !slices.Contains(secureTargets, s.to) {
+				return in.Fail("-to must be one of %s", strings.Join(secureTargets, ", "))
+			}
+			if s.json && !s.yes && !s.plan && !s.config {
+				return in.Fail("-json needs -yes or -plan, because there is nobody to ask")
+			}
+			s.in, s.term = in, in.Env.Terminal()
+			// The client must outlive an interrupt, because the command then tells the cluster to stop; see hold.
+			s.c = in.ConnectAPI(context.WithoutCancel(in.Ctx))
+			return s.run(in.Ctx)
+		}
+	},
+}
+
+var secureTargets = []string{wire.SecurePlain.String(), wire.SecureReady.String(), wire.SecureSending.String(), wire.SecureStrict.String()}
+
+// securing is one run of the command secure.
+type securing struct {
+	to              string
+	target          wire.SecureStep
+	plan, yes, json bool
+	lower           bool // the operator allows a lower step, with -allow-lower-security or by confirming it
+	config          bool
+	except          cli.ListFlag
+	api             apiMode
+	wait            time.Duration
+
+	in   *cli.Invocation
+	c    *cli.HTTPClient
+	term cli.Terminal
+}
+
+// apiMode is the flag -api. Without a value, it means https.
+type apiMode string
+
+func (m *apiMode) String() string   { return string(*m) }
+func (m *apiMode) IsBoolFlag() bool { return true }
+func (m *apiMode) Set(text string) error {
+	if text == "true" {
+		text = wire.APIHTTPS.String()
+	}
+	if _, known := wire.ParseSecureAPI(text); !known {
+		return errors.New("must be https, only-https or own")
+	}
+	*m = apiMode(text)
+	return nil
+}
+
+// apiTexts say what the values of -api do.
+var apiTexts = map[apiMode]string{
+	apiMode(wire.APIHTTPS.String()):        "All agents also serve the HTTPS API, on port 8501.",
+	apiMode(wire.APIOnlyHTTPS.String()):    "All agents serve the HTTPS API, on port 8501, and close plain HTTP to other machines.",
+	apiMode(wire.APIAsConfigured.String()): "The configuration of each agent decides again how it serves the API.",
+}
+
+// secureResult is the output of -json.
+type secureResult struct {
+	Target      string
+	Reached     bool
+	Problems    []encryption.Obstacle // what was in the way before the first change
+	Forecast    *encryption.Forecast  // the expected result of the final test; nil unless the target is strict
+	Away        []wire.AwayAgent      // agents that are away at the end or, with -plan, now
+	Datacenters []wire.SecureSummary  // nil with -plan
+	Proof       []*proof.Report       // for each datacenter; nil unless the target is strict
+}
+
+// run examines the cluster and prints the plan. Unless there is nothing to do or -plan is given, it then asks the operator,
+// starts the change and follows it to its end. It returns the exit status.
+func (s *securing) run(ctx context.Context) int {
+	if s.config {
+		return s.outdated()
+	}
+	found, err := s.look(ctx)
+	if err != nil {
+		return s.in.Fail("Error asking for the agents of the cluster: %s", err)
+	}
+	result := &secureResult{Target: s.to, Problems: found.Obstacles, Forecast: found.forecast, Away: found.away}
+	for _, name := range found.unknown(s.except) {
+		s.say("-except=%s: no agent and no datacenter has this name.", name)
+	}
+	s.say("%s", strings.TrimSuffix(found.text(s.target), "\n"))
+	if s.api != "" {
+		s.say("\n%s", apiTexts[s.api])
+	}
+	s.sayAway(found, found.away)
+	switch {
+	case found.nothingToDo:
+		result.Reached = true
+		if others := found.NotKnownAt(s.target); others != "" {
+			s.say("\nThere is no step to take, but not every agent has confirmed the step %q: %s.", s.to, others)
+		} else {
+			s.say("\nEvery agent is at the step %q already.", s.to)
+		}
+		return s.finish(ctx, result, found.datacenters())
+	case s.plan && s.json:
+		return s.in.PrintJSON(result, 2)
+	case s.plan && found.refused != "":
+		s.say("Nothing was changed.")
+		return 0
+	case s.plan:
+		s.say("Nothing was changed. To begin, run the same command without -plan.")
+		return 0
+	case found.refused != "":
+		return s.in.Fail("Error changing the encryption of the cluster: %s", found.refused)
+	case found.lowers(s.target) && found.isClient(s.c):
+		return s.in.Fail("Only a server can lower the encryption of the cluster. Run the same command on one.")
+	case !s.yes && !s.agreed(ctx, found):
+		s.say("Nothing was changed.")
+		return 1
+	}
+	if err := s.begin(); err != nil {
+		return s.in.Fail("Error changing the encryption of the cluster: %s", s.in.Reason(err))
+	}
+	if result.Datacenters, err = s.follow(ctx, found.start(s.target)); err != nil {
+		if errors.Is(err, context.Canceled) {
+			return s.hold()
+		}
+		if s.json {
+			return max(2, s.in.PrintJSON(result, 2))
+		}
+		s.in.Fail("%s", err)
+		return 2
+	}
+	result.Reached, result.Away = true, awayIn(result.Datacenters)
+	s.sayAway(found, result.Away)
+	return s.finish(ctx, result, found.datacenters())
+}
+
+// sayAway names the agents that are away, if there are any.
+func (s *securing) sayAway(found *foundCluster, away []wire.AwayAgent) {
+	meaning := missesSteps
+	if found.lowers(s.target) {
+		meaning = missesLowering
+	}
+	if len(away) > 0 {
+		s.say("\n%s", meaning.text(s.term, away))
+	}
+}
+
+// outdated prints the settings of agents that the cluster has overruled.
+func (s *securing) outdated() int {
+	status, err := s.status()
+	if err != nil {
+		return s.in.Fail("Error asking how the agents are configured: %s", s.in.Reason(err))
+	}
+	list := []wire.SecureOutdated{}
+	for _, dc := range status.Datacenters {
+		list = append(list, dc.Outdated...)
+	}
+	if s.json {
+		return s.in.PrintJSON(list, 2)
+	}
+	if len(list) == 0 {
+		s.say("No file has to change: agents keep what the cluster has decided in their data_dir.")
+	}
+	for _, o := range list {
+		s.say("%s:", o.Node)
+		for _, line := range o.Lines {
+			s.say("  %s", line)
+		}
+	}
+	return 0
+}
+
+// say prints a text for people.
+func (s *securing) say(format string, args ...any) {
+	if !s.json {
+		s.in.UI.Output(cli.EscapeText(fmt.Sprintf(format, args...)))
+	}
+}
+
+// agreed asks the operator for confirmation. To lower the encryption, the operator must type the name of the target step,
+// which also sets s.lower.
+func (s *securing) agreed(ctx context.Context, found *foundCluster) bool {
+	question, want := "Encrypt the cluster now? [y/N] ", []string{"y", "yes"}
+	switch {
+	case found.reached(s.target) && found.unfinished:
+		question = "Finish the change now? [y/N] "
+	case found.reached(s.target) && s.api == "": // the only change is that -except names a datacenter
+		question = fmt.Sprintf("Do without %s from now on? Nobody waits for it any more, nor trusts its CA if it is off. [y/N] ",
+			strings.Join(found.nonAgentNames(s.except), ", "))
+	case found.reached(s.target):
+		question = "Change the API of all agents now? [y/N] "
+	case found.lowers(s.target):
+		question, want = fmt.Sprintf("This lowers the encryption of the cluster. To go on, type %q: ", s.to), []string{s.to}
+	}
+	answer := make(chan string, 1)
+	go func() { answer <- s.in.Ask("\n" + question) }()
+	select {
+	case <-ctx.Done():
+		s.say("")
+		return false
+	case given := <-answer:
+		yes := slices.Contains(want, given)
+		if yes && found.lowers(s.target) {
+			s.lower = true
+		}
+		return yes
+	}
+}
+
+// begin gives the cluster its target. A change that may reduce protection goes to a separate route, which needs more rights.
+// -api=own is such a change, because it can open plain HTTP again.
+func (s *securing) begin() error {
+	path := cli.SecurePath
+	if s.lower || s.api == apiMode(wire.APIAsConfigured.String()) {
+		path += "/lower"
+	}
+	var reply struct{ Unreachable []wire.SecureWaiting }
+	if _, err := s.c.Raw().Write(path, map[string]any{"Target": s.to, "Except": s.except, "API": string(s.api)}, &reply, nil); err != nil {
+		return err
+	}
+	for _, w := range reply.Unreachable {
+		s.say("datacenter %s: %s", w.Datacenter, w.Why)
+	}
+	return nil
+}
+
+// hold tells the cluster to stay at its current step, after the operator has interrupted the command. It returns the exit status.
+func (s *securing) hold() int {
+	if _, err := s.c.Raw().Write(cli.SecurePath, map[string]any{"Hold": true}, nil, nil); err != nil {
+		return s.in.Fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.to, s.in.Reason(err))
+	}
+	s.in.UI.Error(fmt.Sprintf("\nInterrupted. The cluster stays at its present step, where all agents understand each other. "+
+		"To go on: %s secure",
+		cli.Program))
+	return 1
+}
+
+// status asks how far the cluster is.
+func (s *securing) status() (*httpapi.SecureStatus, error) {
+	var status httpapi.SecureStatus
+	_, err := s.c.Raw().Query(cli.SecurePath, &status, nil)
+	return &status, err
+}
+
+// finish proves that the cluster is strict, if that was the target, and prints the result.
+func (s *securing) finish(ctx context.Context, result *secureResult, dcs []string) int {
+	code := 0
+	if s.target == wire.SecureStrict {
+		s.say("")
+		for _, dc := range dcs {
+			// Naming the datacenter makes one of its servers run the test. Unlike a client agent, a server also tests the
+			// gossip between datacenters.
+			var report proof.Report
+			_, err := s.c.Raw().Write("/v1/operator/encryption/verify", nil, &report, (&api.WriteOptions{Datacenter: dc}).WithContext(ctx))
+			if ctx.Err() != nil {
+				return s.in.Fail("\nInterrupted. The cluster has reached the step %q. Only the test of the ports is missing: "+
+					"%s encryption verify",
+					s.to, cli.Program)
+			}
+			if err != nil {
+				return s.in.Fail("The cluster has reached the step %q, but testing it in datacenter %s failed: %s",
+					s.to, dc, s.in.Reason(err))
+			}
+			result.Proof = append(result.Proof, &report)
+			if !report.Strict {
+				code = 2
+			}
+			s.say("%s: %s", report.Datacenter, proofSummary(&report))
+		}
+	}
+	if s.json {
+		return max(code, s.in.PrintJSON(result, 2))
+	}
+	return code
+}
+
+// proofSummary returns the verdict of a port test, with the failures. If there are no failures, it omits the sentences
+// about agents that are tested from other datacenters.
+func proofSummary(r *proof.Report) string {
+	if r.Strict && len(r.Verdict) > 0 {
+		return strings.Join(append([]string{r.Verdict[0]}, r.Limits()...), "\n")
+	}
+	var lines []string
+	for _, m := range r.Members {
+		for _, why := range m.Why {
+			lines = append(lines, fmt.Sprintf("  %s (%s): %s", m.Name, m.Pool, why))
+		}
+	}
+	if len(lines) > 0 {
+		lines = slices.Insert(lines, 0, "Not strict:")
+	}
+	return strings.Join(append(lines, r.Verdict...), "\n")
+}

@@ -1,0 +1,245 @@
+package security
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/agent/encryption"
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+// This file makes the plan that "lictor secure" prints before it changes anything: how the agents encrypt now, which steps
+// lead to the target, and what is in the way.
+
+// foundCluster is what the command secure has found before the first change.
+type foundCluster struct {
+	*encryption.Survey
+	refused     string               // why the servers would refuse to begin; "" if they would not
+	nothingToDo bool                 // the cluster is at the target, and the flags ask for no other change
+	forecast    *encryption.Forecast // nil unless the target is strict, which the command tests at the end
+	away        []wire.AwayAgent
+	unfinished  bool // a change to the target is under way; its last step may wait for an agent that is away
+}
+
+// look asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
+func (s *securing) look(ctx context.Context) (*foundCluster, error) {
+	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{}, false)
+	if err != nil {
+		return nil, err
+	}
+	servers, err := s.status()
+	// If the leader still runs Consul, the request itself fails. Treat that as a refusal by the servers, so that the plan is
+	// printed.
+	if cli.IsKind(err, wire.ErrMayGoBack) {
+		servers.Datacenters = []wire.SecureSummary{{Refused: string(wire.ErrMayGoBack)}}
+	} else if err != nil {
+		return nil, s.in.Reason(err)
+	}
+	f := &foundCluster{Survey: encryption.NewSurvey(agents.Rows, s.except, time.Now())}
+	f.away = awayIn(servers.Datacenters)
+	f.AddAway(f.away, s.except, s.target)
+	for i := range f.Obstacles {
+		f.Obstacles[i].Fix = strings.ReplaceAll(f.Obstacles[i].Fix, "lictor ", cli.Program+" ")
+	}
+	for i, dc := range servers.Datacenters {
+		if dc.Refused != "" {
+			f.Obstacles = append(f.Obstacles, encryption.Obstacle{Datacenter: dc.Datacenter, Why: dc.Refused})
+		}
+		// Only the first datacenter decides whether the change can begin. The others get the target later.
+		if i == 0 {
+			f.refused, f.unfinished = dc.Refused, dc.Target == s.to && !dc.Done
+		}
+	}
+	f.nothingToDo = f.reached(s.target) && !f.unfinished && s.api == "" && len(f.nonAgentNames(s.except)) == 0
+	if s.target == wire.SecureStrict {
+		f.forecast = f.Forecast(s.change(f, servers.Datacenters))
+	}
+	return f, nil
+}
+
+// awayIn returns the agents of all datacenters that are away.
+func awayIn(dcs []wire.SecureSummary) []wire.AwayAgent {
+	away := []wire.AwayAgent{}
+	for _, dc := range dcs {
+		away = append(away, dc.Away...)
+	}
+	return away
+}
+
+// change returns what this run does to the cluster, for the forecast of the final test. dcs has the settings that the
+// datacenters have from earlier runs.
+func (s *securing) change(f *foundCluster, dcs []wire.SecureSummary) encryption.Change {
+	onlyHTTPS := wire.APIOnlyHTTPS.String()
+	closesHTTP := func(dc wire.SecureSummary) bool { return dc.API == onlyHTTPS }
+	leavesHTTPOpen := func(dc wire.SecureSummary) bool { return !closesHTTP(dc) }
+	c := encryption.Change{Steps: !f.nothingToDo}
+	switch string(s.api) {
+	case onlyHTTPS:
+		c.ClosesHTTP = true
+	case wire.APIAsConfigured.String():
+		c.OpensHTTP = slices.ContainsFunc(dcs, closesHTTP)
+	case "": // without -api, the steps apply the setting of an earlier run
+		c.ClosesHTTP = c.Steps && len(dcs) > 0 && !slices.ContainsFunc(dcs, leavesHTTPOpen)
+	}
+	return c
+}
+
+// reached reports whether all agents have taken the step already.
+func (f *foundCluster) reached(target wire.SecureStep) bool {
+	return len(f.Agents) > 0 && f.Lowest == target && f.Highest == target
+}
+
+// lowers reports whether an agent is at a higher step than the target, so that the change lowers the encryption.
+func (f *foundCluster) lowers(target wire.SecureStep) bool { return f.Highest > target }
+
+// unknown returns the names that match neither an agent nor a datacenter.
+func (f *foundCluster) unknown(names []string) []string {
+	return slices.DeleteFunc(f.nonAgentNames(names), func(name string) bool {
+		return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Datacenter == name })
+	})
+}
+
+// nonAgentNames returns the names that match no agent, and so should be datacenters. The servers must be told if -except names a
+// datacenter, because they otherwise wait for that datacenter, and trust its CA.
+func (f *foundCluster) nonAgentNames(names []string) (list []string) {
+	for _, name := range names {
+		isAway := slices.ContainsFunc(f.away, func(a wire.AwayAgent) bool { return a.Node == name })
+		if !isAway && !slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name }) {
+			list = append(list, name)
+		}
+	}
+	return list
+}
+
+// isClient reports whether the agent that answers is known as a client.
+func (f *foundCluster) isClient(c *cli.HTTPClient) bool {
+	name, _ := c.Identity()
+	return slices.ContainsFunc(f.All, func(r wire.EncryptionRow) bool { return r.Node == name && !r.Server })
+}
+
+// datacenters returns the names of the datacenters, sorted.
+func (f *foundCluster) datacenters() []string {
+	var list []string
+	for _, r := range f.Agents {
+		list = append(list, r.Datacenter)
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// start returns the step from which the cluster goes to the target.
+func (f *foundCluster) start(target wire.SecureStep) wire.SecureStep {
+	if f.lowers(target) {
+		return f.Highest
+	}
+	return f.Lowest
+}
+
+// text describes the cluster, what is going to happen and what is in the way.
+func (f *foundCluster) text(target wire.SecureStep) string {
+	var b strings.Builder
+	rows := [][]string{{"Datacenter", "Servers", "Clients", "Gossip", "RPC"}}
+	var servers []string
+	for _, dc := range f.datacenters() {
+		var serverCount, clientCount int
+		var gossip, rpc []string
+		for _, r := range f.Agents {
+			if r.Datacenter != dc {
+				continue
+			}
+			if r.Server {
+				host, _, _ := net.SplitHostPort(r.Address)
+				serverCount++
+				servers = append(servers, fmt.Sprintf("%s (%s)", r.Node, host))
+			} else {
+				clientCount++
+			}
+			gossip, rpc = append(gossip, cmp.Or(r.Gossip, "unknown")), append(rpc, cmp.Or(r.RPC, "unknown"))
+		}
+		rows = append(rows, []string{dc, fmt.Sprint(serverCount), fmt.Sprint(clientCount), distinct(gossip), distinct(rpc)})
+	}
+	b.WriteString(cli.Table(rows) + "\n")
+	switch {
+	case f.nothingToDo:
+		return b.String() + f.forecastText()
+	case f.reached(target):
+		return b.String() + obstaclesText("In the way:", f.Obstacles) + f.forecastText()
+	}
+	issuesCertificates := f.Lowest < wire.SecureReady && target > wire.SecurePlain
+	if issuesCertificates {
+		fmt.Fprintf(&b, "\nServers: %s.\nEach of them gets the key of the cluster's new CA, and each client gets a certificate.\n"+
+			"Make sure that you know them all: somebody who is in the cluster now stays in it.\n", strings.Join(servers, ", "))
+	}
+	b.WriteString("\nThe way to " + target.String() + ":\n")
+	for step := f.start(target); step != target; {
+		step = step.Towards(target)
+		goesDown := step < f.Highest && f.lowers(target)
+		b.WriteString("  " + stepText(step, goesDown) + "\n")
+	}
+	if len(f.Obstacles) == 0 && !f.testMayFail() {
+		b.WriteString("\nNothing is in the way.\n")
+	}
+	return b.String() + obstaclesText("In the way:", f.Obstacles) + f.forecastText()
+}
+
+// testMayFail reports whether there is a reason why the test at the end could fail.
+func (f *foundCluster) testMayFail() bool {
+	return f.forecast != nil && len(f.forecast.WillFail)+len(f.forecast.MayFail) > 0
+}
+
+// forecastText says what will still be open when the cluster has reached the target.
+func (f *foundCluster) forecastText() string {
+	if f.forecast == nil {
+		return ""
+	}
+	text := obstaclesText(`The test at the end will say "Not strict":`, f.forecast.WillFail) +
+		obstaclesText("The test at the end may fail:", f.forecast.MayFail)
+	if len(f.forecast.Limits) > 0 {
+		text += "\nThe steps cover the traffic between agents. " + strings.Join(f.forecast.Limits, " ") + "\n"
+	}
+	return text
+}
+
+// obstaclesText returns a paragraph with a title and a list, or "" if the list is empty.
+func obstaclesText(title string, list []encryption.Obstacle) string {
+	if len(list) == 0 {
+		return ""
+	}
+	text := "\n" + title + "\n"
+	var lines []string
+	for _, o := range list {
+		lines = append(lines, o.String())
+	}
+	return text + agentLines(lines) + "\n"
+}
+
+// distinct returns the different values of a list, sorted.
+func distinct(list []string) string {
+	slices.Sort(list)
+	return strings.Join(slices.Compact(list), ", ")
+}
+
+// stepText says what agents do at a step. down means that the cluster is lowering its encryption.
+func stepText(step wire.SecureStep, down bool) string {
+	switch {
+	case step == wire.SecurePlain:
+		return "All agents forget the key and certificates, and use plaintext"
+	case step == wire.SecureServers:
+		return "The servers have a CA, certificates and a gossip key"
+	case step == wire.SecureReady && down:
+		return "All agents send plaintext, and accept both"
+	case step == wire.SecureReady:
+		return "All agents have certificates and the key, and accept both"
+	case step == wire.SecureSending && down:
+		return "All agents accept plaintext again"
+	case step == wire.SecureSending:
+		return "All agents encrypt what they send, and verify the servers"
+	}
+	return "All agents refuse plaintext"
+}

@@ -1,0 +1,168 @@
+package rehearsal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"lictor/agent/acl"
+	"lictor/agent/config"
+	"lictor/rpc/wire"
+)
+
+// This file compares what the cluster and Lictor show to a caller without a token. DNS queries are such callers, too.
+
+const tokenHeader = "X-Consul-Token"
+
+// withToken returns the API for a caller with another token, or with none.
+func (a API) withToken(secret string) API {
+	header := http.Header{}
+	maps.Copy(header, a.Header)
+	header.Del(tokenHeader)
+	if secret != "" {
+		header.Set(tokenHeader, secret)
+	}
+	a.Header = header
+	return a
+}
+
+// view is the set of objects that a caller may read. Each key has the kind and the name of an object.
+type view map[string]bool
+
+// unusedKey stands for all keys without an ACL rule of their own. The HTTP status of a request for it shows whether the
+// caller may read such keys. Listing keys would not show that, because a list may need another permission than a read.
+const unusedKey = "lictor-rehearsal"
+
+// viewOf asks an API what its caller may read.
+func viewOf(ctx context.Context, a API) (view, error) {
+	v := view{}
+	for _, q := range []question{{nodes, "/v1/catalog/nodes", ""},
+		{services, "/v1/catalog/services", ""}, {keys, "/v1/kv/" + unusedKey, ""}} {
+		var answer any
+		err := retry(ctx, func() (err error) {
+			answer, _, err = a.get(ctx, q.path, q.query)
+			return err
+		})
+		isRefused := status(err) == http.StatusForbidden && !isUnknownToken(err)
+		switch {
+		case isRefused: // the caller may read no object of this kind
+		case err != nil && status(err) != http.StatusNotFound:
+			return nil, fmt.Errorf("GET %s: %w", q.path, err)
+		case q.kind == keys:
+			v["keys without a rule"] = true // a 404 also shows that the caller may read the key
+		default:
+			for id := range q.kind.byID(answer) {
+				v[fmt.Sprintf("the %s %q", strings.TrimSuffix(q.kind.name, "s"), id)] = true
+			}
+		}
+	}
+	return v, nil
+}
+
+// rounds is how many times a difference must be seen before it is reported. An object may be deleted and recreated between
+// two requests.
+const rounds = 3
+
+// compareWithoutToken records the objects that only the cluster, or only Lictor, shows to a caller without a token. Lictor
+// runs with the default policy that matches the cluster's answers best, and permitsByDefault reports whether that policy is
+// "allow". restored returns the server with the snapshot. If the comparison is not possible, the report says why in NotAsked.
+func (r *run) compareWithoutToken(ctx context.Context, restored func() (*standby, error)) (permitsByDefault bool, err error) {
+	const skipped = "what a caller without a token may read: %s"
+	s, err := restored()
+	if errors.Is(err, errTooLittleMemory) {
+		r.notAsked(skipped, err)
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	if !s.hasTokens() {
+		r.notAsked(skipped, "only the primary datacenter has the tokens")
+		return false, nil
+	}
+	found, permitsByDefault, err := r.bestFit(ctx, s)
+	if status(err) != 0 { // an API has answered with an error, for example because acl.tokens.default does not exist
+		r.notAsked(skipped, err)
+		return false, nil
+	}
+	if len(found.lost) > 0 {
+		r.noteSetting("", config.Difference{
+			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could no longer read " + someOf(found.lost),
+			Advice: "Give the anonymous token a policy that permits it. A service needs service:read, and node:read for one of its nodes",
+		}, false)
+	}
+	if len(found.gained) > 0 {
+		r.noteSetting("", config.Difference{
+			Key: keyAnonymous, Effect: "With Lictor, a caller without a token could also read " + someOf(found.gained),
+			Advice: "Give the anonymous token a policy that denies it",
+		}, false)
+	}
+	return permitsByDefault, err
+}
+
+// viewDifference lists the objects that only the cluster shows (lost), and those that only Lictor shows (gained).
+type viewDifference struct{ lost, gained []string }
+
+func (d viewDifference) size() int { return len(d.lost) + len(d.gained) }
+
+// bestFit compares the views under the default policies "deny" and "allow", and returns the smaller difference.
+func (r *run) bestFit(ctx context.Context, s *standby) (found viewDifference, permitsByDefault bool, err error) {
+	// Find the token that the agent uses for requests without one, which may be its acl.tokens.default. Without a default
+	// token, old releases refuse this request.
+	self, _, _ := r.cluster.withToken("").get(ctx, "/v1/acl/token/self", "")
+	token, _ := self.(object)
+	secret := cmp.Or(text(token, "SecretID"), wire.ACLAnonymousSecret)
+
+	ifDenies, err := r.compareViews(ctx, s, secret, acl.Deny)
+	if err != nil || ifDenies.size() == 0 {
+		return ifDenies, false, err
+	}
+	ifPermits, err := r.compareViews(ctx, s, secret, acl.Write) // acl.Write is the default policy "allow"
+	if err != nil || ifPermits.size() >= ifDenies.size() {
+		return ifDenies, false, err
+	}
+	return ifPermits, true, nil
+}
+
+// compareViews compares the cluster's view without a token with Lictor's view for a secret and a default policy. It ignores
+// objects that exist on only one side.
+func (r *run) compareViews(ctx context.Context, s *standby, secret string, byDefault acl.Level) (d viewDifference, err error) {
+	enforcing, err := s.withDefault(byDefault)
+	if err != nil {
+		return d, err
+	}
+	// Begin with all objects of the snapshot: s.api may read everything. Each round below removes the objects on which both
+	// sides agree, and those that the cluster no longer has.
+	suspects, err := viewOf(ctx, s.api)
+	if err != nil {
+		return d, err
+	}
+	lictor, err := viewOf(ctx, enforcing.withToken(secret))
+	if err != nil {
+		return d, err
+	}
+	for round := 0; round < rounds && len(suspects) > 0; round++ {
+		cluster, err := viewOf(ctx, r.cluster.withToken(""))
+		if err != nil {
+			return d, err
+		}
+		existing, err := viewOf(ctx, r.cluster)
+		if err != nil {
+			return d, err
+		}
+		maps.DeleteFunc(suspects, func(name string, _ bool) bool { return cluster[name] == lictor[name] || !existing[name] })
+	}
+	for _, name := range slices.Sorted(maps.Keys(suspects)) {
+		if lictor[name] {
+			d.gained = append(d.gained, name)
+		} else {
+			d.lost = append(d.lost, name)
+		}
+	}
+	return d, nil
+}

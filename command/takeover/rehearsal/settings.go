@@ -1,0 +1,182 @@
+package rehearsal
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"lictor/agent/acl/login"
+	"lictor/agent/config"
+	"lictor/internal/plural"
+)
+
+// This file finds the settings of Consul's agents for which Lictor would behave differently.
+
+// Options has what the operator knows about the settings of the cluster.
+type Options struct {
+	// Servers is the configuration that the servers will have with Lictor, or nil.
+	Servers *config.Config
+	// Accept lists the keys whose differences the operator accepts, so that they do not stop a takeover.
+	Accept []string
+}
+
+// Keys for differences that do not belong to a configuration key.
+const (
+	keyAnonymous   = "anonymous"
+	keyAuthMethods = "auth-methods"
+	keyFiles       = "files"
+)
+
+// Setting is a difference between some agents of Consul and Lictor.
+type Setting struct {
+	Key    string
+	Agents []string // empty if it concerns the whole cluster
+	// Effect says what programs would notice, and Advice what to do. Both are "" if programs go on working.
+	Effect, Advice string
+	Stops          bool // programs would notice the difference, and the operator has not accepted it
+	FilesUnread    bool // an agent's files could not be read, so they may already follow Advice
+}
+
+// CompareSettings is the part of a rehearsal that compares the settings, and what a caller without a token sees. It fills in
+// Settings and NotAsked of the report. It saves and restores a snapshot only if the cluster has access control.
+func CompareSettings(ctx context.Context, cluster API, opts Options) (*Report, error) {
+	r := newRun(cluster, opts)
+	err := r.compareSettings(ctx, func() (*standby, error) { return r.start(ctx, true) })
+	return &Report{Settings: r.report.Settings, NotAsked: r.report.NotAsked}, err
+}
+
+// compareSettings records the settings that differ. It calls restored only if it needs a server with the state of the cluster.
+func (r *run) compareSettings(ctx context.Context, restored func() (*standby, error)) error {
+	agents, err := r.consulAgents(ctx)
+	if err != nil || len(agents) == 0 {
+		return err
+	}
+	var silent []string
+	for _, a := range agents {
+		if a.settings == nil {
+			silent = append(silent, a.name)
+		} else {
+			r.compareAgent(a)
+		}
+	}
+	if len(silent) > 0 {
+		r.notAsked("the settings of %s (%s): their API does not answer this command. Run it on one machine of each kind, too",
+			plural.Count(len(silent), "agent"), someOf(silent))
+	}
+	if err := r.findDockerChecks(ctx, agents); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(agents, func(a *agent) bool { return a.isServer && a.hasACLs }) {
+		return nil
+	}
+	if err := r.findAuthMethods(ctx); err != nil {
+		return err
+	}
+	permitsByDefault, err := r.compareWithoutToken(ctx, restored)
+	serverHasAnswered := slices.ContainsFunc(agents, func(a *agent) bool { return a.isServer && a.settings != nil })
+	// No server has reported its settings, but what a caller without a token may read shows that the default policy is
+	// "allow". Compare at least that setting.
+	if permitsByDefault && !serverHasAnswered {
+		inferred := config.InForce{"acl.enabled": {"true"}, "acl.default_policy": {"allow"}}
+		r.compareAgent(&agent{name: "the servers", isServer: true, settings: inferred})
+	}
+	return err
+}
+
+// compareAgent notes the differences of an agent whose settings are known.
+func (r *run) compareAgent(a *agent) {
+	next, err := r.configOf(a)
+	switch {
+	case err != nil:
+		effect, advice := "Lictor would not start with the files and flags of this agent", strings.ReplaceAll(err.Error(), "\n", "; ")
+		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice}, false)
+	case next != nil && len(next.Faults) > 0:
+		effect, advice := "Lictor would leave out a part of the files and flags of this agent", strings.Join(next.Faults, "; ")
+		r.noteSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice}, false)
+	}
+	filesUnread := next == nil
+	for _, d := range config.Differences(a.settings, next) {
+		r.noteSetting(a.name, d, filesUnread)
+	}
+}
+
+// configOf returns the configuration that an agent will have with Lictor, or nil if it is unknown.
+func (r *run) configOf(a *agent) (*config.Config, error) {
+	if a.isServer && r.opts.Servers != nil {
+		return r.opts.Servers, nil
+	}
+	if !isLocal(a.addr) {
+		return nil, nil
+	}
+	return configOfProcess(a.name, a.dataDir)
+}
+
+// noteSetting adds a difference to the report. agentName is "" if the difference concerns the whole cluster. Agents with the
+// same difference share one entry. For filesUnread, see Setting.FilesUnread.
+func (r *run) noteSetting(agentName string, d config.Difference, filesUnread bool) {
+	i := slices.IndexFunc(r.report.Settings, func(s Setting) bool { return s.Key == d.Key && s.Effect == d.Effect && s.Advice == d.Advice })
+	if i < 0 {
+		i = len(r.report.Settings)
+		stops := d.Stops() && !slices.Contains(r.opts.Accept, d.Key)
+		r.report.Settings = append(r.report.Settings,
+			Setting{Key: d.Key, Agents: []string{}, Effect: d.Effect, Advice: d.Advice, Stops: stops})
+	}
+	s := &r.report.Settings[i]
+	s.FilesUnread = s.FilesUnread || filesUnread
+	if agentName != "" && !slices.Contains(s.Agents, agentName) {
+		s.Agents = append(s.Agents, agentName)
+	}
+}
+
+func (r *run) notAsked(format string, args ...any) {
+	r.report.NotAsked = append(r.report.NotAsked, fmt.Sprintf(format, args...))
+}
+
+// someOf returns the first few of some names.
+func someOf(names []string) string {
+	const most = 3
+	if len(names) <= most {
+		return plural.List(names)
+	}
+	return strings.Join(names[:most], ", ") + " ..."
+}
+
+// findDockerChecks records the Docker checks of the agents. It searches the catalog, which also has the checks that were
+// registered over the API, and the checks of agents that do not answer.
+func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
+	answer, _, err := r.get(ctx, "/v1/health/state/any", "")
+	all, _ := answer.([]any)
+	for _, v := range all {
+		check, _ := v.(object)
+		node := text(check, "Node")
+		if text(check, "Type") != "docker" || !slices.ContainsFunc(agents, func(a *agent) bool { return a.name == node }) {
+			continue
+		}
+		for _, d := range config.Differences(config.InForce{config.DockerKey: {text(check, "CheckID")}}, nil) {
+			r.noteSetting(node, d, false)
+		}
+	}
+	return err
+}
+
+// findAuthMethods records the auth methods whose type Lictor does not support.
+func (r *run) findAuthMethods(ctx context.Context) error {
+	answer, _, err := r.get(ctx, "/v1/acl/auth-methods", "")
+	if status(err) != 0 { // a secondary datacenter without local tokens refuses the question
+		r.notAsked("the types of auth methods: %s", err)
+		return nil
+	}
+	all, _ := answer.([]any)
+	for _, v := range all {
+		if method, _ := v.(object); !slices.Contains(login.Types, text(method, "Type")) {
+			r.noteSetting("", config.Difference{
+				Key: keyAuthMethods,
+				Effect: fmt.Sprintf("Nobody could log in with the auth method %q, because Lictor lacks the type %s",
+					text(method, "Name"), text(method, "Type")),
+				Advice: "Move its users to a method of one of these types, and delete it: " + strings.Join(login.Types, ", "),
+			}, false)
+		}
+	}
+	return err
+}

@@ -1,0 +1,126 @@
+package takeover
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"lictor/command/cli"
+	"lictor/command/takeover/rehearsal"
+	"lictor/internal/plural"
+)
+
+// rehearse is "takeover -rehearse". It returns the exit status.
+func (t *takeover) rehearse(ctx context.Context) int {
+	if t.c.Err != nil {
+		return t.in.Fail("%s", t.c.Err)
+	}
+	progress := func(text string) { t.say("%s", text) }
+	if t.json {
+		progress = func(string) {}
+	}
+	// Reuse connections, or a server would get a new one for each of thousands of requests.
+	t.c.ReuseConnections(rehearsal.Parallel)
+	report, err := rehearsal.Run(ctx, rehearsal.API(t.c.RawAPI()), t.options, progress)
+	var servers []takeoverServer
+	if err == nil {
+		servers, err = t.servers()
+	}
+	if ctx.Err() != nil {
+		return t.in.Fail("Interrupted. Nothing was changed, and nothing is left on this machine.")
+	}
+	if err != nil {
+		return t.in.Fail("Error in the rehearsal: %s", t.explain(err))
+	}
+	for _, err := range []error{tooOld(servers), t.inTheWay(servers)} {
+		if err != nil {
+			report.InTheWay = append(report.InTheWay, err.Error())
+		}
+	}
+	// Print the report first, also if the rehearsal has not passed.
+	if !t.json {
+		t.tellRehearsal(report)
+	} else if status := t.in.PrintJSON(report, 2); status != 0 {
+		return status
+	}
+	if slices.ContainsFunc(report.Objects, func(c rehearsal.Count) bool { return c.Hidden > 0 }) {
+		return t.in.Fail("The cluster does not show everything to this token, so the rehearsal is not complete. " +
+			"Use a token that has the policy global-management, and no other one.")
+	}
+	if !report.Passed() {
+		return 2
+	}
+	return 0
+}
+
+// maxDifferences is how many differences of one kind of objects are printed. -json has all.
+const maxDifferences = 20
+
+func (t *takeover) tellRehearsal(r *rehearsal.Report) {
+	if s := r.Snapshot; s.Index > 0 {
+		restore := time.Duration(s.RestoreSeconds * float64(time.Second)).Round(time.Millisecond)
+		t.say("\nThe snapshot has %s, up to index %d. Lictor restored it in %s. The cluster and Lictor each got %s:\n",
+			cli.ByteText(int(s.Bytes)), s.Index, restore, plural.Count(r.Questions, "question"))
+		t.in.UI.Output(countsText(r.Objects))
+	}
+	if len(r.Differences) > 0 {
+		t.in.UI.Output("\n" + differencesText(r.Differences, t.in.Env.Terminal()))
+	}
+	t.say("")
+	t.tellSettings(r)
+	for _, what := range r.Kept {
+		t.say("Lictor keeps %s, and does not use them: only service proxies need them.", what)
+	}
+	if len(r.InTheWay) > 0 {
+		t.say("This would stop a takeover:")
+	}
+	for _, what := range r.InTheWay {
+		t.say("  %s", cli.Escape(what))
+	}
+	switch {
+	case len(r.Differences) > 0:
+		t.say("Lictor would answer differently in %s. Nothing was changed.", plural.Count(len(r.Differences), "place"))
+	case r.Passed():
+		t.say("Lictor gives the same answers. Nothing was changed. To take the cluster over, run: %s takeover", cli.Program)
+	default:
+		t.say("Nothing was changed.")
+	}
+}
+
+// countsText returns the table of results by kind. The columns for objects that were not compared appear only if there are
+// such objects.
+func countsText(counts []rehearsal.Count) string {
+	changing := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Changing > 0 })
+	hidden := slices.ContainsFunc(counts, func(c rehearsal.Count) bool { return c.Hidden > 0 })
+	var rows [][]string
+	add := func(always []string, ifChanging, ifHidden string) {
+		if changing {
+			always = append(always, ifChanging)
+		}
+		if hidden {
+			always = append(always, ifHidden)
+		}
+		rows = append(rows, always)
+	}
+	add([]string{"Kind", "Same", "Different"}, "Changed too often to compare", "Hidden from the token")
+	for _, c := range counts {
+		add([]string{c.Kind, strconv.Itoa(c.Same), strconv.Itoa(c.Different)}, strconv.Itoa(c.Changing), strconv.Itoa(c.Hidden))
+	}
+	return cli.Table(rows)
+}
+
+func differencesText(all []rehearsal.Difference, term cli.Terminal) string {
+	rows, seen := [][]string{{"Kind", "Object", "Field", "Cluster", "Lictor"}}, map[string]int{}
+	for _, d := range all {
+		if seen[d.Kind]++; seen[d.Kind] <= maxDifferences || term.Width == 0 {
+			rows = append(rows, []string{d.Kind, d.Object, d.Field, d.Cluster, d.Lictor})
+		}
+	}
+	text := cli.Table(rows)
+	if more := len(all) - (len(rows) - 1); more > 0 {
+		text += fmt.Sprintf("\n... and %d more, which -json shows", more)
+	}
+	return text
+}

@@ -1,0 +1,112 @@
+package takeover
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+
+	"lictor/agent/server/snapshots/archive"
+	"lictor/command/cli"
+	"lictor/command/takeover/rehearsal"
+	"lictor/internal/plural"
+)
+
+// This file checks, before a takeover begins, whether Lictor would treat settings of Consul's agents differently. A difference
+// that programs would notice stops the takeover, unless the operator accepts it with -accept.
+
+// checkCluster compares the settings of Consul's agents with what Lictor would do. It returns the exit status, or 0 to go on.
+func (t *takeover) checkCluster(ctx context.Context) int {
+	report, err := rehearsal.CompareSettings(ctx, rehearsal.API(t.c.RawAPI()), t.options)
+	if ctx.Err() != nil {
+		return t.stopped(ctx.Err())
+	}
+	if err != nil {
+		return t.in.Fail("Error asking for the settings of the agents: %s", t.explain(err))
+	}
+	return t.conclude(report)
+}
+
+// checkFile is "takeover -check". It returns the exit status.
+func (t *takeover) checkFile(snapshot io.Reader) int {
+	a, err := archive.Open(snapshot, "", archive.MaxState)
+	if err != nil {
+		return t.in.Fail("Error reading the snapshot: %s", err)
+	}
+	defer a.Close()
+	found, status := t.examine(a)
+	if status != 0 {
+		return status
+	}
+	report := &rehearsal.Report{}
+	if t.options.Servers != nil {
+		for _, d := range t.options.Servers.DifferencesFrom(found.Release) {
+			// Report only the differences that programs would notice. The others depend on the defaults of the Consul release.
+			if d.Stops() {
+				stops := !slices.Contains(t.options.Accept, d.Key)
+				report.Settings = append(report.Settings, rehearsal.Setting{Key: d.Key, Effect: d.Effect, Advice: d.Advice, Stops: stops})
+			}
+		}
+	} else if found.ACLs {
+		t.say("Each server also needs acl.default_policy in its configuration. To check that, give -config-dir.")
+	}
+	return t.conclude(report)
+}
+
+// conclude prints what differs in the settings, and returns the exit status.
+func (t *takeover) conclude(report *rehearsal.Report) int {
+	t.tellSettings(report)
+	if report.SettingsStop() {
+		t.say("Nothing was changed.")
+		return 2
+	}
+	t.say("Lictor can serve everything that is in this cluster.")
+	return 0
+}
+
+// tellSettings prints what was not compared, and the settings that differ. Those that stop a takeover come last.
+func (t *takeover) tellSettings(report *rehearsal.Report) {
+	for _, what := range report.NotAsked {
+		t.say("Not compared: %s.", cli.Escape(what))
+	}
+	var others, stopping []string
+	for _, s := range report.Settings {
+		if s.Stops {
+			stopping = append(stopping, s.Key)
+		} else {
+			others = append(others, s.Key)
+		}
+	}
+	if len(others) > 0 {
+		t.say("Lictor differs from these agents in %s. That stops nothing: see docs/reference/differences.md.",
+			plural.List(sortedSet(others)))
+	}
+	if len(stopping) > 0 {
+		t.tellStopping(report, stopping)
+	}
+	if len(stopping) > 0 || len(t.options.Accept) > 0 {
+		t.say("-accept is for this command alone: a server does not start on Consul's data while its own files have such a setting.")
+	}
+}
+
+// tellStopping prints the settings that stop a takeover, whose keys are in stopping.
+func (t *takeover) tellStopping(report *rehearsal.Report, stopping []string) {
+	t.say("Programs would notice these differences:")
+	for _, s := range report.Settings {
+		if !s.Stops {
+			continue
+		}
+		where := ""
+		if len(s.Agents) > 0 {
+			where = "On " + t.in.Env.Terminal().SomeOf(s.Agents) + ": "
+		}
+		t.say("  %s%s.\n    %s", where, cli.Escape(s.Effect), cli.Escape(s.Advice))
+	}
+	if slices.ContainsFunc(report.Settings, func(s rehearsal.Setting) bool { return s.Stops && s.FilesUnread }) {
+		t.say("Consul does not say what stands in its files. If the line is there already, give the servers' files with -config-dir, " +
+			"or run this command as root on the agent's machine.")
+	}
+	t.say("To go on all the same: -accept=%s", strings.Join(sortedSet(stopping), ","))
+}
+
+func sortedSet(words []string) []string { return slices.Compact(slices.Sorted(slices.Values(words))) }

@@ -1,0 +1,100 @@
+package gossip
+
+import (
+	"cmp"
+	"net/netip"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// Kind is the kind of a pool.
+type Kind uint8
+
+// The LAN pool has all agents of one datacenter. The WAN pool has the servers of all
+// datacenters, under the names "<node>.<datacenter>". The pool of a network area has the
+// servers of two datacenters, under the same names.
+const (
+	LAN Kind = iota
+	WAN
+	Area
+)
+
+func (k Kind) String() string { return [...]string{"LAN", "WAN", "area"}[k] }
+
+// Timers has settings of memberlist. A zero field stands for memberlist's default for the
+// kind of pool.
+type Timers struct {
+	GossipNodes    int
+	GossipInterval time.Duration
+	ProbeInterval  time.Duration
+	ProbeTimeout   time.Duration
+	SuspicionMult  int
+	RetransmitMult int
+}
+
+// Config describes a pool.
+type Config struct {
+	Kind             Kind
+	Node             string // this node's name, without the datacenter
+	NodeID           string
+	Datacenter       string
+	Server           bool
+	Tags             map[string]string
+	Bind             netip.AddrPort
+	Advertise        netip.AddrPort // if its port is 0, the bound port is advertised
+	Allowed          []netip.Prefix // the networks that may talk to this pool; empty: all
+	Timers           Timers
+	SnapshotPath     string // "": no snapshot, so the pool remembers no members across a restart
+	RejoinAfterLeave bool
+	ReconnectTimeout time.Duration // 0: 72 h
+	// LeavePropagateDelay is how long Leave waits for the message to reach the other members; 0: 3 s.
+	LeavePropagateDelay time.Duration
+	Keyring             KeyringConfig
+	// KeyOf returns the fingerprint of the gossip key that a member announces in its tags, or "" if it announces none.
+	// The value is not verified. KeyOf may be nil.
+	KeyOf func(Member) string
+	// CallsFrom returns the source addresses that a member announces for its outgoing connections, besides its
+	// advertised address. The result must depend on the tags alone. CallsFrom may be nil.
+	CallsFrom func(Member) []netip.Addr
+	// Network opens the pool's sockets; nil: the host's network.
+	Network Network
+	// Simulation is nil, except in tests of very many agents.
+	Simulation Simulation
+	// Peer is the other datacenter of an Area pool.
+	Peer string
+	Log  hclog.Logger
+
+	// Only tests set the fields below.
+	queryTimeoutMult int           // 0: Serf's default
+	broadcastTimeout time.Duration // 0: Serf's default
+	probes           probeNetwork  // opens the sockets of Probe; nil: the host's network, even if Network is set
+}
+
+// Defaults that differ from those of Serf and memberlist.
+const (
+	defaultReconnectTimeout = 72 * time.Hour
+	defaultLeavePropagate   = 3 * time.Second
+	minQueueDepth           = 4096
+	queueDepthWarning       = 1_000_000
+	wanGossipNodes          = 3
+	eventBuffer             = 2048
+)
+
+// name returns this node's name in the pool.
+func (c Config) name() string {
+	if c.Kind != LAN {
+		return c.Node + "." + c.Datacenter
+	}
+	return c.Node
+}
+
+// announced returns the address that this node announces to other members, as far as it is
+// configured.
+func (c Config) announced() netip.AddrPort {
+	addr := c.Advertise.Addr()
+	if !addr.IsValid() || addr.IsUnspecified() {
+		addr = c.Bind.Addr()
+	}
+	return netip.AddrPortFrom(addr.Unmap(), cmp.Or(c.Advertise.Port(), c.Bind.Port()))
+}

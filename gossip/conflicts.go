@@ -1,0 +1,51 @@
+package gossip
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// This file keeps a name conflict from stopping an established agent. Serf stops a client that loses a vote about its
+// name, and one peer can forge that vote. So Serf hears of a conflict about this node's name only shortly after the
+// node has joined.
+
+// conflicts is memberlist's delegate for name conflicts: a node claims a member's name at another address.
+type conflicts struct {
+	memberlist.ConflictDelegate
+	pool *Pool
+}
+
+// NotifyConflict implements memberlist.ConflictDelegate. memberlist holds its lock during
+// the call, so it must neither wait nor call memberlist.
+func (c *conflicts) NotifyConflict(known, other *memberlist.Node) {
+	if known.Name == c.pool.cfg.name() && c.pool.joined.longAgo() {
+		c.pool.warn("name", "another machine uses the name of this agent: if it is yours, give it another node_name",
+			"name", known.Name, "addr", other.Address())
+		return
+	}
+	c.pool.moves.noteConflict(known, other)
+	c.ConflictDelegate.NotifyConflict(known, other)
+}
+
+// joinTime records when a pool first had other members. If two machines have the same name, the machine that joins
+// later gives up the name. It detects the conflict as soon as it joins.
+type joinTime struct{ first atomic.Pointer[time.Time] }
+
+// newcomerTime is how long an agent counts as one that has just joined.
+const newcomerTime = 10 * time.Second
+
+// note records that the pool has another member. Only the first call counts.
+func (j *joinTime) note() {
+	if j.first.Load() == nil {
+		now := time.Now()
+		j.first.CompareAndSwap(nil, &now)
+	}
+}
+
+// longAgo reports whether the pool first had another member more than newcomerTime ago.
+func (j *joinTime) longAgo() bool {
+	first := j.first.Load()
+	return first != nil && time.Since(*first) > newcomerTime
+}

@@ -1,0 +1,186 @@
+package gossip
+
+import (
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/test/harness/expect"
+)
+
+func TestAnswers(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		key          []byte
+		asked        string
+		noUDP, stops bool
+		want         bool
+	}{
+		"it runs":      {key: keyA, asked: "b", want: true},
+		"any name":     {key: keyA, want: true},
+		"only TCP":     {key: keyA, asked: "b", noUDP: true, want: true},
+		"another name": {key: keyA, asked: "c"},
+		"another key":  {key: keyB, asked: "b"},
+		"it is off":    {key: keyA, asked: "b", stops: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				ca, _ := config("a", keyA)
+				ca.Network = filtered{memory, func([]byte) bool { return !tc.noUDP }}
+				cb, _ := config("b", tc.key)
+				a, b := open(t, ca), open(t, cb)
+				m := b.LocalMember()
+				m.Name = tc.asked
+				if tc.stops {
+					b.Shutdown()
+				}
+				if got := a.Answers(m); got != tc.want {
+					t.Errorf("it answers: %t", got)
+				}
+				if tc.want && (a.Reconnect(t.Context(), m) != nil || status(a, "b") != serf.StatusAlive) {
+					t.Error("Reconnect has not joined the pools")
+				}
+			})
+		})
+	}
+}
+
+func TestWithdrawn(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		co, _ := config("other", keyA)
+		other := open(t, co)
+		c, _ := config("a", keyA)
+		c.SnapshotPath = filepath.Join(t.TempDir(), "snapshot")
+		p := open(t, c)
+		check := func(when string, want bool) {
+			t.Helper()
+			if got := p.Withdrawn(); got != want {
+				t.Errorf("%s, it is withdrawn: %t", when, got)
+			}
+		}
+		restart := func() {
+			time.Sleep(time.Second)
+			p.Shutdown()
+			p = open(t, c)
+		}
+		check("at first", false)
+		join(t, p, other)
+		if err := p.Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		check("after a leave", true)
+		for range 2 {
+			restart()
+			check("after a leave and a restart", true)
+		}
+		join(t, p, other)
+		check("after a join", false)
+		other.Shutdown()
+		expect.Eventually(t, "it to be alone", func() bool { return p.NumAlive() == 1 })
+		restart()
+		check("after a restart while it was cut off", false)
+		if err := p.Leave(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		c.RejoinAfterLeave = true
+		restart()
+		check("with rejoin_after_leave", false)
+	})
+}
+
+// defaultTimers returns config with the timers of a real pool.
+func defaultTimers(name string, server bool) Config {
+	c, _ := config(name, keyA)
+	c.Timers = Timers{}
+	if server {
+		c.Server, c.Tags["role"], c.Tags["port"] = true, "consul", "8300"
+	}
+	return c
+}
+
+func isAliveAt(p *Pool, name string, addr netip.AddrPort) bool {
+	return slices.ContainsFunc(p.Members(), func(m Member) bool {
+		return m.Name == name && m.Status == serf.StatusAlive && addrPort(&m) == addr
+	})
+}
+
+// A server restarts with another address, while the others have it as alive, as suspect, as failed or as left.
+func TestAServerMoves(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		off     time.Duration
+		removed bool
+	}{{0, false}, {3 * time.Second, false}, {15 * time.Second, false}, {15 * time.Second, true}} {
+		t.Run(fmt.Sprintf("%+v", tc), func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				var others []*Pool
+				c := defaultTimers("mover", true)
+				mover := open(t, c)
+				for i := range 4 {
+					others = append(others, open(t, defaultTimers(fmt.Sprint("member-", i), i < 2)))
+					join(t, others[i], mover)
+				}
+				time.Sleep(5 * time.Second)
+				mover.Shutdown()
+				time.Sleep(tc.off)
+				if tc.removed {
+					if err := others[0].ForceLeave("mover", false); err != nil {
+						t.Fatal(err)
+					}
+				}
+				c.Bind = netip.AddrPortFrom(newIP(), 8301)
+				if n, failed := open(t, c).Join(t.Context(), []string{others[0].cfg.Bind.String()}); n != 1 {
+					t.Fatal(failed)
+				}
+				time.Sleep(4 * time.Second) // less than it takes to notice a failure
+				for _, p := range others {
+					if !isAliveAt(p, "mover", c.Bind) {
+						t.Errorf("%s has %v", p.cfg.Node, p.Members())
+					}
+				}
+			})
+		})
+	}
+}
+
+// A copy of a server's machine has its name and its node ID.
+func TestACopyDoesNotDisplaceAServer(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		c := defaultTimers("b", true)
+		p, original := open(t, defaultTimers("a", true)), open(t, c)
+		join(t, original, p)
+		c.Bind = netip.AddrPortFrom(newIP(), 8301)
+		open(t, c).Join(t.Context(), []string{p.cfg.Bind.String()})
+		for range 10 {
+			time.Sleep(time.Second)
+			if !isAliveAt(p, "b", original.cfg.Bind) {
+				t.Fatalf("the members are %v", p.Members())
+			}
+		}
+	})
+}
+
+func TestAnotherMachineWaitsForTheName(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		p, old := open(t, defaultTimers("a", true)), open(t, defaultTimers("b", true))
+		join(t, old, p)
+		old.Shutdown()
+		expect.Eventually(t, "b to fail", func() bool { return status(p, "b") == serf.StatusFailed })
+		time.Sleep(time.Millisecond)
+		c := defaultTimers("b", true)
+		c.NodeID, c.Tags["id"] = "another", "another"
+		newcomer := open(t, c)
+		newcomer.Join(t.Context(), []string{p.cfg.Bind.String()})
+		time.Sleep(reclaimTime - time.Second)
+		if isAliveAt(p, "b", c.Bind) {
+			t.Error("it has the name already")
+		}
+		time.Sleep(2 * time.Second)
+		join(t, newcomer, p)
+	})
+}

@@ -1,0 +1,312 @@
+package gossip
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+)
+
+// index mirrors Serf's member list, and looks members up without copying the whole list.
+//
+// The index gets each member event before any subscriber does: see indexfeed.go. Only two changes of status have no
+// event: a leave intent makes a live member "leaving", and a join intent undoes that. Serf decides by Lamport times
+// whether an intent takes effect. The index does not repeat that decision. It marks the member's entry as stale, and
+// refreshes it from Serf's list when a caller looks that member up. So a member that leaves costs one copy of the list
+// at most, and usually none.
+type index struct {
+	list      func() []Member           // returns Serf's list, when all earlier events have been applied
+	callsFrom func(Member) []netip.Addr // see Config.CallsFrom; may be nil
+
+	serverChanges atomic.Uint64 // see Pool.ServerChanges
+	refreshMu     sync.Mutex    // held by refresh, so that many callers share one copy of the list
+
+	mu             sync.RWMutex            // guards the fields below, and the entries
+	byName         map[string][]*entry     // by the name in lower case
+	byAddr         map[netip.Addr][]*entry // by the advertised address
+	byCaller       map[netip.Addr][]*entry // by each address that callsFrom returns
+	servers        map[*entry]struct{}
+	counts         [serf.StatusFailed + 1]int // the number of members, by status
+	stale          map[*entry]uint64          // entries whose status may be outdated, each with the number of its latest mark
+	lastMark       uint64                     // the number of the latest mark; it grows each time an entry is marked as stale
+	expectedLeaves map[string]int             // running calls on this node that make a member leave, by the member's name
+}
+
+// entry is a member in the index. It shares the name, the address and the tags with Serf, which never changes them in place.
+type entry struct {
+	Member
+	leftAt time.Time // zero unless the member has left
+}
+
+func newIndex(list func() []Member, callsFrom func(Member) []netip.Addr) *index {
+	return &index{
+		list: list, callsFrom: callsFrom,
+		byName: map[string][]*entry{}, byAddr: map[netip.Addr][]*entry{}, byCaller: map[netip.Addr][]*entry{},
+		servers: map[*entry]struct{}{}, stale: map[*entry]uint64{}, expectedLeaves: map[string]int{},
+	}
+}
+
+// apply updates the index with a member event of Serf.
+func (x *index) apply(event serf.MemberEvent) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, m := range event.Members {
+		if old := x.find(m.Name); old != nil {
+			x.remove(old)
+		}
+		if event.Type != serf.EventMemberReap {
+			x.add(m)
+		}
+	}
+}
+
+func (x *index) add(m Member) {
+	e := &entry{Member: m}
+	if m.Status == serf.StatusLeft {
+		e.leftAt = time.Now()
+	}
+	addEntry(x.byName, strings.ToLower(m.Name), e)
+	addEntry(x.byAddr, addrPort(&m).Addr(), e)
+	for _, addr := range x.callerAddrs(m) {
+		addEntry(x.byCaller, addr, e)
+	}
+	if isServer(m) {
+		x.servers[e] = struct{}{}
+		x.serverChanges.Add(1)
+	}
+	x.counts[m.Status]++
+	if x.isAboutToLeave(e) {
+		x.markStale(e)
+	}
+}
+
+func (x *index) remove(e *entry) {
+	removeEntry(x.byName, strings.ToLower(e.Name), e)
+	removeEntry(x.byAddr, addrPort(&e.Member).Addr(), e)
+	for _, addr := range x.callerAddrs(e.Member) {
+		removeEntry(x.byCaller, addr, e)
+	}
+	if isServer(e.Member) {
+		delete(x.servers, e)
+		x.serverChanges.Add(1)
+	}
+	x.counts[e.Status]--
+	delete(x.stale, e)
+}
+
+func addEntry[K comparable](entries map[K][]*entry, key K, e *entry) {
+	if !slices.Contains(entries[key], e) { // tags may name an address twice
+		entries[key] = append(entries[key], e)
+	}
+}
+
+func removeEntry[K comparable](entries map[K][]*entry, key K, e *entry) {
+	entries[key] = slices.DeleteFunc(entries[key], func(other *entry) bool { return other == e })
+	if len(entries[key]) == 0 {
+		delete(entries, key)
+	}
+}
+
+func (x *index) callerAddrs(m Member) []netip.Addr {
+	if x.callsFrom == nil {
+		return nil
+	}
+	return x.callsFrom(m)
+}
+
+// find returns the member with exactly this name, or nil. The caller holds mu.
+func (x *index) find(name string) *entry {
+	for _, e := range x.byName[strings.ToLower(name)] {
+		if e.Name == name {
+			return e
+		}
+	}
+	return nil
+}
+
+// noteIntents marks the named members as stale after Serf has handled an intent about them. The intent can have changed only a
+// member whose status in Serf equals from. An entry that is already stale may have that status, so it is marked again.
+func (x *index) noteIntents(from serf.MemberStatus, names ...string) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.counts[from] == 0 && len(x.stale) == 0 {
+		return
+	}
+	for _, name := range names {
+		e := x.find(name)
+		if e == nil {
+			continue
+		}
+		if e.Status == from || x.isStale(e) {
+			x.markStale(e)
+		}
+	}
+}
+
+// expectLeave is for a call that makes a member leave, and then blocks. Until the caller calls done, the member's entry
+// stays stale for as long as the member is listed as alive.
+func (x *index) expectLeave(name string) (done func()) {
+	x.mu.Lock()
+	x.expectedLeaves[name]++
+	x.mu.Unlock()
+	x.noteIntents(serf.StatusAlive, name)
+	return func() {
+		x.noteIntents(serf.StatusAlive, name)
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		x.expectedLeaves[name]--
+		if x.expectedLeaves[name] == 0 {
+			delete(x.expectedLeaves, name)
+		}
+	}
+}
+
+func (x *index) isAboutToLeave(e *entry) bool {
+	return e.Status == serf.StatusAlive && x.expectedLeaves[e.Name] > 0
+}
+
+func (x *index) isStale(e *entry) bool { return x.stale[e] != 0 }
+
+func (x *index) markStale(e *entry) {
+	x.lastMark++
+	x.stale[e] = x.lastMark
+	if isServer(e.Member) {
+		x.serverChanges.Add(1)
+	}
+}
+
+// refresh copies the status of the stale entries from Serf's list. It does not hold mu while it waits for Serf, because
+// Serf may be waiting for apply.
+func (x *index) refresh() {
+	x.refreshMu.Lock()
+	defer x.refreshMu.Unlock()
+	x.mu.RLock()
+	lastMarkBeforeCopy, isFresh := x.lastMark, len(x.stale) == 0
+	x.mu.RUnlock()
+	if isFresh {
+		return
+	}
+	list := x.list()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, m := range list {
+		e := x.find(m.Name)
+		// e is nil for an unknown member, and nil is never stale. A member that has failed or left is updated by its event.
+		if !x.isStale(e) || !isLive(m.Status) {
+			continue
+		}
+		x.counts[e.Status]--
+		e.Status = m.Status
+		x.counts[e.Status]++
+		markedSinceCopy := x.stale[e] > lastMarkBeforeCopy // the list may lack the effect of that later intent
+		if !markedSinceCopy && !x.isAboutToLeave(e) {
+			delete(x.stale, e)
+		}
+	}
+}
+
+// isLive reports whether a member with this status has neither failed nor left.
+func isLive(s serf.MemberStatus) bool { return s == serf.StatusAlive || s == serf.StatusLeaving }
+
+// lookUp returns copies of the members that choose returns. It calls choose with mu held.
+func (x *index) lookUp(choose func() []*entry) []Member {
+	read := func() (list []Member, isFresh bool) {
+		x.mu.RLock()
+		defer x.mu.RUnlock()
+		entries := choose()
+		list = slices.Grow(list, len(entries))
+		for _, e := range entries {
+			list = append(list, e.Member)
+		}
+		return list, !slices.ContainsFunc(entries, x.isStale)
+	}
+	list, isFresh := read()
+	if !isFresh {
+		x.refresh()
+		list, _ = read() // an entry can be stale again only because of an intent that is later than this call
+	}
+	return list
+}
+
+// memberAt returns the member at addr, without its status. present is true if there is at least one. If there are
+// several, m is the zero Member. memberAt never waits for Serf.
+func (x *index) memberAt(addr netip.Addr) (m Member, present bool) {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	entries := x.byAddr[addr]
+	if len(entries) == 1 {
+		m = Member{Name: entries[0].Name, Addr: entries[0].Addr, Port: entries[0].Port, Tags: entries[0].Tags}
+	}
+	return m, len(entries) > 0
+}
+
+// ServerMembers returns the members whose tags say that they are servers, in no particular order.
+//
+// ServerMembers and the methods below give the same answer as a search of Members, but their cost does not grow with
+// the size of the pool. The caller may change the slices, but not the tags.
+func (p *Pool) ServerMembers() []Member {
+	return p.index.lookUp(func() []*entry {
+		servers := make([]*entry, 0, len(p.index.servers))
+		for e := range p.index.servers {
+			servers = append(servers, e)
+		}
+		return servers
+	})
+}
+
+// MembersNamed returns the members with a name. Upper and lower case do not matter, so there can be several.
+func (p *Pool) MembersNamed(name string) []Member {
+	return p.index.lookUp(func() []*entry { return p.index.byName[strings.ToLower(name)] })
+}
+
+// MembersAt returns the members that advertise an address.
+func (p *Pool) MembersAt(addr netip.Addr) []Member {
+	return p.index.lookUp(func() []*entry { return p.index.byAddr[addr.Unmap()] })
+}
+
+// MembersCallingFrom returns the members for which Config.CallsFrom returns an address.
+func (p *Pool) MembersCallingFrom(addr netip.Addr) []Member {
+	return p.index.lookUp(func() []*entry { return p.index.byCaller[addr.Unmap()] })
+}
+
+// CountMembers returns how many members have one of the statuses.
+func (p *Pool) CountMembers(statuses ...serf.MemberStatus) (n int) {
+	// Intents only move members between alive and leaving, so the sum of the two counts is never stale.
+	if slices.Contains(statuses, serf.StatusAlive) != slices.Contains(statuses, serf.StatusLeaving) {
+		p.index.refresh()
+	}
+	p.index.mu.RLock()
+	defer p.index.mu.RUnlock()
+	for status, count := range p.index.counts {
+		if slices.Contains(statuses, serf.MemberStatus(status)) {
+			n += count
+		}
+	}
+	return n
+}
+
+// NumAlive returns how many members are alive or leaving, including this one.
+func (p *Pool) NumAlive() int {
+	if p.cfg.Simulation != nil {
+		return p.cfg.Simulation.NumAlive()
+	}
+	return p.CountMembers(serf.StatusAlive, serf.StatusLeaving)
+}
+
+// LeftAt returns when this node heard that a member has left. It is zero if the member has not left.
+func (p *Pool) LeftAt(name string) time.Time {
+	p.index.mu.RLock()
+	defer p.index.mu.RUnlock()
+	if e := p.index.find(name); e != nil {
+		return e.leftAt
+	}
+	return time.Time{}
+}
+
+// ServerChanges returns a counter that grows whenever the result of ServerMembers may have changed. A subscriber that
+// has lost events can use it to tell whether a lost event was about a server.
+func (p *Pool) ServerChanges() uint64 { return p.index.serverChanges.Load() }

@@ -1,0 +1,166 @@
+package gossip
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"github.com/hashicorp/serf/serf"
+)
+
+// This file lets a member return quickly after it restarts with another address. memberlist refuses the new address
+// until the member has failed at the old one. By itself, it would then reserve the name for a fixed time against every
+// machine, and learn the new address only in a regular push/pull. Here the name is reserved only against machines with
+// another node ID. A server that has moved also declares its old address failed, and repeats its new address until the
+// other members have it.
+
+// reclaimTime is how long the name of a failed member is reserved for its node ID.
+const reclaimTime = 30 * time.Second
+
+// moveTracker is memberlist's alive delegate. It refuses a machine that takes over the name of a recently failed
+// member, and passes all other nodes on to the next delegate.
+type moveTracker struct {
+	memberlist.AliveDelegate
+	failed  sync.Map // name of a failed member -> failure
+	refused sync.Map // name of a server -> its new netip.AddrPort, which memberlist refused because the old one was still alive
+}
+
+// failure is a member that has failed.
+type failure struct {
+	id   string
+	addr netip.AddrPort
+	at   time.Time
+}
+
+// NotifyAlive implements memberlist.AliveDelegate.
+func (m *moveTracker) NotifyAlive(n *memberlist.Node) error {
+	if found, ok := m.failed.Load(n.Name); ok {
+		f := found.(failure)
+		elsewhere := nodeAddr(n.Addr, n.Port) != f.addr
+		if elsewhere && time.Since(f.at) < reclaimTime && !hasID(n.Meta, f.id) {
+			return fmt.Errorf("another machine with this name has failed at %s less than %s ago", f.addr, reclaimTime)
+		}
+	}
+	return m.AliveDelegate.NotifyAlive(n)
+}
+
+// noteConflict remembers the new address of a server, if a name conflict is only a move: the known member is a server, and the
+// other node has the same node ID.
+func (m *moveTracker) noteConflict(known, other *memberlist.Node) {
+	tags := decodeTags(known.Meta)
+	if isServer(Member{Tags: tags}) && hasID(other.Meta, tags["id"]) {
+		m.refused.Store(known.Name, nodeAddr(other.Addr, other.Port))
+	}
+}
+
+// observeMove handles a member event. If a server fails after it has announced a new address, the other servers contact
+// it there at once, before their leader treats it as lost.
+func (p *Pool) observeMove(event serf.EventType, m Member) {
+	switch event {
+	case serf.EventMemberUpdate: // new tags say nothing about a move
+	case serf.EventMemberFailed:
+		p.moves.failed.Store(m.Name, failure{m.Tags["id"], addrPort(&m), time.Now()})
+		if addr, moved := p.moves.refused.LoadAndDelete(m.Name); moved && p.cfg.Server {
+			p.loops.Go(func() { p.followMove(m.Name, addr.(netip.AddrPort)) })
+		}
+	default: // the member has joined, has left or was reaped
+		p.moves.failed.Delete(m.Name)
+		p.moves.refused.Delete(m.Name)
+	}
+}
+
+// followMove does a push/pull with a server at its new address.
+func (p *Pool) followMove(name string, to netip.AddrPort) {
+	s := p.started.Load()
+	if s == nil {
+		return
+	}
+	if _, err := s.Memberlist().Join([]string{to.String()}); err != nil {
+		p.log.Debug("a server does not answer at its new address", "member", name, "error", oneLineError{err})
+	}
+}
+
+// noteOwnEntry is called for each entry of another member's list. If the entry has this server at another address, it
+// wakes announceMove.
+func (p *Pool) noteOwnEntry(s pushState) {
+	if !p.cfg.Server || s.Name != p.cfg.name() {
+		return
+	}
+	if nodeAddr(s.Addr, s.Port) != p.advertised && hasID(s.Meta, p.cfg.NodeID) {
+		select {
+		case p.outdatedEntries <- s:
+		default: // announceMove knows already
+		}
+	}
+}
+
+// Limits of announceMove, in probe intervals.
+const (
+	settledRounds = 5  // it stops after so many rounds in a row in which no member had the old address
+	moveRounds    = 60 // it gives up after so many rounds in total: a clone of this machine runs at the other address
+)
+
+// announceMove repeats the address of this server while other members have an old one. Each round takes one probe interval. It
+// declares the old address failed if no agent answers there, does a push/pull, and broadcasts this node's entry again.
+// announceMove returns when the pool stops, when this node leaves, or after moveRounds rounds.
+func (p *Pool) announceMove() {
+	for rounds := 0; rounds < moveRounds; {
+		var old pushState
+		select {
+		case <-p.stop:
+			return
+		case old = <-p.outdatedEntries:
+		}
+		for settled := 0; settled < settledRounds && rounds < moveRounds; rounds++ {
+			round := time.After(p.memberlistConfig.ProbeInterval)
+			isVacant := !p.Answers(Member{Name: old.Name, Addr: old.Addr, Port: old.Port})
+			select {
+			case <-p.stop:
+				return
+			case <-round:
+			}
+			if p.Leaving() {
+				return
+			}
+			if isVacant {
+				p.declareFailed(old)
+			}
+			p.pushPull(false) // without a join intent
+			// Broadcast this node's entry without waiting. The error says only that the broadcast is not finished yet.
+			_ = p.local.write(func() error { return p.serf().Memberlist().UpdateNode(time.Nanosecond) })
+			select {
+			case old = <-p.outdatedEntries:
+				settled = 0
+			default:
+				settled++
+			}
+		}
+	}
+}
+
+// deadMsg is memberlist's message that a member has failed.
+type deadMsg struct {
+	Incarnation uint32
+	Node        string
+}
+
+// declareFailed tells members that this server has failed at its old address. Each member could need half a minute to
+// detect that itself. This node gets the message first, and refutes it with a higher incarnation, so that the message
+// does not apply to its new entry.
+func (p *Pool) declareFailed(old pushState) {
+	msg, others := message(msgDead, deadMsg{old.Incarnation, old.Name}), p.otherLiveMembers()
+	deliver(p.link, p.link.packets, &memberlist.Packet{Buf: msg, From: net.UDPAddrFromAddrPort(p.advertised), Timestamp: time.Now()})
+	for _, m := range others[:min(len(others), maxSentTo)] {
+		if _, err := p.link.WriteTo(msg, addrPort(&m).String()); err != nil {
+			p.log.Debug("could not tell a member that this server has moved", "member", m.Name, "error", err)
+		}
+	}
+}
+
+func nodeAddr(ip []byte, port uint16) netip.AddrPort { return addrPort(&Member{Addr: ip, Port: port}) }
+
+// hasID reports whether encoded tags have a node ID. An empty ID matches none.
+func hasID(meta []byte, id string) bool { return id != "" && decodeTags(meta)["id"] == id }

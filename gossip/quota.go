@@ -1,0 +1,82 @@
+package gossip
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net/netip"
+	"sync"
+
+	"lictor/internal/connlimit"
+)
+
+// This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the
+// pool buffers the bytes of a peer that may not have the key.
+
+// Limits on the bytes of incomplete messages, in total and for each peer. The limits are many times what all members of
+// a large pool send at once. connlimit.Share keeps a few peers from using up the total.
+const (
+	maxBuffered        = 128 << 20
+	maxBufferedPerPeer = maxBuffered / 4
+)
+
+var errBufferQuota = errors.New("too much is being received on gossip streams")
+
+// quotaKey identifies the peer to which the bytes of a stream are charged. See link.quotaAddr.
+type quotaKey struct {
+	from   netip.Addr
+	member bool
+}
+
+// bufferQuota counts the buffered bytes of each peer. It is safe for concurrent use.
+type bufferQuota struct {
+	mu     sync.Mutex // guards the fields below
+	total  int64
+	byPeer map[netip.Addr]int64
+}
+
+// reserve counts n more bytes and reports whether they are within the limits. The caller has
+// to release them in either case.
+func (c *bufferQuota) reserve(key quotaKey, n int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byPeer == nil {
+		c.byPeer = map[netip.Addr]int64{}
+	}
+	limit := min(maxBufferedPerPeer, connlimit.Share(maxBuffered, int(c.total), key.member))
+	c.total += n
+	c.byPeer[key.from] += n
+	return c.byPeer[key.from] <= int64(limit)
+}
+
+func (c *bufferQuota) release(key quotaKey, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.total -= n
+	if left := c.byPeer[key.from] - n; left > 0 {
+		c.byPeer[key.from] = left
+	} else {
+		delete(c.byPeer, key.from)
+	}
+}
+
+// readWithinQuota reads a message of n bytes, and charges them to the peer's quota while it reads. It allocates memory
+// only as bytes arrive, because a peer can announce any length.
+func (l *link) readWithinQuota(r io.Reader, key quotaKey, n int64) ([]byte, error) {
+	var box bytes.Buffer
+	defer func() { l.buffered.release(key, int64(box.Len())) }()
+	part := make([]byte, min(n, 16<<10))
+	for int64(box.Len()) < n {
+		got, err := r.Read(part[:min(n-int64(box.Len()), int64(len(part)))])
+		box.Write(part[:got])
+		switch {
+		case !l.buffered.reserve(key, int64(got)):
+			return nil, errBufferQuota
+		case err == io.EOF && int64(box.Len()) < n:
+			return nil, io.ErrUnexpectedEOF
+		case err != nil && err != io.EOF:
+			return nil, err
+		}
+	}
+	return box.Bytes(), nil
+}

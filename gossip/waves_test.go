@@ -1,0 +1,248 @@
+//go:build scale
+
+package gossip
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"text/tabwriter"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+	"lictor/version"
+)
+
+// This file measures real gossip, encrypted and with the tags and timers of agents, on the simulated network. Each member knows each
+// other one, so the memory and the processor time grow with the square of their number. 200 members take a minute.
+
+var waveSizes = flag.String("members", "200", "the sizes of the pools in TestWaves")
+
+const (
+	waveServers = 3
+	startEvery  = 10 * time.Millisecond // the average time between two members that start
+	// A pool is quiet if each member sends less than quietBytes in packets in each second of quietFor. Pings alone take about 300.
+	quietBytes = 600
+	quietFor   = 5 * time.Second
+	// waveLimit ends a wave that never becomes quiet.
+	waveLimit = 30 * time.Minute
+)
+
+// wavePool has all members of one pool.
+type wavePool struct {
+	t       *testing.T
+	net     *simulated
+	members []*Pool // those that run; the servers come first
+	table   *tabwriter.Writer
+}
+
+// agentTags returns the tags of a member of a secured cluster. key stands for the fingerprint of its gossip key.
+func agentTags(i, key int) members.Tags {
+	t := members.Tags{
+		Role: members.RoleClient, Datacenter: "dc1", ID: fmt.Sprintf("%08d-0000-0000-0000-000000000000", i), Build: version.Tag(), Protocol: "2",
+		Cluster: wire.ClusterIdentity{ID: "0123456789abcd"},
+		Encryption: members.Encryption{
+			Gossip: tlsutil.Strict, RPC: tlsutil.Strict, Key: fmt.Sprintf("%016x", key), Role: "client", NotAfter: 20_000,
+			Hostname: true, RefusesGossip: true, RefusesRPC: true, Issued: true, PortsKnown: true,
+		},
+	}
+	if i < waveServers {
+		t.Role, t.RPCPort, t.WANPort, t.RaftProtocol, t.Expect, t.TLS = members.RoleServer, 8300, 8302, members.RaftProtocol, waveServers, true
+		t.LogFormat, t.ElectionTimeout = members.LogFormat, time.Second
+		t.Encryption.Role, t.Encryption.MemberTrust = "server", "0123456789abcdef"
+	}
+	return t
+}
+
+func (w *wavePool) open(i int) *Pool {
+	tags := agentTags(i, 0)
+	p, err := Open(w.t.Context(), Config{
+		Node: fmt.Sprintf("machine-%05d", i), NodeID: tags.ID, Datacenter: "dc1", Server: i < waveServers, Tags: tags.Map(),
+		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: crowdAddr(i), Network: w.net,
+	})
+	if err != nil {
+		panic(err)
+	}
+	return p
+}
+
+func (w *wavePool) all(is func(*Pool) bool) bool {
+	return !slices.ContainsFunc(w.members, func(p *Pool) bool { return !is(p) })
+}
+
+// timeUntil returns how long it takes until each member fulfils a condition.
+func (w *wavePool) timeUntil(is func(*Pool) bool) time.Duration {
+	begun := time.Now()
+	for !w.all(is) && time.Since(begun) < waveLimit {
+		time.Sleep(200 * time.Millisecond)
+	}
+	return time.Since(begun)
+}
+
+// measure calls change, which returns when all members know of the change. It then waits until the pool is quiet, and adds a row.
+func (w *wavePool) measure(what string, change func()) (untilQuiet time.Duration) {
+	begun := time.Now()
+	packets, inPackets, inStreams := w.net.packets.Load(), w.net.bytes.Load(), w.net.streamBytes.Load()
+	var known atomic.Int64
+	go func() {
+		change()
+		known.Store(int64(time.Since(begun)) + 1)
+	}()
+	n := int64(len(w.members))
+	var row string
+	for busyAt := begun; known.Load() == 0 || time.Since(busyAt) < quietFor; {
+		before := w.net.bytes.Load()
+		time.Sleep(time.Second)
+		if w.net.bytes.Load()-before >= quietBytes*n || row == "" {
+			busyAt, untilQuiet = time.Now(), time.Since(begun)
+			row = fmt.Sprintf("%d\t%d\t%d", (w.net.packets.Load()-packets)/n, (w.net.bytes.Load()-inPackets)/n>>10, (w.net.streamBytes.Load()-inStreams)/n>>10)
+		}
+		if untilQuiet > waveLimit {
+			break
+		}
+	}
+	untilKnown := time.Duration(known.Load())
+	if untilKnown == 0 || untilKnown >= waveLimit || untilQuiet > waveLimit {
+		w.t.Fatalf("%s: the pool has not settled after %s", what, waveLimit)
+	}
+	fmt.Fprintf(w.table, "%s\t%.0f\t%.0f\t%s\n", what, untilKnown.Seconds(), untilQuiet.Seconds(), row)
+	return untilQuiet
+}
+
+func (w *wavePool) joinAll() {
+	var servers []string
+	for i := range waveServers {
+		w.members[i] = w.open(i)
+		servers = append(servers, crowdAddr(i).String())
+	}
+	var joins sync.WaitGroup
+	for i := range w.members {
+		joins.Go(func() {
+			if i >= waveServers {
+				time.Sleep(rand.N(time.Duration(len(w.members)) * startEvery))
+				w.members[i] = w.open(i)
+			}
+			w.members[i].RetryJoin(w.t.Context(), RetryOptions{Addrs: servers, Interval: 30 * time.Second})
+		})
+	}
+	joins.Wait()
+	w.timeUntil(func(p *Pool) bool { return p.NumAlive() == len(w.members) })
+}
+
+// announceKey makes the first n members announce a key, and returns when all members have their new tags.
+func (w *wavePool) announceKey(n, key int) {
+	changed := w.members[:n]
+	for i, p := range changed {
+		if err := p.SetTags(agentTags(i, key).Map()); err != nil {
+			w.t.Error(err)
+		}
+	}
+	fingerprint := agentTags(0, key).Encryption.Key
+	w.timeUntil(func(p *Pool) bool {
+		return !slices.ContainsFunc(changed, func(other *Pool) bool {
+			return !strings.Contains(p.MembersNamed(other.cfg.Node)[0].Tags[members.EncryptionTag], fingerprint)
+		})
+	})
+}
+
+// timeOfEvent sends a user event, and returns how long it takes until all members have it.
+func (w *wavePool) timeOfEvent() time.Duration {
+	var heard sync.Map
+	for _, p := range w.members {
+		sub := p.Subscribe(eventBuffer)
+		defer sub.Close()
+		go func() {
+			for event := range sub.C {
+				if event.EventType() == serf.EventUser {
+					heard.Store(p, true)
+				}
+			}
+		}()
+	}
+	if err := w.members[0].UserEvent(wire.EventPrefix+"deploy", bytes.Repeat([]byte{1}, 100), false); err != nil {
+		w.t.Error(err)
+	}
+	return w.timeUntil(func(p *Pool) bool { _, has := heard.Load(p); return has })
+}
+
+// timeOfLeave makes a member leave that is not among w.members, and returns how long it takes until all list it as left.
+func (w *wavePool) timeOfLeave(leaver *Pool) time.Duration {
+	go func() {
+		leaver.Leave(context.Background())
+		leaver.Shutdown()
+	}()
+	return w.timeUntil(func(p *Pool) bool { return !p.LeftAt(leaver.cfg.Node).IsZero() })
+}
+
+// withNews calls announceKey. Meanwhile a member sends an event, and another one leaves.
+func (w *wavePool) withNews(what string, n, key int) (untilQuiet time.Duration) {
+	leaver := w.takeLast(1)[0]
+	var event, leave time.Duration
+	var news sync.WaitGroup
+	untilQuiet = w.measure(what, func() {
+		news.Go(func() { time.Sleep(2 * time.Second); event = w.timeOfEvent() })
+		news.Go(func() { time.Sleep(2 * time.Second); leave = w.timeOfLeave(leaver) })
+		w.announceKey(min(n, len(w.members)), key)
+	})
+	news.Wait()
+	fmt.Fprintf(w.table, "  an event, 2 s later\t%.0f\t\t\t\t\n  a leave, 2 s later\t%.0f\t\t\t\t\n", event.Seconds(), leave.Seconds())
+	return untilQuiet
+}
+
+func (w *wavePool) takeLast(n int) (last []*Pool) {
+	stay := len(w.members) - n
+	w.members, last = w.members[:stay], w.members[stay:]
+	return last
+}
+
+func shutDown(pools []*Pool) {
+	var ends sync.WaitGroup
+	for _, p := range pools {
+		ends.Go(func() { p.Shutdown() })
+	}
+	ends.Wait()
+}
+
+func TestWaves(t *testing.T) {
+	for size := range strings.SplitSeq(*waveSizes, ",") {
+		n, err := strconv.Atoi(size)
+		if err != nil || n < 4*waveServers {
+			t.Fatalf("-members: %q is not a number of %d or more", size, 4*waveServers)
+		}
+		t.Run(size, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { measureWaves(t, n) }) })
+	}
+}
+
+func measureWaves(t *testing.T, n int) {
+	w := &wavePool{t: t, net: newSimulated(), members: make([]*Pool, n), table: tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)}
+	defer func() {
+		w.table.Flush()
+		shutDown(w.members)
+		time.Sleep(5 * time.Minute) // memberlist leaves probes and suspicions behind
+	}()
+	fmt.Fprintf(w.table, "%d members\tall know, s\tquiet, s\tpackets of each\tKiB in them\tKiB in streams\n", n)
+	w.measure("all join", w.joinAll)
+	if quiet := w.withNews("the servers change a tag", waveServers, 1); quiet > time.Minute {
+		t.Errorf("gossip is quiet only %s after the servers have changed a tag", quiet)
+	}
+	w.withNews("all change a tag", n, 2)
+	failing := w.takeLast(n / 3)
+	w.measure("a third fails", func() {
+		shutDown(failing)
+		w.timeUntil(func(p *Pool) bool { return p.NumAlive() == len(w.members) })
+	})
+}

@@ -1,0 +1,57 @@
+package atomicfile_test
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"lictor/internal/atomicfile"
+)
+
+func TestWrite(t *testing.T)         { testWrite(t, atomicfile.Write) }
+func TestWriteUnsynced(t *testing.T) { testWrite(t, atomicfile.WriteUnsynced) }
+
+func testWrite(t *testing.T, write func(path string, b []byte, mode fs.FileMode) error) {
+	t.Parallel()
+	dir := t.TempDir()
+	path, target := filepath.Join(dir, "file"), filepath.Join(dir, "target")
+	check := func(content string, mode fs.FileMode) {
+		t.Helper()
+		if err := write(path, []byte(content), mode); err != nil {
+			t.Fatal(err)
+		}
+		if b, err := os.ReadFile(path); err != nil || string(b) != content {
+			t.Errorf("has %q, %v, want %q", b, err, content)
+		}
+		if st, err := os.Lstat(path); err != nil || st.Mode() != mode {
+			t.Errorf("has mode %v, %v, want %v", st.Mode(), err, mode)
+		}
+	}
+	check("new", 0o666)
+	check("replaced", 0o600)
+
+	if err := os.WriteFile(target, []byte("old"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(target, path); err != nil {
+		t.Fatal(err)
+	}
+	check("not through the symlink", 0o600)
+	if b, err := os.ReadFile(target); err != nil || string(b) != "old" {
+		t.Errorf("the target of the symlink has %q, %v", b, err)
+	}
+
+	if err := os.Mkdir(filepath.Join(dir, "folder"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := write(filepath.Join(dir, "folder"), nil, 0o600); err == nil {
+		t.Error("replaced a folder")
+	}
+	if list, err := os.ReadDir(dir); err != nil || len(list) != 3 {
+		t.Errorf("%v, %v: want 3 entries, and no temporary file", list, err)
+	}
+}

@@ -1,0 +1,11 @@
+//go:build !unix
+
+package atomicfile
+
+import (
+	"io/fs"
+	"os"
+)
+
+// chownLike does nothing on Windows, where a new file inherits the permissions of its folder.
+func chownLike(*os.File, fs.FileInfo) error { return nil }

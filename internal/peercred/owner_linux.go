@@ -1,0 +1,118 @@
+package peercred
+
+import (
+	"bufio"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// haveUnixPeers says whether this system tells the user at the other end of a unix socket.
+const haveUnixPeers = true
+
+// socketPeer returns the user at the other end of a unix socket.
+func socketPeer(fd int) (uid uint32, err error) {
+	cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil {
+		return 0, err
+	}
+	return cred.Uid, nil
+}
+
+// errNotEstablished is returned if the caller's socket is not connected any more. The
+// kernel lists a closed socket without an inode and as owned by root. So a caller that
+// closes its socket right after sending must not be taken for root.
+var errNotEstablished = errors.New("the caller has closed its end of the connection")
+
+// lookups is how often to read the socket table. If the table changes while it is read, a
+// socket may be missing from the output.
+const lookups = 3
+
+// socketOwner returns the user who owns the TCP socket with the local address self and
+// the remote address peer. It asks over netlink for this one socket. If netlink is not
+// available, it reads the table of all sockets, which takes longer on a busy machine.
+func socketOwner(self, peer netip.AddrPort) (uint32, error) {
+	uid, diagErr := diagOwner(self, peer)
+	if diagErr == nil || errors.Is(diagErr, errNotEstablished) {
+		return uid, diagErr
+	}
+	var err error
+	for range lookups {
+		if uid, err = procOwner(self, peer); err == nil {
+			return uid, nil
+		}
+	}
+	return 0, fmt.Errorf("%w (%w)", err, diagErr)
+}
+
+// procOwner is like diagOwner, but searches the socket tables in /proc/net.
+func procOwner(self, peer netip.AddrPort) (uint32, error) {
+	tables := []string{"/proc/net/tcp6"} // an IPv6 socket may hold an IPv4 connection
+	if self.Addr().Unmap().Is4() {
+		tables = []string{"/proc/net/tcp", "/proc/net/tcp6"}
+	}
+	err := errNotEstablished
+	for _, file := range tables {
+		isIPv6Table := strings.HasSuffix(file, "6")
+		f, openErr := os.Open(file)
+		if openErr != nil {
+			if !errors.Is(openErr, fs.ErrNotExist) { // a missing table is no error: the kernel may have no IPv6
+				err = openErr
+			}
+			continue
+		}
+		uid, ok, scanErr := scanProc(f, procAddr(self, isIPv6Table), procAddr(peer, isIPv6Table))
+		f.Close()
+		if ok {
+			return uid, nil
+		}
+		if scanErr != nil {
+			err = scanErr
+		}
+	}
+	return 0, err
+}
+
+// scanProc searches a socket table for the connected socket with these addresses, and returns its owner.
+func scanProc(r io.Reader, self, peer string) (uid uint32, ok bool, err error) {
+	const localColumn, remoteColumn, stateColumn, uidColumn, inodeColumn = 1, 2, 3, 7, 9
+	const established = "01"
+	sc := bufio.NewScanner(r)
+	for sc.Scan() {
+		f := strings.Fields(sc.Text())
+		if len(f) <= inodeColumn || f[localColumn] != self || f[remoteColumn] != peer {
+			continue
+		}
+		if isConnected := f[stateColumn] == established && f[inodeColumn] != "0"; !isConnected {
+			continue
+		}
+		n, err := strconv.ParseUint(f[uidColumn], 10, 32)
+		if err != nil {
+			return 0, false, fmt.Errorf("user in socket table: %w", err)
+		}
+		return uint32(n), true, nil
+	}
+	return 0, false, sc.Err()
+}
+
+// procAddr formats an address like /proc/net/tcp does: words of 4 bytes in native byte
+// order, then the port.
+func procAddr(a netip.AddrPort, isIPv6Table bool) string {
+	raw := a.Addr().Unmap().AsSlice()
+	if isIPv6Table {
+		raw = new(a.Addr().As16())[:]
+	}
+	var out []byte
+	for i := 0; i < len(raw); i += 4 {
+		out = binary.BigEndian.AppendUint32(out, binary.NativeEndian.Uint32(raw[i:]))
+	}
+	return fmt.Sprintf("%X:%04X", out, a.Port())
+}

@@ -1,0 +1,110 @@
+// Package peercred tells which user of this machine is at the other end of a connection.
+// The agent uses it to allow some requests only to its operators: root, and the user that
+// the agent runs as.
+//
+// The kernel gives the answer, which costs one or two system calls. In a container that
+// shares the machine's network, its root cannot be told apart from the machine's root.
+package peercred
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+)
+
+var (
+	// ErrElsewhere is User.Unknown for a connection from another machine.
+	ErrElsewhere = errors.New("the connection is not from this machine")
+	// ErrNoLookup is User.Unknown for a TCP connection on a system other than Linux.
+	ErrNoLookup = errors.New("this system does not tell who is at the other end of a loopback connection")
+)
+
+// User is the user at the other end of a connection.
+type User struct {
+	Operator bool   // root, or the agent's own user
+	Socket   bool   // the connection came over a unix socket
+	Name     string // for log lines and refusals
+	Unknown  error  // why the user is not known; nil if it is
+}
+
+// Identify returns the user at the other end of conn. If the user cannot be determined,
+// it is not an operator, and Unknown has the reason.
+func Identify(conn net.Conn) User {
+	var uid uint32
+	var err error
+	_, socket := conn.(*net.UnixConn)
+	switch c := conn.(type) {
+	case *net.UnixConn:
+		if !haveUnixPeers {
+			// This system does not tell the user. The permissions of the socket file have
+			// already let the caller in.
+			return User{Operator: true, Socket: true, Name: "user of the socket"}
+		}
+		uid, err = unixPeer(c)
+	case *net.TCPConn:
+		uid, err = tcpPeer(c)
+	default:
+		err = fmt.Errorf("a %T has no user", conn)
+	}
+	if err != nil {
+		return User{Socket: socket, Name: "unknown user", Unknown: err}
+	}
+	agent := int64(os.Geteuid()) // -1 on systems where users have no numeric IDs
+	return User{Operator: uid == 0 || int64(uid) == agent, Socket: socket, Name: fmt.Sprintf("user %d", uid)}
+}
+
+func unixPeer(c *net.UnixConn) (uid uint32, err error) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	if ctlErr := raw.Control(func(fd uintptr) { uid, err = socketPeer(int(fd)) }); ctlErr != nil {
+		return 0, ctlErr
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read peer credentials: %w", err)
+	}
+	return uid, nil
+}
+
+func tcpPeer(c *net.TCPConn) (uint32, error) {
+	local, _ := c.LocalAddr().(*net.TCPAddr)
+	remote, _ := c.RemoteAddr().(*net.TCPAddr)
+	if local == nil || remote == nil {
+		return 0, errors.New("the connection is closed")
+	}
+	if !onThisMachine(remote.AddrPort().Addr().Unmap()) {
+		return 0, ErrElsewhere
+	}
+	// The caller's socket has the two addresses the other way round.
+	return socketOwner(remote.AddrPort(), local.AddrPort())
+}
+
+// onThisMachine reports whether a is an address of this machine. It also returns true if that cannot be determined, so
+// that the caller's user is still looked up.
+func onThisMachine(a netip.Addr) bool {
+	if a.IsLoopback() {
+		return true
+	}
+	own, err := net.InterfaceAddrs()
+	if err != nil {
+		return true
+	}
+	for _, o := range own {
+		if n, ok := o.(*net.IPNet); ok && n.IP.Equal(a.AsSlice()) {
+			return true
+		}
+	}
+	// A local route can give this machine an address that no interface has. Clouds do
+	// this for load balancers. The kernel uses such an address as the source of packets
+	// to the same address, so see which source it chooses. Connecting a UDP socket sends
+	// nothing.
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 9)))
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	return c.LocalAddr().(*net.UDPAddr).IP.Equal(a.AsSlice())
+}

@@ -1,0 +1,43 @@
+// Package plural makes the words of a message agree with a number.
+package plural
+
+import (
+	"fmt"
+	"strings"
+)
+
+type integer interface {
+	~int | ~int64 | ~uint32 | ~uint64
+}
+
+// Count returns a number with its noun, such as "1 rule" or "2 log entries". noun is the singular.
+func Count[N integer](n N, noun string) string {
+	return fmt.Sprintf("%d %s", n, Pick(n, noun, Of(noun)))
+}
+
+// Pick returns one if n is 1, and otherwise many.
+func Pick[N integer](n N, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return many
+}
+
+// Of returns the plural of a regular noun.
+func Of(noun string) string {
+	if stem, ok := strings.CutSuffix(noun, "y"); ok && strings.TrimRight(stem, "aeou") == stem { // "entry", but not "key"
+		return stem + "ies"
+	}
+	if strings.HasSuffix(noun, "s") {
+		return noun + "es"
+	}
+	return noun + "s"
+}
+
+// List returns the names as "a, b and c".
+func List(names []string) string {
+	if n := len(names); n > 1 {
+		return strings.Join(names[:n-1], ", ") + " and " + names[n-1]
+	}
+	return strings.Join(names, "")
+}

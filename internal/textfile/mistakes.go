@@ -1,0 +1,358 @@
+package textfile
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/hashicorp/hcl/hcl/scanner"
+	"github.com/hashicorp/hcl/hcl/strconv"
+	"github.com/hashicorp/hcl/hcl/token"
+)
+
+// This file finds the first syntax error in an HCL or JSON text, and says how to correct it. For HCL, hclChecker follows
+// the grammar with the library's scanner. For JSON, the error of encoding/json and the text around it decide.
+
+// Mistake is a syntax error. The errors of the parser libraries name lexical tokens, and quote the text, which may be
+// secret. A Mistake says what to change, and quotes nothing.
+type Mistake struct {
+	Line, Column int
+	What         string
+	Key          string // in HCL, the key that lacks a value; must not appear in messages
+}
+
+// In returns the mistake as an error about the file name. format is "HCL" or "JSON".
+func (m *Mistake) In(name, format string) error {
+	return fmt.Errorf("%s:%d: not valid %s: %s (column %d)", name, m.Line, format, m.What, m.Column)
+}
+
+// LacksValue reports whether a key has nothing after its = or its colon.
+func (m *Mistake) LacksValue() bool { return m.What == missingValue }
+
+func mistakeAt(text []byte, offset int, what string) *Mistake {
+	offset = min(max(offset, 0), len(text))
+	line := text[1+bytes.LastIndexByte(text[:offset], '\n') : offset]
+	return &Mistake{Line: lineAt(text, offset), Column: 1 + utf8.RuneCount(line), What: what}
+}
+
+// What people get wrong in both formats.
+const (
+	openString   = "a string has no closing quote in its line"
+	badEscape    = `a backslash in a string begins no valid escape: write \\ for a backslash`
+	singleQuotes = "strings need double quotes, not single ones"
+	innerQuote   = `a quote in a string needs a backslash before it: write \"`
+	bareValue    = "a value needs double quotes, unless it is a number, true or false"
+	missingValue = "a key has no value"
+	missingComma = "a comma is missing before this element"
+	extraComma   = "there is a comma too many"
+	semicolon    = "a semicolon separates nothing: write a comma"
+	template     = "{{ looks like a template that was not filled in; an address template needs double quotes"
+)
+
+// unclosed returns the mistake of a bracket that is never closed.
+func unclosed(text []byte, offset int) *Mistake {
+	if text[offset] == '[' {
+		return mistakeAt(text, offset, "this [ has no closing bracket ]")
+	}
+	return mistakeAt(text, offset, "this { has no closing brace }")
+}
+
+// HCLMistake returns the first mistake in an HCL text, or nil. It also finds mistakes that the library's parser accepts
+// silently: a key without a value at the end of the text or of a block, and a stray word before a block.
+func HCLMistake(text []byte) *Mistake {
+	c := hclChecker{text: bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))} // as the parser does
+	c.scanner = scanner.New(c.text)
+	c.scanner.Error = func(_ token.Pos, complaint string) { c.complaint = cmp.Or(c.complaint, complaint) }
+	isComplete := func() bool { return c.tok.Type == token.EOF && len(c.open) == 0 }
+	for c.next(); c.mistake == nil && !isComplete(); {
+		if inList := len(c.open) > 0 && c.text[c.open[len(c.open)-1]] == '['; inList {
+			c.element()
+		} else {
+			c.item()
+		}
+	}
+	return c.mistake
+}
+
+// hclChecker follows the grammar of HCL. It is not recursive, so any depth is safe.
+type hclChecker struct {
+	text      []byte
+	scanner   *scanner.Scanner
+	complaint string // the scanner's first error message
+	prev, tok token.Token
+	open      []int // offsets of the brackets that are open
+	mistake   *Mistake
+}
+
+// fail records a mistake at a token, unless an earlier mistake is recorded.
+func (c *hclChecker) fail(at token.Token, what string) {
+	if c.mistake == nil {
+		c.mistake = mistakeAt(c.text, at.Pos.Offset, what)
+	}
+}
+
+func (c *hclChecker) failUnclosed() {
+	if c.mistake == nil {
+		c.mistake = unclosed(c.text, c.open[len(c.open)-1])
+	}
+}
+
+// next reads the next token that is no comment.
+func (c *hclChecker) next() {
+	c.prev = c.tok
+	for c.tok = c.scanner.Scan(); c.tok.Type == token.COMMENT && c.complaint == ""; {
+		c.tok = c.scanner.Scan()
+	}
+	if c.complaint != "" {
+		c.fail(c.tok, c.badToken())
+	} else if c.tok.Type == token.STRING && strings.Contains(c.tok.Text, `\`) {
+		if _, err := strconv.Unquote(c.tok.Text); err != nil {
+			c.fail(c.tok, badEscape)
+		}
+	}
+}
+
+// badToken says what is wrong with a token that the scanner has refused.
+func (c *hclChecker) badToken() string {
+	followsKey := c.prev.Type == token.IDENT || c.prev.Type == token.STRING
+	switch text := c.tok.Text; {
+	case strings.Contains(c.complaint, "escape"):
+		return badEscape
+	case c.complaint == "literal not terminated" && strings.Contains(text, "${"):
+		return "a string has no closing quote, or a ${ without a }"
+	case c.complaint == "literal not terminated":
+		return openString
+	case c.complaint == "comment not terminated":
+		return "a comment that begins with /* has no closing */"
+	case c.complaint == "heredoc not terminated":
+		return "a heredoc has no closing line with its marker"
+	case strings.HasPrefix(text, "<<"):
+		return "a heredoc begins with <<, a marker and the end of the line"
+	case text == "'" || text == "`":
+		return singleQuotes
+	case text == ";":
+		return semicolon
+	case text == ":" && followsKey:
+		return "write = after a key, not a colon"
+	case c.tok.Type == token.STRING || c.tok.Type == token.HEREDOC:
+		return "a string has a character that HCL does not permit"
+	}
+	return bareValue
+}
+
+// glued returns the mistake if the current token follows a value without a space, as the s in 10s does. Otherwise it returns "".
+func (c *hclChecker) glued() string {
+	t := c.tok.Type
+	followsNumber := c.prev.Type == token.NUMBER || c.prev.Type == token.FLOAT
+	continuesWord := t.IsIdentifier() || t == token.SUB || t == token.PERIOD
+	switch {
+	case c.tok.Pos.Offset != c.prev.Pos.Offset+len(c.prev.Text): // the tokens do not touch
+	case c.prev.Type == token.STRING && t != token.STRING && t.IsIdentifier():
+		return innerQuote
+	case followsNumber && continuesWord:
+		return bareValue
+	}
+	return ""
+}
+
+// item reads the next item of a block or of the top level: a key with its value, or the end of the block.
+func (c *hclChecker) item() {
+	first, glued, keys := c.tok, c.glued(), 0
+	// A block may have labels after its key, so the parser would take a stray word for the key of the next block, and the real key
+	// for a label. The first word counts as stray if it is glued to the previous value, or if a word on a later line follows it.
+	stray := glued != ""
+	atKey := func() bool { return c.tok.Type == token.IDENT || c.tok.Type == token.STRING }
+	for ; c.mistake == nil && atKey(); keys++ {
+		isWordOnLaterLine := c.tok.Type == token.IDENT && c.tok.Pos.Line > first.Pos.Line
+		stray = stray || isWordOnLaterLine
+		c.next()
+	}
+	hasLabels := keys > 1 && !stray
+	mayBeginBlock := keys == 1 || hasLabels
+	switch t := c.tok.Type; {
+	case t == token.LBRACE && mayBeginBlock:
+		c.value()
+	case keys == 1 && t == token.ASSIGN:
+		c.next()
+		if !c.value() {
+			c.noValue(first)
+		}
+	case glued != "":
+		c.fail(first, glued)
+	case keys > 0:
+		c.fail(first, "a key has no = with a value after it, and no block; several values need [ ] around them")
+	case t == token.RBRACE && len(c.open) > 0:
+		c.close()
+	case t == token.RBRACE:
+		c.fail(first, "this } has no opening brace {")
+	case len(c.open) > 0 && t == token.EOF, len(c.open) > 0 && t == token.RBRACK:
+		c.failUnclosed()
+	case t == token.RBRACK:
+		c.fail(first, "this ] has no opening bracket [")
+	case t == token.COMMA:
+		c.fail(first, extraComma)
+	case t == token.LBRACE && bytes.Contains(c.text[max(first.Pos.Offset-1, 0):min(first.Pos.Offset+2, len(c.text))], []byte("{{")):
+		c.fail(first, template)
+	default:
+		c.fail(first, "a key is missing here")
+	}
+}
+
+// noValue names the mistake of a key whose = is followed by something that is no value.
+func (c *hclChecker) noValue(key token.Token) {
+	switch t := c.tok.Type; {
+	case t == token.ASSIGN:
+		c.fail(c.tok, "there is an = too many")
+	case c.tok.Pos.Line > c.prev.Pos.Line || t == token.EOF || t == token.RBRACE || t == token.COMMA:
+		c.fail(key, missingValue)
+		c.mistake.Key = cmp.Or(c.mistake.Key, strings.Trim(key.Text, `"`))
+	default:
+		c.fail(c.tok, bareValue)
+	}
+}
+
+// element reads the next element of a list, or the end of the list.
+func (c *hclChecker) element() {
+	at, glued := c.tok, c.glued()
+	// A comma must precede each element but the first. After an inner list, HCL needs none.
+	separated := c.prev.Type == token.LBRACK || c.prev.Type == token.COMMA || c.prev.Type == token.RBRACK
+	switch {
+	case at.Type == token.COMMA:
+		c.next()
+	case at.Type == token.RBRACK:
+		c.close()
+	case at.Type == token.EOF || at.Type == token.RBRACE:
+		c.failUnclosed()
+	case separated && c.value(): // value has read a valid element
+	case glued != "":
+		c.fail(at, glued)
+	case at.Type == token.ASSIGN:
+		c.fail(at, "a list has no keys: write { } around them")
+	case at.Type != token.IDENT && !separated:
+		c.fail(at, missingComma)
+	default:
+		if c.next(); c.tok.Type == token.ASSIGN || c.tok.Type == token.LBRACE { // the word is the next key, so the list lacks its ]
+			c.failUnclosed()
+		}
+		c.fail(at, bareValue)
+	}
+}
+
+// value reads a literal, or the bracket that opens a block or a list. It returns false for other tokens.
+func (c *hclChecker) value() bool {
+	switch t := c.tok.Type; {
+	case t == token.LBRACE || t == token.LBRACK:
+		c.open = append(c.open, c.tok.Pos.Offset)
+		c.next()
+	case t.IsLiteral():
+		c.next()
+		c.endValue()
+	default:
+		return false
+	}
+	return true
+}
+
+// close reads the bracket that ends a block or a list.
+func (c *hclChecker) close() {
+	c.open = c.open[:len(c.open)-1]
+	c.next()
+	c.endValue()
+}
+
+// endValue reads the comma that may follow a value.
+func (c *hclChecker) endValue() {
+	if c.tok.Type == token.COMMA {
+		c.next()
+	}
+}
+
+// JSONMistake returns the first mistake in a JSON text, or nil.
+func JSONMistake(text []byte) *Mistake {
+	var syntax *json.SyntaxError
+	if !errors.As(json.Unmarshal(text, new(json.RawMessage)), &syntax) {
+		return nil
+	}
+	says := func(words string) bool { return strings.Contains(syntax.Error(), words) }
+	at := max(int(syntax.Offset)-1, 0)
+	if says("unexpected end") {
+		at = len(text)
+	}
+	open, inString := openBrackets(text[:at])
+	before := bytes.TrimRight(text[:at], " \t\r\n") // the text up to the mistake, without white space at its end
+	var c byte                                      // the byte at the mistake, or 0 at the end of the text
+	if at < len(text) {
+		c = text[at]
+	}
+	closes := c == '}' || c == ']'
+	atLineEnd := c == '\n' || c == '\r' || c == 0
+	endsValue := closes || c == ','
+	colonInList := c == ':' && len(open) > 0 && text[open[len(open)-1]] == '['
+	// These characters show that the innermost open bracket should have been closed before them.
+	missesBracket := closes || c == 0 || colonInList
+	what := bareValue // the empty cases below keep this text
+	switch {
+	case says("max depth"):
+		what = "objects and lists are nested too deeply"
+	case says("escape"):
+		what = badEscape
+	case inString && atLineEnd:
+		what = openString
+	case inString:
+		what = `a string has a control character: write \t for a tab`
+	case len(before) == 0 && c == 0:
+		what = "the text is empty"
+	case says("after top-level") && closes:
+		what = "this bracket closes nothing"
+	case says("after top-level"):
+		what = "there is text after the end of the document: is a closing bracket too many, or the first { missing?"
+	case closes && bytes.HasSuffix(before, []byte(",")):
+		at, what = len(before)-1, extraComma
+	case endsValue && bytes.HasSuffix(before, []byte(":")):
+		what = missingValue
+	case says("after object key") && !says("pair"):
+		what = "a key needs a colon and a value after it"
+	case says("in literal") || says("numeric literal"):
+	case len(open) > 0 && missesBracket:
+		return unclosed(text, open[len(open)-1])
+	case c == '\'' || c == '`':
+		what = singleQuotes
+	case c == ';':
+		what = semicolon
+	case c == ',':
+		what = extraComma
+	case c == '{' && bytes.HasSuffix(text[:at], []byte("{")):
+		what = template
+	case says("beginning of object key"):
+		what = "a key in double quotes is missing here"
+	case says("beginning of value"):
+	case len(before) < at || c == '"' || c == '{' || c == '[':
+		what = missingComma
+	case bytes.HasSuffix(before, []byte(`"`)):
+		what = innerQuote
+	}
+	return mistakeAt(text, at, what)
+}
+
+// openBrackets scans a valid prefix of a JSON text. It returns the offsets of the brackets that are still open at the end,
+// and whether the prefix ends inside a string.
+func openBrackets(text []byte) (open []int, inString bool) {
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '"':
+			inString = !inString
+		case inString && c == '\\':
+			i++
+		case inString:
+		case c == '{' || c == '[':
+			open = append(open, i)
+		case c == '}' || c == ']':
+			open = open[:len(open)-1]
+		}
+	}
+	return open, inString
+}

@@ -1,0 +1,263 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/hashicorp/yamux"
+
+	"lictor/rpc/wire"
+)
+
+// This file makes calls over the sessions of a Pool.
+
+// maxSessions is how many sessions one call tries. One is not enough, because a reload may retire a session while the call
+// waits for it. There is a limit, because a server that closes every connection must not be dialled forever.
+const maxSessions = 4
+
+// errHangsUp means that no session lasted long enough to open a stream.
+var errHangsUp = errors.New("the server closes connections as soon as they are open: its log says why")
+
+// acquire returns a stream to t for one call, and the pool entry of its session. If the session takes no new calls, acquire tries a
+// new one, up to maxSessions.
+//
+// It registers pending with the liveness monitor of the entry. After a success, the caller must remove pending from the monitor.
+func (p *Pool) acquire(ctx context.Context, t Target, pending *pendingCall) (*poolEntry, *callStream, error) {
+	lastEndReason := errHangsUp
+	for tried := 1; ; tried++ {
+		e, lastDialErr, err := p.entryFor(t)
+		if err != nil {
+			return nil, nil, err
+		}
+		e.monitor.add(pending)
+		s, err := e.session(ctx, lastDialErr)
+		if err == nil {
+			var cs *callStream
+			cs, err = s.stream(ctx, time.Duration(p.callTimeout.Load()))
+			if err == nil {
+				return e, cs, nil
+			}
+			if errors.Is(err, errRetired) {
+				s.retire(p.cfg.DrainGrace) // the next iteration dials a new session
+				lastEndReason, _ = s.endReason(errHangsUp)
+			}
+		}
+		e.monitor.remove(pending)
+		if wasAbandoned(ctx) {
+			return nil, nil, unreached{silentError(t)}
+		}
+		if !errors.Is(err, errRetired) {
+			return nil, nil, err
+		}
+		if ctx.Err() != nil {
+			return nil, nil, ctx.Err()
+		}
+		if tried == maxSessions {
+			p.logLost(t, lastEndReason)
+			return nil, nil, fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, lastEndReason)
+		}
+	}
+}
+
+// wasAbandoned reports whether the context of a call was cancelled because its connection is silent.
+func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errSilentServer) }
+
+// maxResponseHeader bounds the header of a response, error text included.
+const maxResponseHeader = 64 << 10
+
+// Call calls method on t and decodes the answer into reply. A nil reply discards the answer. Call returns when the answer
+// arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies.
+//
+// A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
+// If the pool has a Router, a silent connection that the router abandons also counts as lost.
+func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
+	return p.call(ctx, t, method, args, reply, &pendingCall{})
+}
+
+// maxIntroduction limits how long a call is retried with the Introducer, even if the server keeps reporting new addresses.
+const maxIntroduction = 10 * time.Second
+
+// call implements Call. The caller sets the fields canFailOver and probe of pending.
+//
+// If the server refuses the call because it knows no member at this agent's address, call lets the Introducer announce that address,
+// and sends the call again.
+func (p *Pool) call(ctx context.Context, t Target, method string, args, reply any, pending *pendingCall) error {
+	for begun := time.Now(); ; {
+		err := p.attempt(ctx, t, method, args, reply, pending)
+		// A server that does not know the caller has not run the call. Status.CallerAddress is exempt, because Introduce calls it.
+		needsIntroduction := errors.Is(err, wire.ErrUnknownCaller) && method != wire.MethodStatusCallerAddress
+		mayIntroduce := needsIntroduction && p.cfg.Introducer != nil && time.Since(begun) <= maxIntroduction
+		if !mayIntroduce || !p.cfg.Introducer.Introduce(ctx, t) {
+			return err
+		}
+		pending = &pendingCall{canFailOver: pending.canFailOver, probe: pending.probe}
+	}
+}
+
+// attempt sends a call once.
+func (p *Pool) attempt(ctx context.Context, t Target, method string, args, reply any, pending *pendingCall) error {
+	ctx, pending.interrupt = context.WithCancelCause(ctx)
+	defer pending.interrupt(nil)
+	pending.urgency, pending.repeatable = urgencyOf(method, args), wire.Methods[method].Repeatable
+	e, cs, err := p.acquire(ctx, t, pending)
+	if err != nil {
+		return notSent{err}
+	}
+	defer e.monitor.remove(pending)
+	s := e.s
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()))
+	}
+	// A write that is lost in a dead connection cannot be repeated, so the server must first prove that it is alive. A probe
+	// always pings, to measure the round trip time.
+	if !pending.repeatable || pending.probe {
+		if err := e.confirmAlive(ctx, deadline, pending.probe); err != nil {
+			return notSent{p.failCall(ctx, s, cs, method, err)}
+		}
+	}
+	pending.sent.Store(true)
+	cs.SetDeadline(deadline)
+	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
+	cs.seq++
+	body := withDatacenter(method, withRemainingWait(args), t.Datacenter)
+	err = cs.w.exchange(cs, requestHeader{method, cs.seq}, body, p.cfg.ReplyBytes, reply)
+	// If ctx ended just as the answer arrived, the AfterFunc may still set the deadline later, and so break the next call.
+	deadlineIsSafe := stop()
+	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService)
+	reusable := deadlineIsSafe && !serverClosesStream
+	if err != nil && !isRemote(err) {
+		return p.failSentCall(ctx, s, cs, method, err)
+	}
+	s.conn.noteAnswer()
+	if reusable {
+		s.put(cs)
+	} else {
+		s.drop(cs)
+	}
+	return err
+}
+
+// confirmAlive waits until the server has proved that it is alive. It returns nil if a request may be sent. Without alwaysPing, bytes
+// that have just arrived are proof enough (see livenessMonitor.confirmAlive).
+func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, alwaysPing bool) error {
+	if answered := e.monitor.confirmAlive(alwaysPing); answered != nil {
+		timer := time.NewTimer(time.Until(deadline))
+		defer timer.Stop()
+		select {
+		case <-answered:
+		case <-ctx.Done():
+		case <-timer.C:
+			return os.ErrDeadlineExceeded
+		}
+	}
+	connEnded := e.s.conn.failed.Load() != nil || e.s.mux.IsClosed()
+	if connEnded {
+		e.s.close()
+		return io.EOF
+	}
+	return ctx.Err()
+}
+
+// exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
+// limit bytes. It is decoded into reply, unless reply is nil.
+func (w *wireState) exchange(conn io.Writer, request requestHeader, args any, limit int, reply any) (err error) {
+	if err := w.compose(&request, args); err != nil {
+		return notSent{unfit{err}}
+	}
+	if _, err := conn.Write(w.out.b); err != nil {
+		return err
+	}
+	var response responseHeader
+	switch err := w.readHeader(maxResponseHeader, nil, &response); {
+	case overLimit(err): // the error text in a header can quote a large request
+		return unfit{err}
+	case err != nil:
+		return err
+	}
+	if response.Seq != request.Seq {
+		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
+	}
+	w.scan.reset(limit, maxReplyElements)
+	w.scan.anyDepth = true // the decoder applies the depth limit for stored data
+	w.body, err = readObject(w.br, w.body[:0], &w.scan, nil, nil)
+	switch {
+	case overLimit(err):
+		const advice = "the answer has more than %d bytes or %d names and values: ask for less at a time"
+		return unfit{fmt.Errorf(advice, limit, maxReplyElements)}
+	case err != nil:
+		return unexpected(err)
+	case response.Error != "":
+		return RemoteError(response.Error)
+	case reply == nil:
+		return nil
+	}
+	if err := w.decode(w.body, reply); err != nil {
+		return unfit{err}
+	}
+	return nil
+}
+
+// callOnce makes one call over a dedicated connection, and closes the connection. It gives up when ctx ends.
+func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any) error {
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	w := getWire(conn)
+	defer w.release()
+	return w.exchange(conn, requestHeader{method, 1}, args, ShortBody, reply)
+}
+
+// failSentCall is like failCall, for a request that may have been sent. If a write has lost its answer, the error says that
+// the outcome is unknown.
+func (p *Pool) failSentCall(ctx context.Context, s *session, cs *callStream, method string, err error) error {
+	err = p.failCall(ctx, s, cs, method, err)
+	if Lost(err) && !wire.Methods[method].Repeatable {
+		return fmt.Errorf("%w: %w", err, wire.ErrOutcomeUnknown)
+	}
+	return err
+}
+
+// failCall closes the stream of a failed call and returns an error that explains the failure.
+// If the connection is at fault, it also closes or retires the session.
+func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method string, err error) error {
+	if errors.Is(err, yamux.ErrConnectionWriteTimeout) {
+		s.close() // yamux would leave the session open, and its readers waiting
+	}
+	s.drop(cs)
+	t := s.target
+	named := func(cause error) error { return fmt.Errorf("rpc: %s on %s (%s): %w", method, t.Name, t.Addr, cause) }
+	switch {
+	case NotSent(err):
+		return err
+	case Unfit(err):
+		return named(err)
+	case wasAbandoned(ctx):
+		return lost{named(errSilentServer)}
+	case ctx.Err() != nil:
+		return named(ctx.Err())
+	case deadlinePassed(ctx):
+		return named(context.DeadlineExceeded)
+	case isTimeout(err) || errors.Is(err, yamux.ErrTimeout):
+		return lost{named(fmt.Errorf("no answer in time: %w", err))}
+	}
+	// The remaining errors mean that the stream or the whole connection has ended.
+	switch {
+	case s.mux.IsClosed():
+		s.retire(p.cfg.DrainGrace)
+	case errors.Is(err, io.EOF): // the server has closed this stream, but may still answer calls on other streams
+		s.retire(noLimit)
+	}
+	reason, refused := s.endReason(err)
+	if s.mux.IsClosed() {
+		p.logLost(t, reason)
+	}
+	if refused {
+		return notSent{named(reason)}
+	}
+	return lost{named(reason)}
+}

@@ -1,0 +1,187 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file opens dedicated connections, which are not part of a pooled session.
+
+// Dial opens a connection for another protocol of the port, such as ByteRaft or
+// ByteSnapshot. It uses TLS if the settings ask for it, or if the pool's session to t
+// uses TLS because the server refuses plaintext. The caller closes the connection.
+//
+// If the pool has a Router, a connection for snapshots or gRPC is closed when its server goes silent.
+func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, error) {
+	conf, err := p.outgoing(t)
+	mayFallBack := err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
+	if mayFallBack {
+		conf, err = p.fallbackFor(ctx, t, protocol)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return p.dialWith(ctx, t, protocol, conf)
+}
+
+// fallbackFor is for an agent that has verify_outgoing off, but could use TLS. It returns the TLS settings for t if the pooled
+// session to t has fallen back to TLS (see Pool.connect), and otherwise nil. It opens the session if necessary.
+func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
+	e, lastDialErr, err := p.entryFor(t)
+	if err != nil {
+		return nil, err
+	}
+	isInUse := e.dialled() && e.err == nil && e.s.conn.answered.Load()
+	if !isInUse {
+		// Open the session with a ping, because the server would log a session without any request as suspicious.
+		if err := p.call(ctx, t, wire.MethodStatusPing, struct{}{}, nil, &pendingCall{canFailOver: needsWatchdog(protocol)}); err != nil {
+			return nil, err
+		}
+		e, lastDialErr, err = p.entryFor(t)
+		if err != nil {
+			return nil, err
+		}
+	}
+	s, err := e.session(ctx, lastDialErr)
+	if err != nil || s.tls == nil {
+		return nil, err
+	}
+	return p.cfg.TLS.FallbackRPC(), nil
+}
+
+// DialVerified is like Dial, but always uses TLS. It verifies that the server belongs to the
+// datacenter of t, whatever the verify settings are.
+func (p *Pool) DialVerified(ctx context.Context, t Target, protocol byte) (net.Conn, error) {
+	if p.cfg.TLS == nil {
+		return nil, tlsutil.ErrNoCertificate
+	}
+	conf, err := p.cfg.TLS.VerifyingRPC(t.Datacenter)
+	if err != nil {
+		return nil, err
+	}
+	return p.dialWith(ctx, t, protocol, conf)
+}
+
+// CallVerified makes one call to t over a new connection from DialVerified. So each end identifies the other by its
+// certificate, even if verify_outgoing and verify_incoming are off.
+func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, reply any) error {
+	conn, err := p.DialVerified(ctx, t, ByteRPC)
+	if err != nil {
+		return notSent{err}
+	}
+	return callOnce(ctx, conn, method, args, reply)
+}
+
+// dialWith opens a connection for Dial. conf is nil for plaintext.
+func (p *Pool) dialWith(ctx context.Context, t Target, protocol byte, conf *tls.Config) (net.Conn, error) {
+	if needsWatchdog(protocol) && p.router.Load() != nil {
+		return p.dialWithWatchdog(ctx, t, protocol, conf)
+	}
+	conn, err := p.dialWithoutWatchdog(ctx, t, protocol, conf)
+	if err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// dialWithoutWatchdog opens a dedicated connection, and counts it.
+func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte, conf *tls.Config) (*dialledConn, error) {
+	conn, tlsConn, err := p.dial(ctx, t, protocol, conf)
+	if err != nil && wasAbandoned(ctx) {
+		return nil, unreached{silentError(t)}
+	}
+	if err != nil {
+		return nil, p.explainDialError(t, err)
+	}
+	d := &dialledConn{p: p, target: t, protocol: protocol, plaintext: tlsConn == nil, watchedConn: watchedConn{Conn: conn}}
+	p.count(&d.watchedConn, t, tlsConn != nil, allTroubles)
+	return d, nil
+}
+
+// dialledConn is a dedicated connection. Only its first read shows whether the server accepts it: with TLS 1.3, the client's
+// handshake ends before the server has checked the client's certificate.
+type dialledConn struct {
+	watchedConn
+	p              *Pool
+	target         Target
+	protocol       byte
+	plaintext      bool
+	logRefusalOnce sync.Once
+
+	stopWatchdog context.CancelFunc // nil if the connection has no watchdog
+	transferred  atomic.Int64       // bytes read and written
+	abandoned    atomic.Bool        // the watchdog has closed the connection
+}
+
+func (c *dialledConn) Write(b []byte) (int, error) {
+	n, err := c.watchedConn.Write(b)
+	c.transferred.Add(int64(n))
+	if err != nil && c.abandoned.Load() {
+		err = lost{silentError(c.target)}
+	}
+	return n, err
+}
+
+// Read reads from the connection. It replaces the error with a better explanation in two cases: the watchdog has closed the
+// connection, or the server has closed it before its first answer.
+func (c *dialledConn) Read(b []byte) (int, error) {
+	n, err := c.watchedConn.Read(b)
+	if n > 0 {
+		c.noteAnswer()
+		c.transferred.Add(int64(n))
+	}
+	if err != nil && c.abandoned.Load() {
+		return n, lost{silentError(c.target)}
+	}
+	if c.answered.Load() {
+		return n, err
+	}
+	closedByServer := hungUp(err) || isAlert(err)
+	if !closedByServer {
+		return n, err
+	}
+	e := c.explainEnd(err)
+	c.logRefusalOnce.Do(func() { c.p.logLost(c.target, e) })
+	return n, e
+}
+
+// explainEnd returns the likely reason why the server has closed the connection without an answer.
+func (c *dialledConn) explainEnd(err error) *endError {
+	if c.plaintext {
+		d := refusedPlaintext
+		if c.protocol == ByteRaft {
+			d.Reason += "; or it does not have our address as that of a server"
+		}
+		return &endError{d, err}
+	}
+	if isAlert(err) {
+		return &endError{c.p.cfg.TLS.Diagnose(err, outgoingConn), err}
+	}
+	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}
+	if role := c.p.cfg.TLS.RPC().CertRole; c.protocol == ByteRaft && role != tlsutil.RoleServer {
+		d.Kind = tlsutil.KindRole
+		d.Reason += fmt.Sprintf(" (Raft is for servers of its datacenter, and the role of our certificate is %q)", role)
+		d.Fix = "give this agent a certificate that makes it a server (tls cert create -server)"
+	}
+	return &endError{d, err}
+}
+
+// Close stops the watchdog, and closes the connection in the background. TLS first sends an alert, which blocks for 5 s if the server
+// does not read.
+func (c *dialledConn) Close() error {
+	if c.stopWatchdog != nil {
+		c.stopWatchdog()
+	}
+	go c.watchedConn.Close()
+	return nil
+}
+
+// CloseWrite tells the server that no more data follows.
+func (c *dialledConn) CloseWrite() error { return CloseWrite(c.Conn) }

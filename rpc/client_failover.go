@@ -1,0 +1,215 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file decides what happens to the calls on a silent connection (see client_liveness.go).
+//
+//   - New calls go to other servers at once.
+//   - Repeatable and unsent calls move as soon as another connection works. If no connection works, they lose nothing by
+//     waiting.
+//   - A write that was sent cannot move, so abandoning it fails the call. The router does that at once if the server has
+//     been replaced as the leader, or if gossip has dropped the server. Otherwise it waits for the adaptiveTimeout.
+
+const (
+	// searchStagger is how long the search for a working server waits before it also asks the next server. It keeps the
+	// clients of a failed server from all connecting to all other servers.
+	searchStagger = 200 * time.Millisecond
+	// searchPause is the time between two searches while calls wait on a silent connection.
+	searchPause = 100 * time.Millisecond
+	// After a failed search, the pause grows by a random time of up to searchShare for each agent of the cluster.
+	// maxSearchSpread limits that time.
+	searchShare, maxSearchSpread = 2 * time.Millisecond, 15 * time.Second
+	// remoteLeaderFor is the minimum time between two queries for the leader of another datacenter.
+	remoteLeaderFor = 10 * time.Second
+)
+
+// failOver moves or abandons the calls of a silent connection. check is the ping or dial that has no answer.
+// failOver returns when check is answered, or the connection ends.
+func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
+	r.setSilent(monitor.target, true)
+	for {
+		pause := searchPause
+		switch {
+		case !monitor.hasCalls(): // no call needs another server
+		case r.findWorking(check.ctx, monitor.target):
+			monitor.moveSafeCalls(check)
+			if time.Since(check.asked) >= r.pool.abandonAfter.limit() {
+				monitor.abandon(check)
+			}
+		default:
+			pause = pauseAfterFailedSearch(r.opts.Nodes())
+		}
+		if !sleep.For(check.ctx, pause) {
+			return
+		}
+	}
+}
+
+// pauseAfterFailedSearch returns how long an agent waits after no server has answered. The servers may be silent because they
+// are overloaded, and each search costs each server a TLS handshake. So the pause is random, and grows with the number of
+// nodes.
+func pauseAfterFailedSearch(nodes int) time.Duration {
+	spread := min(time.Duration(nodes)*searchShare, maxSearchSpread)
+	return searchPause + rand.N(spread+1)
+}
+
+// findWorking reports whether any server in the datacenter of silent answers. It prefers that server for later calls, and
+// records the leader that it names. The silent server is asked last, over a new connection, because a firewall may have
+// dropped only the old connection.
+func (r *Router) findWorking(ctx context.Context, silent Target) bool {
+	dc := silent.Datacenter
+	servers := slices.DeleteFunc(r.Servers(dc), func(t Target) bool { return t.Addr == silent.Addr })
+	servers = append(servers, silent)
+	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
+	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.silentAfter()+time.Duration(len(servers))*searchStagger)
+	defer cancel()
+	t, leader, err := r.firstToNameLeader(ctx, servers)
+	if err != nil {
+		return false
+	}
+	r.setSilent(t, false)
+	r.prefer(dc, t)
+	r.SetLeaderAddr(dc, leader)
+	return true
+}
+
+// firstToNameLeader asks servers for the leader, and returns the first answer. It asks the next server after searchStagger, or
+// when a call fails.
+func (r *Router) firstToNameLeader(ctx context.Context, servers []Target) (from Target, leader string, err error) {
+	type answer struct {
+		from   Target
+		leader string
+		err    error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer cancel() // before the wait
+	answers := make(chan answer, len(servers))
+	for asked, failed := 0, 0; failed < len(servers); {
+		var next <-chan time.Time
+		if asked < len(servers) {
+			t := servers[asked]
+			calls.Go(func() {
+				leader, err := r.leaderAt(ctx, t)
+				answers <- answer{t, leader, err}
+			})
+			asked++
+			next = time.After(searchStagger)
+		}
+		select {
+		case <-next:
+		case a := <-answers:
+			if a.err == nil {
+				return a.from, a.leader, nil
+			}
+			if ctx.Err() != nil { // a call to the next server would still open a connection
+				return Target{}, "", a.err
+			}
+			err = a.err
+			failed++
+		}
+	}
+	return Target{}, "", err
+}
+
+// leaderAt returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
+func (r *Router) leaderAt(ctx context.Context, t Target) (addr string, err error) {
+	err = r.pool.call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr, &pendingCall{probe: true})
+	if isRemote(err) && !errors.Is(err, wire.ErrStopping) {
+		return "", nil
+	}
+	return addr, err
+}
+
+// setSilent records whether a server is silent. A silent server moves to the end of its list, and is not preferred as the leader.
+func (r *Router) setSilent(t Target, silent bool) {
+	r.mu.Lock()
+	changed := r.silent[t] != silent && slices.Contains(r.servers[t.Datacenter], t)
+	switch {
+	case !changed:
+	case silent:
+		r.silent[t] = true
+	default:
+		delete(r.silent, t)
+	}
+	r.mu.Unlock()
+	if silent {
+		r.demote(t.Datacenter, t)
+	}
+	if changed && silent && r.pool.logLimit.Allow("silent", t.Addr) {
+		r.pool.log.Info("a server has not answered for a second, so calls prefer the others", "server", t.Name, "addr", t.Addr)
+	}
+}
+
+func (r *Router) isSilent(t Target) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.silent[t]
+}
+
+// SetLeaderAddr is like SetLeader, for any datacenter and with the RPC address of the leader. It ignores "".
+func (r *Router) SetLeaderAddr(dc, addr string) {
+	if addr == "" {
+		return
+	}
+	if dc == r.local {
+		r.mu.Lock()
+		r.leader = r.targetLocked(dc, addr).Name
+		r.mu.Unlock()
+	}
+	r.noteLeader(dc, addr)
+}
+
+// noteLeader records the leader of dc. If the leader has changed, the calls to the old leader end unless it answers a ping.
+func (r *Router) noteLeader(dc, addr string) {
+	r.mu.Lock()
+	oldLeader := r.lastLeaders[dc]
+	r.lastLeaders[dc] = addr
+	r.mu.Unlock()
+	if oldLeader != "" && oldLeader != addr {
+		r.pool.suspect(dc, oldLeader)
+	}
+}
+
+// learnRemoteLeader asks t for the leader of its datacenter, in the background and at most once in remoteLeaderFor. Gossip
+// does not announce remote leaders. The router must know the leader to notice that a write waits for a server that has been
+// replaced.
+func (r *Router) learnRemoteLeader(t Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.askedRemote[t.Datacenter]) < remoteLeaderFor {
+		return
+	}
+	r.askedRemote[t.Datacenter] = time.Now()
+	go func() {
+		ctx, cancel := context.WithTimeout(r.pool.base, pingTimeout)
+		defer cancel()
+		if addr, err := r.leaderAt(ctx, t); err == nil {
+			r.SetLeaderAddr(t.Datacenter, addr)
+		}
+	}()
+}
+
+// suspect is called when gossip has dropped a server, or another server has replaced it as the leader. Each connection to that server
+// is abandoned, unless the server answers a ping (see livenessMonitor.suspect). p may be nil.
+func (p *Pool) suspect(dc, addr string) {
+	if p == nil {
+		return
+	}
+	for key := range p.monitors.Range {
+		if monitor := key.(*livenessMonitor); monitor.target.Addr == addr && monitor.target.Datacenter == dc {
+			monitor.suspect()
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net/netip"
+	"time"
+)
+
+// joiningTimeout limits a call of a joining agent, including the dial.
+const joiningTimeout = 30 * time.Second
+
+// joiningDialTimeout limits how long an unreachable server keeps the agent from trying the next server.
+const joiningDialTimeout = 10 * time.Second
+
+// CallJoining makes one call to the server at addr, over a connection for joining agents. Such an agent has no valid
+// certificate yet; conf says which servers it trusts. from is the source address; the zero address means any.
+//
+// A RemoteError comes from the handler. After any other error the call may have run.
+func CallJoining(ctx context.Context, from netip.Addr, addr string, conf *tls.Config, method string, args, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, joiningTimeout)
+	defer cancel()
+	dialing, stop := context.WithTimeout(ctx, joiningDialTimeout)
+	raw, err := dialTCP(dialing, addr, from)
+	stop()
+	if err != nil {
+		return err
+	}
+	defer raw.Close()
+	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteJoining}}, conf)
+	if err := clientHandshake(ctx, conn); err != nil {
+		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
+	}
+	err = callOnce(ctx, conn, method, args, reply)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("rpc: %s on %s: %w", method, addr, context.Cause(ctx))
+	}
+	return err
+}

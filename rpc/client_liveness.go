@@ -1,0 +1,392 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// This file detects a connection that has gone silent. A frozen server, a machine that is off, and a firewall that drops
+// packets do not close the connection. So while calls wait on a quiet connection, its livenessMonitor pings the server. The
+// connection is silent if no byte arrives within silentAfter. Silence alone ends no call: client_failover.go decides what
+// happens to the calls.
+
+// urgency says how soon a waiting call makes the monitor ping the server.
+type urgency int
+
+const (
+	urgencyImmediate urgency = iota // the call expects an answer at once
+	urgencyBlocking                 // a blocking query
+	// urgencyBackground is for the blocking query Secure.Plan, which every idle agent has open. It causes no pings, and relies on the
+	// keep-alive and on gossip.
+	urgencyBackground
+	numUrgencies
+)
+
+const (
+	// The monitor pings after the connection has been quiet for immediatePing, or for pacing.blockingPing if no call is that urgent.
+	immediatePing = 250 * time.Millisecond
+	// silentAfter is how long a server may take for a ping or a handshake before its connection counts as silent. In a large cluster,
+	// pacing can extend that.
+	silentAfter = time.Second
+	// A write is sent without a ping if bytes have arrived within trustedFor plus trustedTrips round trips. So a caller that
+	// writes continuously spends only a small part of its time on pings.
+	trustedFor   = 100 * time.Millisecond
+	trustedTrips = 20
+)
+
+// urgencyOf returns the urgency of a call.
+func urgencyOf(method string, args any) urgency {
+	switch {
+	case !isBlocking(args):
+		return urgencyImmediate
+	case method == wire.MethodSecurePlan:
+		return urgencyBackground
+	}
+	return urgencyBlocking
+}
+
+// errSilentServer ends a call that has waited on a silent connection.
+var errSilentServer = errors.New("the server does not answer")
+
+// livenessMonitor watches one connection, from the start of its dial until it closes. Its methods may be called from any goroutine.
+type livenessMonitor struct {
+	pool         *Pool
+	target       Target
+	created      time.Time
+	lastReceived atomic.Int64 // when the last bytes arrived, as the time since created; negative before the first bytes
+	checking     atomic.Bool  // check is not nil; lets a read avoid the lock
+
+	mu      sync.Mutex // guards the fields below
+	session *session   // nil during the dial
+	calls   map[*pendingCall]struct{}
+	waiting [numUrgencies]int // the number of calls of each urgency
+	// lastImmediateCall is when the last call of urgencyImmediate began, as the time since created.
+	lastImmediateCall time.Duration
+	timer             *time.Timer    // runs pingIfQuiet
+	due               time.Time      // when the timer fires; zero if it is stopped
+	check             *livenessCheck // nil if no check is open
+	minRTT            time.Duration  // the shortest round trip of a ping; valid if hasRTT is set
+	hasRTT            bool
+	closed            bool
+}
+
+// livenessCheck is a ping or a dial that has no answer yet. Any byte from the server counts as the answer.
+type livenessCheck struct {
+	asked time.Time
+	ctx   context.Context // ends with the answer, or with the connection
+	end   context.CancelFunc
+	timer *time.Timer // calls markSilent
+
+	// livenessMonitor.mu guards these fields.
+	silent    bool // silentAfter has passed
+	suspected bool // gossip or Raft says that the server has failed, or that it has been replaced as the leader
+}
+
+// pendingCall is a call that waits for a connection, or for its answer.
+type pendingCall struct {
+	urgency urgency
+	// canFailOver means that the caller can go on with another server. If the connection is silent and another one works, such a call
+	// is interrupted with errSilentServer, provided that it is unsent or repeatable.
+	canFailOver bool
+	// repeatable means that the call may run twice without harm (see wire.Facts).
+	repeatable bool
+	// probe means that the call only tests the connection. The router does not search another server for it.
+	probe bool
+
+	sent atomic.Bool // the request may have been sent
+	// interrupt cancels the context of the call.
+	interrupt context.CancelCauseFunc
+}
+
+// newLivenessMonitor returns the monitor of a connection whose dial begins now. The dial is its first check.
+func newLivenessMonitor(pool *Pool, t Target) *livenessMonitor {
+	m := &livenessMonitor{pool: pool, target: t, created: time.Now(), calls: map[*pendingCall]struct{}{}}
+	m.lastReceived.Store(-int64(time.Hour))
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.startCheckLocked()
+	return m
+}
+
+// connected records that the dial has succeeded. A TLS handshake proves that the server runs. A TCP handshake does not,
+// because the kernel answers it.
+func (m *livenessMonitor) connected(s *session) {
+	if s.tls != nil {
+		m.noteReceived()
+	}
+	m.mu.Lock()
+	m.session = s
+	m.endCheckLocked()
+	m.scheduleLocked(immediatePing)
+	m.mu.Unlock()
+	s.conn.monitor.Store(m)
+	if s.conn.failed.Load() != nil { // the read failed before the connection had its monitor
+		m.close()
+	}
+}
+
+// noteReceived records that bytes have arrived, which answers the open check.
+func (m *livenessMonitor) noteReceived() {
+	m.lastReceived.Store(int64(time.Since(m.created)))
+	if !m.checking.Load() {
+		return
+	}
+	m.mu.Lock()
+	wasSilent := m.isSilentLocked()
+	m.endCheckLocked()
+	m.scheduleLocked(immediatePing)
+	m.mu.Unlock()
+	if r := m.pool.router.Load(); wasSilent && r != nil {
+		r.setSilent(m.target, false)
+	}
+}
+
+// quietFor returns the time since the last bytes arrived.
+func (m *livenessMonitor) quietFor() time.Duration {
+	return time.Since(m.created) - time.Duration(m.lastReceived.Load())
+}
+
+// close is called when the connection has ended, or the dial has failed.
+func (m *livenessMonitor) close() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.closed = true
+	m.endCheckLocked()
+	if m.timer != nil {
+		m.timer.Stop()
+	}
+	m.pool.monitors.Delete(m)
+}
+
+// add registers a call, until remove.
+func (m *livenessMonitor) add(call *pendingCall) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.calls[call] = struct{}{}
+	m.waiting[call.urgency]++
+	switch call.urgency {
+	case urgencyImmediate:
+		m.lastImmediateCall = time.Since(m.created)
+		m.scheduleLocked(immediatePing)
+	case urgencyBlocking:
+		m.scheduleLocked(m.pool.pacing.blockingPing())
+	}
+}
+
+func (m *livenessMonitor) remove(call *pendingCall) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.calls, call)
+	m.waiting[call.urgency]--
+}
+
+// scheduleLocked makes pingIfQuiet run after d at the latest.
+func (m *livenessMonitor) scheduleLocked(d time.Duration) {
+	due := time.Now().Add(d)
+	isScheduled := !m.due.IsZero() && !m.due.After(due)
+	switch {
+	case m.closed, isScheduled:
+		return
+	case m.timer == nil:
+		m.timer = time.AfterFunc(d, m.pingIfQuiet)
+	default:
+		m.timer.Reset(d)
+	}
+	m.due = due
+}
+
+// pingIfQuiet pings if the connection has been quiet for too long. An unanswered call of urgencyImmediate counts even if its
+// caller has given up. Otherwise a caller with a short timeout would use a dead connection again and again.
+func (m *livenessMonitor) pingIfQuiet() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.due = time.Time{}
+	var limit time.Duration
+	quietSinceImmediateCall := m.lastImmediateCall > time.Duration(m.lastReceived.Load())
+	switch {
+	case m.waiting[urgencyImmediate] > 0, quietSinceImmediateCall:
+		limit = immediatePing
+	case m.waiting[urgencyBlocking] > 0:
+		limit = m.pool.pacing.blockingPing()
+	default:
+		return
+	}
+	if left := limit - m.quietFor(); left > 0 {
+		m.scheduleLocked(left)
+		return
+	}
+	m.startCheckLocked()
+}
+
+// startCheckLocked returns the open check. If there is none, it starts one with a ping. It returns nil if the connection has ended.
+func (m *livenessMonitor) startCheckLocked() *livenessCheck {
+	if m.check != nil || m.closed {
+		return m.check
+	}
+	check := &livenessCheck{asked: time.Now()}
+	check.ctx, check.end = context.WithCancel(m.pool.base)
+	check.timer = time.AfterFunc(m.pool.pacing.silentAfter(), func() { m.markSilent(check) })
+	m.check = check
+	m.checking.Store(true)
+	if m.session != nil {
+		go m.ping(m.session)
+	}
+	return check
+}
+
+func (m *livenessMonitor) endCheckLocked() {
+	if check := m.check; check != nil {
+		check.timer.Stop()
+		check.end()
+		m.pool.pacing.noteWait(time.Since(check.asked))
+	}
+	m.check = nil
+	m.checking.Store(false)
+}
+
+// ping sends a ping, and measures its round trip.
+func (m *livenessMonitor) ping(s *session) {
+	begun := time.Now()
+	if _, err := s.mux.Ping(); err != nil {
+		return
+	}
+	took := time.Since(begun)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.hasRTT || took < m.minRTT {
+		m.minRTT, m.hasRTT = took, true
+	}
+	m.pool.abandonAfter.notePing(took, m.minRTT)
+}
+
+// confirmAlive pings the server, unless bytes have arrived a moment ago and alwaysPing is false. It returns a channel that is
+// closed when the server answers or the connection ends, or nil if there is nothing to wait for.
+func (m *livenessMonitor) confirmAlive(alwaysPing bool) <-chan struct{} {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	isTrusted := m.check == nil && m.quietFor() <= trustedFor+trustedTrips*m.minRTT
+	if isTrusted && !alwaysPing {
+		return nil
+	}
+	if check := m.startCheckLocked(); check != nil {
+		return check.ctx.Done()
+	}
+	return nil
+}
+
+// markSilent runs when a check has had no answer for silentAfter. It abandons the connection if the server is suspected. It then lets
+// the router handle the calls, and returns only when the check has ended.
+func (m *livenessMonitor) markSilent(check *livenessCheck) {
+	m.mu.Lock()
+	if m.check != check {
+		m.mu.Unlock()
+		return
+	}
+	check.silent = true
+	m.pool.pacing.noteWait(time.Since(check.asked))
+	if check.suspected {
+		m.abandonLocked()
+	}
+	m.mu.Unlock()
+	if r := m.pool.router.Load(); r != nil {
+		r.failOver(m, check)
+	}
+}
+
+func (m *livenessMonitor) isSilent() bool {
+	if !m.checking.Load() {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.isSilentLocked()
+}
+
+func (m *livenessMonitor) isSilentLocked() bool { return m.check != nil && m.check.silent }
+
+// hasCalls reports whether calls other than probes wait.
+func (m *livenessMonitor) hasCalls() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for call := range m.calls {
+		if !call.probe {
+			return true
+		}
+	}
+	return false
+}
+
+// suspect pings the server, and abandons the connection if the ping has no answer. A server that answers keeps its calls:
+// gossip can be wrong, and a leader that hands over finishes its writes. If a check is already open, unsent calls that can
+// fail over do so at once.
+func (m *livenessMonitor) suspect() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.calls) == 0 || m.closed {
+		return
+	}
+	if m.check != nil {
+		m.interruptLocked(func(call *pendingCall) bool { return call.canFailOver && !call.sent.Load() })
+	}
+	check := m.startCheckLocked()
+	check.suspected = true
+	switch {
+	case check.silent:
+		m.abandonLocked()
+	case check.timer.Stop():
+		// In a large cluster, pacing may have given a busy server more time to answer. A suspected server gets only silentAfter.
+		check.timer.Reset(silentAfter - time.Since(check.asked))
+	}
+}
+
+// moveSafeCalls interrupts the calls that can safely be sent again on another connection, if check still has no answer.
+func (m *livenessMonitor) moveSafeCalls(check *livenessCheck) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.check != check {
+		return
+	}
+	m.interruptLocked(func(call *pendingCall) bool {
+		isSafe := call.repeatable || !call.sent.Load()
+		return call.canFailOver && isSafe
+	})
+}
+
+// moveQueries interrupts the blocking queries, so that the router sends them again. It does nothing if the pool has no router.
+func (m *livenessMonitor) moveQueries() {
+	if m.pool.router.Load() == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.interruptLocked(func(call *pendingCall) bool { return call.urgency != urgencyImmediate })
+}
+
+// abandon interrupts all calls and aborts the connection, if check still has no answer.
+func (m *livenessMonitor) abandon(check *livenessCheck) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.check == check {
+		m.abandonLocked()
+	}
+}
+
+func (m *livenessMonitor) abandonLocked() {
+	m.interruptLocked(func(*pendingCall) bool { return true })
+	if m.session != nil {
+		m.session.abort()
+	}
+}
+
+func (m *livenessMonitor) interruptLocked(which func(*pendingCall) bool) {
+	for call := range m.calls {
+		if which(call) {
+			call.interrupt(errSilentServer)
+		}
+	}
+}

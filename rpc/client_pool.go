@@ -1,0 +1,421 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/yamux"
+
+	"lictor/internal/loglimit"
+	"lictor/tlsutil"
+)
+
+// Target is one server.
+type Target struct {
+	Addr       string // ip:port of its RPC port
+	Datacenter string
+	Name       string // node name, for log lines and errors
+}
+
+// PoolConfig configures a Pool. A zero duration or size means its default, which stands at the end of the field's comment.
+type PoolConfig struct {
+	TLS         *tlsutil.Configurator // nil: plaintext
+	Log         hclog.Logger          // nil: no log
+	LocalAddr   netip.Addr            // source address of connections; zero means any
+	DialTimeout time.Duration         // for TCP and TLS together; 10s
+	CallTimeout time.Duration         // limits.rpc_client_timeout, if ctx has no deadline; 60s
+	IdleTimeout time.Duration         // after which an unused session is closed; 2m
+	DrainGrace  time.Duration         // for calls on a session that is being closed; 10s
+	ReplyBytes  int                   // largest reply body; 64 MiB
+	Dialer      Dialer                // nil means TCP from LocalAddr
+	Introducer  Introducer            // nil: a call fails at once if the server does not know the caller
+}
+
+// Introducer tells servers from which addresses the calls of this agent come.
+type Introducer interface {
+	// Introduce is called when a server has refused a call because it knows no member at the caller's address. If the call
+	// should be retried, Introduce pauses briefly and returns true.
+	Introduce(ctx context.Context, server Target) bool
+}
+
+// Dialer opens a connection to ip:port. It is an interface and not a function type, so that values of PoolConfig stay comparable.
+type Dialer interface {
+	Dial(ctx context.Context, addr string) (net.Conn, error)
+}
+
+// tcpDialer dials TCP. It uses the source address from, if that is valid.
+type tcpDialer struct{ from netip.Addr }
+
+func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return dialTCP(ctx, addr, d.from)
+}
+
+// Pool keeps one session for each server address and sends calls over it. Its
+// methods may be called from any goroutine.
+type Pool struct {
+	cfg         PoolConfig
+	log         hclog.Logger
+	logLimit    loglimit.Limiter
+	counters    *trafficCounters
+	callTimeout atomic.Int64
+	base        context.Context // ends when the pool is closed, which cancels all dials
+	cancel      context.CancelFunc
+	reaper      sync.WaitGroup
+	tlsOnly     atomic.Pointer[map[string]bool] // addresses of servers; see SetTLSOnly
+	router      atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
+	monitors    sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
+	// abandonAfter says how long writes may wait on a silent connection.
+	abandonAfter adaptiveTimeout
+	pacing       pacing
+
+	mu       sync.Mutex            // guards the fields below
+	sessions map[string]*poolEntry // by "datacenter/address"
+	// slowDialErrors has the error of each server whose last dial failed after more than slowDialWait. The keys are as in sessions.
+	slowDialErrors map[string]error
+	closed         bool
+}
+
+// poolEntry is a session, or the dial that opens it. All calls to the server share one entry.
+type poolEntry struct {
+	ready   chan struct{} // closed when s or err is set
+	s       *session
+	err     error
+	monitor *livenessMonitor
+}
+
+// dialled reports whether the dial has ended, with or without success.
+func (e *poolEntry) dialled() bool {
+	select {
+	case <-e.ready:
+		return true
+	default:
+		return false
+	}
+}
+
+// NewPool returns a pool. The caller closes it.
+func NewPool(cfg PoolConfig) *Pool {
+	setDefault(&cfg.DialTimeout, 10*time.Second)
+	setDefault(&cfg.CallTimeout, time.Minute)
+	setDefault(&cfg.IdleTimeout, 2*time.Minute)
+	setDefault(&cfg.DrainGrace, 10*time.Second)
+	setDefault(&cfg.ReplyBytes, 64<<20)
+	if cfg.Log == nil {
+		cfg.Log = hclog.NewNullLogger()
+	}
+	if cfg.Dialer == nil {
+		cfg.Dialer = tcpDialer{cfg.LocalAddr}
+	}
+	p := &Pool{
+		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("out", nil),
+		sessions: map[string]*poolEntry{}, slowDialErrors: map[string]error{},
+	}
+	p.base, p.cancel = context.WithCancel(context.Background())
+	p.tlsOnly.Store(&map[string]bool{})
+	p.SetCallTimeout(cfg.CallTimeout)
+	p.reaper.Go(p.reap)
+	return p
+}
+
+// SetCallTimeout replaces PoolConfig.CallTimeout.
+func (p *Pool) SetCallTimeout(d time.Duration) {
+	setDefault(&d, time.Minute)
+	p.callTimeout.Store(int64(d))
+}
+
+// slowDialWait is how long callers wait for a dial if the previous dial to that server was slow and failed, as with a machine
+// that is off. The dial goes on without them.
+const slowDialWait = 250 * time.Millisecond
+
+// entryFor returns the entry for t, and starts a dial if there is no usable session. A silent session is replaced, but its
+// calls in progress go on. lastDialErr is the server's value in Pool.slowDialErrors, if the entry is still dialling.
+func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
+	key := t.Datacenter + "/" + t.Addr
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return nil, nil, ErrClosed
+	}
+	e = p.sessions[key]
+	switch {
+	case e == nil: // there is no session yet
+	case !e.dialled():
+		return e, p.slowDialErrors[key], nil
+	case e.err != nil, e.s.ended(): // the session is of no use
+	case e.monitor.isSilent():
+		e.s.retire(noLimit)
+	default:
+		return e, nil, nil
+	}
+	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
+	p.sessions[key] = e
+	p.monitors.Store(e.monitor, nil)
+	go p.open(e, key, t)
+	return e, p.slowDialErrors[key], nil
+}
+
+// session waits until the dial has ended, and returns its result. If lastDialErr is not nil, session waits only for
+// slowDialWait and then returns that error.
+func (e *poolEntry) session(ctx context.Context, lastDialErr error) (*session, error) {
+	if e.dialled() {
+		return e.s, e.err
+	}
+	var giveUp <-chan time.Time
+	if lastDialErr != nil {
+		giveUp = time.After(slowDialWait)
+	}
+	select {
+	case <-e.ready:
+		return e.s, e.err
+	case <-giveUp:
+		return nil, unreached{lastDialErr}
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// open dials the session for all calls that wait for e. It does not use a caller's context, because the end of one call must
+// not fail the other calls.
+func (p *Pool) open(e *poolEntry, key string, t Target) {
+	defer close(e.ready)
+	begun := time.Now()
+	var err error
+	e.s, err = p.connect(t)
+	if err == nil {
+		p.count(e.s.conn, t, e.s.tls != nil, allButRoleTroubles)
+		e.monitor.connected(e.s)
+	} else {
+		e.monitor.close()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.slowDialErrors, key)
+	if err != nil {
+		e.err = p.explainDialError(t, err)
+		if time.Since(begun) > slowDialWait {
+			p.slowDialErrors[key] = e.err
+		}
+		if p.sessions[key] == e {
+			delete(p.sessions, key)
+		}
+		return
+	}
+	isUnwanted := p.closed || p.sessions[key] != e || p.isForbiddenPlaintext(e.s) // Close, Recheck or SetTLSOnly ran during the dial
+	if isUnwanted {
+		e.s.retire(p.cfg.DrainGrace)
+		e.s, e.err = nil, ErrClosed
+		if !p.closed {
+			e.err = errRetired
+		}
+	}
+}
+
+// connect dials t and starts a session.
+//
+// If verify_outgoing is off, it dials in plaintext. If the server refuses that, and this
+// agent has a certificate and a CA, connect dials again with TLS. This is needed while a
+// cluster changes to TLS: the servers require TLS before all of their clients are
+// configured for it. A ping on the new session detects the refusal before the first call,
+// which may not be safe to repeat. Servers that are known to refuse plaintext (see
+// SetTLSOnly) are dialled only with TLS. connect never falls back from TLS to plaintext.
+func (p *Pool) connect(t Target) (*session, error) {
+	conf, err := p.outgoing(t)
+	if err != nil {
+		return nil, err
+	}
+	var fallback *tls.Config
+	if conf == nil && p.cfg.TLS != nil {
+		fallback = p.cfg.TLS.FallbackRPC()
+	}
+	isTLSOnly := fallback != nil && (*p.tlsOnly.Load())[t.Addr]
+	if isTLSOnly {
+		conf = fallback
+		p.logFallback(t)
+	}
+	s, err := p.start(t, conf)
+	if err != nil || s.tls != nil || fallback == nil {
+		return s, err
+	}
+	// The session is in plaintext, and TLS is possible. Test whether the server accepts plaintext.
+	_, err = s.mux.Ping()
+	if err == nil {
+		return s, nil
+	}
+	refusal, _ := s.endReason(err)
+	s.close()
+	if ended, ok := errors.AsType[*endError](refusal); ok {
+		p.counters.refused(parseIP(t.Addr), t.Name, ended.Diagnosis)
+	}
+	s, err = p.start(t, fallback)
+	if err != nil {
+		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
+	}
+	p.logFallback(t)
+	return s, nil
+}
+
+func (p *Pool) logFallback(t Target) {
+	if p.logLimit.Allow("fallback", parseIP(t.Addr).String()) {
+		p.log.Info("this server refuses plaintext, so calls to it use TLS although verify_outgoing is off",
+			"server", t.Name, "addr", t.Addr)
+	}
+}
+
+// SetTLSOnly sets the addresses of the servers that refuse plaintext. If such a server seems to accept plaintext, an attacker
+// is impersonating it. So the pool calls these servers only over TLS, and retires its plaintext sessions to them. The pool
+// needs a certificate and a CA for that. Without them, SetTLSOnly has no effect.
+func (p *Pool) SetTLSOnly(addrs map[string]bool) {
+	p.tlsOnly.Store(&addrs)
+	p.retireIf(p.isForbiddenPlaintext)
+}
+
+// retireIf retires and forgets the sessions for which unwanted returns true. It skips dials in progress: Pool.open checks
+// each new session when its dial ends.
+func (p *Pool) retireIf(unwanted func(*session) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for key, e := range p.sessions {
+		switch {
+		case !e.dialled():
+		case e.s == nil:
+			delete(p.sessions, key)
+		case unwanted(e.s):
+			e.s.drain(p.cfg.DrainGrace)
+			delete(p.sessions, key)
+		}
+	}
+}
+
+// isForbiddenPlaintext reports whether s is a plaintext session to a server that refuses plaintext, although the pool could use TLS.
+func (p *Pool) isForbiddenPlaintext(s *session) bool {
+	isPlaintextToTLSOnly := s.tls == nil && (*p.tlsOnly.Load())[s.target.Addr]
+	return isPlaintextToTLSOnly && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
+}
+
+// count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
+// that the server accepts this agent, and ends the server's troubles within scope.
+func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope troubleScope) {
+	ip, k := parseIP(t.Addr), kindPlaintext
+	if overTLS {
+		k = kindVerified // the pool verifies every server that it calls over TLS
+	}
+	p.counters.opened(ip, k)
+	c.whenClosed(func() { p.counters.move(k, kindNone) })
+	c.onAnswer = func() { p.counters.recovered(ip, scope) }
+}
+
+// start dials t and starts a session on the connection.
+func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
+	var settings tlsutil.Settings
+	if p.cfg.TLS != nil {
+		// Read the settings before the dial. If they change meanwhile, Recheck sees that the session has the old ones.
+		settings = p.cfg.TLS.RPC()
+	}
+	conn, tlsConn, err := p.dial(p.base, t, ByteMux, conf)
+	if err != nil {
+		return nil, err
+	}
+	s := &session{target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings, lastUsed: time.Now()}
+	s.conn.goAway = func() { s.drain(p.cfg.DrainGrace) }
+	s.mux, err = newMux(p.base, &frameConn{Conn: s.conn}, muxConfig(p.log, 10*time.Second), yamux.Client)
+	if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// parseIP returns the IP address in ip:port, or the zero Addr.
+func parseIP(addr string) netip.Addr {
+	ap, _ := netip.ParseAddrPort(addr)
+	return ap.Addr().Unmap()
+}
+
+// RevokedGrace is how long calls may still take to a server whose certificate was revoked.
+const RevokedGrace = time.Second
+
+// Recheck applies changed TLS settings to the open sessions. A session that was opened under the same settings stays, unless
+// the certificate of its server was revoked. All other sessions take no new calls, so later calls use the new settings. Calls
+// in progress have this long to finish:
+//   - RevokedGrace, if the certificate of the server was revoked;
+//   - as long as they need, if the new settings permit the connection;
+//   - DrainGrace otherwise.
+//
+// If the pool has a Router, blocking queries are interrupted at once and sent again.
+func (p *Pool) Recheck() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for key, e := range p.sessions {
+		switch {
+		case !e.dialled(): // the entry is deleted below, so Pool.open retires the session when the dial ends
+		case e.s == nil || p.cfg.TLS == nil:
+			continue
+		case p.cfg.TLS.IsRevoked(e.s.tlsState()):
+			e.s.drain(RevokedGrace)
+		case e.s.settings == p.cfg.TLS.RPC():
+			continue
+		case p.cfg.TLS.Recheck(e.s.tlsState(), outgoingConn, e.s.target.Datacenter) == nil:
+			e.s.drain(noLimit)
+		default:
+			e.s.drain(p.cfg.DrainGrace)
+		}
+		delete(p.sessions, key)
+	}
+}
+
+// reap closes unused sessions.
+func (p *Pool) reap() {
+	tick := time.NewTicker(p.cfg.IdleTimeout / 4)
+	defer tick.Stop()
+	for {
+		select {
+		case <-p.base.Done():
+			return
+		case <-tick.C:
+			p.closeUnused(p.cfg.IdleTimeout)
+		}
+	}
+}
+
+// closeUnused closes the sessions that have ended or were not used for the time d. It closes idle streams after a quarter of d. It
+// also forgets the dial errors of servers that have no entry in the pool.
+func (p *Pool) closeUnused(d time.Duration) {
+	p.mu.Lock()
+	maps.DeleteFunc(p.slowDialErrors, func(key string, _ error) bool { return p.sessions[key] == nil })
+	p.mu.Unlock()
+	p.retireIf(func(s *session) bool {
+		s.closeIdleStreams(d / 4)
+		return s.ended() || s.unused(d)
+	})
+}
+
+// Close closes all sessions at once. Calls in progress fail.
+func (p *Pool) Close() error {
+	p.mu.Lock()
+	if p.closed {
+		p.mu.Unlock()
+		return nil
+	}
+	p.closed = true
+	old := p.sessions
+	p.sessions = map[string]*poolEntry{}
+	p.mu.Unlock()
+	p.cancel() // closes the sessions, also those that are retired
+	p.reaper.Wait()
+	for _, e := range old {
+		<-e.ready
+		if e.s != nil {
+			e.s.mux.Close()
+		}
+	}
+	return nil
+}

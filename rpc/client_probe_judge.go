@@ -1,0 +1,168 @@
+package rpc
+
+import (
+	"errors"
+	"net"
+	"strings"
+	"time"
+
+	"lictor/tlsutil"
+)
+
+// This file compares the findings of a Probe with our TLS settings.
+
+// judge completes the result. It describes the server's certificates, says whether their chain and name pass our verification, and
+// concludes whether an agent with our settings can connect.
+func (p *prober) judge() {
+	r, conf := &p.r, p.cfg.TLS
+	now := conf.Now()
+	for _, c := range p.chain[:min(len(p.chain), maxChain)] {
+		r.Chain = append(r.Chain, CertSummary{
+			Subject: clip(c.Subject.String(), maxTroubleText), Names: c.DNSNames[:min(len(c.DNSNames), maxChain)], Role: conf.RoleText(c),
+			Issuer: clip(c.Issuer.String(), maxTroubleText), Serial: c.SerialNumber.Text(16),
+			NotBefore: c.NotBefore.UTC(), NotAfter: c.NotAfter.UTC(), DaysLeft: daysLeft(c.NotAfter, now),
+		})
+	}
+	if len(p.chain) > 0 {
+		r.Leaf = tlsutil.Describe(p.chain[0])
+	}
+	r.NameWanted = p.cfg.ServerName
+	switch {
+	case r.NameWanted != "":
+	case p.cfg.HTTPS:
+		r.NameWanted, _, _ = net.SplitHostPort(p.cfg.Addr)
+	default:
+		r.NameWanted = conf.ServerName(p.cfg.Datacenter)
+	}
+	var chainDiag, nameDiag tlsutil.Diagnosis
+	theirs := tlsutil.Judgement{Incoming: errNoneShown, Outgoing: errNoneShown, Hostname: errNoneShown}
+	if r.AcceptsTLS {
+		theirs = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
+	}
+	r.CertificateOK = theirs.Outgoing == nil
+	if !r.CertificateOK {
+		chainDiag = conf.Diagnose(theirs.Outgoing, outgoingConn)
+		r.CertificateWhy = chainDiag.Reason
+	}
+	r.NameOK = theirs.Hostname == nil
+	if !r.NameOK {
+		nameDiag = conf.Diagnose(theirs.Hostname, outgoingConn)
+		r.NameWhy = nameDiag.Reason
+	}
+	p.judgeUse(chainDiag, nameDiag)
+	if !p.cfg.HTTPS {
+		p.judgeSettings(theirs)
+	}
+}
+
+// maxChain limits the certificates in a result, and the names of each.
+const maxChain = 16
+
+// errNoneShown is the verdict on the certificate of a server that does not support TLS.
+var errNoneShown = tlsutil.Diagnosis{
+	Kind:   tlsutil.KindNoTLS,
+	Reason: "it does not support TLS, so it shows no certificate",
+	Fix:    "set cert_file, key_file and ca_file there",
+}.Err()
+
+// errOtherCA is the presumed verdict of the server on our certificate, if our CA has not signed the server's certificate.
+var errOtherCA = tlsutil.Diagnosis{
+	Kind:   tlsutil.KindCA,
+	Reason: "its certificate is not accepted here, so it may not know the CA of ours",
+}.Err()
+
+// daysLeft returns the days until end, rounded down. The result is negative once end has passed.
+func daysLeft(end, now time.Time) int {
+	left := end.Sub(now)
+	days := int(left / (24 * time.Hour))
+	if left < 0 {
+		days--
+	}
+	return days
+}
+
+// judgeUse sets Usable, Why and Fix. It follows the decisions of Pool.connect. chain and name say what is wrong with the
+// server's certificate chain and with its name.
+func (p *prober) judgeUse(chain, name tlsutil.Diagnosis) {
+	r, s := &p.r, p.cfg.TLS.RPC()
+	refuse := func(why, fix string) { r.Why, r.Fix = why, fix }
+	requiresTLS, verifiesName := s.VerifyOutgoing, s.VerifyServerHostname
+	if p.cfg.HTTPS {
+		requiresTLS, verifiesName = true, true
+	}
+	if !requiresTLS && r.AcceptsPlaintext {
+		r.Usable = true
+		return
+	}
+	canFallBackToTLS := s.HasCert && s.HasCA
+	if !requiresTLS && !canFallBackToTLS {
+		refuse("it refuses plaintext. With verify_outgoing off, an agent uses TLS only if it has a certificate and a CA, "+
+			"and these settings have none",
+			"set ca_file, cert_file, key_file and verify_outgoing = true here")
+		return
+	}
+	answeredWithoutCert := !r.HaveCert && r.AcceptsNoCert && r.TLSWhy == ""
+	answered := r.CertAccepted || answeredWithoutCert
+	switch {
+	case !r.AcceptsTLS && r.AcceptsPlaintext:
+		refuse("it does not support TLS, which these settings require (verify_outgoing)",
+			"set cert_file, key_file and ca_file there, or verify_outgoing = false here until they are")
+	case r.TLSWhy != "":
+		refuse(r.TLSWhy, "")
+	case !r.CertificateOK:
+		refuse(chain.Reason, chain.Fix)
+	case verifiesName && !r.NameOK:
+		if p.cfg.HTTPS {
+			name.Fix = "use a name that is in its certificate, or give it a certificate with this name " +
+				"(tls cert create -additional-dnsname, -additional-ipaddress)"
+		}
+		refuse(name.Reason, name.Fix)
+	case !answered && r.CertWhy != "":
+		refuse(r.CertWhy, "")
+	case !answered:
+		refuse("it does not answer over TLS", "read its log")
+	default:
+		r.Usable = true
+	}
+}
+
+// judgeSettings sets Verdicts: one for each verify setting on this agent ("here") and on the probed agent ("there"). theirs says
+// which verify settings the certificate of the probed agent passes.
+func (p *prober) judgeSettings(theirs tlsutil.Judgement) {
+	r, conf := &p.r, p.cfg.TLS
+	const observed, inferred = true, false // the values of Verdict.Seen
+	add := func(setting, end string, seen bool, err error) {
+		v := Verdict{Setting: setting, End: end, Pass: err == nil, Seen: seen}
+		if err != nil {
+			v.Why = conf.Diagnose(err, outgoingConn).Reason
+		}
+		r.Verdicts = append(r.Verdicts, v)
+	}
+	ours := conf.JudgeOurs()
+	// Give the error for a missing certificate a text that suits a verdict.
+	for _, j := range []*tlsutil.Judgement{&ours, &theirs} {
+		for _, e := range []*error{&j.Incoming, &j.Outgoing, &j.Hostname} {
+			if errors.Is(*e, tlsutil.ErrNoCertificate) {
+				*e = tlsutil.Diagnosis{Kind: tlsutil.KindNoCert, Reason: "these settings have no certificate"}.Err()
+			}
+		}
+	}
+	add("verify_outgoing", "here", r.AcceptsTLS, theirs.Outgoing)
+	add("verify_server_hostname", "here", r.AcceptsTLS, theirs.Hostname)
+	add("verify_incoming", "here", inferred, theirs.Incoming)
+	switch {
+	case r.RequiresCert && r.CertAccepted:
+		add("verify_incoming", "there", observed, nil)
+	case r.RequiresCert && r.HaveCert && r.CertWhy != "":
+		refusal := tlsutil.Diagnosis{Kind: tlsutil.KindRefused, Reason: strings.TrimSuffix(r.CertWhy, ";")}
+		add("verify_incoming", "there", observed, refusal.Err())
+	case ours.Incoming == nil && r.AcceptsTLS && theirs.Outgoing != nil:
+		add("verify_incoming", "there", inferred, errOtherCA) // the server does not tell which CA it trusts
+	default:
+		add("verify_incoming", "there", inferred, ours.Incoming)
+	}
+	if conf.RPC().CertRole == tlsutil.RoleServer { // agents connect only to servers
+		add("verify_outgoing", "there", inferred, ours.Outgoing)
+		add("verify_server_hostname", "there", inferred, ours.Hostname)
+	}
+}

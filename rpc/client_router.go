@@ -1,0 +1,367 @@
+package rpc
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"lictor/rpc/flight"
+	"lictor/rpc/wire"
+)
+
+// RouterOptions configures a Router. Zero fields mean the defaults in the comments.
+type RouterOptions struct {
+	HoldTimeout time.Duration // performance.rpc_hold_timeout; 7s
+	Rate        float64       // limits.rpc_rate, in calls per second; no limit
+	Burst       int           // limits.rpc_max_burst; 1000
+	Rebalance   time.Duration // shortest time between changes of server; 2m
+	// Nodes returns the size of the cluster. In a large cluster, the router changes its
+	// server less often, and does not prefer the leader. The default returns 0.
+	Nodes func() int
+	// FollowLeader makes Run ask the servers of the local datacenter who the leader is.
+	FollowLeader bool
+}
+
+// Router knows the servers of every datacenter and picks one for each call. Its methods
+// may be called from any goroutine.
+type Router struct {
+	local      string // datacenter
+	pool       *Pool
+	opts       RouterOptions
+	limit      *rate.Limiter
+	leaderLost chan struct{} // tells Run to ask a server for the leader
+	// searches lets all blocking queries that leave one server share one search for another server.
+	searches flight.Group[Target, Target]
+
+	mu sync.Mutex // guards the fields below
+	// servers has the servers by datacenter. The first of each list is in use.
+	servers map[string][]Target
+	// leader is the name of the presumed leader of the local datacenter, or "". The name may be wrong, or missing from the list.
+	leader string
+	// unreachable has the datacenters that had servers before and have none now. Calls to them fail with
+	// wire.ErrRemoteDCUnreachable instead of wire.ErrNoPath.
+	unreachable map[string]bool
+	// silent has the servers in the lists whose last ping or dial has had no answer.
+	silent map[Target]bool
+	// lastLeaders has the address of the last known leader, by datacenter. It stays when the leader fails.
+	lastLeaders map[string]string
+	// askedRemote has the time at which another datacenter was last asked for its leader.
+	askedRemote map[string]time.Time
+}
+
+// NewRouter returns a router for an agent of the datacenter local. The caller calls Run. The router also handles the calls on
+// the pool's silent connections, so a pool should have only one router.
+func NewRouter(local string, pool *Pool, o RouterOptions) *Router {
+	setDefault(&o.HoldTimeout, 7*time.Second)
+	setDefault(&o.Burst, 1000)
+	setDefault(&o.Rebalance, 2*time.Minute)
+	if o.Nodes == nil {
+		o.Nodes = func() int { return 0 }
+	}
+	r := &Router{
+		local: local, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
+		leaderLost: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
+		silent: map[Target]bool{}, lastLeaders: map[string]string{}, askedRemote: map[string]time.Time{},
+	}
+	if pool != nil {
+		pool.router.Store(r)
+	}
+	return r
+}
+
+func rateLimit(perSecond float64) rate.Limit {
+	if perSecond <= 0 {
+		return rate.Inf
+	}
+	return rate.Limit(perSecond)
+}
+
+// SetRate replaces RouterOptions.Rate and Burst.
+func (r *Router) SetRate(perSecond float64, burst int) {
+	setDefault(&burst, 1000)
+	r.limit.SetLimit(rateLimit(perSecond))
+	r.limit.SetBurst(burst)
+}
+
+// SetServers replaces the list of servers of dc. Servers that were in the list keep their order. New servers are inserted at
+// random positions, so that clients spread over them. The calls to a dropped server end, unless that server answers a ping.
+func (r *Router) SetServers(dc string, servers []Target) {
+	for _, t := range r.replaceServers(dc, servers) {
+		r.pool.suspect(dc, t.Addr)
+	}
+}
+
+// replaceServers replaces the list of servers of dc, and returns those that it has dropped.
+func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var list []Target
+	for _, old := range r.servers[dc] {
+		if slices.Contains(servers, old) {
+			list = append(list, old)
+			continue
+		}
+		dropped = append(dropped, old)
+		delete(r.silent, old)
+	}
+	for _, t := range servers {
+		if !slices.Contains(list, t) {
+			list = slices.Insert(list, rand.IntN(len(list)+1), t)
+		}
+	}
+	// The new server may be the leader.
+	if dc == r.local && len(list) > len(r.servers[dc]) {
+		r.findLeader()
+	}
+	if len(list) > 0 {
+		r.servers[dc] = list
+		delete(r.unreachable, dc)
+		return dropped
+	}
+	if _, had := r.servers[dc]; had {
+		delete(r.servers, dc)
+		r.unreachable[dc] = true
+	}
+	return dropped
+}
+
+// Forget removes a datacenter. Calls to it then fail with wire.ErrNoPath.
+func (r *Router) Forget(dc string) {
+	r.SetServers(dc, nil)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.unreachable, dc)
+	delete(r.lastLeaders, dc)
+	delete(r.askedRemote, dc)
+}
+
+// HoldTimeout returns for how long a call is tried again while there is no server or no
+// leader to answer it.
+func (r *Router) HoldTimeout() time.Duration { return r.opts.HoldTimeout }
+
+// Servers returns the servers of dc. The first one is in use.
+func (r *Router) Servers(dc string) []Target {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.servers[dc])
+}
+
+// Datacenters returns the names of all datacenters that have servers, sorted.
+func (r *Router) Datacenters() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.servers))
+}
+
+// maxNodesToPreferLeader is the size of the cluster up to which agents call the leader directly. A follower would forward the
+// call over a second TLS connection, which costs more. But each agent then keeps a connection to the leader. The leader pays
+// for the TLS state and keep-alives of these connections. After an election it does all their handshakes at once, which takes
+// half a second of a core. In larger clusters the connections therefore stay spread over all servers.
+const maxNodesToPreferLeader = 512
+
+// SetLeader sets the name of the leader of the local datacenter, or "" if the leader is not known. A wrong name does no harm,
+// because a follower forwards the call. The calls to the previous leader end, unless that server answers a ping.
+func (r *Router) SetLeader(name string) {
+	r.mu.Lock()
+	r.leader = name
+	addr := name // the name stands in for the address of a server that is not in the list, such as this agent
+	for _, t := range r.servers[r.local] {
+		if t.Name == name {
+			addr = t.Addr
+		}
+	}
+	r.mu.Unlock()
+	if name != "" {
+		r.noteLeader(r.local, addr)
+	}
+}
+
+// findLeader makes Run ask a server for the leader.
+func (r *Router) findLeader() {
+	select {
+	case r.leaderLost <- struct{}{}:
+	default:
+	}
+}
+
+// knowsLeaderOf reports whether dc is the local datacenter, and has servers and a presumed leader.
+func (r *Router) knowsLeaderOf(dc string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return dc == r.local && r.leader != "" && len(r.servers[dc]) > 0
+}
+
+// pick returns the server of dc to call next, and how many servers dc has. That is the first server of the list. With leaderFirst it
+// is the leader, if the leader is known and not silent, and the cluster is not too large. pick skips servers that other calls of the
+// same hedged request are asking (see client_router_hedge.go).
+func (r *Router) pick(dc string, leaderFirst bool, hedge hedgedCall) (Target, int, error) {
+	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
+	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxNodesToPreferLeader
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := r.servers[dc]
+	if leaderFirst && r.leader != "" {
+		for _, t := range list {
+			if t.Name == r.leader && !r.silent[t] && hedge.reserve(t) {
+				return t, len(list), nil
+			}
+		}
+	}
+	for _, t := range list {
+		if hedge.reserve(t) {
+			return t, len(list), nil
+		}
+	}
+	switch {
+	case dc == r.local || len(list) > 0:
+		return Target{}, 0, wire.ErrNoServers
+	case r.unreachable[dc]:
+		return Target{}, 0, wire.ErrRemoteDCUnreachable
+	}
+	return Target{}, 0, wire.ErrNoPath
+}
+
+// Avoid makes the router prefer all other servers of dc to the server with this name.
+func (r *Router) Avoid(dc, name string) {
+	for _, t := range r.Servers(dc) {
+		if wire.SameName(t.Name, name) {
+			r.demote(dc, t)
+		}
+	}
+}
+
+// demote moves a server to the end of its list, usually because it did not answer. If the server was the presumed leader, it
+// is not preferred until SetLeader names it again.
+func (r *Router) demote(dc string, t Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := r.servers[dc]
+	if i := slices.Index(list, t); i >= 0 && len(list) > 1 {
+		r.servers[dc] = append(slices.Delete(slices.Clone(list), i, i+1), t)
+	}
+	if dc == r.local && t.Name == r.leader {
+		r.leader = ""
+		r.findLeader()
+	}
+}
+
+const (
+	// rebalancePerNode makes clients of large clusters change their server less often.
+	// The time between changes is at least rebalancePerNode for each member, divided by
+	// the number of servers.
+	rebalancePerNode = 15625 * time.Microsecond
+	// findLeaderPause is the time between two queries for the leader.
+	findLeaderPause = time.Second
+	// After a query without a result, the pause doubles up to maxFindLeaderPause. A jitter of up to the same length is added.
+	maxFindLeaderPause = 30 * time.Second
+	// pingTimeout is how long a server may take to answer a ping or a query for the leader.
+	pingTimeout = 5 * time.Second
+)
+
+// Run changes the server in use from time to time, so that clients also spread over servers that joined later. With
+// FollowLeader it also keeps track of the leader. It returns when ctx ends.
+func (r *Router) Run(ctx context.Context) error {
+	var rebalance, askAgain <-chan time.Time
+	backoff := findLeaderPause
+	ask := func() {
+		if r.askLeader(ctx) {
+			askAgain, backoff = nil, findLeaderPause
+			return
+		}
+		askAgain = time.After(backoff + rand.N(backoff))
+		backoff = min(2*backoff, maxFindLeaderPause)
+	}
+	for {
+		if rebalance == nil {
+			rebalance = time.After(r.untilRebalance())
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-rebalance:
+			rebalance = nil
+			r.rebalance(ctx)
+			ask()
+		case <-askAgain:
+			ask()
+		case <-r.leaderLost:
+			if len(r.Servers(r.local)) < 2 {
+				// There is no server to choose. Skip the pause too, which would delay the query when the next server appears.
+				continue
+			}
+			ask()
+			select {
+			case <-ctx.Done():
+			case <-time.After(findLeaderPause):
+			}
+		}
+	}
+}
+
+// untilRebalance returns for how long the server in use stays in use.
+func (r *Router) untilRebalance() time.Duration {
+	every := r.opts.Rebalance
+	if n := len(r.Servers(r.local)); n > 0 {
+		every = max(every, time.Duration(r.opts.Nodes())*rebalancePerNode/time.Duration(n))
+	}
+	return every + rand.N(every/2+1)
+}
+
+// askLeader asks the server in use for the leader. It returns false if the query must be repeated: either there is an election, or
+// the server has not answered. In the second case the next query goes to another server. Without FollowLeader, or with fewer than two
+// servers, it asks nothing and returns true.
+//
+// If the leader is marked as silent, askLeader also calls the leader, and makes Run repeat that until the leader answers.
+func (r *Router) askLeader(ctx context.Context) bool {
+	list := r.Servers(r.local)
+	if !r.opts.FollowLeader || len(list) < 2 {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	addr, err := r.leaderAt(ctx, list[0])
+	if err != nil {
+		r.demote(r.local, list[0])
+		return false
+	}
+	i := slices.IndexFunc(list, func(t Target) bool { return t.Addr == addr })
+	if i < 0 {
+		// Either there is no leader, or gossip does not know the leader yet. In the second case, SetServers causes the next query.
+		return addr != ""
+	}
+	leader := list[i]
+	r.SetLeader(leader.Name)
+	if !r.isSilent(leader) || r.opts.Nodes() > maxNodesToPreferLeader {
+		return true
+	}
+	if _, err := r.leaderAt(ctx, leader); err != nil {
+		r.findLeader()
+		return true
+	}
+	r.setSilent(leader, false)
+	return true
+}
+
+// rebalance moves a random server that answers a ping to the front of the list of the local datacenter.
+func (r *Router) rebalance(ctx context.Context) {
+	list := r.Servers(r.local)
+	if len(list) < 2 {
+		return
+	}
+	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	for _, t := range list {
+		ping, cancel := context.WithTimeout(ctx, pingTimeout)
+		err := r.pool.Call(ping, t, wire.MethodStatusPing, struct{}{}, nil)
+		cancel()
+		if err != nil {
+			continue
+		}
+		r.prefer(r.local, t)
+		return
+	}
+}

@@ -1,0 +1,158 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file keeps a blocking query going while servers stop, close their connections, or lose their leader. The router sends
+// the query again with the rest of its original wait time. Time spent waiting for changes does not count against the hold
+// timeout.
+
+const (
+	// minWaited is how long an attempt must last to count as having waited for changes. An attempt that fails sooner gets no
+	// new hold timeout, so the router does not retry forever on a server that refuses every call.
+	minWaited = 100 * time.Millisecond
+	// minLeaveAfter and maxLeaveAfter bound wire.QueryOptions.LeaveAfter: how long a query stays at a server that is cut off from the
+	// leader. That time doubles while no server has a leader.
+	minLeaveAfter = 250 * time.Millisecond
+	maxLeaveAfter = 16 * time.Second
+	// searchTimeout is how long the other servers may take to say whether they have a leader.
+	searchTimeout = time.Second
+)
+
+// interruption is the error of a blocking query that failed after it had waited for changes at a server.
+type interruption struct {
+	error
+	server Target
+}
+
+// Interrupted reports whether an attempt of a blocking query had waited for changes before it failed with err. begun is the
+// start of the attempt. Such a query is sent again with a new hold timeout.
+func (r *Router) Interrupted(o *wire.QueryOptions, err error, begun time.Time) bool {
+	waited := time.Since(begun)
+	switch {
+	case NotSent(err):
+		return false
+	case errors.Is(err, wire.ErrCutOff):
+		return true
+	case isRemote(err) && !errors.Is(err, wire.ErrStopping):
+		// The server may have waited for a leader for the hold timeout and its jitter. That time was no wait for changes.
+		waited -= r.opts.HoldTimeout + r.opts.HoldTimeout/16
+	}
+	beganInTime := o.WaitEnd.IsZero() || begun.Before(o.WaitEnd)
+	return waited >= minWaited && beganInTime
+}
+
+// withRemainingWait returns args, or a copy whose MaxQueryTime is the remaining wait time if args is a blocking query in progress.
+func withRemainingWait(args any) any {
+	req, ok := args.(wire.ReadRequest)
+	if !ok || req.Options().WaitEnd.IsZero() {
+		return args
+	}
+	req = wire.CopyRead(req)
+	req.Options().MaxQueryTime = req.Options().RemainingWait()
+	return req
+}
+
+// callBlocking calls the servers of dc with a blocking query, and sends it again after each interruption.
+func (r *Router) callBlocking(ctx context.Context, dc, method string, req wire.ReadRequest, reply any) error {
+	if err := r.checkRateLimit(); err != nil {
+		return err
+	}
+	req = wire.CopyRead(req)
+	o := req.Options()
+	o.StartWait(o.MaxQueryTime)
+	o.LeaveAfter = minLeaveAfter
+	var holdEnd time.Time // the end of the hold timeout; zero until the first interruption
+	for {
+		begun := time.Now()
+		err := r.tryServers(ctx, dc, method, req, reply, hedgedCall{})
+		failure, interrupted := errors.AsType[interruption](err)
+		switch {
+		case interrupted && errors.Is(failure.error, wire.ErrCutOff):
+			// An attempt that lasted this long began while the server still had a leader. So this is a new outage, with a new hold
+			// timeout.
+			hadLeader := time.Since(begun) > o.LeaveAfter+searchTimeout
+			if hadLeader || holdEnd.IsZero() {
+				holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
+			}
+			if !r.leaveCutOffServer(ctx, dc, failure, o, holdEnd) {
+				return RemoteError(wire.ErrNoLeader)
+			}
+		case interrupted:
+			r.demote(dc, failure.server)
+			holdEnd, o.LeaveAfter = time.Now().Add(r.opts.HoldTimeout), minLeaveAfter
+		case errors.Is(err, wire.ErrRemoteDCUnreachable) && !isRemote(err) && time.Now().Before(holdEnd):
+			// Other calls fail at once if a remote datacenter is unreachable. This query retries, because it had a server there
+			// a moment ago, which may be restarting.
+			if !sleep.For(ctx, rand.N(2*minLeaveAfter)) {
+				return err
+			}
+		default:
+			return err
+		}
+	}
+}
+
+// leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has
+// a leader. If there is none, it doubles the time that the query stays at a server. It returns false if the query needs a
+// leader and holdEnd has passed.
+func (r *Router) leaveCutOffServer(ctx context.Context, dc string, failure interruption, o *wire.QueryOptions, holdEnd time.Time) bool {
+	const needsFreshResult = false // the result of a search that another query has begun is good enough
+	search := func() (Target, error) { return r.serverWithLeader(ctx, dc, failure.server), nil }
+	other, _ := r.searches.Do(ctx, failure.server, needsFreshResult, search)
+	if other != (Target{}) {
+		r.demote(dc, failure.server)
+		r.prefer(dc, other)
+		return true
+	}
+	o.LeaveAfter = min(2*o.LeaveAfter, maxLeaveAfter)
+	if errors.Is(failure.error, wire.ErrCutOffStale) { // the query permits stale data, so it needs no leader
+		return true
+	}
+	left := time.Until(holdEnd)
+	o.LeaveAfter = min(o.LeaveAfter, max(left, minLeaveAfter))
+	return left > 0
+}
+
+// serverWithLeader asks the other servers of dc for their leader. It returns the first server that names a leader other than
+// cutOff, or the zero Target.
+func (r *Router) serverWithLeader(ctx context.Context, dc string, cutOff Target) Target {
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	var found Target
+	var first sync.Once
+	var calls sync.WaitGroup
+	for _, t := range r.Servers(dc) {
+		if t.Addr == cutOff.Addr {
+			continue
+		}
+		calls.Go(func() {
+			var leader string
+			err := r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: dc}, &leader)
+			if err == nil && leader != "" && leader != cutOff.Addr {
+				first.Do(func() { found = t; cancel() })
+			}
+		})
+	}
+	calls.Wait()
+	return found
+}
+
+// prefer moves t to the front of the list of dc, so that calls go to t. It does nothing if t is not in the list.
+func (r *Router) prefer(dc string, t Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list := r.servers[dc]
+	if i := slices.Index(list, t); i > 0 {
+		r.servers[dc] = slices.Insert(slices.Delete(slices.Clone(list), i, i+1), 0, t)
+	}
+}

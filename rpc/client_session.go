@@ -1,0 +1,300 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/tlsutil"
+)
+
+// This file has the client's side of a yamux session. Each call takes one stream, and gives it back for later calls. A session that
+// must take no new calls is retired: it closes when its calls have ended.
+
+// session is a yamux session to a server. It keeps idle streams for later calls.
+type session struct {
+	target   Target
+	conn     *watchedConn
+	tls      *tls.Conn // nil: plaintext
+	conf     *tlsutil.Configurator
+	settings tlsutil.Settings // the TLS settings at the time of the dial
+	mux      *mux
+
+	mu       sync.Mutex // guards the fields below
+	idle     []*callStream
+	active   int // the number of calls in progress
+	lastUsed time.Time
+	retired  bool // takes no new calls; closes when active becomes 0
+	// hasCloseTimer means that the session is retired, and a timer closes it after a grace period.
+	hasCloseTimer bool
+}
+
+// ended reports whether the session takes no new calls.
+func (s *session) ended() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.retired || s.mux.IsClosed()
+}
+
+// unused reports whether the session has no calls, and none has completed for the time d.
+func (s *session) unused(d time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.active == 0 && time.Since(s.lastUsed) >= d
+}
+
+// callStream is a stream of a session, with its buffers.
+type callStream struct {
+	*muxStream
+	w   *wireState
+	seq uint64
+
+	idleSince time.Time // guarded by session.mu
+}
+
+// maxIdleStreams is how many idle streams a session keeps for later calls.
+const maxIdleStreams = 64
+
+// errRetired means that the session takes no new calls. The caller should use another
+// session.
+var errRetired = errors.New("rpc: session retired")
+
+// stream returns a stream for one call. It gives up after the time limit. The caller ends
+// the call with put or drop.
+func (s *session) stream(ctx context.Context, limit time.Duration) (*callStream, error) {
+	for {
+		s.mu.Lock()
+		if s.retired || s.mux.IsClosed() {
+			s.mu.Unlock()
+			return nil, errRetired
+		}
+		s.active++
+		var cs *callStream
+		if n := len(s.idle); n > 0 {
+			cs = s.idle[n-1]
+			s.idle = s.idle[:n-1]
+		}
+		s.mu.Unlock()
+		if cs == nil {
+			st, err := s.open(ctx, limit)
+			if err != nil {
+				s.done()
+				return nil, err
+			}
+			return &callStream{muxStream: st, w: getWire(st)}, nil
+		}
+		if cs.usable() {
+			return cs, nil
+		}
+		s.drop(cs)
+	}
+}
+
+// errHangs means that yamux opens no more streams, because the server has not acknowledged the earlier ones.
+var errHangs = errors.New("the server hangs: it accepts no new calls")
+
+// open opens a stream. It gives up when ctx ends or after the time limit. If the server hangs, yamux alone would block until
+// the session closes.
+func (s *session) open(ctx context.Context, limit time.Duration) (*muxStream, error) {
+	type opened struct {
+		stream *muxStream
+		err    error
+	}
+	done := make(chan opened, 1)
+	go func() {
+		st, err := s.mux.OpenStream()
+		done <- opened{st, err}
+	}()
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	err := errHangs
+	select {
+	case o := <-done:
+		if o.err != nil {
+			return nil, fmt.Errorf("%w: %w", errRetired, o.err)
+		}
+		return o.stream, nil
+	case <-ctx.Done():
+		err = ctx.Err()
+	case <-timer.C:
+	}
+	// OpenStream may still succeed, and no caller would use its stream.
+	go func() {
+		if o := <-done; o.err == nil {
+			o.stream.Close()
+		}
+	}()
+	return nil, err
+}
+
+// usable reports whether an idle stream can carry another call. The server must not have
+// closed it or sent unexpected data.
+func (cs *callStream) usable() bool {
+	if cs.w.br.Buffered() > 0 {
+		return false
+	}
+	var b [1]byte
+	cs.SetReadDeadline(pastDeadline)
+	n, err := cs.Read(b[:])
+	return n == 0 && isTimeout(err)
+}
+
+// put returns a stream after a complete call, so that it can be used again.
+func (s *session) put(cs *callStream) {
+	cs.w.trim()
+	s.mu.Lock()
+	s.lastUsed = time.Now()
+	cs.idleSince = s.lastUsed
+	keep := !s.retired && len(s.idle) < maxIdleStreams
+	if keep {
+		s.idle = append(s.idle, cs)
+	}
+	s.mu.Unlock()
+	if !keep {
+		cs.close()
+	}
+	s.done()
+}
+
+// closeIdleStreams closes the streams that have been idle for the time d, except the newest. Each idle stream holds memory,
+// and counts against the server's limit of streams.
+func (s *session) closeIdleStreams(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	old := 0 // the list begins with the stream that has been idle longest
+	for old < len(s.idle)-1 && time.Since(s.idle[old].idleSince) >= d {
+		s.idle[old].close()
+		old++
+	}
+	s.idle = slices.Delete(s.idle, 0, old)
+}
+
+// drop closes a stream that cannot carry another call.
+func (s *session) drop(cs *callStream) {
+	cs.close()
+	s.done()
+}
+
+// discardTime is how long a closed stream still reads and discards data from the server.
+const discardTime = 10 * time.Second
+
+// close closes the stream in the background, because yamux writes a frame to the server, which can block.
+//
+// An answer in flight is read and discarded. yamux cannot tell the server to stop sending. The server would hold the answer
+// until its write timeout, and charge it to the memory budget that all calls of this agent share.
+func (cs *callStream) close() {
+	go func() {
+		cs.w.release()
+		cs.closeAndDiscard(discardTime)
+	}()
+}
+
+// done ends a call. It closes a retired session after its last call.
+func (s *session) done() {
+	s.mu.Lock()
+	s.active--
+	wasLastCall := s.retired && s.active == 0
+	s.mu.Unlock()
+	if wasLastCall {
+		s.close()
+	}
+}
+
+// tlsState returns nil for plaintext.
+func (s *session) tlsState() *tls.ConnectionState {
+	if s.tls == nil {
+		return nil
+	}
+	cs := s.tls.ConnectionState()
+	return &cs
+}
+
+// noLimit lets calls on a retired session take as long as they need.
+const noLimit = -1
+
+// retire closes the session when the calls in progress have ended, or after the grace
+// period. The session takes no new calls. retire does not wait.
+func (s *session) retire(grace time.Duration) {
+	s.mu.Lock()
+	s.retired = true
+	needsTimer := grace != noLimit && !s.hasCloseTimer
+	s.hasCloseTimer = s.hasCloseTimer || needsTimer
+	idle := s.idle
+	s.idle = nil
+	hasNoCalls := s.active == 0
+	s.mu.Unlock()
+	for _, cs := range idle {
+		cs.close()
+	}
+	switch {
+	case hasNoCalls:
+		s.close()
+	case needsTimer:
+		time.AfterFunc(grace, s.close)
+	}
+}
+
+// drain is like retire, but also moves the blocking queries to another connection. Otherwise their answers would arrive over
+// this connection, perhaps in plaintext, seconds after the agent has reported that it encrypts all its traffic.
+func (s *session) drain(grace time.Duration) {
+	s.retire(grace)
+	if monitor := s.conn.monitor.Load(); monitor != nil {
+		monitor.moveQueries()
+	}
+}
+
+// close ends the session and all calls on it. It does not wait until the connection is
+// closed: TLS first tells the server, which takes 5 s if the server does not read.
+func (s *session) close() {
+	s.mux.end()
+	go s.mux.Close()
+}
+
+// abort is like close, but also discards unsent data. Otherwise the kernel would keep retransmitting, and an abandoned write
+// could reach the server minutes later.
+func (s *session) abort() {
+	// Find the TCP connection under its wrappers. With a linger time of 0, closing it discards the unsent data.
+	for conn := s.conn.Conn; conn != nil; {
+		switch c := conn.(type) {
+		case *prefixConn:
+			conn = c.Conn
+		case *tls.Conn:
+			conn = c.NetConn()
+		case *net.TCPConn:
+			c.SetLinger(0)
+			conn = nil
+		default:
+			conn = nil
+		}
+	}
+	s.close()
+}
+
+// endReason returns the reason why the session's connection ended, as far as it is known.
+// refused is true if the server refused the connection, so that no call over it can have
+// run.
+func (s *session) endReason(err error) (reason error, refused bool) {
+	answered, cause := s.conn.answered.Load(), s.conn.failed.Load()
+	if cause == nil {
+		return err, false
+	}
+	wasClosed := func() bool { return errors.Is(*cause, io.EOF) || s.mux.IsClosed() }
+	switch {
+	case s.tls != nil && isAlert(*cause):
+		return &endError{s.conf.Diagnose(*cause, outgoingConn), *cause}, !answered
+	case !answered && wasClosed():
+		if s.tls == nil {
+			return &endError{refusedPlaintext, *cause}, false
+		}
+		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, *cause}, false
+	case hungUp(*cause):
+		return &endError{serverStopped, *cause}, false
+	}
+	return *cause, false
+}

@@ -1,0 +1,48 @@
+package rpc_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// After a burst of calls, an agent gives the server its streams back, although a blocking query keeps the session open.
+func TestIdleStreamsAreClosed(t *testing.T) {
+	t.Parallel()
+	const burst = 10
+	var arrived, calls sync.WaitGroup
+	arrived.Add(burst)
+	tbl := table()
+	tbl["Slow.Gather"] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
+		arrived.Done()
+		arrived.Wait()
+		return nil
+	}}
+	s, target := serve(t, rpc.ServerConfig{Table: tbl})
+	p := rpc.NewPool(rpc.PoolConfig{IdleTimeout: 200 * time.Millisecond})
+	defer p.Close()
+	ctx := withTimeout(t)
+	awaitStreams := func(most int) {
+		for open := s.Stats().Streams; open == 0 || open > most; open = s.Stats().Streams {
+			if ctx.Err() != nil {
+				t.Fatalf("%d streams are open, want 1 to %d", open, most)
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	go p.Call(ctx, target, "Slow.Wait", echo{}, nil)
+	awaitStreams(1)
+	for range burst {
+		calls.Go(func() {
+			if err := p.Call(ctx, target, "Slow.Gather", echo{}, nil); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
+	awaitStreams(2)
+}

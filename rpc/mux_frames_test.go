@@ -1,0 +1,110 @@
+package rpc
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"runtime"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/yamux"
+)
+
+// tappedConn keeps each write to a connection.
+type tappedConn struct {
+	net.Conn
+	mu     sync.Mutex // guards writes
+	writes [][]byte
+}
+
+func (c *tappedConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	c.writes = append(c.writes, slices.Clone(p))
+	c.mu.Unlock()
+	return c.Conn.Write(p)
+}
+
+// take returns the writes since the last call, once the sessions are idle.
+func (c *tappedConn) take() (writes [][]byte) {
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	writes, c.writes = c.writes, nil
+	return writes
+}
+
+// emptyTimerPool empties the pool of timers that all sessions of yamux share. A timer must not enter or leave a synctest bubble.
+// A sync.Pool is empty after two collections.
+func emptyTimerPool() {
+	runtime.GC()
+	runtime.GC()
+}
+
+// frameConn joins the two writes of yamux for a data frame, and frameWatch understands what yamux sends.
+func TestFramesOfYamux(t *testing.T) {
+	emptyTimerPool()
+	defer emptyTimerPool()
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		tap, conf := &tappedConn{Conn: near}, muxConfig(hclog.NewNullLogger(), time.Minute)
+		client, err := yamux.Client(&frameConn{Conn: tap}, conf)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		server, err := yamux.Server(far, conf)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer server.Close()
+		out, err := client.OpenStream()
+		if err != nil {
+			t.Fatal(err)
+		}
+		in, err := server.AcceptStream()
+		if err != nil {
+			t.Fatal(err)
+		}
+		var watch frameWatch
+		watch.feed(slices.Concat(tap.take()...))
+
+		sent := 0
+		for _, body := range [][]byte{
+			{1}, bytes.Repeat([]byte{frameGoAway}, 5000),
+			{0, frameData, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9}, // looks like a header
+		} {
+			if _, err := out.Write(body); err != nil {
+				t.Fatal(err)
+			}
+			writes := tap.take()
+			if len(writes) != 1 || len(writes[0]) != frameHeader+len(body) {
+				t.Fatalf("a frame with %d bytes took %d writes", len(body), len(writes))
+			}
+			got := make([]byte, len(body))
+			if _, err := io.ReadFull(in, got); err != nil || !bytes.Equal(got, body) {
+				t.Errorf("a frame with %d bytes did not arrive: %v", len(body), err)
+			}
+			sent += len(body)
+			if goAway := watch.feed(writes[0]); goAway || watch.data != int64(sent) {
+				t.Errorf("frameWatch has counted %d of %d bytes; go away: %v", watch.data, sent, goAway)
+			}
+		}
+
+		// What a stream holds unread is the memory that backpressureConn has to count.
+		out.SetWriteDeadline(time.Now().Add(time.Second))
+		if n, _ := out.Write(make([]byte, 2*freeUnread)); n > freeUnread {
+			t.Errorf("a stream holds %d unread bytes", n)
+		}
+		if err := client.GoAway(); err != nil {
+			t.Fatal(err)
+		}
+		if !watch.feed(slices.Concat(tap.take()...)) {
+			t.Error("frameWatch has missed that the session accepts no more streams")
+		}
+	})
+}

@@ -1,0 +1,153 @@
+package rpc
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"lictor/internal/connlimit"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file says who may call what. A Table gives each method the classes of callers that it permits (see wire.Access). A Peer has
+// the certificate and the address of a caller, from which its classes follow.
+
+// Handler serves one call. It runs on the goroutine of the conversation. ctx ends when the
+// server stops, or when the connection is lost or is no longer permitted. The text of a
+// returned error is sent to the caller, so it must not contain secrets.
+type Handler func(ctx context.Context, call *Call) error
+
+// Row describes a method: its handler, who may call it, and how large a request may be.
+// If Stream is set, the handler may send frames after its reply (see Call.Send).
+type Row struct {
+	Access wire.Access
+	Handle Handler
+	Stream bool
+	// Body is the size limit of the request body in bytes. Zero means ShortBody.
+	Body int
+}
+
+// Table maps "Service.Method" to its row. NewServer refuses a row that permits no callers.
+type Table map[string]Row
+
+// check returns an error for the first invalid row of the table.
+func (t Table) check() error {
+	for _, name := range slices.Sorted(maps.Keys(t)) {
+		row := t[name]
+		service, method, ok := strings.Cut(name, ".")
+		isValidName := ok && service != "" && method != "" && len(name) <= maxMethodName
+		hasUnknownClass := row.Access&^(wire.AllowAll|wire.AllowJoining|wire.AllowUnasked) != 0
+		switch {
+		case !isValidName:
+			return fmt.Errorf("rpc: method %q: want Service.Method", name)
+		case row.Access == 0 || hasUnknownClass:
+			return fmt.Errorf("rpc: method %s: its row does not say who may call it", name)
+		case row.Handle == nil:
+			return fmt.Errorf("rpc: method %s: no handler", name)
+		}
+	}
+	return nil
+}
+
+// Peer identifies the other end of a connection. The server identifies its peers again when the TLS settings change (see
+// Server.Recheck).
+type Peer struct {
+	Addr     net.Addr         // remote address of the TCP connection
+	TLS      bool             // the connection is TLS
+	Identity tlsutil.Identity // from the verified certificate; RoleNone if there is none
+	// AddrRole is the role of the gossip member at the peer's address. It is set only if the address may grant a role: either
+	// verify_incoming is off and the certificate gives the peer no role, or the certificate lets the address decide (see
+	// tlsutil.Identity.At).
+	AddrRole tlsutil.Role
+	// Unasked is true if the settings do not ask the peer to prove its role. There are two cases:
+	//   - verify_incoming is off and gossip accepts plaintext, so any host can become a member.
+	//   - verify_server_hostname is off, and the peer has a certificate that names no role. The holder of any certificate from the CA
+	//     may then take part in the cluster.
+	Unasked bool
+	// Local is true if this process calls itself, without a connection.
+	Local bool
+	// Joining is true on a connection for joining agents. Presented is the certificate chain that such an agent has sent. The
+	// handshake proves that the agent has the private key, but the chain is not verified: see
+	// tlsutil.Configurator.IdentifyMember.
+	Joining   bool
+	Presented []*x509.Certificate
+}
+
+// isRemoteServer reports whether the peer is a server of another datacenter.
+func (p Peer) isRemoteServer() bool { return p.role() == tlsutil.RoleRemoteServer && !p.Local }
+
+// isServer reports whether the peer is a server of any datacenter.
+func (p Peer) isServer() bool { return p.Classes()&wire.AllowServers != 0 }
+
+// role returns the role that the peer's address grants, or else the role in its certificate.
+func (p Peer) role() tlsutil.Role {
+	if p.AddrRole != tlsutil.RoleNone {
+		return p.AddrRole
+	}
+	return p.Identity.Role
+}
+
+// remoteKey is the context key that marks a request for FromRemote.
+type remoteKey struct{}
+
+// FromRemote reports whether ctx belongs to a request from a server of another datacenter. Such a request must be answered in
+// this datacenter. Forwarding it again could cause a loop when servers disagree about where a datacenter is.
+func FromRemote(ctx context.Context) bool { return ctx.Value(remoteKey{}) != nil }
+
+// Classes returns the access classes that the peer belongs to. If the peer's certificate names a role, the address adds only
+// the roles that tlsutil.Identity.At permits.
+func (p Peer) Classes() wire.Access {
+	if p.Local {
+		return wire.AllowServer
+	}
+	if p.Joining {
+		return wire.AllowJoining
+	}
+	class := classOf[p.role()]
+	if p.Identity.Role == tlsutil.RoleCLI {
+		// A client agent that runs with an operator's certificate belongs to both classes.
+		return class | wire.AllowCLI
+	}
+	if p.Identity.Role != tlsutil.RoleNone {
+		return class
+	}
+	// The peer has no certificate that names a role. wire.AllowNobody is the class of such unidentified peers.
+	if p.Unasked {
+		class |= wire.AllowUnasked
+	}
+	return class | wire.AllowNobody
+}
+
+// IP returns the address that the peer calls from, or the zero Addr if it has none.
+func (p Peer) IP() netip.Addr { return addrIP(p.Addr) }
+
+var classOf = map[tlsutil.Role]wire.Access{
+	tlsutil.RoleClient:       wire.AllowClient,
+	tlsutil.RoleCLI:          wire.AllowCLI,
+	tlsutil.RoleServer:       wire.AllowServer,
+	tlsutil.RoleRemoteServer: wire.AllowRemoteServer,
+}
+
+// String names the peer for a log line.
+func (p Peer) String() string {
+	if p.Local {
+		return "this agent"
+	}
+	how := "plaintext"
+	if p.TLS {
+		how = "TLS, " + p.Identity.String()
+	}
+	addr := "unknown address"
+	if p.Addr != nil {
+		addr = p.Addr.String()
+	}
+	return fmt.Sprintf("%s (%s; class %s)", addr, how, p.Classes())
+}
+
+func addrIP(a net.Addr) netip.Addr { return connlimit.AddrPort(a).Addr() }

@@ -1,0 +1,27 @@
+package rpc_test
+
+import (
+	"testing"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// A peer without a role gets AllowUnasked only if it does not have to prove a role. A role in a certificate is never widened.
+func TestClassesOfUnaskedPeers(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		peer rpc.Peer
+		want wire.Access
+	}{
+		"must prove a role":     {rpc.Peer{}, wire.AllowNobody},
+		"need not prove a role": {rpc.Peer{Unasked: true}, wire.AllowNobody | wire.AllowUnasked},
+		"has proved a role":     {rpc.Peer{Unasked: true, Identity: tlsutil.Identity{Role: tlsutil.RoleClient}}, wire.AllowClient},
+		"is joining":            {rpc.Peer{Unasked: true, Joining: true}, wire.AllowJoining},
+	} {
+		if got := row.peer.Classes(); got != row.want {
+			t.Errorf("a peer that %s: %v, want %v", name, got, row.want)
+		}
+	}
+}

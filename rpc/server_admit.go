@@ -1,0 +1,250 @@
+package rpc
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/internal/connlimit"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file decides which connections a server keeps when it reaches a limit.
+//
+// Each connection holds a slot in one peerGroup. At first the remote address decides the group. The connection changes its
+// group if the handshake proves, or disproves, that the peer is a server.
+//
+// A connection is pending until it has sent a request. Limits.MaxPending limits the pending connections of each group, and
+// Limits.MaxConns the connections of all groups together. At a limit, the server accepts the new connection and evicts the
+// oldest connection of the address that has the most. An address with few connections keeps them, so any number of honest
+// agents can connect at the same moment.
+
+// peerGroup is the priority of a connection. At Limits.MaxConns, it decides which connections a new connection may evict.
+type peerGroup int
+
+const (
+	groupUnknown peerGroup = iota // gossip knows no member at the address
+	groupMembers                  // may evict groupUnknown
+	groupServers                  // servers of any datacenter; may evict groupUnknown and groupMembers
+	// groupCandidates has connections that got no regular slot, but may come from servers that gossip does not know yet.
+	// After the handshake, each of them must get a slot in another group.
+	groupCandidates
+	numGroups
+)
+
+// groupConns holds the connections of one group. Server.mu guards the sets.
+type groupConns struct {
+	all        connlimit.Set[*serverConn]
+	pending    connlimit.Set[*serverConn] // the subset of all that has not sent a request yet
+	handshakes handshakePermits
+}
+
+const (
+	// protectedConns is how many established connections an address may keep at Limits.MaxConns. An honest agent needs fewer.
+	// A connection of a higher group can still evict them.
+	protectedConns = 16
+	// protectedPending is how many pending connections an address may keep at Limits.MaxPending.
+	protectedPending = 4
+	// maxCandidates is the number of slots in groupCandidates. They do not count against Limits.MaxConns.
+	maxCandidates = 64
+)
+
+// Reasons for refusing or closing a connection. They name the setting if there is one.
+const (
+	overPerClient  = "too many connections from this address (limits.rpc_max_conns_per_client)"
+	overTotal      = "too many connections"
+	overPending    = "too many connections that have not sent a request yet"
+	overHandshakes = "too many TLS handshakes wait for a processor"
+)
+
+// countingAddr returns the address under which connections from ip are counted, and whether ip belongs to a member. A member is
+// counted by its full address, because a whole datacenter may share one network. Any other peer is counted by its IPv4 address or
+// its IPv6 network.
+func (s *Server) countingAddr(ip netip.Addr) (from netip.Addr, member bool) {
+	if s.cfg.NameOf(ip) != "" {
+		return ip, true
+	}
+	return connlimit.Network(ip), false
+}
+
+func (s *Server) connsLocked() (conns []*serverConn) {
+	for g := range numGroups {
+		conns = slices.AppendSeq(conns, s.conns[g].all.All())
+	}
+	return conns
+}
+
+// establishedConns returns the connections that have completed their handshake, except those of joining agents.
+func (s *Server) establishedConns() []*serverConn {
+	s.mu.Lock()
+	conns := s.connsLocked()
+	s.mu.Unlock()
+	return slices.DeleteFunc(conns, func(sc *serverConn) bool { return !sc.established() || sc.joining })
+}
+
+// admit registers a new connection. If a limit is reached, admit closes either an older connection or the new one. It returns
+// nil if it has closed the new connection.
+func (s *Server) admit(raw net.Conn) *serverConn {
+	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{}), evicted: make(chan struct{})}
+	sc.from, sc.member = s.countingAddr(sc.ip)
+	role := tlsutil.RoleNone
+	if s.cfg.AddrRole != nil {
+		role = s.cfg.AddrRole(sc.ip)
+	}
+	isServer := classOf[role]&wire.AllowServers != 0
+	mayProveServer := role == tlsutil.RoleNone && s.cfg.TLS != nil
+
+	s.mu.Lock()
+	victim, reason := s.assignSlotLocked(sc, sc.groupAs(isServer))
+	foundNoSlot := victim == sc && reason == overTotal
+	if foundNoSlot && mayProveServer {
+		victim, reason = s.assignSlotLocked(sc, groupCandidates)
+	}
+	s.mu.Unlock()
+	s.evict(victim, reason)
+	if victim == sc {
+		return nil
+	}
+	metrics.IncrCounter([]string{"rpc", "accept_conn"}, 1)
+	return sc
+}
+
+// groupAs returns the group that the connection belongs in, given whether its peer is a server.
+func (sc *serverConn) groupAs(isServer bool) peerGroup {
+	switch {
+	case isServer:
+		return groupServers
+	case sc.member:
+		return groupMembers
+	}
+	return groupUnknown
+}
+
+// regroup moves a connection to the group that matches the identity from its handshake. It returns false if the connection has
+// been evicted, or gets no slot in that group.
+func (s *Server) regroup(sc *serverConn) bool {
+	proven := sc.groupAs(sc.peer().isServer())
+	s.mu.Lock()
+	if sc.group == proven {
+		s.mu.Unlock()
+		return true
+	}
+	if !s.removeLocked(sc) { // evicted during the handshake
+		s.mu.Unlock()
+		return false
+	}
+	victim, reason := s.assignSlotLocked(sc, proven)
+	s.mu.Unlock()
+	s.evict(victim, reason)
+	return victim != sc
+}
+
+// evict closes a connection that has no slot, and logs the reason. It does nothing if sc is nil. evict must run only once for
+// a connection, so only the goroutine that has removed or denied the slot may call it.
+func (s *Server) evict(sc *serverConn, reason string) {
+	if sc == nil {
+		return
+	}
+	close(sc.evicted)
+	sc.raw.Close()
+	line := []any{"reason", reason}
+	if reason == overTotal {
+		fix := fmt.Sprintf("this server has room for %d: if they are its agents', %s", s.limits().MaxConns, MoreConnsAdvice)
+		line = append(line, "fix", fix)
+	}
+	s.logRefusal(reason, sc.raw.RemoteAddr(), "connection refused", line...)
+}
+
+// MoreConnsAdvice tells an operator how a server gets room for more connections.
+const MoreConnsAdvice = "raise its limit of open files (LimitNOFILE in the systemd unit, or ulimit -n), or give it more memory"
+
+// assignSlotLocked adds sc to group g as a pending connection. If a limit is reached, it returns the connection that the
+// caller must evict, and the reason. The victim is sc itself if no other connection may be evicted.
+func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverConn, reason string) {
+	l, peers := s.limits(), &s.conns[g]
+	total := s.conns[groupUnknown].all.Len() + s.conns[groupMembers].all.Len() + s.conns[groupServers].all.Len()
+	switch {
+	case l.MaxConnsPerClient > 0 && peers.all.Count(sc.from) >= l.MaxConnsPerClient:
+		// A local user on an agent's machine may hold connections open without sending anything. The agent must still be able
+		// to connect.
+		victim, _ = peers.pending.Oldest(sc.from)
+		reason = overPerClient
+	case g == groupCandidates:
+		if peers.all.Len() >= maxCandidates {
+			victim, reason = oldestOfBusiest(&peers.all, 0), overTotal
+		}
+	case total >= l.MaxConns:
+		victim, reason = s.chooseVictimLocked(g, l), overTotal
+	case peers.pending.Len() >= l.MaxPending:
+		// If every address is within its protected number, the connection is admitted beyond the limit.
+		victim = oldestOfBusiest(&peers.pending, protectedPending)
+		if victim != nil {
+			reason = overPending
+		}
+	}
+	limitReached := reason != ""
+	if limitReached && victim == nil {
+		return sc, reason
+	}
+	if victim != nil {
+		s.removeLocked(victim)
+	}
+	sc.group = g
+	peers.all.Add(sc.from, sc)
+	peers.pending.Add(sc.from, sc)
+	return victim, reason
+}
+
+// chooseVictimLocked returns the connection to evict for a new connection of group g at Limits.MaxConns. It returns nil if no
+// connection may be evicted.
+//
+// Connections of unknown peers go first, beginning with the pending ones. Apart from that, only a server may evict connections of
+// another group.
+func (s *Server) chooseVictimLocked(g peerGroup, l *Limits) *serverConn {
+	switch {
+	case s.conns[groupUnknown].pending.Len() > 0:
+		return oldestOfBusiest(&s.conns[groupUnknown].pending, 0)
+	case g != groupUnknown && s.conns[groupUnknown].all.Len() > 0:
+		return oldestOfBusiest(&s.conns[groupUnknown].all, 0)
+	case g != groupServers:
+		return oldestOfBusiest(&s.conns[g].all, protectedConns)
+	case s.conns[groupServers].all.Len() > l.MaxConns/2:
+		// An attacker with the gossip key can announce fake servers. Their connections must not take all slots.
+		return oldestOfBusiest(&s.conns[groupServers].all, 0)
+	case s.conns[groupMembers].pending.Len() > 0:
+		return oldestOfBusiest(&s.conns[groupMembers].pending, 0)
+	}
+	return oldestOfBusiest(&s.conns[groupMembers].all, 0)
+}
+
+// oldestOfBusiest returns the oldest connection of the address with the most connections. It returns nil if no address has
+// more than the protected number.
+func oldestOfBusiest(conns *connlimit.Set[*serverConn], protected int) *serverConn {
+	if conns.Len() == 0 || conns.Count(conns.Busiest()) <= protected {
+		return nil
+	}
+	oldest, _ := conns.Oldest(conns.Busiest())
+	return oldest
+}
+
+// removeLocked removes a connection from its group. It returns false if the connection was removed before.
+func (s *Server) removeLocked(sc *serverConn) bool {
+	peers := &s.conns[sc.group]
+	peers.pending.Remove(sc)
+	return peers.all.Remove(sc)
+}
+
+// removeConn closes a connection and frees its slot. It runs when the handler of the connection returns.
+func (s *Server) removeConn(sc *serverConn) {
+	sc.raw.Close()
+	sc.markRequested()
+	sc.countClosed()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.removeLocked(sc)
+	close(sc.gone)
+}

@@ -1,0 +1,143 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+)
+
+// This file applies backpressure to a session. yamux buffers up to 256 KiB for each stream until the stream is read, and a
+// peer may have thousands of streams. If the peer sends requests without waiting for answers, these buffers could fill the
+// memory. So the server counts the bytes that have arrived and are unread. If there are too many, it stops reading from the
+// connection until the conversations have caught up.
+
+// A session may have freeUnread unread bytes without reserving memory, and never more than
+// maxUnread.
+const (
+	freeUnread = 256 << 10
+	maxUnread  = 8 << 20
+)
+
+var (
+	errUnread      = errors.New("the peer sends requests without waiting for the answers")
+	errManyStreams = errors.New("the peer does not close refused streams")
+)
+
+// backpressureConn is the connection under a server's yamux session. It counts the unread bytes of all streams.
+type backpressureConn struct {
+	frameConn
+	s          *Server
+	ctx        context.Context // ends when the connection is closed
+	end        context.CancelFunc
+	frames     frameWatch    // only the reading goroutine uses it
+	memory     Reservation   // covers the unread bytes; only the reading goroutine uses it
+	unread     atomic.Int64  // bytes that have arrived for the streams, and that no conversation has read
+	catchingUp atomic.Bool   // the reading goroutine waits in catchUp
+	streamRead chan struct{} // tells catchUp that a stream was read
+}
+
+func newBackpressureConn(ctx context.Context, s *Server, sc *serverConn, conn net.Conn) *backpressureConn {
+	ctx, end := context.WithCancel(ctx)
+	return &backpressureConn{
+		frameConn: frameConn{Conn: conn}, s: s, ctx: ctx, end: end, streamRead: make(chan struct{}, 1),
+		memory: Reservation{Budget: s.budget, Peer: sc.budgetAddr(sc.peer())},
+	}
+}
+
+func (c *backpressureConn) Read(p []byte) (int, error) {
+	if c.unread.Load() > freeUnread {
+		if err := c.catchUp(); err != nil {
+			c.memory.Release()
+			return 0, err
+		}
+	} else {
+		c.memory.Release()
+	}
+	n, err := c.Conn.Read(p)
+	dataBefore := c.frames.data
+	c.frames.feed(p[:n])
+	c.unread.Add(c.frames.data - dataBefore)
+	if err != nil {
+		c.memory.Release()
+	}
+	return n, err
+}
+
+// Close also interrupts catchUp, because a closing session waits for its reading goroutine.
+func (c *backpressureConn) Close() error {
+	c.end()
+	return c.frameConn.Close()
+}
+
+// catchUp waits until the unread bytes are few enough, or the budget covers them. That takes milliseconds if the callers wait
+// for each answer before they send the next request.
+// It returns errUnread after Limits.RequestTimeout.
+func (c *backpressureConn) catchUp() error {
+	var timeout <-chan time.Time
+	c.catchingUp.Store(true)
+	defer c.catchingUp.Store(false)
+	for {
+		unread := c.unread.Load()
+		if unread <= freeUnread {
+			return nil
+		}
+		if unread <= maxUnread && c.memory.Cover(unread+freeUnread) == nil {
+			return nil
+		}
+		if timeout == nil {
+			timer := time.NewTimer(c.s.limits().RequestTimeout)
+			defer timer.Stop()
+			timeout = timer.C
+		}
+		select {
+		case <-c.streamRead:
+		case <-timeout:
+			return errUnread
+		case <-c.ctx.Done():
+			return c.ctx.Err()
+		}
+	}
+}
+
+// countedStream is a stream that subtracts the bytes read from the unread count of its connection.
+type countedStream struct {
+	*muxStream
+	in              *backpressureConn
+	readSinceShrink int // in bytes
+}
+
+func (s *countedStream) Read(p []byte) (int, error) {
+	n, err := s.muxStream.Read(p)
+	s.readSinceShrink += n
+	s.in.unread.Add(-int64(n))
+	if s.in.catchingUp.Load() {
+		select {
+		case s.in.streamRead <- struct{}{}:
+		default:
+		}
+	}
+	return n, err
+}
+
+// end closes the stream. It first discards the buffered data, so that the count of unread bytes stays correct.
+func (s *countedStream) end() {
+	s.SetReadDeadline(pastDeadline)
+	rest := sharedBuffers.Get().(*[keepBuffer]byte)
+	for range 2 * freeUnread / keepBuffer {
+		if n, err := s.Read(rest[:]); n == 0 || err != nil {
+			break
+		}
+	}
+	sharedBuffers.Put(rest)
+	s.Close()
+}
+
+// shrink frees the stream's buffer if it may have grown large.
+func (s *countedStream) shrink() {
+	if s.readSinceShrink > idleBuffer {
+		s.Shrink()
+	}
+	s.readSinceShrink = 0
+}

@@ -1,0 +1,151 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/netip"
+	"sync"
+
+	"lictor/rpc/wire"
+)
+
+// Budget limits the memory that this agent holds for its peers: for each address, and in
+// total. As the total fills up, the limit for one address shrinks, so that a few greedy
+// peers leave room for the others. Its methods may be called from any goroutine.
+type Budget struct {
+	perPeer, all int64 // the limits in bytes: for one address, and in total
+
+	mu    sync.Mutex           // guards the fields below
+	total int64                // the reserved bytes of all addresses
+	held  map[netip.Addr]int64 // the reserved bytes of each address
+	freed chan struct{}        // closed by the next call of free; nil if no goroutine waits
+}
+
+// NewBudget returns a budget with limits in bytes, for one address and in total.
+func NewBudget(perPeer, all int64) *Budget {
+	return &Budget{perPeer: perPeer, all: all, held: map[netip.Addr]int64{}}
+}
+
+// reserve reserves n bytes for the peer, or returns an error that names the limit. For
+// the zero address only the total limit applies.
+func (b *Budget) reserve(peer netip.Addr, n int64) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case peer.IsValid() && b.held[peer]+n > b.perPeer:
+		return fmt.Errorf("%w: requests and answers of one address may take %d MiB of memory here at one time", wire.ErrBusy, b.perPeer>>20)
+	case b.total+n > b.all, peer.IsValid() && b.held[peer]+n > b.share(b.total-b.held[peer]):
+		return fmt.Errorf("%w: requests and answers of all clients may take %d MiB of memory here at one time", wire.ErrBusy, b.all>>20)
+	}
+	b.total += n
+	b.held[peer] += n
+	return nil
+}
+
+// share returns how many bytes one address may hold while all other addresses together hold others bytes. An address gets the
+// fraction perPeer/all of the remaining memory.
+func (b *Budget) share(others int64) int64 {
+	return int64(float64(b.all-others) / float64(b.all) * float64(b.perPeer))
+}
+
+// free returns n bytes that the peer has reserved.
+func (b *Budget) free(peer netip.Addr, n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.total -= n
+	b.held[peer] -= n
+	if b.held[peer] == 0 {
+		delete(b.held, peer)
+	}
+	if b.freed != nil {
+		close(b.freed)
+		b.freed = nil
+	}
+}
+
+// nextFree returns a channel that is closed by the next call of free.
+func (b *Budget) nextFree() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.freed == nil {
+		b.freed = make(chan struct{})
+	}
+	return b.freed
+}
+
+// freeBytes is the memory that a request may use without being counted. Most requests
+// need less. The limits on connections and streams bound the sum.
+const freeBytes = 8 << 10
+
+// Reservation is the memory that one request has reserved in a Budget. Only one goroutine
+// may use it at a time.
+type Reservation struct {
+	Budget *Budget
+	Peer   netip.Addr
+	taken  int64 // the reserved bytes
+}
+
+// Cover makes the reservation large enough for n bytes, or returns an error that names
+// the limit.
+func (r *Reservation) Cover(n int64) error {
+	if n <= freeBytes || n <= r.taken {
+		return nil
+	}
+	if err := r.Budget.reserve(r.Peer, n-r.taken); err != nil {
+		return err
+	}
+	r.taken = n
+	return nil
+}
+
+// limit returns the size of the largest reservation that Cover can ever make.
+func (r *Reservation) limit() int64 {
+	if r.Peer.IsValid() {
+		return r.Budget.perPeer
+	}
+	return r.Budget.all
+}
+
+// Wait is like Cover, but waits until there is room or ctx ends. The reservation must be
+// empty.
+func (r *Reservation) Wait(ctx context.Context, n int64) error {
+	n = min(n, r.Budget.perPeer) // more than that would never be granted
+	for {
+		freed := r.Budget.nextFree()
+		err := r.Cover(n)
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-freed:
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+// Release gives back all reserved memory. The reservation can be used again.
+func (r *Reservation) Release() {
+	if r.taken > 0 {
+		r.Budget.free(r.Peer, r.taken)
+		r.taken = 0
+	}
+}
+
+// budgetAddr returns the address that a peer's memory is charged to. It is the zero Addr for servers of this datacenter,
+// because they forward the requests of many agents.
+func (sc *serverConn) budgetAddr(p Peer) netip.Addr {
+	if p.Classes()&wire.AllowServer != 0 {
+		return netip.Addr{}
+	}
+	return sc.from
+}
+
+// Size limits for request bodies, for Row.Body. Limits.BodyBytes applies to all methods.
+const (
+	// ShortBody is enough for names, options and a filter, which also fit into a URL.
+	ShortBody = 80 << 10
+	// AnyBody is for methods that take values, registrations or transactions.
+	AnyBody = math.MaxInt
+)

@@ -1,0 +1,101 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// Call is one request while its handler runs. Only the handler's goroutine may use it,
+// and only until the handler returns.
+type Call struct {
+	Peer   Peer
+	Method string // "Service.Method"
+
+	conv    *conversation
+	seq     uint64
+	stream  bool // the row of the method has Stream set
+	replied bool
+}
+
+// Decode decodes the request body into v, a pointer to a wire type. It may be
+// called more than once.
+func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
+
+// StillAccepted returns an error if the current TLS settings would refuse this connection. After a change of the settings,
+// such a connection stays open while it drains. Methods that return keys or certificates call StillAccepted first.
+func (c *Call) StillAccepted() error {
+	sc := c.conv.sc
+	if err := sc.recheck(); err != nil {
+		return sc.s.cfg.TLS.Diagnose(err, incomingConn).Err()
+	}
+	return nil
+}
+
+// errReplied means that a handler replied twice, or sent a frame before its reply.
+var errReplied = errors.New("rpc: a call has one reply, and frames only after it")
+
+// errReplyTooLarge answers a write that has succeeded, but whose answer needs too much
+// memory. The caller must not repeat it.
+var errReplyTooLarge = errors.New("the request was done, but its answer needs more memory than a server may use for it")
+
+// Reply sends v as the answer. If a handler returns nil without calling Reply, the answer is an empty map. A second call of Reply
+// returns an error. For a method whose row has Stream set, v is ignored: the answer is empty, and Send sends the data.
+func (c *Call) Reply(v any) error {
+	if c.replied {
+		return errReplied
+	}
+	if c.stream {
+		v = nil // the frames follow
+	}
+	err := c.conv.encode(&responseHeader{ServiceMethod: c.Method, Seq: c.seq}, v)
+	if errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
+		return errReplyTooLarge // wire.ErrBusy would make the caller repeat the write
+	}
+	if err != nil {
+		return err
+	}
+	c.replied = true
+	return c.conv.flush()
+}
+
+// UntilGone returns a context for a handler that may wait for a long time. The context
+// ends when ctx ends, when the server calls Finish, or when the caller closes its stream
+// or connection. The handler must call stop before it returns. It may call Reply before
+// or after stop.
+func (c *Call) UntilGone(ctx context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := c.conv.s.untilFinish(ctx)
+	br, conn := c.conv.w.br, c.conv.conn
+	if br.Buffered() > 0 {
+		return ctx, cancel // the caller has already sent its next request, so it is still there
+	}
+	conn.SetReadDeadline(time.Time{})
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if _, err := br.Peek(1); err != nil {
+			cancel()
+		}
+	}()
+	return ctx, func() {
+		conn.SetReadDeadline(pastDeadline) // ends the Peek
+		<-done
+		conn.SetReadDeadline(time.Time{})
+		cancel()
+	}
+}
+
+// Send sends one frame. It is only for methods whose row has Stream set, and only after
+// Reply. It waits until the connection accepts the frame, at most for the write timeout.
+// After an error the stream has ended.
+func (c *Call) Send(v any) error {
+	if !c.stream || !c.replied {
+		return errReplied
+	}
+	if err := c.conv.w.compose(v); err != nil {
+		return err
+	}
+	return c.conv.flush()
+}

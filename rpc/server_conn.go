@@ -1,0 +1,241 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// serverConn is one accepted connection.
+type serverConn struct {
+	s      *Server
+	raw    net.Conn
+	ip     netip.Addr
+	from   netip.Addr // the address under which the connection is counted; see countingAddr
+	member bool       // the address belonged to a member when the connection was accepted
+	group  peerGroup  // guarded by Server.mu
+	// joining means that the first byte was ByteJoining. The handshake sets it.
+	joining bool
+
+	gone       chan struct{}        // closed when the connection has ended
+	evicted    chan struct{}        // closed when the connection was evicted at a limit; see server_admit.go
+	requested  atomic.Bool          // the peer has sent a complete request header, or its equivalent in another protocol
+	handedOver atomic.Bool          // passed to the handler of another protocol
+	draining   atomic.Bool          // closes when its calls have ended
+	identified atomic.Pointer[Peer] // the peer as its certificate identifies it; the method peer adds the role of the address
+	// trustsAddr means that verify_incoming was off when the peer was identified, so the peer's address can give it a role. If
+	// verify_incoming is then turned on and the connection drains, the role stays, so that calls in progress can finish.
+	trustsAddr atomic.Bool
+
+	mu         sync.Mutex    // guards the fields below
+	onlyPinged bool          // the peer has called only Status.Ping so far
+	counted    connKind      // how the open connection is counted; kindNone if it is not
+	conn       net.Conn      // raw, or TLS over it; nil until the handshake has ended
+	session    *mux          // nil unless the connection carries a yamux session
+	active     int           // number of calls in progress
+	idle       chan struct{} // closed when active becomes 0; nil if no goroutine waits
+}
+
+// establish sets the connection after the handshake, and identifies the peer.
+func (sc *serverConn) establish(conn net.Conn) {
+	sc.mu.Lock()
+	sc.conn = conn
+	sc.mu.Unlock()
+	sc.identify()
+}
+
+func (sc *serverConn) established() bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.conn != nil
+}
+
+// tlsState returns nil for plaintext.
+func (sc *serverConn) tlsState() *tls.ConnectionState {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	t, ok := sc.conn.(*tls.Conn)
+	if !ok {
+		return nil
+	}
+	cs := t.ConnectionState()
+	return &cs
+}
+
+// recheck returns an error if the current TLS settings refuse the connection. The settings do not apply to a joining agent:
+// see Peer.Joining.
+func (sc *serverConn) recheck() error {
+	if sc.joining || sc.s.cfg.TLS == nil {
+		return nil
+	}
+	return sc.s.cfg.TLS.Recheck(sc.tlsState(), incomingConn, "")
+}
+
+// identify decides who the peer is under the current settings. It runs after the handshake, and again when the settings change.
+func (sc *serverConn) identify() {
+	p := &Peer{Addr: sc.raw.RemoteAddr()}
+	if sc.joining {
+		p.TLS, p.Joining, p.Presented = true, true, sc.tlsState().PeerCertificates
+		sc.identified.Store(p)
+		return
+	}
+	var conf tlsutil.Settings
+	if sc.s.cfg.TLS != nil {
+		conf = sc.s.cfg.TLS.RPC()
+	}
+	sc.trustsAddr.Store(!conf.VerifyIncoming)
+	if cs := sc.tlsState(); cs != nil {
+		p.TLS = true
+		p.Identity = sc.s.cfg.TLS.Identify(cs)
+	}
+	certLeavesRoleToAddr := p.Identity.Role == tlsutil.RoleNone && p.Identity.AddrRoles != 0
+	p.Unasked = !conf.VerifyServerHostname && certLeavesRoleToAddr
+	sc.identified.Store(p)
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	// Under the new settings, an open connection may count as another kind.
+	if sc.counted != kindNone {
+		now := kindOf(p)
+		sc.s.counters.move(sc.counted, now)
+		sc.counted = now
+	}
+}
+
+// kindOf says how a connection of this peer is counted.
+func kindOf(p *Peer) connKind {
+	switch {
+	case !p.TLS:
+		return kindPlaintext
+	case p.Identity.Serial == "":
+		return kindUnverified
+	}
+	return kindVerified
+}
+
+// countAccepted counts the connection as accepted, and ends the peer's troubles within scope. It does neither if the connection
+// is already counted.
+func (sc *serverConn) countAccepted(scope troubleScope) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.onlyPinged = false
+	if sc.counted == kindNone {
+		sc.counted = kindOf(sc.identified.Load())
+		sc.s.counters.opened(sc.ip, sc.counted)
+		sc.s.counters.recovered(sc.ip, scope)
+	}
+}
+
+// countClosed counts the connection as closed. If the peer has called only Status.Ping, the connection counts as a probe.
+func (sc *serverConn) countClosed() {
+	sc.mu.Lock()
+	onlyPinged := sc.onlyPinged
+	sc.onlyPinged = false
+	sc.s.counters.move(sc.counted, kindNone)
+	sc.counted = kindNone
+	sc.mu.Unlock()
+	if onlyPinged {
+		sc.s.countProbe(sc.raw.RemoteAddr(), kindOf(sc.identified.Load()) == kindVerified)
+	}
+}
+
+// noteMethod counts a dedicated connection by the method that it calls. A connection that calls only Status.Ping may belong to
+// a Probe, and does not count as accepted.
+func (sc *serverConn) noteMethod(method string) {
+	if sc.joining { // a joining agent says nothing about the encryption between members
+		return
+	}
+	if method != wire.MethodStatusPing {
+		sc.countAccepted(allButRoleTroubles)
+		return
+	}
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.onlyPinged = sc.counted == kindNone
+	if sc.onlyPinged {
+		sc.s.counters.pinged(sc.ip, kindOf(sc.identified.Load()))
+	}
+}
+
+// peer returns the current identity of the peer. If the peer's address can give it a role, that role is looked up on each
+// call, because members come and go.
+func (sc *serverConn) peer() Peer {
+	p := *sc.identified.Load()
+	if !p.Unasked {
+		p.Unasked = sc.trustsAddr.Load() && sc.s.cfg.Open()
+	}
+	if p.Joining || sc.s.cfg.AddrRole == nil {
+		return p
+	}
+	addrMatters := sc.trustsAddr.Load() || p.Identity.NeedsAddr()
+	if !addrMatters {
+		return p
+	}
+	addrRole := sc.s.cfg.AddrRole(sc.ip)
+	p.Identity, p.AddrRole = p.Identity.At(addrRole)
+	addrAloneDecides := p.Identity.Role == tlsutil.RoleNone && sc.trustsAddr.Load()
+	if addrAloneDecides {
+		p.AddrRole = addrRole
+	}
+	return p
+}
+
+// pending reports whether the peer has not sent its first request header yet.
+func (sc *serverConn) pending() bool { return !sc.requested.Load() }
+
+func (sc *serverConn) isEvicted() bool {
+	select {
+	case <-sc.evicted:
+		return true
+	default:
+		return false
+	}
+}
+
+// markRequested records that the peer has sent a complete request header. The connection is then no longer pending, and its
+// handshake deadline is cleared.
+func (sc *serverConn) markRequested() {
+	if !sc.pending() || sc.requested.Swap(true) {
+		return
+	}
+	sc.raw.SetDeadline(time.Time{})
+	sc.s.mu.Lock()
+	sc.s.conns[sc.group].pending.Remove(sc)
+	sc.s.mu.Unlock()
+}
+
+// beginCall counts a call in progress, until endCall. A draining connection waits for these calls.
+func (sc *serverConn) beginCall() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.active++
+}
+
+func (sc *serverConn) endCall() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.active--
+	if sc.active == 0 && sc.idle != nil {
+		close(sc.idle)
+		sc.idle = nil
+	}
+}
+
+// drain closes the connection when the calls on it have ended, or after the timeout. It
+// does not wait for that.
+func (sc *serverConn) drain(timeout time.Duration) {
+	if sc.draining.Swap(true) {
+		return
+	}
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		sc.finish(ctx)
+	}()
+}

@@ -1,0 +1,315 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/rpc/wire"
+)
+
+// conversation is the server's side of a sequence of requests and answers. It runs either on a dedicated connection (first
+// byte 0 or 7), or on one stream of a session.
+type conversation struct {
+	s    *Server
+	sc   *serverConn // the accepted connection; conn is this connection or one of its streams
+	conn net.Conn
+	w    *wireState
+	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
+	dedicated bool
+	// request and answer are the memory for the current request and its answer.
+	request, answer Reservation
+}
+
+// newConversation returns the conversation on conn, which is the connection of sc or a
+// stream of its session. The caller must release its wireState.
+func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
+	c := &conversation{s: s, sc: sc, conn: conn, w: getWire(conn)}
+	c.request.Budget, c.answer.Budget = s.budget, s.budget
+	c.w.out.reserve = func(n int) error { return c.answer.Cover(int64(n)) }
+	return c
+}
+
+// releaseBuffers gives back buffers that the conversation does not need while it waits
+// for a request.
+func (c *conversation) releaseBuffers() {
+	c.w.trim()
+	if st, ok := c.conn.(*countedStream); ok {
+		st.shrink()
+	}
+}
+
+// errConversationEnded ends a conversation on which no further request may follow.
+var errConversationEnded = errors.New("rpc: conversation ended")
+
+// answerRounds is how many write timeouts an answer may wait for memory. An answer that its peer does not read holds its
+// memory for one write timeout.
+const answerRounds = 3
+
+// encode composes a response. If the budget has no memory for it, encode waits until other answers have been sent. That is
+// common: one change can wake many blocking queries, which are all answered at the same time.
+func (c *conversation) encode(head *responseHeader, body any) error {
+	err := c.w.compose(head, body)
+	if !errors.Is(err, wire.ErrBusy) {
+		return err
+	}
+	c.w.out.b = shrinkBuffer(c.w.out.b)
+	c.answer.Release()
+	size, err := encodedSize(head, body)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.s.finishing, answerRounds*c.s.limits().WriteTimeout)
+	defer cancel()
+	if err := c.answer.Wait(ctx, int64(size)); err != nil {
+		return err
+	}
+	// The answer may be larger than the limit for one peer. It is still sent: Wait has reserved that whole limit for it.
+	c.w.out.b = make([]byte, 0, size)
+	return c.w.compose(head, body)
+}
+
+// flushPart is how many bytes the peer must read within one write timeout. An answer can be many times as large.
+const flushPart = 1 << 20
+
+// flush writes the composed message to the connection.
+func (c *conversation) flush() error {
+	for part := range slices.Chunk(c.w.out.b, flushPart) {
+		c.conn.SetWriteDeadline(time.Now().Add(c.s.limits().WriteTimeout))
+		if _, err := c.conn.Write(part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// serve answers requests until the peer or the server ends the conversation. It returns
+// the reason, which is io.EOF if the peer had no more requests.
+func (c *conversation) serve(ctx context.Context) error {
+	for {
+		if err := c.serveRequest(ctx); err != nil {
+			return err
+		}
+		// If Recheck has refused the connection, each stream answers only the request
+		// that had already arrived.
+		if c.sc.draining.Load() {
+			return errConversationEnded
+		}
+	}
+}
+
+// serveRequest reads one request and answers it.
+func (c *conversation) serveRequest(ctx context.Context) error {
+	defer c.request.Release()
+	defer c.answer.Release()
+	r, err := c.read()
+	if err != nil {
+		return err
+	}
+	return c.answerTo(ctx, &r)
+}
+
+// request is one request. Its body is in wireState.body, unless the request is refused.
+type request struct {
+	name string
+	seq  uint64
+	row  Row
+	peer Peer
+	// If refusal is set, it is sent as the answer, and the handler does not run. endsConversation means that no further request is
+	// read after the refusal.
+	refusal          error
+	endsConversation bool
+}
+
+// read reads one request. A request that is not permitted or exceeds a limit is no error: its body is discarded, and its field
+// refusal is set. An error ends the conversation.
+func (c *conversation) read() (r request, err error) {
+	l := c.s.limits()
+	if !c.sc.pending() && c.dedicated {
+		c.conn.SetReadDeadline(time.Now().Add(l.IdleTimeout))
+	}
+	// Waiting for the first byte counts as idle time. The rest of the request must then arrive within Limits.RequestTimeout. A
+	// pending connection keeps its handshake deadline instead.
+	if c.w.br.Buffered() == 0 {
+		c.releaseBuffers()
+		if _, err := c.w.br.Peek(1); err != nil {
+			return r, err
+		}
+	}
+	hasRequestTimeout := false
+	startRequestTimeout := func() {
+		if !hasRequestTimeout && !c.sc.pending() {
+			hasRequestTimeout = true
+			c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
+		}
+	}
+	var head requestHeader
+	if err := c.w.readHeader(l.HeaderBytes, startRequestTimeout, &head); err != nil {
+		return r, unexpected(err)
+	}
+	c.sc.markRequested() // a complete header ends the handshake phase
+	r = c.authorize(head)
+	c.w.scan.reset(l.BodyBytes, maxElements)
+	c.w.body, err = readObject(c.w.br, c.w.body[:0], &c.w.scan, startRequestTimeout, func() bool {
+		if r.refusal == nil {
+			r.refusal = c.admitBody(&r)
+		}
+		return r.refusal == nil
+	})
+	if overLimit(err) {
+		err = c.refuseBody(&r, err, startRequestTimeout)
+	}
+	if err != nil {
+		return r, unexpected(err)
+	}
+	if hasRequestTimeout {
+		c.conn.SetReadDeadline(time.Time{})
+	}
+	return r, nil
+}
+
+// refuseBody handles a request body that exceeds a limit: it sets an error that names the limit as the refusal of r. One user
+// of the calling agent is at fault, but the session also carries the calls of all other users. So the rest of the body is
+// discarded, and the conversation goes on. Only a conversation on a dedicated connection ends.
+func (c *conversation) refuseBody(r *request, exceeded error, beforeBlock func()) error {
+	c.w.body = shrinkBuffer(c.w.body)
+	c.request.Release()
+	// An earlier refusal stays, except wire.ErrBusy: the caller would retry a request that can never succeed.
+	keepsEarlierRefusal := r.refusal != nil && !errors.Is(r.refusal, wire.ErrBusy)
+	switch {
+	case keepsEarlierRefusal:
+	case errors.Is(exceeded, errTooDeep):
+		r.refusal = fmt.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
+	case errors.Is(exceeded, errTooMany):
+		r.refusal = fmt.Errorf("%w: a request for %s may have %d names and values", wire.ErrTooLarge, r.name, maxElements)
+	default:
+		r.refusal = c.tooLarge(r)
+	}
+	if c.dedicated { // no other call uses this connection, so the rest is not worth reading
+		r.endsConversation = true
+		return nil
+	}
+	return skipRest(c.w.br, &c.w.scan, beforeBlock)
+}
+
+// bodyLimit returns how many bytes the body of a request may have.
+func (c *conversation) bodyLimit(r *request) int {
+	return min(c.s.limits().BodyBytes, cmp.Or(r.row.Body, ShortBody))
+}
+
+// tooLarge returns the error for a body that exceeds bodyLimit.
+func (c *conversation) tooLarge(r *request) error {
+	return fmt.Errorf("%w: a request for %s may have %d bytes, and this one has at least %d",
+		wire.ErrTooLarge, r.name, c.bodyLimit(r), c.w.scan.length())
+}
+
+// authorize looks up the method of a request and checks that the peer may call it.
+func (c *conversation) authorize(head requestHeader) request {
+	r := request{name: head.ServiceMethod, seq: head.Seq}
+	row, ok := c.s.cfg.Table[r.name]
+	r.row = row
+	if !ok {
+		r.refusal, r.endsConversation = c.s.unknownMethodError(r.name), true
+		return r
+	}
+	r.peer = c.sc.peer()
+	c.request.Peer = c.sc.budgetAddr(r.peer)
+	c.answer.Peer = c.request.Peer
+	r.refusal = c.s.allow(r.peer, r.name, r.row.Access)
+	return r
+}
+
+// admitBody returns an error if the body of a request is too large for its method, or if the budget has no memory for it. It
+// runs while the body arrives, and uses the length that is known so far.
+func (c *conversation) admitBody(r *request) error {
+	if c.w.scan.length() > c.bodyLimit(r) {
+		return c.tooLarge(r)
+	}
+	need, limit := c.w.scan.memory(), c.request.limit()
+	err := c.request.Cover(need)
+	if err != nil && need > limit { // the request can never fit, and wire.ErrBusy would make the caller retry
+		return fmt.Errorf("%w: the request for %s needs more than the %d MiB of memory that its sender may take",
+			wire.ErrTooLarge, r.name, limit>>20)
+	}
+	return err
+}
+
+// answerTo runs the handler of a request, or answers with the reason for its refusal.
+func (c *conversation) answerTo(ctx context.Context, r *request) error {
+	if c.dedicated {
+		c.sc.noteMethod(r.name)
+	}
+	if r.refusal != nil {
+		err := c.fail(r, r.refusal)
+		if r.endsConversation {
+			err = errors.Join(err, errConversationEnded)
+		}
+		return err
+	}
+	c.sc.beginCall()
+	defer c.sc.endCall()
+	if c.s.finishing.Err() != nil {
+		return c.fail(r, wire.ErrStopping)
+	}
+	if r.row.Stream {
+		var cancel context.CancelFunc
+		ctx, cancel = c.s.untilFinish(ctx)
+		defer cancel()
+	}
+	if r.peer.isRemoteServer() {
+		ctx = context.WithValue(ctx, remoteKey{}, true)
+	}
+	metrics.IncrCounter([]string{"rpc", "request"}, 1)
+	call := &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, stream: r.row.Stream}
+	err := c.run(ctx, r.row, call)
+	switch {
+	case err != nil && call.replied:
+		return errConversationEnded // the answer has been sent, so the error can only end the conversation
+	case err != nil:
+		metrics.IncrCounter([]string{"rpc", "request_error"}, 1)
+		return c.fail(r, err)
+	case !call.replied:
+		return call.Reply(nil)
+	case r.row.Stream:
+		return errConversationEnded // a stream ends with its conversation
+	}
+	return nil
+}
+
+// run calls the handler. It turns a panic into an error.
+func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			c.s.log.Error("panic in a method", "method", call.Method, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+			err = errors.New("internal error")
+		}
+	}()
+	return row.Handle(ctx, call)
+}
+
+// fail sends err as the answer to r.
+func (c *conversation) fail(r *request, err error) error {
+	if err := c.w.compose(&responseHeader{clip(r.name, maxMethodName), r.seq, errorText(err)}, nil); err != nil {
+		return err
+	}
+	return c.flush()
+}
+
+// unknownMethodError returns the error for a method that is not in the table.
+func (s *Server) unknownMethodError(name string) error {
+	service, _, _ := strings.Cut(name, ".")
+	for known := range s.cfg.Table {
+		if strings.HasPrefix(known, service+".") {
+			return fmt.Errorf("%w %s", wire.ErrNoMethod, name)
+		}
+	}
+	return fmt.Errorf("%w %s", wire.ErrNoService, name)
+}

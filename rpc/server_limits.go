@@ -1,0 +1,56 @@
+package rpc
+
+import "time"
+
+const maxMethodName = 256
+
+// Limits bounds the resources of peers. A zero field means its default, which stands at the
+// end of the field's comment.
+type Limits struct {
+	HandshakeTimeout  time.Duration // from accepting a connection to its first complete request header; 5s
+	RequestTimeout    time.Duration // to receive a later request, or the body of the first; 10s
+	IdleTimeout       time.Duration // between requests on a connection that is one conversation; 60s
+	WriteTimeout      time.Duration // to write 1 MiB of a response or frame; 10s
+	DrainTimeout      time.Duration // to finish calls on a connection that Recheck refuses; 5s
+	MaxConnsPerClient int           // limits.rpc_max_conns_per_client; 100, negative means no limit
+	MaxConns          int           // all connections; 32768
+	// MaxPending bounds the connections that have not sent a request header yet. Beyond it, each address may still have four; 512.
+	MaxPending int
+	MaxStreams int // open streams of one session; 8192, because a client agent has one session
+	// MaxStreamsPerClient bounds the open streams of all sessions from one
+	// address; 8192.
+	MaxStreamsPerClient int
+	// MaxTotalStreams bounds the open streams of all sessions. For peers that are servers, it replaces the two limits above; 65536.
+	MaxTotalStreams int
+	HeaderBytes     int // request header; 512
+	BodyBytes       int // request body; 1 MiB
+	// PeerMemory and TotalMemory limit the memory for requests and responses in progress, in bytes: for one address, and in
+	// total. Servers of this datacenter forward the requests of many agents, so only TotalMemory applies to them.
+	PeerMemory, TotalMemory int64 // 128 MiB, 512 MiB; read only by NewServer
+}
+
+func (l Limits) withDefaults() Limits {
+	setDefault(&l.HandshakeTimeout, 5*time.Second)
+	setDefault(&l.RequestTimeout, 10*time.Second)
+	setDefault(&l.IdleTimeout, time.Minute)
+	setDefault(&l.WriteTimeout, 10*time.Second)
+	setDefault(&l.DrainTimeout, 5*time.Second)
+	setDefault(&l.MaxConnsPerClient, 100)
+	setDefault(&l.MaxConns, 32768)
+	setDefault(&l.MaxPending, 512)
+	setDefault(&l.MaxStreams, 8192)
+	setDefault(&l.MaxStreamsPerClient, 8192)
+	setDefault(&l.MaxTotalStreams, 65536)
+	setDefault(&l.HeaderBytes, 512)
+	setDefault(&l.BodyBytes, 1<<20)
+	setDefault(&l.PeerMemory, 128<<20)
+	setDefault(&l.TotalMemory, 512<<20)
+	return l
+}
+
+func setDefault[T comparable](v *T, def T) {
+	var zero T
+	if *v == zero {
+		*v = def
+	}
+}

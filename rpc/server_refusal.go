@@ -1,0 +1,166 @@
+package rpc
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file logs and counts the connections and calls that the server refuses. Any host can cause such log lines, so they are limited
+// for each reason and peer.
+
+// logRefusal counts a refusal and logs it. It limits the log lines for each reason and peer.
+func (s *Server) logRefusal(reason string, peer net.Addr, msg string, args ...any) {
+	countRefusal(reason)
+	if s.mayLog(reason, addrIP(peer)) {
+		s.log.Warn(msg, append([]any{"from", peer}, args...)...)
+	}
+}
+
+// mayLog reports whether a line about a peer may be logged now.
+func (s *Server) mayLog(reason string, ip netip.Addr) bool {
+	from, _ := s.countingAddr(ip)
+	return s.logLimit.Allow(reason, from.String())
+}
+
+func countRefusal(reason string) {
+	metrics.IncrCounterWithLabels([]string{"rpc", "refused"}, 1, []metrics.Label{{Name: "reason", Value: reason}})
+}
+
+// logTLSRefusal is like logRefusal, for a reason that has to do with encryption or identity. It also remembers the reason for
+// Troubles. An expected refusal, such as one that a Probe provokes, is logged at the level Info instead of as a warning.
+func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
+	ip := addrIP(peer)
+	name := s.counters.name(ip)
+	expected := s.counters.refused(ip, name, d)
+	if !expected {
+		// While a cluster gets certificates, a member may try TLS before this server has a certificate. The first refusal is no
+		// cause for a warning. If the condition lasts, the member's next attempt causes one.
+		isMemberAhead := d.Kind == tlsutil.KindNoTLS && name != ""
+		expected = isMemberAhead && s.mayLog("first with TLS", ip)
+	}
+	if expected {
+		countRefusal(reason)
+		if s.mayLog("expected "+string(d.Kind), ip) {
+			s.log.Info("refused a connection that tests this port", "from", peer, "reason", d.Reason, "node", name)
+		}
+		return
+	}
+	s.logDiagnosis(reason, peer, name, msg, d, args...)
+}
+
+// logDiagnosis counts and logs a refusal with a diagnosis. name is the peer's node name, or "".
+func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d tlsutil.Diagnosis, args ...any) {
+	countRefusal(reason)
+	if !s.mayLog(reason+" "+string(d.Kind), addrIP(peer)) {
+		return
+	}
+	line := []any{"from", peer}
+	if msg != d.Reason {
+		line = append(line, "reason", d.Reason)
+	}
+	if d.Fix != "" {
+		line = append(line, "fix", d.Fix)
+	}
+	line = append(line, args...)
+	if name != "" {
+		line = append(line, "node", name)
+	}
+	s.log.Warn(msg, line...)
+}
+
+// countProbe counts a connection that only called Status.Ping. verified says whether the peer has shown a valid certificate. If
+// earlier refusals turn out to be part of a Probe, it logs that they were expected.
+func (s *Server) countProbe(peer net.Addr, verified bool) {
+	ip := addrIP(peer)
+	if n := s.counters.probed(ip, verified); n > 0 && s.mayLog("probe", ip) {
+		s.log.Info("connections refused, as they should be", "from", peer, "count", n,
+			"reason", "lictor encryption verify or tls check tried them, and has shown a good certificate since")
+	}
+}
+
+// logHandshakeFailure logs why a connection ended before its first request.
+func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
+	peer := sc.raw.RemoteAddr()
+	switch {
+	case sc.isEvicted():
+		return // evict has logged the reason
+	case errors.Is(err, net.ErrClosed):
+		return // this server stops
+	case errors.Is(err, errNoFirstByte), errors.Is(err, errNoRequest) && errors.Is(err, io.EOF):
+		s.log.Trace("connection closed before its first byte", "from", peer)
+		return
+	case errors.Is(err, errNoRequest) && hungUp(err):
+		s.logRefusal("handshake", peer, "connection closed", "reason", errNoRequest)
+		return
+	case isTimeout(err) && errors.Is(err, errHandshake):
+		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete TLS handshake within limits.rpc_handshake_timeout",
+			"fix", s.cfg.TLS.Diagnose(err, incomingConn).Fix)
+		return
+	case isTimeout(err):
+		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete request within limits.rpc_handshake_timeout")
+		return
+	}
+	d := s.cfg.TLS.Diagnose(err, incomingConn)
+	if d.Kind == tlsutil.KindPlaintext {
+		s.logTLSRefusal("plaintext", peer, d.Reason, d)
+		return
+	}
+	s.logTLSRefusal("handshake", peer, "connection refused", d)
+}
+
+// logConnEnd logs why a connection or a stream ended, unless it ended normally.
+func (s *Server) logConnEnd(sc *serverConn, err error) {
+	peer := sc.raw.RemoteAddr()
+	switch {
+	case err == nil, errors.Is(err, io.EOF), errors.Is(err, errConversationEnded), errors.Is(err, net.ErrClosed):
+	case err == errNoRequest, sc.pending() && s.isUnusedByMember(sc, err): // the peer no longer needs the connection
+		s.log.Debug("connection closed before its first request", "from", peer)
+	case sc.pending():
+		s.logHandshakeFailure(sc, fmt.Errorf("%w: %w", errNoRequest, err))
+	case malformed(err), errors.Is(err, errUnread), errors.Is(err, errManyStreams):
+		s.logRefusal("malformed", peer, "connection closed", "reason", err)
+	case isTimeout(err):
+		s.log.Debug("idle connection closed", "from", peer)
+	default:
+		s.log.Debug("connection ended", "from", peer, "error", clip(err.Error(), 256))
+	}
+}
+
+// diagnoseRole returns the diagnosis for a peer whose role does not permit a protocol or a method.
+func (s *Server) diagnoseRole(reason string, peer Peer) tlsutil.Diagnosis {
+	d := tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: reason}
+	switch {
+	case peer.Identity.Role != tlsutil.RoleNone:
+		d.Fix = "the peer's certificate decides. " +
+			"If the peer is such an agent, give it a certificate for that role (tls cert create -server, -client)"
+	case peer.Identity.Serial != "":
+		d.Fix = "the names in the peer's certificate give it no role. Give it a certificate with a role (tls cert create -server, -client)"
+	case s.verifiesIncoming():
+		d.Fix = "set cert_file and key_file on the peer, so that it shows a certificate"
+	default:
+		d.Fix = "the peer shows no certificate, and no member with a permitted role has its address. " +
+			"Set cert_file, key_file and verify_outgoing on the peer, " +
+			"or check that it has joined and that it connects from the address that it advertises"
+	}
+	return d
+}
+
+// allow returns an error if the peer may not call method. It logs the refusal, and remembers it for Troubles.
+func (s *Server) allow(peer Peer, method string, allowed wire.Access) error {
+	if peer.Classes()&allowed != 0 {
+		return nil
+	}
+	name := s.counters.name(peer.IP())
+	d := s.diagnoseRole(fmt.Sprintf("%s may be called by %s", method, allowed), peer)
+	s.counters.recordTrouble(peer.IP(), name, d)
+	s.logDiagnosis("access", peer.Addr, name, "call refused", d, "method", method, "peer", peer.String(), "allowed", allowed.String())
+	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())
+}

@@ -1,0 +1,297 @@
+// Package silencetest tests package rpc against servers that go silent, on a network in memory and in simulated time.
+//
+// It is a package of its own because yamux shares timers between all sessions of a process, and a timer cannot leave its
+// synctest bubble. For the same reason, its tests do not run in parallel.
+package silencetest
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/rpc"
+	"lictor/rpc/subscribe"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// server is a server, and the path from the client to it.
+type server struct {
+	rpc.Target
+	cluster  *cluster
+	accepted chan net.Conn
+	closed   chan struct{}
+	close    func()
+
+	noDials     atomic.Bool  // dials hang
+	deaf, mute  atomic.Bool  // bytes to it, or from it, are dropped
+	forgottenTo atomic.Int64 // the connections up to this number carry nothing
+	dials       atomic.Int64
+	writes      atomic.Int64 // calls of KVS.Apply that have arrived
+	reads       atomic.Int64 // the same for KVS.Get
+	readTime    atomic.Int64 // how long KVS.Get takes, as a time.Duration; pings are answered meanwhile
+}
+
+func (s *server) freeze() { s.deaf.Store(true); s.mute.Store(true) }
+func (s *server) vanish() { s.freeze(); s.noDials.Store(true) }
+func (s *server) forget() { s.forgottenTo.Store(s.dials.Load()) }
+func (s *server) heal()   { s.forget(); s.deaf.Store(false); s.mute.Store(false); s.noDials.Store(false) }
+
+func (s *server) Close() error   { s.close(); return nil }
+func (s *server) Addr() net.Addr { return tcpAddr(s.Target.Addr) }
+func (s *server) Accept() (net.Conn, error) {
+	select {
+	case c := <-s.accepted:
+		return c, nil
+	case <-s.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func tcpAddr(s string) net.Addr { return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(s)) }
+
+// clientConn is a server's end of a connection.
+type clientConn struct{ net.Conn }
+
+func (clientConn) RemoteAddr() net.Addr { return tcpAddr("10.0.1.1:40000") }
+
+// cluster has three servers, and a client that uses the first one, which is also the leader.
+type cluster struct {
+	ctx     context.Context
+	dc      string
+	servers []*server
+	pool    *rpc.Pool
+	router  *rpc.Router
+	streams *subscribe.Client
+
+	leader  atomic.Pointer[server]
+	delay   atomic.Pointer[func() time.Duration] // of each packet
+	packets atomic.Int64
+	changed chan struct{} // answers all blocking queries and streams
+	running sync.WaitGroup
+}
+
+// setup says how a cluster is made.
+type setup struct {
+	tls    bool
+	remote bool // the servers are of another datacenter than the client
+	nodes  int  // the size of the cluster; 0 for a small one
+}
+
+// simulate runs a test with a new cluster.
+func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
+	runtime.GC() // two collections empty the pool of timers in yamux
+	runtime.GC()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		c := &cluster{ctx: ctx, dc: "dc1", changed: make(chan struct{})}
+		c.setDelay(func() time.Duration { return time.Millisecond })
+		var tls *tlsutil.Configurator
+		if s.tls {
+			tls = withTLS(t)
+		}
+		for i := range 3 {
+			c.startServer(t, i, tls)
+		}
+		c.pool = rpc.NewPool(rpc.PoolConfig{TLS: tls, Dialer: c})
+		local := c.dc
+		if s.remote {
+			local = "dc2"
+		}
+		c.router = rpc.NewRouter(local, c.pool, rpc.RouterOptions{FollowLeader: !s.remote, Nodes: func() int { return s.nodes }})
+		c.streams = subscribe.NewClient(c.pool.Dial)
+		c.leader.Store(c.servers[0])
+		c.gossip(c.servers...)
+		for _, server := range c.servers {
+			c.router.Avoid(c.dc, server.Name) // puts them in order
+		}
+		if !s.remote {
+			c.router.SetLeader(c.servers[0].Name)
+		}
+		defer func() {
+			cancel()
+			c.streams.Reset()
+			c.pool.Close()
+			c.running.Wait()
+			time.Sleep(time.Minute) // for the timeouts of the connections that close in the background
+		}()
+		test(t, c)
+	})
+}
+
+func (c *cluster) setDelay(delay func() time.Duration) { c.delay.Store(&delay) }
+
+// gossip tells the client which servers are alive.
+func (c *cluster) gossip(alive ...*server) {
+	var targets []rpc.Target
+	for _, s := range alive {
+		targets = append(targets, s.Target)
+	}
+	c.router.SetServers(c.dc, targets)
+}
+
+func (c *cluster) dials() (n int64) {
+	for _, s := range c.servers {
+		n += s.dials.Load()
+	}
+	return n
+}
+
+func (c *cluster) startServer(t *testing.T, i int, tls *tlsutil.Configurator) {
+	s := &server{cluster: c, accepted: make(chan net.Conn), closed: make(chan struct{})}
+	s.Target = rpc.Target{Addr: fmt.Sprintf("10.0.0.%d:8300", i+1), Datacenter: c.dc, Name: fmt.Sprint("s", i)}
+	s.close = sync.OnceFunc(func() { close(s.closed) })
+	c.servers = append(c.servers, s)
+	table := rpc.Table{}
+	for method := range wire.Methods {
+		table[method] = rpc.Row{Access: wire.AllowAll, Handle: s.handle}
+	}
+	rs, err := rpc.NewServer(rpc.ServerConfig{Table: table, TLS: tls, Snapshot: s.serveSnapshot, GRPC: s.serveStreams})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.running.Go(func() { rs.Serve(c.ctx, s) })
+}
+
+// handle answers every method.
+func (s *server) handle(ctx context.Context, call *rpc.Call) error {
+	var req wire.KeyRequest
+	switch call.Method {
+	case wire.MethodStatusLeader:
+		return call.Reply(s.cluster.leader.Load().Target.Addr)
+	case wire.MethodKVSApply:
+		s.writes.Add(1)
+	case wire.MethodKVSGet, wire.MethodSecurePlan:
+		if err := call.Decode(&req); err != nil {
+			return err
+		}
+	}
+	if call.Method == wire.MethodKVSGet {
+		s.reads.Add(1)
+		select {
+		case <-time.After(time.Duration(s.readTime.Load())):
+		case <-ctx.Done():
+		}
+	}
+	if req.MinQueryIndex > 0 {
+		select {
+		case <-s.cluster.changed:
+		case <-ctx.Done():
+		}
+	}
+	return call.Reply(nil)
+}
+
+// serveSnapshot sends one byte when the state changes.
+func (s *server) serveSnapshot(conn net.Conn, _ rpc.Peer) {
+	defer conn.Close()
+	select {
+	case <-s.cluster.changed:
+		conn.Write([]byte{1})
+	case <-s.cluster.ctx.Done():
+	}
+}
+
+// serveStreams sends one event to each stream when the state changes.
+func (s *server) serveStreams(conn net.Conn, _ rpc.Allow) {
+	protocols := new(http.Protocols)
+	protocols.SetUnencryptedHTTP2(true)
+	h := &http.Server{Protocols: protocols, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.NewResponseController(w).Flush()
+		select {
+		case <-s.cluster.changed:
+			w.Write(subscribe.AppendEvent(nil, &subscribe.Event{Index: 2}))
+		case <-r.Context().Done():
+		}
+	})}
+	ln := &server{Target: s.Target, accepted: make(chan net.Conn, 1), closed: make(chan struct{})}
+	ln.close = sync.OnceFunc(func() { close(ln.closed) })
+	ln.accepted <- conn
+	context.AfterFunc(s.cluster.ctx, func() { h.Close() })
+	h.Serve(ln)
+	conn.Close()
+}
+
+func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	var s *server
+	for _, s = range c.servers {
+		if s.Target.Addr == addr {
+			break
+		}
+	}
+	number := s.dials.Add(1)
+	if s.noDials.Load() {
+		<-ctx.Done()
+		return nil, &net.OpError{Op: "dial", Err: ctx.Err()}
+	}
+	time.Sleep((*c.delay.Load())() + (*c.delay.Load())())
+	client, near := net.Pipe()
+	far, accepted := net.Pipe()
+	context.AfterFunc(c.ctx, func() { near.Close(); far.Close() })
+	go c.carry(near, far, func() bool { return s.deaf.Load() || number <= s.forgottenTo.Load() })
+	go c.carry(far, near, func() bool { return s.mute.Load() || number <= s.forgottenTo.Load() })
+	select {
+	case s.accepted <- clientConn{accepted}:
+	case <-c.ctx.Done():
+	}
+	return client, nil
+}
+
+// carry copies one direction of a connection, in order and with the delay. Once it has dropped a packet, nothing more arrives.
+func (c *cluster) carry(from io.Reader, to io.WriteCloser, drops func() bool) {
+	type packet struct {
+		data    []byte // nil: the end of the connection
+		arrives time.Time
+	}
+	queue := make(chan packet, 256)
+	go func() {
+		defer close(queue)
+		for buf := make([]byte, 4096); ; {
+			n, err := from.Read(buf)
+			c.packets.Add(1)
+			queue <- packet{append([]byte(nil), buf[:n]...), time.Now().Add((*c.delay.Load())())}
+			if err != nil {
+				return
+			}
+		}
+	}()
+	isBroken := false
+	for p := range queue {
+		time.Sleep(time.Until(p.arrives))
+		isBroken = isBroken || drops()
+		switch {
+		case isBroken:
+		case p.data == nil:
+			to.Close()
+		default:
+			to.Write(p.data)
+		}
+	}
+}
+
+// withTLS returns settings for both ends, with a certificate that is valid in simulated time.
+func withTLS(t *testing.T) *tlsutil.Configurator {
+	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyIncoming: true, VerifyOutgoing: true}
+	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return conf
+}

@@ -1,0 +1,410 @@
+package rpc
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-metrics"
+
+	"lictor/internal/connlimit"
+	"lictor/tlsutil"
+)
+
+// This file counts the connections of a Server or a Pool, in total and for each peer, and remembers the last trouble of each
+// peer: a failure that had to do with encryption or identity. traffic.go has the exported view. The tables are bounded, because any
+// host can connect.
+//
+// A Probe deliberately makes connections that a strict server refuses. It calls Status.Ping over verified TLS before and after
+// them. The counters recognize this pattern, and count those refusals as probes.
+
+// connKind says how a connection is counted.
+type connKind uint8
+
+const (
+	kindNone connKind = iota // not counted
+	kindPlaintext
+	kindUnverified
+	kindVerified
+	kinds
+)
+
+var kindNames = [kinds]string{"none", "plaintext", "unverified", "verified"}
+
+// Limits of the tables of peers and of troubles. In a full table, a new peer replaces a peer of the same weight (see below) only if
+// that peer has not been seen for staleAfter.
+const (
+	// maxPeers is the initial limit of the table of peers. The limit grows by one for each member or verified peer, at most by
+	// maxKnownPeers.
+	maxPeers      = 4096
+	maxKnownPeers = 65536
+	maxTroubles   = 1024
+	staleAfter    = 10 * time.Minute
+	// evictionSample is how many entries makeRoom examines to find one that can be replaced.
+	evictionSample = 16
+)
+
+// Weights say which peers to keep when a table is full. A peer never replaces a peer of a higher weight, so a flood of
+// unauthenticated peers does not push out members.
+const (
+	weightRefused = iota // no connection of the peer was accepted
+	weightAccepted
+	weightKnown // verified, or a member
+)
+
+// trafficCounters counts connections and remembers failures, for each peer. It is safe for concurrent use. It is updated for
+// each connection, not for each call.
+type trafficCounters struct {
+	direction string                  // "in" or "out", a label of the metrics
+	nameOf    func(netip.Addr) string // nil: every peer counts as known
+	since     time.Time
+
+	mu       sync.Mutex // guards the fields below
+	total    Counts
+	peers    map[netip.Addr]*peerCounts  // by the result of the method key
+	troubles map[netip.Addr]*peerTrouble // by the result of the method key
+	open     [kinds]int                  // the number of open connections of each kind
+	// knownPeers is how many entries of peers have ever got weightKnown, up to maxKnownPeers.
+	knownPeers int
+}
+
+// entryAge has the fields that decide which entry of a full table is replaced.
+type entryAge struct {
+	weight int
+	seen   time.Time
+}
+
+func (a *entryAge) age() *entryAge { return a }
+
+// lessValuable reports whether a should be replaced before b.
+func (a *entryAge) lessValuable(b *entryAge) bool {
+	if a.weight != b.weight {
+		return a.weight < b.weight
+	}
+	return a.seen.Before(b.seen)
+}
+
+// yieldsTo reports whether a new peer of the given weight may replace a.
+func (a *entryAge) yieldsTo(weight int, now time.Time) bool {
+	if a.weight != weight {
+		return a.weight < weight
+	}
+	return now.Sub(a.seen) >= staleAfter
+}
+
+type peerCounts struct {
+	entryAge
+	Counts
+	lastAddr netip.Addr // the peer's latest address
+	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
+	// to be part of a Probe; see probed.
+	refusedAt map[tlsutil.Kind]time.Time
+	// plaintextPingAt says when the peer last began a plaintext connection with Status.Ping, as a Probe does.
+	plaintextPingAt time.Time
+	// probeBegunAt says when the peer began a Probe with a verified ping. probeRefusals has the kinds of refusals that this
+	// Probe has caused so far. Each kind is expected only once.
+	probeBegunAt  time.Time
+	probeRefusals []tlsutil.Kind
+}
+
+// probeSpan is the longest time from the first refusal of a Probe to its end.
+const probeSpan = 10 * time.Second
+
+type peerTrouble struct {
+	entryAge
+	Trouble
+	kind tlsutil.Kind
+}
+
+func newTrafficCounters(direction string, nameOf func(netip.Addr) string) *trafficCounters {
+	return &trafficCounters{
+		direction: direction, nameOf: nameOf, since: time.Now(),
+		peers: map[netip.Addr]*peerCounts{}, troubles: map[netip.Addr]*peerTrouble{},
+	}
+}
+
+// name returns the name of the member at an address, or "" if there is none.
+func (l *trafficCounters) name(ip netip.Addr) string {
+	if l.nameOf == nil {
+		return ""
+	}
+	return l.nameOf(ip)
+}
+
+// known reports whether ip belongs to a member. For a Pool, which dials only servers, that is always so.
+func (l *trafficCounters) known(ip netip.Addr) bool { return l.nameOf == nil || l.nameOf(ip) != "" }
+
+// key returns the address under which a peer is counted. Non-members in one IPv6 network count as one peer.
+func (l *trafficCounters) key(ip netip.Addr) netip.Addr {
+	if l.known(ip) {
+		return ip
+	}
+	return connlimit.Network(ip)
+}
+
+// makeRoom reports whether m has room for one more peer of the given weight. If m is full, makeRoom tries to remove an entry.
+func makeRoom[E interface{ age() *entryAge }](m map[netip.Addr]E, limit, weight int, now time.Time) bool {
+	if len(m) < limit {
+		return true
+	}
+	var (
+		victim netip.Addr
+		least  *entryAge
+		looked int
+	)
+	for ip, e := range m { // the order is random
+		if a := e.age(); least == nil || a.lessValuable(least) {
+			victim, least = ip, a
+		}
+		looked++
+		if looked == evictionSample {
+			break
+		}
+	}
+	if least == nil || !least.yieldsTo(weight, now) {
+		return false
+	}
+	delete(m, victim)
+	return true
+}
+
+// peerLocked returns the counts of one peer, and adds the peer if necessary. If the table has no room, the result is a
+// temporary value.
+func (l *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
+	if !ip.IsValid() {
+		return &peerCounts{}
+	}
+	key := l.key(ip)
+	e := l.peers[key]
+	isNew := e == nil
+	if isNew {
+		e = &peerCounts{}
+		if l.known(ip) {
+			weight = weightKnown
+		}
+	}
+	if weight == weightKnown && e.weight < weightKnown {
+		l.knownPeers = min(l.knownPeers+1, maxKnownPeers)
+	}
+	if isNew && makeRoom(l.peers, maxPeers+l.knownPeers, weight, now) {
+		l.peers[key] = e
+	}
+	e.weight, e.seen, e.lastAddr = max(e.weight, weight), now, ip
+	return e
+}
+
+// opened counts a new connection, in total and as open. move(k, kindNone) later counts it
+// as closed.
+func (l *trafficCounters) opened(ip netip.Addr, k connKind) {
+	now := time.Now()
+	weight := weightAccepted
+	if k == kindVerified {
+		weight = weightKnown
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.total.add(k, now)
+	l.peerLocked(ip, weight, now).add(k, now)
+	l.moveLocked(kindNone, k)
+	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, l.labels(k))
+}
+
+func (c *Counts) add(k connKind, now time.Time) {
+	switch k {
+	case kindPlaintext:
+		c.Plaintext++
+		c.LastPlaintext = now
+	case kindUnverified:
+		c.Unverified++
+	case kindVerified:
+		c.Verified++
+	}
+}
+
+// move changes the kind of an open connection. kindNone stands for a connection that is
+// not open.
+func (l *trafficCounters) move(from, to connKind) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.moveLocked(from, to)
+}
+
+func (l *trafficCounters) moveLocked(from, to connKind) {
+	if from == to {
+		return
+	}
+	l.open[from]--
+	l.open[to]++
+	for _, k := range []connKind{from, to} {
+		if k != kindNone {
+			metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(l.open[k]), l.labels(k))
+		}
+	}
+}
+
+func (l *trafficCounters) labels(k connKind) []metrics.Label {
+	return []metrics.Label{{Name: "kind", Value: kindNames[k]}, {Name: "direction", Value: l.direction}}
+}
+
+// probed counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
+// Probe. The recent refusals of the same address, one for plaintext and one for a missing certificate, were then part of that
+// Probe. probed counts them as probes instead of refusals, and returns their number.
+func (l *trafficCounters) probed(ip netip.Addr, verified bool) (reclassified int) {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.peerLocked(ip, weightRefused, now)
+	if verified {
+		for kind, at := range e.refusedAt {
+			if now.Sub(at) < probeSpan {
+				reclassified++
+			}
+			delete(e.refusedAt, kind)
+		}
+		l.recoveredLocked(ip, allButRoleTroubles)
+	}
+	for _, c := range []*Counts{&l.total, &e.Counts} {
+		c.Refused -= uint64(reclassified)
+		c.Probes += uint64(reclassified) + 1
+	}
+	return reclassified
+}
+
+// refused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores other
+// reasons. It reports whether the refusal is an expected part of a Probe.
+func (l *trafficCounters) refused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
+	if !d.Kind.Encryption() {
+		return false
+	}
+	l.mu.Lock()
+	e := l.peerLocked(ip, weightRefused, time.Now())
+	l.total.Refused++
+	e.Refused++
+	if d.Kind == tlsutil.KindPlaintext || d.Kind == tlsutil.KindNoCert {
+		if e.refusedAt == nil {
+			e.refusedAt = map[tlsutil.Kind]time.Time{}
+		}
+		e.refusedAt[d.Kind] = time.Now()
+		isProbing := time.Since(e.probeBegunAt) < probeSpan
+		expected = isProbing && !slices.Contains(e.probeRefusals, d.Kind)
+		if expected {
+			e.probeRefusals = append(e.probeRefusals, d.Kind)
+		}
+	}
+	// A Probe first pings in plaintext, and then tests whether TLS works too. If this server has no certificate, that refusal is
+	// expected.
+	testsTLS := d.Kind == tlsutil.KindNoTLS && time.Since(e.plaintextPingAt) < probeSpan
+	l.mu.Unlock()
+	l.recordTrouble(ip, name, d)
+	if testsTLS {
+		l.recovered(ip, allButRoleTroubles)
+	}
+	return expected || testsTLS
+}
+
+// pinged records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its tests,
+// and again after them.
+func (l *trafficCounters) pinged(ip netip.Addr, k connKind) {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.peerLocked(ip, weightRefused, now)
+	endsProbe := len(e.probeRefusals) > 0 && now.Sub(e.probeBegunAt) < probeSpan
+	switch {
+	case k == kindPlaintext:
+		e.plaintextPingAt = now
+	case k == kindVerified && endsProbe:
+		e.probeBegunAt, e.probeRefusals = time.Time{}, nil
+	case k == kindVerified:
+		e.probeBegunAt, e.probeRefusals = now, nil
+	}
+}
+
+// recordTrouble remembers why a connection failed. name may be "".
+func (l *trafficCounters) recordTrouble(ip netip.Addr, name string, d tlsutil.Diagnosis) {
+	if !d.Kind.Encryption() || !ip.IsValid() {
+		return
+	}
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	key := l.key(ip)
+	e := l.troubles[key]
+	if e == nil {
+		weight := weightRefused
+		if l.nameOf == nil || name != "" {
+			weight = weightKnown
+		}
+		if !makeRoom(l.troubles, maxTroubles, weight, now) {
+			return
+		}
+		e = &peerTrouble{entryAge: entryAge{weight: weight}}
+		l.troubles[key] = e
+	}
+	count := 1
+	if e.kind == d.Kind && !e.Over {
+		count += e.Count
+	}
+	e.seen, e.kind = now, d.Kind
+	e.Trouble = Trouble{Peer: ip, Name: name, Reason: clip(d.Reason, maxTroubleText), Fix: d.Fix, Time: now, Count: count}
+}
+
+// maxTroubleText limits how much of a reason is kept. Part of it may come from the peer.
+const maxTroubleText = 1 << 10
+
+// troubleScope says which troubles of a peer are over after a connection has worked.
+type troubleScope bool
+
+const (
+	// allButRoleTroubles is for a connection that carries ordinary calls. A peer whose role does not permit Raft can still make
+	// such calls, so they do not prove that a trouble with its role is over.
+	allButRoleTroubles troubleScope = false
+	// allTroubles is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
+	allTroubles troubleScope = true
+)
+
+// recovered marks the last trouble of a peer as over, if scope covers its kind.
+func (l *trafficCounters) recovered(ip netip.Addr, scope troubleScope) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recoveredLocked(ip, scope)
+}
+
+func (l *trafficCounters) recoveredLocked(ip netip.Addr, scope troubleScope) {
+	for _, key := range []netip.Addr{ip, connlimit.Network(ip)} { // the key changes when the peer becomes a member
+		e := l.troubles[key]
+		if e == nil || e.Peer != ip {
+			continue
+		}
+		if scope == allTroubles || e.kind != tlsutil.KindRole {
+			e.Over = true
+		}
+	}
+}
+
+func (l *trafficCounters) traffic() Traffic {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	t := Traffic{Since: l.since, Total: l.total, Peers: make(map[netip.Addr]Counts, len(l.peers))}
+	for key, e := range l.peers {
+		// Show an IPv6 network under the address that was seen last, unless that address has an entry of its own.
+		if e.lastAddr != key && l.peers[e.lastAddr] == nil {
+			key = e.lastAddr
+		}
+		t.Peers[key] = e.Counts
+	}
+	return t
+}
+
+func (l *trafficCounters) listTroubles() []Trouble {
+	l.mu.Lock()
+	list := make([]Trouble, 0, len(l.troubles))
+	for _, e := range l.troubles {
+		list = append(list, e.Trouble)
+	}
+	l.mu.Unlock()
+	slices.SortFunc(list, func(a, b Trouble) int { return cmp.Or(b.Time.Compare(a.Time), a.Peer.Compare(b.Peer)) })
+	return list
+}

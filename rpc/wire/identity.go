@@ -1,0 +1,79 @@
+package wire
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// ClusterIdentity distinguishes Raft clusters that meet in the gossip of one datacenter. It is stored in the state, and
+// announced in gossip tags. The zero value means no identity: with Consul, with older releases, and during an unfinished
+// takeover.
+type ClusterIdentity struct {
+	// ID begins with the time at which it was made, so the older of two IDs sorts first.
+	ID string `json:",omitempty"`
+	// From names the cluster that the data of this cluster comes from: its ID, FromUnnamed or FromUnknown. It is "" for a
+	// cluster that began empty.
+	From string `json:",omitempty"`
+}
+
+// Values of ClusterIdentity.From.
+const (
+	FromUnnamed = "-" // the same cluster had no identity before, or has had servers that announce none
+	FromUnknown = "*" // a snapshot without an identity was restored
+)
+
+// NoCluster is the identity of a server that has no data yet.
+var NoCluster = ClusterIdentity{ID: "new"}
+
+// ErrOtherCluster is added to ErrNoServers by a client agent that has live servers in gossip, but none of its cluster.
+const ErrOtherCluster Error = "the servers that run are of another cluster than this agent"
+
+// Advice for operators if two clusters meet: on the servers, and on a client agent that reports ErrOtherCluster.
+const (
+	TwoClustersAdvice = "The two clusters share no data. Save what you need of the one that is to go. " +
+		"Then stop its servers, move their data_dir/raft away, and start them: they join the other one."
+	OtherClusterAdvice = "Start the servers of this agent's cluster. If they are gone for good, restore a snapshot of them into " +
+		"the new cluster, or stop this agent, delete data_dir/serf/cluster.json and start it."
+)
+
+// NewClusterID returns a ClusterIdentity.ID. It is short, because the tags of a member have little room.
+func NewClusterID() string {
+	var random [3]byte
+	rand.Read(random[:])
+	return fmt.Sprintf("%08x%x", uint32(time.Now().Unix()), random)
+}
+
+// ParseClusterIdentity reads the result of String.
+func ParseClusterIdentity(s string) ClusterIdentity {
+	id, from, _ := strings.Cut(s, ",")
+	return ClusterIdentity{id, from}
+}
+
+func (c ClusterIdentity) String() string { return strings.TrimSuffix(c.ID+","+c.From, ",") }
+
+// Named reports whether c identifies a cluster.
+func (c ClusterIdentity) Named() bool { return c.ID != "" && c != NoCluster }
+
+// Excludes reports whether a member that announces other is certainly not of the cluster c. That needs another ID. If c has no
+// identity, a member with FromUnnamed is not excluded: it may belong to this cluster, and have got the identity first.
+func (c ClusterIdentity) Excludes(other ClusterIdentity) bool {
+	if c == NoCluster || !other.Named() || other.ID == c.ID {
+		return false
+	}
+	return c.Named() || other.From != FromUnnamed
+}
+
+// AfterRestore returns the new identity of the cluster c after it has restored a snapshot. saved is the identity in the snapshot. The
+// ID stays, and From records where the data comes from. FromUnnamed stays after a snapshot without an identity, which may be an old
+// snapshot of this same cluster.
+func (c ClusterIdentity) AfterRestore(saved ClusterIdentity) ClusterIdentity {
+	switch {
+	case saved.Named() && saved.ID != c.ID:
+		c.From = saved.ID
+	case !saved.Named() && c.From != FromUnnamed:
+		c.From = FromUnknown
+	}
+	return c
+}

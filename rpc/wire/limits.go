@@ -1,0 +1,50 @@
+package wire
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Limits of nodes and services, whether an agent registers them or a caller of the catalog.
+const (
+	MaxNodeName  = 128 // characters
+	MaxMetaPairs = 64
+	MaxMetaName  = 128 // bytes
+	MaxMetaValue = 512 // bytes
+)
+
+// ReservedMeta begins the names of the metadata that agents add to their node, such as consul-version.
+const ReservedMeta = "consul-"
+
+// maxReservedPairs is how many reserved pairs a node may have beyond MaxMetaPairs. Agents add two.
+const maxReservedPairs = 8
+
+// CheckServiceMeta returns an error if the metadata of a service is too large.
+func CheckServiceMeta(meta map[string]string) error { return checkMeta(meta, len(meta)) }
+
+// CheckNodeMeta returns an error if the metadata of a node is too large.
+func CheckNodeMeta(meta map[string]string) error {
+	reserved := 0
+	for name := range meta {
+		if strings.HasPrefix(name, ReservedMeta) {
+			reserved++
+		}
+	}
+	return checkMeta(meta, len(meta)-min(reserved, maxReservedPairs))
+}
+
+// checkMeta returns an error if meta is too large. pairs is how many of its pairs count against MaxMetaPairs.
+func checkMeta(meta map[string]string, pairs int) error {
+	if pairs > MaxMetaPairs {
+		return fmt.Errorf("%d pairs, at most %d are allowed", pairs, MaxMetaPairs)
+	}
+	for name, value := range meta {
+		switch {
+		case len(name) > MaxMetaName:
+			return fmt.Errorf("the name %.32q... is longer than %d bytes", name, MaxMetaName)
+		case len(value) > MaxMetaValue:
+			return fmt.Errorf("the value of %q is longer than %d bytes", name, MaxMetaValue)
+		}
+	}
+	return nil
+}

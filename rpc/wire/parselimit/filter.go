@@ -1,0 +1,45 @@
+package parselimit
+
+import "strings"
+
+// Filter returns an error if an expression of go-bexpr has too many brackets inside each other, or too many "not" in a row.
+//
+// The parser also descends for each "and" and "or". Callers list thousands of names in that way, so only the length of an
+// expression limits such a chain. See filter.ParseTree for the memory that it takes.
+func Filter(text string) error {
+	var brackets, nots depth
+	for text != "" {
+		var token string
+		switch token, text = nextToken(text); token {
+		case " ", "\t", "\r", "\n":
+			continue
+		case "not":
+			if !nots.open() {
+				return tooDeep(`negations ("not")`)
+			}
+			continue
+		case "(", "{":
+			if !brackets.open() {
+				return tooDeep("parentheses")
+			}
+		case ")", "}":
+			brackets.close()
+		}
+		nots = 0
+	}
+	return nil
+}
+
+// nextToken cuts a string, a word or a single byte from the beginning of an expression. Strings have no escapes.
+func nextToken(text string) (token, rest string) {
+	if first := text[:1]; first == `"` || first == "`" {
+		_, rest, _ = strings.Cut(text[1:], first)
+		return text[:len(text)-len(rest)], rest
+	}
+	end := strings.IndexAny(text, " \t\r\n(){}\"`")
+	if end < 0 {
+		return text, ""
+	}
+	end = max(end, 1)
+	return text[:end], text[end:]
+}

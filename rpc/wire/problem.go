@@ -1,0 +1,140 @@
+package wire
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// Problem is a reason why writes fail, or why a server does not do its work. Servers keep problems in memory, because the
+// catalog may not be writable.
+type Problem struct {
+	Kind ProblemKind
+	// Node is the server that has the problem. It is "" if the problem is not that of one server.
+	Node string `json:",omitempty"`
+	// Others has all other servers that Text and Advice name.
+	Others []string `json:",omitempty"`
+	// StopsWrites means that writes through the asked agent fail.
+	StopsWrites bool `json:",omitempty"`
+	// Text says what is wrong, and Advice what to do. Both are whole sentences, and do not change while the problem lasts.
+	Text, Advice string
+	// Detail is the error behind the problem. It may name files and addresses, so only operators get it.
+	Detail string `json:",omitempty"`
+}
+
+// ProblemKind names a kind of Problem for programs. It is also the label of the gauge server.problem.
+type ProblemKind string
+
+// ProblemKinds has a general sentence for each kind. The sentence names no server, so every caller may see it.
+var ProblemKinds = map[ProblemKind]string{}
+
+func problemKind(kind ProblemKind, text string) ProblemKind {
+	ProblemKinds[kind] = text
+	return kind
+}
+
+// The kinds of problems.
+var (
+	ProblemNoServer    = problemKind("no-server", "This agent knows no server.")
+	ProblemUnreachable = problemKind("unreachable", "No server answers this agent.")
+	ProblemNoLeader    = problemKind("no-leader", "There is no leader.")
+	ProblemCutOff      = problemKind("cut-off", "The asked server is cut off from other servers.")
+	ProblemNoMajority  = problemKind("no-majority", "The leader gets no answer from a majority of the servers.")
+	ProblemNotReady    = problemKind("not-ready", "The new leader has not committed and applied its log yet.")
+	ProblemStalled     = problemKind("stalled", "The leader commits nothing, although writes wait.")
+	ProblemDisk        = problemKind("disk", "A server cannot write its log.")
+	ProblemDiskFull    = problemKind("disk-full", "The disks of servers are full.")
+	ProblemSilent      = problemKind("silent", "A server does not answer the leader.")
+	ProblemGossip      = problemKind("gossip", "The gossip of a server does not reach the other servers.")
+	ProblemTwoClusters = problemKind("two-clusters", "The datacenter has servers of another cluster.")
+	ProblemBehind      = problemKind("behind", "A server does not keep up with the leader.")
+	ProblemDataDiffers = problemKind("data-differs", "Servers have different data.")
+)
+
+// Problems is a list of problems.
+type Problems []Problem
+
+// ServerProblems is the reply of Health.Servers.
+type ServerProblems struct {
+	Problems Problems
+	QueryMeta
+}
+
+// StopWrites reports whether one of the problems makes writes fail.
+func (ps Problems) StopWrites() bool {
+	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites })
+}
+
+// LackLeader reports whether one of the problems means that no leader answers reads.
+func (ps Problems) LackLeader() bool {
+	kinds := []ProblemKind{ProblemNoLeader, ProblemCutOff, ProblemNoMajority, ProblemNotReady}
+	return slices.ContainsFunc(ps, func(p Problem) bool { return p.StopsWrites && slices.Contains(kinds, p.Kind) })
+}
+
+// Sorted returns the problems in a new order: those that stop writes come first. Of several problems with the same kind and
+// server, only the first is kept.
+func (ps Problems) Sorted() Problems {
+	var stopping, others Problems
+	for i, p := range ps {
+		same := func(earlier Problem) bool { return earlier.Kind == p.Kind && earlier.Node == p.Node }
+		switch {
+		case slices.ContainsFunc(ps[:i], same):
+		case p.StopsWrites:
+			stopping = append(stopping, p)
+		default:
+			others = append(others, p)
+		}
+	}
+	slices.SortStableFunc(others, func(a, b Problem) int { return strings.Compare(a.Node, b.Node) })
+	return append(stopping, others...)
+}
+
+// For returns the problems as a caller may see them, and whether it has left any out. sees reports whether the caller may read a
+// node. Every caller learns that writes fail, but not the names of hidden servers. Only an operator gets the details.
+func (ps Problems) For(sees func(node string) bool, operator bool) (seen Problems, hid bool) {
+	hidden := func(node string) bool { return node != "" && !sees(node) }
+	for _, p := range ps {
+		if !operator {
+			p.Detail = ""
+		}
+		switch {
+		case !hidden(p.Node) && !slices.ContainsFunc(p.Others, hidden):
+			seen = append(seen, p)
+		case p.StopsWrites:
+			seen = append(seen, Problem{
+				Kind: p.Kind, StopsWrites: true, Text: cmp.Or(ProblemKinds[p.Kind], "A server has a problem."),
+				Advice: "To see more, ask with a token that has node:read for the servers.",
+			})
+		default:
+			hid = true
+		}
+	}
+	return seen, hid
+}
+
+// ProblemHealth is the check for a problem in Failing.Services. The catalog does not have it.
+const ProblemHealth = "_problem"
+
+// SetProblems sets the problems. Call it after SetLost, because it omits ProblemSilent for lost servers. If there are problems, and
+// Services has no entry for ConsulService, it adds one. So a program that reads only Nodes and Services does not consider the cluster
+// healthy.
+func (f *Failing) SetProblems(ps Problems) {
+	f.Problems = slices.DeleteFunc(ps.Sorted(), func(p Problem) bool { return p.Kind == ProblemSilent && f.Lost.includes(p.Node) })
+	listed := slices.ContainsFunc(f.Services, func(s *FailingService) bool { return s.Service == ConsulService })
+	if len(f.Problems) == 0 || listed {
+		return
+	}
+	servers := &FailingService{Service: ConsulService}
+	for _, p := range f.Problems {
+		check := FailingCheck{
+			Node: p.Node, CheckID: ProblemHealth, Name: "Servers", Status: HealthCritical, Output: p.Text, Notes: p.Advice,
+		}
+		servers.Trouble.Add(check, maxFailingChecks)
+	}
+	f.Services = append([]*FailingService{servers}, f.Services...)
+}
+
+// OnlyProblems reports whether SetProblems has added this entry. Such an entry only repeats Failing.Problems.
+func (t Trouble) OnlyProblems() bool {
+	return len(t.Checks) > 0 && t.Checks[0].CheckID == ProblemHealth
+}

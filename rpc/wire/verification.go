@@ -1,0 +1,25 @@
+package wire
+
+import "time"
+
+// This file has the types with which the leader checks that all servers have the same data. Each server computes hashes of its state
+// at the same log index, and the leader compares them.
+
+// VerificationStart is the reply of Verification.Begin. From Index on, the server keeps its state after each log entry.
+type VerificationStart struct {
+	Index uint64
+	Build string // see version.Tag. The digests of different releases cannot be compared
+}
+
+// DigestsRequest is the request of Verification.Digests.
+type DigestsRequest struct {
+	Index uint64 // of the log entry after which the state is wanted
+	// Applied is how far Raft had applied the log on the leader. A server that is behind it may lack a restored snapshot.
+	Applied uint64
+}
+
+// Digests is the reply of Verification.Digests.
+type Digests struct {
+	Tables map[string][]byte // a hash of each table of the state, by its name
+	Took   time.Duration     // to compute them
+}

@@ -1,0 +1,137 @@
+package access
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"lictor/agent/server"
+	"lictor/agent/server/servertest"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness"
+)
+
+// Every RPC method of a real server, called with a certificate of each role: who may
+// call gets an answer or an error of the method, who may not is refused by name. The first
+// role that may call a method sends it bodies that are none, too, and the process lives. Which
+// roles may call is the table's word here; a hand-written list beside the table checks that.
+func TestEveryMethodWithEveryRole(t *testing.T) {
+	t.Parallel()
+	ca := harness.MustCA(t, "CA")
+	c := harness.NewChecked(t)
+	s := c.AddServer("s1")
+	harness.ShortenRPCHold(s)
+	harness.Configure(t, s, harness.Keys{"encrypt": harness.GossipKey, "bootstrap": true}, harness.TLSFiles,
+		harness.VerifyKeys(true, true, true))
+	harness.PutTLSFiles(t, s, harness.Issue(t, ca, "server.dc1.consul"), ca)
+	harness.Must(t, s.Start())
+	table := servertest.Build(server.Config{Datacenter: "dc1"}).Table()
+
+	roles := []struct {
+		name  string
+		class wire.Access
+	}{
+		{"server.dc1.consul", wire.AllowServer},
+		{"client.dc1.consul", wire.AllowClient},
+		{"cli.dc1.consul", wire.AllowCLI},
+		{"server.dc2.consul", wire.AllowRemoteServer},
+		{"client.dc2.consul", wire.AllowNobody},
+		{"somebody.example", wire.AllowNobody},
+		{"server.dc1.consul.example", wire.AllowNobody},
+		{"*.dc1.consul", wire.AllowNobody},
+	}
+	bodies := []any{struct{}{}, nil, "text", 7, []int{1, 2}, map[string]any{"Datacenter": 5}, map[string]any{"Datacenter": "nowhere"},
+		map[string]any{"Key": strings.Repeat("k", 100_000)}, map[string]any{"Ops": []any{nil, 1, "x"}}, map[string]any{"Coord": nil, "Node": "\x00"}}
+	target := rpc.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
+	tried := map[string]bool{} // with all bodies
+	for _, role := range roles {
+		t.Run(role.name, func(t *testing.T) {
+			pool := harness.DialAs(t, ca, role.name)
+			for _, method := range slices.Sorted(maps.Keys(table)) {
+				allowed := table[method].Access&role.class != 0
+				list := bodies[:1]
+				if allowed && !tried[method] {
+					list, tried[method] = bodies, true
+				}
+				for _, body := range list {
+					err := callOnce(pool, target, method, body, table[method].Stream)
+					denied := err != nil && strings.Contains(err.Error(), "Permission denied")
+					var remote rpc.RemoteError
+					switch {
+					case err != nil && !errors.As(err, &remote):
+						t.Errorf("%s with %T: %v", method, body, err)
+					case denied == allowed:
+						t.Errorf("%s with %T: may be called by %s, and the answer is %v", method, body, table[method].Access, err)
+					}
+				}
+			}
+			err := callOnce(pool, target, "Internal.NoSuchMethod", struct{}{}, false)
+			if err == nil || !strings.Contains(err.Error(), "rpc: can't find method Internal.NoSuchMethod") {
+				t.Errorf("a method that is not there: %v", err)
+			}
+			if conn, err := pool.Dial(context.Background(), target, rpc.ByteRaft); err == nil {
+				// The port takes the byte; only a server of the datacenter is heard.
+				heard := answersRaft(t, conn)
+				if heard != (role.class == wire.AllowServer) {
+					t.Errorf("Raft speaks with it: %t", heard)
+				}
+			}
+		})
+	}
+	harness.Must(t, s.RPC())
+}
+
+func callOnce(pool *rpc.Pool, target rpc.Target, method string, body any, stream bool) error {
+	ctx, cancel := context.WithTimeout(context.Background(), harness.Patience)
+	defer cancel()
+	if !stream {
+		return pool.Call(ctx, target, method, body, nil)
+	}
+	conn, err := pool.Dial(ctx, target, rpc.ByteRPC)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(harness.Patience))
+	type header struct{ ServiceMethod, Error string }
+	request, err := rpc.AppendObject(nil, header{ServiceMethod: method})
+	if err != nil {
+		return err
+	}
+	if request, err = rpc.AppendObject(request, body); err != nil {
+		return err
+	}
+	if _, err := conn.Write(request); err != nil {
+		return err
+	}
+	var answer header
+	if err := rpc.ReadObject(bufio.NewReader(conn), 64<<10, &answer); err != nil || answer.Error == "" {
+		return err
+	}
+	return rpc.RemoteError(answer.Error)
+}
+
+// answersRaft sends a request that Raft does not know and says whether it was
+// answered; a peer that may not speak Raft is cut off.
+func answersRaft(t *testing.T, conn net.Conn) bool {
+	t.Helper()
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(harness.Patience))
+	// RequestVote (1) of a candidate that nobody knows, with an empty request.
+	if _, err := conn.Write([]byte{1, 0x80}); err != nil {
+		return false
+	}
+	n, err := conn.Read(make([]byte, 1))
+	var timeout net.Error
+	if errors.As(err, &timeout) && timeout.Timeout() {
+		t.Error("neither answer nor refusal")
+	}
+	return n > 0
+}

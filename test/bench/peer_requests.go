@@ -1,0 +1,214 @@
+package main
+
+import (
+	"bytes"
+	"encoding/base64"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
+)
+
+// This file has the rows of the comparison for single requests. Every answer is checked.
+
+const (
+	turnTime        = 1500 * time.Millisecond
+	healthInstances = 50
+)
+
+// caller is one of the concurrent clients of a row. It sends requests for as long as more returns true.
+type caller func(c *cluster, id int, more func() bool) error
+
+// requestRows are in the order of their measurement.
+var requestRows = []struct {
+	name    string
+	prepare func(*cluster) error // may be nil
+	call    caller
+}{
+	{"read", storeValue, reader("")},
+	{"consistent", storeValue, reader("?consistent")},
+	{"write", nil, writer(leaderOf)},
+	{"client-write", nil, writer(clientOf)},
+	{"health", registerInstances, healthReader},
+	{"dns", (*cluster).fillDNS, resolver},
+}
+
+// measureRequests runs the clusters of both programs side by side. One is idle during the turn of the other.
+func (c *comparison) measureRequests() error {
+	var names []string
+	for _, r := range requestRows {
+		names = append(names, r.name)
+	}
+	if !c.wants(names...) {
+		return nil
+	}
+	clusters, stop, err := c.startBoth()
+	if err != nil {
+		return err
+	}
+	defer stop()
+	for _, r := range requestRows {
+		if !c.wants(r.name) {
+			continue
+		}
+		if err := c.measureInTurns(clusters, r.name, r.prepare, r.call); err != nil {
+			return fmt.Errorf("%s: %w", r.name, err)
+		}
+	}
+	return nil
+}
+
+func (c *comparison) measureInTurns(clusters []*cluster, name string, prepare func(*cluster) error, call caller) error {
+	for i, cl := range clusters {
+		if prepare != nil {
+			if err := prepare(cl); err != nil {
+				return fmt.Errorf("%s: %w", c.contenders[i].title, err)
+			}
+		}
+		if _, err := cl.turn(call, turnTime/3); err != nil { // opens connections between agents, and fills caches
+			return fmt.Errorf("%s: %w", c.contenders[i].title, err)
+		}
+	}
+	costs := make([][]float64, len(clusters))
+	for range c.rounds {
+		for i, cl := range clusters {
+			cost, err := cl.turn(call, turnTime)
+			if err != nil {
+				return fmt.Errorf("%s: %w", c.contenders[i].title, err)
+			}
+			costs[i] = append(costs[i], cost)
+		}
+	}
+	for i, program := range c.contenders {
+		progress("%s: %s: %.0f µs", program.title, name, costs[i])
+		program.figures[name] = median(costs[i])
+	}
+	return nil
+}
+
+// turn runs concurrent callers for d, and returns the processor time of all agents for one request, in µs.
+func (c *cluster) turn(call caller, d time.Duration) (float64, error) {
+	var requests atomic.Int64
+	used, err := c.cpuDuring(func() error {
+		end := time.Now().Add(d)
+		more := func() bool {
+			if time.Now().After(end) {
+				return false
+			}
+			requests.Add(1)
+			return true
+		}
+		var callers errgroup.Group
+		for id := range concurrent {
+			callers.Go(func() error { return call(c, id, more) })
+		}
+		return callers.Wait()
+	})
+	return float64(used.Microseconds()) / float64(requests.Load()), err
+}
+
+// keptAlive has a connection for each caller, also between turns.
+var keptAlive = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrent}, Timeout: time.Minute}
+
+// expect sends a request, and returns an error unless the answer contains want exactly count times.
+func expect(method, url, body, want string, count int) error {
+	answer, err := askWith(keptAlive, method, url, body)
+	if err != nil {
+		return err
+	}
+	if found := bytes.Count(answer, []byte(want)); found != count {
+		return fmt.Errorf("%s %s: the answer has %s %d times, not %d: %.200s", method, url, want, found, count, answer)
+	}
+	return nil
+}
+
+// valueField is how an answer in JSON shows the value of a key.
+func valueField(value string) string {
+	return `"Value":"` + base64.StdEncoding.EncodeToString([]byte(value)) + `"`
+}
+
+var storedValue = strings.Repeat("v", 100)
+
+func storeValue(c *cluster) error {
+	return expect("PUT", "http://"+c.leader+":8500/v1/kv/bench", storedValue, "true", 1)
+}
+
+func reader(query string) caller {
+	return func(c *cluster, _ int, more func() bool) error {
+		url, want := "http://"+c.leader+":8500/v1/kv/bench"+query, valueField(storedValue)
+		for more() {
+			if err := expect("GET", url, "", want, 1); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// lastWrite numbers the values, because a server may skip a write that changes nothing.
+var lastWrite atomic.Int64
+
+// writer writes a key of its own again and again, and reads the last value back.
+func writer(at func(*cluster) string) caller {
+	return func(c *cluster, id int, more func() bool) error {
+		url := fmt.Sprintf("http://%s:8500/v1/kv/written/%d", at(c), id)
+		var value string
+		for more() {
+			value = fmt.Sprintf("%0100d", lastWrite.Add(1))
+			if err := expect("PUT", url, value, "true", 1); err != nil {
+				return err
+			}
+		}
+		if value == "" {
+			return nil
+		}
+		return expect("GET", url, "", valueField(value), 1)
+	}
+}
+
+func registerInstances(c *cluster) error {
+	for i := range healthInstances {
+		body := fmt.Sprintf(`{"Node": "web-%d", "Address": "127.93.0.%d", "Service": {"Service": "web", "Port": 80, "Tags": ["v1"]},
+			"Check": {"CheckID": "web", "Name": "web", "Status": "passing", "ServiceID": "web"}}`, i, i+1)
+		if err := expect("PUT", "http://"+c.leader+":8500/v1/catalog/register", body, "true", 1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func healthReader(c *cluster, _ int, more func() bool) error {
+	for more() {
+		err := expect("GET", "http://"+c.client+":8500/v1/health/service/web?passing", "", `"ServiceID":"web"`, healthInstances)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// resolver asks the questions of dnsMix, one after the other.
+func resolver(c *cluster, id int, more func() bool) error {
+	client := &dns.Client{Timeout: dnsPatience}
+	conn, err := client.Dial(net.JoinHostPort(c.client, dnsPort))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for n := id; more(); n++ {
+		q := dnsMix[n%len(dnsMix)]
+		answer, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(q.name, q.qtype).SetEdns0(ednsSize, false), conn)
+		if err != nil {
+			return fmt.Errorf("%s: %w", q.name, err)
+		}
+		if answer.Rcode != q.rcode || len(answer.Answer) != q.records {
+			return fmt.Errorf("%s: %s with %d records", q.name, dns.RcodeToString[answer.Rcode], len(answer.Answer))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package pki_test
+
+import (
+	"crypto/x509"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/test/consul"
+)
+
+// described is for Reason.Before if the release with the change is not known. It is built with a Go that has the change.
+const described = "1.21"
+
+const (
+	rpcCall    = `(write|snapshot|Raft) from .*`
+	reload     = `(confirmed )?reload of .*`
+	accepted   = `"works.*`
+	refusal    = `"refused: .*`
+	serverCall = `(write|snapshot) from (leader|follower|remote) .*`
+	denied     = `.*Permission denied: .* may be .*`
+
+	presentsOld = "Lictor presents its old certificate until the new one is valid, and Consul presents the new one at once"
+)
+
+// reasons are the differences that stay. Request is matched against the facts of a step, and Where against its name.
+var reasons = []consul.Reason{
+	// Lictor refuses, and the reason names the attack. Where it has Before, later releases of Consul refuse too.
+	{Request: given("caller-lacks-its-name", "callee-verifies-names"), Where: `Raft from .*`, Consul: accepted, Before: "1.10.2",
+		Why: "whoever has any certificate of the CA, such as a client agent, could rewrite the Raft log (CVE-2021-37219)"},
+	{Request: given("caller-lacks-its-name", "callee-verifies-names"), Where: serverCall, Consul: accepted, Lictor: denied,
+		Why: "whoever has any certificate of the CA and reaches gossip could pass for a server, and copy tokens and config entries"},
+	{Request: given("caller-lacks-its-name", "caller-named-client-or-cli"), Where: serverCall + `|Raft from .*`, Consul: accepted,
+		Lictor: denied + `|.*Raft is for servers.*`,
+		Why:    "without verify_server_hostname too, whoever steals the certificate of a client or an operator could pass for a server"},
+	{Request: given("callee-named-only-in-cn"), Consul: accepted, Lictor: `.*(required name|has no name) .*`, Before: described,
+		Why: "a common name is free text, which a CA may sign unchecked, so its holder could pass for a server"},
+	{Request: given("sha1"), Consul: accepted, Lictor: refusal, Before: described,
+		Why: "with a collision of SHA-1, whoever gets one certificate signed has a second one with a name of his choice"},
+	{Where: `reload of .*`, Consul: accepted, Lictor: `.*this reload would lower security.*`,
+		Why: "a file that is lost or cut short would open a running agent to anybody; with allow-lower-security the reload works"},
+
+	// The new files work in neither program.
+	{Request: given("broken-in-consul"), Where: reload, Consul: accepted, Lictor: `.*(cert_file|ca_file|ca_path|no server would talk).*`,
+		Why: "Lictor keeps the files that work, and Consul loads files with which its connections fail"},
+	{Request: given("reloaded-too-early"), Where: rpcCall, Consul: refusal, Lictor: accepted, Why: presentsOld},
+	{Request: given("reloaded-too-early"), Where: `HTTPS .*`, Consul: `.*verified false"`, Lictor: `.*certificate \[first\].*`,
+		Why: presentsOld},
+
+	// The caller is one that Consul's settings permit, and Consul's own caller does not get through.
+	{Request: given("caller-verifies-nothing", "caller-is-trusted", "callee-asks-certificate"), Where: rpcCall, Consul: refusal,
+		Lictor: accepted,
+		Why:    "without verify_outgoing, Lictor calls again with TLS and its certificate if plaintext is refused, and Consul does not"},
+	{Request: given("caller-verifies-nothing", "callee-asks-no-certificate"), Where: `(snapshot|write) from .*`, Consul: refusal,
+		Lictor: accepted, Before: described,
+		Why: "with a CA and without verify_outgoing, some calls of Consul 1.7 fail although the server asks for no certificate"},
+}
+
+// given returns a pattern for facts that have these words, in this order.
+func given(words ...string) string { return `(.* )?` + strings.Join(words, ` (.* )?`) + `( .*)?` }
+
+// facts returns words that are true of a step, so that a reason excuses no more than it says.
+func facts(files map[stage]*pki, s step, inConsul outcomes) string {
+	var words []string
+	note := func(word string, isTrue bool) {
+		if isTrue {
+			words = append(words, word)
+		}
+	}
+	callees := files[s.to.files]
+	callee := callees.holders[s.to.name]
+	hasSHA1, tooEarly := callees.hasSHA1(callee), callees.isReloadedEarly(callee)
+	if s.hasPeer() {
+		callers := files[s.from.files]
+		caller := callers.holders[s.from.name]
+		leaf := callers.issued[caller.name].cert
+		_, distrust := leaf.Verify(x509.VerifyOptions{
+			Roots: callees.pool(callee.trusts), Intermediates: callers.pool(caller.chain), KeyUsages: []x509.ExtKeyUsage{clientAuth},
+		})
+		note("caller-verifies-nothing", !caller.has("verify_outgoing") && !caller.has("verify_server_hostname"))
+		note("caller-is-trusted", !caller.noCertificate && distrust == nil)
+		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
+		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
+		hasSHA1 = hasSHA1 || callers.hasSHA1(caller)
+		tooEarly = tooEarly || callers.isReloadedEarly(caller)
+	} else {
+		note("broken-in-consul", !inConsul.showWorking(s.to))
+	}
+	asksCertificate := callee.has("verify_incoming") || callee.has("verify_incoming_rpc")
+	note("callee-asks-certificate", asksCertificate)
+	note("callee-asks-no-certificate", !asksCertificate)
+	note("callee-verifies-names", asksCertificate && callee.has("verify_server_hostname"))
+	note("callee-named-only-in-cn", len(callee.DNSNames)+len(callee.IPAddresses)+len(callee.URIs) == 0)
+	note("sha1", hasSHA1)
+	note("reloaded-too-early", tooEarly)
+	return strings.Join(words, " ")
+}
+
+var clientOrCLI = regexp.MustCompile(`^(client|cli)\.`)
+
+// isReloadedEarly reports whether a reload has given an agent a certificate that is not valid yet, or whose issuer is not.
+func (k *pki) isReloadedEarly(h *holder) bool {
+	if k.stage != afterReload || h.name == operator {
+		return false
+	}
+	return slices.ContainsFunc(h.chain, func(name string) bool { return k.issued[name].cert.NotBefore.After(time.Now()) })
+}
+
+func (k *pki) hasSHA1(h *holder) bool {
+	return strings.Contains(k.issued[h.name].cert.SignatureAlgorithm.String(), "SHA1")
+}
+
+// showWorking reports whether an agent had calls with other agents, all of them worked, and the operator could verify it.
+func (o outcomes) showWorking(agent end) (working bool) {
+	for s, outcome := range o {
+		isItsStep := s.from == agent || s.to == agent
+		switch {
+		case !s.hasPeer() || !isItsStep:
+		case strings.HasSuffix(outcome, "verified false"):
+			return false
+		case s.from.name == operator: // some of these calls are meant to be refused
+		case isRefusal(outcome):
+			return false
+		default:
+			working = true
+		}
+	}
+	return working
+}

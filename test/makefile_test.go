@@ -1,0 +1,136 @@
+// Package test checks the repository itself: its imports and its Makefile. The folders below it test whole agents, each on one subject.
+package test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var (
+	makeAssignment = regexp.MustCompile(`(?m)^(\w+) *\??= *(.*)$`)
+	makeReference  = regexp.MustCompile(`\$\(\w+\)`)
+	// A -run pattern is an argument of go test, or the value of RUN for one target.
+	runArgument  = regexp.MustCompile(` -run '([^']*)'`)
+	runOfTarget  = regexp.MustCompile(`(?m)^([\w-]+): RUN = (.*)$`)
+	packagePath  = regexp.MustCompile(`[ =]\./((?:test|agent|command|gossip|rpc|tlsutil)[\w/]*)`)
+	flagArgument = regexp.MustCompile(` -([a-z][\w-]*)`)
+	testFunction = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	flagVariable = regexp.MustCompile(`\bflag\.\w+\((?:&[\w.]+, )?"([\w-]+)"`)
+)
+
+// goTestFlags are the flags of go test itself that the Makefile uses.
+var goTestFlags = strings.Fields("bench benchtime count exec json ldflags p parallel race run short tags timeout v vet")
+
+// go test succeeds if -run selects no test, so a target of the Makefile would silently test nothing after a test has moved.
+func TestMakefileFindsItsTests(t *testing.T) {
+	file, err := os.ReadFile("../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	makefile := expandVariables(strings.ReplaceAll(string(file), "\\\n", " "))
+	commands, rule := 0, ""
+	for line := range strings.Lines(makefile) {
+		var packages []string
+		for _, match := range packagePath.FindAllStringSubmatch(line, -1) {
+			packages = append(packages, match[1])
+			if _, err := os.Stat(filepath.Join("..", match[1])); err != nil {
+				t.Errorf("the Makefile names a package that does not exist: %v", err)
+			}
+		}
+		if !strings.HasPrefix(line, "\t") {
+			rule = line
+			continue
+		}
+		_, arguments, isGoTest := strings.Cut(line, "go test")
+		if !isGoTest || len(packages) == 0 {
+			continue
+		}
+		commands++
+		checkFlags(t, arguments, packages)
+		if match := runArgument.FindStringSubmatch(arguments); match != nil {
+			checkPattern(t, match[1], packages)
+		}
+		for _, match := range runOfTarget.FindAllStringSubmatch(makefile, -1) {
+			if strings.Contains(rule, match[1]) {
+				checkPattern(t, match[2], packages)
+			}
+		}
+	}
+	if commands < 20 {
+		t.Errorf("only %d commands with go test were found: this test no longer understands the Makefile", commands)
+	}
+}
+
+// expandVariables replaces the references to plain variables by their default values. It leaves the functions of make as they are.
+func expandVariables(makefile string) string {
+	values := map[string]string{}
+	expand := func(text string) string {
+		return makeReference.ReplaceAllStringFunc(text, func(reference string) string { return values[reference] })
+	}
+	for _, match := range makeAssignment.FindAllStringSubmatch(makefile, -1) {
+		values["$("+match[1]+")"] = expand(match[2])
+	}
+	return strings.ReplaceAll(expand(makefile), "$$", "$")
+}
+
+// checkFlags checks that each package defines each flag that go test does not know.
+func checkFlags(t *testing.T, arguments string, packages []string) {
+	unquoted := regexp.MustCompile(`'[^']*'`).ReplaceAllString(arguments, "")
+	for _, match := range flagArgument.FindAllStringSubmatch(unquoted, -1) {
+		if slices.Contains(goTestFlags, match[1]) {
+			continue
+		}
+		for _, pkg := range packages {
+			if !slices.Contains(findInTests(t, pkg, flagVariable), match[1]) {
+				t.Errorf("the Makefile gives the flag -%s to %s, which does not define it", match[1], pkg)
+			}
+		}
+	}
+}
+
+// checkPattern checks that each alternative of a -run pattern selects a test, and that each package has a selected test.
+// It ignores subtests.
+func checkPattern(t *testing.T, pattern string, packages []string) {
+	pattern, _, _ = strings.Cut(pattern, "/")
+	if pattern == "^$" { // only benchmarks run
+		return
+	}
+	selects := regexp.MustCompile(pattern).MatchString
+	var selected []string
+	for _, pkg := range packages {
+		tests := slices.DeleteFunc(findInTests(t, pkg, testFunction), func(name string) bool { return !selects(name) })
+		if len(tests) == 0 {
+			t.Errorf("-run %s of the Makefile selects no test in %s", pattern, pkg)
+		}
+		selected = append(selected, tests...)
+	}
+	if strings.Contains(pattern, "|") {
+		for name := range strings.SplitSeq(strings.Trim(pattern, "^()$"), "|") {
+			if !slices.Contains(selected, name) {
+				t.Errorf("the Makefile looks for %s in %v, and it is not there", name, packages)
+			}
+		}
+	}
+}
+
+// findInTests returns the first group of each match in the test files of a package, whatever their build tags.
+func findInTests(t *testing.T, pkg string, expr *regexp.Regexp) (found []string) {
+	files, err := filepath.Glob(filepath.Join("..", pkg, "*_test.go"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range expr.FindAllStringSubmatch(string(source), -1) {
+			found = append(found, match[1])
+		}
+	}
+	return found
+}

@@ -1,0 +1,98 @@
+package test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// copiesMembers lists the functions that copy the whole member list of a pool, by the reason why that is affordable with 5,000 agents.
+// Code that runs for each gossip event or each RPC must use the pool's index instead: ServerMembers, MembersNamed, NumAlive.
+var copiesMembers = map[string][]string{
+	"the pool has only servers": {
+		"agent.build", "encryption.wanTags", "identity.sharesGossip", "areas.Members", "data.coordinates", "security.announceLeave",
+		"gossipkeys.otherDatacenters", "secureplan.refreshDatacenters", "secureplan.RemoteMembers",
+	},
+	"an operator asks about all members": {
+		"encryption.ask", "encryption.Collect", "encryption.Report", "encryption.gossipTroubles", "proof.Run", "httpapi.agentMembers",
+		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.replaceCA", "security.firstStep",
+		"security.agentsTrust", "gossipkeys.NeedGossip", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
+	},
+	"a server makes a pass at an interval, or for a batch of events": {
+		"leader.Measure", "leader.checkAll", "leader.checkChanged", "gossipkeys.phaseProgress", "security.stepProgress",
+		"security.probeUnmanaged",
+	},
+	"this agent starts, or changes its own address or keys": {
+		"server.bootstrap", "server.isUnused", "gossip.addConfiguredKey", "gossip.declareFailed", "gossip.rejoin", "gossip.pushPull",
+	},
+	"a server is lost or does not answer": {
+		"httpapi.whyNoAnswer", "leader.isResolved", "leader.someMemberAnswers", "leader.removeClients",
+	},
+	"an operator erases a member": {"gossip.isAlive"},
+	"it returns the list to a caller, which is listed here": {
+		"agent.Members", "secureplan.Members", "gossip.Members", "gossip.otherLiveMembers",
+	},
+}
+
+// The work of one agent must not grow with the number of agents. The easiest way to break that rule is a call of Members.
+func TestCallersOfMembersHaveAReason(t *testing.T) {
+	t.Parallel()
+	found := append(callersOfMembers(t, "agent"), callersOfMembers(t, "gossip")...)
+	var listed []string
+	for _, functions := range copiesMembers {
+		listed = append(listed, functions...)
+	}
+	for _, name := range found {
+		if !slices.Contains(listed, name) {
+			t.Errorf("%s copies all members: use the index of the pool, or give the reason in copiesMembers", name)
+		}
+	}
+	for _, name := range listed {
+		if !slices.Contains(found, name) {
+			t.Errorf("%s does not copy all members: remove it from copiesMembers", name)
+		}
+	}
+}
+
+// callersOfMembers returns the functions in the product code below a folder that ask for all members, as PACKAGE.FUNCTION.
+func callersOfMembers(t *testing.T, folder string) (found []string) {
+	err := fs.WalkDir(os.DirFS(".."), folder, func(name string, _ fs.DirEntry, err error) error {
+		isProduct := path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") && !strings.Contains(name, "/servertest/")
+		if err != nil || !isProduct {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path.Join("..", name), nil, parser.SkipObjectResolution)
+		if err != nil {
+			return err
+		}
+		for _, decl := range file.Decls {
+			if function, ok := decl.(*ast.FuncDecl); ok && callsMembers(function) {
+				found = append(found, file.Name.Name+"."+function.Name.Name)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+func callsMembers(function *ast.FuncDecl) bool {
+	for node := range ast.Preorder(function) {
+		call, ok := node.(*ast.CallExpr)
+		if !ok {
+			continue
+		}
+		if method, ok := call.Fun.(*ast.SelectorExpr); ok && slices.Contains([]string{"Members", "otherLiveMembers"}, method.Sel.Name) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,111 @@
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+
+	"lictor/test/consul/access"
+	"lictor/test/harness"
+	"lictor/test/harness/load"
+)
+
+// An upgrade restarts one server after the other, the leader last, as docs/guides/upgrade.md says. Programs that use a client agent
+// do not notice.
+func TestUpgradeFailsNoRequest(t *testing.T) {
+	t.Parallel()
+	c := harness.NewChecked(t)
+	servers := []*harness.Agent{c.AddServer("s1"), c.AddServer("s2"), c.AddServer("s3")}
+	client := c.AddClient("c1")
+	// On a busy machine, an election can take longer than the 7 seconds that a request waits for a leader.
+	patient := harness.Keys{"performance": harness.Keys{"rpc_hold_timeout": "1m"}}
+	for _, s := range servers {
+		harness.Configure(t, s, harness.Keys{"bootstrap_expect": 3}, patient)
+	}
+	harness.Configure(t, client, patient)
+	harness.Must(t, c.StartAll())
+	healthy := func() error {
+		var h struct {
+			Healthy          bool
+			FailureTolerance int
+		}
+		if err := client.GetJSON("/v1/operator/autopilot/health", &h); err != nil || !h.Healthy || h.FailureTolerance < 1 {
+			return fmt.Errorf("%+v, %w", h, err)
+		}
+		return nil
+	}
+	harness.Await(t, "a healthy cluster", healthy)
+
+	programs := load.Start(t, client)
+	lead := harness.LeaderOf(t, c)
+	followers := slices.DeleteFunc(servers, func(s *harness.Agent) bool { return s == lead })
+	for _, s := range append(followers, lead) {
+		_, err := s.Stop(syscall.SIGTERM)
+		harness.Must(t, err)
+		harness.Must(t, s.Return())
+		harness.Await(t, "a healthy cluster after the restart of "+s.Name, healthy)
+		programs.Progress()
+	}
+	programs.Stop()
+}
+
+// A cluster with access control works while its agents are exchanged for this program one by one. LICTOR_TEST_OLD names the
+// program that it begins with: see make test-upgrade.
+//
+// The leader of dc1 and its follower differ for a time, and so do the two datacenters. In one order the old program forwards
+// to the new one, and in the other the new one to the old.
+func TestUpgradeWithAccessControl(t *testing.T) {
+	old := os.Getenv("LICTOR_TEST_OLD")
+	if old == "" {
+		t.Skip("This test needs an older program: make test-upgrade")
+	}
+	t.Parallel()
+	for name, order := range map[string][][]string{
+		"servers first": {{"follower"}, {"leader"}, {"far"}, {"client", "far-client"}},
+		"clients first": {{"client", "far-client"}, {"far"}, {"leader"}, {"follower"}},
+	} {
+		for _, copyTokens := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s,tokens=%t", name, copyTokens), func(t *testing.T) {
+				t.Parallel()
+				upgradeInOrder(t, old, order, copyTokens)
+			})
+		}
+	}
+}
+
+func upgradeInOrder(t *testing.T, old string, order [][]string, copyTokens bool) {
+	c := access.New(t, copyTokens)
+	c.DeletesTwice = true
+	leader, _, far := c.Server("leader", "dc1", 2), c.Server("follower", "dc1", 2), c.Server("far", "dc2", 1)
+	client, farClient := c.Client("client", "dc1"), c.Client("far-client", "dc2")
+	for _, a := range c.Agents() {
+		harness.RunOlder(a, old)
+	}
+	c.Start(c.Agents()...)
+	made := map[string]any{} // secrets, by the stage that made them
+	for i, names := range order {
+		stage := fmt.Sprint("stage", i)
+		made[stage] = c.Grant(client, stage)["SecretID"]
+		for _, name := range names {
+			a, err := c.Agent(name)
+			harness.Must(t, err)
+			_, err = a.Stop(syscall.SIGTERM)
+			harness.Must(t, err)
+			a.Wrap()
+			c.Start(a)
+		}
+		c.Token(access.Root)
+		harness.MakeLeader(t, leader)
+		c.Settle()
+		// Old agents of dc2 accept the local tokens of dc1.
+		upgraded := slices.Concat(order[:i+1]...)
+		c.TakesLocalTokens[far] = !slices.Contains(upgraded, far.Name)
+		c.TakesLocalTokens[farClient] = c.TakesLocalTokens[far] || !slices.Contains(upgraded, farClient.Name)
+		c.Tour(stage, c.Agents()...)
+		for name, secret := range made {
+			access.Works(t, c.Agents(), secret, name)
+		}
+	}
+}

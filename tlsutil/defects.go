@@ -1,0 +1,285 @@
+package tlsutil
+
+import (
+	"bytes"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// This file finds defects in our own certificates and CAs. No defect keeps the agent from starting: both sides of a
+// connection verify each other, so a bad certificate makes connections fail, but never makes them less safe.
+
+// defects are the problems of the certificate and the CAs of one stanza.
+type defects struct {
+	stanza string
+	// breaking defects make connections fail, assuming that peers have the same verify settings as this agent.
+	breaking stanzaErrors
+	// unusual defects break no connection with these settings.
+	unusual stanzaErrors
+	// asClient defects break outgoing connections to servers that require a certificate. Prepare does not refuse them,
+	// because a reload tests those connections.
+	asClient stanzaErrors
+}
+
+// alwaysBreaks is the argument of add for a defect that makes connections fail under the conditions at the call.
+const alwaysBreaks = true
+
+// add adds a defect about a configuration key, unless err is nil. The defect is breaking if breaks is true, and unusual otherwise.
+func (d *defects) add(key string, err error, breaks bool) {
+	switch {
+	case err == nil:
+	case breaks:
+		d.breaking = append(d.breaking, stanzaError{d.stanza, key, err})
+	default:
+		d.unusual = append(d.unusual, stanzaError{d.stanza, key, err})
+	}
+}
+
+// rpcDefects returns the defects of the stanza for internal RPC. m is nil if the stanza could not be loaded.
+func (c Config) rpcDefects(m *material, now time.Time) defects {
+	d, s := defects{stanza: rpcName}, c.InternalRPC
+	if m == nil {
+		return d
+	}
+	incoming, outgoing := m.settings.VerifyIncoming, m.settings.VerifyOutgoing
+	if incoming || outgoing {
+		d.add(s.caKey(), m.checkCAs(now), alwaysBreaks)
+	}
+	if m.cert == nil || s.Issued { // the servers accept a certificate that they have issued: see Stanza.Issued
+		return d
+	}
+	// If peers have our verify settings, they verify our certificate when they call this server (verify_outgoing), and when this
+	// agent calls them over TLS (verify_incoming).
+	verifiedAsServer, verifiedAsClient := c.Server && outgoing, incoming && outgoing
+	d.addValidity(s, m, now, incoming || outgoing)
+	d.add("cert_file", m.checkSigner(s, now), verifiedAsServer)
+	d.add("cert_file", c.checkServerName(s, m), s.VerifyServerHostname)
+	if verifiedAsServer {
+		d.add("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth), alwaysBreaks)
+	}
+	if verifiedAsClient {
+		if err := m.checkUsage(s, x509.ExtKeyUsageClientAuth); err != nil {
+			d.asClient = stanzaErrors{{rpcName, "cert_file", err}}
+		}
+	}
+	if verifiedAsServer || verifiedAsClient {
+		d.add("cert_file", m.checkAlgorithms(s), alwaysBreaks)
+	}
+	return d
+}
+
+// httpsDefects returns the defects of the stanza for HTTPS. It does not check the signer, because the CAs of HTTPS
+// clients are unknown here. m is nil if the stanza could not be loaded.
+func (c Config) httpsDefects(m *material, now time.Time) defects {
+	d, s := defects{stanza: httpsName}, c.HTTPS
+	if m == nil {
+		return d
+	}
+	if c.ServesHTTPS && s.VerifyIncoming {
+		d.add(s.caKey(), m.checkCAs(now), alwaysBreaks)
+	}
+	if m.cert == nil || s.Issued {
+		return d
+	}
+	d.addValidity(s, m, now, c.ServesHTTPS)
+	if c.ServesHTTPS {
+		d.add("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth), alwaysBreaks)
+		d.add("cert_file", m.checkAlgorithms(s), alwaysBreaks)
+	}
+	return d
+}
+
+// addValidity adds a defect if our certificate has expired or is not valid yet. verified says whether peers verify the
+// certificate. A certificate that is not valid yet breaks nothing if it becomes valid within Backdate, or if the
+// previous certificate is presented until then.
+func (d *defects) addValidity(s Stanza, m *material, now time.Time, verified bool) {
+	if begins := m.validFrom(); now.Before(begins) {
+		breaks := verified && m.previous == nil && begins.Sub(now) > Backdate
+		d.add("cert_file", m.explainEarly(s, now), breaks)
+	} else {
+		d.add("cert_file", m.checkExpiry(s, now), verified)
+	}
+}
+
+// checkCAs returns an error if no CA is valid now or within Backdate. This agent would then refuse every peer.
+func (m *material) checkCAs(now time.Time) error {
+	usable := func(ca *x509.Certificate) bool {
+		return validAt(ca, now) == nil || validAt(ca, now.Add(Backdate)) == nil
+	}
+	if len(m.cas) == 0 || slices.ContainsFunc(m.cas, usable) {
+		return nil
+	}
+	return fmt.Errorf("CA %.64q: %w: this agent refuses every peer", m.cas[0].Subject.CommonName, validAt(m.cas[0], now))
+}
+
+// buildChain returns our certificate and the intermediates between it and one of our CAs, each followed by its issuer.
+// If the chain leads to none of our CAs, it is cut after the first issuer: a peer may trust that issuer directly, and
+// then ignores the rest. Among several issuers buildChain takes the one that expires last, because a file may still
+// contain the old issuer after a renewal.
+func (m *material) buildChain() []*x509.Certificate {
+	path := []*x509.Certificate{m.cert.Leaf}
+	for range maxIntermediates {
+		issuer := latestIssuer(path[len(path)-1], slices.Concat(m.cas, m.intermediates))
+		if issuer != nil && slices.ContainsFunc(m.cas, issuer.Equal) {
+			return path
+		}
+		if issuer == nil || isSelfSigned(issuer) {
+			break
+		}
+		path = append(path, issuer)
+	}
+	return path[:min(len(path), 2)]
+}
+
+// latestIssuer returns the candidate that has signed cert and expires last, or nil.
+func latestIssuer(cert *x509.Certificate, candidates []*x509.Certificate) (latest *x509.Certificate) {
+	for _, ca := range candidates {
+		isLater := latest == nil || ca.NotAfter.After(latest.NotAfter)
+		if isLater && bytes.Equal(ca.RawSubject, cert.RawIssuer) && cert.CheckSignatureFrom(ca) == nil {
+			latest = ca
+		}
+	}
+	return latest
+}
+
+func isSelfSigned(cert *x509.Certificate) bool { return bytes.Equal(cert.RawIssuer, cert.RawSubject) }
+
+// checkTimes returns an error about the first certificate of our chain that is not valid at the time now.
+func (m *material) checkTimes(s Stanza, now time.Time) error {
+	if err := validAt(m.cert.Leaf, now); err != nil {
+		return fmt.Errorf("%s: %w", s.certName(), err)
+	}
+	for _, ca := range m.chain[1:] {
+		if err := checkIssuerTime(s, ca, now); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkIssuerTime returns an error if a CA above our certificate is not valid at the time now.
+func checkIssuerTime(s Stanza, ca *x509.Certificate, now time.Time) error {
+	if err := validAt(ca, now); err != nil {
+		return fmt.Errorf("%s: its CA %.64q: %w", s.certName(), ca.Subject.CommonName, err)
+	}
+	return nil
+}
+
+// checkExpiry is like checkTimes, and adds the advice for an expired certificate.
+func (m *material) checkExpiry(s Stanza, now time.Time) error {
+	if err := m.checkTimes(s, now); err != nil {
+		return fmt.Errorf("%w: peers that verify it refuse it; renew it (tls cert renew)", err)
+	}
+	return nil
+}
+
+// explainEarly returns the error for a chain that is not valid yet. The caller must have checked that it is not.
+func (m *material) explainEarly(s Stanza, now time.Time) error {
+	if m.previous != nil {
+		return fmt.Errorf("%w: until then, the agent presents its present certificate", m.checkTimes(s, now))
+	}
+	return fmt.Errorf("%w: until then, peers that verify it refuse it; compare the clocks of this machine and of the CA",
+		m.checkTimes(s, now))
+}
+
+// verifiedBy returns the chains from our certificate to one of the roots. If our own chain is not valid at the time
+// now, verifiedBy uses the nearest time at which it is, so that wrong dates do not hide other defects.
+func (m *material) verifiedBy(roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
+	for _, cert := range m.chain {
+		if now.After(cert.NotAfter) {
+			now = cert.NotAfter
+		}
+	}
+	if begins := m.validFrom(); now.Before(begins) {
+		now = begins
+	}
+	return verifyChains(m.cert.Leaf, m.intermediates, roots, now, usage)
+}
+
+// checkSigner returns an error if our own CAs do not verify our certificate. That is a mistake if all agents have the
+// same ca_file. It is intended if one CA signs the servers and another CA signs the clients.
+func (m *material) checkSigner(s Stanza, now time.Time) error {
+	if m.pool == nil {
+		return nil
+	}
+	_, err := m.verifiedBy(m.pool, now, x509.ExtKeyUsageAny)
+	if err == nil {
+		return nil
+	}
+	// If one of our CAs has signed the chain but is not valid now, report its dates as the cause.
+	if ca := latestIssuer(m.chain[len(m.chain)-1], m.cas); ca != nil {
+		if invalid := checkIssuerTime(s, ca, now); invalid != nil {
+			return invalid
+		}
+	}
+	if len(m.skippedCAs) > 0 {
+		err = fmt.Errorf("%w; this does not count: %w", err, m.skippedCAs[0])
+	}
+	return fmt.Errorf("%s is not signed by the CA in %s, so only agents with another CA accept it: %w", s.certName(), s.caName(), err)
+}
+
+// HasForeignCert reports whether the stanza has a foreign certificate: it has a certificate and CAs, and none of these
+// CAs has signed the certificate. It returns false if the files cannot be read.
+func (s Stanza) HasForeignCert() bool {
+	var m material
+	ignore := func(string, error) {}
+	m.loadCA(s, ignore)
+	m.loadCert(s, ignore)
+	return m.hasForeignCert()
+}
+
+func (m *material) hasForeignCert() bool {
+	if m.pool == nil || m.cert == nil {
+		return false
+	}
+	path := m.buildChain()
+	signedByOurCA := latestIssuer(path[len(path)-1], m.cas) != nil
+	return !signedByOurCA && !slices.ContainsFunc(m.cas, m.cert.Leaf.Equal) // a certificate may be trusted directly, as its own CA
+}
+
+// checkServerName returns an error if this agent is a server and its certificate lacks the server name.
+func (c Config) checkServerName(s Stanza, m *material) error {
+	if !c.Server || c.ourRole(m.cert.Leaf) == RoleServer {
+		return nil
+	}
+	return fmt.Errorf("%s has no name %s, so agents with verify_server_hostname refuse this server: "+
+		"run lictor secure, or make a certificate with tls cert create -server", s.certName(), ServerName(c.Datacenter, c.Domain))
+}
+
+var usageNames = map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "serverAuth", x509.ExtKeyUsageClientAuth: "clientAuth"}
+
+// checkUsage returns an error if the extensions of our chain do not permit a usage, whichever CA the peer trusts.
+func (m *material) checkUsage(s Stanza, usage x509.ExtKeyUsage) error {
+	// The last certificate of our own chain serves as the root, so that the result does not depend on any CA.
+	_, err := m.verifiedBy(Pool(m.chain[len(m.chain)-1]), m.validFrom(), usage)
+	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
+	switch {
+	case err == nil:
+		return nil
+	case invalid.Reason == x509.Expired: // checkExpiry reports that
+		return nil
+	case invalid.Reason == x509.IncompatibleUsage:
+		err = errors.New("its extended key usage lacks " + usageNames[usage])
+	}
+	return peersRefuse(s, err)
+}
+
+// checkAlgorithms returns an error if crypto/tls refuses the signature or the key of our certificate.
+func (m *material) checkAlgorithms(s Stanza) error {
+	leaf := m.cert.Leaf
+	weak := []x509.SignatureAlgorithm{x509.MD5WithRSA, x509.SHA1WithRSA, x509.ECDSAWithSHA1}
+	switch {
+	case slices.Contains(weak, leaf.SignatureAlgorithm) && !isSelfSigned(leaf):
+		return peersRefuse(s, fmt.Errorf("it is signed with %s", leaf.SignatureAlgorithm))
+	case leaf.PublicKeyAlgorithm == x509.RSA && rsaBits(leaf.PublicKey) > maxRSABits:
+		return peersRefuse(s, fmt.Errorf("its key has more than %d bits", maxRSABits))
+	}
+	return nil
+}
+
+func peersRefuse(s Stanza, why error) error {
+	return fmt.Errorf("peers refuse %s: %w; make a new certificate (tls cert create)", s.certName(), why)
+}

@@ -1,0 +1,167 @@
+package tlsutil
+
+import (
+	"context"
+	"crypto/sha256"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/go-metrics"
+)
+
+// This file reports expiring certificates in the log and in metrics. A stage is a remaining time at which a line is
+// logged: see Thresholds.stages.
+
+// expiryCheckInterval is the longest time between two checks of all dates. It matters if
+// the system clock is changed.
+const expiryCheckInterval = time.Hour
+
+// WatchExpiry logs a line when a certificate in Expiries reaches one of the Thresholds, when it has one day left, and
+// when it has expired. Each line is logged once per certificate. WatchExpiry returns nil when ctx is done. Only one
+// call may run at a time.
+func (c *Configurator) WatchExpiry(ctx context.Context) error {
+	logged := loggedStages{}
+	for {
+		due := time.After(c.warnExpiry(logged))
+		// Wait until the next check is due. wakeWatcher can end the wait early, but only after minCheckPause.
+		select {
+		case <-ctx.Done():
+		case <-due:
+		case <-time.After(minCheckPause):
+			select {
+			case <-ctx.Done():
+			case <-due:
+			case <-c.changed:
+			}
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// wakeWatcher makes WatchExpiry check all certificates soon.
+func (c *Configurator) wakeWatcher() {
+	select {
+	case c.changed <- struct{}{}:
+	default: // a check is already due
+	}
+}
+
+// minCheckPause is the shortest time between two checks of WatchExpiry. Without it, peers
+// could cause a check with every connection.
+const minCheckPause = 5 * time.Second
+
+// loggedStages has the last stage that was logged for each certificate, by fingerprint. An
+// entry stays when Expiries no longer lists the certificate, because it may be listed
+// again.
+type loggedStages map[[sha256.Size]byte]loggedStage
+
+type loggedStage struct {
+	stage    time.Duration
+	notAfter time.Time
+}
+
+// forget removes certificates that expired long ago, and any others if there are too many.
+func (l loggedStages) forget(now time.Time) {
+	for fingerprint, c := range l {
+		if now.Sub(c.notAfter) > keepExpired || len(l) > 2*maxPeerCerts {
+			delete(l, fingerprint)
+		}
+	}
+}
+
+// warnExpiry logs the certificates that have reached a new stage, and updates logged. It
+// returns the time until the next check.
+func (c *Configurator) warnExpiry(logged loggedStages) (wait time.Duration) {
+	now, thresholds := c.Now(), c.Thresholds()
+	logged.forget(now)
+	wait = expiryCheckInterval
+	for _, e := range c.expiring() {
+		left := e.NotAfter.Sub(now)
+		// The next check is due when any certificate reaches its next stage.
+		for _, t := range thresholds.stages() {
+			if left > t {
+				wait = min(wait, left-t)
+			}
+		}
+		stage, reached := thresholds.stage(left)
+		renewsItself := e.Issued && stage != justExpired
+		if !reached || renewsItself {
+			continue
+		}
+		last, wasLogged := logged[e.fingerprint]
+		isNewStage := !wasLogged || stage < last.stage // a later stage has less time left
+		if isNewStage {
+			level := hclog.Warn
+			if stage > thresholds.Soon() {
+				level = hclog.Info
+			}
+			logExpiry(c.log, level, e.Expiry, left)
+			logged[e.fingerprint] = loggedStage{stage, e.NotAfter}
+		}
+	}
+	return wait
+}
+
+// measureExpired is how long the gauge includes a peer's expired certificate. After that time the peer has probably
+// renewed the certificate, or is gone.
+const measureExpired = day
+
+// MeasureExpiry sets the gauges tls.certificate_days_left and agent.tls.cert.expiry. For each kind of certificate, the
+// first gauge has the days left of the certificate that expires first. The second gauge has the seconds left of our
+// certificate for RPC. MeasureExpiry must be called regularly, because metrics that are not set again disappear.
+func (c *Configurator) MeasureExpiry() {
+	st, now := c.state.Load(), c.Now()
+	earliest := map[string]time.Time{}
+	add := func(kind string, end time.Time) {
+		first, ok := earliest[kind]
+		isEarliest := !ok || end.Before(first)
+		if !end.IsZero() && isEarliest {
+			earliest[kind] = end
+		}
+	}
+	add("rpc", st.rpc.settings.CertNotAfter)
+	add("https", st.https.settings.CertNotAfter)
+	add("ca", st.rpc.settings.CANotAfter)
+	add("ca", st.https.settings.CANotAfter)
+	c.peers.mu.Lock()
+	for _, p := range c.peers.certs {
+		if now.Sub(p.cert.NotAfter) < measureExpired {
+			add("peer", p.cert.NotAfter)
+		}
+	}
+	c.peers.mu.Unlock()
+	if end := st.rpc.settings.CertNotAfter; !end.IsZero() {
+		metrics.SetGauge([]string{"agent", "tls", "cert", "expiry"}, float32(end.Sub(now).Seconds()))
+	}
+	for kind, end := range earliest {
+		daysLeft := float32(end.Sub(now).Hours() / day.Hours())
+		metrics.SetGaugeWithLabels([]string{"tls", "certificate_days_left"}, daysLeft, []metrics.Label{{Name: "kind", Value: kind}})
+	}
+}
+
+// timerDelay allows for a check that runs a little late. If a certificate has just reached the threshold of 30 days,
+// the log should say 30 days, not 29.
+const timerDelay = time.Minute
+
+// logExpiry logs that a certificate expires soon or has expired, and what to do.
+func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, left time.Duration) {
+	msg, fix := "a certificate expires soon", "renew it (tls cert renew) and reload the agent"
+	if left <= justExpired {
+		msg = "a certificate has expired"
+	}
+	line := []any{"kind", e.Kind}
+	switch e.Kind {
+	case "peer":
+		line = append(line, "peer", e.Peer)
+		fix = "renew it there (tls cert renew) and reload that agent"
+	case "ca":
+		fix = "make a new CA, and give it to all agents besides the old one until the new CA has signed all certificates"
+	}
+	if e.Issued {
+		fix = "the agent renews it as soon as a server answers; its log says why that has failed"
+	}
+	log.Log(level, msg, append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial,
+		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((left+timerDelay)/day), "fix", fix)...)
+}

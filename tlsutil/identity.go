@@ -1,0 +1,158 @@
+package tlsutil
+
+import (
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file derives a peer's identity from the names in its verified certificate. An exact name gives a role directly.
+// A wildcard or a plain host name gives a role only together with the peer's source address.
+
+// Identity describes the holder of a verified certificate.
+type Identity struct {
+	Role Role // from the exact DNS names; if they name several roles, the role with the fewest rights
+	// Fits has every role for whose DNS name the certificate is valid, by an exact name or by a wildcard. AddrRoles has
+	// the roles that the holder can get from its source address alone, without a matching name. See At.
+	Fits, AddrRoles Roles
+	Datacenter      string   // from the same name as Role
+	Names           []string // DNS SANs
+	Serial          string   // hexadecimal
+	Issuer          string
+	NotAfter        time.Time
+
+	localDatacenter string   // the datacenter of the agent that verified the certificate
+	remote          []string // the other datacenters for which the certificate is valid as a server certificate
+}
+
+// IsServerOf reports whether the certificate is valid for the servers of dc, which is another datacenter.
+func (i Identity) IsServerOf(dc string) bool {
+	named := i.Role == RoleRemoteServer && strings.EqualFold(i.Datacenter, dc)
+	return named || slices.Contains(i.remote, strings.ToLower(dc))
+}
+
+// NeedsAddr reports whether the holder's source address can give it a role other than Role. See At.
+func (i Identity) NeedsAddr() bool {
+	fitsOtherRoles := i.Fits&^RolesOf(i.Role) != 0
+	return i.AddrRoles != 0 || fitsOtherRoles
+}
+
+// At returns the identity of the holder if it connects from the address of a gossip member whose role is memberRole.
+//
+// If the certificate is valid for the DNS name of memberRole (Fits), the returned identity has that role. If only AddrRoles
+// permits memberRole, the identity is unchanged, and memberRole is returned as addrRole: the caller can thus tell a role that
+// rests on the address alone from one that the certificate proves. In all other cases addrRole is RoleNone.
+func (i Identity) At(memberRole Role) (at Identity, addrRole Role) {
+	switch {
+	case memberRole == RoleNone || memberRole == i.Role: // the address adds nothing
+	case i.Fits.Has(memberRole):
+		i.Role, i.Datacenter = memberRole, i.localDatacenter
+		if memberRole == RoleRemoteServer && len(i.remote) > 0 {
+			i.Datacenter = i.remote[0]
+		}
+	case i.AddrRoles.Has(memberRole):
+		return i, memberRole
+	}
+	return i, RoleNone
+}
+
+// String describes the identity for a log line. It quotes and shortens names, because a
+// peer may have chosen them.
+func (i Identity) String() string {
+	if i.Serial == "" {
+		return "no certificate"
+	}
+	return fmt.Sprintf("role %s, names %s, serial %s, issuer %.64q, expires %s",
+		i.Role, quoteNames(i.Names), i.Serial, i.Issuer, i.NotAfter.UTC().Format(time.RFC3339))
+}
+
+// maxNames is the largest number of a certificate's names in a message.
+const maxNames = 8
+
+func quoteNames(names []string) string {
+	if len(names) <= maxNames {
+		return fmt.Sprintf("%.80q", names)
+	}
+	return fmt.Sprintf("%s and %d more]", strings.TrimSuffix(quoteNames(names[:maxNames]), "]"), len(names)-maxNames)
+}
+
+// identityOf returns the identity in a verified certificate.
+func identityOf(leaf *x509.Certificate, dc, domain string) Identity {
+	id := Identity{Names: leaf.DNSNames, Serial: leaf.SerialNumber.Text(16), Issuer: leaf.Issuer.CommonName, NotAfter: leaf.NotAfter}
+	id.Role, id.Datacenter = roleOf(leaf.DNSNames, dc, domain)
+	id.localDatacenter, id.remote = strings.ToLower(dc), remoteDatacenters(leaf.DNSNames, dc, domain)
+	id.Fits = matchingRoles(leaf, id.Role, dc, domain)
+	if len(id.remote) > 0 {
+		id.Fits |= RolesOf(RoleRemoteServer)
+	}
+	return id
+}
+
+// withoutExtraRoles returns the identity reduced to Role and Datacenter: wildcards and further names give no additional role.
+func (i Identity) withoutExtraRoles() Identity {
+	i.Fits, i.remote = RolesOf(i.Role)&^RolesOf(RoleNone), nil
+	return i
+}
+
+// remoteDatacenters returns the datacenters, other than dc, whose server name is matched by one of the names. Wildcards
+// count. So *.service.consul yields "service", which is no datacenter. That is harmless, because the holder gets the
+// role only at the address of a server.
+func remoteDatacenters(names []string, dc, domain string) (list []string) {
+	for _, name := range names {
+		if parent, isWildcard := strings.CutPrefix(name, "*."); isWildcard {
+			name = "server." + parent
+		}
+		if role, other := roleOfName(name, dc, domain); role == RoleRemoteServer {
+			list = append(list, other)
+		}
+	}
+	return list
+}
+
+// matchingRoles returns the roles in the datacenter dc for whose DNS name leaf is valid, wildcards included. role is
+// the role from the exact names of leaf.
+func matchingRoles(leaf *x509.Certificate, role Role, dc, domain string) Roles {
+	list := RolesOf(role)
+	for r, kind := range map[Role]string{RoleClient: "client", RoleServer: "server"} {
+		if leaf.VerifyHostname(kind+"."+strings.ToLower(dc)+"."+strings.ToLower(domain)) == nil {
+			list |= RolesOf(r)
+		}
+	}
+	return list &^ RolesOf(RoleNone)
+}
+
+// addrRoles returns Identity.AddrRoles for a certificate from our own CAs: the roles that its holder gets by connecting from the
+// address of a member with that role. own is this agent's material for RPC.
+//
+// Any certificate without the name of an agent may be used by a client agent.
+//
+// With verify_server_hostname, a server needs the server name. Without that setting, a server may use other certificates, as in
+// Consul, but not that of an operator or of a client agent (CVE-2021-37219). There is one exception: if this agent's own
+// certificate is that of a client agent, other servers may use such a certificate too.
+func (i Identity) addrRoles(domain string, own *material) (roles Roles) {
+	if i.Role == RoleNone || i.Role == RoleCLI {
+		roles = RolesOf(RoleClient)
+	}
+	isClientCert := i.Role == RoleClient || hasClientName(i.Names, domain)
+	oursIsClientCert := own.cert != nil && own.settings.CertRole != RoleServer && hasClientName(own.cert.Leaf.DNSNames, domain)
+	switch {
+	case own.settings.VerifyServerHostname, i.Role == RoleServer, i.Role == RoleCLI:
+		// The address gives no server role: the server name is required, the holder is a server already, or it is an operator.
+	case i.Role == RoleRemoteServer:
+		// The holder may be a local server, because all certificates may have been made for a datacenter with another name.
+		roles |= RolesOf(RoleServer)
+	case !isClientCert || oursIsClientCert:
+		roles |= RolesOf(RoleServer, RoleRemoteServer)
+	}
+	return roles
+}
+
+// hasClientName reports whether one of the names has the form client.<dc>.<domain>, for any datacenter.
+func hasClientName(names []string, domain string) bool {
+	return slices.ContainsFunc(names, func(name string) bool {
+		name = strings.ToLower(name)
+		return strings.HasPrefix(name, "client.") && strings.HasSuffix(name, "."+strings.ToLower(domain))
+	})
+}

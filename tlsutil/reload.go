@@ -1,0 +1,112 @@
+package tlsutil
+
+import (
+	"crypto/x509"
+	"errors"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// This file replaces the settings of a Configurator while it is in use: Prepare loads and checks the new settings,
+// Apply swaps them in, and Undo swaps them back.
+
+// Update replaces the settings. It loads and checks the new ones first. If there is an
+// error, the old settings stay in use.
+func (c *Configurator) Update(cfg Config) error {
+	r, err := c.Prepare(cfg)
+	if err != nil {
+		return err
+	}
+	return r.Apply()
+}
+
+// Replacement has settings that are loaded and checked, but not in use yet. A reload
+// prepares them, and applies them when all other parts of the agent can change too.
+type Replacement struct {
+	c         *Configurator
+	old, next *state
+}
+
+// Prepare loads and checks all files that cfg names, as New does. Nothing changes until Apply is called. Prepare also
+// returns an error if the new settings would break a protocol whose connections work now.
+func (c *Configurator) Prepare(cfg Config) (*Replacement, error) {
+	old := c.state.Load()
+	next, err := newState(cfg, old)
+	if err != nil {
+		return nil, err
+	}
+	if err := next.checkNewDefects(old); err != nil {
+		return nil, err
+	}
+	return &Replacement{c, old, next}, nil
+}
+
+// checkNewDefects returns an error with the defects of st that break a protocol which works with the state old. A protocol that
+// is already broken is not checked, so that it does not block a reload of other settings.
+func (st *state) checkNewDefects(old *state) error {
+	now := st.cfg.Clock()
+	var rpc, https stanzaErrors
+	if len(old.cfg.rpcDefects(old.rpc, now).breaking) == 0 {
+		rpc = st.cfg.rpcDefects(st.rpc, now).breaking
+	}
+	if len(old.cfg.httpsDefects(old.https, now).breaking) == 0 {
+		https = st.cfg.httpsDefects(st.https, now).breaking
+	}
+	return errors.Join(rpc.merge(https)...)
+}
+
+// Trial returns a separate Configurator with the new settings, for test connections before Apply.
+func (r *Replacement) Trial() *Configurator {
+	t := &Configurator{log: hclog.NewNullLogger(), changed: make(chan struct{}, 1)}
+	t.isRevoked.Store(r.c.isRevoked.Load())
+	r.c.extraCAs.mu.Lock()
+	t.extraCAs.clients, t.extraCAs.datacenters = r.c.extraCAs.clients, r.c.extraCAs.datacenters
+	r.c.extraCAs.mu.Unlock()
+	t.store(r.next)
+	return t
+}
+
+// Known reports whether the old CAs verify our new certificate, so that agents which still have the old CAs accept it.
+// It returns true if there was no CA before, or if the new settings have no certificate.
+func (r *Replacement) Known() bool {
+	old, next := r.old.rpc, r.next.rpc
+	if old.pool == nil || next.cert == nil {
+		return true
+	}
+	_, err := next.verifiedBy(old.pool, next.now(), x509.ExtKeyUsageAny)
+	return err == nil
+}
+
+// TurnsForeign reports whether the change makes our certificate for RPC foreign, which means that none of our own CAs has signed
+// it. That is often a mistake, and only a test connection to a server can show that the new certificate works. The result is
+// false if the current certificate is foreign too, or if the servers have issued the new one (Stanza.Issued).
+func (r *Replacement) TurnsForeign() bool {
+	return !r.next.cfg.InternalRPC.Issued && r.next.rpc.hasForeignCert() && !r.old.rpc.hasForeignCert()
+}
+
+// Early reports whether the new certificate for RPC is not valid yet, so that Trial presents the old one.
+func (r *Replacement) Early() bool { return r.next.rpc.previous != nil }
+
+// Warnings returns what Check finds in the new settings.
+func (r *Replacement) Warnings() []string {
+	return append(r.next.warnings.withoutExpiry(), r.next.warnings.expiry...)
+}
+
+// RPC returns the new settings for internal RPC.
+func (r *Replacement) RPC() Settings { return r.next.rpc.settings }
+
+// HTTPS returns the new settings for the HTTPS API.
+func (r *Replacement) HTTPS() Settings { return r.next.https.settings }
+
+// Apply replaces the settings of the Configurator. It never returns an error.
+func (r *Replacement) Apply() error { return r.c.use(r.next) }
+
+// Undo restores the settings that Apply has replaced. It never returns an error.
+func (r *Replacement) Undo() error { return r.c.use(r.old) }
+
+func (c *Configurator) use(st *state) error {
+	c.store(st)
+	c.logMaterial(st)
+	c.wakeWatcher()
+	return nil
+}
