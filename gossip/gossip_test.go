@@ -633,7 +633,7 @@ func testLink() *link {
 // the pool is in JSON logs, too.
 func TestLogLineAfterRestart(t *testing.T) {
 	var out bytes.Buffer
-	log := hclog.New(&hclog.LoggerOptions{Output: &out, JSONFormat: true})
+	log := hclog.New(&hclog.LoggerOptions{Output: &out, JSONFormat: true, DisableTime: true}) // a timestamp may contain "255"
 	w := newLogger(log, testLink())
 	w.Print("[WARN] memberlist: Refuting an alive message for 'n1' (127.0.0.1:8301) meta:([255 142 162] VS [255 142 164]), vsn:([1 5] VS [1 5])")
 	if got := out.String(); !strings.Contains(got, "for 'n1' (127.0.0.1:8301)\"") || strings.Contains(got, "255") {

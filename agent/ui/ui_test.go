@@ -235,13 +235,13 @@ func TestOverview(t *testing.T) {
 			"Checks":[{"Node":"a/../b","Name":"answers","Status":"critical","Output":"\n  no route to host\nand more"}],"MoreChecks":70}],"Nodes":[{"Node":"c1","Status":"warning","Checks":[{"Name":"disk","Status":"warning"}]}]}`,
 			begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "1 service and 1 node are not healthy", `<a class="name" href="/ui/services/web">`, "1 of 3 instances",
-			"since "+since{begun, time.Now()}.Clock()+", 5 min</time>", "<code>no route to host</code>", "and 70 more checks", `href="/ui/nodes?name=a%2F..%2Fb"`, `<a class="name" href="/ui/nodes/c1">`)
+			"since "+since{begun, time.Now().UTC()}.Clock()+", 5 min</time>", "<code>no route to host</code>", "and 70 more checks", `href="/ui/nodes?name=a%2F..%2Fb"`, `<a class="name" href="/ui/nodes/c1">`)
 
 		a.answers["GET /v1/health/failing"] = `{"Services":[{"Service":"web","Status":"critical"}],"Nodes":[{"Node":"c1","Status":"critical"}],"NodesNotRead":7}`
 		wants(t, ask(u, near, "GET", "", nil, nil), "At least 1 service and 1 node are not healthy", "what runs on 7 of the nodes")
 
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Nodes":[{"Node":"s3","Status":"critical","Checks":[{"CheckID":"_lost"}]}],"Lost":{"Servers":[{"Node":"s3","Since":%q}]}}`, begun.Format(time.RFC3339))
-		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is gone <time", "since "+since{begun, time.Now()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
+		wants(t, ask(u, near, "GET", "", nil, nil), "s3 is gone <time", "since "+since{begun, time.Now().UTC()}.Clock()+"</time>; no other server may fail</h1>", "lictor force-leave s3")
 
 		a.answers["GET /v1/health/failing"] = fmt.Sprintf(`{"Backup":{"LastGood":%q,"Interval":"1h0m0s","Error":"the disk is full"}}`, begun.Format(time.RFC3339))
 		wants(t, ask(u, near, "GET", "", nil, nil), "There is no good backup <time", "the disk is full")
