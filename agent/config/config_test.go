@@ -477,6 +477,8 @@ func TestNoErrorHoldsASecret(t *testing.T) {
 	quoted, _ := json.Marshal(canary)
 	bad := []string{string(quoted), `[` + string(quoted) + `]`, `{"a":` + string(quoted) + `}`, `{` + string(quoted) + `:1}`, `[[` + string(quoted) + `]]`,
 		string(quoted) + ` ` + string(quoted), string(quoted[:len(quoted)-1]), `71337133713371337133`}
+	// The name of the temporary folder and the addresses that fmt prints have random digits, which may equal those of the secret number.
+	randomDigits := regexp.MustCompile(regexp.QuoteMeta(filepath.Dir(t.TempDir())) + `|\b0x[0-9a-f]{6,16}\b`)
 	secrets := 0
 	schema().walk(func(f *field) {
 		if f.kind != kindSecret || strings.HasPrefix(f.path, "service") || strings.HasPrefix(f.path, "check") || strings.HasPrefix(f.path, "watches") {
@@ -494,7 +496,7 @@ func TestNoErrorHoldsASecret(t *testing.T) {
 			if c != nil {
 				said += fmt.Sprint(c.Faults, c.Warnings, c.DebugMap()) + fmt.Sprintf("%v %+v %#v", c.Gossip, c.HTTP, c.settings)
 			}
-			if strings.Contains(said, canary) || strings.Contains(said, "7133") {
+			if strings.Contains(said, canary) || strings.Contains(randomDigits.ReplaceAllString(said, ""), "7133") {
 				t.Errorf("%s: leaks: %s", text, said)
 			}
 			hcl := strings.ReplaceAll(f.path, ".", " { ") + " = " + v + strings.Repeat(" }", strings.Count(f.path, "."))
