@@ -77,6 +77,7 @@ func TestClimbByReload(t *testing.T) {
 		if *patient && r.rungs.gossip == "strict" && r.rpc == "plain" {
 			wait(t, s1)
 		}
+		f.heard(agents...) // a reload judges by the tags whether its step is too early
 		round++
 		// Clients first and servers first, in turn.
 		halves := [][]*harness.Agent{agents[:3], agents[3:]}

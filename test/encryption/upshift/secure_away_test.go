@@ -64,27 +64,43 @@ func down(t testing.TB, from *harness.Agent, others ...*harness.Agent) {
 	}))
 }
 
-// heard waits until all agents know what these have announced last: an agent that is killed before that
-// cannot say it again.
+// heard waits until the running agents know the latest tags of the given agents, in each pool that they share. Gossip can lose an
+// announcement. The next push/pull repairs that, but only if the agent still runs.
 func (f *fleet) heard(agents ...*harness.Agent) {
 	f.t.Helper()
-	for _, from := range f.Running() {
-		harness.Must(f.t, harness.Poll(from.Name+" to have heard what others announce", func() error {
-			known, err := from.MemberList(false)
-			for _, a := range agents {
-				own, ownErr := a.MemberList(false)
-				if err = errors.Join(err, ownErr); err != nil {
-					return err
+	for _, observer := range f.Running() {
+		for _, a := range agents {
+			harness.Must(f.t, harness.Poll(observer.Name+" to know the tags of "+a.Name, func() error {
+				var lan, wan error
+				if observer.Datacenter == a.Datacenter {
+					lan = knowsTags(observer, a, false)
 				}
-				is := func(m harness.Member) bool { return m.Name == a.Name }
-				i, j := slices.IndexFunc(known, is), slices.IndexFunc(own, is)
-				if i < 0 || j < 0 || !maps.Equal(known[i].Tags, own[j].Tags) {
-					return fmt.Errorf("of %s, it knows %+v, not %+v", a.Name, known, own)
+				if observer.Server && a.Server {
+					wan = knowsTags(observer, a, true)
 				}
-			}
-			return nil
-		}))
+				return errors.Join(lan, wan)
+			}))
+		}
 	}
+}
+
+// knowsTags returns an error unless observer lists a with the same tags as a does.
+func knowsTags(observer, a *harness.Agent, wan bool) error {
+	known, err := observer.MemberList(wan)
+	own, ownErr := a.MemberList(wan)
+	if err := errors.Join(err, ownErr); err != nil {
+		return err
+	}
+	name := a.Name
+	if wan {
+		name += "." + a.Datacenter
+	}
+	hasName := func(m harness.Member) bool { return m.Name == name }
+	i, j := slices.IndexFunc(known, hasName), slices.IndexFunc(own, hasName)
+	if i < 0 || j < 0 || !maps.Equal(known[i].Tags, own[j].Tags) {
+		return fmt.Errorf("it knows %+v, not %+v", known, own)
+	}
+	return nil
 }
 
 func isStrict(t testing.TB, a *harness.Agent) {
