@@ -62,11 +62,13 @@ func startTogether(t *testing.T, n int, within time.Duration) {
 	for i := range first {
 		pools[i] = s.member(t, i)
 	}
+	random := rand.New(rand.NewPCG(1, 2))
 	var starts sync.WaitGroup
 	for i := range pools {
+		delay := time.Duration(random.Int64N(int64(within) + 1))
 		starts.Go(func() {
 			if i >= first {
-				time.Sleep(rand.N(within + 1))
+				time.Sleep(delay)
 				pools[i] = s.member(t, i)
 			}
 			if _, failed := pools[i].Join(t.Context(), []string{crowdAddr((i + 1) % first).String()}); len(failed) > 0 {

@@ -89,15 +89,16 @@ func TestReportStaysSmall(t *testing.T) {
 
 // A suggested policy permits everything that its caller did.
 func TestSuggestionsPermitWhatWasDone(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
 	for range 300 {
 		var r Report
 		r.Start()
 		c := observed(&r, "t", ``, t)
 		var did []Permission
-		for range 1 + rand.N(200) {
-			p := Permission{Key, strings.Repeat("a/", rand.N(3)) + fmt.Sprint(rand.N(40)), [...]Level{Read, List, Write}[rand.N(3)]}
-			if rand.N(4) == 0 {
-				p = Permission{Service, "web-" + fmt.Sprint(rand.N(20)), [...]Level{Read, Write}[rand.N(2)]}
+		for range 1 + random.IntN(200) {
+			p := Permission{Key, strings.Repeat("a/", random.IntN(3)) + fmt.Sprint(random.IntN(40)), [...]Level{Read, List, Write}[random.IntN(3)]}
+			if random.IntN(4) == 0 {
+				p = Permission{Service, "web-" + fmt.Sprint(random.IntN(20)), [...]Level{Read, Write}[random.IntN(2)]}
 			}
 			c.May(p.Resource, p.Name, p.Level)
 			did = append(did, p)

@@ -11,7 +11,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-var cases = flag.Int("cases", 50_000, "number of questions about random rules")
+var (
+	cases = flag.Int("cases", 50_000, "number of questions about random rules")
+	seed  = flag.Uint64("seed", 1, "the seed of the random rules")
+)
 
 // evaluator answers the same questions as acl.Rules, as acl.md says it and as slowly as that is.
 type evaluator struct {
@@ -71,12 +74,10 @@ func (e evaluator) mayAll(res acl.Resource, prefix string, want acl.Level) bool 
 }
 
 // TestRandomRules compares the answers about random policies, which go through their text. A
-// million questions take some seconds: go test ./agent/acl -run TestRandomRules -cases 1000000
+// million questions take some seconds: go test ./agent/acl -run TestRandomRules -cases 1000000 -seed 2
 func TestRandomRules(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := rand.New(rand.NewPCG(*seed, 0))
 	resources := []acl.Resource{acl.ACL, acl.Agent, acl.Event, acl.Key, acl.Keyring, acl.Mesh, acl.Node, acl.Operator,
 		acl.Peering, acl.Query, acl.Service, acl.Session}
 	name := func() string { // few letters, so that rules often meet

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"bytes"
 	"encoding/json"
+	"math/rand"
 	"testing"
 	"testing/quick"
 
@@ -15,7 +16,7 @@ func TestMetaAsMarshalled(t *testing.T) {
 		got := append(appendMeta(nil, &m), '}')
 		got[0] = '{'
 		return err == nil && bytes.Equal(got, want)
-	}, nil)
+	}, &quick.Config{Rand: rand.New(rand.NewSource(1))})
 	if err != nil {
 		t.Error(err)
 	}

@@ -3,7 +3,6 @@ package silencetest
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -12,6 +11,7 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // call calls a method, as a program without a timeout does.
@@ -319,9 +319,10 @@ func TestCallsOutlastAPauseOfAllServers(t *testing.T) {
 
 // lossy returns the delay of a packet if a fifth of all are lost, at most maxLosses times in a row, and TCP sends them again.
 func lossy(maxLosses int) func() time.Duration {
+	random := expect.Random(1)
 	return func() time.Duration {
 		delay := time.Millisecond
-		for losses := 0; losses < maxLosses && rand.N(5) == 0; losses++ {
+		for losses := 0; losses < maxLosses && random.IntN(5) == 0; losses++ {
 			delay += 200 * time.Millisecond << losses
 		}
 		return delay

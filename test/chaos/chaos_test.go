@@ -171,6 +171,7 @@ func run(t *testing.T, c *harness.Cluster, list []fault) {
 	// A key lives for some faults only: the check of a long history of one key
 	// would take too long.
 	const faultsPerEpoch = 5
+	random := rand.New(rand.NewPCG(*seed, 0))
 	for done := 0; done < *faults && !t.Failed(); {
 		stop := epoch(done)
 		for range faultsPerEpoch {
@@ -179,7 +180,7 @@ func run(t *testing.T, c *harness.Cluster, list []fault) {
 			harness.Must(t, err)
 			f := list[done%len(list)]
 			if done >= len(list) {
-				f = list[rand.IntN(len(list))]
+				f = list[random.IntN(len(list))]
 			}
 			begin := time.Now()
 			if err := f.do(c, servers, lead); err != nil {

@@ -27,13 +27,15 @@ type client struct {
 	servers []*harness.Agent
 	h       *history
 	http    *http.Client
+	random  *rand.Rand
 	done    *atomic.Int64 // writes that were acknowledged
 	n       int           // makes values unique
 	session string
 }
 
 func newClient(id int, servers []*harness.Agent, h *history, done *atomic.Int64) *client {
-	return &client{id: id, servers: servers, h: h, done: done, http: &http.Client{Timeout: opTimeout}}
+	random := rand.New(rand.NewPCG(*seed, uint64(id)))
+	return &client{id: id, servers: servers, h: h, done: done, http: &http.Client{Timeout: opTimeout}, random: random}
 }
 
 func (c *client) value() string {
@@ -46,7 +48,7 @@ var errNotSent = errors.New("not sent")
 
 // do sends one request; any error but errNotSent leaves open whether it ran.
 func (c *client) do(ctx context.Context, method, path string, body []byte) ([]byte, int, error) {
-	s := c.servers[rand.IntN(len(c.servers))]
+	s := c.servers[c.random.IntN(len(c.servers))]
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+s.Addr(harness.HTTPPort)+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, 0, err
@@ -149,8 +151,8 @@ func (c *client) newSession(ctx context.Context) bool {
 // run does operations until ctx ends.
 func (c *client) run(ctx context.Context, keys []string, lockKey string) {
 	for ; ctx.Err() == nil; time.Sleep(harness.Pace) {
-		key := keys[rand.IntN(len(keys))]
-		switch rand.IntN(5) {
+		key := keys[c.random.IntN(len(keys))]
+		switch c.random.IntN(5) {
 		case 0:
 			c.put(ctx, key)
 		case 1, 2:

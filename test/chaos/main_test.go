@@ -18,6 +18,8 @@ import (
 // faults is how many faults a run has. The first five are one of each kind.
 var faults = flag.Int("faults", 5, "how many faults a run has")
 
+var seed = flag.Uint64("seed", 1, "the seed that chooses the faults and the requests")
+
 func TestMain(m *testing.M) {
 	flag.Parse()
 	os.Exit(harness.Main(m))

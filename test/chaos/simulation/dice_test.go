@@ -3,14 +3,15 @@ package simulation
 import (
 	"math"
 	"math/rand/v2"
-	"sync"
 	"time"
+
+	"lictor/test/harness/expect"
 )
 
 // dice makes random choices. Its methods may be called from any goroutine.
 type dice struct{ *rand.Rand }
 
-func newDice(seed uint64) dice { return dice{rand.New(&lockedSource{source: rand.NewPCG(seed, 0)})} }
+func newDice(seed uint64) dice { return dice{expect.Random(seed)} }
 
 // split returns dice of their own for a part, so that the number of its choices does not change those of other parts.
 func (d dice) split() dice { return newDice(d.Uint64()) }
@@ -23,14 +24,3 @@ func (d dice) between(shortest, longest time.Duration) time.Duration {
 }
 
 func pick[T any](d dice, from ...T) T { return from[d.IntN(len(from))] }
-
-type lockedSource struct {
-	mu     sync.Mutex // guards source
-	source rand.Source
-}
-
-func (s *lockedSource) Uint64() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.source.Uint64()
-}

@@ -75,6 +75,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 	harness.Must(t, err)
 	used := first
 
+	random := rand.New(rand.NewPCG(1, 2))
 	for n := range *rotations {
 		var leader *harness.Agent
 		harness.Await(t, "a leader of three servers", func() error {
@@ -100,7 +101,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 			_, err := steady.Do("PUT", "/v1/operator/keyring/rotate", nil)
 			rotated <- err
 		}()
-		<-time.After(rand.N(150 * time.Millisecond)) // any phase
+		<-time.After(time.Duration(random.IntN(150)) * time.Millisecond) // any phase
 		leader.Kill()
 		harness.Must(t, leader.Start())
 		harness.Must(t, off.Start())

@@ -13,20 +13,20 @@ import (
 
 // kill kills n agents at random moments. Each comes back a while later. state says how far the cluster
 // is, for the log.
-func (f *fleet) kill(n int, state func() error) {
+func (f *fleet) kill(random *rand.Rand, n int, state func() error) {
 	f.t.Helper()
 	var back sync.WaitGroup
 	defer back.Wait()
 	for range n {
-		time.Sleep(rand.N(400 * time.Millisecond)) // a random moment is what this test is about
+		time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond) // a random moment is what this test is about
 		up := f.Running()
 		if len(up) == 0 {
 			continue
 		}
-		a := up[rand.IntN(len(up))]
+		a := up[random.IntN(len(up))]
 		a.Kill()
 		f.t.Logf("killed %s: %v", a.Name, state())
-		away := rand.N(3 * time.Second)
+		away := time.Duration(random.IntN(3000)) * time.Millisecond
 		back.Go(func() {
 			time.Sleep(away)
 			if err := errors.Join(a.Launch(), a.Ready()); err != nil {
@@ -42,6 +42,7 @@ func TestSecureRandomKills(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
 	servers, _ := f.small(2)
+	random := rand.New(rand.NewPCG(1, 2))
 	for turn := range *turns {
 		step, path := "strict", "/v1/operator/secure"
 		if turn%2 == 1 {
@@ -54,7 +55,7 @@ func TestSecureRandomKills(t *testing.T) {
 			return err
 		}))
 		arrived := func() error { return secured(servers[0], step, 1) }
-		f.kill(3, arrived)
+		f.kill(random, 3, arrived)
 		harness.Must(t, harness.Poll("the cluster to be "+step, arrived))
 		for _, a := range f.Agents() {
 			f.rungs[a] = rungs{step, step}

@@ -1,4 +1,4 @@
-// Package expect has what the tests of all packages need to wait: for a state, and for lines in a log.
+// Package expect has what the tests of all packages share: waits for a state, logs that a test can read, and random numbers with a seed.
 package expect
 
 import (
