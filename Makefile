@@ -1,6 +1,7 @@
 # Two commands do everything on a machine that has only Go and make:
 #   make run    builds bin/lictor and starts an encrypted -dev agent
 #   make test   runs the tests, in a few minutes
+# make test-all has the checks that take longer, or need other programs. docs/development.md says what runs when.
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
@@ -17,13 +18,15 @@ endif
 FUZZTIME ?= 100000x
 
 # The program, its tests, the linters and older releases are built with the same settings, so that Go compiles each library
-# once for all of them. Only the race detector needs cgo, and with it a C compiler: RACE gives a command the machine's setting.
-RACE := CGO_ENABLED=$(or $(CGO_ENABLED),$(shell $(GO) env CGO_ENABLED))
+# once for all of them. Only the race detector needs cgo, and with it a C compiler.
+RACE := CGO_ENABLED=1
 override CGO_ENABLED := 0
 override GOFLAGS := $(strip -trimpath $(filter-out -trimpath,$(or $(GOFLAGS),$(shell $(GO) env GOFLAGS))))
 export CGO_ENABLED GOFLAGS
 
-.PHONY: all run build release dist test-dist test test-long test-consul test-nomad test-patroni test-backup test-upgrade test-guides test-network test-network-short test-scale test-waves good-day test-fips test-fips-short race race-short flaky screenshots short bench chaos simulate soak lint fuzz cross clean
+.PHONY: all run build release dist lint test test-all test-programs test-bare test-long test-consul test-nomad test-patroni test-backup \
+        test-upgrade test-guides test-network test-network-short test-scale test-scale-short test-waves test-fips test-fips-short test-dist \
+        good-day race flaky screenshots short bench chaos simulate simulate-short soak fuzz fuzz-short cross clean
 
 all: build
 
@@ -95,41 +98,63 @@ test:
 ifeq ($(filter ./...,$(PKG)),)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -run '$(RUN)' $(PKG)
 else
-	@LICTOR_TEST_BIN=$(CURDIR)/bin LONGEST='$(LONGEST)' RACE='$(RACE)' $(PROGRESS) sh test/short.sh $(TESTS)
+	@echo "The tests run without the race detector, which needs a C compiler. make race runs them with it."
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -short $(ALL)
 endif
 
-# The tests that make test leaves out for their length (see harness.Long). make race has them, too.
-LONG = TestReinstalledServer|TestHealthWhileWritesFail|TestWeakerMemberOpensNothing|TestAnswersEndWithTheirRightsHoweverWithdrawn|TestAccessControlInARunningCluster|TestServerComesBackWithLessAccessControl|TestExchange|TestLongLivedCluster|TestClientModule|TestServersWithDifferentData|TestRestartIsNoLeave
+# Everything that is checked before a release, and not for each change. STAGES chooses some: make test-all STAGES="race cross"
+STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network-short \
+          test-scale-short cross test-dist race test-fips-short fuzz-short
 
+test-all: export MAKE := $(MAKE)
+test-all:
+	@sh test/all.sh $(STAGES)
+
+test-programs:
+	@sh test/programs.sh
+
+test-bare:
+	@bash test/bare.sh $(MAKE) --no-print-directory test
+
+# All tests in their full forms, with those that make test leaves out for their length (see harness.Long).
 test-long: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -run '^($(LONG))$$' \
-	  ./test/access ./test/upgrade ./test/encryption/identity ./test/operations ./test/api/module
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALL)
 
-# The tests with the real Consul, which make test skips unless the variable is set:
-# LICTOR_TEST_CONSUL=/path/to/consul make test-consul
-test-consul:
-	@test -n "$$LICTOR_TEST_CONSUL" || { echo "Say where Consul is: LICTOR_TEST_CONSUL=/path/to/consul make test-consul"; exit 1; }
+# Other programs come from conda-forge, unless their variable names one: LICTOR_TEST_CONSUL=/path/to/consul make test-consul
+# This release of Consul has the license MPL-2.0.
+CONSUL    = bin/programs/consul-1.7.3
+NOMAD     = bin/programs/nomad-1.11.3
+SEAWEEDFS = bin/programs/seaweedfs-4.18
+
+bin/programs/%:
+	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your own copy: see docs/development.md"; exit 1; }
+	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
+
+# The tests with the real Consul, which make test skips unless the variable is set.
+test-consul: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
 
-# Nomad runs a job with a workload identity, in namespaces of its own (Linux): LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad
-test-nomad: build
-	@test -n "$$LICTOR_TEST_NOMAD" || { echo "Say where Nomad is: LICTOR_TEST_NOMAD=/path/to/nomad make test-nomad"; exit 1; }
+# Nomad runs a job with a workload identity, in namespaces of its own (Linux).
+test-nomad: export LICTOR_TEST_NOMAD := $(or $(LICTOR_TEST_NOMAD),$(CURDIR)/$(NOMAD)/bin/nomad)
+test-nomad: build $(if $(LICTOR_TEST_NOMAD),,$(NOMAD))
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/api -run '^TestNomad$$'
 
-# Backups in a real server with the protocol of S3, and in folders: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup
-test-backup: build
-	@test -n "$$LICTOR_TEST_SEAWEEDFS" || { echo "Say where SeaweedFS is: LICTOR_TEST_SEAWEEDFS=/path/to/weed make test-backup"; exit 1; }
+# Backups in a real server with the protocol of S3, and in folders.
+test-backup: export LICTOR_TEST_SEAWEEDFS := $(or $(LICTOR_TEST_SEAWEEDFS),$(CURDIR)/$(SEAWEEDFS)/bin/weed)
+test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/operations -run '^TestBackupIn'
 
 # For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
 # It builds these commits, so it needs the history.
 OLD ?= 8190aae 7cecea04
 
-bin/old/%/lictor:
+# Without the tag, the metrics of Raft 1.7.3 would not reach these releases.
+bin/old/%/lictor: test/upgrade/source.sh
 	rm -rf $(@D) && mkdir -p $(@D)/src
-	git archive $* | tar -x -C $(@D)/src
-	$(GO) build -C $(@D)/src -buildvcs=false -o ../lictor .
+	GO='$(GO)' sh test/upgrade/source.sh $* $(@D)/src
+	$(GO) build -C $(@D)/src -tags hashicorpmetrics -buildvcs=false -o ../lictor .
 	rm -rf $(@D)/src
 
 test-upgrade: build $(OLD:%=bin/old/%/lictor)
@@ -168,6 +193,9 @@ test-scale: build
 	LICTOR_TEST_BIN=$(CURDIR)/bin $(GO) test -tags scale -vet=off -count 1 -timeout 0 -v ./test/scale -run '^TestScale$$/./$(RUN)' \
 	  -agents '$(AGENTS)' $(ARGS)
 
+test-scale-short:
+	@$(MAKE) --no-print-directory test-scale AGENTS=100 RUN='token/(status|gossip-key|vanish)'
+
 # Real gossip on a simulated network and clock. It prints how long each kind of change keeps gossip busy. MEMBERS=200,600 compares two sizes.
 MEMBERS ?= 200
 
@@ -190,21 +218,16 @@ test-fips test-fips-short: export GOFIPS140 = $(FIPS_MODULE)
 test-fips: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -exec 'env GODEBUG=fips140=only' $(ALL)
 
-# The part of make test-fips that CI runs: the packages that encrypt, and make keys and certificates. It needs neither the program nor
+# The part of make test-fips for make test-all: the packages that encrypt, and make keys and certificates. It needs neither the program nor
 # gotestsum, which Go would compile again for the frozen module.
 test-fips-short:
 	$(GO) test -vet=off -short -exec 'env GODEBUG=fips140=only' ./tlsutil ./gossip ./agent/identity/authority
 
-# The same tests with the race detector, in them and in all agents that they start.
+# The same tests with the race detector, in them and in all agents that they start. It tests one package at a time: with the detector, the
+# agents of several packages overload the machine, and their handshakes time out.
 race:
 	$(RACE) $(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
-	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race $(ALL)
-
-# The part of make race that CI runs: the packages of the product, and whole agents under faults and under DNS queries. It leaves out
-# packages that mostly parse and print, and take minutes with the detector.
-race-short: SLOW = test|docs|command|agent/config$$|agent/ui|agent/encryption/report
-race-short: PKG = ./test/chaos ./test/api/dns ./test/api/streaming $(shell $(GO) list ./... | grep -vE '^lictor/($(SLOW))')
-race-short: race
+	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 $(ALL)
 
 # The same tests N times, while something else takes one processor and keeps the disk busy. At the
 # end it lists the slowest tests, and how often each one failed.
@@ -245,7 +268,8 @@ chaos:
 SEED ?= 1
 
 simulate: FAULTS = 100000
-simulate:
+simulate-short: FAULTS = 1000
+simulate simulate-short:
 	$(GO) test -count 1 -timeout 0 -v ./test/chaos/simulation -run '^TestSimulation$$' -faults $(FAULTS) -seed $(SEED)
 
 # Many reloads of everything that can be reloaded, 50 changes of the gossip key while servers die, the guide's upshifts with a wait at
@@ -267,13 +291,14 @@ soak:
 	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -crowd 1000 -within 2s
 
 lint:
-	@unformatted=$$(gofmt -l $$(git ls-files -co --exclude-standard '*.go')); \
+	@unformatted=$$(gofmt -l *.go $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))) || exit; \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet -tags network,scale ./...
 	$(GO) tool staticcheck -tags network,scale ./...
 
 # Every fuzz target of every package, one after the other.
-fuzz:
+fuzz-short: FUZZTIME = 5000x
+fuzz fuzz-short:
 	@$(GO) list -f '{{.Dir}}{{range .TestGoFiles}} {{.}}{{end}}{{range .XTestGoFiles}} {{.}}{{end}}' ./... | \
 	while read -r dir files; do \
 	  for f in $$files; do \

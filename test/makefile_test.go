@@ -27,11 +27,7 @@ var goTestFlags = strings.Fields("bench benchtime count exec json ldflags p para
 
 // go test succeeds if -run selects no test, so a target of the Makefile would silently test nothing after a test has moved.
 func TestMakefileFindsItsTests(t *testing.T) {
-	file, err := os.ReadFile("../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
-	makefile := expandVariables(strings.ReplaceAll(string(file), "\\\n", " "))
+	makefile := readMakefile(t)
 	commands, rule := 0, ""
 	for line := range strings.Lines(makefile) {
 		var packages []string
@@ -63,6 +59,16 @@ func TestMakefileFindsItsTests(t *testing.T) {
 	if commands < 20 {
 		t.Errorf("only %d commands with go test were found: this test no longer understands the Makefile", commands)
 	}
+}
+
+// readMakefile returns the Makefile with its continued lines joined, and its variables expanded.
+func readMakefile(t *testing.T) string {
+	t.Helper()
+	file, err := os.ReadFile("../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return expandVariables(strings.ReplaceAll(string(file), "\\\n", " "))
 }
 
 // expandVariables replaces the references to plain variables by their default values. It leaves the functions of make as they are.

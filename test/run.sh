@@ -3,13 +3,27 @@
 #
 #	test/run.sh COMMAND...          one run
 #	test/run.sh -busy N COMMAND...  N runs, while something else takes a processor and keeps the disk busy
+#
+# A single run keeps its temporary files in memory, unless TMPDIR is set.
 set -u
 
 gotestsum() { "${GO:-go}" tool -modfile=test/tools.mod gotestsum "$@"; }
 tmp=$(mktemp -d) || exit
-trap 'rm -rf "$tmp"' EXIT # this ends the loops in the background, too
+memory=
+trap 'rm -rf "$tmp" ${memory:+"$memory"}' EXIT # this ends the loops in the background, too
 trap 'exit 130' INT TERM
 running() { test -d "$tmp" && kill -0 $$; }
+
+# Servers sync each write, and wait long for a disk that they share with dozens of others. In a container, /dev/shm is often too small, or
+# cannot hold programs. The folder's name is short, because the path of a Unix socket has at most 107 bytes.
+use_memory() {
+	needed_kib=$((4 * 1024 * 1024))
+	free_kib=$(df -Pk /dev/shm | awk 'NR == 2 { print $4 }')
+	[ "${free_kib:-0}" -ge "$needed_kib" ] || return
+	memory=$(mktemp -d /dev/shm/XXXXXX) || return
+	chmod 755 "$memory" # some tests run programs as another user
+	echo '#!/bin/sh' >"$memory/probe" && chmod +x "$memory/probe" && "$memory/probe" && export TMPDIR="$memory"
+}
 
 runs=1 format=pkgname
 if [ "$1" = -busy ]; then
@@ -18,6 +32,7 @@ if [ "$1" = -busy ]; then
 	while running; do :; done >/dev/null 2>&1 &
 	while running; do dd if=/dev/urandom of="$tmp/disk" bs=1048576 count=8 conv=fsync,notrunc; done >/dev/null 2>&1 &
 else
+	[ -n "${TMPDIR:-}" ] || use_memory 2>/dev/null
 	# gotestsum prints a line when a package ends, and some take minutes.
 	seconds=0
 	while sleep 1 && running; do
@@ -39,7 +54,7 @@ mkdir -p bin
 gotestsum --format none --hide-summary failed,errors --no-color --raw-command -- cat "$tmp/all" 2>/dev/null >bin/skipped.txt
 if grep -q '^=== SKIP: ' bin/skipped.txt; then
 	echo "The skipped tests are long, or need another program. bin/skipped.txt has each one with its reason."
-	echo "make test-long runs the long ones, and docs/development.md has the targets for the others."
+	echo "docs/development.md says which of them make test-all runs, and has the targets for the others."
 fi
 
 if [ "$runs" != 1 ]; then

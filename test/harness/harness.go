@@ -112,8 +112,8 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// Long skips a test under -short, which keeps make test within five minutes. The Makefile names these tests in LONG.
-func Long(t *testing.T) {
+// Long skips a test under -short, which keeps make test within five minutes.
+func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("make test-long runs it")

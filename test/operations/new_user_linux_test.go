@@ -24,6 +24,7 @@ var installed = flag.Bool("installed", false, "test the installed program in Tes
 // Each terminal is a real one, so what a shell does with comments and question marks counts as well. The guide uses the
 // usual ports, so everything happens in a network of its own.
 func TestNewUser(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
 		t.Skip("a network of its own needs root, and the ip command of iproute2")

@@ -92,6 +92,7 @@ func open(t testing.TB, a *harness.Agent) *browser {
 // openAt is open for the address of a proxy.
 func openAt(t testing.TB, root string) *browser {
 	t.Helper()
+	harness.Long(t)
 	ctx, err := chromium()
 	if errors.Is(err, exec.ErrNotFound) {
 		t.Skip("there is no Chromium on this machine: install the package chromium to test the web pages")

@@ -100,9 +100,7 @@ func releases(t *testing.T) (old, today *release) {
 	harness.Must(t, err)
 	today = &release{program: filepath.Join(bin, "lictor"), dir: root}
 
-	archive := filepath.Join(t.TempDir(), "source.tar")
-	output(t, root, "git", "archive", "--output="+archive, old.commit)
-	output(t, old.dir, "tar", "-xf", archive)
+	output(t, root, "sh", "test/upgrade/source.sh", old.commit, old.dir)
 	old.load(t)
 	today.load(t)
 	return old, today

@@ -1,0 +1,32 @@
+#!/bin/sh
+# Runs targets of the Makefile one after the other, also after a failure, and ends with a table of their results and times.
+# The output of each is also in bin/test-all/STAGE.log. The exit status is 1 if a stage failed.
+#
+#	test/all.sh STAGE...
+set -u
+trap 'exit 130' INT TERM
+
+if [ $# = 0 ]; then
+	echo 'STAGES is empty. Leave it out, or name some: make test-all STAGES="race fuzz"' >&2
+	exit 2
+fi
+logs=bin/test-all
+mkdir -p "$logs" || exit
+row() { printf '%-20s %-8s %8s  %s\n' "$@"; }
+
+table=$(row stage result seconds output) failed=0
+for stage; do
+	printf '\n==== make %s\n' "$stage"
+	began=$(date +%s) log=$logs/$stage.log passed=$logs/$stage.passed
+	# A pipeline has the status of its last command, so a file carries the result of make.
+	rm -f "$passed"
+	{ "${MAKE:-make}" --no-print-directory "$stage" 2>&1 && touch "$passed"; } | tee "$log"
+	if [ -e "$passed" ]; then
+		result=passed
+	else
+		result=FAILED failed=$((failed + 1))
+	fi
+	table=$(echo "$table" && row "$stage" "$result" $(($(date +%s) - began)) "$log")
+done
+printf '\n%s\n\nstages: %d passed, %d failed\n' "$table" $(($# - failed)) "$failed"
+[ "$failed" = 0 ]

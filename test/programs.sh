@@ -1,0 +1,24 @@
+#!/bin/sh
+# Checks that this machine has the programs without which tests of make test-all would skip themselves.
+#
+#	test/programs.sh            names the Debian packages that are missing, and fails if there are any
+#	test/programs.sh -install   installs them, which needs root
+set -eu
+PATH=$PATH:/usr/sbin:/sbin
+
+missing=
+for pair in chromium:chromium dig:bind9-dnsutils gcc:build-essential git:git ip:iproute2 lintian:lintian nft:nftables prometheus:prometheus \
+	rpm:rpm systemd-analyze:systemd zsh:zsh; do
+	command -v "${pair%:*}" >/dev/null || missing="$missing ${pair#*:}"
+done
+if [ -z "$missing" ]; then
+	echo "All programs that the tests use are installed."
+elif [ "${1:-}" = -install ]; then
+	apt-get update -qq
+	# shellcheck disable=SC2086 # the names of packages
+	DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends $missing
+else
+	echo "Some tests skip themselves without these Debian packages:$missing" >&2
+	echo "To install them: sudo test/programs.sh -install" >&2
+	exit 1
+fi
