@@ -113,7 +113,7 @@ func TestReconfigureThroughAllPostures(t *testing.T) {
 			c, _ := config(fmt.Sprintf("n%d", i), nil)
 			c.Timers.GossipInterval = 50 * time.Millisecond
 			c.Timers.ProbeInterval, c.Timers.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
-			c.Timers.RetransmitMult = 8 // with 4, gossip itself misses one member in fifty
+			c.Timers.RetransmitMult = 20 // with 8, gossip itself loses an event for one member in one run of 300
 			c.ReconnectTimeout = time.Hour
 			if i%2 == 0 { // with files, and without
 				c.SnapshotPath = filepath.Join(t.TempDir(), "serf", "local.snapshot")
