@@ -27,9 +27,14 @@ const (
 	maxSpread = 2 * time.Minute
 )
 
+// spreadWindow returns the window for the given number of agents. It is 0 if they need not wait.
+func spreadWindow(agents int, share time.Duration) time.Duration {
+	return min(share*time.Duration(max(agents-spreadThreshold, 0)), maxSpread)
+}
+
 // spreadOver returns a random wait within the window for the given number of agents.
 func spreadOver(agents int, share time.Duration) time.Duration {
-	window := min(share*time.Duration(agents-spreadThreshold), maxSpread)
+	window := spreadWindow(agents, share)
 	if window <= 0 {
 		return 0
 	}

@@ -2,6 +2,7 @@ package identity
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -32,18 +33,25 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 
 // The servers in this model need several times the share for each agent, in the order of arrival. An agent gives up after a timeout, but
 // its work is still done. With a window that does not widen, most agents would fail again and again.
+//
+// For adoptionShare, four times is close to the limit: at maxSpread, the retries alone keep these servers busy for 92 % of the time. Some
+// other seeds need between ten and eleven attempts for each agent.
 func TestSlowServersCatchUp(t *testing.T) {
 	const agents, timeout = 5000, 5 * time.Second
 	type attempt struct {
 		at       time.Duration
 		failures int
 	}
+	random := rand.New(rand.NewPCG(1, 2))
+	wait := func(share time.Duration) time.Duration {
+		return time.Duration(random.Int64N(int64(spreadWindow(agents, share))))
+	}
 	byTime := func(a, b attempt) int { return cmp.Compare(a.at, b.at) }
 	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare} {
 		cost := 4 * share
 		waiting := make([]attempt, agents)
 		for i := range waiting {
-			waiting[i].at = spreadOver(agents, share)
+			waiting[i].at = wait(share)
 		}
 		slices.SortFunc(waiting, byTime)
 		var busyUntil time.Duration
@@ -55,7 +63,7 @@ func TestSlowServersCatchUp(t *testing.T) {
 			waiting = waiting[1:]
 			busyUntil = max(busyUntil, a.at) + cost
 			if busyUntil > a.at+timeout {
-				again := attempt{a.at + timeout + spreadOver(agents, widened(share, a.failures+1)), a.failures + 1}
+				again := attempt{a.at + timeout + wait(widened(share, a.failures+1)), a.failures + 1}
 				i, _ := slices.BinarySearchFunc(waiting, again, byTime)
 				waiting = slices.Insert(waiting, i, again)
 			}
