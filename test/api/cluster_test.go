@@ -62,6 +62,7 @@ func serversOf(c *harness.Cluster) (list []*harness.Agent) {
 // snapshot; it rejoins with its old data directory. When it is the only server
 // left, writes say that there is no leader, and stale reads go on.
 func TestFollowerFarBehindCatchesUpBySnapshot(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	e, c := throughClient(t, map[string]any{
 		"raft_snapshot_threshold": 20, "raft_snapshot_interval": "1s", "raft_trailing_logs": 10,

@@ -30,8 +30,9 @@ import (
 // TestLimitsAsStated tries each number in the tables of limits.md, and one more, on each path that reaches it. Then it sends
 // the costliest texts many times at once. Meanwhile, honest callers write over the same connections, and none of them may fail.
 func TestLimitsAsStated(t *testing.T) {
+	harness.Long(t)
 	if harness.Race {
-		t.Skip("make test runs it: with the race detector, the largest requests outlast their timeouts, and memory cannot be judged")
+		t.Skip("make test-long runs it: with the race detector, the largest requests outlast their timeouts, and memory cannot be judged")
 	}
 	t.Parallel()
 	c := startLimitsCluster(t)

@@ -23,6 +23,7 @@ var program = regexp.MustCompile("(?ms)^```go\n// ([a-z]+\\.go)\n(.*?)^```")
 // The two programs of the guide talk to each other. A third service, and a caller without a
 // certificate, are refused.
 func TestMutualTLSGuide(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s, a := c.AddServer("s1"), c.AddClient("c1")

@@ -13,6 +13,7 @@ import (
 // Up by reloads of some agents and restarts of others, and down again to plaintext
 // by reload alone: refused without words, done with them, and nobody seen failed.
 func TestUpWithRestartsAndBack(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	s1 := f.add("s1", "dc1", true, keys{"bootstrap_expect": 2})

@@ -110,6 +110,7 @@ func isStrict(t testing.TB, a *harness.Agent) {
 
 // Agents are off while the cluster changes its encryption.
 func TestSecureAgentsAway(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	servers, clients := f.small(3)
@@ -177,6 +178,7 @@ func TestSecureAgentsAway(t *testing.T) {
 // Clients without a certificate are off while the cluster begins to encrypt, gets a new key and loses its leader. They follow when they
 // are back, unless their key for that is gone.
 func TestSecureClientsFollowLater(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	servers, clients := f.small(3)

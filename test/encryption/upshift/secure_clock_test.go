@@ -16,6 +16,7 @@ import (
 //
 // The clocks do not move, and the test does not last until a certificate has expired.
 func TestSecureWrongClock(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	clocks := harness.WrongClocks(t)
 

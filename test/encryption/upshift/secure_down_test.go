@@ -11,6 +11,7 @@ import (
 // Up to strict, down to plaintext, and up again. Down needs the operator's word. Nobody is seen failed on
 // the way. In plaintext, every agent restarts as if it had never been anything else.
 func TestSecureDownAndUp(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	servers, clients := f.small(1)
