@@ -83,11 +83,12 @@ RUN ?= .
 # All tests start the program that is built once, before them. Most of them wait half of the time,
 # so more packages are tested at once than there are processors, and those that take longest start
 # first. The vet checks of go test are left to lint. The seeds of the fuzz targets run as tests.
+# Go's cache of results is off, because it does not see the programs that a test starts.
 # A test program with the race detector sleeps before it ends, by default for a second.
 LONGEST = ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/encryption ./test/operations ./test/hostile \
           ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
-TESTS    = $(GO) test -json -vet=off -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+TESTS    = $(GO) test -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
@@ -150,7 +151,7 @@ test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
 # It builds these commits, so it needs the history.
 OLD ?= 8190aae 7cecea04
 
-# Without the tag, the metrics of Raft 1.7.3 would not reach these releases.
+# Without the build tag hashicorpmetrics, the metrics of Raft 1.7.3 would not reach these releases.
 bin/old/%/lictor: test/upgrade/source.sh
 	rm -rf $(@D) && mkdir -p $(@D)/src
 	GO='$(GO)' sh test/upgrade/source.sh $* $(@D)/src
@@ -234,7 +235,7 @@ race:
 N ?= 20
 
 flaky: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -busy $(N) $(TESTS) -count 1 -ldflags '-s -w' $(ALL)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -busy $(N) $(TESTS) -ldflags '-s -w' $(ALL)
 
 short:
 	$(GO) test ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/...
@@ -258,15 +259,14 @@ screenshots:
 # cluster goes from plaintext to strict, or back, while its agents are killed.
 FAULTS ?= 200
 TURNS ?= 20
+SEED ?= 1
 
 chaos:
-	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS)
+	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS) -seed $(SEED)
 	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
 
 # Servers on a simulated clock, network and disk, on all processors. Each run has a hundred faults and a seed of its own,
 # from SEED upwards. make test has two runs.
-SEED ?= 1
-
 simulate: FAULTS = 100000
 simulate-short: FAULTS = 1000
 simulate simulate-short:

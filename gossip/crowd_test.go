@@ -3,13 +3,17 @@ package gossip
 import (
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"net/netip"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
+
+	"lictor/test/harness/expect"
 )
+
+// startDelays is shared by all runs of a test, so that each run of -count has other delays.
+var startDelays = expect.Random(1)
 
 // crowd is how many members TestManyMembersStartTogether has. make soak runs it with a
 // thousand, which takes 8 minutes of processor time and 8 GB of memory. They must not all
@@ -62,10 +66,9 @@ func startTogether(t *testing.T, n int, within time.Duration) {
 	for i := range first {
 		pools[i] = s.member(t, i)
 	}
-	random := rand.New(rand.NewPCG(1, 2))
 	var starts sync.WaitGroup
 	for i := range pools {
-		delay := time.Duration(random.Int64N(int64(within) + 1))
+		delay := time.Duration(startDelays.Int64N(int64(within) + 1))
 		starts.Go(func() {
 			if i >= first {
 				time.Sleep(delay)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs targets of the Makefile one after the other, also after a failure, and ends with a table of their results and times.
-# The output of each is also in bin/test-all/STAGE.log. The exit status is 1 if a stage failed.
+# The output of each is also in bin/test-all/STAGE.log, followed by its skipped tests. The exit status is 1 if a stage failed.
 #
 #	test/all.sh STAGE...
 set -u
@@ -19,8 +19,9 @@ for stage; do
 	printf '\n==== make %s\n' "$stage"
 	began=$(date +%s) log=$logs/$stage.log passed=$logs/$stage.passed
 	# A pipeline has the status of its last command, so a file carries the result of make.
-	rm -f "$passed"
+	rm -f "$passed" bin/skipped.txt
 	{ "${MAKE:-make}" --no-print-directory "$stage" 2>&1 && touch "$passed"; } | tee "$log"
+	[ ! -e bin/skipped.txt ] || cat bin/skipped.txt >>"$log"
 	if [ -e "$passed" ]; then
 		result=passed
 	else

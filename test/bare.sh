@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs a command as on a machine that has only Go, make and the usual tools of a shell: no C compiler, no git, and no disk in memory.
+# Runs a command as on a machine that has only Go, make and the usual tools of a shell: no C compiler, and no git.
+# It sets TMPDIR, so that agents keep their data on the usual disk.
 #
 #	test/bare.sh COMMAND...
 set -eu

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks that this machine has the programs without which tests of make test-all would skip themselves.
+# Checks that this machine has the programs and rights without which tests of make test-all would skip themselves.
 #
 #	test/programs.sh            names the Debian packages that are missing, and fails if there are any
 #	test/programs.sh -install   installs them, which needs root
@@ -11,14 +11,18 @@ for pair in chromium:chromium dig:bind9-dnsutils gcc:build-essential git:git ip:
 	rpm:rpm systemd-analyze:systemd zsh:zsh; do
 	command -v "${pair%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
-if [ -z "$missing" ]; then
-	echo "All programs that the tests use are installed."
-elif [ "${1:-}" = -install ]; then
+if [ -n "$missing" ] && [ "${1:-}" = -install ]; then
 	apt-get update -qq
 	# shellcheck disable=SC2086 # the names of packages
 	DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends $missing
-else
+elif [ -n "$missing" ]; then
 	echo "Some tests skip themselves without these Debian packages:$missing" >&2
 	echo "To install them: sudo test/programs.sh -install" >&2
 	exit 1
 fi
+
+if [ "$(id -u)" != 0 ] || ! unshare --map-root-user --net nft 'add table bridge try'; then
+	echo "Some tests skip themselves unless they run as root, on a kernel with user namespaces, network namespaces and nftables." >&2
+	exit 1
+fi
+echo "This machine has what the tests need. Forwarding from dnsmasq, Unbound and BIND is tested only if you install them, too."
