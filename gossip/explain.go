@@ -80,7 +80,8 @@ func reasonFor(text string) string {
 			return r.reason
 		}
 	}
-	if strings.HasSuffix(text, "eof") || strings.Contains(text, "connection reset by peer") {
+	closedByPeer := strings.HasSuffix(text, "eof") || strings.Contains(text, "connection reset by peer") || strings.HasSuffix(text, "broken pipe")
+	if closedByPeer {
 		return reasonClosed
 	}
 	return ""
