@@ -74,7 +74,7 @@ func checkMistake(t *testing.T, m mistake) {
 	if lines, most := mine(), 1+int(time.Since(m.since)/(10*time.Second)); len(lines) > most {
 		t.Errorf("%s logs it %d times in %s:\n%s", m.end.Name, len(lines), time.Since(m.since), strings.Join(lines, ""))
 	}
-	if line := bareEnd.FindString(m.end.Log().Since(m.mark)); line != "" {
+	if line := findBareEnd(m.end.Log().Since(m.mark)); line != "" {
 		t.Errorf("%s logs no reason in: %s", m.end.Name, line)
 	}
 }
@@ -83,8 +83,50 @@ func checkMistake(t *testing.T, m mistake) {
 // of it has lines of its own.
 var ofPeers = regexp.MustCompile(`\[(WARN|ERROR)\] +agent(\.lan|\.wan|\.rpc)?: `)
 
-// bareEnd is a line that says no more than that a connection ended.
-var bareEnd = regexp.MustCompile(`(?m)^.*\[(WARN|ERROR)\].*(=|: )"?(EOF|unexpected EOF|[^"]*connection reset by peer|[^"]*broken pipe)"?$`)
+// bareEnd matches a warning or an error whose last words say that a connection ended.
+var bareEnd = regexp.MustCompile(`\[(WARN|ERROR)\].*(=|: )"?(EOF|unexpected EOF|[^"]*connection reset by peer|[^"]*broken pipe)"?$`)
+
+// libraryAfterReason matches a reason that is followed by the library's own error.
+var libraryAfterReason = regexp.MustCompile(`( reason="[^"]+") library=.*`)
+
+// findBareEnd returns the first line that says no more than that a connection ended, or "". If a line has both a reason and the
+// library's error, the reason counts.
+func findBareEnd(log string) string {
+	for line := range strings.SplitSeq(log, "\n") {
+		if bareEnd.MatchString(libraryAfterReason.ReplaceAllString(line, "$1")) {
+			return line
+		}
+	}
+	return ""
+}
+
+// A connection can end in any test, because tests kill agents. Only a line without a reason is a fault.
+func TestFindBareEnd(t *testing.T) {
+	t.Parallel()
+	const socket = "tcp 127.0.0.2:59105->127.0.0.6:8301"
+	ends := []string{"EOF", "unexpected EOF", "read " + socket + ": read: connection reset by peer", "write " + socket + ": write: broken pipe"}
+	for _, row := range []struct {
+		format string
+		bare   bool
+	}{
+		{`[ERROR] agent.lan: memberlist: Push/Pull with c1 failed: %s`, true},
+		{`[WARN]  agent.rpc: could not open an RPC connection: error="%s"`, true},
+		{`[WARN]  agent.rpc: connection refused: reason="%s"`, true},
+		{`[WARN]  agent.lan: gossip with a peer failed: library="memberlist: failed to join c1: %s"`, true},
+		{`[WARN]  agent.lan: gossip with a peer failed: reason="" library="memberlist: failed to join c1: %s"`, true},
+		{`[WARN]  agent.lan: gossip with a peer failed: reason="%[1]s" library="memberlist: failed to join c1: %[1]s"`, true},
+		{`[WARN]  agent.lan: gossip with a peer failed: reason="it may be stopping" library="memberlist: failed to join c1: %s"`, false},
+		{`[INFO]  agent.raft: failed to heartbeat to: error="%s"`, false},
+	} {
+		for _, end := range ends {
+			line := fmt.Sprintf(row.format, end)
+			found := findBareEnd("[WARN]  agent: the line before\n" + line + "\n[WARN]  agent: the line after\n")
+			if row.bare && found != line || !row.bare && found != "" {
+				t.Errorf("%s: found %q, want bare = %t", line, found, row.bare)
+			}
+		}
+	}
+}
 
 // Gossip that must be refused. Each row is an agent that asks to join a server;
 // both must say why, the one to who asked and both in their logs, members and
