@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -110,7 +111,10 @@ func TestWriteNoticesAStateOfAnotherLength(t *testing.T) {
 func TestTampering(t *testing.T) {
 	t.Parallel()
 	state := "the state of the machine"
-	good := make1(t, state)
+	// An archive contains the time at which it was written. That time changes the compressed bytes, and thus the number of harmless
+	// changes. The clock of synctest is the same in each run.
+	var good []byte
+	synctest.Test(t, func(t *testing.T) { good = make1(t, state) })
 	same := func(b []byte) bool {
 		a, err := open(t, b, limit)
 		if err != nil {
@@ -123,6 +127,9 @@ func TestTampering(t *testing.T) {
 		want, _ := json.Marshal(meta(len(state)))
 		if string(got) != state || !bytes.Equal(m, want) {
 			t.Errorf("took %q, %s", got, m)
+		}
+		if !bytes.Equal(decompress(t, b), decompress(t, good)) {
+			t.Error("took an archive that decompresses to other bytes")
 		}
 		return true
 	}
@@ -145,6 +152,19 @@ func TestTampering(t *testing.T) {
 	if same(append(bytes.Clone(good), 'x')) || same(append(bytes.Clone(good), good...)) {
 		t.Error("took an archive with something behind it")
 	}
+}
+
+func decompress(t *testing.T, b []byte) []byte {
+	t.Helper()
+	z, err := gzip.NewReader(bytes.NewReader(b))
+	if err != nil {
+		t.Fatal(err)
+	}
+	plain, err := io.ReadAll(z)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return plain
 }
 
 // file is one file of an archive that a test puts together.
