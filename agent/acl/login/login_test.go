@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime/pprof"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/agent/acl/login"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 func newMethod(t testing.TB, kind string, config map[string]any) *login.Method {
@@ -118,7 +120,6 @@ func TestBearerTokens(t *testing.T) {
 // A new key of the provider is accepted at once. Without an answer of the provider, the error is not
 // that the credential is wrong.
 func TestKeyRotation(t *testing.T) {
-	t.Parallel()
 	p := newProvider(t)
 	m := newMethod(t, "jwt", p.config(nil))
 	old := p.sign(nil)
@@ -140,6 +141,7 @@ func TestKeyRotation(t *testing.T) {
 	if _, err := m.Verify(t.Context(), old); err != nil {
 		t.Error(err)
 	}
+	awaitKeyFetches(t)
 	p.rotate("second")
 	if _, err := m.Verify(t.Context(), p.sign(nil)); err != nil {
 		t.Errorf("after a new key: %v", err)
@@ -148,6 +150,19 @@ func TestKeyRotation(t *testing.T) {
 	if _, err := m.Verify(t.Context(), old); err != nil {
 		t.Errorf("a known key while the provider is down: %v", err)
 	}
+}
+
+// awaitKeyFetches waits until go-oidc has finished all its requests for keys. A login that arrives during a request gets that request's
+// keys, and go-oidc ends a request only after it has answered the callers. The test must not be parallel, because all goroutines count.
+func awaitKeyFetches(t *testing.T) {
+	t.Helper()
+	expect.Eventually(t, "go-oidc finishes its requests for keys", func() bool {
+		var stacks strings.Builder
+		if err := pprof.Lookup("goroutine").WriteTo(&stacks, 1); err != nil {
+			t.Fatal(err)
+		}
+		return !strings.Contains(stacks.String(), "github.com/coreos/go-oidc/")
+	})
 }
 
 func TestBadMethods(t *testing.T) {
