@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -357,38 +358,40 @@ func TestRunIsBounded(t *testing.T) {
 	if large, huge := parallel(1000), parallel(20000); large != 1000/batches || huge != maxParallel {
 		t.Errorf("%d of 1,000 members at once, and %d of 20,000", large, huge)
 	}
-	var now, most atomic.Int64
-	full := make(chan struct{})
-	lan := &pool{}
-	for i := range 5 * minParallel {
-		lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
-	}
-	lan.probe = func(gossip.Member) gossip.ProbeResult {
-		n := now.Add(1)
-		defer now.Add(-1)
-		for m := most.Load(); n > m && !most.CompareAndSwap(m, n); m = most.Load() {
-		}
-		if n == minParallel {
-			select {
-			case <-full:
-			default:
-				close(full)
+	for members, want := range map[int]int64{2 * minParallel: minParallel, 80: 80 / batches, (batches + 1) * maxParallel: maxParallel} {
+		synctest.Test(t, func(t *testing.T) {
+			lan := &pool{}
+			for i := range members {
+				lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
 			}
-		}
-		<-full
-		return *strictGossip()
-	}
-	cfg := Config{LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }}
-	r, err := Run(context.Background(), cfg, false)
-	if err != nil || !r.Strict || len(r.Members) != len(lan.members) {
-		t.Fatalf("%v", err)
-	}
-	if most.Load() != minParallel {
-		t.Errorf("%d at once, want %d", most.Load(), minParallel)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	if r, err := Run(ctx, cfg, false); !errors.Is(err, context.Canceled) || r != nil {
-		t.Errorf("after the end: %v, %v", r, err)
+			var running atomic.Int64
+			answer := make(chan struct{})
+			lan.probe = func(gossip.Member) gossip.ProbeResult {
+				if n := running.Add(1); n > want {
+					t.Errorf("%d of %d members at once, want at most %d", n, members, want)
+				}
+				defer running.Add(-1)
+				<-answer
+				return *strictGossip()
+			}
+			go func() {
+				synctest.Wait() // Run has started as many probes as it can
+				if n := running.Load(); n != want {
+					t.Errorf("%d of %d members at once, want %d", n, members, want)
+				}
+				close(answer)
+			}()
+			nobody := func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }
+			cfg := Config{LAN: lan, Says: saysStrict, Probe: nobody}
+			r, err := Run(t.Context(), cfg, false)
+			if err != nil || !r.Strict || len(r.Members) != members {
+				t.Fatalf("%d members: %v", members, err)
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel()
+			if r, err := Run(ctx, cfg, false); !errors.Is(err, context.Canceled) || r != nil {
+				t.Errorf("after the end: %v, %v", r, err)
+			}
+		})
 	}
 }
