@@ -2,8 +2,6 @@ package api
 
 import (
 	"bufio"
-	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -336,7 +334,6 @@ func (c *limitsCluster) newName() string { return fmt.Sprintf("n%06d", c.names.A
 // startHonestWriters writes over each shared connection until stop is called. An agent never repeats a write that has lost
 // its connection, so such a write fails.
 func (c *limitsCluster) startHonestWriters() (stop func()) {
-	ctx, cancel := context.WithCancel(c.t.Context())
 	writes := map[string]func() error{}
 	for name, api := range c.apis() {
 		writes[name] = func() error { return api.send("PUT", "kv/honest", "1") }
@@ -344,26 +341,22 @@ func (c *limitsCluster) startHonestWriters() (stop func()) {
 	for name, call := range c.callers() {
 		writes[name] = func() error { return call("KVS.Apply", object{"Op": "set", "DirEnt": object{"Key": "honest"}}) }
 	}
-	var writers sync.WaitGroup
+	writers := harness.NewSampler(c.t)
 	for name, write := range writes {
-		writers.Go(func() {
-			tick := time.NewTicker(50 * time.Millisecond)
-			defer tick.Stop()
-			var failed error
-			for ; ctx.Err() == nil; <-tick.C {
-				// On a very busy machine, a leader can lose its follower for a moment.
-				begun := time.Now()
-				if err := write(); err != nil && !strings.Contains(err.Error(), "leader") && !harness.Busy(begun) {
-					failed = cmp.Or(failed, err)
-				}
-			}
-			if failed != nil {
-				c.t.Errorf("an honest write %s has failed: %v", name, failed)
+		writers.Every(harness.Pace, name, func() error {
+			switch err := write(); {
+			case err == nil:
+				return nil
+			case strings.Contains(err.Error(), "leader"): // on a very busy machine, a leader can lose its follower for a moment
+				return harness.ErrNoSample
+			default:
+				return fmt.Errorf("%s: %w", name, err)
 			}
 		})
 	}
 	return func() {
-		cancel()
-		writers.Wait()
+		if err := writers.Stop(); err != nil {
+			c.t.Errorf("the honest writes: %v", err)
+		}
 	}
 }

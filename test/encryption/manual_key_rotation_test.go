@@ -1,6 +1,7 @@
 package encryption
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -87,10 +88,10 @@ func TestKeyRotationUnderLoad(t *testing.T) {
 	}
 	list(harness.OtherGossipKey + " [5/5]") // and nothing has changed
 	harness.Await(t, "load, and samples", func() error {
-		if samples, rpcs := probe.Counts(); events.Load() == 0 || samples == 0 || rpcs == 0 {
-			return fmt.Errorf("%d events, %d samples and %d RPCs", events.Load(), samples, rpcs)
+		if events.Load() == 0 {
+			return errors.New("no event yet")
 		}
-		return nil
+		return probe.HasSamples()
 	})
 	stopEvents()
 	programs.Stop()

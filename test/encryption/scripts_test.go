@@ -264,10 +264,7 @@ func (s *script) probing(ts *testscript.TestScript, args []string) error {
 	case args[0] == "stop" && s.probe != nil:
 		p := s.probe
 		s.probe = nil
-		err := p.Stop()
-		samples, rpcs := p.Counts()
-		ts.Logf("%d samples of members, %d RPCs", samples, rpcs)
-		return err
+		return p.Stop()
 	}
 	return fmt.Errorf("probe start, then probe stop")
 }

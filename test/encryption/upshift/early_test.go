@@ -113,8 +113,6 @@ func TestStepsTakenTooEarly(t *testing.T) {
 			}
 			return nil
 		}))
-		close(w.done)
-		w.wg.Wait()
 		if err := w.probe.Stop(); err == nil {
 			t.Error("the probe ended without an error")
 		}

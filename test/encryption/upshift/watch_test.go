@@ -22,13 +22,9 @@ type watch struct {
 	f     *fleet
 	probe *harness.Probe
 	load  *load.Load
-	done  chan struct{}
-	wg    sync.WaitGroup
 
-	mu     sync.Mutex // guards the fields below
-	calls  int
-	faults []string
-	fired  []fired
+	mu    sync.Mutex // guards fired
+	fired []fired
 }
 
 type fired struct {
@@ -53,53 +49,21 @@ func (f *fleet) watchWith(o load.Options) *watch {
 
 // watchIdle watches a cluster that no program uses.
 func (f *fleet) watchIdle() *watch {
-	w := &watch{f: f, probe: f.StartProbe(), done: make(chan struct{})}
+	w := &watch{f: f, probe: f.StartProbe()}
 	agents := f.Agents()
 	for i, a := range agents {
-		w.every(500*time.Millisecond, a, func() error { return w.call(a, a) })
+		w.probe.Watch(a, 500*time.Millisecond, "API", func(a *harness.Agent) error { return w.call(a, a) })
 		if o := slices.IndexFunc(agents, func(o *harness.Agent) bool { return o.Server && o.Datacenter != a.Datacenter }); o >= 0 {
-			w.every(500*time.Millisecond, a, func() error { return w.call(a, agents[o]) })
+			w.probe.Watch(a, 500*time.Millisecond, "other datacenter", func(a *harness.Agent) error { return w.call(a, agents[o]) })
 		}
 		if a.Server {
-			w.every(500*time.Millisecond, a, func() error { return w.wan(a) })
+			w.probe.Watch(a, 500*time.Millisecond, "WAN", w.wan)
 		}
 		if i < 2 {
-			w.every(2*time.Second, a, func() error { return w.whole(a) })
+			w.probe.Watch(a, 2*time.Second, "status", w.whole)
 		}
 	}
 	return w
-}
-
-// every does what it is given at a rate, and notes what fails while the agent is
-// up.
-func (w *watch) every(rate time.Duration, a *harness.Agent, do func() error) {
-	w.wg.Go(func() {
-		tick := time.NewTicker(rate)
-		defer tick.Stop()
-		for {
-			select {
-			case <-w.done:
-				return
-			case <-tick.C:
-			}
-			up, before := a.State()
-			if !up {
-				continue
-			}
-			begin := time.Now()
-			err := do()
-			_, after := a.State()
-			if err != nil && before == after && harness.Busy(begin) {
-				continue
-			}
-			w.mu.Lock()
-			w.calls++
-			if err != nil && before == after {
-				w.faults = append(w.faults, time.Now().Format("15:04:05.000 ")+a.Name+": "+err.Error())
-			}
-			w.mu.Unlock()
-		}
-	})
 }
 
 // call asks a's servers, or those of another datacenter, for a node by its name.
@@ -132,7 +96,7 @@ func (w *watch) whole(a *harness.Agent) error {
 	before := w.probe.Epochs()
 	err := a.GetJSON("/v1/operator/encryption", &s)
 	if after := w.probe.Epochs(); !maps.Equal(before, after) {
-		return nil
+		return harness.ErrNoSample
 	}
 	s.Verdict.Damage = slices.DeleteFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool {
 		// A finding has only the address of a peer if the agent did not know its name when their gossip failed.
@@ -172,15 +136,8 @@ func (w *watch) stop(t testing.TB) {
 		}
 	}
 	w.load.Stop()
-	close(w.done)
-	w.wg.Wait()
 	if err := w.probe.Stop(); err != nil {
 		t.Error(err)
-	}
-	samples, rpcs := w.probe.Counts()
-	t.Logf("%d looks at members, %d RPCs, %d other looks and calls, %d events", samples, rpcs, w.calls, len(w.fired))
-	if len(w.faults) > 0 {
-		t.Errorf("%d faults in %d looks and calls:\n%s", len(w.faults), w.calls, strings.Join(w.faults[:min(20, len(w.faults))], "\n"))
 	}
 }
 
