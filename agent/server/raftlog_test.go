@@ -13,16 +13,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/server/consensus"
+	"lictor/test/harness/datadirs"
 )
 
 // consulData returns the data directory of a server of Consul.
 func consulData(t *testing.T, archive, folder string) string {
 	t.Helper()
-	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", filepath.Join("..", "..", "test", "testdata", "takeover", archive+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return filepath.Join(dir, archive, folder)
+	return filepath.Join(datadirs.Unpack(t, "../../test/testdata/takeover/"+archive+".tar.gz"), folder)
 }
 
 // openData opens the data of a server as an agent does.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"lictor/test/harness"
 	"lictor/test/harness/load"
@@ -115,7 +116,7 @@ func newMixed(t *testing.T, standIn string) *mixed {
 	m := &mixed{T: t, cluster: c, standIn: standIn, dir: taken(t, "three")}
 	for _, name := range []string{"t1", "t2", "t3"} {
 		harness.Must(t, os.RemoveAll(filepath.Join(m.dir, name, "serf"))) // it has addresses that may be another cluster's
-		s := takeOver(t, c, name, filepath.Join(m.dir, name), 3)
+		s := takeOver(c, name, filepath.Join(m.dir, name), 3)
 		s.Set(nobodyFails)
 		s.Set(harness.Keys{"raft_snapshot_threshold": 100, "raft_snapshot_interval": "1s", "raft_trailing_logs": 50,
 			"raft_logstore": harness.Keys{"wal": harness.Keys{"segment_size_mb": 1}}})
@@ -158,6 +159,13 @@ func (m *mixed) exchange(s *harness.Agent, consul bool) {
 	m.use(s, consul)
 	seenByConsul(m.T, filepath.Join(m.dir, s.Name))
 	harness.Must(m, s.Start())
+}
+
+// seenByConsul writes the file that Consul writes at each start.
+func seenByConsul(t *testing.T, dir string) {
+	t.Helper()
+	seen := fmt.Appendf(nil, `{"last_seen_unix":%d}`, time.Now().Unix())
+	harness.Must(t, os.WriteFile(filepath.Join(dir, "server_metadata.json"), seen, 0o600))
 }
 
 // leader returns the server that leads.

@@ -3,13 +3,13 @@ package upgrade
 import (
 	"encoding/json"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/datadirs"
 )
 
 // Each archive in testdata/formats is the data_dir of a server of one stored format (see docs/development.md), with what its
@@ -25,13 +25,9 @@ func TestStoredFormatsOpen(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(archive), ".tar.gz")
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			dir, c := t.TempDir(), harness.NewChecked(t)
+			dir, c := datadirs.Unpack(t, archive), harness.NewChecked(t)
 			c.Logs.Before = name == "format-1"
-			if out, err := exec.Command("tar", "-xzf", archive, "-C", dir).CombinedOutput(); err != nil {
-				t.Fatalf("%v: %s", err, out)
-			}
-			dir = filepath.Join(dir, name)
-			s := takeOver(t, c, "old", filepath.Join(dir, "data"), 1)
+			s := takeOver(c, "old", filepath.Join(dir, "data"), 1)
 			harness.Must(t, s.Start())
 			harness.Await(t, "a write", func() error { _, err := s.Do("PUT", "/v1/kv/new", []byte("v")); return err })
 			_, err := s.Do("DELETE", "/v1/kv/new", nil)

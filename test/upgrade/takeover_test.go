@@ -7,15 +7,14 @@ import (
 	"maps"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"lictor/test/harness"
+	"lictor/test/harness/datadirs"
 )
 
 // The archives in test/testdata/takeover are data directories of Consul 1.21.4, with the configuration of their servers, and
@@ -24,25 +23,11 @@ import (
 // taken unpacks an archive, and returns its folder.
 func taken(t *testing.T, name string) string {
 	t.Helper()
-	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", filepath.Join("../testdata/takeover", name+".tar.gz"), "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return filepath.Join(dir, name)
-}
-
-// seenByConsul writes the file that Consul writes at each start. A server that was away for too long does not start.
-func seenByConsul(t *testing.T, dir string) {
-	t.Helper()
-	seen, err := json.Marshal(harness.Keys{"last_seen_unix": time.Now().Unix()})
-	harness.Must(t, err)
-	harness.Must(t, os.WriteFile(filepath.Join(dir, "server_metadata.json"), seen, 0o600))
+	return datadirs.Unpack(t, filepath.Join("../testdata/takeover", name+".tar.gz"))
 }
 
 // takeOver adds a server to the cluster that has the data in dir, and the name that it had there.
-func takeOver(t *testing.T, c *harness.Cluster, name, dir string, expect int) *harness.Agent {
-	t.Helper()
-	seenByConsul(t, dir)
+func takeOver(c *harness.Cluster, name, dir string, expect int) *harness.Agent {
 	a := c.AddServer(name)
 	a.Set(harness.Keys{"data_dir": dir, "bootstrap_expect": expect, "performance": harness.SteadyLeader["performance"]})
 	return a
@@ -75,7 +60,7 @@ func TestTakeOverAClusterOfConsul(t *testing.T) {
 	dir, c := taken(t, "three"), harness.NewChecked(t)
 	var servers []*harness.Agent
 	for _, name := range []string{"t1", "t2", "t3"} {
-		servers = append(servers, takeOver(t, c, name, filepath.Join(dir, name), 3))
+		servers = append(servers, takeOver(c, name, filepath.Join(dir, name), 3))
 	}
 	for _, s := range servers {
 		harness.Must(t, s.Launch())
@@ -154,7 +139,7 @@ func TestTakeOverAServerWithABoltLog(t *testing.T) {
 	t.Parallel()
 	dir, c := taken(t, "single-bolt"), harness.NewChecked(t)
 	data := filepath.Join(dir, "data")
-	s := takeOver(t, c, "single-bolt", data, 1)
+	s := takeOver(c, "single-bolt", data, 1)
 	for range 2 {
 		harness.Must(t, s.Start())
 		harness.Await(t, "a leader", func() error { _, err := s.Do(http.MethodPut, "/v1/kv/where", []byte(s.Name)); return err })
@@ -189,7 +174,7 @@ func TestTakeOverAServerWithABoltLog(t *testing.T) {
 func TestTakeOverAKilledServer(t *testing.T) {
 	t.Parallel()
 	dir, c := taken(t, "killed"), harness.NewChecked(t)
-	s := takeOver(t, c, "killed", filepath.Join(dir, "data"), 1)
+	s := takeOver(c, "killed", filepath.Join(dir, "data"), 1)
 	harness.Must(t, s.Start())
 	b, err := os.ReadFile(filepath.Join(dir, "expected.json"))
 	harness.Must(t, err)
@@ -209,7 +194,7 @@ func TestTakeOverIsRefused(t *testing.T) {
 	t.Parallel()
 	dir, c := taken(t, "single-wal"), harness.NewChecked(t)
 	data := filepath.Join(dir, "data")
-	s := takeOver(t, c, "single-wal", data, 1)
+	s := takeOver(c, "single-wal", data, 1)
 	before := raftFiles(t, data)
 	harness.Must(t, s.Launch())
 	if code, err := s.Wait(); err != nil || code != 1 || !strings.Contains(s.Log().String(), "uses what Lictor does not have: the connect proxy") {

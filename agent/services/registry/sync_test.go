@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
+	"lictor/test/harness/datadirs"
 )
 
 // settle waits until all goroutines are idle, and compares the writes.
@@ -692,11 +692,8 @@ func TestConcurrentChangesAreSynced(t *testing.T) {
 // Consul's agent has registered its services with Consul's servers. This program takes its place, finds the same in the
 // catalog, and writes nothing: clients would see a change that never happened.
 func TestNothingIsWrittenAfterATakeover(t *testing.T) {
-	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", filepath.Join("..", "..", "..", "test", "testdata", "takeover", "three.tar.gz"), "-C", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	b, err := os.ReadFile(filepath.Join(dir, "three", "expected.json"))
+	dir := datadirs.Unpack(t, "../../../test/testdata/takeover/three.tar.gz")
+	b, err := os.ReadFile(filepath.Join(dir, "expected.json"))
 	must(t, err)
 	var answers map[string]struct{ Body json.RawMessage }
 	_ = json.Unmarshal(b, &answers) // one value has another form
@@ -729,7 +726,7 @@ func TestNothingIsWrittenAfterATakeover(t *testing.T) {
 				t.Fatalf("%v %v", c.services, c.checks)
 			}
 			synctest.Test(t, func(t *testing.T) {
-				stop := start(t, newRegistry(t, registry.Config{DataDir: filepath.Join(dir, "three", "t1"), RPC: c}))
+				stop := start(t, newRegistry(t, registry.Config{DataDir: filepath.Join(dir, "t1"), RPC: c}))
 				defer stop()
 				settle(t, c)
 				if n := c.calls["Health.NodeChecks"]; n != 1 {

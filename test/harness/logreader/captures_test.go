@@ -8,11 +8,11 @@ import (
 	"errors"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"lictor/test/harness/datadirs"
 	"lictor/test/harness/logreader"
 )
 
@@ -97,10 +97,7 @@ func TestCapturedDirectories(t *testing.T) {
 		"killed": {"killed/data"}, "single-bolt": {"single-bolt/data"}, "single-wal": {"single-wal/data"},
 		"three": {"three/t1", "three/t2", "three/t3"},
 	} {
-		to := t.TempDir()
-		if out, err := exec.Command("tar", "-xzf", "../../testdata/takeover/"+archive+".tar.gz", "-C", to).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+		to := filepath.Dir(datadirs.Unpack(t, "../../testdata/takeover/"+archive+".tar.gz"))
 		for _, dir := range dirs {
 			if err := (logreader.Reader{}).Dir(filepath.Join(to, dir)); err != nil {
 				t.Errorf("%s: %v", dir, err)
