@@ -39,7 +39,7 @@ func TestEncryptionVerifyThroughRelays(t *testing.T) {
 		}
 	}
 	harness.Must(t, c.StartAll())
-	harness.Await(t, "a leader", func() error { return harness.HasLeader(c1) })
+	harness.AwaitLeader(t, c1)
 
 	prove := func(from *harness.Agent) (verdict string, members map[string]proof.Member) {
 		t.Helper()

@@ -145,7 +145,7 @@ func (a *Agent) MemberList(wan bool) ([]Member, error) {
 }
 
 // RPC has the agent make a call to a server: a client agent knows the answer to
-// this question only from one. It needs no leader.
+// this question only from one. It needs no leader: AwaitLeader waits for that.
 func (a *Agent) RPC() error {
 	var dcs []string
 	if err := a.GetJSON("/v1/catalog/datacenters", &dcs); err != nil {

@@ -9,16 +9,16 @@ import (
 	"testing"
 )
 
-// HasLeader returns an error unless the agent knows a leader.
-func HasLeader(a *Agent) error {
-	var leader string
-	if err := a.GetJSON("/v1/status/leader", &leader); err != nil {
-		return err
-	}
-	if leader == "" {
-		return errors.New("none yet")
-	}
-	return nil
+// ReachesLeader returns an error unless a leader with a quorum answers the agent. /v1/status/leader can name one that is gone.
+func ReachesLeader(a *Agent) error {
+	_, err := a.Get("/v1/catalog/nodes?consistent")
+	return err
+}
+
+// AwaitLeader waits until a leader answers the agent.
+func AwaitLeader(t testing.TB, a *Agent) {
+	t.Helper()
+	Await(t, a.Name+" to reach a leader", func() error { return ReachesLeader(a) })
 }
 
 // LeaderOf waits until the first agent of the cluster knows a leader, and returns the leader.

@@ -25,7 +25,7 @@ func TestStolenCertificates(t *testing.T) {
 	s1, _, c1 := c.AddServer("s1"), c.AddServer("s2"), c.AddClient("c1")
 	harness.Must(t, c.Strict(ca, harness.Keys{"bootstrap_expect": 2}))
 	harness.Must(t, c.StartAll())
-	harness.Await(t, "a leader", func() error { return harness.HasLeader(c1) })
+	harness.AwaitLeader(t, c1)
 	target := rpc.Target{Addr: s1.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
 	thieves := map[string]*rpc.Pool{}
 	for _, name := range []string{"client.dc1.consul", "server.dc2.consul"} {

@@ -22,7 +22,7 @@ func TestAreasWithClientModule(t *testing.T) {
 		a.Set(harness.AreaKeys)
 		a.Set(harness.Keys{"bootstrap": true})
 		harness.Must(t, a.Start())
-		harness.Await(t, "a leader", func() error { return harness.HasLeader(a) })
+		harness.AwaitLeader(t, a)
 		client, err := api.NewClient(&api.Config{Address: a.Addr(harness.HTTPPort)})
 		harness.Must(t, err)
 		op[a] = client.Operator()

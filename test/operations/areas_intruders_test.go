@@ -27,7 +27,7 @@ func TestAreaIntruders(t *testing.T) {
 		harness.PutTLSFiles(t, a, harness.Issue(t, ca, harness.RoleName(true, certificate)), ca)
 		harness.Configure(t, a, harness.TLSFiles, harness.VerifyKeys(true, true, true))
 		harness.Must(t, a.Start())
-		harness.Await(t, "a leader", func() error { return harness.HasLeader(a) })
+		harness.AwaitLeader(t, a)
 		return a
 	}
 	s1, t1 := add("s1", "dc1", "dc1"), add("t1", "dc2", "dc2")
@@ -109,7 +109,7 @@ func startWithArea(t *testing.T) (*harness.Cluster, *harness.Agent) {
 	s := c.AddServer("s1")
 	s.Set(harness.Keys{"bootstrap": true})
 	harness.Must(t, s.Start())
-	harness.Await(t, "a leader", func() error { return harness.HasLeader(s) })
+	harness.AwaitLeader(t, s)
 	_, err := s.Do(http.MethodPost, "/v1/operator/area", []byte(`{"PeerDatacenter":"dc2"}`))
 	harness.Must(t, err)
 	return c, s

@@ -90,7 +90,7 @@ func TestAreaNeedsNoStrangers(t *testing.T) {
 	s := c.AddServer("s1")
 	harness.Configure(t, s, harness.Keys{"encrypt": harness.GossipKey, "bootstrap": true})
 	harness.Must(t, s.Start())
-	harness.Await(t, "a leader", func() error { return harness.HasLeader(s) })
+	harness.AwaitLeader(t, s)
 	_, err := s.Do(http.MethodPost, "/v1/operator/area", []byte(`{"PeerDatacenter":"dc2","RetryJoin":["127.66.6.7"]}`))
 	harness.Must(t, err)
 	th := newAreaThief(t, s, nil, nil)
@@ -114,7 +114,7 @@ func TestAreaStolenCertificates(t *testing.T) {
 		harness.PutTLSFiles(t, a, harness.Issue(t, ca, harness.RoleName(true, dc)), ca)
 		harness.Configure(t, a, harness.TLSFiles, harness.VerifyKeys(true, true, true), harness.Keys{"encrypt": harness.GossipKey})
 		harness.Must(t, a.Start())
-		harness.Await(t, "a leader", func() error { return harness.HasLeader(a) })
+		harness.AwaitLeader(t, a)
 		return a
 	}
 	s1, t1 := add("s1", "dc1"), add("t1", "dc2")

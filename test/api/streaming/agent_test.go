@@ -28,7 +28,7 @@ func withClient(t *testing.T, servers int) (s []*harness.Agent, client *harness.
 	harness.Must(t, c.Strict(ca, nil))
 	harness.Must(t, c.StartAll())
 	c.CheckAtEnd()
-	harness.Must(t, harness.Poll("the client agent to reach a leader", client.RPC))
+	harness.AwaitLeader(t, client)
 	return s, client
 }
 
@@ -89,7 +89,7 @@ func TestClientAgent(t *testing.T) {
 	step("/v1/catalog/deregister", keys{"Node": "a", "ServiceID": "web1"})
 
 	harness.Must(t, s.Restart())
-	harness.Must(t, harness.Poll("the server to lead again", s.RPC))
+	harness.AwaitLeader(t, s)
 	step("/v1/catalog/register", instance("c", "web3"))
 
 	put(t, s, "/v1/snapshot", snapshot)
@@ -161,7 +161,7 @@ func TestServersRestart(t *testing.T) {
 	}()
 	for i, s := range servers {
 		harness.Must(t, s.Restart())
-		harness.Must(t, harness.Poll("a leader", s.RPC))
+		harness.AwaitLeader(t, s)
 		put(t, s, "/v1/catalog/register", instance("a", fmt.Sprintf("more%d", i)))
 		for want := indexOf(t, s, "web"); ; {
 			index, ok := <-indexes
@@ -218,7 +218,7 @@ func TestWithoutStreams(t *testing.T) {
 	put(t, s, "/v1/catalog/register", instance("a", "web1"))
 	want, _ := get(t, s, "/v1/health/service/web")
 	for _, client := range []*harness.Agent{other, off} {
-		harness.Must(t, harness.Poll("the client agent to reach a leader", client.RPC))
+		harness.AwaitLeader(t, client)
 		for _, how := range []string{"cached", "index=1&wait=30s"} {
 			got, header := get(t, client, "/v1/health/service/web?"+how)
 			if !bytes.Equal(got, want) || header.Get("X-Consul-Query-Backend") != "blocking-query" {

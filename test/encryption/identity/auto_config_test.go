@@ -140,7 +140,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 	s := c.AddServer("s1")
 	autoConfigServer(t, s, ca, tokentest.PublicPEM(t, key))
 	harness.Must(t, s.Start())
-	harness.Await(t, "a leader", s.RPC)
+	harness.AwaitLeader(t, s)
 	client := func(name, token string, ca *harness.CA) *harness.Agent {
 		a := c.AddClient(name)
 		harness.Configure(t, a, harness.Keys{"ca_file": "ca.pem",

@@ -20,7 +20,7 @@ func TestStolenClientDoesNotBecomeServer(t *testing.T) {
 	c := harness.NewChecked(t)
 	s1, c1 := c.AddServer("s1"), c.AddClient("c1")
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 	token := harness.JoinToken(t, c, s1)
 	harness.Must(t, c1.Start("-join-token="+token))
 	harness.Must(t, c.WaitMembers())

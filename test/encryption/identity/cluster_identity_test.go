@@ -167,7 +167,7 @@ func TestAuthorityAsksBeforeItFounds(t *testing.T) {
 	c := harness.NewChecked(t)
 	first, second := c.AddServer("first"), c.AddServer("second")
 	harness.Must(t, first.Start("-authority", "-bootstrap-expect=1"))
-	harness.Await(t, "a leader", first.RPC)
+	harness.AwaitLeader(t, first)
 	harness.Must(t, second.Launch("-authority", "-bootstrap-expect=1"))
 	harness.WantLog(t, second, 0, "a server runs at "+first.IP)
 	if code, err := second.Wait(); code != 1 || err != nil {

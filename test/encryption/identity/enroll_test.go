@@ -25,13 +25,13 @@ func TestFoundCluster(t *testing.T) {
 	harness.Must(t, s.Start("-authority"))
 	harness.WantLog(t, s, 0, "==> Founded a new cluster in datacenter dc1")
 	strict(t, s)
-	harness.Await(t, "a leader", s.RPC)
+	harness.AwaitLeader(t, s)
 
 	_, err := s.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 	mark := s.Log().Mark()
 	harness.Must(t, s.Start())
-	harness.Await(t, "the leader after a restart", s.RPC)
+	harness.AwaitLeader(t, s)
 	harness.WantLog(t, s, mark, "TLS-Incoming: true")
 	if text := s.Log().Since(mark); strings.Contains(text, "Founded") {
 		t.Errorf("after the restart:\n%s", text)
@@ -55,7 +55,7 @@ func TestJoinWithToken(t *testing.T) {
 	c := harness.NewChecked(t)
 	s1 := c.AddServer("s1")
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 
 	s2, client := c.AddServer("s2"), c.AddClient("c1")
 	s2.Env("LICTOR_JOIN_TOKEN=" + harness.JoinToken(t, c, s1, "-server"))
@@ -103,7 +103,7 @@ func TestClientComesBackWithExpiredCertificate(t *testing.T) {
 	c := harness.NewChecked(t)
 	s := c.AddServer("s1")
 	harness.Must(t, s.Start("-authority"))
-	harness.Await(t, "a leader", s.RPC)
+	harness.AwaitLeader(t, s)
 	client := c.AddClient("c1")
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	client.Kill()

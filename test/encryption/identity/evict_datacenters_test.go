@@ -42,7 +42,7 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 				return fmt.Errorf("%s sees %v, %v", a.Name, m, err)
 			}
 		}
-		return harness.HasLeader(far)
+		return harness.ReachesLeader(far)
 	})
 	harness.Await(t, "lictor secure to begin", func() error { // a new leader makes the CA first
 		_, err := s1.Do("PUT", "/v1/operator/secure", []byte(`{"Target":"strict"}`))
@@ -132,7 +132,7 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 			if err != nil || m["s2"] != "left" {
 				return fmt.Errorf("%v, %v", m, err)
 			}
-			return harness.HasLeader(s1)
+			return harness.ReachesLeader(s1)
 		})
 		r, err = evict("s2")
 		harness.Must(t, err)

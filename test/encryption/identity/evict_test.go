@@ -235,7 +235,7 @@ func evictOne(t *testing.T, servers, clients int, before func(*harness.Agent), d
 	s1.Set(harness.QuickProbes)
 	s1.Set(harness.LongLease)
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 	var token string
 	join := func(a *harness.Agent, args ...string) {
 		a.Set(harness.QuickProbes)

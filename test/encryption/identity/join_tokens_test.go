@@ -19,7 +19,7 @@ func TestRefusedJoinTokens(t *testing.T) {
 	s, other := c.AddServer("s1"), others.AddServer("s1")
 	for _, first := range []*harness.Agent{s, other} {
 		harness.Must(t, first.Start("-authority"))
-		harness.Await(t, "a leader", first.RPC)
+		harness.AwaitLeader(t, first)
 	}
 
 	used := harness.JoinToken(t, c, s)

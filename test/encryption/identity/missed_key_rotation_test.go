@@ -16,7 +16,7 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 	s1 := c.AddServer("s1")
 	s1.Set(harness.QuickProbes)
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 	s2, client := c.AddServer("s2"), c.AddClient("c1")
 	harness.Must(t, s2.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s1)))

@@ -32,7 +32,7 @@ func TestClusterFromNothing(t *testing.T) {
 	s1 := c.AddServer("s1")
 	s1.Set(settings)
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 	bundle := filepath.Join(c.Dir, "bundle")
 	recording := exec.CommandContext(t.Context(), filepath.Join(c.BinDir(), "lictor"), "debug", "-http-addr="+s1.Addr(harness.HTTPPort),
 		"-duration=10m", "-interval=5s", "-archive=false", "-output="+bundle)

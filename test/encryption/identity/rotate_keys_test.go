@@ -59,7 +59,7 @@ func TestRotateKeysUnderFire(t *testing.T) {
 	s1.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "200ms"}})
 	s1.Set(harness.SteadyLeader)
 	harness.Must(t, s1.Start("-authority"))
-	harness.Await(t, "a leader", s1.RPC)
+	harness.AwaitLeader(t, s1)
 	for _, name := range []string{"s2", "s3"} {
 		s := c.AddServer(name)
 		s.Set(harness.SteadyLeader)
@@ -126,7 +126,7 @@ func TestRotateKeysWhenDue(t *testing.T) {
 	s, client := c.AddServer("s1"), c.AddClient("c1")
 	s.Set(harness.Keys{"encrypt_rotate_interval": "1h"})
 	harness.Must(t, s.Start("-authority"))
-	harness.Await(t, "a leader", s.RPC)
+	harness.AwaitLeader(t, s)
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	harness.Must(t, c.WaitMembers())
 	old, err := gossipRing(s)
@@ -146,7 +146,7 @@ func TestNewKeyNamesAClientThatIsDown(t *testing.T) {
 	s, down, stolen := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")
 	s.Set(harness.QuickProbes)
 	harness.Must(t, s.Start("-authority"))
-	harness.Await(t, "a leader", s.RPC)
+	harness.AwaitLeader(t, s)
 	for _, client := range []*harness.Agent{down, stolen} {
 		harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	}
