@@ -228,7 +228,7 @@ test-fips-short:
 # agents of several packages overload the machine, and their handshakes time out.
 race:
 	$(RACE) $(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
-	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 $(ALL)
+	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 -exec $(CURDIR)/test/race.sh $(ALL)
 
 # The same tests N times, while something else takes one processor and keeps the disk busy. At the
 # end it lists the slowest tests, and how often each one failed.

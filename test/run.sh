@@ -69,7 +69,7 @@ if [ "$passed" != "$runs" ]; then
 	awk '
 		function show(i) { for (i = 1; i <= n; i++) if (i <= 4 || i > n - 4) print name ": " said[i]; n = 0 }
 		/^=== / { show(); name = $2 != "FAIL:" ? "build" : $4 ~ /^\(/ ? $3 : $4 }
-		/^ *[^ ]+\.go:[0-9]+(:[0-9]+)?: |^panic: |^fatal error: |^WARNING: DATA RACE/ && !/---- log of / { sub(/^ */, ""); said[++n] = substr($0, 1, 400) }
+		/^ *[^ ]+\.go:[0-9]+(:[0-9]+)?: |^panic: |^fatal error: |^SIG[A-Z]+: |^ThreadSanitizer: |^WARNING: DATA RACE/ && !/---- log of / { sub(/^ */, ""); said[++n] = substr($0, 1, 400) }
 		END { show() }' "$tmp/failures"
 	printf '\nWhat failed, and in how many runs:\n'
 	sed -n 's/^=== FAIL: \(.*\) ([^(]*)$/\1/p' "$tmp/failures" | sort | uniq -c | sort -srn
