@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/test/harness/expect"
 )
 
 // A leave continues after the client that asked for it has disconnected. Otherwise the
@@ -68,9 +70,7 @@ func TestPidFileIsNotASymlink(t *testing.T) {
 	if err := os.WriteFile(victim, []byte("precious"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink(victim, path); err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, os.Symlink(victim, path))
 	if err := writePidFile(path); err != nil {
 		t.Fatal(err)
 	}

@@ -97,11 +97,9 @@ func newFiles(t testing.TB, server bool, parts ...keys) *node {
 	t.Helper()
 	n := &node{t: t, dir: t.TempDir(), log: &expect.Log{}}
 	n.ip = someAddress()
-	if ln, err := net.Listen("tcp", n.ip+":0"); err != nil {
-		t.Skip(err)
-	} else {
-		ln.Close()
-	}
+	ln, err := net.Listen("tcp", n.ip+":0")
+	expect.Supported(t, err)
+	ln.Close()
 	n.base = keys{
 		"node_name": "n", "server": server, "bootstrap": server, "bind_addr": n.ip, "client_addr": n.ip,
 		"data_dir": filepath.Join(n.dir, "data"), "log_level": "debug",
@@ -312,9 +310,7 @@ func TestReloadRefusalsKeepTheOldState(t *testing.T) {
 		// be bound because another process has the port. The old one must come back.
 		all := keys{"http": "0.0.0.0", "rpc": "unix://" + n.dir + "/rpc.sock"}
 		other, err := net.Listen("tcp", someAddress()+":8500")
-		if err != nil {
-			t.Skip(err)
-		}
+		expect.Supported(t, err)
 		n.refuses([]string{"ports.http", "address already in use"}, files, strict, keys{"addresses": all, "ports": keys{"https": 9502, "http": 8500}, "reload_allow_lower_security": true})
 		other.Close()
 		if err := n.get(n.http()); err != nil {

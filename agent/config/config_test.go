@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -611,9 +612,7 @@ func TestPaths(t *testing.T) {
 		t.Error(err)
 	}
 	dir := t.TempDir()
-	if err := os.Symlink(filepath.Join(dir, "gone"), filepath.Join(dir, "a.json")); err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, os.Symlink(filepath.Join(dir, "gone"), filepath.Join(dir, "a.json")))
 	if _, err := LoadPaths([]string{dir}, ""); err == nil || !strings.Contains(err.Error(), "open failed") {
 		t.Error(err)
 	}

@@ -14,6 +14,8 @@ import (
 
 	"github.com/miekg/dns"
 	"golang.org/x/time/rate"
+
+	"lictor/test/harness/expect"
 )
 
 // handled returns the answer to a question that arrives over UDP from an address.
@@ -362,9 +364,7 @@ func TestWildcardListener(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- r.Serve(t.Context(), l) }()
 	conn, err := net.Dial("udp", fmt.Sprintf("127.0.0.9:%d", l.Addr().Port()))
-	if err != nil {
-		t.Skip(err) // 127.0.0.9 is not an address of this machine
-	}
+	expect.Supported(t, err)
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(20 * time.Second))
 	raw, err := question("web.service.consul.", dns.TypeA).Pack()

@@ -22,6 +22,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/cli"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // fakeNode is a node whose methods block until the test releases them.
@@ -201,9 +202,7 @@ func TestSupervisorWaitsForASlowStart(t *testing.T) {
 func TestSupervisorIsNotInherited(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")
 	sock, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
-	if err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, err)
 	defer sock.Close()
 	for _, name := range supervisorVariables {
 		t.Setenv(name, path)

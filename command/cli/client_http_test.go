@@ -20,6 +20,7 @@ import (
 
 	"lictor/agent/localrpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // apiServer is an HTTP API. answers maps "METHOD path?query" to the body of the answer.
@@ -161,9 +162,7 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	ln, err := net.Listen("unix", filepath.Join(dir, "s"))
-	if err != nil {
-		t.Skip("no unix sockets here:", err)
-	}
+	expect.Supported(t, err)
 	srv := &httptest.Server{Listener: ln, Config: &http.Server{Handler: handler}}
 	srv.Start()
 	t.Cleanup(srv.Close)

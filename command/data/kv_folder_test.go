@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/clitest"
+	"lictor/test/harness/expect"
 )
 
 // values returns all keys of the store with their values.
@@ -79,9 +80,7 @@ func TestKVImportFolder(t *testing.T) {
 		outside := writeFiles(t, map[string]string{"secret": "x"})
 		dir := writeFiles(t, map[string]string{"good": "1"})
 		for name, target := range map[string]string{"file": outside + "/secret", "folder": outside, "inside": "good"} {
-			if err := os.Symlink(target, filepath.Join(dir, name)); err != nil {
-				t.Skip(err)
-			}
+			expect.Supported(t, os.Symlink(target, filepath.Join(dir, name)))
 		}
 		store := serveKV(t)
 		got := store.lictor(t, "kv", "import", "@"+dir)

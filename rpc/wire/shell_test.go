@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 func TestShellWord(t *testing.T) {
@@ -17,9 +18,7 @@ func TestShellWord(t *testing.T) {
 		t.Errorf("a name that looks like a flag is written as %s", got)
 	}
 	sh, err := exec.LookPath("sh")
-	if err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, err)
 	for _, name := range []string{"", "$(echo x)", "`echo x`", "a b", "it's", "''", `a\`, `"$HOME"`, "a;b", "a&b|c", "~", "*", "[a]", "a\nb", "#a", "!!", "a=b", "größe", "{a,b}", "<a>"} {
 		out, err := exec.Command(sh, "-c", "printf %s "+wire.ShellWord(name)).CombinedOutput()
 		if err != nil || string(out) != name {

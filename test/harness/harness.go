@@ -31,6 +31,7 @@ import (
 	// Binary builds the program from it. Without this import go test would not know that
 	// an old result is void once the program has changed.
 	_ "lictor/command"
+	"lictor/test/harness/expect"
 	"lictor/test/harness/logreader"
 )
 
@@ -165,8 +166,8 @@ type Cluster struct {
 	closed  bool
 }
 
-// New makes an empty cluster below dir and closes it when t is done. It skips t
-// where addresses like 127.1.2.3 cannot be used.
+// New makes an empty cluster below dir and closes it when t is done. If it finds no free addresses
+// like 127.1.2.3, t fails on Linux, and is skipped on other systems.
 func New(t testing.TB, dir string) *Cluster {
 	t.Helper()
 	bin, err := Binary()
@@ -175,9 +176,7 @@ func New(t testing.TB, dir string) *Cluster {
 	}
 	awaitRoom(t)
 	prefix, taken, err := freePrefix()
-	if err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, err)
 	c := &Cluster{Dir: dir, Logs: logreader.Reader{Sparse: true}, t: t, prefix: prefix, bin: bin}
 	t.Cleanup(func() {
 		c.Close()
@@ -231,11 +230,13 @@ func freePrefix() (string, net.Listener, error) {
 		}
 		taken.Close()
 	}
-	return "", nil, fmt.Errorf("no loopback addresses for agents: %w", last)
+	return "", nil, fmt.Errorf("no loopback addresses for agents: %w. If a program has this port on all addresses, stop it", last)
 }
 
+var agentPorts = []string{RPCPort, LANPort, WANPort, LocalPort, HTTPPort, "8600"}
+
 func free(ip string) error {
-	for _, port := range []string{RPCPort, LANPort, WANPort, LocalPort, HTTPPort, "8600"} {
+	for _, port := range agentPorts {
 		ln, err := net.Listen("tcp", net.JoinHostPort(ip, port))
 		if err != nil {
 			return err

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/test/harness/expect"
 )
 
 func TestDataDirIsForOneAgent(t *testing.T) {
@@ -42,9 +44,7 @@ func TestDataDirFollowsNoSymlink(t *testing.T) {
 		if err := os.MkdirAll(filepath.Dir(link), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Symlink(elsewhere, link); err != nil {
-			t.Skip("no symlinks here: ", err)
-		}
+		expect.Supported(t, os.Symlink(elsewhere, link))
 		if _, err := open(dir, lockFile); err == nil || !strings.Contains(err.Error(), link) {
 			t.Errorf("%s is a symlink: %v", name, err)
 		}

@@ -126,9 +126,7 @@ func TestEnforcedRefusesAndRecovers(t *testing.T) {
 	}
 	l := open(t, audit.Sink{Name: "disk", File: logs.FileOptions{Path: path}, Enforced: true})
 	defer l.Close()
-	if err := os.RemoveAll(dir); err != nil {
-		t.Skip("this system does not remove an open file:", err)
-	}
+	expect.Supported(t, os.RemoveAll(dir)) // a file in it is open
 	e, err := l.Begin(t.Context(), &audit.Request{Endpoint: "refused"})
 	if err == nil || !strings.Contains(err.Error(), `cannot write its audit log (sink "disk"`) || strings.Contains(err.Error(), dir) {
 		t.Errorf("without a folder: %v", err)

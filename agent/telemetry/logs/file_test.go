@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/test/harness/expect"
 )
 
 func check(t *testing.T, err error) {
@@ -115,9 +117,7 @@ func TestFileThatComesLater(t *testing.T) {
 func TestFileIsNotASymlink(t *testing.T) {
 	dir := t.TempDir()
 	victim, path := filepath.Join(dir, "victim"), filepath.Join(dir, "agent.log")
-	if err := os.Symlink(victim, path); err != nil {
-		t.Skip(err)
-	}
+	expect.Supported(t, os.Symlink(victim, path))
 	if _, err := newFile(FileOptions{Path: path}, "lictor", hclog.NewNullLogger()).Write(nil); err == nil || !strings.Contains(err.Error(), "symlink") {
 		t.Errorf("a symlink was opened: %v", err)
 	}

@@ -29,6 +29,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 const (
@@ -408,9 +409,8 @@ func TestKeyQuestions(t *testing.T) {
 
 func TestTooLittleMemory(t *testing.T) {
 	t.Parallel()
-	if _, err := memory.Read(); err != nil {
-		t.Skip(err)
-	}
+	_, err := memory.Read()
+	expect.Supported(t, err)
 	if checkMemory(1<<10, 10) != nil || checkMemory(1<<50, 10) == nil || checkMemory(1<<10, 1<<31-1) == nil {
 		t.Error("neither the bytes nor the records alone may exceed the memory")
 	}
