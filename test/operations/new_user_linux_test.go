@@ -63,8 +63,11 @@ func (u *newUser) readme() {
 	u.t.Helper()
 	root, err := filepath.Abs("../..")
 	harness.Must(u.t, err)
+	if err := exec.Command("git", "-C", root, "rev-parse", "--resolve-git-dir", ".git").Run(); err != nil {
+		u.t.Skipf("this is no clone that could be cloned again: %v", err)
+	}
 	if out, err := exec.Command("git", "clone", "--quiet", root, filepath.Join(u.dir, "lictor")).CombinedOutput(); err != nil {
-		u.t.Skipf("this is no clone that could be cloned again: %s", out)
+		u.t.Fatalf("git clone: %v: %s", err, out)
 	}
 	u.dir = filepath.Join(u.dir, "lictor")
 	page := u.page("README.md")
