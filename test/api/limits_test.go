@@ -354,9 +354,9 @@ func (c *limitsCluster) startHonestWriters() (stop func()) {
 			}
 		})
 	}
-	return func() {
+	return sync.OnceFunc(func() {
 		if err := writers.Stop(); err != nil {
 			c.t.Errorf("the honest writes: %v", err)
 		}
-	}
+	})
 }

@@ -154,7 +154,11 @@ func TestEncryptionVerify(t *testing.T) {
 	harness.Must(t, c.WaitMembers())
 	for a, mark := range marks {
 		log := a.Log().Since(mark)
-		suspects := strings.Contains(log, "uspect") && !harness.Busy(begin) // an agent that stalls is rightly suspected
+		suspects := strings.Contains(log, "uspect")
+		if suspects && harness.Busy(begin) { // an agent that stalls is rightly suspected
+			t.Logf("the machine was too busy to judge that %s has suspected a member", a.Name)
+			suspects = false
+		}
 		if suspects || strings.Contains(log, "EventMember") {
 			t.Errorf("%s was not left alone:\n%s", a.Name, log)
 		}

@@ -37,7 +37,7 @@ func (c *Cluster) StartProbe() *Probe {
 	return p
 }
 
-// Watch is Every for a check of an agent. A sample counts only if the agent was up from its start to its end.
+// Watch repeats a check of an agent. A sample counts only if the agent was up from its start to its end.
 func (p *Probe) Watch(a *Agent, interval time.Duration, kind string, check func(*Agent) error) {
 	p.Every(interval, kind, func() error {
 		before := epochOf(a)
@@ -54,7 +54,7 @@ func (p *Probe) Watch(a *Agent, interval time.Duration, kind string, check func(
 	})
 }
 
-// Stop is that of the Sampler, with the last samples in its error.
+// Stop stops the sampler, and adds the last samples to its error.
 func (p *Probe) Stop() error {
 	p.t.Helper()
 	if err := p.Sampler.Stop(); err != nil {

@@ -16,8 +16,8 @@ var ErrNoSample = errors.New("no sample")
 // maxListedFaults limits the length of a message.
 const maxListedFaults = 20
 
-// Sampler repeats checks that must never fail. It discards a failure that a busy machine can explain (see Busy), but only if the check
-// passes again later. A discarded sample is not counted, so it never helps a test to pass.
+// Sampler repeats checks that must never fail. It discards a failure that a busy machine can explain (see Busy). Such a check must pass
+// again, unless it no longer applies. A discarded sample is not counted, so it never helps a test to pass.
 type Sampler struct {
 	t        testing.TB
 	busy     func(since time.Time) bool
@@ -25,38 +25,37 @@ type Sampler struct {
 	checks   sync.WaitGroup
 
 	mu        sync.Mutex     // guards the fields below
-	judged    map[string]int // the number of samples of each kind that began before Stop, without the discarded ones
+	judged    map[string]int // the number of samples of each kind, without the discarded ones
 	faults    []string
 	discarded []string
 }
 
-// NewSampler returns a sampler without checks. The test must call Stop.
+// NewSampler returns a sampler without checks. The test must call Stop once.
 func NewSampler(t testing.TB) *Sampler {
 	return &Sampler{t: t, busy: Busy, stopping: make(chan struct{}), judged: map[string]int{}}
 }
 
 // Every calls check at an interval until Stop. Several checks can be of one kind, such as the same request to different agents.
+// If the test ends before the check has a sample, Stop takes one.
 func (s *Sampler) Every(interval time.Duration, kind string, check func() error) {
 	s.count(kind, 0)
 	s.checks.Go(func() {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
-		lastWasDiscarded := false
+		last := ErrNoSample // the result of the last sample that applied
 		for {
 			select {
 			case <-s.stopping:
-				if lastWasDiscarded {
-					s.awaitJudgement(check)
-				}
+				s.finish(kind, check, last)
 				return
 			case <-tick.C:
 			}
-			switch err := s.sample(check); {
-			case err == nil:
-				lastWasDiscarded = false
+			err := s.sample(check)
+			if err == nil {
 				s.count(kind, 1)
-			case !errors.Is(err, ErrNoSample):
-				lastWasDiscarded = true
+			}
+			if !errors.Is(err, ErrNoSample) {
+				last = err
 			}
 		}
 	})
@@ -78,16 +77,25 @@ func (s *Sampler) sample(check func() error) (unjudged error) {
 	}
 }
 
-// awaitJudgement repeats a check until it passes, or fails on a quiet machine. A failure that lasts for Patience is a fault on any machine.
-func (s *Sampler) awaitJudgement(check func() error) {
+// finish repeats a check whose last sample is missing or was discarded, until it passes, or fails on a quiet machine. A failure that lasts
+// for Patience is a fault on any machine. A success after Stop does not make up for samples that were discarded before.
+func (s *Sampler) finish(kind string, check func() error, last error) {
+	if last == nil {
+		return
+	}
+	hadNoSample := errors.Is(last, ErrNoSample)
 	err := Poll("a failure on a busy machine to end", func() error {
 		if len(s.Faults()) > 0 {
 			return nil // the test fails anyway
 		}
-		if err := s.sample(check); !errors.Is(err, ErrNoSample) {
-			return err
+		err := s.sample(check)
+		if err == nil && hadNoSample {
+			s.count(kind, 1)
 		}
-		return nil
+		if errors.Is(err, ErrNoSample) {
+			return nil
+		}
+		return err
 	})
 	if err != nil {
 		s.record(&s.faults, err)

@@ -1,7 +1,9 @@
 package harness
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,8 +24,9 @@ func TestSampler(t *testing.T) {
 		"it ends because the agent is down": {"pb-", "-", ""},
 		"a fault needs no further samples":  {"Fbb", "b", "1 failed samples"},
 		"all are discarded":                 {"bbb", "p", "no sample"},
-		"none applies":                      {"---", "p", "no sample"},
-		"none is taken":                     {"", "p", "no sample"},
+		"none applies":                      {"---", "-", "no sample"},
+		"a short test passes":               {"", "bp", ""},
+		"a short test fails":                {"", "F", "1 failed samples"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -39,8 +42,8 @@ func TestSampler(t *testing.T) {
 				})
 				time.Sleep(time.Duration(len(test.beforeStop))*time.Second + time.Second/2)
 				err := s.Stop()
-				if (err != nil) != (test.wantErr != "") || err != nil && !strings.Contains(err.Error(), test.wantErr) {
-					t.Errorf("got %v, want %q", err, test.wantErr)
+				if want := cmp.Or(test.wantErr, "<nil>"); !strings.Contains(fmt.Sprint(err), want) {
+					t.Errorf("got %v, want %q", err, want)
 				}
 			})
 		})

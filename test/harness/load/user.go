@@ -134,8 +134,15 @@ func (u *user) prepare() error {
 		return err
 	}
 	u.session = session.ID
-	if _, err := u.insist(http.MethodPut, u.key("lock")+"acquire="+u.session, ""); err != nil || u.o.NoDNS {
+	if _, err := u.insist(http.MethodPut, u.key("lock")+"acquire="+u.session, ""); err != nil {
 		return err
+	}
+	return u.awaitDNS()
+}
+
+func (u *user) awaitDNS() error {
+	if u.o.NoDNS {
+		return nil
 	}
 	return harness.Poll("the service in DNS", u.lookUp)
 }
@@ -150,6 +157,9 @@ func (u *user) finish() error {
 		return err
 	}
 	if err := u.await("the long queries to hear of a change", func() bool { return u.sleeping.Load() == 0 }); err != nil {
+		return err
+	}
+	if err := u.awaitDNS(); err != nil { // on a busy machine, all its failures may have been discarded
 		return err
 	}
 	return u.await("the watch to see the last write", func() bool { return u.watched.Load() >= written })
