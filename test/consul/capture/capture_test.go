@@ -42,6 +42,17 @@ type member struct {
 	readableRPC bool // the capture has to show plaintext in its RPC
 }
 
+func (m member) isServer() bool { return m.name[0] == 's' }
+
+// isRemote reports whether the agent is in the second datacenter.
+func (m member) isRemote() bool { return m.more["datacenter"] != nil }
+
+// at returns m with these postures.
+func (m member) at(gossip, rpc tlsutil.Posture) member {
+	m.gossip, m.rpc = gossip, rpc
+	return m
+}
+
 // The report, the status and both pages say about each mix of postures and programs what a capture of its packets shows.
 // The mixes with Lictor alone also run without Consul. TestStatementsAreTrue goes through all mixes with a model.
 func TestStatementsAgreeWithCapture(t *testing.T) {
@@ -79,25 +90,64 @@ func TestStatementsAgreeWithCapture(t *testing.T) {
 			{name: "c2", consul: true, gossip: sending, rpc: sending},
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c := harness.New(t, t.TempDir())
-			c.CheckAtEnd()
-			wire := &capture{flows: map[flow]packets{}}
-			if why := harness.ReadPackets(t, c, wire.add); why != "" {
-				t.Skip(why)
-			}
-			asked := startMix(t, c, mix)
-			// The tests of the report send plaintext themselves, so the capture ends before them.
-			a := &audit{T: t, cluster: c, asked: asked, mix: mix, readable: wire.await(t, c, mix)}
-			harness.Must(t, harness.Poll("complete statements", func() error {
-				if err := errors.Join(a.report(), a.statusAndPages()); !t.Failed() {
-					return err
-				}
-				return nil
-			}))
-		})
+		t.Run(name, func(t *testing.T) { compareWithCapture(t, mix) })
 	}
+}
+
+// Two agents, in each role and of each program, take each pair of neighbouring postures, for gossip and for RPC. The other kind of
+// traffic is strict, so that it cannot hide a false statement.
+func TestStatementsAgreeWithCaptureForEachPair(t *testing.T) {
+	harness.Long(t)
+	const plain, sending, strict = tlsutil.Plain, tlsutil.Sending, tlsutil.Strict
+	remote := keys{"datacenter": "dc2", "bootstrap": true}
+	for name, pair := range map[string][2]member{
+		"client of Lictor":     {{name: "s1"}, {name: "c1"}},
+		"client of Consul":     {{name: "s1"}, {name: "c1", consul: true}},
+		"server of Lictor":     {{name: "s1"}, {name: "s2"}},
+		"takeover":             {{name: "s1", consul: true}, {name: "s2"}},
+		"datacenter of Lictor": {{name: "s1"}, {name: "s2", more: remote}},
+		"datacenter of Consul": {{name: "s1"}, {name: "s2", more: remote, consul: true}},
+	} {
+		for first := plain; first <= strict; first++ {
+			for second := max(first-1, plain); second <= min(first+1, strict); second++ {
+				t.Run(fmt.Sprintf("%s/gossip %s and %s", name, first, second), func(t *testing.T) {
+					compareWithCapture(t, []member{pair[0].at(first, strict), pair[1].at(second, strict)})
+				})
+				if min(first, second) == strict {
+					continue // the mix for RPC would be the same
+				}
+				t.Run(fmt.Sprintf("%s/RPC %s and %s", name, first, second), func(t *testing.T) {
+					mix := []member{pair[0].at(strict, first), pair[1].at(strict, second)}
+					weakestCaller := second // nobody calls a client agent
+					if pair[1].isServer() {
+						weakestCaller = min(first, second)
+					}
+					mix[0].readableRPC, mix[1].readableRPC = weakestCaller < sending, weakestCaller < sending
+					compareWithCapture(t, mix)
+				})
+			}
+		}
+	}
+}
+
+// compareWithCapture starts a mix, and compares its statements with its packets.
+func compareWithCapture(t *testing.T, mix []member) {
+	t.Parallel()
+	c := harness.New(t, t.TempDir())
+	c.CheckAtEnd()
+	wire := &capture{flows: map[flow]packets{}}
+	if why := harness.ReadPackets(t, c, wire.add); why != "" {
+		t.Skip(why)
+	}
+	asked := startMix(t, c, mix)
+	// The tests of the report send plaintext themselves, so the capture ends before them.
+	a := &audit{T: t, cluster: c, asked: asked, mix: mix, readable: wire.await(t, c, mix)}
+	harness.Must(t, harness.Poll("complete statements", func() error {
+		if err := errors.Join(a.report(), a.statusAndPages()); !t.Failed() {
+			return err
+		}
+		return nil
+	}))
 }
 
 // startMix starts the agents of a mix. It returns the first server of Lictor.
@@ -106,7 +156,7 @@ func startMix(t *testing.T, c *harness.Cluster, mix []member) (asked *harness.Ag
 	harness.Must(t, err)
 	for i, m := range mix {
 		add := c.AddClient
-		if m.name[0] == 's' {
+		if m.isServer() {
 			add = c.AddServer
 		}
 		a := add(m.name + "-" + marker)
@@ -218,19 +268,24 @@ type audit struct {
 	readable map[flow]bool
 }
 
-// provable returns whether all agents are of Lictor, and no packet could be read.
-func (a *audit) provable() bool {
-	hasConsul := slices.ContainsFunc(a.mix, func(m member) bool { return m.consul })
-	return !hasConsul && !slices.Contains(slices.Collect(maps.Values(a.readable)), true)
+// provable returns whether all agents of a mix are of Lictor, and have at least this posture. await has seen that the packets
+// between agents at the posture sending cannot be read.
+func provable(mix []member, posture tlsutil.Posture) bool {
+	return !slices.ContainsFunc(mix, func(m member) bool {
+		if !m.isServer() && m.rpc == tlsutil.Sending {
+			m.rpc = tlsutil.Strict // a client agent has no RPC port that could accept plaintext
+		}
+		return m.consul || min(m.gossip, m.rpc) < posture
+	})
 }
 
-// claim checks a statement that all traffic between agents is encrypted.
-func (a *audit) claim(made bool, text string) error {
+// claim checks that a text makes a statement if it is provable, and only then.
+func (a *audit) claim(statement string, made, provable bool, text string) error {
 	switch {
-	case made && !a.provable():
-		a.Errorf("this says that all traffic is encrypted:\n%s", text)
-	case !made && a.provable():
-		return fmt.Errorf("this does not say that all traffic is encrypted:\n%s", text)
+	case made && !provable:
+		a.Errorf("this says %q:\n%s", statement, text)
+	case !made && provable:
+		return fmt.Errorf("this does not say %q:\n%s", statement, text)
 	}
 	return nil
 }
@@ -241,7 +296,7 @@ func (a *audit) report() error {
 	if err := errors.Join(err, json.Unmarshal([]byte(out.Stdout), &r)); err != nil {
 		return fmt.Errorf("%w: %s", err, out.Stderr)
 	}
-	err = a.claim(r.Result == report.Strict, out.Stdout)
+	err = a.claim("strict", r.Result == report.Strict, provable(a.mix, tlsutil.Strict), out.Stdout)
 	for i, agent := range a.cluster.Agents() {
 		for _, channel := range []string{lanGossip, wanGossip, rpcChannel} {
 			if readable, captured := a.readable[flow{agent.IP, channel}]; captured {
@@ -256,35 +311,54 @@ func (a *audit) report() error {
 func (a *audit) channel(m member, channel string, readable bool, said report.Protection) error {
 	saysEncrypted := said == report.Encrypted || said == report.Partly
 	unknowable := m.consul && channel == rpcChannel // no test shows how an agent calls the servers
+	// A server that accepts plaintext is judged by the weakest caller that it may have, even if all calls in the capture have TLS.
+	mayHaveWeakCaller := channel == rpcChannel && m.isServer() && m.rpc < tlsutil.Strict && !provable(a.mix, tlsutil.Sending)
 	switch {
 	case saysEncrypted && readable:
 		a.Errorf("%s of %s can be read, and the report calls it %q", channel, m.name, said)
 	case saysEncrypted && unknowable:
 		a.Errorf("%s of %s is unknown, and the report calls it %q", channel, m.name, said)
-	case !saysEncrypted && !readable && !unknowable:
+	case !saysEncrypted && !readable && !unknowable && !mayHaveWeakCaller:
 		return fmt.Errorf("%s of %s cannot be read, and the report calls it %q", channel, m.name, said)
-	case m.consul && m.name[0] == 's' && m.rpc == tlsutil.Plain && said != report.Plaintext:
+	case m.consul && m.isServer() && channel == rpcChannel && m.rpc == tlsutil.Plain && said != report.Plaintext:
 		return fmt.Errorf("%s of %s has no TLS settings, and the report calls it %q", channel, m.name, said)
 	}
 	return nil
 }
 
 func (a *audit) statusAndPages() error {
-	status, err := a.asked.CLI(a.asked.Dir, "encryption", "status")
-	err = errors.Join(err, a.claim(status.Code == 0, status.Stdout))
-	texts := []string{status.Stdout}
-	for _, path := range []string{"/ui/", "/ui/encryption"} {
-		page, failed := a.asked.Get(path)
-		texts, err = append(texts, string(page)), errors.Join(err, failed)
+	status, statusErr := a.asked.CLI(a.asked.Dir, "encryption", "status")
+	front, frontErr := a.asked.Get("/ui/")
+	page, pageErr := a.asked.Get("/ui/encryption")
+	if err := errors.Join(statusErr, frontErr, pageErr); err != nil {
+		return err
 	}
-	sendsPlaintext := slices.ContainsFunc(a.mix, func(m member) bool { return min(m.gossip, m.rpc) < tlsutil.Sending })
-	for _, text := range texts {
-		err = errors.Join(err, a.claim(strings.Contains(text, "All traffic between agents in dc1"), text))
-		if strings.Contains(text, "Not all traffic is encrypted") && !sendsPlaintext {
-			a.Errorf("no agent sends plaintext, and this says that one does:\n%s", text)
-		}
+	local := slices.DeleteFunc(slices.Clone(a.mix), member.isRemote)
+	return errors.Join(
+		a.claim("strict", status.Code == 0, provable(a.mix, tlsutil.Strict), status.Stdout),
+		a.headline(status.Stdout, a.mix, tlsutil.Strict), // below strict, the command names the lowest step instead
+		a.headline(string(front), local, tlsutil.Sending),
+		a.headline(string(page), a.mix, tlsutil.Sending),
+	)
+}
+
+// headline checks how a text sums up the agents that it covers. It must call their traffic encrypted from a posture on.
+func (a *audit) headline(text string, covered []member, from tlsutil.Posture) error {
+	sendsPlaintext := slices.ContainsFunc(covered, func(m member) bool { return min(m.gossip, m.rpc) < tlsutil.Sending })
+	if strings.Contains(text, "Not all traffic is encrypted") && !sendsPlaintext {
+		a.Errorf("no agent sends plaintext, and this says that one does:\n%s", text)
 	}
-	return err
+	datacenters := "dc1"
+	if slices.ContainsFunc(covered, member.isRemote) {
+		datacenters = "dc1 and dc2"
+	}
+	const allTraffic, refuse = "All traffic between agents in ", "they refuse plaintext from each other"
+	encrypted := allTraffic + datacenters + " is encrypted"
+	return errors.Join(
+		a.claim(allTraffic, strings.Contains(text, allTraffic), provable(covered, from), text),
+		a.claim(encrypted, strings.Contains(text, encrypted), provable(covered, from), text),
+		a.claim(refuse, strings.Contains(text, refuse), provable(covered, tlsutil.Strict), text),
+	)
 }
 
 func protectionOf(r *report.Report, channel string, a *harness.Agent) report.Protection {
