@@ -373,14 +373,27 @@ func TestWeakerMemberOpensNothing(t *testing.T) {
 		return a
 	}
 	client("no-block", g.byHand)
-	client("reports", g.byHand, harness.Keys{"acl": harness.Keys{"enabled": true, "mode": "report"}})
-	client("allows", g.byHand, harness.Keys{"acl": harness.Keys{"enabled": true, "default_policy": "allow", "down_policy": "allow"}})
+	for way, join := range map[string]func(*harness.Agent, ...harness.Keys){
+		"by-hand": g.byHand, "join-token": g.withJoinToken, "auto-encrypt": g.withAutoEncrypt, "auto-config": g.withAutoConfig,
+	} {
+		for name, block := range map[string]harness.Keys{
+			"reports": {"enabled": true, "mode": "report"},
+			"allows":  {"enabled": true, "default_policy": "allow", "down_policy": "allow"},
+		} {
+			if way == "auto-encrypt" {
+				maps.Copy(block, ownToken)
+			}
+			client(way+"-"+name, join, harness.Keys{"acl": block})
+		}
+	}
 	client("auto-encrypt", g.withAutoEncrypt, harness.Keys{"acl": ownToken})
 	closed = append(closed, client("join-token", g.withJoinToken),
 		client("Auto.Config", g.withAutoConfig, harness.Keys{"node_meta": harness.Keys{"rack": "r7"}}))
 	g.addDatacenter("open", false)
 	g.addDatacenter("allows-all", false, harness.Keys{"primary_datacenter": "dc1",
 		"acl": harness.Keys{"enabled": true, "default_policy": "allow"}})
+	g.addDatacenter("reports", false, harness.Keys{"primary_datacenter": "dc1"}, fullACL(harness.Keys{"mode": "report",
+		"enable_token_replication": true, "tokens": harness.Keys{"replication": harness.RootToken}}))
 	area := g.addDatacenter("area", true)
 	members := g.Agents()
 	noToken := client("no-token", g.withAutoEncrypt)
@@ -468,7 +481,8 @@ func TestWeakerMemberOpensNothing(t *testing.T) {
 				requests = append(requests, [2]string{"PUT", "/v1/agent/force-leave/gone"})
 			}
 			if a != area {
-				requests = append(requests, [2]string{"POST", "/v1/operator/keyring"}, [2]string{"PUT", "/v1/operator/keyring/rotate"})
+				requests = append(requests, [2]string{"POST", "/v1/operator/keyring"}, [2]string{"PUT", "/v1/operator/keyring/rotate"},
+					[2]string{"GET", "/v1/operator/keyring?local-only=true"})
 			}
 			if slices.Contains(closed, a) {
 				requests = append(requests, [2]string{"GET", "/v1/agent/self"}, [2]string{"PUT", "/v1/agent/token/agent_recovery"})

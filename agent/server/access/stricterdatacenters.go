@@ -11,7 +11,7 @@ import (
 	"lictor/rpc"
 )
 
-// Some operations concern all datacenters: the steps of lictor secure, and changes of the gossip keys. For these, a datacenter
+// Some operations concern all datacenters: the steps of lictor secure, and access to the gossip keys. For these, a datacenter
 // trusts the request of another datacenter, and sees no token. So a datacenter with weaker access control must first check the
 // caller's token in each stricter datacenter.
 

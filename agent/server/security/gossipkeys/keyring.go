@@ -58,11 +58,14 @@ func (k *Manager) keyringMethod() call.Method {
 }
 
 func mayUseKeyring(a *call.Asker, req *wire.KeyringRequest) error {
-	level := acl.Write
+	return a.Require(acl.Keyring, "", neededLevel(req))
+}
+
+func neededLevel(req *wire.KeyringRequest) acl.Level {
 	if req.Operation == wire.KeyringList {
-		level = acl.Read
+		return acl.Read
 	}
-	return a.Require(acl.Keyring, "", level)
+	return acl.Write
 }
 
 // errNoProof means that the caller did not prove that it has a gossip key.
@@ -112,7 +115,7 @@ func (k *Manager) mayChangeKeys(peer rpc.Peer, pool *gossip.Pool, req *wire.Keyr
 
 // keyring runs a keyring operation on this server's WAN and LAN pools, and through other
 // servers on the LAN pools of all other datacenters. The errors of single pools and nodes
-// are in the responses. keyring itself returns an error only if the request is invalid.
+// are in the responses. keyring itself returns an error only if the request is invalid or refused.
 // It waits for the slowest datacenter, but not longer than keyringTimeout.
 func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *wire.KeyringResponses) error {
 	switch {
@@ -121,8 +124,8 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 	case req.Operation != wire.KeyringList && req.LocalOnly:
 		return errors.New("argument 'local-only' can only be used for list requests")
 	}
-	if changesKeys(req) && !req.Forwarded {
-		if err := k.mayChangeEverywhere(ctx, req.Token); err != nil {
+	if !req.Forwarded { // also with LocalOnly, because the keys of this datacenter are those of the other datacenters
+		if err := k.requireEverywhere(ctx, req.Token, neededLevel(req)); err != nil {
 			return err
 		}
 	}
@@ -130,9 +133,9 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 	return nil
 }
 
-// mayChangeEverywhere returns an error if a datacenter that shares the gossip keys does not permit the token to change them.
-func (k *Manager) mayChangeEverywhere(ctx context.Context, token string) error {
-	return k.cfg.Access.RequireIn(ctx, k.otherDatacenters(&wire.KeyringRequest{}), token, acl.Keyring, acl.Write)
+// requireEverywhere returns an error if a datacenter that shares the gossip keys denies the token this access to them.
+func (k *Manager) requireEverywhere(ctx context.Context, token string, level acl.Level) error {
+	return k.cfg.Access.RequireIn(ctx, k.otherDatacenters(&wire.KeyringRequest{}), token, acl.Keyring, level)
 }
 
 // run executes a valid keyring request. Before it removes a key, it checks that no node of any pool still encrypts with the

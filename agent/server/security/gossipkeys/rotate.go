@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -124,7 +125,7 @@ func (k *Manager) rotationTimeout() time.Duration {
 // rotationTimeout, and the change continues. If an agent cannot fetch the key over TLS, rotateKeys sends the key by gossip instead,
 // unless the cluster is strict.
 func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, reply *wire.RotateKeysReply) error {
-	if err := k.mayChangeEverywhere(ctx, req.Token); err != nil {
+	if err := k.requireEverywhere(ctx, req.Token, acl.Write); err != nil {
 		return err
 	}
 	why := k.NeedGossip(ctx, "")
