@@ -30,6 +30,7 @@ func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 		secure    = joinKeys(https, files)
 		encrypted = keys{"encrypt": testKey}
 		limited   = keys{"limits.request_limits.mode": "enforcing"}
+		bucket    = keys{"backup.s3.bucket": "b", "backup.s3.endpoint": "http://" + n.ip + ":9000"}
 		strict    = func(n *node) bool { return n.lan.Posture() == tlsutil.Strict }
 	)
 	samples := map[string]reloadSample{
@@ -58,6 +59,9 @@ func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 		"backup.encrypt_to": {
 			value: []string{"age15749uly4rkcmkp56q0fkjmvj6chhf4lnf38tu89fyxwdhwgyn9zs59tm0l"}, needs: keys{"backup.path": n.path("backups")}},
 		"backup.s3.endpoint": {value: "http://" + n.ip + ":9000", needs: keys{"backup.s3.bucket": "b"}},
+
+		"backup.s3.server_side_encryption": {value: "aws:kms", needs: bucket},
+		"backup.s3.kms_key_id":             {value: "alias/backups", needs: bucket},
 
 		"tls.internal_rpc.require_post_quantum": {value: true, needs: joinKeys(secure, keys{"verify_incoming": true, "verify_outgoing": true})},
 	}

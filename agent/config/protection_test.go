@@ -46,6 +46,7 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 	}
 	var (
 		server   = settings{"server": true}
+		bucket   = server.and(settings{"backup.s3.bucket": "b"})
 		open     = settings{"client_addr": "0.0.0.0"}
 		files    = settings{"tls.defaults.ca_file": "ca", "tls.defaults.cert_file": "cert", "tls.defaults.key_file": "key"}
 		client   = settings{"tls.defaults.ca_file": "ca", "retry_join": []any{"s1"}}
@@ -110,7 +111,10 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 		"cache.entry_fetch_max_burst":       {value: 1, needs: settings{"cache.entry_fetch_rate": 9}},
 
 		"backup.encrypt_to":  {value: []any{ageKey}, needs: server.and(settings{"backup.path": "/b"}), void: []any{"# a comment", "key.txt"}},
-		"backup.s3.endpoint": {value: "https://s3.example.com", needs: server.and(settings{"backup.s3.bucket": "b"})},
+		"backup.s3.endpoint": {value: "https://s3.example.com", needs: bucket},
+
+		"backup.s3.server_side_encryption": {value: "aws:kms", needs: bucket, void: []any{"kms", "true"}},
+		"backup.s3.kms_key_id":             {value: "alias/backups", needs: bucket},
 
 		"http_config.block_endpoints": {value: []any{"/v1/kv"}, void: []any{
 			[]any{"v1/kv"}, []any{" /v1/kv"}, []any{"/v1/kv "}, []any{"/v1/kv/*"}, []any{"/v1/kv?recurse"}, []any{"/v1/kv/a%20b"},
@@ -534,6 +538,8 @@ func TestReloadsThatWeakenNothing(t *testing.T) {
 		{`tls { internal_rpc { ca_file = "a" verify_outgoing = true } }`, `ca_file = "a" verify_outgoing = true`},
 		{`tls { internal_rpc { ca_file = "a" verify_outgoing = true } }`, `tls { internal_rpc { ca_path = "b" verify_outgoing = true } }`},
 		{`backup { s3 { bucket = "b" endpoint = "https://s3.example.com" } }`, `backup { path = "/b" }`},
+		{`backup { s3 { bucket = "b" kms_key_id = "k" server_side_encryption = "aws:kms" } }`, `backup { s3 { bucket = "b" kms_key_id = "k" } }`},
+		{`backup { s3 { bucket = "b" server_side_encryption = "AES256" } }`, `backup { s3 { bucket = "b" kms_key_id = "k" } }`},
 	} {
 		old := read(row[0])
 		c, changed, _, err := Reloaded(old, read(row[1]))

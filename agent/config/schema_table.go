@@ -196,8 +196,8 @@ backup.s3.endpoint s R P keep
 backup.s3.region s R
 backup.s3.prefix s R
 backup.s3.addressing_style s R
-backup.s3.server_side_encryption s R
-backup.s3.kms_key_id s R
+backup.s3.server_side_encryption s R P keep
+backup.s3.kms_key_id s R P keep
 backup.s3.acl s R
 autopilot o
 autopilot.cleanup_dead_servers b =true

@@ -46,6 +46,8 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 	case f.path == "limits.rpc_max_burst" && next.Limits.RPCRate == 0,
 		f.path == "cache.entry_fetch_max_burst" && next.HTTP.CacheFetchRate == 0:
 		return false // without a rate, the size of a burst limits nothing
+	case f.path == "backup.s3.server_side_encryption" && settings.has("backup.s3.kms_key_id"):
+		return false // a KMS key implies encryption
 	// The key belongs to a feature of Lictor, such as backup. If the whole stanza is gone, nothing is left to protect.
 	case f.parent.own:
 		return settings.has(f.parent.path)
