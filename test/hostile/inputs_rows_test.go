@@ -263,15 +263,10 @@ func apiRows() []hostileRow {
 	put := "PUT /v1/event/fire/x HTTP/1.1\r\nHost: localhost\r\n"
 	wait("slow-header", plain, 5, bytesOf("GET /v1/agent/self HTTP/1.1\r\nHost: local"))
 	wait("silent", plain, 5, bytesOf())
-	add("endless-header", plain, 2, func(conn net.Conn) error {
-		conn.Write([]byte("GET / HTTP/1.1\r\nHost: localhost\r\n"))
-		for i := range 100_000 {
-			if _, err := fmt.Fprintf(conn, "X-%d: %s\r\n", i, strings.Repeat("x", 100)); err != nil {
-				return err
-			}
-		}
-		return complain("10 MB of header were read")
-	})
+	// The header is a little over the limit of 1 MiB, and has no end. Only the answer shows that the agent has stopped reading:
+	// writes go on to succeed until the kernel's buffers are full.
+	field := "X-Filler: " + strings.Repeat("x", 100) + "\r\n"
+	add("endless-header", plain, 2, answers("GET / HTTP/1.1\r\nHost: localhost\r\n"+strings.Repeat(field, 9_500), 431))
 	add("10-GiB-length", plain, 5, answers(put+"Content-Length: 10737418241\r\n\r\n", 413))
 	add("endless-chunks", plain, 2, func(conn net.Conn) error {
 		if _, err := conn.Write([]byte(put + "Transfer-Encoding: chunked\r\n\r\n")); err != nil {
